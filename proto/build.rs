@@ -46,6 +46,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(Path::new(&out).join("signer_calls.rs"), macro_of_calls)?;
 
     tonic_prost_build::configure().skip_debug(SECRET).compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .skip_debug(["holdfast.front.v1.Session", "holdfast.front.v1.Messages"])
+        .codec_path("crate::front::SmallBuffers")
+        .compile_fds(protox::compile(["holdfast/front/v1/front.proto"], ["proto"])?)?;
     // For gRPC reflection.
     let node = protox::Compiler::new(["proto"])?.include_imports(true).open_file(NODE)?.encode_file_descriptor_set();
     fs::write(Path::new(&out).join("node.bin"), node)?;

@@ -18,9 +18,11 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 use crate::api::operators::Operators;
 
 mod deposits;
+mod fronts;
 mod gossip;
 mod peers;
 
+pub use fronts::FrontsConfig;
 pub use gossip::GossipConfig;
 pub use peers::PeersConfig;
 
@@ -47,6 +49,8 @@ pub struct NodeConfig {
     #[serde(default)]
     pub peers: PeersConfig,
     #[serde(default)]
+    pub fronts: FrontsConfig,
+    #[serde(default)]
     pub tor: TorConfig,
     #[serde(default)]
     pub gossip: GossipConfig,
@@ -70,6 +74,7 @@ impl NodeConfig {
     /// Resolves relative paths against `directory`, the folder of the configuration file.
     pub fn parse(text: &str, directory: &Path) -> Result<Self, String> {
         let mut config: Self = toml::from_str(text).map_err(|e| e.to_string().trim_end().to_owned())?;
+        config.fronts.check(text)?;
         config.paths_mut().into_iter().for_each(|path| *path = directory.join(&*path));
         Ok(config)
     }

@@ -22,6 +22,7 @@ use holdfast_node::{
 };
 use holdfast_ops::{
     manual::ManualCommand,
+    service::{self, Signals},
     telemetry::{self, LogFormat},
 };
 use holdfast_proto::{
@@ -33,15 +34,7 @@ use holdfast_store::{
     leader::StandError,
     postgres::{PgTls, StoreError},
 };
-use sd_notify::NotifyState;
-use tokio::{
-    net::TcpListener,
-    runtime,
-    signal::unix::{Signal, SignalKind, signal},
-    sync::watch,
-    task::JoinSet,
-    time,
-};
+use tokio::{net::TcpListener, runtime, sync::watch, task::JoinSet, time};
 use tracing::{info, warn};
 use zeroizing_alloc::ZeroAlloc;
 
@@ -108,7 +101,8 @@ fn main() -> ExitCode {
 fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
     let config = NodeConfig::load(config)?;
     find_files(&config)?;
-    harden()?;
+    service::harden().map_err(|e| Failure { exit: Exit::Software, why: format!("cannot harden the process: {e}") })?;
+    service::allow_many_connections();
     let credentials = Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca)?;
     if credentials.identity().role != Role::Replica {
         let why =
@@ -151,7 +145,7 @@ fn find_files(config: &NodeConfig) -> Result<(), Failure> {
 }
 
 async fn serve(config: NodeConfig, credentials: Credentials) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::new().map_err(|e| Failure { exit: Exit::Software, why: format!("signals: {e}") })?;
     let api = bind(config.api.listen).await?;
     let health = match &config.health {
         Some(health) => Some((bind(health.listen).await?, health.names.clone())),
@@ -177,10 +171,10 @@ async fn serve(config: NodeConfig, credentials: Credentials) -> Result<(), Failu
         let serving = replica.aside().spawn(serving);
         servers.spawn(async { serving.await.map_err(|e| format!("health: {e}"))?.map_err(|e| format!("health: {e}")) });
     }
-    notify(&[NotifyState::Ready]);
+    service::report_ready();
 
     let ended = lead_until_told(&replica, &mut signals, &mut servers).await;
-    notify(&[NotifyState::Stopping]);
+    service::report_stopping();
     // Fails only if all servers have ended already.
     let _ = stop.send(());
     // Give the operator who asked for a handover the answer before the process exits.
@@ -287,45 +281,6 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(address)
         .await
         .map_err(|e| Failure { exit: Exit::Unavailable, why: format!("listening on {address}: {e}") })
-}
-
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        let on = |kind| signal(kind).map_err(|e| Failure { exit: Exit::Software, why: format!("signals: {e}") });
-        Ok(Self { terminate: on(SignalKind::terminate())?, interrupt: on(SignalKind::interrupt())? })
-    }
-
-    async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
-    }
-}
-
-/// Keeps the three secrets in LDK's memory out of core dumps and other processes of the same user. Also stops any child
-/// process from gaining privileges.
-fn harden() -> Result<(), Failure> {
-    use rustix::{
-        process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit},
-        thread::set_no_new_privs,
-    };
-    set_dumpable_behavior(DumpableBehavior::NotDumpable)
-        .and_then(|()| setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }))
-        .and_then(|()| set_no_new_privs(true))
-        .map_err(|e| Failure { exit: Exit::Software, why: format!("cannot harden the process: {e}") })
-}
-
-/// Reports our state to the service manager. The replica keeps running if that fails.
-fn notify(state: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(state) {
-        warn!(%error, "cannot notify the service manager");
-    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod away;
 mod backend;
 mod feed;
 mod fit;
+mod fronts;
 mod heartbeat;
 mod orders;
 mod prepare;
@@ -25,8 +26,7 @@ use std::{
 use bitcoin::Network;
 use futures::future::BoxFuture;
 use holdfast_chain::{Bitcoind, FeeEstimates};
-use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartError, peers::admission};
-use holdfast_net::HeldPort;
+use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartError};
 use holdfast_ops::telemetry;
 use holdfast_proto::{error::Error, tls::Credentials};
 use holdfast_signer_client::Grpc;
@@ -44,6 +44,7 @@ use crate::{
 };
 
 use feed::Feed;
+use fronts::Fronts;
 use heartbeat::{Heartbeat, keep_marks};
 use warm::{Health, RecentChain};
 
@@ -58,6 +59,8 @@ pub struct Replica {
     signer: Arc<Grpc>,
     reader: Arc<PgReader>,
     aside: Arc<Aside>,
+    /// For the hub and a built-in front, which answer pings while LDK waits for the signer.
+    peers_runtime: Aside,
     feed: Arc<Feed>,
     operators: Arc<Operators>,
     /// The leader takes it. Locked during each update, so that a takeover never finds it half-updated.
@@ -102,8 +105,8 @@ pub enum ReplicaError {
     Store(#[from] StoreError),
     #[error("{0}")]
     Start(#[from] StartError),
-    #[error("cannot listen for peers on {address}: {error}: free this port, or change peers.listen")]
-    Listen { address: std::net::SocketAddr, error: std::io::Error },
+    #[error("cannot listen for {whom} on {address}: {error}: free this port, or change {whom}.listen")]
+    Listen { whom: &'static str, address: std::net::SocketAddr, error: std::io::Error },
 }
 
 /// The leader has handed over, so the process may exit.
@@ -128,6 +131,7 @@ impl Replica {
             signer: Arc::new(Grpc::new(&endpoints, &credentials)?.with_traceparent(telemetry::traceparent)),
             reader: Arc::new(PgReader::new(config.postgres.clone()).on(aside.handle().clone())),
             aside,
+            peers_runtime: Aside::start("holdfast-peers").map_err(ReplicaError::Thread)?,
             feed: Arc::new(Feed::new(config.postgres.clone())),
             operators: Arc::new(config.operators.clone()),
             chain: tokio::sync::Mutex::new(Some(RecentChain::default())),
@@ -166,8 +170,7 @@ impl Replica {
     }
 
     async fn stand_by_and_lead(self: &Arc<Self>) -> Result<HandedOver, ReplicaError> {
-        // Bind first. Otherwise, a replica that cannot accept peers would fail only after it had taken over.
-        let port = HeldPort::bind(self.config.peers.listen).map_err(|error| self.cannot_listen(error))?;
+        let fronts = self.bind_fronts()?;
         let (warm, signers) = (self.clone().keep_warm(), self.clone().watch_signers());
         let _stop = [self.aside.spawn(warm), self.aside.spawn(signers)].map(|task| AbortOnDrop(task.abort_handle()));
         let info = ReplicaInfo {
@@ -182,7 +185,7 @@ impl Replica {
         let leadership = leader::stand(&self.config.postgres, &info, || self.known_leader()).await?;
         // From here on, a panic in any thread ends the process, so that no other thread acts on a half-done step.
         abort_on_panic();
-        self.lead(leadership, port).await
+        self.lead(leadership, fronts).await
     }
 
     /// Hands over the lead, if this replica has it. Call this before the process exits.
@@ -202,7 +205,7 @@ impl Replica {
         }
     }
 
-    async fn lead(self: &Arc<Self>, mut leadership: Leadership, port: HeldPort) -> Result<HandedOver, ReplicaError> {
+    async fn lead(self: &Arc<Self>, mut leadership: Leadership, fronts: Fronts) -> Result<HandedOver, ReplicaError> {
         let term = leadership.term;
         let mut phases = Phases::default();
         let destinations = Arc::new(Destinations::default());
@@ -216,11 +219,10 @@ impl Replica {
         };
         let Assembled { node, committer, background } = prepared.assembled;
 
-        let listener = port.listen().map_err(|error| self.cannot_listen(error))?;
         let (stop, stopped) = oneshot::channel();
         commit_on_a_thread(committer, Measured::new(prepared.store, prepared.times), stopped);
         let mut tasks = background.start();
-        tasks.spawn(admission::listen(listener, node.dialer().connections().clone(), self.config.peers.limits()));
+        self.lead_fronts(fronts, node.hub(), &mut tasks)?;
         let (feed, keep) = (self.feed.clone(), self.config.events.keep);
         tasks.spawn(async move { feed.prune(term, keep).await });
         tasks.spawn(keep_marks(node.clone(), heartbeat));
@@ -259,10 +261,6 @@ impl Replica {
         let (answer, answered) = oneshot::channel();
         requests.ok_or_else(not_leading)?.send(answer).await.map_err(|_| not_leading())?;
         answered.await.map_err(|_| not_leading())
-    }
-
-    fn cannot_listen(&self, error: std::io::Error) -> ReplicaError {
-        ReplicaError::Listen { address: self.config.peers.listen, error }
     }
 
     fn peer_address(&self) -> String {

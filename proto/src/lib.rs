@@ -1,6 +1,6 @@
 //! The contract between Holdfast's programs.
 //!
-//! - [`signer`], [`node`]: the generated messages; [`lightning`]: conversions to LDK's types and back;
+//! - [`signer`], [`node`], [`front`]: the generated messages; [`lightning`]: conversions to LDK's types and back;
 //! - [`error`]: why a call failed, and what to do;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
 //! - [`signers`]: operators' calls to the signers; [`orders`]: what they let the node pay.
@@ -10,6 +10,7 @@ include!(concat!(env!("OUT_DIR"), "/signer_calls.rs"));
 
 pub mod error;
 pub mod exit;
+pub mod front;
 pub mod identity;
 #[cfg(feature = "lightning")]
 pub mod lightning;

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::{node::v1 as node, signer::v1 as signer};
+use crate::{front::v1 as front, node::v1 as node, signer::v1 as signer};
 
 macro_rules! redacted {
     ($($message:path { $($shown:ident),* ; $($hidden:ident),* })*) => {$(
@@ -43,6 +43,8 @@ redacted! {
         term, channel, per_commitment_point, htlc, amount_sat, input_index; transaction
     }
     signer::SignJusticeRequest { term, channel, amount_sat, htlc, transaction, input_index; per_commitment_secret }
+    front::Session { node_id, init; sending_key, receiving_key, chaining_key }
+    front::Messages { ; messages }
     node::Invoice {
         payment_hash, state, amount_msat, received_msat, description, label, create_time, expire_time, sequence; invoice
     }

@@ -2,12 +2,18 @@
 
 use zeroize::Zeroize;
 
-use crate::signer::v1::GetReplicaSecretsResponse;
+use crate::{front::v1::Session, signer::v1::GetReplicaSecretsResponse};
 
 impl Drop for GetReplicaSecretsResponse {
     fn drop(&mut self) {
         let Self { inbound_payment_key, peer_storage_key, receive_auth_key } = self;
         [inbound_payment_key, peer_storage_key, receive_auth_key].into_iter().for_each(Zeroize::zeroize);
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        [&mut self.sending_key, &mut self.receiving_key, &mut self.chaining_key].into_iter().for_each(Zeroize::zeroize);
     }
 }
 

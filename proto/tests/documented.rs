@@ -2,7 +2,8 @@
 
 use std::{fs, path::Path};
 
-const FILES: [&str; 3] = ["signer/v1/signer.proto", "signer/v1/error.proto", "node/v1/node.proto"];
+const FILES: [&str; 4] =
+    ["signer/v1/signer.proto", "signer/v1/error.proto", "node/v1/node.proto", "front/v1/front.proto"];
 
 #[test]
 fn every_field_is_documented() {

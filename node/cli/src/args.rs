@@ -4,8 +4,8 @@ use clap::{Parser, Subcommand};
 
 use crate::{
     commands::{
-        channel, channel_backup, forward, graph, invoice, leader, manual::ManualCommand, offer, payment, peer, pki,
-        refund, sign_order, signer, wallet, watch,
+        channel, channel_backup, forward, front, graph, invoice, leader, manual::ManualCommand, offer, payment, peer,
+        pki, refund, sign_order, signer, wallet, watch,
     },
     settings::Connection,
 };
@@ -46,6 +46,9 @@ pub enum Command {
     /// List payments that the node forwarded for others
     #[command(subcommand)]
     Forward(forward::Command),
+    /// List the fronts that hold the connections to peers, and cut one off
+    #[command(subcommand, visible_alias = "fronts")]
+    Front(front::Command),
     /// Show the public network, and find routes in it
     #[command(subcommand)]
     Graph(graph::Command),

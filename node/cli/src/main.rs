@@ -68,6 +68,7 @@ async fn run(args: Args) -> Result<Output, Failure> {
         Command::Channel(command) => command.run(&cluster()?).await,
         Command::ChannelBackup(command) => command.run(&cluster()?).await,
         Command::Forward(command) => command.run(&cluster()?).await,
+        Command::Front(command) => command.run(&cluster()?).await,
         Command::Graph(command) => command.run(&cluster()?).await,
         Command::Invoice(command) => command.run(&cluster()?).await,
         Command::Leader(command) => leader::run(&cluster()?, command).await,

@@ -33,7 +33,7 @@ macro_rules! named {
 
 named! {
     BumpTransactionResponse Channel ChannelBackup ChannelRecovery CreateRefundResponse DecodeResponse
-    DescribeGraphResponse Event FindRouteResponse Forward ForwardTotals GetBalanceResponse GetDescriptorsResponse
+    DescribeGraphResponse Event FindRouteResponse Forward ForwardTotals Front GetBalanceResponse GetDescriptorsResponse
     GetInfoResponse GetLeaderResponse HandoverResponse Invoice Label Offer Payment Peer ProbeResponse
     SendCoinsResponse Utxo WalletAddress
 }

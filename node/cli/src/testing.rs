@@ -157,6 +157,9 @@ replica! {
     connect_peer ConnectPeerRequest Peer
     disconnect_peer DisconnectPeerRequest DisconnectPeerResponse
     list_peers ListPeersRequest ListPeersResponse
+    list_fronts ListFrontsRequest ListFrontsResponse
+    cut_front CutFrontRequest CutFrontResponse
+    admit_front AdmitFrontRequest AdmitFrontResponse
     open_channel OpenChannelRequest Channel
     close_channel CloseChannelRequest Channel
     get_channel GetChannelRequest Channel

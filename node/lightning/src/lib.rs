@@ -5,7 +5,7 @@
 //! - [`onchain`]: the on-chain wallet.
 //! - [`channels`]: opening, accepting, closing and recovering channels.
 //! - [`payments`]: making, receiving and forwarding payments.
-//! - [`peers`]: connections to peers, and the gate that every message about a channel passes through.
+//! - [`peers`]: whom to connect to, and the gate that every message about a channel passes through.
 //! - [`gossip`]: the network graph, and finding routes in it.
 //! - [`calls`]: what all operator calls share, such as idempotency keys.
 //! - [`commit`]: makes state durable before anything that depends on it leaves the replica.
@@ -23,9 +23,9 @@ pub mod payments;
 pub mod peers;
 pub mod run;
 pub mod start;
-mod token_bucket;
 
-pub use run::{Announcement, LightningNode};
+pub use gossip::announcement::Announcement;
+pub use run::LightningNode;
 pub use start::{
     Sources, StartError,
     assemble::{Assembled, NodeCommitter, NodeParts},

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use holdfast_proto::{error::Error, node::v1};
 
-/// Peers, channels, BOLT 11 and keysend.
+/// Peers, fronts, channels, BOLT 11 and keysend.
 #[async_trait]
 pub trait NodeOps: WalletOps + PaymentOps + NetworkOps + RecoveryOps + Send + Sync + 'static {
     async fn new_address(&self, request: v1::NewAddressRequest) -> Result<v1::WalletAddress, Error>;
@@ -11,6 +11,9 @@ pub trait NodeOps: WalletOps + PaymentOps + NetworkOps + RecoveryOps + Send + Sy
     async fn connect_peer(&self, request: v1::ConnectPeerRequest) -> Result<v1::Peer, Error>;
     async fn disconnect_peer(&self, request: v1::DisconnectPeerRequest) -> Result<v1::DisconnectPeerResponse, Error>;
     async fn list_peers(&self) -> Result<Vec<v1::Peer>, Error>;
+    async fn list_fronts(&self) -> Result<Vec<v1::Front>, Error>;
+    async fn cut_front(&self, request: v1::CutFrontRequest) -> Result<v1::CutFrontResponse, Error>;
+    async fn admit_front(&self, request: v1::AdmitFrontRequest) -> Result<v1::AdmitFrontResponse, Error>;
     async fn open_channel(&self, request: v1::OpenChannelRequest) -> Result<v1::Channel, Error>;
     async fn close_channel(&self, request: v1::CloseChannelRequest) -> Result<v1::Channel, Error>;
     async fn get_channel(&self, request: v1::GetChannelRequest) -> Result<v1::Channel, Error>;

@@ -60,6 +60,7 @@ paged! {
     "ListAddresses" ListAddressesRequest { page_size page_token }
     "ListUtxos" ListUtxosRequest { page_size page_token }
     "ListLabels" ListLabelsRequest { page_size page_token }
+    "ListFronts" ListFrontsRequest { page_size page_token }
     "ListPeers" ListPeersRequest { page_size page_token }
     "ListChannels" ListChannelsRequest { page_size page_token }
     "ListChannelRecoveries" ListChannelRecoveriesRequest { page_size page_token }
@@ -162,6 +163,12 @@ fn fitting<T: prost::Message>(mut items: Vec<T>) -> Vec<T> {
 impl Listed for v1::Peer {
     fn place(&self) -> String {
         self.node_id.clone()
+    }
+}
+
+impl Listed for v1::Front {
+    fn place(&self) -> String {
+        self.name.clone()
     }
 }
 

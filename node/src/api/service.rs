@@ -219,6 +219,13 @@ calls! {
         let (peers, next) = page(s.node().await?.list_peers().await?, q.page_size, &q.page_token)?;
         Ok(v1::ListPeersResponse { peers, next_page_token: query.token(&next) })
     };
+    list_fronts "ListFronts" ListFrontsRequest -> ListFrontsResponse |s, mut q| {
+        let query = Query::of(&mut q)?;
+        let (fronts, next) = page(s.node().await?.list_fronts().await?, q.page_size, &q.page_token)?;
+        Ok(v1::ListFrontsResponse { fronts, next_page_token: query.token(&next) })
+    };
+    cut_front "CutFront" CutFrontRequest -> CutFrontResponse |s, q| s.node().await?.cut_front(q).await;
+    admit_front "AdmitFront" AdmitFrontRequest -> AdmitFrontResponse |s, q| s.node().await?.admit_front(q).await;
 
     open_channel "OpenChannel" OpenChannelRequest -> Channel |s, q| s.node().await?.open_channel(q).await;
     close_channel "CloseChannel" CloseChannelRequest -> Channel |s, q| s.node().await?.close_channel(q).await;

@@ -261,6 +261,18 @@ impl NodeOps for FakeNode {
         Ok(Vec::new())
     }
 
+    async fn list_fronts(&self) -> Result<Vec<v1::Front>, Error> {
+        Ok(Default::default())
+    }
+
+    async fn cut_front(&self, _: v1::CutFrontRequest) -> Result<v1::CutFrontResponse, Error> {
+        Ok(Default::default())
+    }
+
+    async fn admit_front(&self, _: v1::AdmitFrontRequest) -> Result<v1::AdmitFrontResponse, Error> {
+        Ok(Default::default())
+    }
+
     async fn open_channel(&self, _: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
         Ok(v1::Channel::default())
     }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use holdfast_lightning::peers::admission::InboundLimits;
+use holdfast_front::{Balancers, InboundLimits};
 use lightning::ln::msgs::SocketAddress;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
@@ -14,9 +14,10 @@ pub struct PeersConfig {
     #[serde(deserialize_with = "socket_addresses")]
     pub announce: Vec<SocketAddress>,
     /// The limit for connections that peers opened.
-    pub max_inbound: usize,
+    pub max_inbound: u32,
     /// The limit for such connections from one address.
-    pub max_inbound_per_address: usize,
+    pub max_inbound_per_address: u32,
+    pub balancers: Balancers,
     /// Whether to store our encrypted backup with peers.
     pub leave_backup: bool,
 }
@@ -30,7 +31,14 @@ impl PeersConfig {
 impl Default for PeersConfig {
     fn default() -> Self {
         let listen = SocketAddr::from(([0, 0, 0, 0], 9735));
-        Self { listen, announce: Vec::new(), max_inbound: 1000, max_inbound_per_address: 250, leave_backup: true }
+        Self {
+            listen,
+            announce: Vec::new(),
+            max_inbound: 1000,
+            max_inbound_per_address: 250,
+            balancers: Balancers::default(),
+            leave_backup: true,
+        }
     }
 }
 

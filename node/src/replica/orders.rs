@@ -29,6 +29,18 @@ impl NodeOps for LightningNode {
         Ok(self.peers.list())
     }
 
+    async fn list_fronts(&self) -> Result<Vec<v1::Front>, Error> {
+        Ok(self.fronts.list())
+    }
+
+    async fn cut_front(&self, request: v1::CutFrontRequest) -> Result<v1::CutFrontResponse, Error> {
+        self.fronts.cut(request).await
+    }
+
+    async fn admit_front(&self, request: v1::AdmitFrontRequest) -> Result<v1::AdmitFrontResponse, Error> {
+        self.fronts.admit(request).await
+    }
+
     async fn open_channel(&self, request: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
         self.channels.open(request).await
     }

@@ -90,7 +90,9 @@ impl Replica {
             deposit_confirmations: self.config.wallet.deposit_confirmations,
         };
         let parts = NodeParts {
+            term,
             sources,
+            peers_runtime: self.peers_runtime.handle().clone(),
             announcement: Announcement {
                 alias: self.config.alias.to_bytes(),
                 color: self.config.color.to_bytes(),

@@ -3,6 +3,7 @@
 //!
 //! - [`telemetry`]: log lines and traces; [`trace`]: how a call carries its trace to the next process;
 //! - [`outage`], [`strangers`]: how to report what happens over and over without flooding the log;
+//! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
 //! - [`host`]: which requests a plain HTTP listener answers;
 //! - [`manual`]: shell completions, man pages and the command line's reference page.
 
@@ -10,7 +11,10 @@ pub mod host;
 #[cfg(feature = "manual")]
 pub mod manual;
 pub mod outage;
+#[cfg(feature = "service")]
+pub mod service;
 pub mod strangers;
 #[cfg(feature = "telemetry")]
 pub mod telemetry;
+pub mod token_bucket;
 pub mod trace;

@@ -54,8 +54,18 @@ pub async fn reach(
 
 /// A channel that connects at its first call, and reconnects when necessary.
 pub fn connect_lazy(endpoint: &str, credentials: &Credentials, expect: Role) -> Channel {
+    connect_lazy_with(endpoint, credentials, expect, |http2| http2)
+}
+
+/// Like [`connect_lazy`], with other settings for HTTP/2.
+pub fn connect_lazy_with(
+    endpoint: &str,
+    credentials: &Credentials,
+    expect: Role,
+    settings: impl FnOnce(Endpoint) -> Endpoint,
+) -> Channel {
     let connector = Connector::new(endpoint, credentials, expect, CONNECT_DEADLINE);
-    http2().connect_with_connector_lazy(tower::service_fn(move |_| connector.clone().open()))
+    settings(http2()).connect_with_connector_lazy(tower::service_fn(move |_| connector.clone().open()))
 }
 
 /// Why there is no connection to `endpoint`.

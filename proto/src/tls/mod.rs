@@ -19,7 +19,7 @@ mod verify;
 
 pub(crate) use self::verify::{hosts_of, identity_of, parse, uri_of};
 pub use self::{
-    connect::{ConnectError, ConnectFailure, connect, connect_lazy, reach},
+    connect::{ConnectError, ConnectFailure, connect, connect_lazy, connect_lazy_with, reach},
     credentials::Credentials,
     error::{IdentityProblem, TlsError, read_private},
     serve::{PeerIdentity, TlsIncoming, incoming, peer_identity, server},

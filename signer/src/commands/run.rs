@@ -3,7 +3,10 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
-use holdfast_ops::telemetry::{self, LogFormat};
+use holdfast_ops::{
+    service::{Signals, report_ready, report_stopping},
+    telemetry::{self, LogFormat},
+};
 use holdfast_proto::{identity::Role, tls::Credentials};
 use holdfast_signer::{
     config::SignerConfig,
@@ -16,14 +19,7 @@ use holdfast_signer::{
     rules::channel::Bytes,
     service::{self, SignerCore},
 };
-use sd_notify::NotifyState;
-use tokio::{
-    net::TcpListener,
-    runtime,
-    signal::unix::{Signal, SignalKind, signal},
-    sync::watch,
-    time,
-};
+use tokio::{net::TcpListener, runtime, sync::watch, time};
 use tracing::{info, warn};
 
 use super::{
@@ -86,7 +82,7 @@ async fn serve(
     credentials: Credentials,
     confined: Confined,
 ) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::new().map_err(|e| Failure::new(Exit::Software, format!("signals: {e}")))?;
     let (stop, stopped) = watch::channel(());
     let until_stopped = || {
         let mut stopped = stopped.clone();
@@ -102,7 +98,7 @@ async fn serve(
     let status = core.status();
     let node_id = hex::encode(&status.node_id);
     info!(node_id, network = %config.network, custody = status.custody, listen = %config.listen, "signer is up");
-    notify(&[NotifyState::Ready]);
+    report_ready();
 
     let marks = MarkFile::keep(&config.data_dir, &core)
         .map_err(|e| Failure::new(Exit::Software, format!("no thread for the guard's mark: {e}")))?;
@@ -111,7 +107,7 @@ async fn serve(
         served = &mut serving => return ended(served),
         signal = signals.next() => info!(signal, "shutting down: finishing the calls in progress"),
     }
-    notify(&[NotifyState::Stopping]);
+    report_stopping();
     // Fails if both servers have ended already.
     let _ = stop.send(());
     let served = time::timeout(GRACE, serving).await;
@@ -135,30 +131,4 @@ async fn bind(address: std::net::SocketAddr) -> Result<TcpListener, Failure> {
     TcpListener::bind(address)
         .await
         .map_err(|e| Failure::new(Exit::Unavailable, format!("listening on {address}: {e}")))
-}
-
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        let on = |kind| signal(kind).map_err(|e| Failure::new(Exit::Software, format!("signals: {e}")));
-        Ok(Self { terminate: on(SignalKind::terminate())?, interrupt: on(SignalKind::interrupt())? })
-    }
-
-    async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
-    }
-}
-
-/// A failure to notify the service manager does not stop the signer.
-fn notify(state: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(state) {
-        warn!(%error, "cannot notify the service manager");
-    }
 }

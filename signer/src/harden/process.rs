@@ -2,8 +2,7 @@
 
 use rustix::{
     io,
-    process::{DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit},
-    thread::set_no_new_privs,
+    process::{Resource, Rlimit, getrlimit, setrlimit},
 };
 
 /// Forbids core dumps, debuggers, reading the process's memory, and new privileges by `exec`. Raises the limit for
@@ -11,9 +10,7 @@ use rustix::{
 ///
 /// Call it before any thread starts, because threads inherit this from their parent.
 pub fn process() -> io::Result<()> {
-    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-    setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
-    set_no_new_privs(true)?;
+    holdfast_ops::service::harden()?;
     let lockable = getrlimit(Resource::Memlock);
     setrlimit(Resource::Memlock, Rlimit { current: lockable.maximum, ..lockable })
 }

@@ -3,6 +3,7 @@
 pub mod channel;
 pub mod channel_backup;
 pub mod forward;
+pub mod front;
 pub mod graph;
 pub mod invoice;
 pub mod leader;

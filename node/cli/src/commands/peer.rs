@@ -27,7 +27,8 @@ pub enum Command {
     },
 }
 
-const SHOWN: [&str; 7] = ["node_id", "address", "connected", "inbound", "persistent", "channel_count", "holds_backup"];
+const SHOWN: [&str; 8] =
+    ["node_id", "address", "connected", "inbound", "persistent", "channel_count", "holds_backup", "front"];
 
 impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {

@@ -75,7 +75,7 @@ impl Channels {
         set_limits(&mut config.channel_handshake_config, &request, amounts.capacity_sat)?;
         if !request.address.is_empty() {
             self.dialer.connect(peer, &request.address).await?;
-        } else if !self.dialer.is_connected(&peer) {
+        } else if !self.dialer.hub().introduce(&peer).await {
             // After a takeover, peers may still be reconnecting.
             if is_repeated || self.dialer.is_hopeful(&peer) {
                 return Err(Error::unavailable(format!("peer {peer}: not connected yet")));

@@ -6,9 +6,9 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_ops::token_bucket::{Bucket, Rate};
 
 use super::acceptance::{Acceptance, Refusal};
-use crate::token_bucket::{Bucket, Rate};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// How many refusals per hour are logged. A request costs a peer nothing, so peers could flood the log.

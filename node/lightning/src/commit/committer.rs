@@ -257,7 +257,7 @@ pub struct LdkMachine<CM, CH> {
     pub monitors: CH,
     /// See [`Machine::send_package`].
     pub send_package: Box<dyn Fn(Vec<Transaction>) + Send + Sync>,
-    /// Calls `PeerManager::process_events`.
+    /// Has the hub send what LDK has for peers.
     pub process_messages: Box<dyn Fn() + Send + Sync>,
     /// `None` if the channels' keys are in this process.
     pub signer: Option<Arc<Steps>>,

@@ -103,7 +103,7 @@ mod tests {
     use lightning::ln::msgs::{ChannelAnnouncement, UnsignedChannelAnnouncement};
 
     use super::*;
-    use crate::gossip::own_updates::tests::channel_update;
+    use holdfast_wire::testing::channel_update;
 
     #[test]
     fn every_placeholder_is_replaced() {

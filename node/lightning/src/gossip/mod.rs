@@ -2,9 +2,11 @@
 //!
 //! Uses `calls`, LDK's graph, router and channel manager, and the store's caches.
 
+pub mod announcement;
 pub mod cache;
+pub mod funding;
 pub mod graph;
-pub mod own_updates;
+pub mod intake;
 pub mod rapid_sync;
 pub mod routes;
 pub mod scid;

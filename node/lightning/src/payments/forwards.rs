@@ -2,7 +2,7 @@
 //!
 //! LDK fails an HTLC if the next peer is not connected. Right after a takeover, and right before a handover, no peer is. So
 //! forwarding starts a little later and ends a little earlier than everything else. HTLCs that wait are part of the committed
-//! state, and lose only time.
+//! state, and lose only time. They also wait for the peers of a lost front.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -34,7 +34,6 @@ impl Default for Forwards {
 impl Forwards {
     /// Forwards pending HTLCs, if it is time. Returns whether it did.
     pub fn process(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
-        // Before the lock, because this asks the peer manager, which may be waiting for `pause`.
         if !manager.needs_pending_htlc_processing() || !self.is_time(manager, dialer) {
             return false;
         }
@@ -55,13 +54,18 @@ impl Forwards {
 
     /// Whether a payment without a route may have one soon, because peers are still reconnecting.
     pub fn peers_may_come(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
-        let is_young = self.since.elapsed() < YOUTH;
+        let is_young = self.undisturbed(dialer) < YOUTH;
         let is_away = |c: &ChannelDetails| c.is_channel_ready && !c.is_usable;
         peers_are_coming(manager, dialer) || is_young && manager.list_channels().iter().any(is_away)
     }
 
     fn is_time(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
-        self.since.elapsed() >= PATIENCE || !peers_are_coming(manager, dialer)
+        self.undisturbed(dialer) >= PATIENCE || !peers_are_coming(manager, dialer)
+    }
+
+    /// The time since the takeover, or since a front has dropped a peer.
+    fn undisturbed(&self, dialer: &Dialer) -> Duration {
+        dialer.hub().last_stranded().unwrap_or(self.since).elapsed()
     }
 
     /// Forwards nothing from now on. HTLCs that wait are left to the next leader.

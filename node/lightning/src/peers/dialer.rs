@@ -2,18 +2,18 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    iter,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use bitcoin::secp256k1::PublicKey;
-use holdfast_net::Outbound;
+use holdfast_hub::Hub;
 use holdfast_proto::error::Error;
 use holdfast_store::postgres::PeerRow;
 use lightning::ln::channel_state::ChannelDetails;
 use tokio::sync::Notify;
 
-use super::{connections::Connections, peer_manager::PeerManager};
 use crate::{gossip::graph, ldk::Graph};
 
 const FIRST_RETRY: Duration = Duration::from_millis(200);
@@ -29,9 +29,8 @@ const MAX_ONCE: usize = 32;
 
 /// Keeps the node connected to the peers that it wants.
 pub struct Dialer {
-    connections: Arc<Connections<Arc<PeerManager>>>,
+    hub: Arc<Hub>,
     graph: Arc<Graph>,
-    outbound: Arc<Outbound>,
     wanted: Mutex<HashMap<PublicKey, WantedPeer>>,
     dialed_once: DialedOnce,
     look: Notify,
@@ -83,20 +82,12 @@ pub struct KnownPeer {
 }
 
 impl Dialer {
-    pub fn new(peers: Arc<PeerManager>, graph: Arc<Graph>, outbound: Arc<Outbound>) -> Self {
-        Self {
-            connections: Arc::new(Connections::new(peers)),
-            graph,
-            outbound,
-            wanted: Mutex::default(),
-            dialed_once: DialedOnce::default(),
-            look: Notify::new(),
-        }
+    pub fn new(hub: Arc<Hub>, graph: Arc<Graph>) -> Self {
+        Self { hub, graph, wanted: Mutex::default(), dialed_once: DialedOnce::default(), look: Notify::new() }
     }
 
-    /// All connections, inbound ones included.
-    pub fn connections(&self) -> &Arc<Connections<Arc<PeerManager>>> {
-        &self.connections
+    pub fn hub(&self) -> &Arc<Hub> {
+        &self.hub
     }
 
     /// Keeps the node connected to the peers that operators added, and to those with a channel.
@@ -182,7 +173,7 @@ impl Dialer {
     }
 
     pub fn is_connected(&self, node_id: &PublicKey) -> bool {
-        self.connections.peers().peer_by_node_id(node_id).is_some()
+        self.hub.is_connected(node_id)
     }
 
     /// Whether a channel with this peer may be usable soon, as far as we know.
@@ -192,35 +183,13 @@ impl Dialer {
 
     /// Connects and completes the handshake, unless the peer is connected already.
     pub async fn connect(&self, node_id: PublicKey, address: &str) -> Result<(), Error> {
-        if self.is_connected(&node_id) {
-            return Ok(());
+        let was_connected = self.is_connected(&node_id);
+        let connected = self.hub.connect(node_id, address).await;
+        connected.map_err(|why| Error::unavailable(format!("peer {node_id} at {address}: {why}")))?;
+        if !was_connected && let Some(peer) = self.lock().get_mut(&node_id) {
+            peer.last = Some(address.to_owned());
         }
-        let attempt = async {
-            let away = |why: String| Error::unavailable(format!("peer {node_id} at {address}: {why}"));
-            // Through Tor, each peer gets its own circuit.
-            let stream = self.outbound.connect(address, &node_id.to_string()).await.map_err(away)?;
-            let stream = stream.into_std().map_err(|error| away(error.to_string()))?;
-            let closed = self.connections.outbound(node_id, stream);
-            tokio::pin!(closed);
-            // The peer manager does not announce that a handshake is complete.
-            let mut look = tokio::time::interval(Duration::from_millis(2));
-            loop {
-                tokio::select! {
-                    () = &mut closed => return Err(away("the connection ended during the handshake".into())),
-                    _ = look.tick() => if self.is_connected(&node_id) {
-                        if let Some(peer) = self.lock().get_mut(&node_id) {
-                            peer.last = Some(address.to_owned());
-                        }
-                        return Ok(());
-                    },
-                }
-            }
-        };
-        // The timeout covers the connection and the handshake together.
-        match tokio::time::timeout(self.outbound.patience(address), attempt).await {
-            Ok(result) => result,
-            Err(_) => Err(Error::unavailable(format!("peer {node_id} at {address}: no answer in time"))),
-        }
+        Ok(())
     }
 
     /// Tries each address once, in the background. Anyone can cause this with a message, and can announce the
@@ -231,6 +200,8 @@ impl Dialer {
         }
         let this = self.clone();
         tokio::spawn(async move {
+            // The node may be connected without LDK knowing of it.
+            this.hub.introduce(&node_id).await;
             for address in addresses.into_iter().take(MAX_ADDRESSES) {
                 match this.connect(node_id, &address).await {
                     Ok(()) => break,
@@ -243,7 +214,9 @@ impl Dialer {
 
     /// Keeps the wanted connections up, until dropped.
     pub async fn run(self: Arc<Self>) {
+        let mut stranded = self.hub.stranded();
         loop {
+            self.hub.has_front().await;
             for (node_id, addresses) in self.due() {
                 let this = self.clone();
                 tokio::spawn(async move {
@@ -257,28 +230,29 @@ impl Dialer {
                     this.dialed(&node_id, last);
                 });
             }
-            let _ = tokio::time::timeout(LOOK, self.look.notified()).await;
+            let first = tokio::select! {
+                _ = tokio::time::timeout(LOOK, self.look.notified()) => None,
+                peer = stranded.recv() => peer.ok(),
+            };
+            // It was not their fault that these peers lost their connection, so they need not wait.
+            for node_id in first.into_iter().chain(iter::from_fn(|| stranded.try_recv().ok())) {
+                if let Some(peer) = self.lock().get_mut(&node_id) {
+                    (peer.dials, peer.next) = (0, Instant::now());
+                }
+            }
         }
     }
 
     /// The peers to dial now, and their addresses. Marks them as being dialed.
     fn due(&self) -> Vec<(PublicKey, Vec<String>)> {
         let now = Instant::now();
-        let is_due = |peer: &WantedPeer| !peer.dialing && peer.next <= now;
-        let candidates: Vec<PublicKey> =
-            self.lock().iter().filter(|(_, peer)| is_due(peer)).map(|(node_id, _)| *node_id).collect();
-        // Not under the lock: events take it while they hold the state mutex, for which the peer manager may be waiting.
-        let (there, away): (Vec<_>, Vec<_>) = candidates.into_iter().partition(|node_id| self.is_connected(node_id));
-        for node_id in there {
-            if let Some(peer) = self.lock().get_mut(&node_id) {
-                peer.is_there(now);
-            }
-        }
         let mut due = Vec::new();
-        for node_id in away {
-            if let Some(peer) = self.lock().get_mut(&node_id).filter(|peer| is_due(peer)) {
+        for (node_id, peer) in self.lock().iter_mut().filter(|(_, peer)| !peer.dialing && peer.next <= now) {
+            if self.is_connected(node_id) {
+                peer.is_there(now);
+            } else {
                 peer.dialing = true;
-                due.push(node_id);
+                due.push(*node_id);
             }
         }
         due.into_iter().map(|node_id| (node_id, self.addresses(&node_id))).collect()

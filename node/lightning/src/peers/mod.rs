@@ -1,26 +1,25 @@
-//! Connections to peers. Every message about a channel passes through the [`gate`].
+//! The node's side of the hub, which holds the connections. Every message about a channel passes through the [`gate`].
 //!
-//! Uses `commit`, `calls` and `gossip`, the network, and LDK's channel manager.
+//! Uses `commit`, `calls` and `gossip`, the hub, and LDK's channel manager.
 
-pub mod admission;
-pub mod connections;
 pub mod dialer;
+pub mod fronts;
 pub mod gate;
+pub mod handlers;
 pub mod onion_limiter;
-pub mod peer_manager;
 pub mod storage;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_hub::Hub;
 use holdfast_proto::{
     error::Error,
     node::{count, v1},
 };
 use holdfast_store::Effect;
-use tokio::task::block_in_place;
 
-use self::{dialer::Dialer, peer_manager::PeerManager, storage::PeerStorage};
+use self::{dialer::Dialer, storage::PeerStorage};
 use crate::{
     calls::{Calls, parse},
     ldk::ChannelManager,
@@ -30,7 +29,7 @@ use crate::{
 pub struct Peers {
     pub(crate) calls: Arc<Calls>,
     pub(crate) manager: Arc<ChannelManager>,
-    pub(crate) peer_manager: Arc<PeerManager>,
+    pub(crate) hub: Arc<Hub>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) storage: Arc<PeerStorage>,
 }
@@ -56,7 +55,7 @@ impl Peers {
         let has_channel = !self.manager.list_channels_with_counterparty(&node_id).is_empty();
         self.dialer.remove(&node_id, has_channel);
         self.calls.queue().effect(Effect::PeerRemoved { node_id: node_id.serialize() });
-        block_in_place(|| self.peer_manager.disconnect_by_node_id(node_id));
+        self.hub.disconnect(&node_id);
         self.calls.committed().await?;
         Ok(v1::DisconnectPeerResponse {})
     }
@@ -69,13 +68,14 @@ impl Peers {
             peer.address = known.address.unwrap_or_default();
             peer.persistent = known.persistent;
         }
-        for connected in self.peer_manager.list_peers() {
-            let peer = peers.entry(connected.counterparty_node_id).or_default();
+        for connected in self.hub.peers() {
+            let peer = peers.entry(connected.node_id).or_default();
             peer.connected = true;
-            peer.inbound = connected.is_inbound_connection;
-            peer.holds_backup = self.storage.is_held_by(&connected.counterparty_node_id);
+            peer.inbound = connected.inbound;
+            peer.front = connected.front;
+            peer.holds_backup = self.storage.is_held_by(&connected.node_id);
             if peer.address.is_empty() {
-                peer.address = connected.socket_address.map(|address| address.to_string()).unwrap_or_default();
+                peer.address = connected.address;
             }
         }
         for (node_id, peer) in &mut peers {

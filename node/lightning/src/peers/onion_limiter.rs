@@ -4,18 +4,12 @@
 
 use std::{
     collections::HashMap,
-    ops::Deref,
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use bitcoin::secp256k1::PublicKey;
-use lightning::{
-    ln::msgs::{BaseMessageHandler, Init, MessageSendEvent, OnionMessage, OnionMessageHandler},
-    types::features::{InitFeatures, NodeFeatures},
-};
-
-use crate::token_bucket::{Bucket, Rate};
+use holdfast_ops::token_bucket::{Bucket, Rate};
 
 /// For one peer: five a second. Paying an offer takes one or two messages.
 const OF_PEER: Rate = Rate { at_once: 20, within: Duration::from_secs(4) };
@@ -25,10 +19,8 @@ const OF_STRANGERS: Rate = Rate { at_once: 100, within: Duration::from_secs(2) }
 /// The shortest time between two log lines about dropped messages.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Passes messages on to LDK's messenger, up to the limits.
-pub struct OnionLimiter<M, C> {
-    messenger: M,
-    has_channel: C,
+#[derive(Default)]
+pub struct OnionLimiter {
     taken: Mutex<Taken>,
 }
 
@@ -64,20 +56,17 @@ impl Taken {
     }
 }
 
-impl<M: Deref, C> OnionLimiter<M, C>
-where
-    M::Target: OnionMessageHandler,
-    C: Fn(&PublicKey) -> bool,
-{
-    /// `has_channel` says whether there is a channel with a peer.
-    pub fn new(messenger: M, has_channel: C) -> Self {
-        Self { messenger, has_channel, taken: Mutex::default() }
+impl OnionLimiter {
+    /// Call this when a peer disconnects.
+    pub fn forget(&self, peer: &PublicKey) {
+        self.taken().peers.remove(peer);
     }
 
-    fn may_open(&self, peer: PublicKey) -> bool {
+    /// Counts a message of `peer`. Returns false if it exceeds a limit.
+    pub fn may_open(&self, peer: PublicKey, has_channel: impl FnOnce() -> bool) -> bool {
         let now = Instant::now();
         // Looking for a channel takes the manager's locks, so it comes second, and outside our own lock.
-        if self.taken().of_peer(peer, now) && ((self.has_channel)(&peer) || self.taken().of_stranger(now)) {
+        if self.taken().of_peer(peer, now) && (has_channel() || self.taken().of_stranger(now)) {
             return true;
         }
         if let Some(dropped) = self.taken().dropped(now) {
@@ -92,59 +81,9 @@ where
     }
 }
 
-impl<M: Deref, C> OnionMessageHandler for OnionLimiter<M, C>
-where
-    M::Target: OnionMessageHandler,
-    C: Fn(&PublicKey) -> bool,
-{
-    fn handle_onion_message(&self, peer: PublicKey, msg: &OnionMessage) {
-        if self.may_open(peer) {
-            self.messenger.handle_onion_message(peer, msg);
-        }
-    }
-
-    fn next_onion_message_for_peer(&self, peer: PublicKey) -> Option<OnionMessage> {
-        self.messenger.next_onion_message_for_peer(peer)
-    }
-
-    fn timer_tick_occurred(&self) {
-        self.messenger.timer_tick_occurred();
-    }
-}
-
-impl<M: Deref, C> BaseMessageHandler for OnionLimiter<M, C>
-where
-    M::Target: OnionMessageHandler,
-    C: Fn(&PublicKey) -> bool,
-{
-    fn get_and_clear_pending_msg_events(&self) -> Vec<MessageSendEvent> {
-        self.messenger.get_and_clear_pending_msg_events()
-    }
-
-    fn peer_disconnected(&self, peer: PublicKey) {
-        self.taken().peers.remove(&peer);
-        self.messenger.peer_disconnected(peer);
-    }
-
-    fn provided_node_features(&self) -> NodeFeatures {
-        self.messenger.provided_node_features()
-    }
-
-    fn provided_init_features(&self, peer: PublicKey) -> InitFeatures {
-        self.messenger.provided_init_features(peer)
-    }
-
-    fn peer_connected(&self, peer: PublicKey, init: &Init, inbound: bool) -> Result<(), ()> {
-        self.messenger.peer_connected(peer, init, inbound)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
     use bitcoin::secp256k1::{Secp256k1, SecretKey};
-    use lightning::onion_message::packet::Packet;
 
     use super::*;
 
@@ -152,55 +91,13 @@ mod tests {
         PublicKey::from_secret_key(&Secp256k1::signing_only(), &SecretKey::from_slice(&[n; 32]).unwrap())
     }
 
-    /// Counts the messages that reach it.
-    #[derive(Default)]
-    struct Messenger(AtomicUsize);
-
-    impl OnionMessageHandler for Messenger {
-        fn handle_onion_message(&self, _: PublicKey, _: &OnionMessage) {
-            self.0.fetch_add(1, Ordering::SeqCst);
-        }
-        fn next_onion_message_for_peer(&self, _: PublicKey) -> Option<OnionMessage> {
-            None
-        }
-        fn timer_tick_occurred(&self) {}
-    }
-
-    impl BaseMessageHandler for Messenger {
-        fn get_and_clear_pending_msg_events(&self) -> Vec<MessageSendEvent> {
-            Vec::new()
-        }
-        fn peer_disconnected(&self, _: PublicKey) {}
-        fn provided_node_features(&self) -> NodeFeatures {
-            NodeFeatures::empty()
-        }
-        fn provided_init_features(&self, _: PublicKey) -> InitFeatures {
-            InitFeatures::empty()
-        }
-        fn peer_connected(&self, _: PublicKey, _: &Init, _: bool) -> Result<(), ()> {
-            Ok(())
-        }
-    }
-
     #[test]
     fn few_messages_of_a_flood_from_one_peer_are_opened() {
-        let messenger = Messenger::default();
-        let limiter = OnionLimiter::new(&messenger, |_: &PublicKey| false);
-        let message = OnionMessage {
-            blinding_point: peer(9),
-            onion_routing_packet: Packet { version: 0, public_key: peer(9), hop_data: vec![0; 1300], hmac: [0; 32] },
-        };
-        let sender = peer(1);
-        for _ in 0..OF_PEER.at_once {
-            limiter.handle_onion_message(sender, &message);
-        }
-        assert_eq!(messenger.0.load(Ordering::SeqCst), OF_PEER.at_once as usize);
-        for _ in 0..10_000 {
-            limiter.handle_onion_message(sender, &message);
-        }
-        let opened = messenger.0.load(Ordering::SeqCst);
+        let (limiter, sender) = (OnionLimiter::default(), peer(1));
+        assert!((0..OF_PEER.at_once).all(|_| limiter.may_open(sender, || false)));
+        let opened = (0..10_000).filter(|_| limiter.may_open(sender, || false)).count();
         assert!(opened < 1000, "{opened}");
-        limiter.peer_disconnected(sender);
+        limiter.forget(&sender);
         assert!(limiter.taken.lock().unwrap().peers.is_empty());
     }
 

@@ -8,12 +8,17 @@ use std::sync::Arc;
 
 use lightning::events::{Event, EventHandler, ReplayEvent};
 
-use crate::{channels::events::ChannelEvents, payments::events::PaymentEvents, peers::dialer::Dialer};
+use crate::{
+    channels::events::ChannelEvents,
+    payments::events::PaymentEvents,
+    peers::{dialer::Dialer, handlers::OnionMessenger},
+};
 
 pub struct Events {
     pub channels: ChannelEvents,
     pub payments: PaymentEvents,
     pub dialer: Arc<Dialer>,
+    pub onion_messenger: Arc<OnionMessenger>,
 }
 
 impl EventHandler for Events {
@@ -44,6 +49,17 @@ impl EventHandler for Events {
                 let addresses = addresses.iter().map(|address| address.to_string()).collect();
                 self.dialer.dial_in_background(node_id, addresses);
             }
+            // LDK does not know the next hop, but it may be connected all the same.
+            Event::OnionMessageIntercepted { peer_node_id, message } => {
+                let (hub, messenger) = (self.dialer.hub().clone(), self.onion_messenger.clone());
+                tokio::spawn(async move {
+                    if hub.introduce(&peer_node_id).await {
+                        // Onion messages may get lost.
+                        let _ = messenger.forward_onion_message(message, &peer_node_id);
+                    }
+                });
+            }
+            Event::OnionMessagePeerConnected { .. } => {}
 
             // The features behind these are off, so they do not occur.
             Event::ProbeSuccessful { .. }
@@ -51,8 +67,6 @@ impl EventHandler for Events {
             | Event::SplicePending { .. }
             | Event::SpliceFailed { .. }
             | Event::FundingTransactionReadyForSigning { .. }
-            | Event::OnionMessageIntercepted { .. }
-            | Event::OnionMessagePeerConnected { .. }
             | Event::PersistStaticInvoice { .. }
             | Event::StaticInvoiceRequested { .. } => tracing::debug!(?event, "ignored an event"),
         }

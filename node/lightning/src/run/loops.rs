@@ -8,8 +8,13 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use holdfast_net::{Outbound, fetch::Source};
-use lightning::{events::EventsProvider, ln::msgs::OnionMessageHandler, routing::scoring::ScoreUpdate};
+use lightning::{
+    events::EventsProvider,
+    ln::msgs::{ChannelMessageHandler, OnionMessageHandler},
+    routing::scoring::ScoreUpdate,
+};
 use tokio::{
     sync::Notify,
     task::{JoinSet, block_in_place},
@@ -25,11 +30,11 @@ use crate::{
     channels::backup::returned::ReturnedBackups,
     clock::since_epoch,
     commit::revocations,
-    gossip::{cache::Saver, graph, rapid_sync},
+    gossip::{announcement::Announcer, cache::Saver, rapid_sync},
     ldk::{Graph, Scorer},
     logger::TracingLogger,
     onchain::deposits,
-    peers::peer_manager::OnionMessenger,
+    peers::handlers::OnionMessenger,
 };
 
 /// The loops of a node.
@@ -39,6 +44,9 @@ pub struct Background {
     pub(crate) onion_messenger: Arc<OnionMessenger>,
     pub(crate) scorer: Arc<Mutex<Scorer>>,
     pub(crate) saver: Saver,
+    pub(crate) announcer: Announcer,
+    /// Checks gossip, and adds it to the graph.
+    pub(crate) take_gossip: BoxFuture<'static, ()>,
     /// Notified when a commit has released messages.
     pub(crate) process_messages: Arc<Notify>,
     pub(crate) returned_backups: ReturnedBackups,
@@ -52,7 +60,7 @@ impl Background {
     /// Starts each loop as a task. Dropping the set ends them all.
     pub fn start(self) -> JoinSet<()> {
         let Self { node, events, onion_messenger, scorer, saver, process_messages, .. } = self;
-        let Self { returned_backups, chain, synced, rapid_sync, .. } = self;
+        let Self { returned_backups, chain, synced, rapid_sync, announcer, take_gossip, .. } = self;
         let (network, graph, queue) = (synced.network, node.routes.graph.clone(), chain.queue.clone());
         let recovery_outbox = chain.outbox.clone();
         node.payments.holds.saw_block(synced.tip.header.time);
@@ -64,7 +72,7 @@ impl Background {
         tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
         tasks.spawn(chain::follow(chain, synced));
         tasks.spawn(tick_manager(node.clone()));
-        tasks.spawn(tick_peers(node.clone(), onion_messenger));
+        tasks.spawn(tick_onion_messages(node.clone(), onion_messenger));
         tasks.spawn(node.payments.clone().cancel_overdue());
         tasks.spawn(node.payments.ended.clone().tell(node.keys.clone()));
         tasks.spawn(tick_claims(node.clone()));
@@ -73,7 +81,8 @@ impl Background {
             tasks.spawn(rapid_sync::keep(source, outbound, network, graph.clone(), Arc::new(TracingLogger)));
         }
         tasks.spawn(keep_gossip(graph, scorer, saver));
-        tasks.spawn(announce(node.clone()));
+        tasks.spawn(take_gossip);
+        tasks.spawn(announcer.run());
         tasks.spawn(node.dialer().clone().run());
         tasks.spawn(node.recoveries.clone().keep(recovery_outbox));
         tasks.spawn(returned_backups.run());
@@ -97,7 +106,7 @@ async fn handle_events(node: Arc<LightningNode>, events: Arc<Events>, onion_mess
                 // A failed forward and an incoming payment are events.
                 queue.with_state(|| node.manager.process_pending_events(&*events));
             }
-            followed.in_scope(|| node.peers.peer_manager.process_events());
+            followed.in_scope(|| node.hub().flush());
             queue.follow_no_more(&followed);
         });
         tokio::select! {
@@ -116,7 +125,7 @@ const LOOK: Duration = Duration::from_millis(100);
 async fn send_messages(node: Arc<LightningNode>, ready: Arc<Notify>) {
     loop {
         ready.notified().await;
-        block_in_place(|| node.calls.queue().followed().in_scope(|| node.peers.peer_manager.process_events()));
+        block_in_place(|| node.calls.queue().followed().in_scope(|| node.hub().flush()));
     }
 }
 
@@ -150,14 +159,14 @@ async fn tick_manager(node: Arc<LightningNode>) {
     }
 }
 
-/// Pings peers, and disconnects those that do not answer.
-async fn tick_peers(node: Arc<LightningNode>, onion_messenger: Arc<OnionMessenger>) {
+/// Drops onion messages whose recipient has not connected, and repeats requests for invoices that got no answer.
+async fn tick_onion_messages(node: Arc<LightningNode>, onion_messenger: Arc<OnionMessenger>) {
     loop {
-        // Not an interval, which would make up for missed ticks at once: LDK disconnects who is silent from one to the next.
         sleep(Duration::from_secs(10)).await;
         block_in_place(|| {
-            node.peers.peer_manager.timer_tick_occurred();
             onion_messenger.timer_tick_occurred();
+            // LDK expects this for pings too, which only the fronts see.
+            node.manager.message_received();
         });
     }
 }
@@ -214,22 +223,5 @@ async fn keep_gossip(graph: Arc<Graph>, scorer: Arc<Mutex<Scorer>>, mut saver: S
             });
         }
         saver.save(&graph, &scorer).await;
-    }
-}
-
-/// Announces the node when the graph has its first channel, again a minute later for nodes that hear of the channel late, and
-/// then every hour.
-async fn announce(node: Arc<LightningNode>) {
-    const SOON: Duration = Duration::from_secs(60);
-    const AGAIN: Duration = Duration::from_secs(3600);
-    let mut look = tokio::time::interval(Duration::from_secs(5));
-    let (mut next, mut pause) = (Instant::now(), SOON);
-    loop {
-        look.tick().await;
-        // Nodes ignore the announcement of a node without a public channel.
-        if Instant::now() >= next && graph::knows(&node.routes.graph.read_only(), &node.node_id()) {
-            node.announce();
-            next = Instant::now() + std::mem::replace(&mut pause, AGAIN);
-        }
     }
 }

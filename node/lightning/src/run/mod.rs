@@ -15,28 +15,30 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_hub::Hub;
 use holdfast_proto::{
     error::Error,
     node::{count, v1},
 };
 use holdfast_signer_client::RemoteKeys;
 use holdfast_store::KvKey;
-use lightning::ln::{channel_state::ChannelDetails, msgs::SocketAddress};
+use lightning::ln::channel_state::ChannelDetails;
 use tokio::task::block_in_place;
 
 use super::{
     calls::Calls,
     channels::{Channels, recovery::keeper::Recoveries},
-    gossip::{graph, routes::Routes},
+    gossip::{announcement::Announcement, graph, routes::Routes},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     onchain::Onchain,
     payments::Payments,
-    peers::{Peers, dialer::Dialer},
+    peers::{Peers, dialer::Dialer, fronts::Fronts},
 };
 
 /// A leader's node. Each of its public parts handles the operators' calls for one subject.
 pub struct LightningNode {
     pub channels: Arc<Channels>,
+    pub fronts: Fronts,
     pub onchain: Arc<Onchain>,
     pub payments: Arc<Payments>,
     pub peers: Peers,
@@ -53,13 +55,6 @@ pub struct LightningNode {
 /// The key of the signers' newest mark.
 const MARK: (&str, &str) = ("signer", "mark");
 
-/// What the node announces about itself.
-pub struct Announcement {
-    pub alias: [u8; 32],
-    pub color: [u8; 3],
-    pub addresses: Vec<SocketAddress>,
-}
-
 impl LightningNode {
     pub fn node_id(&self) -> PublicKey {
         self.keys.node_id()
@@ -67,6 +62,10 @@ impl LightningNode {
 
     pub fn dialer(&self) -> &Arc<Dialer> {
         &self.peers.dialer
+    }
+
+    pub fn hub(&self) -> &Arc<Hub> {
+        &self.peers.hub
     }
 
     pub fn channel_count(&self) -> usize {
@@ -80,7 +79,7 @@ impl LightningNode {
         info.node_id = self.node_id().to_string();
         info.block_height = count(tip.height);
         info.block_hash = tip.block_hash.to_string();
-        info.peer_count = count(self.peers.peer_manager.list_peers().len());
+        info.peer_count = count(self.hub().peers().len());
         info.channel_count = count(channels.len());
         info.usable_channel_count = count(channels.iter().filter(|channel| channel.is_usable).count());
         info.addresses = self.announcement.addresses.iter().map(|address| address.to_string()).collect();
@@ -107,12 +106,6 @@ impl LightningNode {
         graph::describe(&self.routes.graph.read_only(), request)
     }
 
-    /// Announces the node to its peers. They forward this only if they know a channel of ours.
-    pub(crate) fn announce(&self) {
-        let Announcement { alias, color, addresses } = &self.announcement;
-        block_in_place(|| self.peers.peer_manager.broadcast_node_announcement(*color, *alias, addresses.clone()));
-    }
-
     /// Prepares a handover: refuses orders, waits up to `patience` for HTLCs in flight, disconnects, and commits. The next
     /// leader settles what is still in flight.
     pub async fn drain(&self, patience: Duration) {
@@ -132,7 +125,7 @@ impl LightningNode {
             self.payments.forwards.stop();
             // Waits for orders that passed the check before the handover began.
             queue.with_state(|| ());
-            self.dialer().connections().close();
+            self.hub().close();
         });
         queue.committed().await;
     }

@@ -3,13 +3,14 @@
 use std::sync::{Arc, Mutex};
 
 use holdfast_chain::Outbox;
+use holdfast_hub::{Hub, HubParts};
 use holdfast_net::{Outbound, fetch::Source};
 use holdfast_store::postgres::{PeerRow, PgReader};
 use lightning::{
     ln::{channel_state::ChannelDetails, peer_handler::IgnoringMessageHandler},
     sign::NodeSigner,
 };
-use tokio::{sync::Notify, task::block_in_place};
+use tokio::{runtime::Handle, sync::Notify, task::block_in_place};
 use zeroize::Zeroize;
 
 use super::{
@@ -17,7 +18,7 @@ use super::{
     phases::Phases,
     resume::{close_lost, warn_of_broadcasts},
     shared::Shared,
-    state::{NodeState, Sources, start_time},
+    state::{NodeState, Sources},
 };
 use crate::{
     calls::{Calls, outcomes::Outcomes},
@@ -31,7 +32,12 @@ use crate::{
         unfunded::Unfunded,
     },
     commit::committer::{Committer, LdkMachine},
-    gossip::routes::Routes,
+    gossip::{
+        announcement::{Announcement, Announcer},
+        funding::FundingOutputs,
+        intake::Intake,
+        routes::Routes,
+    },
     ldk::{ChainMonitor, ChannelManager},
     metrics::NodeMetrics,
     onchain::Onchain,
@@ -42,12 +48,14 @@ use crate::{
     peers::{
         Peers,
         dialer::Dialer,
+        fronts::Fronts,
         gate::{MessageGate, close_fees::CloseFees},
-        peer_manager::{Handlers, OnionMessenger},
+        handlers::{Handlers, OnionMessenger},
+        onion_limiter::OnionLimiter,
         storage::PeerStorage,
     },
     run::{
-        Announcement, LightningNode,
+        LightningNode,
         chain::{Chain, Synced},
         events::Events,
         loops::Background,
@@ -56,7 +64,10 @@ use crate::{
 
 /// What a leader provides for its node.
 pub struct NodeParts {
+    pub term: u64,
     pub sources: Sources,
+    /// Serves the fronts. Its workers never wait for LDK.
+    pub peers_runtime: Handle,
     pub announcement: Announcement,
     pub outbound: Arc<Outbound>,
     pub rapid_sync: Option<Source>,
@@ -98,7 +109,7 @@ impl LightningNode {
         storage_key.inner.zeroize();
         let gate = MessageGate::with_hooks(manager.clone(), queue.clone(), Box::new(resume));
         let gate = gate.with_close_fees(CloseFees::new(manager.clone(), fees.clone()));
-        let onion_messenger = Arc::new(OnionMessenger::new(
+        let onion_messenger = Arc::new(OnionMessenger::new_with_offline_peer_interception(
             keys.clone(),
             keys.clone(),
             logger.clone(),
@@ -109,27 +120,43 @@ impl LightningNode {
             IgnoringMessageHandler {},
             IgnoringMessageHandler {},
         ));
+        let outputs = Arc::new(FundingOutputs::new(bitcoind.clone()));
+        let (intake, take_gossip) =
+            Intake::new(routing.graph.clone(), Box::new(move |id| Box::pin(outputs.clone().find(id))));
         let handlers = Handlers {
             manager: manager.clone(),
             gate: gate.with_storage(storage.clone()),
             onion_messenger: onion_messenger.clone(),
+            onion_limiter: OnionLimiter::default(),
             storage: storage.clone(),
-            graph: routing.graph.clone(),
-            bitcoind: bitcoind.clone(),
+            gossip: intake.clone(),
             keys: keys.clone(),
-            logger: logger.clone(),
+            chain: network.chain_hash(),
         };
-        let peer_manager = handlers.peer_manager(start_time()?);
+        let announcer = Announcer {
+            announcement: announcement.clone(),
+            features: handlers.node_features(),
+            keys: keys.clone(),
+            graph: routing.graph.clone(),
+            intake: intake.clone(),
+        };
+        let hub = Hub::new(HubParts {
+            term: parts.term,
+            node: Arc::new(handlers),
+            graph: intake,
+            secret: keys.get_receive_auth_key().0.into(),
+            runtime: parts.peers_runtime,
+        });
         if !signed_for_broadcast.is_empty() {
             // If a monitor has closed its channel, the manager learns that now and drops the channel.
-            block_in_place(|| peer_manager.process_events());
+            block_in_place(|| hub.flush());
             warn_of_broadcasts(&signed_for_broadcast, manager.list_channels().iter().map(|c| c.channel_id));
         }
         let open = manager.list_channels();
         let htlcs =
             |channel: &ChannelDetails| channel.pending_inbound_htlcs.len() + channel.pending_outbound_htlcs.len();
         close_lost(queue, &lost, open.iter().map(|channel| (channel.channel_id, htlcs(channel))));
-        let dialer = Arc::new(Dialer::new(peer_manager.clone(), routing.graph.clone(), outbound.clone()));
+        let dialer = Arc::new(Dialer::new(hub.clone(), routing.graph.clone()));
         dialer.add_all(&parts.peers, &open);
 
         let outbox = {
@@ -177,7 +204,6 @@ impl LightningNode {
         let recoveries = RecoveryParts {
             manager: manager.clone(),
             monitors: chain_monitor.clone(),
-            peer_manager: peer_manager.clone(),
             calls: calls.clone(),
             kv: kv.clone(),
             keys: keys.clone(),
@@ -240,7 +266,12 @@ impl LightningNode {
             ended: ended.clone(),
             metrics,
         };
-        let events = Arc::new(Events { channels: channel_events, payments: payment_events, dialer: dialer.clone() });
+        let events = Arc::new(Events {
+            channels: channel_events,
+            payments: payment_events,
+            dialer: dialer.clone(),
+            onion_messenger: onion_messenger.clone(),
+        });
 
         let channels = Arc::new(Channels {
             calls: calls.clone(),
@@ -286,7 +317,8 @@ impl LightningNode {
             channels,
             onchain,
             payments,
-            peers: Peers { calls: calls.clone(), manager: manager.clone(), peer_manager, dialer, storage },
+            fronts: Fronts::load(calls.clone(), kv.clone(), hub.clone(), &keys.info().revoked),
+            peers: Peers { calls: calls.clone(), manager: manager.clone(), hub, dialer, storage },
             recoveries,
             routes: Routes { manager: manager.clone(), router: routing.router, graph: routing.graph },
             calls,
@@ -302,6 +334,8 @@ impl LightningNode {
             onion_messenger,
             scorer: routing.scorer,
             saver: routing.saver,
+            announcer,
+            take_gossip,
             process_messages,
             returned_backups,
             chain: Chain {

@@ -208,6 +208,6 @@ fn channel_manager(
 }
 
 /// LDK takes the time in 32 bits.
-pub fn start_time() -> Result<u32, StartError> {
+fn start_time() -> Result<u32, StartError> {
     u32::try_from(unix_now()).map_err(|error| StartError::New(error.to_string()))
 }

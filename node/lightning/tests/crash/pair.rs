@@ -9,6 +9,7 @@ use std::{
 
 use bitcoin::{Amount, Network, OutPoint, ScriptBuf, WitnessProgram, WitnessVersion};
 use holdfast_chain::FeeEstimates;
+use holdfast_hub::{ChannelMessage, Incoming};
 use holdfast_lightning::{
     commit::{
         committer::{Committer, LdkMachine},
@@ -160,7 +161,9 @@ impl Pair {
                 let (from, to) = (&self.nodes[place], &self.nodes[1 - place]);
                 for event in from.handler.get_and_clear_pending_msg_events() {
                     for mut message in messages(event).into_iter().flat_map(|(_, all)| all) {
-                        if let (Message::ClosingSigned(offer), true) = (&mut message, self.no_ranges) {
+                        if let (Message::Sent(Incoming::Channel(ChannelMessage::ClosingSigned(offer))), true) =
+                            (&mut message, self.no_ranges)
+                        {
                             offer.fee_range = None;
                         }
                         busy = true;

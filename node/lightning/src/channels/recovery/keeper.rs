@@ -30,7 +30,7 @@ use crate::{
     calls::Calls,
     commit::kv::BufferedKv,
     ldk::{ChainMonitor, ChannelManager, Sweeper},
-    peers::{dialer::Dialer, peer_manager::PeerManager, storage},
+    peers::{dialer::Dialer, storage},
 };
 
 /// How often to look for a new block.
@@ -44,7 +44,6 @@ const SAVED_EVERY: u32 = 500;
 pub struct RecoveryParts {
     pub manager: Arc<ChannelManager>,
     pub monitors: Arc<ChainMonitor>,
-    pub peer_manager: Arc<PeerManager>,
     pub calls: Arc<Calls>,
     pub kv: Arc<BufferedKv>,
     pub keys: Arc<RemoteKeys>,

@@ -64,7 +64,7 @@ impl Recoveries {
         let manager = &self.parts.manager;
         let without_channel = begun.iter().filter(|peer| manager.list_channels_with_counterparty(peer).is_empty());
         for peer in without_channel {
-            block_in_place(|| self.parts.peer_manager.disconnect_by_node_id(*peer));
+            self.parts.dialer.hub().disconnect(peer);
         }
         self.look();
         Ok(v1::RecoverChannelsResponse { channels: answers })

@@ -45,7 +45,7 @@ use crate::commit::{
     queue::CommitQueue,
 };
 
-/// The channel manager, for the peer manager.
+/// The channel manager, for the hub.
 pub struct MessageGate<CM: Deref> {
     manager: CM,
     queue: Arc<CommitQueue>,

@@ -18,7 +18,7 @@ use lightning::{
 };
 
 use super::*;
-use crate::gossip::own_updates::tests::channel_update;
+use holdfast_wire::testing::channel_update;
 
 struct Manager {
     says: Mutex<Vec<MessageSendEvent>>,

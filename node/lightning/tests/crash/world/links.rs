@@ -1,5 +1,6 @@
 //! Connects the nodes, and delivers their messages.
 
+use holdfast_hub::{ChannelMessage, Incoming};
 use holdfast_lightning::commit::revocations;
 use lightning::ln::msgs::Init;
 
@@ -60,8 +61,12 @@ impl<K: Keys> World<K> {
         self.our_parts.log.note(|| format!("{} {} {message:?}", NAMES[ENDS[link]], if to_ours { "->" } else { "<-" }));
         match &message {
             Message::Disconnect => return self.disconnect(link),
-            Message::Error(error) => self.check_complaint(&error.channel_id, &error.data, to_ours),
-            Message::Warning(warning) => self.check_complaint(&warning.channel_id, &warning.data, to_ours),
+            Message::Sent(Incoming::Channel(ChannelMessage::ErrorMessage(error))) => {
+                self.check_complaint(&error.channel_id, &error.data, to_ours)
+            }
+            Message::Sent(Incoming::Warning(warning)) => {
+                self.check_complaint(&warning.channel_id, &warning.data, to_ours)
+            }
             _ => {}
         }
         self.note_under_way();

@@ -9,6 +9,12 @@ pub struct Rate {
     pub within: Duration,
 }
 
+impl Rate {
+    pub const fn per_second(at_once: u32) -> Self {
+        Self { at_once, within: Duration::from_secs(1) }
+    }
+}
+
 /// The remaining tokens.
 #[derive(Debug)]
 pub struct Bucket {
@@ -38,6 +44,13 @@ impl Bucket {
             self.tokens -= 1.0;
         }
         is_there
+    }
+
+    /// Takes tokens, even if they are not there yet. Returns how long it takes until they are.
+    pub fn borrow(&mut self, tokens: usize, rate: Rate, now: Instant) -> Duration {
+        self.fill(rate, now);
+        self.tokens -= tokens as f64;
+        rate.within.mul_f64(self.tokens.min(0.0).abs() / f64::from(rate.at_once.max(1)))
     }
 
     fn fill(&mut self, Rate { at_once, within }: Rate, now: Instant) {

@@ -1,0 +1,98 @@
+//! Reads a peer's messages: answers pings, sorts out gossip, and queues the rest for the leader.
+//!
+//! A peer that sends too much is not disconnected. We only read more slowly, and TCP slows the peer down.
+
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
+
+use holdfast_ops::token_bucket::{Bucket, Rate};
+use holdfast_wire::{
+    bolt8::{MAX_MESSAGE, Reader},
+    gossip::Gossip,
+    message::{decode, encode, kind},
+};
+use lightning::{
+    ln::msgs::{Ping, Pong},
+    routing::gossip::NodeId,
+};
+use tokio::{task::yield_now, time::sleep};
+
+use super::state::State;
+use crate::shared::Shared;
+
+struct Limits {
+    /// Each message costs one token, and one more for each KiB of it and of its pong.
+    rate: Rate,
+    /// How many bytes may wait for the leader.
+    backlog: usize,
+}
+
+const OF_STRANGER: Limits = Limits { rate: Rate { at_once: 200, within: Duration::from_secs(10) }, backlog: 16 << 10 };
+/// Enough to receive the whole graph in seconds, and to go on answering pings while the leader waits for the signer.
+const OF_KNOWN_PEER: Limits = Limits { rate: Rate::per_second(20_000), backlog: 1 << 20 };
+
+/// Returns when the peer is gone, or has sent nonsense.
+pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<()> {
+    let peer = NodeId::from_slice(&state.peer.node_id).ok()?;
+    let mut bucket = Bucket::full(OF_KNOWN_PEER.rate, Instant::now());
+    loop {
+        let message = reader.read().await.ok()?;
+        state.heard.store(true, Relaxed);
+        let limits = if state.is_stranger() { OF_STRANGER } else { OF_KNOWN_PEER };
+        let mut bytes = message.len();
+        match kind::of(&message)? {
+            kind::PING => bytes += answer(state, &decode(&message)?).await,
+            kind::PONG | kind::REPLY_CHANNEL_RANGE | kind::REPLY_SHORT_CHANNEL_IDS_END => {}
+            kind::GOSSIP_TIMESTAMP_FILTER | kind::QUERY_CHANNEL_RANGE | kind::QUERY_SHORT_CHANNEL_IDS => {
+                state.queries.below(MAX_MESSAGE).await;
+                state.queries.push([message]);
+            }
+            kind::CHANNEL_ANNOUNCEMENT | kind::NODE_ANNOUNCEMENT | kind::CHANNEL_UPDATE => {
+                match Gossip::decode(&message) {
+                    // LDK needs it for the route hints in our invoices.
+                    Some(Gossip::Policy(policy))
+                        if state.bound.load(Relaxed) && shared.graph.may_be_ours(&policy, &peer) =>
+                    {
+                        shared.graph.offer(&Gossip::Policy(policy), state.is_stranger());
+                        relay(shared, state, message, &limits).await;
+                    }
+                    Some(gossip) => shared.graph.offer(&gossip, state.is_stranger()),
+                    None => {}
+                }
+                // Checking signatures takes long.
+                yield_now().await;
+            }
+            _ => relay(shared, state, message, &limits).await,
+        }
+        pause(bucket.borrow(1 + bytes / 1024, limits.rate, Instant::now())).await;
+    }
+}
+
+/// Returns the size of the pong.
+async fn answer(state: &State, ping: &Ping) -> usize {
+    let pong = encode(&Pong { byteslen: ping.ponglen.min(u16::MAX - 1) });
+    let bytes = pong.len();
+    // A ping that asks for more wants no answer.
+    if bytes <= MAX_MESSAGE {
+        state.to_peer.below(2 * MAX_MESSAGE).await;
+        state.to_peer.push([pong]);
+    }
+    bytes
+}
+
+async fn relay(shared: &Shared, state: &State, message: Vec<u8>, limits: &Limits) {
+    if state.is_stranger() {
+        pause(shared.strangers_turn()).await;
+    }
+    state.to_leader.below(limits.backlog).await;
+    state.to_leader.push([message]);
+}
+
+async fn pause(time: Duration) {
+    // Even an empty sleep takes until the timer's next millisecond.
+    if !time.is_zero() {
+        sleep(time).await;
+    }
+}

@@ -1,0 +1,15 @@
+//! The front's copy of the network graph. Fronts filter, and the leader decides.
+//!
+//! New gossip from peers waits in [`offers`] for the leader, which checks it against the chain. Only what the leader has
+//! accepted enters the [`store`]. Each peer has a [`feed`] that reads from there, at the pace of its [`subscription`].
+
+mod feed;
+mod graph;
+mod offers;
+mod store;
+mod subscription;
+#[cfg(test)]
+mod tests;
+
+pub use graph::Graph;
+pub use subscription::Subscription;

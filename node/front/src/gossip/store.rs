@@ -1,0 +1,141 @@
+//! Signed gossip messages, as bytes, in the order in which they came. No IO, no clock.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    ops::Range,
+    sync::Arc,
+};
+
+use holdfast_wire::gossip::{Gossip, Subject};
+use lightning::routing::gossip::NodeId;
+
+#[derive(Default)]
+pub struct Store {
+    /// By position. A peer that reads it from any position to the end misses nothing newer.
+    log: BTreeMap<u64, Entry>,
+    positions: HashMap<Subject, u64>,
+    channels: BTreeMap<u64, [NodeId; 2]>,
+    end: u64,
+}
+
+pub struct Entry {
+    pub bytes: Arc<[u8]>,
+    /// For a channel, that of its newest policy. A channel without a policy is not passed on (BOLT 7).
+    pub timestamp: Option<u32>,
+    /// Whether it is about our node or one of its channels.
+    pub is_ours: bool,
+    /// Whether the current leader has sent it.
+    confirmed: bool,
+}
+
+impl Store {
+    /// Adds a message that the leader has accepted, unless the store has a newer one.
+    pub fn insert(&mut self, gossip: &Gossip, bytes: &[u8], us: &NodeId) {
+        let subject = gossip.subject();
+        if !self.is_new(gossip) {
+            if let Some(entry) = self.get_mut(subject) {
+                entry.confirmed |= gossip.timestamp().is_none_or(|timestamp| entry.timestamp == Some(timestamp));
+            }
+            return;
+        }
+        match (gossip, subject) {
+            (Gossip::Channel(announcement), Subject::Channel(channel)) => {
+                // After a reorganisation, another channel can have the same id.
+                self.remove_channel(channel);
+                self.channels.insert(channel, [announcement.contents.node_id_1, announcement.contents.node_id_2]);
+            }
+            (_, Subject::Policy(channel, _)) => {
+                let Some(announcement) = self.get_mut(Subject::Channel(channel)) else { return };
+                let was_skipped = announcement.timestamp.is_none();
+                announcement.timestamp = announcement.timestamp.max(gossip.timestamp());
+                if was_skipped && let Some(announcement) = self.remove(Subject::Channel(channel)) {
+                    self.append(Subject::Channel(channel), announcement);
+                }
+            }
+            _ => {}
+        }
+        let is_ours = subject == Subject::Node(*us) || self.nodes(subject).is_some_and(|nodes| nodes.contains(us));
+        self.remove(subject);
+        self.append(subject, Entry { bytes: bytes.into(), timestamp: gossip.timestamp(), is_ours, confirmed: true });
+    }
+
+    pub fn is_new(&self, gossip: &Gossip) -> bool {
+        match gossip {
+            Gossip::Channel(new) => {
+                self.nodes(gossip.subject()) != Some([new.contents.node_id_1, new.contents.node_id_2])
+            }
+            _ => self.get(gossip.subject()).is_none_or(|entry| entry.timestamp < gossip.timestamp()),
+        }
+    }
+
+    pub fn get(&self, subject: Subject) -> Option<&Entry> {
+        self.log.get(self.positions.get(&subject)?)
+    }
+
+    /// The two nodes of the subject's channel.
+    pub fn nodes(&self, subject: Subject) -> Option<[NodeId; 2]> {
+        self.channels.get(&subject.channel()?).copied()
+    }
+
+    /// The channels with an id in this range that have a policy, in ascending order.
+    pub fn channels(&self, ids: Range<u64>) -> impl Iterator<Item = u64> {
+        let has_policy = |id: &u64| self.get(Subject::Channel(*id)).is_some_and(|entry| entry.timestamp.is_some());
+        self.channels.range(ids).map(|(id, _)| *id).filter(has_policy)
+    }
+
+    pub fn since(&self, position: u64) -> impl Iterator<Item = (&u64, &Entry)> {
+        self.log.range(position..)
+    }
+
+    /// The position of the next message.
+    pub fn end(&self) -> u64 {
+        self.end
+    }
+
+    pub fn len(&self) -> usize {
+        self.log.len()
+    }
+
+    /// Call this before a leader sends its graph.
+    pub fn unconfirm(&mut self) {
+        self.log.values_mut().for_each(|entry| entry.confirmed = false);
+    }
+
+    /// The messages that the leader has not sent since.
+    pub fn unconfirmed(&self) -> impl Iterator<Item = &Arc<[u8]>> {
+        self.log.values().filter(|entry| !entry.confirmed).map(|entry| &entry.bytes)
+    }
+
+    /// Forgets channels whose newest policy is older than `oldest`, and nodes without a channel.
+    pub fn prune(&mut self, oldest: u32) {
+        let is_stale = |entry: &Entry| entry.timestamp.map_or(!entry.confirmed, |newest| newest < oldest);
+        let stale = self.channels.keys().copied().filter(|id| self.get(Subject::Channel(*id)).is_some_and(is_stale));
+        stale.collect::<Vec<_>>().into_iter().for_each(|channel| self.remove_channel(channel));
+        let connected: HashSet<_> = self.channels.values().flatten().collect();
+        let is_alone = |subject: &Subject| matches!(subject, Subject::Node(node) if !connected.contains(node));
+        for (_, position) in self.positions.extract_if(|subject, _| is_alone(subject)) {
+            self.log.remove(&position);
+        }
+    }
+
+    fn get_mut(&mut self, subject: Subject) -> Option<&mut Entry> {
+        self.log.get_mut(self.positions.get(&subject)?)
+    }
+
+    fn append(&mut self, subject: Subject, entry: Entry) {
+        self.positions.insert(subject, self.end);
+        self.log.insert(self.end, entry);
+        self.end += 1;
+    }
+
+    fn remove(&mut self, subject: Subject) -> Option<Entry> {
+        self.log.remove(&self.positions.remove(&subject)?)
+    }
+
+    fn remove_channel(&mut self, channel: u64) {
+        self.channels.remove(&channel);
+        for subject in Subject::of_channel(channel) {
+            self.remove(subject);
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Health checks and metrics over plain HTTP, for the load balancer and for monitoring.
+
+use std::{io, time::UNIX_EPOCH};
+
+use axum::{
+    Router,
+    http::{StatusCode, header},
+    routing::get,
+};
+use holdfast_proto::tls::Credentials;
+use prometheus_client::{encoding::text::encode, metrics::gauge::ConstGauge, registry::Registry};
+use tokio::net::TcpListener;
+
+use crate::front::Front;
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Serves `/livez`, `/readyz` and `/metrics`, until dropped.
+pub async fn serve_health(listener: TcpListener, front: Front, credentials: Credentials) -> io::Result<()> {
+    let asked = front.clone();
+    let readyz = async move || match asked.readiness() {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+    };
+    let router = Router::new()
+        .route("/livez", get(async || "ok\n"))
+        .route("/readyz", get(readyz))
+        .route("/metrics", get(async move || ([(header::CONTENT_TYPE, OPEN_METRICS)], metrics(&front, &credentials))));
+    axum::serve(listener, router).await
+}
+
+fn metrics(front: &Front, credentials: &Credentials) -> String {
+    let mut registry = Registry::with_prefix("holdfast_front");
+    front.register(&mut registry);
+    let expires = credentials.expires().duration_since(UNIX_EPOCH).unwrap_or_default();
+    for (name, help, value) in [
+        ("ready", "1 if the load balancer should send peers here", front.readiness().is_ok().into()),
+        ("term", "The term of the leader that this front follows, or 0", front.term().unwrap_or(0)),
+        ("certificate_expiry_timestamp_seconds", "When the first of its certificates expires", expires.as_secs()),
+    ] {
+        registry.register(name, help, ConstGauge::new(value.cast_signed()));
+    }
+    let mut page = String::new();
+    // Writing to a string cannot fail.
+    let _ = encode(&mut page, &registry);
+    page
+}

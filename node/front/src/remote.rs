@@ -1,0 +1,81 @@
+//! The link to a replica on another machine: gRPC over mutual TLS.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use holdfast_net::HostPort;
+use holdfast_ops::outage::Outage;
+use holdfast_proto::{
+    front::v1::{self, hub_client::HubClient},
+    identity::Role,
+    tls::{self, ConnectError, Credentials},
+};
+use holdfast_wire::link::{CALL_WINDOW, CONNECTION_WINDOW, Call, Link, MAX_CALL_MESSAGE, Timeout, pump};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Response, Status, Streaming, transport::Channel};
+
+pub struct Remote {
+    replica: HostPort,
+    credentials: Credentials,
+    timeout: Timeout,
+    client: Mutex<Option<HubClient<Channel>>>,
+    outage: Arc<Outage>,
+}
+
+impl Remote {
+    /// Does not connect yet.
+    pub fn new(replica: HostPort, credentials: Credentials, timeout: Timeout) -> Self {
+        Self { replica, credentials, timeout, client: Mutex::default(), outage: Arc::default() }
+    }
+
+    fn connect(&self) -> HubClient<Channel> {
+        let channel = tls::connect_lazy_with(self.replica.as_str(), &self.credentials, Role::Replica, |http2| {
+            (http2.http2_keep_alive_interval(self.timeout.ping_after()))
+                .keep_alive_timeout(self.timeout.answer_within())
+                .initial_stream_window_size(CALL_WINDOW)
+                .initial_connection_window_size(CONNECTION_WINDOW)
+        });
+        HubClient::new(channel).max_decoding_message_size(MAX_CALL_MESSAGE)
+    }
+
+    fn call<Q, A, F>(&self, open: impl FnOnce(HubClient<Channel>, ReceiverStream<Q>) -> F) -> Call<Q, A>
+    where
+        A: Send + 'static,
+        F: Future<Output = Result<Response<Streaming<A>>, Status>> + Send + 'static,
+    {
+        let (ours, Call { sender, receiver }) = Call::pair();
+        let client =
+            self.client.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| self.connect()).clone();
+        let opening = Box::pin(open(client, receiver.into()));
+        let (replica, outage) = (self.replica.clone(), self.outage.clone());
+        tokio::spawn(async move {
+            match opening.await {
+                Ok(response) => {
+                    outage.over();
+                    pump(response.into_inner(), sender).await;
+                }
+                Err(status) if outage.failed() => {
+                    let why = ConnectError::in_chain(&status).map_or(status.message().into(), |e| e.why.to_string());
+                    tracing::warn!(%replica, why, "cannot reach a replica; trying again");
+                }
+                Err(_) => {}
+            }
+        });
+        ours
+    }
+}
+
+impl Link for Remote {
+    fn follow(&self) -> Call<v1::FollowRequest, v1::FollowResponse> {
+        // On a new connection, so that this call does not wait behind those that are still failing on the old one.
+        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.call(|mut hub, requests| async move { hub.follow(requests).await })
+    }
+
+    fn relay(&self) -> Call<v1::RelayRequest, v1::RelayResponse> {
+        self.call(|mut hub, requests| async move { hub.relay(requests).await })
+    }
+
+    fn gossip(&self) -> Call<v1::Messages, v1::GossipResponse> {
+        self.call(|mut hub, requests| async move { hub.gossip(requests).await })
+    }
+}

@@ -1,0 +1,210 @@
+//! The fronts that follow this leader, and those that must not.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use bitcoin::secp256k1::PublicKey;
+use holdfast_proto::front::v1::{self, follow_response::Kind};
+use holdfast_wire::{
+    bolt8::{Initiator, Keypair},
+    link::Call,
+};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::connection::PeerInfo;
+
+/// How many connections one front may relay.
+pub const MAX_CONNECTIONS: u32 = 25_000;
+/// How many ECDHs one front may ask of the signer at a time, for peers that have not proved anything yet.
+const INBOUND_ECDHS: usize = 4;
+/// The same for peers that we have dialed.
+const OUTBOUND_ECDHS: usize = 8;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FrontInfo {
+    pub name: String,
+    pub state: FrontState,
+    pub peers: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FrontState {
+    Connected,
+    Draining,
+    Cut,
+}
+
+#[derive(Default)]
+pub struct Fronts {
+    state: watch::Sender<State>,
+    /// Cancelled at a handover.
+    pub closed: CancellationToken,
+    /// How many fronts have left without draining first.
+    pub lost: AtomicU64,
+}
+
+#[derive(Default)]
+struct State {
+    following: BTreeMap<String, Arc<Front>>,
+    cut: BTreeSet<String>,
+}
+
+impl Fronts {
+    /// Serves a front's `Follow` call. The front counts as connected for as long as that lasts.
+    pub async fn lead(&self, name: &str, leading: v1::Leading, mut call: Call<v1::FollowResponse, v1::FollowRequest>) {
+        let (orders, mut dials) = mpsc::channel(64);
+        let front = Arc::new(Front::new(name, orders, self.closed.child_token()));
+        if let Err(why) = self.admit(&front) {
+            call.send(Kind::Refused(why)).await;
+            return;
+        }
+        tracing::info!(front = name, "a front follows");
+        let serve = async {
+            call.send(Kind::Leading(leading)).await?;
+            loop {
+                tokio::select! {
+                    request = call.receive() => front.draining.store(request?.draining, Relaxed),
+                    dial = dials.recv() => call.send(Kind::Dial(dial?)).await?,
+                }
+            }
+        };
+        let left: Option<Option<()>> = front.ended.run_until_cancelled(serve).await;
+        front.ended.cancel();
+        self.state.send_modify(|state| drop(state.following.remove(name)));
+        if left.is_some() && !front.draining.load(Relaxed) {
+            self.lost.fetch_add(1, Relaxed);
+            tracing::warn!(front = name, "lost a front: dialing its peers through the others");
+        } else {
+            tracing::info!(front = name, "a front has left");
+        }
+    }
+
+    pub fn get(&self, name: &str) -> Option<Arc<Front>> {
+        self.state.borrow().following.get(name).filter(|front| !front.ended.is_cancelled()).cloned()
+    }
+
+    /// Waits for a front that can dial. Chooses at random, so that a front without a route cannot keep a peer away.
+    pub async fn any(&self) -> Arc<Front> {
+        let mut state = self.state.subscribe();
+        loop {
+            let can_dial = |front: &&Arc<Front>| !front.ended.is_cancelled() && !front.draining.load(Relaxed);
+            let able: Vec<_> = state.borrow_and_update().following.values().filter(can_dial).cloned().collect();
+            if let Some(front) = fastrand::choice(able) {
+                return front;
+            }
+            // Cannot fail, because we own the sender.
+            let _ = state.changed().await;
+        }
+    }
+
+    /// Refuses exactly these fronts from now on, and ends their connections.
+    pub fn cut(&self, names: BTreeSet<String>) {
+        self.state.send_modify(|state| {
+            names.iter().filter_map(|name| state.following.get(name)).for_each(|front| front.ended.cancel());
+            state.cut = names;
+        });
+    }
+
+    /// Sorted by name.
+    pub fn list(&self, peers: &[PeerInfo]) -> Vec<FrontInfo> {
+        let all = self.state.borrow();
+        let mut states = BTreeMap::new();
+        for (name, front) in &all.following {
+            states
+                .insert(name, if front.draining.load(Relaxed) { FrontState::Draining } else { FrontState::Connected });
+        }
+        states.extend(all.cut.iter().map(|name| (name, FrontState::Cut)));
+        let peers = |name: &String| peers.iter().filter(|peer| peer.front == *name).count();
+        states.into_iter().map(|(name, state)| FrontInfo { name: name.clone(), state, peers: peers(name) }).collect()
+    }
+
+    fn admit(&self, front: &Arc<Front>) -> Result<(), String> {
+        let (name, mut result) = (&front.name, Ok(()));
+        self.state.send_modify(|state| {
+            if state.cut.contains(name) {
+                result = Err(format!("an operator has cut off front {name}"));
+            } else if state.following.contains_key(name) {
+                result = Err(format!("another front is connected as {name}: give each a certificate of its own"));
+            } else {
+                state.following.insert(name.clone(), front.clone());
+            }
+        });
+        result
+    }
+}
+
+/// A front, while it follows.
+pub struct Front {
+    pub name: String,
+    /// Ends all calls of the front.
+    pub ended: CancellationToken,
+    pub connections: Semaphore,
+    pub inbound_ecdhs: Arc<Semaphore>,
+    pub outbound_ecdhs: Arc<Semaphore>,
+    /// A front needs only one `Gossip` call.
+    pub gossip_calls: Semaphore,
+    draining: AtomicBool,
+    orders: mpsc::Sender<v1::Dial>,
+    dials: Mutex<HashMap<u64, Dial>>,
+}
+
+/// A dial that waits for the peer's act two.
+pub struct Dial {
+    pub peer: PeerInfo,
+    pub initiator: Initiator,
+    pub result: DialResult,
+}
+
+pub type DialResult = oneshot::Sender<Result<(), String>>;
+
+impl Front {
+    fn new(name: &str, orders: mpsc::Sender<v1::Dial>, ended: CancellationToken) -> Self {
+        Self {
+            name: name.to_owned(),
+            ended,
+            connections: Semaphore::new(MAX_CONNECTIONS as usize),
+            inbound_ecdhs: Semaphore::new(INBOUND_ECDHS).into(),
+            outbound_ecdhs: Semaphore::new(OUTBOUND_ECDHS).into(),
+            gossip_calls: Semaphore::new(1),
+            draining: false.into(),
+            orders,
+            dials: Mutex::default(),
+        }
+    }
+
+    /// Has the front dial a peer, and waits for the result.
+    pub async fn dial(&self, node_id: PublicKey, address: &str) -> Result<(), String> {
+        let (initiator, act_one) = Initiator::start(&node_id, Keypair::random());
+        let peer = PeerInfo { node_id, address: address.to_owned(), inbound: false, front: self.name.clone() };
+        let (id, (result, answered)) = (fastrand::u64(..), oneshot::channel());
+        self.dials().insert(id, Dial { peer, initiator, result });
+        let _forget = Forget(self, id);
+        let order = v1::Dial { id, node_id: node_id.serialize().into(), address: address.to_owned(), act_one };
+        self.orders.send(order).await.map_err(|_| "the front has left")?;
+        answered.await.map_err(|_| "the connection ended during the handshake")?
+    }
+
+    pub fn take_dial(&self, id: u64) -> Option<Dial> {
+        self.dials().remove(&id)
+    }
+
+    fn dials(&self) -> MutexGuard<'_, HashMap<u64, Dial>> {
+        // Each change is a single insert or remove.
+        self.dials.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Removes a dial that nobody waits for, so that the front cannot complete it later.
+struct Forget<'a>(&'a Front, u64);
+
+impl Drop for Forget<'_> {
+    fn drop(&mut self) {
+        self.0.take_dial(self.1);
+    }
+}

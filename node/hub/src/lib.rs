@@ -1,0 +1,30 @@
+//! The leader's end of all connections to peers. It takes the place of LDK's peer manager.
+//!
+//! Fronts hold the sockets. The [`Hub`] does the handshakes for them, passes the peers' messages to the [`Node`], and the
+//! node's messages back. It trusts a front only with the connections that run through that front.
+//!
+//! - `fronts`: the fronts that follow this leader, and those that are cut off; [`serve`] lets them in over gRPC;
+//! - `handshake`, `ticket`: who is at the other end of a connection; `relay`: the rest of its life;
+//! - `peers`: all connections, and the one door to LDK; [`Incoming`], [`Outgoing`]: from bytes to LDK and back;
+//! - `gossip`: keeps a front's copy of the [`Graph`] up to date.
+
+mod connection;
+mod fronts;
+mod gossip;
+mod handshake;
+mod hub;
+mod incoming;
+mod node;
+mod outgoing;
+mod peers;
+mod relay;
+mod server;
+mod ticket;
+
+pub use connection::PeerInfo;
+pub use fronts::{FrontInfo, FrontState};
+pub use hub::{Hub, HubParts};
+pub use incoming::{ChannelMessage, Incoming};
+pub use node::{Graph, Node, Relation};
+pub use outgoing::Outgoing;
+pub use server::serve;

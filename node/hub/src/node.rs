@@ -1,0 +1,56 @@
+//! What the hub needs from the rest of the leader.
+
+use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
+use holdfast_wire::{bolt8::Secret, gossip::Gossip};
+use lightning::{
+    ln::msgs::{Init, MessageSendEvent, OnionMessage},
+    types::features::InitFeatures,
+};
+use tokio::sync::{broadcast, mpsc};
+
+use crate::incoming::ChannelMessage;
+
+/// LDK's message handlers, and the node key. All methods but the first three may block.
+///
+/// While the hub calls [`Self::connected`] or [`Self::disconnected`], it passes no message in either direction. So a
+/// message that was meant for one connection never reaches the next.
+pub trait Node: Send + Sync {
+    fn node_id(&self) -> PublicKey;
+    fn chain(&self) -> ChainHash;
+    fn features(&self) -> InitFeatures;
+
+    fn ecdh(&self, point: &PublicKey) -> Secret;
+    fn relation(&self, peer: &PublicKey) -> Relation;
+
+    /// Returns false if the node does not want the peer.
+    fn connected(&self, peer: PublicKey, init: &Init, inbound: bool) -> bool;
+    fn disconnected(&self, peer: PublicKey);
+
+    fn receive(&self, peer: PublicKey, message: ChannelMessage);
+    fn receive_onion(&self, peer: PublicKey, message: &OnionMessage);
+
+    /// Takes everything that the node wants to send, except onion messages.
+    fn outgoing(&self) -> Vec<MessageSendEvent>;
+    fn outgoing_onion(&self, peer: PublicKey) -> Option<OnionMessage>;
+}
+
+/// Whether the node has a channel with a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    NoChannel,
+    /// Only channels that are not confirmed. These cost a peer nothing.
+    Opening,
+    Channel,
+}
+
+/// The leader's network graph. It decides which gossip is true.
+pub trait Graph: Send + Sync {
+    /// Takes gossip that nobody has checked yet.
+    fn offers(&self) -> mpsc::Sender<Gossip>;
+    /// Takes gossip about the node's own channels, or about the node itself. Does not block.
+    fn publish(&self, gossip: Gossip);
+    /// Each message that the graph accepts from now on.
+    fn accepted(&self) -> broadcast::Receiver<Vec<u8>>;
+    /// All signed messages, each channel before its policies and nodes. This and the iterator may block.
+    fn messages(&self) -> Box<dyn Iterator<Item = Vec<u8>> + Send>;
+}

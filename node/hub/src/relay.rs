@@ -1,0 +1,159 @@
+//! Serves a `Relay` call: one connection to a peer, from its handshake to its end.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use bitcoin::secp256k1::PublicKey;
+use holdfast_proto::front::v1::{self, relay_request::Kind as Request, relay_response::Kind as Response};
+use tokio::{
+    sync::{broadcast, mpsc},
+    time::timeout,
+};
+
+use crate::{
+    connection::Connection,
+    fronts::Front,
+    handshake::{Handshake, Identified, RelayCall},
+    incoming::Incoming,
+    node::{Node, Relation},
+    peers::Peers,
+    ticket::Tickets,
+};
+
+/// An honest front gives up earlier, even over Tor.
+pub const HANDSHAKE: Duration = Duration::from_secs(70);
+/// How long the last messages may take to leave.
+const GOODBYE: Duration = Duration::from_secs(2);
+/// We read nothing from a peer while this many bytes wait for it.
+const BACKLOG: usize = 256 << 10;
+
+pub struct Relay {
+    pub node: Arc<dyn Node>,
+    pub peers: Arc<Peers>,
+    pub tickets: Tickets,
+    /// Peers that LDK knew, and that have lost their connection because of its front.
+    pub stranded: broadcast::Sender<PublicKey>,
+    /// When that last happened.
+    pub last_stranded: Mutex<Option<Instant>>,
+}
+
+impl Relay {
+    pub async fn serve(&self, front: &Front, mut call: RelayCall) {
+        if let Ok(_place) = front.connections.try_acquire() {
+            self.connect(front, &mut call).await;
+        }
+        // If the front has lost its leader, it decides by itself which connections it can keep.
+        if !front.ended.is_cancelled() {
+            let _ = timeout(GOODBYE, call.send(Response::Closed(v1::Closed {}))).await;
+        }
+    }
+
+    async fn connect(&self, front: &Front, call: &mut RelayCall) {
+        let Self { node, peers, tickets, .. } = self;
+        let mut dial = None;
+        let handshake = Handshake { node, peers, tickets, front, call, dial: &mut dial };
+        // Boxed, so that its memory is free for the rest of the connection's life.
+        let handshake = Box::pin(front.ended.run_until_cancelled(timeout(HANDSHAKE, handshake.run())));
+        let Some(Ok(identified)) = handshake.await else { return };
+        let admitted = async { self.admit(front, identified?).await }.await;
+        if let Some(dial) = dial {
+            // The caller may have given up.
+            let _ = dial.send(admitted.as_ref().map(drop).map_err(String::clone));
+        }
+        match admitted {
+            Ok((connection, relation)) => self.carry(front, connection, relation, call).await,
+            Err(why) => tracing::debug!(front = front.name, why, "no connection to a peer"),
+        }
+    }
+
+    async fn admit(&self, front: &Front, identified: Identified) -> Result<(Arc<Connection>, Relation), String> {
+        let Identified { peer, init, resumed } = identified;
+        let (node, node_id) = (self.node.clone(), peer.node_id);
+        let relation = self.peers.blocking(move |_| node.relation(&node_id)).await.ok_or("the leader is stopping")?;
+        if resumed && relation != Relation::NoChannel {
+            return Err("a peer with a channel needs a new handshake".into());
+        }
+        let connection = Arc::new(Connection::new(peer, init, front.ended.child_token()));
+        let stays = |earlier: &Connection| resumed || earlier.outranks(&connection.peer, &self.node.node_id());
+        if !connection.is_open() || !self.peers.add(&connection, stays) {
+            return Err("the peer has another connection".into());
+        }
+        Ok((connection, relation))
+    }
+
+    /// Carries messages in both directions until the connection ends.
+    async fn carry(&self, front: &Front, connection: Arc<Connection>, relation: Relation, call: &mut RelayCall) {
+        let (peer, RelayCall { sender, receiver }) = (&connection.peer, call);
+        let send = async {
+            let stranger = peer.inbound && relation != Relation::Channel;
+            let accepted = v1::Accepted { ticket: self.tickets.issue(peer), stranger };
+            sender.send(Response::Accepted(accepted).into()).await.ok()?;
+            while let Some(messages) = connection.unsent.take().await {
+                sender.send(Response::Messages(v1::Messages { messages }).into()).await.ok()?;
+            }
+            Some(())
+        };
+        let receive = async {
+            if !peer.inbound || relation != Relation::NoChannel {
+                self.peers.deliver(&connection, Vec::new()).await;
+            }
+            self.receive(&connection, sender, receiver).await;
+        };
+        let live = async {
+            connection.ended.run_until_cancelled(receive).await;
+            // If neither the peer nor we have hung up, it was the front.
+            let is_stranded = (connection.is_open() || front.ended.is_cancelled()) && connection.is_introduced();
+            connection.hang_up("the front is gone");
+            if is_stranded {
+                *self.last_stranded.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+                // Fails only if nobody listens.
+                let _ = self.stranded.send(peer.node_id);
+            }
+            self.peers.remove(connection.clone()).await;
+        };
+        let overdue = async {
+            connection.ended.cancelled().await;
+            let _ = timeout(GOODBYE, front.ended.cancelled()).await;
+        };
+        tokio::join!(live, async {
+            tokio::select! {
+                _ = send => {}
+                () = overdue => {}
+            }
+        });
+    }
+
+    async fn receive(
+        &self,
+        connection: &Arc<Connection>,
+        responses: &mpsc::Sender<v1::RelayResponse>,
+        requests: &mut mpsc::Receiver<v1::RelayRequest>,
+    ) {
+        while let Some(request) = requests.recv().await {
+            let Some(Request::Messages(v1::Messages { messages })) = request.kind else {
+                return connection.hang_up("the peer is gone");
+            };
+            let mut decoded: Vec<_> = messages.iter().map_while(|bytes| Incoming::decode(bytes)).collect();
+            let is_valid = decoded.len() == messages.len();
+            decoded.retain(|message| match message {
+                Incoming::Warning(warning) => {
+                    tracing::debug!(peer = %connection.peer.node_id, ?warning, "a peer warns us");
+                    false
+                }
+                other => *other != Incoming::Unknown,
+            });
+            if !decoded.is_empty() {
+                self.peers.deliver(connection, decoded).await;
+            }
+            if !is_valid {
+                return connection.hang_up("the peer has sent an invalid message");
+            }
+            tokio::select! {
+                () = connection.unsent.below(BACKLOG) => {}
+                () = responses.closed() => {}
+            }
+        }
+    }
+}

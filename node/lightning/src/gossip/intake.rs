@@ -1,0 +1,263 @@
+//! Decides which gossip enters the graph, and tells the fronts. It checks everything again, because a front may lie.
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    pin::pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use bitcoin::{TxOut, constants::ChainHash};
+use futures::{StreamExt, future::BoxFuture, stream};
+use holdfast_wire::{
+    gossip::{Gossip, Subject},
+    message::encode,
+};
+use lightning::{
+    ln::msgs::ErrorAction,
+    routing::utxo::{UtxoLookup, UtxoLookupError, UtxoResult},
+};
+use tokio::{
+    sync::{Notify, broadcast, mpsc},
+    task::block_in_place,
+    time::timeout,
+};
+
+use crate::ldk::Graph;
+
+/// How many messages are checked at a time. About a third of them wait for bitcoind.
+const AT_A_TIME: usize = 8;
+/// How many accepted messages a front may fall behind.
+const BACKLOG: usize = 1 << 14;
+/// How long we try again with gossip about our own channels. A peer sends its policy only once, and often before our own
+/// announcement of the channel is in the graph. Without it, nobody could route through the channel towards us.
+const PATIENCE: Duration = Duration::from_secs(120);
+const RETRY: Duration = Duration::from_secs(1);
+/// We use larger messages, but do not pass them on.
+const MAX_PASSED_ON: usize = 4096;
+
+/// Finds the unspent output that a short channel id points to.
+pub type FindFunding = Box<dyn Fn(u64) -> BoxFuture<'static, Option<TxOut>> + Send + Sync>;
+
+pub struct Intake {
+    graph: Arc<Graph>,
+    find_funding: FindFunding,
+    offers: mpsc::Sender<Gossip>,
+    accepted: broadcast::Sender<Vec<u8>>,
+    own: Mutex<BTreeMap<Subject, (Gossip, Instant)>>,
+    published: Notify,
+}
+
+impl Intake {
+    /// Also returns the task that does the work.
+    pub fn new(graph: Arc<Graph>, find_funding: FindFunding) -> (Arc<Self>, BoxFuture<'static, ()>) {
+        let ((offers, offered), accepted) = (mpsc::channel(AT_A_TIME), broadcast::Sender::new(BACKLOG));
+        let (own, published) = Default::default();
+        let intake = Arc::new(Self { graph, find_funding, offers, accepted, own, published });
+        let this = intake.clone();
+        let work = async move {
+            tokio::join!(this.take_offers(offered), this.take_own());
+        };
+        (intake, Box::pin(work))
+    }
+
+    /// Keeps the order, so that a policy finds its channel.
+    async fn take_offers(&self, mut offered: mpsc::Receiver<Gossip>) {
+        let offered = stream::poll_fn(|context| offered.poll_recv(context));
+        let mut checked =
+            pin!(offered.map(|gossip| async { (self.funding(&gossip).await, gossip) }).buffered(AT_A_TIME));
+        while let Some((funding, gossip)) = checked.next().await {
+            self.accept(&gossip, funding);
+        }
+    }
+
+    async fn take_own(&self) {
+        loop {
+            let waiting = mem::take(&mut *self.own());
+            for (subject, (gossip, since)) in waiting {
+                if !self.accept(&gossip, self.funding(&gossip).await) && since.elapsed() < PATIENCE {
+                    self.own().entry(subject).or_insert((gossip, since));
+                }
+            }
+            let _ = timeout(RETRY, self.published.notified()).await;
+        }
+    }
+
+    /// Asks bitcoind about an announced channel, unless the graph has done so before.
+    async fn funding(&self, gossip: &Gossip) -> Funding {
+        let Gossip::Channel(announcement) = gossip else { return Funding(None) };
+        let announced = &announcement.contents;
+        let is_checked = self.graph.read_only().channel(announced.short_channel_id).is_some_and(|known| {
+            known.capacity_sats.is_some()
+                && [known.node_one, known.node_two] == [announced.node_id_1, announced.node_id_2]
+        });
+        Funding(if is_checked { None } else { (self.find_funding)(announced.short_channel_id).await })
+    }
+
+    /// Returns whether the graph now has this message, or a newer one.
+    fn accept(&self, gossip: &Gossip, funding: Funding) -> bool {
+        // This waits while a route is searched, or the graph is saved.
+        let result = block_in_place(|| match gossip {
+            Gossip::Channel(message) => self.graph.update_channel_from_announcement(message, &Some(&funding)),
+            Gossip::Policy(message) => self.graph.update_channel(message),
+            Gossip::Node(message) => self.graph.update_node_from_announcement(message),
+        });
+        let is_news = match result {
+            Ok(()) => true,
+            Err(error) if matches!(error.action, ErrorAction::IgnoreDuplicateGossip) => self.proves_unsigned(gossip),
+            Err(error) => {
+                tracing::trace!(subject = ?gossip.subject(), why = error.err, "ignored gossip");
+                return false;
+            }
+        };
+        if let Some(bytes) = is_news.then(|| gossip.encode()).filter(|bytes| bytes.len() <= MAX_PASSED_ON) {
+            // Fails only if no front listens.
+            let _ = self.accepted.send(bytes);
+        }
+        true
+    }
+
+    /// Whether the graph knows the subject only from rapid gossip sync, without signatures, and this message has them. The
+    /// fronts need it then.
+    fn proves_unsigned(&self, gossip: &Gossip) -> bool {
+        let chain = match gossip {
+            Gossip::Channel(message) => message.contents.chain_hash,
+            // LDK has checked it.
+            Gossip::Policy(_) | Gossip::Node(_) => self.graph.get_chain_hash(),
+        };
+        let nodes = |id| self.graph.read_only().channel(id).map(|channel| [channel.node_one, channel.node_two]);
+        chain == self.graph.get_chain_hash()
+            && signed(&self.graph, gossip.subject()).is_none()
+            && gossip.is_authentic(gossip.subject().channel().and_then(nodes))
+    }
+
+    fn own(&self) -> MutexGuard<'_, BTreeMap<Subject, (Gossip, Instant)>> {
+        // Each change is a single call.
+        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl holdfast_hub::Graph for Intake {
+    fn offers(&self) -> mpsc::Sender<Gossip> {
+        self.offers.clone()
+    }
+
+    fn publish(&self, gossip: Gossip) {
+        let mut own = self.own();
+        if own.get(&gossip.subject()).is_none_or(|(waiting, _)| waiting.timestamp() <= gossip.timestamp()) {
+            own.insert(gossip.subject(), (gossip, Instant::now()));
+            self.published.notify_one();
+        }
+    }
+
+    fn accepted(&self) -> broadcast::Receiver<Vec<u8>> {
+        self.accepted.subscribe()
+    }
+
+    fn messages(&self) -> Box<dyn Iterator<Item = Vec<u8>> + Send> {
+        let (graph, now) = (self.graph.clone(), self.graph.read_only());
+        let mut channels: Vec<_> = now.channels().unordered_keys().copied().collect();
+        let nodes: Vec<_> = now.nodes().unordered_keys().copied().map(Subject::Node).collect();
+        channels.sort_unstable();
+        let subjects = channels.into_iter().flat_map(Subject::of_channel).chain(nodes);
+        Box::new(subjects.filter_map(move |subject| signed(&graph, subject)))
+    }
+}
+
+/// The graph's signed message about a subject.
+fn signed(graph: &Graph, subject: Subject) -> Option<Vec<u8>> {
+    let graph = graph.read_only();
+    match subject {
+        Subject::Channel(id) => graph.channel(id)?.announcement_message.as_ref().map(encode),
+        Subject::Policy(id, node) => {
+            let channel = graph.channel(id)?;
+            [&channel.one_to_two, &channel.two_to_one][node].as_ref()?.last_update_message.as_ref().map(encode)
+        }
+        Subject::Node(id) => graph.node(&id)?.announcement_info.as_ref()?.announcement_message().map(encode),
+    }
+}
+
+/// The answer that bitcoind has given, for LDK.
+struct Funding(Option<TxOut>);
+
+impl UtxoLookup for Funding {
+    fn get_utxo(&self, _: &ChainHash, _: u64) -> UtxoResult {
+        UtxoResult::Sync(self.0.clone().ok_or(UtxoLookupError::UnknownTx))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitcoin::{Amount, Network};
+    use holdfast_hub::Graph as _;
+    use holdfast_wire::{
+        bolt8::Keypair,
+        testing::{Channel, node_announcement},
+    };
+    use lightning::ln::chan_utils::make_funding_redeemscript;
+
+    use super::*;
+    use crate::{clock::since_epoch, logger::TracingLogger};
+
+    /// Only channel 7 is on the chain.
+    fn start() -> (Arc<Intake>, Channel, u32) {
+        let channel = Channel::new(7, [Keypair::random(), Keypair::random()]);
+        let script_pubkey = make_funding_redeemscript(&channel.nodes[0].public, &channel.nodes[1].public).to_p2wsh();
+        let output = TxOut { value: Amount::ONE_BTC, script_pubkey };
+        let find: FindFunding = Box::new(move |id| Box::pin(std::future::ready((id == 7).then(|| output.clone()))));
+        let (intake, work) = Intake::new(Arc::new(Graph::new(Network::Regtest, Arc::new(TracingLogger))), find);
+        tokio::spawn(work);
+        (intake, channel, since_epoch().as_secs() as u32)
+    }
+
+    async fn expect(accepted: &mut broadcast::Receiver<Vec<u8>>, all: &[Gossip]) {
+        for gossip in all {
+            let bytes = timeout(Duration::from_secs(30), accepted.recv()).await.unwrap().unwrap();
+            assert_eq!(Gossip::decode(&bytes).as_ref(), Some(gossip));
+        }
+    }
+
+    /// Offers forged and unfunded gossip before each true message.
+    async fn offer_among_lies(intake: &Intake, channel: &Channel, now: u32) -> Vec<Gossip> {
+        let impostor = Channel::new(7, [Keypair::random(), Keypair::random()]);
+        let mut forged = channel.announcement();
+        forged.node_signature_2 = forged.node_signature_1;
+        let mut lies = vec![Gossip::Channel(forged.into()), node_announcement(&impostor.nodes[0], now)];
+        lies.extend([impostor.gossip(now), Channel::new(8, channel.nodes.clone()).gossip(now)].concat());
+        let truth = [&channel.gossip(now)[..], &[node_announcement(&channel.nodes[0], now)]].concat();
+        let mut accepted = intake.accepted();
+        for gossip in truth.iter().flat_map(|gossip| lies.iter().chain([gossip])) {
+            intake.offers().send(gossip.clone()).await.unwrap();
+        }
+        expect(&mut accepted, &truth).await;
+        truth
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_front_cannot_plant_gossip() {
+        let (intake, channel, now) = start();
+        let truth = offer_among_lies(&intake, &channel, now).await;
+        assert!(intake.messages().eq(truth.iter().map(Gossip::encode)));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn fronts_get_the_signed_messages_that_rapid_sync_has_left_out() {
+        let (intake, channel, now) = start();
+        let known = channel.announcement().contents;
+        let (graph, first, second) = (&intake.graph, known.node_id_1, known.node_id_2);
+        graph.add_channel_from_partial_announcement(7, Some(1000), now.into(), known.features, first, second).unwrap();
+        graph.update_channel_unsigned(&channel.policy(0, now).contents).unwrap();
+        offer_among_lies(&intake, &channel, now).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_early_policy_of_our_channel_is_applied_later() {
+        let (intake, channel, now) = start();
+        let ([announcement, policy, _], mut accepted) = (channel.gossip(now), intake.accepted());
+        intake.publish(policy.clone());
+        assert!(timeout(Duration::from_millis(100), accepted.recv()).await.is_err());
+        intake.publish(announcement.clone());
+        expect(&mut accepted, &[announcement, policy]).await;
+    }
+}

@@ -1,0 +1,136 @@
+//! LDK's message handlers, as the hub sees them.
+
+use std::sync::Arc;
+
+use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
+use holdfast_hub::{ChannelMessage, Graph, Node, Relation};
+use holdfast_signer_client::RemoteKeys;
+use holdfast_wire::{bolt8::Secret, gossip::Gossip};
+use lightning::{
+    ln::{
+        msgs::{BaseMessageHandler, ChannelMessageHandler, Init, MessageSendEvent, OnionMessage, OnionMessageHandler},
+        peer_handler::IgnoringMessageHandler,
+    },
+    onion_message::offers::OffersMessageHandler,
+    sign::{NodeSigner, Recipient},
+    types::features::{InitFeatures, NodeFeatures},
+};
+
+use super::{gate::MessageGate, onion_limiter::OnionLimiter, storage::PeerStorage};
+use crate::{
+    gossip::intake::Intake,
+    ldk::{ChannelManager, Logger, MessageRouter},
+};
+
+pub type OnionMessenger = lightning::onion_message::messenger::OnionMessenger<
+    Arc<RemoteKeys>,
+    Arc<RemoteKeys>,
+    Logger,
+    Arc<ChannelManager>,
+    Arc<MessageRouter>,
+    OffersHandler,
+    Arc<ChannelManager>,
+    IgnoringMessageHandler,
+    IgnoringMessageHandler,
+>;
+
+/// Handles messages about offers. The `payments` group implements it.
+pub type OffersHandler = Arc<dyn OffersMessageHandler + Send + Sync>;
+
+pub struct Handlers {
+    pub manager: Arc<ChannelManager>,
+    pub gate: MessageGate<Arc<ChannelManager>>,
+    pub onion_messenger: Arc<OnionMessenger>,
+    pub onion_limiter: OnionLimiter,
+    /// Not LDK's chain monitor, which would leave channel state with peers.
+    pub storage: Arc<PeerStorage>,
+    pub gossip: Arc<Intake>,
+    pub keys: Arc<RemoteKeys>,
+    pub chain: ChainHash,
+}
+
+impl Handlers {
+    /// The features for the node's announcement.
+    pub fn node_features(&self) -> NodeFeatures {
+        let mut features = NodeFeatures::empty();
+        features.set_gossip_queries_optional();
+        self.all().iter().fold(features, |features, handler| features | handler.provided_node_features())
+    }
+
+    fn all(&self) -> [&dyn BaseMessageHandler; 3] {
+        [&self.gate, &*self.onion_messenger, &*self.storage]
+    }
+
+    fn is_public_channel(&self, peer: &PublicKey, id: u64) -> bool {
+        let channels = self.manager.list_channels_with_counterparty(peer);
+        channels.iter().any(|channel| channel.is_announced && channel.short_channel_id == Some(id))
+    }
+}
+
+impl Node for Handlers {
+    fn node_id(&self) -> PublicKey {
+        self.keys.node_id()
+    }
+
+    fn chain(&self) -> ChainHash {
+        self.chain
+    }
+
+    fn features(&self) -> InitFeatures {
+        let mut features = InitFeatures::empty();
+        features.set_gossip_queries_optional();
+        // The handlers offer every peer the same.
+        self.all().iter().fold(features, |features, handler| features | handler.provided_init_features(self.node_id()))
+    }
+
+    fn ecdh(&self, point: &PublicKey) -> Secret {
+        // Cannot fail: for the node's own key, the client waits for a signer or ends the process.
+        self.keys.ecdh(Recipient::Node, point, None).expect("ECDH with the node key").secret_bytes().into()
+    }
+
+    fn relation(&self, peer: &PublicKey) -> Relation {
+        match self.manager.list_channels_with_counterparty(peer) {
+            channels if channels.is_empty() => Relation::NoChannel,
+            channels if channels.iter().any(|channel| channel.is_channel_ready) => Relation::Channel,
+            _ => Relation::Opening,
+        }
+    }
+
+    fn connected(&self, peer: PublicKey, init: &Init, inbound: bool) -> bool {
+        let handlers = self.all();
+        let refusing = handlers.iter().position(|handler| handler.peer_connected(peer, init, inbound).is_err());
+        handlers[..refusing.unwrap_or(0)].iter().for_each(|handler| handler.peer_disconnected(peer));
+        refusing.is_none()
+    }
+
+    fn disconnected(&self, peer: PublicKey) {
+        self.all().iter().for_each(|handler| handler.peer_disconnected(peer));
+        self.onion_limiter.forget(&peer);
+    }
+
+    fn receive(&self, peer: PublicKey, message: ChannelMessage) {
+        self.gate.message_received();
+        if let ChannelMessage::ChannelUpdate(policy) = &message
+            && self.is_public_channel(&peer, policy.contents.short_channel_id)
+            // A forged policy for our side must not take the place of our own.
+            && (policy.contents.channel_flags & 1 == 0) == (peer.serialize() < self.node_id().serialize())
+        {
+            self.gossip.publish(Gossip::Policy((**policy).clone()));
+        }
+        message.deliver(peer, &self.gate);
+    }
+
+    fn receive_onion(&self, peer: PublicKey, message: &OnionMessage) {
+        if self.onion_limiter.may_open(peer, || self.relation(&peer) == Relation::Channel) {
+            self.onion_messenger.handle_onion_message(peer, message);
+        }
+    }
+
+    fn outgoing(&self) -> Vec<MessageSendEvent> {
+        self.all().iter().flat_map(|handler| handler.get_and_clear_pending_msg_events()).collect()
+    }
+
+    fn outgoing_onion(&self, peer: PublicKey) -> Option<OnionMessage> {
+        self.onion_messenger.next_onion_message_for_peer(peer)
+    }
+}

@@ -1,0 +1,60 @@
+//! What a long-running program owes the service manager and the machine.
+
+use std::io;
+
+use rustix::{
+    process::{DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit},
+    thread::set_no_new_privs,
+};
+use sd_notify::NotifyState;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Keeps the process's memory out of core dumps, and from other processes of the same user. Also stops any child process
+/// from gaining privileges. Call it before any thread starts.
+pub fn harden() -> rustix::io::Result<()> {
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
+    set_no_new_privs(true)
+}
+
+/// Raises the limit on open files, which is often only 1024, as far as the service manager allows.
+pub fn allow_many_connections() {
+    let limit = getrlimit(Resource::Nofile);
+    // If this fails, the program works with the lower limit, and logs when it reaches it.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+}
+
+pub fn report_ready() {
+    report(NotifyState::Ready);
+}
+
+pub fn report_stopping() {
+    report(NotifyState::Stopping);
+}
+
+/// The program keeps running if this fails.
+fn report(state: NotifyState<'_>) {
+    if let Err(error) = sd_notify::notify(&[state]) {
+        tracing::warn!(%error, "cannot notify the service manager");
+    }
+}
+
+/// The signals that ask a program to stop.
+pub struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    pub fn new() -> io::Result<Self> {
+        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+    }
+
+    /// Waits for a signal, and returns its name.
+    pub async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+        }
+    }
+}
