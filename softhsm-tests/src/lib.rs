@@ -196,3 +196,10 @@ pub fn add_to_configuration(file: &Path, tables: &str) -> Result<()> {
     let mut file = OpenOptions::new().append(true).open(file)?;
     Ok(file.write_all(tables.as_bytes())?)
 }
+
+/// Fails because a part of a test is impossible here, unless the caller has allowed to skip it.
+pub fn may_skip(what: &str, why: &str) {
+    let may = std::env::var_os("HOLDFAST_MAY_SKIP").is_some();
+    assert!(may, "cannot {what}, which {why}; set HOLDFAST_MAY_SKIP=1 to pass without it");
+    eprintln!("SKIPPED: cannot {what}, which {why}");
+}

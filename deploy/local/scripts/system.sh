@@ -60,7 +60,8 @@ to_test() {
   need gdb "dumps the signer's memory, to search it for keys" gdb
   need microsocks 'a SOCKS5 proxy between the node and its peers' microsocks
   need tor 'runs a private Tor network on this machine' tor tor-gencert
-  need haproxy 'forwards an onion service to the leading replica' /usr/sbin/haproxy
+  need haproxy 'spreads peers over fronts, and forwards an onion service' /usr/sbin/haproxy
+  need iproute2 "cuts a front's network" ip
   if [ -n "${CI:-}" ]; then need chromium 'shows the status page' chromium; fi
 }
 

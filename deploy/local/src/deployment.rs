@@ -24,6 +24,7 @@ use tempfile::TempDir;
 use crate::{
     bitcoind::Bitcoind,
     counterparty::Counterparty,
+    front::Front,
     operator::{Client, Operator},
     postgres::{Postgres, Purpose, Site},
     process::{Launch, Process},
@@ -42,6 +43,8 @@ const DOMAIN: &str = "local.holdfast";
 pub struct Builder {
     replicas: usize,
     signers: usize,
+    fronts: usize,
+    isolated_fronts: bool,
     guard_standby: bool,
     counterparties: Vec<String>,
     in_memory: Vec<String>,
@@ -60,6 +63,8 @@ impl Default for Builder {
         Self {
             replicas: 2,
             signers: 1,
+            fronts: 0,
+            isolated_fronts: false,
             guard_standby: false,
             counterparties: Vec::new(),
             in_memory: Vec::new(),
@@ -84,6 +89,18 @@ impl Builder {
     /// One signer keeps the guard in its own folder. Several share it in a Postgres server of its own.
     pub fn signers(mut self, signers: usize) -> Self {
         self.signers = signers;
+        self
+    }
+
+    /// Separate fronts. Without any, the leader runs its own.
+    pub fn fronts(mut self, fronts: usize) -> Self {
+        self.fronts = fronts;
+        self
+    }
+
+    /// Gives each front a network namespace. Needs root.
+    pub fn isolated_fronts(mut self) -> Self {
+        self.isolated_fronts = true;
         self
     }
 
@@ -208,6 +225,8 @@ impl Builder {
             settings: Settings {
                 replicas,
                 signers,
+                fronts: self.fronts,
+                isolated_fronts: self.isolated_fronts,
                 custody,
                 distance,
                 authority,
@@ -264,6 +283,7 @@ pub struct Deployment {
 #[derive(Debug)]
 struct Holdfast {
     operator: Operator,
+    fronts: Vec<Front>,
     replicas: Vec<Replica>,
     signers: Vec<Signer>,
     programs: Programs,
@@ -274,6 +294,8 @@ struct Holdfast {
 struct Settings {
     replicas: usize,
     signers: usize,
+    fronts: usize,
+    isolated_fronts: bool,
     custody: Custody,
     distance: Option<Duration>,
     authority: PathBuf,
@@ -382,6 +404,10 @@ impl Deployment {
         &self.holdfast().replicas
     }
 
+    pub fn fronts(&self) -> &[Front] {
+        &self.holdfast().fronts
+    }
+
     pub fn operator(&self) -> &Operator {
         &self.holdfast().operator
     }
@@ -481,6 +507,7 @@ impl Deployment {
         if let Some(holdfast) = &self.holdfast {
             processes.extend(holdfast.signers.iter().map(Signer::process));
             processes.extend(holdfast.replicas.iter().map(Replica::process));
+            processes.extend(holdfast.fronts.iter().map(Front::process));
         }
         processes
     }
@@ -517,7 +544,18 @@ impl Deployment {
         others.iter().try_for_each(|other| other.join(first))?;
         try_join_all(signers.iter().map(Signer::start)).await?;
 
-        progress("the replicas");
+        let front = |number| {
+            let name = format!("front-{number}");
+            Front::new(
+                &name,
+                &programs.front,
+                issue(Role::Front, &name)?,
+                [folder, logs],
+                self.settings.isolated_fronts,
+            )
+        };
+        let fronts = (1..=self.settings.fronts).map(front).collect::<Result<Vec<_>>>()?;
+        progress(if fronts.is_empty() { "the replicas" } else { "the replicas and the fronts" });
         let replicas = (1..=*replicas)
             .map(|number| {
                 let name = format!("replica-{number}");
@@ -531,10 +569,13 @@ impl Deployment {
                     postgres: &self.postgres,
                     bitcoind: &self.bitcoind,
                     signers: &signers,
+                    fronts: &fronts,
                     tables: node_tables,
                 })
             })
             .collect::<Result<Vec<_>>>()?;
+        let hubs: Vec<_> = replicas.iter().map(Replica::hub).collect();
+        fronts.iter().try_for_each(|front| front.configure(&hubs))?;
         let apis: Vec<_> = replicas.iter().map(|replica| (replica.name().to_owned(), replica.api())).collect();
         let endpoints: Vec<_> = signers.iter().map(Signer::endpoint).collect();
         let identity = issue(Role::Operator, "operator")?;
@@ -542,7 +583,7 @@ impl Deployment {
         if !self.settings.default_allowance {
             allow_everything(endpoints, &identity).await?;
         }
-        self.holdfast = Some(Holdfast { operator, replicas, signers, programs });
+        self.holdfast = Some(Holdfast { operator, fronts, replicas, signers, programs });
 
         // One after the other, so that the first one leads.
         for (index, replica) in self.replicas().iter().enumerate() {
@@ -551,7 +592,7 @@ impl Deployment {
                 self.leader().await?;
             }
         }
-        Ok(())
+        self.explain(try_join_all(self.fronts().iter().map(Front::start)).await).map(drop)
     }
 
     fn holdfast(&self) -> &Holdfast {

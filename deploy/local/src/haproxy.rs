@@ -1,4 +1,4 @@
-//! HAProxy with the configuration from `deploy/tor`. It connects peers to the leader.
+//! HAProxy with a configuration from `deploy`. Only the user, the addresses and the ports are changed.
 
 use std::{fs, time::Duration};
 
@@ -7,14 +7,15 @@ use tokio::net::TcpStream;
 
 use crate::{
     deployment::Deployment,
+    front::BALANCER,
     ports::Port,
     process::{Launch, Process},
     tor::replaced,
     wait::Probe,
 };
 
-/// Written for real machines.
-const CONFIGURATION: &str = include_str!("../../tor/haproxy.cfg");
+const FOR_FRONTS: &str = include_str!("../../fronts/haproxy.cfg");
+const FOR_REPLICAS: &str = include_str!("../../tor/haproxy.cfg");
 const START: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
@@ -24,18 +25,32 @@ pub struct Haproxy {
 }
 
 impl Haproxy {
-    /// Starts it on `port`. Only the user, the addresses and the ports in its configuration are changed.
+    /// Connects peers on `port` to the leader.
     pub async fn start(deployment: &Deployment, port: Port) -> Result<Self> {
-        let mut configuration = replaced(CONFIGURATION, "bind 127.0.0.1:9735", &format!("bind {}", port.address()))?;
-        // Only root can switch to another user.
-        configuration = replaced(&configuration, "    user haproxy\n    group haproxy\n", "")?;
+        let mut configuration = replaced(FOR_REPLICAS, "bind 127.0.0.1:9735", &format!("bind {}", port.address()))?;
         let servers = ["server replica-a 10.0.0.11:9735", "server replica-b 10.0.0.12:9735"];
         for (replica, from) in deployment.replicas().iter().zip(servers) {
-            let health = replica.health();
-            let (_, health) = health.rsplit_once(':').unwrap_or_default();
-            let to = format!("server {} {} check port {health}", replica.name(), replica.peer_address());
+            let to = server(replica.name(), &replica.peer_address(), &replica.health());
             configuration = replaced(&configuration, from, &to)?;
         }
+        Self::run(deployment, port, &configuration).await
+    }
+
+    /// Connects peers to any front.
+    pub async fn before_fronts(deployment: &Deployment) -> Result<Self> {
+        let port = Port::lease()?;
+        let mut configuration = replaced(FOR_FRONTS, "bind :9735", &format!("bind {}", port.address()))?;
+        let servers = ["server front-1 10.0.0.21:9735", "server front-2 10.0.0.22:9735"];
+        for (front, from) in deployment.fronts().iter().zip(servers) {
+            let to = server(front.name(), &front.peer_address(), &front.health());
+            configuration = replaced(&configuration, from, &format!("{to} source {BALANCER}"))?;
+        }
+        Self::run(deployment, port, &configuration).await
+    }
+
+    async fn run(deployment: &Deployment, port: Port, configuration: &str) -> Result<Self> {
+        // Only root can switch to another user.
+        let configuration = replaced(configuration, "    user haproxy\n    group haproxy\n", "")?;
         let file = deployment.folder().join("haproxy.cfg");
         fs::write(&file, configuration)?;
         let launch = Launch::new("/usr/sbin/haproxy", ["-db", "-f", &file.display().to_string()]);
@@ -57,4 +72,9 @@ impl Haproxy {
     pub fn process(&self) -> &Process {
         &self.process
     }
+}
+
+fn server(name: &str, address: &str, health: &str) -> String {
+    let (_, port) = health.rsplit_once(':').unwrap_or_default();
+    format!("server {name} {address} check port {port}")
 }

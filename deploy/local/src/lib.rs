@@ -1,5 +1,5 @@
 //! A whole deployment of Holdfast on one machine, from an empty folder: Postgres, a bitcoind in regtest, a SoftHSM
-//! token, a PKI, signers, replicas, and independent Lightning nodes as peers.
+//! token, a PKI, signers, replicas, fronts, and independent Lightning nodes as peers.
 //!
 //! The demo, the benchmark and the end-to-end tests use it. All ports are free ones, all logs are in `<folder>/logs`,
 //! and all programs end with the process that started them, even if that is killed with `kill -9`.
@@ -17,11 +17,14 @@
 pub mod bitcoind;
 pub mod books;
 pub mod counterparty;
+pub mod crowd;
 pub mod deployment;
 mod distance;
 mod files;
+pub mod front;
 pub mod haproxy;
 pub mod load;
+pub mod namespace;
 pub mod operator;
 mod our_node;
 pub mod ports;
@@ -40,6 +43,7 @@ pub mod web;
 pub use bitcoind::Bitcoind;
 pub use counterparty::{Counterparty, Outcome};
 pub use deployment::{Builder, Deployment};
+pub use front::Front;
 pub use operator::{Client, Operator};
 pub use replica::Replica;
 pub use signer::{Custody, Signer};

@@ -9,7 +9,7 @@ use holdfast_proto::node::{
     v1::{self, PaymentStatus},
 };
 
-use crate::{counterparty::Counterparty, deployment::Deployment, operator::Client, wait::Probe};
+use crate::{counterparty::Counterparty, deployment::Deployment, front::Front, operator::Client, wait::Probe};
 
 /// For answers that need only our own programs. Enough for a takeover.
 const ANSWER: Duration = Duration::from_secs(60);
@@ -84,6 +84,31 @@ impl Deployment {
         Ok(payment)
     }
 
+    /// Our node connects to a peer, and keeps the connection.
+    pub async fn connect_to(&self, peer: PublicKey, address: String) -> Result<()> {
+        self.leader().await?.1.connect_peer(v1::ConnectPeerRequest { node_id: peer.to_string(), address }).await?;
+        Ok(())
+    }
+
+    /// Waits until a peer is connected.
+    pub async fn connected_peer(&self, node_id: PublicKey) -> Result<v1::Peer> {
+        self.wait_for(&format!("peer {node_id} to be connected"), NETWORK, async || {
+            let peers = self.leader().await?.1.list_peers(v1::ListPeersRequest::default()).await?.into_inner().peers;
+            let peer = peers.into_iter().find(|peer| peer.node_id == node_id.to_string()).unwrap_or_default();
+            Ok(Probe::when(peer.connected, peer.clone(), || format!("{peer:?}")))
+        })
+        .await
+    }
+
+    /// Waits until a peer is connected, and returns its front.
+    pub async fn front_of(&self, node_id: PublicKey) -> Result<&Front> {
+        let name = self.connected_peer(node_id).await?.front;
+        self.fronts()
+            .iter()
+            .find(|front| front.name() == name)
+            .with_context(|| format!("{name} is not a separate front"))
+    }
+
     /// Our node opens an announced channel. Both sides can use it when this returns.
     pub async fn open_channel_to(&self, counterparty: &Counterparty, capacity_sat: u64) -> Result<()> {
         let before = self.channels().await?.len();
@@ -105,10 +130,8 @@ impl Deployment {
     /// spread it.
     pub async fn open_channel_from(&self, counterparty: &Counterparty, capacity_sat: u64) -> Result<()> {
         let before = self.channels().await?.len();
-        let (leader, mut client) = self.leader().await?;
-        let request =
-            v1::ConnectPeerRequest { node_id: counterparty.node_id().to_string(), address: counterparty.address() };
-        self.explain(client.connect_peer(request).await.map_err(Into::into))?;
+        let (leader, _) = self.leader().await?;
+        self.explain(self.connect_to(counterparty.node_id(), counterparty.address()).await)?;
         let node_id = self.node_id().await?;
         counterparty.open_channel(node_id, &leader.peer_address(), capacity_sat, true).await?;
         self.confirm_channel(before + 1).await

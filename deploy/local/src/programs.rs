@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 pub struct Programs {
     pub signer: PathBuf,
     pub node: PathBuf,
+    pub front: PathBuf,
     pub cli: PathBuf,
 }
 
@@ -27,6 +28,11 @@ impl Programs {
                 None => bail!("{name} is not beside {}: run 'cargo build --workspace --bins' first", exe.display()),
             }
         };
-        Ok(Self { signer: find("holdfast-signer")?, node: find("holdfast-node")?, cli: find("holdfast")? })
+        Ok(Self {
+            signer: find("holdfast-signer")?,
+            node: find("holdfast-node")?,
+            front: find("holdfast-front")?,
+            cli: find("holdfast")?,
+        })
     }
 }

@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use crate::{
     bitcoind::Bitcoind,
     files::quoted,
+    front::Front,
     ports::Port,
     postgres::Postgres,
     process::{Launch, Process},
@@ -28,7 +29,9 @@ pub struct Replica {
     name: String,
     process: Process,
     identity: Issued,
-    peers: Port,
+    /// For peers, or for fronts if there are some.
+    port: Port,
+    announced: String,
     api: Port,
     health: Port,
     configuration: PathBuf,
@@ -44,24 +47,28 @@ pub(crate) struct Blueprint<'a> {
     pub postgres: &'a Postgres,
     pub bitcoind: &'a Bitcoind,
     pub signers: &'a [Signer],
+    pub fronts: &'a [Front],
     pub tables: &'a str,
 }
 
 impl Replica {
     /// Writes the configuration into `<folder>/<name>`. [`Replica::start`] runs it.
     pub(crate) fn create(blueprint: &Blueprint<'_>) -> Result<Self> {
-        let Blueprint { name, folder, logs, programs, identity, postgres, bitcoind, signers, tables } = *blueprint;
+        let Blueprint { name, folder, logs, programs, identity, postgres, bitcoind, signers, fronts, tables } =
+            *blueprint;
         let home = folder.join(name);
         fs::create_dir(&home)?;
-        let (peers, api, health) = (Port::lease()?, Port::lease()?, Port::lease()?);
+        let (port, api, health) = (Port::lease()?, Port::lease()?, Port::lease()?);
         let endpoints: Vec<_> = signers.iter().map(Signer::distant_endpoint).collect();
+        let announced = fronts.first().map_or(port.address().to_string(), Front::peer_address);
+        let table = if fronts.is_empty() { "" } else { "[fronts]\n" };
         let content = format!(
             "network = \"regtest\"\nalias = \"holdfast\"\n\
              [tls]\ncertificate = {}\nkey = {}\nca = {}\n\
              [postgres]\nhost = \"127.0.0.1\"\nport = {}\ndatabase = \"{}\"\nuser = \"{}\"\npassword_file = {}\ntls = \"disable\"\n\
              [signer]\nendpoints = {endpoints:?}\n\
              [bitcoind]\nurl = \"{}\"\ncookie_file = {}\n\
-             [peers]\nlisten = \"{peers}\"\nannounce = [\"{peers}\"]\n\
+             [peers]\nannounce = [\"{announced}\"]\n{table}listen = \"{listen}\"\n\
              [api]\nlisten = \"{}\"\n\
              [health]\nlisten = \"{}\"\n{tables}",
             quoted(&identity.certificate),
@@ -75,22 +82,36 @@ impl Replica {
             quoted(&bitcoind.cookie_file()),
             api.address(),
             health.address(),
-            peers = peers.address(),
+            listen = port.address(),
         );
         let configuration = home.join("node.toml");
         fs::write(&configuration, content)?;
         let launch = Launch::new(&programs.node, ["run", "--config", &configuration.display().to_string()]);
         let process = Process::new(name, launch, logs);
-        Ok(Self { name: name.to_owned(), process, identity: identity.clone(), peers, api, health, configuration })
+        Ok(Self {
+            name: name.to_owned(),
+            process,
+            identity: identity.clone(),
+            port,
+            announced,
+            api,
+            health,
+            configuration,
+        })
     }
 
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// `host:port` for Lightning peers. Open only while the replica leads.
+    /// `host:port` for Lightning peers. It is the first front's, or else open only while the replica leads.
     pub fn peer_address(&self) -> String {
-        self.peers.address().to_string()
+        self.announced.clone()
+    }
+
+    /// `host:port` for fronts.
+    pub(crate) fn hub(&self) -> String {
+        self.port.address().to_string()
     }
 
     /// `host:port` of its operator API.

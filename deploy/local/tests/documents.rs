@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+const FRONT: &str = include_str!("../../../node/front/src/config.toml");
 const NODE: &str = include_str!("../../../node/src/config.toml");
 const SIGNER: &str = include_str!("../../../signer/src/config.toml");
 
@@ -18,7 +19,8 @@ fn the_configuration_reference_matches_the_programs() {
          start with `#` and no space are optional keys with their defaults.\n\n\
          *Generated from the `config.toml` of each program. Edit that file, not this page.*\n\n\
          ## The signer: `holdfast-signer config`\n\n```toml\n{SIGNER}```\n\n\
-         ## A replica: `holdfast-node config`\n\n```toml\n{NODE}```\n"
+         ## A replica: `holdfast-node config`\n\n```toml\n{NODE}```\n\n\
+         ## A front: `holdfast-front config`\n\n```toml\n{FRONT}```\n"
     );
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     if std::env::var_os("HOLDFAST_WRITE_DOCS").is_some() {
@@ -96,6 +98,8 @@ fn quoted_messages_are_in_the_code() {
         "node",
         "node/chain",
         "node/cli",
+        "node/front",
+        "node/hub",
         "node/lightning",
         "node/net",
         "node/store",
@@ -235,14 +239,15 @@ fn systemd_units_do_not_restart_after_errors_that_a_restart_cannot_fix() {
     let rows: Vec<Vec<&str>> =
         ends.lines().filter(|line| line.starts_with("| ")).skip(1).map(|line| line.split(" | ").collect()).collect();
     assert!(rows.len() > 20, "{rows:?}");
-    for (unit, programs) in [
-        (include_str!("../../systemd/holdfast-node.service"), ["replica", "both", "all three"]),
-        (include_str!("../../systemd/holdfast-signer.service"), ["signer", "both", "all three"]),
+    for (unit, program) in [
+        (include_str!("../../systemd/holdfast-node.service"), "replica"),
+        (include_str!("../../systemd/holdfast-signer.service"), "signer"),
+        (include_str!("../../systemd/holdfast-front.service"), "front"),
     ] {
-        let of_program = rows.iter().filter(|row| programs.contains(&row[1]));
+        let of_program = rows.iter().filter(|row| row[1].split(", ").any(|name| name == program || name == "all"));
         let codes = of_program.flat_map(|row| row[2].split(", ")).filter(|code| *code != "69").chain(["64"]);
         let listed = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus=")).unwrap();
         let (listed, codes): (BTreeSet<&str>, BTreeSet<&str>) = (listed.split(' ').collect(), codes.collect());
-        assert_eq!(listed, codes, "{programs:?}");
+        assert_eq!(listed, codes, "{program}");
     }
 }

@@ -41,13 +41,26 @@ struct Inside {
     guests: u32,
     origins: HashMap<IpAddr, Origin>,
     /// Oldest first.
-    handshakes: BTreeMap<u64, (IpAddr, CancellationToken)>,
+    handshakes: BTreeMap<u64, IpAddr>,
     admitted: u64,
     unlogged: Tally,
 }
 
+impl Inside {
+    /// Stops counting a guest. Returns what evicts it, if it is a stranger.
+    fn leave(&mut self, id: u64, address: IpAddr) -> Option<CancellationToken> {
+        let origin = self.origins.get_mut(&address)?;
+        self.handshakes.remove(&id);
+        self.guests -= 1;
+        origin.guests -= 1;
+        origin.strangers.remove(&id)
+    }
+}
+
 struct Origin {
     guests: u32,
+    /// Oldest first, with unfinished handshakes.
+    strangers: BTreeMap<u64, CancellationToken>,
     arrivals: Bucket,
 }
 
@@ -56,8 +69,8 @@ impl Door {
         Self { limits, inside: Arc::default(), turned_away }
     }
 
-    /// Admits a connection, unless a limit is reached. If only the limit on handshakes is reached, evicts the oldest
-    /// handshake from the address that has the most.
+    /// Admits a connection, unless its address comes too often. If there is no room, the oldest stranger from the address
+    /// that has the most must go: the newcomer may have a channel.
     pub fn admit(&self, address: IpAddr) -> Option<Guest> {
         let (address, now, inside) = (origin(address), Instant::now(), &mut *self.inside());
         let rate = Rate { at_once: self.limits.from_one_address, within: TURNOVER };
@@ -65,25 +78,40 @@ impl Door {
             inside.origins.retain(|_, origin| origin.guests > 0 || !origin.arrivals.is_full(rate, now));
             inside.origins.reserve(inside.origins.len());
         }
-        let origin = inside.origins.entry(address).or_insert(Origin { guests: 0, arrivals: Bucket::full(rate, now) });
-        let has_room = inside.guests < self.limits.in_all && origin.guests < self.limits.from_one_address;
-        if !(has_room && origin.arrivals.take(rate, now)) {
+        let new = Origin { guests: 0, strangers: BTreeMap::new(), arrivals: Bucket::full(rate, now) };
+        if !(inside.origins.entry(address).or_insert(new).arrivals.take(rate, now) && self.make_room(inside, address)) {
             self.turn_away(inside, address);
             return None;
         }
+        let origin = inside.origins.get_mut(&address)?;
+        let guest = Guest { door: self.clone(), id: inside.admitted, address, evicted: CancellationToken::new() };
+        origin.strangers.insert(guest.id, guest.evicted.clone());
+        inside.handshakes.insert(guest.id, address);
         origin.guests += 1;
         inside.guests += 1;
         inside.admitted += 1;
-        if inside.handshakes.len() >= HANDSHAKES
-            && let Some(id) = costliest(inside.handshakes.iter().map(|(id, (address, _))| (*id, *address)))
-            && let Some((address, evicted)) = inside.handshakes.remove(&id)
-        {
-            evicted.cancel();
-            self.turn_away(inside, address);
-        }
-        let guest = Guest { door: self.clone(), id: inside.admitted, address, evicted: CancellationToken::new() };
-        inside.handshakes.insert(guest.id, (address, guest.evicted.clone()));
         Some(guest)
+    }
+
+    /// Returns false if there is no room for another connection from `address`, and no stranger to evict.
+    fn make_room(&self, inside: &mut Inside, address: IpAddr) -> bool {
+        let oldest = |(address, origin): (&IpAddr, &Origin)| Some((*origin.strangers.keys().next()?, *address));
+        let own = inside.origins.get_key_value(&address);
+        let chosen = if own.is_some_and(|(_, own)| own.guests >= self.limits.from_one_address) {
+            own.and_then(oldest)
+        } else if inside.handshakes.len() >= HANDSHAKES {
+            costliest(inside.handshakes.iter().map(|(id, address)| ((*id, *address), *address)))
+        } else if inside.guests >= self.limits.in_all {
+            inside.origins.iter().max_by_key(|(_, origin)| origin.strangers.len()).and_then(oldest)
+        } else {
+            return true;
+        };
+        let Some((id, address)) = chosen else { return false };
+        if let Some(evicted) = inside.leave(id, address) {
+            evicted.cancel();
+        }
+        self.turn_away(inside, address);
+        true
     }
 
     fn turn_away(&self, inside: &mut Inside, address: IpAddr) {
@@ -105,11 +133,16 @@ pub struct Guest {
     door: Door,
     id: u64,
     address: IpAddr,
-    /// Cancelled if the handshake must make room for another.
+    /// Cancelled if the connection must make room for another.
     pub evicted: CancellationToken,
 }
 
 impl Guest {
+    /// It is never evicted from now on.
+    pub fn has_channel(&self) {
+        self.door.inside().origins.entry(self.address).and_modify(|origin| drop(origin.strangers.remove(&self.id)));
+    }
+
     pub fn has_shaken_hands(&self) {
         self.door.inside().handshakes.remove(&self.id);
     }
@@ -118,9 +151,9 @@ impl Guest {
 impl Drop for Guest {
     fn drop(&mut self) {
         let mut inside = self.door.inside();
-        inside.handshakes.remove(&self.id);
-        inside.guests -= 1;
-        inside.origins.entry(self.address).and_modify(|origin| origin.guests -= 1);
+        if !self.evicted.is_cancelled() {
+            inside.leave(self.id, self.address);
+        }
     }
 }
 
@@ -151,7 +184,8 @@ mod tests {
     #[test]
     fn connections_are_limited_by_address_and_in_total() {
         let door = door(5, 3);
-        let mut guests: Vec<_> = [1, 1, 1, 1, 2, 2, 3].into_iter().map(|n| door.admit(address(n))).collect();
+        let mut guests: Vec<_> =
+            [1, 1, 1, 1, 2, 2, 3].into_iter().map(|n| door.admit(address(n)).inspect(Guest::has_channel)).collect();
         assert_eq!(
             guests.iter().map(Option::is_some).collect::<Vec<_>>(),
             [true, true, true, false, true, true, false]
@@ -159,6 +193,16 @@ mod tests {
         assert_eq!(door.turned_away.get(), 2);
         guests.remove(0);
         assert!(door.admit(address(3)).is_some());
+    }
+
+    #[test]
+    fn idle_strangers_cannot_keep_a_peer_with_a_channel_out() {
+        let door = door(5, 5);
+        let guests = [1, 2, 2, 2, 3].map(|n| door.admit(address(n)).inspect(Guest::has_shaken_hands).unwrap());
+        guests[1].has_channel();
+        let _newcomer = door.admit(address(4)).unwrap();
+        assert_eq!(guests.map(|guest| guest.evicted.is_cancelled()), [false, false, true, false, false]);
+        assert_eq!(door.inside().guests, 1);
     }
 
     #[test]

@@ -18,6 +18,9 @@ pub async fn follow(shared: Arc<Shared>, link: Arc<dyn Link>) {
     loop {
         let mut call = link.follow();
         let refused = match call.receive().await.and_then(|response| response.kind) {
+            Some(Kind::Leading(leading)) if leading.only_tor && !shared.outbound.is_only_tor() => {
+                Some("the node dials only through Tor: copy [tor] from node.toml to this front".into())
+            }
             Some(Kind::Leading(leading)) if shared.graph.belongs_to(&leading) => {
                 let leader = Leader { term: leading.term, link: link.clone(), lost: CancellationToken::new() };
                 if shared.leaders.propose(&leader) {

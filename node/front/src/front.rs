@@ -22,6 +22,7 @@ use crate::{
 
 /// How long a front stays ready without a leader, so that a takeover does not empty the load balancer's pool.
 const WITHOUT_LEADER: Duration = Duration::from_secs(10);
+pub(crate) const DRAINING: &str = "draining";
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -66,7 +67,7 @@ impl Front {
     /// Whether a load balancer should send peers here, or why not.
     pub fn readiness(&self) -> Result<(), &'static str> {
         if self.shared.draining.is_cancelled() {
-            Err("draining")
+            Err(DRAINING)
         } else if !self.shared.leaders.had_one_within(WITHOUT_LEADER) {
             Err("no leader")
         } else if !self.shared.graph.is_complete() {

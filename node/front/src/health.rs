@@ -11,7 +11,7 @@ use holdfast_proto::tls::Credentials;
 use prometheus_client::{encoding::text::encode, metrics::gauge::ConstGauge, registry::Registry};
 use tokio::net::TcpListener;
 
-use crate::front::Front;
+use crate::front::{DRAINING, Front};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -20,6 +20,8 @@ pub async fn serve_health(listener: TcpListener, front: Front, credentials: Cred
     let asked = front.clone();
     let readyz = async move || match asked.readiness() {
         Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        // HAProxy then sends no new peers, but leaves it to us when to end the old connections.
+        Err(DRAINING) => (StatusCode::NOT_FOUND, format!("{DRAINING}\n")),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     };
     let router = Router::new()

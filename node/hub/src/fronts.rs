@@ -6,6 +6,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bitcoin::secp256k1::PublicKey;
@@ -14,7 +15,10 @@ use holdfast_wire::{
     bolt8::{Initiator, Keypair},
     link::Call,
 };
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::{
+    sync::{Semaphore, mpsc, oneshot, watch},
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::connection::PeerInfo;
@@ -111,6 +115,10 @@ impl Fronts {
         });
     }
 
+    pub fn must_not_be_cut(&self, name: &str) -> Result<(), String> {
+        if self.state.borrow().cut.contains(name) { Err(is_cut(name)) } else { Ok(()) }
+    }
+
     /// Sorted by name.
     pub fn list(&self, peers: &[PeerInfo]) -> Vec<FrontInfo> {
         let all = self.state.borrow();
@@ -128,7 +136,7 @@ impl Fronts {
         let (name, mut result) = (&front.name, Ok(()));
         self.state.send_modify(|state| {
             if state.cut.contains(name) {
-                result = Err(format!("an operator has cut off front {name}"));
+                result = Err(is_cut(name));
             } else if state.following.contains_key(name) {
                 result = Err(format!("another front is connected as {name}: give each a certificate of its own"));
             } else {
@@ -137,6 +145,10 @@ impl Fronts {
         });
         result
     }
+}
+
+fn is_cut(name: &str) -> String {
+    format!("an operator has cut off front {name}")
 }
 
 /// A front, while it follows.
@@ -158,10 +170,22 @@ pub struct Front {
 pub struct Dial {
     pub peer: PeerInfo,
     pub initiator: Initiator,
-    pub result: DialResult,
+    pub caller: Caller,
 }
 
-pub type DialResult = oneshot::Sender<Result<(), String>>;
+pub struct Caller {
+    pub purpose: Purpose,
+    pub result: oneshot::Sender<Result<(), String>>,
+}
+
+/// Why we dial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// For a channel, or because an operator wants it.
+    Peer,
+    /// To deliver an onion message. Anybody can cause that, so the node stays a stranger.
+    Message,
+}
 
 impl Front {
     fn new(name: &str, orders: mpsc::Sender<v1::Dial>, ended: CancellationToken) -> Self {
@@ -179,15 +203,20 @@ impl Front {
     }
 
     /// Has the front dial a peer, and waits for the result.
-    pub async fn dial(&self, node_id: PublicKey, address: &str) -> Result<(), String> {
+    pub async fn dial(&self, node_id: PublicKey, address: &str, purpose: Purpose) -> Result<(), String> {
         let (initiator, act_one) = Initiator::start(&node_id, Keypair::random());
         let peer = PeerInfo { node_id, address: address.to_owned(), inbound: false, front: self.name.clone() };
         let (id, (result, answered)) = (fastrand::u64(..), oneshot::channel());
-        self.dials().insert(id, Dial { peer, initiator, result });
+        self.dials().insert(id, Dial { peer, initiator, caller: Caller { purpose, result } });
         let _forget = Forget(self, id);
         let order = v1::Dial { id, node_id: node_id.serialize().into(), address: address.to_owned(), act_one };
         self.orders.send(order).await.map_err(|_| "the front has left")?;
         answered.await.map_err(|_| "the connection ended during the handshake")?
+    }
+
+    /// Whether the front is draining or gone. If it has just died, its `Follow` ends a moment after other calls.
+    pub async fn is_leaving(&self) -> bool {
+        self.draining.load(Relaxed) || timeout(Duration::from_millis(200), self.ended.cancelled()).await.is_ok()
     }
 
     pub fn take_dial(&self, id: u64) -> Option<Dial> {

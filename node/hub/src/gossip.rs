@@ -30,12 +30,12 @@ async fn take_offers(mut front: mpsc::Receiver<v1::Messages>, graph: mpsc::Sende
 
 /// Ends if the front falls too far behind. It then calls again, and gets the whole graph.
 async fn send_graph(graph: Arc<dyn Graph>, front: mpsc::Sender<v1::GossipResponse>) -> Option<()> {
-    let mut accepted = graph.accepted();
+    let mut changes = graph.changes();
     let mut rest = spawn_blocking(move || graph.messages()).await.ok()?;
     loop {
         let (messages, complete);
         ((messages, complete), rest) = spawn_blocking(move || (slice(&mut rest), rest)).await.ok()?;
-        front.send(v1::GossipResponse { messages, complete }).await.ok()?;
+        front.send(v1::GossipResponse { messages, complete, spends: None }).await.ok()?;
         if complete {
             break;
         }
@@ -43,14 +43,7 @@ async fn send_graph(graph: Arc<dyn Graph>, front: mpsc::Sender<v1::GossipRespons
     }
     drop(rest);
     loop {
-        let mut waiting = vec![accepted.recv().await.ok()?];
-        let mut bytes = waiting[0].len();
-        while bytes < SLICE && !accepted.is_empty() {
-            let message = accepted.try_recv().ok()?;
-            bytes += message.len();
-            waiting.push(message);
-        }
-        front.send(v1::GossipResponse { messages: waiting, complete: false }).await.ok()?;
+        front.send(changes.recv().await.ok()?).await.ok()?;
     }
 }
 

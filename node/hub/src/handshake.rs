@@ -20,13 +20,16 @@ use tokio::{sync::Semaphore, task::spawn_blocking};
 
 use crate::{
     connection::PeerInfo,
-    fronts::{Dial, DialResult, Front},
+    fronts::{Caller, Dial, Front},
     node::Node,
     peers::Peers,
     ticket::Tickets,
 };
 
 pub type RelayCall = Call<v1::RelayResponse, v1::RelayRequest>;
+
+/// We keep each peer's `init`. This has room for the highest feature bit that any node can set.
+const MAX_INIT: usize = 9000;
 
 const ENDED: &str = "the connection ended during the handshake";
 const OUT_OF_TURN: &str = "the front does not follow the protocol";
@@ -38,7 +41,7 @@ pub struct Handshake<'a> {
     pub front: &'a Front,
     pub call: &'a mut RelayCall,
     /// Set if the call answers a dial.
-    pub dial: &'a mut Option<DialResult>,
+    pub dial: &'a mut Option<Caller>,
 }
 
 pub struct Identified {
@@ -78,8 +81,8 @@ impl Handshake<'_> {
     }
 
     async fn outbound(&mut self, v1::Dialed { id, act_two, failure }: v1::Dialed) -> Result<PeerInfo, String> {
-        let Dial { peer, initiator, result } = self.front.take_dial(id).ok_or("nobody waits for this dial")?;
-        *self.dial = Some(result);
+        let Dial { peer, initiator, caller } = self.front.take_dial(id).ok_or("nobody waits for this dial")?;
+        *self.dial = Some(caller);
         if act_two.is_empty() {
             return Err(failure.chars().filter(|c| *c == ' ' || c.is_ascii_graphic()).take(500).collect());
         }
@@ -120,7 +123,8 @@ impl Handshake<'_> {
 
     async fn their_init(&mut self) -> Result<Init, String> {
         let Request::Init(init) = self.receive().await? else { return Err(OUT_OF_TURN.into()) };
-        let init: Init = decode(&init).ok_or("the peer's first message is not a valid init")?;
+        let init: Init =
+            decode(&init).filter(|_| init.len() <= MAX_INIT).ok_or("the peer's first message is not a valid init")?;
         let ours = self.node.features();
         if init.networks.as_ref().is_some_and(|chains| !chains.contains(&self.node.chain())) {
             Err("the peer is on another network".into())

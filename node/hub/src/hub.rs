@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -16,11 +16,12 @@ use tokio::{runtime::Handle, sync::broadcast, time::timeout};
 
 use crate::{
     connection::PeerInfo,
-    fronts::{FrontInfo, Fronts},
+    fronts::{FrontInfo, Fronts, Purpose},
     gossip,
     node::{Graph, Node},
     peers::Peers,
     relay::{HANDSHAKE, Relay},
+    stranded::Stranded,
     ticket::Tickets,
 };
 
@@ -33,6 +34,8 @@ pub struct HubParts {
     pub graph: Arc<dyn Graph>,
     /// A secret that every leader of the node knows, and no front.
     pub secret: Secret,
+    /// Whether fronts must dial every peer through Tor.
+    pub only_tor: bool,
     /// Serves the fronts' calls. Its workers must never wait for LDK.
     pub runtime: Handle,
 }
@@ -40,7 +43,7 @@ pub struct HubParts {
 /// The connections of one term.
 pub struct Hub {
     leading: v1::Leading,
-    fronts: Fronts,
+    pub(crate) fronts: Fronts,
     peers: Arc<Peers>,
     relay: Relay,
     graph: Arc<dyn Graph>,
@@ -48,17 +51,16 @@ pub struct Hub {
 }
 
 impl Hub {
-    pub fn new(HubParts { term, node, graph, secret, runtime }: HubParts) -> Arc<Self> {
+    pub fn new(HubParts { term, node, graph, secret, only_tor, runtime }: HubParts) -> Arc<Self> {
         let (node_id, chain_hash) = (node.node_id().serialize().into(), node.chain().to_bytes().into());
         let peers = Arc::new(Peers::new(node.clone(), graph.clone(), runtime.clone()));
         let relay = Relay {
             tickets: Tickets::new(&secret, &node.features()),
             node,
             peers: peers.clone(),
-            stranded: broadcast::Sender::new(4096),
-            last_stranded: Mutex::default(),
+            stranded: Stranded::new(Instant::now()),
         };
-        let leading = v1::Leading { term, node_id, chain_hash };
+        let leading = v1::Leading { term, node_id, chain_hash, only_tor };
         Arc::new(Self { leading, fronts: Fronts::default(), peers, relay, graph, runtime })
     }
 
@@ -68,14 +70,14 @@ impl Hub {
     }
 
     /// Connects to a peer through any front, unless it is connected already. Afterwards, LDK knows the peer.
-    pub async fn connect(&self, peer: PublicKey, address: &str) -> Result<(), String> {
+    pub async fn connect(&self, peer: PublicKey, address: &str, purpose: Purpose) -> Result<(), String> {
         if peer == self.relay.node.node_id() {
             return Err("that is the id of this node".into());
         }
         let dial = async {
             while !self.is_connected(&peer) {
                 let front = timeout(NO_FRONT, self.fronts.any()).await.map_err(|_| "no front is connected")?;
-                match front.ended.run_until_cancelled(front.dial(peer, address)).await {
+                match front.ended.run_until_cancelled(front.dial(peer, address, purpose)).await {
                     Some(result) if !front.ended.is_cancelled() => return result,
                     _ => {}
                 }
@@ -117,12 +119,12 @@ impl Hub {
 
     /// Reports peers that have lost their connection because of its front. Dial them again at once.
     pub fn stranded(&self) -> broadcast::Receiver<PublicKey> {
-        self.relay.stranded.subscribe()
+        self.relay.stranded.peers.subscribe()
     }
 
-    /// When a peer was last stranded. This is set before LDK hears that the peer is gone.
+    /// When a front last stranded peers, unless that happens all the time. Set before LDK hears that they are gone.
     pub fn last_stranded(&self) -> Option<Instant> {
-        *self.relay.last_stranded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.relay.stranded.last_incident()
     }
 
     /// Waits until a front can dial.

@@ -19,10 +19,11 @@ mod outgoing;
 mod peers;
 mod relay;
 mod server;
+mod stranded;
 mod ticket;
 
 pub use connection::PeerInfo;
-pub use fronts::{FrontInfo, FrontState};
+pub use fronts::{FrontInfo, FrontState, Purpose};
 pub use hub::{Hub, HubParts};
 pub use incoming::{ChannelMessage, Incoming};
 pub use node::{Graph, Node, Relation};

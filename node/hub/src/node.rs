@@ -1,6 +1,7 @@
 //! What the hub needs from the rest of the leader.
 
 use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
+use holdfast_proto::front::v1;
 use holdfast_wire::{bolt8::Secret, gossip::Gossip};
 use lightning::{
     ln::msgs::{Init, MessageSendEvent, OnionMessage},
@@ -49,8 +50,8 @@ pub trait Graph: Send + Sync {
     fn offers(&self) -> mpsc::Sender<Gossip>;
     /// Takes gossip about the node's own channels, or about the node itself. Does not block.
     fn publish(&self, gossip: Gossip);
-    /// Each message that the graph accepts from now on.
-    fn accepted(&self) -> broadcast::Receiver<Vec<u8>>;
+    /// Each message that the graph accepts, and the channels that close, from now on.
+    fn changes(&self) -> broadcast::Receiver<v1::GossipResponse>;
     /// All signed messages, each channel before its policies and nodes. This and the iterator may block.
     fn messages(&self) -> Box<dyn Iterator<Item = Vec<u8>> + Send>;
 }

@@ -9,11 +9,16 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
+    time::Duration,
 };
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_wire::{bolt8::MAX_MESSAGE, message::encode};
-use tokio::{runtime::Handle, sync::Semaphore};
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 
 use crate::{
     connection::{Connection, PeerInfo},
@@ -24,6 +29,9 @@ use crate::{
 
 /// How many threads may be inside LDK for peers. While the signer is away, all of them wait.
 const THREADS: usize = 16;
+/// How many of them may open onion messages, which anybody can send, and which wait for a possibly slow HSM.
+const ONION_THREADS: usize = 2;
+const ONION_PATIENCE: Duration = Duration::from_millis(500);
 /// Onion messages wait in LDK while a peer has this many unsent bytes, so that they do not delay payments.
 const ROOM_FOR_ONIONS: usize = 32 << 10;
 
@@ -38,6 +46,7 @@ pub struct Peers {
     /// The connections that LDK knows. Held for reading while messages pass, and for writing while a peer comes or goes.
     introduced: RwLock<ByPeer>,
     threads: Arc<Semaphore>,
+    onion_threads: Arc<Semaphore>,
     /// How many calls of [`Self::flush`] the thread that is flushing has to serve.
     flushes: AtomicUsize,
 }
@@ -45,7 +54,8 @@ pub struct Peers {
 impl Peers {
     pub fn new(node: Arc<dyn Node>, graph: Arc<dyn Graph>, runtime: Handle) -> Self {
         let (connections, introduced, flushes) = Default::default();
-        Self { node, graph, runtime, connections, introduced, threads: Semaphore::new(THREADS).into(), flushes }
+        let [threads, onion_threads] = [THREADS, ONION_THREADS].map(|count| Semaphore::new(count).into());
+        Self { node, graph, runtime, connections, introduced, threads, onion_threads, flushes }
     }
 
     pub fn get(&self, peer: &PublicKey) -> Option<Arc<Connection>> {
@@ -90,16 +100,16 @@ impl Peers {
     }
 
     /// Makes sure that LDK knows the connection, and shows it these messages. Returns whether the connection is still open.
-    pub async fn deliver(self: &Arc<Self>, connection: &Arc<Connection>, messages: Vec<Incoming>) -> bool {
+    pub async fn deliver(self: &Arc<Self>, connection: &Arc<Connection>, mut messages: Vec<Incoming>) -> bool {
+        let onion_thread = self.onion_thread(&mut messages).await;
         let (this, from) = (self.clone(), connection.clone());
         let deliver = move |peers: &Self| {
             peers.introduce(&from);
             let introduced = peers.introduced.read().unwrap_or_else(PoisonError::into_inner);
             messages.into_iter().take_while(|_| from.is_open()).for_each(|message| peers.receive(&from, message));
-            drop(introduced);
-            // On another thread, because flushing can go on for long, and the peer's next message must not wait for that.
+            drop((introduced, onion_thread));
             if peers.must_flush() {
-                peers.runtime.spawn_blocking(move || this.flush_for_all());
+                this.flush_in_background();
             }
         };
         self.blocking(deliver).await;
@@ -107,9 +117,9 @@ impl Peers {
     }
 
     /// Sends what LDK has for peers. If another thread is doing that, leaves it to that thread. Blocks.
-    pub fn flush(&self) {
-        if self.must_flush() {
-            self.flush_for_all();
+    pub fn flush(self: &Arc<Self>) {
+        if self.must_flush() && self.flush_for_all() {
+            self.flush_in_background();
         }
     }
 
@@ -120,6 +130,16 @@ impl Peers {
     ) -> Option<T> {
         let (this, thread) = (self.clone(), self.threads.clone().acquire_owned().await.ok()?);
         self.runtime.spawn_blocking(move || (work(&this), thread).0).await.ok()
+    }
+
+    /// Waits until the onion messages among `messages` may be opened. Drops them if that takes too long, as BOLT 4 allows.
+    async fn onion_thread(&self, messages: &mut Vec<Incoming>) -> Option<OwnedSemaphorePermit> {
+        let is_onion = |message: &Incoming| matches!(message, Incoming::Onion(_));
+        if !messages.iter().any(is_onion) {
+            return None;
+        }
+        let thread = timeout(ONION_PATIENCE, self.onion_threads.clone().acquire_owned()).await;
+        thread.inspect_err(|_| messages.retain(|message| !is_onion(message))).ok()?.ok()
     }
 
     fn introduce(&self, connection: &Arc<Connection>) {
@@ -162,14 +182,17 @@ impl Peers {
         self.flushes.fetch_add(1, SeqCst) == 0
     }
 
-    fn flush_for_all(&self) {
-        loop {
-            let served = self.flushes.load(SeqCst);
-            self.flush_once();
-            if self.flushes.fetch_sub(served, SeqCst) == served {
-                return;
-            }
-        }
+    /// Flushes once, and returns whether somebody has asked for another flush meanwhile.
+    fn flush_for_all(&self) -> bool {
+        let served = self.flushes.load(SeqCst);
+        self.flush_once();
+        self.flushes.fetch_sub(served, SeqCst) != served
+    }
+
+    /// Busy peers can keep a thread flushing for as long as they like, so it must have no other duty.
+    fn flush_in_background(self: &Arc<Self>) {
+        let this = self.clone();
+        self.runtime.spawn_blocking(move || while this.flush_for_all() {});
     }
 
     fn flush_once(&self) {

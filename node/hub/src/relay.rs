@@ -1,24 +1,21 @@
 //! Serves a `Relay` call: one connection to a peer, from its handshake to its end.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use bitcoin::secp256k1::PublicKey;
 use holdfast_proto::front::v1::{self, relay_request::Kind as Request, relay_response::Kind as Response};
-use tokio::{
-    sync::{broadcast, mpsc},
-    time::timeout,
-};
+use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
     connection::Connection,
-    fronts::Front,
+    fronts::{Front, Purpose},
     handshake::{Handshake, Identified, RelayCall},
     incoming::Incoming,
     node::{Node, Relation},
     peers::Peers,
+    stranded::Stranded,
     ticket::Tickets,
 };
 
@@ -33,10 +30,7 @@ pub struct Relay {
     pub node: Arc<dyn Node>,
     pub peers: Arc<Peers>,
     pub tickets: Tickets,
-    /// Peers that LDK knew, and that have lost their connection because of its front.
-    pub stranded: broadcast::Sender<PublicKey>,
-    /// When that last happened.
-    pub last_stranded: Mutex<Option<Instant>>,
+    pub stranded: Stranded,
 }
 
 impl Relay {
@@ -58,12 +52,13 @@ impl Relay {
         let handshake = Box::pin(front.ended.run_until_cancelled(timeout(HANDSHAKE, handshake.run())));
         let Some(Ok(identified)) = handshake.await else { return };
         let admitted = async { self.admit(front, identified?).await }.await;
+        let is_wanted = dial.as_ref().is_some_and(|dial| dial.purpose == Purpose::Peer);
         if let Some(dial) = dial {
             // The caller may have given up.
-            let _ = dial.send(admitted.as_ref().map(drop).map_err(String::clone));
+            let _ = dial.result.send(admitted.as_ref().map(drop).map_err(String::clone));
         }
         match admitted {
-            Ok((connection, relation)) => self.carry(front, connection, relation, call).await,
+            Ok((connection, relation)) => self.carry(front, connection, relation, is_wanted, call).await,
             Err(why) => tracing::debug!(front = front.name, why, "no connection to a peer"),
         }
     }
@@ -84,10 +79,17 @@ impl Relay {
     }
 
     /// Carries messages in both directions until the connection ends.
-    async fn carry(&self, front: &Front, connection: Arc<Connection>, relation: Relation, call: &mut RelayCall) {
+    async fn carry(
+        &self,
+        front: &Front,
+        connection: Arc<Connection>,
+        relation: Relation,
+        is_wanted: bool,
+        call: &mut RelayCall,
+    ) {
         let (peer, RelayCall { sender, receiver }) = (&connection.peer, call);
         let send = async {
-            let stranger = peer.inbound && relation != Relation::Channel;
+            let stranger = !is_wanted && relation != Relation::Channel;
             let accepted = v1::Accepted { ticket: self.tickets.issue(peer), stranger };
             sender.send(Response::Accepted(accepted).into()).await.ok()?;
             while let Some(messages) = connection.unsent.take().await {
@@ -103,13 +105,11 @@ impl Relay {
         };
         let live = async {
             connection.ended.run_until_cancelled(receive).await;
-            // If neither the peer nor we have hung up, it was the front.
-            let is_stranded = (connection.is_open() || front.ended.is_cancelled()) && connection.is_introduced();
-            connection.hang_up("the front is gone");
-            if is_stranded {
-                *self.last_stranded.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-                // Fails only if nobody listens.
-                let _ = self.stranded.send(peer.node_id);
+            // If neither the peer nor we have hung up, it may have been the front.
+            let is_unexplained = connection.is_open() || front.ended.is_cancelled();
+            connection.hang_up("the call has ended");
+            if is_unexplained && connection.is_introduced() && front.is_leaving().await {
+                self.stranded.add(peer.node_id, Instant::now());
             }
             self.peers.remove(connection.clone()).await;
         };

@@ -72,6 +72,10 @@ impl Outbound {
         }
     }
 
+    pub fn is_only_tor(&self) -> bool {
+        self.tor.mode == TorMode::All
+    }
+
     /// How long a connection to `address` may take to come up.
     pub fn patience(&self, address: &str) -> Duration {
         match split(address).and_then(|(host, _)| self.proxy_for(host)) {

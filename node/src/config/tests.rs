@@ -14,6 +14,14 @@ fn changed(from: &str, to: &str) -> Result<NodeConfig, String> {
 }
 
 #[test]
+fn keys_that_separate_fronts_make_useless_are_refused() {
+    let separate = COMMENTED_DEFAULT.replace("# listen = ", "listen = ");
+    assert!(NodeConfig::parse(&separate, Path::new("")).unwrap().fronts.listen.is_some());
+    let error = NodeConfig::parse(&separate.replace("#max_inbound =", "max_inbound ="), Path::new("")).unwrap_err();
+    assert!(error.contains("move peers.max_inbound to front.toml"), "{error}");
+}
+
+#[test]
 fn the_printed_default_parses() {
     let config = parse(COMMENTED_DEFAULT).unwrap();
     assert_eq!(config.network, Network::Bitcoin);

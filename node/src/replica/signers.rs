@@ -32,11 +32,7 @@ impl Replica {
             if let Some(info) = infos.iter().flatten().next() {
                 *self.node_id.lock().unwrap_or_else(PoisonError::into_inner) = info.node_id.as_slice().try_into().ok();
                 // While no signer answers, the last answer counts.
-                let revoked = infos.iter().flatten().flat_map(|info| &info.revoked);
-                self.operators.revoke(revoked.clone().cloned().collect());
-                if let Some(node) = self.node() {
-                    node.fronts.set_revoked(revoked);
-                }
+                self.operators.revoke(infos.iter().flatten().flat_map(|info| info.revoked.clone()).collect());
             }
             let was_paused_by = {
                 let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);

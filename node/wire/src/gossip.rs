@@ -1,6 +1,12 @@
 //! The three signed messages that make up the network graph (BOLT 7).
 
-use bitcoin::hashes::{Hash, sha256d};
+use std::collections::HashSet;
+
+use bitcoin::{
+    WScriptHash,
+    hashes::{Hash, sha256d},
+};
+use holdfast_proto::front::v1;
 use lightning::{
     ln::msgs::{ChannelAnnouncement, ChannelUpdate, NodeAnnouncement},
     routing::gossip::{NodeId, verify_channel_announcement, verify_node_announcement},
@@ -88,6 +94,33 @@ impl Subject {
             Self::Node(_) => None,
         }
     }
+}
+
+/// The funding scripts that one block spends from. An announcement does not name its transaction, but the input that closes
+/// a channel shows this script.
+pub struct Spends<'a> {
+    height: u32,
+    scripts: HashSet<&'a [u8]>,
+}
+
+impl Spends<'_> {
+    /// A later channel with the same script comes from a splice, and stays.
+    pub fn closes(&self, channel: u64, script: &WScriptHash) -> bool {
+        channel >> 40 < self.height.into() && self.scripts.contains(&script[..])
+    }
+}
+
+impl<'a> From<&'a v1::Spends> for Spends<'a> {
+    fn from(spends: &'a v1::Spends) -> Self {
+        Self { height: spends.height, scripts: spends.scripts.iter().map(Vec::as_slice).collect() }
+    }
+}
+
+/// `2 <key> <key> 2 OP_CHECKMULTISIG`. LDK's function for it needs parsed keys, which takes a hundred times as long.
+pub fn funding_script(announcement: &ChannelAnnouncement) -> WScriptHash {
+    let mut keys = [announcement.contents.bitcoin_key_1.as_slice(), announcement.contents.bitcoin_key_2.as_slice()];
+    keys.sort_unstable();
+    WScriptHash::hash(&[&[0x52, 33], keys[0], &[33], keys[1], &[0x52, 0xae]].concat())
 }
 
 pub fn is_signed_by(policy: &ChannelUpdate, node: &NodeId) -> bool {

@@ -41,8 +41,8 @@ impl<Out, In> Call<Out, In> {
 pub const CALL_WINDOW: u32 = 64 << 10;
 /// The same for all calls together: so much that peers who stall their own calls cannot stall the others.
 pub const CONNECTION_WINDOW: u32 = i32::MAX as u32;
-/// The largest message of a call.
-pub const MAX_CALL_MESSAGE: usize = 256 << 10;
+/// The largest message of a call: a batch of 32 KiB whose last message has the full 64 KiB.
+pub const MAX_CALL_MESSAGE: usize = 100 << 10;
 
 /// Passes on what arrives over gRPC, until the call ends.
 pub async fn pump<T>(mut from: Streaming<T>, to: mpsc::Sender<T>) {

@@ -110,6 +110,7 @@ pub fn init() -> msgs::Init {
     features.set_payment_secret_optional();
     features.set_channel_type_optional();
     features.set_gossip_queries_optional();
+    features.set_onion_messages_optional();
     msgs::Init { features, networks: None, remote_network_address: None }
 }
 

@@ -57,7 +57,10 @@ fn parse(text: &str, caller: &Identity) -> Result<Identity, Failure> {
             Err(wrong(format!("{identity} is your own certificate: use another operator's, so that one still works")))
         }
         Role::Replica | Role::Operator => Ok(identity),
-        Role::Signer | Role::Front => Err(wrong(format!(
+        Role::Front => {
+            Err(wrong(format!("{identity} may not call signers anyway: run `holdfast front cut {}`", identity.name)))
+        }
+        Role::Signer => Err(wrong(format!(
             "{identity} may not call signers anyway. To shut out a stolen certificate of a signer, replace the \
              certificate authority: see docs/how-to/certificates.md"
         ))),

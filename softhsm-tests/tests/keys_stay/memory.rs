@@ -1,4 +1,4 @@
-//! Searches the replicas' memory and Postgres' files for keys, byte by byte, and finds none. In the signer, keys are
+//! Searches the memory of replicas and fronts, and Postgres' files, for keys, and finds none. In the signer, keys are
 //! only in locked pages that are left out of core dumps.
 
 use std::{
@@ -15,13 +15,14 @@ use holdfast_signer::{
     custody,
     guard::{EmbeddedStore, GuardStore, Name},
 };
-use holdfast_softhsm_tests::Scene;
+use holdfast_softhsm_tests::{Scene, may_skip};
 use ldk_node::lightning::sign::KeysManager;
 use memchr::memmem::Finder;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p1_keys_stay() {
-    let scene = Scene::with_channels().await.unwrap();
+    let builder = holdfast_local::Deployment::builder().fronts(1).counterparties(&["alice", "bob"]).durable(false);
+    let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let stream = scene.stream().await.unwrap();
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     stream.finish(&scene).await.unwrap();
@@ -35,7 +36,7 @@ async fn p1_keys_stay() {
     if rustix::process::geteuid().is_root() {
         look_into_memory(&scene, &replicas, leader.name());
     } else {
-        may_skip("the memory of signer and replicas", "needs root");
+        may_skip("search the memory of other programs", "needs root");
     }
     scene.signer().kill().unwrap();
     let keys = Keys::of(&scene);
@@ -46,20 +47,15 @@ async fn p1_keys_stay() {
     assert_eq!(found(&files, &keys.secret), Vec::<&str>::new(), "in Postgres' files");
 }
 
-/// Fails if a part of the search is impossible here, unless the caller has allowed to skip it.
-fn may_skip(what: &str, why: &str) {
-    let may = std::env::var_os("HOLDFAST_MAY_SKIP").is_some();
-    assert!(may, "cannot search {what}, which {why}; set HOLDFAST_MAY_SKIP=1 to pass without it");
-    eprintln!("SKIPPED the search of {what}: it {why}");
-}
-
 fn look_into_memory(scene: &Scene, replicas: &[(&str, u32)], leader: &str) {
     let signer = scene.signer().process().pid().unwrap();
     let memory_of_signer = memory(signer);
     let dump_of_signer = core_dump(signer, scene.folder());
     let memory_of_replicas: Vec<(&str, Vec<Region>)> =
         replicas.iter().map(|(name, pid)| (*name, memory(*pid))).collect();
+    let memory_of_front = memory(scene.fronts()[0].process().pid().unwrap());
     let keys = Keys::of(scene);
+    let node_id = Needle { what: "the node id", bytes: keys.node_id.to_vec() };
     assert!(keys.channels >= 2, "the guard must know both channels");
 
     // The search works: it finds the seed in the signer, and in the leader the secrets that LDK keeps (SECURITY.md).
@@ -74,6 +70,10 @@ fn look_into_memory(scene: &Scene, replicas: &[(&str, u32)], leader: &str) {
     for (name, memory) in &memory_of_replicas {
         assert_eq!(found(memory, &keys.secret), Vec::<&str>::new(), "in the memory of {name}");
     }
+    assert!(is_in(&memory_of_front, &node_id), "the search misses the node id in the front");
+    for secrets in [&keys.secret, &keys.kept_in_replica] {
+        assert_eq!(found(&memory_of_front, secrets), Vec::<&str>::new(), "in the memory of the front");
+    }
     // In the signer, keys are only where they are never swapped or dumped, and channel keys are erased after use.
     let (locked, open): (Vec<_>, Vec<_>) = memory_of_signer.into_iter().partition(|region| region.has("lo"));
     assert_eq!(found(&open, &keys.secret), Vec::<&str>::new(), "in unlocked memory of the signer");
@@ -84,7 +84,6 @@ fn look_into_memory(scene: &Scene, replicas: &[(&str, u32)], leader: &str) {
         "the signer has not erased channel keys"
     );
     if let Some(dump) = dump_of_signer {
-        let node_id = Needle { what: "the node id", bytes: keys.node_id.to_vec() };
         assert!(is_in(&dump, &node_id), "the search misses the node id in the core dump");
         assert_eq!(found(&dump, &keys.secret), Vec::<&str>::new(), "in a core dump of the signer");
     }
@@ -95,7 +94,7 @@ fn core_dump(pid: u32, folder: &Path) -> Option<Vec<Region>> {
     let prefix = folder.join("core");
     let output = match Command::new("gcore").arg("-o").arg(&prefix).arg(pid.to_string()).output() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            may_skip("a core dump of the signer", "needs gcore from gdb");
+            may_skip("search a core dump of the signer", "needs gcore from gdb");
             return None;
         }
         output => output.unwrap(),

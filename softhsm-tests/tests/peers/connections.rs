@@ -49,14 +49,6 @@ async fn peer(scene: &Scene, of: &Counterparty) -> Result<Option<v1::Peer>> {
     Ok(peers.into_iter().find(|peer| peer.node_id == of.node_id().to_string()))
 }
 
-async fn connected(scene: &Scene, of: &Counterparty) -> Result<()> {
-    let look = async || {
-        let peer = peer(scene, of).await?;
-        Ok(Probe::when(peer.as_ref().is_some_and(|peer| peer.connected), (), || format!("{peer:?}")))
-    };
-    scene.wait_for(&format!("{} to be connected", of.name()), PROMPT, look).await
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_graph_and_its_routes_survive_a_takeover() {
     let scene = chain().await;
@@ -166,10 +158,10 @@ async fn the_node_reconnects_to_its_peers_and_backs_up_its_list_of_channels() {
     // operator has added.
     carol.halt().await.unwrap();
     carol.resume().await.unwrap();
-    connected(&scene, carol).await.unwrap();
+    scene.connected_peer(carol.node_id()).await.unwrap();
     scene.take_over().await.unwrap();
-    connected(&scene, carol).await.unwrap();
-    connected(&scene, alice).await.unwrap();
+    scene.connected_peer(carol.node_id()).await.unwrap();
+    scene.connected_peer(alice.node_id()).await.unwrap();
     assert!(peer(&scene, carol).await.unwrap().unwrap().persistent);
     assert_eq!(backup(&scene).await.unwrap(), std::slice::from_ref(entry), "a takeover must not change the backup");
 
@@ -177,7 +169,7 @@ async fn the_node_reconnects_to_its_peers_and_backs_up_its_list_of_channels() {
     let (_, mut client) = scene.leader().await.unwrap();
     client.disconnect_peer(v1::DisconnectPeerRequest { node_id: carol.node_id().to_string() }).await.unwrap();
     scene.take_over().await.unwrap();
-    connected(&scene, alice).await.unwrap();
+    scene.connected_peer(alice.node_id()).await.unwrap();
     let gone = peer(&scene, carol).await.unwrap();
     assert!(gone.as_ref().is_none_or(|peer| !peer.persistent), "{gone:?}");
 }
@@ -205,5 +197,5 @@ async fn a_replica_connects_through_a_proxy_and_reports_when_it_is_away() {
     process.start().unwrap();
     let ask = async |mut client: Client| client.connect_peer(request.clone()).await;
     scene.operator().ask("alice through the proxy", PROMPT, ask).await.unwrap();
-    connected(&scene, alice).await.unwrap();
+    scene.connected_peer(alice.node_id()).await.unwrap();
 }

@@ -2,4 +2,5 @@
 
 mod channel_policy;
 mod connections;
+mod onion_messages;
 mod tor;

@@ -43,7 +43,7 @@ pub async fn inbound(shared: &Shared, socket: TcpStream, from: SocketAddr, guest
     let handshake = timeout(HANDSHAKE, Box::pin(handshake::inbound(&shared.leaders, socket, from)));
     if let Some(Ok(Some(established))) = guest.evicted.run_until_cancelled(handshake).await {
         guest.has_shaken_hands();
-        Box::pin(serve(shared, established)).await;
+        Box::pin(serve(shared, established, Some(guest))).await;
     }
 }
 
@@ -51,11 +51,11 @@ pub async fn inbound(shared: &Shared, socket: TcpStream, from: SocketAddr, guest
 pub async fn outbound(shared: Arc<Shared>, leader: Leader, dial: v1::Dial) {
     let handshake = Box::pin(handshake::outbound(&shared.outbound, leader.clone(), dial));
     if let Some(Some(established)) = leader.lost.run_until_cancelled(handshake).await {
-        Box::pin(serve(&shared, established)).await;
+        Box::pin(serve(&shared, established, None)).await;
     }
 }
 
-async fn serve(shared: &Shared, established: Box<Established>) {
+async fn serve(shared: &Shared, established: Box<Established>, guest: Option<Guest>) {
     let Established { reader, writer, state, leader, call } = *established;
     shared.metrics.handshakes.inc();
     shared.metrics.connections.inc();
@@ -66,6 +66,7 @@ async fn serve(shared: &Shared, established: Box<Established>) {
         _ = read::run(shared, &state, reader) => true,
         _ = &mut write => true,
         () = silence(&state) => true,
+        Some(()) = evicted(&state, guest.as_ref()) => true,
         _ = &mut relay => false,
         () = drained(shared, &state) => false,
     };
@@ -79,6 +80,14 @@ async fn serve(shared: &Shared, established: Box<Established>) {
         let _ = timeout(GOODBYE, write).await;
     }
     shared.metrics.connections.dec();
+}
+
+/// Returns `Some` when the peer must make room for another, and `None` once that can no longer happen.
+async fn evicted(state: &State, guest: Option<&Guest>) -> Option<()> {
+    let guest = guest?;
+    guest.evicted.run_until_cancelled(state.known.wait()).await;
+    guest.has_channel();
+    guest.evicted.is_cancelled().then_some(())
 }
 
 /// Returns when the peer does not answer a ping.

@@ -37,9 +37,12 @@ const OF_KNOWN_PEER: Limits = Limits { rate: Rate::per_second(20_000), backlog: 
 pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<()> {
     let peer = NodeId::from_slice(&state.peer.node_id).ok()?;
     let mut bucket = Bucket::full(OF_KNOWN_PEER.rate, Instant::now());
+    // Or is opening one, or pretends to.
+    let mut has_channel = false;
     loop {
         let message = reader.read().await.ok()?;
         state.heard.store(true, Relaxed);
+        has_channel |= kind::is_about_channel(&message);
         let limits = if state.is_stranger() { OF_STRANGER } else { OF_KNOWN_PEER };
         let mut bytes = message.len();
         match kind::of(&message)? {
@@ -50,21 +53,21 @@ pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<(
                 state.queries.push([message]);
             }
             kind::CHANNEL_ANNOUNCEMENT | kind::NODE_ANNOUNCEMENT | kind::CHANNEL_UPDATE => {
-                match Gossip::decode(&message) {
+                let gossip = Gossip::decode(&message).inspect(|gossip| shared.graph.offer(gossip, state.is_stranger()));
+                if has_channel && let Some(Gossip::Policy(policy)) = gossip {
+                    take_turn(shared, state).await;
                     // LDK needs it for the route hints in our invoices.
-                    Some(Gossip::Policy(policy))
-                        if state.bound.load(Relaxed) && shared.graph.may_be_ours(&policy, &peer) =>
-                    {
-                        shared.graph.offer(&Gossip::Policy(policy), state.is_stranger());
-                        relay(shared, state, message, &limits).await;
+                    if shared.graph.may_be_ours(&policy, &peer) {
+                        relay(state, message, &limits).await;
                     }
-                    Some(gossip) => shared.graph.offer(&gossip, state.is_stranger()),
-                    None => {}
                 }
                 // Checking signatures takes long.
                 yield_now().await;
             }
-            _ => relay(shared, state, message, &limits).await,
+            _ => {
+                take_turn(shared, state).await;
+                relay(state, message, &limits).await;
+            }
         }
         pause(bucket.borrow(1 + bytes / 1024, limits.rate, Instant::now())).await;
     }
@@ -82,10 +85,13 @@ async fn answer(state: &State, ping: &Ping) -> usize {
     bytes
 }
 
-async fn relay(shared: &Shared, state: &State, message: Vec<u8>, limits: &Limits) {
+async fn take_turn(shared: &Shared, state: &State) {
     if state.is_stranger() {
         pause(shared.strangers_turn()).await;
     }
+}
+
+async fn relay(state: &State, message: Vec<u8>, limits: &Limits) {
     state.to_leader.below(limits.backlog).await;
     state.to_leader.push([message]);
 }

@@ -1,10 +1,10 @@
 //! What the loops of one connection share.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
 
 use holdfast_proto::front::v1;
 use holdfast_wire::Mailbox;
-use tokio::sync::Notify;
+use tokio::sync::SetOnce;
 
 #[derive(Default)]
 pub struct State {
@@ -22,21 +22,18 @@ pub struct State {
     pub heard: AtomicBool,
     /// Set by each message to or from the leader.
     pub relayed: AtomicBool,
-    /// Whether we have dialed the peer, or have a channel with it.
-    pub known: AtomicBool,
-    /// Notified once, when that becomes so.
-    pub became_known: Notify,
+    /// Set once the peer is no stranger: it has a channel with us, or an operator has asked for it.
+    pub known: SetOnce<()>,
 }
 
 impl State {
     /// Anybody can be a stranger, any number of times. So strangers get tight limits, and we do not ask them for gossip.
     pub fn is_stranger(&self) -> bool {
-        !self.known.load(Relaxed)
+        !self.known.initialized()
     }
 
     pub fn set_known(&self) {
-        if !self.known.swap(true, Relaxed) {
-            self.became_known.notify_one();
-        }
+        // Only the first time counts.
+        let _ = self.known.set(());
     }
 }

@@ -14,17 +14,20 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns when the peer is gone, or when its mailbox is closed and empty.
 pub async fn run(shared: &Shared, state: &State, mut writer: Writer) -> Option<()> {
-    let has_gossip = decode::<Init>(&state.init)?.features.supports_gossip_queries();
+    let mut may_ask = decode::<Init>(&state.init)?.features.supports_gossip_queries();
     let mut gossip = Subscription::new(&shared.graph);
     loop {
         let ask = async {
             shared.graph.complete().await;
-            state.became_known.notified().await;
+            state.known.wait().await;
         };
         tokio::select! {
             biased;
             messages = state.to_peer.take() => messages?.iter().try_for_each(|message| writer.push(message)).ok()?,
-            () = ask, if has_gossip => writer.push(&shared.graph.request()?).ok()?,
+            () = ask, if may_ask => {
+                may_ask = false;
+                writer.push(&shared.graph.request()?).ok()?;
+            }
             queries = state.queries.take(), if gossip.feed.takes_queries() => gossip.feed.ask(queries?),
             turn = gossip.turn() => {
                 gossip.next().iter().try_for_each(|message| writer.push(message)).ok()?;

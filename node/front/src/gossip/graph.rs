@@ -9,7 +9,7 @@ use bitcoin::constants::ChainHash;
 use holdfast_ops::token_bucket::{Bucket, Rate};
 use holdfast_proto::front::v1;
 use holdfast_wire::{
-    gossip::{Gossip, Subject, is_signed_by},
+    gossip::{Gossip, Spends, Subject, is_signed_by},
     link::Call,
     message::encode,
 };
@@ -110,11 +110,14 @@ impl Graph {
         // The announcement of its channel may still wait for the leader, which then checks the signature.
         let is_early = matches!(gossip, Gossip::Policy(_)) && nodes.is_none();
         let change = gossip.timestamp().filter(|_| is_known);
+        let push = |offers: &mut Offers, bytes| {
+            if change.is_some() { offers.known.push(bytes) } else { offers.new.push(bytes) }
+        };
         if bytes.len() <= MAX_MESSAGE
             && (!from_stranger || self.offers().allows_stranger(now))
             && (is_early || gossip.is_authentic(nodes))
             && change.is_none_or(|timestamp| self.offers().allows_change(subject, timestamp, now))
-            && self.offers().push(bytes.into())
+            && push(&mut self.offers(), bytes.into())
         {
             self.offered.notify_one();
         } else {
@@ -127,8 +130,10 @@ impl Graph {
         let Call { sender, mut receiver } = call;
         self.store_mut().unconfirm();
         let receive = async {
+            let mut is_news = false;
             while let Some(response) = receiver.recv().await {
-                self.accept(&response);
+                self.accept(&response, is_news);
+                is_news |= response.complete;
                 yield_now().await;
             }
         };
@@ -174,17 +179,24 @@ impl Graph {
         step
     }
 
-    fn accept(&self, response: &v1::GossipResponse) {
+    fn accept(&self, response: &v1::GossipResponse, is_news: bool) {
         let (Some((us, _)), mut store) = (self.node.get(), self.store_mut()) else { return };
         for bytes in &response.messages {
             if let Some(gossip) = Gossip::decode(bytes) {
+                // It came while the leader was sending its graph. Peers may have missed it, because it did not count as news.
+                if is_news && !store.is_new(&gossip) {
+                    store.repeat_if_ours(gossip.subject());
+                }
                 store.insert(&gossip, bytes, us);
             }
+        }
+        if let Some(spends) = &response.spends {
+            store.close(&Spends::from(spends));
         }
         if response.complete {
             // A new leader's graph comes from the database, and lacks up to an hour.
             let mut offers = self.offers();
-            store.unconfirmed().all(|message| offers.push(message.clone()));
+            store.unconfirmed().all(|message| offers.new.push(message.clone()));
             self.offered.notify_one();
             // Only the first time counts.
             let _ = self.loaded.set(store.end());

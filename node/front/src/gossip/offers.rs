@@ -10,8 +10,8 @@ use holdfast_ops::token_bucket::{Bucket, Rate};
 use holdfast_wire::gossip::Subject;
 
 /// Room for the whole graph of the main network: peers send it much faster than the leader can check it with bitcoind.
-const MAX_BYTES: usize = 96 << 20;
-const BATCH: usize = 16 << 10;
+const MAX_BYTES: usize = 64 << 20;
+const BATCH: usize = 8 << 10;
 /// How often a policy or a node may change.
 const OF_SUBJECT: Rate = Rate { at_once: 10, within: Duration::from_secs(600) };
 /// For all strangers together. We do not ask them for gossip, so honest ones send only their own.
@@ -19,9 +19,9 @@ const OF_STRANGERS: Rate = Rate { at_once: 100, within: Duration::from_secs(20) 
 
 #[derive(Default)]
 pub struct Offers {
-    queue: VecDeque<Arc<[u8]>>,
-    waiting: HashSet<Arc<[u8]>>,
-    bytes: usize,
+    /// Changes to what the graph has. They do not wait behind new channels, which need bitcoind and are cheap to invent.
+    pub known: Queue,
+    pub new: Queue,
     /// The newest timestamp that was offered, and how many more changes may follow.
     changes: HashMap<Subject, (u32, Bucket)>,
     strangers: Option<Bucket>,
@@ -29,7 +29,7 @@ pub struct Offers {
 
 impl Offers {
     pub fn contains(&self, message: &[u8]) -> bool {
-        self.waiting.contains(message)
+        self.known.waiting.contains(message) || self.new.waiting.contains(message)
     }
 
     pub fn allows_stranger(&mut self, now: Instant) -> bool {
@@ -46,30 +46,43 @@ impl Offers {
         is_allowed && timestamp == *newest
     }
 
+    /// Takes the next messages.
+    pub fn take(&mut self) -> Vec<Vec<u8>> {
+        [self.known.take(), self.new.take()].concat()
+    }
+
+    pub fn prune(&mut self, now: Instant) {
+        self.changes.retain(|_, (_, bucket)| !bucket.is_full(OF_SUBJECT, now));
+    }
+}
+
+#[derive(Default)]
+pub struct Queue {
+    order: VecDeque<Arc<[u8]>>,
+    waiting: HashSet<Arc<[u8]>>,
+    bytes: usize,
+}
+
+impl Queue {
     /// Returns false if there is no room.
     pub fn push(&mut self, message: Arc<[u8]>) -> bool {
         let has_room = self.bytes < MAX_BYTES;
         if has_room && self.waiting.insert(message.clone()) {
             self.bytes += message.len();
-            self.queue.push_back(message);
+            self.order.push_back(message);
         }
         has_room
     }
 
-    /// Takes the oldest messages.
-    pub fn take(&mut self) -> Vec<Vec<u8>> {
+    fn take(&mut self) -> Vec<Vec<u8>> {
         let (mut batch, rest) = (Vec::new(), self.bytes.saturating_sub(BATCH));
         while self.bytes > rest
-            && let Some(message) = self.queue.pop_front()
+            && let Some(message) = self.order.pop_front()
         {
             self.waiting.remove(&message);
             self.bytes -= message.len();
             batch.push(message.to_vec());
         }
         batch
-    }
-
-    pub fn prune(&mut self, now: Instant) {
-        self.changes.retain(|_, (_, bucket)| !bucket.is_full(OF_SUBJECT, now));
     }
 }

@@ -6,7 +6,8 @@ use std::{
     sync::Arc,
 };
 
-use holdfast_wire::gossip::{Gossip, Subject};
+use bitcoin::WScriptHash;
+use holdfast_wire::gossip::{Gossip, Spends, Subject, funding_script};
 use lightning::routing::gossip::NodeId;
 
 #[derive(Default)]
@@ -14,7 +15,8 @@ pub struct Store {
     /// By position. A peer that reads it from any position to the end misses nothing newer.
     log: BTreeMap<u64, Entry>,
     positions: HashMap<Subject, u64>,
-    channels: BTreeMap<u64, [NodeId; 2]>,
+    /// The nodes of each channel, and its funding script.
+    channels: BTreeMap<u64, ([NodeId; 2], WScriptHash)>,
     end: u64,
 }
 
@@ -42,14 +44,15 @@ impl Store {
             (Gossip::Channel(announcement), Subject::Channel(channel)) => {
                 // After a reorganisation, another channel can have the same id.
                 self.remove_channel(channel);
-                self.channels.insert(channel, [announcement.contents.node_id_1, announcement.contents.node_id_2]);
+                let nodes = [announcement.contents.node_id_1, announcement.contents.node_id_2];
+                self.channels.insert(channel, (nodes, funding_script(announcement)));
             }
             (_, Subject::Policy(channel, _)) => {
                 let Some(announcement) = self.get_mut(Subject::Channel(channel)) else { return };
                 let was_skipped = announcement.timestamp.is_none();
                 announcement.timestamp = announcement.timestamp.max(gossip.timestamp());
-                if was_skipped && let Some(announcement) = self.remove(Subject::Channel(channel)) {
-                    self.append(Subject::Channel(channel), announcement);
+                if was_skipped {
+                    self.move_to_end(Subject::Channel(channel));
                 }
             }
             _ => {}
@@ -57,6 +60,20 @@ impl Store {
         let is_ours = subject == Subject::Node(*us) || self.nodes(subject).is_some_and(|nodes| nodes.contains(us));
         self.remove(subject);
         self.append(subject, Entry { bytes: bytes.into(), timestamp: gossip.timestamp(), is_ours, confirmed: true });
+    }
+
+    /// Moves our node's announcement, or all messages of one of our channels, to the end of the log.
+    pub fn repeat_if_ours(&mut self, subject: Subject) {
+        if self.get(subject).is_some_and(|entry| entry.is_ours) {
+            let all = subject.channel().map_or(vec![subject], |channel| Subject::of_channel(channel).into());
+            all.into_iter().for_each(|subject| self.move_to_end(subject));
+        }
+    }
+
+    /// Forgets the channels that a block has closed.
+    pub fn close(&mut self, spends: &Spends) {
+        let closed = self.channels.iter().filter(|(id, (_, script))| spends.closes(**id, script)).map(|(id, _)| *id);
+        closed.collect::<Vec<_>>().into_iter().for_each(|channel| self.remove_channel(channel));
     }
 
     pub fn is_new(&self, gossip: &Gossip) -> bool {
@@ -74,7 +91,7 @@ impl Store {
 
     /// The two nodes of the subject's channel.
     pub fn nodes(&self, subject: Subject) -> Option<[NodeId; 2]> {
-        self.channels.get(&subject.channel()?).copied()
+        self.channels.get(&subject.channel()?).map(|(nodes, _)| *nodes)
     }
 
     /// The channels with an id in this range that have a policy, in ascending order.
@@ -106,12 +123,12 @@ impl Store {
         self.log.values().filter(|entry| !entry.confirmed).map(|entry| &entry.bytes)
     }
 
-    /// Forgets channels whose newest policy is older than `oldest`, and nodes without a channel.
+    /// Forgets channels that the leader lacks or whose newest policy is older than `oldest`, and nodes without a channel.
     pub fn prune(&mut self, oldest: u32) {
-        let is_stale = |entry: &Entry| entry.timestamp.map_or(!entry.confirmed, |newest| newest < oldest);
+        let is_stale = |entry: &Entry| !entry.confirmed || entry.timestamp.is_some_and(|newest| newest < oldest);
         let stale = self.channels.keys().copied().filter(|id| self.get(Subject::Channel(*id)).is_some_and(is_stale));
         stale.collect::<Vec<_>>().into_iter().for_each(|channel| self.remove_channel(channel));
-        let connected: HashSet<_> = self.channels.values().flatten().collect();
+        let connected: HashSet<_> = self.channels.values().flat_map(|(nodes, _)| nodes).collect();
         let is_alone = |subject: &Subject| matches!(subject, Subject::Node(node) if !connected.contains(node));
         for (_, position) in self.positions.extract_if(|subject, _| is_alone(subject)) {
             self.log.remove(&position);
@@ -120,6 +137,12 @@ impl Store {
 
     fn get_mut(&mut self, subject: Subject) -> Option<&mut Entry> {
         self.log.get_mut(self.positions.get(&subject)?)
+    }
+
+    fn move_to_end(&mut self, subject: Subject) {
+        if let Some(entry) = self.remove(subject) {
+            self.append(subject, entry);
+        }
     }
 
     fn append(&mut self, subject: Subject, entry: Entry) {

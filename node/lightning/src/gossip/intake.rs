@@ -10,8 +10,9 @@ use std::{
 
 use bitcoin::{TxOut, constants::ChainHash};
 use futures::{StreamExt, future::BoxFuture, stream};
+use holdfast_proto::front::v1;
 use holdfast_wire::{
-    gossip::{Gossip, Subject},
+    gossip::{Gossip, Spends, Subject, funding_script},
     message::encode,
 };
 use lightning::{
@@ -44,7 +45,7 @@ pub struct Intake {
     graph: Arc<Graph>,
     find_funding: FindFunding,
     offers: mpsc::Sender<Gossip>,
-    accepted: broadcast::Sender<Vec<u8>>,
+    changes: broadcast::Sender<v1::GossipResponse>,
     own: Mutex<BTreeMap<Subject, (Gossip, Instant)>>,
     published: Notify,
 }
@@ -52,14 +53,27 @@ pub struct Intake {
 impl Intake {
     /// Also returns the task that does the work.
     pub fn new(graph: Arc<Graph>, find_funding: FindFunding) -> (Arc<Self>, BoxFuture<'static, ()>) {
-        let ((offers, offered), accepted) = (mpsc::channel(AT_A_TIME), broadcast::Sender::new(BACKLOG));
+        let ((offers, offered), changes) = (mpsc::channel(AT_A_TIME), broadcast::Sender::new(BACKLOG));
         let (own, published) = Default::default();
-        let intake = Arc::new(Self { graph, find_funding, offers, accepted, own, published });
+        let intake = Arc::new(Self { graph, find_funding, offers, changes, own, published });
         let this = intake.clone();
         let work = async move {
             tokio::join!(this.take_offers(offered), this.take_own());
         };
         (intake, Box::pin(work))
+    }
+
+    /// Removes the channels that a block has closed, here and at the fronts. Blocks.
+    pub fn close(&self, spends: v1::Spends) {
+        let (spent, graph) = (Spends::from(&spends), self.graph.read_only());
+        let announced =
+            graph.channels().unordered_iter().filter_map(|(id, c)| Some((*id, c.announcement_message.as_ref()?)));
+        let closed = announced.filter(|(id, announcement)| spent.closes(*id, &funding_script(announcement)));
+        let closed: Vec<_> = closed.map(|(id, _)| id).collect();
+        drop((graph, spent));
+        closed.into_iter().for_each(|id| self.graph.channel_failed_permanent(id));
+        // Fails only if no front listens.
+        let _ = self.changes.send(v1::GossipResponse { spends: Some(spends), ..Default::default() });
     }
 
     /// Keeps the order, so that a policy finds its channel.
@@ -113,7 +127,7 @@ impl Intake {
         };
         if let Some(bytes) = is_news.then(|| gossip.encode()).filter(|bytes| bytes.len() <= MAX_PASSED_ON) {
             // Fails only if no front listens.
-            let _ = self.accepted.send(bytes);
+            let _ = self.changes.send(v1::GossipResponse { messages: vec![bytes], ..Default::default() });
         }
         true
     }
@@ -151,8 +165,8 @@ impl holdfast_hub::Graph for Intake {
         }
     }
 
-    fn accepted(&self) -> broadcast::Receiver<Vec<u8>> {
-        self.accepted.subscribe()
+    fn changes(&self) -> broadcast::Receiver<v1::GossipResponse> {
+        self.changes.subscribe()
     }
 
     fn messages(&self) -> Box<dyn Iterator<Item = Vec<u8>> + Send> {
@@ -211,10 +225,10 @@ mod tests {
         (intake, channel, since_epoch().as_secs() as u32)
     }
 
-    async fn expect(accepted: &mut broadcast::Receiver<Vec<u8>>, all: &[Gossip]) {
+    async fn expect(changes: &mut broadcast::Receiver<v1::GossipResponse>, all: &[Gossip]) {
         for gossip in all {
-            let bytes = timeout(Duration::from_secs(30), accepted.recv()).await.unwrap().unwrap();
-            assert_eq!(Gossip::decode(&bytes).as_ref(), Some(gossip));
+            let change = timeout(Duration::from_secs(30), changes.recv()).await.unwrap().unwrap();
+            assert_eq!(Gossip::decode(&change.messages[0]).as_ref(), Some(gossip));
         }
     }
 
@@ -226,11 +240,11 @@ mod tests {
         let mut lies = vec![Gossip::Channel(forged.into()), node_announcement(&impostor.nodes[0], now)];
         lies.extend([impostor.gossip(now), Channel::new(8, channel.nodes.clone()).gossip(now)].concat());
         let truth = [&channel.gossip(now)[..], &[node_announcement(&channel.nodes[0], now)]].concat();
-        let mut accepted = intake.accepted();
+        let mut changes = intake.changes();
         for gossip in truth.iter().flat_map(|gossip| lies.iter().chain([gossip])) {
             intake.offers().send(gossip.clone()).await.unwrap();
         }
-        expect(&mut accepted, &truth).await;
+        expect(&mut changes, &truth).await;
         truth
     }
 
@@ -254,10 +268,10 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn an_early_policy_of_our_channel_is_applied_later() {
         let (intake, channel, now) = start();
-        let ([announcement, policy, _], mut accepted) = (channel.gossip(now), intake.accepted());
+        let ([announcement, policy, _], mut changes) = (channel.gossip(now), intake.changes());
         intake.publish(policy.clone());
-        assert!(timeout(Duration::from_millis(100), accepted.recv()).await.is_err());
+        assert!(timeout(Duration::from_millis(100), changes.recv()).await.is_err());
         intake.publish(announcement.clone());
-        expect(&mut accepted, &[announcement, policy]).await;
+        expect(&mut changes, &[announcement, policy]).await;
     }
 }

@@ -4,6 +4,7 @@
 
 pub mod announcement;
 pub mod cache;
+pub mod closed;
 pub mod funding;
 pub mod graph;
 pub mod intake;

@@ -1,9 +1,6 @@
 //! The operators' calls for fronts, and the record of those that are cut off.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use holdfast_hub::{FrontInfo, FrontState, Hub};
 use holdfast_proto::{
@@ -24,14 +21,14 @@ pub struct Fronts {
     calls: Arc<Calls>,
     kv: Arc<BufferedKv>,
     hub: Arc<Hub>,
-    /// The fronts whose certificate an operator has revoked at the signers.
-    revoked: Mutex<BTreeSet<String>>,
+    /// Keeps an older list from overtaking a newer one on its way to the hub.
+    telling: Mutex<()>,
 }
 
 impl Fronts {
-    pub(crate) fn load(calls: Arc<Calls>, kv: Arc<BufferedKv>, hub: Arc<Hub>, revoked: &[String]) -> Self {
-        let fronts = Self { calls, kv, hub, revoked: Mutex::default() };
-        fronts.set_revoked(revoked);
+    pub(crate) fn load(calls: Arc<Calls>, kv: Arc<BufferedKv>, hub: Arc<Hub>) -> Self {
+        let fronts = Self { calls, kv, hub, telling: Mutex::default() };
+        fronts.tell_hub();
         fronts
     }
 
@@ -52,7 +49,8 @@ impl Fronts {
         self.calls.must_run()?;
         Identity::new("any", Role::Front, &name).map_err(|why| Error::misuse("name", why.to_string()))?;
         let was_connected = self.hub.fronts().iter().any(|front| front.name == name && front.state != FrontState::Cut);
-        self.change(|_| self.kv.put(NAMESPACE, &name, Vec::new()));
+        self.kv.put(NAMESPACE, &name, Vec::new());
+        self.tell_hub();
         tracing::warn!(front = name, "an operator has cut off a front");
         self.calls.committed().await?;
         Ok(v1::CutFrontResponse { was_connected })
@@ -60,32 +58,15 @@ impl Fronts {
 
     pub async fn admit(&self, request: v1::AdmitFrontRequest) -> Result<v1::AdmitFrontResponse, Error> {
         self.calls.must_run()?;
-        let name = &request.name;
-        let was_cut = self.change(|revoked| {
-            if revoked.contains(name) {
-                let why = format!("the certificate of front {name} was revoked: see `holdfast-signer revoke --help`");
-                return Err(Error::misuse("name", why));
-            }
-            let was_cut = self.kv.get(NAMESPACE, name).is_some();
-            self.kv.delete(NAMESPACE, name);
-            Ok(was_cut)
-        })?;
+        let was_cut = self.kv.get(NAMESPACE, &request.name).is_some();
+        self.kv.delete(NAMESPACE, &request.name);
+        self.tell_hub();
         self.calls.committed().await?;
         Ok(v1::AdmitFrontResponse { was_cut })
     }
 
-    /// Cuts off the fronts among these identities as well.
-    pub fn set_revoked<'a>(&self, identities: impl IntoIterator<Item = &'a String>) {
-        let identities = identities.into_iter().filter_map(|identity| identity.parse::<Identity>().ok());
-        let fronts = identities.filter(|identity| identity.role == Role::Front).map(|front| front.name);
-        self.change(|revoked| *revoked = fronts.collect());
-    }
-
-    /// Makes a change, and tells the hub the result. The lock keeps an older result from overtaking a newer one.
-    fn change<T>(&self, change: impl FnOnce(&mut BTreeSet<String>) -> T) -> T {
-        let mut revoked = self.revoked.lock().unwrap_or_else(PoisonError::into_inner);
-        let result = change(&mut revoked);
-        self.hub.cut(revoked.iter().cloned().chain(self.kv.names(NAMESPACE)).collect());
-        result
+    fn tell_hub(&self) {
+        let _telling = self.telling.lock().unwrap_or_else(PoisonError::into_inner);
+        self.hub.cut(self.kv.names(NAMESPACE).into_iter().collect());
     }
 }

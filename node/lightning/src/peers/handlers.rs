@@ -91,7 +91,8 @@ impl Node for Handlers {
     fn relation(&self, peer: &PublicKey) -> Relation {
         match self.manager.list_channels_with_counterparty(peer) {
             channels if channels.is_empty() => Relation::NoChannel,
-            channels if channels.iter().any(|channel| channel.is_channel_ready) => Relation::Channel,
+            // A channel that is closing is no longer ready.
+            channels if channels.iter().any(|c| c.is_channel_ready || c.confirmations > Some(0)) => Relation::Channel,
             _ => Relation::Opening,
         }
     }

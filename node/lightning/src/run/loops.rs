@@ -30,7 +30,7 @@ use crate::{
     channels::backup::returned::ReturnedBackups,
     clock::since_epoch,
     commit::revocations,
-    gossip::{announcement::Announcer, cache::Saver, rapid_sync},
+    gossip::{announcement::Announcer, cache::Saver, closed, intake::Intake, rapid_sync},
     ldk::{Graph, Scorer},
     logger::TracingLogger,
     onchain::deposits,
@@ -45,6 +45,7 @@ pub struct Background {
     pub(crate) scorer: Arc<Mutex<Scorer>>,
     pub(crate) saver: Saver,
     pub(crate) announcer: Announcer,
+    pub(crate) intake: Arc<Intake>,
     /// Checks gossip, and adds it to the graph.
     pub(crate) take_gossip: BoxFuture<'static, ()>,
     /// Notified when a commit has released messages.
@@ -70,6 +71,7 @@ impl Background {
         tasks.spawn(handle_events(node.clone(), events, onion_messenger.clone()));
         tasks.spawn(send_messages(node.clone(), process_messages));
         tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
+        tasks.spawn(closed::remove(synced.bitcoind.clone(), self.intake));
         tasks.spawn(chain::follow(chain, synced));
         tasks.spawn(tick_manager(node.clone()));
         tasks.spawn(tick_onion_messages(node.clone(), onion_messenger));

@@ -143,8 +143,9 @@ impl LightningNode {
         let hub = Hub::new(HubParts {
             term: parts.term,
             node: Arc::new(handlers),
-            graph: intake,
+            graph: intake.clone(),
             secret: keys.get_receive_auth_key().0.into(),
+            only_tor: outbound.is_only_tor(),
             runtime: parts.peers_runtime,
         });
         if !signed_for_broadcast.is_empty() {
@@ -317,7 +318,7 @@ impl LightningNode {
             channels,
             onchain,
             payments,
-            fronts: Fronts::load(calls.clone(), kv.clone(), hub.clone(), &keys.info().revoked),
+            fronts: Fronts::load(calls.clone(), kv.clone(), hub.clone()),
             peers: Peers { calls: calls.clone(), manager: manager.clone(), hub, dialer, storage },
             recoveries,
             routes: Routes { manager: manager.clone(), router: routing.router, graph: routing.graph },
@@ -336,6 +337,7 @@ impl LightningNode {
             saver: routing.saver,
             announcer,
             take_gossip,
+            intake,
             process_messages,
             returned_backups,
             chain: Chain {

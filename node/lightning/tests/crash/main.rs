@@ -8,6 +8,7 @@
 mod chain;
 mod check;
 mod figures;
+mod fronts;
 mod net;
 mod node;
 mod ours;

@@ -18,7 +18,7 @@ use bitcoin::{OutPoint, secp256k1::PublicKey};
 use holdfast_signer::rules::chain::FUNDING_DEPTH;
 use lightning::{
     chain::BestBlock,
-    ln::{channel_state::ChannelDetails, types::ChannelId},
+    ln::{channel_state::ChannelDetails, msgs::MessageSendEvent, types::ChannelId},
     sign::KeysManager,
     types::payment::{PaymentHash, PaymentPreimage},
     util::config::UserConfig,
@@ -51,6 +51,8 @@ pub struct World<K: Keys> {
     our_parts: Parts,
     tips: [BestBlock; 3],
     links: [Link; 2],
+    /// Everything that each peer has wanted to send.
+    pub said: [Vec<MessageSendEvent>; 2],
     pub payments: Vec<Payment>,
     pub channels: BTreeMap<[u8; 32], Channel>,
     pushes: BTreeMap<u128, u64>,
@@ -177,6 +179,7 @@ impl<K: Keys> World<K> {
         let link = || Link { connected: false, to_ours: VecDeque::new(), to_end: VecDeque::new() };
         let mut world = Self {
             plan,
+            said: Default::default(),
             rng,
             chain,
             store,

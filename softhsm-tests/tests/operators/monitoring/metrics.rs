@@ -17,11 +17,13 @@ const WHEN_IT_HAPPENS: [&str; 3] = [
 
 pub async fn every_name_is_documented_and_every_documented_name_is_served(scene: &Scene) -> Result<()> {
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md"))?;
-    let (replica, signer) = page.split_once("\n## Signer\n").context("the page has two parts")?;
+    let (replica, rest) = page.split_once("\n## Signer\n").context("no part for the signer")?;
+    let (signer, front) = rest.split_once("\n## Front\n").context("no part for the front")?;
     let (leader, _) = scene.leader().await?;
     for (documented, served) in [
         (documented(replica), served(&get(&leader.health(), "/metrics").await?)),
         (documented(signer), served(&get(&scene.signer().health(), "/metrics").await?)),
+        (documented(front), served(&get(&scene.fronts()[0].health(), "/metrics").await?)),
     ] {
         let undocumented: Vec<_> = served.difference(&documented).collect();
         ensure!(undocumented.is_empty(), "served, and not in docs/reference/metrics.md: {undocumented:?}");
@@ -31,7 +33,13 @@ pub async fn every_name_is_documented_and_every_documented_name_is_served(scene:
     }
     // Alert rules and dashboards use no other metrics.
     let names: BTreeSet<String> = documented(&page).into_iter().map(|(name, _)| name).collect();
-    for file in ["alerts.yml", "alerts_test.yml", "grafana/holdfast.json", "grafana/holdfast-signer.json"] {
+    for file in [
+        "alerts.yml",
+        "alerts_test.yml",
+        "grafana/holdfast.json",
+        "grafana/holdfast-signer.json",
+        "grafana/holdfast-front.json",
+    ] {
         let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring").join(file))?;
         for word in text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|w| w.starts_with("holdfast_"))
         {
@@ -50,6 +58,7 @@ pub async fn metrics_match_the_node(scene: &Scene) -> Result<()> {
     for (name, value) in [
         ("holdfast_leading", 1),
         ("holdfast_ready", 1),
+        ("holdfast_fronts", 1),
         ("holdfast_term", info.term),
         ("holdfast_block_height", info.block_height.into()),
         ("holdfast_channels", info.channel_count.into()),
@@ -76,6 +85,12 @@ pub async fn metrics_match_the_node(scene: &Scene) -> Result<()> {
     let answered = "holdfast_signer_call_seconds_count{call=\"sign-counterparty-commitment\"}";
     let signer = get(&scene.signer().health(), "/metrics").await?;
     ensure!(signer.lines().any(|line| line.starts_with(answered)), "the signer signed no commitment: {signer}");
+
+    let front = get(&scene.fronts()[0].health(), "/metrics").await?;
+    ensure!(metric(&front, "holdfast_front_ready") == Some(1.0), "{front}");
+    ensure!(metric(&front, "holdfast_front_term") == Some(info.term as f64), "{front}");
+    ensure!(metric(&front, "holdfast_front_connections") >= Some(2.0), "alice or bob is missing: {front}");
+    ensure!(metric(&front, "holdfast_front_relayed_messages_total") > Some(0.0), "{front}");
 
     let standby = get(&scene.standby().await?.health(), "/metrics").await?;
     ensure!(metric(&standby, "holdfast_leading") == Some(0.0), "{standby}");

@@ -9,13 +9,14 @@ mod traces;
 mod trouble;
 
 use anyhow::Result;
-use holdfast_local::{Probe, web};
+use holdfast_local::{Deployment, Probe, web};
 use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
 
 /// One deployment for all checks, because each looks at the same payments and the same takeover.
 #[tokio::test(flavor = "multi_thread")]
 async fn monitoring_matches_the_documentation() {
-    let scene = Scene::with_channels().await.unwrap();
+    let builder = Deployment::builder().replicas(2).fronts(1).counterparties(&["alice", "bob"]).durable(false);
+    let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let collector = collector::Collector::start().await.unwrap();
     send_traces_to(&scene, &collector.endpoint).await.unwrap();
 

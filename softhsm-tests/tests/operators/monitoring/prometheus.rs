@@ -42,6 +42,7 @@ impl Prometheus {
         let home = scene.folder().join("prometheus");
         fs::create_dir_all(&home)?;
         let replicas: Vec<_> = scene.replicas().iter().map(|replica| replica.health()).collect();
+        let fronts: Vec<_> = scene.fronts().iter().map(|front| front.health()).collect();
         // JSON is YAML.
         let configuration = serde_json::json!({
             "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
@@ -49,6 +50,7 @@ impl Prometheus {
             "scrape_configs": [
                 { "job_name": "holdfast", "static_configs": [{ "targets": replicas }] },
                 { "job_name": "holdfast-signer", "static_configs": [{ "targets": [scene.signer().health()] }] },
+                { "job_name": "holdfast-front", "static_configs": [{ "targets": fronts }] },
                 { "job_name": "prometheus", "static_configs": [{ "targets": [port.address().to_string()] }] },
             ],
         });
@@ -66,7 +68,7 @@ impl Prometheus {
 
     /// Checks that all panels and alert rules have data, that no rule fails, and that no alert fires.
     pub async fn has_data_for_everything(&self, scene: &Scene) -> Result<()> {
-        for file in ["holdfast.json", "holdfast-signer.json"] {
+        for file in ["holdfast.json", "holdfast-signer.json", "holdfast-front.json"] {
             for panel in panels(file)? {
                 let title = panel["title"].as_str().context("a panel without a title")?;
                 let text = panel["description"].as_str().is_some_and(|text| !text.is_empty());

@@ -1,5 +1,6 @@
 //! Measures payments, signers and takeovers of deployments on this machine. It is not a test: it has no limits.
 
+mod fronts;
 mod histogram;
 mod latency;
 mod network;
@@ -62,6 +63,8 @@ enum Part {
     Payments,
     /// One signer and two, on one machine and apart
     Signers,
+    /// Separate fronts, with thousands of peers
+    Fronts,
     /// The command line and the API
     Calls,
     /// Kills of the leader
@@ -107,6 +110,9 @@ async fn measure_all(arguments: &Arguments, report: &mut Report) -> Result<()> {
     if arguments.soak.is_none() && arguments.wants(Part::Signers) {
         report.signers = signers::measure(Duration::from_secs(arguments.seconds)).await?;
         signers::print(&report.signers);
+    }
+    if arguments.soak.is_none() && arguments.wants(Part::Fronts) {
+        fronts::measure(&mut report.fronts).await?;
     }
     Ok(())
 }

@@ -61,6 +61,16 @@ pub struct Rate {
     pub p99_ms: f64,
 }
 
+impl Rate {
+    /// Of the payments that have ended within `time`.
+    pub fn of(mut latencies: Vec<Duration>, time: Duration) -> Self {
+        latencies.sort();
+        let payments = latencies.len();
+        let at = |percent: usize| latencies.get(payments * percent / 100).map_or(f64::NAN, |d| millis(*d));
+        Self { payments, per_second: payments as f64 / time.as_secs_f64(), p50_ms: at(50), p99_ms: at(99) }
+    }
+}
+
 /// From the replica's metrics. Quantiles are estimated from a histogram.
 #[derive(Debug, Serialize)]
 pub struct SignerCalls {
@@ -128,16 +138,7 @@ impl<'a> Lane<'a> {
         let payments = self.pay_until(parallel, end).await?;
         // Payments count if they end after the warm-up and before the end of the run.
         let counted = payments.iter().filter(|(_, ended)| (from..end).contains(ended));
-        let mut latencies: Vec<Duration> = counted.map(|(began, ended)| *ended - *began).collect();
-        latencies.sort();
-        let at = |percent: usize| latencies.get(latencies.len() * percent / 100).map_or(f64::NAN, |d| millis(*d));
-        let rate = Rate {
-            payments: latencies.len(),
-            per_second: latencies.len() as f64 / time.as_secs_f64(),
-            p50_ms: at(50),
-            p99_ms: at(99),
-        };
-        Ok((rate, payments.len()))
+        Ok((Rate::of(counted.map(|(began, ended)| *ended - *began).collect(), time), payments.len()))
     }
 
     /// Returns the beginning and the end of each payment.
@@ -174,7 +175,7 @@ impl<'a> Lane<'a> {
     }
 }
 
-async fn keysend(from: &Counterparty, to: bitcoin::secp256k1::PublicKey) -> Result<()> {
+pub async fn keysend(from: &Counterparty, to: bitcoin::secp256k1::PublicKey) -> Result<()> {
     let hash = from.keysend(to, AMOUNT_MSAT).await?;
     settled(from, hash, Duration::from_millis(1)).await
 }

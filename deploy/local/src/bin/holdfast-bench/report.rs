@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 
 use crate::{
+    fronts::Figures,
     latency::Latency,
     payments::{Comparison, Rate},
     signers::Setup,
@@ -18,6 +19,7 @@ pub struct Report {
     pub machine: Machine,
     pub payments: Vec<Comparison>,
     pub signers: Vec<Setup>,
+    pub fronts: Figures,
     pub takeovers: Vec<Takeovers>,
     pub latencies: Vec<Latency>,
     pub soak: Option<Soak>,
@@ -41,6 +43,7 @@ impl Report {
             machine,
             payments: Vec::new(),
             signers: Vec::new(),
+            fronts: Figures::default(),
             takeovers: Vec::new(),
             latencies: Vec::new(),
             soak: None,

@@ -49,7 +49,7 @@ impl Programs {
 }
 
 impl Used {
-    fn by(process: &Process) -> Result<Self> {
+    pub fn by(process: &Process) -> Result<Self> {
         let pid = process.pid().with_context(|| format!("{} is not running", process.name()))?;
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;

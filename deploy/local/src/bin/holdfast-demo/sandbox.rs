@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use holdfast_local::{Deployment, Replica, Signer, process::Process};
+use holdfast_local::{Deployment, Front, Replica, Signer, process::Process};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::narrator::{detail, say};
@@ -37,7 +37,12 @@ fn start_again(deployment: &Deployment) -> Result<()> {
 
 fn processes(deployment: &Deployment) -> impl Iterator<Item = &Process> {
     let signers = deployment.signers().iter().map(Signer::process);
-    deployment.replicas().iter().map(Replica::process).chain(signers)
+    deployment
+        .replicas()
+        .iter()
+        .map(Replica::process)
+        .chain(signers)
+        .chain(deployment.fronts().iter().map(Front::process))
 }
 
 async fn print_commands(deployment: &Deployment) -> Result<()> {
@@ -62,6 +67,7 @@ async fn print_commands(deployment: &Deployment) -> Result<()> {
     println!("hf leader show");
     println!("hf leader handover");
     println!("hf signer status");
+    println!("hf front list");
     for process in processes(deployment) {
         if let Some(pid) = process.pid() {
             println!("kill -9 {pid}   # {}", process.name());

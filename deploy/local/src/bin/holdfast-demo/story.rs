@@ -1,11 +1,11 @@
-//! The demo, step by step: open channels, pay, receive, forward, kill the leader and a signer, and check every balance.
+//! The demo, step by step: open channels, pay, receive, forward, kill one of each part, and check every balance.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use bitcoin::Amount;
 use holdfast_local::{
-    Client, Counterparty, Deployment, Outcome, Signer,
+    Client, Counterparty, Deployment, Front, Outcome, Signer,
     load::{Load, Sent, all_directions},
 };
 use holdfast_proto::node::{unix_ms, v1};
@@ -85,6 +85,15 @@ pub async fn tell(deployment: &Deployment, seconds: u64) -> Result<()> {
     let other = deployment.busy_signer().await?;
     say(&format!("{} signs, and payments continue", other.name()));
 
+    let front = deployment.front_of(alice.node_id()).await?;
+    let killed = Instant::now();
+    front.kill()?;
+    say(&format!("kill -9 {}, which holds the connection to alice, while payments flow", front.name()));
+    watched.watch(&mut payments, Duration::from_secs(seconds)).await?;
+    let without_front = watched.longest_pause(killed);
+    let other = deployment.front_of(alice.node_id()).await?;
+    say(&format!("alice is connected through {}, and payments continue", other.name()));
+
     say("no new payments; waiting for those in flight");
     let sent = load.finish().await?;
     let summary = deployment.check_books(&before, &sent).await?;
@@ -103,6 +112,7 @@ pub async fn tell(deployment: &Deployment, seconds: u64) -> Result<()> {
     row("channels closed", "0".into());
     row("longest pause after the leader's death", format!("{:.3} s", without_leader.as_secs_f64()));
     row("longest pause after the signer's death", format!("{:.3} s", without_signer.as_secs_f64()));
+    row("longest pause after the front's death", format!("{:.3} s", without_front.as_secs_f64()));
     detail("every payment ended once, and in the same way for payer and payee; all balances are correct to the");
     detail("millisatoshi, at our node and at those of alice and bob; the node id is the same");
     Ok(())
@@ -114,6 +124,8 @@ async fn introduce(deployment: &Deployment) -> Result<()> {
     detail(&format!("{} leads in term {}", info.replica, info.term));
     let signers: Vec<_> = deployment.signers().iter().map(Signer::name).collect();
     detail(&format!("{} hold its keys, and share a record of what they have signed", signers.join(" and ")));
+    let fronts: Vec<_> = deployment.fronts().iter().map(Front::name).collect();
+    detail(&format!("{} hold its connections to peers, and no key of the node", fronts.join(" and ")));
     for counterparty in deployment.counterparties() {
         detail(&format!("{} is {}", counterparty.name(), counterparty.node_id()));
     }

@@ -108,6 +108,7 @@ impl<K: Keys> World<K> {
                 busy = true;
             }
             for event in self.peers[peer].handler.get_and_clear_pending_msg_events() {
+                self.said[peer].push(event.clone());
                 let Some((_, all)) = messages(event) else { continue };
                 busy = true;
                 if self.links[peer].connected {

@@ -1,0 +1,141 @@
+//! Takes LDK's place behind a hub.
+
+use std::{
+    collections::HashSet,
+    mem,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
+use holdfast_hub::{ChannelMessage, Graph, Incoming, Node, Relation};
+use holdfast_proto::front::v1;
+use holdfast_wire::{
+    bolt8::{Keypair, Secret},
+    gossip::Gossip,
+    testing,
+};
+use lightning::{
+    ln::msgs::{Init, MessageSendEvent, OnionMessage},
+    types::features::InitFeatures,
+};
+use tokio::sync::{RwLock, broadcast, mpsc};
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Seen {
+    Connected,
+    Message(Incoming),
+    Disconnected,
+}
+
+pub struct Recorder {
+    /// The peers that have a channel.
+    pub channels: Mutex<HashSet<PublicKey>>,
+    /// Leaves with the hub's next flush.
+    pub outgoing: Mutex<Vec<MessageSendEvent>>,
+    /// Write-lock it, and handlers block as they do while the signer is away.
+    pub signer: RwLock<()>,
+    pub ecdhs: AtomicUsize,
+    /// All gossip that was offered. This graph accepts everything.
+    pub gossip: Arc<Mutex<Vec<Gossip>>>,
+    changes: broadcast::Sender<v1::GossipResponse>,
+    seen: Mutex<Vec<(PublicKey, Seen)>>,
+    key: Keypair,
+}
+
+impl Recorder {
+    pub(crate) fn new(key: Keypair) -> Self {
+        let (channels, outgoing, signer, ecdhs, gossip, seen) = Default::default();
+        Self { channels, outgoing, signer, ecdhs, gossip, changes: broadcast::Sender::new(1 << 14), seen, key }
+    }
+
+    /// Everything that LDK would have seen of a peer.
+    pub fn seen(&self, peer: &PublicKey) -> Vec<Seen> {
+        self.seen.lock().unwrap().iter().filter(|(from, _)| from == peer).map(|(_, seen)| seen.clone()).collect()
+    }
+
+    fn see(&self, peer: PublicKey, seen: Seen) {
+        self.seen.lock().unwrap().push((peer, seen));
+    }
+}
+
+impl Node for Recorder {
+    fn node_id(&self) -> PublicKey {
+        self.key.public
+    }
+
+    fn chain(&self) -> ChainHash {
+        ChainHash::REGTEST
+    }
+
+    fn features(&self) -> InitFeatures {
+        testing::init().features
+    }
+
+    fn ecdh(&self, point: &PublicKey) -> Secret {
+        self.ecdhs.fetch_add(1, Ordering::SeqCst);
+        drop(self.signer.blocking_read());
+        self.key.ecdh(point)
+    }
+
+    fn relation(&self, peer: &PublicKey) -> Relation {
+        if self.channels.lock().unwrap().contains(peer) { Relation::Channel } else { Relation::NoChannel }
+    }
+
+    fn connected(&self, peer: PublicKey, _: &Init, _: bool) -> bool {
+        self.see(peer, Seen::Connected);
+        true
+    }
+
+    fn disconnected(&self, peer: PublicKey) {
+        self.see(peer, Seen::Disconnected);
+    }
+
+    fn receive(&self, peer: PublicKey, message: ChannelMessage) {
+        self.see(peer, Seen::Message(Incoming::Channel(message)));
+        drop(self.signer.blocking_read());
+    }
+
+    fn receive_onion(&self, peer: PublicKey, message: &OnionMessage) {
+        self.see(peer, Seen::Message(Incoming::Onion(message.clone())));
+    }
+
+    fn outgoing(&self) -> Vec<MessageSendEvent> {
+        mem::take(&mut self.outgoing.lock().unwrap())
+    }
+
+    fn outgoing_onion(&self, _: PublicKey) -> Option<OnionMessage> {
+        None
+    }
+}
+
+impl Graph for Recorder {
+    fn offers(&self) -> mpsc::Sender<Gossip> {
+        let ((offers, mut offered), all, changes) = (mpsc::channel(8), self.gossip.clone(), self.changes.clone());
+        tokio::spawn(async move {
+            while let Some(gossip) = offered.recv().await {
+                accept(gossip, &all, &changes);
+            }
+        });
+        offers
+    }
+
+    fn publish(&self, gossip: Gossip) {
+        accept(gossip, &self.gossip, &self.changes);
+    }
+
+    fn changes(&self) -> broadcast::Receiver<v1::GossipResponse> {
+        self.changes.subscribe()
+    }
+
+    fn messages(&self) -> Box<dyn Iterator<Item = Vec<u8>> + Send> {
+        Box::new(self.gossip.lock().unwrap().clone().into_iter().map(|gossip| gossip.encode()))
+    }
+}
+
+fn accept(gossip: Gossip, all: &Mutex<Vec<Gossip>>, changes: &broadcast::Sender<v1::GossipResponse>) {
+    all.lock().unwrap().push(gossip.clone());
+    let _ = changes.send(v1::GossipResponse { messages: vec![gossip.encode()], ..Default::default() });
+}

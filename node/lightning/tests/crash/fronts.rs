@@ -1,0 +1,63 @@
+//! The messages that reach LDK are the same with a built-in front, with a separate one, and in this harness.
+//!
+//! Sockets would make a run unrepeatable. So the harness runs first, and then LDK's own peer manager sends everything that
+//! the peers have said once more, through a real front and a real hub.
+
+use std::sync::Arc;
+
+use holdfast_hub::{Incoming, Outgoing};
+use holdfast_rig::{LdkPeer, Rig, Seen, until};
+use holdfast_wire::bolt8::Keypair;
+use lightning::{ln::msgs::MessageSendEvent, sign::KeysManager};
+
+use crate::{
+    figures::Plan,
+    net::{Message, messages},
+    ours::Order,
+    plan,
+    world::World,
+};
+
+#[test]
+fn ldk_gets_the_same_messages_with_and_without_separate_fronts() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for seed in 1..=6 {
+        let run = move || {
+            holdfast_seeded::seed_thread(seed);
+            let plan = Plan { signer: false, ..plan(seed, Order::Right) };
+            let mut world = World::new(plan, |life| Arc::new(KeysManager::new(&[5; 32], life, 0, true)));
+            (0..plan.steps).for_each(|_| world.step());
+            world.finish();
+            let ours = Keypair::from_bytes(&world.ours.node.keys.get_node_secret_key().secret_bytes()).unwrap();
+            (ours, [0, 1].map(|peer| (world.peers[peer].keys.clone(), world.said[peer].clone())))
+        };
+        let (ours, peers) = std::thread::spawn(run).join().unwrap();
+        let rig = Rig::new(ours);
+        for (keys, mut said) in peers {
+            said.retain(|event| matches!(event.clone().into(), Outgoing::To { hang_up: false, .. }));
+            for separate in [false, true] {
+                runtime.block_on(replay(&rig, LdkPeer::new(keys.clone()), &said, separate));
+            }
+        }
+    }
+}
+
+async fn replay(rig: &Rig, peer: LdkPeer, said: &[MessageSendEvent], separate: bool) {
+    let mut expected = vec![Seen::Connected];
+    for message in said.iter().cloned().filter_map(messages).flat_map(|(_, all)| all) {
+        if let Message::Sent(message @ Incoming::Channel(_)) = message {
+            expected.push(Seen::Message(message));
+        }
+    }
+    assert!(expected.len() > 20, "the peer has hardly said anything");
+    let leader = rig.leader(1);
+    leader.node.channels.lock().unwrap().insert(peer.node_id);
+    let front = if separate { rig.front("one", &[&leader]).await } else { rig.built_in_front(&leader).await };
+    peer.dial(rig.key.public, front.address).await;
+    until(|| peer.is_connected()).await;
+    peer.send(said.to_vec());
+    let seen = || leader.node.seen(&peer.node_id);
+    until(|| seen().len() >= expected.len() || !expected.starts_with(&seen())).await;
+    seen().iter().zip(&expected).for_each(|(seen, expected)| assert_eq!(seen, expected));
+    assert_eq!(seen().len(), expected.len());
+}
