@@ -49,7 +49,7 @@ else
 	$(CARGO) test --workspace
 endif
 
-# Measures only. It does not fail if something is slow. ONLY is payments, signers, calls, takeovers, signatures or
+# Measures only. It does not fail if something is slow. ONLY is payments, signers, fronts, calls, takeovers, signatures or
 # custody.
 bench: system-bench bitcoind moto
 ifeq ($(filter signatures custody,$(ONLY)),)
@@ -74,7 +74,7 @@ lint: system-lint
 	@! $(CARGO) tree --quiet --locked --package holdfast-node --package holdfast-cli --package holdfast-signer --edges normal --invert ring 2>/dev/null | grep .
 
 man: build
-	@for program in holdfast holdfast-node holdfast-signer; do \
+	@for program in holdfast holdfast-front holdfast-node holdfast-signer; do \
 		$(BUILT)/debug/$$program man --dir $(BUILT)/man || exit 1; \
 		for shell in bash zsh fish; do \
 			mkdir -p $(BUILT)/completions/$$shell; \

@@ -122,17 +122,55 @@ groups:
           summary: One call to the signer in a hundred takes longer than {{ $value | humanizeDuration }}
           description: Every payment waits for several. Check the token, and the disks of the guard and its standby.
       - alert: HoldfastCertificateExpires
-        expr: holdfast_certificate_remaining_seconds < 14 * 86400 or holdfast_signer_certificate_remaining_seconds < 14 * 86400
+        expr: >-
+          holdfast_certificate_remaining_seconds < 14 * 86400 or holdfast_signer_certificate_remaining_seconds < 14 * 86400
+          or holdfast_front_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: ticket}
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
           description: Issue a new one. Once it has expired, nothing can connect.
       - alert: HoldfastCertificateExpiresSoon
-        expr: holdfast_certificate_remaining_seconds < 2 * 86400 or holdfast_signer_certificate_remaining_seconds < 2 * 86400
+        expr: >-
+          holdfast_certificate_remaining_seconds < 2 * 86400 or holdfast_signer_certificate_remaining_seconds < 2 * 86400
+          or holdfast_front_certificate_expiry_timestamp_seconds - time() < 2 * 86400
         labels: {severity: page}
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
           description: Issue a new one now. Once it has expired, nothing can connect. A negative time means that it has.
+
+  - name: holdfast-fronts
+    rules:
+      - alert: HoldfastNoFront
+        expr: holdfast_fronts == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: No front follows the leader
+          description: No peer is connected. Payments fail, and those in flight have deadlines. The fronts' logs say why.
+      - alert: HoldfastFrontDown
+        expr: up{job="holdfast-front"} == 0 or holdfast_front_ready == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Front {{ $labels.instance }} is down or not ready
+          description: Peers use the other fronts. Its /readyz and its log say what is wrong.
+      - alert: HoldfastFrontsLost
+        expr: sum(increase(holdfast_fronts_lost_total[30m])) > 4
+        labels: {severity: ticket}
+        annotations:
+          summary: The leader loses fronts again and again
+          description: >-
+            Their peers must reconnect each time. The leader's log names the fronts. If they are only busy, raise timeout_ms on
+            the replicas and on the fronts.
+      - alert: HoldfastFrontTurnsPeersAway
+        expr: rate(holdfast_front_turned_away_total[5m]) > 0
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: Front {{ $labels.instance }} keeps turning peers away
+          description: >-
+            Peers with channels may be among them. Its log names an address. Unless it is a flood, raise the limits in [peers], or
+            add a front.
 
   - name: holdfast-money
     rules:

@@ -37,6 +37,12 @@ tests:
       - {series: 'holdfast_usable_channels{instance="a"}', values: '9x400'}
       - {series: 'holdfast_balance_sat{instance="a",where="onchain-confirmed"}', values: '5000000x400'}
       - {series: 'holdfast_snapshot_age_seconds{instance="a"}', values: '0.01x400'}
+      - {series: 'up{job="holdfast-front",instance="f"}', values: '1x400'}
+      - {series: 'holdfast_fronts{instance="a"}', values: '2x400'}
+      - {series: 'holdfast_fronts_lost_total{instance="a"}', values: '0x300 1x100'}
+      - {series: 'holdfast_front_ready{instance="f"}', values: '1x400'}
+      - {series: 'holdfast_front_turned_away_total{instance="f"}', values: '0x200 50x200'}
+      - {series: 'holdfast_front_certificate_expiry_timestamp_seconds{instance="f"}', values: '20000000x400'}
     promql_expr_test:
       - {expr: 'ALERTS', eval_time: 1h, exp_samples: []}
 
@@ -260,3 +266,25 @@ tests:
         eval_time: 200m
         exp_samples:
           - {labels: '{instance="a"}', value: 1}
+
+  - name: fronts that are down, not ready, lost, full or about to expire
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_fronts{instance="a"}', values: '2x30 0x10'}
+      - {series: 'holdfast_fronts_lost_total{instance="a"}', values: '0+1x40'}
+      - {series: 'up{job="holdfast-front",instance="dead"}', values: '1x30 0x10'}
+      - {series: 'holdfast_front_ready{instance="cut"}', values: '1x30 0x10'}
+      - {series: 'holdfast_front_ready{instance="restarting"}', values: '1x38 0x2'}
+      - {series: 'holdfast_front_turned_away_total{instance="full"}', values: '0+5x40'}
+      - {series: 'holdfast_front_certificate_expiry_timestamp_seconds{instance="old"}', values: '174000x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertname=~".*(Front|Certificate).*",alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="HoldfastNoFront",instance="a"}', value: 1}
+          - {labels: '{alertname="HoldfastFrontsLost"}', value: 1}
+          - {labels: '{alertname="HoldfastFrontDown",instance="dead"}', value: 1}
+          - {labels: '{alertname="HoldfastFrontDown",instance="cut"}', value: 1}
+          - {labels: '{alertname="HoldfastFrontTurnsPeersAway",instance="full"}', value: 1}
+          - {labels: '{alertname="HoldfastCertificateExpires",instance="old"}', value: 1}
+          - {labels: '{alertname="HoldfastCertificateExpiresSoon",instance="old"}', value: 1}

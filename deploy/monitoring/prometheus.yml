@@ -16,6 +16,10 @@ scrape_configs:
   - job_name: holdfast-signer
     static_configs:
       - targets: ["signer-1.example:9912", "signer-2.example:9912"]
+  # Delete this job if you run no separate fronts.
+  - job_name: holdfast-front
+    static_configs:
+      - targets: ["front-1.example:9739", "front-2.example:9739"]
 
 # alerting:
 #   alertmanagers:
