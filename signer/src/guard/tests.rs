@@ -124,6 +124,12 @@ impl Flaky {
     fn set(&self, mode: u8) {
         self.mode.store(mode, Ordering::SeqCst);
     }
+
+    /// Ends the fault, and waits until the guard has noticed: an attempt that has begun may still fail.
+    fn repair(&self, guard: &Guard) {
+        self.set(WORKS);
+        assert!((0..10).any(|_| guard.state(&ID).is_ok()), "the guard does not recover");
+    }
 }
 
 impl GuardStore for Flaky {
@@ -167,7 +173,7 @@ fn p5_a_failed_write_counts_as_signed() {
             unavailable(guard.state(&ID));
             unavailable(guard.self_test());
         }
-        store.set(WORKS);
+        store.repair(&guard);
         assert_eq!(rule(guard.step(&ID, &sign(1, 2))), "commitment-repeat");
         guard.step(&ID, &sign(1, 1)).unwrap();
         guard.self_test().unwrap();
@@ -188,10 +194,25 @@ fn p3_an_unrecorded_term_fences_the_old_leader_and_gets_no_answer() {
     unavailable(guard.announce(&b, 2));
     unavailable(guard.admit(&a, 1));
     unavailable(guard.step(&ID, &register()));
-    store.set(WORKS);
+    store.repair(&guard);
     assert_eq!(guard.admit(&a, 1), Err(Error::StaleTerm { newest: 2 }));
     guard.announce(&b, 2).unwrap();
     guard.admit(&b, 2).unwrap();
+}
+
+#[test]
+fn a_mark_is_checked_although_a_commit_is_waiting() {
+    let longer = guard(&in_memory());
+    (0..10).for_each(|_| longer.self_test().unwrap());
+    let store = Flaky::new();
+    let guard = guard(&store);
+    // While the writer repeats one commit, an entry and the mark wait for the next.
+    store.set(FAILS);
+    unavailable(guard.step(&ID, &register()));
+    guard.enter(entry("refused", Some(("term".into(), "it is stale".into()))));
+    unavailable(guard.show_mark(&longer.mark().unwrap()));
+    store.repair(&guard);
+    assert_eq!(rule(guard.step(&ID, &sign(0, 1))), "guard-behind");
 }
 
 #[test]

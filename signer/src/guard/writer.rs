@@ -107,6 +107,11 @@ impl Writer {
 
     /// Returns `None` if the guard was dropped meanwhile.
     fn commit(&mut self, records: &[Record], entries: Vec<Entry>, omitted: u64) -> Option<()> {
+        // A busy signer commits all the time and never reads, so it has to look here too.
+        if let Some(why) = self.repeat(|writer| writer.look_for_shown())? {
+            self.damaged(why);
+            return Some(());
+        }
         let (after, mac) = self.head;
         let number = after + 1;
         let sealed = seal(&self.sealer, number, mac, records, &mut self.fingerprint, entries, omitted);
@@ -161,19 +166,30 @@ impl Writer {
 
     /// Reads what is new, and whether that is all records. Looks for the commits that the store must have.
     fn news(&mut self) -> Result<(News, bool), StoreError> {
-        if let Some(shown) = self.memory.shown() {
-            if !self.has(shown)? {
-                return Ok((lost(shown), true));
-            }
-            self.memory.found(shown);
+        if let Some(why) = self.look_for_shown()? {
+            return Ok((News::Damaged(why), true));
         }
         let all = self.head == NOTHING;
         let known = self.memory.head();
         if all && !self.has(known)? {
-            return Ok((lost(known), true));
+            return Ok((News::Damaged(lost(known)), true));
         }
         let changes = self.store.read(self.head.0)?;
         Ok((compare(&self.sealer, &self.head, &mut self.fingerprint, changes)?, all))
+    }
+
+    /// Looks for the commit of a mark that was shown. Returns why the store cannot be trusted, if it lacks that commit.
+    fn look_for_shown(&self) -> Result<Option<String>, StoreError> {
+        let Some(shown) = self.memory.shown() else { return Ok(None) };
+        match self.has(shown) {
+            Ok(true) => {
+                self.memory.found(shown);
+                Ok(None)
+            }
+            Ok(false) => Ok(Some(lost(shown))),
+            Err(StoreError::Damaged(why)) => Ok(Some(why)),
+            Err(error) => Err(error),
+        }
     }
 
     /// Whether the store's history has this commit, or had it: old pages are deleted.
@@ -206,8 +222,8 @@ impl Writer {
     }
 }
 
-fn lost((number, _): Mark) -> News {
-    News::Damaged(format!("the guard's store has lost commit {number}, and perhaps others"))
+fn lost((number, _): Mark) -> String {
+    format!("the guard's store has lost commit {number}, and perhaps others")
 }
 
 pub(super) struct Sealed {
@@ -296,7 +312,7 @@ pub(super) fn compare(
         return Ok(News::Nothing);
     }
     if number <= head.0 || *head != NOTHING && changes.since.as_deref().and_then(mac_of) != Some(&head.1) {
-        return Ok(lost(*head));
+        return Ok(News::Damaged(lost(*head)));
     }
     let open = |(name, sealed): (Name, Vec<u8>)| Record::open(sealer, name, &sealed);
     let (records, macs): (Vec<_>, Vec<_>) =
