@@ -156,6 +156,14 @@ groups:
           description: >-
             Payments without an operator's order fail when it is used up. Is that what your programs usually pay in a day? If so,
             raise it with `holdfast signer limits set`. If not, a replica may be hijacked.
+      - alert: HoldfastFeesHigh
+        expr: max(holdfast_signer_fees_today_sat) > min(holdfast_signer_daily_fees_sat)
+        labels: {severity: page}
+        annotations:
+          summary: Today's fees on the chain exceed their limit
+          description: >-
+            Are fees high, or are many channels closing? If not, a hijacked replica may be wasting your coins: revoke its
+            certificate. docs/how-to/limits.md says what the limit stops.
       - alert: HoldfastBreach
         # The metric is there only while a breach is not punished.
         expr: min(holdfast_signer_deadline_blocks{what="breach"})

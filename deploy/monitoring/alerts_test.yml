@@ -23,6 +23,8 @@ tests:
       - {series: 'holdfast_commit_waiting_seconds{instance="a"}', values: '0.01x400'}
       - {series: 'holdfast_certificate_remaining_seconds{instance="a"}', values: '20000000x400'}
       - {series: 'holdfast_signer_daily_allowance_sat{instance="s"}', values: '100000x400'}
+      - {series: 'holdfast_signer_daily_fees_sat{instance="s"}', values: '1000000x400'}
+      - {series: 'holdfast_signer_fees_today_sat{instance="s"}', values: '1000000x400'}
       - {series: 'holdfast_signer_spent_today_sat{instance="s"}', values: '70000x400'}
       - {series: 'holdfast_signer_chain_height{instance="s"}', values: '799 799 800x398'}
       - {series: 'holdfast_bitcoind_height{instance="a"}', values: '799 800x399'}
@@ -122,6 +124,8 @@ tests:
       - {series: 'holdfast_signer_ready{instance="s"}', values: '1x500'}
       - {series: 'holdfast_signer_refusals_total{instance="s",rule="payment-covered"}', values: '0x450 1x50'}
       - {series: 'holdfast_signer_daily_allowance_sat{instance="s"}', values: '100000x500'}
+      - {series: 'holdfast_signer_daily_fees_sat{instance="s"}', values: '1000000x500'}
+      - {series: 'holdfast_signer_fees_today_sat{instance="s"}', values: '1000001x500'}
       - {series: 'holdfast_signer_spent_today_sat{instance="s"}', values: '90000x500'}
       - {series: 'holdfast_signer_deadline_blocks{instance="s",what="breach"}', values: '140x500'}
       - {series: 'holdfast_signer_deadline_blocks{instance="s",what="payment"}', values: '23x500'}
@@ -133,6 +137,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="HoldfastPaymentRefused",rule="payment-covered"}', value: 1}
           - {labels: '{alertname="HoldfastAllowanceLow"}', value: 1}
+          - {labels: '{alertname="HoldfastFeesHigh"}', value: 1}
           - {labels: '{alertname="HoldfastBreach"}', value: 1}
           - {labels: '{alertname="HoldfastPaymentUnclaimed"}', value: 1}
           - {labels: '{alertname="HoldfastSignersBlind"}', value: 1}

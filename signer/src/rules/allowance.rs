@@ -27,6 +27,9 @@ pub struct Spending {
     /// Days since 1970.
     day: u64,
     pub spent_msat: u64,
+    /// The fees of wallet transactions and sweeps. They have a limit of their own.
+    #[serde(deserialize_with = "super::or_default")]
+    pub fees_msat: u64,
 }
 
 impl Spending {
@@ -40,4 +43,23 @@ impl Spending {
 /// Days since 1970. They begin at midnight UTC.
 pub fn day(now_ms: u64) -> u64 {
     now_ms / (24 * 3600 * 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_MS: u64 = 24 * 3600 * 1000;
+
+    #[test]
+    fn each_day_begins_with_nothing_spent() {
+        let spent = Spending { day: 1, spent_msat: 5, fees_msat: 7 };
+        assert_eq!(spent.on(2 * DAY_MS - 1), spent);
+        assert_eq!(spent.on(2 * DAY_MS), Spending { day: 2, spent_msat: 0, fees_msat: 0 });
+    }
+
+    #[test]
+    fn a_record_without_fees_is_read() {
+        assert_eq!(postcard::from_bytes(&[1, 5]), Ok(Spending { day: 1, spent_msat: 5, fees_msat: 0 }));
+    }
 }

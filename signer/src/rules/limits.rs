@@ -23,6 +23,8 @@ pub struct RulesConfig {
     /// `onchain-fee`: the highest fee rate of a wallet transaction. One that pays for closing a channel is exempt,
     /// because it pays for its parent as well.
     pub onchain_max_feerate_sat_per_vb: u64,
+    /// `onchain-fee`: the fees of all wallet transactions and sweeps of a day. The daily allowance pays for more.
+    pub onchain_daily_fee_sat: u64,
     /// `close-destination`, `onchain-outputs`: addresses that money may go to, besides the node's own.
     #[serde(deserialize_with = "addresses")]
     pub destinations: Vec<Address<NetworkUnchecked>>,
@@ -53,6 +55,7 @@ impl Default for RulesConfig {
             dust_exposure_sat: 1_000_000,
             onchain_max_fee_sat: 5_000_000,
             onchain_max_feerate_sat_per_vb: 1000,
+            onchain_daily_fee_sat: 1_000_000,
             destinations: Vec::new(),
             invoice_max_expiry_secs: 365 * 24 * 3600,
         }

@@ -125,7 +125,7 @@ rules! {
         OnchainOutputs = "onchain-outputs",
         /// A wallet transaction with an input that is not segwit, or whose value is not proven.
         OnchainInputs = "onchain-inputs",
-        /// An excessive fee.
+        /// An excessive fee, and too many fees in a day for transactions that can wait.
         OnchainFee = "onchain-fee",
         /// A cooperative close that pays your balance to somebody else.
         CloseDestination = "close-destination",

@@ -5,12 +5,16 @@
 use std::collections::BTreeMap;
 
 use bitcoin::{
-    OutPoint, Script,
+    OutPoint, Script, Txid,
+    consensus::serialize,
     hashes::{Hash, HashEngine, sha256},
 };
 use serde::{Deserialize, Serialize};
 
-use super::channel::{Bytes, Digest};
+use super::{
+    channel::{Bytes, Digest},
+    wallet::Urgency,
+};
 
 /// What an order is for. Orders are stored by a hash of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,6 +39,17 @@ impl Purpose {
     /// What a script was paid by transactions that spend this coin. Only one of them can confirm.
     pub fn paid(coin: &OutPoint, script: &Script) -> Self {
         Self::of(b"paid", &[&coin.txid.to_byte_array()[..], &coin.vout.to_be_bytes(), script.as_bytes()].concat())
+    }
+
+    /// The fee that was charged for transactions that spend this coin. Those with a deadline are never refused, so
+    /// their fee must not pay for the others.
+    pub fn fee(coin: &OutPoint, urgency: Urgency) -> Self {
+        Self::of(b"fee", &serialize(&(coin, urgency as u8)))
+    }
+
+    /// What a coin is worth, according to the requests to sign one sweep.
+    pub fn swept(coin: &OutPoint, sweep: &Txid) -> Self {
+        Self::of(b"swept", &serialize(&(coin, sweep)))
     }
 
     /// The amount that a new channel gives to the peer.

@@ -54,7 +54,10 @@ fn limit(rule: Rule) -> String {
         Rule::DustExposure => format!("`dust_exposure_sat`: {}", limits.dust_exposure_sat),
         Rule::CommitmentFeerate => feerate,
         Rule::OnchainOutputs => "`destinations`: none; daily allowance".into(),
-        Rule::OnchainFee => format!("`onchain_max_fee_sat`: {}, {feerate}", limits.onchain_max_fee_sat),
+        Rule::OnchainFee => format!(
+            "`onchain_max_fee_sat`: {}, {feerate}, `onchain_daily_fee_sat`: {}; daily allowance",
+            limits.onchain_max_fee_sat, limits.onchain_daily_fee_sat
+        ),
         Rule::CloseDestination => "`destinations`: none".into(),
         Rule::Invoice => format!("`invoice_max_expiry_secs`: {}", limits.invoice_max_expiry_secs),
         _ => String::new(),

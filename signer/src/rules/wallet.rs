@@ -25,11 +25,19 @@ pub enum Coin {
     Unproven,
 }
 
+/// Whether the daily limit of fees may stop a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    CanWait = 0,
+    /// It closes a channel that may have HTLCs, or claims them. They are lost if it confirms too late.
+    Deadline = 1,
+}
+
 /// The weight of a P2WPKH witness: the number of elements, and two elements with their lengths.
 const WITNESS: Weight = Weight::from_wu(109);
 
-/// Limits the fee in total, and its rate unless the transaction also pays for a commitment.
-pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<(), Refusal> {
+/// Limits the fee in total, and its rate unless the transaction also pays for a commitment. Returns the fee.
+pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Amount, Refusal> {
     let mut spent = Amount::ZERO;
     for (index, coin) in spend.inputs.iter().enumerate() {
         let value = match coin {
@@ -61,7 +69,7 @@ pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<(), Refusal> {
             return Rule::OnchainFee.refuse(format!("the fee is {fee}, the limit of {limit} sat/vB allows {most} sat"));
         }
     }
-    Ok(())
+    Ok(fee)
 }
 
 pub fn check_fee(limits: &RulesConfig, fee: Amount) -> Result<(), Refusal> {

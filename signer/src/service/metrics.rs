@@ -28,6 +28,8 @@ pub(super) struct Metrics {
     guard_sound: Gauge,
     daily_allowance: Gauge,
     spent_today: Gauge,
+    daily_fees: Gauge,
+    fees_today: Gauge,
     chain_height: Gauge,
     deadlines: Family<DeadlineLabel, Gauge>,
     certificate_remaining: Gauge<f64, AtomicU64>,
@@ -41,6 +43,7 @@ pub(super) struct Now {
     pub(super) paused: bool,
     pub(super) guard_sound: bool,
     pub(super) allowance: Allowance,
+    pub(super) daily_fees_sat: u64,
     pub(super) chain_height: u32,
     pub(super) deadlines: BTreeMap<&'static str, Deadline>,
     pub(super) certificate_expires: SystemTime,
@@ -71,7 +74,7 @@ impl Metrics {
         let refusals = Family::<RuleLabel, Counter>::default();
         let calls = Family::<CallLabel, Histogram>::new_with_constructor(|| Histogram::new(SECONDS));
         let [term, channels, ready, paused, guard_sound, chain_height] = [(); 6].map(|()| Gauge::default());
-        let [daily_allowance, spent_today] = [(); 2].map(|()| Gauge::default());
+        let [daily_allowance, spent_today, daily_fees, fees_today] = [(); 4].map(|()| Gauge::default());
         let deadlines = Family::<DeadlineLabel, Gauge>::default();
         registry.register("signatures", "Signatures given out", signatures.clone());
         registry.register("refusals", "Requests refused, by rule", refusals.clone());
@@ -85,6 +88,8 @@ impl Metrics {
         let daily = "What may leave each day without an operator's order";
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
         registry.register("spent_today_sat", "How much of the daily allowance is used", spent_today.clone());
+        registry.register("daily_fees_sat", "What the wallet and sweeps may pay in fees each day", daily_fees.clone());
+        registry.register("fees_today_sat", "Fees of the wallet and of sweeps today", fees_today.clone());
         registry.register("chain_height", "Newest block that a leader has shown", chain_height.clone());
         let left = "Blocks until money can be lost unless somebody acts";
         registry.register("deadline_blocks", left, deadlines.clone());
@@ -113,6 +118,8 @@ impl Metrics {
             guard_sound,
             daily_allowance,
             spent_today,
+            daily_fees,
+            fees_today,
             chain_height,
             deadlines,
             certificate_remaining,
@@ -150,6 +157,8 @@ impl Metrics {
             (&self.chain_height, now.chain_height.into()),
             (&self.daily_allowance, now.allowance.daily_sat),
             (&self.spent_today, now.allowance.spent_sat),
+            (&self.daily_fees, now.daily_fees_sat),
+            (&self.fees_today, now.allowance.fees_sat),
         ] {
             gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         }

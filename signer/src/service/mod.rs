@@ -5,7 +5,7 @@
 //!
 //! - [`signer`]: the state that all calls share; [`channels`], [`leader`], [`readiness`], [`metrics`]: its parts;
 //! - [`settle`]: lets orders and the daily allowance pay for what a change costs;
-//! - [`onchain`]: where money on the chain may go;
+//! - [`onchain`]: where money on the chain may go; [`fees`]: how much of it may go to miners;
 //! - [`server`]: the network; [`door`]: rejects unauthorised callers; [`threads`]: answers the others;
 //! - [`self_test`]: keeps proving that custody and guard work;
 //! - [`alarms`]: tells operators what no rule can prevent.
@@ -14,6 +14,7 @@ mod alarms;
 mod calls;
 mod channels;
 mod door;
+mod fees;
 mod leader;
 mod method;
 mod metrics;

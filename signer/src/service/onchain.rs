@@ -8,7 +8,8 @@ use holdfast_proto::{error::Error, lightning::CommitmentNumber};
 
 use super::{
     channels::recorded_parameters,
-    settle::{now_ms, take_allowance, valid_order},
+    fees,
+    settle::{REPLACEABLE_MS, now_ms, take_allowance, valid_order},
     signer::SignerCore,
 };
 use crate::{
@@ -17,16 +18,14 @@ use crate::{
     rules::{
         Refusal, Rule,
         channel::{Bytes, FundingOutpoint},
+        ledger::Side,
         orders::{Kind, Order, Purpose},
-        wallet::{Coin, Spend, check_fee, check_spend},
+        wallet::{Coin, Spend, Urgency, check_fee, check_spend},
     },
 };
 
 /// How many others a transaction may pay. The node pays one.
 const MOST_PAYEES: usize = 20;
-
-/// For how long a payment can be replaced by one with a higher fee. Bitcoin nodes forget it after two weeks.
-const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
 
 impl SignerCore {
     /// Checks a transaction that only brings money home. `spent` is the value of the inputs to be signed.
@@ -76,6 +75,7 @@ struct OwnCommitment {
     /// The script of its second-level transactions. `None` while the commitment can be revoked, because the peer could
     /// take that money then.
     second_level: Option<ScriptBuf>,
+    urgency: Urgency,
 }
 
 impl<'a> WalletSpend<'a> {
@@ -112,7 +112,10 @@ impl<'a> WalletSpend<'a> {
             // The records may lack the commitment that it spends.
             draft.check_sound()?;
         }
-        check_spend(&self.signer.rules, &Spend { inputs, outputs: self.total, weight: self.transaction.weight() })?;
+        let (limits, weight) = (&self.signer.rules, self.transaction.weight());
+        let fee = check_spend(limits, &Spend { inputs, outputs: self.total, weight })?;
+        let urgency = commitment.as_ref().map_or(Urgency::CanWait, |own| own.urgency);
+        fees::charge(draft, limits, &self.transaction, fee, urgency)?;
 
         let leaves = |index: &usize| !self.is_home[*index] && claimed(*index).is_none();
         let leaving: Vec<usize> = (0..self.is_home.len()).filter(leaves).collect();
@@ -161,7 +164,10 @@ impl<'a> WalletSpend<'a> {
                     false => None,
                 };
                 let delay = parameters.as_holder_broadcastable().contest_delay();
-                return Ok(Some(OwnCommitment { txid, delay, second_level }));
+                let is_known = !channel.lost && channel.ledger.has(Side::Holder, *number);
+                let urgency =
+                    if is_known && channel.ledger.is_settled() { Urgency::CanWait } else { Urgency::Deadline };
+                return Ok(Some(OwnCommitment { txid, delay, second_level, urgency }));
             }
         }
         Ok(None)

@@ -18,6 +18,9 @@ use crate::{
     },
 };
 
+/// For how long a transaction can be replaced by one with a higher fee. Bitcoin nodes forget it after two weeks.
+pub(super) const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
+
 pub(super) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
@@ -166,12 +169,17 @@ pub(super) fn take_allowance(
 pub(super) struct Allowance {
     pub(super) daily_sat: u64,
     pub(super) spent_sat: u64,
+    pub(super) fees_sat: u64,
 }
 
 impl Allowance {
     pub(super) fn of(draft: &Draft<'_>) -> Self {
-        let spent_msat = draft.spending().on(now_ms()).spent_msat;
-        Self { daily_sat: allowance_msat(draft) / 1000, spent_sat: spent_msat.div_ceil(1000) }
+        let today = draft.spending().on(now_ms());
+        Self {
+            daily_sat: allowance_msat(draft) / 1000,
+            spent_sat: today.spent_msat.div_ceil(1000),
+            fees_sat: today.fees_msat / 1000,
+        }
     }
 }
 

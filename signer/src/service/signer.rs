@@ -160,6 +160,7 @@ impl SignerCore {
             paused: node.pause.is_some(),
             guard_sound: self.guard.impairment().is_none(),
             allowance: self.guard.look(Allowance::of),
+            daily_fees_sat: self.rules.onchain_daily_fee_sat,
             chain_height: self.guard.look(|draft| draft.chain().height),
             deadlines: self.deadlines(),
             certificate_expires,

@@ -58,6 +58,28 @@ impl Thief {
         self.ask(async |mut signer| signer.sign_wallet_psbt(request).await).map(drop)
     }
 
+    /// Moves a coin to another address of the node.
+    fn churn(&self, coin: u8, fee_sat: u64) -> Result<(), Error> {
+        self.spend(coin, vec![output(self.home(), COIN_SAT - fee_sat)])
+    }
+
+    /// Sweeps outputs of closed channels. The request names the value of each, or leaves it out.
+    fn sweep(&self, coins: &[(u8, Option<u64>)], to: TxOut) -> Result<(), Error> {
+        let outpoints = coins.iter().map(|(coin, _)| OutPoint::new(Txid::from_byte_array([*coin; 32]), 0));
+        let input = outpoints.map(|previous_output| TxIn { previous_output, ..TxIn::default() }).collect();
+        let transaction = Transaction { version: Version::TWO, lock_time: LockTime::ZERO, input, output: vec![to] };
+        let described = |&(coin, sat): &(u8, Option<u64>)| {
+            let swept = v1::StaticOutput {
+                outpoint: Some(v1::OutPoint { txid: vec![coin; 32], vout: 0 }),
+                output: Some(v1::TxOut { value_sat: sat?, script_pubkey: self.home().into_bytes() }),
+            };
+            Some(v1::SpendableOutput { kind: Some(Kind::Static(swept)) })
+        };
+        let outputs = coins.iter().filter_map(described).collect();
+        let request = v1::SignSpendableOutputsRequest { term: 1, outputs, transaction: serialize(&transaction) };
+        self.ask(async |mut signer| signer.sign_spendable_outputs(request).await).map(drop)
+    }
+
     /// Asks the wallet to fund a channel.
     fn fund_from_wallet(&self, of: usize) -> Result<(), Error> {
         let funding = self.funding(of);
@@ -139,23 +161,49 @@ fn he_funds_a_channel_that_belongs_to_the_peer() {
 #[test]
 fn he_sweeps_a_closed_channel_to_his_own_address() {
     let thief = Thief::new(1_000);
-    let (txid, value_sat) = ([9; 32], COIN_SAT);
-    let sweep = |to: ScriptBuf| {
-        let previous_output = OutPoint::new(Txid::from_byte_array(txid), 0);
-        let transaction = Transaction {
-            version: Version::TWO,
-            lock_time: LockTime::ZERO,
-            input: vec![TxIn { previous_output, ..TxIn::default() }],
-            output: vec![output(to, COIN_SAT - FEE_SAT)],
-        };
-        let swept = v1::StaticOutput {
-            outpoint: Some(v1::OutPoint { txid: txid.to_vec(), vout: 0 }),
-            output: Some(v1::TxOut { value_sat, script_pubkey: thief.home().into_bytes() }),
-        };
-        let outputs = vec![v1::SpendableOutput { kind: Some(Kind::Static(swept)) }];
-        let request = v1::SignSpendableOutputsRequest { term: 1, outputs, transaction: serialize(&transaction) };
-        thief.ask(async |mut signer| signer.sign_spendable_outputs(request).await).map(drop)
-    };
+    let sweep = |to| thief.sweep(&[(9, Some(COIN_SAT))], output(to, COIN_SAT - FEE_SAT));
     stopped_by("onchain-outputs", sweep(stranger(1)));
     sweep(thief.home()).unwrap();
+}
+
+#[test]
+fn he_burns_the_wallet_in_many_fees_at_two_signers() {
+    let mut thief = Thief::with_two_signers(1_000);
+    for coin in 1..=10 {
+        thief.at = usize::from(coin % 2);
+        thief.churn(coin, 100_000).unwrap();
+    }
+    stopped_by("onchain-fee", thief.churn(11, 1_001));
+    thief.churn(11, 1_000).unwrap();
+    stopped_by("onchain-fee", thief.churn(12, 1));
+    // A new leader may ask again, and an operator may let one more pass.
+    thief.churn(1, 100_000).unwrap();
+    thief.allow(51_000);
+    thief.churn(12, 50_000).unwrap();
+}
+
+#[test]
+fn he_burns_closed_channels_in_the_fees_of_sweeps() {
+    let thief = Thief::new(0);
+    let sweep = |coin, fee_sat| thief.sweep(&[(coin, Some(COIN_SAT))], output(thief.home(), COIN_SAT - fee_sat));
+    // An honest node replaces its sweep while fees rise. Only the highest fee counts.
+    (1..=6).for_each(|step| sweep(1, step * 100_000).unwrap());
+    stopped_by("onchain-fee", sweep(2, 400_001));
+    sweep(2, 400_000).unwrap();
+    stopped_by("onchain-fee", thief.churn(3, 1));
+}
+
+/// Each request gets him one valid signature of the same transaction, which gives the other coin to a miner.
+#[test]
+fn he_has_a_sweep_signed_input_by_input() {
+    // The first exceeds the limit of a day, the second that of a transaction.
+    for (sat, allowance_sat) in [(2_000_000, 0), (6_000_000, 100_000_000)] {
+        for hidden in [None, Some(1)] {
+            let thief = Thief::new(allowance_sat);
+            let home = |sat| output(thief.home(), sat - FEE_SAT);
+            thief.sweep(&[(1, Some(sat)), (2, hidden)], home(sat)).unwrap();
+            stopped_by("onchain-fee", thief.sweep(&[(1, hidden), (2, Some(sat))], home(sat)));
+            thief.sweep(&[(1, Some(sat)), (2, Some(sat))], home(2 * sat)).unwrap();
+        }
+    }
 }

@@ -10,6 +10,7 @@ use holdfast_proto::{
 use crate::{
     guard::Draft,
     service::{
+        fees,
         onchain::WalletSpend,
         order::{Call, Decision, Parsed},
     },
@@ -35,7 +36,11 @@ impl<'a> Call<'a> {
         let outputs = request.outputs.iter().enumerate().map(output).collect::<Result<Vec<_>, Error>>()?;
         let spent = outputs.iter().map(|(_, output)| output.output().value).sum();
         signer.check_claim(spent, &transaction)?;
-        Decision::None.then(move || {
+        let value = |output: &SpendableOutput| (output.outpoint().into_bitcoin_outpoint(), output.output().value);
+        let values: Vec<_> = outputs.iter().map(|(_, output)| value(output)).collect();
+        let sweep = transaction.clone();
+        let charge = move |draft: &mut Draft<'_>| Ok(fees::charge_sweep(draft, &signer.rules, &sweep, &values)?);
+        Decision::Several(Box::new(charge)).then(move || {
             let sign = |(field, output): &(String, SpendableOutput)| {
                 Ok(consensus::serialize(&signer.keys.sign_spendable_output(field, output, &transaction)?))
             };

@@ -148,7 +148,9 @@ fn the_wallet_funds_channels_that_we_open_once_the_peer_has_signed() {
 
 #[test]
 fn the_wallet_pays_for_a_close_and_for_its_htlcs() {
-    let pair = Pair::open(TYPES[1]);
+    let mut pair = Pair::open(TYPES[1]);
+    // They have a deadline, so no daily limit stops them.
+    pair.opener.core.rules.onchain_daily_fee_sat = 0;
     let htlcs = [htlc(true, 60_000, 1)];
     pair.round(1, 700_000, &htlcs);
     let side = &pair.opener;
@@ -188,6 +190,54 @@ fn the_wallet_pays_for_a_close_and_for_its_htlcs() {
     side.sign_holder(mine).unwrap();
     assert_eq!(claim(&[htlc, &rest]).unwrap(), 1);
     assert_eq!(refused(claim(&[&rest, htlc])), "onchain-outputs", "the input does not pay this output");
+
+    // A thief need not broadcast the close, and could hope that its fee stays paid for the coin.
+    let mut coin_first = spend(side, &[anchor(trusted.txid())], &[2], vec![output(&change(side), COIN / 2)]);
+    coin_first.unsigned_tx.input.reverse();
+    coin_first.inputs.reverse();
+    sign(side, &coin_first).unwrap();
+    assert_eq!(refused(sign(side, &spend(side, &[], &[2], vec![rest.clone()]))), "onchain-fee");
+    let metrics = side.core.metrics_text(std::time::SystemTime::now());
+    assert!(metrics.contains("holdfast_signer_fees_today_sat 600330\n"), "{metrics}");
+}
+
+#[test]
+fn a_close_without_htlcs_has_no_deadline() {
+    let mut pair = Pair::open(TYPES[1]);
+    pair.opener.core.rules.onchain_daily_fee_sat = 10_000;
+    let side = &pair.opener;
+    side.allow(0);
+    let bump = |coin, fee| bump_first_commitment(&pair, coin, fee);
+    bump(1, 9_000).unwrap();
+    bump(2, 10_000).unwrap();
+    assert_eq!(refused(bump(2, 10_001)), "onchain-fee");
+
+    // A guard that has lost commits may not know of the HTLCs.
+    side.core.show_mark(&Side::new(1).core.mark().unwrap().unwrap()).unwrap();
+    bump(2, 10_001).unwrap();
+}
+
+/// Its newest record may have had HTLCs.
+#[test]
+fn the_close_of_a_lost_channel_has_a_deadline() {
+    let mut pair = Pair::open(TYPES[1]);
+    pair.opener.core.rules.onchain_daily_fee_sat = 0;
+    pair.opener.allow(0);
+    let lose = |draft: &mut crate::guard::Draft<'_>| {
+        let mut channel = draft.channel(&KEYS_ID).clone();
+        channel.lost = true;
+        draft.set_channel(KEYS_ID, channel);
+        Ok(())
+    };
+    pair.opener.core.guard.decide(lose).unwrap();
+    bump_first_commitment(&pair, 1, 10_000).unwrap();
+}
+
+fn bump_first_commitment(pair: &Pair, coin: u32, fee: u64) -> Result<usize, Error> {
+    let side = &pair.opener;
+    let txid = build(&pair.parameters, &side.commitment(0, 900_000, &[])).trust().txid();
+    let anchor = TxIn { previous_output: OutPoint::new(txid, 0), ..TxIn::default() };
+    sign(side, &spend(side, &[anchor], &[coin], vec![output(&change(side), COIN + 330 - fee)]))
 }
 
 #[test]
