@@ -38,6 +38,8 @@ pub struct SignerConfig {
     pub custody: CustodyConfig,
     /// The names of the operators who may pause signing and revoke certificates. `None`: all operators.
     pub operators: Option<Vec<String>>,
+    /// The names of the operators who may sign orders. `None`: all operators.
+    pub approvers: Option<Vec<String>>,
     #[serde(default)]
     pub guard: GuardConfig,
     #[serde(default)]
@@ -75,6 +77,9 @@ impl SignerConfig {
     pub fn parse(text: &str, directory: &Path) -> Result<Self, String> {
         let mut config: Self = toml::from_str(text).map_err(|e| e.to_string().trim_end().to_owned())?;
         config.rules.check_network(config.network)?;
+        if config.approvers.is_some() && config.operators.is_none() {
+            return Err("`approvers` needs `operators` too, or every operator could raise the daily allowance".into());
+        }
         config.paths_mut().into_iter().for_each(|path| *path = directory.join(&*path));
         Ok(config)
     }
@@ -192,6 +197,13 @@ mod tests {
         assert!(parse(&both).unwrap_err().contains("does nothing"));
         let other = COMMENTED_DEFAULT.replace("network = \"bitcoin\"", "network = \"testnet\"");
         assert!(parse(&other).unwrap_err().contains("testnet4"));
+    }
+
+    #[test]
+    fn a_list_of_approvers_needs_one_of_operators() {
+        let with = |lines: &str| parse(&format!("approvers = [\"shop\"]\n{lines}\n{COMMENTED_DEFAULT}"));
+        assert!(with("").unwrap_err().contains("needs `operators`"));
+        assert_eq!(with("operators = []").unwrap().approvers, Some(vec!["shop".into()]));
     }
 
     #[test]

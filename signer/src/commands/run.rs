@@ -77,7 +77,7 @@ fn open(config: &SignerConfig, node_id: &PublicKey) -> Result<SignerCore, Failur
     let guard = place::open(&config.guard, &config.data_dir)?;
     let core = SignerCore::new(custody, config.network, guard, config.rules.clone())?;
     core.show_mark(&mark::read(&config.data_dir)?)?;
-    Ok(core.with_operators(config.operators.clone()))
+    Ok(core.with_operators(config.operators.clone()).with_approvers(config.approvers.clone()))
 }
 
 async fn serve(

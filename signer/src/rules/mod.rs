@@ -132,7 +132,7 @@ rules! {
     }
 
     "What the other rules rely on" {
-        /// An order that has expired, is for another node, or is not signed by an operator whose certificate is valid.
+        /// An order that has expired, is for another node, or is not signed by an operator who may sign orders.
         Order = "order",
         /// An invoice for another node or network, or one that is valid for too long.
         Invoice = "invoice",

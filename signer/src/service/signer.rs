@@ -46,6 +46,8 @@ pub struct SignerCore {
     pub(super) credentials: Option<Credentials>,
     /// The operators who may change the node's record; `None`: all.
     operators: Option<Vec<String>>,
+    /// The operators who may sign orders; `None`: all.
+    pub(super) approvers: Option<Vec<String>>,
     channels: Channels,
     leader: Mutex<Heard>,
     /// Keyed by the name of the call, so that the log reports each kind of failure once in a while.
@@ -83,6 +85,7 @@ impl SignerCore {
             readiness: Readiness::default(),
             credentials: None,
             operators: None,
+            approvers: None,
             channels: Channels::default(),
             leader: Mutex::default(),
             outages: Mutex::default(),
@@ -94,6 +97,11 @@ impl SignerCore {
     /// Lets only these operators pause signing and revoke certificates, if there is such a list.
     pub fn with_operators(self, operators: Option<Vec<String>>) -> Self {
         Self { operators, ..self }
+    }
+
+    /// Accepts only the orders of these operators, if there is such a list.
+    pub fn with_approvers(self, approvers: Option<Vec<String>>) -> Self {
+        Self { approvers, ..self }
     }
 
     /// Counts a channel's funding output as confirmed, for tests without a chain.

@@ -78,6 +78,9 @@ impl SignerCore {
             None => Rule::Order.refuse("this signer has no certificate of its own, so it cannot verify orders")?,
         };
         let (by, order) = orders::verify(trusted, signed).or_else(|why| Rule::Order.refuse(why))?;
+        if self.approvers.as_ref().is_some_and(|names| !names.contains(&by.name)) {
+            Rule::Order.refuse::<()>(format!("{} may not sign orders: see `approvers` in signer.toml", by.name))?;
+        }
         if order.node_id != self.identity.public_key().serialize() {
             Rule::Order.refuse::<()>(format!("it is for node {}", hex::encode(&order.node_id)))?;
         }

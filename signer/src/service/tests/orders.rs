@@ -77,6 +77,19 @@ fn only_a_fresh_order_of_our_operator_for_our_node_counts() {
 }
 
 #[test]
+fn with_a_list_of_approvers_only_their_orders_count() {
+    let mut side = Side::new(1);
+    side.allow(0);
+    let operator = Operator::of(&mut side);
+    let order = operator.order(&side.core.status().node_id, 600, Ordered::Push(push(1)));
+    side.core = side.core.with_approvers(Some(vec!["treasurer".into()]));
+    assert_eq!(refused(side.approve(Some(&order), None)), "order");
+    assert_eq!(refused(side.approve(None, Some(What::Push(push(1))))), "balance");
+    side.core = side.core.with_approvers(Some(vec![operator.credentials.identity().name.clone()]));
+    side.approve(Some(&order), Some(What::Push(push(1)))).unwrap();
+}
+
+#[test]
 fn the_allowance_pays_for_what_is_not_ordered() {
     let mut side = Side::new(1);
     side.allow(100_000);
