@@ -174,7 +174,7 @@ fn line(entry: &JournalEntry) -> String {
 
 /// Shortens ids, which JSON shows in full.
 fn short(word: &str) -> String {
-    match word.len() == 64 {
+    match word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         true => format!("{}…", &word[..16]),
         false => word.to_owned(),
     }
@@ -196,6 +196,9 @@ fn json(entry: &JournalEntry) -> String {
         "channel_keys_id": subject.channel.map(hex::encode),
         "commitment": subject.number,
         "txid": subject.txid(),
+        "purpose": subject.approval().map(|approval| &approval.purpose),
+        "amount_msat": subject.approval().map(|approval| approval.amount_msat),
+        "ordered_by": subject.approval().and_then(|approval| approval.ordered_by.as_ref()),
     })
     .to_string()
 }

@@ -57,8 +57,29 @@ pub struct Subject {
     /// A commitment's number.
     pub number: Option<u64>,
     pub term: Option<u64>,
+    pub detail: Detail,
+}
+
+/// What else is known of a request. Earlier versions stored an optional transaction here, which has the same encoding
+/// as the first two variants. So add new ones at the end.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Detail {
+    #[default]
+    None,
     /// A transaction's id, in internal byte order.
-    pub transaction: Option<[u8; 32]>,
+    Transaction([u8; 32]),
+    Approval(Approval),
+}
+
+/// Money that may leave.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Approval {
+    /// Such as `payment HASH` or `payout ADDRESS`.
+    pub purpose: String,
+    /// The most that may leave, including routing fees.
+    pub amount_msat: u64,
+    /// The identity of the operator who signed the order. `None` if the request had no order.
+    pub ordered_by: Option<String>,
 }
 
 /// An entry as operators read it.
@@ -207,9 +228,16 @@ pub(super) fn channels(store: &dyn GuardStore, sealer: &Sealer) -> Result<BTreeS
 impl Subject {
     /// The transaction's id as users know it.
     pub fn txid(&self) -> Option<String> {
-        let mut txid = self.transaction?;
+        let Detail::Transaction(mut txid) = self.detail else { return None };
         txid.reverse();
         Some(hex::encode(txid))
+    }
+
+    pub fn approval(&self) -> Option<&Approval> {
+        match &self.detail {
+            Detail::Approval(approval) => Some(approval),
+            _ => None,
+        }
     }
 }
 
@@ -220,7 +248,28 @@ impl fmt::Display for Subject {
             self.channel.map(|channel| format!("channel {}", hex::encode(channel))),
             self.number.map(|number| format!("commitment {number}")),
             self.txid().map(|txid| format!("transaction {txid}")),
+            self.approval().map(Approval::to_string),
         ];
         f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "))
+    }
+}
+
+impl fmt::Display for Approval {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of up to {} sat", self.purpose, self.amount_msat.div_ceil(1000))?;
+        self.ordered_by.as_ref().map_or(Ok(()), |by| write!(f, ", ordered by {by}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subjects_of_earlier_versions_are_read() {
+        let old = |transaction: Option<[u8; 32]>| (Some([1u8; 32]), Some(7u64), None::<u64>, transaction);
+        let stored = postcard::to_allocvec(&vec![old(None), old(Some([2; 32]))]).unwrap();
+        let new = |detail| Subject { channel: Some([1; 32]), number: Some(7), term: None, detail };
+        assert_eq!(postcard::from_bytes(&stored), Ok(vec![new(Detail::None), new(Detail::Transaction([2; 32]))]));
     }
 }

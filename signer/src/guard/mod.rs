@@ -47,7 +47,7 @@ pub use self::{
     embedded::EmbeddedStore,
     former::upgrade,
     inspect::{Inspection, claimed_node, inspect, verified_node},
-    journal::{Entry, Journal, JournalEntry, JournalSummary, Subject},
+    journal::{Approval, Detail, Entry, Journal, JournalEntry, JournalSummary, Subject},
     loss::accept_loss,
     metrics::GuardMetrics,
     postgres::{PostgresStore, schema},

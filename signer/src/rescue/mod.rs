@@ -44,7 +44,7 @@ use self::{
     outlook::Work,
 };
 use crate::{
-    guard::{Entry, Guard, Subject},
+    guard::{Detail, Entry, Guard, Subject},
     keys::{HolderHtlc, NodeKeys, Secret},
     rules::{
         RulesConfig,
@@ -350,8 +350,8 @@ impl Rescue {
         transaction: &Transaction,
         step: Option<Step>,
     ) -> Result<(), Error> {
-        let transaction = Some(transaction.compute_txid().to_byte_array());
-        let subject = Subject { channel: Some(channel.id), number, transaction, ..Subject::default() };
+        let detail = Detail::Transaction(transaction.compute_txid().to_byte_array());
+        let subject = Subject { channel: Some(channel.id), number, detail, ..Subject::default() };
         let entry = Entry { caller: "holdfast-signer rescue".into(), call: call.into(), subject, refusal: None };
         self.guard.decide(|draft| {
             if let Some(step) = &step

@@ -49,7 +49,7 @@ impl SignerCore {
     }
 
     /// A script as people know it.
-    fn payee(&self, script: &Script) -> String {
+    pub(super) fn payee(&self, script: &Script) -> String {
         let address = Address::from_script(script, self.network);
         address.map_or_else(|_| script.to_hex_string(), |address| address.to_string())
     }

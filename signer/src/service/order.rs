@@ -19,7 +19,7 @@ use super::{
     signer::SignerCore,
 };
 use crate::{
-    guard::{Draft, Entry, Subject},
+    guard::{Detail, Draft, Entry, Subject},
     memory::on_clean_stack,
     rules::{
         channel::{ChannelState, Step, Verdict, decide},
@@ -184,7 +184,7 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn about(&mut self, transaction: &Transaction) {
-        self.subject.transaction = Some(transaction.compute_txid().to_byte_array());
+        self.subject.detail = Detail::Transaction(transaction.compute_txid().to_byte_array());
     }
 }
 

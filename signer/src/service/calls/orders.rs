@@ -15,7 +15,7 @@ use holdfast_proto::{
 use lightning::offers::{invoice::Bolt12Invoice, offer::Offer, refund::Refund};
 
 use crate::{
-    guard::Draft,
+    guard::{Approval, Detail, Draft},
     rules::{
         Refusal, Rule,
         allowance::{Limits, day},
@@ -41,6 +41,8 @@ impl<'a> Call<'a> {
         let v1::ApproveRequest { order, what, invoice, .. } = request;
         let order = order.map(|signed| self.signer.signed_order(&signed)).transpose()?;
         let leaving = what.map(|what| Leaving::parse(what, &invoice)).transpose()?;
+        let approval = order.as_ref().map(SignedOrder::approval).or_else(|| leaving.as_ref()?.approval());
+        self.subject.detail = approval.map_or(Detail::None, Detail::Approval);
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             let now_ms = now_ms();
             if let Some(order) = &order {
@@ -84,23 +86,28 @@ impl SignerCore {
         if order.node_id != self.identity.public_key().serialize() {
             Rule::Order.refuse::<()>(format!("it is for node {}", hex::encode(&order.node_id)))?;
         }
-        let (purpose, payment, msat) = match order.what {
+        let (purpose, name, payment, msat) = match order.what {
             Some(Ordered::Payment(payment)) => {
                 let hash = Bytes(parse::array("order.payment.payment_hash", &payment.payment_hash)?);
-                (Purpose::payment(&hash), Some(hash), payment.amount_msat)
+                (Purpose::payment(&hash), payment_name(&hash), Some(hash), payment.amount_msat)
             }
             Some(Ordered::Payout(payout)) => {
                 let script = Script::from_bytes(&payout.script_pubkey);
-                (Purpose::payout(script), None, payout.amount_sat.saturating_mul(1000))
+                (
+                    Purpose::payout(script),
+                    format!("payout {}", self.payee(script)),
+                    None,
+                    payout.amount_sat.saturating_mul(1000),
+                )
             }
-            Some(Ordered::Push(push)) => (Purpose::push(), None, push.amount_msat),
+            Some(Ordered::Push(push)) => (Purpose::push(), "push".into(), None, push.amount_msat),
             Some(Ordered::Offer(payment)) => {
-                (offer_or_refund("order.offer.offer", &payment.offer)?, None, payment.amount_msat)
+                (offer_or_refund("order.offer.offer", &payment.offer)?, "offer".into(), None, payment.amount_msat)
             }
             None => return Err(Error::misuse("order.what", "is missing")),
         };
         let (itself, expires_ms) = (Purpose::order(&signed.order), order.expires.saturating_mul(1000));
-        Ok(SignedOrder { by, itself, purpose, payment, msat, expires_ms })
+        Ok(SignedOrder { by, itself, purpose, name, payment, msat, expires_ms })
     }
 }
 
@@ -110,6 +117,8 @@ struct SignedOrder {
     /// The order itself. While it is known, it adds nothing again.
     itself: Purpose,
     purpose: Purpose,
+    /// The purpose as the journal shows it.
+    name: String,
     /// The hash, if it orders a payment.
     payment: Option<Digest>,
     msat: u64,
@@ -117,8 +126,12 @@ struct SignedOrder {
 }
 
 impl SignedOrder {
+    fn approval(&self) -> Approval {
+        Approval { purpose: self.name.clone(), amount_msat: self.msat, ordered_by: Some(self.by.to_string()) }
+    }
+
     fn record(&self, draft: &mut Draft<'_>, now_ms: u64) -> Result<(), Refusal> {
-        let Self { by, itself, purpose, payment, msat, expires_ms } = self;
+        let Self { by, itself, purpose, payment, msat, expires_ms, .. } = self;
         if draft.node().revoked.contains(&by.to_string()) {
             return Rule::Order.refuse(format!("the certificate of {by} was revoked"));
         }
@@ -169,11 +182,11 @@ impl Leaving {
             }
             What::Push(push) => {
                 let (rule, purpose) = (Rule::Balance, Purpose::push());
-                Self::Later { what: "the push", rule, purpose, msat: push.amount_msat }
+                Self::Later { what: "push", rule, purpose, msat: push.amount_msat }
             }
             What::Offer(payment) => {
                 let (rule, purpose) = (Rule::PaymentCovered, offer_or_refund("offer.offer", &payment.offer)?);
-                Self::Later { what: "the payment", rule, purpose, msat: payment.amount_msat }
+                Self::Later { what: "offer", rule, purpose, msat: payment.amount_msat }
             }
             // Scripts and peers accept only preimages of 32 bytes, so nobody can claim this payment.
             What::Probe(secret) => {
@@ -183,12 +196,21 @@ impl Leaving {
         })
     }
 
+    fn approval(&self) -> Option<Approval> {
+        let (purpose, amount_msat) = match *self {
+            Self::Payment { hash, msat, .. } => (payment_name(&hash), msat),
+            Self::Later { what, msat, .. } => (what.to_owned(), msat),
+            Self::Probe(_) => return None,
+        };
+        Some(Approval { purpose, amount_msat, ordered_by: None })
+    }
+
     fn approve(&self, draft: &mut Draft<'_>, now_ms: u64) -> Result<(), Refusal> {
         match self {
             Self::Payment { hash, msat, offer } => reserve(draft, hash, *msat, offer.as_ref(), now_ms),
             Self::Later { what, rule, purpose, msat } => {
                 let ordered_msat = valid_order(draft, purpose, now_ms).map_or(0, |order| order.left_msat);
-                check_allowance(draft, *rule, what, msat.saturating_sub(ordered_msat), now_ms)
+                check_allowance(draft, *rule, &format!("the {what}"), msat.saturating_sub(ordered_msat), now_ms)
             }
             Self::Probe(hash) => {
                 add(draft, Purpose::payment(hash), u64::MAX, now_ms + DAY_MS, now_ms);
@@ -196,6 +218,10 @@ impl Leaving {
             }
         }
     }
+}
+
+fn payment_name(hash: &Digest) -> String {
+    format!("payment {}", hex::encode(hash.0))
 }
 
 /// Makes sure that orders for `hash` cover a payment. The order for its offer pays for what they lack, and then the daily

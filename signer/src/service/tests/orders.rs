@@ -90,6 +90,25 @@ fn with_a_list_of_approvers_only_their_orders_count() {
 }
 
 #[test]
+fn the_journal_names_the_operator_and_the_amount() {
+    let mut side = Side::new(1);
+    let operator = Operator::of(&mut side);
+    let script = side.core.keys.destination_script();
+    let payout = Ordered::Payout(v1::Payout { script_pubkey: script.to_bytes(), amount_sat: 7_000 });
+    side.approve(Some(&operator.order(&side.core.status().node_id, 600, payout)), None).unwrap();
+    side.approve(None, Some(What::Payment(payment(vec![0xab; 32], 50)))).unwrap();
+
+    let mut subjects = vec![];
+    side.core.guard.journal(0, |found| subjects.push(found.entry.subject.to_string())).unwrap();
+    let address = bitcoin::Address::from_script(&script, Network::Regtest).unwrap();
+    let expected = [
+        format!("payout {address} of up to 7000 sat, ordered by {}", operator.credentials.identity()),
+        format!("payment {} of up to 50 sat", "ab".repeat(32)),
+    ];
+    assert!(subjects.ends_with(&expected), "{subjects:?}");
+}
+
+#[test]
 fn the_allowance_pays_for_what_is_not_ordered() {
     let mut side = Side::new(1);
     side.allow(100_000);
