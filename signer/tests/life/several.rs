@@ -1,9 +1,11 @@
 //! Tests several signers of one node: the move to a shared guard and back, joining, pausing, and the journal.
 
-use std::fs;
+use std::{fs, process::Command};
 
+use bitcoin::secp256k1::PublicKey;
 use holdfast_postgres::server::Server;
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, signer::v1};
+use lightning::util::message_signing;
 use tokio::runtime::{self, Runtime};
 
 use crate::site::{Site, stderr, stdout};
@@ -159,24 +161,70 @@ fn only_the_nodes_own_keys_can_join() {
     assert!(!site.path("second/node_id").exists() && !site.path("empty/node_id").exists());
 }
 
-/// The same token serves both signers, as a network HSM or a clone would.
+/// The same token serves both signers, as a network HSM would.
 #[test]
 fn signers_can_share_a_token() {
-    let site = Site::with_tokens(&["one"]);
-    let database = Database::start();
-    let guard = database.guard(&site, "node");
+    let (site, database) = (Site::with_tokens(&["one"]), Database::start());
+    let id = prepare_two_with_tokens(&site, &database);
+    let mut first = site.run("first");
+    assert_eq!(site.ok(&["join", "--config", "second.toml"]), id.to_string());
+    let _second = site.run("second");
+    site.announce("first", 2).unwrap();
+    assert!(matches!(site.announce("second", 1), Err(Error::StaleTerm { newest: 2 })));
+    let keys = prove_keys(&site, "first", &id);
+    assert_eq!(prove_keys(&site, "second", &id), keys);
+    first.kill();
+    assert_eq!(prove_keys(&site, "second", &id), keys);
+}
+
+#[test]
+fn a_cloned_token_can_join_and_another_one_cannot() {
+    let (mut site, database) = (Site::with_tokens(&["one"]), Database::start());
+    let id = prepare_two_with_tokens(&site, &database);
+    assert!(Command::new("cp").arg("-a").args([site.path("tokens"), site.path("clone")]).status().unwrap().success());
+    fs::write(site.path("clone.conf"), format!("directories.tokendir = {}\n", site.path("clone").display())).unwrap();
+    let mut first = site.run("first");
+    let join = ["join", "--config", "second.toml"];
+
+    // The same label and PIN, but the keys of another node.
+    let other = Site::with_tokens(&["one"]);
+    other.token("other", "one");
+    other.init("other");
+    site.environment = vec![("SOFTHSM2_CONF".into(), other.path("softhsm2.conf").display().to_string())];
+    site.refuses(&join, 69, "the token shows no private key");
+    assert!(!site.path("second/node_id").exists());
+
+    site.environment = vec![("SOFTHSM2_CONF".into(), site.path("clone.conf").display().to_string())];
+    assert_eq!(site.ok(&join), id.to_string());
+    let _second = site.run("second");
+    site.announce("first", 2).unwrap();
+    let keys = prove_keys(&site, "first", &id);
+    first.kill();
+    fs::remove_dir_all(site.path("tokens")).unwrap();
+    assert_eq!(prove_keys(&site, "second", &id), keys);
+}
+
+/// Creates a node at the signer `first`, and brings `second` what it needs to join.
+fn prepare_two_with_tokens(site: &Site, database: &Database) -> PublicKey {
+    let guard = database.guard(site, "node");
     let custody = format!(
         "backend = \"pkcs11\"\n[custody.pkcs11]\nmodule = \"/usr/lib/softhsm/libsofthsm2.so\"\n\
          token = \"pkcs11:token=one\"\npin_file = \"pin\"\n{guard}"
     );
     ["first", "second"].iter().for_each(|name| site.configure(name, name, "regtest", &custody));
     let id = site.init("first");
-    let join = ["join", "--config", "second.toml"];
-    site.fails(&join, 66, "second/seed.sealed is missing");
+    site.fails(&["join", "--config", "second.toml"], 66, "second/seed.sealed is missing");
     fs::create_dir(site.path("second")).unwrap();
     fs::copy(site.path("first/seed.sealed"), site.path("second/seed.sealed")).unwrap();
-    assert_eq!(site.ok(&join), id.to_string());
-    let _signers = (site.run("first"), site.run("second"));
-    site.announce("first", 2).unwrap();
-    assert!(matches!(site.announce("second", 1), Err(Error::StaleTerm { newest: 2 })));
+    id
+}
+
+/// Checks that a signer's token signs as the node, in term 2. Returns the wallet's keys, which derive from the seed.
+fn prove_keys(site: &Site, name: &str, id: &PublicKey) -> String {
+    let request = v1::SignMessageRequest { term: 2, message: b"hello".to_vec() };
+    let signed = site.ask(name, async |mut signer| signer.sign_message(request).await).unwrap();
+    assert!(message_signing::verify(b"hello", &signed.signature, id));
+    let info = site.ask(name, async |mut signer| signer.get_node_info(v1::GetNodeInfoRequest {}).await).unwrap();
+    assert!(info.identity_in_token);
+    info.wallet_descriptor
 }

@@ -20,6 +20,7 @@ use holdfast_proto::{
     tls::{self, Credentials},
 };
 use tokio::runtime;
+use tonic::{Response, Status, transport::Channel};
 
 pub const PIN: &str = "648219";
 
@@ -219,13 +220,21 @@ impl Site {
 
     /// Announces a term to a running signer, as a replica.
     pub fn announce(&self, name: &str, term: u64) -> Result<u64, Error> {
+        Ok(self.ask(name, async |mut signer| signer.announce_term(AnnounceTermRequest { term }).await)?.newest_term)
+    }
+
+    /// Calls a running signer, as a replica.
+    pub fn ask<T>(
+        &self,
+        name: &str,
+        call: impl AsyncFnOnce(SignerClient<Channel>) -> Result<Response<T>, Status>,
+    ) -> Result<T, Error> {
         let [certificate, key, ca] = ["replica-r.pem", "replica-r.key", "ca.pem"].map(|file| self.path(file));
         let replica = Credentials::load(&certificate, &key, &ca).unwrap();
         runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let endpoint = self.address(name, "listen");
             let channel = tls::connect(&endpoint, &replica, Role::Signer, Duration::from_secs(10)).await?;
-            let answer = SignerClient::new(channel).announce_term(AnnounceTermRequest { term }).await?;
-            Ok(answer.into_inner().newest_term)
+            Ok(call(SignerClient::new(channel)).await?.into_inner())
         })
     }
 }
