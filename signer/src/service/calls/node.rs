@@ -101,7 +101,7 @@ impl<'a> Call<'a> {
         Decision::None.then(move || {
             signer.leader().alive(caller, request.term, request.batch);
             signer.guard.show_mark(&request.mark)?;
-            Ok(v1::KeepTermResponse { mark: signer.guard.mark()?, paused: signer.guard.node().pause.is_some() })
+            Ok(v1::KeepTermResponse { mark: signer.guard.mark()? })
         })
     }
 
