@@ -66,7 +66,8 @@ pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Amount, Refusa
         let most = weight.to_wu().saturating_mul(limits.onchain_max_feerate_sat_per_vb) / 4;
         if fee.to_sat() > most {
             let limit = limits.onchain_max_feerate_sat_per_vb;
-            return Rule::OnchainFee.refuse(format!("the fee is {fee}, the limit of {limit} sat/vB allows {most} sat"));
+            return Rule::OnchainFee
+                .refuse(format!("the fee is {fee}, rules.onchain_max_feerate_sat_per_vb = {limit} allows {most} sat"));
         }
     }
     Ok(fee)
@@ -75,7 +76,7 @@ pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Amount, Refusa
 pub fn check_fee(limits: &RulesConfig, fee: Amount) -> Result<(), Refusal> {
     let most = Amount::from_sat(limits.onchain_max_fee_sat);
     match fee > most {
-        true => Rule::OnchainFee.refuse(format!("the fee is {fee}, the limit is {most}")),
+        true => Rule::OnchainFee.refuse(format!("the fee is {fee}, rules.onchain_max_fee_sat allows {most}")),
         false => Ok(()),
     }
 }

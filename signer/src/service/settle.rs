@@ -117,7 +117,10 @@ fn refuse(cost: &Cost, left_msat: u64) -> Result<(), Refusal> {
     let (rule, payment, _) = largest.unwrap_or((Rule::Balance, None, 0));
     let subject = payment.map_or_else(|| "our balance".to_owned(), |hash| format!("payment {hash:?}"));
     let (lost, left) = (cost.total_msat().div_ceil(1000), left_msat / 1000);
-    rule.refuse(format!("{subject}: {lost} sat could be lost, and the daily allowance has {left} sat left"))
+    rule.refuse(format!(
+        "{subject}: {lost} sat could be lost, and the daily allowance has {left} sat left: to accept that, raise it with \
+         `holdfast signer limits set`"
+    ))
 }
 
 /// What may leave today without an order.
@@ -142,8 +145,9 @@ pub(super) fn check_allowance(
     }
     let (needed, left) = (msat.div_ceil(1000), left_msat / 1000);
     rule.refuse(format!(
-        "{what} needs {needed} sat that nobody has ordered, and the daily allowance has {left} sat left: pass an order of an \
-         operator, as `holdfast` does, or raise the allowance with `holdfast signer limits set`"
+        "{what} needs {needed} sat that nobody has ordered, and the daily allowance has {left} sat left: sign an \
+         order for this recipient and the whole amount with routing fees, or raise the allowance with \
+         `holdfast signer limits set`"
     ))
 }
 

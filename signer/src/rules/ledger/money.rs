@@ -60,8 +60,9 @@ impl Money {
         let trimmed_sat = sum(trimmed.iter()) / 1000;
         if trimmed_sat > limits.dust_exposure_sat {
             let limit = limits.dust_exposure_sat;
-            return Rule::DustExposure
-                .refuse(format!("HTLCs without an output are worth {trimmed_sat} sat, the limit is {limit}"));
+            return Rule::DustExposure.refuse(format!(
+                "HTLCs without an output are worth {trimmed_sat} sat, rules.dust_exposure_sat is {limit}"
+            ));
         }
         // Without an output, nobody can claim it. So it must not cover anything large.
         let claim_sat = if anchors { 0 } else { u64::from(commitment.feerate_sat_per_kw) * WEIGHT_OF_CLAIM / 1000 };
@@ -73,7 +74,9 @@ impl Money {
         let limit = limits.onchain_max_feerate_sat_per_vb.saturating_mul(250);
         if we_fund && u64::from(commitment.feerate_sat_per_kw) > limit {
             let feerate = commitment.feerate_sat_per_kw;
-            return Rule::CommitmentFeerate.refuse(format!("the fee rate is {feerate} sat/kw, the limit is {limit}"));
+            return Rule::CommitmentFeerate.refuse(format!(
+                "the fee rate is {feerate} sat/kw, rules.onchain_max_feerate_sat_per_vb allows {limit}"
+            ));
         }
 
         let (ours_sat, theirs_sat) = match side {

@@ -49,7 +49,12 @@ impl<'a> Call<'a> {
                 order.record(draft, now_ms)?;
             }
             if let Some(leaving) = &leaving {
-                leaving.approve(draft, now_ms)?;
+                leaving.approve(draft, now_ms).or_else(|Refusal { rule, why }| match &order {
+                    Some(order) => {
+                        rule.refuse(format!("the order ({}) does not fit or is used up: {why}", order.approval()))
+                    }
+                    None => rule.refuse(why),
+                })?;
             }
             Ok(())
         };
