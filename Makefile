@@ -49,8 +49,8 @@ else
 	$(CARGO) test --workspace
 endif
 
-# Measures only. It does not fail if something is slow. ONLY is payments, signers, calls, takeovers, signatures or
-# custody.
+# Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, calls, takeovers,
+# signatures or custody.
 bench: system-bench bitcoind moto
 ifeq ($(filter signatures custody,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins

@@ -49,6 +49,7 @@ pub struct Builder {
     custody: Option<Custody>,
     durable: bool,
     distance: Option<Duration>,
+    database_distance: Option<Duration>,
     folder: Option<PathBuf>,
     node_tables: &'static str,
     default_allowance: bool,
@@ -67,6 +68,7 @@ impl Default for Builder {
             custody: None,
             durable: true,
             distance: None,
+            database_distance: None,
             folder: None,
             node_tables: "",
             default_allowance: false,
@@ -126,8 +128,13 @@ impl Builder {
     }
 
     /// Puts this round-trip time between replicas, signers and databases, as if each had a machine of its own.
-    pub fn distance(mut self, round_trip: Duration) -> Self {
-        self.distance = Some(round_trip);
+    pub fn distance(self, round_trip: Duration) -> Self {
+        self.distances(round_trip, round_trip)
+    }
+
+    /// Like [`Self::distance`], with one round-trip time to the signers and another to the databases.
+    pub fn distances(mut self, signers: Duration, databases: Duration) -> Self {
+        (self.distance, self.database_distance) = (Some(signers), Some(databases));
         self
     }
 
@@ -175,7 +182,7 @@ impl Builder {
         pki::init(&authority, DOMAIN)?;
 
         progress("Postgres, bitcoind and a SoftHSM token");
-        let site = Site { folder: folder.path(), logs: &logs, durable, distance };
+        let site = Site { folder: folder.path(), logs: &logs, durable, distance: self.database_distance };
         let (postgres, guard, bitcoind) = tokio::try_join!(
             Postgres::create(Purpose::Node, site),
             guard(signers, guard_standby, site),

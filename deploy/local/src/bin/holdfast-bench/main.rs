@@ -8,6 +8,7 @@ mod report;
 mod signers;
 mod soak;
 mod takeover;
+mod trips;
 mod usage;
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
@@ -62,6 +63,8 @@ enum Part {
     Payments,
     /// One signer and two, on one machine and apart
     Signers,
+    /// Round trips of a payment to the signer and to Postgres
+    Trips,
     /// The command line and the API
     Calls,
     /// Kills of the leader
@@ -107,6 +110,10 @@ async fn measure_all(arguments: &Arguments, report: &mut Report) -> Result<()> {
     if arguments.soak.is_none() && arguments.wants(Part::Signers) {
         report.signers = signers::measure(Duration::from_secs(arguments.seconds)).await?;
         signers::print(&report.signers);
+    }
+    if arguments.soak.is_none() && arguments.wants(Part::Trips) {
+        report.trips = trips::measure().await?;
+        trips::print(&report.trips);
     }
     Ok(())
 }

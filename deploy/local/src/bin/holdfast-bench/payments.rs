@@ -155,7 +155,7 @@ impl<'a> Lane<'a> {
         Ok(try_join_all(lanes).await?.concat())
     }
 
-    async fn payment(&self, mut client: Client) -> Result<()> {
+    pub async fn payment(&self, mut client: Client) -> Result<()> {
         let payer = self.network.payer();
         match (self.direction, self.measured) {
             (Direction::Received, Measured::Ours) => keysend(payer, self.network.ours).await,

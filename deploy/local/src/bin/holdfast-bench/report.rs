@@ -11,6 +11,7 @@ use crate::{
     signers::Setup,
     soak::Soak,
     takeover::Takeovers,
+    trips::Trips,
 };
 
 #[derive(Debug, Serialize)]
@@ -18,6 +19,7 @@ pub struct Report {
     pub machine: Machine,
     pub payments: Vec<Comparison>,
     pub signers: Vec<Setup>,
+    pub trips: Vec<Trips>,
     pub takeovers: Vec<Takeovers>,
     pub latencies: Vec<Latency>,
     pub soak: Option<Soak>,
@@ -41,6 +43,7 @@ impl Report {
             machine,
             payments: Vec::new(),
             signers: Vec::new(),
+            trips: Vec::new(),
             takeovers: Vec::new(),
             latencies: Vec::new(),
             soak: None,

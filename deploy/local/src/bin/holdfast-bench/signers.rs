@@ -17,7 +17,6 @@ use crate::{
 /// About that of two availability zones.
 const DISTANCE: Duration = Duration::from_millis(1);
 const PARALLEL: [usize; 2] = [1, 8];
-const KILLS: usize = 2;
 /// How long payments flow before each kill, and afterwards.
 const AROUND: Duration = Duration::from_millis(1500);
 
@@ -42,8 +41,10 @@ pub struct Setup {
 /// The longest times without a settled payment, in milliseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Pause {
+    pub parallel: usize,
     /// Before a signer was killed, in the same run.
     pub usual_ms: f64,
+    /// Until the first payment that began after the kill had settled.
     pub after_kill_ms: f64,
 }
 
@@ -104,15 +105,15 @@ async fn setup(deployment: &Deployment, guard: Guard, round_trip: Duration, time
     }
     let mut pauses = Vec::new();
     if deployment.signers().len() > 1 {
-        for _ in 0..KILLS {
-            pauses.push(pause(&network).await?);
+        for parallel in PARALLEL {
+            pauses.push(pause(&network, parallel).await?);
         }
     }
     Ok(Setup { guard, round_trip_ms: round_trip.as_secs_f64() * 1000.0, payments, pauses })
 }
 
 /// Kills the signer that the leader uses while payments flow.
-async fn pause(network: &Network<'_>) -> Result<Pause> {
+async fn pause(network: &Network<'_>, parallel: usize) -> Result<Pause> {
     let lane = Lane::ours(network, Direction::Received);
     let kill = async {
         let signer = network.deployment.busy_signer().await?;
@@ -123,23 +124,26 @@ async fn pause(network: &Network<'_>) -> Result<Pause> {
     };
     // `busy_signer` takes a moment, too.
     let end = Instant::now() + 3 * AROUND;
-    let (payments, (signer, killed)) = tokio::try_join!(lane.pay_until(8, end), kill)?;
+    let (payments, (signer, killed)) = tokio::try_join!(lane.pay_until(parallel, end), kill)?;
     signer.start().await?;
-    let mut ends: Vec<Instant> = payments.into_iter().map(|(_, ended)| ended).collect();
+    let later = payments.iter().filter(|(began, _)| *began > killed).map(|(_, ended)| *ended);
+    let recovered = later.min().context("no payment began after the kill")?;
+    let mut ends: Vec<Instant> =
+        payments.into_iter().map(|(_, ended)| ended).filter(|ended| *ended <= recovered).collect();
     ends.sort();
     let longest = |after_kill: bool| {
         let pauses = ends.windows(2).filter(|pair| (pair[1] > killed) == after_kill).map(|pair| pair[1] - pair[0]);
         pauses.max().map(|pause| pause.as_secs_f64() * 1000.0).context("no payment settled around the kill")
     };
-    Ok(Pause { usual_ms: longest(false)?, after_kill_ms: longest(true)? })
+    Ok(Pause { parallel, usual_ms: longest(false)?, after_kill_ms: longest(true)? })
 }
 
 pub fn print(setups: &[Setup]) {
     println!(
         "
 Keysend payments of 2 000 sat over one channel, with keys in files and durable databases. 'round trip' is the time
-between replica, signers and databases. 'pauses' are the longest times without a settled payment while 8 are in flight:
-before and after each kill of the signer that the leader uses.
+between replica, signers and databases. 'pauses' are the longest times without a settled payment, before and at a
+kill of the signer that the leader uses. Parallel payments settle together, so they pause longer even without a kill.
 "
     );
     println!("guard                  round trip  direction  parallel     /s     p50 ms     p99 ms");
@@ -153,7 +157,9 @@ before and after each kill of the signer that the leader uses.
             );
         }
         if !pauses.is_empty() {
-            let show = |pause: &Pause| format!("{:.0} and {:.0} ms", pause.usual_ms, pause.after_kill_ms);
+            let show = |pause: &Pause| {
+                format!("{:.0} and {:.0} ms with {} in flight", pause.usual_ms, pause.after_kill_ms, pause.parallel)
+            };
             let pauses: Vec<_> = pauses.iter().map(show).collect();
             println!("{:34} pauses: {}", "", pauses.join(", "));
         }
