@@ -57,7 +57,6 @@ ifeq ($(filter signatures custody,$(ONLY)),)
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON)))
 endif
 ifeq ($(or $(ONLY),signatures),signatures)
-	@echo 'Signatures of counterparty commitments, each recorded on disk, over mutual TLS'
 	@$(CARGO) bench --quiet --package holdfast-signer --bench signatures
 endif
 ifeq ($(or $(ONLY),custody),custody)

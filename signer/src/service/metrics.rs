@@ -21,6 +21,7 @@ pub(super) struct Metrics {
     signatures: Counter,
     refusals: Family<RuleLabel, Counter>,
     calls: Family<CallLabel, Histogram>,
+    rules_seconds: Counter<f64, AtomicU64>,
     term: Gauge,
     channels: Gauge,
     ready: Gauge,
@@ -79,6 +80,8 @@ impl Metrics {
         registry.register("signatures", "Signatures given out", signatures.clone());
         registry.register("refusals", "Requests refused, by rule", refusals.clone());
         registry.register("call_seconds", "Time to answer, by call", calls.clone());
+        let rules_seconds = Counter::<f64, AtomicU64>::default();
+        registry.register("rules_seconds", "Time spent deciding by the guard's records", rules_seconds.clone());
         registry.register("newest_term", "Newest term announced", term.clone());
         registry.register("channels", "Channels with a guard record", channels.clone());
         registry.register("ready", "Whether the last self-test of custody and guard passed", ready.clone());
@@ -111,6 +114,7 @@ impl Metrics {
             signatures,
             refusals,
             calls,
+            rules_seconds,
             term,
             channels,
             ready,
@@ -128,6 +132,14 @@ impl Metrics {
 
     pub(super) fn answered(&self, call: &'static str, took: Duration) {
         self.calls.get_or_create(&CallLabel { call }).observe(took.as_secs_f64());
+    }
+
+    pub(super) fn decided(&self, took: Duration) {
+        self.rules_seconds.inc_by(took.as_secs_f64());
+    }
+
+    pub(super) fn rules_seconds(&self) -> f64 {
+        self.rules_seconds.get()
     }
 
     pub(super) fn refused(&self, rule: &str) {

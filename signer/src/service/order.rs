@@ -145,8 +145,10 @@ impl<'a> Call<'a> {
         if !matches!((&decision, method.log), (Decision::None, Log::Quiet)) {
             let entry = (method.log == Log::Logged).then(|| self.entry(method.name));
             guard.decide(|draft| {
-                check(draft, caller, method, term)?;
-                decision.apply(draft, false)?;
+                let started = Instant::now();
+                let verdict = check(draft, caller, method, term).and_then(|()| decision.apply(draft, false));
+                self.signer.metrics.decided(started.elapsed());
+                verdict?;
                 entry.iter().for_each(|entry| draft.enter(entry.clone()));
                 Ok(())
             })?;

@@ -158,6 +158,11 @@ impl SignerCore {
         self.readiness.not_ready()
     }
 
+    /// How long all decisions by the guard's records have taken so far.
+    pub fn rules_seconds(&self) -> f64 {
+        self.metrics.rules_seconds()
+    }
+
     /// The metrics in the OpenMetrics text format. Only the server knows when its certificate expires.
     pub fn metrics_text(&self, certificate_expires: SystemTime) -> String {
         let node = self.guard.node();

@@ -6,6 +6,10 @@
 //!
 //! Half of the HTLCs are ours. In each commitment, a new HTLC from the peer replaces the oldest one. There are no orders, so
 //! the allowance pays for ours in the first commitment that has them.
+//!
+//! [`rules`] measures what the rules cost.
+
+mod rules;
 
 use std::{
     path::Path,
@@ -75,6 +79,9 @@ impl Custody for Known {
 
 #[tokio::main]
 async fn main() {
+    // First, because it measures memory, and would reuse what the rest has freed.
+    rules::measure();
+
     let folder = tempfile::tempdir().unwrap();
     pki::init(&folder.path().join("ca"), "bench").unwrap();
     let store = Arc::new(EmbeddedStore::create(&folder.path().join("guard")).unwrap());
@@ -92,6 +99,7 @@ async fn main() {
     let mut client = SignerClient::new(connected).max_decoding_message_size(1 << 20);
     client.announce_term(v1::AnnounceTermRequest { term: 1 }).await.unwrap();
 
+    println!("Signatures of counterparty commitments, each recorded on disk, over mutual TLS.");
     println!("'bare' signs and verifies the same number of hashes with libsecp256k1, on as many threads as there are");
     println!("processors and channels.");
     println!("HTLCs  channels  commitments/s      p50      p99     bare/s  bare/ours");
