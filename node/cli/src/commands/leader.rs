@@ -27,7 +27,10 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             let term = cluster.look(true).await?.iter().find_map(leading);
             let request = v1::HandoverRequest { term };
             let done = cluster.on_leader(Call::Patient(None), async |mut c| c.handover(request).await).await?;
-            let text = format!("handed over; the newest term is {}", done.term);
+            let text = format!(
+                "the leader of term {} has handed over; `holdfast leader show` names the next one",
+                term.unwrap_or(done.term)
+            );
             Ok(Output::ok(shown::json(&done), text))
         }
     }
