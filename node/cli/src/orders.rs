@@ -4,7 +4,7 @@
 use std::{str::FromStr, time::Duration};
 
 use bitcoin::{
-    Address,
+    Address, Network,
     address::NetworkUnchecked,
     bech32::{NoChecksum, primitives::decode::CheckedHrpstring},
     hashes::Hash,
@@ -12,7 +12,7 @@ use bitcoin::{
 use holdfast_proto::{
     Message,
     exit::Exit,
-    node::{default_max_fee_msat, v1},
+    node::{Word, default_max_fee_msat, v1},
     orders,
     signer::v1::{OfferPayment, Payment, Payout, order::What},
 };
@@ -30,12 +30,24 @@ pub const LIFETIME: Duration = Duration::from_secs(3600);
 /// Signs an order with your certificate. Without one, the order is empty, and the replica says what is wrong with the request.
 pub async fn sign(cluster: &Cluster, what: Option<What>, lifetime: Duration) -> Result<Vec<u8>, Failure> {
     let Some(what) = what else { return Ok(vec![]) };
-    let call = async |mut c: Client| c.get_info(v1::GetInfoRequest {}).await;
-    let info = cluster.on_leader(Call::Quick(None), call).await?;
+    let info = info(cluster).await?;
     let failed = |why: String| Failure::new(Exit::Software, format!("cannot sign an order: {why}"));
     let node_id = hex::decode(info.node_id).map_err(|error| failed(format!("the node's id: {error}")))?;
     let order = orders::sign(cluster.credentials(), &node_id, lifetime, what).map_err(|e| failed(e.to_string()))?;
     Ok(order.encode_to_vec())
+}
+
+/// Fails if this is not an address of the node's network. An order names only the script, so nobody would notice later.
+pub async fn check_network(cluster: &Cluster, address: &str) -> Result<(), Failure> {
+    let network = info(cluster).await?.network().word();
+    match (Address::from_str(address.trim()), Network::from_str(&network)) {
+        (Ok(address), Ok(network)) if address.is_valid_for_network(network) => Ok(()),
+        _ => Err(Failure::new(Exit::Data, format!("{address} is not an address of the node's network, {network}"))),
+    }
+}
+
+async fn info(cluster: &Cluster) -> Result<v1::GetInfoResponse, Failure> {
+    cluster.on_leader(Call::Quick(None), async |mut c: Client| c.get_info(v1::GetInfoRequest {}).await).await
 }
 
 /// An order to pay an address. `None` if it is not an address.

@@ -121,6 +121,17 @@ async fn orders_are_signed_with_the_operators_certificate() {
 }
 
 #[tokio::test]
+async fn a_payout_is_ordered_only_on_the_nodes_network() {
+    let info = v1::GetInfoResponse { network: v1::Network::Regtest.into(), ..Default::default() };
+    let trust = Trust::new();
+    let (endpoint, _stop) = trust.start(Fake::leading().answers("get_info", &info)).await;
+    let order = async |address| operate(&trust, &[&endpoint], &["sign-order", "payout", address, "5sat"]).await;
+    order("bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080").await.unwrap();
+    let why = order("bc1qw508d6qejxtdg4y5r3zarvary0c5xw7kv8f3t4").await.unwrap_err().to_string();
+    assert!(why.contains("not an address of the node's network, regtest"), "{why}");
+}
+
+#[tokio::test]
 async fn every_command_makes_its_call() {
     let (trust, fake) = (Trust::new(), Fake::leading());
     let asked = fake.asked.clone();

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::{
     cluster::Cluster,
     failure::Failure,
-    orders::{Bill, LIFETIME, payout, sign},
+    orders::{Bill, LIFETIME, check_network, payout, sign},
     output::Output,
     values::Amount,
 };
@@ -54,6 +54,7 @@ impl Command {
             }
             Self::Payout { address, amount } => {
                 let amount_sat = amount.whole_sat().ok_or_else(|| bad("the amount must be in whole satoshi"))?;
+                check_network(cluster, &address).await?;
                 payout(&address, amount_sat.unsigned_abs()).ok_or_else(|| bad("this is no address"))?
             }
             Self::Push { amount } => What::Push(Push { amount_msat: amount.msat.unsigned_abs() }),
