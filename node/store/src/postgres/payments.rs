@@ -2,7 +2,7 @@
 
 use holdfast_postgres::Failure;
 use tokio_postgres::Row;
-use tokio_postgres::types::Json;
+use tokio_postgres::types::{Json, Type};
 
 use super::read::{PgReader, ReadError, array, named, period, unsigned};
 use super::rows::{direction_name, kind_name, status_name};
@@ -109,7 +109,8 @@ impl PgReader {
         direction: Direction,
     ) -> Result<Option<PaymentRow>, ReadError> {
         let sql = format!("{PAYMENT} WHERE payment_id = $1 AND direction = $2");
-        Ok(self.rows(&sql, &[&&payment_id[..], &direction_name(direction)], payment).await?.pop())
+        let (id, direction) = (&payment_id[..], direction_name(direction));
+        Ok(self.rows_typed(&sql, &[(&id, Type::BYTEA), (&direction, Type::TEXT)], payment).await?.pop())
     }
 
     /// The parts of a payment, in the order in which they ended.
@@ -128,7 +129,7 @@ impl PgReader {
     pub async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
         let sql = "SELECT request, payment_id FROM holdfast.payment_keys WHERE key = $1";
         let decode = |row: &Row| Ok(KeyRow { request: array(row.try_get(0)?)?, payment_id: array(row.try_get(1)?)? });
-        Ok(self.rows(sql, &[&key], decode).await?.pop())
+        Ok(self.rows_typed(sql, &[(&key, Type::TEXT)], decode).await?.pop())
     }
 
     /// At most `limit` offers, newest first, of those made before the one with sequence `before`.

@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
-use tokio_postgres::types::{Json, ToSql};
+use tokio_postgres::types::{Json, ToSql, Type};
 
 use super::from_bigint;
 use super::purpose;
@@ -212,6 +212,20 @@ impl PgReader {
     ) -> Result<Vec<T>, ReadError> {
         let rows = match self.session(false).await?.client.query(sql, params).await.map_err(ReadError::from) {
             Err(ReadError::Unavailable(_)) => self.session(true).await?.client.query(sql, params).await?,
+            done => done?,
+        };
+        rows.iter().map(decode).collect::<Result<_, _>>().map_err(ReadError::from)
+    }
+
+    /// Like [`Self::rows`], in one round trip instead of two: Postgres need not be asked for the parameters' types.
+    pub(super) async fn rows_typed<T>(
+        &self,
+        sql: &str,
+        params: &[(&(dyn ToSql + Sync), Type)],
+        decode: impl Fn(&Row) -> Result<T, Failure>,
+    ) -> Result<Vec<T>, ReadError> {
+        let rows = match self.session(false).await?.client.query_typed(sql, params).await.map_err(ReadError::from) {
+            Err(ReadError::Unavailable(_)) => self.session(true).await?.client.query_typed(sql, params).await?,
             done => done?,
         };
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(ReadError::from)
