@@ -101,11 +101,9 @@ impl Calls {
     }
 
     /// Waits until everything done so far is durable.
-    pub async fn committed(&self) -> Result<(), Error> {
-        match self.queue.committed().await {
-            true => Ok(()),
-            false => Err(Error::unavailable("this replica no longer leads")),
-        }
+    pub fn committed(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let committed = self.queue.committed();
+        async { committed.await.then_some(()).ok_or_else(|| Error::unavailable("this replica no longer leads")) }
     }
 
     /// Runs `work` while no other call uses the key. The work continues even if the caller goes away.

@@ -8,27 +8,33 @@ use std::{
 
 use tokio::sync::watch;
 
+use crate::commit::queue::CommitQueue;
+
 /// The waiting calls, by payment id or by the name of a channel.
 #[derive(Default)]
-pub struct Outcomes(Mutex<HashMap<[u8; 32], watch::Sender<bool>>>);
+pub struct Outcomes(Mutex<HashMap<[u8; 32], watch::Sender<Option<u64>>>>);
+
+/// Gets the number of the commit that contains an outcome.
+pub type Watch = watch::Receiver<Option<u64>>;
 
 impl Outcomes {
     /// Subscribes to an outcome. Call this before the payment begins, or read the payment's row afterwards.
-    pub fn watch(&self, id: [u8; 32]) -> watch::Receiver<bool> {
+    pub fn watch(&self, id: [u8; 32]) -> Watch {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.retain(|_, sender| !sender.is_closed());
-        waiting.entry(id).or_insert_with(|| watch::Sender::new(false)).subscribe()
+        waiting.entry(id).or_insert_with(|| watch::Sender::new(None)).subscribe()
     }
 
-    /// Waits for the outcome, for at most `patience`.
-    pub async fn wait(mut over: watch::Receiver<bool>, patience: Duration) {
-        let _ = tokio::time::timeout(patience, over.wait_for(|over| *over)).await;
+    /// Waits for the outcome, for at most `patience`. Returns the number of its commit.
+    pub async fn wait(mut over: Watch, patience: Duration) -> Option<u64> {
+        *tokio::time::timeout(patience, over.wait_for(Option::is_some)).await.ok()?.ok()?
     }
 
-    /// Wakes the waiting calls. The outcome is durable after the next commit.
-    pub fn notify(&self, id: &[u8; 32]) {
+    /// Wakes the waiting calls. Call this under the queue's mutex, so that the next commit contains the outcome.
+    pub fn notify(&self, id: &[u8; 32], queue: &CommitQueue) {
+        let commit = queue.next_commit();
         if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id) {
-            sender.send_replace(true);
+            sender.send_replace(Some(commit));
         }
     }
 }
@@ -40,10 +46,13 @@ mod tests {
     #[tokio::test]
     async fn only_the_waiters_for_an_id_are_woken() {
         let outcomes = Outcomes::default();
-        let (mut a, mut b, c) = (outcomes.watch([1; 32]), outcomes.watch([1; 32]), outcomes.watch([2; 32]));
-        outcomes.notify(&[1; 32]);
-        assert!(*a.wait_for(|done| *done).await.unwrap());
-        assert!(*b.wait_for(|done| *done).await.unwrap());
-        assert!(!*c.borrow());
+        let (a, b, c) = (outcomes.watch([1; 32]), outcomes.watch([1; 32]), outcomes.watch([2; 32]));
+        let queue = CommitQueue::default();
+        outcomes.notify(&[1; 32], &queue);
+        // The commit may begin before they wake up.
+        let (commit, _) = queue.pending().take();
+        for (over, expected) in [(a, Some(commit)), (b, Some(commit)), (c, None)] {
+            assert_eq!(Outcomes::wait(over, Duration::ZERO).await, expected);
+        }
     }
 }

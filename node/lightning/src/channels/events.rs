@@ -149,7 +149,7 @@ impl ChannelEvents {
                 }
                 // If its funding transaction was not sent yet, it never will be.
                 self.release_funding(user_channel_id);
-                self.outcomes.notify(&user_id::to_name(user_channel_id));
+                self.outcomes.notify(&user_id::to_name(user_channel_id), &self.queue);
             }
 
             Event::SpendableOutputs { outputs, channel_id } => self.sweep(outputs, channel_id),
@@ -208,7 +208,7 @@ impl ChannelEvents {
                     counterparty: peer.serialize(),
                     funding,
                 });
-                self.outcomes.notify(&user_id::to_name(user_channel_id));
+                self.outcomes.notify(&user_id::to_name(user_channel_id), &self.queue);
             }
             Err(error) => {
                 tracing::error!(%error, %channel, "the signer refuses to fund a channel");

@@ -135,8 +135,14 @@ impl CommitQueue {
 
     /// Waits until everything that happened before this call is durable. Returns false if the commit loop has ended, so
     /// that it never will be.
-    pub fn committed(&self) -> impl Future<Output = bool> + Send + 'static {
+    pub fn committed(&self) -> impl Future<Output = bool> + Send + use<> {
         self.reached(&self.committed)
+    }
+
+    /// Waits until the commit with this number is durable. Unlike [`Self::committed`], this requests none.
+    pub(crate) async fn durable(&self, commit: u64) {
+        // Fails only if the queue is dropped.
+        let _ = self.committed.subscribe().wait_for(|done| *done >= commit).await;
     }
 
     /// Like [`Self::committed`], and waits until LDK may continue as well, which takes as long as the signer is away.

@@ -21,7 +21,7 @@ use tokio::task::block_in_place;
 use super::{Payments, records::payment_message};
 use crate::calls::{
     idempotency::{Asked, Key},
-    outcomes::Outcomes,
+    outcomes::{Outcomes, Watch},
 };
 
 /// A payment that is about to begin.
@@ -73,34 +73,40 @@ impl Payments {
         let this = self.clone();
         let begun = self.calls.once(key, move |asked| async move {
             match asked {
-                Asked::Before(payment_id) => Ok(payment_id),
+                Asked::Before(payment_id) => Ok((payment_id, None)),
                 Asked::Now(key) => {
                     let payment_id = outgoing.row.payment_id;
-                    this.begin(Outgoing { key, ..outgoing }, begin).await?;
-                    Ok(payment_id)
+                    Ok((payment_id, this.begin(Outgoing { key, ..outgoing }, begin).await?))
                 }
             }
         });
-        self.outcome(begun.await?, wait).await
+        match begun.await? {
+            (payment_id, Some(over)) => self.outcome(payment_id, over, wait).await,
+            (payment_id, None) => self.join(payment_id, wait).await,
+        }
     }
 
-    async fn begin(&self, outgoing: Outgoing, begin: impl FnOnce(&Self) -> Result<Begun, Error>) -> Result<(), Error> {
+    async fn begin(
+        &self,
+        outgoing: Outgoing,
+        begin: impl FnOnce(&Self) -> Result<Begun, Error>,
+    ) -> Result<Option<Watch>, Error> {
         let payment_id = outgoing.row.payment_id;
         self.ended.begins_again(&payment_id).await;
         let begun = self.begin_once(outgoing, begin).await;
         // If LDK will not report an end, nothing else gives back what the signer may have reserved.
-        if !matches!(begun, Ok(true)) && !will_end(&self.manager.list_recent_payments(), payment_id) {
+        if !matches!(begun, Ok(Some(_))) && !will_end(&self.manager.list_recent_payments(), payment_id) {
             self.ended.add(payment_id);
         }
-        begun.map(drop)
+        begun
     }
 
-    /// Returns once the beginning of the payment is durable, with `false` if the payment did not begin now.
+    /// Returns once the beginning of the payment is durable, with `None` if the payment did not begin now.
     async fn begin_once(
         &self,
         outgoing: Outgoing,
         begin: impl FnOnce(&Self) -> Result<Begun, Error>,
-    ) -> Result<bool, Error> {
+    ) -> Result<Option<Watch>, Error> {
         let Outgoing { mut row, key, order, leaving, .. } = outgoing;
         let payment_id = row.payment_id;
         let approval = leaving.map(|leaving| self.calls.approve(&order, Some(leaving)));
@@ -118,7 +124,7 @@ impl Payments {
         // Lists all channels, so it must not run under the mutex. If a peer comes back after this, the payment is still
         // reported as one to try again, and not as failed.
         let may_get_a_route = !is_known && self.forwards.peers_may_come(&self.manager, &self.dialer);
-        let is_new = block_in_place(|| {
+        let (over, committed) = block_in_place(|| {
             self.calls.queue().with_state(|| {
                 // Checked under the mutex, so that no payment begins after a handover has begun to disconnect.
                 self.calls.must_run()?;
@@ -150,31 +156,42 @@ impl Payments {
                             failure: Some(FailureReason::NoRoute.word()),
                             ..row
                         }));
-                        self.outcomes.notify(&payment_id);
+                        self.outcomes.notify(&payment_id, self.calls.queue());
                     }
                 }
                 if let Some(key) = key {
                     self.calls.queue().effect(key.stands_for(payment_id));
                 }
-                Ok::<_, Error>(is_new)
+                // Under the mutex, or the commit may have begun, and this would request another one.
+                Ok::<_, Error>((is_new.then(|| self.outcomes.watch(payment_id)), self.calls.committed()))
             })
         })?;
-        self.calls.committed().await?;
-        Ok(is_new)
+        committed.await?;
+        Ok(over)
     }
 
-    /// Returns the payment's row when the payment or the wait has ended.
-    async fn outcome(&self, payment_id: [u8; 32], wait: Duration) -> Result<v1::Payment, Error> {
+    /// Like [`Self::outcome`], for a payment that may be over already.
+    async fn join(&self, payment_id: [u8; 32], wait: Duration) -> Result<v1::Payment, Error> {
         let over = self.outcomes.watch(payment_id);
         // Makes everything before the watch durable, so that the row shows it.
         self.calls.committed().await?;
-        let mut row = self.outbound_row(payment_id).await?;
-        if row.as_ref().is_some_and(|row| row.status == PaymentStatus::Pending) && !wait.is_zero() {
-            Outcomes::wait(over, wait).await;
-            // The outcome must be durable before the caller learns it.
-            self.calls.committed().await?;
-            row = self.outbound_row(payment_id).await?;
+        let payment = self.outbound(payment_id).await?;
+        match payment.status() == v1::PaymentStatus::Pending && !wait.is_zero() {
+            true => self.outcome(payment_id, over, wait).await,
+            false => Ok(payment),
         }
+    }
+
+    /// Returns the payment's row when the payment or the wait has ended.
+    async fn outcome(&self, payment_id: [u8; 32], over: Watch, wait: Duration) -> Result<v1::Payment, Error> {
+        if let Some(commit) = Outcomes::wait(over, wait).await {
+            self.calls.queue().durable(commit).await;
+        }
+        self.outbound(payment_id).await
+    }
+
+    async fn outbound(&self, payment_id: [u8; 32]) -> Result<v1::Payment, Error> {
+        let row = self.outbound_row(payment_id).await?;
         row.map(payment_message).ok_or_else(|| Error::Internal("a committed payment has no row".into()))
     }
 

@@ -90,7 +90,7 @@ impl PaymentEvents {
                 for part in records::inbound_parts(payment_hash, payment_id, &htlcs) {
                     self.queue.effect(Effect::PaymentPart(part));
                 }
-                self.outcomes.notify(&payment_hash.0);
+                self.outcomes.notify(&payment_hash.0, &self.queue);
             }
 
             Event::InvoiceReceived { payment_id, invoice, context, .. } => {
@@ -107,7 +107,7 @@ impl PaymentEvents {
                     preimage: Some(payment_preimage.0),
                     ..outbound(payment_id, Some(payment_hash), PaymentStatus::Succeeded)
                 }));
-                self.outcomes.notify(&payment_id.0);
+                self.outcomes.notify(&payment_id.0, &self.queue);
             }
             // The failure of its path was its result.
             Event::PaymentFailed { payment_id, payment_hash: Some(hash), .. } if is_probe(&payment_id, &hash) => {}
@@ -122,7 +122,7 @@ impl PaymentEvents {
                     failure: Some(records::payment_failure(reason, payment_hash.is_some())),
                     ..outbound(payment_id, payment_hash, PaymentStatus::Failed)
                 }));
-                self.outcomes.notify(&payment_id.0);
+                self.outcomes.notify(&payment_id.0, &self.queue);
             }
 
             Event::PaymentPathSuccessful { payment_id, path, hold_times, .. } => {
