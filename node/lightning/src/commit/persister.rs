@@ -21,7 +21,7 @@ use lightning::{
 
 use super::{
     queue::CommitQueue,
-    upcoming::{asks, is_revocation},
+    upcoming::{asks, has_claims, is_revocation},
 };
 
 /// Pushes every write of a monitor onto the commit queue. The commit loop acknowledges it when it is durable.
@@ -63,12 +63,7 @@ impl BufferedPersister {
     }
 
     fn push(&self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) -> ChannelMonitorUpdateStatus {
-        {
-            let mut pending = self.queue.pending();
-            pending.monitors.push(write);
-            pending.acks.extend(ack);
-            pending.asks.extend(asks);
-        }
+        self.queue.pending().add_monitor(write, ack, asks);
         self.queue.wake();
         // LDK panics if this is ever mixed with `Completed`.
         ChannelMonitorUpdateStatus::InProgress
@@ -121,7 +116,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
         self.note_funding(monitor);
         let bytes = update.encode();
         let asks = asks(monitor, update, &bytes);
-        let is_revocation = is_revocation(&bytes);
+        let (is_revocation, has_claims) = (is_revocation(&bytes), has_claims(&bytes));
         let write = if self.is_whole_due(stored) {
             self.whole(monitor)
         } else {
@@ -134,7 +129,15 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             pending.revocations.push((channel_id, update.update_id));
             return ChannelMonitorUpdateStatus::InProgress;
         }
-        self.push(write, Some((channel_id, update.update_id)), asks)
+        let ack = Some((channel_id, update.update_id));
+        if has_claims {
+            // LDK is about to report that a payment has succeeded. One commit should carry both.
+            let mut pending = self.queue.pending();
+            pending.add_monitor(write, ack, asks);
+            pending.awaits_events = true;
+            return ChannelMonitorUpdateStatus::InProgress;
+        }
+        self.push(write, ack, asks)
     }
 
     fn archive_persisted_channel(&self, name: MonitorName) {

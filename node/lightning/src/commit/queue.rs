@@ -43,6 +43,8 @@ pub(crate) struct Pending {
     pub revocations: Vec<(ChannelId, u64)>,
     /// What LDK will ask the signer after the acknowledgements.
     pub asks: Vec<Ask>,
+    /// A commit is due as soon as LDK's events are handled.
+    pub awaits_events: bool,
     pub kv: Vec<KvWrite>,
     pub effects: Vec<Effect>,
     /// Transactions to broadcast. A package is one transaction, or a parent and the child that pays for it.
@@ -173,6 +175,13 @@ impl CommitQueue {
         self.wake.notify_one();
     }
 
+    /// Requests the commit that has waited for LDK's events, if there is one.
+    pub(crate) fn events_handled(&self) {
+        if self.pending().awaits_events {
+            self.wake();
+        }
+    }
+
     /// Completes when there may be something to commit.
     pub(crate) async fn woken(&self) {
         self.wake.notified().await;
@@ -235,6 +244,12 @@ impl CommitQueue {
 }
 
 impl Pending {
+    pub fn add_monitor(&mut self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) {
+        self.monitors.push(write);
+        self.acks.extend(ack);
+        self.asks.extend(asks);
+    }
+
     /// Counts a held message and returns its number.
     pub fn hold_message(&mut self) -> u64 {
         self.held += 1;
@@ -248,6 +263,7 @@ impl Pending {
             monitors: mem::take(&mut self.monitors),
             acks: mem::take(&mut self.acks),
             asks: mem::take(&mut self.asks),
+            awaits_events: mem::take(&mut self.awaits_events),
             // They wait for no commit.
             revocations: vec![],
             kv: mem::take(&mut self.kv),
@@ -271,7 +287,21 @@ impl Pending {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use holdfast_store::batch::{Direction, PaymentChange, PaymentKind, PaymentStatus};
+
+    #[test]
+    fn events_request_a_commit_only_if_one_waits_for_them() {
+        let queue = CommitQueue::default();
+        let requests = || {
+            queue.events_handled();
+            queue.woken().now_or_never().is_some()
+        };
+        queue.pending().awaits_events = true;
+        assert!(requests());
+        queue.pending().take();
+        assert!(!requests());
+    }
 
     #[test]
     fn a_row_that_postgres_cannot_hold_does_not_block_the_others() {

@@ -49,6 +49,12 @@ pub fn is_revocation(update: &[u8]) -> bool {
     steps(update).is_some_and(|steps| matches!(steps[..], [(COMMITMENT_SECRET, _)]))
 }
 
+/// Whether an encoded update has a commitment of ours in which the peer has claimed HTLCs that we offered.
+pub fn has_claims(update: &[u8]) -> bool {
+    let steps = steps(update).unwrap_or_default();
+    contents(&steps, HOLDER_COMMITMENT).any(|step| record(step, 1).is_some_and(|claimed| !claimed.is_empty()))
+}
+
 /// Our new commitment in a step.
 fn holder_commitment(step: &[u8]) -> Option<NewCommitment> {
     let commitment = HolderCommitmentTransaction::read(&mut record(step, 0)?).ok()?;

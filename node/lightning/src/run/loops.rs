@@ -92,6 +92,7 @@ async fn handle_events(node: Arc<LightningNode>, events: Arc<Events>, onion_mess
                 followed.in_scope(|| node.manager.process_pending_events(&*events));
                 node.monitors.process_pending_events(&*events);
                 onion_messenger.process_pending_events(&*events);
+                queue.events_handled();
             });
             if forwards.process(&node.manager, node.dialer()) {
                 // A failed forward and an incoming payment are events.

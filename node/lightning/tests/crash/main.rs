@@ -184,7 +184,8 @@ fn a_seed_replays() {
 }
 
 /// The trips to the signer and to the database that a payment waits for, one after the other. There are more if a new
-/// version of LDK encodes its updates in another way, or asks the signer for something else.
+/// version of LDK encodes its updates in another way, or asks the signer for something else. `make bench ONLY=trips`
+/// also counts the two queries of the operator's call.
 #[test]
 fn a_payment_waits_for_few_trips() {
     let measure = || {
