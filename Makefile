@@ -49,15 +49,14 @@ else
 	$(CARGO) test --workspace
 endif
 
-# Measures only. It does not fail if something is slow. ONLY is payments, signers, fronts, calls, takeovers, signatures or
-# custody.
+# Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
+# signatures or custody.
 bench: system-bench bitcoind moto
 ifeq ($(filter signatures custody,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON)))
 endif
 ifeq ($(or $(ONLY),signatures),signatures)
-	@echo 'Signatures of counterparty commitments, each recorded on disk, over mutual TLS'
 	@$(CARGO) bench --quiet --package holdfast-signer --bench signatures
 endif
 ifeq ($(or $(ONLY),custody),custody)

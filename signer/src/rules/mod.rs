@@ -125,14 +125,14 @@ rules! {
         OnchainOutputs = "onchain-outputs",
         /// A wallet transaction with an input that is not segwit, or whose value is not proven.
         OnchainInputs = "onchain-inputs",
-        /// An excessive fee.
+        /// An excessive fee, and too many fees in a day for transactions that can wait.
         OnchainFee = "onchain-fee",
         /// A cooperative close that pays your balance to somebody else.
         CloseDestination = "close-destination",
     }
 
     "What the other rules rely on" {
-        /// An order that has expired, is for another node, or is not signed by an operator whose certificate is valid.
+        /// An order that has expired, is for another node, or is not signed by an operator who may sign orders.
         Order = "order",
         /// An invoice for another node or network, or one that is valid for too long.
         Invoice = "invoice",

@@ -25,11 +25,19 @@ pub enum Coin {
     Unproven,
 }
 
+/// Whether the daily limit of fees may stop a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    CanWait = 0,
+    /// It closes a channel that may have HTLCs, or claims them. They are lost if it confirms too late.
+    Deadline = 1,
+}
+
 /// The weight of a P2WPKH witness: the number of elements, and two elements with their lengths.
 const WITNESS: Weight = Weight::from_wu(109);
 
-/// Limits the fee in total, and its rate unless the transaction also pays for a commitment.
-pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<(), Refusal> {
+/// Limits the fee in total, and its rate unless the transaction also pays for a commitment. Returns the fee.
+pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Amount, Refusal> {
     let mut spent = Amount::ZERO;
     for (index, coin) in spend.inputs.iter().enumerate() {
         let value = match coin {
@@ -58,16 +66,17 @@ pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<(), Refusal> {
         let most = weight.to_wu().saturating_mul(limits.onchain_max_feerate_sat_per_vb) / 4;
         if fee.to_sat() > most {
             let limit = limits.onchain_max_feerate_sat_per_vb;
-            return Rule::OnchainFee.refuse(format!("the fee is {fee}, the limit of {limit} sat/vB allows {most} sat"));
+            return Rule::OnchainFee
+                .refuse(format!("the fee is {fee}, rules.onchain_max_feerate_sat_per_vb = {limit} allows {most} sat"));
         }
     }
-    Ok(())
+    Ok(fee)
 }
 
 pub fn check_fee(limits: &RulesConfig, fee: Amount) -> Result<(), Refusal> {
     let most = Amount::from_sat(limits.onchain_max_fee_sat);
     match fee > most {
-        true => Rule::OnchainFee.refuse(format!("the fee is {fee}, the limit is {most}")),
+        true => Rule::OnchainFee.refuse(format!("the fee is {fee}, rules.onchain_max_fee_sat allows {most}")),
         false => Ok(()),
     }
 }

@@ -21,6 +21,7 @@ pub(super) struct Metrics {
     signatures: Counter,
     refusals: Family<RuleLabel, Counter>,
     calls: Family<CallLabel, Histogram>,
+    rules_seconds: Counter<f64, AtomicU64>,
     term: Gauge,
     channels: Gauge,
     ready: Gauge,
@@ -28,6 +29,8 @@ pub(super) struct Metrics {
     guard_sound: Gauge,
     daily_allowance: Gauge,
     spent_today: Gauge,
+    daily_fees: Gauge,
+    fees_today: Gauge,
     chain_height: Gauge,
     deadlines: Family<DeadlineLabel, Gauge>,
     certificate_remaining: Gauge<f64, AtomicU64>,
@@ -41,6 +44,7 @@ pub(super) struct Now {
     pub(super) paused: bool,
     pub(super) guard_sound: bool,
     pub(super) allowance: Allowance,
+    pub(super) daily_fees_sat: u64,
     pub(super) chain_height: u32,
     pub(super) deadlines: BTreeMap<&'static str, Deadline>,
     pub(super) certificate_expires: SystemTime,
@@ -71,11 +75,13 @@ impl Metrics {
         let refusals = Family::<RuleLabel, Counter>::default();
         let calls = Family::<CallLabel, Histogram>::new_with_constructor(|| Histogram::new(SECONDS));
         let [term, channels, ready, paused, guard_sound, chain_height] = [(); 6].map(|()| Gauge::default());
-        let [daily_allowance, spent_today] = [(); 2].map(|()| Gauge::default());
+        let [daily_allowance, spent_today, daily_fees, fees_today] = [(); 4].map(|()| Gauge::default());
         let deadlines = Family::<DeadlineLabel, Gauge>::default();
         registry.register("signatures", "Signatures given out", signatures.clone());
         registry.register("refusals", "Requests refused, by rule", refusals.clone());
         registry.register("call_seconds", "Time to answer, by call", calls.clone());
+        let rules_seconds = Counter::<f64, AtomicU64>::default();
+        registry.register("rules_seconds", "Time spent deciding by the guard's records", rules_seconds.clone());
         registry.register("newest_term", "Newest term announced", term.clone());
         registry.register("channels", "Channels with a guard record", channels.clone());
         registry.register("ready", "Whether the last self-test of custody and guard passed", ready.clone());
@@ -85,6 +91,8 @@ impl Metrics {
         let daily = "What may leave each day without an operator's order";
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
         registry.register("spent_today_sat", "How much of the daily allowance is used", spent_today.clone());
+        registry.register("daily_fees_sat", "What the wallet and sweeps may pay in fees each day", daily_fees.clone());
+        registry.register("fees_today_sat", "Fees of the wallet and of sweeps today", fees_today.clone());
         registry.register("chain_height", "Newest block that a leader has shown", chain_height.clone());
         let left = "Blocks until money can be lost unless somebody acts";
         registry.register("deadline_blocks", left, deadlines.clone());
@@ -106,6 +114,7 @@ impl Metrics {
             signatures,
             refusals,
             calls,
+            rules_seconds,
             term,
             channels,
             ready,
@@ -113,6 +122,8 @@ impl Metrics {
             guard_sound,
             daily_allowance,
             spent_today,
+            daily_fees,
+            fees_today,
             chain_height,
             deadlines,
             certificate_remaining,
@@ -121,6 +132,14 @@ impl Metrics {
 
     pub(super) fn answered(&self, call: &'static str, took: Duration) {
         self.calls.get_or_create(&CallLabel { call }).observe(took.as_secs_f64());
+    }
+
+    pub(super) fn decided(&self, took: Duration) {
+        self.rules_seconds.inc_by(took.as_secs_f64());
+    }
+
+    pub(super) fn rules_seconds(&self) -> f64 {
+        self.rules_seconds.get()
     }
 
     pub(super) fn refused(&self, rule: &str) {
@@ -150,6 +169,8 @@ impl Metrics {
             (&self.chain_height, now.chain_height.into()),
             (&self.daily_allowance, now.allowance.daily_sat),
             (&self.spent_today, now.allowance.spent_sat),
+            (&self.daily_fees, now.daily_fees_sat),
+            (&self.fees_today, now.allowance.fees_sat),
         ] {
             gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         }

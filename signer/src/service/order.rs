@@ -19,7 +19,7 @@ use super::{
     signer::SignerCore,
 };
 use crate::{
-    guard::{Draft, Entry, Subject},
+    guard::{Detail, Draft, Entry, Subject},
     memory::on_clean_stack,
     rules::{
         channel::{ChannelState, Step, Verdict, decide},
@@ -145,8 +145,10 @@ impl<'a> Call<'a> {
         if !matches!((&decision, method.log), (Decision::None, Log::Quiet)) {
             let entry = (method.log == Log::Logged).then(|| self.entry(method.name));
             guard.decide(|draft| {
-                check(draft, caller, method, term)?;
-                decision.apply(draft, false)?;
+                let started = Instant::now();
+                let verdict = check(draft, caller, method, term).and_then(|()| decision.apply(draft, false));
+                self.signer.metrics.decided(started.elapsed());
+                verdict?;
                 entry.iter().for_each(|entry| draft.enter(entry.clone()));
                 Ok(())
             })?;
@@ -184,7 +186,7 @@ impl<'a> Call<'a> {
     }
 
     pub(super) fn about(&mut self, transaction: &Transaction) {
-        self.subject.transaction = Some(transaction.compute_txid().to_byte_array());
+        self.subject.detail = Detail::Transaction(transaction.compute_txid().to_byte_array());
     }
 }
 

@@ -18,6 +18,9 @@ use crate::{
     },
 };
 
+/// For how long a transaction can be replaced by one with a higher fee. Bitcoin nodes forget it after two weeks.
+pub(super) const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
+
 pub(super) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
@@ -114,7 +117,10 @@ fn refuse(cost: &Cost, left_msat: u64) -> Result<(), Refusal> {
     let (rule, payment, _) = largest.unwrap_or((Rule::Balance, None, 0));
     let subject = payment.map_or_else(|| "our balance".to_owned(), |hash| format!("payment {hash:?}"));
     let (lost, left) = (cost.total_msat().div_ceil(1000), left_msat / 1000);
-    rule.refuse(format!("{subject}: {lost} sat could be lost, and the daily allowance has {left} sat left"))
+    rule.refuse(format!(
+        "{subject}: {lost} sat could be lost, and the daily allowance has {left} sat left: to accept that, raise it with \
+         `holdfast signer limits set`"
+    ))
 }
 
 /// What may leave today without an order.
@@ -139,8 +145,9 @@ pub(super) fn check_allowance(
     }
     let (needed, left) = (msat.div_ceil(1000), left_msat / 1000);
     rule.refuse(format!(
-        "{what} needs {needed} sat that nobody has ordered, and the daily allowance has {left} sat left: pass an order of an \
-         operator, as `holdfast` does, or raise the allowance with `holdfast signer limits set`"
+        "{what} needs {needed} sat that nobody has ordered, and the daily allowance has {left} sat left: sign an \
+         order for this recipient and the whole amount with routing fees, or raise the allowance with \
+         `holdfast signer limits set`"
     ))
 }
 
@@ -166,12 +173,17 @@ pub(super) fn take_allowance(
 pub(super) struct Allowance {
     pub(super) daily_sat: u64,
     pub(super) spent_sat: u64,
+    pub(super) fees_sat: u64,
 }
 
 impl Allowance {
     pub(super) fn of(draft: &Draft<'_>) -> Self {
-        let spent_msat = draft.spending().on(now_ms()).spent_msat;
-        Self { daily_sat: allowance_msat(draft) / 1000, spent_sat: spent_msat.div_ceil(1000) }
+        let today = draft.spending().on(now_ms());
+        Self {
+            daily_sat: allowance_msat(draft) / 1000,
+            spent_sat: today.spent_msat.div_ceil(1000),
+            fees_sat: today.fees_msat / 1000,
+        }
     }
 }
 

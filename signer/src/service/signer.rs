@@ -46,6 +46,8 @@ pub struct SignerCore {
     pub(super) credentials: Option<Credentials>,
     /// The operators who may change the node's record; `None`: all.
     operators: Option<Vec<String>>,
+    /// The operators who may sign orders; `None`: all.
+    pub(super) approvers: Option<Vec<String>>,
     channels: Channels,
     leader: Mutex<Heard>,
     /// Keyed by the name of the call, so that the log reports each kind of failure once in a while.
@@ -83,6 +85,7 @@ impl SignerCore {
             readiness: Readiness::default(),
             credentials: None,
             operators: None,
+            approvers: None,
             channels: Channels::default(),
             leader: Mutex::default(),
             outages: Mutex::default(),
@@ -94,6 +97,11 @@ impl SignerCore {
     /// Lets only these operators pause signing and revoke certificates, if there is such a list.
     pub fn with_operators(self, operators: Option<Vec<String>>) -> Self {
         Self { operators, ..self }
+    }
+
+    /// Accepts only the orders of these operators, if there is such a list.
+    pub fn with_approvers(self, approvers: Option<Vec<String>>) -> Self {
+        Self { approvers, ..self }
     }
 
     /// Counts a channel's funding output as confirmed, for tests without a chain.
@@ -150,6 +158,11 @@ impl SignerCore {
         self.readiness.not_ready()
     }
 
+    /// How long all decisions by the guard's records have taken so far.
+    pub fn rules_seconds(&self) -> f64 {
+        self.metrics.rules_seconds()
+    }
+
     /// The metrics in the OpenMetrics text format. Only the server knows when its certificate expires.
     pub fn metrics_text(&self, certificate_expires: SystemTime) -> String {
         let node = self.guard.node();
@@ -160,6 +173,7 @@ impl SignerCore {
             paused: node.pause.is_some(),
             guard_sound: self.guard.impairment().is_none(),
             allowance: self.guard.look(Allowance::of),
+            daily_fees_sat: self.rules.onchain_daily_fee_sat,
             chain_height: self.guard.look(|draft| draft.chain().height),
             deadlines: self.deadlines(),
             certificate_expires,

@@ -43,6 +43,8 @@ pub(crate) struct Pending {
     pub revocations: Vec<(ChannelId, u64)>,
     /// What LDK will ask the signer after the acknowledgements.
     pub asks: Vec<Ask>,
+    /// A commit is due as soon as LDK's events are handled.
+    pub awaits_events: bool,
     pub kv: Vec<KvWrite>,
     pub effects: Vec<Effect>,
     /// Transactions to broadcast. A package is one transaction, or a parent and the child that pays for it.
@@ -135,8 +137,14 @@ impl CommitQueue {
 
     /// Waits until everything that happened before this call is durable. Returns false if the commit loop has ended, so
     /// that it never will be.
-    pub fn committed(&self) -> impl Future<Output = bool> + Send + 'static {
+    pub fn committed(&self) -> impl Future<Output = bool> + Send + use<> {
         self.reached(&self.committed)
+    }
+
+    /// Waits until the commit with this number is durable. Unlike [`Self::committed`], this requests none.
+    pub(crate) async fn durable(&self, commit: u64) {
+        // Fails only if the queue is dropped.
+        let _ = self.committed.subscribe().wait_for(|done| *done >= commit).await;
     }
 
     /// Like [`Self::committed`], and waits until LDK may continue as well, which takes as long as the signer is away.
@@ -165,6 +173,13 @@ impl CommitQueue {
     /// Requests a commit now, because something waits for it.
     pub fn wake(&self) {
         self.wake.notify_one();
+    }
+
+    /// Requests the commit that has waited for LDK's events, if there is one.
+    pub(crate) fn events_handled(&self) {
+        if self.pending().awaits_events {
+            self.wake();
+        }
     }
 
     /// Completes when there may be something to commit.
@@ -229,6 +244,12 @@ impl CommitQueue {
 }
 
 impl Pending {
+    pub fn add_monitor(&mut self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) {
+        self.monitors.push(write);
+        self.acks.extend(ack);
+        self.asks.extend(asks);
+    }
+
     /// Counts a held message and returns its number.
     pub fn hold_message(&mut self) -> u64 {
         self.held += 1;
@@ -242,6 +263,7 @@ impl Pending {
             monitors: mem::take(&mut self.monitors),
             acks: mem::take(&mut self.acks),
             asks: mem::take(&mut self.asks),
+            awaits_events: mem::take(&mut self.awaits_events),
             // They wait for no commit.
             revocations: vec![],
             kv: mem::take(&mut self.kv),
@@ -265,7 +287,21 @@ impl Pending {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use holdfast_store::batch::{Direction, PaymentChange, PaymentKind, PaymentStatus};
+
+    #[test]
+    fn events_request_a_commit_only_if_one_waits_for_them() {
+        let queue = CommitQueue::default();
+        let requests = || {
+            queue.events_handled();
+            queue.woken().now_or_never().is_some()
+        };
+        queue.pending().awaits_events = true;
+        assert!(requests());
+        queue.pending().take();
+        assert!(!requests());
+    }
 
     #[test]
     fn a_row_that_postgres_cannot_hold_does_not_block_the_others() {

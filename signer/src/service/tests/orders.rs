@@ -77,6 +77,38 @@ fn only_a_fresh_order_of_our_operator_for_our_node_counts() {
 }
 
 #[test]
+fn with_a_list_of_approvers_only_their_orders_count() {
+    let mut side = Side::new(1);
+    side.allow(0);
+    let operator = Operator::of(&mut side);
+    let order = operator.order(&side.core.status().node_id, 600, Ordered::Push(push(1)));
+    side.core = side.core.with_approvers(Some(vec!["treasurer".into()]));
+    assert_eq!(refused(side.approve(Some(&order), None)), "order");
+    assert_eq!(refused(side.approve(None, Some(What::Push(push(1))))), "balance");
+    side.core = side.core.with_approvers(Some(vec![operator.credentials.identity().name.clone()]));
+    side.approve(Some(&order), Some(What::Push(push(1)))).unwrap();
+}
+
+#[test]
+fn the_journal_names_the_operator_and_the_amount() {
+    let mut side = Side::new(1);
+    let operator = Operator::of(&mut side);
+    let script = side.core.keys.destination_script();
+    let payout = Ordered::Payout(v1::Payout { script_pubkey: script.to_bytes(), amount_sat: 7_000 });
+    side.approve(Some(&operator.order(&side.core.status().node_id, 600, payout)), None).unwrap();
+    side.approve(None, Some(What::Payment(payment(vec![0xab; 32], 50)))).unwrap();
+
+    let mut subjects = vec![];
+    side.core.guard.journal(0, |found| subjects.push(found.entry.subject.to_string())).unwrap();
+    let address = bitcoin::Address::from_script(&script, Network::Regtest).unwrap();
+    let expected = [
+        format!("payout {address} of up to 7000 sat, ordered by {}", operator.credentials.identity()),
+        format!("payment {} of up to 50 sat", "ab".repeat(32)),
+    ];
+    assert!(subjects.ends_with(&expected), "{subjects:?}");
+}
+
+#[test]
 fn the_allowance_pays_for_what_is_not_ordered() {
     let mut side = Side::new(1);
     side.allow(100_000);
@@ -103,6 +135,8 @@ fn the_allowance_pays_for_what_is_not_ordered() {
     }
     assert_eq!(side.spent_sat(), 0);
     assert_eq!(refused(pay(2, 700_000)), "payment-covered");
+    let why = side.approve(Some(&order), Some(What::Payment(payment(vec![2; 32], 700_000)))).unwrap_err().to_string();
+    assert!(why.contains("of up to 500000 sat") && why.contains("does not fit"), "{why}");
 
     side.approve(None, Some(What::Probe(vec![7; 64]))).unwrap();
     assert_eq!(misused(side.approve(None, Some(What::Probe(vec![7; 32])))), "probe", "that could be claimed");

@@ -9,6 +9,7 @@ mod report;
 mod signers;
 mod soak;
 mod takeover;
+mod trips;
 mod usage;
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
@@ -65,6 +66,8 @@ enum Part {
     Signers,
     /// Separate fronts, with thousands of peers
     Fronts,
+    /// Round trips of a payment to the signer and to Postgres
+    Trips,
     /// The command line and the API
     Calls,
     /// Kills of the leader
@@ -113,6 +116,10 @@ async fn measure_all(arguments: &Arguments, report: &mut Report) -> Result<()> {
     }
     if arguments.soak.is_none() && arguments.wants(Part::Fronts) {
         fronts::measure(&mut report.fronts).await?;
+    }
+    if arguments.soak.is_none() && arguments.wants(Part::Trips) {
+        report.trips = trips::measure().await?;
+        trips::print(&report.trips);
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use crate::{
     signers::Setup,
     soak::Soak,
     takeover::Takeovers,
+    trips::Trips,
 };
 
 #[derive(Debug, Serialize)]
@@ -20,6 +21,7 @@ pub struct Report {
     pub payments: Vec<Comparison>,
     pub signers: Vec<Setup>,
     pub fronts: Figures,
+    pub trips: Vec<Trips>,
     pub takeovers: Vec<Takeovers>,
     pub latencies: Vec<Latency>,
     pub soak: Option<Soak>,
@@ -44,6 +46,7 @@ impl Report {
             payments: Vec::new(),
             signers: Vec::new(),
             fronts: Figures::default(),
+            trips: Vec::new(),
             takeovers: Vec::new(),
             latencies: Vec::new(),
             soak: None,
