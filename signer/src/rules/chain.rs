@@ -7,11 +7,10 @@
 //! on first use). So whoever controls a replica during the very first start of a node could show an invented chain.
 //!
 //! - [`ChainView`]: the newest blocks; [`Block`]: a block that is shown;
-//! - [`Sightings`]: what the chain shows of a channel; [`Progress`]: how new blocks change that.
+//! - [`Progress`]: what new blocks show of a channel.
 
 mod block;
 mod progress;
-mod sightings;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -24,11 +23,10 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     block::Block,
     progress::{FUNDING_DEPTH, Progress, Scripts},
-    sightings::Sightings,
 };
 use super::{
     Refusal, Rule,
-    channel::{Bytes, Digest},
+    bytes::{Bytes, Digest},
 };
 
 /// The newest blocks. The default is that of a signer that has never seen one.

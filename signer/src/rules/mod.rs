@@ -3,13 +3,14 @@
 //! - [`identity`]: the caller's role; [`term`]: the leader's term; [`node`]: pause and revoked certificates;
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
 //! - [`ledger`]: what a change may cost; [`orders`], [`allowance`]: who pays for it;
-//! - [`chain`]: blocks, and what they show of the channels;
+//! - [`chain`]: blocks; [`sightings`]: what they show of the channels;
 //! - [`invoice`], [`wallet`]: signatures outside channels;
 //! - [`limits`]: the limits that operators set.
 //!
 //! A rule either refuses or permits. No setting turns a refusal into a warning.
 
 pub mod allowance;
+mod bytes;
 pub mod chain;
 pub mod channel;
 pub mod identity;
@@ -20,6 +21,7 @@ pub mod node;
 pub mod orders;
 #[cfg(test)]
 mod page;
+pub mod sightings;
 pub mod term;
 pub mod wallet;
 

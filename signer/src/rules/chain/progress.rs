@@ -4,14 +4,11 @@ use bitcoin::{OutPoint, ScriptBuf, Transaction, TxOut, Txid, absolute::LockTime,
 use holdfast_proto::signer::v1;
 use prost::Message;
 
-use super::{
-    MOST_BLOCKS,
-    block::Block,
-    sightings::{Output, Sightings},
-};
+use super::{MOST_BLOCKS, block::Block};
 use crate::rules::{
     channel::{Bytes, ChannelState, Funding, TxId},
     ledger::{Listed, Place},
+    sightings::{Output, Sightings},
 };
 
 /// How deep the funding output of a peer's channel must be before what comes in through the channel may be passed on.

@@ -1,7 +1,6 @@
 //! The counterparty's commitments: we sign them, and it revokes them.
 
 use super::{
-    bytes::{Point, TxId},
     closing,
     state::{ChannelState, Commitment, FundingOutpoint},
     step::Timeout,
@@ -9,6 +8,7 @@ use super::{
 };
 use crate::rules::{
     Refusal, Rule,
+    bytes::{Point, TxId},
     ledger::{Money, Place, Side},
 };
 

@@ -4,8 +4,10 @@ use bitcoin::secp256k1::ecdsa::Signature;
 use holdfast_proto::lightning::CommitmentFields;
 use serde::{Deserialize, Serialize};
 
-use super::bytes::Bytes;
-use crate::rules::ledger::{Listed, Money};
+use crate::rules::{
+    bytes::Bytes,
+    ledger::{Listed, Money},
+};
 
 /// The peer's signatures on a commitment of ours, and what the rest of the channel's record lacks to rebuild it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,13 +1,13 @@
 //! Our commitments: countersigned, then either revoked or signed for broadcast, never both (P6).
 
 use super::{
-    bytes::{Digest, TxId},
     state::{ChannelState, Commitment, Early, FundingOutpoint},
     step::{Countersigned, Timeout},
     verdict::{Verdict, after, check_first, next, reached, record, registered, remember},
 };
 use crate::rules::{
     Refusal, Rule,
+    bytes::{Digest, TxId},
     ledger::{Place, Side},
 };
 

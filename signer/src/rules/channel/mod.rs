@@ -9,7 +9,6 @@
 //! through millions of steps. The caller has built the transactions and checked the signatures, and puts the results
 //! into the step.
 
-mod bytes;
 pub mod closing;
 mod counterparty;
 mod endorsement;
@@ -24,13 +23,13 @@ mod verdict;
 mod tests;
 
 pub use self::{
-    bytes::{Bytes, Digest, Point, TxId},
     endorsement::Endorsement,
     secrets::RevealedSecrets,
     state::{ChannelState, Commitment, Counterparty, Early, Funding, FundingOutpoint, Holder, Parameters},
     step::{Countersigned, Delays, Step, Timeout},
     verdict::Verdict,
 };
+pub use super::bytes::{Bytes, Digest, Point, TxId};
 use super::{Refusal, Rule, RulesConfig};
 
 /// Decides whether a channel with the record `state` permits `step`.

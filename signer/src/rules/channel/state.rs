@@ -4,16 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    bytes::{Digest, Point, TxId},
-    endorsement::Endorsement,
-    secrets::RevealedSecrets,
-    verdict::after,
-};
+use super::{endorsement::Endorsement, secrets::RevealedSecrets, verdict::after};
 use crate::rules::{
-    chain::Sightings,
+    bytes::{Digest, Point, TxId},
     ledger::{Ledger, Place, Side},
     or_default,
+    sightings::Sightings,
 };
 
 /// The whole record. The default is the record of an unknown channel.

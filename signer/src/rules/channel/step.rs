@@ -1,12 +1,14 @@
 //! The steps of a channel's life, as plain data.
 
 use super::{
-    bytes::{Digest, Point, TxId},
     closing::Payee,
     endorsement::Endorsement,
     state::{Commitment, Early, FundingOutpoint, Parameters},
 };
-use crate::rules::ledger::Money;
+use crate::rules::{
+    bytes::{Digest, Point, TxId},
+    ledger::Money,
+};
 
 /// A requested change of a channel.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Htlc, Ledger, Listed, State};
-use crate::rules::{Rule, channel::Digest};
+use crate::rules::{Rule, bytes::Digest};
 
 /// The peer may claim an outgoing HTLC until it expires. Then we need this many blocks to claim the incoming one. LDK
 /// forwards with at least 48.

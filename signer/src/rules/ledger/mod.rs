@@ -26,7 +26,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 pub use self::money::{Money, Side};
-use super::channel::Digest;
+use super::bytes::Digest;
 
 /// The guard's record of a channel's money. The default is that of an unknown channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

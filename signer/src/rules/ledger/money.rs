@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{Listed, cost::ROUNDING_MSAT};
 use crate::rules::{
     Refusal, Rule, RulesConfig,
-    channel::{Bytes, Digest},
+    bytes::{Bytes, Digest},
 };
 
 /// Who can broadcast a commitment.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::rules::{
     Refusal, Rule,
-    channel::{Digest, TxId},
+    bytes::{Digest, TxId},
     ledger::{Listed, Place},
 };
 
