@@ -173,7 +173,6 @@ async fn every_command_makes_its_call() {
         (format!("offer disable {id}"), "disable_offer"),
         (format!("payment show {id}"), "get_payment"),
         ("front list".into(), "list_fronts"),
-        ("fronts cut front-1".into(), "cut_front"),
         ("front admit front-1".into(), "admit_front"),
         ("peer list".into(), "list_peers"),
         (format!("peer connect {NODE}@127.0.0.1:9735"), "connect_peer"),
@@ -187,6 +186,15 @@ async fn every_command_makes_its_call() {
         assert!(!output.json.is_null() && asked.count() == 1, "{line}: {}", output.json);
         assert_eq!(asked.take::<v1::GetInfoRequest>().0, call, "{line}");
     }
+}
+
+#[tokio::test]
+async fn cutting_a_front_that_is_not_connected_shows_those_that_are() {
+    let front = v1::Front { name: "frankfurt".into(), state: v1::FrontState::Connected.into(), peer_count: 1 };
+    let (trust, list) = (Trust::new(), v1::ListFrontsResponse { fronts: vec![front], ..Default::default() });
+    let (endpoint, _stop) = trust.start(Fake::leading().answers("list_fronts", &list)).await;
+    let text = operate(&trust, &[&endpoint], &["fronts", "cut", "frankfort"]).await.unwrap().text;
+    assert!(text.starts_with("WARNING") && text.contains("frankfurt"), "{text}");
 }
 
 #[tokio::test]

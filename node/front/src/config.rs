@@ -43,9 +43,10 @@ impl FrontConfig {
             }
         }
         for (name, value) in variables {
-            set(&mut tables, name, value).map_err(|why| format!("{name}: {why}"))?;
+            set(&mut tables, name, value.trim()).map_err(|why| format!("{name}: {why}"))?;
         }
-        let config: Self = tables.try_into().map_err(plain)?;
+        let config: Self =
+            tables.try_into().map_err(|error| plain(error) + ": compare with `holdfast-front config`")?;
         if config.replicas.endpoints.is_empty() {
             return Err("replicas.endpoints is empty: add the host:port of each replica".into());
         }
@@ -165,7 +166,7 @@ mod tests {
     #[test]
     fn variables_override_the_file() {
         let text = COMMENTED_DEFAULT.replace("/etc/holdfast/", "");
-        let config = parse(&text, &[("TLS_KEY", "my.key"), ("PORT", "tcp://10.0.0.1:9735")]).unwrap();
+        let config = parse(&text, &[("TLS_KEY", "my.key\r"), ("PORT", "tcp://10.0.0.1:9735")]).unwrap();
         assert_eq!([config.tls.key, config.tls.ca], ["my.key", "/etc/holdfast/tls/ca.pem"].map(PathBuf::from));
     }
 

@@ -11,7 +11,7 @@ use holdfast_proto::{
 };
 use holdfast_wire::link::{CALL_WINDOW, CONNECTION_WINDOW, Call, Link, MAX_CALL_MESSAGE, Timeout, pump};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Status, Streaming, transport::Channel};
+use tonic::{Code, Response, Status, Streaming, transport::Channel};
 
 pub struct Remote {
     replica: HostPort,
@@ -54,8 +54,14 @@ impl Remote {
                     pump(response.into_inner(), sender).await;
                 }
                 Err(status) if outage.failed() => {
-                    let why = ConnectError::in_chain(&status).map_or(status.message().into(), |e| e.why.to_string());
-                    tracing::warn!(%replica, why, "cannot reach a replica; trying again");
+                    let why = match status.code() {
+                        Code::Unimplemented => "this port is not for fronts: use that of [fronts] listen".into(),
+                        _ => ConnectError::in_chain(&status).map_or(status.message().into(), |e| e.why.to_string()),
+                    };
+                    match status.code() {
+                        Code::PermissionDenied => tracing::warn!(%replica, why, "the leader refuses this front"),
+                        _ => tracing::warn!(%replica, why, "cannot reach a replica; trying again"),
+                    }
                 }
                 Err(_) => {}
             }

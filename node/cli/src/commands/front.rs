@@ -1,7 +1,7 @@
 //! `holdfast front`.
 
 use holdfast_proto::node::v1;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     cluster::{Call, Client, Cluster, pages},
@@ -30,14 +30,7 @@ impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
             Self::List => {
-                let fronts = pages(async |page_token: String| {
-                    let request = v1::ListFrontsRequest { page_token, ..Default::default() };
-                    let call = async |mut c: Client| c.list_fronts(request.clone()).await;
-                    let list = cluster.on_leader(Call::Quick(None), call).await?;
-                    Ok((list.fronts, list.next_page_token))
-                });
-                let fronts = shown::all(&fronts.await?);
-                let text = table(&fronts, &["name", "state", "peer_count"], "no front is connected, so no peer is");
+                let (fronts, text) = list(cluster).await?;
                 Ok(Output::ok(json!({ "fronts": fronts }), text))
             }
             Self::Cut { name } => {
@@ -46,7 +39,11 @@ impl Command {
                 let text = match was_connected {
                     true => format!("cut off {name}; `holdfast front admit {name}` undoes this"),
                     false => {
-                        format!("cut off {name}, which was not connected: check the name with `holdfast front list`")
+                        format!(
+                            "WARNING: no front called {name} was connected. The name is refused from now on. \
+                         Did you mean another?\n\n{}",
+                            list(cluster).await?.1
+                        )
                     }
                 };
                 Ok(Output::ok(json!({ "name": name, "was_connected": was_connected }), text))
@@ -60,4 +57,20 @@ impl Command {
             }
         }
     }
+}
+
+/// All fronts, as JSON and as a table.
+async fn list(cluster: &Cluster) -> Result<(Vec<Value>, String), Failure> {
+    let fronts = pages(async |page_token: String| {
+        let request = v1::ListFrontsRequest { page_token, ..Default::default() };
+        let list =
+            cluster.on_leader(Call::Quick(None), async |mut c: Client| c.list_fronts(request.clone()).await).await?;
+        Ok((list.fronts, list.next_page_token))
+    });
+    let fronts = shown::all(&fronts.await?);
+    let mut text = table(&fronts, &["name", "state", "peer_count"], "");
+    if !fronts.iter().any(|front| front["state"] == "connected") {
+        text += "WARNING: no front is connected, so no peer is. Start one, and read its log\n";
+    }
+    Ok((fronts, text))
 }
