@@ -49,6 +49,9 @@ impl Reader {
                 if self.socket.read_buf(&mut self.unread).await? == 0 {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
+                // LDK holds back a small message until we have acknowledged the one before (Nagle's algorithm), and Linux
+                // would delay that by 40 ms. It forgets this option, so we set it each time. A failure only costs time.
+                let _ = self.socket.as_ref().set_quickack(true);
             }
             let text = self.cipher.decrypt(&[], &mut self.unread[..needed]).map(<[u8]>::to_vec);
             let text = text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a message is not authentic"))?;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bitcoin::Amount;
+use bitcoin::{Amount, secp256k1::PublicKey};
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use holdfast_local::{
     Custody, Deployment, Probe,
@@ -26,6 +26,7 @@ use crate::{
 };
 
 const FORWARDS: usize = 200;
+const RECEIVED: usize = 110;
 const CHANNELS: usize = 5000;
 const SYNCING_PEERS: usize = 500;
 const DIALED_PEERS: usize = 1000;
@@ -44,8 +45,8 @@ impl Figures {
     fn add_latencies(&mut self, what: &str, latencies: Vec<Duration>) {
         let time = latencies.iter().sum();
         let rate = Rate::of(latencies, time);
-        self.add(format!("forward, {what}: p50 in ms"), rate.p50_ms);
-        self.add(format!("forward, {what}: p99 in ms"), rate.p99_ms);
+        self.add(format!("{what}: p50 in ms"), rate.p50_ms);
+        self.add(format!("{what}: p99 in ms"), rate.p99_ms);
     }
 }
 
@@ -58,9 +59,17 @@ pub async fn measure(figures: &mut Figures) -> Result<()> {
         near.push(forward(&built_in, number).await?);
         far.push(forward(&separate, number).await?);
     }
+    figures.add_latencies("forward, built-in front", near);
+    figures.add_latencies("forward, separate fronts", far);
+    // The payee of a forward waits for a random time, which hides small differences. Our node does not.
+    let (mut near, mut far) = (Vec::new(), Vec::new());
+    for number in 0..RECEIVED {
+        near.push(pay(&built_in, number, built_in.node_id().await?).await?);
+        far.push(pay(&separate, number, separate.node_id().await?).await?);
+    }
+    figures.add_latencies("received, built-in front", near);
+    figures.add_latencies("received, separate fronts", far);
     drop(built_in);
-    figures.add_latencies("built-in front", near);
-    figures.add_latencies("separate fronts", far);
 
     let rest = async {
         // From here on, honest peers share their front with the crowd.
@@ -91,10 +100,14 @@ async fn start(fronts: usize) -> Result<Deployment> {
 
 /// The time for a payment through our node. Odd and even numbers go in opposite directions.
 async fn forward(deployment: &Deployment, number: usize) -> Result<Duration> {
+    pay(deployment, number, deployment.counterparties()[1 - number % 2].node_id()).await
+}
+
+async fn pay(deployment: &Deployment, number: usize, to: PublicKey) -> Result<Duration> {
     // The last payment's commitments are still being revoked.
     sleep(Duration::from_millis(30)).await;
     let (peers, began) = (deployment.counterparties(), Instant::now());
-    keysend(&peers[number % 2], peers[1 - number % 2].node_id()).await?;
+    keysend(&peers[number % 2], to).await?;
     Ok(began.elapsed())
 }
 
@@ -123,7 +136,10 @@ async fn attacks(deployment: &Deployment, crowd: Crowd, figures: &mut Figures) -
         let _attackers: JoinSet<_> = attack.map(|attack| crowd.attack(attack)).into_iter().collect();
         sleep(Duration::from_secs(2)).await;
         let latencies = stream::iter(0..FORWARDS / 2).then(|number| forward(deployment, number)).try_collect().await?;
-        figures.add_latencies(&attack.map_or("no attack".into(), |attack| format!("{attack:?}")), latencies);
+        figures.add_latencies(
+            &attack.map_or("forward, no attack".into(), |attack| format!("forward, {attack:?}")),
+            latencies,
+        );
     }
     Ok(())
 }
