@@ -11,10 +11,13 @@ pub struct HeldPort(TcpSocket);
 impl HeldPort {
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        // Binds despite old connections of an earlier start, but lets no other program bind the port afterwards.
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        socket.set_reuseaddr(false)?;
+        // Old connections of an earlier start may be in the way. We allow reuse only then, because Linux remembers it, and
+        // may let a second replica bind the port too.
+        if socket.bind(address).is_err() {
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            socket.set_reuseaddr(false)?;
+        }
         Ok(Self(socket))
     }
 
