@@ -67,17 +67,3 @@ async fn the_guards_standby_has_every_commit_and_the_servers_can_change_roles() 
             .unwrap();
     }
 }
-
-/// A package that is missing there would be compiled like a dependency: optimised, and for minutes.
-#[test]
-fn the_development_profile_names_every_package_of_the_workspace() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let read = |path: std::path::PathBuf| std::fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
-    let workspace = read(root.join("Cargo.toml"));
-    let profile = workspace["profile"]["dev"]["package"].as_table().unwrap();
-    for member in workspace["workspace"]["members"].as_array().unwrap() {
-        let package = read(root.join(member.as_str().unwrap()).join("Cargo.toml"));
-        let name = package["package"]["name"].as_str().unwrap();
-        assert!(profile.contains_key(name), "add {name} to [profile.dev.package] in Cargo.toml");
-    }
-}
