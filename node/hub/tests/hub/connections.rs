@@ -77,7 +77,7 @@ async fn ldk_never_sees_two_connections_of_a_peer_mixed() {
         }
         std::io::Result::Ok(())
     };
-    soon(stream::iter(0..200).map(|number| visit(number)).buffer_unordered(2).count()).await;
+    soon(stream::iter(0..200).map(visit).buffer_unordered(2).count()).await;
     until(|| leader.hub.peers().is_empty() && leader.node.seen(&key.public).last() == Some(&Disconnected)).await;
     let seen = leader.node.seen(&key.public);
     assert!(seen.iter().any(|seen| matches!(seen, Message(_))));
@@ -128,7 +128,7 @@ async fn peers_that_leave_in_mid_handshake_do_not_break_the_link() {
         socket.write_all(&acts[number % 2]).await.unwrap();
         socket.read_u8().await
     };
-    stream::iter(0..3000).map(|number| knock(number)).buffer_unordered(100).count().await;
+    stream::iter(0..3000).map(knock).buffer_unordered(100).count().await;
     assert!(leader.node.ecdhs.load(Ordering::SeqCst) > 2000);
     honest.send(&numbered(1)).await.unwrap();
     until(|| leader.node.seen(&key.public) == [Connected, arrived(1)]).await;

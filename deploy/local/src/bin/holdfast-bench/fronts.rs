@@ -168,7 +168,7 @@ async fn gossip(deployment: &Deployment, crowd: Crowd, figures: &mut Figures) ->
         }
         anyhow::Ok(())
     };
-    try_join_all(peers.iter_mut().map(|peer| sync(peer))).await?;
+    try_join_all(peers.iter_mut().map(sync)).await?;
     let (took, afterwards) = (began.elapsed(), busy()?);
     sleep(took).await;
     let (seconds, idle) = (took.as_secs_f64(), busy()? - afterwards);
