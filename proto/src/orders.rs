@@ -1,25 +1,7 @@
 //! Orders: an operator signs what the node may pay, and the signer verifies the signature. The replicas only relay orders, so
 //! a replica that was taken over can neither change them nor make its own.
 //!
-//! A program needs an operator's certificate to sign them:
-//!
-//! ```no_run
-//! use std::{path::Path, time::Duration};
-//!
-//! use holdfast_proto::{
-//!     Message, orders,
-//!     signer::v1::{Payment, order::What},
-//!     tls::Credentials,
-//! };
-//!
-//! # fn order(node_id: &[u8], payment_hash: Vec<u8>) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
-//! let shop = Credentials::load(Path::new("shop.pem"), Path::new("shop.key"), Path::new("ca.pem"))?;
-//! let payment = Payment { payment_hash, amount_msat: 5_100_000 };
-//! let order = orders::sign(&shop, node_id, Duration::from_secs(600), What::Payment(payment))?;
-//! // This is the field `order` of a `PayInvoiceRequest`.
-//! Ok(order.encode_to_vec())
-//! # }
-//! ```
+//! This is their format. Programs sign orders with the crate `holdfast-orders`.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

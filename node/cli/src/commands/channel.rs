@@ -1,10 +1,6 @@
 //! `holdfast channel`.
 
-use holdfast_proto::{
-    exit::Exit,
-    node::v1,
-    signer::v1::{Push, order::What},
-};
+use holdfast_proto::{exit::Exit, node::v1};
 use serde_json::json;
 
 use crate::{
@@ -171,7 +167,7 @@ impl Open {
     async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         let key = self.once.key()?;
         let capacity_sat = self.capacity.whole_sat();
-        let push = (self.push.msat > 0).then(|| What::Push(Push { amount_msat: self.push.msat.unsigned_abs() }));
+        let push = (self.push.msat > 0).then(|| orders::push(self.push.msat.unsigned_abs()));
         let request = v1::OpenChannelRequest {
             node_id: self.peer.node_id.0,
             address: self.peer.address.map(|address| address.to_string()).unwrap_or_default(),

@@ -159,7 +159,7 @@ impl Command {
                 getrandom::fill(&mut preimage)
                     .map_err(|error| Failure::new(Exit::Software, format!("cannot generate a preimage: {error}")))?;
                 let bill = Bill::parse(&sha256::Hash::hash(&preimage).to_string());
-                let order = bill.and_then(|bill| bill.order(Some(amount), max_fee));
+                let order = bill.and_then(|bill| orders::payment(bill, Some(amount), max_fee));
                 let request = v1::SendKeysendRequest {
                     node_id: node_id.0,
                     amount_msat: amount.msat,
@@ -190,7 +190,7 @@ impl Command {
 impl Send {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         let bill = Bill::parse(&self.text);
-        let asked = bill.as_ref().and_then(|bill| bill.amount);
+        let asked = bill.as_ref().and_then(|bill| Some(Amount { msat: bill.amount_msat?.try_into().ok()? }));
         if !self.yes && confirm::has_reader(cluster) {
             self.ask(cluster, asked).await?;
         }
@@ -198,7 +198,7 @@ impl Send {
         let (key, wait) = (once.key()?, Wait::of(wait));
         let (amount_msat, max_fee_msat) = (self.amount.map(|a| a.msat), max_fee.map(|fee| fee.msat));
         let (retry_for, idempotency_key) = (retry_for.map(node::duration), key.to_string());
-        let order = bill.and_then(|bill| bill.order(self.amount, max_fee));
+        let order = bill.and_then(|bill| orders::payment(bill, self.amount, max_fee));
         let order = orders::sign(cluster, order, LIFETIME).await?;
         let is_offer = self.text.trim().get(..3).is_some_and(|start| start.eq_ignore_ascii_case("lno"));
         let payment = if is_offer {

@@ -66,7 +66,9 @@ impl Command {
                 let call = async |mut c: Client| c.create_refund(request.clone()).await;
                 let created = cluster.on_leader(Call::Patient(Some(&key)), call).await?;
                 // An order names the refund, so it goes with a second call.
-                if let Some(order) = Bill::parse(&created.refund).and_then(|bill| bill.order(Some(amount), max_fee)) {
+                if let Some(order) =
+                    Bill::parse(&created.refund).and_then(|bill| orders::payment(bill, Some(amount), max_fee))
+                {
                     request.order = orders::sign(cluster, Some(order), LONGEST).await?;
                     let call = async |mut c: Client| c.create_refund(request.clone()).await;
                     cluster.on_leader(Call::Patient(Some(&key)), call).await?;

@@ -1,16 +1,13 @@
 //! `holdfast sign-order`, for programs that call the API themselves.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use holdfast_proto::{
-    exit::Exit,
-    signer::v1::{Push, order::What},
-};
+use holdfast_proto::exit::Exit;
 use serde_json::json;
 
 use crate::{
     cluster::Cluster,
     failure::Failure,
-    orders::{Bill, LIFETIME, check_network, payout, sign},
+    orders::{Bill, LIFETIME, check_network, payment, payout, push, sign},
     output::Output,
     values::Amount,
 };
@@ -50,14 +47,14 @@ impl Command {
             Self::Payment { text, amount, max_fee } => {
                 let bill = Bill::parse(&text);
                 let bill = bill.ok_or_else(|| bad("this is no invoice, offer, refund or payment hash"))?;
-                bill.order(amount, max_fee).ok_or_else(|| bad("the payment has no amount: pass --amount"))?
+                payment(bill, amount, max_fee).ok_or_else(|| bad("the payment has no amount: pass --amount"))?
             }
             Self::Payout { address, amount } => {
                 let amount_sat = amount.whole_sat().ok_or_else(|| bad("the amount must be in whole satoshi"))?;
                 check_network(cluster, &address).await?;
                 payout(&address, amount_sat.unsigned_abs()).ok_or_else(|| bad("this is no address"))?
             }
-            Self::Push { amount } => What::Push(Push { amount_msat: amount.msat.unsigned_abs() }),
+            Self::Push { amount } => push(amount.msat.unsigned_abs()),
         };
         let order = BASE64_STANDARD.encode(sign(cluster, Some(what), LIFETIME).await?);
         Ok(Output::ok(json!({ "order": order }), order))

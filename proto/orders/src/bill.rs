@@ -1,0 +1,147 @@
+//! Reads what a payee asks for.
+
+use std::str::FromStr;
+
+use bitcoin::{
+    bech32::{NoChecksum, primitives::decode::CheckedHrpstring},
+    hashes::{Hash, sha256},
+};
+use holdfast_proto::{
+    node::default_max_fee_msat,
+    signer::v1::{OfferPayment, Payment, order::What},
+};
+use lightning_invoice::Bolt11Invoice;
+
+/// A request for a Lightning payment.
+pub struct Bill {
+    payee: Payee,
+    /// `None` if the payer chooses, or if the price is in another currency.
+    pub amount_msat: Option<u64>,
+}
+
+enum Payee {
+    PaymentHash(Vec<u8>),
+    /// An offer or a refund.
+    Offer(Vec<u8>),
+}
+
+impl Bill {
+    /// Reads an invoice, an offer, a refund or a payment hash. `None` if it is none of these.
+    pub fn parse(text: &str) -> Option<Self> {
+        let text = text.trim();
+        if let Ok(hash) = sha256::Hash::from_str(text) {
+            return Some(Self { payee: Payee::PaymentHash(hash.to_byte_array().to_vec()), amount_msat: None });
+        }
+        if let Ok(invoice) = Bolt11Invoice::from_str(text) {
+            let payee = Payee::PaymentHash(invoice.payment_hash().to_byte_array().to_vec());
+            return Some(Self { payee, amount_msat: invoice.amount_milli_satoshis() });
+        }
+        // A long offer may be split by `+` and spaces.
+        let whole: String = text.chars().filter(|c| *c != '+' && !c.is_whitespace()).collect();
+        let parsed = CheckedHrpstring::new::<NoChecksum>(&whole).ok()?;
+        let offer: Vec<u8> = parsed.byte_iter().collect();
+        match parsed.hrp().to_lowercase().as_str() {
+            "lno" => Some(Self { amount_msat: offer_msat(&offer), payee: Payee::Offer(offer) }),
+            "lnr" => Some(Self { amount_msat: None, payee: Payee::Offer(offer) }),
+            _ => None,
+        }
+    }
+
+    /// An order to pay it. Pass the same amount and highest fee as in your request to the node. `None` if neither you
+    /// nor the payee names an amount.
+    pub fn order(self, amount_msat: Option<u64>, max_fee_msat: Option<u64>) -> Option<What> {
+        let amount_msat = amount_msat.or(self.amount_msat)?;
+        let max_fee_msat = max_fee_msat.unwrap_or_else(|| default_max_fee_msat(amount_msat));
+        let amount_msat = amount_msat.saturating_add(max_fee_msat);
+        Some(match self.payee {
+            Payee::PaymentHash(payment_hash) => What::Payment(Payment { payment_hash, amount_msat }),
+            Payee::Offer(offer) => What::Offer(OfferPayment { offer, amount_msat }),
+        })
+    }
+}
+
+/// The amount that an offer asks for, unless it is in another currency (BOLT 12).
+fn offer_msat(mut records: &[u8]) -> Option<u64> {
+    const CURRENCY: u64 = 6;
+    const AMOUNT: u64 = 8;
+    // The records are in the order of their types.
+    while let Some((kind, rest)) = big_size(records) {
+        let (length, rest) = big_size(rest)?;
+        let (value, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+        match kind {
+            CURRENCY => return None,
+            AMOUNT => return Some(big_endian(value)),
+            _ => records = rest,
+        }
+    }
+    None
+}
+
+/// Splits off a number of variable length (BOLT 1).
+fn big_size(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (first, rest) = bytes.split_first()?;
+    let length = match first {
+        0xfd => 2,
+        0xfe => 4,
+        0xff => 8,
+        small => return Some((u64::from(*small), rest)),
+    };
+    let (number, rest) = rest.split_at_checked(length)?;
+    Some((big_endian(number), rest))
+}
+
+fn big_endian(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::payout;
+
+    const INVOICE: &str = "lnbc2500u1pvjluezsp5zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zygspp5qqqsyqcyq5rqwzqfqqqsyqcyq5rqwz\
+                           qfqqqsyqcyq5rqwzqfqypqdq5xysxxatsyp3k7enxv4jsxqzpu9qrsgquk0rl77nj30yxdy8j9vdx85fkpmdla2087ne0xh8nhedh8w27\
+                           kyke0lp53ut353s06fv3qfegext0eh0ymjpf39tuven09sam30g4vgpfna3rh";
+    const OFFER: &str = "lno1pqps7sjqpgtyzm3qv4uxzmtsd3jjqer9wd3hy6tsw35k7msjzfpy7nz5yqcnygrfdej82um5wf5k2uckyypwa3eyt44h6txtxquqh7lz5\
+                         djge4afgfjn7k4rgrkuag0jsd5xvxg";
+    const OFFER_IN_DOLLARS: &str =
+        "lno1qcp4256ypqpzwyq2p32x2um5ypmx2cm5dae8x93pqthvwfzadd7jejes8q9lhc4rvjxd022zv5l44g6qah82ru5rdpnpj";
+
+    fn order(text: &str, given: Option<u64>, max_fee: Option<u64>) -> Option<What> {
+        Bill::parse(text).unwrap().order(given, max_fee)
+    }
+
+    #[test]
+    fn an_order_names_the_payment_and_its_highest_cost() {
+        let payment = |text, given, fee| match order(text, given, fee) {
+            Some(What::Payment(Payment { payment_hash, amount_msat })) => (hex::encode(payment_hash), amount_msat),
+            other => panic!("{other:?}"),
+        };
+        let hash = "0001020304050607080900010203040506070809000102030405060708090102";
+        assert_eq!(payment(INVOICE, None, Some(7)), (hash.to_owned(), 250_000_007));
+        let upper = INVOICE.to_uppercase();
+        assert_eq!(payment(&upper, None, None), (hash.to_owned(), 250_000_000 + 2_550_000));
+        assert_eq!(payment(hash, Some(5), Some(0)), (hash.to_owned(), 5));
+        assert_eq!(order(hash, None, None), None);
+
+        let offer = |text, given| match order(text, given, Some(0)) {
+            Some(What::Offer(OfferPayment { offer, amount_msat })) => (offer, amount_msat),
+            other => panic!("{other:?}"),
+        };
+        let (bytes, amount_msat) = offer(OFFER, None);
+        assert_eq!((bytes.len(), amount_msat), (84, 1_000_000));
+        let (start, end) = OFFER.split_at(20);
+        assert_eq!(offer(&format!("{start}+\n  {end}"), Some(3_000_000)), (bytes, 3_000_000));
+        assert_eq!(order(OFFER_IN_DOLLARS, None, None), None);
+    }
+
+    #[test]
+    fn what_is_not_understood_is_not_ordered() {
+        for text in ["", "lnbcrt1x", "bcrt1qx", "lni1qqqs"] {
+            assert!(Bill::parse(text).is_none(), "{text}");
+            assert_eq!(payout(text, 1), None);
+        }
+        let Some(What::Payout(order)) = payout("bc1qar0srrr7xfkvy5l643lydnw9re59gtzzwf5mdq", 7) else { panic!() };
+        assert_eq!((order.script_pubkey.len(), order.amount_sat), (22, 7));
+    }
+}
