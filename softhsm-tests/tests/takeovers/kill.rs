@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use holdfast_local::Probe;
+use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
 /// The environment variable `HOLDFAST_KILLS` overrides this.
@@ -42,4 +43,20 @@ async fn p2_p5_p7_killing_leaders_under_load_loses_no_payment_and_closes_no_chan
         let stands_by = async || Ok(Probe::when(!leader.leads().await?, (), || "it still leads".into()));
         scene.wait_for("the killed replica to stand by", PROMPT, stands_by).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p7_a_new_channel_keeps_its_confirmations_when_the_leader_dies() {
+    let scene = Scene::with_channels().await.unwrap();
+    let (alice, before) = (scene.alice(), scene.channels().await.unwrap().len());
+    let request =
+        v1::OpenChannelRequest { node_id: alice.node_id().to_string(), capacity_sat: 200_000, ..Default::default() };
+    scene.leader().await.unwrap().1.open_channel(request).await.unwrap();
+    scene.unconfirmed_transaction("the funding").await.unwrap();
+    scene.mine(2).await.unwrap();
+    // A payment makes sure that the leader has stored what it knows of the blocks.
+    scene.receive(alice, 1_000_000).await.unwrap();
+    scene.take_over().await.unwrap();
+    scene.mine(4).await.unwrap();
+    scene.channels_usable(before + 1).await.unwrap();
 }

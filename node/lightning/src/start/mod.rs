@@ -4,9 +4,11 @@
 //! all other groups.
 
 pub mod assemble;
+mod encoded;
 mod error;
 pub mod load;
 pub mod phases;
+pub mod reconfirm;
 pub mod reopen;
 mod resume;
 mod shared;

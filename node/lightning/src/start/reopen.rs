@@ -10,7 +10,10 @@ use std::collections::HashSet;
 
 use lightning::{ln::types::ChannelId, sign::ecdsa::EcdsaChannelSigner};
 
-use super::load::ReadMonitor;
+use super::{
+    encoded::{self, EncodedChannel, SHUTDOWN},
+    load::ReadMonitor,
+};
 use crate::commit::queue::CommitQueue;
 
 #[cfg(doc)]
@@ -18,59 +21,47 @@ use crate::commit::close_records::CloseRecords;
 
 /// Clears the shutdown flags of every channel in the encoded `manager` and records those channels as closing.
 pub fn reopen_closing<S: EcdsaChannelSigner>(queue: &CommitQueue, manager: &mut [u8], monitors: &[ReadMonitor<S>]) {
-    let channels = monitors.iter().map(|read| read.monitor.channel_id().0).collect();
-    for channel in clear_shutdown(manager, &channels) {
+    for channel in clear_shutdown(manager, &encoded::ids(monitors)) {
         tracing::info!(%channel, "this channel was closing; closing it again when its peer is back");
         queue.begin_close(channel, None);
     }
 }
 
-/// An encoded channel begins with its version, the low half of its user id, 8 zero bytes, its id and its state.
-const VERSION: [u8; 2] = [4, 4];
-const USER_ID: usize = 8;
-const ZEROS: usize = 8;
-const BEFORE_ID: usize = VERSION.len() + USER_ID + ZEROS;
-
-// Flags of the state.
-const AWAITING_READY: u32 = 1 << 3;
-const READY: u32 = 1 << 6;
-const PEER_DISCONNECTED: u32 = 1 << 7;
-const SHUTDOWN: u32 = 1 << 10 | 1 << 11;
-const ALL: u32 = (1 << 18) - 1;
-
 /// Returns the channels that had a flag to clear.
-fn clear_shutdown(manager: &mut [u8], channels: &HashSet<[u8; 32]>) -> Vec<ChannelId> {
+fn clear_shutdown(manager: &mut [u8], ids: &HashSet<[u8; 32]>) -> Vec<ChannelId> {
     let mut closing = Vec::new();
-    let mut zeros = 0;
-    for at in 0..manager.len() {
-        if zeros >= ZEROS
-            && let Some((id, rest)) = manager[at..].split_first_chunk::<32>()
-            && let Some(state) = rest.first_chunk::<4>()
-            && channels.contains(id)
-            && at >= BEFORE_ID
-            && manager[at - BEFORE_ID..].starts_with(&VERSION)
-        {
-            let (id, state) = (ChannelId(*id), u32::from_be_bytes(*state));
-            // LDK always stores the peer as disconnected. Anything else is not a channel.
-            let is_channel = state & (READY | AWAITING_READY) != 0 && state & PEER_DISCONNECTED != 0 && state <= ALL;
-            if is_channel && state & SHUTDOWN != 0 {
-                manager[at + 32..at + 36].copy_from_slice(&(state & !SHUTDOWN).to_be_bytes());
-                closing.push(id);
-            }
+    for EncodedChannel { id, state, at } in encoded::channels(manager, ids) {
+        if state & SHUTDOWN != 0 {
+            manager[at..at + 4].copy_from_slice(&(state & !SHUTDOWN).to_be_bytes());
+            closing.push(id);
         }
-        zeros = if manager[at] == 0 { zeros + 1 } else { 0 };
     }
     closing
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        encoded::{BEFORE_COUNT, PEER_DISCONNECTED, READY, USER_ID, VERSION, ZEROS},
+        *,
+    };
 
     const OPEN: u32 = READY | PEER_DISCONNECTED;
 
     fn channel(id: [u8; 32], state: u32) -> Vec<u8> {
         [&VERSION[..], &[7; USER_ID], &[0; ZEROS], &id, &state.to_be_bytes()].concat()
+    }
+
+    fn manager(channels: &[Vec<u8>], rest: &[u8]) -> Vec<u8> {
+        [&[1; BEFORE_COUNT][..], &(channels.len() as u64).to_be_bytes(), &channels.concat(), rest].concat()
+    }
+
+    #[test]
+    fn an_onion_that_looks_like_a_channel_closes_nothing() {
+        let stored = manager(&[channel([1; 32], OPEN)], &channel([1; 32], OPEN | SHUTDOWN));
+        let mut loaded = stored.clone();
+        assert!(clear_shutdown(&mut loaded, &HashSet::from([[1; 32]])).is_empty());
+        assert_eq!(loaded, stored);
     }
 
     #[test]
@@ -80,7 +71,8 @@ mod tests {
         let encode = |flags| {
             // The same id elsewhere is not the channel.
             let elsewhere = [&[0; ZEROS][..], &closing, &(OPEN | SHUTDOWN).to_be_bytes()].concat();
-            [channel(open, OPEN), channel(closing, OPEN | flags), elsewhere, channel(other, OPEN | SHUTDOWN)].concat()
+            let rest = [elsewhere, channel(other, OPEN | SHUTDOWN)].concat();
+            manager(&[channel(open, OPEN), channel(closing, OPEN | flags)], &rest)
         };
         for flags in [1 << 10, 1 << 11, SHUTDOWN] {
             let mut manager = encode(flags);
@@ -92,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_truncated_manager_is_left_alone() {
-        let whole = channel([0; 32], OPEN | SHUTDOWN);
+        let whole = manager(&[channel([0; 32], OPEN | SHUTDOWN)], &[]);
         for length in 0..whole.len() {
             assert!(clear_shutdown(&mut whole[..length].to_vec(), &HashSet::from([[0; 32]])).is_empty());
         }

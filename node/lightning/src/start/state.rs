@@ -19,6 +19,7 @@ use super::{
     error::StartError,
     load,
     phases::Phases,
+    reconfirm::Confirmations,
     reopen::reopen_closing,
     resume::Resume,
     shared::Shared,
@@ -80,7 +81,7 @@ impl NodeState {
     pub async fn load(sources: Sources, phases: &mut Phases) -> Result<Self, StartError> {
         let Sources { network, keys, destinations, bitcoind, fees, mut headers, blocks, loaded, gossip, .. } = sources;
         let Sources { reserve_per_channel_sat, deposit_confirmations, .. } = sources;
-        let Loaded { manager: manager_bytes, monitors: monitor_bytes, kv: records, deposits } = loaded;
+        let Loaded { manager: mut manager_bytes, monitors: monitor_bytes, kv: records, deposits } = loaded;
         let queue = Arc::new(CommitQueue::load(&records)?);
         let kv = Arc::new(BufferedKv::new(queue.clone(), records.clone()));
         let broadcaster = Arc::new(BufferedBroadcaster::new(queue.clone()));
@@ -120,7 +121,13 @@ impl NodeState {
             keys.clone(),
             keys.get_peer_storage_key(),
         ));
+        let recent = CachedBlocks { source: &*shared.bitcoind, cache: &blocks };
+        let confirmations = match &mut manager_bytes {
+            Some(bytes) => Confirmations::take(bytes, &monitors, &recent).await,
+            None => Confirmations::default(),
+        };
         let manager = channel_manager(&shared, &routing, &chain_monitor, manager_bytes, &monitors, tip)?;
+        block_in_place(|| confirmations.restore(&manager));
         let manager = Arc::new(manager);
         phases.end("read-manager");
 

@@ -20,8 +20,8 @@ pub struct Chain {
     known: HashMap<Txid, Known>,
     spent: HashMap<OutPoint, Txid>,
     faucet: u32,
-    /// The parents of disconnected blocks, by the blocks' hashes.
-    undone: HashMap<BlockHash, BestBlock>,
+    /// Disconnected blocks and their parents.
+    undone: HashMap<BlockHash, (Block, BestBlock)>,
     /// The number of reorganisations. It gives the blocks of each branch other hashes.
     branch: u32,
 }
@@ -53,7 +53,7 @@ impl Chain {
     /// The last block that a node whose tip is `tip` has in common with the chain.
     pub fn fork_point(&self, mut tip: BestBlock) -> BestBlock {
         while tip.height > self.height() || self.hash(tip.height) != tip.block_hash {
-            tip = self.undone[&tip.block_hash];
+            tip = self.undone[&tip.block_hash].1;
         }
         tip
     }
@@ -142,7 +142,7 @@ impl Chain {
     pub fn reorganise(&mut self, depth: u32, mut take: impl FnMut() -> bool) {
         let kept = self.height() - depth;
         for height in kept + 1..=self.height() {
-            self.undone.insert(self.hash(height), self.at(height - 1));
+            self.undone.insert(self.hash(height), (self.block(height).clone(), self.at(height - 1)));
         }
         let undone = self.blocks.drain(kept as usize + 1..);
         let undone: Vec<_> = undone.flat_map(|block| block.txdata.into_iter().skip(COINBASES)).collect();
@@ -255,7 +255,8 @@ impl BlockSource for Source {
 
     fn get_block<'a>(&'a self, hash: &'a BlockHash) -> AsyncBlockSourceResult<'a, BlockData> {
         let chain = self.0.lock().unwrap();
-        let block = chain.blocks.iter().rfind(|block| block.block_hash() == *hash).unwrap();
+        let block =
+            chain.blocks.iter().rfind(|block| block.block_hash() == *hash).unwrap_or_else(|| &chain.undone[hash].0);
         Box::pin(ready(Ok(BlockData::FullBlock(block.clone()))))
     }
 

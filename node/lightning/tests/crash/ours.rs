@@ -8,6 +8,7 @@ use std::{
 };
 
 use bitcoin::{Transaction, secp256k1::PublicKey};
+use futures::executor::block_on;
 use holdfast_lightning::{
     channels::unfunded::Unfunded,
     commit::{
@@ -19,7 +20,7 @@ use holdfast_lightning::{
     },
     payments::fresh_claims::FreshClaims,
     peers::gate::{MessageGate, hooks::GateHooks},
-    start::{load, reopen::reopen_closing},
+    start::{load, reconfirm::Confirmations, reopen::reopen_closing},
 };
 use holdfast_store::Batch;
 use lightning::{
@@ -30,7 +31,7 @@ use lightning::{
 };
 
 use crate::{
-    chain::{Chain, Direct},
+    chain::{Chain, Direct, Source},
     node::{DynBroadcaster, DynHandler, DynPersist, DynWatch, Keys, Manager, Monitors, NoRouter, Node, Parts, node_id},
     store::Memory,
 };
@@ -157,6 +158,7 @@ impl<K: Keys> Ours<K> {
                         close_signed.extend(stored.iter().map(|stored| ChannelId(stored.key.0)));
                     }
                 }
+                let confirmations = block_on(Confirmations::take(&mut bytes, &read, &Source(chain.clone())));
                 if order != Order::ClosingNotReopened {
                     reopen_closing(&queue, &mut bytes, &read);
                 }
@@ -174,6 +176,7 @@ impl<K: Keys> Ours<K> {
                     read.iter().map(|read| &read.monitor).collect(),
                 );
                 let manager = Arc::new(load::read_manager(&bytes, args)?);
+                confirmations.restore(&*manager);
                 // Copies the blocks, because LDK broadcasts while it reads them, and that locks the chain.
                 let blocks: Vec<_> = {
                     let chain = chain.lock().unwrap();

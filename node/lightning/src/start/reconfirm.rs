@@ -1,0 +1,118 @@
+//! Loads channels that still wait for confirmations as unconfirmed, and then shows LDK their funding again.
+//!
+//! A running LDK 0.2 reserves a channel's short id when the channel is ready. After a restart, it reserves it at once.
+//! If a reorganisation then gives that id to another channel, LDK panics, and so may every later leader.
+
+use std::ops::Range;
+
+use bitcoin::{BlockHash, Transaction, block::Header};
+use lightning::{
+    chain::Confirm,
+    sign::ecdsa::EcdsaChannelSigner,
+    util::{scid_utils::tx_index_from_scid, ser::Readable},
+};
+use lightning_block_sync::{BlockData, BlockSource};
+
+use super::{
+    encoded::{self, EncodedChannel, READY, SENT_READY},
+    load::ReadMonitor,
+};
+
+/// Confirmations that were taken out of an encoded manager.
+#[must_use = "without them, the channels never become ready"]
+#[derive(Default)]
+pub struct Confirmations(Vec<Funding>);
+
+impl Confirmations {
+    /// Takes them from the channels for which we have not sent `channel_ready`.
+    pub async fn take<S: EcdsaChannelSigner>(
+        manager: &mut Vec<u8>,
+        monitors: &[ReadMonitor<S>],
+        blocks: &impl BlockSource,
+    ) -> Self {
+        let mut fundings = Vec::new();
+        // The last one first, because each change moves what follows.
+        for channel in encoded::channels(manager, &encoded::ids(monitors)).iter().rev() {
+            let Some(stored) = Stored::of(channel, manager) else { continue };
+            if stored.height > 0 {
+                let Some(funding) = stored.funding(blocks).await else {
+                    tracing::warn!(channel = %channel.id, "bitcoind did not return the block with this channel's funding");
+                    continue;
+                };
+                fundings.push(funding);
+            }
+            manager.splice(stored.fields, UNCONFIRMED);
+        }
+        Self(fundings)
+    }
+
+    /// Call this before the manager sees any other block.
+    pub fn restore(self, manager: &impl Confirm) {
+        for Funding { header, height, index, transaction } in self.0 {
+            manager.transactions_confirmed(&header, &[(index, &transaction)], height);
+        }
+    }
+}
+
+/// A funding transaction, and its place in the chain.
+struct Funding {
+    header: Header,
+    height: u32,
+    index: usize,
+    transaction: Transaction,
+}
+
+/// A confirmation as LDK encodes it.
+struct Stored {
+    block: BlockHash,
+    /// Zero if the block was disconnected. LDK keeps the short id even then.
+    height: u32,
+    short_id: u64,
+    /// Where the height and the short id are.
+    fields: Range<usize>,
+}
+
+/// Height zero, and no short id.
+const UNCONFIRMED: [u8; 5] = [0; 5];
+
+impl Stored {
+    /// `None` if the channel is ready, or was never confirmed.
+    fn of(channel: &EncodedChannel, manager: &[u8]) -> Option<Self> {
+        if channel.state & (READY | SENT_READY) != 0 {
+            return None;
+        }
+        let rest = &mut &manager[channel.at..];
+        // The state, the capacity, the newest update, a key, a script, two commitment numbers and our balance.
+        rest.split_off(..4 + 8 + 8 + 33)?;
+        let script = u16::read(rest).ok()?;
+        rest.split_off(..usize::from(script) + 3 * 8)?;
+        // Five lists of HTLCs, with four flags between them. They are empty until the channel is ready.
+        skip_zeros(rest, 3 * 8)?;
+        rest.split_off(..4)?;
+        skip_zeros(rest, 2 * 8)?;
+        // Two pending fee rates, two HTLC ids, a time, the fee rate and an unused byte.
+        <(Option<u32>, Option<u32>)>::read(rest).ok()?;
+        skip_zeros(rest, 2 * 8)?;
+        rest.split_off(..4 + 4 + 1)?;
+
+        let block = Option::<BlockHash>::read(rest).ok()??;
+        let start = manager.len() - rest.len();
+        let (height, short_id) = <(u32, Option<u64>)>::read(rest).ok()?;
+        Some(Self { block, height, short_id: short_id?, fields: start..manager.len() - rest.len() })
+    }
+
+    async fn funding(&self, blocks: &impl BlockSource) -> Option<Funding> {
+        let BlockData::FullBlock(block) = blocks.get_block(&self.block).await.ok()? else { return None };
+        let index = tx_index_from_scid(self.short_id) as usize;
+        Some(Funding {
+            header: block.header,
+            height: self.height,
+            index,
+            transaction: block.txdata.get(index)?.clone(),
+        })
+    }
+}
+
+fn skip_zeros(bytes: &mut &[u8], count: usize) -> Option<()> {
+    bytes.split_off(..count)?.iter().all(|byte| *byte == 0).then_some(())
+}
