@@ -56,5 +56,9 @@ async fn readyz(State((core, _)): State<(Arc<SignerCore>, Credentials)>) -> Resp
 
 async fn metrics(State((core, credentials)): State<(Arc<SignerCore>, Credentials)>) -> Response {
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], core.metrics_text(credentials.expires())).into_response()
+    // This waits for the guard's lock, which a long decision may hold.
+    match tokio::task::spawn_blocking(move || core.metrics_text(credentials.expires())).await {
+        Ok(text) => ([(header::CONTENT_TYPE, kind)], text).into_response(),
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
 }
