@@ -96,6 +96,19 @@ async fn a_person_at_a_terminal_is_asked_before_a_payment() {
     assert!(script.status.success() && !stderr(&script).contains("Pay this?"), "{}", stderr(&script));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_person_at_a_terminal_is_asked_before_the_wallet_is_emptied() {
+    let trust = Trust::new();
+    let balance = v1::GetBalanceResponse { onchain_spendable_sat: 70_000, ..Default::default() };
+    let fake = Fake::leading().answers("get_balance", &balance);
+    let asked = fake.asked.clone();
+    let (endpoint, _stop) = trust.start(fake).await;
+    let config = trust.settings(&[&endpoint]);
+    let (code, text) = at_a_terminal(&["--config", &config, "wallet", "send-all", "bcrt1qx"], "no\n");
+    assert!(code == Some(64) && text.contains("Send 70000sat"), "{text}");
+    assert_eq!(asked.take::<v1::GetBalanceRequest>().0, "get_balance");
+}
+
 /// Runs `holdfast` on a terminal of its own, and types `answer`.
 fn at_a_terminal(args: &[&str], answer: &str) -> (Option<i32>, String) {
     let line = format!("{} {}", env!("CARGO_BIN_EXE_holdfast"), args.join(" "));
