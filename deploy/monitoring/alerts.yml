@@ -185,7 +185,7 @@ groups:
           summary: The signer did not let money leave, by rule {{ $labels.rule }}
           description: >-
             Nobody has ordered the payment, and it exceeds the daily allowance. If none of your programs has tried to pay, a replica
-            is hijacked. The signer's log says which replica asked, and for what. docs/how-to/limits.md says how to let it pass.
+            is hijacked. The signer's log says which replica asked, and for what. docs/how-to/refusals.md says how to let it pass.
       - alert: HoldfastAllowanceLow
         expr: max(holdfast_signer_spent_today_sat) / max(holdfast_signer_daily_allowance_sat) > 0.8
         labels: {severity: ticket}

@@ -90,8 +90,7 @@ impl FromStr for DailyAllowance {
     type Err = String;
 
     fn from_str(s: &str) -> Result<Self, String> {
-        let amount = s.strip_suffix("sat").and_then(|digits| digits.parse().ok());
-        match amount {
+        match sat(s) {
             Some(sat) => Ok(Self { sat: Some(sat) }),
             None if s == "default" => Ok(Self { sat: None }),
             None => Err("must be an amount such as 2000000sat, or `default`".to_owned()),
@@ -103,6 +102,23 @@ impl From<DailyAllowance> for SetLimitsRequest {
     fn from(allowance: DailyAllowance) -> Self {
         Self { daily_allowance_sat: allowance.sat }
     }
+}
+
+/// A refusal names this command if an operator can let the request pass.
+pub const ALLOW_COMMAND: &str = "holdfast signer allow";
+
+/// Reads the amount of a pass, as a refusal prints it.
+pub fn pass_amount(text: &str) -> Result<u64, String> {
+    sat(text).ok_or_else(|| "must be an amount such as 150000sat".to_owned())
+}
+
+/// Reads the id of a pass, as a refusal prints it.
+pub fn pass_id(text: &str) -> Result<[u8; 32], String> {
+    hex::FromHex::from_hex(text).map_err(|_| "must be 64 hex digits: copy them from the refusal".to_owned())
+}
+
+fn sat(text: &str) -> Option<u64> {
+    text.strip_suffix("sat")?.parse().ok()
 }
 
 #[cfg(test)]

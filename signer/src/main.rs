@@ -10,8 +10,8 @@ use holdfast_signer::{config::COMMENTED_DEFAULT, custody::IdentityPlace, harden}
 use zeroizing_alloc::ZeroAlloc;
 
 use self::commands::{
-    Exit, Failure, backup, check, guard, import, init, join, journal, limits, list, pause, rescue, restore, revoke,
-    rewrap, run, status, verify_share,
+    Exit, Failure, allow, backup, check, guard, import, init, join, journal, limits, list, pause, rescue, restore,
+    revoke, rewrap, run, status, verify_share,
 };
 
 /// Overwrites all freed memory, because secrets pass through libraries that leave them there.
@@ -78,6 +78,8 @@ Creates the keys in the configured backend, and an empty record of signatures. N
     /// Show or set what may leave the node each day without an operator's order
     #[command(subcommand)]
     Limits(limits::Command),
+    /// Let one request pass that a limit has refused
+    Allow(allow::Args),
     /// Make this host a further signer of an existing node
     Join(join::Args),
     /// Show, export or verify the journal: who asked for what, and the verdict
@@ -130,6 +132,7 @@ fn command(command: Command) -> Result<(), Failure> {
         Command::Resume(args) => pause::resume(&args),
         Command::Revoke(args) => revoke::run(&args),
         Command::Limits(command) => limits::run(&command),
+        Command::Allow(args) => allow::run(&args),
         Command::Join(args) => join::run(&args),
         Command::Journal(command) => journal::run(&command),
         Command::Guard(command) => guard::run(&command),

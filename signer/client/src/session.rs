@@ -12,7 +12,7 @@ use std::{
 };
 
 use holdfast_ops::trace::TARGET;
-use holdfast_proto::{error::Error, signer::v1, tls::Credentials};
+use holdfast_proto::{error::Error, signer::v1, signers::ALLOW_COMMAND, tls::Credentials};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tracing::Span;
 
@@ -145,8 +145,8 @@ impl Session {
             // LDK must not wait for the end of a pause under its locks, because it has to claim money meanwhile. It
             // repeats the call in `signer_unblocked`.
             error if is_paused(&error) || is_behind(&error) => self.defer(call, error),
-            // An operator may let the payment pass. LDK asks again until then.
-            error if call == "sign_counterparty_commitment" => {
+            // An operator may let it pass. LDK asks again until then.
+            error if call == "sign_counterparty_commitment" || exceeds_limit(&error) => {
                 if !was_reported() {
                     tracing::error!(call, %error, "the signer refused");
                 }
@@ -256,13 +256,18 @@ fn is_undecided(error: &Error) -> bool {
     }
 }
 
+/// A limit has refused. An operator can let the request pass.
+pub(crate) fn exceeds_limit(error: &Error) -> bool {
+    matches!(error, Error::Refused { why, .. } if why.contains(ALLOW_COMMAND))
+}
+
 /// An operator has paused signing.
 fn is_paused(error: &Error) -> bool {
     matches!(error, Error::Refused { rule, .. } if rule == "paused")
 }
 
 /// The guard has lost records. An operator can repair it.
-fn is_behind(error: &Error) -> bool {
+pub(crate) fn is_behind(error: &Error) -> bool {
     matches!(error, Error::Refused { rule, .. } if rule == "guard-behind")
 }
 

@@ -29,7 +29,7 @@ use lightning::{
 
 use crate::{
     points::{Channels, Known},
-    session::{Refused, Session, off_the_workers},
+    session::{Refused, Session, exceeds_limit, is_behind, off_the_workers},
     transport::Transport,
 };
 
@@ -72,8 +72,8 @@ struct State {
     verified: u64,
     /// Channels with a call in progress.
     busy: BTreeSet<KeysId>,
-    /// Channels whose facts have to wait until an operator has repaired the guard.
-    behind: BTreeSet<KeysId>,
+    /// Channels whose facts have to wait until an operator has repaired the guard, or has let them pass.
+    held: BTreeSet<KeysId>,
     /// Channels with a commitment of ours that the signer does not accept. The one before must not be revoked.
     unaccepted: BTreeSet<KeysId>,
 }
@@ -330,8 +330,8 @@ impl Steps {
             && let Some((channel, question)) = waiting.pop_front()
         {
             if !channels.contains(&channel) {
-                // LDK's own calls find out when the guard is repaired.
-                if state.behind.contains(&channel) || !state.busy.insert(channel) {
+                // LDK's own calls find out when the operator has acted.
+                if state.held.contains(&channel) || !state.busy.insert(channel) {
                     continue;
                 }
                 channels.push(channel);
@@ -393,7 +393,7 @@ impl Turn<'_> {
         let state = self.steps.lock();
         let is_missing = |fact: &Fact| {
             let is_told_here = self.channels.contains(&fact.channel);
-            fact.number < self.verified && !is_told_here && !state.behind.contains(&fact.channel)
+            fact.number < self.verified && !is_told_here && !state.held.contains(&fact.channel)
         };
         self.steps.session.lacks_blocks() || state.complete().any(is_missing)
     }
@@ -435,11 +435,13 @@ impl Turn<'_> {
         for (fact, answer) in facts.iter().zip(answers.by_ref()) {
             match answer {
                 Ok(_) => {
-                    self.steps.lock().behind.remove(&fact.channel);
+                    self.steps.lock().held.remove(&fact.channel);
                 }
-                // The signer must hear it when the guard is repaired.
-                Err(Error::Refused { rule, .. }) if rule == "guard-behind" => {
-                    self.steps.lock().behind.insert(fact.channel);
+                // The signer must hear it again.
+                Err(error) if is_behind(&error) || exceeds_limit(&error) => {
+                    if self.steps.lock().held.insert(fact.channel) && exceeds_limit(&error) {
+                        tracing::error!(call = name(&fact.call), %error, "the signer refused");
+                    }
                     continue;
                 }
                 Err(error @ (Error::Refused { .. } | Error::Misuse { .. })) => {

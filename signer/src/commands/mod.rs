@@ -1,5 +1,6 @@
 //! The commands of `holdfast-signer`, one file each.
 
+pub mod allow;
 pub mod backup;
 pub mod check;
 mod confirm;

@@ -30,6 +30,12 @@ pub struct Spending {
     /// The fees of wallet transactions and sweeps. They have a limit of their own.
     #[serde(deserialize_with = "super::or_default")]
     pub fees_msat: u64,
+    /// So have the fees of transactions with a deadline.
+    #[serde(deserialize_with = "super::or_default")]
+    pub deadline_fees_msat: u64,
+    /// So has what the wallet puts into new channels.
+    #[serde(deserialize_with = "super::or_default")]
+    pub funded_msat: u64,
 }
 
 impl Spending {
@@ -53,13 +59,13 @@ mod tests {
 
     #[test]
     fn each_day_begins_with_nothing_spent() {
-        let spent = Spending { day: 1, spent_msat: 5, fees_msat: 7 };
+        let spent = Spending { day: 1, spent_msat: 5, fees_msat: 7, deadline_fees_msat: 8, funded_msat: 9 };
         assert_eq!(spent.on(2 * DAY_MS - 1), spent);
-        assert_eq!(spent.on(2 * DAY_MS), Spending { day: 2, spent_msat: 0, fees_msat: 0 });
+        assert_eq!(spent.on(2 * DAY_MS), Spending { day: 2, ..Spending::default() });
     }
 
     #[test]
     fn a_record_without_fees_is_read() {
-        assert_eq!(postcard::from_bytes(&[1, 5]), Ok(Spending { day: 1, spent_msat: 5, fees_msat: 0 }));
+        assert_eq!(postcard::from_bytes(&[1, 5]), Ok(Spending { day: 1, spent_msat: 5, ..Spending::default() }));
     }
 }

@@ -27,6 +27,9 @@ pub use self::{
 use super::{
     Refusal, Rule,
     bytes::{Bytes, Digest},
+    ledger::Listed,
+    orders::Purpose,
+    pass::{Pass, Passes},
 };
 
 /// The newest blocks. The default is that of a signer that has never seen one.
@@ -60,14 +63,13 @@ pub(super) const MOST_BLOCKS: u32 = 2 * 2016;
 
 impl ChainView {
     /// `htlc-expiry`. Without a block, nothing is known.
-    pub fn check_expiries(&self, expiries: impl Iterator<Item = u32>) -> Result<(), Refusal> {
-        let height = self.height;
-        match { expiries }.find(|expiry| height > 0 && !(height + 1..=height + MOST_BLOCKS).contains(expiry)) {
-            Some(expiry) => {
-                Rule::HtlcExpiry.refuse(format!("an HTLC expires at block {expiry}, and it is block {height}"))
-            }
-            None => Ok(()),
+    pub fn check_expiry(&self, passes: Passes<'_>, htlc: &Listed) -> Result<(), Refusal> {
+        let (height, expiry) = (self.height, htlc.expiry);
+        if height == 0 || (height + 1..=height + MOST_BLOCKS).contains(&expiry) {
+            return Ok(());
         }
+        let pass = Pass { purpose: Purpose::expiry(&htlc.hash, expiry), msat: htlc.amount_msat };
+        pass.demand(passes, Rule::HtlcExpiry, format!("an HTLC expires at block {expiry}, and it is block {height}"))
     }
 
     /// When the newest block was mined, in seconds since 1970, as its miner says.

@@ -25,6 +25,10 @@ pub struct RulesConfig {
     pub onchain_max_feerate_sat_per_vb: u64,
     /// `onchain-fee`: the fees of all wallet transactions and sweeps of a day. The daily allowance pays for more.
     pub onchain_daily_fee_sat: u64,
+    /// `onchain-fee`: the same for transactions with a deadline: penalties, claims and closes.
+    pub onchain_daily_deadline_fee_sat: u64,
+    /// `funding-max`: what the wallet may put into new channels in a day.
+    pub daily_funding_sat: u64,
     /// `close-destination`, `onchain-outputs`: addresses that money may go to, besides the node's own.
     #[serde(deserialize_with = "addresses")]
     pub destinations: Vec<Address<NetworkUnchecked>>,
@@ -56,6 +60,8 @@ impl Default for RulesConfig {
             onchain_max_fee_sat: 5_000_000,
             onchain_max_feerate_sat_per_vb: 1000,
             onchain_daily_fee_sat: 1_000_000,
+            onchain_daily_deadline_fee_sat: 10_000_000,
+            daily_funding_sat: 1_000_000_000,
             destinations: Vec::new(),
             invoice_max_expiry_secs: 365 * 24 * 3600,
         }

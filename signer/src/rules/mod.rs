@@ -5,7 +5,7 @@
 //! - [`ledger`]: what a change may cost; [`orders`], [`allowance`]: who pays for it;
 //! - [`chain`]: blocks; [`sightings`]: what they show of the channels;
 //! - [`invoice`], [`wallet`]: signatures outside channels;
-//! - [`limits`]: the limits that operators set.
+//! - [`limits`]: the limits that operators set; [`pass`]: how they let one request exceed them.
 //!
 //! A rule either refuses or permits. No setting turns a refusal into a warning.
 
@@ -21,6 +21,7 @@ pub mod node;
 pub mod orders;
 #[cfg(test)]
 mod page;
+pub mod pass;
 pub mod sightings;
 pub mod term;
 pub mod wallet;
@@ -82,6 +83,8 @@ rules! {
         ContestDelay = "contest-delay",
         /// Splices, unless you allow them. Holdfast's own node does not splice.
         FundingScript = "funding-script",
+        /// Moving too much of the wallet into new channels in one day.
+        FundingMax = "funding-max",
     }
 
     "The state of a channel" {
@@ -127,7 +130,7 @@ rules! {
         OnchainOutputs = "onchain-outputs",
         /// A wallet transaction with an input that is not segwit, or whose value is not proven.
         OnchainInputs = "onchain-inputs",
-        /// An excessive fee, and too many fees in a day for transactions that can wait.
+        /// An excessive fee, and too many fees in one day.
         OnchainFee = "onchain-fee",
         /// A cooperative close that pays your balance to somebody else.
         CloseDestination = "close-destination",

@@ -2,7 +2,7 @@
 //!
 //! A stolen replica can repeat orders, but not change them, and each is carried out once.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use bitcoin::{
     OutPoint, Script, Txid,
@@ -12,7 +12,7 @@ use bitcoin::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    channel::{Bytes, Digest},
+    bytes::{Bytes, Digest},
     wallet::Urgency,
 };
 
@@ -41,15 +41,51 @@ impl Purpose {
         Self::of(b"paid", &[&coin.txid.to_byte_array()[..], &coin.vout.to_be_bytes(), script.as_bytes()].concat())
     }
 
-    /// The fee that was charged for transactions that spend this coin. Those with a deadline are never refused, so
-    /// their fee must not pay for the others.
+    /// The fee that was charged for transactions that spend this coin. Those with a deadline have a higher limit,
+    /// so their fee must not pay for the others.
     pub fn fee(coin: &OutPoint, urgency: Urgency) -> Self {
         Self::of(b"fee", &serialize(&(coin, urgency as u8)))
     }
 
-    /// What a coin is worth, according to the requests to sign one sweep.
+    /// What a coin is worth, according to the requests to sign one sweep or claim.
     pub fn swept(coin: &OutPoint, sweep: &Txid) -> Self {
         Self::of(b"swept", &serialize(&(coin, sweep)))
+    }
+
+    /// A new channel of this capacity, beyond the limit of a day.
+    pub fn funding(capacity_sat: u64) -> Self {
+        Self::of(b"funding", &capacity_sat.to_be_bytes())
+    }
+
+    /// A funding output that was counted.
+    pub fn funded(output: &OutPoint) -> Self {
+        Self::of(b"funded", &serialize(output))
+    }
+
+    /// What one change of a channel may lose with these payments. `None` stands for the channel's balance.
+    pub fn loss(keys_id: &[u8; 32], payments: impl Iterator<Item = Option<Digest>>) -> Self {
+        let payments = payments.flat_map(|hash| hash.map_or([0; 32], |hash| hash.0));
+        Self::of(b"loss", &keys_id.iter().copied().chain(payments).collect::<Vec<_>>())
+    }
+
+    /// An outgoing HTLC that has expired, or expires too late.
+    pub fn expiry(hash: &Digest, expiry: u32) -> Self {
+        Self::of(b"expiry", &serialize(&(hash.0, expiry)))
+    }
+
+    /// The HTLCs without an output in the commitments that spend a funding output.
+    pub fn dust(funding: &OutPoint) -> Self {
+        Self::of(b"dust", &serialize(funding))
+    }
+
+    /// The fee of the commitments that spend a funding output.
+    pub fn commitment_fee(funding: &OutPoint) -> Self {
+        Self::of(b"commitment-fee", &serialize(funding))
+    }
+
+    /// The purpose that a refusal has printed.
+    pub fn from_id(id: [u8; 32]) -> Self {
+        Self(Bytes(id))
     }
 
     /// The amount that a new channel gives to the peer.
@@ -78,6 +114,12 @@ impl Purpose {
     /// The record that has this order. There are many, so that each stays small.
     pub fn bucket(&self) -> u16 {
         u16::from_be_bytes([self.0.0[0], self.0.0[1]]) >> 4
+    }
+}
+
+impl fmt::Display for Purpose {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&hex::encode(self.0.0))
     }
 }
 

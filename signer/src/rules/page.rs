@@ -12,7 +12,7 @@ fn the_page_of_all_rules_is_current() {
 # The signer's rules
 
 If the signer refuses a request, the error names the rule. So do the signer's log, its journal and the metric
-`holdfast_signer_refusals_total{{rule}}`. Was [a payment refused](../how-to/limits.md#a-payment-was-refused)? [What the
+`holdfast_signer_refusals_total{{rule}}`. Was [a request refused](../how-to/refusals.md)? [What the
 signer checks](../explanation/signer.md) explains how the rules work together.
 
 **Limits** are keys of `[rules]` in the [signer's configuration](configuration.md), with their defaults. The **daily
@@ -48,6 +48,7 @@ fn limit(rule: Rule) -> String {
         ]
         .join(", "),
         Rule::FundingScript => format!("`splices`: {}", limits.splices),
+        Rule::FundingMax => format!("`daily_funding_sat`: {}", limits.daily_funding_sat),
         Rule::Balance | Rule::PaymentPreimage | Rule::PaymentCovered => "daily allowance".into(),
         Rule::PaymentExpiry => format!("{EXPIRY_DELTA} blocks between the two; daily allowance"),
         Rule::HtlcExpiry => format!("{MOST_BLOCKS} blocks"),
@@ -55,8 +56,9 @@ fn limit(rule: Rule) -> String {
         Rule::CommitmentFeerate => feerate,
         Rule::OnchainOutputs => "`destinations`: none; daily allowance".into(),
         Rule::OnchainFee => format!(
-            "`onchain_max_fee_sat`: {}, {feerate}, `onchain_daily_fee_sat`: {}; daily allowance",
-            limits.onchain_max_fee_sat, limits.onchain_daily_fee_sat
+            "`onchain_max_fee_sat`: {}, {feerate}, `onchain_daily_fee_sat`: {}, `onchain_daily_deadline_fee_sat`: {}; \
+             daily allowance",
+            limits.onchain_max_fee_sat, limits.onchain_daily_fee_sat, limits.onchain_daily_deadline_fee_sat
         ),
         Rule::CloseDestination => "`destinations`: none".into(),
         Rule::Invoice => format!("`invoice_max_expiry_secs`: {}", limits.invoice_max_expiry_secs),

@@ -25,19 +25,44 @@ pub enum Coin {
     Unproven,
 }
 
-/// Whether the daily limit of fees may stop a transaction.
+/// What a transaction pays to miners.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fee {
+    pub amount: Amount,
+    /// The limit for this one transaction.
+    highest: Amount,
+}
+
+impl Fee {
+    /// A fee whose rate has no limit.
+    pub fn new(limits: &RulesConfig, amount: Amount) -> Self {
+        Self { amount, highest: Amount::from_sat(limits.onchain_max_fee_sat) }
+    }
+
+    pub fn check(&self) -> Result<(), Refusal> {
+        let (fee, highest) = (self.amount.to_sat(), self.highest.to_sat());
+        match fee > highest {
+            true => Rule::OnchainFee.refuse(format!(
+                "the fee is {fee} sat, rules.onchain_max_fee_sat and onchain_max_feerate_sat_per_vb allow {highest}"
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Which daily limit of fees applies to a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
     CanWait = 0,
-    /// It closes a channel that may have HTLCs, or claims them. They are lost if it confirms too late.
+    /// Waiting costs money: HTLCs run out, a breach goes unpunished, or a cooperative close ends by force.
     Deadline = 1,
 }
 
 /// The weight of a P2WPKH witness: the number of elements, and two elements with their lengths.
 const WITNESS: Weight = Weight::from_wu(109);
 
-/// Limits the fee in total, and its rate unless the transaction also pays for a commitment. Returns the fee.
-pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Amount, Refusal> {
+/// Checks the inputs, and returns the fee. Its rate is limited, unless the transaction also pays for a commitment.
+pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Fee, Refusal> {
     let mut spent = Amount::ZERO;
     for (index, coin) in spend.inputs.iter().enumerate() {
         let value = match coin {
@@ -59,26 +84,14 @@ pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Amount, Refusa
     let Some(fee) = spent.checked_sub(spend.outputs) else {
         return Rule::OnchainInputs.refuse("the outputs exceed the inputs");
     };
-    check_fee(limits, fee)?;
+    let mut fee = Fee::new(limits, fee);
     if !spend.inputs.iter().any(|coin| matches!(coin, Coin::OfCommitment(_))) {
         let weight = spend.weight + WITNESS * spend.inputs.len() as u64;
         // A virtual byte is four weight units.
         let most = weight.to_wu().saturating_mul(limits.onchain_max_feerate_sat_per_vb) / 4;
-        if fee.to_sat() > most {
-            let limit = limits.onchain_max_feerate_sat_per_vb;
-            return Rule::OnchainFee
-                .refuse(format!("the fee is {fee}, rules.onchain_max_feerate_sat_per_vb = {limit} allows {most} sat"));
-        }
+        fee.highest = fee.highest.min(Amount::from_sat(most));
     }
     Ok(fee)
-}
-
-pub fn check_fee(limits: &RulesConfig, fee: Amount) -> Result<(), Refusal> {
-    let most = Amount::from_sat(limits.onchain_max_fee_sat);
-    match fee > most {
-        true => Rule::OnchainFee.refuse(format!("the fee is {fee}, rules.onchain_max_fee_sat allows {most}")),
-        false => Ok(()),
-    }
 }
 
 #[cfg(test)]
@@ -102,7 +115,7 @@ mod tests {
     }
 
     fn refused(spend: &Spend) -> Option<Rule> {
-        check_spend(&RulesConfig::default(), spend).err().map(|refusal| refusal.rule)
+        check_spend(&RulesConfig::default(), spend).and_then(|fee| fee.check()).err().map(|refusal| refusal.rule)
     }
 
     #[test]

@@ -1,19 +1,20 @@
-//! `onchain-fee`: limits what the wallet and sweeps pay to miners in a day. Without that, a thief could move the coins
-//! from one address of ours to the next until nothing is left.
+//! `onchain-fee`: limits what transactions pay to miners in a day. Without that, a thief could move the coins from one
+//! address of ours to the next until nothing is left.
 
 use bitcoin::{Amount, OutPoint, Transaction};
 
-use super::settle::{REPLACEABLE_MS, now_ms, take_allowance, valid_order};
+use super::settle::{REPLACEABLE_MS, note, noted_msat, now_ms, take_allowance};
 use crate::{
     guard::Draft,
     rules::{
         Refusal, Rule, RulesConfig,
-        orders::{Kind, Order, Purpose},
-        wallet::{Urgency, check_fee},
+        orders::Purpose,
+        pass::Pass,
+        wallet::{Fee, Urgency},
     },
 };
 
-/// How long the signer remembers what the inputs of a sweep were said to be worth.
+/// How long the signer remembers what the inputs of a sweep or a claim were said to be worth.
 const SWEPT_MS: u64 = 365 * 24 * 3600 * 1000;
 
 /// Adds the fee of a transaction to today's. The daily allowance pays for what exceeds their limit.
@@ -21,73 +22,87 @@ pub(super) fn charge(
     draft: &mut Draft<'_>,
     limits: &RulesConfig,
     transaction: &Transaction,
-    fee: Amount,
+    fee: Fee,
+    urgency: Urgency,
+) -> Result<(), Refusal> {
+    // A replacement keeps the first input, which is the anchor if there is one.
+    charge_to(draft, limits, transaction, 1, fee, urgency)
+}
+
+/// Notes the fee in equal parts for the first `payers` inputs.
+fn charge_to(
+    draft: &mut Draft<'_>,
+    limits: &RulesConfig,
+    transaction: &Transaction,
+    payers: usize,
+    fee: Fee,
     urgency: Urgency,
 ) -> Result<(), Refusal> {
     if draft.check_sound().is_err() {
         // Nothing can be recorded, and money must still come home.
-        return Ok(());
+        return fee.check();
     }
-    // Only one transaction can spend a coin, so a replacement costs only what it adds.
+    // Only one transaction can spend a coin, so a replacement costs only what it adds. A pass counts as charged.
     let now_ms = now_ms();
     let coins: Vec<_> = transaction.input.iter().map(|input| Purpose::fee(&input.previous_output, urgency)).collect();
     let charged_msat = coins.iter().map(|coin| noted_msat(draft, coin, now_ms)).fold(0, u64::saturating_add);
-    let more_msat = msat(fee).saturating_sub(charged_msat);
+    let more_msat = msat(fee.amount).saturating_sub(charged_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
+    let pass = Pass { purpose: *first, msat: noted_msat(draft, first, now_ms).saturating_add(more_msat) };
+    fee.check().or_else(|Refusal { rule, why }| pass.refuse(rule, why))?;
 
-    if urgency == Urgency::CanWait {
-        let limit = limits.onchain_daily_fee_sat;
-        let left_msat = limit.saturating_mul(1000).saturating_sub(draft.spending().on(now_ms).fees_msat);
-        take_allowance(draft, Rule::OnchainFee, "the fee", more_msat.saturating_sub(left_msat), now_ms).or_else(|_| {
-            Rule::OnchainFee.refuse(format!(
-                "today's fees would exceed {limit} sat (rules.onchain_daily_fee_sat): wait until midnight UTC, or add {} sat \
-                 to the daily allowance with `holdfast signer limits set`",
-                (more_msat - left_msat) / 1000
-            ))
-        })?;
-    }
     let mut today = draft.spending().on(now_ms);
-    today.fees_msat = today.fees_msat.saturating_add(more_msat);
+    let (key, limit_sat, fees_msat) = match urgency {
+        Urgency::CanWait => ("onchain_daily_fee_sat", limits.onchain_daily_fee_sat, &mut today.fees_msat),
+        Urgency::Deadline => {
+            ("onchain_daily_deadline_fee_sat", limits.onchain_daily_deadline_fee_sat, &mut today.deadline_fees_msat)
+        }
+    };
+    let left_msat = limit_sat.saturating_mul(1000).saturating_sub(*fees_msat);
+    *fees_msat = fees_msat.saturating_add(more_msat);
     draft.set_spending(today);
-    let total_msat = noted_msat(draft, first, now_ms).saturating_add(more_msat);
-    note(draft, *first, total_msat, REPLACEABLE_MS, now_ms);
+    take_allowance(draft, more_msat.saturating_sub(left_msat), now_ms).or_else(|_| {
+        let why = format!("today's fees would exceed {limit_sat} sat (rules.{key}) and the daily allowance");
+        pass.refuse(Rule::OnchainFee, why)
+    })?;
+    let mut rest_msat = more_msat;
+    for (coin, left) in coins.iter().zip((1..=payers as u64).rev()) {
+        let part_msat = rest_msat / left;
+        rest_msat -= part_msat;
+        note(draft, *coin, noted_msat(draft, coin, now_ms).saturating_add(part_msat), REPLACEABLE_MS, now_ms);
+    }
     Ok(())
 }
 
-/// Charges the fee of a sweep. `values` is what the request says of the coins that it wants signed.
+/// Charges the fee of a sweep or a claim. `values` is what the request says of the coins that it wants signed.
 ///
 /// A signature commits to the value of its own input only. So a thief could ask once for each input, and hide or
 /// understate the others. That is why each input counts with the most that any request has said of it.
-pub(super) fn charge_sweep(
+pub(super) fn charge_claim(
     draft: &mut Draft<'_>,
     limits: &RulesConfig,
     transaction: &Transaction,
     values: &[(OutPoint, Amount)],
+    urgency: Urgency,
 ) -> Result<(), Refusal> {
-    if draft.check_sound().is_err() {
-        return Ok(());
-    }
+    let spent_msat = match draft.check_sound() {
+        Ok(()) => remember_values(draft, transaction, values),
+        Err(_) => values.iter().map(|(_, value)| msat(*value)).fold(0, u64::saturating_add),
+    };
+    let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
+    // The peer may claim any of the inputs first. Then the replacement has only the others.
+    let fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
+    charge_to(draft, limits, transaction, transaction.input.len(), fee, urgency)
+}
+
+/// Returns what all requests together have said of the transaction's inputs, in millisatoshi.
+pub(super) fn remember_values(draft: &mut Draft<'_>, transaction: &Transaction, values: &[(OutPoint, Amount)]) -> u64 {
     let (txid, now_ms) = (transaction.compute_txid(), now_ms());
     for (coin, value) in values {
-        let swept = Purpose::swept(coin, &txid);
-        if msat(*value) > noted_msat(draft, &swept, now_ms) {
-            note(draft, swept, msat(*value), SWEPT_MS, now_ms);
-        }
+        note(draft, Purpose::swept(coin, &txid), msat(*value), SWEPT_MS, now_ms);
     }
     let inputs = transaction.input.iter().map(|input| Purpose::swept(&input.previous_output, &txid));
-    let spent_msat = inputs.map(|swept| noted_msat(draft, &swept, now_ms)).fold(0, u64::saturating_add);
-    let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
-    let fee = Amount::from_sat(fee_msat / 1000);
-    check_fee(limits, fee)?;
-    charge(draft, limits, transaction, fee, Urgency::CanWait)
-}
-
-fn noted_msat(draft: &Draft<'_>, purpose: &Purpose, now_ms: u64) -> u64 {
-    valid_order(draft, purpose, now_ms).map_or(0, |noted| noted.left_msat)
-}
-
-fn note(draft: &mut Draft<'_>, purpose: Purpose, left_msat: u64, for_ms: u64, now_ms: u64) {
-    draft.set_order(purpose, Some(Order { left_msat, until_ms: now_ms + for_ms, kind: Kind::Ordered }), now_ms);
+    inputs.map(|swept| noted_msat(draft, &swept, now_ms)).fold(0, u64::saturating_add)
 }
 
 fn msat(amount: Amount) -> u64 {

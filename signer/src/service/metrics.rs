@@ -92,7 +92,7 @@ impl Metrics {
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
         registry.register("spent_today_sat", "How much of the daily allowance is used", spent_today.clone());
         registry.register("daily_fees_sat", "What the wallet and sweeps may pay in fees each day", daily_fees.clone());
-        registry.register("fees_today_sat", "Fees of the wallet and of sweeps today", fees_today.clone());
+        registry.register("fees_today_sat", "Fees on the chain today", fees_today.clone());
         registry.register("chain_height", "Newest block that a leader has shown", chain_height.clone());
         let left = "Blocks until money can be lost unless somebody acts";
         registry.register("deadline_blocks", left, deadlines.clone());

@@ -1,15 +1,15 @@
 //! `onchain-outputs`: money on the chain stays with the node, goes into its channels, or goes where an operator
-//! ordered. The daily allowance pays for the rest.
+//! ordered. The daily allowance pays for the rest. `funding-max`: limits what goes into channels in a day.
 
 use std::collections::BTreeMap;
 
-use bitcoin::{Address, Amount, Psbt, Script, ScriptBuf, Transaction, TxIn, TxOut, Txid, hashes::Hash};
+use bitcoin::{Address, Amount, OutPoint, Psbt, Script, ScriptBuf, Transaction, TxIn, TxOut, Txid, hashes::Hash};
 use holdfast_proto::{error::Error, lightning::CommitmentNumber};
 
 use super::{
     channels::recorded_parameters,
     fees,
-    settle::{REPLACEABLE_MS, now_ms, take_allowance, valid_order},
+    settle::{REPLACEABLE_MS, note, noted_msat, now_ms, take_allowance, use_pass, valid_order},
     signer::SignerCore,
 };
 use crate::{
@@ -20,7 +20,8 @@ use crate::{
         channel::{Bytes, FundingOutpoint},
         ledger::Side,
         orders::{Kind, Order, Purpose},
-        wallet::{Coin, Spend, Urgency, check_fee, check_spend},
+        pass::Pass,
+        wallet::{Coin, Spend, Urgency, check_spend},
     },
 };
 
@@ -28,10 +29,8 @@ use crate::{
 const MOST_PAYEES: usize = 20;
 
 impl SignerCore {
-    /// Checks a transaction that only brings money home. `spent` is the value of the inputs to be signed.
-    pub(super) fn check_claim(&self, spent: Amount, transaction: &Transaction) -> Result<(), Refusal> {
-        let paid: Amount = transaction.output.iter().map(|output| output.value).sum();
-        check_fee(&self.rules, spent.checked_sub(paid).unwrap_or(Amount::ZERO))?;
+    /// Checks that a transaction only brings money home.
+    pub(super) fn check_claim(&self, transaction: &Transaction) -> Result<(), Refusal> {
         match transaction.output.iter().find(|output| !self.is_home(output)) {
             Some(TxOut { value, script_pubkey }) => Rule::OnchainOutputs.refuse(format!(
                 "it pays {value} to {}, which is neither the node's own nor in rules.destinations",
@@ -130,7 +129,9 @@ impl<'a> WalletSpend<'a> {
         }
         let mut payments: BTreeMap<&Script, u64> = BTreeMap::new();
         for index in leaving {
-            if !self.funds_channel(draft, index)? {
+            if self.funds_channel(draft, index)? {
+                self.count_funding(draft, index)?;
+            } else {
                 let TxOut { value, script_pubkey } = &self.transaction.output[index];
                 let msat = payments.entry(script_pubkey).or_default();
                 *msat = msat.saturating_add(value.to_sat().saturating_mul(1000));
@@ -203,6 +204,27 @@ impl<'a> WalletSpend<'a> {
         Ok(false)
     }
 
+    /// Adds a funding output to today's. Money in a channel can be locked for weeks, and pays the channel's fees.
+    fn count_funding(&self, draft: &mut Draft<'_>, index: usize) -> Result<(), Refusal> {
+        let (now_ms, sat) = (now_ms(), self.transaction.output[index].value.to_sat());
+        let funded = Purpose::funded(&OutPoint::new(self.transaction.compute_txid(), index as u32));
+        if valid_order(draft, &funded, now_ms).is_some() {
+            return Ok(());
+        }
+        let pass = Pass { purpose: Purpose::funding(sat), msat: sat.saturating_mul(1000) };
+        if !use_pass(draft, &pass) {
+            let (mut today, limit) = (draft.spending().on(now_ms), self.signer.rules.daily_funding_sat);
+            today.funded_msat = today.funded_msat.saturating_add(pass.msat);
+            if today.funded_msat / 1000 > limit {
+                let why = format!("today's new channels would exceed {limit} sat (rules.daily_funding_sat)");
+                return pass.refuse(Rule::FundingMax, why);
+            }
+            draft.set_spending(today);
+        }
+        note(draft, funded, 0, REPLACEABLE_MS, now_ms);
+        Ok(())
+    }
+
     /// Lets an operator's order pay, and the daily allowance what is missing.
     fn pay(&self, draft: &mut Draft<'_>, script: &Script, msat: u64, now_ms: u64) -> Result<(), Refusal> {
         // Only one transaction can spend a coin. So the same payment costs nothing more with a higher fee, or when it
@@ -221,12 +243,12 @@ impl<'a> WalletSpend<'a> {
             let left_msat = order.left_msat - ordered_msat;
             draft.set_order(payout, Some(Order { left_msat, ..order }), now_ms);
         }
-        let what = format!("the payment to {}", self.signer.payee(script));
-        take_allowance(draft, Rule::OnchainOutputs, &what, more_msat - ordered_msat, now_ms)?;
-
-        let left_msat = valid_order(draft, first, now_ms).map_or(0, |paid| paid.left_msat).saturating_add(more_msat);
-        let paid = Order { left_msat, until_ms: now_ms + REPLACEABLE_MS, kind: Kind::Ordered };
-        draft.set_order(*first, Some(paid), now_ms);
+        take_allowance(draft, more_msat - ordered_msat, now_ms).or_else(|shortfall| {
+            let why = format!("the payment to {} {shortfall}", self.signer.payee(script));
+            Pass { purpose: payout, msat: more_msat }.refuse(Rule::OnchainOutputs, why)
+        })?;
+        let total_msat = noted_msat(draft, first, now_ms).saturating_add(more_msat);
+        note(draft, *first, total_msat, REPLACEABLE_MS, now_ms);
         Ok(())
     }
 }

@@ -22,6 +22,7 @@ use crate::{
     guard::{Detail, Draft, Entry, Subject},
     memory::on_clean_stack,
     rules::{
+        Refusal,
         channel::{ChannelState, Step, Verdict, decide},
         node::NodeState,
     },
@@ -33,6 +34,8 @@ pub(super) struct Call<'a> {
     pub(super) caller: &'a Identity,
     /// For the journal. Filled in while the request is parsed.
     pub(super) subject: Subject,
+    /// What to record although the rules refuse the request.
+    pub(super) if_refused: Option<SeveralRules<'a>>,
 }
 
 /// A parsed request. Nothing is decided yet.
@@ -66,6 +69,14 @@ impl<'a> Decision<'a> {
 
     pub(super) fn node(change: impl Fn(&NodeState) -> Result<NodeState, Error> + 'a) -> Self {
         Self::Node(Box::new(change))
+    }
+
+    /// Adds a rule that decides after this one has permitted the request.
+    pub(super) fn and(self, rule: impl Fn(&mut Draft<'_>) -> Result<(), Refusal> + 'a) -> Self {
+        Self::Several(Box::new(move |draft| {
+            self.apply(draft, false)?;
+            Ok(rule(draft)?)
+        }))
     }
 
     /// Adds the answer, which is only called once the decision is durable. Signing belongs in there.
@@ -121,7 +132,7 @@ impl SignerCore {
     ) -> Result<T, Error> {
         self.authorise(caller, method)?;
         let started = Instant::now();
-        let mut call = Call { signer: self, caller, subject: Subject::default() };
+        let mut call = Call::new(self, caller);
         // Secret keys are only derived in here.
         let result = on_clean_stack(|| call.run(method, term, parse));
         self.report(method, caller, call.subject, started.elapsed(), result.as_ref().err());
@@ -130,6 +141,10 @@ impl SignerCore {
 }
 
 impl<'a> Call<'a> {
+    pub(super) fn new(signer: &'a SignerCore, caller: &'a Identity) -> Self {
+        Self { signer, caller, subject: Subject::default(), if_refused: None }
+    }
+
     fn run<T>(
         &mut self,
         method: &Method,
@@ -144,14 +159,19 @@ impl<'a> Call<'a> {
         let Parsed { decision, answer } = parse(self)?;
         if !matches!((&decision, method.log), (Decision::None, Log::Quiet)) {
             let entry = (method.log == Log::Logged).then(|| self.entry(method.name));
-            guard.decide(|draft| {
+            let decided = guard.decide(|draft| {
                 let started = Instant::now();
                 let verdict = check(draft, caller, method, term).and_then(|()| decision.apply(draft, false));
                 self.signer.metrics.decided(started.elapsed());
                 verdict?;
                 entry.iter().for_each(|entry| draft.enter(entry.clone()));
                 Ok(())
-            })?;
+            });
+            if let (Err(Error::Refused { .. }), Some(record)) = (&decided, &self.if_refused) {
+                // If this fails, the caller still needs to hear of the refusal.
+                let _ = guard.decide(|draft| check(draft, caller, method, term).and_then(|()| record(draft)));
+            }
+            decided?;
         }
         answer()
     }

@@ -14,7 +14,8 @@ use crate::{
             Ledger,
             cost::{Cost, Payments, compare, exposed},
         },
-        orders::{Order, Purpose},
+        orders::{Kind, Order, Purpose},
+        pass::Pass,
     },
 };
 
@@ -44,8 +45,10 @@ pub(super) fn settle(
         return Ok(());
     }
     let premature = || Error::unavailable("the rest of what the leader knows");
-    let expiries = draft.chain().check_expiries(next.ledger.new_outgoing(&before.ledger));
-    expiries.map_err(|refusal| if more_to_come { premature() } else { refusal.into() })?;
+    for htlc in next.ledger.new_outgoing(&before.ledger) {
+        let checked = draft.chain().check_expiry(&|pass| has_pass(draft, pass), &htlc);
+        checked.map_err(|refusal| if more_to_come { premature() } else { refusal.into() })?;
+    }
     next.ledger.begin_day(day(now_ms));
     let is_new = before.holder.newest.or(before.counterparty.newest).is_none();
     let payments = OtherChannels { draft, keys_id, now_ms };
@@ -56,7 +59,10 @@ pub(super) fn settle(
     if more_to_come && cost.total_msat() > 0 {
         return Err(premature());
     }
-    pay(draft, &cost, now_ms)?;
+    if cost.total_msat() > 0 && use_pass(draft, &pass_for(keys_id, &cost)) {
+        next.ledger.waive(&mut cost);
+    }
+    pay(draft, keys_id, &cost, now_ms)?;
     spend(draft, Purpose::push(), pushed_msat, now_ms);
     close_elsewhere(draft, keys_id, &cost);
     Ok(())
@@ -85,13 +91,13 @@ fn cover_push(cost: &mut Cost, ordered_msat: u64) -> u64 {
 }
 
 /// Takes a cost from the daily allowance, and notes which orders were carried out.
-fn pay(draft: &mut Draft<'_>, cost: &Cost, now_ms: u64) -> Result<(), Refusal> {
+fn pay(draft: &mut Draft<'_>, keys_id: &[u8; 32], cost: &Cost, now_ms: u64) -> Result<(), Refusal> {
     if cost.total_msat() > 0 || cost.returned_msat > 0 {
         let mut today = draft.spending().on(now_ms);
         let spent_msat = today.spent_msat.saturating_add(cost.total_msat()).saturating_sub(cost.returned_msat);
         let left_msat = allowance_msat(draft).saturating_sub(today.spent_msat);
         if cost.total_msat() > 0 && cost.total_msat() > left_msat.saturating_add(cost.returned_msat) {
-            return refuse(cost, left_msat);
+            return refuse(keys_id, cost, left_msat);
         }
         if spent_msat != today.spent_msat {
             today.spent_msat = spent_msat;
@@ -112,15 +118,17 @@ fn spend(draft: &mut Draft<'_>, purpose: Purpose, msat: u64, now_ms: u64) {
     }
 }
 
-fn refuse(cost: &Cost, left_msat: u64) -> Result<(), Refusal> {
+fn pass_for(keys_id: &[u8; 32], cost: &Cost) -> Pass {
+    Pass { purpose: Purpose::loss(keys_id, cost.parts.iter().map(|(_, payment, _)| *payment)), msat: cost.total_msat() }
+}
+
+fn refuse(keys_id: &[u8; 32], cost: &Cost, left_msat: u64) -> Result<(), Refusal> {
     let largest = cost.parts.iter().max_by_key(|(.., msat)| *msat).copied();
     let (rule, payment, _) = largest.unwrap_or((Rule::Balance, None, 0));
     let subject = payment.map_or_else(|| "our balance".to_owned(), |hash| format!("payment {hash:?}"));
     let (lost, left) = (cost.total_msat().div_ceil(1000), left_msat / 1000);
-    rule.refuse(format!(
-        "{subject}: {lost} sat could be lost, and the daily allowance has {left} sat left: to accept that, raise it with \
-         `holdfast signer limits set`"
-    ))
+    let why = format!("{subject}: {lost} sat could be lost, and the daily allowance has {left} sat left");
+    pass_for(keys_id, cost).refuse(rule, why)
 }
 
 /// What may leave today without an order.
@@ -131,38 +139,28 @@ pub(super) fn allowance_msat(draft: &Draft<'_>) -> u64 {
     limits.daily_allowance_msat(|| held.fold(0, u64::saturating_add))
 }
 
-/// Refuses if the daily allowance has less left.
-pub(super) fn check_allowance(
-    draft: &Draft<'_>,
-    rule: Rule,
-    what: &str,
-    msat: u64,
-    now_ms: u64,
-) -> Result<(), Refusal> {
+/// The daily allowance is too small.
+#[derive(Debug, thiserror::Error)]
+#[error("needs {needed_sat} sat that nobody has ordered, and the daily allowance has {left_sat} sat left")]
+pub(super) struct Shortfall {
+    needed_sat: u64,
+    left_sat: u64,
+}
+
+pub(super) fn check_allowance(draft: &Draft<'_>, msat: u64, now_ms: u64) -> Result<(), Shortfall> {
     let left_msat = allowance_msat(draft).saturating_sub(draft.spending().on(now_ms).spent_msat);
-    if msat <= left_msat {
-        return Ok(());
+    match msat <= left_msat {
+        true => Ok(()),
+        false => Err(Shortfall { needed_sat: msat.div_ceil(1000), left_sat: left_msat / 1000 }),
     }
-    let (needed, left) = (msat.div_ceil(1000), left_msat / 1000);
-    rule.refuse(format!(
-        "{what} needs {needed} sat that nobody has ordered, and the daily allowance has {left} sat left: sign an \
-         order for this recipient and the whole amount with routing fees, or raise the allowance with \
-         `holdfast signer limits set`"
-    ))
 }
 
 /// Takes what nobody has ordered from the daily allowance.
-pub(super) fn take_allowance(
-    draft: &mut Draft<'_>,
-    rule: Rule,
-    what: &str,
-    msat: u64,
-    now_ms: u64,
-) -> Result<(), Refusal> {
+pub(super) fn take_allowance(draft: &mut Draft<'_>, msat: u64, now_ms: u64) -> Result<(), Shortfall> {
     if msat == 0 {
         return Ok(());
     }
-    check_allowance(draft, rule, what, msat, now_ms)?;
+    check_allowance(draft, msat, now_ms)?;
     let mut today = draft.spending().on(now_ms);
     today.spent_msat += msat;
     draft.set_spending(today);
@@ -182,7 +180,7 @@ impl Allowance {
         Self {
             daily_sat: allowance_msat(draft) / 1000,
             spent_sat: today.spent_msat.div_ceil(1000),
-            fees_sat: today.fees_msat / 1000,
+            fees_sat: today.fees_msat.saturating_add(today.deadline_fees_msat) / 1000,
         }
     }
 }
@@ -190,6 +188,31 @@ impl Allowance {
 /// An order that has not expired.
 pub(super) fn valid_order(draft: &Draft<'_>, purpose: &Purpose, now_ms: u64) -> Option<Order> {
     draft.order(purpose).copied().filter(|order| order.until_ms > now_ms)
+}
+
+/// The amount of an order or a note that has not expired.
+pub(super) fn noted_msat(draft: &Draft<'_>, purpose: &Purpose, now_ms: u64) -> u64 {
+    valid_order(draft, purpose, now_ms).map_or(0, |noted| noted.left_msat)
+}
+
+/// Raises the amount of an order or a note to `msat`, and keeps it for at least `for_ms`.
+pub(super) fn note(draft: &mut Draft<'_>, purpose: Purpose, msat: u64, for_ms: u64, now_ms: u64) {
+    let until_ms = valid_order(draft, &purpose, now_ms).map_or(0, |known| known.until_ms).max(now_ms + for_ms);
+    let left_msat = noted_msat(draft, &purpose, now_ms).max(msat);
+    draft.set_order(purpose, Some(Order { left_msat, until_ms, kind: Kind::Ordered }), now_ms);
+}
+
+pub(super) fn has_pass(draft: &Draft<'_>, pass: &Pass) -> bool {
+    valid_order(draft, &pass.purpose, now_ms()).is_some_and(|given| given.left_msat >= pass.msat)
+}
+
+/// Uses up a pass, if an operator has given it.
+pub(super) fn use_pass(draft: &mut Draft<'_>, pass: &Pass) -> bool {
+    let given = has_pass(draft, pass);
+    if given {
+        draft.set_order(pass.purpose, None, now_ms());
+    }
+    given
 }
 
 /// What could still be lost for a payment, over all channels.
@@ -213,7 +236,7 @@ impl Payments for OtherChannels<'_, '_> {
     }
 
     fn ordered_msat(&self, hash: &Digest) -> u64 {
-        valid_order(self.draft, &Purpose::payment(hash), self.now_ms).map_or(0, |order| order.left_msat)
+        noted_msat(self.draft, &Purpose::payment(hash), self.now_ms)
     }
 
     fn is_income(&self, hash: &Digest) -> bool {

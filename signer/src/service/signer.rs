@@ -17,7 +17,7 @@ use super::{
     method::{Kind, Method},
     metrics::{Metrics, Now},
     readiness::Readiness,
-    settle::Allowance,
+    settle::{Allowance, has_pass},
 };
 use crate::{
     custody::Custody,
@@ -29,6 +29,7 @@ use crate::{
         Rule, RulesConfig,
         channel::Bytes,
         identity::{authorise, authorise_operator},
+        pass::Pass,
     },
 };
 
@@ -238,6 +239,13 @@ impl SignerCore {
 
     fn outage<T>(&self, call: &'static str, then: impl FnOnce(&Outage) -> T) -> T {
         then(self.outages.lock().unwrap_or_else(PoisonError::into_inner).entry(call).or_default())
+    }
+
+    /// For limits that apply while a request is parsed. Never call it within a decision.
+    pub(super) fn has_pass(&self, pass: &Pass) -> bool {
+        let is_known = || self.guard.look(|draft| has_pass(draft, pass));
+        // The operator may have called another signer.
+        is_known() || self.guard.catch_up().is_ok() && is_known()
     }
 
     pub(super) fn leader(&self) -> MutexGuard<'_, Heard> {

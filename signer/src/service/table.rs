@@ -117,6 +117,7 @@ calls! {
     Operate  Logged  set_pause(SetPauseRequest) -> SetPauseResponse;
     Operate  Logged  set_revoked(SetRevokedRequest) -> SetRevokedResponse;
     Operate  Logged  set_limits(SetLimitsRequest) -> SetLimitsResponse;
+    Operate  Logged  allow(AllowRequest) -> AllowResponse;
 }
 
 #[cfg(test)]
@@ -131,7 +132,7 @@ mod tests {
         for method in METHODS {
             let expected: &[Role] = match method.name {
                 "get-node-info" | "get-status" | "get-channel-state" => &[Role::Replica, Role::Operator],
-                "set-pause" | "set-revoked" | "set-limits" => &[Role::Operator],
+                "set-pause" | "set-revoked" | "set-limits" | "allow" => &[Role::Operator],
                 _ => &[Role::Replica],
             };
             assert_eq!(method.open_to(), expected, "{}", method.name);

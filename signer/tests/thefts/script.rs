@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use bitcoin::{
     Amount, CompressedPublicKey, Network, OutPoint, ScriptBuf, Transaction, TxIn, TxOut, Txid,
+    consensus::serialize,
     hashes::{Hash, sha256},
     secp256k1::{All, Secp256k1},
 };
@@ -15,6 +16,7 @@ use holdfast_proto::{
     lightning::{ChannelRef, CommitmentFields, CommitmentNumber, parameters_to_wire},
     pki,
     signer::v1::{self, signer_client::SignerClient},
+    signers::{pass_amount, pass_id},
     tls::{self, Credentials},
 };
 use holdfast_signer::{
@@ -236,6 +238,13 @@ impl Thief {
         self.operate(async |mut signer| signer.set_limits(limits).await).unwrap();
     }
 
+    /// Asserts that this rule has refused a request. Then an operator gives the pass that the refusal names.
+    #[track_caller]
+    pub fn pass(&self, rule: &str, refused: Result<(), Error>) {
+        let request = pass_in(rule, refused);
+        self.operate(async |mut signer| signer.allow(request).await).unwrap();
+    }
+
     /// Shows the signer a new block.
     pub fn mine(&mut self, transactions: &[Transaction]) {
         let blocks = vec![self.miner.mine(transactions)];
@@ -416,16 +425,52 @@ impl Thief {
 
     /// Our signer signs a cooperative close, in which we get this much at `script`.
     pub fn close(&self, of: usize, ours_sat: u64, script: Vec<u8>) -> Result<(), Error> {
+        self.close_with_fee(of, ours_sat, script, 1000)
+    }
+
+    pub fn close_with_fee(&self, of: usize, ours_sat: u64, script: Vec<u8>, fee_sat: u64) -> Result<(), Error> {
         let channel = &self.channels[of];
         let request = v1::SignClosingRequest {
             term: 1,
             channel: Some(channel.reference()),
             to_holder_sat: ours_sat,
-            to_counterparty_sat: channel.ours.channel_value_satoshis - ours_sat - 1000,
+            to_counterparty_sat: channel.ours.channel_value_satoshis - ours_sat - fee_sat,
             to_holder_script: script,
             to_counterparty_script: ScriptBuf::new_op_return([2; 4]).into_bytes(),
         };
         self.ask(async |mut signer| signer.sign_closing(request).await).map(drop)
+    }
+
+    /// Our signer signs an input of a penalty.
+    pub fn punish(&self, of: usize, penalty: &Transaction, input_index: u32, amount_sat: u64) -> Result<(), Error> {
+        let channel = &self.channels[of];
+        let request = v1::SignJusticeRequest {
+            term: 1,
+            channel: Some(channel.reference()),
+            per_commitment_secret: channel.peer.per_commitment_secret(nth(0)).to_vec(),
+            amount_sat,
+            htlc: None,
+            transaction: serialize(penalty),
+            input_index,
+        };
+        self.ask(async |mut signer| signer.sign_justice(request).await).map(drop)
+    }
+
+    /// Our signer signs an input that claims an HTLC of the peer's newest commitment. Both have the same index.
+    pub fn claim(&self, of: usize, claim: &Transaction, input_index: u32) -> Result<(), Error> {
+        let (channel, side) = (&self.channels[of], Side::Counterparty as usize);
+        let commitment = channel.commitment(Side::Counterparty, channel.newest[side], &channel.terms[side]);
+        let htlc = commitment.htlcs[input_index as usize].clone();
+        let request = v1::SignCounterpartyHtlcRequest {
+            term: 1,
+            channel: Some(channel.reference()),
+            per_commitment_point: commitment.per_commitment_point,
+            amount_sat: htlc.amount_msat / 1000,
+            htlc: Some(htlc),
+            transaction: serialize(claim),
+            input_index,
+        };
+        self.ask(async |mut signer| signer.sign_counterparty_htlc(request).await).map(drop)
     }
 
     /// The peer's newest commitment, as it would broadcast it.
@@ -606,4 +651,14 @@ pub fn stopped_by<T>(rule: &str, result: Result<T, Error>) {
         Err(error) => panic!("not refused by {rule}: {error}"),
         Ok(_) => panic!("not refused by {rule}: the signer has agreed"),
     }
+}
+
+/// The pass that a refusal by this rule names.
+#[track_caller]
+pub fn pass_in(rule: &str, refused: Result<(), Error>) -> v1::AllowRequest {
+    stopped_by(rule, refused.clone());
+    let why = refused.unwrap_err().to_string();
+    let command: Vec<_> = why.split('`').nth(1).expect(&why).split(' ').collect();
+    let ["holdfast", "signer", "allow", amount, id] = command[..] else { panic!("{why}") };
+    v1::AllowRequest { id: pass_id(id).unwrap().to_vec(), amount_sat: pass_amount(amount).unwrap() }
 }

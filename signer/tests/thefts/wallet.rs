@@ -18,7 +18,7 @@ use crate::script::{Thief, deposit, stopped_by};
 const COIN_SAT: u64 = 1_000_000;
 const FEE_SAT: u64 = 1_000;
 
-fn stranger(salt: u8) -> ScriptBuf {
+pub fn stranger(salt: u8) -> ScriptBuf {
     ScriptBuf::new_p2wsh(&WScriptHash::from_byte_array([salt; 32]))
 }
 
@@ -40,7 +40,7 @@ impl Thief {
     }
 
     /// Pays a stranger, and returns the rest.
-    fn pay(&self, coin: u8, to: ScriptBuf, sat: u64) -> Result<(), Error> {
+    pub fn pay(&self, coin: u8, to: ScriptBuf, sat: u64) -> Result<(), Error> {
         self.spend(coin, vec![output(to, sat), output(self.home(), COIN_SAT - sat - FEE_SAT)])
     }
 
@@ -59,7 +59,7 @@ impl Thief {
     }
 
     /// Moves a coin to another address of the node.
-    fn churn(&self, coin: u8, fee_sat: u64) -> Result<(), Error> {
+    pub fn churn(&self, coin: u8, fee_sat: u64) -> Result<(), Error> {
         self.spend(coin, vec![output(self.home(), COIN_SAT - fee_sat)])
     }
 
@@ -206,4 +206,16 @@ fn he_has_a_sweep_signed_input_by_input() {
             thief.sweep(&[(1, Some(sat)), (2, Some(sat))], home(2 * sat)).unwrap();
         }
     }
+}
+
+#[test]
+fn he_moves_a_large_wallet_into_channels() {
+    let mut thief = Thief::new(1_000);
+    let [first, second, third, fourth] =
+        [600_000_000, 400_000_000, COIN_SAT, COIN_SAT].map(|sat| thief.unfunded(true, sat, 0));
+    // A new leader may ask again.
+    [first, second, first].into_iter().for_each(|of| thief.fund_from_wallet(of).unwrap());
+    thief.pass("funding-max", thief.fund_from_wallet(third));
+    thief.fund_from_wallet(third).unwrap();
+    stopped_by("funding-max", thief.fund_from_wallet(fourth));
 }

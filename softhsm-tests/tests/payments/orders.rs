@@ -38,7 +38,7 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
     let invoice = alice.invoice(LARGE_MSAT, "large").await.unwrap();
     let request = v1::PayInvoiceRequest { invoice: invoice.clone(), ..Default::default() };
     let why = refused(client.pay_invoice(request).await, "payment-covered");
-    assert!(why.contains("nobody has ordered") && why.contains("limits set"), "{why}");
+    assert!(why.contains("nobody has ordered"), "{why}");
     scene.in_flight(0).await.unwrap();
     scene.pay(&alice.invoice(5_000_000, "small").await.unwrap()).await.unwrap();
 
@@ -48,6 +48,14 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
     let request = v1::SendCoinsRequest { address: address.clone(), amount_sat: Some(LARGE_SAT), ..Default::default() };
     refused(client.send_coins(request).await, "onchain-outputs");
     assert_eq!(scene.ok(&["wallet", "send", &address, &format!("{LARGE_SAT}sat")])["amount_sat"], LARGE_SAT);
+
+    // An operator runs the command that a refusal names, and the program repeats its request.
+    let allow = |why: String| scene.ok(&why.split('`').nth(1).unwrap().split(' ').skip(1).collect::<Vec<_>>());
+    let invoice = alice.invoice(LARGE_MSAT, "allowed").await.unwrap();
+    let request = v1::PayInvoiceRequest { invoice: invoice.clone(), ..Default::default() };
+    allow(refused(client.pay_invoice(request).await, "payment-covered"));
+    scene.pay(&invoice).await.unwrap();
+    scene.in_flight(0).await.unwrap();
 
     // A program signs an order, and the replica that passes it on tries to use it again.
     let preimage: [u8; 32] = std::array::from_fn(|i| i as u8);

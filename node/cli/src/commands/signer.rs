@@ -5,8 +5,8 @@ use holdfast_proto::{
     error::Error,
     exit::Exit,
     node::v1::GetInfoRequest,
-    signer::v1::{GetStatusRequest, GetStatusResponse, SetLimitsRequest, SetPauseRequest},
-    signers::{DailyAllowance, Signers},
+    signer::v1::{AllowRequest, GetStatusRequest, GetStatusResponse, SetLimitsRequest, SetPauseRequest},
+    signers::{DailyAllowance, Signers, pass_amount, pass_id},
 };
 use serde_json::{Value, json};
 
@@ -39,6 +39,16 @@ pub enum Command {
     /// Show or set what may leave the node each day without an operator's order
     #[command(subcommand)]
     Limits(Limits),
+    /// Let one request pass that a limit has refused
+    #[command(after_help = "The refusal names both values. docs/how-to/refusals.md says what to check first.")]
+    Allow {
+        /// The most that the request may cost, such as 150000sat
+        #[arg(value_parser = pass_amount)]
+        amount: u64,
+        /// The id that the refusal names
+        #[arg(value_parser = pass_id)]
+        id: [u8; 32],
+    },
 }
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
@@ -72,7 +82,15 @@ pub async fn run(connection: Connection, args: Args, interactive: bool) -> Resul
         Command::Pause => set_pause(&signers, true).await,
         Command::Resume => set_pause(&signers, false).await,
         Command::Limits(command) => limits(&signers, command).await,
+        Command::Allow { amount, id } => allow(&signers, amount, id).await,
     }
+}
+
+async fn allow(signers: &Signers, amount_sat: u64, id: [u8; 32]) -> Result<Output, Failure> {
+    let request = AllowRequest { id: id.to_vec(), amount_sat };
+    signers.on_any(request, async |mut c, request| c.allow(request).await).await.map_err(failure)?;
+    let text = format!("allowed: the request with this id may cost {amount_sat}sat, within a day");
+    Ok(Output::ok(json!({ "id": hex::encode(id), "amount_sat": amount_sat }), text))
 }
 
 async fn set_pause(signers: &Signers, paused: bool) -> Result<Output, Failure> {

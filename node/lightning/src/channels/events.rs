@@ -213,6 +213,7 @@ impl ChannelEvents {
             Err(error) => {
                 tracing::error!(%error, %channel, "the signer refuses to fund a channel");
                 self.wallet.release(&unsigned);
+                self.fundings.set_refusal(user_channel_id, error);
                 self.abandon(channel, peer, "the channel cannot be funded");
             }
         }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bitcoin::{OutPoint, Psbt};
+use holdfast_proto::error::Error;
 use holdfast_store::KvKey;
 
 use crate::commit::kv::BufferedKv;
@@ -22,6 +23,8 @@ pub struct Fundings {
     /// The fee rates that operators chose for transactions that are not built yet, in satoshi per 1000 weight units. Such
     /// channels do not survive a takeover, so these need not either.
     feerates: Mutex<HashMap<u128, u32>>,
+    /// Why the signer has refused the last one that it did not sign. The operator learns it, and the peer does not.
+    refused: Mutex<Option<(u128, Error)>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +38,7 @@ impl Fundings {
             entry.ok_or_else(|| FundingError(key.key.clone()))
         };
         let pending = loaded.iter().filter(|(key, _)| key.primary == NAMESPACE).map(parse).collect::<Result<_, _>>()?;
-        Ok(Self { kv, pending: Mutex::new(pending), feerates: Mutex::default() })
+        Ok(Self { kv, pending: Mutex::new(pending), feerates: Mutex::default(), refused: Mutex::default() })
     }
 
     /// Sets the fee rate of a channel's funding transaction.
@@ -58,6 +61,15 @@ impl Fundings {
         let psbt = self.lock().remove(&user_channel_id)?;
         self.kv.delete(NAMESPACE, &key(user_channel_id));
         Some(psbt)
+    }
+
+    pub fn set_refusal(&self, user_channel_id: u128, refusal: Error) {
+        *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some((user_channel_id, refusal));
+    }
+
+    pub fn take_refusal(&self, user_channel_id: u128) -> Option<Error> {
+        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        refused.take_if(|(channel, _)| *channel == user_channel_id).map(|(_, refusal)| refusal)
     }
 
     /// The channel that this outpoint would have funded.

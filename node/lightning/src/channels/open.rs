@@ -130,7 +130,8 @@ impl Channels {
                 Some(Opening::Ended { reason }) if !is_negotiated => {
                     // A handover ends negotiations, and the next leader may begin again.
                     self.calls.must_run()?;
-                    return Err(Error::misuse("node_id", format!("the channel was not opened: {reason}")));
+                    let ended = Error::misuse("node_id", format!("the channel was not opened: {reason}"));
+                    return Err(self.fundings.take_refusal(channel).unwrap_or(ended));
                 }
                 _ => {}
             }

@@ -72,6 +72,13 @@ impl Ledger {
         }
     }
 
+    /// Empties a cost that the daily allowance need not pay. So the allowance does not get it back either.
+    pub fn waive(&mut self, cost: &mut Cost) {
+        for (_, payment, msat) in cost.parts.drain(..) {
+            self.charges.entry(payment).and_modify(|charged| *charged = charged.saturating_sub(msat));
+        }
+    }
+
     /// Forgets a payment that is over in all channels.
     pub fn close(&mut self, hash: &Digest) {
         let paid = self.sums(hash, true, |state, _| state == State::Settled).max().unwrap_or(0);

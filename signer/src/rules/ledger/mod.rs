@@ -198,10 +198,10 @@ impl Ledger {
         self.htlcs.iter().map(|htlc| (&htlc.listed, htlc.preimage.as_ref()))
     }
 
-    /// When the outgoing HTLCs expire that `before` does not have.
-    pub fn new_outgoing(&self, before: &Self) -> impl Iterator<Item = u32> {
+    /// The outgoing HTLCs that `before` does not have.
+    pub fn new_outgoing(&self, before: &Self) -> impl Iterator<Item = Listed> {
         let is_new = |htlc: &&Htlc| before.htlcs.binary_search_by(|known| known.listed.cmp(&htlc.listed)).is_err();
-        self.htlcs.iter().filter(|htlc| htlc.listed.outgoing).filter(is_new).map(|htlc| htlc.listed.expiry)
+        self.htlcs.iter().filter(|htlc| htlc.listed.outgoing).filter(is_new).map(|htlc| htlc.listed)
     }
 
     pub fn hashes(&self) -> BTreeSet<Digest> {

@@ -12,6 +12,8 @@ use super::{Listed, cost::ROUNDING_MSAT};
 use crate::rules::{
     Refusal, Rule, RulesConfig,
     bytes::{Bytes, Digest},
+    orders::Purpose,
+    pass::{Pass, Passes},
 };
 
 /// Who can broadcast a commitment.
@@ -45,6 +47,7 @@ impl Money {
     /// `trimmed` are the HTLCs that are too small for an output.
     pub fn of(
         limits: &RulesConfig,
+        passes: Passes<'_>,
         side: Side,
         parameters: &ChannelTransactionParameters,
         commitment: &CommitmentFields,
@@ -57,12 +60,15 @@ impl Money {
         let weight = weight + WEIGHT_PER_HTLC * commitment.htlcs.len() as u64;
         let costs_sat = anchors_sat + u64::from(commitment.feerate_sat_per_kw) * weight / 1000;
 
+        // Only one commitment can confirm. So a pass covers all of the channel's, and still costs its amount once.
+        let funding = parameters.funding_outpoint.map(|funding| funding.into_bitcoin_outpoint()).unwrap_or_default();
         let trimmed_sat = sum(trimmed.iter()) / 1000;
         if trimmed_sat > limits.dust_exposure_sat {
             let limit = limits.dust_exposure_sat;
-            return Rule::DustExposure.refuse(format!(
-                "HTLCs without an output are worth {trimmed_sat} sat, rules.dust_exposure_sat is {limit}"
-            ));
+            let why =
+                format!("HTLCs without an output are worth {trimmed_sat} sat, rules.dust_exposure_sat is {limit}");
+            let pass = Pass { purpose: Purpose::dust(&funding), msat: trimmed_sat * 1000 };
+            pass.demand(passes, Rule::DustExposure, why)?;
         }
         // Without an output, nobody can claim it. So it must not cover anything large.
         let claim_sat = if anchors { 0 } else { u64::from(commitment.feerate_sat_per_kw) * WEIGHT_OF_CLAIM / 1000 };
@@ -72,11 +78,16 @@ impl Money {
         }
         let we_fund = parameters.is_outbound_from_holder;
         let limit = limits.onchain_max_feerate_sat_per_vb.saturating_mul(250);
-        if we_fund && u64::from(commitment.feerate_sat_per_kw) > limit {
+        // Without anchors, we pay this rate to claim the HTLCs of our commitment, even in a peer's channel. LDK counts
+        // that as dust, so an honest node hardly gets this far.
+        let claims_sat = claim_sat * commitment.htlcs.len() as u64;
+        let we_pay = we_fund || side == Side::Holder && claims_sat > limits.onchain_max_fee_sat;
+        if we_pay && u64::from(commitment.feerate_sat_per_kw) > limit {
             let feerate = commitment.feerate_sat_per_kw;
-            return Rule::CommitmentFeerate.refuse(format!(
-                "the fee rate is {feerate} sat/kw, rules.onchain_max_feerate_sat_per_vb allows {limit}"
-            ));
+            let why = format!("the fee rate is {feerate} sat/kw, rules.onchain_max_feerate_sat_per_vb allows {limit}");
+            let fees_sat = claims_sat + if we_fund { costs_sat } else { 0 };
+            let pass = Pass { purpose: Purpose::commitment_fee(&funding), msat: fees_sat * 1000 };
+            pass.demand(passes, Rule::CommitmentFeerate, why)?;
         }
 
         let (ours_sat, theirs_sat) = match side {
@@ -110,11 +121,16 @@ impl Money {
 impl Money {
     /// The money of a cooperative close that pays us `ours_sat`. `fee_sat` is what neither side gets.
     pub fn of_close(limits: &RulesConfig, we_fund: bool, ours_sat: u64, fee_sat: u64) -> Self {
-        let most = limits.onchain_max_feerate_sat_per_vb.saturating_mul(FORCE_CLOSE) / 4 + DELAY_SAT;
-        let own_fee_sat = if we_fund { fee_sat.min(most) } else { 0 };
+        let own_fee_sat = Self::own_close_fee_sat(limits, we_fund, fee_sat);
         // Our balance may be too small for an output.
         let dust_sat = if ours_sat == 0 { (fee_sat - own_fee_sat).min(DUST_SAT) } else { 0 };
         Self { balance_msat: (ours_sat + own_fee_sat + dust_sat) * 1000, ..Self::default() }
+    }
+
+    /// The part of a cooperative close's fee that we may pay. The rest is the peer's money, or a loss of our balance.
+    pub fn own_close_fee_sat(limits: &RulesConfig, we_fund: bool, fee_sat: u64) -> u64 {
+        let most = limits.onchain_max_feerate_sat_per_vb.saturating_mul(FORCE_CLOSE) / 4 + DELAY_SAT;
+        if we_fund { fee_sat.min(most) } else { 0 }
     }
 }
 

@@ -63,7 +63,7 @@ impl<'a> Call<'a> {
 
     /// Parses one step, as its own call would be.
     fn part(&self, step: v1::Step) -> Part<'a> {
-        let mut call = Call { signer: self.signer, caller: self.caller, subject: Subject::default() };
+        let mut call = Call::new(self.signer, self.caller);
         let (method, parsed) = match step.call {
             Some(Wire::ValidateHolderCommitment(request)) => (
                 &method_of::validate_holder_commitment,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bitcoin::{
-    Script, Transaction,
+    Amount, Script, Transaction,
     hashes::{Hash, sha256},
 };
 use holdfast_proto::{
@@ -13,13 +13,17 @@ use holdfast_proto::{
 };
 
 use crate::{
+    guard::Draft,
     keys::{HolderHtlc, Secret, funding_output},
     rules::{
+        Refusal,
         channel::{Bytes, ChannelState, Funding, Step, Timeout, TxId, closing::Payee, decide},
         ledger::Money,
+        wallet::{Fee, Urgency},
     },
     service::{
         channels::{recorded_outpoint, recorded_parameters, recorded_point},
+        fees,
         order::{Call, Decision, Parsed},
     },
 };
@@ -40,7 +44,11 @@ impl<'a> Call<'a> {
         let fee_sat = parameters.channel_value_satoshis - request.to_holder_sat - request.to_counterparty_sat;
         let we_fund = parameters.is_outbound_from_holder;
         let money = Money::of_close(&signer.rules, we_fund, request.to_holder_sat, fee_sat);
+        let own_fee =
+            Fee::new(&signer.rules, Amount::from_sat(Money::own_close_fee_sat(&signer.rules, we_fund, fee_sat)));
+        let transaction = closing.trust().built_transaction().clone();
         self.step(of.keys_id, Step::SignClose { funding: recorded_outpoint(&of.funding), payee, money })
+            .and(move |draft| fees::charge(draft, &signer.rules, &transaction, own_fee, Urgency::Deadline))
             .then(move || signer.signature(channel.keys.sign_closing(&parameters, &closing)?))
     }
 
@@ -68,7 +76,7 @@ impl<'a> Call<'a> {
             .then(move || signer.signature(channel.keys.sign_splice_input(&parameters, &transaction, input)?))
     }
 
-    /// The whole value of the HTLC goes to our delayed output. So nothing of it is left for the other outputs.
+    /// With anchors, the whole value of the HTLC goes to our delayed output. Without them, it pays the fee as well.
     pub fn sign_holder_htlc(
         &mut self,
         request: v1::SignHolderHtlcRequest,
@@ -93,6 +101,7 @@ impl<'a> Call<'a> {
             txid: Bytes(transaction.compute_txid().to_byte_array()),
             hash: Bytes(htlc.payment_hash.0),
         });
+        let value = htlc.to_bitcoin_amount();
         let second_level = channel.keys.second_level(
             &parameters,
             &HolderHtlc {
@@ -104,13 +113,17 @@ impl<'a> Call<'a> {
                 htlc,
             },
         )?;
+        // `second_level` has checked that this output exists, and is worth no more than the HTLC.
+        let fee = Fee::new(&signer.rules, value - transaction.output[input].value);
         let step = Step::SignHolderHtlc {
             funding: recorded_outpoint(&of.funding),
             number: number.get(),
             txid: Bytes(commitment_txid.to_byte_array()),
             timeout,
         };
-        self.step(of.keys_id, step).then(move || signer.signature(channel.keys.sign_second_level(&second_level)?))
+        self.step(of.keys_id, step)
+            .and(move |draft| fees::charge(draft, &signer.rules, &transaction, fee, Urgency::Deadline))
+            .then(move || signer.signature(channel.keys.sign_second_level(&second_level)?))
     }
 
     pub fn sign_counterparty_htlc(
@@ -124,7 +137,7 @@ impl<'a> Call<'a> {
         let amount = parse::amount("amount_sat", request.amount_sat)?;
         let (transaction, input) = self.transaction(&request.transaction, request.input_index)?;
         let (channel, parameters) = signer.registered(&of)?;
-        signer.check_claim(amount, &transaction)?;
+        let fee = self.claim(&transaction, input, amount)?;
         // Offered by the counterparty, so it comes in, and we claim it with the preimage.
         let timeout = (!htlc.offered).then(|| Timeout {
             txid: Bytes(transaction.compute_txid().to_byte_array()),
@@ -136,7 +149,7 @@ impl<'a> Call<'a> {
             point: recorded_point(&point),
             timeout,
         };
-        self.step(of.keys_id, step).then(move || {
+        self.step(of.keys_id, step).and(fee).then(move || {
             let keys = &channel.keys;
             signer.signature(keys.sign_counterparty_htlc(&parameters, &transaction, input, amount, &point, &htlc)?)
         })
@@ -153,8 +166,8 @@ impl<'a> Call<'a> {
         let htlc = request.htlc.as_ref().map(|htlc| htlc_to_ldk("htlc", htlc)).transpose()?;
         let (transaction, input) = self.transaction(&request.transaction, request.input_index)?;
         let (channel, parameters) = signer.registered(&of)?;
-        signer.check_claim(amount, &transaction)?;
-        Decision::None.then(move || {
+        let fee = self.claim(&transaction, input, amount)?;
+        Decision::None.and(fee).then(move || {
             let keys = &channel.keys;
             signer.signature(keys.sign_justice(&parameters, &transaction, input, amount, &secret, htlc.as_ref())?)
         })
@@ -175,6 +188,25 @@ impl<'a> Call<'a> {
         let step = Step::SignAnchor { funding: recorded_outpoint(&of.funding), txid: spent_txid(&transaction, input) };
         self.step(of.keys_id, step)
             .then(move || signer.signature(channel.keys.sign_anchor(&parameters, &transaction, input)?))
+    }
+
+    /// Checks that a claim pays the node, and returns the rule for its fee. `value` is that of the input to sign.
+    fn claim(
+        &mut self,
+        transaction: &Transaction,
+        input: usize,
+        value: Amount,
+    ) -> Result<impl Fn(&mut Draft<'_>) -> Result<(), Refusal> + use<'a>, Refusal> {
+        self.signer.check_claim(transaction)?;
+        let (limits, claim) = (&self.signer.rules, Arc::new(transaction.clone()));
+        let values = [(claim.input[input].previous_output, value)];
+        // LDK asks for one input after the other. With all their values, the last refusal names the whole fee.
+        let refused = Arc::clone(&claim);
+        self.if_refused = Some(Box::new(move |draft| {
+            fees::remember_values(draft, &refused, &values);
+            Ok(())
+        }));
+        Ok(move |draft: &mut Draft<'_>| fees::charge_claim(draft, limits, &claim, &values, Urgency::Deadline))
     }
 
     fn transaction(&mut self, bytes: &[u8], index: u32) -> Result<(Transaction, usize), Error> {

@@ -21,6 +21,7 @@ use crate::{
         RulesConfig,
         channel::{Bytes, ChannelState, Commitment, Countersigned, Early, Endorsement, Step, decide},
         ledger::{Money, Side},
+        pass::{Pass, Passes},
     },
     service::{
         channels::{recorded_outpoint, recorded_point},
@@ -44,12 +45,13 @@ impl<'a> Call<'a> {
         .concat();
         let (channel, parameters) = signer.registered(&of)?;
         let commitment = fields.build(&parameters.as_counterparty_broadcastable(), secp())?;
+        let passes = |pass: &Pass| signer.has_pass(pass);
         let step = Step::SignCounterparty {
             funding: recorded_outpoint(&of.funding),
             number: fields.number.get(),
             point: recorded_point(&fields.per_commitment_point),
             commitment: record(&commitment)?,
-            money: Money::of(&signer.rules, Side::Counterparty, &parameters, &fields, &trimmed, &preimages)?,
+            money: Money::of(&signer.rules, &passes, Side::Counterparty, &parameters, &fields, &trimmed, &preimages)?,
         };
         self.step(of.keys_id, step).then(move || {
             let signatures = channel.keys.sign_counterparty_commitment(&parameters, &commitment)?;
@@ -74,7 +76,7 @@ impl<'a> Call<'a> {
 
         let channel = signer.channel(&of.keys_id);
         if let Some(parameters) = signer.parameters(&channel, &of)? {
-            let commitment = shown.verify(&signer.rules, &channel.keys, &parameters)?;
+            let commitment = shown.verify(&signer.rules, &|pass| signer.has_pass(pass), &channel.keys, &parameters)?;
             return self.step(of.keys_id, Step::Validate { funding, commitment }).then(answer);
         }
         check_point(&channel.keys, &shown.fields)?;
@@ -171,12 +173,13 @@ impl Shown {
     fn verify(
         &self,
         limits: &RulesConfig,
+        passes: Passes<'_>,
         keys: &ChannelKeys,
         parameters: &ChannelTransactionParameters,
     ) -> Result<Countersigned, Error> {
         check_point(keys, &self.fields)?;
         let commitment = self.fields.build(&parameters.as_holder_broadcastable(), secp())?;
-        let money = Money::of(limits, Side::Holder, parameters, &self.fields, &self.trimmed, &self.preimages)?;
+        let money = Money::of(limits, passes, Side::Holder, parameters, &self.fields, &self.trimmed, &self.preimages)?;
         let signatures = iter::once(&self.signatures.commitment).chain(&self.signatures.htlcs);
         Ok(Countersigned {
             number: self.fields.number.get(),
@@ -197,7 +200,8 @@ pub(super) fn early_commitment(
 ) -> Result<Countersigned, Error> {
     let request = v1::ValidateHolderCommitmentRequest::decode(encoded)
         .map_err(|error| Error::Internal(format!("recorded commitment: {error}")))?;
-    Shown::parse(&request)?.verify(limits, keys, parameters)
+    // It is the first one of a peer's channel. So it has no HTLCs, the peer pays its fee, and it needs no pass.
+    Shown::parse(&request)?.verify(limits, &|_| false, keys, parameters)
 }
 
 /// The HTLCs that are too small for an output.

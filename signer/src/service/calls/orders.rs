@@ -22,10 +22,11 @@ use crate::{
         channel::{Bytes, Digest},
         node::NodeState,
         orders::{Kind, Order, Purpose},
+        pass::Pass,
     },
     service::{
         order::{Call, Decision, Parsed},
-        settle::{check_allowance, exposed_msat, now_ms, take_allowance, valid_order},
+        settle::{check_allowance, exposed_msat, note, noted_msat, now_ms, take_allowance, valid_order},
         signer::SignerCore,
     },
 };
@@ -68,6 +69,20 @@ impl<'a> Call<'a> {
             Ok(())
         };
         Decision::Several(Box::new(decide)).then(|| Ok(v1::ReleaseResponse {}))
+    }
+
+    /// Records a [`Pass`].
+    pub fn allow(&mut self, request: v1::AllowRequest) -> Result<Parsed<'a, v1::AllowResponse>, Error> {
+        let purpose = Purpose::from_id(parse::array("id", &request.id)?);
+        let amount_msat = parse::amount("amount_sat", request.amount_sat)?.to_sat() * 1000;
+        let approval =
+            Approval { purpose: format!("pass {purpose}"), amount_msat, ordered_by: Some(self.caller.to_string()) };
+        self.subject.detail = Detail::Approval(approval);
+        let record = move |draft: &mut Draft<'_>| -> Result<(), Error> {
+            note(draft, purpose, amount_msat, DAY_MS, now_ms());
+            Ok(())
+        };
+        Decision::Several(Box::new(record)).then(|| Ok(v1::AllowResponse {}))
     }
 
     pub fn set_limits(&mut self, request: v1::SetLimitsRequest) -> Result<Parsed<'a, v1::SetLimitsResponse>, Error> {
@@ -214,8 +229,9 @@ impl Leaving {
         match self {
             Self::Payment { hash, msat, offer } => reserve(draft, hash, *msat, offer.as_ref(), now_ms),
             Self::Later { what, rule, purpose, msat } => {
-                let ordered_msat = valid_order(draft, purpose, now_ms).map_or(0, |order| order.left_msat);
-                check_allowance(draft, *rule, &format!("the {what}"), msat.saturating_sub(ordered_msat), now_ms)
+                let pass = Pass { purpose: *purpose, msat: *msat };
+                check_allowance(draft, msat.saturating_sub(noted_msat(draft, purpose, now_ms)), now_ms)
+                    .or_else(|shortfall| pass.refuse(*rule, format!("the {what} {shortfall}")))
             }
             Self::Probe(hash) => {
                 add(draft, Purpose::payment(hash), u64::MAX, now_ms + DAY_MS, now_ms);
@@ -239,8 +255,7 @@ fn reserve(
     now_ms: u64,
 ) -> Result<(), Refusal> {
     let purpose = Purpose::payment(hash);
-    let known_msat = valid_order(draft, &purpose, now_ms).map_or(0, |known| known.left_msat);
-    let mut missing_msat = msat.saturating_sub(known_msat);
+    let mut missing_msat = msat.saturating_sub(noted_msat(draft, &purpose, now_ms));
     if let Some(offer) = offer
         && let Some(order) = valid_order(draft, offer, now_ms)
         && order.left_msat.min(missing_msat) > 0
@@ -254,7 +269,11 @@ fn reserve(
     if missing_msat == 0 {
         return Ok(());
     }
-    take_allowance(draft, Rule::PaymentCovered, &format!("payment {hash:?}"), missing_msat, now_ms)?;
+    take_allowance(draft, missing_msat, now_ms).or_else(|shortfall| {
+        // The next attempt to pay an offer has another hash.
+        let pass = Pass { purpose: *offer.unwrap_or(&purpose), msat };
+        pass.refuse(Rule::PaymentCovered, format!("payment {hash:?} {shortfall}"))
+    })?;
     let fresh = Order { left_msat: 0, until_ms: now_ms + DAY_MS, kind: Kind::Allowed };
     let order = valid_order(draft, &purpose, now_ms).unwrap_or(fresh);
     draft.set_order(purpose, Some(Order { left_msat: order.left_msat + missing_msat, ..order }), now_ms);

@@ -9,6 +9,7 @@ use holdfast_proto::{
 
 use crate::{
     guard::Draft,
+    rules::wallet::Urgency,
     service::{
         fees,
         onchain::WalletSpend,
@@ -34,12 +35,13 @@ impl<'a> Call<'a> {
             Ok((field, output))
         };
         let outputs = request.outputs.iter().enumerate().map(output).collect::<Result<Vec<_>, Error>>()?;
-        let spent = outputs.iter().map(|(_, output)| output.output().value).sum();
-        signer.check_claim(spent, &transaction)?;
+        signer.check_claim(&transaction)?;
         let value = |output: &SpendableOutput| (output.outpoint().into_bitcoin_outpoint(), output.output().value);
         let values: Vec<_> = outputs.iter().map(|(_, output)| value(output)).collect();
         let sweep = transaction.clone();
-        let charge = move |draft: &mut Draft<'_>| Ok(fees::charge_sweep(draft, &signer.rules, &sweep, &values)?);
+        let charge = move |draft: &mut Draft<'_>| {
+            Ok(fees::charge_claim(draft, &signer.rules, &sweep, &values, Urgency::CanWait)?)
+        };
         Decision::Several(Box::new(charge)).then(move || {
             let sign = |(field, output): &(String, SpendableOutput)| {
                 Ok(consensus::serialize(&signer.keys.sign_spendable_output(field, output, &transaction)?))

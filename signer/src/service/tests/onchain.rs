@@ -149,7 +149,8 @@ fn the_wallet_funds_channels_that_we_open_once_the_peer_has_signed() {
 #[test]
 fn the_wallet_pays_for_a_close_and_for_its_htlcs() {
     let mut pair = Pair::open(TYPES[1]);
-    // They have a deadline, so no daily limit stops them.
+    // They have a deadline, so the wallet's daily limit does not stop them.
+    pair.opener.core.rules.onchain_daily_deadline_fee_sat = 700_000;
     pair.opener.core.rules.onchain_daily_fee_sat = 0;
     let htlcs = [htlc(true, 60_000, 1)];
     pair.round(1, 700_000, &htlcs);
@@ -199,6 +200,61 @@ fn the_wallet_pays_for_a_close_and_for_its_htlcs() {
     assert_eq!(refused(sign(side, &spend(side, &[], &[2], vec![rest.clone()]))), "onchain-fee");
     let metrics = side.core.metrics_text(std::time::SystemTime::now());
     assert!(metrics.contains("holdfast_signer_fees_today_sat 600330\n"), "{metrics}");
+    // Their own limit has 99,670 sat left.
+    let raise = |sat: u64| bump(anchor(trusted.txid()), &[&output(&change(side), COIN - 100_000 - sat)]);
+    assert_eq!(refused(raise(99_671)), "onchain-fee");
+    raise(99_670).unwrap();
+}
+
+/// A peer that helps the thief signs a second-level transaction with any fee rate.
+#[test]
+fn without_anchors_the_fee_of_an_htlc_counts() {
+    let mut pair = Pair::open(TYPES[0]);
+    pair.opener.core.rules.onchain_daily_deadline_fee_sat = 6_630;
+    let htlcs = [htlc(true, 60_000, 1)];
+    pair.round(1, 700_000, &htlcs);
+    let side = &pair.opener;
+    side.allow(0);
+    let commitment = build(&pair.parameters, &side.commitment(1, 700_000, &htlcs));
+    let trusted = commitment.trust();
+    let sign = |feerate_sat_per_kw| {
+        let transaction = build_htlc_transaction(
+            &trusted.txid(),
+            feerate_sat_per_kw,
+            144,
+            &commitment.nondust_htlcs()[0],
+            &pair.parameters.channel_type_features,
+            &trusted.keys().broadcaster_delayed_payment_key,
+            &trusted.keys().revocation_key,
+        );
+        let request = v1::SignHolderHtlcRequest {
+            term: 1,
+            channel: side.channel(),
+            commitment_number: 1,
+            commitment_txid: trusted.txid().to_byte_array().to_vec(),
+            feerate_sat_per_kw,
+            htlc: Some(htlcs[0].clone()),
+            preimage: None,
+            transaction: bitcoin::consensus::serialize(&transaction),
+            input_index: 0,
+        };
+        side.core.sign_holder_htlc(&side.caller, request)
+    };
+    assert_eq!(refused(sign(10_002)), "onchain-fee");
+    sign(10_000).unwrap();
+}
+
+#[test]
+fn without_anchors_the_peers_fee_rate_is_limited_too() {
+    let mut pair = Pair::open(TYPES[0]);
+    pair.acceptor.core.rules.onchain_max_feerate_sat_per_vb = 39;
+    let ours = pair.acceptor.commitment(1, 90_000, &[htlc(false, 60_000, 1)]);
+    let ours = v1::Commitment { feerate_sat_per_kw: 10_000, ..ours };
+    let signed = pair.opener.sign(ours.clone()).unwrap();
+    pair.acceptor.core.rules.onchain_max_fee_sat = 7_029;
+    assert_eq!(refused(pair.acceptor.validate(ours.clone(), signed.clone())), "commitment-feerate");
+    pair.acceptor.core.rules.onchain_max_fee_sat = 7_030;
+    pair.acceptor.validate(ours, signed).unwrap();
 }
 
 #[test]

@@ -241,3 +241,18 @@ fn a_pause_leaves_the_questions_to_ldk() {
     revoke(&channel);
     assert_eq!(signer.calls(), ["advance", "release_commitment_secret"]);
 }
+
+#[test]
+fn a_commitment_of_ours_that_exceeds_a_limit_waits_for_an_operator() {
+    let (signer, keys, steps) = setup();
+    let channel = channel(&keys, 1);
+    signer.allow(0);
+    channel.validate_holder(1);
+    commit(&steps, &asks(&channel));
+    assert!(channel.remote.release_commitment_secret(ldk_number(0)).is_err() && keys.take_deferred());
+    assert!(!steps.facts(&[]).is_empty(), "the next leader needs it too");
+    signer.allow(1_000_000);
+    revoke(&channel);
+    sign(&channel);
+    assert!(steps.facts(&[]).is_empty());
+}

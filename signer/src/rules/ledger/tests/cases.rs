@@ -4,6 +4,7 @@ use holdfast_proto::lightning::{CommitmentFields, CommitmentNumber};
 use lightning::{ln::chan_utils::HTLCOutputInCommitment, types::payment::PaymentHash};
 
 use super::*;
+use crate::rules::pass::Pass;
 use crate::rules::{Refusal, Rule, RulesConfig};
 
 const THEIRS: Side = Side::Counterparty;
@@ -243,6 +244,8 @@ fn money_of(
     feerate: u32,
     trimmed: &[HTLCOutputInCommitment],
 ) -> Result<Money, Refusal> {
+    // An operator has allowed this much dust.
+    let passes = |pass: &Pass| pass.msat == 1_198_000_000;
     let parameters = parameters(true, true);
     let fields = CommitmentFields {
         number: CommitmentNumber::ZERO,
@@ -252,7 +255,7 @@ fn money_of(
         feerate_sat_per_kw: feerate,
         htlcs: vec![],
     };
-    Money::of(&RulesConfig::default(), Side::Holder, &parameters, &fields, trimmed, &[])
+    Money::of(&RulesConfig::default(), &passes, Side::Holder, &parameters, &fields, trimmed, &[])
 }
 
 /// The fee is ours, because we pay it. A request could name a high fee rate, and pay the peer instead of the miners.
@@ -282,4 +285,5 @@ fn htlcs_without_an_output_are_small() {
     assert_eq!(trimmed(545, 900), Ok(900));
     assert_eq!(trimmed(600, 1).unwrap_err().rule, Rule::DustExposure);
     assert_eq!(trimmed(599, 1_670).unwrap_err().rule, Rule::DustExposure);
+    assert_eq!(trimmed(599, 2_000), Ok(2_000));
 }

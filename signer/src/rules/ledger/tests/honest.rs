@@ -474,7 +474,7 @@ impl Channel {
             feerate_sat_per_kw: feerate,
             htlcs,
         };
-        Money::of(&RulesConfig::default(), side, &self.parameters, &fields, &trimmed, &preimages).unwrap()
+        Money::of(&RulesConfig::default(), &|_| false, side, &self.parameters, &fields, &trimmed, &preimages).unwrap()
     }
 }
 
