@@ -44,7 +44,7 @@ use crate::{
 };
 
 use feed::Feed;
-use fronts::Fronts;
+use fronts::PeerEntrance;
 use heartbeat::{Heartbeat, keep_marks};
 use warm::{Health, RecentChain};
 
@@ -205,7 +205,11 @@ impl Replica {
         }
     }
 
-    async fn lead(self: &Arc<Self>, mut leadership: Leadership, fronts: Fronts) -> Result<HandedOver, ReplicaError> {
+    async fn lead(
+        self: &Arc<Self>,
+        mut leadership: Leadership,
+        fronts: PeerEntrance,
+    ) -> Result<HandedOver, ReplicaError> {
         let term = leadership.term;
         let mut phases = Phases::default();
         let destinations = Arc::new(Destinations::default());

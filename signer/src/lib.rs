@@ -18,6 +18,7 @@
 //! All of them may use [`memory`] and [`private_file`], which protect secrets, and [`error`]. [`health`] serves
 //! monitoring.
 
+mod clock;
 pub mod config;
 pub mod custody;
 pub mod error;

@@ -12,7 +12,10 @@ use std::{
 
 use holdfast_signer::{
     guard::{EmbeddedStore, Entry, Guard, Subject, inspect},
-    rules::channel::{Bytes, ChannelState, Early, FundingOutpoint},
+    rules::{
+        channel::{Bytes, ChannelState, Early, FundingOutpoint},
+        spending::Books,
+    },
 };
 use zeroize::Zeroizing;
 

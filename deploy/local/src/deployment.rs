@@ -26,7 +26,7 @@ use crate::{
     counterparty::Counterparty,
     front::Front,
     operator::{Client, Operator},
-    postgres::{Postgres, Purpose, Site},
+    postgres::{Contents, Postgres, Site},
     process::{Launch, Process},
     programs::Programs,
     replica::Replica,
@@ -201,7 +201,7 @@ impl Builder {
         progress("Postgres, bitcoind and a SoftHSM token");
         let site = Site { folder: folder.path(), logs: &logs, durable, distance: self.database_distance };
         let (postgres, guard, bitcoind) = tokio::try_join!(
-            Postgres::create(Purpose::Node, site),
+            Postgres::create(Contents::Node, site),
             guard(signers, guard_standby, site),
             Bitcoind::create(folder.path(), &logs)
         )?;
@@ -264,7 +264,7 @@ async fn guard(signers: usize, standby: bool, site: Site<'_>) -> Result<Vec<Post
     if signers > 1 {
         // Signers do not trust a server that does not wait for the disk.
         let site = Site { durable: true, ..site };
-        let primary = Postgres::create(Purpose::Guard, site).await?;
+        let primary = Postgres::create(Contents::Guard, site).await?;
         let standby = if standby { Some(primary.create_standby(site).await?) } else { None };
         servers.push(primary);
         servers.extend(standby);

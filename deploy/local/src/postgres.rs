@@ -39,7 +39,7 @@ pub struct Postgres {
 
 /// What a server is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum Contents {
     /// The state of the node. The replicas own the database, and create its tables.
     Node,
     /// The guard of several signers. They do not own the database, so that none of them can rewrite the history.
@@ -63,7 +63,7 @@ pub struct Backup {
     copy: PathBuf,
 }
 
-impl Purpose {
+impl Contents {
     /// The name of the process and of its folder, the database, and the user of the programs.
     const fn names(self) -> [&'static str; 3] {
         match self {
@@ -75,7 +75,7 @@ impl Purpose {
 
 impl Postgres {
     /// Creates a cluster, starts it, and creates the database and its user.
-    pub(crate) async fn create(purpose: Purpose, site: Site<'_>) -> Result<Self> {
+    pub(crate) async fn create(purpose: Contents, site: Site<'_>) -> Result<Self> {
         let [name, database, user] = purpose.names();
         let password_file = site.folder.join(format!("{name}-password"));
         files::write_secret(&password_file, &files::random_hex())?;
@@ -292,12 +292,12 @@ impl Postgres {
         self.connect(ADMINISTRATOR, &self.administrator_password, self.database).await
     }
 
-    async fn create_database(&self, purpose: Purpose) -> Result<()> {
+    async fn create_database(&self, purpose: Contents) -> Result<()> {
         let administrator = self.connect(ADMINISTRATOR, &self.administrator_password, "postgres").await?;
         let password = fs::read_to_string(&self.password_file)?;
         // The password needs no quoting: it is hex digits.
         let (user, database) = (self.user, self.database);
-        let owner = if purpose == Purpose::Node { user } else { ADMINISTRATOR };
+        let owner = if purpose == Contents::Node { user } else { ADMINISTRATOR };
         administrator.batch_execute(&format!("CREATE ROLE {user} LOGIN PASSWORD '{password}'")).await?;
         administrator.batch_execute(&format!("CREATE DATABASE {database} OWNER {owner}")).await?;
         Ok(())

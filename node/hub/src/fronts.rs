@@ -174,13 +174,13 @@ pub struct Dial {
 }
 
 pub struct Caller {
-    pub purpose: Purpose,
+    pub purpose: DialReason,
     pub result: oneshot::Sender<Result<(), String>>,
 }
 
 /// Why we dial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum DialReason {
     /// For a channel, or because an operator wants it.
     Peer,
     /// To deliver an onion message. Anybody can cause that, so the node stays a stranger.
@@ -203,7 +203,7 @@ impl Front {
     }
 
     /// Has the front dial a peer, and waits for the result.
-    pub async fn dial(&self, node_id: PublicKey, address: &str, purpose: Purpose) -> Result<(), String> {
+    pub async fn dial(&self, node_id: PublicKey, address: &str, purpose: DialReason) -> Result<(), String> {
         let (initiator, act_one) = Initiator::start(&node_id, Keypair::random());
         let peer = PeerInfo { node_id, address: address.to_owned(), inbound: false, front: self.name.clone() };
         let (id, (result, answered)) = (fastrand::u64(..), oneshot::channel());

@@ -16,7 +16,7 @@ use tokio::{runtime::Handle, sync::broadcast, time::timeout};
 
 use crate::{
     connection::PeerInfo,
-    fronts::{FrontInfo, Fronts, Purpose},
+    fronts::{DialReason, FrontInfo, Fronts},
     gossip,
     node::{Graph, Node},
     peers::Peers,
@@ -70,7 +70,7 @@ impl Hub {
     }
 
     /// Connects to a peer through any front, unless it is connected already. Afterwards, LDK knows the peer.
-    pub async fn connect(&self, peer: PublicKey, address: &str, purpose: Purpose) -> Result<(), String> {
+    pub async fn connect(&self, peer: PublicKey, address: &str, purpose: DialReason) -> Result<(), String> {
         if peer == self.relay.node.node_id() {
             return Err("that is the id of this node".into());
         }

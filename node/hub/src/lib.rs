@@ -23,7 +23,7 @@ mod stranded;
 mod ticket;
 
 pub use connection::PeerInfo;
-pub use fronts::{FrontInfo, FrontState, Purpose};
+pub use fronts::{DialReason, FrontInfo, FrontState};
 pub use hub::{Hub, HubParts};
 pub use incoming::{ChannelMessage, Incoming};
 pub use node::{Graph, Node, Relation};

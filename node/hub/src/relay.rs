@@ -10,7 +10,7 @@ use tokio::{sync::mpsc, time::timeout};
 
 use crate::{
     connection::Connection,
-    fronts::{Front, Purpose},
+    fronts::{DialReason, Front},
     handshake::{Handshake, Identified, RelayCall},
     incoming::Incoming,
     node::{Node, Relation},
@@ -52,7 +52,7 @@ impl Relay {
         let handshake = Box::pin(front.ended.run_until_cancelled(timeout(HANDSHAKE, handshake.run())));
         let Some(Ok(identified)) = handshake.await else { return };
         let admitted = async { self.admit(front, identified?).await }.await;
-        let is_wanted = dial.as_ref().is_some_and(|dial| dial.purpose == Purpose::Peer);
+        let is_wanted = dial.as_ref().is_some_and(|dial| dial.purpose == DialReason::Peer);
         if let Some(dial) = dial {
             // The caller may have given up.
             let _ = dial.result.send(admitted.as_ref().map(drop).map_err(String::clone));

@@ -62,13 +62,13 @@ const LIFE: Duration = Duration::from_secs(3600);
 pub(super) struct Places(Arc<Mutex<HashMap<String, usize>>>);
 
 /// Counts as one open stream until it is dropped.
-pub(super) struct Place {
+pub(super) struct OpenStream {
     places: Places,
     name: String,
 }
 
 impl Places {
-    pub(super) fn take(&self, name: &str) -> Result<Place, Error> {
+    pub(super) fn take(&self, name: &str) -> Result<OpenStream, Error> {
         let mut taken = self.lock();
         if taken.values().sum::<usize>() >= WATCHERS {
             return Err(Error::unavailable(format!(
@@ -82,7 +82,7 @@ impl Places {
             )));
         }
         *of_one += 1;
-        Ok(Place { places: self.clone(), name: name.to_owned() })
+        Ok(OpenStream { places: self.clone(), name: name.to_owned() })
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, usize>> {
@@ -91,7 +91,7 @@ impl Places {
     }
 }
 
-impl Drop for Place {
+impl Drop for OpenStream {
     fn drop(&mut self) {
         let mut taken = self.places.lock();
         if let Some(of_one) = taken.get_mut(&self.name) {
@@ -107,7 +107,7 @@ pub(super) async fn watch(
     source: Arc<dyn EventSource>,
     request: v1::WatchEventsRequest,
     stopping: watch::Receiver<()>,
-    place: Place,
+    place: OpenStream,
 ) -> Result<EventStream, Error> {
     let topics = topics(&request)?;
     let cursor = begin(&request, &source.page(0, 0).await?)?;
@@ -157,7 +157,7 @@ struct Watcher {
     /// All topics if absent.
     topics: Option<HashSet<EventTopic>>,
     sender: mpsc::Sender<Result<v1::WatchEventsResponse, Status>>,
-    _place: Place,
+    _place: OpenStream,
 }
 
 async fn serve(watcher: Watcher, cursor: u64, mut stopping: watch::Receiver<()>) {

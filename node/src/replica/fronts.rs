@@ -15,7 +15,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 use super::{Replica, ReplicaError, end};
 
-pub(super) enum Fronts {
+pub(super) enum PeerEntrance {
     BuiltIn(HeldPort),
     /// They are connected already, and wait for a hub.
     Separate(watch::Sender<Option<Arc<Hub>>>),
@@ -23,23 +23,23 @@ pub(super) enum Fronts {
 
 impl Replica {
     /// Binds the port before the takeover. Otherwise, a replica that cannot serve peers would fail only after it.
-    pub(super) fn bind_fronts(&self) -> Result<Fronts, ReplicaError> {
+    pub(super) fn bind_fronts(&self) -> Result<PeerEntrance, ReplicaError> {
         let Some(address) = self.config.fronts.listen else {
             let address = self.config.peers.listen;
-            return HeldPort::bind(address).map(Fronts::BuiltIn).map_err(cannot_listen("peers", address));
+            return HeldPort::bind(address).map(PeerEntrance::BuiltIn).map_err(cannot_listen("peers", address));
         };
         let _runtime = self.peers_runtime.handle().enter();
         let listener = HeldPort::bind(address).and_then(HeldPort::listen).map_err(cannot_listen("fronts", address))?;
         let (hub, watched) = watch::channel(None);
         let serving = holdfast_hub::serve(listener, self.credentials.clone(), self.config.fronts.timeout, watched);
         tokio::spawn(async { end(&format!("the server for fronts has ended: {:?}", serving.await)) });
-        Ok(Fronts::Separate(hub))
+        Ok(PeerEntrance::Separate(hub))
     }
 
     /// Gives the fronts this leader's hub. A built-in front becomes one of the `tasks`.
     pub(super) fn lead_fronts(
         &self,
-        fronts: Fronts,
+        fronts: PeerEntrance,
         hub: &Arc<Hub>,
         tasks: &mut JoinSet<()>,
     ) -> Result<(), ReplicaError> {
@@ -47,8 +47,8 @@ impl Replica {
             metrics.register(|registry| registry.register_collector(Box::new(FrontMetrics(hub.clone()))));
         }
         match fronts {
-            Fronts::Separate(waiting) => drop(waiting.send_replace(Some(hub.clone()))),
-            Fronts::BuiltIn(port) => {
+            PeerEntrance::Separate(waiting) => drop(waiting.send_replace(Some(hub.clone()))),
+            PeerEntrance::BuiltIn(port) => {
                 let (_runtime, peers) = (self.peers_runtime.handle().enter(), &self.config.peers);
                 let listener = port.listen().map_err(cannot_listen("peers", peers.listen))?;
                 let front = Front::new(peers.limits(), peers.balancers.clone(), Outbound::new(self.config.tor.clone()));

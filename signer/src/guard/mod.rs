@@ -65,6 +65,7 @@ use crate::rules::{
     Rule,
     channel::{ChannelState, Point},
     node::NodeState,
+    spending::Books,
 };
 
 /// The guard of one node.

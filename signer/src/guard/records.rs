@@ -13,14 +13,18 @@ use super::{
     seal::{Kind, Mac, Opened, Sealer},
     store::{Name, StoreError},
 };
-use crate::rules::{
-    Refusal, Rule,
-    allowance::Spending,
-    chain::ChainView,
-    channel::{ChannelState, Digest},
-    ledger::Ledger,
-    node::NodeState,
-    orders::{Order, Orders, Purpose},
+use crate::{
+    clock::now_ms,
+    rules::{
+        Refusal, Rule,
+        allowance::Spending,
+        chain::ChainView,
+        channel::{ChannelState, Digest},
+        ledger::Ledger,
+        node::NodeState,
+        orders::{Order, Orders, Purpose},
+        spending::Books,
+    },
 };
 
 /// All records of a guard.
@@ -203,44 +207,18 @@ pub struct Draft<'a> {
     changed: BTreeMap<Name, Record>,
     entries: Vec<Entry>,
     impairment: Option<&'a str>,
+    now_ms: u64,
 }
 
 static UNKNOWN: LazyLock<ChannelState> = LazyLock::new(ChannelState::default);
 
 impl<'a> Draft<'a> {
     pub(super) fn new(records: &'a Records, impairment: Option<&'a str>) -> Self {
-        Self { records, changed: BTreeMap::new(), entries: vec![], impairment }
-    }
-
-    /// `guard-behind`: refuses if the records cannot be trusted.
-    pub fn check_sound(&self) -> Result<(), Refusal> {
-        match self.impairment {
-            Some(why) => Rule::GuardBehind.refuse(why),
-            None => Ok(()),
-        }
-    }
-
-    pub fn node(&self) -> &NodeState {
-        match self.changed.get(&Name::Node) {
-            Some(Record::Node(node)) => node,
-            _ => &self.records.node,
-        }
+        Self { records, changed: BTreeMap::new(), entries: vec![], impairment, now_ms: now_ms() }
     }
 
     pub fn set_node(&mut self, node: NodeState) {
         self.set(Record::Node(Arc::new(node)));
-    }
-
-    /// The record of a channel. It is empty for an unknown channel.
-    pub fn channel(&self, keys_id: &[u8; 32]) -> &ChannelState {
-        match self.changed.get(&Name::Channel(*keys_id)) {
-            Some(Record::Channel(_, channel)) => channel,
-            _ => self.records.channels.get(keys_id).map_or(&UNKNOWN, |channel| channel),
-        }
-    }
-
-    pub fn set_channel(&mut self, keys_id: [u8; 32], channel: ChannelState) {
-        self.set(Record::Channel(keys_id, Arc::new(channel)));
     }
 
     /// The records of all channels.
@@ -252,60 +230,10 @@ impl<'a> Draft<'a> {
         self.records.channels.keys().chain(new).map(|keys_id| (*keys_id, self.channel(keys_id)))
     }
 
-    /// The channels that have HTLCs of a payment.
-    pub fn channels_with(&self, payment: &Digest) -> BTreeSet<[u8; 32]> {
-        let known = self.records.payments.get(payment).into_iter().flatten();
-        let changed = self.changed.keys().filter_map(|name| match name {
-            Name::Channel(keys_id) => Some(keys_id),
-            _ => None,
-        });
-        let has_payment = |keys_id: &&[u8; 32]| self.channel(keys_id).ledger.has_payment(payment);
-        known.chain(changed).filter(has_payment).copied().collect()
-    }
-
-    /// The ledgers of the channels that have HTLCs of a payment, except for one channel.
-    pub fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger> {
-        let others = self.channels_with(payment).into_iter().filter(|keys_id| keys_id != except);
-        others.map(|keys_id| &self.channel(&keys_id).ledger).collect()
-    }
-
-    pub fn order(&self, purpose: &Purpose) -> Option<&Order> {
-        self.orders(purpose.bucket())?.0.get(purpose)
-    }
-
     fn orders(&self, bucket: u16) -> Option<&Orders> {
         match self.changed.get(&Name::Orders(bucket)) {
             Some(Record::Orders(_, orders)) => Some(orders),
             _ => self.records.orders.get(&bucket).map(|orders| &**orders),
-        }
-    }
-
-    /// Adds, changes or removes an order. Also removes those that have expired.
-    pub fn set_order(&mut self, purpose: Purpose, order: Option<Order>, now_ms: u64) {
-        let mut orders = self.orders(purpose.bucket()).cloned().unwrap_or_default();
-        orders.expire(now_ms);
-        match order {
-            Some(order) => drop(orders.0.insert(purpose, order)),
-            None => drop(orders.0.remove(&purpose)),
-        }
-        self.set(Record::Orders(purpose.bucket(), Arc::new(orders)));
-    }
-
-    pub fn spending(&self) -> &Spending {
-        match self.changed.get(&Name::Spending) {
-            Some(Record::Spending(spending)) => spending,
-            _ => &self.records.spending,
-        }
-    }
-
-    pub fn set_spending(&mut self, spending: Spending) {
-        self.set(Record::Spending(Arc::new(spending)));
-    }
-
-    pub fn chain(&self) -> &ChainView {
-        match self.changed.get(&Name::Chain) {
-            Some(Record::Chain(chain)) => chain,
-            _ => &self.records.chain,
         }
     }
 
@@ -324,5 +252,88 @@ impl<'a> Draft<'a> {
 
     pub(super) fn finish(self) -> (Vec<Record>, Vec<Entry>) {
         (self.changed.into_values().collect(), self.entries)
+    }
+}
+
+impl Books for Draft<'_> {
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn check_sound(&self) -> Result<(), Refusal> {
+        match self.impairment {
+            Some(why) => Rule::GuardBehind.refuse(why),
+            None => Ok(()),
+        }
+    }
+
+    fn node(&self) -> &NodeState {
+        match self.changed.get(&Name::Node) {
+            Some(Record::Node(node)) => node,
+            _ => &self.records.node,
+        }
+    }
+
+    fn channel(&self, keys_id: &[u8; 32]) -> &ChannelState {
+        match self.changed.get(&Name::Channel(*keys_id)) {
+            Some(Record::Channel(_, channel)) => channel,
+            _ => self.records.channels.get(keys_id).map_or(&UNKNOWN, |channel| channel),
+        }
+    }
+
+    fn set_channel(&mut self, keys_id: [u8; 32], channel: ChannelState) {
+        self.set(Record::Channel(keys_id, Arc::new(channel)));
+    }
+
+    fn channels_with(&self, payment: &Digest) -> BTreeSet<[u8; 32]> {
+        let known = self.records.payments.get(payment).into_iter().flatten();
+        let changed = self.changed.keys().filter_map(|name| match name {
+            Name::Channel(keys_id) => Some(keys_id),
+            _ => None,
+        });
+        let has_payment = |keys_id: &&[u8; 32]| self.channel(keys_id).ledger.has_payment(payment);
+        known.chain(changed).filter(has_payment).copied().collect()
+    }
+
+    fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger> {
+        let others = self.channels_with(payment).into_iter().filter(|keys_id| keys_id != except);
+        others.map(|keys_id| &self.channel(&keys_id).ledger).collect()
+    }
+
+    fn order(&self, purpose: &Purpose) -> Option<&Order> {
+        self.orders(purpose.bucket())?.0.get(purpose)
+    }
+
+    fn set_order(&mut self, purpose: Purpose, order: Option<Order>) {
+        let mut orders = self.orders(purpose.bucket()).cloned().unwrap_or_default();
+        orders.expire(self.now_ms);
+        match order {
+            Some(order) => drop(orders.0.insert(purpose, order)),
+            None => drop(orders.0.remove(&purpose)),
+        }
+        self.set(Record::Orders(purpose.bucket(), Arc::new(orders)));
+    }
+
+    fn today(&self) -> Spending {
+        match self.changed.get(&Name::Spending) {
+            Some(Record::Spending(spending)) => spending.on(self.now_ms),
+            _ => self.records.spending.on(self.now_ms),
+        }
+    }
+
+    fn set_spending(&mut self, spending: Spending) {
+        self.set(Record::Spending(Arc::new(spending)));
+    }
+
+    fn chain(&self) -> &ChainView {
+        match self.changed.get(&Name::Chain) {
+            Some(Record::Chain(chain)) => chain,
+            _ => &self.records.chain,
+        }
+    }
+
+    fn held_msat(&self) -> u64 {
+        let open = self.channels().filter(|(_, channel)| channel.sightings.spent.is_none());
+        open.map(|(_, channel)| channel.ledger.held_msat()).fold(0, u64::saturating_add)
     }
 }

@@ -17,7 +17,7 @@ use super::{
     store::{Commit, GuardStore, StoreError},
     writer::{Sealed, seal},
 };
-use crate::rules::node::{NodeState, Place};
+use crate::rules::node::{NodeState, Whereabouts};
 
 /// A store, and its name for operators, which must always be the same.
 pub struct Located<'a> {
@@ -46,7 +46,7 @@ impl<'a> Relocation<'a> {
             return refused(format!("{} is empty: there is nothing to move", from.name));
         };
         let target = Snapshot::read(to.store, &sealer)?;
-        if let Place::MovedTo(place) = &source.node.place
+        if let Whereabouts::MovedTo(place) = &source.node.place
             && place != name
         {
             return refused(format!("{} was moved to {place}, not to {name}", from.name));
@@ -54,11 +54,13 @@ impl<'a> Relocation<'a> {
         if let Some(target) = &target {
             let newer = target.head.0 > source.head.0;
             match (&source.node.place, &target.node.place) {
-                (Place::MovedTo(_), Place::Here) if newer => return Ok(None),
-                (_, Place::Here) => return refused(format!("{name} is in use: it is the guard of this node already")),
-                (_, Place::MovedTo(place)) if newer => return refused(format!("{name} was moved on to {place}")),
+                (Whereabouts::MovedTo(_), Whereabouts::Here) if newer => return Ok(None),
+                (_, Whereabouts::Here) => {
+                    return refused(format!("{name} is in use: it is the guard of this node already"));
+                }
+                (_, Whereabouts::MovedTo(place)) if newer => return refused(format!("{name} was moved on to {place}")),
                 // An earlier move has left it. Its records are replaced.
-                (_, Place::MovedTo(_)) => {}
+                (_, Whereabouts::MovedTo(_)) => {}
             }
             let known = |record: &Record| source.records.iter().any(|other| other.name() == record.name());
             if !target.records.iter().all(known) {
@@ -68,8 +70,8 @@ impl<'a> Relocation<'a> {
 
         let (mut after, mut page_before) = source.head;
         let mut last = None;
-        if source.node.place == Place::Here {
-            let node = NodeState { place: Place::MovedTo(name.to_owned()), ..(*source.node).clone() };
+        if source.node.place == Whereabouts::Here {
+            let node = NodeState { place: Whereabouts::MovedTo(name.to_owned()), ..(*source.node).clone() };
             let node = [Record::Node(Arc::new(node))];
             let number = after + 1;
             let Sealed { page, records, .. } =
@@ -78,7 +80,7 @@ impl<'a> Relocation<'a> {
             last = Some(Commit { after, number, page, records });
             after = number;
         }
-        let node = NodeState { place: Place::Here, ..(*source.node).clone() };
+        let node = NodeState { place: Whereabouts::Here, ..(*source.node).clone() };
         let arriving = |record: Record| match record {
             Record::Node(_) => Record::Node(Arc::new(node.clone())),
             channel => channel,
@@ -129,7 +131,10 @@ mod tests {
     use super::*;
     use crate::{
         guard::{EmbeddedStore, Guard, Journal, inspect, journal::PageContent, seal::Kind},
-        rules::channel::{Bytes, ChannelState},
+        rules::{
+            channel::{Bytes, ChannelState},
+            spending::Books,
+        },
     };
 
     const NODE: Bytes<33> = Bytes([2; 33]);

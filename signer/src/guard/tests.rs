@@ -23,6 +23,7 @@ use crate::rules::{
         Bytes, Commitment, Countersigned, Delays, Endorsement, FundingOutpoint, Parameters, Step, Verdict, decide,
     },
     ledger::Money,
+    spending::Books,
     term::MAX_STEP,
 };
 

@@ -3,7 +3,7 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use zeroize::Zeroizing;
@@ -18,7 +18,10 @@ use super::{
     seal::{Kind, Mac, Mark, Sealer, mac_of},
     store::{Changes, Commit, GuardStore, Name, StoreError},
 };
-use crate::rules::{channel::Point, node::NodeState};
+use crate::{
+    clock::now_ms,
+    rules::{channel::Point, node::NodeState},
+};
 
 /// How often to look for changes of other signers while there is nothing to commit. A stale leader can use the node key
 /// for gossip and key agreement for that long.
@@ -252,7 +255,7 @@ pub(super) fn seal(
         Record::Channel(keys_id, _) => Some(*keys_id),
         _ => None,
     });
-    let at_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+    let at_ms = now_ms();
     let page =
         PageContent { after, fingerprint: fingerprint.hash(), at_ms, channels: channels.collect(), entries, omitted };
     Ok(Sealed { page: sealer.seal(Kind::Page, number, &page)?, records: sealed, before })

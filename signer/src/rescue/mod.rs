@@ -50,6 +50,7 @@ use crate::{
         RulesConfig,
         channel::{Bytes, ChannelState, Step, Timeout, Verdict, decide},
         ledger::Side,
+        spending::Books,
     },
 };
 

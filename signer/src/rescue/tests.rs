@@ -38,6 +38,7 @@ use crate::{
     rules::{
         channel::{Commitment, Endorsement, Funding, FundingOutpoint, Parameters},
         ledger::{Listed, Money, Place},
+        spending::Books,
     },
 };
 

@@ -2,7 +2,7 @@
 //!
 //! - [`identity`]: the caller's role; [`term`]: the leader's term; [`node`]: pause and revoked certificates;
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
-//! - [`ledger`]: what a change may cost; [`orders`], [`allowance`]: who pays for it;
+//! - [`ledger`]: what a change may cost; [`spending`]: whether [`orders`] or the [`allowance`] pay for it;
 //! - [`chain`]: blocks; [`sightings`]: what they show of the channels;
 //! - [`invoice`], [`wallet`]: signatures outside channels;
 //! - [`limits`]: the limits that operators set; [`pass`]: how they let one request exceed them.
@@ -23,6 +23,7 @@ pub mod orders;
 mod page;
 pub mod pass;
 pub mod sightings;
+pub mod spending;
 pub mod term;
 pub mod wallet;
 

@@ -15,7 +15,7 @@ pub struct NodeState {
     pub pause: Option<Pause>,
     /// Identities whose certificates are no longer accepted.
     pub revoked: BTreeSet<String>,
-    pub place: Place,
+    pub place: Whereabouts,
     #[serde(deserialize_with = "super::or_default")]
     pub limits: Limits,
 }
@@ -28,9 +28,9 @@ pub struct Pause {
     pub at_ms: u64,
 }
 
-/// Whether signers may use this copy of the guard. At most one copy is [`Place::Here`].
+/// Whether signers may use this copy of the guard. At most one copy is [`Whereabouts::Here`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum Whereabouts {
     Here,
     /// The guard was moved, so this copy is out of date.
     MovedTo(String),
@@ -39,14 +39,14 @@ pub enum Place {
 impl NodeState {
     pub fn new(node_id: Point, network: String) -> Self {
         let (term, revoked) = (TermState::default(), BTreeSet::new());
-        Self { node_id, network, term, pause: None, revoked, place: Place::Here, limits: Limits::default() }
+        Self { node_id, network, term, pause: None, revoked, place: Whereabouts::Here, limits: Limits::default() }
     }
 
     /// Why this copy of the guard must not be used, if it must not.
     pub fn gone(&self) -> Option<String> {
         match &self.place {
-            Place::Here => None,
-            Place::MovedTo(place) => Some(format!("the guard was moved to {place}")),
+            Whereabouts::Here => None,
+            Whereabouts::MovedTo(place) => Some(format!("the guard was moved to {place}")),
         }
     }
 

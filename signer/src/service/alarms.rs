@@ -6,8 +6,11 @@ use bitcoin::Network;
 use holdfast_proto::signer::v1;
 use prost::Message;
 
-use super::{settle::now_ms, signer::SignerCore};
-use crate::rules::channel::ChannelState;
+use super::signer::SignerCore;
+use crate::{
+    clock::now_ms,
+    rules::{channel::ChannelState, spending::Books},
+};
 
 /// When money can be lost, and in which channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,8 +13,11 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::{alarms::Deadline, settle::Allowance};
-use crate::{guard::GuardMetrics, rules::Rule};
+use super::alarms::Deadline;
+use crate::{
+    guard::GuardMetrics,
+    rules::{Rule, spending::budget::Allowance},
+};
 
 pub(super) struct Metrics {
     registry: Registry,

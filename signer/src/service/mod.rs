@@ -1,11 +1,10 @@
 //! The signer's calls, and the server that receives them.
 //!
-//! [`table`] lists every call. Each follows the same [`order`]: parse, decide, make durable, sign, answer. To add one,
+//! [`table`] lists every call. Each follows the same [`sequence`]: parse, decide, make durable, sign, answer. To add one,
 //! add it to `signer.proto` and to the table, and write its function in [`calls`].
 //!
 //! - [`signer`]: the state that all calls share; [`channels`], [`leader`], [`readiness`], [`metrics`]: its parts;
-//! - [`settle`]: lets orders and the daily allowance pay for what a change costs;
-//! - [`onchain`]: where money on the chain may go; [`fees`]: how much of it may go to miners;
+//! - [`onchain`]: tells the rules whose the inputs and outputs of a transaction are;
 //! - [`server`]: the network; [`door`]: rejects unauthorised callers; [`threads`]: answers the others;
 //! - [`self_test`]: keeps proving that custody and guard work;
 //! - [`alarms`]: tells operators what no rule can prevent.
@@ -14,16 +13,14 @@ mod alarms;
 mod calls;
 mod channels;
 mod door;
-mod fees;
 mod leader;
 mod method;
 mod metrics;
 mod onchain;
-mod order;
 mod readiness;
 mod self_test;
+mod sequence;
 mod server;
-mod settle;
 mod signer;
 mod table;
 mod threads;

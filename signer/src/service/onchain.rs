@@ -1,43 +1,27 @@
-//! `onchain-outputs`: money on the chain stays with the node, goes into its channels, or goes where an operator
-//! ordered. The daily allowance pays for the rest. `funding-max`: limits what goes into channels in a day.
+//! Finds out whose the inputs and outputs of a transaction are, and lets [`outputs`] and [`fees`] decide.
 
 use std::collections::BTreeMap;
 
-use bitcoin::{Address, Amount, OutPoint, Psbt, Script, ScriptBuf, Transaction, TxIn, TxOut, Txid, hashes::Hash};
+use bitcoin::{Amount, Psbt, Script, ScriptBuf, Transaction, TxIn, TxOut, Txid, hashes::Hash};
 use holdfast_proto::{error::Error, lightning::CommitmentNumber};
 
-use super::{
-    channels::recorded_parameters,
-    fees,
-    settle::{REPLACEABLE_MS, note, noted_msat, now_ms, take_allowance, use_pass, valid_order},
-    signer::SignerCore,
-};
+use super::{channels::recorded_parameters, signer::SignerCore};
 use crate::{
     guard::Draft,
     keys::{ANCHOR, funding_output, spent_output},
     rules::{
-        Refusal, Rule,
+        Refusal,
         channel::{Bytes, FundingOutpoint},
         ledger::Side,
-        orders::{Kind, Order, Purpose},
-        pass::Pass,
+        spending::{Books, fees, outputs},
         wallet::{Coin, Spend, Urgency, check_spend},
     },
 };
 
-/// How many others a transaction may pay. The node pays one.
-const MOST_PAYEES: usize = 20;
-
 impl SignerCore {
     /// Checks that a transaction only brings money home.
     pub(super) fn check_claim(&self, transaction: &Transaction) -> Result<(), Refusal> {
-        match transaction.output.iter().find(|output| !self.is_home(output)) {
-            Some(TxOut { value, script_pubkey }) => Rule::OnchainOutputs.refuse(format!(
-                "it pays {value} to {}, which is neither the node's own nor in rules.destinations",
-                self.payee(script_pubkey)
-            )),
-            None => Ok(()),
-        }
+        outputs::check_claim(self.network, transaction, |output| self.is_home(output))
     }
 
     /// Whether an output is worth nothing, or pays the node itself or one of `rules.destinations`. Asks the wallet
@@ -45,12 +29,6 @@ impl SignerCore {
     fn is_home(&self, output: &TxOut) -> bool {
         let script = &output.script_pubkey;
         output.value == Amount::ZERO || self.rules.is_destination(script) || self.keys.owns(script)
-    }
-
-    /// A script as people know it.
-    pub(super) fn payee(&self, script: &Script) -> String {
-        let address = Address::from_script(script, self.network);
-        address.map_or_else(|_| script.to_hex_string(), |address| address.to_string())
     }
 }
 
@@ -121,25 +99,19 @@ impl<'a> WalletSpend<'a> {
         if leaving.is_empty() {
             return Ok(());
         }
-        draft.check_sound()?;
-        draft.node().check_pause()?;
-        if leaving.len() > MOST_PAYEES {
-            let why = format!("the transaction pays {} others, the limit is {MOST_PAYEES}", leaving.len());
-            return Ok(Rule::OnchainOutputs.refuse(why)?);
-        }
+        outputs::check_payees(draft, leaving.len())?;
         let mut payments: BTreeMap<&Script, u64> = BTreeMap::new();
         for index in leaving {
             if self.funds_channel(draft, index)? {
-                self.count_funding(draft, index)?;
+                outputs::fund_channel(draft, limits, &self.transaction, index)?;
             } else {
                 let TxOut { value, script_pubkey } = &self.transaction.output[index];
                 let msat = payments.entry(script_pubkey).or_default();
                 *msat = msat.saturating_add(value.to_sat().saturating_mul(1000));
             }
         }
-        let now_ms = now_ms();
         for (script, msat) in payments {
-            self.pay(draft, script, msat, now_ms)?;
+            outputs::pay(draft, self.signer.network, &self.transaction, script, msat)?;
         }
         Ok(())
     }
@@ -202,53 +174,5 @@ impl<'a> WalletSpend<'a> {
             }
         }
         Ok(false)
-    }
-
-    /// Adds a funding output to today's. Money in a channel can be locked for weeks, and pays the channel's fees.
-    fn count_funding(&self, draft: &mut Draft<'_>, index: usize) -> Result<(), Refusal> {
-        let (now_ms, sat) = (now_ms(), self.transaction.output[index].value.to_sat());
-        let funded = Purpose::funded(&OutPoint::new(self.transaction.compute_txid(), index as u32));
-        if valid_order(draft, &funded, now_ms).is_some() {
-            return Ok(());
-        }
-        let pass = Pass { purpose: Purpose::funding(sat), msat: sat.saturating_mul(1000) };
-        if !use_pass(draft, &pass) {
-            let (mut today, limit) = (draft.spending().on(now_ms), self.signer.rules.daily_funding_sat);
-            today.funded_msat = today.funded_msat.saturating_add(pass.msat);
-            if today.funded_msat / 1000 > limit {
-                let why = format!("today's new channels would exceed {limit} sat (rules.daily_funding_sat)");
-                return pass.refuse(Rule::FundingMax, why);
-            }
-            draft.set_spending(today);
-        }
-        note(draft, funded, 0, REPLACEABLE_MS, now_ms);
-        Ok(())
-    }
-
-    /// Lets an operator's order pay, and the daily allowance what is missing.
-    fn pay(&self, draft: &mut Draft<'_>, script: &Script, msat: u64, now_ms: u64) -> Result<(), Refusal> {
-        // Only one transaction can spend a coin. So the same payment costs nothing more with a higher fee, or when it
-        // is signed again.
-        let coins: Vec<Purpose> =
-            self.transaction.input.iter().map(|input| Purpose::paid(&input.previous_output, script)).collect();
-        let paid = coins.iter().filter_map(|coin| valid_order(draft, coin, now_ms));
-        let paid_msat = paid.fold(0, |sum: u64, paid| sum.saturating_add(paid.left_msat));
-        let more_msat = msat.saturating_sub(paid_msat);
-        let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
-
-        let payout = Purpose::payout(script);
-        let order = valid_order(draft, &payout, now_ms).filter(|order| order.kind == Kind::Ordered);
-        let ordered_msat = order.map_or(0, |order| order.left_msat.min(more_msat));
-        if let Some(order) = order {
-            let left_msat = order.left_msat - ordered_msat;
-            draft.set_order(payout, Some(Order { left_msat, ..order }), now_ms);
-        }
-        take_allowance(draft, more_msat - ordered_msat, now_ms).or_else(|shortfall| {
-            let why = format!("the payment to {} {shortfall}", self.signer.payee(script));
-            Pass { purpose: payout, msat: more_msat }.refuse(Rule::OnchainOutputs, why)
-        })?;
-        let total_msat = noted_msat(draft, first, now_ms).saturating_add(more_msat);
-        note(draft, *first, total_msat, REPLACEABLE_MS, now_ms);
-        Ok(())
     }
 }

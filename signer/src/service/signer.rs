@@ -17,7 +17,6 @@ use super::{
     method::{Kind, Method},
     metrics::{Metrics, Now},
     readiness::Readiness,
-    settle::{Allowance, has_pass},
 };
 use crate::{
     custody::Custody,
@@ -30,6 +29,10 @@ use crate::{
         channel::Bytes,
         identity::{authorise, authorise_operator},
         pass::Pass,
+        spending::{
+            Books,
+            budget::{Allowance, has_pass},
+        },
     },
 };
 
@@ -173,7 +176,7 @@ impl SignerCore {
             ready: self.not_ready().is_none(),
             paused: node.pause.is_some(),
             guard_sound: self.guard.impairment().is_none(),
-            allowance: self.guard.look(Allowance::of),
+            allowance: self.guard.look(|draft| Allowance::of(draft)),
             daily_fees_sat: self.rules.onchain_daily_fee_sat,
             chain_height: self.guard.look(|draft| draft.chain().height),
             deadlines: self.deadlines(),

@@ -10,9 +10,10 @@ use holdfast_signer::{
     guard::{Entry, Guard, GuardStore, JournalEntry, StoreError, Subject},
     rules::{
         RulesConfig,
-        channel::{Bytes, ChannelState, Delays, Step, Verdict, closing::Payee, decide},
+        channel::{Bytes, ChannelState, Delays, Step, Verdict, close::Payee, decide},
         ledger::Money,
         node::{NodeState, Pause},
+        spending::Books,
     },
 };
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! The signers let more than the daily allowance leave only if an operator has ordered it. A replica that was taken over can
 //! neither use an order for something else nor use it twice.
 
-use std::time::Duration;
+use std::{fs::File, io::Write, time::Duration};
 
 use anyhow::Result;
 use bitcoin::{
@@ -88,6 +88,18 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
         scene.wait_for("the order to be used up", PROMPT, gets_nothing).await.unwrap();
     }
     assert!(alice.closed().is_empty());
+
+    // The first channel has used up today's money for channels.
+    let signer = scene.signer();
+    let mut configuration = File::options().append(true).open(signer.configuration()).unwrap();
+    writeln!(configuration, "\n[rules]\ndaily_funding_sat = {CAPACITY_SAT}").unwrap();
+    signer.stop().unwrap();
+    signer.start().await.unwrap();
+    scene.mine(1).await.unwrap();
+    let request =
+        v1::OpenChannelRequest { node_id: alice.node_id().to_string(), capacity_sat: 200_000, ..Default::default() };
+    allow(refused(client.open_channel(request.clone()).await, "funding-max"));
+    assert_ne!(client.open_channel(request).await.unwrap().into_inner().funding_outpoint, "");
 }
 
 async fn sign(scene: &Scene, payment: Payment) -> Result<SignedOrder> {

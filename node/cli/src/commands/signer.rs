@@ -38,7 +38,7 @@ pub enum Command {
     Resume,
     /// Show or set what may leave the node each day without an operator's order
     #[command(subcommand)]
-    Limits(Limits),
+    Limits(LimitsCommand),
     /// Let one request pass that a limit has refused
     #[command(after_help = "The refusal names both values. docs/how-to/refusals.md says what to check first.")]
     Allow {
@@ -52,7 +52,7 @@ pub enum Command {
 }
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
-pub enum Limits {
+pub enum LimitsCommand {
     /// Show the daily allowance, and how much of it is used
     Show,
     /// Set the daily allowance, for all signers at once
@@ -105,8 +105,8 @@ async fn set_pause(signers: &Signers, paused: bool) -> Result<Output, Failure> {
     Ok(Output::ok(json!({ "paused": paused }), text))
 }
 
-async fn limits(signers: &Signers, command: Limits) -> Result<Output, Failure> {
-    if let Limits::Set { daily_allowance } = command {
+async fn limits(signers: &Signers, command: LimitsCommand) -> Result<Output, Failure> {
+    if let LimitsCommand::Set { daily_allowance } = command {
         let request = SetLimitsRequest::from(daily_allowance);
         signers.on_any(request, async |mut c, request| c.set_limits(request).await).await.map_err(failure)?;
     }

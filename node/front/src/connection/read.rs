@@ -22,16 +22,17 @@ use tokio::{task::yield_now, time::sleep};
 use super::state::State;
 use crate::shared::Shared;
 
-struct Limits {
+struct RateLimits {
     /// Each message costs one token, and one more for each KiB of it and of its pong.
     rate: Rate,
     /// How many bytes may wait for the leader.
     backlog: usize,
 }
 
-const OF_STRANGER: Limits = Limits { rate: Rate { at_once: 200, within: Duration::from_secs(10) }, backlog: 16 << 10 };
+const OF_STRANGER: RateLimits =
+    RateLimits { rate: Rate { at_once: 200, within: Duration::from_secs(10) }, backlog: 16 << 10 };
 /// Enough to receive the whole graph in seconds, and to go on answering pings while the leader waits for the signer.
-const OF_KNOWN_PEER: Limits = Limits { rate: Rate::per_second(20_000), backlog: 1 << 20 };
+const OF_KNOWN_PEER: RateLimits = RateLimits { rate: Rate::per_second(20_000), backlog: 1 << 20 };
 
 /// Returns when the peer is gone, or has sent nonsense.
 pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<()> {
@@ -91,7 +92,7 @@ async fn take_turn(shared: &Shared, state: &State) {
     }
 }
 
-async fn relay(state: &State, message: Vec<u8>, limits: &Limits) {
+async fn relay(state: &State, message: Vec<u8>, limits: &RateLimits) {
     state.to_leader.below(limits.backlog).await;
     state.to_leader.push([message]);
 }

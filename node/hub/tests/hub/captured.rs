@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use holdfast_hub::Purpose;
+use holdfast_hub::DialReason;
 use holdfast_proto::{
     front::v1::{
         self, follow_response::Kind as Order, relay_request::Kind as Request, relay_response::Kind as Response,
@@ -127,7 +127,7 @@ async fn it_cannot_speak_as_the_node_to_anybody_that_the_leader_has_not_chosen()
         assert_eq!(answer(&mut elsewhere).await, Some(Response::Closed(v1::Closed {})));
         thief.is_refused(dialed(dial.id, &wanted, &dial.act_one)).await;
     };
-    let (result, ()) = tokio::join!(leader.hub.connect(wanted.public, ADDRESS, Purpose::Peer), attack);
+    let (result, ()) = tokio::join!(leader.hub.connect(wanted.public, ADDRESS, DialReason::Peer), attack);
     assert!(result.unwrap_err().contains("not authentic"));
     assert_eq!(leader.node.ecdhs.load(Ordering::SeqCst), 0);
 }

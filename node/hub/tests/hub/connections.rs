@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use futures::{StreamExt, future::join_all, stream};
-use holdfast_hub::Purpose;
+use holdfast_hub::DialReason;
 use holdfast_rig::{BALANCER, Seen::*, listen, soon, until};
 use holdfast_wire::{
     bolt8::{Initiator, Keypair},
@@ -158,10 +158,10 @@ async fn only_balancers_may_send_a_proxy_header_and_they_must() {
 #[tokio::test]
 async fn a_failed_dial_says_why() {
     let ((rig, leader, front), key, (listener, address)) = (start().await, Keypair::random(), listen());
-    let dial = async |node| leader.hub.connect(node, &address.to_string(), Purpose::Peer).await.unwrap_err();
+    let dial = async |node| leader.hub.connect(node, &address.to_string(), DialReason::Peer).await.unwrap_err();
     let other_node = async { Peer::answer(listener.accept().await.unwrap().0, &Keypair::random()).await.is_err() };
     assert_eq!(tokio::join!(dial(key.public), other_node), ("the connection ended during the handshake".into(), true));
-    assert!(leader.hub.connect(key.public, "127.0.0.1:1", Purpose::Peer).await.unwrap_err().contains("refused"));
+    assert!(leader.hub.connect(key.public, "127.0.0.1:1", DialReason::Peer).await.unwrap_err().contains("refused"));
     assert_eq!(dial(rig.key.public).await, "that is the id of this node");
     drop(front);
     assert_eq!(dial(key.public).await, "no front is connected");
@@ -184,7 +184,7 @@ async fn the_peers_of_a_killed_or_draining_front_are_reported_and_can_be_dialed_
         assert_eq!(soon(stranded.recv()).await, Ok(key.public));
         for _ in 0..10 {
             let answer = async { Peer::answer(listener.accept().await.unwrap().0, &key).await.unwrap() };
-            let dial = async { leader.hub.connect(key.public, &address.to_string(), Purpose::Peer).await.unwrap() };
+            let dial = async { leader.hub.connect(key.public, &address.to_string(), DialReason::Peer).await.unwrap() };
             let _peer = tokio::join!(answer, dial);
             assert_eq!(leader.hub.peers()[0].front, "two");
             leader.hub.disconnect(&key.public);

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::UNIX_EPOCH};
 
-use holdfast_hub::{ChannelMessage, Graph, Incoming, Purpose};
+use holdfast_hub::{ChannelMessage, DialReason, Graph, Incoming};
 use holdfast_rig::{LdkPeer, Rig, Seen, listen, soon, until};
 use holdfast_wire::{
     bolt8::Keypair,
@@ -27,7 +27,7 @@ async fn ldks_peer_manager_gets_the_graph_whoever_has_dialed() {
     let (rig, leader, early) = start().await;
     let [calling, called] = [1, 2].map(|seed| LdkPeer::new(Arc::new(KeysManager::new(&[seed; 32], 0, 0, true))));
     let (listener, address) = listen();
-    let dial = async { leader.hub.connect(called.node_id, &address.to_string(), Purpose::Peer).await.unwrap() };
+    let dial = async { leader.hub.connect(called.node_id, &address.to_string(), DialReason::Peer).await.unwrap() };
     tokio::join!(called.accept(&listener), dial);
 
     let mut source = rig.connect(&partner(&[&leader]), &early).await;

@@ -1,6 +1,6 @@
 //! What becomes of connections when another replica takes over.
 
-use holdfast_hub::Purpose;
+use holdfast_hub::DialReason;
 use holdfast_rig::{Replica, Rig, RunningFront, Seen::*, listen, soon, until};
 use holdfast_wire::{bolt8::Keypair, testing::Peer};
 use lightning::ln::msgs::PeerStorage;
@@ -75,6 +75,8 @@ async fn a_dial_that_ends_after_the_handover_connects_no_peer() {
         old.hub.close();
         assert!(Peer::answer(socket, &key).await.is_err());
     };
-    tokio::join!(answer, async { old.hub.connect(key.public, &address.to_string(), Purpose::Peer).await.unwrap_err() });
+    tokio::join!(answer, async {
+        old.hub.connect(key.public, &address.to_string(), DialReason::Peer).await.unwrap_err()
+    });
     assert_eq!(old.node.seen(&key.public), []);
 }

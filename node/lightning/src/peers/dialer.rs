@@ -8,7 +8,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
-use holdfast_hub::{Hub, Purpose};
+use holdfast_hub::{DialReason, Hub};
 use holdfast_proto::error::Error;
 use holdfast_store::postgres::PeerRow;
 use lightning::ln::channel_state::ChannelDetails;
@@ -184,7 +184,7 @@ impl Dialer {
     /// Connects and completes the handshake, unless the peer is connected already.
     pub async fn connect(&self, node_id: PublicKey, address: &str) -> Result<(), Error> {
         let was_connected = self.is_connected(&node_id);
-        let connected = self.hub.connect(node_id, address, Purpose::Peer).await;
+        let connected = self.hub.connect(node_id, address, DialReason::Peer).await;
         connected.map_err(|why| Error::unavailable(format!("peer {node_id} at {address}: {why}")))?;
         if !was_connected && let Some(peer) = self.lock().get_mut(&node_id) {
             peer.last = Some(address.to_owned());
@@ -203,7 +203,7 @@ impl Dialer {
             // The node may be connected without LDK knowing of it.
             this.hub.introduce(&node_id).await;
             for address in addresses.into_iter().take(MAX_ADDRESSES) {
-                match this.hub.connect(node_id, &address, Purpose::Message).await {
+                match this.hub.connect(node_id, &address, DialReason::Message).await {
                     Ok(()) => break,
                     Err(error) => tracing::debug!(%node_id, error, "could not connect to a node to deliver a message"),
                 }

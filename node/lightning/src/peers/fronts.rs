@@ -17,7 +17,7 @@ pub const BUILT_IN: &str = "(built-in)";
 /// Has an empty record for each front that is cut off.
 const NAMESPACE: &str = "cut_fronts";
 
-pub struct Fronts {
+pub struct FrontControl {
     calls: Arc<Calls>,
     kv: Arc<BufferedKv>,
     hub: Arc<Hub>,
@@ -25,7 +25,7 @@ pub struct Fronts {
     telling: Mutex<()>,
 }
 
-impl Fronts {
+impl FrontControl {
     pub(crate) fn load(calls: Arc<Calls>, kv: Arc<BufferedKv>, hub: Arc<Hub>) -> Self {
         let fronts = Self { calls, kv, hub, telling: Mutex::default() };
         fronts.tell_hub();

@@ -32,13 +32,13 @@ use super::{
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     onchain::Onchain,
     payments::Payments,
-    peers::{Peers, dialer::Dialer, fronts::Fronts},
+    peers::{Peers, dialer::Dialer, fronts::FrontControl},
 };
 
 /// A leader's node. Each of its public parts handles the operators' calls for one subject.
 pub struct LightningNode {
     pub channels: Arc<Channels>,
-    pub fronts: Fronts,
+    pub fronts: FrontControl,
     pub onchain: Arc<Onchain>,
     pub payments: Arc<Payments>,
     pub peers: Peers,

@@ -48,7 +48,7 @@ use crate::{
     peers::{
         Peers,
         dialer::Dialer,
-        fronts::Fronts,
+        fronts::FrontControl,
         gate::{MessageGate, close_fees::CloseFees},
         handlers::{Handlers, OnionMessenger},
         onion_limiter::OnionLimiter,
@@ -318,7 +318,7 @@ impl LightningNode {
             channels,
             onchain,
             payments,
-            fronts: Fronts::load(calls.clone(), kv.clone(), hub.clone()),
+            fronts: FrontControl::load(calls.clone(), kv.clone(), hub.clone()),
             peers: Peers { calls: calls.clone(), manager: manager.clone(), hub, dialer, storage },
             recoveries,
             routes: Routes { manager: manager.clone(), router: routing.router, graph: routing.graph },

@@ -40,16 +40,16 @@ impl<W> Default for Queue<W> {
 }
 
 /// Registers a worker with the queue until its thread ends, even by a panic.
-pub struct Place<W>(pub Arc<Queue<W>>);
+pub struct Membership<W>(pub Arc<Queue<W>>);
 
-impl<W> Place<W> {
+impl<W> Membership<W> {
     pub fn take(queue: &Arc<Queue<W>>) -> Self {
         queue.lock().workers += 1;
         Self(queue.clone())
     }
 }
 
-impl<W> Drop for Place<W> {
+impl<W> Drop for Membership<W> {
     fn drop(&mut self) {
         self.0.lock().workers -= 1;
         self.0.ending.notify_all();

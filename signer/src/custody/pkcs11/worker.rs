@@ -20,7 +20,7 @@ use super::{
     login::{Pin, find_token},
     module::{Entered, Module},
     objects::Keys,
-    queue::{Job, Outcome, Place, Queue},
+    queue::{Job, Membership, Outcome, Queue},
     uri::TokenUri,
 };
 use crate::{error::CustodyError, seed::sealed::TokenKeys};
@@ -93,7 +93,7 @@ impl Workers {
 
     fn spawn(&self, run: impl FnOnce(Worker, &Queue<Worker>) + Send + 'static) -> Result<(), CustodyError> {
         let worker = Worker { access: self.access.clone(), connection: None, generation: 0, away: false };
-        let place = Place::take(&self.queue);
+        let place = Membership::take(&self.queue);
         let thread = thread::Builder::new()
             .name("token".into())
             .spawn(move || run(worker, &place.0))

@@ -16,6 +16,7 @@ use crate::{
         chain::tests::view_at,
         ledger::{Listed, Place, Side},
         orders::{self, Order, Purpose},
+        spending::Books,
     },
 };
 
@@ -75,7 +76,7 @@ fn store() -> Arc<EmbeddedStore> {
         channel.ledger.commit(Place::Commitment(Side::Holder, 0), &money);
         draft.set_channel(ID, channel);
         let order = Order { left_msat: 1, until_ms: u64::MAX, kind: orders::Kind::Ordered };
-        draft.set_order(Purpose::push(), Some(order), 0);
+        draft.set_order(Purpose::push(), Some(order));
         draft.set_spending(Spending::default().on(u64::MAX));
         draft.set_chain(view_at(100));
         Ok(())

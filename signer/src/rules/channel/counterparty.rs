@@ -1,7 +1,7 @@
 //! The counterparty's commitments: we sign them, and it revokes them.
 
 use super::{
-    closing,
+    close,
     state::{ChannelState, Commitment, FundingOutpoint},
     step::Timeout,
     verdict::{Verdict, after, check_first, next, reached, record, registered, remember},
@@ -43,7 +43,7 @@ pub(super) fn sign(
         return Rule::CommitmentNumber.refuse(format!("commitment {} is not revoked yet", after(side.revoked)));
     }
     check_first(number, money.htlcs.len())?;
-    closing::check_open(state)?;
+    close::check_open(state)?;
     state.sightings.check_unspent(Place::Commitment(Side::Counterparty, number))?;
     next(state, |state| {
         state.counterparty.newest = state.counterparty.newest.max(Some(number));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use holdfast_proto::signer::v1;
 
 use super::{
-    closing, holder,
+    close, holder,
     state::{ChannelState, Funding, FundingOutpoint, Parameters},
     step::{Countersigned, Delays},
     verdict::{Verdict, registered},
@@ -96,7 +96,7 @@ pub(super) fn splice(
     pays: &[FundingOutpoint],
 ) -> Result<Verdict, Refusal> {
     registered(state, outpoint)?;
-    closing::check_open(state)?;
+    close::check_open(state)?;
     let succeeds = |funding: &Funding| funding.parameters.parent == Some(outpoint.txid);
     match state.fundings.iter().any(|funding| succeeds(funding) && pays.contains(&funding.outpoint)) {
         true => Ok(Verdict::Same),

@@ -3,13 +3,13 @@
 //! - [`Step`]: the requested change; [`ChannelState`]: the guard's record; [`Endorsement`]: its part for a rescue;
 //! - [`funding`]: `channel-id-reuse`, `channel-type`, `contest-delay`, `funding-script`;
 //! - [`counterparty`], [`holder`]: the rules of each side's commitments;
-//! - [`closing`]: `close-destination`, `close-htlcs`; [`decide`]: `guard-behind` for a lost record.
+//! - [`close`]: `close-destination`, `close-htlcs`; [`decide`]: `guard-behind` for a lost record.
 //!
 //! They use no IO, no clock, and no cryptography but BOLT 3's chain of secrets, so that property tests can drive them
 //! through millions of steps. The caller has built the transactions and checked the signatures, and puts the results
 //! into the step.
 
-pub mod closing;
+pub mod close;
 mod counterparty;
 mod endorsement;
 pub mod funding;
@@ -64,6 +64,6 @@ pub fn decide(limits: &RulesConfig, state: &ChannelState, step: &Step) -> Result
             holder::sign_htlc(state, *funding, *number, *txid, *timeout)
         }
         Step::SignAnchor { funding, txid } => holder::sign_anchor(state, *funding, *txid),
-        Step::SignClose { funding, payee, money } => closing::sign(state, *funding, payee, money),
+        Step::SignClose { funding, payee, money } => close::sign(state, *funding, payee, money),
     }
 }

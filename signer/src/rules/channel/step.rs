@@ -1,7 +1,7 @@
 //! The steps of a channel's life, as plain data.
 
 use super::{
-    closing::Payee,
+    close::Payee,
     endorsement::Endorsement,
     state::{Commitment, Early, FundingOutpoint, Parameters},
 };

@@ -5,7 +5,7 @@ mod promises;
 use proptest::{collection::vec, prelude::*, strategy::ValueTree};
 
 use self::promises::{Promises, commitment, countersigned, money, outpoint, parameters, point_of, secret};
-use super::{closing::Payee, verdict::after, *};
+use super::{close::Payee, verdict::after, *};
 use crate::rules::Rule;
 
 /// Splices are off by default.

@@ -11,7 +11,7 @@ use crate::{
     guard::{Draft, Entry, Subject},
     service::{
         method::Method,
-        order::{Answering, Call, Decision, Parsed, check_pause},
+        sequence::{Answering, Call, Decision, Parsed, check_pause},
         table::method_of,
     },
 };

@@ -8,7 +8,7 @@ use holdfast_proto::{
 };
 use lightning::{ln::chan_utils::HTLCOutputInCommitment, types::payment::PaymentHash};
 
-use super::closing::pays;
+use super::close::pays;
 use crate::{
     guard::Draft,
     keys::htlc_scripts,
@@ -16,10 +16,11 @@ use crate::{
         chain::{Block, Scripts},
         channel::{ChannelState, Funding},
         ledger::{Listed, Place, Side},
+        spending::Books,
     },
     service::{
         channels::recorded_parameters,
-        order::{Call, Decision, Parsed},
+        sequence::{Call, Decision, Parsed},
         signer::SignerCore,
     },
 };

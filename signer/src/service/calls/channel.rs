@@ -16,7 +16,7 @@ use crate::{
     rules::channel::{Bytes, ChannelState, Delays, Parameters, Step, decide, funding::check_type},
     service::{
         channels::recorded_outpoint,
-        order::{Call, Decision, Parsed},
+        sequence::{Call, Decision, Parsed},
     },
 };
 

@@ -25,7 +25,7 @@ use crate::{
     },
     service::{
         channels::{recorded_outpoint, recorded_point},
-        order::{Call, Decision, Parsed},
+        sequence::{Call, Decision, Parsed},
     },
 };
 

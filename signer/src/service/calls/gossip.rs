@@ -16,7 +16,7 @@ use lightning::{
     util::ser::{LengthReadable, Writeable},
 };
 
-use crate::service::order::{Call, Decision, Parsed};
+use crate::service::sequence::{Call, Decision, Parsed};
 
 impl<'a> Call<'a> {
     pub fn sign_gossip(&mut self, request: v1::SignGossipRequest) -> Result<Parsed<'a, v1::SignatureResponse>, Error> {

@@ -1,10 +1,10 @@
 //! One function for each call. It parses the request, and returns the decision to make and the answer to give
-//! afterwards: see [`order`](super::order).
+//! afterwards: see [`sequence`](super::order).
 
 mod advance;
 mod chain;
 mod channel;
-mod closing;
+mod close;
 mod commitments;
 mod gossip;
 mod node;

@@ -10,7 +10,6 @@ use bitcoin::{
 use holdfast_proto::{error::Error, lightning::parse, signer::v1};
 use lightning_invoice::SignedRawBolt11Invoice;
 
-use super::orders::DAY_MS;
 use crate::{
     guard::Draft,
     keys::secp,
@@ -19,10 +18,10 @@ use crate::{
         invoice::{check_invoice, expires_ms},
         node::NodeState,
         orders::{Kind, Order, Purpose},
+        spending::{Books, approval::DAY_MS},
     },
     service::{
-        order::{Call, Decision, Parsed},
-        settle::now_ms,
+        sequence::{Call, Decision, Parsed},
         signer::{SignerCore, from_custody},
     },
 };
@@ -132,10 +131,10 @@ impl<'a> Call<'a> {
         let income = Purpose::income(&hash.ok_or_else(|| Error::misuse("invoice", "has no payment hash"))?);
         let rules = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             check_invoice(&signer.rules, signer.network, &signer.identity.public_key(), &invoice)?;
-            let now_ms = now_ms();
+            let now_ms = draft.now_ms();
             let known_ms = draft.order(&income).map_or(0, |known| known.until_ms);
             let until_ms = expires_ms(&invoice).max(now_ms).saturating_add(HELD_MS).max(known_ms);
-            draft.set_order(income, Some(Order { left_msat: 0, until_ms, kind: Kind::Income }), now_ms);
+            draft.set_order(income, Some(Order { left_msat: 0, until_ms, kind: Kind::Income }));
             Ok(())
         };
         Decision::Several(Box::new(rules)).then(move || {

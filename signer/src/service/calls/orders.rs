@@ -1,5 +1,4 @@
-//! Orders and the daily allowance. They decide before a payment begins, because a refusal in the middle of one would leave its
-//! HTLC pending.
+//! Orders, passes and the daily allowance.
 
 use bitcoin::{
     Script,
@@ -7,9 +6,7 @@ use bitcoin::{
 };
 use holdfast_proto::{
     error::Error,
-    identity::Identity,
     lightning::parse,
-    orders,
     signer::v1::{self, approve_request::What, order::What as Ordered},
 };
 use lightning::offers::{invoice::Bolt12Invoice, offer::Offer, refund::Refund};
@@ -18,23 +15,21 @@ use crate::{
     guard::{Approval, Detail, Draft},
     rules::{
         Refusal, Rule,
-        allowance::{Limits, day},
+        allowance::Limits,
         channel::{Bytes, Digest},
         node::NodeState,
-        orders::{Kind, Order, Purpose},
-        pass::Pass,
+        orders::Purpose,
+        spending::{
+            approval::{DAY_MS, Leaving, SignedOrder, give_back, verify},
+            budget::note,
+            outputs::payee,
+        },
     },
     service::{
-        order::{Call, Decision, Parsed},
-        settle::{check_allowance, exposed_msat, note, noted_msat, now_ms, take_allowance, valid_order},
+        sequence::{Call, Decision, Parsed},
         signer::SignerCore,
     },
 };
-
-/// How long an order counts after it has expired, so that the payment that it began can end.
-pub(super) const DAY_MS: u64 = 24 * 3600 * 1000;
-/// An operator's clock may be this much ahead of ours.
-const SKEW_MS: u64 = 5 * 60 * 1000;
 
 impl<'a> Call<'a> {
     /// Records an order. Then makes sure that what is about to leave is paid for: by orders, or else by the daily allowance.
@@ -45,12 +40,11 @@ impl<'a> Call<'a> {
         let approval = order.as_ref().map(SignedOrder::approval).or_else(|| leaving.as_ref()?.approval());
         self.subject.detail = approval.map_or(Detail::None, Detail::Approval);
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
-            let now_ms = now_ms();
             if let Some(order) = &order {
-                order.record(draft, now_ms)?;
+                order.record(draft)?;
             }
             if let Some(leaving) = &leaving {
-                leaving.approve(draft, now_ms).or_else(|Refusal { rule, why }| match &order {
+                leaving.approve(draft).or_else(|Refusal { rule, why }| match &order {
                     Some(order) => {
                         rule.refuse(format!("the order ({}) does not fit or is used up: {why}", order.approval()))
                     }
@@ -65,13 +59,13 @@ impl<'a> Call<'a> {
     pub fn release(&mut self, request: v1::ReleaseRequest) -> Result<Parsed<'a, v1::ReleaseResponse>, Error> {
         let hash = Bytes(parse::array("payment_hash", &request.payment_hash)?);
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
-            give_back(draft, &hash, now_ms());
+            give_back(draft, &hash);
             Ok(())
         };
         Decision::Several(Box::new(decide)).then(|| Ok(v1::ReleaseResponse {}))
     }
 
-    /// Records a [`Pass`].
+    /// Records a [pass](crate::rules::pass).
     pub fn allow(&mut self, request: v1::AllowRequest) -> Result<Parsed<'a, v1::AllowResponse>, Error> {
         let purpose = Purpose::from_id(parse::array("id", &request.id)?);
         let amount_msat = parse::amount("amount_sat", request.amount_sat)?.to_sat() * 1000;
@@ -79,7 +73,7 @@ impl<'a> Call<'a> {
             Approval { purpose: format!("pass {purpose}"), amount_msat, ordered_by: Some(self.caller.to_string()) };
         self.subject.detail = Detail::Approval(approval);
         let record = move |draft: &mut Draft<'_>| -> Result<(), Error> {
-            note(draft, purpose, amount_msat, DAY_MS, now_ms());
+            note(draft, purpose, amount_msat, DAY_MS);
             Ok(())
         };
         Decision::Several(Box::new(record)).then(|| Ok(v1::AllowResponse {}))
@@ -93,19 +87,10 @@ impl<'a> Call<'a> {
 }
 
 impl SignerCore {
-    /// Applies `order`, as far as it does not depend on the guard's records.
+    /// Verifies and parses an order.
     fn signed_order(&self, signed: &v1::SignedOrder) -> Result<SignedOrder, Error> {
-        let trusted = match &self.credentials {
-            Some(credentials) => credentials,
-            None => Rule::Order.refuse("this signer has no certificate of its own, so it cannot verify orders")?,
-        };
-        let (by, order) = orders::verify(trusted, signed).or_else(|why| Rule::Order.refuse(why))?;
-        if self.approvers.as_ref().is_some_and(|names| !names.contains(&by.name)) {
-            Rule::Order.refuse::<()>(format!("{} may not sign orders: see `approvers` in signer.toml", by.name))?;
-        }
-        if order.node_id != self.identity.public_key().serialize() {
-            Rule::Order.refuse::<()>(format!("it is for node {}", hex::encode(&order.node_id)))?;
-        }
+        let node_id = self.identity.public_key().serialize();
+        let (by, order) = verify(self.credentials.as_ref(), self.approvers.as_deref(), &node_id, signed)?;
         let (purpose, name, payment, msat) = match order.what {
             Some(Ordered::Payment(payment)) => {
                 let hash = Bytes(parse::array("order.payment.payment_hash", &payment.payment_hash)?);
@@ -115,7 +100,7 @@ impl SignerCore {
                 let script = Script::from_bytes(&payout.script_pubkey);
                 (
                     Purpose::payout(script),
-                    format!("payout {}", self.payee(script)),
+                    format!("payout {}", payee(script, self.network)),
                     None,
                     payout.amount_sat.saturating_mul(1000),
                 )
@@ -131,65 +116,10 @@ impl SignerCore {
     }
 }
 
-/// An order that an operator of this node has signed.
-struct SignedOrder {
-    by: Identity,
-    /// The order itself. While it is known, it adds nothing again.
-    itself: Purpose,
-    purpose: Purpose,
-    /// The purpose as the journal shows it.
-    name: String,
-    /// The hash, if it orders a payment.
-    payment: Option<Digest>,
-    msat: u64,
-    expires_ms: u64,
-}
-
 impl SignedOrder {
     fn approval(&self) -> Approval {
         Approval { purpose: self.name.clone(), amount_msat: self.msat, ordered_by: Some(self.by.to_string()) }
     }
-
-    fn record(&self, draft: &mut Draft<'_>, now_ms: u64) -> Result<(), Refusal> {
-        let Self { by, itself, purpose, payment, msat, expires_ms, .. } = self;
-        if draft.node().revoked.contains(&by.to_string()) {
-            return Rule::Order.refuse(format!("the certificate of {by} was revoked"));
-        }
-        if valid_order(draft, itself, now_ms).is_some() {
-            return Ok(());
-        }
-        if *expires_ms <= now_ms {
-            return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
-        }
-        if *expires_ms > now_ms + DAY_MS + SKEW_MS {
-            return Rule::Order.refuse("it expires more than a day ahead");
-        }
-        let until_ms = expires_ms + DAY_MS;
-        draft.set_order(*itself, Some(Order { left_msat: 0, until_ms, kind: Kind::Ordered }), now_ms);
-        if let Some(hash) = payment {
-            give_back(draft, hash, now_ms);
-        }
-        add(draft, *purpose, *msat, until_ms, now_ms);
-        Ok(())
-    }
-}
-
-/// What is about to leave.
-enum Leaving {
-    /// A payment, and the offer or refund that it pays.
-    Payment {
-        hash: Digest,
-        msat: u64,
-        offer: Option<Purpose>,
-    },
-    /// Something that the daily allowance will pay later, as far as it is not ordered.
-    Later {
-        what: &'static str,
-        rule: Rule,
-        purpose: Purpose,
-        msat: u64,
-    },
-    Probe(Digest),
 }
 
 impl Leaving {
@@ -224,85 +154,10 @@ impl Leaving {
         };
         Some(Approval { purpose, amount_msat, ordered_by: None })
     }
-
-    fn approve(&self, draft: &mut Draft<'_>, now_ms: u64) -> Result<(), Refusal> {
-        match self {
-            Self::Payment { hash, msat, offer } => reserve(draft, hash, *msat, offer.as_ref(), now_ms),
-            Self::Later { what, rule, purpose, msat } => {
-                let pass = Pass { purpose: *purpose, msat: *msat };
-                check_allowance(draft, msat.saturating_sub(noted_msat(draft, purpose, now_ms)), now_ms)
-                    .or_else(|shortfall| pass.refuse(*rule, format!("the {what} {shortfall}")))
-            }
-            Self::Probe(hash) => {
-                add(draft, Purpose::payment(hash), u64::MAX, now_ms + DAY_MS, now_ms);
-                Ok(())
-            }
-        }
-    }
 }
 
 fn payment_name(hash: &Digest) -> String {
     format!("payment {}", hex::encode(hash.0))
-}
-
-/// Makes sure that orders for `hash` cover a payment. The order for its offer pays for what they lack, and then the daily
-/// allowance.
-fn reserve(
-    draft: &mut Draft<'_>,
-    hash: &Digest,
-    msat: u64,
-    offer: Option<&Purpose>,
-    now_ms: u64,
-) -> Result<(), Refusal> {
-    let purpose = Purpose::payment(hash);
-    let mut missing_msat = msat.saturating_sub(noted_msat(draft, &purpose, now_ms));
-    if let Some(offer) = offer
-        && let Some(order) = valid_order(draft, offer, now_ms)
-        && order.left_msat.min(missing_msat) > 0
-    {
-        let moved_msat = order.left_msat.min(missing_msat);
-        let left_msat = order.left_msat - moved_msat;
-        draft.set_order(*offer, Some(Order { left_msat, ..order }), now_ms);
-        add(draft, purpose, moved_msat, order.until_ms, now_ms);
-        missing_msat -= moved_msat;
-    }
-    if missing_msat == 0 {
-        return Ok(());
-    }
-    take_allowance(draft, missing_msat, now_ms).or_else(|shortfall| {
-        // The next attempt to pay an offer has another hash.
-        let pass = Pass { purpose: *offer.unwrap_or(&purpose), msat };
-        pass.refuse(Rule::PaymentCovered, format!("payment {hash:?} {shortfall}"))
-    })?;
-    let fresh = Order { left_msat: 0, until_ms: now_ms + DAY_MS, kind: Kind::Allowed };
-    let order = valid_order(draft, &purpose, now_ms).unwrap_or(fresh);
-    draft.set_order(purpose, Some(Order { left_msat: order.left_msat + missing_msat, ..order }), now_ms);
-    Ok(())
-}
-
-/// Adds an amount to what is ordered.
-fn add(draft: &mut Draft<'_>, purpose: Purpose, msat: u64, until_ms: u64, now_ms: u64) {
-    let (left_msat, known_ms) =
-        valid_order(draft, &purpose, now_ms).map_or((0, 0), |known| (known.left_msat, known.until_ms));
-    let order =
-        Order { left_msat: left_msat.saturating_add(msat), until_ms: until_ms.max(known_ms), kind: Kind::Ordered };
-    draft.set_order(purpose, Some(order), now_ms);
-}
-
-/// Returns to the daily allowance what it has reserved for a payment, except for what the payment's HTLCs can still cost.
-fn give_back(draft: &mut Draft<'_>, hash: &Digest, now_ms: u64) {
-    let purpose = Purpose::payment(hash);
-    let Some(order) = valid_order(draft, &purpose, now_ms).filter(|order| order.kind == Kind::Allowed) else { return };
-    let left_msat = order.left_msat.min(exposed_msat(draft, hash, now_ms));
-    if left_msat < order.left_msat {
-        // Each day has an allowance of its own, so what an earlier one has reserved does not come back.
-        if day(order.until_ms.saturating_sub(DAY_MS)) == day(now_ms) {
-            let mut today = draft.spending().on(now_ms);
-            today.spent_msat = today.spent_msat.saturating_sub(order.left_msat - left_msat);
-            draft.set_spending(today);
-        }
-        draft.set_order(purpose, (left_msat > 0).then_some(Order { left_msat, ..order }), now_ms);
-    }
 }
 
 /// Orders name an offer by its id. A refund has none, but a key of its own.

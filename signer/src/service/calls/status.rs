@@ -9,13 +9,14 @@ use holdfast_proto::{
 use prost::Message;
 
 use crate::{
+    clock::now_ms,
     rules::{
         channel::Funding,
         node::{NodeState, Pause},
+        spending::{Books, budget::Allowance},
     },
     service::{
-        order::{Call, Decision, Parsed},
-        settle::{Allowance, now_ms},
+        sequence::{Call, Decision, Parsed},
         signer::SignerCore,
     },
 };

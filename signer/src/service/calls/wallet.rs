@@ -9,11 +9,10 @@ use holdfast_proto::{
 
 use crate::{
     guard::Draft,
-    rules::wallet::Urgency,
+    rules::{spending::fees, wallet::Urgency},
     service::{
-        fees,
         onchain::WalletSpend,
-        order::{Call, Decision, Parsed},
+        sequence::{Call, Decision, Parsed},
     },
 };
 

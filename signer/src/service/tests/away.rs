@@ -10,8 +10,8 @@ use tokio::time::{self, Instant};
 use super::*;
 use crate::service::{
     method::Method,
-    order::Decision,
     self_test::{Pace, keep_testing},
+    sequence::Decision,
     table::method_of,
 };
 

@@ -12,6 +12,7 @@ use crate::{
         chain::{Scripts, tests::view_at},
         channel::{Bytes, ChannelState, Funding, FundingOutpoint, Parameters},
         ledger::{self, Listed, Money, Place},
+        spending::Books,
     },
 };
 

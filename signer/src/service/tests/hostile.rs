@@ -42,7 +42,7 @@ use super::{
 use crate::{
     hostile::edit,
     keys::funding_output,
-    rules::{chain::ChainView, channel::ChannelState, node::NodeState},
+    rules::{chain::ChainView, channel::ChannelState, node::NodeState, spending::Books},
 };
 
 #[test]

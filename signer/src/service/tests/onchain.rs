@@ -8,7 +8,10 @@ use lightning::ln::chan_utils::build_htlc_transaction;
 use super::*;
 use crate::{
     keys::{funding_output, tests::wallet::address},
-    rules::orders::{Kind, Order, Purpose},
+    rules::{
+        orders::{Kind, Order, Purpose},
+        spending::Books,
+    },
 };
 
 /// What each coin of the wallet is worth.
@@ -62,7 +65,7 @@ fn pay(side: &Side, coins: &[u32], to: &ScriptBuf, value: u64, fee: u64) -> Resu
 fn order(side: &Side, to: &ScriptBuf, value: u64) {
     let order = Order { left_msat: value * 1000, until_ms: u64::MAX, kind: Kind::Ordered };
     let record = |draft: &mut crate::guard::Draft<'_>| {
-        draft.set_order(Purpose::payout(to), Some(order), 0);
+        draft.set_order(Purpose::payout(to), Some(order));
         Ok(())
     };
     side.core.guard.decide(record).unwrap();

@@ -22,7 +22,7 @@ use v1::sign_gossip_request::Message as Gossip;
 use super::*;
 use crate::{
     guard::{Changes, Commit, Name, Page, StoreError},
-    rules::{channel::Bytes, orders::Purpose},
+    rules::{channel::Bytes, orders::Purpose, spending::Books},
 };
 
 #[test]

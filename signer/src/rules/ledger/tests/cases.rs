@@ -4,8 +4,7 @@ use holdfast_proto::lightning::{CommitmentFields, CommitmentNumber};
 use lightning::{ln::chan_utils::HTLCOutputInCommitment, types::payment::PaymentHash};
 
 use super::*;
-use crate::rules::pass::Pass;
-use crate::rules::{Refusal, Rule, RulesConfig};
+use crate::rules::{Refusal, Rule, RulesConfig, pass::Pass};
 
 const THEIRS: Side = Side::Counterparty;
 

@@ -17,14 +17,14 @@ use crate::{
     keys::{HolderHtlc, Secret, funding_output},
     rules::{
         Refusal,
-        channel::{Bytes, ChannelState, Funding, Step, Timeout, TxId, closing::Payee, decide},
+        channel::{Bytes, ChannelState, Funding, Step, Timeout, TxId, close::Payee, decide},
         ledger::Money,
+        spending::fees,
         wallet::{Fee, Urgency},
     },
     service::{
         channels::{recorded_outpoint, recorded_parameters, recorded_point},
-        fees,
-        order::{Call, Decision, Parsed},
+        sequence::{Call, Decision, Parsed},
     },
 };
 

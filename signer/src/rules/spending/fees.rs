@@ -3,55 +3,54 @@
 
 use bitcoin::{Amount, OutPoint, Transaction};
 
-use super::settle::{REPLACEABLE_MS, note, noted_msat, now_ms, take_allowance};
-use crate::{
-    guard::Draft,
-    rules::{
-        Refusal, Rule, RulesConfig,
-        orders::Purpose,
-        pass::Pass,
-        wallet::{Fee, Urgency},
-    },
+use super::{
+    books::Books,
+    budget::{REPLACEABLE_MS, note, noted_msat, take_allowance},
+};
+use crate::rules::{
+    Refusal, Rule, RulesConfig,
+    orders::Purpose,
+    pass::Pass,
+    wallet::{Fee, Urgency},
 };
 
 /// How long the signer remembers what the inputs of a sweep or a claim were said to be worth.
 const SWEPT_MS: u64 = 365 * 24 * 3600 * 1000;
 
 /// Adds the fee of a transaction to today's. The daily allowance pays for what exceeds their limit.
-pub(super) fn charge(
-    draft: &mut Draft<'_>,
+pub fn charge(
+    books: &mut dyn Books,
     limits: &RulesConfig,
     transaction: &Transaction,
     fee: Fee,
     urgency: Urgency,
 ) -> Result<(), Refusal> {
     // A replacement keeps the first input, which is the anchor if there is one.
-    charge_to(draft, limits, transaction, 1, fee, urgency)
+    charge_to(books, limits, transaction, 1, fee, urgency)
 }
 
 /// Notes the fee in equal parts for the first `payers` inputs.
 fn charge_to(
-    draft: &mut Draft<'_>,
+    books: &mut dyn Books,
     limits: &RulesConfig,
     transaction: &Transaction,
     payers: usize,
     fee: Fee,
     urgency: Urgency,
 ) -> Result<(), Refusal> {
-    if draft.check_sound().is_err() {
+    if books.check_sound().is_err() {
         // Nothing can be recorded, and money must still come home.
         return fee.check();
     }
     // Only one transaction can spend a coin, so a replacement costs only what it adds. A pass counts as charged.
-    let now_ms = now_ms();
     let coins: Vec<_> = transaction.input.iter().map(|input| Purpose::fee(&input.previous_output, urgency)).collect();
-    let charged_msat = coins.iter().map(|coin| noted_msat(draft, coin, now_ms)).fold(0, u64::saturating_add);
+    let charged_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
     let more_msat = msat(fee.amount).saturating_sub(charged_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
-    let pass = Pass { purpose: *first, msat: noted_msat(draft, first, now_ms).saturating_add(more_msat) };
+    let pass = Pass { purpose: *first, msat: noted_msat(books, first).saturating_add(more_msat) };
     fee.check().or_else(|Refusal { rule, why }| pass.refuse(rule, why))?;
 
-    let mut today = draft.spending().on(now_ms);
+    let mut today = books.today();
     let (key, limit_sat, fees_msat) = match urgency {
         Urgency::CanWait => ("onchain_daily_fee_sat", limits.onchain_daily_fee_sat, &mut today.fees_msat),
         Urgency::Deadline => {
@@ -60,8 +59,8 @@ fn charge_to(
     };
     let left_msat = limit_sat.saturating_mul(1000).saturating_sub(*fees_msat);
     *fees_msat = fees_msat.saturating_add(more_msat);
-    draft.set_spending(today);
-    take_allowance(draft, more_msat.saturating_sub(left_msat), now_ms).or_else(|_| {
+    books.set_spending(today);
+    take_allowance(books, more_msat.saturating_sub(left_msat)).or_else(|_| {
         let why = format!("today's fees would exceed {limit_sat} sat (rules.{key}) and the daily allowance");
         pass.refuse(Rule::OnchainFee, why)
     })?;
@@ -69,7 +68,8 @@ fn charge_to(
     for (coin, left) in coins.iter().zip((1..=payers as u64).rev()) {
         let part_msat = rest_msat / left;
         rest_msat -= part_msat;
-        note(draft, *coin, noted_msat(draft, coin, now_ms).saturating_add(part_msat), REPLACEABLE_MS, now_ms);
+        let total_msat = noted_msat(books, coin).saturating_add(part_msat);
+        note(books, *coin, total_msat, REPLACEABLE_MS);
     }
     Ok(())
 }
@@ -78,31 +78,31 @@ fn charge_to(
 ///
 /// A signature commits to the value of its own input only. So a thief could ask once for each input, and hide or
 /// understate the others. That is why each input counts with the most that any request has said of it.
-pub(super) fn charge_claim(
-    draft: &mut Draft<'_>,
+pub fn charge_claim(
+    books: &mut dyn Books,
     limits: &RulesConfig,
     transaction: &Transaction,
     values: &[(OutPoint, Amount)],
     urgency: Urgency,
 ) -> Result<(), Refusal> {
-    let spent_msat = match draft.check_sound() {
-        Ok(()) => remember_values(draft, transaction, values),
+    let spent_msat = match books.check_sound() {
+        Ok(()) => remember_values(books, transaction, values),
         Err(_) => values.iter().map(|(_, value)| msat(*value)).fold(0, u64::saturating_add),
     };
     let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
     // The peer may claim any of the inputs first. Then the replacement has only the others.
     let fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
-    charge_to(draft, limits, transaction, transaction.input.len(), fee, urgency)
+    charge_to(books, limits, transaction, transaction.input.len(), fee, urgency)
 }
 
 /// Returns what all requests together have said of the transaction's inputs, in millisatoshi.
-pub(super) fn remember_values(draft: &mut Draft<'_>, transaction: &Transaction, values: &[(OutPoint, Amount)]) -> u64 {
-    let (txid, now_ms) = (transaction.compute_txid(), now_ms());
+pub fn remember_values(books: &mut dyn Books, transaction: &Transaction, values: &[(OutPoint, Amount)]) -> u64 {
+    let txid = transaction.compute_txid();
     for (coin, value) in values {
-        note(draft, Purpose::swept(coin, &txid), msat(*value), SWEPT_MS, now_ms);
+        note(books, Purpose::swept(coin, &txid), msat(*value), SWEPT_MS);
     }
     let inputs = transaction.input.iter().map(|input| Purpose::swept(&input.previous_output, &txid));
-    inputs.map(|swept| noted_msat(draft, &swept, now_ms)).fold(0, u64::saturating_add)
+    inputs.map(|swept| noted_msat(books, &swept)).fold(0, u64::saturating_add)
 }
 
 fn msat(amount: Amount) -> u64 {

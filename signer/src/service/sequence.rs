@@ -1,4 +1,4 @@
-//! The order that every call follows: parse, decide, make durable, sign, answer.
+//! The sequence that every call follows: parse, decide, make durable, sign, answer.
 //!
 //! A call's function only parses the request. It returns a [`Parsed`]: the decision to make, and the answer to give
 //! afterwards. So no call can sign before the decision is durable.
@@ -15,7 +15,6 @@ use holdfast_proto::{
 
 use super::{
     method::{Log, Method},
-    settle::settle,
     signer::SignerCore,
 };
 use crate::{
@@ -25,6 +24,7 @@ use crate::{
         Refusal,
         channel::{ChannelState, Step, Verdict, decide},
         node::NodeState,
+        spending::{Books, settle::settle},
     },
 };
 

@@ -1,0 +1,169 @@
+//! `order`, and the approval of a payment before it begins. A refusal in the middle of one would leave its HTLC pending.
+
+use holdfast_proto::{identity::Identity, orders, signer::v1, tls::Credentials};
+
+use super::{
+    books::Books,
+    budget::{check_allowance, noted_msat, take_allowance, valid_order},
+    settle::exposed_msat,
+};
+use crate::rules::{
+    Refusal, Rule,
+    allowance::day,
+    channel::Digest,
+    orders::{Kind, Order, Purpose},
+    pass::Pass,
+};
+
+/// How long an order counts after it has expired, so that the payment that it began can end.
+pub const DAY_MS: u64 = 24 * 3600 * 1000;
+/// An operator's clock may be this much ahead of ours.
+const SKEW_MS: u64 = 5 * 60 * 1000;
+
+/// Returns an order for this node, and the operator who has signed it. Without `approvers`, every operator may.
+pub fn verify(
+    trusted: Option<&Credentials>,
+    approvers: Option<&[String]>,
+    node_id: &[u8],
+    signed: &v1::SignedOrder,
+) -> Result<(Identity, v1::Order), Refusal> {
+    let Some(trusted) = trusted else {
+        return Rule::Order.refuse("this signer has no certificate of its own, so it cannot verify orders");
+    };
+    let (by, order) = orders::verify(trusted, signed).or_else(|why| Rule::Order.refuse(why))?;
+    if approvers.is_some_and(|names| !names.contains(&by.name)) {
+        return Rule::Order.refuse(format!("{} may not sign orders: see `approvers` in signer.toml", by.name));
+    }
+    if order.node_id != node_id {
+        return Rule::Order.refuse(format!("it is for node {}", hex::encode(&order.node_id)));
+    }
+    Ok((by, order))
+}
+
+/// An order that an operator of this node has signed.
+pub struct SignedOrder {
+    pub by: Identity,
+    /// The order itself. While it is known, it adds nothing again.
+    pub itself: Purpose,
+    pub purpose: Purpose,
+    /// The purpose as the journal shows it.
+    pub name: String,
+    /// The hash, if it orders a payment.
+    pub payment: Option<Digest>,
+    pub msat: u64,
+    pub expires_ms: u64,
+}
+
+impl SignedOrder {
+    pub fn record(&self, books: &mut dyn Books) -> Result<(), Refusal> {
+        let Self { by, itself, purpose, payment, msat, expires_ms, .. } = self;
+        if books.node().revoked.contains(&by.to_string()) {
+            return Rule::Order.refuse(format!("the certificate of {by} was revoked"));
+        }
+        if valid_order(books, itself).is_some() {
+            return Ok(());
+        }
+        if *expires_ms <= books.now_ms() {
+            return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
+        }
+        if *expires_ms > books.now_ms() + DAY_MS + SKEW_MS {
+            return Rule::Order.refuse("it expires more than a day ahead");
+        }
+        let until_ms = expires_ms + DAY_MS;
+        books.set_order(*itself, Some(Order { left_msat: 0, until_ms, kind: Kind::Ordered }));
+        if let Some(hash) = payment {
+            give_back(books, hash);
+        }
+        add(books, *purpose, *msat, until_ms);
+        Ok(())
+    }
+}
+
+/// What is about to leave.
+pub enum Leaving {
+    /// A payment, and the offer or refund that it pays.
+    Payment {
+        hash: Digest,
+        msat: u64,
+        offer: Option<Purpose>,
+    },
+    /// Something that the daily allowance will pay later, as far as it is not ordered.
+    Later {
+        what: &'static str,
+        rule: Rule,
+        purpose: Purpose,
+        msat: u64,
+    },
+    Probe(Digest),
+}
+
+impl Leaving {
+    pub fn approve(&self, books: &mut dyn Books) -> Result<(), Refusal> {
+        match self {
+            Self::Payment { hash, msat, offer } => reserve(books, hash, *msat, offer.as_ref()),
+            Self::Later { what, rule, purpose, msat } => {
+                let pass = Pass { purpose: *purpose, msat: *msat };
+                check_allowance(books, msat.saturating_sub(noted_msat(books, purpose)))
+                    .or_else(|shortfall| pass.refuse(*rule, format!("the {what} {shortfall}")))
+            }
+            Self::Probe(hash) => {
+                let until_ms = books.now_ms() + DAY_MS;
+                add(books, Purpose::payment(hash), u64::MAX, until_ms);
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Makes sure that orders for `hash` cover a payment. The order for its offer pays for what they lack, and then the daily
+/// allowance.
+fn reserve(books: &mut dyn Books, hash: &Digest, msat: u64, offer: Option<&Purpose>) -> Result<(), Refusal> {
+    let purpose = Purpose::payment(hash);
+    let mut missing_msat = msat.saturating_sub(noted_msat(books, &purpose));
+    if let Some(offer) = offer
+        && let Some(order) = valid_order(books, offer)
+        && order.left_msat.min(missing_msat) > 0
+    {
+        let moved_msat = order.left_msat.min(missing_msat);
+        let left_msat = order.left_msat - moved_msat;
+        books.set_order(*offer, Some(Order { left_msat, ..order }));
+        add(books, purpose, moved_msat, order.until_ms);
+        missing_msat -= moved_msat;
+    }
+    if missing_msat == 0 {
+        return Ok(());
+    }
+    take_allowance(books, missing_msat).or_else(|shortfall| {
+        // The next attempt to pay an offer has another hash.
+        let pass = Pass { purpose: *offer.unwrap_or(&purpose), msat };
+        pass.refuse(Rule::PaymentCovered, format!("payment {hash:?} {shortfall}"))
+    })?;
+    let fresh = Order { left_msat: 0, until_ms: books.now_ms() + DAY_MS, kind: Kind::Allowed };
+    let order = valid_order(books, &purpose).unwrap_or(fresh);
+    books.set_order(purpose, Some(Order { left_msat: order.left_msat + missing_msat, ..order }));
+    Ok(())
+}
+
+/// Adds an amount to what is ordered.
+fn add(books: &mut dyn Books, purpose: Purpose, msat: u64, until_ms: u64) {
+    let (left_msat, known_ms) = valid_order(books, &purpose).map_or((0, 0), |known| (known.left_msat, known.until_ms));
+    let order =
+        Order { left_msat: left_msat.saturating_add(msat), until_ms: until_ms.max(known_ms), kind: Kind::Ordered };
+    books.set_order(purpose, Some(order));
+}
+
+/// Returns to the daily allowance what it has reserved for a payment, except for what the payment's HTLCs can still cost.
+pub fn give_back(books: &mut dyn Books, hash: &Digest) {
+    let purpose = Purpose::payment(hash);
+    let Some(order) = valid_order(books, &purpose).filter(|order| order.kind == Kind::Allowed) else { return };
+    let left_msat = order.left_msat.min(exposed_msat(books, hash));
+    if left_msat < order.left_msat {
+        // Each day has an allowance of its own, so what an earlier one has reserved does not come back.
+        if day(order.until_ms.saturating_sub(DAY_MS)) == day(books.now_ms()) {
+            let mut today = books.today();
+            today.spent_msat = today.spent_msat.saturating_sub(order.left_msat - left_msat);
+            books.set_spending(today);
+        }
+        books.set_order(purpose, (left_msat > 0).then_some(Order { left_msat, ..order }));
+    }
+}

@@ -1,0 +1,38 @@
+//! What the rules of spending may read and change.
+
+use std::collections::BTreeSet;
+
+use crate::rules::{
+    Refusal,
+    allowance::Spending,
+    chain::ChainView,
+    channel::{ChannelState, Digest},
+    ledger::Ledger,
+    node::NodeState,
+    orders::{Order, Purpose},
+};
+
+/// The guard's records during one decision.
+pub trait Books {
+    /// When the decision began, in milliseconds since 1970.
+    fn now_ms(&self) -> u64;
+    /// `guard-behind`: refuses if the records cannot be trusted.
+    fn check_sound(&self) -> Result<(), Refusal>;
+    fn node(&self) -> &NodeState;
+    /// The record of a channel. It is empty for an unknown channel.
+    fn channel(&self, keys_id: &[u8; 32]) -> &ChannelState;
+    fn set_channel(&mut self, keys_id: [u8; 32], channel: ChannelState);
+    /// The channels that have HTLCs of a payment.
+    fn channels_with(&self, payment: &Digest) -> BTreeSet<[u8; 32]>;
+    /// The ledgers of the channels that have HTLCs of a payment, except for one channel.
+    fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger>;
+    fn order(&self, purpose: &Purpose) -> Option<&Order>;
+    /// Adds, changes or removes an order. Also removes those that have expired.
+    fn set_order(&mut self, purpose: Purpose, order: Option<Order>);
+    /// What the limits of today have paid for.
+    fn today(&self) -> Spending;
+    fn set_spending(&mut self, spending: Spending);
+    fn chain(&self) -> &ChainView;
+    /// Our balance in all open channels.
+    fn held_msat(&self) -> u64;
+}

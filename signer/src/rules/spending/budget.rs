@@ -1,0 +1,92 @@
+//! What can pay for a request: the daily allowance, an order, or a pass.
+
+use super::books::Books;
+use crate::rules::{
+    orders::{Kind, Order, Purpose},
+    pass::Pass,
+};
+
+/// For how long a transaction can be replaced by one with a higher fee. Bitcoin nodes forget it after two weeks.
+pub(super) const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
+
+/// What may leave today without an order.
+pub fn allowance_msat(books: &dyn Books) -> u64 {
+    let limits = &books.node().limits;
+    limits.daily_allowance_msat(|| books.held_msat())
+}
+
+/// The daily allowance is too small.
+#[derive(Debug, thiserror::Error)]
+#[error("needs {needed_sat} sat that nobody has ordered, and the daily allowance has {left_sat} sat left")]
+pub struct Shortfall {
+    needed_sat: u64,
+    left_sat: u64,
+}
+
+pub fn check_allowance(books: &dyn Books, msat: u64) -> Result<(), Shortfall> {
+    let left_msat = allowance_msat(books).saturating_sub(books.today().spent_msat);
+    match msat <= left_msat {
+        true => Ok(()),
+        false => Err(Shortfall { needed_sat: msat.div_ceil(1000), left_sat: left_msat / 1000 }),
+    }
+}
+
+/// Takes what nobody has ordered from the daily allowance.
+pub fn take_allowance(books: &mut dyn Books, msat: u64) -> Result<(), Shortfall> {
+    if msat == 0 {
+        return Ok(());
+    }
+    check_allowance(books, msat)?;
+    let mut today = books.today();
+    today.spent_msat += msat;
+    books.set_spending(today);
+    Ok(())
+}
+
+/// The allowance as operators see it.
+pub struct Allowance {
+    pub daily_sat: u64,
+    pub spent_sat: u64,
+    pub fees_sat: u64,
+}
+
+impl Allowance {
+    pub fn of(books: &dyn Books) -> Self {
+        let today = books.today();
+        Self {
+            daily_sat: allowance_msat(books) / 1000,
+            spent_sat: today.spent_msat.div_ceil(1000),
+            fees_sat: today.fees_msat.saturating_add(today.deadline_fees_msat) / 1000,
+        }
+    }
+}
+
+/// An order that has not expired.
+pub fn valid_order(books: &dyn Books, purpose: &Purpose) -> Option<Order> {
+    books.order(purpose).copied().filter(|order| order.until_ms > books.now_ms())
+}
+
+/// The amount of an order or a note that has not expired.
+pub fn noted_msat(books: &dyn Books, purpose: &Purpose) -> u64 {
+    valid_order(books, purpose).map_or(0, |noted| noted.left_msat)
+}
+
+/// Raises the amount of an order or a note to `msat`, and keeps it for at least `for_ms`.
+pub fn note(books: &mut dyn Books, purpose: Purpose, msat: u64, for_ms: u64) {
+    let until_ms = valid_order(books, &purpose).map_or(0, |known| known.until_ms).max(books.now_ms() + for_ms);
+    let left_msat = noted_msat(books, &purpose).max(msat);
+    books.set_order(purpose, Some(Order { left_msat, until_ms, kind: Kind::Ordered }));
+}
+
+pub fn has_pass(books: &dyn Books, pass: &Pass) -> bool {
+    valid_order(books, &pass.purpose).is_some_and(|given| given.left_msat >= pass.msat)
+}
+
+/// Uses up a pass, if an operator has given it.
+pub fn use_pass(books: &mut dyn Books, pass: &Pass) -> bool {
+    let given = has_pass(books, pass);
+    if given {
+        books.set_order(pass.purpose, None);
+    }
+    given
+}

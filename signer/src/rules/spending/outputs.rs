@@ -1,0 +1,104 @@
+//! `onchain-outputs`: money on the chain stays with the node, goes into its channels, or goes where an operator
+//! ordered. The daily allowance pays for the rest. `funding-max`: limits what goes into channels in a day.
+
+use bitcoin::{Address, Network, OutPoint, Script, Transaction, TxOut};
+
+use super::{
+    books::Books,
+    budget::{REPLACEABLE_MS, note, noted_msat, take_allowance, use_pass, valid_order},
+};
+use crate::rules::{
+    Refusal, Rule, RulesConfig,
+    orders::{Kind, Order, Purpose},
+    pass::Pass,
+};
+
+/// How many others a transaction may pay. The node pays one.
+const MOST_PAYEES: usize = 20;
+
+/// A claim or a sweep may pay nobody else, even with an order.
+pub fn check_claim(network: Network, claim: &Transaction, is_home: impl Fn(&TxOut) -> bool) -> Result<(), Refusal> {
+    match claim.output.iter().find(|output| !is_home(output)) {
+        Some(TxOut { value, script_pubkey }) => Rule::OnchainOutputs.refuse(format!(
+            "it pays {value} to {}, which is neither the node's own nor in rules.destinations",
+            payee(script_pubkey, network)
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Checks whether the wallet may pay this many others now.
+pub fn check_payees(books: &dyn Books, payees: usize) -> Result<(), Refusal> {
+    books.check_sound()?;
+    books.node().check_pause()?;
+    match payees > MOST_PAYEES {
+        true => {
+            Rule::OnchainOutputs.refuse(format!("the transaction pays {payees} others, the limit is {MOST_PAYEES}"))
+        }
+        false => Ok(()),
+    }
+}
+
+/// Adds a funding output to today's. Money in a channel can be locked for weeks, and pays the channel's fees.
+pub fn fund_channel(
+    books: &mut dyn Books,
+    limits: &RulesConfig,
+    transaction: &Transaction,
+    index: usize,
+) -> Result<(), Refusal> {
+    let sat = transaction.output[index].value.to_sat();
+    let funded = Purpose::funded(&OutPoint::new(transaction.compute_txid(), index as u32));
+    if valid_order(books, &funded).is_some() {
+        return Ok(());
+    }
+    let pass = Pass { purpose: Purpose::funding(sat), msat: sat.saturating_mul(1000) };
+    if !use_pass(books, &pass) {
+        let (mut today, limit) = (books.today(), limits.daily_funding_sat);
+        today.funded_msat = today.funded_msat.saturating_add(pass.msat);
+        if today.funded_msat / 1000 > limit {
+            let why = format!("today's new channels would exceed {limit} sat (rules.daily_funding_sat)");
+            return pass.refuse(Rule::FundingMax, why);
+        }
+        books.set_spending(today);
+    }
+    note(books, funded, 0, REPLACEABLE_MS);
+    Ok(())
+}
+
+/// Lets an operator's order pay, and the daily allowance what is missing.
+pub fn pay(
+    books: &mut dyn Books,
+    network: Network,
+    transaction: &Transaction,
+    script: &Script,
+    msat: u64,
+) -> Result<(), Refusal> {
+    // Only one transaction can spend a coin. So the same payment costs nothing more with a higher fee, or when it
+    // is signed again.
+    let coins: Vec<Purpose> =
+        transaction.input.iter().map(|input| Purpose::paid(&input.previous_output, script)).collect();
+    let paid = coins.iter().filter_map(|coin| valid_order(books, coin));
+    let paid_msat = paid.fold(0, |sum: u64, paid| sum.saturating_add(paid.left_msat));
+    let more_msat = msat.saturating_sub(paid_msat);
+    let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
+
+    let payout = Purpose::payout(script);
+    let order = valid_order(books, &payout).filter(|order| order.kind == Kind::Ordered);
+    let ordered_msat = order.map_or(0, |order| order.left_msat.min(more_msat));
+    if let Some(order) = order {
+        let left_msat = order.left_msat - ordered_msat;
+        books.set_order(payout, Some(Order { left_msat, ..order }));
+    }
+    take_allowance(books, more_msat - ordered_msat).or_else(|shortfall| {
+        let why = format!("the payment to {} {shortfall}", payee(script, network));
+        Pass { purpose: payout, msat: more_msat }.refuse(Rule::OnchainOutputs, why)
+    })?;
+    let total_msat = noted_msat(books, first).saturating_add(more_msat);
+    note(books, *first, total_msat, REPLACEABLE_MS);
+    Ok(())
+}
+
+/// A script as people know it.
+pub fn payee(script: &Script, network: Network) -> String {
+    Address::from_script(script, network).map_or_else(|_| script.to_hex_string(), |address| address.to_string())
+}

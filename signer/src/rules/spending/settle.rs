@@ -1,0 +1,155 @@
+//! Lets operators' orders and the daily allowance pay for what a change of a channel may cost.
+
+use holdfast_proto::error::Error;
+
+use super::{
+    books::Books,
+    budget::{allowance_msat, has_pass, noted_msat, use_pass, valid_order},
+};
+use crate::rules::{
+    Refusal, Rule,
+    allowance::day,
+    channel::{ChannelState, Digest},
+    ledger::{
+        Ledger,
+        cost::{Cost, Payments, compare, exposed},
+    },
+    orders::{Order, Purpose},
+    pass::Pass,
+};
+
+/// Applies `balance`, `payment-preimage`, `payment-covered`, `payment-expiry` and `htlc-expiry` to a channel's next record.
+/// With `more_to_come`, the caller has not told everything yet, so that a refusal would be premature.
+pub fn settle(
+    books: &mut dyn Books,
+    keys_id: &[u8; 32],
+    next: &mut ChannelState,
+    more_to_come: bool,
+) -> Result<(), Error> {
+    let before = books.channel(keys_id);
+    let was_complete = before.is_ledger_complete();
+    if !was_complete && next.is_ledger_complete() {
+        // An earlier version has opened the channel, so the signer did not see the block with its funding output.
+        next.ledger.backed = true;
+    }
+    if before.ledger == next.ledger {
+        return Ok(());
+    }
+    let premature = || Error::unavailable("the rest of what the leader knows");
+    for htlc in next.ledger.new_outgoing(&before.ledger) {
+        let checked = books.chain().check_expiry(&|pass| has_pass(books, pass), &htlc);
+        checked.map_err(|refusal| if more_to_come { premature() } else { refusal.into() })?;
+    }
+    next.ledger.begin_day(day(books.now_ms()));
+    let is_new = before.holder.newest.or(before.counterparty.newest).is_none();
+    let payments = OtherChannels { books, keys_id };
+    let mut cost = compare(&before.ledger, &mut next.ledger, was_complete, &payments);
+    let ordered_push = valid_order(books, &Purpose::push()).filter(|_| is_new);
+    let pushed_msat = cover_push(&mut cost, ordered_push.map_or(0, |order| order.left_msat));
+    // The rest may cover it, so the allowance must not pay yet.
+    if more_to_come && cost.total_msat() > 0 {
+        return Err(premature());
+    }
+    if cost.total_msat() > 0 && use_pass(books, &pass_for(keys_id, &cost)) {
+        next.ledger.waive(&mut cost);
+    }
+    pay(books, keys_id, &cost)?;
+    spend(books, Purpose::push(), pushed_msat);
+    close_elsewhere(books, keys_id, &cost);
+    Ok(())
+}
+
+/// Closes the accounts of payments that are over in the other channels, too.
+fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) {
+    for (hash, _) in &cost.paid {
+        for other in books.channels_with(hash).into_iter().filter(|other| other != keys_id) {
+            let mut channel = books.channel(&other).clone();
+            channel.ledger.close(hash);
+            books.set_channel(other, channel);
+        }
+    }
+}
+
+/// Lets an operator's order pay for what a new channel gives to the peer. Returns how much that is.
+fn cover_push(cost: &mut Cost, ordered_msat: u64) -> u64 {
+    let push = cost.parts.iter_mut().find(|(rule, ..)| *rule == Rule::Balance);
+    push.map_or(0, |(.., msat)| {
+        // Our balance is rounded down to a satoshi.
+        let covered = if ordered_msat == 0 { 0 } else { (ordered_msat + 999).min(*msat) };
+        *msat -= covered;
+        covered
+    })
+}
+
+/// Takes a cost from the daily allowance, and notes which orders were carried out.
+fn pay(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Result<(), Refusal> {
+    if cost.total_msat() > 0 || cost.returned_msat > 0 {
+        let mut today = books.today();
+        let spent_msat = today.spent_msat.saturating_add(cost.total_msat()).saturating_sub(cost.returned_msat);
+        let left_msat = allowance_msat(books).saturating_sub(today.spent_msat);
+        if cost.total_msat() > 0 && cost.total_msat() > left_msat.saturating_add(cost.returned_msat) {
+            return refuse(keys_id, cost, left_msat);
+        }
+        if spent_msat != today.spent_msat {
+            today.spent_msat = spent_msat;
+            books.set_spending(today);
+        }
+    }
+    for (hash, paid_msat) in &cost.paid {
+        spend(books, Purpose::payment(hash), *paid_msat);
+    }
+    Ok(())
+}
+
+/// Notes that a part of an order was carried out.
+fn spend(books: &mut dyn Books, purpose: Purpose, msat: u64) {
+    if let Some(order) = books.order(&purpose).copied().filter(|_| msat > 0) {
+        let left_msat = order.left_msat.saturating_sub(msat);
+        books.set_order(purpose, Some(Order { left_msat, ..order }));
+    }
+}
+
+fn pass_for(keys_id: &[u8; 32], cost: &Cost) -> Pass {
+    Pass { purpose: Purpose::loss(keys_id, cost.parts.iter().map(|(_, payment, _)| *payment)), msat: cost.total_msat() }
+}
+
+fn refuse(keys_id: &[u8; 32], cost: &Cost, left_msat: u64) -> Result<(), Refusal> {
+    let largest = cost.parts.iter().max_by_key(|(.., msat)| *msat).copied();
+    let (rule, payment, _) = largest.unwrap_or((Rule::Balance, None, 0));
+    let subject = payment.map_or_else(|| "our balance".to_owned(), |hash| format!("payment {hash:?}"));
+    let (lost, left) = (cost.total_msat().div_ceil(1000), left_msat / 1000);
+    let why = format!("{subject}: {lost} sat could be lost, and the daily allowance has {left} sat left");
+    pass_for(keys_id, cost).refuse(rule, why)
+}
+
+/// What could still be lost for a payment, over all channels.
+pub fn exposed_msat(books: &dyn Books, hash: &Digest) -> u64 {
+    let any = [0; 32];
+    let others = OtherChannels { books, keys_id: &any };
+    let ledgers = [others.elsewhere(hash), vec![&books.channel(&any).ledger]].concat();
+    exposed(hash, &ledgers, &others).at_worst
+}
+
+/// What the guard knows of payments in all channels but one.
+struct OtherChannels<'a> {
+    books: &'a dyn Books,
+    keys_id: &'a [u8; 32],
+}
+
+impl Payments for OtherChannels<'_> {
+    fn elsewhere(&self, hash: &Digest) -> Vec<&Ledger> {
+        self.books.ledgers_with(hash, self.keys_id)
+    }
+
+    fn ordered_msat(&self, hash: &Digest) -> u64 {
+        noted_msat(self.books, &Purpose::payment(hash))
+    }
+
+    fn is_income(&self, hash: &Digest) -> bool {
+        valid_order(self.books, &Purpose::income(hash)).is_some()
+    }
+
+    fn height(&self) -> u32 {
+        self.books.chain().height
+    }
+}
