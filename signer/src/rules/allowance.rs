@@ -42,7 +42,8 @@ impl Spending {
     /// The spending of today.
     pub fn on(&self, now_ms: u64) -> Self {
         let day = day(now_ms);
-        if day == self.day { self.clone() } else { Self { day, ..Self::default() } }
+        // Another signer's clock may be past midnight already. Going back would let a thief begin the day again and again.
+        if (day..=day + 1).contains(&self.day) { self.clone() } else { Self { day, ..Self::default() } }
     }
 }
 
@@ -62,6 +63,13 @@ mod tests {
         let spent = Spending { day: 1, spent_msat: 5, fees_msat: 7, deadline_fees_msat: 8, funded_msat: 9 };
         assert_eq!(spent.on(2 * DAY_MS - 1), spent);
         assert_eq!(spent.on(2 * DAY_MS), Spending { day: 2, ..Spending::default() });
+    }
+
+    #[test]
+    fn a_signer_whose_clock_is_late_does_not_begin_the_day_again() {
+        let spent = Spending { day: 2, spent_msat: 5, ..Spending::default() };
+        assert_eq!(spent.on(2 * DAY_MS - 1), spent);
+        assert_eq!(spent.on(DAY_MS - 1).spent_msat, 0, "a clock that was far ahead must not stop the days");
     }
 
     #[test]
