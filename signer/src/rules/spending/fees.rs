@@ -95,8 +95,17 @@ pub fn charge_claim(
     charge_to(books, limits, transaction, transaction.input.len(), fee, urgency)
 }
 
+/// Remembers an input of a refused claim. LDK asks for one after the other, so the last refusal names the whole fee.
+pub fn remember_refused(books: &mut dyn Books, limits: &RulesConfig, claim: &Transaction, input: (OutPoint, Amount)) {
+    // An absurd value must not block the honest request for the same transaction.
+    let fee_sat = claim.output.iter().map(|output| output.value.to_sat()).fold(input.1.to_sat(), u64::saturating_sub);
+    if fee_sat <= limits.onchain_max_fee_sat {
+        remember_values(books, claim, &[input]);
+    }
+}
+
 /// Returns what all requests together have said of the transaction's inputs, in millisatoshi.
-pub fn remember_values(books: &mut dyn Books, transaction: &Transaction, values: &[(OutPoint, Amount)]) -> u64 {
+fn remember_values(books: &mut dyn Books, transaction: &Transaction, values: &[(OutPoint, Amount)]) -> u64 {
     let txid = transaction.compute_txid();
     for (coin, value) in values {
         note(books, Purpose::swept(coin, &txid), msat(*value), SWEPT_MS);

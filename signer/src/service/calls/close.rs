@@ -200,10 +200,9 @@ impl<'a> Call<'a> {
         self.signer.check_claim(transaction)?;
         let (limits, claim) = (&self.signer.rules, Arc::new(transaction.clone()));
         let values = [(claim.input[input].previous_output, value)];
-        // LDK asks for one input after the other. With all their values, the last refusal names the whole fee.
         let refused = Arc::clone(&claim);
         self.if_refused = Some(Box::new(move |draft| {
-            fees::remember_values(draft, &refused, &values);
+            fees::remember_refused(draft, limits, &refused, values[0]);
             Ok(())
         }));
         Ok(move |draft: &mut Draft<'_>| fees::charge_claim(draft, limits, &claim, &values, Urgency::Deadline))
