@@ -112,7 +112,7 @@ impl Node {
         (cost, after)
     }
 
-    /// Makes a change as `service/settle.rs` does.
+    /// Makes a change as `spending/settle.rs` does.
     fn accept(&mut self, of: usize, after: Ledger, cost: &Cost) {
         self.ledgers[of] = after;
         for (hash, paid_msat) in &cost.paid {

@@ -8,7 +8,7 @@ struct World {
     channels: Vec<Channel>,
     /// What may leave without an order.
     allowance_msat: u64,
-    /// What an operator has ordered for the one payment hash.
+    /// What an operator has ordered for the first payment hash.
     ordered_msat: u64,
 }
 
@@ -51,11 +51,18 @@ struct State {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Revoke,
-    /// Sign or validate the next commitment. `proven` if the request has the preimage.
+    /// Sign or validate the next commitment. `proven` has a bit for each hash whose preimage is in the request.
     Commit {
         content: usize,
-        proven: bool,
+        proven: u64,
     },
+}
+
+const HASHES: u64 = 2;
+
+/// The hashes whose bits are set.
+fn hashes(bits: u64) -> impl Iterator<Item = Digest> {
+    (0..HASHES).filter(move |i| bits >> i & 1 == 1).map(hash)
 }
 
 impl World {
@@ -79,8 +86,10 @@ impl World {
         let commit = |content: usize| {
             let is_gone = contents[newest].htlcs.iter().any(|htlc| !contents[content].htlcs.contains(htlc));
             let fewer = contents[content].htlcs.len() < contents[newest].htlcs.len();
-            let proofs: &[bool] = if is_gone || fewer { &[false, true] } else { &[false] };
-            proofs.iter().map(move |proven| Step::Commit { content, proven: *proven })
+            let is_pending = move |hash| contents[newest].htlcs.iter().any(|htlc| htlc.hash == hash);
+            let proofs = (0..if is_gone || fewer { 1 << HASHES } else { 1 })
+                .filter(move |proven| hashes(*proven).all(is_pending));
+            proofs.map(move |proven| Step::Commit { content, proven })
         };
         others.flat_map(commit).collect()
     }
@@ -92,7 +101,7 @@ impl World {
         let (cost, ledger) = state.node.judge(of, |ledger| match step {
             Step::Revoke => ledger.revoke(side, OLDER),
             Step::Commit { content, proven } => {
-                let preimages = if proven { vec![(hash(0), hash(0))] } else { vec![] };
+                let preimages = hashes(proven).map(|hash| (hash, hash)).collect();
                 commit_next(ledger, side, &Money { preimages, ..self.channels[of].contents[content].clone() });
             }
         });
@@ -106,7 +115,7 @@ impl World {
             }
             Step::Commit { content, proven } => {
                 live.push(content);
-                next.known.extend(proven.then(|| hash(0)));
+                next.known.extend(hashes(proven));
             }
         }
         next.spent_msat = (state.spent_msat + cost.total_msat()).saturating_sub(cost.returned_msat);
@@ -156,15 +165,16 @@ impl World {
             }
             at += 1;
         }
+        println!("{} states, {} of them not explored", found.len(), found.len() - at);
         found.len()
     }
 
     fn show(&self, of: usize, side: Side, step: Step) -> String {
         let Step::Commit { content, proven } = step else { return format!("channel {of}, {side:?}: revoke\n") };
         let Money { balance_msat, htlcs, .. } = &self.channels[of].contents[content];
-        let htlc = |htlc: &Listed| format!(", {} until {}", if htlc.outgoing { "out" } else { "in" }, htlc.expiry);
+        let htlc = |htlc: &Listed| format!(", {htlc:?}");
         let htlcs: String = htlcs.iter().map(htlc).collect();
-        let proof = if proven { ", with the preimage" } else { "" };
+        let proof: String = hashes(proven).map(|hash| format!(", the preimage of {hash:?}")).collect();
         format!("channel {of}, {side:?}: ours {}{htlcs}{proof}\n", balance_msat / UNIT)
     }
 }
@@ -211,6 +221,14 @@ fn several() {
     let (incoming, outgoing) = (htlc(false, 1140), htlc(true, 1100));
     let out = || channel(1, 0, &[outgoing], THEIRS);
     nothing_is_stolen(vec![channel(0, 1, &[incoming], BOTH), out(), out()], 0, 0, 50);
+}
+
+/// What comes in for one payment could cover another, in the same channel or in a second one.
+#[test]
+fn two_payments() {
+    let both = |first: Listed| [first, Listed { hash: hash(1), ..first }];
+    let out = || channel(1, 0, &both(htlc(true, 1100)), THEIRS);
+    nothing_is_stolen(vec![channel(0, 1, &both(htlc(false, 1140)), BOTH), out(), out()], 0, 0, 500);
 }
 
 /// One of the incoming payments expires a block too early.
