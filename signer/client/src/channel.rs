@@ -95,7 +95,7 @@ impl RemoteChannelSigner {
     fn registered(&self, parameters: &ChannelTransactionParameters) -> Result<v1::ChannelRef, ()> {
         let (funding, wire) = understood("register_funding", parameters_to_wire(parameters))?;
         let channel = self.channel(funding);
-        if self.steps.channels.registered(&funding).is_none() {
+        if self.steps.channels.registered(&funding).is_none_or(|(keys_id, _)| keys_id != self.keys_id) {
             let request = v1::RegisterFundingRequest {
                 term: self.session.term,
                 channel: Some(channel.clone()),

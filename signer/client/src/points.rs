@@ -141,8 +141,11 @@ impl Channels {
         known
     }
 
+    /// A peer can name the funding output of another channel as its own. The first channel keeps it.
     pub(crate) fn set_registered(&self, funding: OutPoint, keys_id: [u8; 32]) {
-        self.lock().registered.insert(funding, keys_id);
+        if self.registered(&funding).is_none() {
+            self.lock().registered.insert(funding, keys_id);
+        }
     }
 
     /// The channel of a funding output that was registered.

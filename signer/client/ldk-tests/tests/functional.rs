@@ -10,7 +10,7 @@
 //! Some tests sign old states on purpose, to broadcast them later. The signer's keys do that without the signer
 //! ([`Unguarded`]).
 //!
-//! `LDK_TEST=<name>` runs one of them and shows its log.
+//! `LDK_TEST=<name>,<name>` runs only some of them.
 
 use std::{
     any::Any,
@@ -106,7 +106,7 @@ fn ldks_functional_tests_pass_under_the_signers_rules() {
     assert_eq!(tests.len(), SHIPPED);
 
     let only = std::env::var("LDK_TEST").ok();
-    let chosen: Vec<_> = tests.iter().filter(|test| only.as_ref().is_none_or(|name| test.test_name == *name)).collect();
+    let chosen: Vec<_> = tests.iter().filter(|test| only.as_ref().is_none_or(|name| name.split(',').any(|name| name == test.test_name))).collect();
     let next = AtomicUsize::new(0);
     let failed = Mutex::new(Vec::new());
     if only.is_none() {
@@ -122,11 +122,13 @@ fn ldks_functional_tests_pass_under_the_signers_rules() {
                     let by_hand = BY_HAND.iter().any(|(name, _)| *name == test.test_name);
                     WORLD.set(World { by_hand, ..World::default() });
                     let panicked = panic::catch_unwind(AssertUnwindSafe(test.test_fn)).err();
+                    let errors = WORLD.take().errors;
                     if panicked.is_some() != (test.should_panic || refused.is_some()) {
                         let unexpected = refused.map_or("it should have panicked", |(_, why)| why);
                         let why = panicked.map_or_else(|| format!("passed: {unexpected}"), message);
-                        let errors = WORLD.take().errors;
                         failed.lock().unwrap().push(format!("{}: {why}; the signers said {errors:?}", test.test_name));
+                    } else if !errors.is_empty() && refused.is_none() {
+                        failed.lock().unwrap().push(format!("{}: the signers said {errors:?}", test.test_name));
                     }
                 }
             });
@@ -278,6 +280,13 @@ impl Guarded {
         let (channel, parameters) = (request.channel.clone().unwrap(), request.parameters.clone().unwrap());
         let answer = self.core.register_funding(&self.caller, request)?;
         self.core.assume_confirmed(parse::array("channel_keys_id", &channel.channel_keys_id)?)?;
+        // A test with several scenarios builds its nodes again, from the same seeds.
+        let node_id = self.core.status().node_id;
+        WORLD.with_borrow_mut(|world| {
+            if world.ends.iter().any(|end| !Arc::ptr_eq(&end.core, &self.core) && end.core.status().node_id == node_id) {
+                (world.ends, world.waiting) = Default::default();
+            }
+        });
         let end = End { core: self.core.clone(), channel, parameters };
         let (told, waiting): (Vec<_>, Vec<_>) = WORLD
             .with_borrow_mut(|world| mem::take(&mut world.waiting))
