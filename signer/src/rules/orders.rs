@@ -144,6 +144,8 @@ pub enum Kind {
     Allowed,
     /// Nothing may be paid for it: see [`Purpose::income`].
     Income,
+    /// An operator has let a refused request pass.
+    Pass,
 }
 
 impl Orders {

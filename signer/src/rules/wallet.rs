@@ -43,7 +43,7 @@ impl Fee {
         let (fee, highest) = (self.amount.to_sat(), self.highest.to_sat());
         match fee > highest {
             true => Rule::OnchainFee.refuse(format!(
-                "the fee is {fee} sat, rules.onchain_max_fee_sat and onchain_max_feerate_sat_per_vb allow {highest}"
+                "the fee is {fee} sat, rules.onchain_max_fee_sat and onchain_max_feerate_sat_per_vb allow {highest} sat"
             )),
             false => Ok(()),
         }

@@ -91,6 +91,9 @@ fn he_burns_many_channels_in_the_fees_of_penalties() {
     punish(2, 5_000_000).unwrap();
     thief.pass("onchain-fee", punish(3, 2_000));
     punish(3, 2_000).unwrap();
+    // The pass has room for a replacement.
+    punish(3, 7_000).unwrap();
+    stopped_by("onchain-fee", punish(3, 8_001));
 }
 
 #[test]

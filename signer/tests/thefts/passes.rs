@@ -1,5 +1,7 @@
 //! An operator lets a refused request pass, and the thief tries to get more out of it.
 
+use holdfast_proto::signer::v1::AllowRequest;
+
 use crate::{
     script::{HEIGHT, IN, Terms, Thief, pass_in, stopped_by},
     wallet::stranger,
@@ -21,6 +23,16 @@ fn he_uses_the_pass_of_a_payout_for_another() {
     stopped_by("onchain-outputs", thief.pay(1, stranger(2), 100_000));
     thief.pay(1, stranger(1), 100_000).unwrap();
     stopped_by("onchain-outputs", thief.pay(2, stranger(1), 100_000));
+}
+
+#[test]
+fn he_uses_a_pass_that_was_taken_back() {
+    let thief = Thief::new(1_000);
+    let refused = thief.pay(1, stranger(1), 100_000);
+    thief.pass("onchain-outputs", refused.clone());
+    let nothing = AllowRequest { amount_sat: 0, ..pass_in("onchain-outputs", refused) };
+    thief.operate(async |mut signer| signer.allow(nothing).await).unwrap();
+    stopped_by("onchain-outputs", thief.pay(1, stranger(1), 100_000));
 }
 
 #[test]

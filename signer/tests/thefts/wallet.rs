@@ -11,6 +11,7 @@ use holdfast_proto::{
     orders,
     signer::v1::{self, order::What as Ordered, spendable_output::Kind},
 };
+use holdfast_signer::rules::orders::Purpose;
 
 use crate::script::{Thief, deposit, stopped_by};
 
@@ -24,6 +25,12 @@ pub fn stranger(salt: u8) -> ScriptBuf {
 
 fn output(script_pubkey: ScriptBuf, sat: u64) -> TxOut {
     TxOut { value: Amount::from_sat(sat), script_pubkey }
+}
+
+fn sweep_of(coins: &[(u8, Option<u64>)], to: TxOut) -> Transaction {
+    let outpoints = coins.iter().map(|(coin, _)| OutPoint::new(Txid::from_byte_array([*coin; 32]), 0));
+    let input = outpoints.map(|previous_output| TxIn { previous_output, ..TxIn::default() }).collect();
+    Transaction { version: Version::TWO, lock_time: LockTime::ZERO, input, output: vec![to] }
 }
 
 impl Thief {
@@ -65,9 +72,7 @@ impl Thief {
 
     /// Sweeps outputs of closed channels. The request names the value of each, or leaves it out.
     fn sweep(&self, coins: &[(u8, Option<u64>)], to: TxOut) -> Result<(), Error> {
-        let outpoints = coins.iter().map(|(coin, _)| OutPoint::new(Txid::from_byte_array([*coin; 32]), 0));
-        let input = outpoints.map(|previous_output| TxIn { previous_output, ..TxIn::default() }).collect();
-        let transaction = Transaction { version: Version::TWO, lock_time: LockTime::ZERO, input, output: vec![to] };
+        let transaction = sweep_of(coins, to);
         let described = |&(coin, sat): &(u8, Option<u64>)| {
             let swept = v1::StaticOutput {
                 outpoint: Some(v1::OutPoint { txid: vec![coin; 32], vout: 0 }),
@@ -206,6 +211,20 @@ fn he_has_a_sweep_signed_input_by_input() {
             thief.sweep(&[(1, Some(sat)), (2, Some(sat))], home(2 * sat)).unwrap();
         }
     }
+}
+
+/// He shows an operator a refusal that he has made up. Its id names what the signer knows of the first input.
+#[test]
+fn he_has_a_small_pass_erase_the_value_of_an_input() {
+    let thief = Thief::new(0);
+    let home = output(thief.home(), 2_000_000);
+    let coins = [(1, Some(2_000_000)), (2, None)];
+    thief.sweep(&coins, home.clone()).unwrap();
+    let sweep = sweep_of(&coins, home.clone());
+    let id = Purpose::swept(&sweep.input[0].previous_output, &sweep.compute_txid()).to_string();
+    let pass = v1::AllowRequest { id: hex::decode(id).unwrap(), amount_sat: 1 };
+    thief.operate(async |mut signer| signer.allow(pass).await).unwrap();
+    stopped_by("onchain-fee", thief.sweep(&[(1, None), (2, Some(2_000_000))], home));
 }
 
 #[test]

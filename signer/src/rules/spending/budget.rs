@@ -78,6 +78,16 @@ pub fn note(books: &mut dyn Books, purpose: Purpose, msat: u64, for_ms: u64) {
     books.set_order(purpose, Some(Order { left_msat, until_ms, kind: Kind::Ordered }));
 }
 
+/// Records a pass, or changes the amount of an earlier one.
+pub fn give_pass(books: &mut dyn Books, pass: &Pass, for_ms: u64) {
+    let known = valid_order(books, &pass.purpose);
+    // The id may be that of any note, and a lower note can cost more than the operator has seen.
+    if known.is_none_or(|known| known.kind == Kind::Pass || known.left_msat < pass.msat) {
+        let until_ms = known.map_or(0, |known| known.until_ms).max(books.now_ms() + for_ms);
+        books.set_order(pass.purpose, Some(Order { left_msat: pass.msat, until_ms, kind: Kind::Pass }));
+    }
+}
+
 pub fn has_pass(books: &dyn Books, pass: &Pass) -> bool {
     valid_order(books, &pass.purpose).is_some_and(|given| given.left_msat >= pass.msat)
 }

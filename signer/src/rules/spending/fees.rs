@@ -17,6 +17,9 @@ use crate::rules::{
 /// How long the signer remembers what the inputs of a sweep or a claim were said to be worth.
 const SWEPT_MS: u64 = 365 * 24 * 3600 * 1000;
 
+/// Enough for what a peer usually adds to our first offer for a cooperative close.
+const LEAST_ROOM_MSAT: u64 = 5_000_000;
+
 /// Adds the fee of a transaction to today's. The daily allowance pays for what exceeds their limit.
 pub fn charge(
     books: &mut dyn Books,
@@ -47,7 +50,10 @@ fn charge_to(
     let charged_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
     let more_msat = msat(fee.amount).saturating_sub(charged_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
-    let pass = Pass { purpose: *first, msat: noted_msat(books, first).saturating_add(more_msat) };
+    // The node soon raises a fee with a deadline, and there may be no time for a second pass.
+    let room_msat = if urgency == Urgency::Deadline { (msat(fee.amount) / 2).max(LEAST_ROOM_MSAT) } else { 0 };
+    let pass =
+        Pass { purpose: *first, msat: noted_msat(books, first).saturating_add(more_msat).saturating_add(room_msat) };
     fee.check().or_else(|Refusal { rule, why }| pass.refuse(rule, why))?;
 
     let mut today = books.today();

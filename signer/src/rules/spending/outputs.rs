@@ -9,7 +9,7 @@ use super::{
 };
 use crate::rules::{
     Refusal, Rule, RulesConfig,
-    orders::{Kind, Order, Purpose},
+    orders::{Order, Purpose},
     pass::Pass,
 };
 
@@ -83,7 +83,7 @@ pub fn pay(
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
 
     let payout = Purpose::payout(script);
-    let order = valid_order(books, &payout).filter(|order| order.kind == Kind::Ordered);
+    let order = valid_order(books, &payout);
     let ordered_msat = order.map_or(0, |order| order.left_msat.min(more_msat));
     if let Some(order) = order {
         let left_msat = order.left_msat - ordered_msat;

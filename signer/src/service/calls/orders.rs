@@ -19,9 +19,10 @@ use crate::{
         channel::{Bytes, Digest},
         node::NodeState,
         orders::Purpose,
+        pass::Pass,
         spending::{
             approval::{DAY_MS, Leaving, SignedOrder, give_back, verify},
-            budget::note,
+            budget::give_pass,
             outputs::payee,
         },
     },
@@ -65,7 +66,7 @@ impl<'a> Call<'a> {
         Decision::Several(Box::new(decide)).then(|| Ok(v1::ReleaseResponse {}))
     }
 
-    /// Records a [pass](crate::rules::pass).
+    /// Records a [`Pass`].
     pub fn allow(&mut self, request: v1::AllowRequest) -> Result<Parsed<'a, v1::AllowResponse>, Error> {
         let purpose = Purpose::from_id(parse::array("id", &request.id)?);
         let amount_msat = parse::amount("amount_sat", request.amount_sat)?.to_sat() * 1000;
@@ -73,7 +74,7 @@ impl<'a> Call<'a> {
             Approval { purpose: format!("pass {purpose}"), amount_msat, ordered_by: Some(self.caller.to_string()) };
         self.subject.detail = Detail::Approval(approval);
         let record = move |draft: &mut Draft<'_>| -> Result<(), Error> {
-            note(draft, purpose, amount_msat, DAY_MS);
+            give_pass(draft, &Pass { purpose, msat: amount_msat }, DAY_MS);
             Ok(())
         };
         Decision::Several(Box::new(record)).then(|| Ok(v1::AllowResponse {}))
