@@ -204,8 +204,10 @@ fn is_breach(channel: &ChannelState, transaction: &Transaction) -> bool {
     // BOLT 3 hides the number of a commitment in these fields.
     let sequence = transaction.input.first().map_or(0, |input| input.sequence.to_consensus_u32());
     let is_commitment = transaction.lock_time.to_consensus_u32() >> 24 == 0x20 && sequence >> 24 == 0x80;
+    // Anybody can name some coin as the funding of a new channel, and then spend it.
+    let is_real = channel.sightings.funded.is_some() || channel.counterparty.revoked.is_some();
     // If the channel's newest record was lost, its newest commitment is not known.
-    !channel.lost && (is_commitment || !channel.close_signed)
+    is_real && !channel.lost && (is_commitment || !channel.close_signed)
 }
 
 /// Whether we paid for the funding output.

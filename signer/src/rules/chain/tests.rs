@@ -360,3 +360,15 @@ fn a_close_ends_everything_and_an_old_state_raises_an_alarm() {
         assert!(world.payments().is_empty());
     }
 }
+
+/// An earlier version did not note the funding of its channels. Their peers have revoked something, though.
+#[test]
+fn a_coin_that_never_funded_the_channel_raises_no_alarm() {
+    for revoked in [None, Some(0)] {
+        let mut world = World::new();
+        let coin = world.fund(false, 1);
+        world.channel.counterparty.revoked = revoked;
+        world.mine(&[transaction(spend(&coin, 0), &[700_000])]);
+        assert_eq!(world.channel.sightings.unpunished().is_some(), revoked.is_some());
+    }
+}
