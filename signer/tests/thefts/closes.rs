@@ -112,11 +112,11 @@ fn he_has_a_claim_signed_input_by_input() {
 #[test]
 fn one_pass_is_enough_for_a_penalty_with_many_inputs() {
     let (thief, of, _) = with_channel();
-    let penalty = claim(&thief, Txid::from_byte_array([1; 32]), 10, 2_000_000);
+    let penalty = claim(&thief, Txid::from_byte_array([1; 32]), 20, 2_000_000);
     let sign = |input| thief.punish(of, &penalty, input, 1_000_000);
-    let mut answers: Vec<_> = (0..10).map(sign).collect();
-    thief.pass("onchain-fee", answers.remove(9));
-    (0..10).for_each(|input| sign(input).unwrap());
+    let mut answers: Vec<_> = (0..20).map(sign).collect();
+    thief.pass("onchain-fee", answers.remove(19));
+    (0..20).for_each(|input| sign(input).unwrap());
 }
 
 /// The replica is honest here. It replaces its penalty whenever the peer has taken the first input.

@@ -10,6 +10,15 @@ use holdfast_proto::{
 use tempfile::TempDir;
 
 use super::{network::credentials, *};
+use crate::{
+    clock::now_ms,
+    guard::Draft,
+    rules::{
+        channel::Bytes,
+        orders::{Kind, Order, Purpose},
+        spending::{Books, approval::DAY_MS},
+    },
+};
 
 /// An operator, and the folder with the certificates of their authority.
 pub(super) struct Operator {
@@ -35,6 +44,15 @@ impl Side {
     fn approve(&self, order: Option<&v1::SignedOrder>, what: Option<What>) -> Result<(), Error> {
         let request = v1::ApproveRequest { term: self.term, order: order.cloned(), what, invoice: vec![] };
         self.core.approve(&self.caller, request).map(drop)
+    }
+
+    /// Records what was ordered or reserved some time ago, and still counts for `left_ms`.
+    fn earlier(&self, purpose: Purpose, kind: Kind, sat: u64, left_ms: u64) {
+        let record = |draft: &mut Draft<'_>| {
+            draft.set_order(purpose, Some(Order { left_msat: sat * 1000, until_ms: draft.now_ms() + left_ms, kind }));
+            Ok(())
+        };
+        self.core.guard.decide(record).unwrap();
     }
 
     fn spent_sat(&self) -> u64 {
@@ -179,4 +197,33 @@ fn an_order_pays_once_and_only_its_own_payment() {
 
     opener.approve(Some(&order), None).unwrap();
     assert_eq!(refused(offer(3, 390_000, 1)), "payment-covered", "the same payment again");
+}
+
+#[test]
+fn an_order_that_has_run_out_pays_for_nothing() {
+    let side = Side::new(1);
+    side.allow(0);
+    side.earlier(Purpose::push(), Kind::Ordered, 1, 0);
+    assert_eq!(refused(side.approve(None, Some(What::Push(push(1))))), "balance");
+}
+
+#[test]
+fn a_pass_raises_an_order_that_is_too_small() {
+    let side = Side::new(1);
+    side.allow(0);
+    side.earlier(Purpose::push(), Kind::Ordered, 1, 60_000);
+    let pass = v1::AllowRequest { id: hex::decode(Purpose::push().to_string()).unwrap(), amount_sat: 2 };
+    side.core.allow(&caller(Role::Operator), pass).unwrap();
+    side.approve(None, Some(What::Push(push(2)))).unwrap();
+    assert_eq!(refused(side.approve(None, Some(What::Push(push(3))))), "balance");
+}
+
+#[test]
+fn what_was_reserved_yesterday_does_not_refill_todays_allowance() {
+    let side = Side::new(1);
+    side.approve(None, Some(What::Payment(payment(vec![1; 32], 50)))).unwrap();
+    // A reservation lasts for a day, so one that ends before midnight is from yesterday.
+    side.earlier(Purpose::payment(&Bytes([2; 32])), Kind::Allowed, 50, (DAY_MS - now_ms() % DAY_MS) / 2);
+    side.core.release(&side.caller, v1::ReleaseRequest { term: 1, payment_hash: vec![2; 32] }).unwrap();
+    assert_eq!(side.spent_sat(), 50);
 }

@@ -244,7 +244,8 @@ fn money_of(
     trimmed: &[HTLCOutputInCommitment],
 ) -> Result<Money, Refusal> {
     // An operator has allowed this much dust.
-    let passes = |pass: &Pass| pass.msat == 1_198_000_000;
+    let passes = |pass: &Pass| pass.msat == 599_000_000;
+    let limits = RulesConfig { dust_exposure_sat: 500_000, ..RulesConfig::default() };
     let parameters = parameters(true, true);
     let fields = CommitmentFields {
         number: CommitmentNumber::ZERO,
@@ -254,7 +255,7 @@ fn money_of(
         feerate_sat_per_kw: feerate,
         htlcs: vec![],
     };
-    Money::of(&RulesConfig::default(), &passes, Side::Holder, &parameters, &fields, trimmed, &[])
+    Money::of(&limits, &passes, Side::Holder, &parameters, &fields, trimmed, &[])
 }
 
 /// The fee is ours, because we pay it. A request could name a high fee rate, and pay the peer instead of the miners.
@@ -283,6 +284,6 @@ fn htlcs_without_an_output_are_small() {
     };
     assert_eq!(trimmed(545, 900), Ok(900));
     assert_eq!(trimmed(600, 1).unwrap_err().rule, Rule::DustExposure);
-    assert_eq!(trimmed(599, 1_670).unwrap_err().rule, Rule::DustExposure);
-    assert_eq!(trimmed(599, 2_000), Ok(2_000));
+    assert_eq!(trimmed(599, 835).unwrap_err().rule, Rule::DustExposure);
+    assert_eq!(trimmed(599, 1_000), Ok(1_000));
 }
