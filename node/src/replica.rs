@@ -225,7 +225,10 @@ impl Replica {
 
         let (stop, stopped) = oneshot::channel();
         commit_on_a_thread(committer, Measured::new(prepared.store, prepared.times), stopped);
-        let mut tasks = background.start();
+        let mut tasks = tokio::select! {
+            lost = leadership.lost() => end(&lost),
+            tasks = background.start() => tasks,
+        };
         self.lead_fronts(fronts, node.hub(), &mut tasks)?;
         let (feed, keep) = (self.feed.clone(), self.config.events.keep);
         tasks.spawn(async move { feed.prune(term, keep).await });

@@ -105,6 +105,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             // LDK does not wait for an acknowledgement of these.
             return self.push(self.whole(monitor), None, vec![]);
         };
+        self.queue.pending().updated = true;
         let channel_id = monitor.channel_id();
         let stored = {
             let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);

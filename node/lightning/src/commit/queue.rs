@@ -43,6 +43,8 @@ pub(crate) struct Pending {
     pub revocations: Vec<(ChannelId, u64)>,
     /// What LDK will ask the signer after the acknowledgements.
     pub asks: Vec<Ask>,
+    /// See [`CommitQueue::take_updated`].
+    pub updated: bool,
     /// A commit is due as soon as LDK's events are handled.
     pub awaits_events: bool,
     pub kv: Vec<KvWrite>,
@@ -165,6 +167,11 @@ impl CommitQueue {
         self.pending().taken + 1
     }
 
+    /// Whether LDK has updated a monitor since the last call.
+    pub fn take_updated(&self) -> bool {
+        std::mem::take(&mut self.pending().updated)
+    }
+
     /// How many commits are done.
     pub(crate) fn commits(&self) -> u64 {
         *self.committed.borrow()
@@ -260,6 +267,7 @@ impl Pending {
     pub fn take(&mut self) -> (u64, Pending) {
         self.taken += 1;
         let taken = Pending {
+            updated: false,
             monitors: mem::take(&mut self.monitors),
             acks: mem::take(&mut self.acks),
             asks: mem::take(&mut self.asks),

@@ -58,8 +58,9 @@ pub struct Background {
 }
 
 impl Background {
-    /// Starts each loop as a task. Dropping the set ends them all.
-    pub fn start(self) -> JoinSet<()> {
+    /// Starts each loop as a task. Dropping the set ends them all. Needs a running commit loop, and no peer may connect
+    /// before this returns.
+    pub async fn start(self) -> JoinSet<()> {
         let Self { node, events, onion_messenger, scorer, saver, process_messages, .. } = self;
         let Self { returned_backups, chain, synced, rapid_sync, announcer, take_gossip, .. } = self;
         let (network, graph, queue) = (synced.network, node.routes.graph.clone(), chain.queue.clone());
@@ -67,6 +68,7 @@ impl Background {
         node.payments.holds.saw_block(synced.tip.header.time);
         // Writes entries that the last leader did not get to.
         queue.with_state(|| events.channels.backups.refresh());
+        finish_updates(&node, &events).await;
         let mut tasks = JoinSet::new();
         tasks.spawn(handle_events(node.clone(), events, onion_messenger.clone()));
         tasks.spawn(send_messages(node.clone(), process_messages));
@@ -89,6 +91,26 @@ impl Background {
         tasks.spawn(node.recoveries.clone().keep(recovery_outbox));
         tasks.spawn(returned_backups.run());
         tasks
+    }
+}
+
+/// Lets LDK finish the monitor updates that the last leader left behind.
+///
+/// The stored manager may still owe a `revoke_and_ack` or a `commitment_signed` that the last leader has sent. LDK 0.2
+/// forgets that only if the channel's updates complete while its peer is away. Otherwise, it sends the message twice,
+/// and the peer force-closes.
+async fn finish_updates(node: &LightningNode, events: &Events) {
+    let queue = node.calls.queue();
+    loop {
+        block_in_place(|| {
+            queue.with_state(|| {
+                revocations::acknowledge(queue, &*node.monitors);
+                node.manager.process_pending_events(events);
+            });
+        });
+        if !queue.take_updated() || !queue.acknowledged().await {
+            return;
+        }
     }
 }
 

@@ -57,6 +57,8 @@ pub enum Order {
     ClosingsForgotten,
     /// Channels that were closing are loaded as LDK stored them, and not as open.
     ClosingNotReopened,
+    /// Peers connect before LDK has finished the monitor updates of its last life.
+    PeersFirst,
 }
 
 /// The real commit loop over the real parts.
@@ -90,6 +92,7 @@ pub struct Ours<K: Keys> {
     /// Empty after each start, as for a new leader.
     pub fresh_claims: FreshClaims,
     pub unfunded: Unfunded,
+    pub accepts_peers: bool,
     committer: Commits<K>,
     order: Order,
     phase: Phase,
@@ -236,6 +239,7 @@ impl<K: Keys> Ours<K> {
             under_way,
             fresh_claims,
             unfunded,
+            accepts_peers: order == Order::PeersFirst,
             committer,
             order,
             phase: Phase::Idle,

@@ -6,6 +6,7 @@ mod commits;
 mod events;
 mod links;
 mod operators;
+mod repeats;
 mod short_ids;
 mod trips;
 mod unfunded;

@@ -23,6 +23,11 @@ impl<K: Keys> World<K> {
         step
     }
 
+    /// Makes everything durable, and tells LDK.
+    pub(super) fn commit_all(&mut self) {
+        while self.commit_step() != Step::Nothing || self.ours.acknowledge_step() != Step::Nothing {}
+    }
+
     pub(super) fn commit_facts(&mut self) {
         for fact in std::mem::take(&mut self.taken) {
             match fact {

@@ -15,6 +15,7 @@ impl<K: Keys> World<K> {
         if self.links[link].connected {
             return;
         }
+        self.finish_updates();
         // A real peer manager fetches messages all the time, so none may be left for the next connection.
         self.fetch_our_messages();
         self.settle_peer(link);
@@ -26,6 +27,17 @@ impl<K: Keys> World<K> {
         peer.handler.peer_connected(ours.id, &our_init, false).unwrap();
         ours.handler.peer_connected(peer.id, &their_init, true).unwrap();
         self.settle_peer(link);
+    }
+
+    /// What a new leader does before it accepts peers.
+    fn finish_updates(&mut self) {
+        while !self.ours.accepts_peers {
+            self.our_events();
+            self.ours.accepts_peers = !self.ours.queue.take_updated();
+            if !self.ours.accepts_peers {
+                self.commit_all();
+            }
+        }
     }
 
     pub(super) fn disconnect(&mut self, link: usize) {

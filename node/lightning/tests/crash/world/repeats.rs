@@ -1,0 +1,66 @@
+//! The leader dies after it has sent a revocation that its stored state still owes.
+
+use std::sync::Arc;
+
+use holdfast_hub::{ChannelMessage, Incoming};
+use lightning::sign::KeysManager;
+
+use super::World;
+use crate::{net::Message, ours::Order, plan};
+
+#[test]
+fn p7_a_revocation_is_not_sent_twice() {
+    let run = |seed, order| std::thread::spawn(move || violations(seed, order)).join().unwrap();
+    let is_repeated = |violation: &String| violation.contains("revoke");
+    let seed = (1..=20).find(|seed| run(*seed, Order::PeersFirst).iter().any(is_repeated)).expect("no run shows it");
+    assert_eq!(run(seed, Order::Right), [""; 0]);
+}
+
+/// Lets payments cross, and crashes when LDK has just released an update that waited for an event.
+fn violations(seed: u64, order: Order) -> Vec<String> {
+    holdfast_seeded::seed_thread(seed);
+    let mut world = World::new(plan(seed, order), |life| Arc::new(KeysManager::new(&[0x55; 32], life, 0, true)));
+    for _ in 0..30 {
+        (0..world.rng.below(3)).for_each(|_| world.pay());
+        world.commit_all();
+        world.fetch_our_messages();
+        // A new leader replays its claims, and holds the peer's revocations back until it has handled their events.
+        world.take_over();
+        world.commit_all();
+        world.our_events();
+        let before = world.revocations_under_way();
+        // This acknowledges them without a commit.
+        world.our_events();
+        if world.revocations_under_way() > before {
+            world.take_over();
+            break;
+        }
+    }
+    world.quiesce();
+    world.violations
+}
+
+impl World<KeysManager> {
+    /// Crashes when the peers have all our messages, and reconnects at once.
+    fn take_over(&mut self) {
+        self.exchange();
+        self.crash();
+        (0..2).for_each(|link| self.connect(link));
+        self.exchange();
+    }
+
+    fn exchange(&mut self) {
+        self.fetch_our_messages();
+        while self.links.iter().any(|link| !link.to_end.is_empty() || !link.to_ours.is_empty()) {
+            self.deliver_one();
+        }
+    }
+
+    fn revocations_under_way(&mut self) -> usize {
+        self.fetch_our_messages();
+        let messages = self.links.iter().flat_map(|link| &link.to_end);
+        messages
+            .filter(|message| matches!(message, Message::Sent(Incoming::Channel(ChannelMessage::RevokeAndACK(_)))))
+            .count()
+    }
+}
