@@ -48,10 +48,10 @@ pub fn fund_channel(
 ) -> Result<(), Refusal> {
     let sat = transaction.output[index].value.to_sat();
     let funded = Purpose::funded(&OutPoint::new(transaction.compute_txid(), index as u32));
-    if valid_order(books, &funded).is_some() {
+    let pass = Pass { purpose: Purpose::funding(sat), msat: sat.saturating_mul(1000) };
+    if noted_msat(books, &funded) >= pass.msat {
         return Ok(());
     }
-    let pass = Pass { purpose: Purpose::funding(sat), msat: sat.saturating_mul(1000) };
     if !use_pass(books, &pass) {
         let (mut today, limit) = (books.today(), limits.daily_funding_sat);
         today.funded_msat = today.funded_msat.saturating_add(pass.msat);
@@ -61,7 +61,7 @@ pub fn fund_channel(
         }
         books.set_spending(today);
     }
-    note(books, funded, 0, REPLACEABLE_MS);
+    note(books, funded, pass.msat, REPLACEABLE_MS);
     Ok(())
 }
 
