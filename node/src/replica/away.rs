@@ -1,9 +1,9 @@
 //! Describes outages of Postgres, the signers and bitcoind for `/readyz`, the status page and the log.
 
+use holdfast_model::ReadError;
 use holdfast_ops::outage::Outage;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::v1 as signer_v1;
-use holdfast_store::postgres::ReadError;
 
 /// Why a signer is away, if it is. A signer that failed its last self-test counts as away, because a leader cannot
 /// use it.

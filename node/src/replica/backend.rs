@@ -16,13 +16,10 @@ use holdfast_lightning::{
     },
     peers::storage::{self, entry},
 };
+use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
     node::{Word, duration, signed, timestamp, v1},
-};
-use holdfast_store::{
-    batch::{Direction, PaymentKind, PaymentStatus},
-    postgres::PaymentFilter,
 };
 
 use super::{Replica, Role};
@@ -170,7 +167,7 @@ impl Backend for Replica {
     }
 
     async fn forwards(&self, rows: Rows, request: v1::ListForwardsRequest) -> Result<v1::ListForwardsResponse, Error> {
-        records::forwards(&self.reader, &request, rows.limit, rows.before).await
+        records::forwards(&*self.reader, &request, rows.limit, rows.before).await
     }
 
     async fn channel_backup(&self) -> Result<v1::ChannelBackup, Error> {

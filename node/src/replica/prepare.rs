@@ -9,11 +9,11 @@ use holdfast_lightning::{
     Announcement, Assembled, LightningNode, NodeParts, Phases, Sources, gossip::cache::GossipCache,
     metrics::NodeMetrics,
 };
+use holdfast_model::Loaded;
 use holdfast_net::Outbound;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{Fatal, Options, RemoteKeys, Transport};
 use holdfast_store::{
-    Loaded,
     measured::CommitTimes,
     postgres::{NodeIdentity, PgCaches, PgReader, PgStore},
 };
@@ -118,7 +118,7 @@ impl Replica {
         let identity = NodeIdentity { node_id, network: self.config.network };
         let store = Arc::new(PgStore::open(&self.config.postgres, term, identity).await?);
         let caches = PgCaches::new(self.config.postgres.clone(), term);
-        let (loaded, gossip) = tokio::join!(store.load(), GossipCache::load(caches));
+        let (loaded, gossip) = tokio::join!(store.load(), GossipCache::load(Box::new(caches)));
         Ok((store, loaded?, gossip))
     }
 
@@ -158,7 +158,7 @@ impl Replica {
         Ok(Arc::new(keys))
     }
 
-    async fn peer_rows(&self) -> Vec<holdfast_store::postgres::PeerRow> {
+    async fn peer_rows(&self) -> Vec<holdfast_model::PeerRow> {
         loop {
             match self.reader.peers().await {
                 Ok(peers) => return peers,

@@ -6,14 +6,13 @@ use std::{
     time::Instant,
 };
 
+use holdfast_model::{Batch, CommitError, Store};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, gauge::ConstGauge, histogram::Histogram},
     registry::Registry,
 };
-
-use crate::{Batch, CommitError, Store};
 
 /// A store whose commits are timed.
 pub struct Measured<S> {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap, btree_map::Entry};
 
 use bitcoin::{Block, BlockHash, OutPoint, Script, Transaction, Txid, constants::COINBASE_MATURITY};
-use holdfast_store::batch::{Deposit, DepositStanding};
+use holdfast_model::{Deposit, DepositStanding};
 
 /// The deposits that may still change.
 pub struct DepositTracker {

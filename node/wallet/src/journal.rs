@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bdk_wallet::{ChangeSet, chain::Merge};
 use bitcoin::Txid;
-use holdfast_store::KvKey;
+use holdfast_model::KvKey;
 use lightning::util::persist::KVStoreSync;
 
 const NAMESPACE: &str = "wallet";

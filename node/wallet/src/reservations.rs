@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bitcoin::{Block, OutPoint, Transaction};
-use holdfast_store::KvKey;
+use holdfast_model::KvKey;
 use lightning::chain::{ClaimId, channelmonitor::ANTI_REORG_DELAY};
 use serde::{Deserialize, Serialize};
 

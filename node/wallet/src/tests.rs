@@ -12,7 +12,7 @@ use bitcoin::{
     Amount, Block, BlockHash, FeeRate, Network, OutPoint, ScriptBuf, Transaction, TxIn, TxOut, Txid, WPubkeyHash,
     absolute::LockTime, blockdata::block, constants::genesis_block, hashes::Hash,
 };
-use holdfast_store::KvKey;
+use holdfast_model::KvKey;
 use lightning::{
     chain::{BestBlock, ClaimId, Listen},
     util::persist::KVStoreSync,

@@ -10,7 +10,7 @@ use bdk_wallet::{AddressInfo, KeychainKind, LocalOutput, Update, chain::BlockId}
 use bitcoin::{
     Address, Amount, Block, Network, OutPoint, Script, ScriptBuf, Transaction, Txid, constants::COINBASE_MATURITY,
 };
-use holdfast_store::{KvKey, batch::Deposit};
+use holdfast_model::{Deposit, KvKey};
 use lightning::chain::{BestBlock, Listen};
 
 use crate::{

@@ -11,8 +11,8 @@ use std::{
 };
 
 use bitcoin::hashes::{Hash, HashEngine, sha256};
+use holdfast_model::Effect;
 use holdfast_proto::error::Error;
-use holdfast_store::Effect;
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 use tracing::Instrument;
 

@@ -13,13 +13,13 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use holdfast_model::Reader;
 use holdfast_proto::{
     Message,
     error::Error,
     signer::v1::{SignedOrder, approve_request::What},
 };
 use holdfast_signer_client::RemoteKeys;
-use holdfast_store::postgres::PgReader;
 use tokio::{sync::watch, task::spawn_blocking};
 
 use self::idempotency::{Asked, Key, Turns};
@@ -28,7 +28,7 @@ use crate::commit::queue::CommitQueue;
 /// Everything that executes orders must share one instance.
 pub struct Calls {
     queue: Arc<CommitQueue>,
-    reader: Arc<PgReader>,
+    reader: Arc<dyn Reader>,
     keys: Arc<RemoteKeys>,
     turns: Turns,
     handing_over: AtomicBool,
@@ -38,7 +38,7 @@ pub struct Calls {
 
 impl Calls {
     /// `reader` must read from the primary, because a standby may lag behind.
-    pub fn new(queue: Arc<CommitQueue>, reader: Arc<PgReader>, keys: Arc<RemoteKeys>) -> Self {
+    pub fn new(queue: Arc<CommitQueue>, reader: Arc<dyn Reader>, keys: Arc<RemoteKeys>) -> Self {
         let (turns, paused_by) = (Turns::default(), watch::Sender::default());
         Self { queue, reader, keys, turns, handing_over: false.into(), paused_by }
     }
@@ -47,8 +47,8 @@ impl Calls {
         &self.queue
     }
 
-    pub fn reader(&self) -> &PgReader {
-        &self.reader
+    pub fn reader(&self) -> &dyn Reader {
+        &*self.reader
     }
 
     /// Fails during a handover. An order that must not begin after the handover must check again under the commit

@@ -1,8 +1,8 @@
 //! Closes channels for operators.
 
 use bitcoin::Address;
+use holdfast_model::{KvKey, KvWrite};
 use holdfast_proto::{error::Error, node::v1};
-use holdfast_store::{KvKey, KvWrite};
 use holdfast_wallet::SIGNERS_WINDOW;
 use lightning::{
     ln::{script::ShutdownScript, types::ChannelId},

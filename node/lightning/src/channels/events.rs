@@ -7,8 +7,8 @@ use std::{
 
 use bitcoin::{Amount, OutPoint, ScriptBuf, secp256k1::PublicKey};
 use holdfast_chain::FeeEstimates;
+use holdfast_model::Effect;
 use holdfast_signer_client::RemoteKeys;
-use holdfast_store::Effect;
 use holdfast_wallet::{SigningWallet, Wallet};
 use lightning::{
     chain::chaininterface::BroadcasterInterface,

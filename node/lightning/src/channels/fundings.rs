@@ -9,8 +9,8 @@ use std::{
 };
 
 use bitcoin::{OutPoint, Psbt};
+use holdfast_model::KvKey;
 use holdfast_proto::error::Error;
-use holdfast_store::KvKey;
 
 use crate::commit::kv::BufferedKv;
 

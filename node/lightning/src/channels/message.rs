@@ -1,7 +1,7 @@
 //! Converts channels into the API's messages.
 
+use holdfast_model::ChannelRow;
 use holdfast_proto::node::{count, signed, v1};
-use holdfast_store::postgres::ChannelRow;
 use lightning::ln::channel_state::{ChannelDetails, ChannelShutdownState};
 
 use crate::gossip::scid;

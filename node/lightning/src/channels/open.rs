@@ -8,13 +8,13 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::{FeeRate, secp256k1::PublicKey};
+use holdfast_model::{Effect, Opening};
 use holdfast_proto::{
     Message,
     error::Error,
     node::v1,
     signer::v1::{Push, approve_request::What},
 };
-use holdfast_store::{Effect, postgres::Opening};
 use lightning::util::{config::ChannelHandshakeConfig, errors::APIError};
 use tokio::{task::block_in_place, time::Instant};
 

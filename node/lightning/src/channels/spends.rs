@@ -11,7 +11,7 @@ use std::{
 };
 
 use bitcoin::{OutPoint, ScriptBuf, Transaction, Txid, block::Header, consensus};
-use holdfast_store::KvKey;
+use holdfast_model::KvKey;
 use lightning::{
     chain::{BestBlock, Listen, transaction::TransactionData},
     ln::types::ChannelId,

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use holdfast_store::{KvKey, KvWrite};
+use holdfast_model::{KvKey, KvWrite};
 use lightning::{
     chain::channelmonitor::{Balance, ChannelMonitor},
     ln::{channel_state::ChannelDetails, types::ChannelId},

@@ -15,7 +15,7 @@ use std::{
 };
 
 use bitcoin::{OutPoint, Sequence, Transaction, absolute::LockTime, consensus};
-use holdfast_store::{KvKey, KvWrite};
+use holdfast_model::{KvKey, KvWrite};
 use lightning::ln::types::ChannelId;
 
 /// The namespace of signed closing transactions.

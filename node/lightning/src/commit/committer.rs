@@ -29,8 +29,8 @@ use std::{
 };
 
 use bitcoin::{Transaction, Txid, consensus};
+use holdfast_model::{Batch, CommitError, Effect, KvKey, KvWrite, Store};
 use holdfast_signer_client::{Ask, Steps};
-use holdfast_store::{Batch, CommitError, Effect, KvKey, KvWrite, Store};
 use lightning::{
     chain::{
         self,

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use holdfast_store::{KvKey, KvWrite};
+use holdfast_model::{KvKey, KvWrite};
 use lightning::{io, util::persist::KVStoreSync};
 
 use super::queue::CommitQueue;

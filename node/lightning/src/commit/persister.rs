@@ -6,8 +6,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use holdfast_model::{MonitorKey, MonitorWrite};
 use holdfast_signer_client::Ask;
-use holdfast_store::{MonitorKey, MonitorWrite};
 use lightning::{
     chain::{
         ChannelMonitorUpdateStatus,

@@ -7,8 +7,8 @@ use std::{
 };
 
 use bitcoin::Transaction;
+use holdfast_model::{Effect, KvKey, KvWrite, MonitorWrite, storable};
 use holdfast_signer_client::Ask;
-use holdfast_store::{Effect, KvKey, KvWrite, MonitorWrite, postgres::storable};
 use lightning::ln::types::ChannelId;
 use tokio::sync::{Notify, watch};
 use tracing::Span;
@@ -296,7 +296,7 @@ impl Pending {
 mod tests {
     use super::*;
     use futures::FutureExt;
-    use holdfast_store::batch::{Direction, PaymentChange, PaymentKind, PaymentStatus};
+    use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 
     #[test]
     fn events_request_a_commit_only_if_one_waits_for_them() {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bitcoin::Network;
-use holdfast_store::postgres::PgCaches;
+use holdfast_model::Caches;
 use lightning::{
     routing::scoring::ProbabilisticScoringDecayParameters,
     util::ser::{ReadableArgs, Writeable},
@@ -21,13 +21,13 @@ const SCORER: &str = "scorer";
 
 /// What the last leader stored.
 pub struct GossipCache {
-    caches: PgCaches,
+    caches: Box<dyn Caches>,
     graph: Option<Vec<u8>>,
     scorer: Option<Vec<u8>>,
 }
 
 impl GossipCache {
-    pub async fn load(caches: PgCaches) -> Self {
+    pub async fn load(caches: Box<dyn Caches>) -> Self {
         let (graph, scorer) = tokio::join!(caches.load(GRAPH), caches.load(SCORER));
         Self { caches, graph, scorer }
     }
@@ -57,7 +57,7 @@ impl GossipCache {
 
 /// Stores the graph and the scores when they have changed. The larger they are, the less often.
 pub struct Saver {
-    caches: PgCaches,
+    caches: Box<dyn Caches>,
     graph: Saved,
     scorer: Saved,
 }
@@ -73,20 +73,20 @@ const LEAST: Duration = Duration::from_secs(5);
 const PER_MEGABYTE: Duration = Duration::from_secs(60);
 
 impl Saver {
-    fn new(caches: PgCaches) -> Self {
+    fn new(caches: Box<dyn Caches>) -> Self {
         let saved = |name| Saved { name, last: 0, next: Instant::now() + LEAST };
         Self { caches, graph: saved(GRAPH), scorer: saved(SCORER) }
     }
 
     pub async fn save(&mut self, graph: &Graph, scorer: &Mutex<Scorer>) {
-        self.graph.save(&mut self.caches, || graph.encode()).await;
+        self.graph.save(&mut *self.caches, || graph.encode()).await;
         let encode = || scorer.lock().unwrap_or_else(PoisonError::into_inner).encode();
-        self.scorer.save(&mut self.caches, encode).await;
+        self.scorer.save(&mut *self.caches, encode).await;
     }
 }
 
 impl Saved {
-    async fn save(&mut self, caches: &mut PgCaches, encode: impl FnOnce() -> Vec<u8>) {
+    async fn save(&mut self, caches: &mut dyn Caches, encode: impl FnOnce() -> Vec<u8>) {
         if Instant::now() < self.next {
             return;
         }

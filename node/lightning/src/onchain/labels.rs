@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use holdfast_model::{Deposit, Effect};
 use holdfast_proto::error::Error;
-use holdfast_store::{Effect, batch::Deposit};
 use holdfast_wallet::TellDeposit;
 use lightning::util::persist::KVStoreSync;
 

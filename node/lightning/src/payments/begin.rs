@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentRow, PaymentStatus, storable};
 use holdfast_proto::{
     error::Error,
     node::{
@@ -9,11 +10,6 @@ use holdfast_proto::{
         v1::{self, FailureReason},
     },
     signer::v1::approve_request::What,
-};
-use holdfast_store::{
-    Effect,
-    batch::{Direction, PaymentChange, PaymentStatus},
-    postgres::{PaymentRow, storable},
 };
 use lightning::ln::channelmanager::{RecentPaymentDetails, RetryableSendFailure};
 use tokio::task::block_in_place;

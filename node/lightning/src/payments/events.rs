@@ -5,16 +5,13 @@ use std::{
     time::Duration,
 };
 
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
     node::default_max_fee_msat,
     signer::v1::{Payment, approve_request::What},
 };
 use holdfast_signer_client::RemoteKeys;
-use holdfast_store::{
-    Effect,
-    batch::{Direction, PaymentChange, PaymentKind, PaymentStatus},
-};
 use lightning::{
     blinded_path::message::OffersContext,
     events::{Event, PathFailure, PaymentPurpose},

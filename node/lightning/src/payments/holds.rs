@@ -12,8 +12,8 @@ use std::{
     },
 };
 
+use holdfast_model::KvKey;
 use holdfast_proto::error::Error;
-use holdfast_store::KvKey;
 use lightning::{
     events::PaymentPurpose,
     types::payment::{PaymentPreimage, PaymentSecret},

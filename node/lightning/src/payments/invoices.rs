@@ -2,11 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1};
-use holdfast_store::{
-    Effect,
-    batch::{Direction, PaymentChange, PaymentKind, PaymentStatus},
-};
 use lightning::{
     ln::channelmanager::{Bolt11InvoiceParameters, MIN_FINAL_CLTV_EXPIRY_DELTA},
     sign::{NodeSigner, Recipient},

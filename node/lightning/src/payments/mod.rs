@@ -23,9 +23,9 @@ mod settle;
 use std::sync::Arc;
 
 use bitcoin::Network;
+use holdfast_model::Direction;
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_signer_client::RemoteKeys;
-use holdfast_store::batch::Direction;
 
 use self::{
     ended::EndedPayments, forwards::Forwards, fresh_claims::FreshClaims, holds::Holds, offer_gate::KnownOffers,

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
-use holdfast_store::KvKey;
+use holdfast_model::KvKey;
 use lightning::{
     ln::channelmanager::PaymentId,
     offers::{invoice_error::InvoiceError, offer::OfferId},

@@ -10,15 +10,12 @@ use std::{
 };
 
 use bitcoin::constants::ChainHash;
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     Message,
     error::Error,
     node::v1,
     signer::v1::{OfferPayment, approve_request::What},
-};
-use holdfast_store::{
-    Effect,
-    batch::{Direction, PaymentChange, PaymentKind, PaymentStatus},
 };
 use lightning::{
     ln::channelmanager::{OptionalOfferPaymentParams, PaymentId},

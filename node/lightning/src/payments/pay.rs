@@ -2,12 +2,12 @@
 
 use std::{str::FromStr, sync::Arc, time::Duration};
 
+use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
     node::v1,
     signer::v1::{Payment, approve_request::What},
 };
-use holdfast_store::batch::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use lightning::{
     ln::channelmanager::{Bolt11PaymentError, PaymentId, RecipientOnionFields},
     routing::router::{PaymentParameters, RouteParameters},

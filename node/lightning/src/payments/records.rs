@@ -3,16 +3,16 @@
 use std::{str::FromStr, time::Duration};
 
 use bitcoin::hashes::{Hash, HashEngine, sha256};
+use holdfast_model::{
+    Direction, ForwardFilter, ForwardRow, ForwardTotals, OfferRow, PartHop, PartRow, PaymentKind, PaymentPart,
+    PaymentRow, PaymentStatus, Reader,
+};
 use holdfast_proto::{
     error::Error,
     node::{
         Word, duration, signed, timestamp,
         v1::{self, FailureReason},
     },
-};
-use holdfast_store::{
-    batch::{Direction, PartHop, PaymentKind, PaymentPart, PaymentStatus},
-    postgres::{ForwardFilter, ForwardRow, ForwardTotals, OfferRow, PartRow, PaymentRow, PgReader},
 };
 use lightning::{
     events::{ClaimedHTLC, PathFailure, PaymentFailureReason},
@@ -283,7 +283,7 @@ pub fn moment(since_epoch: Duration) -> prost_types::Timestamp {
 
 /// A page of forwards. `limit` and `before` say which one.
 pub async fn forwards(
-    reader: &PgReader,
+    reader: &dyn Reader,
     request: &v1::ListForwardsRequest,
     limit: u32,
     before: Option<u64>,

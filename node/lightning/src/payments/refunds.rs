@@ -3,11 +3,8 @@
 use std::{str::FromStr, sync::Arc, time::Duration};
 
 use bitcoin::constants::ChainHash;
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{error::Error, node::v1};
-use holdfast_store::{
-    Effect,
-    batch::{Direction, PaymentChange, PaymentKind, PaymentStatus},
-};
 use lightning::{
     ln::channelmanager::{PaymentId, Retry},
     offers::refund::Refund,

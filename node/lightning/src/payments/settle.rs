@@ -3,16 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::hashes::{Hash, sha256};
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
     node::{
         Word,
         v1::{self, FailureReason},
     },
-};
-use holdfast_store::{
-    Effect,
-    batch::{Direction, PaymentChange, PaymentKind, PaymentStatus},
 };
 use lightning::types::payment::{PaymentHash, PaymentPreimage};
 use tokio::{

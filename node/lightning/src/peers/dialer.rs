@@ -9,8 +9,8 @@ use std::{
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_hub::{DialReason, Hub};
+use holdfast_model::PeerRow;
 use holdfast_proto::error::Error;
-use holdfast_store::postgres::PeerRow;
 use lightning::ln::channel_state::ChannelDetails;
 use tokio::sync::Notify;
 

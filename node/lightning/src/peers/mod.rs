@@ -13,11 +13,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_hub::Hub;
+use holdfast_model::Effect;
 use holdfast_proto::{
     error::Error,
     node::{count, v1},
 };
-use holdfast_store::Effect;
 
 use self::{dialer::Dialer, storage::PeerStorage};
 use crate::{

@@ -16,12 +16,12 @@ use std::{
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_hub::Hub;
+use holdfast_model::KvKey;
 use holdfast_proto::{
     error::Error,
     node::{count, v1},
 };
 use holdfast_signer_client::RemoteKeys;
-use holdfast_store::KvKey;
 use lightning::ln::channel_state::ChannelDetails;
 use tokio::task::block_in_place;
 

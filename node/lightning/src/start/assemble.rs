@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 
 use holdfast_chain::Outbox;
 use holdfast_hub::{Hub, HubParts};
+use holdfast_model::{PeerRow, Reader};
 use holdfast_net::{Outbound, fetch::Source};
-use holdfast_store::postgres::{PeerRow, PgReader};
 use lightning::{
     ln::{channel_state::ChannelDetails, peer_handler::IgnoringMessageHandler},
     sign::NodeSigner,
@@ -76,7 +76,7 @@ pub struct NodeParts {
     /// Whether peers get our encrypted backup.
     pub leave_backup: bool,
     /// Reads from the primary, which knows every commit.
-    pub reader: Arc<PgReader>,
+    pub reader: Arc<dyn Reader>,
     /// The peers that operators added.
     pub peers: Vec<PeerRow>,
 }

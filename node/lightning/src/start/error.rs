@@ -1,7 +1,7 @@
 //! Why a node does not start.
 
+use holdfast_model::ReadError;
 use holdfast_proto::error::Error;
-use holdfast_store::postgres::ReadError;
 use holdfast_wallet::WalletError;
 
 use super::load::LoadError;

@@ -12,7 +12,7 @@
 use std::ops::Deref;
 
 use bitcoin::BlockHash;
-use holdfast_store::LoadedMonitor;
+use holdfast_model::LoadedMonitor;
 use lightning::{
     chain::{
         self, BestBlock,

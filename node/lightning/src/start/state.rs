@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bitcoin::Network;
 use holdfast_chain::{Bitcoind, BlockCache, CachedBlocks, FeeEstimates, HeaderCache};
+use holdfast_model::Loaded;
 use holdfast_signer_client::RemoteKeys;
-use holdfast_store::Loaded;
 use holdfast_wallet::{Destinations, Wallet};
 use lightning::{
     chain::{BestBlock, Listen},

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use holdfast_store::{KvKey, batch::Deposit};
+use holdfast_model::{Deposit, KvKey};
 use holdfast_wallet::{SigningWallet, Wallet};
 use lightning::{chain::BestBlock, routing::scoring::ProbabilisticScoringFeeParameters, util::ser::ReadableArgs};
 

@@ -8,8 +8,8 @@ use std::{
 
 use bitcoin::{BlockHash, Network};
 use holdfast_chain::{CachedBlocks, HeaderCache, explain};
+use holdfast_model::LoadedMonitor;
 use holdfast_signer_client::RemoteChannelSigner;
-use holdfast_store::LoadedMonitor;
 use lightning::{
     chain::{BestBlock, Listen},
     ln::types::ChannelId,

@@ -22,7 +22,7 @@ use holdfast_lightning::{
     peers::gate::{MessageGate, hooks::GateHooks},
     start::{load, reconfirm::Confirmations, reopen::reopen_closing},
 };
-use holdfast_store::Batch;
+use holdfast_model::Batch;
 use lightning::{
     chain::{Listen, chaininterface::BroadcasterInterface},
     ln::{channelmanager::ChannelManagerReadArgs, types::ChannelId},

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use holdfast_store::{
-    Batch, Effect, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorWrite,
-    batch::{Direction, PaymentPart, PaymentStatus},
+use holdfast_model::{
+    Batch, Direction, Effect, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorWrite, PaymentPart,
+    PaymentStatus,
 };
 
 #[derive(Default)]

@@ -6,15 +6,16 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_model::to_bigint;
 use holdfast_postgres::{Failure, PgConfig, Session, committed, look};
 use tokio_postgres::Client;
 
 use super::keeper::{Heart, LOCK};
 use super::known_leader::{KnownLeader, SILENCE};
 use super::{ReplicaInfo, StandError, term};
+use crate::postgres::from_bigint;
 use crate::postgres::migrate::{self, SchemaState};
 use crate::postgres::purpose;
-use crate::postgres::{from_bigint, to_bigint};
 
 pub(super) struct Won {
     pub term: u64,

@@ -5,14 +5,15 @@
 
 use std::collections::{HashMap, HashSet};
 
+use async_trait::async_trait;
 use futures::TryStreamExt;
+use holdfast_model::{Caches, NotCached, to_bigint};
 use holdfast_postgres::{Failure, Patience, PgConfig, Session};
 use tokio_postgres::types::ToSql;
 
 use super::chunks::{self, ChunkHash, Difference, Tree};
 use super::commit::prepare_session;
 use super::purpose;
-use super::to_bigint;
 
 /// The caches of one term.
 pub struct PgCaches {
@@ -22,11 +23,6 @@ pub struct PgCaches {
     /// The chunks that the database is known to have, by cache.
     stored: HashMap<String, HashSet<ChunkHash>>,
 }
-
-/// Why a value was not stored. The previous one is still there.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct NotCached(String);
 
 /// Bytes in one statement, which takes a few milliseconds.
 const PIECE_BYTES: usize = 256 << 10;
@@ -54,32 +50,6 @@ impl PgCaches {
     /// Only the leader of `term` can store values.
     pub fn new(config: PgConfig, term: u64) -> Self {
         Self { config, term, session: None, stored: HashMap::new() }
-    }
-
-    /// The last value that was stored completely, if there is one. Waits while the server is down.
-    pub async fn load(&self, name: &str) -> Option<Vec<u8>> {
-        let mut patience = Patience::new("load a cache");
-        loop {
-            match self.try_load(name).await {
-                Ok(value) => return value,
-                Err(Failure::Away(why)) => patience.wait(&why).await,
-                Err(Failure::Wrong(why)) => {
-                    tracing::warn!(name, why, "cannot read a cache; starting without it");
-                    return None;
-                }
-            }
-        }
-    }
-
-    /// Replaces the previous value, and writes only the difference.
-    pub async fn store(&mut self, name: &str, value: Vec<u8>) -> Result<(), NotCached> {
-        let stored = self.try_store(name, value).await;
-        if stored.is_err() {
-            // Some pieces may have arrived.
-            self.session = None;
-            self.stored.remove(name);
-        }
-        stored.map_err(|failure| NotCached(failure.to_string()))
     }
 
     async fn try_load(&self, name: &str) -> Result<Option<Vec<u8>>, Failure> {
@@ -142,6 +112,34 @@ impl PgCaches {
         lost.iter().for_each(|hash| _ = stored.remove(hash));
         stored.extend(gained.into_keys());
         Ok(())
+    }
+}
+
+#[async_trait]
+impl Caches for PgCaches {
+    async fn load(&self, name: &str) -> Option<Vec<u8>> {
+        let mut patience = Patience::new("load a cache");
+        loop {
+            match self.try_load(name).await {
+                Ok(value) => return value,
+                Err(Failure::Away(why)) => patience.wait(&why).await,
+                Err(Failure::Wrong(why)) => {
+                    tracing::warn!(name, why, "cannot read a cache; starting without it");
+                    return None;
+                }
+            }
+        }
+    }
+
+    /// Writes only the difference to the previous value.
+    async fn store(&mut self, name: &str, value: Vec<u8>) -> Result<(), NotCached> {
+        let stored = self.try_store(name, value).await;
+        if stored.is_err() {
+            // Some pieces may have arrived.
+            self.session = None;
+            self.stored.remove(name);
+        }
+        stored.map_err(|failure| NotCached(failure.to_string()))
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bitcoin::Network;
+use holdfast_model::{Batch, CommitError, Loaded, Store, to_bigint};
 use holdfast_postgres::{Failure, Patience, PgConfig, Session, committed};
 use tokio::sync::Mutex;
 use tokio_postgres::types::Json;
@@ -13,8 +14,7 @@ use super::chunks::{self, ChunkHash, Difference, Tree};
 use super::migrate::{self, SchemaState};
 use super::purpose;
 use super::rows::Rows;
-use super::{StoreError, from_bigint, load, to_bigint};
-use crate::{Batch, CommitError, Loaded, Store};
+use super::{StoreError, from_bigint, load};
 
 /// The node that the database belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! Loads the deposits that a new leader continues to watch.
 
+use holdfast_model::{Deposit, DepositStanding};
 use holdfast_postgres::Failure;
 use tokio_postgres::{Client, Row};
 
 use super::from_bigint;
 use super::read::named;
 use super::rows::standing_name;
-use crate::batch::{Deposit, DepositStanding};
 
 /// Unconfirmed deposits, and those that a reorganisation may still undo.
 pub(super) async fn deposits(client: &Client) -> Result<Vec<Deposit>, Failure> {

@@ -1,12 +1,13 @@
 //! The event log, which any replica can read from any position.
 
+use holdfast_model::{ReadError, to_bigint};
 use holdfast_postgres::Failure;
 use serde_json::Value;
 use tokio_postgres::Row;
 use tokio_postgres::types::Json;
 
-use super::read::{PgReader, ReadError, unsigned};
-use super::{from_bigint, to_bigint};
+use super::from_bigint;
+use super::read::{PgReader, unsigned};
 
 /// One event. Triggers write `subject`; see migration 6.
 #[derive(Clone, Debug, PartialEq)]

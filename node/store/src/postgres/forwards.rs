@@ -1,40 +1,11 @@
 //! Queries for forwarded HTLCs.
 
+use holdfast_model::{ForwardFilter, ForwardRow, ForwardTotals, ReadError, to_bigint};
 use holdfast_postgres::Failure;
 use tokio_postgres::Row;
 
-use super::read::{PgReader, ReadError, array, period, unsigned};
-use super::{from_bigint, to_bigint};
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ForwardRow {
-    pub incoming_channel: [u8; 32],
-    pub outgoing_channel: [u8; 32],
-    pub amount_msat: Option<u64>,
-    pub fee_msat: Option<u64>,
-    /// Milliseconds since the Unix epoch.
-    pub at_ms: u64,
-    pub sequence: u64,
-}
-
-/// Selects forwards; by default, all.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ForwardFilter {
-    /// Settled then or later, in milliseconds since the Unix epoch.
-    pub since_ms: Option<u64>,
-    /// Settled before then.
-    pub until_ms: Option<u64>,
-    /// The incoming or outgoing channel.
-    pub channel: Option<[u8; 32]>,
-}
-
-/// Sums over forwards. Unknown amounts and fees count as zero.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ForwardTotals {
-    pub count: u64,
-    pub amount_msat: u64,
-    pub fee_msat: u64,
-}
+use super::from_bigint;
+use super::read::{PgReader, array, period, unsigned};
 
 impl PgReader {
     /// At most `limit` forwards, newest first, of those before the one with sequence `before`.
@@ -45,7 +16,7 @@ impl PgReader {
         filter: ForwardFilter,
     ) -> Result<Vec<ForwardRow>, ReadError> {
         let before = before.map(|before| to_bigint("before", before).unwrap_or(i64::MAX));
-        let (since, until, channel) = filter.parameters();
+        let (since, until, channel) = parameters(&filter);
         // Two queries, because each has an index by time.
         let newest =
             |whose| format!("(SELECT * FROM holdfast.forwards WHERE {whose} AND {PERIOD} AND {PAGE} {NEWEST})");
@@ -59,7 +30,7 @@ impl PgReader {
     }
 
     pub async fn forward_totals(&self, filter: ForwardFilter) -> Result<ForwardTotals, ReadError> {
-        let (since, until, channel) = filter.parameters();
+        let (since, until, channel) = parameters(&filter);
         let whose = match channel {
             None => "$3::bytea IS NULL",
             Some(_) => "(incoming_channel = $3 OR outgoing_channel = $3)",
@@ -70,11 +41,9 @@ impl PgReader {
     }
 }
 
-impl ForwardFilter {
-    fn parameters(&self) -> (f64, f64, Option<&[u8]>) {
-        let (since, until) = period(self.since_ms, self.until_ms);
-        (since, until, self.channel.as_ref().map(|channel| &channel[..]))
-    }
+fn parameters(filter: &ForwardFilter) -> (f64, f64, Option<&[u8]>) {
+    let (since, until) = period(filter.since_ms, filter.until_ms);
+    (since, until, filter.channel.as_ref().map(|channel| &channel[..]))
 }
 
 const COLUMNS: &str =

@@ -2,7 +2,8 @@
 
 use std::collections::HashSet;
 
-use super::read::{PgReader, ReadError, array};
+use super::read::{PgReader, array};
+use holdfast_model::ReadError;
 
 const KNOWN: &str = "SELECT channel_id FROM holdfast.channels WHERE channel_id = ANY($1)
     UNION SELECT channel_id FROM holdfast.monitors WHERE channel_id = ANY($1)";

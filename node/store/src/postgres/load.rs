@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use futures::try_join;
+use holdfast_model::{KvKey, Loaded, LoadedMonitor, MonitorKey};
 use holdfast_postgres::{Failure, PgConfig, Session};
 use tokio_postgres::Client;
 
@@ -10,7 +11,6 @@ use super::StoreError;
 use super::chunks::{self, ChunkHash};
 use super::deposits::deposits;
 use super::purpose;
-use crate::{KvKey, Loaded, LoadedMonitor, MonitorKey};
 
 pub(super) async fn load(config: &PgConfig) -> Result<Result<Loaded, StoreError>, Failure> {
     let session = Session::connect(config, purpose::SETUP).await?;

@@ -12,6 +12,7 @@ mod chunks;
 mod commit;
 mod deposits;
 mod events;
+mod for_lightning;
 mod forwards;
 mod known;
 mod load;
@@ -23,16 +24,11 @@ mod rows;
 
 pub use holdfast_postgres::{NewestTimeline, PgConfig, PgServer, PgTls};
 
-pub use caches::{NotCached, PgCaches};
+pub use caches::PgCaches;
 pub use commit::{NodeIdentity, PgStore, StoreStats};
 pub use events::{EventRow, EventSpan};
-pub use forwards::{ForwardFilter, ForwardRow, ForwardTotals};
 pub use migrate::migrate;
-pub use payments::{KeyRow, OfferRow, PartRow, PaymentFilter, PaymentRow};
-pub use read::{
-    ChannelRow, ChannelState, LeaderRow, LeadershipView, Opening, PeerRow, PgReader, ReadError, TakeoverRow,
-};
-pub use rows::storable;
+pub use read::{LeaderRow, LeadershipView, PgReader, TakeoverRow};
 
 /// Why the leader's store cannot be opened or loaded. A server that is down is no such reason: the store waits for it.
 #[derive(Debug, thiserror::Error)]
@@ -51,11 +47,6 @@ pub enum StoreError {
     Damaged(String),
     #[error("unexpected data in the database: {0}")]
     Broken(String),
-}
-
-/// Postgres has no unsigned integers. A value beyond its range is an error, never truncated.
-pub(crate) fn to_bigint(name: &str, value: u64) -> Result<i64, String> {
-    i64::try_from(value).map_err(|_| format!("{name} {value} exceeds 2^63 - 1"))
 }
 
 /// For columns with a CHECK against negative values.

@@ -1,87 +1,16 @@
 //! Queries for payments and their parts, idempotency keys, and offers.
 
+use holdfast_model::{
+    Direction, KeyRow, OfferRow, PartHop, PartRow, PaymentFilter, PaymentKind, PaymentRow, PaymentStatus, ReadError,
+    to_bigint,
+};
 use holdfast_postgres::Failure;
 use tokio_postgres::Row;
 use tokio_postgres::types::{Json, Type};
 
-use super::read::{PgReader, ReadError, array, named, period, unsigned};
+use super::from_bigint;
+use super::read::{PgReader, array, named, period, unsigned};
 use super::rows::{direction_name, kind_name, status_name};
-use super::{from_bigint, to_bigint};
-use crate::batch::{Direction, PartHop, PaymentKind, PaymentStatus};
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PaymentRow {
-    pub payment_id: [u8; 32],
-    /// Absent until an offer's payee has sent its invoice.
-    pub payment_hash: Option<[u8; 32]>,
-    pub direction: Direction,
-    pub kind: PaymentKind,
-    pub status: PaymentStatus,
-    pub amount_msat: Option<u64>,
-    pub fee_msat: Option<u64>,
-    pub preimage: Option<[u8; 32]>,
-    pub failure: Option<String>,
-    pub invoice: Option<String>,
-    pub offer: Option<String>,
-    pub label: Option<String>,
-    pub metadata: Option<Vec<u8>>,
-    pub payer_note: Option<String>,
-    pub cancel_height: Option<u64>,
-    /// Milliseconds since the Unix epoch, here and in every `_ms` below.
-    pub created_ms: u64,
-    pub updated_ms: u64,
-    /// Order of creation.
-    pub sequence: u64,
-}
-
-/// Selects payments; by default, all.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PaymentFilter {
-    pub direction: Option<Direction>,
-    pub kind: Option<PaymentKind>,
-    pub status: Option<PaymentStatus>,
-    pub label: Option<String>,
-    /// Created then or later.
-    pub since_ms: Option<u64>,
-    /// Created before then.
-    pub until_ms: Option<u64>,
-}
-
-/// One HTLC of a payment that has succeeded or failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartRow {
-    pub succeeded: bool,
-    pub channel: Option<String>,
-    pub hops: Vec<PartHop>,
-    pub amount_msat: u64,
-    pub fee_msat: u64,
-    /// How long the first hop held the HTLC, as it reports.
-    pub held_ms: Option<u64>,
-    pub failure: Option<String>,
-    pub failed_channel: Option<String>,
-    pub ended_ms: u64,
-}
-
-/// The request that used an idempotency key, and its result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct KeyRow {
-    /// The hash of the request.
-    pub request: [u8; 32],
-    pub payment_id: [u8; 32],
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OfferRow {
-    pub offer_id: [u8; 32],
-    pub offer: String,
-    pub amount_msat: Option<u64>,
-    pub description: String,
-    pub label: Option<String>,
-    pub expires_ms: Option<u64>,
-    pub disabled_ms: Option<u64>,
-    pub created_ms: u64,
-    pub sequence: u64,
-}
 
 impl PgReader {
     /// At most `limit` payments, newest first, of those created before the one with sequence `before`.
@@ -93,7 +22,7 @@ impl PgReader {
     ) -> Result<Vec<PaymentRow>, ReadError> {
         let before = before.map(|before| to_bigint("before", before).unwrap_or(i64::MAX));
         let (since, until) = period(filter.since_ms, filter.until_ms);
-        let sql = format!("{PAYMENT} WHERE {} AND {PAGE}", filter.conditions());
+        let sql = format!("{PAYMENT} WHERE {} AND {PAGE}", conditions(filter));
         self.rows(&sql, &[&since, &until, &filter.label, &before, &i64::from(limit)], payment).await
     }
 
@@ -119,13 +48,6 @@ impl PgReader {
         self.rows(&sql, &[&&payment_id[..], &direction_name(direction)], part).await
     }
 
-    /// The ids of the parts of received payments with these hashes.
-    pub async fn received_parts(&self, hashes: &[[u8; 32]]) -> Result<Vec<[u8; 32]>, ReadError> {
-        let hashes: Vec<&[u8]> = hashes.iter().map(|hash| &hash[..]).collect();
-        let sql = "SELECT part_id FROM holdfast.payment_parts WHERE payment_id = ANY ($1) AND direction = 'inbound'";
-        self.rows(sql, &[&hashes], |row| array(row.try_get(0)?)).await
-    }
-
     pub async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
         let sql = "SELECT request, payment_id FROM holdfast.payment_keys WHERE key = $1";
         let decode = |row: &Row| Ok(KeyRow { request: array(row.try_get(0)?)?, payment_id: array(row.try_get(1)?)? });
@@ -144,16 +66,14 @@ impl PgReader {
     }
 }
 
-impl PaymentFilter {
-    /// Writes names into the SQL instead of passing them as parameters, so that the planner can use partial indexes.
-    fn conditions(&self) -> String {
-        let mut all = vec!["created_at >= to_timestamp($1) AND created_at < to_timestamp($2)".to_owned()];
-        all.extend(self.direction.map(|direction| format!("direction = '{}'", direction_name(direction))));
-        all.extend(self.kind.map(|kind| format!("kind = '{}'", kind_name(kind))));
-        all.extend(self.status.map(|status| format!("status = '{}'", status_name(status))));
-        all.push(if self.label.is_some() { "label = $3" } else { "$3::text IS NULL" }.to_owned());
-        all.join(" AND ")
-    }
+/// Writes names into the SQL instead of passing them as parameters, so that the planner can use partial indexes.
+fn conditions(filter: &PaymentFilter) -> String {
+    let mut all = vec!["created_at >= to_timestamp($1) AND created_at < to_timestamp($2)".to_owned()];
+    all.extend(filter.direction.map(|direction| format!("direction = '{}'", direction_name(direction))));
+    all.extend(filter.kind.map(|kind| format!("kind = '{}'", kind_name(kind))));
+    all.extend(filter.status.map(|status| format!("status = '{}'", status_name(status))));
+    all.push(if filter.label.is_some() { "label = $3" } else { "$3::text IS NULL" }.to_owned());
+    all.join(" AND ")
 }
 
 fn page_end(before: Option<u64>) -> i64 {

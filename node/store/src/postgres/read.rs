@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_model::{ChannelRow, ChannelState, Opening, PeerRow, ReadError};
 use holdfast_postgres::{Failure, PgConfig, Purpose, Session};
-use holdfast_proto::error::Error;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio_postgres::Row;
@@ -25,46 +25,6 @@ pub struct PgReader {
     has_tables: AtomicBool,
     /// Where the connection's tasks run. By default, on the runtime of the first query.
     runtime: Option<Handle>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChannelState {
-    Pending,
-    Ready,
-    Closed,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChannelRow {
-    pub channel_id: [u8; 32],
-    pub user_channel_id: u128,
-    pub counterparty: Option<[u8; 33]>,
-    /// txid:vout
-    pub funding: Option<String>,
-    pub state: ChannelState,
-    /// Milliseconds since the Unix epoch, as every `_ms` below.
-    pub pending_ms: Option<u64>,
-    pub ready_ms: Option<u64>,
-    pub closed_ms: Option<u64>,
-    pub close_reason: Option<String>,
-}
-
-/// The outcome of a request to open a channel.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Opening {
-    /// The funding transaction was broadcast.
-    Funded {
-        /// txid:vout
-        funding_outpoint: String,
-    },
-    /// The channel was given up before that.
-    Ended { reason: String },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerRow {
-    pub node_id: [u8; 33],
-    pub address: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,14 +51,6 @@ pub struct TakeoverRow {
     pub replica: String,
     pub at_ms: u64,
     pub phases_us: BTreeMap<String, u64>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
-    #[error("postgres: {0}")]
-    Unavailable(String),
-    #[error("unexpected data in the database: {0}")]
-    Broken(String),
 }
 
 impl PgReader {
@@ -210,11 +162,13 @@ impl PgReader {
         params: &[&(dyn ToSql + Sync)],
         decode: impl Fn(&Row) -> Result<T, Failure>,
     ) -> Result<Vec<T>, ReadError> {
-        let rows = match self.session(false).await?.client.query(sql, params).await.map_err(ReadError::from) {
-            Err(ReadError::Unavailable(_)) => self.session(true).await?.client.query(sql, params).await?,
+        let rows = match self.session(false).await?.client.query(sql, params).await.map_err(query_error) {
+            Err(ReadError::Unavailable(_)) => {
+                self.session(true).await?.client.query(sql, params).await.map_err(query_error)?
+            }
             done => done?,
         };
-        rows.iter().map(decode).collect::<Result<_, _>>().map_err(ReadError::from)
+        rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
     /// Like [`Self::rows`], in one round trip instead of two: Postgres need not be asked for the parameters' types.
@@ -224,11 +178,13 @@ impl PgReader {
         params: &[(&(dyn ToSql + Sync), Type)],
         decode: impl Fn(&Row) -> Result<T, Failure>,
     ) -> Result<Vec<T>, ReadError> {
-        let rows = match self.session(false).await?.client.query_typed(sql, params).await.map_err(ReadError::from) {
-            Err(ReadError::Unavailable(_)) => self.session(true).await?.client.query_typed(sql, params).await?,
+        let rows = match self.session(false).await?.client.query_typed(sql, params).await.map_err(query_error) {
+            Err(ReadError::Unavailable(_)) => {
+                self.session(true).await?.client.query_typed(sql, params).await.map_err(query_error)?
+            }
             done => done?,
         };
-        rows.iter().map(decode).collect::<Result<_, _>>().map_err(ReadError::from)
+        rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
     async fn session(&self, fresh: bool) -> Result<Arc<Session>, ReadError> {
@@ -246,7 +202,8 @@ impl PgReader {
                 };
                 let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
                     .await
-                    .unwrap_or_else(|_| Err(Failure::Away(format!("no answer in {CONNECT_TIMEOUT:?}"))))?;
+                    .unwrap_or_else(|_| Err(Failure::Away(format!("no answer in {CONNECT_TIMEOUT:?}"))))
+                    .map_err(read_error)?;
                 Ok(current.insert(Arc::new(connected)).clone())
             }
         }
@@ -256,33 +213,20 @@ impl PgReader {
 /// Short, so that operators soon hear that the database is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl From<Failure> for ReadError {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Away(why) => Self::Unavailable(why),
-            Failure::Wrong(why) => Self::Broken(why),
-        }
+fn read_error(failure: Failure) -> ReadError {
+    match failure {
+        Failure::Away(why) => ReadError::Unavailable(why),
+        Failure::Wrong(why) => ReadError::Broken(why),
     }
 }
 
-impl From<tokio_postgres::Error> for ReadError {
-    fn from(error: tokio_postgres::Error) -> Self {
-        match error.code() {
-            // The first leader creates the schema.
-            Some(code) if [SqlState::UNDEFINED_TABLE, SqlState::INVALID_SCHEMA_NAME].contains(code) => {
-                Self::Unavailable("the database is empty: no replica has led yet".into())
-            }
-            _ => Failure::from(error).into(),
+fn query_error(error: tokio_postgres::Error) -> ReadError {
+    match error.code() {
+        // The first leader creates the schema.
+        Some(code) if [SqlState::UNDEFINED_TABLE, SqlState::INVALID_SCHEMA_NAME].contains(code) => {
+            ReadError::Unavailable("the database is empty: no replica has led yet".into())
         }
-    }
-}
-
-impl From<ReadError> for Error {
-    fn from(error: ReadError) -> Self {
-        match error {
-            ReadError::Unavailable(_) => Self::unavailable(error.to_string()),
-            ReadError::Broken(_) => Self::Internal(error.to_string()),
-        }
+        _ => read_error(error.into()),
     }
 }
 

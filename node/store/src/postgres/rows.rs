@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use serde_json::{Value, json};
-
-use super::to_bigint;
-use crate::batch::{
+use holdfast_model::{
     Batch, Deposit, DepositStanding, Direction, Effect, KvKey, KvWrite, MonitorKey, MonitorWrite, PaymentChange,
-    PaymentKind, PaymentPart, PaymentStatus,
+    PaymentKind, PaymentPart, PaymentStatus, storable, to_bigint,
 };
+use serde_json::{Value, json};
 
 /// Columns for Postgres's `unnest`. Each monitor and each key appears once, with the net result of the batch's writes.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -66,7 +64,8 @@ impl<'a> Rows<'a> {
             rows.kv_values.push(value);
         }
         if !batch.effects.is_empty() {
-            rows.effects = Some(batch.effects.iter().map(effect).collect::<Result<_, _>>()?);
+            batch.effects.iter().try_for_each(storable)?;
+            rows.effects = Some(batch.effects.iter().map(effect).collect());
         }
         Ok(rows)
     }
@@ -99,16 +98,10 @@ fn net_monitors(writes: &[MonitorWrite]) -> BTreeMap<&MonitorKey, NetMonitor<'_>
     net
 }
 
-/// Checks that an effect can be written. Call it before you act on the effect: no batch that contains a bad one is ever
-/// committed.
-pub fn storable(pushed: &Effect) -> Result<(), String> {
-    effect(pushed).map(drop)
-}
-
-fn effect(effect: &Effect) -> Result<Value, String> {
-    Ok(match effect {
-        Effect::Payment(change) => payment(change)?,
-        Effect::PaymentPart(part) => payment_part(part)?,
+fn effect(effect: &Effect) -> Value {
+    match effect {
+        Effect::Payment(change) => payment(change),
+        Effect::PaymentPart(part) => payment_part(part),
         Effect::PaymentKey { key, request, payment_id } => json!({
             "effect": "payment-key",
             "key": text(key),
@@ -119,10 +112,10 @@ fn effect(effect: &Effect) -> Result<Value, String> {
             "effect": "offer-created",
             "offer_id": bytea(offer_id),
             "offer": text(offer),
-            "amount_msat": msat(*amount_msat)?,
+            "amount_msat": amount_msat,
             "description": text(description),
             "label": label.as_deref().map(text),
-            "expires_at_s": expires_at_s.map(timestamp).transpose()?,
+            "expires_at_s": expires_at_s,
         }),
         Effect::OfferDisabled { offer_id } => json!({ "effect": "offer-disabled", "offer_id": bytea(offer_id) }),
         Effect::Forward { event_id, incoming_channel, outgoing_channel, amount_msat, fee_msat } => json!({
@@ -130,8 +123,8 @@ fn effect(effect: &Effect) -> Result<Value, String> {
             "event_id": bytea(event_id),
             "incoming_channel": bytea(incoming_channel),
             "outgoing_channel": bytea(outgoing_channel),
-            "amount_msat": msat(*amount_msat)?,
-            "fee_msat": msat(*fee_msat)?,
+            "amount_msat": amount_msat,
+            "fee_msat": fee_msat,
         }),
         Effect::ChannelPending { channel_id, user_channel_id, counterparty, funding } => json!({
             "effect": "channel-pending",
@@ -163,20 +156,20 @@ fn effect(effect: &Effect) -> Result<Value, String> {
             "txid": txid.to_string(),
             "raw": bytea(raw),
         }),
-        Effect::Deposit(change) => deposit(change)?,
-    })
+        Effect::Deposit(change) => deposit(change),
+    }
 }
 
-fn payment(change: &PaymentChange) -> Result<Value, String> {
-    Ok(json!({
+fn payment(change: &PaymentChange) -> Value {
+    json!({
         "effect": "payment",
         "payment_id": bytea(&change.payment_id),
         "payment_hash": change.payment_hash.as_ref().map(|hash| bytea(hash)),
         "direction": direction_name(change.direction),
         "kind": kind_name(change.kind),
         "status": status_name(change.status),
-        "amount_msat": msat(change.amount_msat)?,
-        "fee_msat": msat(change.fee_msat)?,
+        "amount_msat": change.amount_msat,
+        "fee_msat": change.fee_msat,
         "preimage": change.preimage.as_ref().map(|preimage| bytea(preimage)),
         "failure": change.failure.as_deref().map(text),
         "invoice": change.invoice.as_deref().map(text),
@@ -186,42 +179,42 @@ fn payment(change: &PaymentChange) -> Result<Value, String> {
         "label": change.label.as_deref().map(text),
         "metadata": change.metadata.as_deref().map(bytea),
         "cancel_height": change.cancel_height,
-    }))
+    })
 }
 
-fn payment_part(part: &PaymentPart) -> Result<Value, String> {
-    let hops = part.hops.iter().map(|hop| {
-        let fee_msat = to_bigint("fee in msat", hop.fee_msat)?;
-        Ok(json!({ "node": hex::encode(hop.node_id), "channel": hop.channel, "fee_msat": fee_msat }))
-    });
-    Ok(json!({
+fn payment_part(part: &PaymentPart) -> Value {
+    let hops = part
+        .hops
+        .iter()
+        .map(|hop| json!({ "node": hex::encode(hop.node_id), "channel": hop.channel, "fee_msat": hop.fee_msat }));
+    json!({
         "effect": "payment-part",
         "part_id": bytea(&part.part_id),
         "payment_id": bytea(&part.payment_id),
         "direction": direction_name(part.direction),
         "outcome": if part.failure.is_none() { "succeeded" } else { "failed" },
         "channel": part.channel,
-        "hops": hops.collect::<Result<Vec<Value>, String>>()?,
-        "amount_msat": msat(Some(part.amount_msat))?,
-        "fee_msat": msat(Some(part.fee_msat))?,
-        "held_ms": part.held_ms.map(|held| to_bigint("hold time", held)).transpose()?,
+        "hops": hops.collect::<Vec<Value>>(),
+        "amount_msat": part.amount_msat,
+        "fee_msat": part.fee_msat,
+        "held_ms": part.held_ms,
         "failure": part.failure.as_deref().map(text),
         "failed_channel": part.failed_channel,
-    }))
+    })
 }
 
-fn deposit(deposit: &Deposit) -> Result<Value, String> {
-    Ok(json!({
+fn deposit(deposit: &Deposit) -> Value {
+    json!({
         "effect": "deposit",
         "outpoint": deposit.outpoint.to_string(),
         "address": deposit.address,
-        "amount_sat": to_bigint("amount in sat", deposit.amount_sat)?,
+        "amount_sat": deposit.amount_sat,
         "label": deposit.label.as_deref().map(text),
         "standing": standing_name(deposit.standing),
         "block_height": deposit.block.map(|(height, _)| height),
         "block_hash": deposit.block.map(|(_, hash)| hash.to_string()),
         "confirmations": deposit.confirmations,
-    }))
+    })
 }
 
 /// A bytea in Postgres's hex format.
@@ -232,20 +225,6 @@ fn bytea(bytes: &[u8]) -> String {
 /// Postgres cannot store NUL in text, and a peer's text must not stop the node.
 fn text(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
-}
-
-fn msat(amount: Option<u64>) -> Result<Option<i64>, String> {
-    amount.map(|amount| to_bigint("amount in msat", amount)).transpose()
-}
-
-/// Seconds since the Unix epoch, for `to_timestamp`.
-fn timestamp(at_s: u64) -> Result<i64, String> {
-    /// The end of the year 9999, the last one that all readers of these rows support.
-    const LAST: u64 = 253_402_300_799;
-    match at_s {
-        0..=LAST => to_bigint("expiry", at_s),
-        _ => Err(format!("expiry {at_s} is after the year 9999")),
-    }
 }
 
 pub(crate) fn direction_name(direction: Direction) -> &'static str {

@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use bitcoin::hashes::{Hash, sha256};
+use holdfast_model::Caches;
+use holdfast_model::{Batch, Store};
 use holdfast_store::postgres::PgCaches;
-use holdfast_store::{Batch, Store};
 
 use crate::server::{Server, lead, open, until};
 use crate::store::put;

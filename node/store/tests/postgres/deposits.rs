@@ -1,9 +1,8 @@
 //! Deposits, their events, and what the next leader loads.
 
 use bitcoin::{BlockHash, OutPoint, hashes::Hash};
-use holdfast_store::batch::{Deposit, DepositStanding};
+use holdfast_model::{Batch, Deposit, DepositStanding, Effect, Store};
 use holdfast_store::postgres::PgReader;
-use holdfast_store::{Batch, Effect, Store};
 
 use crate::server::{Server, open};
 

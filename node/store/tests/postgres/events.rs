@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use holdfast_store::batch::{Direction, PaymentChange, PaymentKind, PaymentStatus};
+use holdfast_model::{Batch, CommitError, Direction, Effect, PaymentChange, PaymentKind, PaymentStatus, Store};
 use holdfast_store::postgres::{EventRow, PgReader, PgStore};
-use holdfast_store::{Batch, CommitError, Effect, Store};
 use tokio::time::timeout;
 
 use crate::server::{NODE, Proxy, Server, lead, open, until};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use holdfast_model::{Batch, Store};
 use holdfast_store::leader::Leadership;
 use holdfast_store::postgres::PgStore;
-use holdfast_store::{Batch, Store};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 

@@ -1,5 +1,5 @@
-use holdfast_store::postgres::{ForwardFilter, PgReader};
-use holdfast_store::{Batch, Effect, Store};
+use holdfast_model::{Batch, Effect, ForwardFilter, Store};
+use holdfast_store::postgres::PgReader;
 
 use crate::server::{Server, open, until};
 

@@ -1,7 +1,7 @@
 //! Whether the database knows a channel that a peer's backup names.
 
+use holdfast_model::{Batch, Effect, MonitorKey, MonitorWrite, Store};
 use holdfast_store::postgres::PgReader;
-use holdfast_store::{Batch, Effect, MonitorKey, MonitorWrite, Store};
 
 use crate::server::{Server, open};
 

@@ -3,9 +3,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use holdfast_model::{Batch, CommitError, ReadError, Store};
 use holdfast_store::leader::{KnownLeader, Lost, StandError, stand};
-use holdfast_store::postgres::{PgReader, PgStore, ReadError, StoreError, migrate};
-use holdfast_store::{Batch, CommitError, Store};
+use holdfast_store::postgres::{PgReader, PgStore, StoreError, migrate};
 use tokio::time::timeout;
 
 use crate::server::{NODE, Server, lead, open, replica, until};

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bitcoin::hashes::{Hash, sha256};
-use holdfast_store::{Batch, MonitorKey, MonitorWrite, Store};
+use holdfast_model::{Batch, MonitorKey, MonitorWrite, Store};
 
 use crate::server::{Server, open};
 

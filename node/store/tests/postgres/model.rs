@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use holdfast_store::batch::{Direction, PaymentChange, PaymentStatus};
-use holdfast_store::postgres::{PaymentFilter, PaymentRow, PgReader};
-use holdfast_store::{Batch, Effect, KvKey, KvWrite, Loaded, MonitorKey, MonitorWrite, Store};
+use holdfast_model::{
+    Batch, Direction, Effect, KvKey, KvWrite, Loaded, MonitorKey, MonitorWrite, PaymentChange, PaymentFilter,
+    PaymentRow, PaymentStatus, Store,
+};
+use holdfast_store::postgres::PgReader;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 

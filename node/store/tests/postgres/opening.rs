@@ -1,8 +1,8 @@
 //! The outcome of a request to open a channel. It keeps a repeated request from being funded twice.
 
 use bitcoin::{OutPoint, hashes::Hash};
-use holdfast_store::postgres::{Opening, PgReader};
-use holdfast_store::{Batch, Effect, Store};
+use holdfast_model::{Batch, Effect, Opening, Store};
+use holdfast_store::postgres::PgReader;
 
 use crate::server::{Server, open};
 

@@ -1,8 +1,10 @@
 //! Parts of payments, idempotency keys, offers, and payments without a hash.
 
-use holdfast_store::batch::{Direction, PartHop, PaymentChange, PaymentKind, PaymentPart, PaymentStatus};
-use holdfast_store::postgres::{KeyRow, PaymentFilter, PaymentRow, PgReader, ReadError};
-use holdfast_store::{Batch, CommitError, Effect, Store};
+use holdfast_model::{
+    Batch, CommitError, Direction, Effect, KeyRow, PartHop, PaymentChange, PaymentFilter, PaymentKind, PaymentPart,
+    PaymentRow, PaymentStatus, ReadError, Store,
+};
+use holdfast_store::postgres::PgReader;
 
 use crate::server::{Server, open, until};
 use crate::store::{kv_key, payment, put};
@@ -274,8 +276,8 @@ async fn a_payment_that_ldk_reports_again_keeps_its_parts() {
     ];
     store.commit(&batch(others.into_iter().map(Effect::Payment).collect())).await.unwrap();
     let reader = PgReader::of_primary(server.config());
-    assert_eq!(reader.received_parts(&[[1; 32], [2; 32], [3; 32], [9; 32]]).await.unwrap(), [[6; 32]]);
-    assert!(reader.received_parts(&[[2; 32], [3; 32]]).await.unwrap().is_empty());
+    assert_eq!(reader.parts([1; 32], Direction::Inbound).await.unwrap().len(), 1);
+    assert!(reader.parts([2; 32], Direction::Inbound).await.unwrap().is_empty());
     let parts = "SELECT count(*) FROM holdfast_public.payment_parts";
     assert_eq!(server.admin().await.query_one(parts, &[]).await.unwrap().get::<_, i64>(0), 1);
 }

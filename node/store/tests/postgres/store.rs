@@ -1,10 +1,10 @@
 use std::time::Duration;
 
-use holdfast_store::batch::{Direction, PaymentChange, PaymentKind, PaymentStatus};
-use holdfast_store::postgres::{
-    ChannelState, ForwardFilter, NodeIdentity, PaymentFilter, PgConfig, PgReader, PgServer, PgStore, PgTls, StoreError,
+use holdfast_model::{
+    Batch, ChannelState, CommitError, Direction, Effect, ForwardFilter, KvKey, KvWrite, MonitorKey, MonitorWrite,
+    PaymentChange, PaymentFilter, PaymentKind, PaymentStatus, Store,
 };
-use holdfast_store::{Batch, CommitError, Effect, KvKey, KvWrite, MonitorKey, MonitorWrite, Store};
+use holdfast_store::postgres::{NodeIdentity, PgConfig, PgReader, PgServer, PgStore, PgTls, StoreError};
 use tokio::time::timeout;
 
 use crate::server::{NODE, Proxy, Server, lead, open, until};

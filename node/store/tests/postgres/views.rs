@@ -2,8 +2,10 @@
 
 use std::{fmt::Write as _, path::Path};
 
-use holdfast_store::batch::{Deposit, DepositStanding, Direction, PaymentChange, PaymentPart, PaymentStatus};
-use holdfast_store::{Batch, CommitError, Effect, KvKey, KvWrite, MonitorKey, MonitorWrite, Store};
+use holdfast_model::{
+    Batch, CommitError, Deposit, DepositStanding, Direction, Effect, KvKey, KvWrite, MonitorKey, MonitorWrite,
+    PaymentChange, PaymentPart, PaymentStatus, Store,
+};
 use tokio_postgres::{Client, NoTls};
 
 use crate::server::{Server, lead, open};

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
-use holdfast_store::postgres::{PgReader, ReadError};
+use holdfast_model::{ReadError, Reader};
 use tokio::task::block_in_place;
 
 use super::ChannelBackups;
@@ -19,7 +19,7 @@ const RETRY: Duration = Duration::from_secs(1);
 pub struct ReturnedBackups {
     pub storage: Arc<PeerStorage>,
     /// Reads from the primary, because a standby may lag.
-    pub reader: Arc<PgReader>,
+    pub reader: Arc<dyn Reader>,
     pub queue: Arc<CommitQueue>,
     pub kv: Arc<BufferedKv>,
     pub backups: Arc<ChannelBackups>,

@@ -10,8 +10,8 @@ use std::{
 
 use bitcoin::{Block, BlockHash, Network, OutPoint, ScriptBuf, Transaction, consensus, secp256k1::Secp256k1};
 use holdfast_chain::{Bitcoind, Outbox, explain};
+use holdfast_model::KvKey;
 use holdfast_signer_client::RemoteKeys;
-use holdfast_store::KvKey;
 use holdfast_wallet::Wallet;
 use lightning::{
     chain::BestBlock,

@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 
 use bitcoin::{BlockHash, OutPoint, Transaction, Txid, consensus, secp256k1::PublicKey};
+use holdfast_model::KvKey;
 use holdfast_proto::{
     error::Error,
     node::{Word, unix_ms, v1},
 };
-use holdfast_store::KvKey;
 use lightning::ln::types::ChannelId;
 use serde::{Deserialize, Serialize};
 

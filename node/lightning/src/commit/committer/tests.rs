@@ -80,8 +80,8 @@ impl Store for Term {
 fn change(queue: &CommitQueue) {
     let nothing = bitcoin::constants::genesis_block(bitcoin::Network::Regtest).txdata.remove(0);
     let mut pending = queue.pending();
-    let key = holdfast_store::MonitorKey([7; 32]);
-    pending.monitors.push(holdfast_store::MonitorWrite::Update { key, update_id: 3, bytes: vec![2] });
+    let key = holdfast_model::MonitorKey([7; 32]);
+    pending.monitors.push(holdfast_model::MonitorWrite::Update { key, update_id: 3, bytes: vec![2] });
     pending.acks.push((ChannelId([7; 32]), 3));
     pending.packages.push(vec![nothing]);
     pending.hold_message();

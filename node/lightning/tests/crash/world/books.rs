@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_store::{Effect, batch::Direction};
+use holdfast_model::{Direction, Effect};
 
 use holdfast_lightning::payments::records::{self, EndedPart};
 use lightning::events::Event;

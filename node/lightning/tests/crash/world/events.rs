@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 
 use bitcoin::{Amount, OutPoint};
-use holdfast_store::{
-    Effect,
-    batch::{Direction, PaymentChange, PaymentKind, PaymentStatus},
-};
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use lightning::{
     events::{ClosureReason, Event},
     ln::types::ChannelId,

@@ -1,0 +1,20 @@
+//! The node's stored state as plain data, and the traits that a store implements.
+//!
+//! - A [`Batch`] is everything that is committed together. A [`Store`] commits it.
+//! - A [`Reader`] answers queries with rows, such as [`PaymentRow`].
+//! - [`Caches`] keeps large values that a leader can do without.
+//!
+//! This crate knows neither LDK nor Postgres. `holdfast-lightning` and `holdfast-wallet` use it, and `holdfast-store`
+//! implements it, so neither side depends on the other.
+
+mod batch;
+mod ranges;
+mod reader;
+mod rows;
+mod store;
+
+pub use batch::*;
+pub use ranges::{storable, to_bigint};
+pub use reader::{ReadError, Reader};
+pub use rows::*;
+pub use store::{Caches, CommitError, Loaded, LoadedMonitor, NotCached, Store};

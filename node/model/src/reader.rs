@@ -1,0 +1,64 @@
+//! The queries that the Lightning node needs while it runs.
+
+use std::collections::HashSet;
+
+use async_trait::async_trait;
+use holdfast_proto::error::Error;
+
+use crate::{
+    batch::Direction,
+    rows::{ChannelRow, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, OfferRow, Opening, PaymentRow},
+};
+
+/// Reads committed rows.
+#[async_trait]
+pub trait Reader: Send + Sync {
+    /// The channel with this id, or this user id. Of several attempts to open one, the last.
+    async fn channel(&self, id: &[u8]) -> Result<Option<ChannelRow>, ReadError>;
+
+    /// The outcome of the request for the channel with this user id; none while it is undecided.
+    async fn opening(&self, user_channel_id: u128) -> Result<Option<Opening>, ReadError>;
+
+    /// Those of `channel_ids` that are or were in the store.
+    async fn known_channels(&self, channel_ids: &[[u8; 32]]) -> Result<HashSet<[u8; 32]>, ReadError>;
+
+    /// All small records of one namespace, by key.
+    async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError>;
+
+    /// The payment with this id in one direction. A node that pays itself has both.
+    async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError>;
+
+    /// The request that used this idempotency key.
+    async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError>;
+
+    /// One of our own offers.
+    async fn offer(&self, offer_id: [u8; 32]) -> Result<Option<OfferRow>, ReadError>;
+
+    /// At most `limit` forwards, newest first, of those before the one with sequence `before`.
+    async fn forwards(
+        &self,
+        limit: u32,
+        before: Option<u64>,
+        filter: ForwardFilter,
+    ) -> Result<Vec<ForwardRow>, ReadError>;
+
+    /// Sums over all forwards that `filter` selects.
+    async fn forward_totals(&self, filter: ForwardFilter) -> Result<ForwardTotals, ReadError>;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    #[error("postgres: {0}")]
+    Unavailable(String),
+    #[error("unexpected data in the database: {0}")]
+    Broken(String),
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Unavailable(_) => Self::unavailable(error.to_string()),
+            ReadError::Broken(_) => Self::Internal(error.to_string()),
+        }
+    }
+}

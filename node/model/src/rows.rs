@@ -1,0 +1,147 @@
+//! The results of queries, and the filters that select them.
+
+use crate::batch::{Direction, PartHop, PaymentKind, PaymentStatus};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChannelState {
+    Pending,
+    Ready,
+    Closed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChannelRow {
+    pub channel_id: [u8; 32],
+    pub user_channel_id: u128,
+    pub counterparty: Option<[u8; 33]>,
+    /// txid:vout
+    pub funding: Option<String>,
+    pub state: ChannelState,
+    /// Milliseconds since the Unix epoch, as every `_ms` below.
+    pub pending_ms: Option<u64>,
+    pub ready_ms: Option<u64>,
+    pub closed_ms: Option<u64>,
+    pub close_reason: Option<String>,
+}
+
+/// The outcome of a request to open a channel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Opening {
+    /// The funding transaction was broadcast.
+    Funded {
+        /// txid:vout
+        funding_outpoint: String,
+    },
+    /// The channel was given up before that.
+    Ended { reason: String },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerRow {
+    pub node_id: [u8; 33],
+    pub address: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PaymentRow {
+    pub payment_id: [u8; 32],
+    /// Absent until an offer's payee has sent its invoice.
+    pub payment_hash: Option<[u8; 32]>,
+    pub direction: Direction,
+    pub kind: PaymentKind,
+    pub status: PaymentStatus,
+    pub amount_msat: Option<u64>,
+    pub fee_msat: Option<u64>,
+    pub preimage: Option<[u8; 32]>,
+    pub failure: Option<String>,
+    pub invoice: Option<String>,
+    pub offer: Option<String>,
+    pub label: Option<String>,
+    pub metadata: Option<Vec<u8>>,
+    pub payer_note: Option<String>,
+    pub cancel_height: Option<u64>,
+    /// Milliseconds since the Unix epoch, here and in every `_ms` below.
+    pub created_ms: u64,
+    pub updated_ms: u64,
+    /// Order of creation.
+    pub sequence: u64,
+}
+
+/// Selects payments; by default, all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PaymentFilter {
+    pub direction: Option<Direction>,
+    pub kind: Option<PaymentKind>,
+    pub status: Option<PaymentStatus>,
+    pub label: Option<String>,
+    /// Created then or later.
+    pub since_ms: Option<u64>,
+    /// Created before then.
+    pub until_ms: Option<u64>,
+}
+
+/// One HTLC of a payment that has succeeded or failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartRow {
+    pub succeeded: bool,
+    pub channel: Option<String>,
+    pub hops: Vec<PartHop>,
+    pub amount_msat: u64,
+    pub fee_msat: u64,
+    /// How long the first hop held the HTLC, as it reports.
+    pub held_ms: Option<u64>,
+    pub failure: Option<String>,
+    pub failed_channel: Option<String>,
+    pub ended_ms: u64,
+}
+
+/// The request that used an idempotency key, and its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyRow {
+    /// The hash of the request.
+    pub request: [u8; 32],
+    pub payment_id: [u8; 32],
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OfferRow {
+    pub offer_id: [u8; 32],
+    pub offer: String,
+    pub amount_msat: Option<u64>,
+    pub description: String,
+    pub label: Option<String>,
+    pub expires_ms: Option<u64>,
+    pub disabled_ms: Option<u64>,
+    pub created_ms: u64,
+    pub sequence: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForwardRow {
+    pub incoming_channel: [u8; 32],
+    pub outgoing_channel: [u8; 32],
+    pub amount_msat: Option<u64>,
+    pub fee_msat: Option<u64>,
+    /// Milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    pub sequence: u64,
+}
+
+/// Selects forwards; by default, all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ForwardFilter {
+    /// Settled then or later, in milliseconds since the Unix epoch.
+    pub since_ms: Option<u64>,
+    /// Settled before then.
+    pub until_ms: Option<u64>,
+    /// The incoming or outgoing channel.
+    pub channel: Option<[u8; 32]>,
+}
+
+/// Sums over forwards. Unknown amounts and fees count as zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForwardTotals {
+    pub count: u64,
+    pub amount_msat: u64,
+    pub fee_msat: u64,
+}

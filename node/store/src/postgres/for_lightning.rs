@@ -1,0 +1,55 @@
+//! Offers some of [`PgReader`]'s queries to `holdfast-lightning`, which does not depend on this crate.
+
+use std::collections::HashSet;
+
+use async_trait::async_trait;
+use holdfast_model::{
+    ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, OfferRow, Opening, PaymentRow, ReadError,
+    Reader,
+};
+
+use super::read::PgReader;
+
+#[async_trait]
+impl Reader for PgReader {
+    async fn channel(&self, id: &[u8]) -> Result<Option<ChannelRow>, ReadError> {
+        PgReader::channel(self, id).await
+    }
+
+    async fn opening(&self, user_channel_id: u128) -> Result<Option<Opening>, ReadError> {
+        PgReader::opening(self, user_channel_id).await
+    }
+
+    async fn known_channels(&self, channel_ids: &[[u8; 32]]) -> Result<HashSet<[u8; 32]>, ReadError> {
+        PgReader::known_channels(self, channel_ids).await
+    }
+
+    async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError> {
+        PgReader::records(self, primary).await
+    }
+
+    async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError> {
+        PgReader::payment_in(self, payment_id, direction).await
+    }
+
+    async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
+        PgReader::payment_key(self, key).await
+    }
+
+    async fn offer(&self, offer_id: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {
+        PgReader::offer(self, offer_id).await
+    }
+
+    async fn forwards(
+        &self,
+        limit: u32,
+        before: Option<u64>,
+        filter: ForwardFilter,
+    ) -> Result<Vec<ForwardRow>, ReadError> {
+        PgReader::forwards(self, limit, before, filter).await
+    }
+
+    async fn forward_totals(&self, filter: ForwardFilter) -> Result<ForwardTotals, ReadError> {
+        PgReader::forward_totals(self, filter).await
+    }
+}
