@@ -203,7 +203,7 @@ groups:
             Are fees high, or are many channels closing? If not, a hijacked replica may be wasting your coins: revoke its
             certificate. docs/how-to/limits.md says what the limit stops.
       - alert: HoldfastBreach
-        # The metric is there only while a breach is not punished.
+        # The metric exists only while a breach is unpunished.
         expr: min(holdfast_signer_deadline_blocks{what="breach"})
         for: 1h
         labels: {severity: page}

@@ -1,4 +1,4 @@
-# An example configuration of Prometheus for Holdfast. Replace the names and ports by yours.
+# An example configuration of Prometheus for Holdfast. Replace the names and ports with yours.
 global:
   scrape_interval: 10s
   evaluation_interval: 10s

@@ -59,7 +59,7 @@ pub struct Replica {
     signer: Arc<Grpc>,
     reader: Arc<PgReader>,
     aside: Arc<Aside>,
-    /// For the hub and a built-in front, which answer pings while LDK waits for the signer.
+    /// Runs the hub and a built-in front, which answer pings while LDK waits for the signer.
     peers_runtime: Aside,
     feed: Arc<Feed>,
     operators: Arc<Operators>,
@@ -67,7 +67,7 @@ pub struct Replica {
     chain: tokio::sync::Mutex<Option<RecentChain>>,
     metrics: OnceLock<Arc<Metrics>>,
     credentials: Credentials,
-    /// As the signer reports it. It never changes.
+    /// The node id that the signer reports. It never changes.
     node_id: Mutex<Option<[u8; 33]>>,
     health: Mutex<Health>,
     /// How many losses of the guard's records operators had accepted before this replica took over. A leader compares

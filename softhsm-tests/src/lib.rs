@@ -197,7 +197,7 @@ pub fn add_to_configuration(file: &Path, tables: &str) -> Result<()> {
     Ok(file.write_all(tables.as_bytes())?)
 }
 
-/// Fails because a part of a test is impossible here, unless the caller has allowed to skip it.
+/// Fails because a part of a test is impossible here, unless the caller has allowed skipping it.
 pub fn may_skip(what: &str, why: &str) {
     let may = std::env::var_os("HOLDFAST_MAY_SKIP").is_some();
     assert!(may, "cannot {what}, which {why}; set HOLDFAST_MAY_SKIP=1 to pass without it");

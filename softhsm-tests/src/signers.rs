@@ -1,4 +1,4 @@
-//! What tests do with signers: ask one directly, as a replica that was taken over would, and read the journal.
+//! Helpers that call a signer directly, as a compromised replica would, and read the journal.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -114,7 +114,7 @@ impl Asker {
         Ok(())
     }
 
-    /// Shows an operator's order, and asks to let a payment leave.
+    /// Presents an operator's order, and asks the signer to approve a payment.
     pub async fn approve(&self, signer: &Signer, order: SignedOrder, what: What) -> Result<(), Error> {
         let request =
             request(ApproveRequest { term: self.term, order: Some(order), what: Some(what), invoice: vec![] });

@@ -64,7 +64,7 @@ pub enum Outcome {
     Failed { reason: String },
 }
 
-/// What the node has reported, in order.
+/// The events that the node has reported, in order.
 #[derive(Debug, Default)]
 struct Story {
     events: Vec<Event>,

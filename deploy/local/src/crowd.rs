@@ -67,7 +67,7 @@ impl Crowd {
         stream::iter(0..peers).map(|host| join(host)).buffer_unordered(32).try_collect().await
     }
 
-    /// Attacks until all attackers are disconnected, which may be never. Returns how many got as far as they wanted.
+    /// Attacks until all attackers are disconnected, which may be never. Returns how many completed their attack.
     pub async fn attack(self, attack: Attack) -> usize {
         // Each kind has its own hosts, so that none uses up the limits of another, or of honest peers.
         const HOSTS: usize = 60_000;

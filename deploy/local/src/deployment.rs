@@ -296,7 +296,7 @@ struct Holdfast {
     programs: Programs,
 }
 
-/// What [`Deployment::start_holdfast`] needs from the builder.
+/// The settings that [`Deployment::start_holdfast`] needs from the builder.
 #[derive(Debug)]
 struct Settings {
     replicas: usize,
@@ -371,7 +371,7 @@ impl Deployment {
     /// The signer that the leader sends its commitments to. Waits for some, so payments must flow.
     pub async fn busy_signer(&self) -> Result<&Signer> {
         const COMMITS: &str = "holdfast_signer_guard_commit_seconds_count";
-        /// More than the self-tests of a moment.
+        /// More calls than the self-tests make in a short time.
         const BUSY: f64 = 10.0;
         let mut before: Option<Vec<f64>> = None;
         self.wait_for("a signer to be busy", Duration::from_secs(30), async || {

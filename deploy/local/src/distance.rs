@@ -1,4 +1,4 @@
-//! Puts a distance between two programs on this machine: a TCP proxy that delivers everything a little later.
+//! Simulates network latency between two programs on this machine, with a TCP proxy that delays all data.
 
 use std::{
     io::{Read, Write},

@@ -1,4 +1,4 @@
-//! What tests and the demo do with our node: open channels, pay, be paid, and wait until that is done.
+//! Operations on our node for tests and the demo: open channels, pay, be paid, and wait until that is done.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{counterparty::Counterparty, deployment::Deployment, front::Front, op
 
 /// For answers that need only our own programs. Enough for a takeover.
 const ANSWER: Duration = Duration::from_secs(60);
-/// For what needs counterparties as well.
+/// For operations that need counterparties as well.
 const NETWORK: Duration = Duration::from_secs(90);
 
 impl Deployment {

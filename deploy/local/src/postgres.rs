@@ -37,7 +37,7 @@ pub struct Postgres {
     password_file: PathBuf,
 }
 
-/// What a server is for.
+/// A server's purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Contents {
     /// The state of the node. The replicas own the database, and create its tables.

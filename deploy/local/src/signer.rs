@@ -41,7 +41,7 @@ pub struct Signer {
     home: PathBuf,
     configuration: PathBuf,
     data: PathBuf,
-    /// What a fresh host's configuration says.
+    /// The configuration of a fresh host.
     content: String,
     custody: Custody,
     /// `holdfast-signer`, without arguments.
@@ -49,7 +49,7 @@ pub struct Signer {
     authority: PathBuf,
 }
 
-/// What a signer's configuration depends on.
+/// The inputs to a signer's configuration.
 pub(crate) struct Blueprint<'a> {
     pub name: &'a str,
     pub folder: &'a Path,
@@ -172,7 +172,8 @@ impl Signer {
         self.run(&["init"]).context("creating the signer's keys").map(drop)
     }
 
-    /// Becomes a further signer of `other`'s node: an operator brings what opens the keys, and the signer joins.
+    /// Joins `other`'s node as an additional signer, after copying the files that unlock the keys, as an operator
+    /// would.
     pub(crate) fn join(&self, other: &Self) -> Result<()> {
         let brought: &[&str] = match self.custody {
             Custody::Pkcs11 => &["data/seed.sealed"],

@@ -10,7 +10,7 @@ use crate::headers::HeaderCache;
 
 /// LDK writes each monitor in full at least this often.
 const BLOCKS: usize = 60;
-/// Full blocks of the main network; about half of [`BLOCKS`] fit, the newest ones.
+/// Room for about half of [`BLOCKS`] if they are full mainnet blocks. The cache keeps the newest.
 const BYTES: usize = 64 << 20;
 /// How many blocks one call of [`BlockCache::follow`] fetches at most, so that it stays short.
 const FETCHED_AT_ONCE: usize = 8;

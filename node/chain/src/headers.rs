@@ -9,7 +9,7 @@ use lightning_block_sync::{
     poll::{ChainPoller, Poll, ValidatedBlockHeader},
 };
 
-/// More than a monitor can be behind.
+/// More headers than a monitor can lag behind.
 const KEPT: u32 = 400;
 
 /// The newest headers of the best chain and of stale forks.

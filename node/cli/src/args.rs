@@ -70,9 +70,9 @@ pub enum Command {
     /// Create and claim BOLT 12 refunds
     #[command(subcommand)]
     Refund(refund::Command),
-    /// Show the signers, pause signing, and limit what may leave each day
+    /// Show the signers, pause signing, and limit daily spending
     Signer(signer::Args),
-    /// Sign an order, with which another program can pay more than the daily allowance
+    /// Sign an order that lets another program pay more than the daily allowance
     #[command(subcommand)]
     SignOrder(sign_order::Command),
     /// Use the on-chain wallet

@@ -64,7 +64,7 @@ pub struct Answer {
 /// have an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call<'a> {
-    /// Normally answered at once. The command gives up when patience ends.
+    /// Normally answered at once. The command gives up after `--timeout`.
     Quick(Option<&'a Key>),
     /// The command never gives up, because the call may take long, or because the operator must learn the outcome.
     Patient(Option<&'a Key>),
@@ -112,7 +112,7 @@ impl Cluster {
         Ok(seen)
     }
 
-    /// Makes `call` on the leader. Until patience ends, looks for a leader, and for the next one if the answer is lost.
+    /// Makes `call` on the leader. Until the timeout, looks for a leader, and for the next one if the answer is lost.
     pub async fn on_leader<A>(
         &self,
         kind: Call<'_>,
@@ -129,9 +129,9 @@ impl Cluster {
                         Ok(answer) => return Ok(answer.into_inner()),
                         Err(status) => {
                             let failure = Failure::of_call(&status, &endpoint);
-                            // Whether the work may be done all the same, by this attempt or an earlier one.
+                            // Whether this attempt or an earlier one may have taken effect despite the error.
                             let in_doubt = match Error::from(status.clone()) {
-                                // Another replica, or the same one in a moment, may do what this one has not.
+                                // A retry may succeed, at another replica or at this one.
                                 Error::Unavailable { .. } | Error::StaleTerm { .. } => None,
                                 Error::Internal(_) => Some(true),
                                 Error::Refused { .. } => Some(may_be_done),
@@ -143,11 +143,12 @@ impl Cluster {
                                     _ => failure,
                                 });
                             }
-                            // Also if the replica has answered: it may have lost the lead or the database after the work.
+                            // This holds even if the replica has answered: it may have lost the lead or the database
+                            // after the work.
                             may_be_done = true;
-                            // Without details the connection was cut.
+                            // An error without details means that the connection broke.
                             if status.details().is_empty() {
-                                // Patience is for finding a leader, and until now there was one.
+                                // The timeout is for finding a leader, and we had one until now.
                                 patience_ends += sent.elapsed();
                             }
                             failure

@@ -11,7 +11,7 @@ pub fn has_reader(cluster: &Cluster) -> bool {
     cluster.interactive && io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
-/// Passes if the person at the terminal answers yes.
+/// Succeeds if the person at the terminal answers yes.
 pub fn confirm(question: &str) -> Result<(), Failure> {
     ask(question, &mut io::stdin().lock(), &mut io::stderr())
 }

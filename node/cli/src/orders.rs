@@ -1,5 +1,5 @@
-//! Signs orders, with which the signer lets money leave. Reads what is paid from the command line and not from a replica's
-//! answer, because a replica that was taken over could lie.
+//! Signs the orders that authorise spending at the signer. Payment details come from the command line and not from a
+//! replica's answer, because a compromised replica could lie.
 
 use std::{str::FromStr, time::Duration};
 

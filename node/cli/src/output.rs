@@ -1,7 +1,7 @@
 use holdfast_proto::exit::Exit;
 use serde_json::Value;
 
-/// The result of a command: the same as JSON for programs and as text for people.
+/// The result of a command, as JSON for programs and as text for people.
 #[derive(Debug)]
 pub struct Output {
     pub json: Value,

@@ -22,7 +22,7 @@ pub struct Connection {
     /// Your certificate, with the role operator [env: HOLDFAST_CERT]
     #[arg(long, global = true, value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// The certificate's key; nobody else may be able to read this file [env: HOLDFAST_KEY]
+    /// The certificate's key; the file must be readable only by you [env: HOLDFAST_KEY]
     #[arg(long, global = true, value_name = "FILE")]
     pub key: Option<PathBuf>,
     /// The CA's certificate [env: HOLDFAST_CA]

@@ -36,7 +36,7 @@ pub struct Fake {
     pub hangs: bool,
     /// The error that every call returns.
     pub error: Option<Error>,
-    /// What every call but those that describe the node ends with.
+    /// The error that every call returns, except those that describe the node.
     pub trouble: Option<Error>,
     /// Messages by the call's name.
     pub answers: HashMap<&'static str, Vec<u8>>,

@@ -14,7 +14,7 @@ use crate::{door::InboundLimits, proxy::Balancers};
 
 /// The default configuration, with a comment for each key. `holdfast-front config` prints it.
 pub const COMMENTED_DEFAULT: &str = include_str!("config.toml");
-/// Begins the name of each environment variable.
+/// The prefix of all environment variables.
 pub const PREFIX: &str = "HOLDFAST_FRONT_";
 
 /// The leader limits the connections of a front. This leaves room for those that we dial.

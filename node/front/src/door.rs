@@ -25,7 +25,7 @@ const TURNOVER: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InboundLimits {
     pub in_all: u32,
-    /// From one IPv4 address, or one IPv6 network of 64 bits.
+    /// The limit for one IPv4 address or one IPv6 /64.
     pub from_one_address: u32,
 }
 
@@ -47,7 +47,7 @@ struct Inside {
 }
 
 impl Inside {
-    /// Stops counting a guest. Returns what evicts it, if it is a stranger.
+    /// Stops counting a guest. Returns its eviction token, if it is a stranger.
     fn leave(&mut self, id: u64, address: IpAddr) -> Option<CancellationToken> {
         let origin = self.origins.get_mut(&address)?;
         self.handshakes.remove(&id);
@@ -69,8 +69,8 @@ impl Door {
         Self { limits, inside: Arc::default(), turned_away }
     }
 
-    /// Admits a connection, unless its address comes too often. If there is no room, the oldest stranger from the address
-    /// that has the most must go: the newcomer may have a channel.
+    /// Admits a connection, unless its address exceeds the rate limit. If there is no room, evicts the oldest stranger
+    /// from the address that has the most, because the new peer may have a channel.
     pub fn admit(&self, address: IpAddr) -> Option<Guest> {
         let (address, now, inside) = (origin(address), Instant::now(), &mut *self.inside());
         let rate = Rate { at_once: self.limits.from_one_address, within: TURNOVER };
@@ -138,7 +138,7 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// It is never evicted from now on.
+    /// Exempts the connection from eviction.
     pub fn has_channel(&self) {
         self.door.inside().origins.entry(self.address).and_modify(|origin| drop(origin.strangers.remove(&self.id)));
     }

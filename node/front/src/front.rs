@@ -49,12 +49,12 @@ impl Front {
         })
     }
 
-    /// Accepts and dials no more peers, and ends each connection at a quiet moment. Returns when all have ended.
+    /// Stops accepting and dialing peers, and ends each connection once it is quiet. Returns when all have ended.
     pub async fn drain(&self) {
         self.shared.draining.cancel();
         let ended = async {
             loop {
-                // Sleeps first, so that the leader hears of it even if there are no connections.
+                // Sleeps first, so that the leader learns of the drain even if there are no connections.
                 sleep(Duration::from_millis(100)).await;
                 if self.shared.metrics.connections.get() == 0 {
                     break;
@@ -104,7 +104,7 @@ impl Front {
                     sleep(Duration::from_millis(100)).await;
                 }
             }
-            // A flood of connections must not keep other tasks waiting.
+            // A flood of connections must not starve other tasks.
             tokio::task::yield_now().await;
         }
     }

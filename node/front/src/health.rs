@@ -20,7 +20,7 @@ pub async fn serve_health(listener: TcpListener, front: Front, credentials: Cred
     let asked = front.clone();
     let readyz = async move || match asked.readiness() {
         Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
-        // HAProxy then sends no new peers, but leaves it to us when to end the old connections.
+        // HAProxy then sends no new peers, but lets us decide when to close existing connections.
         Err(DRAINING) => (StatusCode::NOT_FOUND, format!("{DRAINING}\n")),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     };

@@ -3,7 +3,7 @@
 //! `holdfast-front` runs a [`Front`] with a [`Remote`] link to each replica. A replica without separate fronts runs one
 //! itself, linked to its own hub.
 //!
-//! - `door`, `proxy`: which connections come in; `connection`: the life of one;
+//! - `door`, `proxy`: admit inbound connections; `connection`: serves one;
 //! - `gossip`: the front's copy of the network graph;
 //! - `follow`: finds the `leader`, and does what it asks;
 //! - [`config`], [`serve_health`]: for the program.

@@ -1,4 +1,4 @@
-//! What a front counts. docs/reference/metrics.md describes each metric.
+//! The front's metrics. docs/reference/metrics.md describes each metric.
 
 use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},

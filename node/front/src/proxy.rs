@@ -27,7 +27,7 @@ pub struct Balancers {
 }
 
 impl Balancers {
-    /// The address of the peer behind a connection `from` there. `None` if there is no peer.
+    /// The address of the peer behind the connection that comes from `from`. `None` if there is no peer.
     pub(crate) async fn peer_address(&self, socket: &mut TcpStream, from: SocketAddr) -> Option<SocketAddr> {
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         if !self.networks.iter().any(|network| network.contains(&canonical(from).ip())) {
@@ -58,7 +58,7 @@ impl TryFrom<Vec<String>> for Balancers {
     }
 }
 
-/// Reads no byte beyond the header. Returns `None` if the balancer speaks for itself.
+/// Reads no byte beyond the header. Returns `None` for the balancer's own connections, such as health checks.
 async fn read_header(socket: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
     let mut bytes = vec![0; START];
     socket.read_exact(&mut bytes).await?;

@@ -72,7 +72,7 @@ impl Remote {
 
 impl Link for Remote {
     fn follow(&self) -> Call<v1::FollowRequest, v1::FollowResponse> {
-        // On a new connection, so that this call does not wait behind those that are still failing on the old one.
+        // Use a new connection, so that this call does not wait behind those that are still failing on the old one.
         *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.call(|mut hub, requests| async move { hub.follow(requests).await })
     }

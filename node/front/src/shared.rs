@@ -1,4 +1,4 @@
-//! What all tasks of a front share.
+//! State shared by all tasks of a front.
 
 use std::{
     sync::{Mutex, PoisonError},

@@ -10,9 +10,9 @@ use holdfast_wire::{Mailbox, bolt8::MAX_MESSAGE};
 use lightning::ln::msgs::Init;
 use tokio_util::sync::CancellationToken;
 
-/// With this many unsent bytes, we hang up. LDK repeats what matters on the next connection.
+/// With this many unsent bytes, we hang up. LDK retransmits the messages that matter on the next connection.
 const MAX_UNSENT: usize = 16 << 20;
-/// Two connections in opposite directions within this time mean that both sides have dialed at once.
+/// Two connections in opposite directions within this time mean that both sides have dialed simultaneously.
 const AT_ONCE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Connection {
         self.unsent.push(messages);
     }
 
-    /// The messages that wait still leave.
+    /// Ends the connection. Queued messages are still sent.
     pub fn hang_up(&self, why: &str) {
         if self.is_open() {
             tracing::debug!(peer = %self.peer.node_id, front = self.peer.front, why, "a connection ends");
@@ -65,8 +65,8 @@ impl Connection {
         self.ended.cancel();
     }
 
-    /// Whether this connection stays although the peer has a `newer` one. Usually the older one is dead. But if both sides
-    /// have dialed at once, both must keep the same: the one that the smaller node id has dialed.
+    /// Whether to keep this connection although the peer has a `newer` one. Usually the older one is dead. But if both
+    /// sides dialed simultaneously, both must keep the same connection: the one that the smaller node id dialed.
     pub fn outranks(&self, newer: &PeerInfo, us: &PublicKey) -> bool {
         let they_are_smaller = self.peer.node_id.serialize() < us.serialize();
         self.since.elapsed() < AT_ONCE && self.peer.inbound != newer.inbound && self.peer.inbound == they_are_smaller

@@ -1,4 +1,4 @@
-//! The fronts that follow this leader, and those that must not.
+//! The fronts that follow this leader, and those that are cut off.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -25,7 +25,7 @@ use crate::connection::PeerInfo;
 
 /// How many connections one front may relay.
 pub const MAX_CONNECTIONS: u32 = 25_000;
-/// How many ECDHs one front may ask of the signer at a time, for peers that have not proved anything yet.
+/// How many ECDHs one front may ask of the signer at a time, for peers that are not authenticated yet.
 const INBOUND_ECDHS: usize = 4;
 /// The same for peers that we have dialed.
 const OUTBOUND_ECDHS: usize = 8;
@@ -93,7 +93,8 @@ impl Fronts {
         self.state.borrow().following.get(name).filter(|front| !front.ended.is_cancelled()).cloned()
     }
 
-    /// Waits for a front that can dial. Chooses at random, so that a front without a route cannot keep a peer away.
+    /// Waits for a front that can dial. Chooses at random, so that a front without a route cannot make a peer
+    /// unreachable.
     pub async fn any(&self) -> Arc<Front> {
         let mut state = self.state.subscribe();
         loop {
@@ -151,7 +152,7 @@ fn is_cut(name: &str) -> String {
     format!("an operator has cut off front {name}")
 }
 
-/// A front, while it follows.
+/// A front that currently follows this leader.
 pub struct Front {
     pub name: String,
     /// Ends all calls of the front.
@@ -202,7 +203,7 @@ impl Front {
         }
     }
 
-    /// Has the front dial a peer, and waits for the result.
+    /// Asks the front to dial a peer, and waits for the result.
     pub async fn dial(&self, node_id: PublicKey, address: &str, purpose: DialReason) -> Result<(), String> {
         let (initiator, act_one) = Initiator::start(&node_id, Keypair::random());
         let peer = PeerInfo { node_id, address: address.to_owned(), inbound: false, front: self.name.clone() };

@@ -1,7 +1,7 @@
-//! The beginning of a `Relay` call: finds out who the peer is, without trusting the front.
+//! The beginning of a `Relay` call: authenticates the peer without trusting the front.
 //!
-//! The leader makes every ephemeral key and checks every act. The front only carries bytes, and gets the keys of the
-//! connection when the peer has proved its identity.
+//! The leader generates every ephemeral key and verifies every act. The front only relays bytes, and gets the keys of
+//! the connection when the peer has proved its identity.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -161,7 +161,7 @@ impl Handshake<'_> {
     }
 }
 
-/// Other addresses belong to our own proxies, and are none of the peer's business.
+/// Other addresses belong to our own proxies, and the peer should not learn them.
 fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(ip) => {

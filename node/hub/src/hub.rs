@@ -1,4 +1,4 @@
-//! What the rest of the leader may do with its peers and fronts.
+//! The hub's interface, through which the rest of the leader manages peers and fronts.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +32,7 @@ pub struct HubParts {
     pub term: u64,
     pub node: Arc<dyn Node>,
     pub graph: Arc<dyn Graph>,
-    /// A secret that every leader of the node knows, and no front.
+    /// A secret that all leaders of the node share. Fronts never see it.
     pub secret: Secret,
     /// Whether fronts must dial every peer through Tor.
     pub only_tor: bool,
@@ -64,7 +64,7 @@ impl Hub {
         Arc::new(Self { leading, fronts: Fronts::default(), peers, relay, graph, runtime })
     }
 
-    /// The way to this hub for a front. The caller vouches for its name.
+    /// Creates a front's link to this hub. The caller vouches for the front's name.
     pub fn link(self: &Arc<Self>, front: &str) -> Arc<dyn Link> {
         Arc::new(Entrance { hub: self.clone(), front: front.to_owned() })
     }
@@ -112,7 +112,7 @@ impl Hub {
         self.peers.list()
     }
 
-    /// Sends what the node has for its peers. Blocks.
+    /// Sends the node's pending messages to its peers. Blocks.
     pub fn flush(&self) {
         self.peers.flush();
     }
@@ -141,7 +141,7 @@ impl Hub {
         self.fronts.lost.load(Ordering::Relaxed)
     }
 
-    /// Refuses exactly these fronts from now on. When this returns, LDK begins to handle no further message from them.
+    /// Refuses exactly these fronts from now on. When this returns, no new message from them reaches LDK.
     pub fn cut(&self, fronts: BTreeSet<String>) {
         self.fronts.cut(fronts);
     }

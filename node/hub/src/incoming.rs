@@ -1,4 +1,4 @@
-//! From a peer's bytes to a call of LDK.
+//! Decodes a peer's messages and dispatches them to LDK.
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_wire::message::{decode, kind};
@@ -20,7 +20,7 @@ impl Incoming {
         match kind::of(bytes)? {
             1 => decode(bytes).map(Self::Warning),
             513 => decode(bytes).map(Self::Onion),
-            // `start_batch` belongs to splicing, which is off. LDK would take the batch's commitments for wrong ones.
+            // `start_batch` belongs to splicing, which is off. LDK would treat the batch's commitments as invalid.
             127 => None,
             kind => Self::decode_for_channel(kind, bytes),
         }

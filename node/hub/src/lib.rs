@@ -4,8 +4,8 @@
 //! node's messages back. It trusts a front only with the connections that run through that front.
 //!
 //! - `fronts`: the fronts that follow this leader, and those that are cut off; [`serve`] lets them in over gRPC;
-//! - `handshake`, `ticket`: who is at the other end of a connection; `relay`: the rest of its life;
-//! - `peers`: all connections, and the one door to LDK; [`Incoming`], [`Outgoing`]: from bytes to LDK and back;
+//! - `handshake`, `ticket`: authenticate the peer; `relay`: serves the connection from then on;
+//! - `peers`: all connections, and the only path to LDK; [`Incoming`], [`Outgoing`]: decode and encode messages;
 //! - `gossip`: keeps a front's copy of the [`Graph`] up to date.
 
 mod connection;

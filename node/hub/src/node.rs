@@ -1,4 +1,4 @@
-//! What the hub needs from the rest of the leader.
+//! The traits that the rest of the leader implements for the hub.
 
 use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
 use holdfast_proto::front::v1;
@@ -44,9 +44,9 @@ pub enum Relation {
     Channel,
 }
 
-/// The leader's network graph. It decides which gossip is true.
+/// The leader's network graph. It decides which gossip is valid.
 pub trait Graph: Send + Sync {
-    /// Takes gossip that nobody has checked yet.
+    /// Receives unverified gossip.
     fn offers(&self) -> mpsc::Sender<Gossip>;
     /// Takes gossip about the node's own channels, or about the node itself. Does not block.
     fn publish(&self, gossip: Gossip);

@@ -1,4 +1,4 @@
-//! From LDK's events to the bytes for a peer.
+//! Encodes LDK's message events for peers.
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_wire::{gossip::Gossip, message::encode};

@@ -1,7 +1,7 @@
-//! All connections, and the one door between them and LDK.
+//! All connections, and the only path between them and LDK.
 //!
-//! LDK walks through all its peers whenever it looks for messages, and accepts only 250 without a channel. So a connection
-//! is *introduced* to LDK only when it is needed. Peers that just gossip never are.
+//! LDK iterates over all its peers whenever it looks for messages, and accepts only 250 without a channel. So a
+//! connection is *introduced* to LDK only when it is needed. Peers that just gossip never are.
 
 use std::{
     collections::HashMap,
@@ -29,7 +29,7 @@ use crate::{
 
 /// How many threads may be inside LDK for peers. While the signer is away, all of them wait.
 const THREADS: usize = 16;
-/// How many of them may open onion messages, which anybody can send, and which wait for a possibly slow HSM.
+/// How many of them may decrypt onion messages. Anybody can send those, and each waits for a possibly slow HSM.
 const ONION_THREADS: usize = 2;
 const ONION_PATIENCE: Duration = Duration::from_millis(500);
 /// Onion messages wait in LDK while a peer has this many unsent bytes, so that they do not delay payments.
@@ -41,9 +41,10 @@ pub struct Peers {
     node: Arc<dyn Node>,
     graph: Arc<dyn Graph>,
     runtime: Handle,
-    /// Never held during a call of LDK.
+    /// Never held during a call into LDK.
     connections: Mutex<ByPeer>,
-    /// The connections that LDK knows. Held for reading while messages pass, and for writing while a peer comes or goes.
+    /// The connections that LDK knows. Held for reading while messages pass, and for writing while a peer connects or
+    /// disconnects.
     introduced: RwLock<ByPeer>,
     threads: Arc<Semaphore>,
     onion_threads: Arc<Semaphore>,
@@ -99,7 +100,8 @@ impl Peers {
         introduced.drain().for_each(|(peer, _)| self.node.disconnected(peer));
     }
 
-    /// Makes sure that LDK knows the connection, and shows it these messages. Returns whether the connection is still open.
+    /// Makes sure that LDK knows the connection, and passes it these messages. Returns whether the connection is still
+    /// open.
     pub async fn deliver(self: &Arc<Self>, connection: &Arc<Connection>, mut messages: Vec<Incoming>) -> bool {
         let onion_thread = self.onion_thread(&mut messages).await;
         let (this, from) = (self.clone(), connection.clone());
@@ -116,7 +118,7 @@ impl Peers {
         connection.is_open()
     }
 
-    /// Sends what LDK has for peers. If another thread is doing that, leaves it to that thread. Blocks.
+    /// Sends LDK's pending messages. If another thread is doing that, leaves it to that thread. Blocks.
     pub fn flush(self: &Arc<Self>) {
         if self.must_flush() && self.flush_for_all() {
             self.flush_in_background();
@@ -132,7 +134,8 @@ impl Peers {
         self.runtime.spawn_blocking(move || (work(&this), thread).0).await.ok()
     }
 
-    /// Waits until the onion messages among `messages` may be opened. Drops them if that takes too long, as BOLT 4 allows.
+    /// Waits until the onion messages among `messages` may be decrypted. Drops them if that takes too long, as BOLT 4
+    /// allows.
     async fn onion_thread(&self, messages: &mut Vec<Incoming>) -> Option<OwnedSemaphorePermit> {
         let is_onion = |message: &Incoming| matches!(message, Incoming::Onion(_));
         if !messages.iter().any(is_onion) {

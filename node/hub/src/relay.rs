@@ -105,7 +105,7 @@ impl Relay {
         };
         let live = async {
             connection.ended.run_until_cancelled(receive).await;
-            // If neither the peer nor we have hung up, it may have been the front.
+            // If neither side hung up, the front may have failed.
             let is_unexplained = connection.is_open() || front.ended.is_cancelled();
             connection.hang_up("the call has ended");
             if is_unexplained && connection.is_introduced() && front.is_leaving().await {

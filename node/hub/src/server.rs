@@ -50,7 +50,7 @@ impl Service {
     {
         let front = name_of(&request)?;
         let hub = self.0.borrow().clone().ok_or_else(|| Error::unavailable("this replica does not lead"))?;
-        // Before we read anything that it sends.
+        // Check the caller before reading anything that it sends.
         hub.fronts.must_not_be_cut(&front).map_err(|why| Error::refused("identity", why))?;
         let Call { sender, receiver } = open(&*hub.link(&front));
         tokio::spawn(pump(request.into_inner(), sender));

@@ -5,9 +5,9 @@
 //! - [`onchain`]: the on-chain wallet.
 //! - [`channels`]: opening, accepting, closing and recovering channels.
 //! - [`payments`]: making, receiving and forwarding payments.
-//! - [`peers`]: whom to connect to, and the gate that every message about a channel passes through.
+//! - [`peers`]: dialing peers, and the gate that every message about a channel passes through.
 //! - [`gossip`]: the network graph, and finding routes in it.
-//! - [`calls`]: what all operator calls share, such as idempotency keys.
+//! - [`calls`]: code shared by all operator calls, such as idempotency keys.
 //! - [`commit`]: makes state durable before anything that depends on it leaves the replica.
 
 pub mod calls;

@@ -4,8 +4,8 @@ use std::{io, net::SocketAddr};
 
 use tokio::net::{TcpListener, TcpSocket};
 
-/// A bound port that refuses connections until [`HeldPort::listen`], so that load balancers do not take a standby for the
-/// leader.
+/// A bound port that refuses connections until [`HeldPort::listen`], so that load balancers do not mistake a standby
+/// for the leader.
 pub struct HeldPort(TcpSocket);
 
 impl HeldPort {

@@ -22,7 +22,7 @@ pub struct TorConfig {
     pub mode: TorMode,
 }
 
-/// What goes through the proxy.
+/// The connections that go through the proxy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TorMode {

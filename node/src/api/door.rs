@@ -24,12 +24,12 @@ pub(super) struct Door<S> {
     pub(super) inner: S,
 }
 
-/// The service whose calls have roles of their own. All others are open to whoever may read.
+/// The service that requires a role per call. All other services are open to any caller with read access.
 const NODE: &str = "holdfast.node.v1.Node";
 
 impl<S: NamedService> Door<S> {
-    /// Why the request is rejected, if it is. An unknown call of the node goes on to the service, which says so; one that is
-    /// missing in the table of roles is refused there.
+    /// Why the request is rejected, if it is. Unknown methods go on to the service, which reports them as unknown. The
+    /// service also refuses methods that are missing from the table of roles.
     fn refusal<B>(&self, request: &http::Request<B>) -> Option<Status> {
         let Some(PeerIdentity(caller)) = request.extensions().get() else {
             return Some(node::status(Error::refused("identity", "the connection carries no identity")));
@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    /// A request beyond what the service reads: who may not make it is refused, who may is told that it is too long.
+    /// Sends an oversized request: an unauthorised caller is refused, and an authorised one learns that it is too long.
     #[tokio::test]
     async fn unauthorised_callers_are_refused_before_their_request_is_read() {
         let operators = Arc::new(toml::from_str("[roles]\nviewer = \"read\"\nboss = \"admin\"").unwrap());

@@ -1,4 +1,4 @@
-//! What each operator may do: the configuration gives each name a role, and each call requires one.
+//! Access control for operators: the configuration gives each name a role, and each call requires one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use serde::Deserialize;
 pub enum OperatorRole {
     /// No rights: disables a certificate.
     None,
-    /// Looks at everything.
+    /// Reads everything.
     Read,
     /// Receives money, and sets labels.
     Invoice,

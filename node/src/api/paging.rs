@@ -3,8 +3,8 @@
 
 use holdfast_proto::{error::Error, node::v1};
 
-/// What a page token belongs to: the call and its filters. A token begins with it, so that one of another query is refused
-/// instead of leaving out or repeating something.
+/// Identifies a call and its filters. Every page token starts with it, so that we reject a token from another query
+/// instead of skipping or repeating items.
 pub(super) struct Query(String);
 
 /// The request of a call that lists something in pages.
@@ -13,12 +13,12 @@ pub(super) trait Paged: prost::Message {
 
     fn page_token(&mut self) -> &mut String;
 
-    /// The request without its page, and without what may change from page to page.
+    /// The request without its paging fields, and without other fields that may change between pages.
     fn filters(&self) -> Self;
 }
 
 impl Query {
-    /// Takes the mark of the query off the request's page token.
+    /// Strips the query's prefix from the request's page token.
     pub(super) fn of<Q: Paged>(request: &mut Q) -> Result<Self, Error> {
         let digest = holdfast_proto::call_digest(Q::CALL, &request.filters()).to_string();
         let mark = digest.chars().take(8).collect::<String>() + ".";

@@ -128,7 +128,7 @@ impl Observer {
     }
 }
 
-/// How long `/metrics` and the status page may take to answer, whatever is away.
+/// How long `/metrics` and the status page may take to answer, even during an outage.
 const PATIENCE: Duration = Duration::from_millis(1500);
 /// How long to wait for another caller. A snapshot normally takes milliseconds.
 const TURN: Duration = Duration::from_millis(300);

@@ -31,7 +31,7 @@ impl Feed {
         Self { reader: PgReader::of_primary(config), pruner, newest: Mutex::default() }
     }
 
-    /// Removes events older than `keep`, until it is dropped. For the leader of `term`.
+    /// Removes events older than `keep`, until it is dropped. Only the leader of `term` runs this.
     pub async fn prune(&self, term: u64, keep: Duration) {
         const OFTEN: Duration = Duration::from_secs(600);
         /// Few enough for a short statement.

@@ -17,7 +17,7 @@ use super::{Replica, ReplicaError, end};
 
 pub(super) enum PeerEntrance {
     BuiltIn(HeldPort),
-    /// They are connected already, and wait for a hub.
+    /// Separate fronts are already connected, and wait for a hub.
     Separate(watch::Sender<Option<Arc<Hub>>>),
 }
 

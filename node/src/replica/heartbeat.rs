@@ -1,7 +1,7 @@
 //! The leader's heartbeats to the signers.
 //!
-//! They tell a replica with an old copy of the database that it must not lead. They also carry a *mark*: a proof of how
-//! far the signers' guard has come. The leader keeps the newest mark in its own database and shows it to every signer,
+//! They tell a replica with an old copy of the database that it must not lead. They also carry a *mark*: a proof of the
+//! progress of the signers' guard. The leader keeps the newest mark in its own database and shows it to every signer,
 //! so that a signer notices if its guard was replaced by an older copy.
 
 use std::{

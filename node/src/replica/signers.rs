@@ -31,7 +31,7 @@ impl Replica {
             let paused_by = infos.iter().flatten().map(|info| &info.paused_by).find(|by| !by.is_empty()).cloned();
             if let Some(info) = infos.iter().flatten().next() {
                 *self.node_id.lock().unwrap_or_else(PoisonError::into_inner) = info.node_id.as_slice().try_into().ok();
-                // While no signer answers, the last answer counts.
+                // While no signer answers, we keep the last answer.
                 self.operators.revoke(infos.iter().flatten().flat_map(|info| info.revoked.clone()).collect());
             }
             let was_paused_by = {
@@ -67,7 +67,7 @@ impl Replica {
             .ok_or_else(|| why.unwrap_or_else(|| Error::unavailable("no signer answers")))
     }
 
-    /// Asks every signer, and returns the answers. Waits for one signer, and hardly longer for the others.
+    /// Asks every signer, and returns the answers. After the first answer, waits only briefly for the others.
     pub(super) async fn ask_signers<T, A>(&self, ask: impl Fn(OneSigner) -> A) -> Vec<Result<T, Error>>
     where
         A: Future<Output = Result<T, Error>>,

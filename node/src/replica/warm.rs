@@ -35,7 +35,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// The signers as one part. It is well while one of them is.
+    /// The signers as one part, which is available if any signer is.
     pub(super) fn signer(&self) -> Part {
         let away = |signer: &Part| {
             let why = signer.away.as_deref()?;

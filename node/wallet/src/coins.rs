@@ -1,4 +1,4 @@
-//! What operators see of the wallet: coins, addresses and descriptors. Also rescans old blocks.
+//! The operators' view of the wallet: coins, addresses and descriptors. Also rescans old blocks.
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -50,7 +50,7 @@ impl Wallet {
             let unsigned = |e: &dyn std::fmt::Display| WalletError::Unsigned(e.to_string());
             #[allow(deprecated)] // Its successor reports unsigned inputs one by one, as the check below does.
             inner.wallet.finalize_psbt(&mut psbt, SignOptions::default()).map_err(|e| unsigned(&e))?;
-            // Looks also at spent coins: a replacement spends those of the transaction that it replaces.
+            // Also looks at spent coins: a replacement spends those of the transaction that it replaces.
             let ours = |outpoint: OutPoint| {
                 let spent = inner.wallet.tx_graph().get_txout(outpoint);
                 spent.is_some_and(|output| inner.wallet.is_mine(output.script_pubkey.clone()))

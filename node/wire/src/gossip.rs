@@ -23,8 +23,8 @@ pub enum Gossip {
     Node(NodeAnnouncement),
 }
 
-/// What a message is about. A newer message replaces an older one about the same subject. Channels sort first, because the
-/// others depend on them.
+/// The channel, policy or node that a message describes. A newer message replaces an older one about the same subject.
+/// Channels sort first, because the others depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Subject {
     Channel(u64),
@@ -127,7 +127,7 @@ pub fn is_signed_by(policy: &ChannelUpdate, node: &NodeId) -> bool {
     node.as_pubkey().is_ok_and(|key| SECP256K1.verify_ecdsa(&digest(&policy.contents), &policy.signature, &key).is_ok())
 }
 
-/// What the signatures of a message sign.
+/// The digest that a message's signatures cover.
 pub(crate) fn digest(contents: &impl Writeable) -> secp256k1::Message {
     secp256k1::Message::from_digest(sha256d::Hash::hash(&contents.encode()).to_byte_array())
 }

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use tokio::{sync::mpsc, time::sleep};
 use tonic::Streaming;
 
-/// A front's way to one replica. A call that fails simply ends.
+/// A front's link to one replica. A call that fails simply ends.
 pub trait Link: Send + Sync {
     fn follow(&self) -> Call<v1::FollowRequest, v1::FollowResponse>;
     fn relay(&self) -> Call<v1::RelayRequest, v1::RelayResponse>;
@@ -39,15 +39,15 @@ impl<Out, In> Call<Out, In> {
 
 /// How much HTTP/2 may buffer for one call.
 pub const CALL_WINDOW: u32 = 64 << 10;
-/// The same for all calls together: so much that peers who stall their own calls cannot stall the others.
+/// The same for all calls together: large enough that peers who stall their own calls cannot stall the others.
 pub const CONNECTION_WINDOW: u32 = i32::MAX as u32;
 /// The largest message of a call: a batch of 32 KiB whose last message has the full 64 KiB.
 pub const MAX_CALL_MESSAGE: usize = 100 << 10;
 
-/// Passes on what arrives over gRPC, until the call ends.
+/// Forwards incoming gRPC messages until the call ends.
 pub async fn pump<T>(mut from: Streaming<T>, to: mpsc::Sender<T>) {
-    // Reads on for a while after our side has ended. Dropping the stream would reset it, and HTTP/2 takes many resets for an
-    // attack: peers that hang up quickly could then end all calls of a front.
+    // Keeps reading for a while after our side has ended. Dropping the stream would reset it, and HTTP/2 treats many
+    // resets as an attack: peers that hang up quickly could then end all calls of a front.
     let abandoned = async {
         to.closed().await;
         sleep(Duration::from_secs(10)).await;

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 /// One batch stays well below the size limit of a call's message.
 const BATCH: usize = 32 << 10;
-/// What a message costs in memory besides its content.
+/// The memory that a message uses besides its content.
 const OVERHEAD: usize = 48;
 
 /// Pushing never waits, so that LDK can do it. Senders that can wait call [`Self::below`] first.
@@ -31,7 +31,7 @@ impl Mailbox {
         });
     }
 
-    /// Accepts no more messages. Those that wait can still be taken.
+    /// Accepts no more messages. Queued ones can still be taken.
     pub fn close(&self) {
         self.0.send_modify(|state| state.closed = true);
     }
@@ -50,8 +50,8 @@ impl Mailbox {
         self.until(|state| state.bytes > 0 || state.closed).await;
     }
 
-    /// Waits for messages and takes the oldest. Returns `None` when the mailbox is closed and empty. Only one task may take
-    /// messages. Cancelling this loses nothing.
+    /// Waits for messages and takes the oldest. Returns `None` when the mailbox is closed and empty. Only one task may
+    /// take messages. This method is cancel safe.
     pub async fn take(&self) -> Option<Vec<Vec<u8>>> {
         self.ready().await;
         let mut batch = Vec::new();

@@ -4,7 +4,7 @@ use lightning::{ln::wire::Type, util::ser::LengthReadable};
 
 pub fn encode(message: &impl Type) -> Vec<u8> {
     let mut bytes = message.type_id().to_be_bytes().to_vec();
-    // Cannot fail: a vector has room for everything.
+    // Writing to a `Vec` cannot fail.
     message.write(&mut bytes).expect("writing to memory");
     bytes
 }

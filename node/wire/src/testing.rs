@@ -28,7 +28,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Shakes hands as the side that has dialed `node_id`.
+    /// Performs the handshake as the initiator, with `node_id`.
     pub async fn dial(mut socket: TcpStream, key: &Keypair, node_id: &PublicKey) -> io::Result<Self> {
         let (initiator, act_one) = Initiator::start(node_id, Keypair::random());
         let mut act_two = [0; bolt8::ACT_TWO];
@@ -39,7 +39,7 @@ impl Peer {
         Self::greet(socket, keys).await
     }
 
-    /// Shakes hands as the side that was dialed.
+    /// Performs the handshake as the responder.
     pub async fn answer(mut socket: TcpStream, key: &Keypair) -> io::Result<Self> {
         let (mut act_one, mut act_three) = ([0; bolt8::ACT_ONE], [0; bolt8::ACT_THREE]);
         socket.read_exact(&mut act_one).await?;

@@ -1,4 +1,4 @@
-//! An attacker has a front. `node/hub/tests` tries what they can say to the hub.
+//! An attacker controls a front. `node/hub/tests` covers the messages that they can send to the hub.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! What fronts tell peers about the network.
+//! The gossip that fronts serve to peers.
 
 use bitcoin::constants::ChainHash;
 use holdfast_local::{Probe, crowd::Crowd};

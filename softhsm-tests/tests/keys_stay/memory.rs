@@ -201,7 +201,7 @@ impl Region {
     }
 }
 
-/// The needles that are in the hay, as bytes or as hex digits.
+/// The needles that are in the haystack, as bytes or as hex digits.
 fn found<'a>(hay: &[Region], needles: &'a [Needle]) -> Vec<&'a str> {
     needles.iter().filter(|needle| is_in(hay, needle)).map(|needle| needle.what).collect()
 }

@@ -31,7 +31,7 @@ async fn p6_reorganisations_around_an_htlc_timeout_lose_nothing_on_a_static_remo
     reorganised(false, Htlc::TimesOut).await;
 }
 
-/// How the HTLC ends that is in flight when the channel closes.
+/// The outcome of the HTLC that is in flight when the channel closes.
 #[derive(Clone, Copy, PartialEq)]
 enum Htlc {
     /// We have sent it, and nobody claims it.

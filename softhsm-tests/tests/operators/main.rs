@@ -1,4 +1,4 @@
-//! What operators and their programs see: errors, events, metrics, the status page and the API's clients.
+//! The interfaces for operators and their programs: errors, events, metrics, the status page and the API's clients.
 
 mod errors;
 mod events;

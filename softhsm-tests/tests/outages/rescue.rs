@@ -1,5 +1,5 @@
 //! The replicas and their Postgres are gone for good, and a peer too, while a payment is in flight. The signer alone
-//! brings everything home, to the satoshi.
+//! recovers all funds, to the satoshi.
 
 use std::cell::Cell;
 

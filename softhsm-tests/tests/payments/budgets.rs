@@ -251,7 +251,7 @@ async fn p5_a_repeated_call_joins_the_payment_in_flight() {
     assert_eq!(first.status(), PaymentStatus::Succeeded, "{first:?}");
     let last = pay(&invoice, 0).await.unwrap();
     assert_eq!((last.status(), last.payment_hash), (PaymentStatus::Succeeded, first.payment_hash));
-    // A call with a key is an order of its own, such as another customer's withdrawal: this payment is not its.
+    // A call with a key is a separate request, such as another customer's withdrawal, so it must not join this payment.
     let request = v1::PayInvoiceRequest { invoice, idempotency_key: "another order".into(), ..Default::default() };
     let refusal = Error::from(client.clone().pay_invoice(request).await.unwrap_err());
     assert!(matches!(&refusal, Error::AlreadyExists(_)), "{refusal}");

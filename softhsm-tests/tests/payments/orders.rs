@@ -1,4 +1,4 @@
-//! The signers let more than the daily allowance leave only if an operator has ordered it. A replica that was taken over can
+//! The signers allow spending above the daily allowance only with an operator's order. A compromised replica can
 //! neither use an order for something else nor use it twice.
 
 use std::{fs::File, io::Write, time::Duration};

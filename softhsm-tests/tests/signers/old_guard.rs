@@ -1,5 +1,5 @@
-//! The guard's database is replaced by an old copy. The signers notice that, sign only what brings money home, and recover
-//! with the newest copy. If that is lost, the node closes its channels.
+//! The guard's database is replaced by an old copy. The signers notice that, sign only transactions that recover our
+//! funds, and recover with the newest copy. If that is lost, the node closes its channels.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ async fn p6_an_old_copy_of_the_guard_costs_no_money() {
     }
     both_refuse(&scene, &asker).await;
 
-    // Bob closes his channel, and our share still comes home.
+    // Bob closes his channel, and our share still reaches the wallet.
     let before = scene.balance().await.unwrap();
     let (with_alice, with_bob) = (scene.channel_with(alice).await.unwrap(), scene.channel_with(bob).await.unwrap());
     let node_id = scene.node_id().await.unwrap();

@@ -1,5 +1,5 @@
-//! Operators revoke a replica's certificate and pause signing. Both bind all signers at once. A pause stops payments, and
-//! does not stop our money from coming home.
+//! Operators revoke a replica's certificate and pause signing. Both bind all signers at once. A pause stops payments,
+//! but the funds of closed channels still reach the wallet.
 
 use std::time::{Duration, Instant};
 

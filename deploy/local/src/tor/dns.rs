@@ -26,7 +26,7 @@ impl DnsServer {
         let written = asked.clone();
         let serving = tokio::spawn(async move {
             let mut query = [0; 512];
-            // Tor repeats a query that stays without answer.
+            // Tor repeats a query that gets no answer.
             while let Ok((length, from)) = socket.recv_from(&mut query).await {
                 if let Some((name, reply)) = answer(&query[..length]) {
                     written.lock().unwrap_or_else(PoisonError::into_inner).push(name);

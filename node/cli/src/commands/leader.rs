@@ -68,7 +68,7 @@ fn replica(seen: &Seen) -> Value {
     json!({ "endpoint": seen.endpoint, "state": state, "problem": problem })
 }
 
-/// A takeover with its phases, the longest first, and their sum.
+/// A takeover with its phases, longest first, and their sum.
 fn with_sum(takeover: &Value) -> Value {
     let phases = takeover["phases"].as_object().into_iter().flatten();
     let mut phases: Vec<(f64, &str)> = phases.map(|(name, took)| (took.as_f64().unwrap_or(0.0), &**name)).collect();

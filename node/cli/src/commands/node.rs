@@ -12,7 +12,7 @@ use crate::{
 pub async fn info(cluster: &Cluster) -> Result<Output, Failure> {
     let info = json(&cluster.on_any(async |mut c| c.get_info(v1::GetInfoRequest {}).await).await?);
     let mut names = vec!["node_id", "alias", "network", "replica", "leading", "term", "paused_by", "version"];
-    // A standby knows no more.
+    // A standby knows nothing else.
     if info["leading"] == true {
         names.extend([
             "block_height",

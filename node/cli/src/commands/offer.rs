@@ -23,7 +23,7 @@ pub enum Command {
         /// Text for payers
         #[arg(default_value = "")]
         description: String,
-        /// How long it can be paid [default: for ever]
+        /// How long it can be paid [default: forever]
         #[arg(long, value_name = "TIME", value_parser = duration)]
         expiry: Option<Duration>,
         /// Your note, never shown to payers

@@ -65,7 +65,7 @@ impl Command {
                 };
                 let call = async |mut c: Client| c.create_refund(request.clone()).await;
                 let created = cluster.on_leader(Call::Patient(Some(&key)), call).await?;
-                // An order names the refund, so it goes with a second call.
+                // The order must name the refund, so we send it in a second call.
                 if let Some(order) =
                     Bill::parse(&created.refund).and_then(|bill| orders::payment(bill, Some(amount), max_fee))
                 {

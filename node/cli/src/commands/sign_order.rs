@@ -14,7 +14,7 @@ use crate::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Order a Lightning payment
+    /// Sign an order for a Lightning payment
     Payment {
         /// BOLT 11 invoice, BOLT 12 offer or refund, or payment hash
         #[arg(value_name = "INVOICE|OFFER|REFUND|HASH")]
@@ -26,14 +26,14 @@ pub enum Command {
         #[arg(long, value_name = "AMOUNT")]
         max_fee: Option<Amount>,
     },
-    /// Order an on-chain payment
+    /// Sign an order for an on-chain payment
     Payout {
         /// Address to pay
         address: String,
         /// Amount to send, such as 2500sat
         amount: Amount,
     },
-    /// Order the amount that a new channel gives to the peer
+    /// Sign an order for the amount that a new channel pushes to the peer
     Push {
         /// Amount to give, such as 2500sat
         amount: Amount,

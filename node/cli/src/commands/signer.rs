@@ -36,16 +36,16 @@ pub enum Command {
     Pause,
     /// End a pause
     Resume,
-    /// Show or set what may leave the node each day without an operator's order
+    /// Show or set how much the node may spend each day without an operator's order
     #[command(subcommand)]
     Limits(LimitsCommand),
-    /// Let one request pass that a limit has refused
+    /// Allow one request that exceeded a limit
     #[command(after_help = "The refusal names both values. docs/how-to/refusals.md says what to check first.")]
     Allow {
         /// The most that the request may cost, such as 150000sat
         #[arg(value_parser = pass_amount)]
         amount: u64,
-        /// The id that the refusal names
+        /// The id from the refusal
         #[arg(value_parser = pass_id)]
         id: [u8; 32],
     },
@@ -57,8 +57,8 @@ pub enum LimitsCommand {
     Show,
     /// Set the daily allowance, for all signers at once
     Set {
-        /// What may leave each day without an operator's order. `default` means 5 % of your balance in channels, and at
-        /// least 100000sat
+        /// Amount that the node may spend each day without an operator's order. `default` means 5 % of your balance in
+        /// channels, and at least 100000sat
         #[arg(long, value_name = "AMOUNT")]
         daily_allowance: DailyAllowance,
     },

@@ -60,7 +60,7 @@ pub enum Command {
     },
     /// Label an address, a transaction or an output; without a text, remove the label
     Label {
-        /// What to label
+        /// Address, transaction or output to label
         #[arg(value_name = "ADDRESS|TXID|TXID:VOUT")]
         reference: String,
         /// Text of the label

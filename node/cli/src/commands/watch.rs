@@ -59,8 +59,8 @@ impl FromStr for From {
     }
 }
 
-/// Shows events until `out` is closed or the limit is reached. If no replica answers, it fails when patience ends; once
-/// a replica has answered, it waits for ever.
+/// Shows events until `out` is closed or the limit is reached. If no replica answers, it fails after the timeout; once
+/// a replica has answered, it waits forever.
 pub async fn run(settings: &Settings, args: &Watch, json: bool, out: &mut impl Write) -> Result<(), Failure> {
     let mut watch = Watching {
         cursor: match args.from {

@@ -1,4 +1,4 @@
-//! Carries the acts of a handshake between a peer and the leader. If one fails, the leader knows why.
+//! Relays the handshake acts between a peer and the leader. If one fails, the leader knows why.
 
 use std::{io, net::SocketAddr};
 

@@ -1,7 +1,8 @@
 //! The life of one connection to a peer.
 //!
-//! After the [`handshake`], three loops run side by side and share a [`state`]: one [`read`]s from the peer, one [`write`]s
-//! to it, and one [`relay`]s between the two and the leader. So the front answers pings even while the leader is away.
+//! After the [`handshake`], three loops run concurrently and share a [`state`]: one [`read`]s from the peer, one
+//! [`write`]s to it, and one [`relay`]s between the two and the leader. So the front answers pings even while the
+//! leader is away.
 
 mod handshake;
 mod read;

@@ -1,4 +1,4 @@
-//! Reads a peer's messages: answers pings, sorts out gossip, and queues the rest for the leader.
+//! Reads a peer's messages: answers pings, filters gossip, and queues the rest for the leader.
 //!
 //! A peer that sends too much is not disconnected. We only read more slowly, and TCP slows the peer down.
 
@@ -34,11 +34,11 @@ const OF_STRANGER: RateLimits =
 /// Enough to receive the whole graph in seconds, and to go on answering pings while the leader waits for the signer.
 const OF_KNOWN_PEER: RateLimits = RateLimits { rate: Rate::per_second(20_000), backlog: 1 << 20 };
 
-/// Returns when the peer is gone, or has sent nonsense.
+/// Returns when the peer disconnects or sends invalid data.
 pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<()> {
     let peer = NodeId::from_slice(&state.peer.node_id).ok()?;
     let mut bucket = Bucket::full(OF_KNOWN_PEER.rate, Instant::now());
-    // Or is opening one, or pretends to.
+    // Also set if the peer is only opening a channel, or pretends to.
     let mut has_channel = false;
     loop {
         let message = reader.read().await.ok()?;
@@ -62,7 +62,7 @@ pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<(
                         relay(state, message, &limits).await;
                     }
                 }
-                // Checking signatures takes long.
+                // Verifying signatures is slow.
                 yield_now().await;
             }
             _ => {
@@ -78,7 +78,7 @@ pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<(
 async fn answer(state: &State, ping: &Ping) -> usize {
     let pong = encode(&Pong { byteslen: ping.ponglen.min(u16::MAX - 1) });
     let bytes = pong.len();
-    // A ping that asks for more wants no answer.
+    // A ping that asks for a larger pong must not be answered (BOLT 1).
     if bytes <= MAX_MESSAGE {
         state.to_peer.below(2 * MAX_MESSAGE).await;
         state.to_peer.push([pong]);
@@ -98,7 +98,7 @@ async fn relay(state: &State, message: Vec<u8>, limits: &RateLimits) {
 }
 
 async fn pause(time: Duration) {
-    // Even an empty sleep takes until the timer's next millisecond.
+    // Even a zero-length sleep lasts until the timer's next millisecond.
     if !time.is_zero() {
         sleep(time).await;
     }

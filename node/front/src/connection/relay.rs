@@ -1,4 +1,4 @@
-//! Carries a connection's messages to and from the leader, and takes the connection along to the next leader if it can.
+//! Relays a connection's messages to and from the leader, and moves the connection to the next leader if it can.
 //!
 //! LDK must see `channel_reestablish` before anything else about a channel, and peers send that only on a new connection.
 //! So **once a message about a channel has crossed a call, the connection ends with that call.** Nothing that was meant for
@@ -17,7 +17,7 @@ pub type RelayCall = Call<v1::RelayRequest, v1::RelayResponse>;
 
 /// We take nothing from the leader while this many bytes wait for the peer.
 const BACKLOG: usize = 32 << 10;
-/// Keeps a leader that ends calls at once from being called in a tight loop.
+/// Prevents a tight loop if the leader ends each call immediately.
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Returns when the connection must end.
@@ -30,7 +30,7 @@ pub async fn run(shared: &Shared, state: &State, mut leader: Leader, mut call: R
         sleep(RETRY).await;
         leader = shared.leaders.current().await;
         if state.is_stranger() {
-            // A new leader serves peers with channels first, unless a stranger has something to say.
+            // A new leader serves peers with channels first, unless a stranger has a message waiting.
             let _ = timeout(Duration::from_millis(fastrand::u64(500..2500)), state.to_leader.ready()).await;
             leader = shared.leaders.current().await;
         }
@@ -73,7 +73,7 @@ async fn carry(shared: &Shared, state: &State, call: RelayCall) -> Option<v1::Cl
         }
     };
     tokio::select! {
-        // If sending fails, the leader's last messages may still wait.
+        // If sending fails, the leader's last messages may still be queued.
         Some(()) = up => Some(v1::Closed {}),
         closed = down => closed,
     }

@@ -1,4 +1,4 @@
-//! What the loops of one connection share.
+//! State shared by the loops of one connection.
 
 use std::sync::atomic::AtomicBool;
 
@@ -8,7 +8,7 @@ use tokio::sync::SetOnce;
 
 #[derive(Default)]
 pub struct State {
-    /// Who the peer is, and the ticket that proves it to the next leader.
+    /// The peer's identity, and the ticket that proves it to the next leader.
     pub peer: v1::Resume,
     /// The peer's first message.
     pub init: Vec<u8>,
@@ -22,12 +22,13 @@ pub struct State {
     pub heard: AtomicBool,
     /// Set by each message to or from the leader.
     pub relayed: AtomicBool,
-    /// Set once the peer is no stranger: it has a channel with us, or an operator has asked for it.
+    /// Set once the peer is no longer a stranger: it has a channel with us, or an operator has asked for it.
     pub known: SetOnce<()>,
 }
 
 impl State {
-    /// Anybody can be a stranger, any number of times. So strangers get tight limits, and we do not ask them for gossip.
+    /// Anybody can connect under any number of node ids, so strangers get tight limits, and we do not ask them for
+    /// gossip.
     pub fn is_stranger(&self) -> bool {
         !self.known.initialized()
     }

@@ -1,4 +1,4 @@
-//! Writes to a peer: first what the leader sends, and gossip when nothing else waits.
+//! Writes to a peer: the leader's messages first, and gossip when nothing else is queued.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The gossip that one peer is still to get: answers to its queries, and whatever passes its filter. No IO, no clock.
+//! The gossip still to be sent to one peer: replies to its queries, and messages that pass its filter. No IO, no clock.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -24,7 +24,7 @@ use super::store::Store;
 
 /// How much one step may cost.
 const STEP: usize = 16 << 10;
-/// What it costs to look at a message without sending it.
+/// The cost of examining a message without sending it.
 const LOOK: usize = 16;
 /// The channel ids in one `reply_channel_range`.
 const IDS: usize = 4000;
@@ -43,7 +43,7 @@ pub struct Feed {
 
 /// The rest of an answer.
 enum Answer {
-    /// `next` is the lowest channel id that the peer has not got yet.
+    /// `next` is the lowest channel id that the peer has not received yet.
     Range {
         chain: ChainHash,
         blocks: Range<u64>,
@@ -59,7 +59,7 @@ enum Answer {
 #[derive(Default)]
 pub struct Step {
     pub messages: Vec<Arc<[u8]>>,
-    /// In bytes that were sent, or work that is worth as much.
+    /// Bytes sent, plus other work counted as bytes.
     pub cost: usize,
 }
 
@@ -73,12 +73,12 @@ impl Feed {
         self.queries.is_empty()
     }
 
-    /// Takes queries and filters, as the peer has sent them.
+    /// Accepts the peer's raw queries and filters.
     pub fn ask(&mut self, queries: Vec<Vec<u8>>) {
         self.queries.extend(queries);
     }
 
-    /// Whether there is something to do, if the store's log reaches to `end`.
+    /// Whether there is work to do, given that the store's log ends at `end`.
     pub fn is_behind(&self, end: u64) -> bool {
         self.position < end || self.answering.is_some() || !self.queries.is_empty()
     }
@@ -142,7 +142,7 @@ impl Feed {
 }
 
 impl Answer {
-    /// Returns what is left.
+    /// Returns the rest of the answer.
     fn step(self, store: &Store, ours: ChainHash, step: &mut Step) -> Option<Self> {
         match self {
             Self::Range { chain, blocks, next } => {

@@ -183,7 +183,8 @@ impl Graph {
         let (Some((us, _)), mut store) = (self.node.get(), self.store_mut()) else { return };
         for bytes in &response.messages {
             if let Some(gossip) = Gossip::decode(bytes) {
-                // It came while the leader was sending its graph. Peers may have missed it, because it did not count as news.
+                // The message arrived while the leader was sending its graph. Peers may have missed it, because it did
+                // not count as news.
                 if is_news && !store.is_new(&gossip) {
                     store.repeat_if_ours(gossip.subject());
                 }
@@ -194,7 +195,7 @@ impl Graph {
             store.close(&Spends::from(spends));
         }
         if response.complete {
-            // A new leader's graph comes from the database, and lacks up to an hour.
+            // A new leader's graph comes from the database, and may be up to an hour old.
             let mut offers = self.offers();
             store.unconfirmed().all(|message| offers.new.push(message.clone()));
             self.offered.notify_one();

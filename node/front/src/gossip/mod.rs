@@ -1,7 +1,8 @@
 //! The front's copy of the network graph. Fronts filter, and the leader decides.
 //!
-//! New gossip from peers waits in [`offers`] for the leader, which checks it against the chain. Only what the leader has
-//! accepted enters the [`store`]. Each peer has a [`feed`] that reads from there, at the pace of its [`subscription`].
+//! New gossip from peers waits in [`offers`] for the leader, which checks it against the chain. Only gossip that the
+//! leader has accepted enters the [`store`]. Each peer has a [`feed`] that reads from there, at the pace of its
+//! [`subscription`].
 
 mod feed;
 mod graph;

@@ -14,12 +14,13 @@ const MAX_BYTES: usize = 64 << 20;
 const BATCH: usize = 8 << 10;
 /// How often a policy or a node may change.
 const OF_SUBJECT: Rate = Rate { at_once: 10, within: Duration::from_secs(600) };
-/// For all strangers together. We do not ask them for gossip, so honest ones send only their own.
+/// The limit for all strangers together. We do not ask them for gossip, so honest ones send only their own.
 const OF_STRANGERS: Rate = Rate { at_once: 100, within: Duration::from_secs(20) };
 
 #[derive(Default)]
 pub struct Offers {
-    /// Changes to what the graph has. They do not wait behind new channels, which need bitcoind and are cheap to invent.
+    /// Updates to known channels and nodes. They do not wait behind new channels, which need bitcoind and are cheap to
+    /// invent.
     pub known: Queue,
     pub new: Queue,
     /// The newest timestamp that was offered, and how many more changes may follow.

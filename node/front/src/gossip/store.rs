@@ -1,4 +1,4 @@
-//! Signed gossip messages, as bytes, in the order in which they came. No IO, no clock.
+//! Signed gossip messages, as bytes, in order of arrival. No IO, no clock.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -22,7 +22,7 @@ pub struct Store {
 
 pub struct Entry {
     pub bytes: Arc<[u8]>,
-    /// For a channel, that of its newest policy. A channel without a policy is not passed on (BOLT 7).
+    /// For a channel, the timestamp of its newest policy. A channel without a policy is not passed on (BOLT 7).
     pub timestamp: Option<u32>,
     /// Whether it is about our node or one of its channels.
     pub is_ours: bool,

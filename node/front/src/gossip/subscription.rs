@@ -40,7 +40,7 @@ impl<'a> Subscription<'a> {
         }
     }
 
-    /// Waits until there is gossip for the peer, and it is the peer's turn. Cancelling this loses nothing.
+    /// Waits until there is gossip for the peer, and it is the peer's turn. This method is cancel safe.
     pub async fn turn(&mut self) -> Option<SemaphorePermit<'a>> {
         let loaded = self.graph.complete().await;
         if let Some(position) = self.connected_at.take() {

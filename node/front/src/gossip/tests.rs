@@ -1,4 +1,4 @@
-//! What a peer gets from the store, whatever it asks and however slowly it reads.
+//! Tests the gossip that a peer gets from the store, for any query and any reading speed.
 
 use std::{collections::HashMap, sync::LazyLock};
 

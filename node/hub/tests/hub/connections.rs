@@ -28,7 +28,7 @@ async fn ldk_hears_of_a_stranger_only_when_it_is_needed() {
     assert_eq!(leader.hub.peers().len(), 2);
     peer.writer.send(&[0x80, 1]).await.unwrap();
     peer.send(&numbered(1)).await.unwrap();
-    // Its last message arrives although it leaves at once.
+    // Its last message arrives although it disconnects immediately.
     drop(peer);
     until(|| leader.node.seen(&talks.public) == [Connected, arrived(1), Disconnected]).await;
     assert_eq!(leader.node.seen(&wanted.public), []);

@@ -1,4 +1,4 @@
-//! What becomes of connections when another replica takes over.
+//! Connections during a takeover.
 
 use holdfast_hub::DialReason;
 use holdfast_rig::{Replica, Rig, RunningFront, Seen::*, listen, soon, until};

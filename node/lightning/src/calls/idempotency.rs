@@ -2,7 +2,7 @@
 //! from another leader.
 //!
 //! The key is committed in the same batch as the effect, so a leader finds both or neither. Within one leader, requests
-//! with the same key take turns until the first is committed. Postgres has the last word: it rejects a batch that
+//! with the same key take turns until the first is committed. Postgres is the final check: it rejects a batch that
 //! assigns a used key to something else, and nothing leaves a replica without its batch.
 
 use std::{
@@ -18,7 +18,7 @@ use tracing::Instrument;
 
 const MAX_BYTES: usize = 256;
 
-/// What was already done under a request's key.
+/// The earlier use of a request's key, if any.
 pub enum Asked {
     /// The result of the earlier request: the payment's id, the invoice's hash, the txid, the offer's id, the address's
     /// index, or the channel's user id.

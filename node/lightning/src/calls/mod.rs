@@ -1,5 +1,5 @@
-//! What all operator calls share. A call returns only after its changes are committed (P2), an order with an
-//! idempotency key is executed once, and during a handover all orders are refused. The signer approves money that leaves.
+//! Code shared by all operator calls. A call returns only after its changes are committed (P2), a request with an
+//! idempotency key is executed once, and a handover refuses all requests for changes. The signer approves all spending.
 //!
 //! Uses `commit`, the store and the signer.
 
@@ -25,7 +25,7 @@ use tokio::{sync::watch, task::spawn_blocking};
 use self::idempotency::{Asked, Key, Turns};
 use crate::commit::queue::CommitQueue;
 
-/// Everything that executes orders must share one instance.
+/// Everything that executes operators' requests must share one instance.
 pub struct Calls {
     queue: Arc<CommitQueue>,
     reader: Arc<dyn Reader>,
@@ -51,7 +51,7 @@ impl Calls {
         &*self.reader
     }
 
-    /// Fails during a handover. An order that must not begin after the handover must check again under the commit
+    /// Fails during a handover. A request that must not begin after the handover must check again under the commit
     /// queue's mutex.
     pub fn must_run(&self) -> Result<(), Error> {
         match self.handing_over.load(Ordering::Acquire) {
@@ -60,7 +60,7 @@ impl Calls {
         }
     }
 
-    /// Fails while an operator has paused signing. Orders that need the signer would only wait.
+    /// Fails while an operator has paused signing. Requests that need the signer would only wait.
     pub fn must_sign(&self) -> Result<(), Error> {
         self.paused_by.borrow().as_deref().map_or(Ok(()), |by| Err(paused(by)))
     }
@@ -75,14 +75,14 @@ impl Calls {
         self.paused_by.subscribe()
     }
 
-    /// Refuses orders from now on.
+    /// Refuses requests from now on.
     pub fn stop(&self) {
         self.handing_over.store(true, Ordering::Release);
     }
 
-    /// Asks the signer to let money leave. Call this before LDK promises the money to a peer, because a later refusal would
-    /// leave that promise pending. `order` is the request's signed order, or empty. The signer is asked at once; the result
-    /// says whether it agrees.
+    /// Asks the signer to approve spending. Call this before LDK promises the money to a peer, because a later refusal
+    /// would leave that promise pending. `order` is the request's signed order, or empty. The signer is asked at once;
+    /// the result says whether it agrees.
     pub fn approve(&self, order: &[u8], what: Option<What>) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let order = match order {
             [] => Ok(None),
@@ -129,7 +129,7 @@ impl Calls {
     }
 }
 
-/// The error of an order that needs the signer, while `by` has paused signing.
+/// The error for a request that needs the signer, while `by` has paused signing.
 pub fn paused(by: &str) -> Error {
     Error::refused("paused", format!("{by} has paused signing: end the pause with `holdfast signer resume`"))
 }

@@ -77,7 +77,7 @@ pub struct ChannelRequest {
 pub struct Holdings {
     pub channels: usize,
     pub channels_with_peer: usize,
-    /// What the on-chain wallet can spend.
+    /// How much the on-chain wallet can spend.
     pub spendable_sat: u64,
     /// The reserve that the wallet would need if the channel were accepted.
     pub reserve_sat: u64,
@@ -154,7 +154,7 @@ impl Acceptance {
 }
 
 impl Refusal {
-    /// The reason for the peer: how to do better, but nothing about the node's funds.
+    /// The reason for the peer: it says what to change, but nothing about the node's funds.
     pub fn told(&self) -> String {
         match self {
             Self::Kind => "only channels of the types static-remote-key and anchors are accepted".into(),

@@ -82,7 +82,7 @@ impl Channels {
     /// this fails if the operator names one that an earlier call has not named.
     async fn closed_before(&self, channel: v1::Channel, address: Option<&Address>) -> Result<v1::Channel, Error> {
         let Some(address) = address else { return Ok(channel) };
-        // Makes durable what an earlier call has named.
+        // Commits the destination that an earlier call named.
         self.calls.committed().await?;
         let named = self.calls.reader().records(DESTINATIONS).await?;
         let script = address.script_pubkey();
@@ -113,7 +113,7 @@ impl Channels {
     }
 }
 
-/// An order to close a channel.
+/// A request to close a channel.
 #[derive(Debug)]
 struct Order {
     force: bool,

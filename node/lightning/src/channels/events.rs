@@ -201,7 +201,7 @@ impl ChannelEvents {
             Ok(tx) => {
                 self.wallet.saw_unconfirmed(&tx);
                 self.broadcaster.broadcast_transactions(&[&tx]);
-                // In the same commit as the transaction, so that a repeated order finds the channel.
+                // In the same commit as the transaction, so that a repeated request finds the channel.
                 self.queue.effect(Effect::ChannelPending {
                     channel_id: channel.0,
                     user_channel_id,

@@ -23,7 +23,7 @@ pub struct Fundings {
     /// The fee rates that operators chose for transactions that are not built yet, in satoshi per 1000 weight units. Such
     /// channels do not survive a takeover, so these need not either.
     feerates: Mutex<HashMap<u128, u32>>,
-    /// Why the signer has refused the last one that it did not sign. The operator learns it, and the peer does not.
+    /// Why the signer last refused a funding transaction. We tell the operator, but not the peer.
     refused: Mutex<Option<(u128, Error)>>,
 }
 

@@ -40,7 +40,7 @@ pub fn of(channel: &ChannelDetails, closes_again: bool, lost: bool) -> v1::Chann
     }
 }
 
-/// A closed channel, as far as its row tells.
+/// A closed channel, with the details that its row has.
 pub fn of_closed(row: ChannelRow) -> v1::Channel {
     v1::Channel {
         channel_id: hex::encode(row.channel_id),

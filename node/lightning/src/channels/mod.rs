@@ -1,5 +1,5 @@
-//! Channels: opens, accepts, closes and recovers them, sets their policies, backs them up, and sweeps what closed ones
-//! leave us.
+//! Channels: opens, accepts, closes and recovers them, sets their policies, backs them up, and sweeps our outputs of
+//! closed ones.
 //!
 //! Uses `commit`, `calls`, `gossip` and `peers`, the chain and the wallet.
 

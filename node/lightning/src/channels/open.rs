@@ -1,8 +1,8 @@
 //! Opens channels for operators.
 //!
-//! Opening a channel takes three commits: the order itself, the funding transaction that is offered to the peer, and
+//! Opening a channel takes three commits: the request itself, the funding transaction that is offered to the peer, and
 //! the peer's agreement, which releases that transaction. After a crash before the third, LDK has forgotten the
-//! channel. Its funding transaction was never signed, so the next leader may start over when it gets the same order
+//! channel. Its funding transaction was never signed, so the next leader may start over when it gets the same request
 //! with the same key.
 
 use std::{sync::Arc, time::Duration};
@@ -48,7 +48,7 @@ impl Channels {
         self.agreed(channel).await
     }
 
-    /// Returns the channel's user id once the order is durable.
+    /// Returns the channel's user id once the request is durable.
     async fn begin_opening(
         &self,
         request: v1::OpenChannelRequest,

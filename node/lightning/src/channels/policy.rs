@@ -1,4 +1,4 @@
-//! Sets what forwarding over a channel costs.
+//! Sets a channel's forwarding policy.
 //!
 //! LDK keeps each channel's policy in the manager, so a new leader charges the same as the old one. A change is
 //! announced to the network after its commit.
@@ -11,7 +11,7 @@ use lightning::{ln::channelmanager::MIN_CLTV_EXPIRY_DELTA, util::config::Channel
 use super::{Channels, open::misuse};
 use crate::calls::limits;
 
-/// In millionths. A fee above the payment itself must be a mistake.
+/// In parts per million. A fee above the payment itself must be a mistake.
 const MAX_FEE_PPM: u32 = 1_000_000;
 /// Two weeks: payers accept no more for a whole route.
 const MAX_CLTV_DELTA: u32 = 2016;

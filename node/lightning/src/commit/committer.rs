@@ -6,10 +6,10 @@
 //! 1. **Take the monitor writes.** LDK force-closes a channel if it loads a monitor that is newer than the manager.
 //! 2. **Encode the manager.** So it knows each of these writes as in flight, and can replay every difference after a
 //!    restart.
-//! 3. **Read the signer's [facts](Steps)**: what LDK has verified and the signer may not know yet. Monitors and manager
-//!    contain nothing that LDK had not verified before, so the next leader can tell the signer all that it missed. A fact
-//!    too many is harmless, because the signer may be a step ahead. The monitor writes complete the facts, because LDK
-//!    lists the HTLCs that are too small for an output only there.
+//! 3. **Read the signer's [facts](Steps)**: the steps that LDK has verified and the signer may not know yet. Monitors
+//!    and manager contain nothing that LDK had not verified before, so the next leader can tell the signer all that it
+//!    missed. An extra fact is harmless, because the signer may be a step ahead. The monitor writes complete the facts,
+//!    because LDK lists the HTLCs that are too small for an output only there.
 //!
 //! Nothing that depends on a state leaves before the state is durable (P2):
 //!
@@ -17,7 +17,7 @@
 //! 5. **Fetch** from the signer, with one call, the secrets and signatures that LDK will ask for next.
 //! 6. **Acknowledge** the monitor updates. Only then does LDK use those answers, and send HTLC messages.
 //!
-//! The last two run beside the next commits, because the signer may be slow or away.
+//! The last two run concurrently with the next commits, because the signer may be slow or away.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -58,20 +58,20 @@ pub struct Committer<M> {
     facts: Mutex<Option<Vec<u8>>>,
 }
 
-/// What the commit loop needs from the node around it.
+/// The commit loop's interface to the rest of the node.
 pub trait Machine: Send + Sync {
     /// Whether the manager has changed since the last call.
     fn take_needs_persistence(&self) -> bool;
     fn encode_manager(&self) -> Vec<u8>;
-    /// What LDK has verified and the signer may not know; see [`Steps::facts`].
+    /// The facts that LDK has verified and the signer may not know; see [`Steps::facts`].
     fn facts(&self, asks: &[Ask]) -> Vec<u8>;
-    /// Fetches what LDK will ask the signer; see [`Steps::fetch`]. Blocks while the signer is away.
+    /// Fetches the signer's answers that LDK will need; see [`Steps::fetch`]. Blocks while the signer is away.
     fn fetch(&self, asks: &[Ask]);
     /// Tells LDK that a monitor update is durable.
     fn monitor_updated(&self, channel_id: ChannelId, update_id: u64);
     /// Broadcasts a transaction, or a parent with the child that pays for it. Must not wait for the network.
     fn send_package(&self, package: Vec<Transaction>);
-    /// Makes the peer manager fetch the messages that may go out now.
+    /// Makes the hub fetch the messages that may go out now.
     fn process_messages(&self);
 }
 
@@ -159,8 +159,8 @@ impl<M: Machine> Committer<M> {
         Some(write_facts(facts))
     }
 
-    /// Releases what waited only for the commit of `taken`. Call it when `taken` is durable, in the order in which the
-    /// batches were taken.
+    /// Releases everything that waited only for the commit of `taken`. Call it when `taken` is durable, in the order in
+    /// which the batches were taken.
     pub fn release(&self, taken: Taken) -> Updates {
         for package in taken.packages {
             self.machine.send_package(package);
@@ -172,7 +172,7 @@ impl<M: Machine> Committer<M> {
         taken.updates
     }
 
-    /// Fetches what LDK will ask the signer when it hears of these updates. Blocks while the signer is away.
+    /// Fetches the signer's answers that LDK will need when it hears of these updates. Blocks while the signer is away.
     pub fn fetch(&self, updates: &[Updates]) {
         if updates.iter().all(|updates| updates.acks.is_empty()) {
             return;
@@ -257,7 +257,7 @@ pub struct LdkMachine<CM, CH> {
     pub monitors: CH,
     /// See [`Machine::send_package`].
     pub send_package: Box<dyn Fn(Vec<Transaction>) + Send + Sync>,
-    /// Has the hub send what LDK has for peers.
+    /// Makes the hub send LDK's pending messages.
     pub process_messages: Box<dyn Fn() + Send + Sync>,
     /// `None` if the channels' keys are in this process.
     pub signer: Option<Arc<Steps>>,
@@ -301,7 +301,7 @@ where
     }
 }
 
-/// What the commit loop tells a chain monitor.
+/// The commit loop's interface to a chain monitor.
 pub trait MonitorAcks {
     fn monitor_updated(&self, channel_id: ChannelId, update_id: u64);
 }

@@ -29,7 +29,7 @@ pub struct BufferedPersister {
     queue: Arc<CommitQueue>,
     /// After this many updates, a small monitor is written in full again.
     updates_kept: u32,
-    /// What the store holds of each monitor.
+    /// The stored state of each monitor.
     stored: Mutex<HashMap<ChannelId, Stored>>,
 }
 

@@ -1,4 +1,4 @@
-//! The ordered buffer in front of the store, and the mutex around what must be committed together.
+//! The ordered buffer in front of the store, and the mutex around changes that must be committed together.
 
 use std::{
     collections::HashMap,
@@ -33,15 +33,15 @@ pub struct CommitQueue {
     followed: Mutex<Option<Span>>,
 }
 
-/// What waits for the next commit, in the order in which it was pushed.
+/// Everything that waits for the next commit, in the order in which it was pushed.
 #[derive(Default)]
 pub(crate) struct Pending {
     pub monitors: Vec<MonitorWrite>,
     /// Monitor updates that LDK wants acknowledged once they are durable.
     pub acks: Vec<(ChannelId, u64)>,
-    /// Updates that LDK may continue after before they are durable.
+    /// Updates that need not be durable before LDK continues.
     pub revocations: Vec<(ChannelId, u64)>,
-    /// What LDK will ask the signer after the acknowledgements.
+    /// The requests that LDK will send to the signer after the acknowledgements.
     pub asks: Vec<Ask>,
     /// See [`CommitQueue::take_updated`].
     pub updated: bool,

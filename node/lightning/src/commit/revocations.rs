@@ -1,8 +1,8 @@
 //! Lets LDK continue after a peer has revoked its old commitment, before that is durable.
 //!
-//! Whatever LDK does then, it claims, fails or forwards HTLCs, or signs a new commitment. All of that waits for a commit of
-//! its own, and each later commit contains the revocation too. So a revocation needs no commit for itself. If a crash loses
-//! it, everything that followed is lost as well, and the peer repeats it when it reconnects (BOLT 2).
+//! LDK can then only claim, fail or forward HTLCs, or sign a new commitment. All of that waits for a commit of its own,
+//! and each later commit contains the revocation too. So a revocation needs no commit for itself. If a crash loses it,
+//! everything that followed is lost as well, and the peer repeats it when it reconnects (BOLT 2).
 
 use std::mem;
 

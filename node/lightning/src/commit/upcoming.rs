@@ -1,7 +1,7 @@
 //! Finds out what LDK will do when a monitor update is acknowledged.
 //!
-//! The steps of an update are private to LDK, so this reads them from its encoding. They also list the HTLCs that are too
-//! small for an output, of which LDK does not tell its signer.
+//! The steps of an update are private to LDK, so this reads them from its encoding. They also list the HTLCs that are
+//! too small for an output, which LDK does not report to its signer.
 
 use bitcoin::hashes::Hash;
 use holdfast_signer_client::{Ask, NewCommitment};
@@ -13,7 +13,7 @@ use lightning::{
     util::ser::{BigSize, Readable},
 };
 
-/// What LDK will ask after `update`, which the monitor has applied. `encoded` is the update's encoding.
+/// The requests that LDK will make after `update`, which the monitor has applied. `encoded` is the update's encoding.
 ///
 /// LDK answers our new commitment with the secret of the one before, and sends the peer's new commitment with signatures.
 /// It may hold an update back while another channel needs to go first. Then the update comes here later, and not before
@@ -76,13 +76,13 @@ fn preimage(step: &[u8]) -> Option<PaymentPreimage> {
     PaymentPreimage::read(&mut record(step, 0)?).ok()
 }
 
-/// Those of an encoded list of HTLCs that have no output. After each HTLC, the list has some optional values.
+/// The HTLCs in an encoded list that have no output. Some optional values follow each HTLC.
 fn trimmed(mut list: &[u8], options: usize) -> Option<Vec<HTLCOutputInCommitment>> {
     let mut trimmed = Vec::new();
     while !list.is_empty() {
         let htlc = HTLCOutputInCommitment::read(&mut list).ok()?;
         for _ in 0..options {
-            // Before a value is its length plus one. A zero means that there is none.
+            // Each value is prefixed with its length plus one. Zero means that it is absent.
             let BigSize(length) = BigSize::read(&mut list).ok()?;
             list = list.get(usize::try_from(length.saturating_sub(1)).ok()?..)?;
         }
@@ -126,7 +126,7 @@ fn record(mut stream: &[u8], kind: u64) -> Option<&[u8]> {
     }
 }
 
-/// Splits off a value that has its length before it.
+/// Splits off a length-prefixed value.
 fn sized(mut bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let BigSize(length) = BigSize::read(&mut bytes).ok()?;
     bytes.split_at_checked(usize::try_from(length).ok()?)

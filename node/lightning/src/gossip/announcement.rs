@@ -1,4 +1,4 @@
-//! What the node announces about itself.
+//! Announces the node to the network.
 
 use std::{sync::Arc, time::Duration};
 

@@ -19,7 +19,7 @@ use crate::ldk::{Graph, Logger, Scorer};
 const GRAPH: &str = "graph";
 const SCORER: &str = "scorer";
 
-/// What the last leader stored.
+/// The graph and scores that the last leader stored.
 pub struct GossipCache {
     caches: Box<dyn Caches>,
     graph: Option<Vec<u8>>,

@@ -17,7 +17,7 @@ const DELAY: u32 = 12;
 const CATCH_UP: u32 = 24;
 /// The length of a funding script.
 const TWO_OF_TWO: usize = 71;
-/// So many fit into one message to a front.
+/// How many scripts fit into one message to a front.
 const SCRIPTS: usize = 2000;
 
 /// Runs until dropped.

@@ -31,7 +31,7 @@ use crate::ldk::Graph;
 const AT_A_TIME: usize = 8;
 /// How many accepted messages a front may fall behind.
 const BACKLOG: usize = 1 << 14;
-/// How long we try again with gossip about our own channels. A peer sends its policy only once, and often before our own
+/// How long we retry gossip about our own channels. A peer sends its policy only once, and often before our own
 /// announcement of the channel is in the graph. Without it, nobody could route through the channel towards us.
 const PATIENCE: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_secs(1);
@@ -232,7 +232,7 @@ mod tests {
         }
     }
 
-    /// Offers forged and unfunded gossip before each true message.
+    /// Offers forged and unfunded gossip before each valid message.
     async fn offer_among_lies(intake: &Intake, channel: &Channel, now: u32) -> Vec<Gossip> {
         let impostor = Channel::new(7, [Keypair::random(), Keypair::random()]);
         let mut forged = channel.announcement();

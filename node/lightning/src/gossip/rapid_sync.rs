@@ -85,7 +85,8 @@ fn apply(bytes: &[u8], network: Network, graph: &Arc<Graph>, logger: &Logger) ->
     RapidGossipSync::new(graph.clone(), logger.clone()).update_network_graph(bytes).map_err(explain)
 }
 
-/// Checks what LDK would find out too late or not at all. After a file from the future, we would never fetch another one.
+/// Catches errors that LDK would find too late or not at all. After a file from the future, we would never fetch
+/// another one.
 fn check_header(bytes: &[u8], network: Network, now: u64) -> Result<(), String> {
     let (Some(b"LDK"), Some(chain), Some(time)) = (bytes.get(..3), bytes.get(4..36), bytes.get(36..40)) else {
         return Err("it is not a rapid gossip sync snapshot".into());

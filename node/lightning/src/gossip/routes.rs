@@ -27,7 +27,7 @@ const MOST_HOPS: u32 = 19;
 const MOST_BLOCKS: u32 = 1008;
 const MOST_PARTS: u32 = 10;
 
-/// What a route must satisfy.
+/// The constraints that a route must satisfy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Constraints {
     payee: PublicKey,

@@ -1,4 +1,4 @@
-//! The on-chain wallet: operators' orders, and incoming deposits. The signer checks and signs every spend, and a
+//! The on-chain wallet: operators' requests, and incoming deposits. The signer checks and signs every spend, and a
 //! transaction is broadcast only after the commit that records it (P2).
 //!
 //! Uses `commit`, `calls`, the chain and the wallet, and `channels` for the reserve that closes need.

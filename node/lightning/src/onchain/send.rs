@@ -104,7 +104,7 @@ fn key(key: &str, amount_sat: Option<u64>, utxos: &[String], script: &ScriptBuf)
     let mut asked: Vec<&[u8]> = vec![b"onchain".as_slice(), script.as_bytes()];
     match &amount {
         Some(amount) => asked.push(amount),
-        // Sending everything is no amount, and must differ from every amount.
+        // "Send everything" must differ from every amount.
         None => {
             asked.push(&[]);
             asked.extend(utxos.iter().map(|utxo| utxo.as_bytes()));

@@ -17,7 +17,7 @@ pub const SENDS: &str = "sends";
 /// The namespace of replacements, by the txid that was replaced.
 pub const REPLACED: &str = "replaced";
 
-/// What to record about a new transaction.
+/// The details to record about a new transaction.
 #[derive(Default)]
 pub struct Publishing<'a> {
     /// A parent whose fee this transaction also pays.
@@ -28,7 +28,7 @@ pub struct Publishing<'a> {
 }
 
 impl Onchain {
-    /// Has the signer sign, and checks that bitcoind would accept the transaction.
+    /// Asks the signer to sign the transaction, and checks that bitcoind would accept it.
     pub async fn sign(&self, coins: &ReservedCoins<'_>, parent: Option<&Transaction>) -> Result<Transaction, Error> {
         let tx = block_in_place(|| self.signing_wallet.sign(coins.psbt.clone()))?;
         let unavailable = |error: std::io::Error| Error::unavailable(format!("bitcoind is away: {error}"));

@@ -40,7 +40,7 @@ impl Outgoing {
         Ok(Self { key, row, wait, order: vec![], leaving: None })
     }
 
-    /// What the signer must let leave first, and the operator's order for it, if there is one.
+    /// The spending that the signer must approve first, and the operator's order for it, if there is one.
     pub fn leaving(self, what: What, order: Vec<u8>) -> Self {
         Self { order, leaving: Some(what), ..self }
     }
@@ -58,8 +58,8 @@ pub enum Begun {
 }
 
 impl Payments {
-    /// Begins a payment, and answers when it is over or the wait is. The payment continues if the caller goes away. If the
-    /// payment exists already, joins it without a key, and fails with a new one.
+    /// Begins a payment, and answers when it ends or the wait times out. The payment continues if the caller goes away.
+    /// If the payment already exists, a call without a key joins it, and a call with a new key fails.
     pub async fn send(
         self: &Arc<Self>,
         mut outgoing: Outgoing,
@@ -90,7 +90,7 @@ impl Payments {
         let payment_id = outgoing.row.payment_id;
         self.ended.begins_again(&payment_id).await;
         let begun = self.begin_once(outgoing, begin).await;
-        // If LDK will not report an end, nothing else gives back what the signer may have reserved.
+        // If LDK will not report an outcome, nothing else releases the amount that the signer may have reserved.
         if !matches!(begun, Ok(Some(_))) && !will_end(&self.manager.list_recent_payments(), payment_id) {
             self.ended.add(payment_id);
         }
@@ -126,8 +126,8 @@ impl Payments {
                 self.calls.must_run()?;
                 let begin = || self.calls.must_sign().and(approved).and_then(|()| begin(self));
                 let begun = match if is_known { Ok(Begun::Before) } else { begin() } {
-                    // LDK looks for a route before it checks for duplicates. The HTLCs of a payment in flight may take the room
-                    // that the route needs, and such a payment must not be called failed.
+                    // LDK looks for a route before it checks for duplicates. The HTLCs of a payment in flight may use
+                    // the capacity that the route needs, and such a payment must not be reported as failed.
                     Err(_) | Ok(Begun::NoRoute) if is_in_flight(&self.manager.list_recent_payments(), payment_id) => {
                         Begun::Before
                     }
@@ -140,7 +140,7 @@ impl Payments {
                         row.offer = Some(offer);
                         self.calls.queue().effect(Effect::Payment(row));
                     }
-                    // A new key is a new order, and its caller would book the payment a second time.
+                    // A new key is a new request, and its caller would book the payment a second time.
                     Begun::Before if key.is_some() => return Err(ordered_before(payment_id)),
                     Begun::Before => {}
                     Begun::NoRoute if may_get_a_route => {

@@ -1,4 +1,4 @@
-//! What a payment may cost, in money and in time.
+//! A payment's fee limit and timeout.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     pub max_fee_msat: u64,
-    /// No new attempt begins after this. HTLCs in flight cannot be called back.
+    /// No new attempt begins after this. HTLCs in flight cannot be cancelled.
     pub timeout: Duration,
 }
 

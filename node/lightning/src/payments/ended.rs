@@ -1,6 +1,6 @@
-//! Tells the signer which payments are over, so that the daily allowance gets back what they did not use.
+//! Tells the signer which payments have ended, so that it returns their unused amounts to the daily allowance.
 //!
-//! If this replica stops before, the allowance has a little less until midnight.
+//! If this replica stops first, those amounts count against the allowance until midnight.
 
 use std::{
     collections::BTreeSet,
@@ -16,11 +16,11 @@ use tokio::{task::spawn_blocking, time::sleep};
 const PAUSE: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 16;
 
-/// The hashes of payments that are over, and that the signer does not know of.
+/// The hashes of ended payments that we have not reported to the signer yet.
 #[derive(Default)]
 pub struct EndedPayments {
     hashes: Mutex<BTreeSet<[u8; 32]>>,
-    /// Held while the signer is told.
+    /// Held while we report them to the signer.
     telling: tokio::sync::Mutex<()>,
 }
 
@@ -29,7 +29,7 @@ impl EndedPayments {
         self.hashes().insert(hash);
     }
 
-    /// Call this before the signer approves another attempt, which must keep what it reserves.
+    /// Call this before the signer approves another attempt, whose reservation must not be released.
     pub async fn begins_again(&self, hash: &[u8; 32]) {
         if self.hashes().contains(hash) {
             let _nobody_tells = self.telling.lock().await;

@@ -1,4 +1,4 @@
-//! Tells newly received payments from those that LDK reports again.
+//! Distinguishes newly received payments from those that LDK reports again.
 //!
 //! After a restart, LDK repeats the event of every payment whose preimage a channel monitor still holds, however old it
 //! is. Logs and metrics must count a payment only once. Its rows have names that derive from their content, so writing

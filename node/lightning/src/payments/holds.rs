@@ -73,14 +73,14 @@ pub enum Arrival {
     Refuse,
 }
 
-/// What to do on an operator's order.
+/// The action to take on an operator's request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Claim the payment with this preimage, or with the one that LDK derives from the secret.
     Claim(Result<PaymentPreimage, PaymentSecret>),
     /// Fail its HTLCs back, if there are any.
     Fail,
-    /// The order was carried out before.
+    /// The request was carried out before.
     Nothing,
 }
 

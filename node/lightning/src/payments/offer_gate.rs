@@ -68,12 +68,12 @@ impl KnownOffers {
         self.awaited().insert(payment_id, until);
     }
 
-    /// Keeps the highest fee of a payment until its invoice arrives.
+    /// Keeps the fee limit of a payment until its invoice arrives.
     pub fn limit_fee(&self, payment_id: &[u8; 32], max_fee_msat: u64) {
         self.kv.put(FEE_LIMITS, &hex::encode(payment_id), max_fee_msat.to_be_bytes().to_vec());
     }
 
-    /// Stops the wait: the payee's invoice has arrived, or will not be paid any more. Returns the payment's highest fee.
+    /// Stops the wait: the payee's invoice has arrived, or will not be paid any more. Returns the payment's fee limit.
     pub fn answered(&self, payment_id: &[u8; 32]) -> Option<u64> {
         self.awaited().remove(payment_id);
         let name = hex::encode(payment_id);

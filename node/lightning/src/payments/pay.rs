@@ -113,7 +113,7 @@ impl Payments {
     }
 }
 
-/// What may leave for a payment, with its fees.
+/// The most that a payment may spend, including fees.
 fn payment(hash: [u8; 32], amount_msat: u64, budget: Budget) -> What {
     What::Payment(Payment { payment_hash: hash.to_vec(), amount_msat: amount_msat + budget.max_fee_msat })
 }

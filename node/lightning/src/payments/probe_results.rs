@@ -1,4 +1,4 @@
-//! Tells probes from payments, and lets calls wait for their results.
+//! Distinguishes probes from payments, and lets calls wait for their results.
 
 use std::{
     collections::HashMap,
@@ -9,8 +9,9 @@ use bitcoin::hashes::{Hash, sha256};
 use lightning::{ln::channelmanager::PaymentId, types::payment::PaymentHash};
 use tokio::sync::oneshot;
 
-/// The secret of a probe, whose SHA-256 is the payment hash. Scripts and peers only accept preimages of 32 bytes, so nobody
-/// can claim the probe. LDK's own probes work in the same way, but LDK does not tell their secrets, and the signer needs them.
+/// The secret of a probe, whose SHA-256 is the payment hash. Scripts and peers only accept preimages of 32 bytes, so
+/// nobody can claim the probe. LDK's own probes work in the same way, but LDK does not reveal their secrets, and the
+/// signer needs them.
 pub fn secret(id: &PaymentId) -> [u8; 64] {
     let mut secret = [0; 64];
     secret[..32].copy_from_slice(b"holdfast probe: nobody can claim");

@@ -133,7 +133,7 @@ pub fn payment_failure(reason: Option<PaymentFailureReason>, had_invoice: bool) 
     reason.word()
 }
 
-/// Reads a stored reason. Rows of older releases contain LDK's words.
+/// Reads a stored reason. Rows of older releases contain LDK's own text.
 fn failure_reason(stored: Option<&str>) -> i32 {
     stored
         .map_or(FailureReason::Unspecified, |word| FailureReason::from_word(word).unwrap_or(FailureReason::Other))

@@ -21,7 +21,7 @@ pub struct FrontControl {
     calls: Arc<Calls>,
     kv: Arc<BufferedKv>,
     hub: Arc<Hub>,
-    /// Keeps an older list from overtaking a newer one on its way to the hub.
+    /// Keeps an older list from reaching the hub after a newer one.
     telling: Mutex<()>,
 }
 

@@ -79,7 +79,7 @@ impl Node for Handlers {
     fn features(&self) -> InitFeatures {
         let mut features = InitFeatures::empty();
         features.set_gossip_queries_optional();
-        // The handlers offer every peer the same.
+        // The handlers offer every peer the same features.
         self.all().iter().fold(features, |features, handler| features | handler.provided_init_features(self.node_id()))
     }
 

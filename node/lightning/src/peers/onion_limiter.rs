@@ -1,6 +1,6 @@
-//! Limits how many onion messages from peers are opened. Each costs the signer two ECDHs, and every connected peer may
-//! send them. Those beyond the limit are dropped, as BOLT 4 allows. Peers without a channel share one allowance, so
-//! they cannot use up that of others.
+//! Limits how many onion messages from peers are decrypted. Each costs the signer two ECDHs, and every connected peer
+//! may send them. Those beyond the limit are dropped, as BOLT 4 allows. Peers without a channel share one allowance, so
+//! they cannot use up the other peers' allowances.
 
 use std::{
     collections::HashMap,

@@ -106,8 +106,8 @@ impl LightningNode {
         graph::describe(&self.routes.graph.read_only(), request)
     }
 
-    /// Prepares a handover: refuses orders, waits up to `patience` for HTLCs in flight, disconnects, and commits. The next
-    /// leader settles what is still in flight.
+    /// Prepares a handover: refuses new requests, waits up to `patience` for HTLCs in flight, disconnects, and commits.
+    /// The next leader settles what is still in flight.
     pub async fn drain(&self, patience: Duration) {
         self.calls.stop();
         let deadline = Instant::now() + patience;
@@ -123,7 +123,7 @@ impl LightningNode {
         let queue = self.calls.queue();
         block_in_place(|| {
             self.payments.forwards.stop();
-            // Waits for orders that passed the check before the handover began.
+            // Waits for requests that passed the check before the handover began.
             queue.with_state(|| ());
             self.hub().close();
         });

@@ -1,5 +1,5 @@
-//! Shows the signer every block, if possible before LDK hears of it. The signer needs them to know which channels
-//! exist, and which payments are over.
+//! Sends the signer every block, if possible before LDK sees it. The signer needs blocks to know which channels exist,
+//! and which payments have ended.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,14 +36,14 @@ pub struct SignerFirst {
 struct State {
     /// The newest block that the signer has seen.
     shown: Option<BlockHash>,
-    /// Shows it more.
+    /// The task that sends the signer more blocks.
     showing: JoinSet<Result<BlockHash, Error>>,
     refused: Option<Instant>,
 }
 
 impl SignerFirst {
     pub fn new(bitcoind: Arc<Bitcoind>, keys: Arc<RemoteKeys>) -> Self {
-        // Nobody has asked the signer yet what it knows.
+        // We have not asked the signer for its tip yet.
         keys.set_blocks_pending(true);
         Self { bitcoind, keys, state: Mutex::default(), outage: Outage::default() }
     }
@@ -108,8 +108,8 @@ impl BlockSource for SignerFirst {
     }
 }
 
-/// Shows the signer what it lacks of the chain up to `tip`. A signer that has never seen a block gets only the last
-/// one. `show` is [`RemoteKeys::connect_blocks`].
+/// Sends the signer the blocks that it lacks, up to `tip`. A signer that has never seen a block gets only the last one.
+/// `show` is [`RemoteKeys::connect_blocks`].
 pub async fn catch_up<S: BlockSource>(
     source: &S,
     tip: BlockHash,
@@ -124,7 +124,8 @@ pub async fn catch_up<S: BlockSource>(
     while !known.contains(&serialize(&next)) && (missing.is_empty() || !is_first) {
         let header = source.get_header(&next, None).await.map_err(away)?;
         if !is_first && missing.is_empty() && header.height <= height {
-            // Another chain, which is no longer. The signer keeps the one that it saw first, as miners do.
+            // A fork that is not longer than the signer's chain. The signer keeps the one that it saw first, as miners
+            // do.
             return Ok(());
         }
         if !is_first && header.height as usize + known.len() <= height as usize + 1 {
@@ -149,7 +150,7 @@ pub async fn catch_up<S: BlockSource>(
             blocks.push(block);
             missing = later;
         }
-        // After a reorganisation, the signer wants to see that the new chain has more work.
+        // After a reorganisation, the signer needs proof that the new chain has more work.
         let headers = missing.iter().take(HEADERS);
         blocks.extend(headers.map(|next| Block { header: next.header, txdata: vec![] }));
         show(first.height, &blocks)?;

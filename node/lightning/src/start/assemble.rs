@@ -62,7 +62,7 @@ use crate::{
     },
 };
 
-/// What a leader provides for its node.
+/// The parts that a leader provides for its node.
 pub struct NodeParts {
     pub term: u64,
     pub sources: Sources,

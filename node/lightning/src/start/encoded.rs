@@ -11,7 +11,7 @@ use super::load::ReadMonitor;
 pub struct EncodedChannel {
     pub id: ChannelId,
     pub state: u32,
-    /// Where the state is in the manager.
+    /// The offset of the channel's state in the encoded manager.
     pub at: usize,
 }
 

@@ -1,7 +1,7 @@
 //! Starts a leader's node.
 //!
-//! Reads what the last leader committed, brings it up to date with the chain, and assembles the parts of the node. Uses
-//! all other groups.
+//! Reads the state that the last leader committed, brings it up to date with the chain, and assembles the parts of the
+//! node. Uses all other groups.
 
 pub mod assemble;
 mod encoded;

@@ -31,7 +31,7 @@ impl Confirmations {
         blocks: &impl BlockSource,
     ) -> Self {
         let mut fundings = Vec::new();
-        // The last one first, because each change moves what follows.
+        // Go backwards, because each change shifts the bytes after it.
         for channel in encoded::channels(manager, &encoded::ids(monitors)).iter().rev() {
             let Some(stored) = Stored::of(channel, manager) else { continue };
             if stored.height > 0 {
@@ -68,7 +68,7 @@ struct Stored {
     /// Zero if the block was disconnected. LDK keeps the short id even then.
     height: u32,
     short_id: u64,
-    /// Where the height and the short id are.
+    /// The position of the height and the short id.
     fields: Range<usize>,
 }
 

@@ -1,10 +1,11 @@
 //! Compares each channel with the signer's record before it resumes (P6). Also asks the signer for shared secrets before LDK
 //! needs them.
 //!
-//! The signer's record is never behind: the last leader stored what the signer did not know yet, and the signer has heard
-//! it by now ([`stored_facts`]). If the record is ahead of the database, the database has lost something: it was restored
-//! from a backup, or a standby was not up to date. Such a channel is not resumed. The signer would refuse to sign or revoke
-//! a state twice anyway, and LDK would then force-close the channel. This way, the operator or the peer decides.
+//! The signer's record is never behind: the last leader stored the facts that the signer did not know yet, and the
+//! signer has received them by now ([`stored_facts`]). If the record is ahead of the database, the database has lost
+//! something: it was restored from a backup, or a standby was not up to date. Such a channel is not resumed. The signer
+//! would refuse to sign or revoke a state twice anyway, and LDK would then force-close the channel. This way, the
+//! operator or the peer decides.
 //!
 //! If the signer has not seen what the database has committed, it has lost its record. It would refuse LDK's requests,
 //! and LDK would force-close the channel as well. This is checked only when a channel first resumes in a term: later,

@@ -14,7 +14,7 @@ use crate::{
 pub struct Shared {
     pub network: Network,
     pub keys: Arc<RemoteKeys>,
-    /// The trips to the signer that the channels share.
+    /// The round trips to the signer that the channels share.
     pub steps: Arc<Steps>,
     pub fees: Arc<FeeEstimates>,
     pub bitcoind: Arc<Bitcoind>,

@@ -14,7 +14,7 @@ pub fn user_config() -> UserConfig {
     config.channel_config.max_dust_htlc_exposure = MaxDustHTLCExposure::FeeRateMultiplier(DUST_PER_FEE_RATE);
     let handshake = &mut config.channel_handshake_config;
     handshake.negotiate_anchors_zero_fee_htlc_tx = true;
-    // Like other implementations. What bounds the risk is the limit on dust, not the sum in flight.
+    // Like other implementations. The limit on dust exposure bounds the risk, not the sum in flight.
     handshake.max_inbound_htlc_value_in_flight_percent_of_channel = 100;
     config.channel_handshake_limits.force_announced_channel_preference = false;
     // `Acceptance` limits the size, and decides about peers.

@@ -106,7 +106,7 @@ pub struct Node<K: Keys> {
     pub handler: Arc<DynHandler>,
 }
 
-/// What every node needs besides keys and persistence.
+/// The parts that every node needs besides keys and persistence.
 #[derive(Clone)]
 pub struct Parts {
     pub fees: Arc<DynFees>,

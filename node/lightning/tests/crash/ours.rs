@@ -47,7 +47,7 @@ pub enum Order {
     EncodeFirst,
     /// The signer's facts are read before the manager is encoded.
     FactsFirst,
-    /// What LDK will ask the signer is fetched before the commit.
+    /// The signer's answers are fetched before the commit.
     FetchFirst,
     /// Transactions are broadcast immediately, before the commit.
     BroadcastFirst,
@@ -299,7 +299,8 @@ impl<K: Keys> Ours<K> {
         }
     }
 
-    /// One step of what runs beside the commits: fetches the signer's answers, or acknowledges the updates of one commit.
+    /// One step of the work that runs concurrently with the commits: fetches the signer's answers, or acknowledges the
+    /// updates of one commit.
     pub fn acknowledge_step(&mut self) -> Step {
         if let Some(updates) = self.fetched.pop_front() {
             self.committer.acknowledge(updates);

@@ -66,7 +66,7 @@ pub struct Heard {
     pub calls: Mutex<BTreeMap<&'static str, u64>>,
     /// Every refusal. Each is a bug, in a rule or in the node.
     pub refusals: Mutex<Vec<String>>,
-    /// What the daily allowance has paid for.
+    /// The amount charged to the daily allowance.
     spent_sat: Mutex<u64>,
     /// The parameters of each channel, by its id.
     parameters: Mutex<BTreeMap<Vec<u8>, v1::ChannelParameters>>,
@@ -192,7 +192,7 @@ static CERTIFICATES: LazyLock<[Credentials; 2]> = LazyLock::new(|| {
     })
 });
 
-/// Does something that takes random numbers without changing those of the run.
+/// Runs code that draws random numbers, without affecting the run's random sequence.
 fn aside<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| scope.spawn(work).join().unwrap())
 }

@@ -157,7 +157,7 @@ impl<K: Keys> World<K> {
         let parts = |place: usize| {
             let mut config = config.clone();
             if place == OURS {
-                // The signer does not rely on the peers' channels before.
+                // The signer relies on a peer's channel only at this depth.
                 config.channel_handshake_config.minimum_depth = FUNDING_DEPTH;
             }
             Parts { fees: Arc::new(Fees), log: Arc::new(Log { name: NAMES[place], lines: log.clone(), keep }), config }

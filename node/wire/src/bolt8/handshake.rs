@@ -13,7 +13,7 @@ pub const ACT_THREE: usize = 1 + KEY + 2 * TAG;
 const KEY: usize = 33;
 const VERSION: u8 = 0;
 
-/// The side that has dialed, after it has sent act one.
+/// The side that dialed, after it has sent act one.
 pub struct Initiator {
     transcript: Transcript,
     ephemeral: Keypair,
@@ -48,7 +48,7 @@ impl Initiator {
 
 /// The side that was dialed, after it has sent act two.
 ///
-/// With this state, one can forge act three in the name of any node. That is why a front never has it.
+/// Anyone with this state can forge act three as any node, so a front never gets it.
 pub struct Responder {
     transcript: Transcript,
     ephemeral: Keypair,
@@ -128,7 +128,7 @@ impl Drop for Keypair {
     }
 }
 
-/// The hash of everything that was said so far, and the cipher of all secrets that were mixed in.
+/// The hash of the handshake so far, and the cipher of all secrets that were mixed in.
 struct Transcript {
     hash: [u8; 32],
     cipher: Cipher,

@@ -38,7 +38,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// The next message. Cancelling this loses nothing.
+    /// The next message. This method is cancel safe.
     pub async fn read(&mut self) -> io::Result<Vec<u8>> {
         loop {
             let needed = self.length.map_or(HEADER, |length| length + TAG);
@@ -71,7 +71,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Encrypts a message. It leaves with the next [`Self::flush`].
+    /// Encrypts a message. The next [`Self::flush`] sends it.
     pub fn push(&mut self, message: &[u8]) -> io::Result<()> {
         let length = u16::try_from(message.len()).map_err(|_| io::Error::other("a message exceeds 65535 bytes"))?;
         self.cipher.encrypt(&[], &length.to_be_bytes(), &mut self.unsent);

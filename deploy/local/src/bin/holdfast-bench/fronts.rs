@@ -1,4 +1,5 @@
-//! What a separate front costs a payment, what it takes off the leader, and how quickly many peers are back.
+//! Measures the latency that a separate front adds, the load that it takes off the leader, and how quickly many peers
+//! reconnect.
 
 use std::time::{Duration, Instant};
 
@@ -54,7 +55,7 @@ pub async fn measure(figures: &mut Figures) -> Result<()> {
     say("one node with a built-in front, and one with two separate ones; keys in files");
     let (built_in, separate) = tokio::try_join!(start(0), start(2))?;
     let (mut near, mut far) = (Vec::new(), Vec::new());
-    // In turns, so that the machine is in the same state for both.
+    // Alternate, so that the machine is in the same state for both.
     for number in 0..FORWARDS {
         near.push(forward(&built_in, number).await?);
         far.push(forward(&separate, number).await?);

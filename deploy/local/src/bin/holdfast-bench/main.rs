@@ -23,9 +23,9 @@ use crate::{
     report::{Machine, Report, load_average},
 };
 
-/// Measures Holdfast on this machine: payments beside those of an ordinary node, payments with one signer and with two,
-/// API calls, and the time from kill -9 of the leader to the next settled payment. With --soak, it makes payments at a steady rate, measures what
-/// grows meanwhile, and then measures takeovers.
+/// Measures Holdfast on this machine: payments compared with those of an ordinary node, payments with one signer and
+/// with two, API calls, and the time from kill -9 of the leader to the next settled payment. With --soak, it makes
+/// payments at a steady rate, measures memory and disk growth meanwhile, and then measures takeovers.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Measure only this part; may be repeated
@@ -60,7 +60,7 @@ struct Arguments {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Our node beside an ordinary one
+    /// Our node compared with an ordinary one
     Payments,
     /// One signer and two, on one machine and apart
     Signers,

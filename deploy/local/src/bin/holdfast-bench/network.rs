@@ -9,7 +9,7 @@ use holdfast_local::{Client, Counterparty, Deployment, Probe};
 use holdfast_proto::node::v1;
 
 pub const NAMES: [&str; 5] = ["payer", "peer-2", "peer-3", "peer-4", BASELINE];
-/// For what needs no other peers.
+/// For benchmarks that need no other peers.
 pub const PAYER: [&str; 1] = [NAMES[0]];
 /// All but the ordinary node, because the benchmark must not measure their disks.
 pub const IN_MEMORY: [&str; 4] = ["payer", "peer-2", "peer-3", "peer-4"];
@@ -22,7 +22,7 @@ const BASELINE: &str = "ordinary";
 const WIDE_SAT: u64 = 16_000_000;
 /// Capacity of all other channels.
 const NARROW_SAT: u64 = 200_000;
-/// What a peer pays for each of them: the capacity, the reserve for closing it, and fees.
+/// How much a peer pays for each of them: the capacity, the reserve for closing it, and fees.
 const NARROW_COST_SAT: u64 = 250_000;
 /// More than our node reserves for closing a channel.
 const RESERVE_SAT: u64 = 20_000;

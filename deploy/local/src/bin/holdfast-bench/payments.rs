@@ -62,7 +62,7 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// Of the payments that have ended within `time`.
+    /// The rate of the payments that ended within `time`.
     pub fn of(mut latencies: Vec<Duration>, time: Duration) -> Self {
         latencies.sort();
         let payments = latencies.len();

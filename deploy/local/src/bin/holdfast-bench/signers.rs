@@ -1,5 +1,5 @@
-//! Payments with one signer and with two, on one machine and with a distance between the parts. With two, also how long
-//! payments pause when one of them is killed.
+//! Payments with one signer and with two, on one machine and with network latency between the parts. With two, also how
+//! long payments pause when one of them is killed.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::{
     say,
 };
 
-/// About that of two availability zones.
+/// Roughly the round-trip time between two availability zones.
 const DISTANCE: Duration = Duration::from_millis(1);
 const PARALLEL: [usize; 2] = [1, 8];
 /// How long payments flow before each kill, and afterwards.

@@ -1,4 +1,5 @@
-//! How many round trips a payment waits for: how much longer it takes when the signer or Postgres is far away.
+//! Counts the round trips that a payment waits for, from how much longer it takes when the signer or Postgres is far
+//! away.
 
 use std::time::{Duration, Instant};
 

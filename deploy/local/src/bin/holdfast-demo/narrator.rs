@@ -1,4 +1,4 @@
-//! What the demo prints: steps with the time, details, and a line that shows progress.
+//! The demo's output: steps with the time, details, and a line that shows progress.
 
 use std::{
     io::{IsTerminal, Write, stdout},

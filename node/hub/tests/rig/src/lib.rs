@@ -145,7 +145,7 @@ pub fn listen() -> (TcpListener, SocketAddr) {
     (TcpListener::from_std(listener).unwrap(), address)
 }
 
-/// Other tests run beside these, so silence means nothing.
+/// Other tests run concurrently, so a long silence is not a failure.
 fn patient() -> Timeout {
     60_000.try_into().unwrap()
 }

@@ -59,7 +59,7 @@ pub struct RecoveryParts {
 pub struct Recoveries {
     pub(crate) parts: RecoveryParts,
     records: Mutex<BTreeMap<ChannelId, Recovery>>,
-    /// The error that prevents searching now, in bitcoind's words.
+    /// The error that prevents searching now, as bitcoind reported it.
     trouble: Mutex<Option<String>>,
     changed: Notify,
 }

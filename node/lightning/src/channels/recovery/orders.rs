@@ -195,7 +195,7 @@ fn message_of(parsed: &ParsedEntry) -> v1::ChannelRecovery {
     }
 }
 
-/// What a recovery's state depends on besides its record.
+/// The inputs to a recovery's state, besides its record.
 struct Seen {
     connected: bool,
     asked: bool,

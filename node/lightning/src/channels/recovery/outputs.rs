@@ -44,7 +44,7 @@ pub enum CloseKind {
 /// The part of the node that can spend an output of ours.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// The sweeper, from `after_blocks` blocks after the closing transaction on.
+    /// The sweeper, once `after_blocks` blocks have followed the closing transaction.
     Sweep { descriptor: Box<SpendableOutputDescriptor>, after_blocks: u32 },
     /// The wallet: the output pays to one of its addresses.
     Wallet,

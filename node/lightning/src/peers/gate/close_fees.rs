@@ -25,7 +25,7 @@ use lightning::{
 /// How long a peer has to answer the first offer. LDK force-closes after a minute without an agreement.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What the first offer adds to our own estimate: LDK's default.
+/// The amount that the first offer adds to our own estimate: LDK's default.
 const USUAL_EXTRA_SAT: u64 = 1000;
 
 /// How much we would pay to get our money immediately, and not after the delay of a force-close.
@@ -76,7 +76,8 @@ where
         Self { patience, ..self }
     }
 
-    /// What LDK adds to its estimate. `None` if we do not pay for the close, or if the channel does not exist.
+    /// The amount that LDK adds to its estimate. `None` if we do not pay for the close, or if the channel does not
+    /// exist.
     fn extra(&self, peer: &PublicKey, channel: &ChannelId) -> Option<u64> {
         let channels = self.manager.get_cm().list_channels_with_counterparty(peer);
         let details = channels.into_iter().find(|details| details.channel_id == *channel && details.is_outbound)?;
@@ -130,7 +131,7 @@ where
     }
 }
 
-/// What a force-close would cost us.
+/// The cost of a force-close to us.
 fn force_close_cost(fees: &(impl FeeEstimator + ?Sized)) -> u64 {
     let cost = |weight, target| weight * u64::from(fees.get_est_sat_per_1000_weight(target)) / 1000;
     cost(COMMITMENT_AND_CHILD, ConfirmationTarget::UrgentOnChainSweep)

@@ -59,7 +59,8 @@ pub struct MessageGate<CM: Deref> {
     revocations: Mutex<OwedRevocations>,
     close_again: CloseAgain,
     finished_closes: FinishedCloses,
-    /// The channels of connected peers: all of a peer's once it has resumed one, and each that became ready.
+    /// The channels of connected peers: all channels of a peer that has resumed one, and each channel that became
+    /// ready.
     live: Mutex<BTreeSet<Address>>,
 }
 
@@ -107,7 +108,7 @@ where
         self.finished_closes.wait_for(&*self.manager, self.records(), (peer, channel))
     }
 
-    /// Shows LDK the deferred `shutdown`s of peers that have finished repeating older messages.
+    /// Passes LDK the deferred `shutdown`s of peers that have finished repeating older messages.
     fn show_shutdowns(&self) {
         let due = self.shutdowns().take_due(|peer, since| self.hooks.has_repeated(peer, since));
         for (peer, msg) in due {
@@ -251,7 +252,7 @@ impl<CM: Deref> ChannelMessageHandler for MessageGate<CM>
 where
     CM::Target: ChannelMessageHandler + ChannelView,
 {
-    /// Never reaches LDK, which would take our backup for a newer state of its own and stop the process.
+    /// Never reaches LDK, which would mistake our backup for a newer state of its own and stop the process.
     fn handle_peer_storage_retrieval(&self, their_node_id: PublicKey, msg: msgs::PeerStorageRetrieval) {
         if let Some(storage) = &self.storage {
             storage.returned(&their_node_id, &msg.data);

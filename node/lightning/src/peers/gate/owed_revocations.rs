@@ -1,4 +1,4 @@
-//! Stops a peer's `revoke_and_ack` that answers nothing.
+//! Stops an unsolicited `revoke_and_ack` from a peer.
 //!
 //! LDK 0.2 accepts a revocation while our `commitment_signed` still waits inside it for a commit or for the signer. It
 //! then sends the signatures of the commitment after that one, which no monitor knows: if the peer published it, we would
@@ -20,7 +20,7 @@ pub struct OwedRevocations {
 }
 
 impl OwedRevocations {
-    /// LDK's own `channel_reestablish`, which is there before the peer's arrives.
+    /// LDK's own `channel_reestablish`, which exists before the peer's arrives.
     pub fn resuming(&mut self, peer: PublicKey, msg: &msgs::ChannelReestablish) {
         self.expected.insert((peer, msg.channel_id), msg.next_remote_commitment_number);
     }

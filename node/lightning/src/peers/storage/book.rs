@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// How many blobs are made in one call. The others follow with the next.
 const AT_ONCE: usize = 16;
 
-/// What peers should keep for us, as of one commit.
+/// The backup that peers should keep for us, as of one commit.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Content {
     pub channels: Vec<Channel>,
@@ -47,13 +47,13 @@ struct Peer {
     /// Whether the peer has sent anything after which it will not return a backup.
     heard: bool,
     returned: Returned,
-    /// What the peer holds, as far as we know.
+    /// The backup that the peer holds, as far as we know.
     holds: Option<Packed>,
     sent: Option<Instant>,
 }
 
-/// What has happened to a backup that a peer returned. Until it is `Done`, we send the peer nothing that would replace
-/// the backup.
+/// The state of a backup that a peer returned. Until it is `Done`, we send the peer nothing that would replace the
+/// backup.
 #[derive(Debug, PartialEq, Eq)]
 enum Returned {
     Nothing,

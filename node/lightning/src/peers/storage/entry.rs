@@ -1,4 +1,4 @@
-//! What a backup says about a channel: enough to find the channel, its peer and our keys again.
+//! A channel's entry in a backup: enough to find the channel, its peer and our keys again.
 //!
 //! It holds no channel state and no secret, so an old copy is harmless. docs/how-to/recover.md explains how to use it.
 

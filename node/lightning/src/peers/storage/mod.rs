@@ -47,7 +47,7 @@ pub const NAMESPACE: &str = "channel-backup-returned";
 pub struct PeerStorage {
     queue: Arc<CommitQueue>,
     seal: Seal,
-    /// Whether peers get our backup. What they return is read in any case.
+    /// Whether peers get our backup. We read returned backups either way.
     sends: bool,
     book: Mutex<Book>,
     /// Notified when a peer has returned entries that must be looked up.
@@ -73,7 +73,7 @@ impl PeerStorage {
         self.book().heard(peer);
     }
 
-    /// Reads what a peer returned. Whatever that is, it cannot cause a failure.
+    /// Reads the data that a peer returned. No input can make this fail.
     pub fn returned(&self, peer: &PublicKey, blob: &[u8]) {
         let mut book = self.book();
         if !book.expects(peer) {

@@ -29,7 +29,7 @@ impl<K: Keys> World<K> {
         self.settle_peer(link);
     }
 
-    /// What a new leader does before it accepts peers.
+    /// Finishes old monitor updates, as a new leader does before it accepts peers.
     fn finish_updates(&mut self) {
         while !self.ours.accepts_peers {
             self.our_events();

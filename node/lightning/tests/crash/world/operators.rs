@@ -1,4 +1,4 @@
-//! The orders of operators: open, close and pay.
+//! Operators' requests: open, close and pay.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use lightning::{
 use super::{CloseOrder, ENDS, Fact, OURS, Payment, World};
 use crate::node::Keys;
 
-/// What forwarding costs at our node: LDK's defaults.
+/// Our node's forwarding fee: LDK's default.
 const FORWARD_FEE_MSAT: u64 = 1000;
 const FORWARD_DELTA: u32 = 72;
 const FINAL_DELTA: u32 = 80;
