@@ -93,7 +93,7 @@ pub enum ReplicaError {
     Thread(std::io::Error),
     #[error("bitcoind: {0}")]
     Bitcoind(std::io::Error),
-    #[error("bitcoind is on another network than {0}: check bitcoind.url and network in the configuration")]
+    #[error("bitcoind is on a network other than {0}: check bitcoind.url and network in the configuration")]
     WrongChain(Network),
     #[error("the signer is configured for {signers}, but this replica for {ours}: correct `network` in one of them")]
     SignerNetwork { signers: String, ours: Network },

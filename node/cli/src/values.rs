@@ -194,7 +194,7 @@ impl FromStr for FeeRate {
 
 /// A word of the API, such as `succeeded`.
 pub fn word<T: Word>(s: &str) -> Result<T, String> {
-    T::from_word(s).ok_or_else(|| "is not one of the values".to_owned())
+    T::from_word(s).ok_or_else(|| "is not one of the allowed values".to_owned())
 }
 
 #[cfg(test)]

@@ -118,7 +118,7 @@ impl Door {
         self.turned_away.inc();
         inside.unlogged.add();
         if let Some(turned_away) = inside.unlogged.due(Instant::now()) {
-            tracing::warn!(turned_away, last = %address, "turned peers away: see [peers] max_inbound");
+            tracing::warn!(turned_away, last = %address, "rejected peer connections: see [peers] max_inbound");
         }
     }
 

@@ -55,7 +55,7 @@ impl Remote {
                 }
                 Err(status) if outage.failed() => {
                     let why = match status.code() {
-                        Code::Unimplemented => "this port is not for fronts: use that of [fronts] listen".into(),
+                        Code::Unimplemented => "this port is not for fronts: use the port in [fronts] listen".into(),
                         _ => ConnectError::in_chain(&status).map_or(status.message().into(), |e| e.why.to_string()),
                     };
                     match status.code() {

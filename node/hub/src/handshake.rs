@@ -81,7 +81,7 @@ impl Handshake<'_> {
     }
 
     async fn outbound(&mut self, v1::Dialed { id, act_two, failure }: v1::Dialed) -> Result<PeerInfo, String> {
-        let Dial { peer, initiator, caller } = self.front.take_dial(id).ok_or("nobody waits for this dial")?;
+        let Dial { peer, initiator, caller } = self.front.take_dial(id).ok_or("no caller is waiting for this dial")?;
         *self.dial = Some(caller);
         if act_two.is_empty() {
             return Err(failure.chars().filter(|c| *c == ' ' || c.is_ascii_graphic()).take(500).collect());

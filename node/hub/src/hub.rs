@@ -100,7 +100,7 @@ impl Hub {
 
     pub fn disconnect(&self, peer: &PublicKey) {
         if let Some(connection) = self.peers.get(peer) {
-            connection.hang_up("the node disconnects the peer");
+            connection.hang_up("the node disconnected the peer");
         }
     }
 

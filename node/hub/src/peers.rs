@@ -206,7 +206,7 @@ impl Peers {
                     let Some(connection) = introduced.get(&peer) else { continue };
                     connection.send(messages);
                     if hang_up {
-                        connection.hang_up("LDK disconnects the peer");
+                        connection.hang_up("LDK disconnected the peer");
                     }
                 }
                 Outgoing::Broadcast(all) => all.into_iter().for_each(|gossip| self.graph.publish(gossip)),

@@ -139,7 +139,7 @@ impl Relay {
             let is_valid = decoded.len() == messages.len();
             decoded.retain(|message| match message {
                 Incoming::Warning(warning) => {
-                    tracing::debug!(peer = %connection.peer.node_id, ?warning, "a peer warns us");
+                    tracing::debug!(peer = %connection.peer.node_id, ?warning, "received a warning from a peer");
                     false
                 }
                 other => *other != Incoming::Unknown,

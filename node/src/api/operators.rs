@@ -100,7 +100,7 @@ impl Operators {
     pub fn authorise(&self, caller: &Identity, method: &str) -> Result<(), Error> {
         let Some((_, needed)) = required(method) else {
             return Err(Error::Internal(format!(
-                "{method} is missing in the table of required roles, so nobody may call it"
+                "{method} is missing from the table of required roles, so nobody may call it"
             )));
         };
         self.admit(caller, method, needed, REPLICAS.contains(&method))

@@ -70,7 +70,7 @@ async fn a_misconfigured_replica_exits_with_one_clear_line() {
     bad.ends_as(&exposed, CONFIG, &["may be read by others", "chmod 600"]);
 
     // The parts that it connects to.
-    bad.ends("network = \"regtest\"", "network = \"signet\"", CONFIG, &["bitcoind is on another network than signet"]);
+    bad.ends("network = \"regtest\"", "network = \"signet\"", CONFIG, &["bitcoind is on a network other than signet"]);
     let client = scene.postgres().client().await.unwrap();
     let query = async |sql: &str| client.batch_execute(sql).await.unwrap();
     query("UPDATE holdfast.node SET node_id = set_byte(node_id, 5, get_byte(node_id, 5) # 1)").await;

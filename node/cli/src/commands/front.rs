@@ -70,7 +70,7 @@ async fn list(cluster: &Cluster) -> Result<(Vec<Value>, String), Failure> {
     let fronts = shown::all(&fronts.await?);
     let mut text = table(&fronts, &["name", "state", "peer_count"], "");
     if !fronts.iter().any(|front| front["state"] == "connected") {
-        text += "WARNING: no front is connected, so no peer is. Start one, and read its log\n";
+        text += "WARNING: no front is connected, so no peer can connect. Start a front, and read its log\n";
     }
     Ok((fronts, text))
 }

@@ -46,13 +46,13 @@ impl Command {
         let what = match self {
             Self::Payment { text, amount, max_fee } => {
                 let bill = Bill::parse(&text);
-                let bill = bill.ok_or_else(|| bad("this is no invoice, offer, refund or payment hash"))?;
+                let bill = bill.ok_or_else(|| bad("this is not an invoice, offer, refund or payment hash"))?;
                 payment(bill, amount, max_fee).ok_or_else(|| bad("the payment has no amount: pass --amount"))?
             }
             Self::Payout { address, amount } => {
                 let amount_sat = amount.whole_sat().ok_or_else(|| bad("the amount must be in whole satoshi"))?;
                 check_network(cluster, &address).await?;
-                payout(&address, amount_sat.unsigned_abs()).ok_or_else(|| bad("this is no address"))?
+                payout(&address, amount_sat.unsigned_abs()).ok_or_else(|| bad("this is not a valid address"))?
             }
             Self::Push { amount } => push(amount.msat.unsigned_abs()),
         };

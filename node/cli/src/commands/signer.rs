@@ -73,7 +73,7 @@ pub async fn run(connection: Connection, args: Args, interactive: bool) -> Resul
         endpoints = cluster.on_any(async |mut c| c.get_info(GetInfoRequest {}).await).await?.signers;
     }
     if endpoints.is_empty() {
-        return Err(Failure::new(Exit::Usage, "the replicas do not say where the signers are")
+        return Err(Failure::new(Exit::Usage, "the replicas do not report the signers' addresses")
             .hint("pass --signer HOST:PORT, or set HOLDFAST_SIGNERS"));
     }
     let signers = Signers::new(endpoints, credentials);

@@ -92,7 +92,7 @@ fn check_header(bytes: &[u8], network: Network, now: u64) -> Result<(), String> 
         return Err("it is not a rapid gossip sync snapshot".into());
     };
     if chain != ChainHash::using_genesis_block(network).as_bytes() {
-        return Err(format!("the snapshot is for another chain than {network}"));
+        return Err(format!("the snapshot is for a chain other than {network}"));
     }
     // The slice has four bytes.
     let time = u64::from(u32::from_be_bytes(time.try_into().unwrap_or([0xff; 4])));
@@ -209,7 +209,7 @@ mod tests {
             (ok(&good[..60]), "does not parse"),
             (ok(b""), "not a rapid gossip sync snapshot"),
             (ok(b"<html>"), "not a rapid gossip sync snapshot"),
-            (ok(&other_chain), "another chain"),
+            (ok(&other_chain), "a chain other than"),
             (ok(&many_nodes), "nonsense number of nodes"),
             (ok(&snapshot(now + 2 * AHEAD)), "from the future"),
             (ok(&snapshot(now - 15 * 86_400)), "two weeks old"),

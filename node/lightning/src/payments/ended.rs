@@ -55,7 +55,7 @@ impl EndedPayments {
             spawn_blocking(move || signer.release(hash))
         }));
         for error in told.await.into_iter().flatten().filter_map(Result::err) {
-            tracing::debug!(%error, "the daily allowance has a little less until midnight");
+            tracing::debug!(%error, "unused amounts count against the daily allowance until midnight");
         }
         self.hashes().retain(|hash| !ended.contains(hash));
     }

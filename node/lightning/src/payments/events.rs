@@ -246,7 +246,7 @@ impl PaymentEvents {
     fn pay_invoice_of_offer(&self, payment_id: PaymentId, invoice: &Bolt12Invoice, context: Option<&OffersContext>) {
         let max_fee_msat = self.offers.answered(&payment_id.0);
         if let Err(error) = self.approve_invoice(invoice, max_fee_msat) {
-            tracing::warn!(%payment_id, %error, "the signer does not let a BOLT 12 invoice be paid");
+            tracing::warn!(%payment_id, %error, "the signer refused to approve a BOLT 12 invoice");
             return self.manager.abandon_payment(payment_id);
         }
         let sent = self.manager.send_payment_for_bolt12_invoice(invoice, context);

@@ -136,7 +136,7 @@ impl Payments {
                 return Err(Error::misuse("amount_msat", format!("the offer asks for {amount_msats} msat")));
             }
             (Some(Amount::Currency { .. }), _) => {
-                return Err(Error::misuse("offer", "is in another currency than bitcoin"));
+                return Err(Error::misuse("offer", "is in a currency other than bitcoin"));
             }
             (None, Some(given)) => given,
             (None, None) => return Err(Error::misuse("amount_msat", "is needed: the offer has no amount")),

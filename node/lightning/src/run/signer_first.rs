@@ -66,12 +66,15 @@ impl SignerFirst {
                 Ok(Some(Ok(Ok(tip)))) => {
                     (*shown, *refused) = (Some(tip), None);
                     if let Some(lasted) = self.outage.over() {
-                        tracing::info!(lasted_ms = lasted.as_millis() as u64, "the signer gets new blocks again");
+                        tracing::info!(
+                            lasted_ms = lasted.as_millis() as u64,
+                            "the signer is receiving new blocks again"
+                        );
                     }
                 }
                 Ok(Some(Ok(Err(error)))) => {
                     if self.outage.failed() {
-                        tracing::warn!(%error, "cannot show the signer new blocks");
+                        tracing::warn!(%error, "cannot send new blocks to the signer");
                     }
                     match error {
                         Error::Refused { .. } => *refused = Some(Instant::now()),

@@ -253,7 +253,9 @@ fn closed(close: &Close, height: u32) -> (State, String) {
     let in_block = format!("closed in block {}", close.height);
     if close.outputs.is_empty() {
         let why = match close.how {
-            CloseKind::OtherKeys => "with other keys than this entry names: the entry does not belong to this channel",
+            CloseKind::OtherKeys => {
+                "with keys that differ from this entry's: the entry does not belong to this channel"
+            }
             CloseKind::Cooperative => {
                 "cooperatively, and paid to no address that the wallet watches: run `holdfast wallet rescan` if the money \
                  is missing"
