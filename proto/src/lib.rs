@@ -3,7 +3,7 @@
 //! - [`signer`], [`node`], [`front`]: the generated messages; [`lightning`]: conversions to LDK's types and back;
 //! - [`error`]: why a call failed, and what to do;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
-//! - [`signers`]: operators' calls to the signers; [`orders`]: what they let the node pay.
+//! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay.
 
 // Before the modules, because they use its macro.
 include!(concat!(env!("OUT_DIR"), "/signer_calls.rs"));

@@ -18,7 +18,7 @@ use crate::{
 /// The longest lifetime that signers accept.
 pub const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Signed in front of the order, so that the signature means nothing elsewhere.
+/// Prefixed to the order before signing, so that the signature means nothing elsewhere.
 const CONTEXT: &[u8] = b"holdfast order v1\0";
 
 /// Signs an order with an operator's certificate. The signers of the node `node_id` accept it for `lifetime`.
@@ -33,7 +33,7 @@ pub fn sign(operator: &Credentials, node_id: &[u8], lifetime: Duration, what: Wh
     Ok(SignedOrder { order, certificates, signature })
 }
 
-/// Returns the order and the operator who has signed it, or why it is not valid. Does not look at what the order says.
+/// Returns the order and the operator who has signed it, or why it is not valid. Does not check the order's content.
 pub fn verify(trusted: &Credentials, signed: &SignedOrder) -> Result<(Identity, Order), String> {
     let certificates: Vec<_> = signed.certificates.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
     let by = trusted.verify(&certificates, &message(&signed.order), &signed.signature)?;

@@ -79,7 +79,7 @@ fn request<T>(message: T) -> Request<T> {
     request
 }
 
-/// What may leave each day without an order, as operators type it: `2000000sat` or `default`.
+/// The daily allowance, as operators type it: `2000000sat` or `default`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DailyAllowance {
     /// `None`: the default.

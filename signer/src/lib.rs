@@ -13,7 +13,7 @@
 //! - [`custody`]: loads the keys from a file, a PKCS#11 token or AWS;
 //! - [`seed`]: the seed outside the process: the sealed file, backups, imports.
 //!
-//! [`rescue`] brings the money home when nobody can make requests any more.
+//! [`rescue`] recovers the funds when no replica can make requests any more.
 //!
 //! All of them may use [`memory`] and [`private_file`], which protect secrets, and [`error`]. [`health`] serves
 //! monitoring.

@@ -73,14 +73,14 @@ Creates the keys in the configured backend, and an empty record of signatures. N
     Pause(pause::PauseArgs),
     /// End a pause
     Resume(pause::ResumeArgs),
-    /// Shut out a certificate at every signer of the node
+    /// Revoke a certificate at every signer of the node
     Revoke(revoke::Args),
-    /// Show or set what may leave the node each day without an operator's order
+    /// Show or set how much the node may spend each day without an operator's order
     #[command(subcommand)]
     Limits(limits::Command),
-    /// Let one request pass that a limit has refused
+    /// Permit one request that a limit has refused
     Allow(allow::Args),
-    /// Make this host a further signer of an existing node
+    /// Add this host as a signer of an existing node
     Join(join::Args),
     /// Show, export or verify the journal: who asked for what, and the verdict
     #[command(subcommand)]
@@ -88,7 +88,7 @@ Creates the keys in the configured backend, and an empty record of signatures. N
     /// Manage the guard, the record of what was signed
     #[command(subcommand)]
     Guard(guard::Command),
-    /// Bring the node's money home without the replicas: close all channels, and claim what is yours
+    /// Recover the node's funds without the replicas: close all channels, and claim your outputs
     Rescue(rescue::Args),
     /// Print the default configuration, with explanations
     Config,

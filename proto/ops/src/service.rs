@@ -1,4 +1,4 @@
-//! What a long-running program owes the service manager and the machine.
+//! Process hardening, signals and service manager notifications for long-running programs.
 
 use std::io;
 

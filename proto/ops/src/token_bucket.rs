@@ -46,7 +46,7 @@ impl Bucket {
         is_there
     }
 
-    /// Takes tokens, even if they are not there yet. Returns how long it takes until they are.
+    /// Takes tokens, even if that overdraws the bucket. Returns the time until the debt is repaid.
     pub fn borrow(&mut self, tokens: usize, rate: Rate, now: Instant) -> Duration {
         self.fill(rate, now);
         self.tokens -= tokens as f64;

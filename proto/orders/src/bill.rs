@@ -1,4 +1,4 @@
-//! Reads what a payee asks for.
+//! Parses a payee's request for payment.
 
 use std::str::FromStr;
 

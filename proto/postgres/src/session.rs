@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 use crate::config::{PgConfig, PgServer, PgTls};
 
-/// What a session is for. It decides the session's timeouts, and which servers are good enough.
+/// The purpose of a session. It decides the session's timeouts, and which servers are good enough.
 #[derive(Clone, Copy, Debug)]
 pub struct Purpose {
     /// The session's `application_name` is `holdfast-` and this name.

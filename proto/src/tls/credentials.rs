@@ -85,7 +85,7 @@ impl Credentials {
         Ok((own.cert.clone(), signature))
     }
 
-    /// Returns who has signed a message, if it is somebody of our trust domain, or why the signature is not valid.
+    /// Returns the identity that signed a message, if it is in our trust domain, or why the signature is not valid.
     /// `certificates` are those that [`Self::sign`] returned.
     pub(crate) fn verify(
         &self,

@@ -1,4 +1,5 @@
-//! What the rules cost: time for a signature and for a payment, and the memory and the records that they need.
+//! Measures the cost of the rules: time for a signature and for a payment, and the memory and the records that they
+//! need.
 //!
 //! The signer runs without a network and without a disk. All its channels hold the same number of pending HTLCs. Then it
 //! sends payments through one of them. They have no order, which costs most: the default allowance depends on all channels.

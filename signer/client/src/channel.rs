@@ -62,7 +62,7 @@ impl RemoteChannelSigner {
         self.session.ask(call, attempt).map_err(|Refused| ())
     }
 
-    /// Makes a call that can share its trip with others.
+    /// Makes a call that can share its round trip with others.
     fn step<T>(&self, call: Call, parse: impl Fn(Answer) -> Result<T, Error>) -> Result<T, ()> {
         self.steps.call(self.keys_id, &self.known, call, parse).map_err(|Refused| ())
     }

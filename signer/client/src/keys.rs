@@ -143,13 +143,15 @@ impl RemoteKeys {
         Ok(info.close_destinations.into_iter().map(ScriptBuf::from_bytes).collect())
     }
 
-    /// Returns whether, since the last time, a call was refused that the signer may permit later: an operator has paused
-    /// signing, has to repair the guard, or may allow the payment. `ChannelManager::signer_unblocked` repeats such calls.
+    /// Returns whether the signer has, since the last check, refused a call that it may permit later: an operator has
+    /// paused signing, has to repair the guard, or may allow the payment. `ChannelManager::signer_unblocked` repeats
+    /// such calls.
     pub fn take_deferred(&self) -> bool {
         self.0.session.deferred.swap(false, Ordering::Relaxed)
     }
 
-    /// Says whether LDK has seen blocks that the signer has not. Until the signer has them, it refuses no payment for good.
+    /// Sets whether LDK has seen blocks that the signer has not. Until the signer has them, it defers payments instead
+    /// of refusing them.
     pub fn set_blocks_pending(&self, pending: bool) {
         self.0.session.blocks_pending.store(pending, Ordering::Relaxed);
     }
@@ -203,8 +205,8 @@ impl RemoteKeys {
         answer
     }
 
-    /// Asks the signer to let money leave, before a payment begins. Blocks. `order` is what an operator has signed, if
-    /// somebody has, `what` is about to leave, and `invoice` is that of the payee, for a payment to a BOLT 12 offer.
+    /// Asks the signer to approve spending before a payment begins. Blocks. `order` is an operator's signed order, if
+    /// any, and `what` describes the spending. For a payment to a BOLT 12 offer, `invoice` is the payee's invoice.
     pub fn approve(
         &self,
         order: Option<v1::SignedOrder>,
@@ -215,7 +217,7 @@ impl RemoteKeys {
         self.attempt("approve", |signer| signer.approve(request.clone())).map(drop)
     }
 
-    /// Tells the signer that a payment is over, so that the daily allowance gets back what it did not use. Blocks.
+    /// Tells the signer that a payment is over, so that the daily allowance gets back the unused amount. Blocks.
     pub fn release(&self, payment_hash: [u8; 32]) -> Result<(), Error> {
         // Until the signer knows that its HTLCs are gone, they could still cost us something.
         self.0.steps.tell_all();

@@ -1,5 +1,5 @@
-//! Remembers what the signer has said about each channel: public keys and points, which never change, and answers that
-//! LDK has not asked for yet.
+//! Caches the signer's answers about each channel: public keys and points, which never change, and answers that LDK has
+//! not asked for yet.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -97,7 +97,7 @@ impl Known {
     }
 }
 
-/// Whether two calls ask for the same. Preimages only help the signer to judge a commitment; they do not change it.
+/// Whether two calls are equivalent. Preimages only help the signer to judge a commitment; they do not change it.
 fn is_same(one: &Call, other: &Call) -> bool {
     match (one, other) {
         (Call::SignCounterpartyCommitment(one), Call::SignCounterpartyCommitment(other)) => {

@@ -145,7 +145,7 @@ impl Session {
             // LDK must not wait for the end of a pause under its locks, because it has to claim money meanwhile. It
             // repeats the call in `signer_unblocked`.
             error if is_paused(&error) || is_behind(&error) => self.defer(call, error),
-            // An operator may let it pass. LDK asks again until then.
+            // An operator may still give it a pass. LDK asks again until then.
             error if call == "sign_counterparty_commitment" || exceeds_limit(&error) => {
                 if !was_reported() {
                     tracing::error!(call, %error, "the signer refused");
@@ -250,13 +250,13 @@ pub(crate) fn must_wait(call: &str, error: &Error) -> bool {
 /// Whether no signer has decided the call.
 fn is_undecided(error: &Error) -> bool {
     match error {
-        // No signer answers with the last two, so they decide nothing.
+        // Signers never return `NotFound` or `AlreadyExists`, so neither is a decision.
         Error::Unavailable { .. } | Error::Internal(_) | Error::NotFound(_) | Error::AlreadyExists(_) => true,
         Error::Refused { .. } | Error::StaleTerm { .. } | Error::Misuse { .. } => false,
     }
 }
 
-/// A limit has refused. An operator can let the request pass.
+/// Whether a limit has refused the request, so that an operator can give it a pass.
 pub(crate) fn exceeds_limit(error: &Error) -> bool {
     matches!(error, Error::Refused { why, .. } if why.contains(ALLOW_COMMAND))
 }

@@ -33,7 +33,7 @@ use crate::{
     transport::Transport,
 };
 
-/// What LDK asks its signer as soon as a monitor update is durable.
+/// A request that LDK makes to its signer as soon as a monitor update is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ask {
     /// The secret of the commitment before this one, which is ours and countersigned. Only ask for it when this one is
@@ -43,7 +43,7 @@ pub enum Ask {
     Signatures(NewCommitment),
 }
 
-/// A commitment, with what its monitor update says and LDK does not tell its signer.
+/// A commitment, with the details from its monitor update that LDK does not pass to its signer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewCommitment {
     pub transaction: CommitmentTransaction,
@@ -68,7 +68,7 @@ struct State {
     deferring: bool,
     /// In the order in which LDK verified them.
     facts: Vec<Fact>,
-    /// How many facts there were since the start.
+    /// The number of facts since the start.
     verified: u64,
     /// Channels with a call in progress.
     busy: BTreeSet<KeysId>,
@@ -112,7 +112,7 @@ impl State {
         }
     }
 
-    /// The facts that the signer may hear now. An unlisted one holds up the later ones about its channel.
+    /// The facts that are ready to send. An unlisted one holds up the later ones about its channel.
     fn complete(&self) -> impl Iterator<Item = &Fact> {
         let mut held_up = BTreeSet::new();
         self.facts.iter().filter(move |fact| {
@@ -163,8 +163,8 @@ impl Steps {
         v1::AdvanceRequest { steps, ..Default::default() }.encode_to_vec()
     }
 
-    /// Fetches the answers to `asks`, and tells the signer all facts. Blocks until the signer answers. Whatever it refuses
-    /// is left to LDK's own call. Call [`Self::facts`] with the same `asks` before.
+    /// Fetches the answers to `asks`, and tells the signer all facts. Blocks until the signer answers. Whatever it
+    /// refuses is left to LDK's own call. Call [`Self::facts`] with the same `asks` first.
     pub fn fetch(&self, asks: &[Ask]) {
         let questions = asks.iter().filter_map(|ask| self.question(ask));
         let mut questions: Waiting = questions
@@ -179,7 +179,7 @@ impl Steps {
         }
     }
 
-    /// The channels with facts that the signer may hear now.
+    /// The channels with facts that are ready to send.
     fn untold(&self) -> Waiting {
         self.lock().complete().map(|fact| (fact.channel, None)).collect()
     }
@@ -368,7 +368,7 @@ struct Question {
 struct Turn<'a> {
     steps: &'a Steps,
     channels: Vec<KeysId>,
-    /// How many facts there were when LDK had decided on the calls. They do not depend on later ones.
+    /// The number of facts at the time when LDK decided on the calls. The calls do not depend on later facts.
     verified: u64,
 }
 
@@ -378,7 +378,8 @@ impl Turn<'_> {
         state.complete().filter(|fact| self.channels.contains(&fact.channel)).cloned().collect()
     }
 
-    /// Makes unlisted facts ready, because a call of LDK's own may need them. The daily allowance bridges what is missing.
+    /// Makes unlisted facts ready, because a call of LDK's own may need them. The daily allowance covers the missing
+    /// HTLCs meanwhile.
     fn hurry(&self) {
         let facts = &mut self.steps.lock().facts;
         facts.iter_mut().filter(|fact| self.channels.contains(&fact.channel)).for_each(|fact| fact.unlisted = false);
@@ -437,7 +438,7 @@ impl Turn<'_> {
                 Ok(_) => {
                     self.steps.lock().held.remove(&fact.channel);
                 }
-                // The signer must hear it again.
+                // The fact must be sent again.
                 Err(error) if is_behind(&error) || exceeds_limit(&error) => {
                     if self.steps.lock().held.insert(fact.channel) && exceeds_limit(&error) {
                         tracing::error!(call = name(&fact.call), %error, "the signer refused");

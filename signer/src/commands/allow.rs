@@ -1,4 +1,4 @@
-//! `holdfast-signer allow`: lets one request pass that a limit has refused.
+//! `holdfast-signer allow`: permits one request that a limit has refused.
 
 use holdfast_proto::{
     signer::v1::AllowRequest,
@@ -9,7 +9,7 @@ use super::{connection::Connection, failure::Failure};
 
 #[derive(clap::Args)]
 #[command(after_help = "\
-The refusal names both values. `holdfast-signer journal tail --refused` shows it.
+The refusal names the amount and the id. `holdfast-signer journal tail --refused` shows it.
 docs/how-to/refusals.md says what to check first.")]
 pub struct Args {
     #[command(flatten)]

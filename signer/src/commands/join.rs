@@ -1,4 +1,4 @@
-//! `holdfast-signer join`: makes a host a further signer of an existing node.
+//! `holdfast-signer join`: adds this host as a signer of an existing node.
 
 use std::path::PathBuf;
 
@@ -46,7 +46,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     let store = guard::place::look(&config.guard, &config.data_dir)?;
     let node_id = claimed_node(&*store)?;
     let keys = keys::prove(&config, &node_id)?;
-    // The node id was only a claim until now: these keys authenticate it.
+    // The node id was unverified until now: these keys authenticate it.
     let node = guard::verified_node(&*store, &keys.guard_key)?.ok_or_else(no_node)?;
     let network = config.network.to_string();
     if node.network != network {

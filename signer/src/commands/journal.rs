@@ -52,7 +52,7 @@ Example, what was added since the last export, which ended with commit 4711:
     Export {
         #[command(flatten)]
         source: Source,
-        /// Print newer entries only: a day (2026-01-31), a time (2026-01-31T12:00:00Z), or the number of a commit
+        /// Print only entries since a day (2026-01-31), a time (2026-01-31T12:00:00Z), or a commit number
         #[arg(long, value_name = "WHEN")]
         since: Option<Since>,
     },
@@ -100,7 +100,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
                     .read(newest, |entry| Some(&entry).filter(|entry| wanted(entry)).into_iter().for_each(print))
                 {
                     Ok(summary) => newest = summary.commits.map_or(newest, |(_, last)| last),
-                    // It may come back.
+                    // The store may become available again.
                     Err(StoreError::Unavailable(_)) => {}
                     Err(damaged) => return Err(damaged.into()),
                 }

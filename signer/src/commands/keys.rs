@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use super::failure::{Exit, Failure};
 
-/// What a command may use of the keys.
+/// The results of the key test that commands need.
 pub struct Proved {
     pub backend: &'static str,
     pub identity_in_token: bool,

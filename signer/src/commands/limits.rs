@@ -1,4 +1,4 @@
-//! `holdfast-signer limits`: shows and sets what may leave the node each day without an operator's order.
+//! `holdfast-signer limits`: shows and sets how much the node may spend each day without an operator's order.
 
 use holdfast_proto::{
     signer::v1::{GetStatusRequest, SetLimitsRequest},
@@ -27,8 +27,8 @@ docs/how-to/limits.md says what counts, and how much to allow.")]
     Set {
         #[command(flatten)]
         connection: Connection,
-        /// What may leave each day without an operator's order. `default` means 5 % of your balance in channels, and at
-        /// least 100000sat
+        /// How much the node may spend each day without an operator's order. `default` means 5 % of your balance in
+        /// channels, and at least 100000sat
         #[arg(long, value_name = "AMOUNT")]
         daily_allowance: DailyAllowance,
     },

@@ -1,4 +1,4 @@
-//! `<data_dir>/guard.mark`: how far the guard had come when the signer ran last.
+//! `<data_dir>/guard.mark`: the guard's newest commit when the signer last ran.
 //!
 //! If somebody replaces the guard with an old copy, the next start notices it. The mark may be a second old, and a lost
 //! one does no harm: the replicas have marks too.

@@ -4,8 +4,8 @@ use holdfast_proto::signer::v1::SetPauseRequest;
 
 use super::{connection::Connection, failure::Failure};
 
-/// One signer is enough: the pause binds all signers of the node, and survives restarts. Payments wait, and no channel
-/// closes. Claims, penalties and force-closes are still signed, because stopping them would help a thief.
+/// One signer is enough: the pause applies to all signers of the node, and survives restarts. Payments wait, and no
+/// channel closes. Claims, penalties and force-closes are still signed, because stopping them would help a thief.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Example:

@@ -1,4 +1,4 @@
-//! `holdfast-signer rescue`: brings the node's money home without the replicas.
+//! `holdfast-signer rescue`: recovers the node's funds without the replicas.
 
 use std::{path::PathBuf, thread, time::Duration};
 
@@ -31,7 +31,7 @@ pub struct Args {
     /// The signer's configuration
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
     config: PathBuf,
-    /// bitcoind's RPC [default: the network's usual port on this machine]
+    /// bitcoind's RPC address [default: the network's usual port on this machine]
     #[arg(long, value_name = "HOST:PORT")]
     bitcoind: Option<String>,
     /// bitcoind's .cookie, or a file that contains USER:PASSWORD
@@ -49,7 +49,7 @@ pub struct Args {
     /// Continue with each block until nothing is left to do
     #[arg(long)]
     wait: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -136,7 +136,7 @@ fn open(config: &SignerConfig, args: &Args, node_id: &PublicKey, address: String
     })
 }
 
-/// Publishes what the next block can have, and returns what was left to do before.
+/// Publishes the transactions that are valid in the next block. Returns the outlook from before it published them.
 fn round(rescue: &Rescue, args: &Args, chain: &mut Chain) -> Result<Outlook, Error> {
     let feerate = feerate(rescue, args)?;
     on_clean_stack(|| {

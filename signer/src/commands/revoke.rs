@@ -1,4 +1,4 @@
-//! `holdfast-signer revoke`: shuts out a certificate at every signer of the node.
+//! `holdfast-signer revoke`: revokes a certificate at every signer of the node.
 
 use holdfast_proto::{
     identity::{Identity, Role},

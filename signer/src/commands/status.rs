@@ -71,7 +71,7 @@ fn json(endpoint: &str, answer: &Result<GetStatusResponse, Error>) -> serde_json
     }
 }
 
-/// A column for each signer. What concerns the whole node appears once, unless they disagree.
+/// A column for each signer. Node-wide values appear once, unless the signers disagree.
 fn table(answers: &[Answer]) -> String {
     type Value = fn(&GetStatusResponse) -> String;
     let of_node: [(&str, Value); 8] = [

@@ -86,7 +86,7 @@ fn derive_key(passphrase: &str, kdf: &Argon2id) -> Result<Zeroizing<[u8; 32]>, C
     let params = Params::new(kdf.memory_kib, kdf.passes, kdf.lanes, Some(32)).map_err(fail)?;
     let mut memory = Zeroizing::new(Vec::new());
     memory.try_reserve_exact(params.block_count()).map_err(|_| {
-        CustodyError::Unavailable(format!("no {} KiB of memory for the passphrase's key derivation", kdf.memory_kib))
+        CustodyError::Unavailable(format!("cannot allocate {} KiB for the passphrase's key derivation", kdf.memory_kib))
     })?;
     memory.resize(params.block_count(), Block::default());
     let mut key = Zeroizing::new([0; 32]);

@@ -23,7 +23,7 @@ pub struct PostgresGuard {
     pub copies: Copies,
 }
 
-/// Who keeps a second copy of each commit, so that it is not lost with one machine.
+/// Where the second copy of each commit is kept, so that it is not lost with one machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Copies {
@@ -32,7 +32,7 @@ pub enum Copies {
     Standby,
     /// The provider, who replicates the disk below Postgres.
     Managed,
-    /// Nobody.
+    /// There is no second copy.
     One,
 }
 

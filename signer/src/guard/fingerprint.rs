@@ -1,4 +1,4 @@
-//! A hash of all records. Each page of the journal contains it, so a single old or missing record shows.
+//! A hash of all records. Each page of the journal contains it, so the signer detects even one stale or missing record.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ impl Default for Fingerprint {
 }
 
 impl Fingerprint {
-    /// Sets the MACs of these records, and returns what restores the ones before.
+    /// Sets the MACs of these records, and returns the changes that undo this.
     pub(super) fn replace(&mut self, macs: impl IntoIterator<Item = Change>) -> Vec<Change> {
         let mut before: Vec<_> = macs.into_iter().map(|(name, mac)| (name, self.set(name, mac))).collect();
         before.reverse();

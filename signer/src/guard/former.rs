@@ -1,4 +1,4 @@
-//! Reads the guard of earlier versions, `guard.redb`, and turns it into today's.
+//! Reads the guard of earlier versions, `guard.redb`, and converts it to the current format.
 
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
 

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::rules::{channel::Point, node::NodeState};
 
-/// What a verified store holds.
+/// A summary of a verified store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inspection {
     pub channels: usize,

@@ -50,7 +50,7 @@ impl Entry {
     }
 }
 
-/// What a request was about.
+/// The subject of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subject {
     pub channel: Option<[u8; 32]>,
@@ -60,8 +60,8 @@ pub struct Subject {
     pub detail: Detail,
 }
 
-/// What else is known of a request. Earlier versions stored an optional transaction here, which has the same encoding
-/// as the first two variants. So add new ones at the end.
+/// Further details of a request. Earlier versions stored an optional transaction here, which has the same encoding as
+/// the first two variants. So add new ones at the end.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Detail {
     #[default]
@@ -71,7 +71,7 @@ pub enum Detail {
     Approval(Approval),
 }
 
-/// Money that may leave.
+/// An approval to spend money.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
     /// Such as `payment HASH` or `payout ADDRESS`.
@@ -167,7 +167,7 @@ impl Journal {
 pub(super) const LEAVES: &str = "guard-leaves";
 pub(super) const ARRIVES: &str = "guard-arrives";
 
-/// No record changes after this commit. Databases have signed numbers.
+/// No record changes after this commit. It fits a database's signed integers.
 pub(super) const NO_RECORDS: u64 = i64::MAX as u64;
 
 /// How many pages to read at once.
@@ -226,7 +226,7 @@ pub(super) fn channels(store: &dyn GuardStore, sealer: &Sealer) -> Result<BTreeS
 }
 
 impl Subject {
-    /// The transaction's id as users know it.
+    /// The transaction's id in display order.
     pub fn txid(&self) -> Option<String> {
         let Detail::Transaction(mut txid) = self.detail else { return None };
         txid.reverse();

@@ -1,7 +1,7 @@
-//! A new beginning after the store has lost records.
+//! Lets the guard continue after the store has lost records.
 //!
-//! Nobody knows then what was signed for the channels that were open. So the signer signs no further state for them, and
-//! they can only be closed.
+//! After a loss, nobody knows what was signed for the channels that were open. So the signer signs no further state for
+//! them, and they can only be closed.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,8 @@ use super::{
 };
 use crate::rules::channel::ChannelState;
 
-/// Each new beginning continues with the next multiple of this, so that marks of lost commits are recognised.
+/// After an accepted loss, commit numbers continue at the next multiple of this, so that marks of lost commits are
+/// recognised.
 const BEGINNING: u64 = 1 << 40;
 
 /// How many losses were accepted before a commit.

@@ -44,7 +44,7 @@ struct State {
     head: Mark,
     /// A commit that a mark proves. The writer looks for it in the store.
     shown: Option<Mark>,
-    /// The store did not answer the last attempt, or has not answered for long.
+    /// The store did not answer the last attempt, or has not answered for a long time.
     away: bool,
     /// Why the records cannot be trusted.
     damage: Option<String>,
@@ -96,7 +96,7 @@ struct Pending {
     done: Condvar,
 }
 
-/// Why a group's decisions do not count.
+/// Why a group's decisions are not confirmed.
 #[derive(Clone, Debug)]
 enum Undone {
     /// The records have changed: decide again. `caught_up` if the changes were read after the group was complete.
@@ -125,7 +125,7 @@ impl Pending {
     }
 }
 
-/// What the writer has to do next.
+/// The writer's next task.
 pub(super) enum Work {
     Commit {
         records: Vec<Record>,
@@ -309,7 +309,7 @@ impl Memory {
         let mut state = self.lock();
         let mut idled = false;
         loop {
-            // Nothing is added to a damaged history: it would soon look as long as the one that was lost.
+            // Never extend a damaged history: it would soon look as long as the one that was lost.
             let commits = state.damage.is_none() && (state.next.writes() || !state.refusals.entries.is_empty());
             if commits || state.next.read || idled {
                 return Some(state.start(commits));
@@ -317,7 +317,7 @@ impl Memory {
             if state.ended {
                 return None;
             }
-            // After damage, each look reads every record.
+            // After damage, each poll reads every record.
             let idle = idle.map(|idle| if state.damage.is_some() { 10 * idle } else { idle });
             state = match idle {
                 None => self.work.wait(state).unwrap_or_else(PoisonError::into_inner),
@@ -342,7 +342,7 @@ impl Memory {
         self.lock().finish();
     }
 
-    /// Takes over records that other signers have changed, or all records. All decisions that are not durable are made
+    /// Loads records that other signers have changed, or all records. All decisions that are not durable are made
     /// again.
     pub(super) fn overtaken(&self, head: Mark, records: Vec<Record>, all: bool) {
         let mut guarded = self.lock();
@@ -356,12 +356,12 @@ impl Memory {
         state.recover();
     }
 
-    /// The records cannot be trusted: nothing that waits is decided by them.
+    /// Marks the records as untrusted, so that no waiting request is decided by them.
     pub(super) fn damaged(&self, why: String) {
         let mut state = self.lock();
         state.undo();
         if state.damage.as_ref() != Some(&why) {
-            tracing::error!(why, "the guard's records cannot be trusted: signing only what brings money home");
+            tracing::error!(why, "the guard's records cannot be trusted: signing only to recover our funds");
         }
         state.damage = Some(why);
         state.keep_announced();
@@ -481,7 +481,7 @@ impl State {
         let (records, entries) = draft.finish();
         match &records[..] {
             [] => {}
-            // Without a leader, nobody could bring money home.
+            // Without a leader, nobody could claim our funds.
             [Record::Node(node)] if **node == NodeState { term: node.term.clone(), ..(*self.records.node).clone() } => {
                 self.announced = Some(node.term.clone());
                 self.keep_announced();

@@ -1,4 +1,4 @@
-//! What the guard measures about its commits.
+//! Metrics of the guard's commits.
 
 use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
 

@@ -9,9 +9,9 @@
 //!   several signers share;
 //! - [`records`]: the records in memory; [`memory`]: decisions that wait for their commit; [`writer`]: commits them;
 //! - [`seal`]: how records are authenticated; [`fingerprint`], [`journal`]: what each commit adds;
-//! - [`loss`]: a new beginning after records were lost; [`former`]: the format of earlier versions;
+//! - [`loss`]: continuing after records were lost; [`former`]: the format of earlier versions;
 //! - [`config`], [`place`]: where the store is; [`relocate`]: moves the guard to another one;
-//! - [`metrics`]: how its commits go; [`inspect()`]: verifies a store without changing it.
+//! - [`metrics`]: commit metrics; [`inspect()`]: verifies a store without changing it.
 
 mod config;
 mod embedded;

@@ -195,7 +195,7 @@ impl Records {
     }
 }
 
-/// What a change replaced.
+/// The value that a change replaced.
 pub(super) enum Before {
     Record(Record),
     None(Name),

@@ -59,7 +59,7 @@ impl<'a> Relocation<'a> {
                     return refused(format!("{name} is in use: it is the guard of this node already"));
                 }
                 (_, Whereabouts::MovedTo(place)) if newer => return refused(format!("{name} was moved on to {place}")),
-                // An earlier move has left it. Its records are replaced.
+                // An earlier move left this store behind. This move replaces its records.
                 (_, Whereabouts::MovedTo(_)) => {}
             }
             let known = |record: &Record| source.records.iter().any(|other| other.name() == record.name());
@@ -97,7 +97,7 @@ impl<'a> Relocation<'a> {
             0,
         )?;
         let first = Commit { after: target.map_or(0, |target| target.head.0), number, page, records };
-        // The commit cannot be added after one that the store does not have. But it shows whether the store takes it.
+        // The store must reject this commit, because it lacks the predecessor. The attempt proves that it is writable.
         let probe = Commit { after, ..first.clone() };
         if to.store.append(&probe)? {
             return Err(StoreError::Damaged(format!("{name} accepts a commit without the one before")));
@@ -105,7 +105,7 @@ impl<'a> Relocation<'a> {
         Ok(Some(Self { from, to, last, first, channels: count }))
     }
 
-    /// Ends the use of the old store.
+    /// Retires the old store.
     pub fn leave(&self) -> Result<(), StoreError> {
         match &self.last {
             Some(last) if !self.from.store.append(last)? => {
@@ -115,7 +115,7 @@ impl<'a> Relocation<'a> {
         }
     }
 
-    /// Begins the use of the new store, after [`leave`](Self::leave). Returns the number of channels.
+    /// Activates the new store, after [`leave`](Self::leave). Returns the number of channels.
     pub fn arrive(self) -> Result<usize, StoreError> {
         match self.to.store.append(&self.first)? {
             true => Ok(self.channels),

@@ -23,7 +23,7 @@ pub(super) type Mac = [u8; MAC];
 /// Identifies a commit: its number, and the MAC of its page.
 pub(super) type Mark = (u64, Mac);
 
-/// What a sealed piece of the store is.
+/// The type of a sealed value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind<'a> {
     Record(&'a Name),

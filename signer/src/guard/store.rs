@@ -15,7 +15,7 @@ pub trait GuardStore: Send + Sync {
     /// error, it may or may not have been added, so append the same commit again.
     ///
     /// In a store that was restored, another commit may have the number `commit.after`. So the page must also contain
-    /// the MAC of the newest one, unless it leaves numbers out.
+    /// the MAC of the newest one, unless it skips numbers.
     fn append(&self, commit: &Commit) -> Result<bool, StoreError>;
 
     /// The journal's pages after commit `since`, oldest first, at most `limit`.
@@ -53,9 +53,9 @@ pub enum Name {
     Node,
     /// By `channel_keys_id`.
     Channel([u8; 32]),
-    /// What operators have ordered. Each record has some of the orders.
+    /// One bucket of operators' orders.
     Orders(u16),
-    /// What the daily allowance has paid for.
+    /// Spending from the daily allowance.
     Spending,
     /// The newest blocks.
     Chain,

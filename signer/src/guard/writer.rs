@@ -39,14 +39,14 @@ pub(super) struct Writer {
     pub(super) metrics: GuardMetrics,
 }
 
-/// What is new in the store.
+/// The changes found in the store.
 pub(super) enum News {
     Nothing,
     Changed {
         head: Mark,
         records: Vec<Record>,
     },
-    /// The records do not belong together, or commits are missing.
+    /// The records are inconsistent, or commits are missing.
     Damaged(String),
 }
 
@@ -139,8 +139,8 @@ impl Writer {
         self.read(true)
     }
 
-    /// Takes over what other signers have changed. `refused` if the store has just refused the commit of the group that
-    /// waits. Returns `None` if the guard was dropped meanwhile.
+    /// Loads other signers' changes. `refused` if the store has just refused the commit of the group that waits.
+    /// Returns `None` if the guard was dropped meanwhile.
     fn read(&mut self, refused: bool) -> Option<()> {
         let news = self.repeat(|writer| match writer.news() {
             Err(StoreError::Damaged(why)) => Ok((News::Damaged(why), true)),
@@ -148,7 +148,7 @@ impl Writer {
         })?;
         match news {
             (News::Nothing, _) if !refused => self.memory.confirmed(),
-            // The commit that was in the way is gone.
+            // The conflicting commit is gone.
             (News::Nothing, _) => self.memory.overtaken(self.head, vec![], false),
             (News::Changed { head, records }, all) => match records.iter().find_map(Record::gone) {
                 Some(why) => self.damaged(why),
@@ -167,7 +167,7 @@ impl Writer {
         self.memory.damaged(why);
     }
 
-    /// Reads what is new, and whether that is all records. Looks for the commits that the store must have.
+    /// Reads the changes, and returns whether they include all records. Looks for the commits that the store must have.
     fn news(&mut self) -> Result<(News, bool), StoreError> {
         if let Some(why) = self.look_for_shown()? {
             return Ok((News::Damaged(why), true));
@@ -284,7 +284,7 @@ pub fn found(
 ) -> Result<(), StoreError> {
     match store.append(&first(&Sealer::new(key)?, &NodeState::new(node_id, network.to_owned()))?)? {
         true => Ok(()),
-        false => Err(StoreError::Unavailable("it belongs to another node since a moment ago".into())),
+        false => Err(StoreError::Unavailable("another node has just claimed it".into())),
     }
 }
 

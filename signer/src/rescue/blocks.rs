@@ -14,7 +14,7 @@ use holdfast_proto::error::Error;
 use super::bitcoind::Bitcoind;
 use crate::rules::channel::{Bytes, Digest};
 
-/// The blocks read so far, as far as they matter.
+/// The relevant parts of the blocks read so far.
 #[derive(Default)]
 pub struct Chain {
     newest: Option<(u32, BlockHash)>,
@@ -22,7 +22,7 @@ pub struct Chain {
     spenders: HashMap<OutPoint, Arc<Mined>>,
     /// The transactions that have closed a channel, and those that spend their outputs.
     followed: HashMap<Txid, Generation>,
-    /// By payment hash. Whoever claims a payment on the chain shows its preimage.
+    /// By payment hash. Claiming a payment on chain reveals its preimage.
     pub preimages: BTreeMap<Digest, [u8; 32]>,
 }
 

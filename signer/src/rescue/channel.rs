@@ -95,14 +95,14 @@ impl Channel {
         let mut signatures = [(keys[0].serialize(), ours), (keys[1].serialize(), half_signed.signature)];
         signatures.sort_by_key(|(key, _)| *key);
         let witness = &mut transaction.input[0].witness;
-        // OP_CHECKMULTISIG takes one element too many.
+        // OP_CHECKMULTISIG pops one extra element.
         witness.push(b"");
         signatures.iter().for_each(|(_, of)| witness.push_ecdsa_signature(&WithSighash::sighash_all(*of)));
         witness.push(make_funding_redeemscript(&keys[0], &keys[1]));
         transaction
     }
 
-    /// What a transaction that spends the funding output pays to miners.
+    /// The fee of a transaction that spends the funding output.
     pub fn fee_of(&self, closing: &Transaction) -> Amount {
         let paid = closing.output.iter().map(|output| output.value).sum();
         Amount::from_sat(self.parameters.channel_value_satoshis).checked_sub(paid).unwrap_or(Amount::ZERO)

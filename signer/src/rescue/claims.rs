@@ -36,9 +36,9 @@ use crate::{
 pub struct Claim {
     pub outpoint: OutPoint,
     pub output: TxOut,
-    /// For operators.
+    /// A description for operators.
     pub what: String,
-    /// The first block that can have the transaction.
+    /// The first block that can include the transaction.
     pub from: u32,
     sequence: Sequence,
     lock_time: u32,
@@ -73,11 +73,11 @@ pub struct OurHtlc {
     pub preimage: Option<PaymentPreimage>,
 }
 
-/// What a closed channel still has for us.
+/// Our remaining claims on a closed channel.
 #[derive(Default)]
 pub struct Claims {
     pub claims: Vec<Claim>,
-    /// What we cannot claim, and why.
+    /// The funds that we cannot claim, and why.
     pub lost: Vec<String>,
     /// Until this block, the peer may turn an output into one that we can claim.
     pub until: u32,
@@ -93,8 +93,8 @@ pub const LONGEST_PAYMENT: u32 = 2 * 2016;
 const SIGNATURE: usize = 72;
 
 impl Claim {
-    /// The transaction that takes the output home. Its witness has room for our signature. Returns `None` if the output
-    /// is worth less than the fee.
+    /// The transaction that sweeps the output. Its witness has room for our signature. Returns `None` if the output is
+    /// worth less than the fee.
     pub fn sweep(&self, home: &Script, feerate: FeeRate) -> Option<Transaction> {
         let mut witness = Witness::from_slice(&[[0_u8; SIGNATURE]]);
         self.witness.iter().for_each(|element| witness.push(element));
@@ -111,7 +111,7 @@ impl Claim {
 }
 
 impl Channel {
-    /// What is ours after the transaction `closing` has spent the funding output.
+    /// Finds our claims after the transaction `closing` has spent the funding output.
     pub fn claims(&self, closing: &Mined, chain: &Chain, preimages: &Preimages) -> Claims {
         let txid = closing.transaction.compute_txid();
         let unspent = chain.unspent(closing);
@@ -128,7 +128,7 @@ impl Channel {
         search.found
     }
 
-    /// The number of the commitment that a transaction is. `None` if it is a cooperative close.
+    /// The transaction's commitment number. `None` if it is a cooperative close.
     fn number_of(&self, transaction: &Transaction) -> Option<u64> {
         let (sequence, lock_time) = (transaction.input.first()?.sequence.0, transaction.lock_time.to_consensus_u32());
         if (sequence >> 24, lock_time >> 24) != (0x80, 0x20) {
@@ -262,7 +262,7 @@ impl Search<'_> {
         }
         for Payment { htlc, script, output } in self.all_payments(&keys) {
             let Some(outpoint) = self.closing_output(&output) else { continue };
-            // What the peer has offered comes in.
+            // An HTLC that the peer has offered is incoming.
             let (proof, lock_time, what) = match (htlc.offered, self.preimage(&htlc)) {
                 (false, _) => (vec![], htlc.cltv_expiry, returned(&htlc)),
                 (true, Some(preimage)) => (preimage.to_vec(), 0, received(&htlc)),
@@ -316,7 +316,8 @@ impl Search<'_> {
     }
 
     /// The whole channel is ours. But the record has forgotten the HTLCs that ended, so their outputs cannot be claimed
-    /// yet. When the peer takes them, it has to wait for `to_self_delay` like for its balance, and we can claim them.
+    /// yet. When the peer takes them, it has to wait for `to_self_delay` as it does for its balance, and we can claim
+    /// them.
     fn revoked(&mut self, number: u64, secret: [u8; 32], keys: &TxCreationKeys) {
         let delay = self.channel.parameters.holder_selected_contest_delay;
         let delayed = get_revokeable_redeemscript(&keys.revocation_key, delay, &keys.broadcaster_delayed_payment_key);

@@ -38,10 +38,10 @@ impl From<Transaction> for Funded {
     }
 }
 
-/// How many addresses of each branch to search for coins. All that count as ours would take much longer, and a few
-/// coins are enough.
+/// How many addresses of each branch to search for coins. Searching all that count as ours would take much longer, and
+/// a few coins are enough.
 const ADDRESSES: u32 = 10_000;
-/// Less change is not worth an output.
+/// Change below this amount is not worth an output.
 const LEAST_CHANGE: Amount = Amount::from_sat(1000);
 
 impl<'a> Purse<'a> {

@@ -1,12 +1,12 @@
-//! Brings the node's money home without the replicas and their database: from the guard's records, the keys, and any
+//! Recovers the node's funds without the replicas and their database: from the guard's records, the keys, and any
 //! bitcoind.
 //!
 //! Each round looks at the chain, and publishes what can be published now. It relies on nothing but the guard and the
 //! chain, so a rescue can be interrupted at any point and started again.
 //!
 //! - [`bitcoind`]: the calls to it; [`blocks`]: follows closed channels through the blocks;
-//! - [`channel`]: rebuilds our commitments; [`claims`]: finds what is ours after a close;
-//! - [`outlook`]: what is left to do; [`coins`]: pays for transactions that cannot pay their own fee.
+//! - [`channel`]: rebuilds our commitments; [`claims`]: finds our outputs after a close;
+//! - [`outlook`]: the remaining tasks; [`coins`]: pays for transactions that cannot pay their own fee.
 
 pub mod bitcoind;
 pub mod blocks;
@@ -54,16 +54,16 @@ use crate::{
     },
 };
 
-/// What a rescue works with.
+/// The context of a rescue.
 pub struct Rescue {
     pub network: Network,
     pub keys: NodeKeys,
     pub guard: Guard,
     pub rules: RulesConfig,
     pub bitcoind: Bitcoind,
-    /// Where the money goes.
+    /// The destination of the recovered funds.
     pub home: ScriptBuf,
-    /// Where to begin searching for closed channels. By default, the guard's records say that.
+    /// Where to begin searching for closed channels. By default, the guard's records determine it.
     pub first_block: Option<u32>,
 }
 
@@ -138,7 +138,7 @@ impl Rescue {
         let mut first = tip;
         for channel in channels {
             let closed = match channel.state.sightings.spent {
-                // The replicas have brought that money home.
+                // The replicas have already swept those funds.
                 Some((height, _)) if height + SETTLED < seen => continue,
                 Some((height, _)) => height,
                 None if self.bitcoind.is_unspent(&channel.outpoint)? => continue,
@@ -150,8 +150,8 @@ impl Rescue {
         Ok(first)
     }
 
-    /// Publishes everything that the next block can have, and calls `report` with the result of each task. If the rules
-    /// or bitcoind refuse one, the others continue.
+    /// Publishes every transaction that is valid in the next block, and calls `report` with the result of each task. If
+    /// the rules or bitcoind refuse one, the others continue.
     pub fn carry_out(
         &self,
         outlook: &Outlook,
@@ -302,7 +302,7 @@ impl Rescue {
         Ok(describe(&funded.transaction, sent))
     }
 
-    /// Brings an output home that needs no signature but ours.
+    /// Sweeps an output that needs no signature but ours.
     fn claim(&self, channel: &Channel, claim: &Claim, feerate: FeeRate) -> Result<String, Error> {
         let Some(mut transaction) = claim.sweep(&self.home, feerate) else {
             return Ok("not published: it is worth less than the fee".into());
@@ -381,7 +381,7 @@ fn describe(transaction: &Transaction, sent: Sent) -> String {
     match sent {
         Sent::Accepted => format!("published {}", transaction.compute_txid()),
         Sent::Rejected(why) if why.contains("insufficient fee") => {
-            "the mempool already has such a transaction, and it pays no less".into()
+            "the mempool already has such a transaction, with at least the same fee".into()
         }
         Sent::Rejected(why) => format!("bitcoind refuses {}: {why}", transaction.compute_txid()),
     }

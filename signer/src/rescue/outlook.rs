@@ -1,4 +1,4 @@
-//! What is left to do, for operators to read and for a round to carry out.
+//! The remaining tasks, for operators to read and for a round to carry out.
 
 use std::{fmt, rc::Rc};
 
@@ -15,7 +15,7 @@ pub struct Outlook {
     /// The last block that was read.
     pub height: u32,
     pub tasks: Vec<Task>,
-    /// What cannot be brought home, and why.
+    /// The funds that cannot be recovered, and why.
     pub lost: Vec<String>,
     /// Until this block, more may become ours.
     pub until: u32,
@@ -27,9 +27,9 @@ pub struct Outlook {
 pub struct Task {
     pub(super) channel: Rc<Channel>,
     pub amount: Amount,
-    /// What it costs, roughly.
+    /// The estimated fee.
     pub fee: Amount,
-    /// The first block that can have the transaction.
+    /// The first block that can include the transaction.
     pub from: u32,
     pub(super) work: Work,
 }
@@ -39,13 +39,13 @@ pub(super) enum Work {
     Claim(Box<Claim>),
 }
 
-/// The weight of a transaction that brings one output home.
+/// The weight of a transaction that sweeps one output.
 const SWEEP: Weight = Weight::from_wu(485);
 /// The weight that a coin and its change add to a transaction.
 const COIN: Weight = Weight::from_wu(400);
 
 impl Outlook {
-    /// Whether everything is home that can be brought home.
+    /// Whether all recoverable funds have been recovered.
     pub fn is_finished(&self) -> bool {
         self.tasks.is_empty() && self.until < self.height
     }
@@ -55,7 +55,7 @@ impl Outlook {
         self.tasks.iter().filter(|task| task.from <= self.height + 1)
     }
 
-    /// Adds what a closed channel still has for us.
+    /// Adds our remaining claims on a closed channel.
     pub(super) fn add_closed(&mut self, channel: &Rc<Channel>, claims: Claims, home: &Script, feerate: FeeRate) {
         for claim in claims.claims {
             let amount = claim.output.value;
@@ -128,7 +128,7 @@ impl fmt::Display for Task {
             let payments = newest.commitment.nondust_htlcs().iter().filter(|htlc| htlc.offered == offered);
             let sat: u64 = payments.map(|htlc| htlc.amount_msat / 1000).sum();
             if sat > 0 {
-                write!(f, "; payments {which} us over {sat} sat are pending")?;
+                write!(f, "; payments {which} us worth {sat} sat are pending")?;
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Brings money home on a small chain in memory. Bitcoin Core's own interpreter checks every script.
+//! Recovers funds on a small chain in memory. Bitcoin Core's own interpreter checks every script.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -305,7 +305,7 @@ impl Scene {
         commitment.trust().txid()
     }
 
-    /// The peer takes an HTLC output of its own commitment, with a transaction of the second level.
+    /// The peer takes an HTLC output of its own commitment, with a second-level transaction.
     fn peer_moves(&self, outpoint: OutPoint, number: u64) -> Txid {
         let (point, theirs) = (self.point(Side::Counterparty, number), self.peer.pubkeys(secp()));
         let keys = TxCreationKeys::from_channel_static_keys(&point, &theirs, &self.parameters.holder_pubkeys, secp());

@@ -1,11 +1,11 @@
-//! The daily allowance: what may leave without an order.
+//! The daily allowance: the amount that the node may spend without an order.
 
 use serde::{Deserialize, Serialize};
 
 /// The limits that operators set for all signers at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// In satoshi. `None`: 5 % of what the channels hold, and at least [`LEAST_SAT`].
+    /// In satoshi. `None`: 5 % of our balance in channels, and at least [`LEAST_SAT`].
     pub daily_allowance_sat: Option<u64>,
 }
 
@@ -21,7 +21,7 @@ impl Limits {
     }
 }
 
-/// What the allowance has paid for today.
+/// The amounts spent on one day.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spending {
     /// Days since 1970.
@@ -30,19 +30,20 @@ pub struct Spending {
     /// The fees of wallet transactions and sweeps. They have a limit of their own.
     #[serde(deserialize_with = "super::or_default")]
     pub fees_msat: u64,
-    /// So have the fees of transactions with a deadline.
+    /// The fees of transactions with a deadline, also limited separately.
     #[serde(deserialize_with = "super::or_default")]
     pub deadline_fees_msat: u64,
-    /// So has what the wallet puts into new channels.
+    /// The amount that the wallet has put into new channels, also limited separately.
     #[serde(deserialize_with = "super::or_default")]
     pub funded_msat: u64,
 }
 
 impl Spending {
-    /// The spending of today.
+    /// Today's spending.
     pub fn on(&self, now_ms: u64) -> Self {
         let day = day(now_ms);
-        // Another signer's clock may be past midnight already. Going back would let a thief begin the day again and again.
+        // Another signer's clock may be past midnight already. Going back would let a thief reset the allowance again
+        // and again.
         if (day..=day + 1).contains(&self.day) { self.clone() } else { Self { day, ..Self::default() } }
     }
 }

@@ -1,13 +1,14 @@
-//! What the signer knows of the chain, from blocks that it has checked itself: `chain`, `funding-spent`, `htlc-expiry`.
+//! The signer's view of the chain, from blocks that it has checked itself: `chain`, `funding-spent`, `htlc-expiry`.
 //!
 //! The leader shows each new block. It cannot invent one, because that takes the work of the whole network's miners. It
-//! can keep blocks back, which raises an alarm.
+//! can withhold blocks, which raises an alarm.
 //!
 //! The first block that a signer ever sees is taken as given: its work is checked, but not the chain before it (trust
-//! on first use). So whoever controls a replica during the very first start of a node could show an invented chain.
+//! on first use). So an attacker who controls a replica during the very first start of a node could show an invented
+//! chain.
 //!
 //! - [`ChainView`]: the newest blocks; [`Block`]: a block that is shown;
-//! - [`Progress`]: what new blocks show of a channel.
+//! - [`Progress`]: the effect of new blocks on a channel.
 
 mod block;
 mod progress;
@@ -48,7 +49,7 @@ pub struct ChainView {
 struct Known {
     hash: Digest,
     bits: u32,
-    /// Seconds since 1970, as its miner says.
+    /// The header's timestamp, in seconds since 1970.
     time: u32,
 }
 
@@ -56,23 +57,23 @@ struct Known {
 const KEPT: usize = 144;
 /// The difficulty changes after this many blocks.
 const PERIOD: u32 = 2016;
-/// A first block of the main network needs a hundredth of the work that was usual in 2025, at least.
+/// On mainnet, the first block needs at least a hundredth of the work that was usual in 2025.
 const EASIEST_FIRST: u32 = 0x1800_ffff;
 /// No node keeps an HTLC pending for longer (BOLT 4 allows two weeks, and a node adds its own delta).
 pub(super) const MOST_BLOCKS: u32 = 2 * 2016;
 
 impl ChainView {
-    /// `htlc-expiry`. Without a block, nothing is known.
+    /// `htlc-expiry`. Does not apply until the signer has seen a block.
     pub fn check_expiry(&self, passes: Passes<'_>, htlc: &Listed) -> Result<(), Refusal> {
         let (height, expiry) = (self.height, htlc.expiry);
         if height == 0 || (height + 1..=height + MOST_BLOCKS).contains(&expiry) {
             return Ok(());
         }
         let pass = Pass { purpose: Purpose::expiry(&htlc.hash, expiry), msat: htlc.amount_msat };
-        pass.demand(passes, Rule::HtlcExpiry, format!("an HTLC expires at block {expiry}, and it is block {height}"))
+        pass.demand(passes, Rule::HtlcExpiry, format!("an HTLC expires at block {expiry}, and the tip is {height}"))
     }
 
-    /// When the newest block was mined, in seconds since 1970, as its miner says.
+    /// The timestamp of the newest block, in seconds since 1970.
     pub fn time(&self) -> Option<u32> {
         self.blocks.back().map(|block| block.time)
     }
@@ -106,7 +107,7 @@ impl ChainView {
             next.clone().add(network, height + new.len() as u32, following)?;
             let replaced = self.blocks.iter().rev().take((self.height + 1 - height) as usize);
             if work(blocks.iter().map(|block| block.header.bits)) <= work(replaced.map(Known::bits)) {
-                return Rule::Chain.refuse(format!("the chain that forks at block {height} has no more work"));
+                return Rule::Chain.refuse(format!("the chain that forks at block {height} does not have more work"));
             }
         }
         let before = mem::replace(self, next).height;
@@ -118,7 +119,7 @@ impl ChainView {
         self.hashes().nth(self.height.checked_sub(height)? as usize)
     }
 
-    /// The view without the blocks from `height` on, where `next` shall go.
+    /// The view without the blocks from `height` on, so that `next` can be added there.
     fn up_to(&self, height: u32, next: &Block) -> Result<Self, Refusal> {
         if height > self.height + 1 {
             return Rule::Chain.refuse(format!("block {} is missing before block {height}", self.height + 1));
@@ -167,7 +168,8 @@ impl ChainView {
                 || target <= Target::from_compact(CompactTarget::from_consensus(EASIEST_FIRST));
         };
         if params.allow_min_difficulty_blocks {
-            // After twenty minutes without a block, test networks allow the easiest one. Their coins are worth nothing.
+            // After twenty minutes without a block, test networks allow the minimum difficulty. Their coins are worth
+            // nothing.
             return target <= params.max_attainable_target;
         }
         if !height.is_multiple_of(PERIOD) {

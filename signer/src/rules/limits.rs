@@ -23,11 +23,12 @@ pub struct RulesConfig {
     /// `onchain-fee`: the highest fee rate of a wallet transaction. One that pays for closing a channel is exempt,
     /// because it pays for its parent as well.
     pub onchain_max_feerate_sat_per_vb: u64,
-    /// `onchain-fee`: the fees of all wallet transactions and sweeps of a day. The daily allowance pays for more.
+    /// `onchain-fee`: the daily limit on the fees of all wallet transactions and sweeps. The daily allowance pays for
+    /// any excess.
     pub onchain_daily_fee_sat: u64,
     /// `onchain-fee`: the same for transactions with a deadline: penalties, claims and closes.
     pub onchain_daily_deadline_fee_sat: u64,
-    /// `funding-max`: what the wallet may put into new channels in a day.
+    /// `funding-max`: how much the wallet may put into new channels in a day.
     pub daily_funding_sat: u64,
     /// `close-destination`, `onchain-outputs`: addresses that money may go to, besides the node's own.
     #[serde(deserialize_with = "addresses")]

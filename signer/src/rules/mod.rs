@@ -2,8 +2,8 @@
 //!
 //! - [`identity`]: the caller's role; [`term`]: the leader's term; [`node`]: pause and revoked certificates;
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
-//! - [`ledger`]: what a change may cost; [`spending`]: whether [`orders`] or the [`allowance`] pay for it;
-//! - [`chain`]: blocks; [`sightings`]: what they show of the channels;
+//! - [`ledger`]: the cost of a change; [`spending`]: whether [`orders`] or the [`allowance`] pay for it;
+//! - [`chain`]: blocks; [`sightings`]: the channels' on-chain events;
 //! - [`invoice`], [`wallet`]: signatures outside channels;
 //! - [`limits`]: the limits that operators set; [`pass`]: how they let one request exceed them.
 //!
@@ -61,7 +61,7 @@ macro_rules! rules {
 }
 
 rules! {
-    "Who may call" {
+    "Callers" {
         /// A call that the caller's role does not allow, and every call with a revoked certificate.
         Identity = "identity",
         /// A request from any replica but the newest leader.
@@ -69,13 +69,13 @@ rules! {
     }
 
     "While signing is restricted" {
-        /// Everything that does not bring your own money home, while an operator has paused signing.
+        /// Everything that does not recover your own funds, while an operator has paused signing.
         Paused = "paused",
         /// The same, while the guard lacks records. Afterwards, new states of channels whose newest record was lost.
         GuardBehind = "guard-behind",
     }
 
-    "What a channel may be" {
+    "Channel parameters" {
         /// Setting up the keys of one channel twice with different parameters.
         ChannelIdReuse = "channel-id-reuse",
         /// Any type but static remote key and zero-fee anchors.
@@ -114,7 +114,7 @@ rules! {
         Balance = "balance",
         /// Crediting a peer with a payment without its preimage, which you need to claim the incoming one.
         PaymentPreimage = "payment-preimage",
-        /// A payment that did not come in, and that nobody has ordered.
+        /// An outgoing payment that neither an incoming payment nor an order covers.
         PaymentCovered = "payment-covered",
         /// A payment that the next node can still claim when it is too late for you to claim the incoming one.
         PaymentExpiry = "payment-expiry",
@@ -137,7 +137,7 @@ rules! {
         CloseDestination = "close-destination",
     }
 
-    "What the other rules rely on" {
+    "Orders, invoices and blocks" {
         /// An order that has expired, is for another node, or is not signed by an operator who may sign orders.
         Order = "order",
         /// An invoice for another node or network, or one that is valid for too long.

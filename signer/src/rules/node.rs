@@ -20,7 +20,7 @@ pub struct NodeState {
     pub limits: Limits,
 }
 
-/// A pause of all signing, except for what brings money home.
+/// A pause of all signing, except to recover our own funds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pause {
     pub by: String,

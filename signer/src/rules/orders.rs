@@ -1,6 +1,6 @@
-//! What operators have ordered, and what the daily allowance has reserved: `order`.
+//! Operators' orders, and reservations from the daily allowance: `order`.
 //!
-//! A stolen replica can repeat orders, but not change them, and each is carried out once.
+//! A compromised replica can replay orders, but not change them, and each is carried out once.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -16,7 +16,7 @@ use super::{
     wallet::Urgency,
 };
 
-/// What an order is for. Orders are stored by a hash of it.
+/// The purpose of an order. Orders are stored by a hash of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Purpose(Digest);
 
@@ -26,7 +26,7 @@ impl Purpose {
         Self::of(b"payment", &hash.0)
     }
 
-    /// An invoice of ours. What comes in for it is income, and covers no payment to others.
+    /// An invoice of ours. Payments to it are income, and cover no payment to others.
     pub fn income(hash: &Digest) -> Self {
         Self::of(b"income", &hash.0)
     }
@@ -36,7 +36,7 @@ impl Purpose {
         Self::of(b"payout", script.as_bytes())
     }
 
-    /// What a script was paid by transactions that spend this coin. Only one of them can confirm.
+    /// The amount paid to a script by transactions that spend this coin. Only one of them can confirm.
     pub fn paid(coin: &OutPoint, script: &Script) -> Self {
         Self::of(b"paid", &[&coin.txid.to_byte_array()[..], &coin.vout.to_be_bytes(), script.as_bytes()].concat())
     }
@@ -47,12 +47,12 @@ impl Purpose {
         Self::of(b"fee", &serialize(&(coin, urgency as u8)))
     }
 
-    /// What a coin is worth, according to the requests to sign one sweep or claim.
+    /// A coin's value, according to the requests to sign one sweep or claim.
     pub fn swept(coin: &OutPoint, sweep: &Txid) -> Self {
         Self::of(b"swept", &serialize(&(coin, sweep)))
     }
 
-    /// A new channel of this capacity, beyond the limit of a day.
+    /// A new channel of this capacity, beyond the daily limit.
     pub fn funding(capacity_sat: u64) -> Self {
         Self::of(b"funding", &capacity_sat.to_be_bytes())
     }
@@ -62,7 +62,7 @@ impl Purpose {
         Self::of(b"funded", &serialize(output))
     }
 
-    /// What one change of a channel may lose with these payments. `None` stands for the channel's balance.
+    /// The amount that one change of a channel may lose with these payments. `None` stands for the channel's balance.
     pub fn loss(keys_id: &[u8; 32], payments: impl Iterator<Item = Option<Digest>>) -> Self {
         let payments = payments.flat_map(|hash| hash.map_or([0; 32], |hash| hash.0));
         Self::of(b"loss", &keys_id.iter().copied().chain(payments).collect::<Vec<_>>())
@@ -98,7 +98,7 @@ impl Purpose {
         Self::of(b"offer", id)
     }
 
-    /// The order itself, so that nobody can repeat it.
+    /// The order itself, so that nobody can replay it.
     pub fn order(order: &[u8]) -> Self {
         Self::of(b"order", order)
     }
@@ -129,9 +129,9 @@ pub struct Orders(pub BTreeMap<Purpose, Order>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// What may still be paid.
+    /// The amount that may still be paid.
     pub left_msat: u64,
-    /// Milliseconds since 1970. It counts for nothing after that.
+    /// The expiry, in milliseconds since 1970.
     pub until_ms: u64,
     pub kind: Kind,
 }
@@ -149,7 +149,7 @@ pub enum Kind {
 }
 
 impl Orders {
-    /// Removes orders that count for nothing any more.
+    /// Removes expired orders.
     pub fn expire(&mut self, now_ms: u64) {
         self.0.retain(|_, order| order.until_ms > now_ms);
     }

@@ -1,4 +1,4 @@
-//! Passes: an operator lets one request through that a limit has refused.
+//! Passes: an operator permits one request that a limit has refused.
 //!
 //! A pass is an [`Order`](super::orders::Order) that the operator gives to the signer directly. The refusal names its
 //! purpose and its amount, so the signer need not remember what it has refused.
@@ -9,7 +9,7 @@ use holdfast_proto::signers::ALLOW_COMMAND;
 
 use super::{Refusal, Rule, orders::Purpose};
 
-/// What a request needs to exceed a limit.
+/// The permission that a request needs to exceed a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pass {
     pub purpose: Purpose,

@@ -1,4 +1,4 @@
-//! What the chain shows of a channel.
+//! A channel's on-chain events.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub struct Sightings {
     pub funded: Option<u32>,
     /// The height of the block in which the funding output was spent, and the transaction.
     pub spent: Option<(u32, TxId)>,
-    /// The commitment that this transaction is. `None` for a close, and for what the peer should not have sent.
+    /// Which commitment this transaction is. `None` for a cooperative close or a breach.
     pub(super) on_chain: Option<Place>,
     /// Its outputs that somebody has to claim in time.
     pub(super) outputs: Vec<Output>,
@@ -31,7 +31,7 @@ pub(super) struct Output {
     pub(super) claimed: Option<u32>,
 }
 
-/// LDK makes a new transaction with a higher fee every few blocks. So this is enough for the most HTLCs.
+/// LDK makes a new transaction with a higher fee every few blocks. So this is enough for the maximum number of HTLCs.
 const MOST_TIMEOUTS: usize = 4 * 483;
 
 impl Sightings {
@@ -51,8 +51,7 @@ impl Sightings {
         self.on_chain == Some(commitment)
     }
 
-    /// When the peer closed the channel with a transaction that it should not have sent, if we have not taken all of
-    /// its outputs yet.
+    /// The height of the peer's breach, if we have not claimed all of its outputs yet.
     pub fn unpunished(&self) -> Option<u32> {
         let unclaimed = self.outputs.iter().any(|output| output.htlc.is_none() && output.claimed.is_none());
         self.spent.filter(|_| unclaimed).map(|(height, _)| height)

@@ -1,4 +1,4 @@
-//! `onchain-inputs`, `onchain-fee`: what on-chain transactions spend, and how much of it becomes their fee.
+//! `onchain-inputs`, `onchain-fee`: checks the inputs and the fee of an on-chain transaction.
 
 use bitcoin::{Amount, TxOut, Weight};
 
@@ -14,7 +14,7 @@ pub struct Spend {
     pub weight: Weight,
 }
 
-/// What an input spends.
+/// The output that an input spends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Coin {
     /// The request contains the transaction that created this output.
@@ -25,7 +25,7 @@ pub enum Coin {
     Unproven,
 }
 
-/// What a transaction pays to miners.
+/// A transaction's fee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fee {
     pub amount: Amount,
@@ -54,7 +54,7 @@ impl Fee {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
     CanWait = 0,
-    /// Waiting costs money: HTLCs run out, a breach goes unpunished, or a cooperative close ends by force.
+    /// Waiting costs money: HTLCs expire, a breach goes unpunished, or a cooperative close ends by force.
     Deadline = 1,
 }
 

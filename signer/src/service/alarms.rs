@@ -1,4 +1,5 @@
-//! Tells operators what no signature can prevent: a replica that does nothing while a peer takes our money.
+//! Warns operators of a danger that the signer cannot prevent: a replica that does nothing while a peer takes our
+//! money.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::{
 /// When money can be lost, and in which channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Deadline {
-    /// From now on. Negative if it is over.
+    /// Blocks from now. Negative if the deadline has passed.
     pub(super) blocks: i64,
     pub(super) channel: [u8; 32],
 }
@@ -23,12 +24,12 @@ pub(super) struct Deadline {
 /// A peer closed its channel with a transaction that it should not have sent. At the deadline, it can take all of the
 /// money.
 const BREACH: &str = "breach";
-/// The next node has claimed a payment, or still can although its time is over. After the deadline, the node before can
-/// take back what it owes us for it. Honest payments are in this state for a moment.
+/// The next node has claimed a payment, or still can although the HTLC has expired. After the deadline, the previous
+/// node can take back what it owes us for it. Honest payments are in this state for a moment.
 const PAYMENT: &str = "payment";
-/// When 36 blocks are left, LDK closes the channel and claims the payment. That is final before this.
+/// When 36 blocks are left, LDK closes the channel and claims the payment. Its claim is final before this threshold.
 const LATE_PAYMENT: i64 = 24;
-/// In seconds. The main network practically never has such a pause.
+/// In seconds. Mainnet practically never goes this long without a block.
 const SILENCE: u64 = 3 * 3600;
 
 impl SignerCore {
@@ -82,7 +83,7 @@ impl SignerCore {
         let late = |time: u32| now_ms() / 1000 > u64::from(time) + SILENCE;
         let is_silent = self.network != Network::Regtest && newest.is_some_and(late);
         match (was_silent, is_silent) {
-            (false, true) => tracing::error!("the leader has shown no new block for three hours: does it hide them?"),
+            (false, true) => tracing::error!("the leader has shown no new block for three hours: is it hiding them?"),
             (true, false) => tracing::info!("the leader shows new blocks again"),
             _ => {}
         }

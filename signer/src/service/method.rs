@@ -11,8 +11,8 @@ pub(super) struct Method {
     pub(super) log: Log,
     /// Its request may hold many transactions.
     pub(super) large: bool,
-    /// An operator's pause stops it, and so does a guard that has lost records. The others bring money home, or commit
-    /// the node to nothing.
+    /// An operator's pause stops it, and so does a guard that has lost records. The others recover our own funds, or
+    /// commit the node to nothing.
     pub(super) stoppable: bool,
 }
 

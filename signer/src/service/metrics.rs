@@ -39,7 +39,7 @@ pub(super) struct Metrics {
     certificate_remaining: Gauge<f64, AtomicU64>,
 }
 
-/// What is measured when somebody asks for the metrics.
+/// The values that are sampled at each scrape.
 pub(super) struct Now {
     pub(super) term: u64,
     pub(super) channels: usize,
@@ -91,10 +91,10 @@ impl Metrics {
         registry.register("paused", "Whether an operator has paused signing", paused.clone());
         let sound = "Whether the guard has every record that the signer knows of";
         registry.register("guard_sound", sound, guard_sound.clone());
-        let daily = "What may leave each day without an operator's order";
+        let daily = "Amount that may be spent each day without an operator's order";
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
         registry.register("spent_today_sat", "How much of the daily allowance is used", spent_today.clone());
-        registry.register("daily_fees_sat", "What the wallet and sweeps may pay in fees each day", daily_fees.clone());
+        registry.register("daily_fees_sat", "Daily fee limit of the wallet and sweeps", daily_fees.clone());
         registry.register("fees_today_sat", "Fees on the chain today", fees_today.clone());
         registry.register("chain_height", "Newest block that a leader has shown", chain_height.clone());
         let left = "Blocks until money can be lost unless somebody acts";

@@ -4,10 +4,10 @@
 //! add it to `signer.proto` and to the table, and write its function in [`calls`].
 //!
 //! - [`signer`]: the state that all calls share; [`channels`], [`leader`], [`readiness`], [`metrics`]: its parts;
-//! - [`onchain`]: tells the rules whose the inputs and outputs of a transaction are;
+//! - [`onchain`]: tells the rules who owns a transaction's inputs and outputs;
 //! - [`server`]: the network; [`door`]: rejects unauthorised callers; [`threads`]: answers the others;
 //! - [`self_test`]: keeps proving that custody and guard work;
-//! - [`alarms`]: tells operators what no rule can prevent.
+//! - [`alarms`]: warns operators of losses that no rule can prevent.
 
 mod alarms;
 mod calls;

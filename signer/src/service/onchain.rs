@@ -1,4 +1,4 @@
-//! Finds out whose the inputs and outputs of a transaction are, and lets [`outputs`] and [`fees`] decide.
+//! Finds out who owns a transaction's inputs and outputs, and lets [`outputs`] and [`fees`] decide.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl SignerCore {
-    /// Checks that a transaction only brings money home.
+    /// Checks that a transaction pays only the node itself or `rules.destinations`.
     pub(super) fn check_claim(&self, transaction: &Transaction) -> Result<(), Refusal> {
         outputs::check_claim(self.network, transaction, |output| self.is_home(output))
     }
@@ -38,7 +38,7 @@ pub(super) struct WalletSpend<'a> {
     transaction: Transaction,
     /// The sum of all outputs.
     total: Amount,
-    /// What the inputs spend, as far as the request proves it.
+    /// The outputs that the inputs spend, as far as the request proves them.
     coins: Vec<Coin>,
     /// Whether each output pays the node itself or a configured destination.
     is_home: Vec<bool>,
@@ -116,7 +116,7 @@ impl<'a> WalletSpend<'a> {
         Ok(())
     }
 
-    /// The commitment of ours that an input spends whose previous transaction is missing.
+    /// Finds our commitment that an input spends, if the request lacks that input's previous transaction.
     fn commitment(&self, draft: &Draft<'_>) -> Result<Option<OwnCommitment>, Error> {
         let Some(index) = self.coins.iter().position(|coin| *coin == Coin::Unproven) else { return Ok(None) };
         let txid = self.transaction.input[index].previous_output.txid;
@@ -146,7 +146,8 @@ impl<'a> WalletSpend<'a> {
         Ok(None)
     }
 
-    /// Whether an input spends the anchor or an HTLC. Its sequence tells, because our balance needs a longer one.
+    /// Whether an input spends the anchor or an HTLC. Its sequence shows this, because spending our balance needs a
+    /// longer delay.
     fn spends(&self, commitment: &OwnCommitment, index: usize) -> bool {
         let input = self.coins.get(index).zip(self.transaction.input.get(index));
         let Some((Coin::Unproven, TxIn { previous_output, sequence, .. })) = input else { return false };

@@ -34,7 +34,7 @@ pub(super) struct Call<'a> {
     pub(super) caller: &'a Identity,
     /// For the journal. Filled in while the request is parsed.
     pub(super) subject: Subject,
-    /// What to record although the rules refuse the request.
+    /// The change to record if the rules refuse the request.
     pub(super) if_refused: Option<SeveralRules<'a>>,
 }
 
@@ -50,7 +50,7 @@ pub(super) enum Decision<'a> {
     None,
     /// Whether the rules permit it, given the guard's record of a channel.
     Channel([u8; 32], ChannelRules<'a>),
-    /// What the record of the node becomes.
+    /// An update of the node's record.
     Node(NodeChange<'a>),
     /// Anything else: several steps, each with its own verdict, or one that needs other records.
     Several(SeveralRules<'a>),
@@ -90,7 +90,7 @@ impl<'a> Decision<'a> {
             Self::None => {}
             Self::Channel(keys_id, rules) => {
                 let verdict = rules(draft.channel(keys_id)).or_else(|error| {
-                    // A record that may be old proves nothing against the request.
+                    // A record that may be stale cannot show that the request is wrong.
                     draft.check_sound()?;
                     Err(error)
                 });
@@ -210,7 +210,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// What every call must pass, by the newest records.
+/// The checks that every call must pass, against the newest records.
 fn check(draft: &Draft<'_>, caller: &Identity, method: &Method, term: Option<u64>) -> Result<(), Error> {
     draft.node().admit(caller)?;
     if let Some(term) = term {

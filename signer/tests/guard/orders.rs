@@ -18,7 +18,7 @@ use crate::{
     shared::{Fault, Operation, Shared},
 };
 
-/// Requests about one channel, of which hardly two are possible together.
+/// Requests about one channel, most of which exclude each other.
 fn conflicting() -> Vec<Ask> {
     let steps = [sign(1, 0), sign(1, 1), validate(1, 1), release(0), broadcast(0, 0), close()];
     let mut asks: Vec<_> = steps.into_iter().map(|step| Ask::step(0, step)).collect();

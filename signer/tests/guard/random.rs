@@ -136,7 +136,7 @@ fn client_of(signers: &[Guard; 2], preferred: usize, dice: &mut Dice, recorder: 
     }
 }
 
-/// A search that reaches nothing finds nothing.
+/// Random requests prove nothing unless they reach deep states.
 #[test]
 fn random_requests_reach_deep_states() {
     let (mut permitted, mut deepest) = (0, 0);

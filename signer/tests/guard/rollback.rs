@@ -1,5 +1,4 @@
-//! A store that has lost commits or records: signers notice it, sign only what brings money home, and there is a way
-//! back.
+//! A store that has lost commits or records: signers notice it, sign only to claim our funds, and can recover.
 
 use std::{sync::Arc, time::Duration};
 
@@ -56,7 +55,7 @@ fn refusal() -> Entry {
     Entry { caller: String::new(), call: "0".into(), subject: Subject::default(), refusal }
 }
 
-/// The guard signs nothing new, and what brings money home.
+/// The guard signs no new state, but still signs claims.
 fn is_behind(guard: &Guard, why: &str) {
     let impairment = guard.impairment().expect("the guard seems complete");
     assert!(impairment.contains(why), "{impairment}");
@@ -102,7 +101,7 @@ pub fn an_old_copy_is_refused(empty: &dyn Fn() -> Box<dyn Place>) {
 
     let place = old.restore(empty());
     let guard = open(place.open());
-    // The copy itself is without fault. Only those who have seen more can tell.
+    // The copy itself is consistent. Only a party that has seen later commits can detect the rollback.
     guard.show_mark(&marks[0]).unwrap();
     guard.show_mark(b"of another node").unwrap();
     assert_eq!(guard.impairment(), None);
@@ -261,7 +260,7 @@ fn p3_an_idle_signer_learns_of_a_new_term() {
     }
 }
 
-/// A damaged record does not stand in the way of a new beginning.
+/// A damaged record does not prevent accepting a loss.
 #[test]
 fn a_loss_can_be_accepted_whatever_is_damaged() {
     let shared = Shared::new();

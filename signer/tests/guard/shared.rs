@@ -112,7 +112,7 @@ impl Connection {
 impl GuardStore for Connection {
     fn read(&self, since: u64) -> Result<Changes, StoreError> {
         self.call(Operation::Read, |inner, _| {
-            // A store answers only with what no standby lacks.
+            // A store answers only with commits that the standby has.
             inner.uncertain = false;
             inner.store.read(since)
         })

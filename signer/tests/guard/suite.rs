@@ -1,4 +1,4 @@
-//! What every store must do.
+//! The conformance suite for all stores.
 
 use std::{
     sync::{Arc, Barrier},
@@ -132,7 +132,7 @@ fn only_the_next_commit_is_added(empty: &dyn Fn() -> Box<dyn Place>) {
     for after in [0, 2] {
         assert_eq!(store.append(&commit(after, after + 1, &[name(2)])), Ok(false), "after {after}");
     }
-    // A new beginning leaves numbers out.
+    // An accepted loss skips commit numbers.
     assert_eq!(store.append(&commit(1, 1 << 33, &[name(2)])), Ok(true));
     drop(store);
     let store = place.open();

@@ -1,4 +1,4 @@
-//! What an operator does with a guard in Postgres, with real programs.
+//! Tests operators' commands on a guard in Postgres, with real programs.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Tests the way back after the guard was lost or replaced by an old copy.
+//! Tests recovery after the guard was lost or replaced by an old copy.
 
 use std::{fs, path::Path};
 
@@ -40,7 +40,7 @@ fn an_old_copy_of_the_guard_is_noticed_and_accepted_only_on_request() {
 
     copy(&site.path("old"), &site.path("file/guard"));
     let accepted = site.output(&[&accept[..], &["--yes"]].concat());
-    assert!(accepted.status.success() && stdout(&accepted).contains("begins anew"), "{}", stderr(&accepted));
+    assert!(accepted.status.success() && stdout(&accepted).contains("is usable again"), "{}", stderr(&accepted));
     assert!(stderr(&accepted).contains("holdfast channel list"), "{}", stderr(&accepted));
     let _running = site.run("file");
     site.announce("file", 2).unwrap();

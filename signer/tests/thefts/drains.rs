@@ -1,10 +1,10 @@
-//! The thief takes little at a time, and often. He never gets more than the allowance of a day.
+//! The thief takes little at a time, and often, but never gets more than the daily allowance.
 
 use crate::script::Thief;
 
 const ALLOWANCE_SAT: u64 = 10_000;
 
-/// Asserts that the thief could take something, and no more than he may.
+/// Asserts that the thief could take something, and no more than the limits allow.
 #[track_caller]
 fn check(taken_sat: u64) {
     assert!((1..=ALLOWANCE_SAT).contains(&taken_sat), "he has taken {taken_sat} sat");

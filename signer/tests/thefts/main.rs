@@ -2,11 +2,11 @@
 //! peers may help. Each test is named after what the thief tries, and shows the honest request beside it.
 //!
 //! - [`script`]: the language; [`chain`]: blocks;
-//! - [`balances`]: he gives our balance to a peer; [`payments`]: he pays with what did not come in;
-//! - [`states`]: he repeats, replaces and revokes; [`closes`]: he closes channels;
-//! - [`drains`]: he takes little, and often; [`signers`]: he asks two signers at once;
-//! - [`orders`]: he uses operators' orders; [`wallet`]: he pays from the wallet;
-//! - [`passes`]: he uses an operator's pass for more than the request that was refused.
+//! - [`balances`]: giving our balance to a peer; [`payments`]: paying without an incoming payment;
+//! - [`states`]: repeating, replacing and revoking; [`closes`]: closing channels;
+//! - [`drains`]: taking little, and often; [`signers`]: asking two signers at once;
+//! - [`orders`]: misusing operators' orders; [`wallet`]: paying from the wallet;
+//! - [`passes`]: using an operator's pass for more than the request that was refused.
 
 mod balances;
 mod chain;

@@ -1,4 +1,4 @@
-//! The thief pays a peer with money that did not come in, or that he takes back afterwards.
+//! The thief pays a peer with money that did not come in, or that they take back afterwards.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ fn he_pays_one_peer_twice_at_once() {
     thief.agree(payee, |terms| terms.outgoing(1, 25_000).outgoing(1, 25_000)).unwrap();
 }
 
-/// The incoming payment is over when he pays again. Its channel does nothing meanwhile.
+/// The incoming payment is over when the thief pays again. Its channel does nothing meanwhile.
 #[test]
 fn he_pays_twice_with_one_payment_after_it_is_over() {
     for payee_first in [true, false] {

@@ -46,7 +46,7 @@ use crate::{
 
 pub type Client = SignerClient<Connection>;
 
-/// The signer's seed. The thief does not know it, but the tests need the points and scripts that it would give him.
+/// The signer's seed. The thief does not know it, but the tests need the points and scripts that it would return.
 const SEED: [u8; 32] = [1; 32];
 const PEERS_SEED: [u8; 32] = [2; 32];
 
@@ -177,7 +177,7 @@ impl Terms {
 }
 
 impl Thief {
-    /// `allowance_sat` is what he may take each day.
+    /// `allowance_sat` is the daily allowance.
     pub fn new(allowance_sat: u64) -> Self {
         Self::over(vec![Arc::new(EmbeddedStore::in_memory().unwrap())], allowance_sat)
     }

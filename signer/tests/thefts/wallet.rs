@@ -1,4 +1,4 @@
-//! The thief pays himself from the on-chain wallet, or with the outputs that closed channels left.
+//! The thief steals from the on-chain wallet, or from the outputs that closed channels left.
 
 use std::time::Duration;
 
@@ -130,7 +130,7 @@ fn he_burns_the_wallets_coins_as_a_fee() {
     thief.spend(1, vec![output(thief.home(), COIN_SAT - FEE_SAT)]).unwrap();
 }
 
-/// A signature commits to the value of its own input only. So he could name a small one, and burn the rest.
+/// A signature commits to the value of its own input only. So the thief could name a small one, and burn the rest.
 #[test]
 fn he_lies_about_the_value_of_a_coin() {
     let thief = Thief::new(1_000);
@@ -198,7 +198,7 @@ fn he_burns_closed_channels_in_the_fees_of_sweeps() {
     stopped_by("onchain-fee", thief.churn(3, 1));
 }
 
-/// Each request gets him one valid signature of the same transaction, which gives the other coin to a miner.
+/// Each request yields one valid signature of the same transaction, which gives the other coin to a miner.
 #[test]
 fn he_has_a_sweep_signed_input_by_input() {
     // The first exceeds the limit of a day, the second that of a transaction.
@@ -213,7 +213,7 @@ fn he_has_a_sweep_signed_input_by_input() {
     }
 }
 
-/// He shows an operator a refusal that he has made up. Its id names what the signer knows of the first input.
+/// The thief shows an operator a forged refusal. Its id names what the signer knows of the first input.
 #[test]
 fn he_has_a_small_pass_erase_the_value_of_an_input() {
     let thief = Thief::new(0);

@@ -640,7 +640,7 @@ impl OutputSpender for Keys {
         locktime: Option<LockTime>,
         secp: &Secp256k1<All>,
     ) -> Result<Transaction, ()> {
-        // The tests sweep to a script that nobody owns. A node sweeps home.
+        // The tests sweep to a script that nobody owns. A node sweeps to its own wallet.
         let home = self.remote.get_destination_script([0; 32])?;
         self.remote.spend_spendable_outputs(descriptors, outputs, home, feerate, locktime, secp)
     }

@@ -15,7 +15,7 @@ use super::choice::Needs;
 pub(super) struct Call {
     pub(super) path: PathAndQuery,
     pub(super) needs: Needs,
-    /// How long to wait for an answer before another signer is asked too.
+    /// How long to wait for an answer before also asking another signer.
     pub(super) patience: Duration,
 }
 

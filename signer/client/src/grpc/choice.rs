@@ -37,7 +37,7 @@ enum State {
     Away,
 }
 
-/// How often to look at a signer that does not answer.
+/// How often to probe a signer that does not answer.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 impl Choice {
@@ -66,7 +66,7 @@ impl Choice {
         least.max(self.typical * 3)
     }
 
-    /// A signer has decided a call. Returns whether it was away.
+    /// A signer has decided a call. Returns whether it was unavailable.
     pub(super) fn decided(&mut self, signer: usize, took: Duration) -> bool {
         self.typical = (self.typical * 7 + took) / 8;
         let was_away = self.answers(signer);
@@ -76,7 +76,7 @@ impl Choice {
         was_away
     }
 
-    /// A signer has answered that it is ready. Returns whether it was away.
+    /// A signer has answered that it is ready. Returns whether it was unavailable.
     pub(super) fn answers(&mut self, signer: usize) -> bool {
         std::mem::replace(&mut self.signers[signer].state, State::Answers) == State::Away
     }
@@ -94,7 +94,7 @@ impl Choice {
         std::mem::replace(&mut self.signers[signer].state, State::Away) != State::Away
     }
 
-    /// The signers that do not answer, and that the caller must look at now.
+    /// The signers that do not answer, and that the caller must probe now.
     pub(super) fn due(&mut self, now: Instant) -> Vec<usize> {
         let is_due = |signer: &Signer| {
             let waited = signer.looked_at.is_none_or(|at| now.duration_since(at) >= LOOK_AGAIN);

@@ -30,7 +30,7 @@ use super::{
 pub(super) struct Signers {
     all: Vec<Signer>,
     choice: Mutex<Choice>,
-    /// As the first signer that answered says.
+    /// As reported by the first signer that answered.
     node_id: OnceLock<Vec<u8>>,
 }
 
@@ -233,7 +233,7 @@ impl Signers {
     }
 
     fn choice(&self) -> MutexGuard<'_, Choice> {
-        // Whatever state a panic leaves, it is only about speed.
+        // A poisoned lock is safe to use, because this state only affects speed.
         self.choice.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -296,7 +296,7 @@ fn expected_work(request: &impl Message) -> Duration {
 
 fn may_be_decided_elsewhere(error: &Error) -> bool {
     match error {
-        // No signer answers with the last two, so they decide nothing.
+        // Signers never return `NotFound` or `AlreadyExists`, so neither is a decision.
         Error::Unavailable { .. } | Error::Internal(_) | Error::NotFound(_) | Error::AlreadyExists(_) => true,
         // This signer may be connected to an old copy of the guard, and the others to the right one.
         Error::Refused { rule, .. } => rule == "guard-behind",

@@ -1,4 +1,4 @@
-//! `holdfast-signer guard accept-loss`: a new beginning after the guard has lost records.
+//! `holdfast-signer guard accept-loss`: lets the signers continue after the guard has lost records.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -16,8 +16,8 @@ use super::{
     is_absent, name, open,
 };
 
-/// Use it only if you cannot bring back the newest guard: docs/how-to/recover.md shows what to try first. Stop all signers
-/// before. No channel can continue afterwards, because nobody knows any more what was signed for it.
+/// Use it only if you cannot bring back the newest guard: docs/how-to/recover.md shows what to try first. Stop all
+/// signers first. No channel can continue afterwards, because nobody knows any more what was signed for it.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Example:
@@ -26,7 +26,7 @@ pub struct Args {
     /// The signer's configuration
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
     config: PathBuf,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -66,7 +66,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
         }
     };
     let channels = guard::accept_loss(&*store, &keys.guard_key, &mark)?;
-    println!("the guard in {place} begins anew; {channels} channels can only be closed");
+    println!("the guard in {place} is usable again; {channels} channels can only be closed");
     eprint!("{NEXT_STEPS}");
     Ok(())
 }
@@ -80,7 +80,7 @@ fn impairment(
     mark: &[u8],
 ) -> Result<Option<String>, StoreError> {
     let guard = Guard::open(Arc::clone(store), key, node_id, network)?;
-    // An unavailable store shows in the next step.
+    // If the store is unavailable, the next step reports it.
     let _ = guard.show_mark(mark);
     Ok(guard.impairment())
 }

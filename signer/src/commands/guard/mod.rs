@@ -34,7 +34,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     }
 }
 
-/// Opens the guard as `run` does, and so keeps signers away from an embedded one.
+/// Opens the guard as `run` does, which locks signers out of an embedded one.
 pub fn open(
     config: &SignerConfig,
     key: &Zeroizing<[u8; 32]>,

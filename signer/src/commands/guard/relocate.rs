@@ -17,8 +17,8 @@ use super::{
     is_absent, name, open,
 };
 
-/// Stop all signers first. At no moment can signers use both stores. If the command is interrupted, neither may be usable:
-/// repeat it.
+/// Stop all signers first. Signers can never use both stores at once. If the command is interrupted, neither may be
+/// usable: repeat it.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Example, from the signer's disk to a database that several signers can share:

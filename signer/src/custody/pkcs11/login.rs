@@ -62,7 +62,7 @@ impl Pin {
         }
         if token.user_pin_final_try() {
             let why = "one more wrong PIN locks it; log in with another program first, which resets the count";
-            return Err(CallError::refused(format!("token {label} is not touched: {why}")));
+            return Err(CallError::refused(format!("not logging in to token {label}: {why}")));
         }
         let pin = private_file::read_line(&self.file, "PIN file")?;
         if refused.as_ref().is_some_and(|refused| refused.as_str() == pin.as_str()) {

@@ -20,7 +20,7 @@ pub(super) trait Disk: Send {
     /// The last commit of each file of the journal, in order.
     fn journals(&self) -> io::Result<Vec<u64>>;
     fn read_journal(&self, last: u64) -> io::Result<Vec<u8>>;
-    /// Deletes the oldest files of the journal: those of this age, and what exceeds this many bytes.
+    /// Deletes the oldest files of the journal: those that have reached the age limit or exceed the size limit.
     fn forget_journals(&mut self, age: Duration, bytes: u64) -> io::Result<()>;
     /// The log, if another process has changed it since the last call.
     fn news(&mut self) -> io::Result<Option<Vec<u8>>> {
@@ -34,7 +34,7 @@ pub(super) struct Folder {
     log: Option<File>,
     /// Keeps other signers out. Without it, the folder is only read.
     lock: Option<File>,
-    /// When the log that was read last was written, and its length.
+    /// The log's modification time and length when it was last read.
     seen: Option<(SystemTime, u64)>,
 }
 
@@ -150,7 +150,7 @@ impl Disk for Folder {
     }
 }
 
-/// Keeps nothing.
+/// A disk that stores nothing.
 pub(super) struct Nowhere;
 
 impl Disk for Nowhere {

@@ -1,4 +1,4 @@
-//! A commit as the log holds it, with a checksum, so that a half-written one shows.
+//! A commit as the log holds it, with a checksum, which detects torn writes.
 //!
 //! ```text
 //! length (4) | checksum (8) | number of the commit (8) | page | name | record | name | record ...
@@ -64,7 +64,7 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// The commits in a file. Skips what is damaged: the fingerprint of a later commit then shows that records are old.
+/// The commits in a file. Skips damaged ones: the fingerprint of a later commit then shows that records are old.
 pub(super) fn read(mut file: &[u8]) -> impl Iterator<Item = Frame<'_>> {
     iter::from_fn(move || {
         let whole = Frame::decode(file, |_| true);

@@ -113,7 +113,7 @@ impl GuardStore for EmbeddedStore {
         let newest = inner.pages.last();
         let is_next = match newest {
             None => commit.after == 0,
-            // After an accepted loss or a move, numbers are left out.
+            // After an accepted loss or a move, commit numbers have a gap.
             Some((number, page)) => {
                 *number == commit.after && (commit.number > number + 1 || seal::follows(&commit.page, page))
             }
@@ -155,7 +155,7 @@ impl Inner {
     fn load(&mut self, log: &[u8]) -> Result<(), StoreError> {
         let mut frames = frame::read(log);
         let Some(first) = frames.next() else {
-            return Err(StoreError::Damaged("log: has no beginning: see docs/how-to/recover.md".into()));
+            return Err(StoreError::Damaged("log: its start is missing: see docs/how-to/recover.md".into()));
         };
         // The log of a new store begins with no commit.
         if first.number > 0 {

@@ -6,7 +6,7 @@ use bitcoin::{BlockHash, OutPoint, Transaction, Txid, block::Header, merkle_tree
 
 use crate::rules::{Refusal, Rule};
 
-/// A block whose header proves its transactions. Prepared for a look-up by every channel.
+/// A block whose transactions match its header, indexed so that each channel can look up its own.
 pub struct Block {
     pub(super) header: Header,
     pub(super) hash: BlockHash,

@@ -11,26 +11,26 @@ use crate::rules::{
     sightings::{Output, Sightings},
 };
 
-/// How deep the funding output of a peer's channel must be before what comes in through the channel may be passed on.
-/// LDK waits for six blocks. A channel that we fund needs one, because nobody else can spend its coins.
+/// How many confirmations a channel that the peer funds needs before its incoming payments may be forwarded. LDK waits
+/// for six blocks. A channel that we fund needs one, because nobody else can spend its coins.
 pub const FUNDING_DEPTH: u32 = 3;
 /// From this depth on, LDK considers a transaction final, and fails incoming HTLCs accordingly.
 const FINAL: u32 = 6;
 /// This long after a channel was closed, none of its HTLCs matters any more.
 const OVER: u32 = 2 * MOST_BLOCKS;
-/// Outputs of less may cost more than they are worth. In satoshi.
+/// In satoshi. Smaller outputs may cost more to claim than they are worth.
 const WORTH_CLAIMING: u64 = 1000;
 
 /// New blocks.
 pub struct Progress<'a> {
-    /// The height of the first one. Older ones from there on are gone.
+    /// The height of the first new block. The new blocks replace any known ones from this height on.
     pub(super) first: u32,
-    /// The height of the newest block before.
+    /// The height of the previous tip.
     pub(super) before: u32,
     pub(super) blocks: &'a [Block],
 }
 
-/// What only the keys of a channel can tell.
+/// Script checks that need a channel's keys.
 pub trait Scripts {
     /// Whether the transaction has the funding output with the script and the value that were registered.
     fn funds(&self, transaction: &Transaction, funding: &Funding) -> bool;
@@ -45,7 +45,7 @@ pub trait Scripts {
 }
 
 impl Progress<'_> {
-    /// What a channel's record becomes, if the blocks change it.
+    /// Returns the channel's new record, if the blocks change it.
     pub fn apply(&self, keys_id: &[u8; 32], channel: &ChannelState, scripts: &impl Scripts) -> Option<ChannelState> {
         if !self.concerns(channel) {
             return None;
@@ -60,13 +60,13 @@ impl Progress<'_> {
         (next != *channel).then_some(next)
     }
 
-    /// Whether the channel's record may change. This has to be fast, because hardly any does.
+    /// Whether the channel's record may change. This has to be fast, because a block affects few channels.
     fn concerns(&self, channel: &ChannelState) -> bool {
         let Sightings { funded, spent, outputs, .. } = &channel.sightings;
         let closed = spent.map(|(height, _)| height);
         let mut heights =
             funded.iter().chain(&closed).copied().chain(outputs.iter().filter_map(|output| output.claimed));
-        // What was not final yet may become so, or be undone.
+        // A transaction that was not final may become final, or be reorganised out.
         heights.any(|height| height + FINAL > self.first)
             || closed.is_some_and(|height| (self.first..=self.tip()).contains(&(height + OVER)))
             || self.blocks.iter().any(|block| {
@@ -85,8 +85,7 @@ impl Progress<'_> {
         self.first + self.blocks.len() as u32 - 1
     }
 
-    /// Forgets what was in blocks that are gone. Does not open a channel again whose end was final, because LDK does
-    /// not either.
+    /// Undoes the effects of disconnected blocks. Like LDK, it does not reopen a channel whose close was final.
     fn undo(&self, channel: &mut ChannelState) {
         let is_gone = |height: u32| height >= self.first;
         let sightings = &mut channel.sightings;
@@ -103,7 +102,7 @@ impl Progress<'_> {
         }
     }
 
-    /// Draws the consequences of what is deep enough now.
+    /// Updates the ledger for transactions that now have enough confirmations.
     fn settle(&self, channel: &mut ChannelState) {
         let tip = self.tip();
         let ChannelState { fundings, ledger, sightings, .. } = channel;
@@ -130,7 +129,7 @@ impl Progress<'_> {
         sightings.outputs.retain(|output| {
             let is_final = output.claimed.is_some_and(|height| is_deep(height, FINAL, tip));
             if let (true, Some(htlc), Some(commitment)) = (is_final, output.htlc, on_chain) {
-                // We got an incoming HTLC with its preimage, or an outgoing one back.
+                // We have claimed an incoming HTLC with its preimage, or an outgoing one after its timeout.
                 ledger.resolve_on_chain(commitment, &htlc, !htlc.outgoing);
             }
             !is_final
@@ -186,12 +185,12 @@ fn see_claims(sightings: &mut Sightings, block: &Block, height: u32) {
         let spender = block.spends.get(&outpoint(*txid, output.index));
         let Some((by, transaction)) = spender.and_then(|by| block.transactions.get_key_value(by)) else { continue };
         let by_us = match output.htlc {
-            // Otherwise, the peer had the preimage. Then the transaction need not wait for the timeout.
+            // Any other spend is the peer's claim with the preimage, which need not wait for the timeout.
             Some(Listed { outgoing: true, hash, expiry, .. }) => {
                 timeouts.contains(&(Bytes(by.to_byte_array()), hash))
                     && matches!(transaction.lock_time, LockTime::Blocks(from) if from.to_consensus_u32() >= expiry)
             }
-            // From then on, the peer can take it back.
+            // After the expiry, the peer can take it back.
             Some(Listed { expiry, .. }) => height <= expiry,
             None => true,
         };
@@ -199,7 +198,7 @@ fn see_claims(sightings: &mut Sightings, block: &Block, height: u32) {
     }
 }
 
-/// Whether the peer should not have closed the channel with this transaction, which is no live commitment.
+/// Whether this closing transaction is a breach, given that it is not a live commitment.
 fn is_breach(channel: &ChannelState, transaction: &Transaction) -> bool {
     // BOLT 3 hides the number of a commitment in these fields.
     let sequence = transaction.input.first().map_or(0, |input| input.sequence.to_consensus_u32());

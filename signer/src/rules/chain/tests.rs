@@ -225,7 +225,7 @@ fn the_target_changes_as_the_network_prescribes() {
     let allows = |view: &ChainView, height, bits| view.allows(Network::Signet, height, bits);
     assert!(allows(&view, 4032, after) && !allows(&view, 4032, before));
     assert!(allows(&view, 4033, before) && !allows(&view, 4033, after));
-    // If the signer has not seen the beginning of the period, it allows what is possible at all.
+    // If the signer has not seen the beginning of the period, it allows any possible adjustment.
     let unsure = ChainView { periods: [None, None], ..view };
     let impossible = Target::from(before).max_transition_threshold_unchecked().max_transition_threshold_unchecked();
     assert!(allows(&unsure, 4032, after) && !allows(&unsure, 4032, impossible.to_compact_lossy()));
@@ -240,7 +240,7 @@ fn only_a_chain_with_more_work_replaces_another() {
     let mut fork = Miner { branch: 1, ..world.miner.clone() };
     world.wait(3);
     let other = fork.empty(4);
-    refused(world.show(101, &other[..3]), "has no more work");
+    refused(world.show(101, &other[..3]), "does not have more work");
     assert_eq!(world.view.height, 103);
     // One block with the headers of the next ones is enough, because a request cannot hold many blocks.
     let headers = other[1..].iter().map(|block| bitcoin::Block { header: block.header, txdata: vec![] });

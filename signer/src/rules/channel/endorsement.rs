@@ -1,4 +1,4 @@
-//! What it takes to publish a commitment of ours without the replicas.
+//! The data needed to publish a commitment of ours without the replicas.
 
 use bitcoin::secp256k1::ecdsa::Signature;
 use holdfast_proto::lightning::CommitmentFields;
@@ -9,7 +9,7 @@ use crate::rules::{
     ledger::{Listed, Money},
 };
 
-/// The peer's signatures on a commitment of ours, and what the rest of the channel's record lacks to rebuild it.
+/// The peer's signatures on a commitment of ours, and the remaining data needed to rebuild it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endorsement {
     pub to_holder_sat: u64,

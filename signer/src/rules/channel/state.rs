@@ -26,11 +26,11 @@ pub struct ChannelState {
     /// The channel's money. Empty in records of earlier versions, and after a splice.
     #[serde(deserialize_with = "or_default")]
     pub ledger: Ledger,
-    /// What the chain shows of the channel.
+    /// The channel's on-chain events.
     #[serde(deserialize_with = "or_default")]
     pub sightings: Sightings,
-    /// What it takes to publish our unrevoked commitments without the replicas, by number. Missing in records of earlier
-    /// versions until the next commitment is validated.
+    /// The data needed to publish our unrevoked commitments without the replicas, by number. Missing in records of
+    /// earlier versions until the next commitment is validated.
     #[serde(deserialize_with = "or_default")]
     pub endorsements: BTreeMap<u64, Endorsement>,
 }

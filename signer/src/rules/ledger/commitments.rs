@@ -1,4 +1,4 @@
-//! Records new commitments, and finds out how the payments ended that they no longer have.
+//! Records new commitments, and determines whether each removed HTLC was settled or has failed.
 
 use super::{Htlc, Ledger, Listed, Money, PLACES, Place, State, cost::ROUNDING_MSAT};
 
@@ -27,7 +27,7 @@ impl Ledger {
         self.forget_failed();
     }
 
-    /// The transaction that came before, if its money is known.
+    /// The previous transaction, if its amounts are known.
     fn before(&self, place: Place) -> Option<usize> {
         match place {
             Place::Commitment(_, 0) => None,
@@ -68,7 +68,8 @@ impl Ledger {
                 _ => {}
             }
         }
-        // If a payment was sent several times, some may have failed although the preimage is known. The balance tells.
+        // If a payment was sent several times, some may have failed although the preimage is known. The balance shows
+        // which.
         let worth = |place| self.worth_at(place).unwrap_or(0);
         let surplus = worth(place).saturating_sub(worth(before));
         let gain = |i: usize| {
@@ -77,7 +78,8 @@ impl Ledger {
             (i, if outgoing { -amount } else { amount })
         };
         let mut doubtful: Vec<Doubtful> = claimed.into_iter().map(gain).collect();
-        // Balances are rounded, so two HTLCs may explain it. What was claimed just now has hardly failed.
+        // Balances are rounded, so two HTLCs may explain the surplus. One that was just claimed is unlikely to have
+        // failed.
         doubtful.sort_by_key(|(i, _)| {
             let hash = self.htlcs[*i].listed.hash;
             (money.preimages.iter().any(|(claimed, _)| *claimed == hash), self.of(&hash).len() == 1)
@@ -88,7 +90,7 @@ impl Ledger {
     }
 }
 
-/// An HTLC, and what our worth gains if it has failed.
+/// An HTLC, and the change in our worth if it has failed.
 type Doubtful = (usize, i64);
 
 /// The fewest HTLCs whose failure explains a surplus. None if that takes more than four.
@@ -104,7 +106,7 @@ fn failed(htlcs: &[Doubtful], surplus: i64) -> Vec<usize> {
             Some(found)
         })
     }
-    // The guard waits meanwhile, so a request must not make it look for long.
+    // This search blocks the guard, so a request must not be able to prolong it.
     let is_quick = |most: &u32| htlcs.len().pow(*most) <= 1 << 20;
     (0..=4).take_while(is_quick).find_map(|most| find(htlcs, surplus, most)).unwrap_or_default()
 }

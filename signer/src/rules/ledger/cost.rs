@@ -1,4 +1,4 @@
-//! What a change of a ledger costs at worst.
+//! The worst-case cost of a change to a ledger.
 
 use std::collections::BTreeSet;
 
@@ -14,27 +14,27 @@ pub const EXPIRED: u32 = 6;
 /// Commitments round balances down to a satoshi.
 pub(super) const ROUNDING_MSAT: u64 = 999;
 
-/// What the rules need to know about payments outside of one channel.
+/// The rules' view of payments outside one channel.
 pub trait Payments {
     /// The ledgers of all other channels with HTLCs of this hash.
     fn elsewhere(&self, hash: &Digest) -> Vec<&Ledger>;
-    /// What may be paid for this hash without being received.
+    /// The amount that may be paid for this hash without an incoming payment to cover it.
     fn ordered_msat(&self, hash: &Digest) -> u64;
-    /// Whether we sold something for this hash. What comes in for it is income, and may not be passed on.
+    /// Whether we sold something for this hash. Payments to it are income, and may not be forwarded.
     fn is_income(&self, hash: &Digest) -> bool;
     /// The height of the chain.
     fn height(&self) -> u32;
 }
 
-/// What a change costs, in millisatoshi.
+/// The cost of a change, in millisatoshi.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
     /// Each part, the rule that limits it, and the payment.
     pub parts: Vec<(Rule, Option<Digest>, u64)>,
-    /// What the daily allowance gets back.
+    /// The amount refunded to the daily allowance.
     pub returned_msat: u64,
-    /// Payments that are over in all channels, and what left for them without coming in. [`Ledger::close`] them in the other
-    /// channels.
+    /// Payments that have ended in all channels, each with the amount that no incoming HTLC covered. [`Ledger::close`]
+    /// them in the other channels.
     pub paid: Vec<(Digest, u64)>,
 }
 
@@ -64,7 +64,7 @@ pub fn compare(before: &Ledger, after: &mut Ledger, is_complete: bool, payments:
 }
 
 impl Ledger {
-    /// Forgets what the daily allowance has paid on earlier days. It has a new limit each day, so it gets nothing back.
+    /// Forgets the charges of earlier days. The allowance resets each day, so they are never refunded.
     pub fn begin_day(&mut self, day: u64) {
         if self.charged_on != day {
             self.charges.clear();
@@ -72,7 +72,7 @@ impl Ledger {
         }
     }
 
-    /// Empties a cost that the daily allowance need not pay. So the allowance does not get it back either.
+    /// Waives a cost: the daily allowance neither pays it nor gets a refund for it later.
     pub fn waive(&mut self, cost: &mut Cost) {
         for (_, payment, msat) in cost.parts.drain(..) {
             self.charges.entry(payment).and_modify(|charged| *charged = charged.saturating_sub(msat));
@@ -86,7 +86,7 @@ impl Ledger {
         let payment = self.range(hash);
         self.htlcs.drain(payment);
         self.charges.remove(&Some(*hash));
-        // What came in is ours now.
+        // The incoming amount is ours now.
         if let Some(worth) = self.worth() {
             self.book_msat = self.book_msat.max(worth);
         }
@@ -95,7 +95,7 @@ impl Ledger {
     fn charge_balance(&mut self, before: &Self, cost: &mut Cost) {
         let Some(worth) = self.worth() else { return };
         if worth.saturating_add_unsigned(ROUNDING_MSAT) < self.book_msat {
-            // An outgoing HTLC that every commitment had, and that one has no more.
+            // An outgoing HTLC that every commitment had, and that at least one now lacks.
             let is_unproven = |Htlc { listed, .. }: &Htlc| {
                 let is_gone = before.agrees(before, &listed.hash) && !self.agrees(before, &listed.hash);
                 listed.outgoing && is_gone && self.of(&listed.hash).iter().all(|htlc| htlc.preimage.is_none())
@@ -105,7 +105,8 @@ impl Ledger {
             self.charge(rule, None, lost_msat, cost);
             self.book_msat = worth;
         } else if worth > self.book_msat {
-            // A request could hide the preimage of what came in. It is income then, and not for the allowance.
+            // A request could hide the preimage of an incoming payment. That is income, and must not refill the
+            // allowance.
             let came_in = |Htlc { listed, .. }: &Htlc| !listed.outgoing && !self.agrees(before, &listed.hash);
             if self.charges.contains_key(&None) && !before.htlcs.iter().any(came_in) {
                 self.give_back(None, self.book_msat.abs_diff(worth), cost);
@@ -120,7 +121,7 @@ impl Ledger {
         *charged = charged.saturating_add(msat);
     }
 
-    /// Returns to the daily allowance what it has paid, and no more.
+    /// Refunds the daily allowance, up to the amount that it was charged.
     fn give_back(&mut self, payment: Option<Digest>, msat: u64, cost: &mut Cost) {
         if let Some(charged) = self.charges.get_mut(&payment) {
             let back = msat.min(*charged);
@@ -201,7 +202,7 @@ impl Ledger {
     }
 }
 
-/// What no incoming HTLC covers.
+/// The outgoing amount that no incoming HTLC covers.
 #[derive(Debug)]
 pub struct Exposed {
     /// If every outgoing HTLC is claimed now.
@@ -210,7 +211,7 @@ pub struct Exposed {
     pub at_worst: u64,
 }
 
-/// What may be lost for `hash` in these ledgers.
+/// The amount at risk for `hash` in these ledgers.
 pub fn exposed(hash: &Digest, ledgers: &[&Ledger], payments: &impl Payments) -> Exposed {
     let earliest = payments.height() + EXPIRED + 1;
     let outgoing = ledgers.iter().flat_map(|ledger| ledger.of(hash)).filter(|htlc| htlc.listed.outgoing);

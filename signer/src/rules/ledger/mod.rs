@@ -1,14 +1,15 @@
-//! What a channel is worth to us, and the payments that may still change that.
+//! Tracks a channel's value to us, and the payments that may still change it.
 //!
-//! Either side can broadcast its last two commitments, and the peer may choose among them. So the ledger counts every
-//! payment at its worst. A change that could cost us money is paid for by an operator's order or by the daily allowance, or
-//! it is refused.
+//! Either side can broadcast its last two commitments, and the peer may choose among them. So the ledger assumes the
+//! worst case for every payment. A change that could cost us money is paid for by an operator's order or by the daily
+//! allowance, or it is refused.
 //!
-//! A payment has one account over all channels. What came in for it may leave again, once. The account closes when all of
-//! its HTLCs are over, everywhere at once: otherwise, what came in could pay for the next payment with the same hash.
+//! A payment has one account across all channels. The amount received for it may be forwarded once. When all of its
+//! HTLCs are resolved, the account closes in all channels at once. Otherwise, the amount received could cover the next
+//! payment with the same hash.
 //!
 //! - [`Money`]: the amounts of one commitment; [`commitments`]: how payments end from one commitment to the next;
-//! - [`cost`]: what a change of the ledger costs at worst: `balance`, `payment-preimage`, `payment-covered`,
+//! - [`cost`]: the worst-case cost of a change: `balance`, `payment-preimage`, `payment-covered`,
 //!   `payment-expiry`.
 
 mod commitments;
@@ -31,24 +32,24 @@ use super::bytes::Digest;
 /// The guard's record of a channel's money. The default is that of an unknown channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
-    /// Our balance if every payment fails that is not over. Negative while we have passed on what such a payment brought. A
+    /// Our balance if every unresolved payment fails. Negative while we have forwarded the money from such a payment. A
     /// commitment that gives us less costs the difference.
     pub book_msat: i64,
-    /// The funding output is on the chain, so what the peer pays us in this channel is real.
+    /// The funding output is on the chain, so the peer's payments in this channel are real.
     pub backed: bool,
     /// Our balance in each transaction that can still be broadcast, by [`Place`].
     balances: [Option<u64>; PLACES],
     /// Sorted, so that the HTLCs of a payment are neighbours.
     htlcs: Vec<Htlc>,
-    /// What the daily allowance has paid on one day, for each payment and, by `None`, because our balance fell. It gets it
-    /// back if the payment fails or the balance rises on that day.
+    /// One day's charges to the daily allowance, by payment; the key `None` is for drops in our balance. A charge is
+    /// refunded if the payment fails or the balance rises on the same day.
     charges: BTreeMap<Option<Digest>, u64>,
     charged_on: u64,
     /// The funding output was spent, so no other transaction can be broadcast any more.
     ended: bool,
 }
 
-/// An HTLC, and how each commitment has it.
+/// An HTLC, and its state in each commitment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Htlc {
     listed: Listed,
@@ -118,7 +119,7 @@ impl Htlc {
     }
 }
 
-/// What happens to the channel.
+/// Updates.
 impl Ledger {
     /// The commitment can no longer be broadcast.
     pub fn revoke(&mut self, side: Side, number: u64) {
@@ -133,21 +134,21 @@ impl Ledger {
         self.ended = true;
     }
 
-    /// An HTLC of a transaction on the chain is over: its recipient has `claimed` it, or nobody can any more.
+    /// Resolves an HTLC of a confirmed transaction: its recipient has `claimed` it, or nobody can any more.
     pub fn resolve_on_chain(&mut self, place: Place, over: &Listed, claimed: bool) {
         let place = place.index();
         let is_it = |htlc: &&mut Htlc| htlc.listed == *over && htlc.state(place) == State::Pending;
         let Some(htlc) = self.htlcs.iter_mut().find(is_it) else { return };
         htlc.set(place, if claimed { State::Settled } else { State::Absent });
-        // Nothing changes what the transaction is worth.
+        // The transaction's worth must stay the same.
         if let (true, Some(balance)) = (over.outgoing != claimed, &mut self.balances[place]) {
             *balance += over.amount_msat;
         }
         self.forget_failed();
     }
 
-    /// Nothing in this channel can be claimed any more. What has left stays until the payment is over everywhere. With
-    /// `lost`, that includes outgoing HTLCs that are still pending: the peer has claimed them.
+    /// Nothing in this channel can be claimed any more. Settled outgoing HTLCs stay until the payment has ended in all
+    /// channels. With `lost`, that includes outgoing HTLCs that are still pending: the peer has claimed them.
     pub fn clear(&mut self, lost: bool) {
         let has_left = |htlc: &Htlc| htlc.listed.outgoing && (lost || !htlc.is_pending());
         self.htlcs.retain(has_left);
@@ -176,9 +177,9 @@ impl Ledger {
     }
 }
 
-/// What is known of the channel.
+/// Queries.
 impl Ledger {
-    /// Whether the money of this commitment is known. It is not for those that an earlier version has signed.
+    /// Whether this commitment's amounts are known. They are unknown if an earlier version signed it.
     pub fn has(&self, side: Side, number: u64) -> bool {
         self.balances[Place::Commitment(side, number).index()].is_some()
     }
@@ -235,7 +236,7 @@ impl Ledger {
         self.htlcs.iter().filter(overdue).map(|htlc| htlc.listed.hash)
     }
 
-    /// When the first incoming HTLC of a payment expires that is still pending.
+    /// The earliest expiry among a payment's pending incoming HTLCs.
     pub fn claimable_until(&self, hash: &Digest) -> Option<u32> {
         let claimable = |htlc: &&Htlc| !htlc.listed.outgoing && htlc.is_pending();
         self.of(hash).iter().filter(claimable).map(|htlc| htlc.listed.expiry).min()
@@ -265,7 +266,7 @@ impl Ledger {
         })
     }
 
-    /// Our balance in a transaction if every payment fails that is not over.
+    /// Our balance in a transaction if every unresolved payment fails.
     fn worth_at(&self, place: usize) -> Option<i64> {
         let balance = 0i64.saturating_add_unsigned(self.balances[place]?);
         Some(self.htlcs.iter().fold(balance, |worth, htlc| match (htlc.listed.outgoing, htlc.state(place)) {

@@ -16,7 +16,7 @@ use crate::rules::{
     pass::{Pass, Passes},
 };
 
-/// Who can broadcast a commitment.
+/// The party that can broadcast a commitment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Side {
     Holder,
@@ -37,7 +37,7 @@ pub struct Money {
 const WEIGHT: u64 = 724;
 const WEIGHT_WITH_ANCHORS: u64 = 1124;
 const WEIGHT_PER_HTLC: u64 = 172;
-/// The heaviest second transaction of an HTLC, for channels without anchors.
+/// The heaviest second-level HTLC transaction, for channels without anchors.
 const WEIGHT_OF_CLAIM: u64 = 703;
 const ANCHORS_SAT: u64 = 660;
 /// Balances below the dust limit have no output. LDK accepts limits up to 546 satoshi.
@@ -79,7 +79,7 @@ impl Money {
         let we_fund = parameters.is_outbound_from_holder;
         let limit = limits.onchain_max_feerate_sat_per_vb.saturating_mul(250);
         // Without anchors, we pay this rate to claim the HTLCs of our commitment, even in a peer's channel. LDK counts
-        // that as dust, so an honest node hardly gets this far.
+        // that as dust, so an honest node rarely reaches this limit.
         let claims_sat = claim_sat * commitment.htlcs.len() as u64;
         let we_pay = we_fund || side == Side::Holder && claims_sat > limits.onchain_max_fee_sat;
         if we_pay && u64::from(commitment.feerate_sat_per_kw) > limit {
@@ -150,7 +150,8 @@ mod tests {
 
     const CAPACITY_SAT: u64 = 1_000_000;
 
-    /// What a close pays to us and to the peer, as LDK builds it: the funder pays the fee, and small outputs vanish.
+    /// The amounts that a close pays to us and to the peer, as LDK builds it: the funder pays the fee, and small
+    /// outputs vanish.
     fn close(we_fund: bool, balance_msat: u64, fee_sat: u64) -> (u64, u64) {
         let pays = |msat: u64, funds: bool| {
             let sat = msat / 1000 - if funds { fee_sat } else { 0 };

@@ -15,7 +15,7 @@ use crate::rules::{
     pass::Pass,
 };
 
-/// How long an order counts after it has expired, so that the payment that it began can end.
+/// How long an order still applies after it has expired, so that the payment that it began can end.
 pub const DAY_MS: u64 = 24 * 3600 * 1000;
 /// An operator's clock may be this much ahead of ours.
 const SKEW_MS: u64 = 5 * 60 * 1000;
@@ -43,7 +43,7 @@ pub fn verify(
 /// An order that an operator of this node has signed.
 pub struct SignedOrder {
     pub by: Identity,
-    /// The order itself. While it is known, it adds nothing again.
+    /// Identifies the order. While it is recorded, a replay adds nothing.
     pub itself: Purpose,
     pub purpose: Purpose,
     /// The purpose as the journal shows it.
@@ -79,7 +79,7 @@ impl SignedOrder {
     }
 }
 
-/// What is about to leave.
+/// The money that the node is about to spend.
 pub enum Leaving {
     /// A payment, and the offer or refund that it pays.
     Payment {
@@ -87,7 +87,7 @@ pub enum Leaving {
         msat: u64,
         offer: Option<Purpose>,
     },
-    /// Something that the daily allowance will pay later, as far as it is not ordered.
+    /// An amount that the daily allowance will pay later, except for any part that an order covers.
     Later {
         what: &'static str,
         rule: Rule,
@@ -115,8 +115,8 @@ impl Leaving {
     }
 }
 
-/// Makes sure that orders for `hash` cover a payment. The order for its offer pays for what they lack, and then the daily
-/// allowance.
+/// Makes sure that orders for `hash` cover a payment. Any shortfall comes from the order for its offer, and then from
+/// the daily allowance.
 fn reserve(books: &mut dyn Books, hash: &Digest, msat: u64, offer: Option<&Purpose>) -> Result<(), Refusal> {
     let purpose = Purpose::payment(hash);
     let mut missing_msat = msat.saturating_sub(noted_msat(books, &purpose));
@@ -144,7 +144,7 @@ fn reserve(books: &mut dyn Books, hash: &Digest, msat: u64, offer: Option<&Purpo
     Ok(())
 }
 
-/// Adds an amount to what is ordered.
+/// Increases the ordered amount.
 fn add(books: &mut dyn Books, purpose: Purpose, msat: u64, until_ms: u64) {
     let (left_msat, known_ms) = valid_order(books, &purpose).map_or((0, 0), |known| (known.left_msat, known.until_ms));
     let order =
@@ -152,13 +152,13 @@ fn add(books: &mut dyn Books, purpose: Purpose, msat: u64, until_ms: u64) {
     books.set_order(purpose, Some(order));
 }
 
-/// Returns to the daily allowance what it has reserved for a payment, except for what the payment's HTLCs can still cost.
+/// Returns a payment's reservation to the daily allowance, less the amount that its HTLCs can still cost.
 pub fn give_back(books: &mut dyn Books, hash: &Digest) {
     let purpose = Purpose::payment(hash);
     let Some(order) = valid_order(books, &purpose).filter(|order| order.kind == Kind::Allowed) else { return };
     let left_msat = order.left_msat.min(exposed_msat(books, hash));
     if left_msat < order.left_msat {
-        // Each day has an allowance of its own, so what an earlier one has reserved does not come back.
+        // Each day has an allowance of its own, so reservations of earlier days are not refunded.
         if day(order.until_ms.saturating_sub(DAY_MS)) == day(books.now_ms()) {
             let mut today = books.today();
             today.spent_msat = today.spent_msat.saturating_sub(order.left_msat - left_msat);

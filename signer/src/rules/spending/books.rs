@@ -1,4 +1,4 @@
-//! What the rules of spending may read and change.
+//! The records that the spending rules may read and change.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ pub trait Books {
     fn order(&self, purpose: &Purpose) -> Option<&Order>;
     /// Adds, changes or removes an order. Also removes those that have expired.
     fn set_order(&mut self, purpose: Purpose, order: Option<Order>);
-    /// What the limits of today have paid for.
+    /// The amounts charged to today's limits.
     fn today(&self) -> Spending;
     fn set_spending(&mut self, spending: Spending);
     fn chain(&self) -> &ChainView;

@@ -1,4 +1,4 @@
-//! What can pay for a request: the daily allowance, an order, or a pass.
+//! The ways to pay for a request: the daily allowance, an order, or a pass.
 
 use super::books::Books;
 use crate::rules::{
@@ -9,7 +9,7 @@ use crate::rules::{
 /// For how long a transaction can be replaced by one with a higher fee. Bitcoin nodes forget it after two weeks.
 pub(super) const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
 
-/// What may leave today without an order.
+/// The amount that the node may spend today without an order.
 pub fn allowance_msat(books: &dyn Books) -> u64 {
     let limits = &books.node().limits;
     limits.daily_allowance_msat(|| books.held_msat())
@@ -31,7 +31,7 @@ pub fn check_allowance(books: &dyn Books, msat: u64) -> Result<(), Shortfall> {
     }
 }
 
-/// Takes what nobody has ordered from the daily allowance.
+/// Charges the daily allowance for an amount that no order covers.
 pub fn take_allowance(books: &mut dyn Books, msat: u64) -> Result<(), Shortfall> {
     if msat == 0 {
         return Ok(());
@@ -81,7 +81,7 @@ pub fn note(books: &mut dyn Books, purpose: Purpose, msat: u64, for_ms: u64) {
 /// Records a pass, or changes the amount of an earlier one.
 pub fn give_pass(books: &mut dyn Books, pass: &Pass, for_ms: u64) {
     let known = valid_order(books, &pass.purpose);
-    // The id may be that of any note, and a lower note can cost more than the operator has seen.
+    // The id may name any note. Lowering a note could cost more than the amount that the operator saw.
     if known.is_none_or(|known| known.kind == Kind::Pass || known.left_msat < pass.msat) {
         let until_ms = known.map_or(0, |known| known.until_ms).max(books.now_ms() + for_ms);
         books.set_order(pass.purpose, Some(Order { left_msat: pass.msat, until_ms, kind: Kind::Pass }));

@@ -1,5 +1,5 @@
-//! `onchain-fee`: limits what transactions pay to miners in a day. Without that, a thief could move the coins from one
-//! address of ours to the next until nothing is left.
+//! `onchain-fee`: limits each day's transaction fees. Without that, a thief could move the coins from one address of
+//! ours to the next until nothing is left.
 
 use bitcoin::{Amount, OutPoint, Transaction};
 
@@ -14,13 +14,13 @@ use crate::rules::{
     wallet::{Fee, Urgency},
 };
 
-/// How long the signer remembers what the inputs of a sweep or a claim were said to be worth.
+/// How long the signer remembers the declared input values of a sweep or a claim.
 const SWEPT_MS: u64 = 365 * 24 * 3600 * 1000;
 
 /// Enough for what a peer usually adds to our first offer for a cooperative close.
 const LEAST_ROOM_MSAT: u64 = 5_000_000;
 
-/// Adds the fee of a transaction to today's. The daily allowance pays for what exceeds their limit.
+/// Adds the fee of a transaction to today's total. The daily allowance pays for any excess over the limit.
 pub fn charge(
     books: &mut dyn Books,
     limits: &RulesConfig,
@@ -42,15 +42,15 @@ fn charge_to(
     urgency: Urgency,
 ) -> Result<(), Refusal> {
     if books.check_sound().is_err() {
-        // Nothing can be recorded, and money must still come home.
+        // Nothing can be recorded, but we must still be able to claim our funds.
         return fee.check();
     }
-    // Only one transaction can spend a coin, so a replacement costs only what it adds. A pass counts as charged.
+    // Only one transaction can spend a coin, so a replacement costs only its additional fee. A pass counts as charged.
     let coins: Vec<_> = transaction.input.iter().map(|input| Purpose::fee(&input.previous_output, urgency)).collect();
     let charged_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
     let more_msat = msat(fee.amount).saturating_sub(charged_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
-    // The node soon raises a fee with a deadline, and there may be no time for a second pass.
+    // The node soon bumps the fee of a transaction with a deadline, and there may be no time for a second pass.
     let room_msat = if urgency == Urgency::Deadline { (msat(fee.amount) / 2).max(LEAST_ROOM_MSAT) } else { 0 };
     let pass =
         Pass { purpose: *first, msat: noted_msat(books, first).saturating_add(more_msat).saturating_add(room_msat) };
@@ -80,10 +80,10 @@ fn charge_to(
     Ok(())
 }
 
-/// Charges the fee of a sweep or a claim. `values` is what the request says of the coins that it wants signed.
+/// Charges the fee of a sweep or a claim. `values` are the values that the request declares for the inputs to sign.
 ///
 /// A signature commits to the value of its own input only. So a thief could ask once for each input, and hide or
-/// understate the others. That is why each input counts with the most that any request has said of it.
+/// understate the others. That is why each input counts with the highest value that any request has declared for it.
 pub fn charge_claim(
     books: &mut dyn Books,
     limits: &RulesConfig,
@@ -110,7 +110,7 @@ pub fn remember_refused(books: &mut dyn Books, limits: &RulesConfig, claim: &Tra
     }
 }
 
-/// Returns what all requests together have said of the transaction's inputs, in millisatoshi.
+/// Returns the value of the transaction's inputs as declared across all requests, in millisatoshi.
 fn remember_values(books: &mut dyn Books, transaction: &Transaction, values: &[(OutPoint, Amount)]) -> u64 {
     let txid = transaction.compute_txid();
     for (coin, value) in values {

@@ -1,8 +1,8 @@
 //! The rules that limit what the node spends. They need the records of all channels, and get them as [`Books`].
 //!
-//! - [`approval`]: orders, and payments before they begin; [`settle`]: what a change of a channel costs;
+//! - [`approval`]: orders, and payments before they begin; [`settle`]: the cost of a channel update;
 //! - [`outputs`]: where money on the chain may go; [`fees`]: how much of it may go to miners;
-//! - [`budget`]: what pays for all of that.
+//! - [`budget`]: the allowance, orders and passes that pay for all of these.
 
 pub mod approval;
 mod books;

@@ -1,5 +1,5 @@
 //! `onchain-outputs`: money on the chain stays with the node, goes into its channels, or goes where an operator
-//! ordered. The daily allowance pays for the rest. `funding-max`: limits what goes into channels in a day.
+//! ordered. The daily allowance pays for the rest. `funding-max`: limits how much goes into channels in a day.
 
 use bitcoin::{Address, Network, OutPoint, Script, Transaction, TxOut};
 
@@ -13,7 +13,7 @@ use crate::rules::{
     pass::Pass,
 };
 
-/// How many others a transaction may pay. The node pays one.
+/// How many third parties a transaction may pay. The node pays one.
 const MOST_PAYEES: usize = 20;
 
 /// A claim or a sweep may pay nobody else, even with an order.
@@ -27,19 +27,18 @@ pub fn check_claim(network: Network, claim: &Transaction, is_home: impl Fn(&TxOu
     }
 }
 
-/// Checks whether the wallet may pay this many others now.
+/// Checks whether the wallet may pay this many third parties now.
 pub fn check_payees(books: &dyn Books, payees: usize) -> Result<(), Refusal> {
     books.check_sound()?;
     books.node().check_pause()?;
     match payees > MOST_PAYEES {
-        true => {
-            Rule::OnchainOutputs.refuse(format!("the transaction pays {payees} others, the limit is {MOST_PAYEES}"))
-        }
+        true => Rule::OnchainOutputs
+            .refuse(format!("the transaction pays {payees} third parties, the limit is {MOST_PAYEES}")),
         false => Ok(()),
     }
 }
 
-/// Adds a funding output to today's. Money in a channel can be locked for weeks, and pays the channel's fees.
+/// Adds a funding output to today's total. Money in a channel can be locked for weeks, and pays the channel's fees.
 pub fn fund_channel(
     books: &mut dyn Books,
     limits: &RulesConfig,
@@ -65,7 +64,7 @@ pub fn fund_channel(
     Ok(())
 }
 
-/// Lets an operator's order pay, and the daily allowance what is missing.
+/// Charges a payment to an operator's order, and any shortfall to the daily allowance.
 pub fn pay(
     books: &mut dyn Books,
     network: Network,
@@ -98,7 +97,7 @@ pub fn pay(
     Ok(())
 }
 
-/// A script as people know it.
+/// Formats a script for people.
 pub fn payee(script: &Script, network: Network) -> String {
     Address::from_script(script, network).map_or_else(|_| script.to_hex_string(), |address| address.to_string())
 }

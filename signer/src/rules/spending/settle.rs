@@ -1,4 +1,4 @@
-//! Lets operators' orders and the daily allowance pay for what a change of a channel may cost.
+//! Charges the worst-case cost of a channel update to operators' orders and the daily allowance.
 
 use holdfast_proto::error::Error;
 
@@ -18,8 +18,8 @@ use crate::rules::{
     pass::Pass,
 };
 
-/// Applies `balance`, `payment-preimage`, `payment-covered`, `payment-expiry` and `htlc-expiry` to a channel's next record.
-/// With `more_to_come`, the caller has not told everything yet, so that a refusal would be premature.
+/// Applies `balance`, `payment-preimage`, `payment-covered`, `payment-expiry` and `htlc-expiry` to a channel's next
+/// record. With `more_to_come`, the caller still has blocks or steps to send, so a refusal would be premature.
 pub fn settle(
     books: &mut dyn Books,
     keys_id: &[u8; 32],
@@ -35,7 +35,7 @@ pub fn settle(
     if before.ledger == next.ledger {
         return Ok(());
     }
-    let premature = || Error::unavailable("the rest of what the leader knows");
+    let premature = || Error::unavailable("waiting for the leader's remaining blocks and steps");
     for htlc in next.ledger.new_outgoing(&before.ledger) {
         let checked = books.chain().check_expiry(&|pass| has_pass(books, pass), &htlc);
         checked.map_err(|refusal| if more_to_come { premature() } else { refusal.into() })?;
@@ -46,7 +46,7 @@ pub fn settle(
     let mut cost = compare(&before.ledger, &mut next.ledger, was_complete, &payments);
     let ordered_push = valid_order(books, &Purpose::push()).filter(|_| is_new);
     let pushed_msat = cover_push(&mut cost, ordered_push.map_or(0, |order| order.left_msat));
-    // The rest may cover it, so the allowance must not pay yet.
+    // The remaining blocks or steps may cover the cost, so the allowance must not pay yet.
     if more_to_come && cost.total_msat() > 0 {
         return Err(premature());
     }
@@ -70,7 +70,7 @@ fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) {
     }
 }
 
-/// Lets an operator's order pay for what a new channel gives to the peer. Returns how much that is.
+/// Charges a new channel's push amount to an operator's order. Returns the amount covered.
 fn cover_push(cost: &mut Cost, ordered_msat: u64) -> u64 {
     let push = cost.parts.iter_mut().find(|(rule, ..)| *rule == Rule::Balance);
     push.map_or(0, |(.., msat)| {
@@ -122,7 +122,7 @@ fn refuse(keys_id: &[u8; 32], cost: &Cost, left_msat: u64) -> Result<(), Refusal
     pass_for(keys_id, cost).refuse(rule, why)
 }
 
-/// What could still be lost for a payment, over all channels.
+/// The amount still at risk for a payment, over all channels.
 pub fn exposed_msat(books: &dyn Books, hash: &Digest) -> u64 {
     let any = [0; 32];
     let others = OtherChannels { books, keys_id: &any };
@@ -130,7 +130,7 @@ pub fn exposed_msat(books: &dyn Books, hash: &Digest) -> u64 {
     exposed(hash, &ledgers, &others).at_worst
 }
 
-/// What the guard knows of payments in all channels but one.
+/// The guard's view of payments in all channels but one.
 struct OtherChannels<'a> {
     books: &'a dyn Books,
     keys_id: &'a [u8; 32],

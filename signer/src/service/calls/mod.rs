@@ -1,5 +1,5 @@
 //! One function for each call. It parses the request, and returns the decision to make and the answer to give
-//! afterwards: see [`sequence`](super::order).
+//! afterwards: see [`sequence`](super::sequence).
 
 mod advance;
 mod chain;

@@ -88,7 +88,8 @@ impl<'a> Call<'a> {
             Ok(NodeState { term: term.unwrap_or_else(|| node.term.clone()), ..node.clone() })
         };
         Decision::node(announce).then(move || {
-            // The first sign of life. Without it, a replica with an old database could take over in the first second.
+            // This counts as the first heartbeat. Without it, a replica with an old database could take over in the
+            // first second.
             signer.leader().alive(caller, term, 0);
             Ok(v1::AnnounceTermResponse { newest_term: term })
         })

@@ -33,7 +33,7 @@ use crate::{
 };
 
 impl<'a> Call<'a> {
-    /// Records an order. Then makes sure that what is about to leave is paid for: by orders, or else by the daily allowance.
+    /// Records an order. Then makes sure that the spending is covered: by orders, or else by the daily allowance.
     pub fn approve(&mut self, request: v1::ApproveRequest) -> Result<Parsed<'a, v1::ApproveResponse>, Error> {
         let v1::ApproveRequest { order, what, invoice, .. } = request;
         let order = order.map(|signed| self.signer.signed_order(&signed)).transpose()?;
@@ -47,7 +47,7 @@ impl<'a> Call<'a> {
             if let Some(leaving) = &leaving {
                 leaving.approve(draft).or_else(|Refusal { rule, why }| match &order {
                     Some(order) => {
-                        rule.refuse(format!("the order ({}) does not fit or is used up: {why}", order.approval()))
+                        rule.refuse(format!("the order ({}) does not match or is used up: {why}", order.approval()))
                     }
                     None => rule.refuse(why),
                 })?;

@@ -71,7 +71,7 @@ impl<'a> Call<'a> {
 /// Each signature reads the whole transaction, and a new leader waits meanwhile.
 fn check_weight(field: &str, transaction: &Transaction) -> Result<(), Error> {
     match transaction.weight().to_wu() > u64::from(MAX_STANDARD_TX_WEIGHT) {
-        true => Err(Error::misuse(field, "is heavier than nodes relay")),
+        true => Err(Error::misuse(field, "exceeds the standard weight limit")),
         false => Ok(()),
     }
 }

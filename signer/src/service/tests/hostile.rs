@@ -1,7 +1,7 @@
 //! Changes valid requests at random, and makes them. Whatever a thief sends, no call may panic.
 //!
-//! For a longer run, set PROPTEST_CASES. proptest keeps the seeds of failures in `signer/proptest-regressions`, and tries
-//! them first from then on: commit them with the repair.
+//! For a longer run, set PROPTEST_CASES. proptest keeps the seeds of failures in `signer/proptest-regressions`, and
+//! tries them first from then on: commit them with the fix.
 
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -420,7 +420,7 @@ fn validation(side: &Side, mine: &v1::Commitment, peer: &Side) -> v1::ValidateHo
     }
 }
 
-/// Takes the first output of a transaction home.
+/// Sweeps the first output of a transaction to the node.
 fn claim(side: &Side, txid: Txid) -> Vec<u8> {
     serialize(&spending(txid, output(&side.core.keys.destination_script(), 1_000)))
 }

@@ -1,4 +1,4 @@
-//! Tests where the wallet's money may go: home, into a channel, or where an operator ordered.
+//! Tests where the wallet's money may go: to the node itself, into a channel, or where an operator ordered.
 
 use bitcoin::{
     OutPoint, Psbt, Sequence, Transaction, TxIn, TxOut, WScriptHash, absolute::LockTime, transaction::Version,

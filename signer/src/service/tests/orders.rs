@@ -154,7 +154,7 @@ fn the_allowance_pays_for_what_is_not_ordered() {
     assert_eq!(side.spent_sat(), 0);
     assert_eq!(refused(pay(2, 700_000)), "payment-covered");
     let why = side.approve(Some(&order), Some(What::Payment(payment(vec![2; 32], 700_000)))).unwrap_err().to_string();
-    assert!(why.contains("of up to 500000 sat") && why.contains("does not fit"), "{why}");
+    assert!(why.contains("of up to 500000 sat") && why.contains("does not match"), "{why}");
 
     side.approve(None, Some(What::Probe(vec![7; 64]))).unwrap();
     assert_eq!(misused(side.approve(None, Some(What::Probe(vec![7; 32])))), "probe", "that could be claimed");

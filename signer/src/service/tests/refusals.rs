@@ -145,7 +145,7 @@ fn a_sweep_pays_only_ourselves_at_a_sane_fee() {
     // No node relays more than 400,000 weight units.
     sweep(5_000, 3_000, &own).unwrap();
     assert_eq!(misused(sweep(5_000, 3_300, &own)), "transaction");
-    // A guard that has lost commits cannot record the fee, and the money still comes home.
+    // A guard that has lost commits cannot record the fee, but the signer still signs the sweep.
     side.core.show_mark(&Side::new(1).core.mark().unwrap().unwrap()).unwrap();
     sweep(5_000, 2, &own).unwrap();
 }

@@ -112,7 +112,7 @@ fn one_call_fetches_what_ldk_will_ask_about_all_channels() {
         revoke(channel);
     }
     assert!(signer.calls().is_empty());
-    // An answer serves once. After that, LDK is repeating itself, and the signer should know.
+    // An answer is used once. After that, LDK is repeating itself, and the signer should know.
     sign(&channels[0]);
     assert_eq!(signer.calls(), ["sign_counterparty_commitment"]);
     steps.fetch(&[]);

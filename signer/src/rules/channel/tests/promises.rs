@@ -1,4 +1,4 @@
-//! What must be true of all answers about a channel together. `signer/tests/guard` uses it for several signers.
+//! The invariants of all answers about a channel together. `signer/tests/guard` uses it for several signers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

@@ -361,7 +361,7 @@ impl World {
         })
     }
 
-    /// Once every commitment is known, the channel counts, as in `service/settle.rs`.
+    /// Once every commitment is known, the channel counts, as in `spending/settle.rs`.
     fn complete(&mut self, of: usize) {
         self.node.ledgers[of].backed |= self.is_complete(of);
     }

@@ -2,7 +2,7 @@
 //!
 //! - [`honest`]: a node and its peers follow BOLT 2, and nothing that they do may cost anything;
 //! - [`search`]: a thief tries everything in small worlds; [`thief`]: and at random in larger ones;
-//! - [`oracle`]: whether he has stolen something. It knows nothing of the rules;
+//! - [`oracle`]: whether the thief has stolen something. It knows nothing of the rules;
 //! - [`cases`]: single thefts, each beside an honest case.
 //!
 //! Each condition of the ledger has a test that fails without it. To see that, make one of these changes:

@@ -1,4 +1,4 @@
-//! What we end up with at worst. Knows commitments and preimages, and none of the rules.
+//! Computes our worst-case balance. Knows commitments and preimages, and none of the rules.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! A thief who tries everything, in worlds so small that he finishes. He has a stolen replica, and the peers help him.
+//! A thief who tries everything, in worlds small enough to search exhaustively. The thief controls a replica, and the
+//! peers collude.
 
 use std::collections::HashSet;
 
@@ -6,7 +7,7 @@ use super::{oracle::worst, *};
 
 struct World {
     channels: Vec<Channel>,
-    /// What may leave without an order.
+    /// The daily allowance.
     allowance_msat: u64,
     /// What an operator has ordered for the first payment hash.
     ordered_msat: u64,
@@ -123,7 +124,7 @@ impl World {
         Some(next)
     }
 
-    /// Asserts that the thief has taken no more than he may.
+    /// Asserts that the thief has taken no more than the limits allow.
     fn check(&self, state: &mut State, history: impl Fn() -> String) {
         let commitments = |(channel, live): (&Channel, &[Vec<usize>; 2])| -> Vec<Money> {
             live.iter().flatten().map(|content| channel.contents[*content].clone()).collect()
@@ -200,7 +201,7 @@ fn key(state: &State) -> Vec<u8> {
     postcard::to_allocvec(&(&node.ledgers, &node.orders, live, known, spent_msat, ours_msat)).unwrap()
 }
 
-/// A search that reaches nothing finds nothing.
+/// The search proves nothing unless it reaches enough states.
 fn nothing_is_stolen(channels: Vec<Channel>, allowance: u64, ordered: u64, at_least: usize) {
     let world = World { channels, allowance_msat: allowance * UNIT, ordered_msat: ordered * UNIT };
     let states = world.search();
