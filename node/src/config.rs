@@ -8,14 +8,13 @@ use std::{
 };
 
 use bitcoin::Network;
+use holdfast_api::Operators;
 use holdfast_chain::BitcoindAuth;
 use holdfast_lightning::channels::acceptance::{self, Acceptance};
 use holdfast_net::{HostPort, TorConfig};
 use holdfast_ops::telemetry::TelemetryConfig;
 use holdfast_store::postgres::PgConfig;
 use serde::{Deserialize, Deserializer, de::Error as _};
-
-use crate::api::operators::Operators;
 
 mod deposits;
 mod fronts;

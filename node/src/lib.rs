@@ -2,13 +2,9 @@
 //!
 //! One replica leads, the others stand by. This crate joins the parts:
 //! - [`config`]: one TOML file;
-//! - [`replica`]: the life of one process, from standby to leader to exit;
-//! - [`api`]: gRPC for operators, health, metrics, the status page.
+//! - [`replica`]: the life of one process, from standby to leader to exit.
 //!
-//! The parts below it are crates of their own. `holdfast-lightning` is everything that touches LDK, `holdfast-store` is
-//! Postgres and leadership, `holdfast-chain` is bitcoind, `holdfast-wallet` the on-chain wallet, and `holdfast-net` makes
-//! connections to the outside. `holdfast-cli` is the command that calls the API.
+//! The parts are crates of their own, in the folders beside `src`. `node/README.md` lists them.
 
-pub mod api;
 pub mod config;
 pub mod replica;

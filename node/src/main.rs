@@ -14,9 +14,9 @@ use std::{
 };
 
 use clap::{CommandFactory, Parser, Subcommand};
+use holdfast_api::{Backend, Metrics};
 use holdfast_chain::BitcoindAuth;
 use holdfast_node::{
-    api::{self, Backend, Metrics},
     config::{COMMENTED_DEFAULT, ConfigError, NodeConfig},
     replica::{HandedOver, Replica, ReplicaError},
 };
@@ -164,10 +164,10 @@ async fn serve(config: NodeConfig, credentials: Credentials) -> Result<(), Failu
         async move { drop(stopped.changed().await) }
     };
     let mut servers = JoinSet::new();
-    let serving = api::serve(backend.clone(), metrics.clone(), api, credentials, until_stopped());
+    let serving = holdfast_api::serve(backend.clone(), metrics.clone(), api, credentials, until_stopped());
     servers.spawn(async { serving.await.map_err(|e| format!("operators' API: {e}")) });
     if let Some((listener, names)) = health {
-        let serving = api::serve_health(backend, metrics, listener, names, until_stopped());
+        let serving = holdfast_api::serve_health(backend, metrics, listener, names, until_stopped());
         let serving = replica.aside().spawn(serving);
         servers.spawn(async { serving.await.map_err(|e| format!("health: {e}"))?.map_err(|e| format!("health: {e}")) });
     }

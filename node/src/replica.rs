@@ -7,11 +7,11 @@
 mod aside;
 mod away;
 mod backend;
+mod calls;
 mod feed;
 mod fit;
 mod fronts;
 mod heartbeat;
-mod orders;
 mod prepare;
 mod signers;
 mod warm;
@@ -25,6 +25,7 @@ use std::{
 
 use bitcoin::Network;
 use futures::future::BoxFuture;
+use holdfast_api::{Metrics, Operators};
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartError};
 use holdfast_ops::telemetry;
@@ -38,10 +39,7 @@ use holdfast_store::{
 use holdfast_wallet::Destinations;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::{
-    api::{Metrics, operators::Operators},
-    config::NodeConfig,
-};
+use crate::config::NodeConfig;
 
 use feed::Feed;
 use fronts::PeerEntrance;

@@ -6,6 +6,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use holdfast_api::{Backend, EventSource, Htlcs, NodeOps, Operators, Rows, Watched};
 use holdfast_lightning::{
     calls::parse::{hash, time},
     channels::{HtlcsInFlight, backup, recovery::record},
@@ -22,13 +23,13 @@ use holdfast_proto::{
     node::{Word, duration, signed, timestamp, v1},
 };
 
+use super::calls::ApiCalls;
 use super::{Replica, Role};
-use crate::api::{Backend, EventSource, Htlcs, NodeOps, Rows, Watched, operators::Operators};
 
 #[async_trait]
 impl Backend for Replica {
     fn leading(&self) -> Option<Arc<dyn NodeOps>> {
-        self.node().map(|node| node as Arc<dyn NodeOps>)
+        self.node().map(|node| Arc::new(ApiCalls(node)) as Arc<dyn NodeOps>)
     }
 
     fn readiness(&self) -> Result<(), Vec<String>> {

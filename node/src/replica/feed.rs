@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use holdfast_api::{EventPage, EventSource, LOOK};
 use holdfast_proto::{
     error::Error,
     node::{
@@ -14,8 +15,6 @@ use holdfast_proto::{
 use holdfast_store::postgres::{EventRow, PgConfig, PgReader};
 use serde_json::Value;
 use tokio::sync::Mutex;
-
-use crate::api::{EventPage, EventSource, LOOK};
 
 /// Reads the log on the primary, so that every replica knows the cursors of the others.
 pub struct Feed {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use holdfast_api::Part;
 use holdfast_ops::outage::Outage;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{OneSigner, v1};
@@ -13,7 +14,6 @@ use holdfast_store::leader::KnownLeader;
 use tokio::time::{sleep, timeout};
 
 use super::{Replica, away, end};
-use crate::api::Part;
 
 /// Time between two rounds.
 const PACE: Duration = Duration::from_secs(1);

@@ -5,11 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_api::Part;
 use holdfast_chain::{Bitcoind, BlockCache, HeaderCache, explain};
 use holdfast_ops::outage::Outage;
 
 use super::{Replica, away};
-use crate::api::Part;
 
 /// Headers and blocks that a standby keeps in memory, so that a takeover need not fetch them.
 #[derive(Default)]

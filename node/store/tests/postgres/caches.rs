@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bitcoin::hashes::{Hash, sha256};
-use holdfast_model::Caches;
-use holdfast_model::{Batch, Store};
+use holdfast_model::{Batch, Caches, Store};
 use holdfast_store::postgres::PgCaches;
 
 use crate::server::{Server, lead, open, until};

@@ -13,7 +13,7 @@ use axum::{
 use holdfast_ops::host;
 use tokio::net::TcpListener;
 
-use super::{Backend, Metrics, snapshot::Observer, status_page};
+use crate::{Backend, Metrics, snapshot::Observer, status_page};
 
 /// Serves until `shutdown` completes.
 ///
@@ -95,7 +95,6 @@ mod tests {
     };
 
     use super::{super::testing::Fake, *};
-    use crate::replica::Aside;
 
     struct Server {
         address: std::net::SocketAddr,
@@ -159,7 +158,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let metrics = Arc::new(Metrics::new());
-        let aside = Aside::start("test").unwrap();
+        let aside = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let serving = serve_health(Arc::new(Fake::leading()), metrics, listener, Vec::new(), std::future::pending());
         let _serving = aside.spawn(serving);
         // This test's own runtime has a single thread, and the blocking calls below keep it busy.
@@ -168,6 +167,7 @@ mod tests {
         stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
+        aside.shutdown_background();
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     }
 

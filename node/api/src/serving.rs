@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tonic_health::{ServingStatus, server::HealthReporter};
 use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
 
-use super::Backend;
+use crate::Backend;
 
 /// The health service that only the leader reports as serving.
 const LEADER: &str = "leader";

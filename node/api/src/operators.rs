@@ -236,7 +236,7 @@ mod tests {
                 what.clear();
             }
         }
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/api.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/api.md");
         let page = fs::read_to_string(&path).unwrap();
         let (before, written) = page.split_once(START).expect("docs/reference/api.md has the mark");
         if env::var_os("HOLDFAST_WRITE_DOCS").is_some() {

@@ -4,7 +4,7 @@
 //!   which calls they may make; other replicas may ask who leads.
 //! - [`serve_health`]: `/livez`, `/readyz`, `/leader`, `/metrics` and a status page over plain HTTP.
 //!
-//! The replica implements [`Backend`], and its Lightning node implements [`NodeOps`] while it leads. This module knows
+//! The replica implements [`Backend`], and its Lightning node implements [`NodeOps`] while it leads. This crate knows
 //! neither LDK nor Postgres.
 
 mod door;
@@ -12,7 +12,7 @@ mod events;
 mod figures;
 mod health;
 mod metrics;
-pub mod operators;
+mod operators;
 mod ops;
 mod paging;
 mod service;

@@ -16,7 +16,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::{figures::Figures, snapshot::Snapshot};
+use crate::{figures::Figures, snapshot::Snapshot};
 
 /// All metrics of one process.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter},
 };
 
-use super::snapshot::{Part, Snapshot};
+use crate::snapshot::{Part, Snapshot};
 
 /// Exports the snapshot that it was last given.
 #[derive(Clone, Debug, Default)]

@@ -17,7 +17,7 @@ use holdfast_proto::node::{Word, unix_ms, v1};
 use prost_types::Timestamp;
 use time::{OffsetDateTime, format_description::StaticFormatDescription, macros::format_description};
 
-use super::snapshot::{self, Snapshot};
+use crate::snapshot::{self, Snapshot};
 
 pub(super) fn answer(snapshot: &Snapshot) -> Response {
     let Ok(html) = Page::of(snapshot).render() else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
@@ -37,7 +37,7 @@ pub(super) fn answer(snapshot: &Snapshot) -> Response {
 
 pub(super) fn stylesheet() -> Response {
     let headers = [(header::CONTENT_TYPE, "text/css; charset=utf-8"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    (headers, include_str!("../../templates/status_page.css")).into_response()
+    (headers, include_str!("../templates/status_page.css")).into_response()
 }
 
 /// The data for the template, which escapes every text except the bars.
@@ -362,7 +362,7 @@ impl Display for Share {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::snapshot::tests::leading;
+    use crate::snapshot::tests::leading;
 
     fn shown(snapshot: &Snapshot) -> String {
         Page::of(snapshot).render().unwrap()

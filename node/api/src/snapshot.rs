@@ -13,7 +13,7 @@ use tokio::{
     time::{timeout, timeout_at},
 };
 
-use super::{Backend, Rows};
+use crate::{Backend, Rows};
 
 /// Figures that did not arrive in time are absent, never zero.
 #[derive(Clone, Debug)]

@@ -23,14 +23,14 @@ use tonic::{Request, Response, Status};
 use tonic_health::server::health_reporter;
 use tracing::{Instrument, Span};
 
-use super::{
+use crate::operators::Operators;
+use crate::{
     Backend, Metrics, NodeOps,
     door::Door,
     events::{self, EventStream, Places},
     paging::{Query, Rows, page},
     serving,
 };
-use crate::api::operators::Operators;
 
 /// Serves until `shutdown` completes, and then until the calls in flight have been answered.
 pub async fn serve(

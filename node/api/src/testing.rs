@@ -11,7 +11,7 @@ use holdfast_proto::{
 use tokio::{net::TcpListener, sync::oneshot};
 use tonic::transport::Channel;
 
-use super::*;
+use crate::*;
 
 /// Answers with made-up figures.
 #[derive(Debug, Default)]

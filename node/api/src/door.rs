@@ -14,8 +14,8 @@ use tonic::{
     server::NamedService,
 };
 
-use super::Metrics;
-use crate::api::operators::{Operators, required};
+use crate::Metrics;
+use crate::operators::{Operators, required};
 
 #[derive(Clone)]
 pub(super) struct Door<S> {

@@ -1,173 +1,177 @@
 //! Passes operators' calls on to the part of the Lightning node that handles them.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
+use holdfast_api::{NetworkOps, NodeOps, PaymentOps, RecoveryOps, WalletOps};
 use holdfast_lightning::LightningNode;
 use holdfast_proto::{error::Error, node::v1};
 use tokio::task::block_in_place;
 
-use crate::api::{NetworkOps, NodeOps, PaymentOps, RecoveryOps, WalletOps};
+/// The leader's node, as the API calls it.
+pub(super) struct ApiCalls(pub Arc<LightningNode>);
 
 #[async_trait]
-impl NodeOps for LightningNode {
+impl NodeOps for ApiCalls {
     async fn new_address(&self, request: v1::NewAddressRequest) -> Result<v1::WalletAddress, Error> {
-        self.onchain.new_address(request).await
+        self.0.onchain.new_address(request).await
     }
 
     async fn balance(&self) -> Result<v1::GetBalanceResponse, Error> {
-        Ok(LightningNode::balance(self))
+        Ok(self.0.balance())
     }
 
     async fn connect_peer(&self, request: v1::ConnectPeerRequest) -> Result<v1::Peer, Error> {
-        self.peers.connect(request).await
+        self.0.peers.connect(request).await
     }
 
     async fn disconnect_peer(&self, request: v1::DisconnectPeerRequest) -> Result<v1::DisconnectPeerResponse, Error> {
-        self.peers.disconnect(request).await
+        self.0.peers.disconnect(request).await
     }
 
     async fn list_peers(&self) -> Result<Vec<v1::Peer>, Error> {
-        Ok(self.peers.list())
+        Ok(self.0.peers.list())
     }
 
     async fn list_fronts(&self) -> Result<Vec<v1::Front>, Error> {
-        Ok(self.fronts.list())
+        Ok(self.0.fronts.list())
     }
 
     async fn cut_front(&self, request: v1::CutFrontRequest) -> Result<v1::CutFrontResponse, Error> {
-        self.fronts.cut(request).await
+        self.0.fronts.cut(request).await
     }
 
     async fn admit_front(&self, request: v1::AdmitFrontRequest) -> Result<v1::AdmitFrontResponse, Error> {
-        self.fronts.admit(request).await
+        self.0.fronts.admit(request).await
     }
 
     async fn open_channel(&self, request: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
-        self.channels.open(request).await
+        self.0.channels.open(request).await
     }
 
     async fn close_channel(&self, request: v1::CloseChannelRequest) -> Result<v1::Channel, Error> {
-        self.channels.close(request).await
+        self.0.channels.close(request).await
     }
 
     async fn get_channel(&self, request: v1::GetChannelRequest) -> Result<v1::Channel, Error> {
-        self.channels.get(request).await
+        self.0.channels.get(request).await
     }
 
     async fn list_channels(&self) -> Result<Vec<v1::Channel>, Error> {
-        Ok(self.channels.list())
+        Ok(self.0.channels.list())
     }
 
     async fn create_invoice(&self, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
-        self.payments.create_invoice(request).await
+        self.0.payments.create_invoice(request).await
     }
 
     async fn pay_invoice(&self, request: v1::PayInvoiceRequest) -> Result<v1::Payment, Error> {
-        self.payments.pay(request).await
+        self.0.payments.pay(request).await
     }
 
     async fn pay_offer(&self, request: v1::PayOfferRequest) -> Result<v1::Payment, Error> {
-        self.payments.pay_offer(request).await
+        self.0.payments.pay_offer(request).await
     }
 
     async fn send_keysend(&self, request: v1::SendKeysendRequest) -> Result<v1::Payment, Error> {
-        self.payments.keysend(request).await
+        self.0.payments.keysend(request).await
     }
 }
 
 #[async_trait]
-impl PaymentOps for LightningNode {
+impl PaymentOps for ApiCalls {
     async fn settle_invoice(&self, request: v1::SettleInvoiceRequest) -> Result<v1::Payment, Error> {
-        self.payments.settle(request).await
+        self.0.payments.settle(request).await
     }
 
     async fn cancel_invoice(&self, request: v1::CancelInvoiceRequest) -> Result<v1::Payment, Error> {
-        self.payments.cancel(request).await
+        self.0.payments.cancel(request).await
     }
 
     async fn create_offer(&self, request: v1::CreateOfferRequest) -> Result<v1::Offer, Error> {
-        self.payments.create_offer(request).await
+        self.0.payments.create_offer(request).await
     }
 
     async fn disable_offer(&self, request: v1::DisableOfferRequest) -> Result<v1::Offer, Error> {
-        self.payments.disable_offer(request).await
+        self.0.payments.disable_offer(request).await
     }
 
     async fn create_refund(&self, request: v1::CreateRefundRequest) -> Result<v1::CreateRefundResponse, Error> {
-        self.payments.create_refund(request).await
+        self.0.payments.create_refund(request).await
     }
 
     async fn claim_refund(&self, request: v1::ClaimRefundRequest) -> Result<v1::Payment, Error> {
-        self.payments.claim_refund(request).await
+        self.0.payments.claim_refund(request).await
     }
 
     async fn probe(&self, request: v1::ProbeRequest) -> Result<v1::ProbeResponse, Error> {
-        self.payments.probe(request).await
+        self.0.payments.probe(request).await
     }
 
     async fn set_channel_policy(&self, request: v1::SetChannelPolicyRequest) -> Result<v1::Channel, Error> {
-        self.channels.set_policy(request).await
+        self.0.channels.set_policy(request).await
     }
 }
 
 #[async_trait]
-impl NetworkOps for LightningNode {
+impl NetworkOps for ApiCalls {
     async fn describe_graph(&self, request: v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error> {
-        block_in_place(|| LightningNode::describe_graph(self, &request))
+        block_in_place(|| self.0.describe_graph(&request))
     }
 
     async fn find_route(&self, request: v1::FindRouteRequest) -> Result<v1::FindRouteResponse, Error> {
-        block_in_place(|| self.routes.find(&request))
+        block_in_place(|| self.0.routes.find(&request))
     }
 }
 
 #[async_trait]
-impl RecoveryOps for LightningNode {
+impl RecoveryOps for ApiCalls {
     async fn recover_channels(
         &self,
         request: v1::RecoverChannelsRequest,
     ) -> Result<v1::RecoverChannelsResponse, Error> {
-        self.recoveries.recover(request).await
+        self.0.recoveries.recover(request).await
     }
 
     async fn channel_recoveries(&self) -> Result<Vec<v1::ChannelRecovery>, Error> {
-        Ok(self.recoveries.list())
+        Ok(self.0.recoveries.list())
     }
 }
 
 #[async_trait]
-impl WalletOps for LightningNode {
+impl WalletOps for ApiCalls {
     async fn list_addresses(&self, include_change: bool) -> Result<Vec<v1::WalletAddress>, Error> {
-        Ok(self.onchain.addresses(include_change))
+        Ok(self.0.onchain.addresses(include_change))
     }
 
     async fn list_utxos(&self) -> Result<Vec<v1::Utxo>, Error> {
-        Ok(self.onchain.utxos())
+        Ok(self.0.onchain.utxos())
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
-        self.onchain.send(request).await
+        self.0.onchain.send(request).await
     }
 
     async fn bump_transaction(
         &self,
         request: v1::BumpTransactionRequest,
     ) -> Result<v1::BumpTransactionResponse, Error> {
-        self.onchain.bump(request).await
+        self.0.onchain.bump(request).await
     }
 
     async fn set_label(&self, request: v1::SetLabelRequest) -> Result<v1::Label, Error> {
-        self.onchain.set_label(request).await
+        self.0.onchain.set_label(request).await
     }
 
     async fn list_labels(&self) -> Result<Vec<v1::Label>, Error> {
-        Ok(self.onchain.labels())
+        Ok(self.0.onchain.labels())
     }
 
     async fn descriptors(&self) -> Result<v1::GetDescriptorsResponse, Error> {
-        Ok(self.onchain.descriptors())
+        Ok(self.0.onchain.descriptors())
     }
 
     async fn rescan(&self, request: v1::RescanWalletRequest) -> Result<v1::RescanWalletResponse, Error> {
-        self.onchain.rescan(request).await
+        self.0.onchain.rescan(request).await
     }
 }
