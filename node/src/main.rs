@@ -1,4 +1,9 @@
-//! The program `holdfast-node`, which runs one replica from start to orderly exit.
+//! The program `holdfast-node`: a replica that keeps nothing on its own disk and no key in its own memory.
+//!
+//! One replica leads, the others stand by. [`replica`] runs one process, from standby to leader to exit. The parts that
+//! it joins are crates of their own, in the folders beside `src`. `node/README.md` lists them.
+
+mod replica;
 
 use std::{
     alloc::System,
@@ -16,10 +21,7 @@ use std::{
 use clap::{CommandFactory, Parser, Subcommand};
 use holdfast_api::{Backend, Metrics};
 use holdfast_chain::BitcoindAuth;
-use holdfast_node::{
-    config::{COMMENTED_DEFAULT, ConfigError, NodeConfig},
-    replica::{HandedOver, Replica, ReplicaError},
-};
+use holdfast_config::{COMMENTED_DEFAULT, ConfigError, NodeConfig};
 use holdfast_ops::{
     manual::ManualCommand,
     service::{self, Signals},
@@ -37,6 +39,8 @@ use holdfast_store::{
 use tokio::{net::TcpListener, runtime, sync::watch, task::JoinSet, time};
 use tracing::{info, warn};
 use zeroizing_alloc::ZeroAlloc;
+
+use crate::replica::{HandedOver, Replica, ReplicaError};
 
 /// Overwrites all freed memory, because the secrets that LDK gets from the signer pass through libraries that do not.
 #[global_allocator]

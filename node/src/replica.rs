@@ -14,6 +14,8 @@ mod fronts;
 mod heartbeat;
 mod prepare;
 mod signers;
+#[cfg(test)]
+mod tests;
 mod warm;
 
 use std::{
@@ -27,6 +29,7 @@ use bitcoin::Network;
 use futures::future::BoxFuture;
 use holdfast_api::{Metrics, Operators};
 use holdfast_chain::{Bitcoind, FeeEstimates};
+use holdfast_config::NodeConfig;
 use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartError};
 use holdfast_ops::telemetry;
 use holdfast_proto::{error::Error, tls::Credentials};
@@ -38,8 +41,6 @@ use holdfast_store::{
 };
 use holdfast_wallet::Destinations;
 use tokio::sync::{mpsc, oneshot, watch};
-
-use crate::config::NodeConfig;
 
 use feed::Feed;
 use fronts::PeerEntrance;
@@ -148,10 +149,6 @@ impl Replica {
     pub fn report_to(&self, metrics: Arc<Metrics>) {
         // The program calls this only once.
         let _ = self.metrics.set(metrics);
-    }
-
-    pub fn name(&self) -> &str {
-        &self.name
     }
 
     /// The runtime for health checks, which must work while LDK waits for the signer.

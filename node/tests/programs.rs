@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use holdfast_node::config::COMMENTED_DEFAULT;
+use holdfast_config::COMMENTED_DEFAULT;
 use holdfast_proto::{identity::Role, pki};
 
 fn node(args: &[&str]) -> Output {

@@ -7,7 +7,7 @@ use std::{
 };
 
 const FRONT: &str = include_str!("../../../node/front/src/config.toml");
-const NODE: &str = include_str!("../../../node/src/config.toml");
+const NODE: &str = include_str!("../../../node/config/src/config.toml");
 const SIGNER: &str = include_str!("../../../signer/src/config.toml");
 
 /// `HOLDFAST_WRITE_DOCS=1` writes the page.

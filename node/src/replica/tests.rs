@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_node::{
-    config::{COMMENTED_DEFAULT, NodeConfig},
-    replica::Replica,
-};
+use holdfast_config::{COMMENTED_DEFAULT, NodeConfig};
 use holdfast_postgres::server::{Server, until};
 use holdfast_proto::{identity::Role, pki};
+
+use super::Replica;
 
 /// A migration cannot be undone, and this may be another node's database.
 #[tokio::test(flavor = "multi_thread")]

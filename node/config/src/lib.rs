@@ -13,7 +13,7 @@ use holdfast_chain::BitcoindAuth;
 use holdfast_lightning::channels::acceptance::{self, Acceptance};
 use holdfast_net::{HostPort, TorConfig};
 use holdfast_ops::telemetry::TelemetryConfig;
-use holdfast_store::postgres::PgConfig;
+use holdfast_postgres::PgConfig;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 mod deposits;

@@ -1,6 +1,6 @@
 //! Which configurations are valid, and what the errors say about the others.
 
-use holdfast_store::postgres::PgTls;
+use holdfast_postgres::PgTls;
 
 use super::*;
 
