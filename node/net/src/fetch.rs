@@ -1,24 +1,26 @@
 //! Fetches files over HTTPS, with a limit on size and time, through Tor if the configuration says so.
 //!
-//! A small client on hyper, because each connection has to come from [`Outbound`].
+//! hyper's client speaks HTTP and TLS. Its connections come from [`Outbound`], which alone decides what goes through Tor.
 
-use std::{error::Error, fmt, fs, io, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
+use std::{error::Error, fmt, fs, io, iter, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
 
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::{
     Request, Uri,
     body::{Body, Bytes},
-    client::conn::http1,
     header,
 };
-use hyper_util::rt::TokioIo;
+use hyper_rustls::HttpsConnector;
+use hyper_util::{
+    client::legacy::Client,
+    rt::{TokioExecutor, TokioIo},
+};
 use rustls::{
     CertificateError, ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, ServerName, pem::PemObject},
+    pki_types::{CertificateDer, pem::PemObject},
 };
 use serde::Deserialize;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsConnector;
+use tower::{BoxError, service_fn};
 
 use crate::Outbound;
 
@@ -149,72 +151,47 @@ pub async fn fetch(
     limit: usize,
     patience: Duration,
 ) -> Result<Bytes, String> {
-    let work = async {
-        let stream = outbound.connect(&url.authority(), "gossip").await?;
-        if !url.is_tls {
-            return get(stream, url, limit).await;
-        }
-        let bare = url.host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let name = ServerName::try_from(bare).map_err(|error| error.to_string())?;
-        let connector = TlsConnector::from(tls.clone());
-        get(connector.connect(name, stream).await.map_err(explain)?, url, limit).await
-    };
-    let result = tokio::time::timeout(patience, work).await;
-    result.unwrap_or_else(|_| Err(format!("timed out after {patience:?}"))).map_err(|why| format!("{url}: {why}"))
+    match tokio::time::timeout(patience, get(outbound.clone(), tls.clone(), url, limit)).await {
+        Ok(Ok(body)) => Ok(body),
+        Ok(Err(error)) => Err(format!("{url}: {}", explain(&*error))),
+        Err(_) => Err(format!("{url}: timed out after {patience:?}")),
+    }
 }
 
-/// Explains the most common TLS error better than the library does.
-fn explain(error: io::Error) -> String {
-    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+async fn get(outbound: Outbound, tls: Arc<ClientConfig>, url: &FetchUrl, limit: usize) -> Result<Bytes, BoxError> {
+    let address = url.authority();
+    let connect = service_fn(move |_: Uri| {
+        let (outbound, address) = (outbound.clone(), address.clone());
+        async move { outbound.connect(&address, "gossip").await.map(TokioIo::new) }
+    });
+    let client =
+        Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(HttpsConnector::from((connect, tls)));
+    let request = Request::get(url.to_string())
+        .header(header::USER_AGENT, concat!("holdfast/", env!("CARGO_PKG_VERSION")))
+        .body(Empty::<Bytes>::new())?;
+    let response = client.request(request).await?;
+    if response.status() != 200 {
+        return Err(format!("the server answered {}", response.status()).into());
+    }
+    if response.body().size_hint().lower() > limit as u64 {
+        return Err(format!("length limit exceeded: the file is larger than {limit} bytes").into());
+    }
+    Ok(Limited::new(response.into_body(), limit).collect().await?.to_bytes())
+}
+
+/// The root cause. The errors around it only name a stage, such as "client error (Connect)".
+fn explain(error: &(dyn Error + 'static)) -> String {
+    let causes = iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
+        // Its `source` skips the error that it wraps.
+        Some(io) => io.get_ref().map(|inner| inner as _),
+        None => error.source(),
+    });
+    let root = causes.last().unwrap_or(error);
+    match root.downcast_ref() {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
             "its certificate was issued by a CA that is not trusted here (UnknownIssuer)".into()
         }
-        _ => error.to_string(),
-    }
-}
-
-/// hyper keeps the cause out of its message.
-fn with_causes(error: &(dyn Error + 'static)) -> String {
-    let (mut text, mut cause) = (error.to_string(), error.source());
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
-}
-
-async fn get<S>(stream: S, url: &FetchUrl, limit: usize) -> Result<Bytes, String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    let path = if url.path.is_empty() { "/" } else { &url.path };
-    let request = Request::get(path)
-        .header(header::HOST, url.authority())
-        .header(header::USER_AGENT, concat!("holdfast/", env!("CARGO_PKG_VERSION")))
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| error.to_string())?;
-    let answer = async {
-        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
-        if response.status() != 200 {
-            return Err(format!("the server answered {}", response.status()));
-        }
-        if response.body().size_hint().lower() > limit as u64 {
-            return Err(format!("length limit exceeded: the file is larger than {limit} bytes"));
-        }
-        let body = Limited::new(response.into_body(), limit).collect().await;
-        body.map(|body| body.to_bytes()).map_err(|error| with_causes(error.as_ref()))
-    };
-    // The request makes progress only while the connection is polled.
-    tokio::pin!(answer, connection);
-    tokio::select! {
-        biased;
-        answer = &mut answer => answer,
-        // The connection may end before the last bytes of the body are read.
-        ended = &mut connection => match answer.await {
-            Err(why) => Err(ended.err().map_or(why, |error| with_causes(&error))),
-            body => body,
-        },
+        _ => root.to_string(),
     }
 }
 

@@ -10,6 +10,10 @@ use holdfast_net::{
 };
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, SanType, date_time_ymd};
 use rustls::pki_types::PrivateKeyDer;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
 
 use server::{Answer, Authority, Identity, leaf_params, ok, serve, status, trusting};
 
@@ -110,5 +114,25 @@ async fn a_file_without_ca_certificates_is_named() {
     ] {
         std::fs::write(&file, content).unwrap();
         assert!(error().await.contains(says), "{says}: {}", error().await);
+    }
+}
+
+/// hyper drives a connection in a task of its own, which must not outlive the download.
+#[tokio::test]
+async fn a_download_that_times_out_closes_its_connection() {
+    for answer in ["", "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf"] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let source =
+            Source { url: format!("http://{}/x", listener.local_addr().unwrap()).parse().unwrap(), ca_file: None };
+        let server = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream.write_all(answer.as_bytes()).await.unwrap();
+            stream.read_to_end(&mut Vec::new()).await.ok();
+        });
+        let error =
+            fetch(&Outbound::default(), &source.tls().unwrap(), &source.url, LIMIT, IMPATIENT).await.unwrap_err();
+        assert!(error.contains("timed out"), "{error}");
+        tokio::time::timeout(PATIENT, server).await.expect("the connection is still open").unwrap();
     }
 }
