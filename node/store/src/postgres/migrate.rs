@@ -34,6 +34,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (12, "repeated_forwards", include_str!("../../migrations/0012_repeated_forwards.sql")),
     (13, "keys_of_all_orders", include_str!("../../migrations/0013_keys_of_all_orders.sql")),
     (14, "payments_by_filter", include_str!("../../migrations/0014_payments_by_filter.sql")),
+    (15, "plain_descriptions", include_str!("../../migrations/0015_plain_descriptions.sql")),
 ];
 
 /// An arbitrary number, the same in all releases.
