@@ -23,12 +23,12 @@ use holdfast_api::{Backend, Metrics};
 use holdfast_chain::BitcoindAuth;
 use holdfast_config::{COMMENTED_DEFAULT, ConfigError, NodeConfig};
 use holdfast_ops::{
+    exit::Exit,
     manual::ManualCommand,
     service::{self, Signals},
     telemetry::{self, LogFormat},
 };
 use holdfast_proto::{
-    exit::Exit,
     identity::Role,
     tls::{Credentials, TlsError},
 };

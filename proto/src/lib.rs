@@ -9,7 +9,6 @@
 include!(concat!(env!("OUT_DIR"), "/signer_calls.rs"));
 
 pub mod error;
-pub mod exit;
 pub mod front;
 pub mod identity;
 #[cfg(feature = "lightning")]

@@ -141,7 +141,7 @@ fn command(command: Command) -> Result<(), Failure> {
             print!("{COMMENTED_DEFAULT}");
             Ok(())
         }
-        Command::Manual(command) => command.run(Cli::command()).map_err(|e| Failure::new(Exit::CantCreate, e)),
+        Command::Manual(command) => command.run(Cli::command()).map_err(|e| Failure::new(Exit::CannotCreate, e)),
     }
 }
 

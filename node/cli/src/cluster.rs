@@ -8,9 +8,9 @@ use std::{
     time::Duration,
 };
 
+use holdfast_ops::exit::Exit;
 use holdfast_proto::{
     error::Error,
-    exit::Exit,
     identity::Role,
     node::v1::{GetLeaderRequest, GetLeaderResponse, node_client::NodeClient},
     tls::{self, ConnectError, ConnectFailure, Credentials},

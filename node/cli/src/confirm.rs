@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
-use holdfast_proto::exit::Exit;
+use holdfast_ops::exit::Exit;
 
 use crate::{cluster::Cluster, failure::Failure};
 

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
+use holdfast_ops::exit::Exit;
 use holdfast_proto::{
     error::Error,
-    exit::Exit,
     tls::{ConnectError, ConnectFailure},
 };
 use tonic::Status;

@@ -7,7 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_proto::{exit::Exit, node};
+use holdfast_ops::exit::Exit;
+use holdfast_proto::node;
 
 use crate::failure::Failure;
 

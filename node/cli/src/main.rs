@@ -25,7 +25,7 @@ use std::{
 };
 
 use clap::{CommandFactory, Parser};
-use holdfast_proto::exit::Exit;
+use holdfast_ops::exit::Exit;
 use serde_json::json;
 
 use args::{Args, Command};

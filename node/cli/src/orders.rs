@@ -4,12 +4,10 @@
 use std::{str::FromStr, time::Duration};
 
 use bitcoin::{Address, Network};
+use holdfast_ops::exit::Exit;
 use holdfast_orders::What;
 pub use holdfast_orders::{Bill, LIFETIME, payout, push};
-use holdfast_proto::{
-    exit::Exit,
-    node::{Word, v1},
-};
+use holdfast_proto::node::{Word, v1};
 
 use crate::{
     cluster::{Call, Client, Cluster},

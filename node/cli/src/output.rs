@@ -1,4 +1,4 @@
-use holdfast_proto::exit::Exit;
+use holdfast_ops::exit::Exit;
 use serde_json::Value;
 
 /// The result of a command, as JSON for programs and as text for people.

@@ -8,7 +8,8 @@ use std::{
 };
 
 use holdfast_net::HostPort;
-use holdfast_proto::{exit::Exit, identity::Role, tls::Credentials};
+use holdfast_ops::exit::Exit;
+use holdfast_proto::{identity::Role, tls::Credentials};
 use serde::Deserialize;
 
 use crate::{failure::Failure, values::duration};

@@ -19,11 +19,12 @@ use holdfast_front::{
 };
 use holdfast_net::{HeldPort, Outbound};
 use holdfast_ops::{
+    exit::Exit,
     manual::ManualCommand,
     service::{self, Signals},
     telemetry::{self, LogFormat, TelemetryConfig},
 };
-use holdfast_proto::{exit::Exit, identity::Role, tls::Credentials};
+use holdfast_proto::{identity::Role, tls::Credentials};
 use holdfast_wire::link::Link;
 use tokio::{net::TcpListener, runtime::Runtime};
 use zeroizing_alloc::ZeroAlloc;

@@ -40,7 +40,7 @@ pub enum Direction {
 pub enum PaymentStatus {
     Pending,
     /// A hold invoice was paid; the operator has yet to settle or cancel it.
-    Accepted,
+    Held,
     Succeeded,
     Failed,
 }

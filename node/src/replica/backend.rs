@@ -218,7 +218,7 @@ fn status(value: i32) -> Result<Option<PaymentStatus>, Error> {
     match v1::PaymentStatus::try_from(value) {
         Ok(v1::PaymentStatus::Unspecified) => Ok(None),
         Ok(v1::PaymentStatus::Pending) => Ok(Some(PaymentStatus::Pending)),
-        Ok(v1::PaymentStatus::Held) => Ok(Some(PaymentStatus::Accepted)),
+        Ok(v1::PaymentStatus::Held) => Ok(Some(PaymentStatus::Held)),
         Ok(v1::PaymentStatus::Succeeded) => Ok(Some(PaymentStatus::Succeeded)),
         Ok(v1::PaymentStatus::Failed) => Ok(Some(PaymentStatus::Failed)),
         Err(_) => Err(Error::misuse("status", format!("has no value {value}"))),

@@ -8,7 +8,7 @@ mod claims;
 mod coins;
 mod deposits;
 mod destinations;
-mod journal;
+mod records;
 mod reservations;
 mod signing;
 mod spend;

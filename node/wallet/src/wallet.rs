@@ -15,7 +15,7 @@ use lightning::chain::{BestBlock, Listen};
 
 use crate::{
     deposits::DepositTracker,
-    journal::{Journal, JournalError, Kv},
+    records::{Kv, Records, RecordsError},
     reservations::{ReservationError, Reservations},
 };
 
@@ -35,7 +35,7 @@ pub type TellDeposit = dyn Fn(Deposit) + Send + Sync;
 
 pub(crate) struct Inner {
     pub(crate) wallet: bdk_wallet::Wallet,
-    journal: Journal,
+    records: Records,
     pub(crate) reservations: Reservations,
     deposits: DepositTracker,
 }
@@ -101,7 +101,7 @@ pub struct Balance {
 #[derive(Debug, thiserror::Error)]
 pub enum WalletError {
     #[error(transparent)]
-    Journal(#[from] JournalError),
+    Records(#[from] RecordsError),
     #[error(transparent)]
     Reservations(#[from] ReservationError),
     #[error("cannot make a wallet from the signer's descriptors: {0}")]
@@ -136,8 +136,8 @@ impl Wallet {
         birthday: BestBlock,
         kv: Arc<Kv>,
     ) -> Result<Self, WalletError> {
-        let (wallet, journal) = match Journal::load(loaded)? {
-            Some((journal, changes)) => {
+        let (wallet, records) = match Records::load(loaded)? {
+            Some((records, changes)) => {
                 let wallet = bdk_wallet::Wallet::load()
                     .descriptor(KeychainKind::External, Some(receive.to_owned()))
                     .descriptor(KeychainKind::Internal, Some(change.to_owned()))
@@ -145,7 +145,7 @@ impl Wallet {
                     .load_wallet_no_persist(changes)
                     .map_err(Box::new)?
                     .ok_or(WalletError::Empty)?;
-                (wallet, journal)
+                (wallet, records)
             }
             None => {
                 let mut wallet = bdk_wallet::Wallet::create(receive.to_owned(), change.to_owned())
@@ -154,11 +154,11 @@ impl Wallet {
                 let tip = BlockId { height: birthday.height, hash: birthday.block_hash };
                 let checkpoint = wallet.latest_checkpoint().insert(tip);
                 wallet.apply_update(Update { chain: Some(checkpoint), ..Default::default() })?;
-                (wallet, Journal::default())
+                (wallet, Records::default())
             }
         };
         let (reservations, deposits) = (Reservations::load(loaded)?, DepositTracker::new(1));
-        let inner = Mutex::new(Inner { wallet, journal, reservations, deposits });
+        let inner = Mutex::new(Inner { wallet, records, reservations, deposits });
         let this = Self { inner, kv, reserve_per_channel_sat: 0, tell: None };
         this.record(&mut this.lock());
         Ok(this)
@@ -331,7 +331,7 @@ impl Wallet {
 
     pub(crate) fn record(&self, inner: &mut Inner) {
         if let Some(change) = inner.wallet.take_staged() {
-            inner.journal.record(&*self.kv, change);
+            inner.records.write(&*self.kv, change);
         }
     }
 }

@@ -4,9 +4,10 @@
 //! - [`telemetry`]: log lines and traces; [`trace`]: how a call carries its trace to the next process;
 //! - [`outage`], [`strangers`]: how to report what happens over and over without flooding the log;
 //! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
-//! - [`host`]: which requests a plain HTTP listener answers;
+//! - [`host`]: which requests a plain HTTP listener answers; [`exit`]: exit codes;
 //! - [`manual`]: shell completions, man pages and the command line's reference page.
 
+pub mod exit;
 pub mod host;
 #[cfg(feature = "manual")]
 pub mod manual;

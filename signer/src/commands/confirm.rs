@@ -17,7 +17,7 @@ pub fn confirm(found: &PublicKey, network: Network, expected: Option<&PublicKey>
         Some(expected) if expected == found => Ok(()),
         Some(expected) => {
             let why = format!("this seed belongs to node {found}, not to the expected {expected}; nothing was created");
-            Err(Failure::new(Exit::DataError, why))
+            Err(Failure::new(Exit::Data, why))
         }
         None => {
             println!("{found}");

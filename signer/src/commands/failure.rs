@@ -2,6 +2,7 @@
 
 use std::{fmt, path::Path, process::ExitCode};
 
+pub use holdfast_ops::exit::Exit;
 use holdfast_proto::{error::Error, tls::TlsError};
 use holdfast_signer::{
     config::ConfigError, error::CustodyError, guard::StoreError, harden::ConfineError, seed::backup::JoinError,
@@ -13,19 +14,6 @@ use holdfast_signer::{
 pub struct Failure {
     exit: Exit,
     why: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Exit {
-    Usage = 64,
-    DataError = 65,
-    NoInput = 66,
-    Unavailable = 69,
-    Software = 70,
-    CantCreate = 73,
-    NoPermission = 77,
-    Config = 78,
 }
 
 impl Failure {
@@ -43,7 +31,7 @@ impl Failure {
 
     /// A file cannot be written.
     pub fn cannot_write(path: &Path, why: impl fmt::Display) -> Self {
-        Self::new(Exit::CantCreate, format!("{}: {why}", path.display()))
+        Self::new(Exit::CannotCreate, format!("{}: {why}", path.display()))
     }
 
     /// Appends `more` to the message.
@@ -129,7 +117,7 @@ impl From<JoinError> for Failure {
     fn from(error: JoinError) -> Self {
         match error {
             JoinError::Custody(error) => error.into(),
-            error => Self::new(Exit::DataError, error),
+            error => Self::new(Exit::Data, error),
         }
     }
 }

@@ -75,7 +75,7 @@ impl From<OriginError> for Failure {
     fn from(error: OriginError) -> Self {
         match error {
             OriginError::Read(error) => Self::of_input(error),
-            OriginError::Content { .. } => Self::new(Exit::DataError, error),
+            OriginError::Content { .. } => Self::new(Exit::Data, error),
         }
     }
 }

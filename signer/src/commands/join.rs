@@ -87,8 +87,7 @@ fn require_custody(config: &SignerConfig) -> Result<(), Failure> {
 
 fn claimed_node(store: &dyn GuardStore) -> Result<PublicKey, Failure> {
     let claimed = guard::claimed_node(store)?.ok_or_else(no_node)?;
-    PublicKey::from_slice(&claimed.0)
-        .map_err(|_| Failure::new(Exit::DataError, "guard record node: has no valid node id"))
+    PublicKey::from_slice(&claimed.0).map_err(|_| Failure::new(Exit::Data, "guard record node: has no valid node id"))
 }
 
 fn no_node() -> Failure {

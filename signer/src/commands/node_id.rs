@@ -36,5 +36,5 @@ pub fn record(data_dir: &Path, node_id: &PublicKey) -> Result<(), Failure> {
         file.sync_all()?;
         fs::File::open(data_dir)?.sync_all()
     })();
-    written.map_err(|e: io::Error| Failure::new(Exit::CantCreate, format!("{}: {e}", path.display())))
+    written.map_err(|e: io::Error| Failure::new(Exit::CannotCreate, format!("{}: {e}", path.display())))
 }

@@ -49,7 +49,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     let network = shares[0].common().network;
     if network != config.network {
         let why = format!("the backup is for network {network}, the configuration for {}", config.network);
-        return Err(Failure::new(Exit::DataError, why));
+        return Err(Failure::new(Exit::Data, why));
     }
     confirm(&node_id, config.network, args.expect_node_id.as_ref())?;
     let id = establish_with(&config, &seed)?;

@@ -33,7 +33,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
         let node_id = share.common().node_id;
         if args.expect_node_id.is_some_and(|expected| expected != node_id) {
             let why = format!("share {}: belongs to node {node_id}, not to the expected one", path.display());
-            return Err(Failure::new(Exit::DataError, why));
+            return Err(Failure::new(Exit::Data, why));
         }
         match args.json {
             true => println!("{}", json(&share)),

@@ -18,7 +18,7 @@ use super::{
     seal::Mark,
     store::Name,
 };
-use crate::rules::{Rule, channel::ChannelState, node::NodeState, term::TermState};
+use crate::rules::{channel::ChannelState, guard_behind, node::NodeState, term::TermState};
 
 /// The most refusals that the journal gets in each [`WINDOW`]. The rest is only counted, so that nobody can fill the disk
 /// with them.
@@ -486,7 +486,7 @@ impl State {
                 self.announced = Some(node.term.clone());
                 self.keep_announced();
             }
-            _ => return Ok(Rule::GuardBehind.refuse(why)?),
+            _ => guard_behind::check(Some(why))?,
         }
         for Entry { caller, call, subject, .. } in entries {
             tracing::warn!(caller, call, %subject, "answered without an entry in the journal");

@@ -62,8 +62,8 @@ use self::{
     writer::Writer,
 };
 use crate::rules::{
-    Rule,
     channel::{ChannelState, Point},
+    guard_behind,
     node::NodeState,
     spending::Books,
 };
@@ -119,10 +119,7 @@ impl Guard {
     /// Proves that a record could be written now.
     pub fn self_test(&self) -> Result<(), Error> {
         self.memory.test(PATIENCE)?;
-        match self.impairment() {
-            Some(why) => Err(Error::refused(Rule::GuardBehind.name(), why)),
-            None => Ok(()),
-        }
+        Ok(guard_behind::check(self.impairment().as_deref())?)
     }
 
     /// The record of a channel, as far as this signer knows. It is empty for an unknown channel.

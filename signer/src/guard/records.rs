@@ -16,10 +16,11 @@ use super::{
 use crate::{
     clock::now_ms,
     rules::{
-        Refusal, Rule,
+        Refusal,
         allowance::Spending,
         chain::ChainView,
         channel::{ChannelState, Digest},
+        guard_behind,
         ledger::Ledger,
         node::NodeState,
         orders::{Order, Orders, Purpose},
@@ -261,10 +262,7 @@ impl Books for Draft<'_> {
     }
 
     fn check_sound(&self) -> Result<(), Refusal> {
-        match self.impairment {
-            Some(why) => Rule::GuardBehind.refuse(why),
-            None => Ok(()),
-        }
+        guard_behind::check(self.impairment)
     }
 
     fn node(&self) -> &NodeState {

@@ -1,6 +1,7 @@
 //! Every check that a request must pass, each in one place: plain functions over plain data, no IO, no clock.
 //!
 //! - [`identity`]: the caller's role; [`term`]: the leader's term; [`node`]: pause and revoked certificates;
+//! - [`guard_behind`]: whether the guard's records can be trusted;
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
 //! - [`ledger`]: the cost of a change; [`spending`]: whether [`orders`] or the [`allowance`] pay for it;
 //! - [`chain`]: blocks; [`sightings`]: the channels' on-chain events;
@@ -13,6 +14,7 @@ pub mod allowance;
 mod bytes;
 pub mod chain;
 pub mod channel;
+pub mod guard_behind;
 pub mod identity;
 pub mod invoice;
 pub mod ledger;

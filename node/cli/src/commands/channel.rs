@@ -1,6 +1,7 @@
 //! `holdfast channel`.
 
-use holdfast_proto::{exit::Exit, node::v1};
+use holdfast_ops::exit::Exit;
+use holdfast_proto::node::v1;
 use serde_json::json;
 
 use crate::{

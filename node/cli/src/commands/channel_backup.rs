@@ -6,10 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use holdfast_proto::{
-    exit::Exit,
-    node::{Word, timestamp, unix_ms, v1},
-};
+use holdfast_ops::exit::Exit;
+use holdfast_proto::node::{Word, timestamp, unix_ms, v1};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

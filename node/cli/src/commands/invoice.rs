@@ -2,10 +2,8 @@
 
 use std::{io::Read, time::Duration};
 
-use holdfast_proto::{
-    exit::Exit,
-    node::{self, v1},
-};
+use holdfast_ops::exit::Exit;
+use holdfast_proto::node::{self, v1};
 
 use crate::{
     cluster::{Call, Client, Cluster},

@@ -1,7 +1,7 @@
 //! `holdfast completions` and `holdfast man`.
 
+use holdfast_ops::exit::Exit;
 pub use holdfast_ops::manual::ManualCommand;
-use holdfast_proto::exit::Exit;
 
 use crate::failure::Failure;
 

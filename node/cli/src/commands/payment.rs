@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use bitcoin::hashes::{Hash, sha256};
-use holdfast_proto::{
-    exit::Exit,
-    node::{
-        self, default_max_fee_msat, signed,
-        v1::{self, PaymentDirection, PaymentStatus},
-    },
+use holdfast_ops::exit::Exit;
+use holdfast_proto::node::{
+    self, default_max_fee_msat, signed,
+    v1::{self, PaymentDirection, PaymentStatus},
 };
 use serde_json::Value;
 

@@ -5,8 +5,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use holdfast_ops::exit::Exit;
 use holdfast_proto::{
-    exit::Exit,
     identity::Role,
     pki::{self, Issued, PkiError, Shown},
 };

@@ -1,7 +1,7 @@
 //! `holdfast sign-order`, for programs that call the API themselves.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use holdfast_proto::exit::Exit;
+use holdfast_ops::exit::Exit;
 use serde_json::json;
 
 use crate::{

@@ -1,9 +1,9 @@
 //! `holdfast signer`: calls the signers themselves, with the operator's own certificate.
 
 use holdfast_net::HostPort;
+use holdfast_ops::exit::Exit;
 use holdfast_proto::{
     error::Error,
-    exit::Exit,
     node::v1::GetInfoRequest,
     signer::v1::{AllowRequest, GetStatusRequest, GetStatusResponse, SetLimitsRequest, SetPauseRequest},
     signers::{DailyAllowance, Signers, pass_amount, pass_id},

@@ -1,9 +1,7 @@
 //! `holdfast wallet`, and its short form `holdfast address`.
 
-use holdfast_proto::{
-    exit::Exit,
-    node::v1::{self, LabelKind},
-};
+use holdfast_ops::exit::Exit;
+use holdfast_proto::node::v1::{self, LabelKind};
 use serde_json::{Value, json};
 
 use crate::{

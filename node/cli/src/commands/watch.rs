@@ -11,9 +11,9 @@ use std::{
 };
 
 use holdfast_net::HostPort;
+use holdfast_ops::exit::Exit;
 use holdfast_proto::{
     error::Error,
-    exit::Exit,
     identity::Role,
     node::v1::{self, EventTopic, node_client::NodeClient},
     tls::{self, ConnectFailure},

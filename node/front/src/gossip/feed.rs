@@ -20,7 +20,7 @@ use lightning::{
     routing::gossip::NodeId,
 };
 
-use super::store::Store;
+use super::store::GossipStore;
 
 /// How much one step may cost.
 const STEP: usize = 16 << 10;
@@ -84,7 +84,7 @@ impl Feed {
     }
 
     /// Does a bounded amount of work.
-    pub fn step(&mut self, store: &Store, chain: ChainHash) -> Step {
+    pub fn step(&mut self, store: &GossipStore, chain: ChainHash) -> Step {
         let mut step = Step::default();
         if self.answering.is_none()
             && let Some(query) = self.queries.pop_front()
@@ -123,7 +123,7 @@ impl Feed {
         Some(())
     }
 
-    fn follow_log(&mut self, store: &Store, step: &mut Step) {
+    fn follow_log(&mut self, store: &GossipStore, step: &mut Step) {
         for (position, entry) in store.since(self.position) {
             if step.cost >= STEP {
                 self.position = *position;
@@ -143,7 +143,7 @@ impl Feed {
 
 impl Answer {
     /// Returns the rest of the answer.
-    fn step(self, store: &Store, ours: ChainHash, step: &mut Step) -> Option<Self> {
+    fn step(self, store: &GossipStore, ours: ChainHash, step: &mut Step) -> Option<Self> {
         match self {
             Self::Range { chain, blocks, next } => {
                 let mut all = store.channels(next..first_id(blocks.end)).take_while(|_| chain == ours);

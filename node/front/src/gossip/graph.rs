@@ -27,7 +27,7 @@ use tokio::{
 use super::{
     feed::{Feed, Step},
     offers::Offers,
-    store::Store,
+    store::GossipStore,
 };
 use crate::metrics::Metrics;
 
@@ -41,7 +41,7 @@ const MAX_MESSAGE: usize = 4096;
 
 pub struct Graph {
     node: OnceLock<(NodeId, ChainHash)>,
-    store: RwLock<Store>,
+    store: RwLock<GossipStore>,
     stored: Notify,
     /// The end of the store's log when it first had a leader's whole graph.
     loaded: SetOnce<u64>,
@@ -208,11 +208,11 @@ impl Graph {
 
     // Nothing panics in the middle of a change, so we ignore poisoned locks.
 
-    fn store(&self) -> RwLockReadGuard<'_, Store> {
+    fn store(&self) -> RwLockReadGuard<'_, GossipStore> {
         self.store.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn store_mut(&self) -> RwLockWriteGuard<'_, Store> {
+    fn store_mut(&self) -> RwLockWriteGuard<'_, GossipStore> {
         self.store.write().unwrap_or_else(PoisonError::into_inner)
     }
 

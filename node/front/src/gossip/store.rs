@@ -11,7 +11,7 @@ use holdfast_wire::gossip::{Gossip, Spends, Subject, funding_script};
 use lightning::routing::gossip::NodeId;
 
 #[derive(Default)]
-pub struct Store {
+pub struct GossipStore {
     /// By position. A peer that reads it from any position to the end misses nothing newer.
     log: BTreeMap<u64, Entry>,
     positions: HashMap<Subject, u64>,
@@ -30,7 +30,7 @@ pub struct Entry {
     confirmed: bool,
 }
 
-impl Store {
+impl GossipStore {
     /// Adds a message that the leader has accepted, unless the store has a newer one.
     pub fn insert(&mut self, gossip: &Gossip, bytes: &[u8], us: &NodeId) {
         let subject = gossip.subject();

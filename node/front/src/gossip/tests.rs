@@ -15,7 +15,7 @@ use lightning::{
 };
 use proptest::{collection::vec, prelude::*};
 
-use super::{feed::Feed, store::Store};
+use super::{feed::Feed, store::GossipStore};
 
 const CHAIN: ChainHash = ChainHash::REGTEST;
 
@@ -39,7 +39,7 @@ fn channel(id: u64, timestamp: u32) -> [Gossip; 3] {
 
 #[derive(Default)]
 struct Served {
-    store: Store,
+    store: GossipStore,
     feed: Feed,
 }
 

@@ -25,38 +25,38 @@ const DESTINATIONS: &str = "close-destinations";
 impl Channels {
     pub async fn close(&self, request: v1::CloseChannelRequest) -> Result<v1::Channel, Error> {
         self.calls.must_run()?;
-        let order = Order::parse(&request, |address| parse::address(address, self.network))?;
+        let wanted = CloseRequest::parse(&request, |address| parse::address(address, self.network))?;
         let channel = match self.find(&request.channel_id) {
             Ok(channel) => channel,
             // A repeated call may come after the close.
             Err(Error::NotFound(_)) => {
                 let closed = self.by_id(&parse::hash("channel_id", &request.channel_id)?).await?;
-                return self.closed_before(closed, order.address.as_ref()).await;
+                return self.closed_before(closed, wanted.address.as_ref()).await;
             }
             Err(error) => return Err(error),
         };
         // After a takeover, LDK shows a closing channel as open until its peer is back.
         let known = self.message(&channel);
-        if known.state() == v1::ChannelState::Closing && !order.force {
-            return self.closed_before(known, order.address.as_ref()).await;
+        if known.state() == v1::ChannelState::Closing && !wanted.force {
+            return self.closed_before(known, wanted.address.as_ref()).await;
         }
-        if !order.force {
+        if !wanted.force {
             self.calls.must_sign()?;
         }
         let (id, peer) = (channel.channel_id, channel.counterparty.node_id);
-        let feerate = match order.fee_rate_sat_per_vb {
+        let feerate = match wanted.fee_rate_sat_per_vb {
             Some(rate) => Some(sat_per_kw(parse::fee_rate("fee_rate_sat_per_vb", rate)?)),
             None => None,
         };
-        let script = match &order.address {
+        let script = match &wanted.address {
             Some(address) => Some(self.destination(address)?),
             None => None,
         };
-        let destination = order.address.as_ref().map(|address| KvWrite::Put {
+        let destination = wanted.address.as_ref().map(|address| KvWrite::Put {
             key: KvKey { primary: DESTINATIONS.to_owned(), secondary: String::new(), key: hex::encode(id.0) },
             value: address.script_pubkey().into_bytes(),
         });
-        let close = || match order.force {
+        let close = || match wanted.force {
             true => self.manager.force_close_broadcasting_latest_txn(&id, &peer, "closed by the operator".to_owned()),
             false => self.manager.close_channel_with_feerate_and_script(&id, &peer, feerate, script),
         };
@@ -115,13 +115,13 @@ impl Channels {
 
 /// A request to close a channel.
 #[derive(Debug)]
-struct Order {
+struct CloseRequest {
     force: bool,
     address: Option<Address>,
     fee_rate_sat_per_vb: Option<f64>,
 }
 
-impl Order {
+impl CloseRequest {
     fn parse(
         request: &v1::CloseChannelRequest,
         address: impl Fn(&str) -> Result<Address, Error>,
@@ -162,16 +162,16 @@ mod tests {
 
     use super::*;
 
-    fn parse(force: bool, address: &str, fee_rate_sat_per_vb: Option<f64>) -> Result<Order, Error> {
+    fn parse(force: bool, address: &str, fee_rate_sat_per_vb: Option<f64>) -> Result<CloseRequest, Error> {
         let request =
             v1::CloseChannelRequest { force, address: address.into(), fee_rate_sat_per_vb, ..Default::default() };
-        Order::parse(&request, |text| Ok(Address::from_str(text).unwrap().assume_checked()))
+        CloseRequest::parse(&request, |text| Ok(Address::from_str(text).unwrap().assume_checked()))
     }
 
     #[test]
     fn a_forced_close_takes_no_destination_and_no_fee_rate() {
         const ADDRESS: &str = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080";
-        let field = |refused: Result<Order, Error>| match refused {
+        let field = |refused: Result<CloseRequest, Error>| match refused {
             Err(Error::Misuse { field, .. }) => field,
             other => panic!("{other:?}"),
         };

@@ -99,18 +99,18 @@ impl Intake {
     }
 
     /// Asks bitcoind about an announced channel, unless the graph has done so before.
-    async fn funding(&self, gossip: &Gossip) -> Funding {
-        let Gossip::Channel(announcement) = gossip else { return Funding(None) };
+    async fn funding(&self, gossip: &Gossip) -> FoundOutput {
+        let Gossip::Channel(announcement) = gossip else { return FoundOutput(None) };
         let announced = &announcement.contents;
         let is_checked = self.graph.read_only().channel(announced.short_channel_id).is_some_and(|known| {
             known.capacity_sats.is_some()
                 && [known.node_one, known.node_two] == [announced.node_id_1, announced.node_id_2]
         });
-        Funding(if is_checked { None } else { (self.find_funding)(announced.short_channel_id).await })
+        FoundOutput(if is_checked { None } else { (self.find_funding)(announced.short_channel_id).await })
     }
 
     /// Returns whether the graph now has this message, or a newer one.
-    fn accept(&self, gossip: &Gossip, funding: Funding) -> bool {
+    fn accept(&self, gossip: &Gossip, funding: FoundOutput) -> bool {
         // This waits while a route is searched, or the graph is saved.
         let result = block_in_place(|| match gossip {
             Gossip::Channel(message) => self.graph.update_channel_from_announcement(message, &Some(&funding)),
@@ -193,9 +193,9 @@ fn signed(graph: &Graph, subject: Subject) -> Option<Vec<u8>> {
 }
 
 /// The answer that bitcoind has given, for LDK.
-struct Funding(Option<TxOut>);
+struct FoundOutput(Option<TxOut>);
 
-impl UtxoLookup for Funding {
+impl UtxoLookup for FoundOutput {
     fn get_utxo(&self, _: &ChainHash, _: u64) -> UtxoResult {
         UtxoResult::Sync(self.0.clone().ok_or(UtxoLookupError::UnknownTx))
     }

@@ -13,7 +13,7 @@ use super::{
     Onchain,
     errors::{internal, wallet_error},
     labels::{self, Kind},
-    spend::{Publishing, REPLACED, ReservedCoins, SENDS},
+    publish::{Publishing, REPLACED, ReservedCoins, SENDS},
 };
 use crate::calls::{
     idempotency::{Asked, Key},

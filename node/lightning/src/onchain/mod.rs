@@ -7,8 +7,8 @@ mod bump;
 pub mod deposits;
 mod errors;
 pub mod labels;
+mod publish;
 mod send;
-mod spend;
 
 use std::{str::FromStr, sync::Arc};
 

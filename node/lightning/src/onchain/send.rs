@@ -15,7 +15,7 @@ use super::{
     Onchain,
     errors::{internal, wallet_error},
     labels::{self, Kind},
-    spend::{Publishing, REPLACED, ReservedCoins},
+    publish::{Publishing, REPLACED, ReservedCoins},
 };
 use crate::calls::{
     idempotency::{Asked, Key},

@@ -222,7 +222,7 @@ impl PaymentEvents {
             (Arrival::Hold { cancel_height }, _) => {
                 tracing::info!(%payment_hash, cancel_height, "a payment waits to be settled or cancelled");
                 let cancel_height = Some(cancel_height);
-                let change = PaymentChange { status: PaymentStatus::Accepted, cancel_height, ..arrived };
+                let change = PaymentChange { status: PaymentStatus::Held, cancel_height, ..arrived };
                 self.queue.effect(Effect::Payment(change));
             }
             (Arrival::Refuse, _) => {

@@ -163,7 +163,7 @@ pub fn payment_message(row: PaymentRow) -> v1::Payment {
     };
     let status = match row.status {
         PaymentStatus::Pending => v1::PaymentStatus::Pending,
-        PaymentStatus::Accepted => v1::PaymentStatus::Held,
+        PaymentStatus::Held => v1::PaymentStatus::Held,
         PaymentStatus::Succeeded => v1::PaymentStatus::Succeeded,
         PaymentStatus::Failed => v1::PaymentStatus::Failed,
     };
@@ -178,7 +178,7 @@ pub fn payment_message(row: PaymentRow) -> v1::Payment {
         PaymentKind::Refund => (None, row.offer),
         _ => (row.offer, None),
     };
-    let is_held = row.status == PaymentStatus::Accepted;
+    let is_held = row.status == PaymentStatus::Held;
     v1::Payment {
         payment_id: hex::encode(row.payment_id),
         payment_hash: row.payment_hash.map(hex::encode).unwrap_or_default(),
@@ -234,7 +234,7 @@ pub fn invoice_message(row: PaymentRow) -> Result<v1::Invoice, Error> {
     let state = match row.status {
         PaymentStatus::Pending if invoice.would_expire(Duration::from_secs(unix_now())) => v1::InvoiceState::Expired,
         PaymentStatus::Pending => v1::InvoiceState::Open,
-        PaymentStatus::Accepted => v1::InvoiceState::Held,
+        PaymentStatus::Held => v1::InvoiceState::Held,
         PaymentStatus::Succeeded => v1::InvoiceState::Paid,
         PaymentStatus::Failed => v1::InvoiceState::Cancelled,
     };
@@ -261,7 +261,7 @@ pub fn invoice_message(row: PaymentRow) -> Result<v1::Invoice, Error> {
 fn invoice_without_text(row: PaymentRow) -> v1::Invoice {
     let state = match row.status {
         PaymentStatus::Pending => v1::InvoiceState::Unspecified,
-        PaymentStatus::Accepted => v1::InvoiceState::Held,
+        PaymentStatus::Held => v1::InvoiceState::Held,
         PaymentStatus::Succeeded => v1::InvoiceState::Paid,
         PaymentStatus::Failed => v1::InvoiceState::Cancelled,
     };

@@ -21,9 +21,9 @@ use super::{
 /// Confirmations that were taken out of an encoded manager.
 #[must_use = "without them, the channels never become ready"]
 #[derive(Default)]
-pub struct Confirmations(Vec<Funding>);
+pub struct ConfirmedFundings(Vec<Funding>);
 
-impl Confirmations {
+impl ConfirmedFundings {
     /// Takes them from the channels for which we have not sent `channel_ready`.
     pub async fn take<S: EcdsaChannelSigner>(
         manager: &mut Vec<u8>,
@@ -33,7 +33,7 @@ impl Confirmations {
         let mut fundings = Vec::new();
         // Go backwards, because each change shifts the bytes after it.
         for channel in encoded::channels(manager, &encoded::ids(monitors)).iter().rev() {
-            let Some(stored) = Stored::of(channel, manager) else { continue };
+            let Some(stored) = EncodedConfirmation::of(channel, manager) else { continue };
             if stored.height > 0 {
                 let Some(funding) = stored.funding(blocks).await else {
                     tracing::warn!(channel = %channel.id, "bitcoind did not return the block with this channel's funding");
@@ -63,7 +63,7 @@ struct Funding {
 }
 
 /// A confirmation as LDK encodes it.
-struct Stored {
+struct EncodedConfirmation {
     block: BlockHash,
     /// Zero if the block was disconnected. LDK keeps the short id even then.
     height: u32,
@@ -75,7 +75,7 @@ struct Stored {
 /// Height zero, and no short id.
 const UNCONFIRMED: [u8; 5] = [0; 5];
 
-impl Stored {
+impl EncodedConfirmation {
     /// `None` if the channel is ready, or was never confirmed.
     fn of(channel: &EncodedChannel, manager: &[u8]) -> Option<Self> {
         if channel.state & (READY | SENT_READY) != 0 {

@@ -19,7 +19,7 @@ use super::{
     error::StartError,
     load,
     phases::Phases,
-    reconfirm::Confirmations,
+    reconfirm::ConfirmedFundings,
     reopen::reopen_closing,
     resume::Resume,
     shared::Shared,
@@ -123,8 +123,8 @@ impl NodeState {
         ));
         let recent = CachedBlocks { source: &*shared.bitcoind, cache: &blocks };
         let confirmations = match &mut manager_bytes {
-            Some(bytes) => Confirmations::take(bytes, &monitors, &recent).await,
-            None => Confirmations::default(),
+            Some(bytes) => ConfirmedFundings::take(bytes, &monitors, &recent).await,
+            None => ConfirmedFundings::default(),
         };
         let manager = channel_manager(&shared, &routing, &chain_monitor, manager_bytes, &monitors, tip)?;
         block_in_place(|| confirmations.restore(&manager));

@@ -20,7 +20,7 @@ use holdfast_lightning::{
     },
     payments::fresh_claims::FreshClaims,
     peers::gate::{MessageGate, hooks::GateHooks},
-    start::{load, reconfirm::Confirmations, reopen::reopen_closing},
+    start::{load, reconfirm::ConfirmedFundings, reopen::reopen_closing},
 };
 use holdfast_model::Batch;
 use lightning::{
@@ -161,7 +161,7 @@ impl<K: Keys> Ours<K> {
                         close_signed.extend(stored.iter().map(|stored| ChannelId(stored.key.0)));
                     }
                 }
-                let confirmations = block_on(Confirmations::take(&mut bytes, &read, &Source(chain.clone())));
+                let confirmations = block_on(ConfirmedFundings::take(&mut bytes, &read, &Source(chain.clone())));
                 if order != Order::ClosingNotReopened {
                     reopen_closing(&queue, &mut bytes, &read);
                 }

@@ -91,14 +91,14 @@ const PAGE: &str = "($4::bigint IS NULL OR (created_at, sequence) <
     ORDER BY created_at DESC, sequence DESC LIMIT $5";
 
 fn payment(row: &Row) -> Result<PaymentRow, Failure> {
-    use PaymentStatus::{Accepted, Failed, Pending, Succeeded};
+    use PaymentStatus::{Failed, Held, Pending, Succeeded};
     let kinds = [PaymentKind::Bolt11, PaymentKind::Keysend, PaymentKind::Offer, PaymentKind::Refund];
     Ok(PaymentRow {
         payment_id: array(row.try_get(0)?)?,
         payment_hash: row.try_get::<_, Option<&[u8]>>(1)?.map(array).transpose()?,
         direction: named(row.try_get(2)?, [Direction::Inbound, Direction::Outbound], direction_name)?,
         kind: named(row.try_get(3)?, kinds, kind_name)?,
-        status: named(row.try_get(4)?, [Pending, Accepted, Succeeded, Failed], status_name)?,
+        status: named(row.try_get(4)?, [Pending, Held, Succeeded, Failed], status_name)?,
         amount_msat: unsigned(row, 5)?,
         fee_msat: unsigned(row, 6)?,
         preimage: row.try_get::<_, Option<&[u8]>>(7)?.map(array).transpose()?,

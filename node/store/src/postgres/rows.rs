@@ -246,7 +246,7 @@ pub(crate) fn kind_name(kind: PaymentKind) -> &'static str {
 pub(crate) fn status_name(status: PaymentStatus) -> &'static str {
     match status {
         PaymentStatus::Pending => "pending",
-        PaymentStatus::Accepted => "accepted",
+        PaymentStatus::Held => "accepted",
         PaymentStatus::Succeeded => "succeeded",
         PaymentStatus::Failed => "failed",
     }

@@ -39,17 +39,17 @@ fn names(events: &[EventRow]) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn payments_channels_forwards_transactions_and_leaders_have_events_in_order() {
-    use PaymentStatus::{Accepted, Failed, Pending, Succeeded};
+    use PaymentStatus::{Failed, Held, Pending, Succeeded};
     let server = Server::quick().await;
     let (leadership, store) = open(&server.config()).await;
     let reader = PgReader::of_primary(server.config());
     let commit = async |effects: Vec<Effect>| store.commit(&batch(effects)).await.unwrap();
 
     commit(vec![paid(1, IN, Pending), paid(2, OUT, Pending)]).await;
-    commit(vec![paid(1, IN, Accepted), paid(2, OUT, Failed)]).await;
+    commit(vec![paid(1, IN, Held), paid(2, OUT, Failed)]).await;
     // A repeated change, or one of another column, is no event.
     let noted = PaymentChange { label: Some("rent".into()), ..payment(2, OUT, Failed) };
-    commit(vec![paid(1, IN, Accepted), Effect::Payment(noted)]).await;
+    commit(vec![paid(1, IN, Held), Effect::Payment(noted)]).await;
     commit(vec![paid(2, OUT, Pending), paid(1, IN, Succeeded)]).await;
     commit(vec![paid(2, OUT, Succeeded), paid(1, IN, Succeeded)]).await;
     // A payment that never was pending.

@@ -87,7 +87,7 @@ async fn a_payment_keeps_its_parts_label_and_metadata() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offer_is_paid_before_its_hash_is_known_and_a_held_payment_waits() {
-    use PaymentStatus::{Accepted, Failed, Pending, Succeeded};
+    use PaymentStatus::{Failed, Held, Pending, Succeeded};
     let server = Server::quick().await;
     let (_leadership, store) = open(&server.config()).await;
     let reader = PgReader::new(server.config());
@@ -126,7 +126,7 @@ async fn an_offer_is_paid_before_its_hash_is_known_and_a_held_payment_waits() {
     assert_eq!(reader.offers(10, None).await.unwrap(), before, "changed by a repeat");
     assert_eq!((before[0].expires_ms, before[0].disabled_ms.is_some()), (Some(4_000_000_000_000), true));
 
-    for (status, then) in [(Accepted, Accepted), (Failed, Failed), (Succeeded, Succeeded), (Accepted, Succeeded)] {
+    for (status, then) in [(Held, Held), (Failed, Failed), (Succeeded, Succeeded), (Held, Succeeded)] {
         store.commit(&batch(vec![Effect::Payment(payment(5, Direction::Inbound, status))])).await.unwrap();
         assert_eq!(reader.payment([5; 32]).await.unwrap().unwrap().status, then);
     }
@@ -135,7 +135,7 @@ async fn an_offer_is_paid_before_its_hash_is_known_and_a_held_payment_waits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn payments_are_filtered_and_paged() {
     use Direction::{Inbound, Outbound};
-    use PaymentStatus::{Accepted, Failed, Pending, Succeeded};
+    use PaymentStatus::{Failed, Held, Pending, Succeeded};
     let server = Server::quick().await;
     let (_leadership, store) = open(&server.config()).await;
     let reader = PgReader::new(server.config());
@@ -149,7 +149,7 @@ async fn payments_are_filtered_and_paged() {
     ];
     store.commit(&batch(first)).await.unwrap();
     // Each batch has a time of its own.
-    let second = vec![labelled(4, Outbound, Succeeded, "rent"), Effect::Payment(payment(5, Inbound, Accepted))];
+    let second = vec![labelled(4, Outbound, Succeeded, "rent"), Effect::Payment(payment(5, Inbound, Held))];
     store.commit(&batch(second)).await.unwrap();
     let list = async |limit, before, filter: PaymentFilter| {
         let rows = reader.payments(limit, before, &filter).await.unwrap();

@@ -13,7 +13,7 @@ pub(super) enum Needs {
 
 /// What the client knows about its signers, which are numbered in the order of the configuration.
 pub(super) struct Choice {
-    signers: Vec<Signer>,
+    signers: Vec<Candidate>,
     /// Gets the calls that need records.
     preferred: usize,
     /// Got the last call that needs only keys.
@@ -23,7 +23,7 @@ pub(super) struct Choice {
 }
 
 #[derive(Clone)]
-struct Signer {
+struct Candidate {
     state: State,
     looked_at: Option<Instant>,
 }
@@ -42,7 +42,7 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 impl Choice {
     pub(super) fn new(signers: usize) -> Self {
-        let signer = Signer { state: State::Answers, looked_at: None };
+        let signer = Candidate { state: State::Answers, looked_at: None };
         Self { signers: vec![signer; signers], preferred: 0, turn: 0, typical: Duration::ZERO }
     }
 
@@ -96,7 +96,7 @@ impl Choice {
 
     /// The signers that do not answer, and that the caller must probe now.
     pub(super) fn due(&mut self, now: Instant) -> Vec<usize> {
-        let is_due = |signer: &Signer| {
+        let is_due = |signer: &Candidate| {
             let waited = signer.looked_at.is_none_or(|at| now.duration_since(at) >= LOOK_AGAIN);
             signer.state != State::Answers && waited
         };

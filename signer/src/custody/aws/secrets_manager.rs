@@ -103,12 +103,12 @@ fn place(
 }
 
 /// One version of the secret.
-struct Secret {
+struct SecretVersion {
     pin: PinnedVersion,
     value: Result<Value, String>,
 }
 
-impl Secret {
+impl SecretVersion {
     /// The keys of `node_id`, or why this version does not have them.
     fn backend_of(&self, network: Network, node_id: &PublicKey) -> Result<SeedOnly, CustodyError> {
         let wrong = |why: String| Err(CustodyError::Wrong(why));
@@ -131,7 +131,7 @@ impl Secret {
 }
 
 /// Reads the version with the id `version`, or the current one.
-async fn read(session: &Session, secret: &SecretName, version: Option<&str>) -> Result<Secret, CustodyError> {
+async fn read(session: &Session, secret: &SecretName, version: Option<&str>) -> Result<SecretVersion, CustodyError> {
     let request = session.secrets_manager().get_secret_value().secret_id(secret.as_str());
     let mut got = request
         .set_version_id(version.map(str::to_owned))
@@ -149,7 +149,7 @@ async fn read(session: &Session, secret: &SecretName, version: Option<&str>) -> 
         (None, Some(bytes)) => Value::from_bytes(&bytes),
         (None, None) => return Err(answer("a value")),
     };
-    Ok(Secret { pin: PinnedVersion { secret_arn, version_id }, value })
+    Ok(SecretVersion { pin: PinnedVersion { secret_arn, version_id }, value })
 }
 
 /// Writes the first value of the secret and returns its version id, or None if the secret already has a value to

@@ -8,7 +8,7 @@
 //! continue.
 
 pub mod asked;
+mod calls;
 pub mod keeper;
-mod orders;
 mod outputs;
 pub mod record;

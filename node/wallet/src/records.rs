@@ -21,22 +21,22 @@ const BLOCKS_KEPT: u32 = 2016;
 pub type Kv = dyn KVStoreSync + Send + Sync;
 
 #[derive(Default)]
-pub struct Journal {
+pub struct Records {
     /// A wallet in the old format, and the keys of its records. The first change replaces them.
     old: Option<(ChangeSet, Vec<String>)>,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum JournalError {
+pub enum RecordsError {
     #[error("the wallet's record `{key}` is malformed: {error}")]
     Parse { key: String, error: serde_json::Error },
     #[error("the wallet's record of descriptors is missing, although its other records exist")]
     NoAddresses,
 }
 
-impl Journal {
+impl Records {
     /// Reads the records of earlier leaders; `None` for a new node.
-    pub fn load(kv: &HashMap<KvKey, Vec<u8>>) -> Result<Option<(Self, ChangeSet)>, JournalError> {
+    pub fn load(kv: &HashMap<KvKey, Vec<u8>>) -> Result<Option<(Self, ChangeSet)>, RecordsError> {
         // Sorted, because the changes of the old format are numbered and follow the base.
         let records: BTreeMap<&str, &[u8]> = kv
             .iter()
@@ -48,19 +48,19 @@ impl Journal {
         }
         let is_old = records.contains_key(OLD_BASE);
         if !is_old && !records.contains_key(ADDRESSES) {
-            return Err(JournalError::NoAddresses);
+            return Err(RecordsError::NoAddresses);
         }
         let mut whole = ChangeSet::default();
         for (key, bytes) in &records {
             let part = serde_json::from_slice::<ChangeSet>(bytes);
-            whole.merge(part.map_err(|error| JournalError::Parse { key: (*key).to_owned(), error })?);
+            whole.merge(part.map_err(|error| RecordsError::Parse { key: (*key).to_owned(), error })?);
         }
         let old = is_old.then(|| (whole.clone(), records.into_keys().map(str::to_owned).collect()));
         Ok(Some((Self { old }, whole)))
     }
 
     /// Writes the records that a change affects.
-    pub fn record(&mut self, kv: &Kv, mut change: ChangeSet) {
+    pub fn write(&mut self, kv: &Kv, mut change: ChangeSet) {
         if let Some((mut whole, keys)) = self.old.take() {
             keys.iter().for_each(|key| remove(kv, key));
             whole.merge(change);
@@ -191,13 +191,13 @@ mod tests {
         ChangeSet { network: Some(bitcoin::Network::Regtest), ..block(0) }
     }
 
-    fn load(kv: &Memory) -> (Journal, ChangeSet) {
-        Journal::load(&kv.0.lock().unwrap()).unwrap().unwrap()
+    fn load(kv: &Memory) -> (Records, ChangeSet) {
+        Records::load(&kv.0.lock().unwrap()).unwrap().unwrap()
     }
 
     #[test]
     fn what_was_recorded_is_loaded() {
-        let (kv, mut journal, mut whole) = (Memory::default(), Journal::default(), ChangeSet::default());
+        let (kv, mut records, mut whole) = (Memory::default(), Records::default(), ChangeSet::default());
         let mut disconnected = ChangeSet::default();
         disconnected.local_chain.blocks.extend([(3, None), (4, None)]);
         let changes = [new_node(), block(1), mined(2), promise(2, true), mined(3), promise(3, true), mined(4)];
@@ -205,24 +205,24 @@ mod tests {
             whole.merge(change.clone());
             whole.local_chain.blocks.retain(|_, hash| hash.is_some());
             whole.locked_outpoints.outpoints.retain(|_, is_locked| *is_locked);
-            journal.record(&kv, change);
+            records.write(&kv, change);
             let loaded = load(&kv);
             assert_eq!(loaded.1, whole);
-            journal = loaded.0;
+            records = loaded.0;
         }
     }
 
     #[test]
     fn a_change_costs_as_little_in_a_large_wallet_as_in_a_small_one() {
-        let (kv, mut journal) = (Memory::default(), Journal::default());
-        journal.record(&kv, new_node());
+        let (kv, mut records) = (Memory::default(), Records::default());
+        records.write(&kv, new_node());
         for height in 1..1000 {
-            journal.record(&kv, mined(height));
+            records.write(&kv, mined(height));
         }
         for height in 1000..1200 {
             for change in [block(height), mined(height), promise(height, true), promise(height, false)] {
                 let before = kv.written();
-                journal.record(&kv, change);
+                records.write(&kv, change);
                 let cost = kv.written() - before;
                 assert!(cost < 2000, "{cost} bytes at {height}");
             }
@@ -237,9 +237,9 @@ mod tests {
             put(&kv, &format!("change-{number:016x}"), &change);
             whole.merge(change);
         }
-        let (mut journal, loaded) = load(&kv);
+        let (mut records, loaded) = load(&kv);
         assert_eq!(loaded, whole);
-        journal.record(&kv, mined(3));
+        records.write(&kv, mined(3));
         whole.merge(mined(3));
         assert_eq!(load(&kv).1, whole);
         let old = |key: &KvKey| key.key == OLD_BASE || key.key.starts_with("change-");
@@ -248,19 +248,19 @@ mod tests {
 
     #[test]
     fn p8_records_without_descriptors_are_no_new_wallet() {
-        let (kv, mut journal) = (Memory::default(), Journal::default());
-        journal.record(&kv, new_node());
-        journal.record(&kv, block(1));
+        let (kv, mut records) = (Memory::default(), Records::default());
+        records.write(&kv, new_node());
+        records.write(&kv, block(1));
         kv.remove(NAMESPACE, "", ADDRESSES, false).unwrap();
-        assert!(matches!(Journal::load(&kv.0.lock().unwrap()), Err(JournalError::NoAddresses)));
+        assert!(matches!(Records::load(&kv.0.lock().unwrap()), Err(RecordsError::NoAddresses)));
     }
 
     #[test]
     fn the_first_the_recent_and_the_needed_blocks_are_kept() {
-        let (kv, mut journal) = (Memory::default(), Journal::default());
-        journal.record(&kv, new_node());
+        let (kv, mut records) = (Memory::default(), Records::default());
+        records.write(&kv, new_node());
         for height in 1..3000 {
-            journal.record(&kv, if height == 5 { mined(height) } else { block(height) });
+            records.write(&kv, if height == 5 { mined(height) } else { block(height) });
         }
         let kept: Vec<u32> = load(&kv).1.local_chain.blocks.into_keys().collect();
         assert_eq!(kept[..3], [0, 5, 3000 - BLOCKS_KEPT]);

@@ -1,4 +1,4 @@
-//! Exit codes of `holdfast` and `holdfast-node`, from `sysexits.h` where it has one.
+//! Exit codes of all programs, from `sysexits.h` where it has one.
 
 use std::process::ExitCode;
 
