@@ -62,7 +62,7 @@ groups:
         annotations:
           summary: A commit has waited for {{ $value | humanizeDuration }}
           description: >-
-            Postgres or its synchronous standby is away. Payments pause until the commit is durable.
+            Postgres or its synchronous standby is unavailable. Payments pause until the commit is durable.
       - alert: HoldfastCommitsSlow
         # Only for a busy node, because one slow commit of an idle node says nothing.
         expr: >-
@@ -124,7 +124,7 @@ groups:
       - alert: HoldfastCertificateExpires
         expr: >-
           holdfast_certificate_remaining_seconds < 14 * 86400 or holdfast_signer_certificate_remaining_seconds < 14 * 86400
-          or holdfast_front_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          or holdfast_front_certificate_remaining_seconds < 14 * 86400
         labels: {severity: ticket}
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
@@ -132,7 +132,7 @@ groups:
       - alert: HoldfastCertificateExpiresSoon
         expr: >-
           holdfast_certificate_remaining_seconds < 2 * 86400 or holdfast_signer_certificate_remaining_seconds < 2 * 86400
-          or holdfast_front_certificate_expiry_timestamp_seconds - time() < 2 * 86400
+          or holdfast_front_certificate_remaining_seconds < 2 * 86400
         labels: {severity: page}
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
@@ -252,7 +252,7 @@ groups:
         annotations:
           summary: An HTLC in flight expires in {{ $value }} blocks
           description: >-
-            LDK will close the channel before that, to claim the payment on chain. Is the peer away, or is the node waiting for
+            LDK will close the channel before that, to claim the payment on chain. Is the peer offline, or is the node waiting for
             Postgres or the signer?
       - alert: HoldfastChainLag
         expr: holdfast_chain_lag_blocks > 2
@@ -290,7 +290,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Fewer than half of the channels are usable
-          description: Their peers are away. If this began with a takeover, check that they can reach the new leader.
+          description: Their peers are offline. If this began with a takeover, check that they can reach the new leader.
       - alert: HoldfastChannelClosed
         expr: increase(holdfast_channels_closed_total[10m]) > 0
         labels: {severity: ticket}

@@ -44,7 +44,7 @@ tests:
       - {series: 'holdfast_fronts_lost_total{instance="a"}', values: '0x300 1x100'}
       - {series: 'holdfast_front_ready{instance="f"}', values: '1x400'}
       - {series: 'holdfast_front_turned_away_total{instance="f"}', values: '0x200 50x200'}
-      - {series: 'holdfast_front_certificate_expiry_timestamp_seconds{instance="f"}', values: '20000000x400'}
+      - {series: 'holdfast_front_certificate_remaining_seconds{instance="f"}', values: '20000000x400'}
     promql_expr_test:
       - {expr: 'ALERTS', eval_time: 1h, exp_samples: []}
 
@@ -71,7 +71,7 @@ tests:
     alert_rule_test:
       - {alertname: HoldfastNobodyLeads, eval_time: 9m, exp_alerts: []}
 
-  - name: one part is away for the leader, and another for a standby
+  - name: one part is unavailable for the leader, and another for a standby
     interval: 10s
     input_series:
       - {series: 'holdfast_leading{instance="a"}', values: '1x60'}
@@ -281,7 +281,7 @@ tests:
       - {series: 'holdfast_front_ready{instance="cut"}', values: '1x30 0x10'}
       - {series: 'holdfast_front_ready{instance="restarting"}', values: '1x38 0x2'}
       - {series: 'holdfast_front_turned_away_total{instance="full"}', values: '0+5x40'}
-      - {series: 'holdfast_front_certificate_expiry_timestamp_seconds{instance="old"}', values: '174000x40'}
+      - {series: 'holdfast_front_certificate_remaining_seconds{instance="old"}', values: '174000-60x40'}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertname=~".*(Front|Certificate).*",alertstate="firing"})
         eval_time: 40m

@@ -36,7 +36,7 @@ pub struct SignerConfig {
     pub health_names: Vec<String>,
     pub tls: TlsConfig,
     pub custody: CustodyConfig,
-    /// The names of the operators who may pause signing and revoke certificates. `None`: all operators.
+    /// The names of the operators who may pause, revoke, set limits and give passes. `None`: all operators.
     pub operators: Option<Vec<String>>,
     /// The names of the operators who may sign orders. `None`: all operators.
     pub approvers: Option<Vec<String>>,

@@ -33,7 +33,7 @@ Example:
   holdfast-signer config > signer.toml     and edit it
   holdfast-signer init --config signer.toml
 
-Creates the keys in the configured backend, and an empty record of signatures. Never replaces existing keys or files.")]
+Creates the keys in the configured backend, and an empty guard. Never replaces existing keys or files.")]
     Init {
         /// The signer's configuration
         #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
@@ -53,7 +53,7 @@ Creates the keys in the configured backend, and an empty record of signatures. N
     VerifyShare(verify_share::Args),
     /// Restore the keys from backup shares
     Restore(restore::Args),
-    /// Check that the keys belong to this node, and that the record of signatures is intact
+    /// Check that the keys belong to this node, and that the guard is intact
     Check(check::Args),
     /// Show the configured backend and the files on disk, without opening any key
     List(list::Args),
@@ -78,7 +78,7 @@ Creates the keys in the configured backend, and an empty record of signatures. N
     /// Show or set how much the node may spend each day without an operator's order
     #[command(subcommand)]
     Limits(limits::Command),
-    /// Permit one request that a limit has refused
+    /// Allow one request that exceeded a limit
     Allow(allow::Args),
     /// Add this host as a signer of an existing node
     Join(join::Args),

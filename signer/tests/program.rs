@@ -104,7 +104,7 @@ impl Site {
     fn status(&self, who: &str) -> Output {
         let endpoint = format!("127.0.0.1:{}", self.listen);
         let (cert, key) = (format!("{who}.pem"), format!("{who}.key"));
-        let args = ["status", "--endpoint", &endpoint, "--cert", &cert, "--key", &key, "--ca", "ca.pem", "--json"];
+        let args = ["status", "--signer", &endpoint, "--cert", &cert, "--key", &key, "--ca", "ca.pem", "--json"];
         self.output(&args)
     }
 
@@ -283,4 +283,24 @@ fn restrict(path: &Path) {
 
 fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+#[test]
+fn commands_find_the_signers_through_the_variables_of_holdfast() {
+    let site = Site::new();
+    let node_id = site.init();
+    let _running = site.run();
+    let ours = format!("127.0.0.1:{}", site.listen);
+    let status = |signers: &str, options: &[&str]| {
+        let files =
+            [("HOLDFAST_CERT", "operator-o.pem"), ("HOLDFAST_KEY", "operator-o.key"), ("HOLDFAST_CA", "ca.pem")];
+        let mut command = site.command(&["status", "--json"]);
+        let output = command.args(options).envs(files).env("HOLDFAST_SIGNERS", signers).output().unwrap();
+        assert!(output.status.success(), "{}", stderr(&output));
+        String::from_utf8(output.stdout).unwrap().matches(&node_id).count()
+    };
+    assert_eq!(status(&format!("{ours}, localhost:{}", site.listen), &[]), 2);
+    for option in ["--signer", "--endpoint"] {
+        assert_eq!(status("127.0.0.1:1", &[option, &ours]), 1, "{option} overrides the variable");
+    }
 }

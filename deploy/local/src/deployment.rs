@@ -403,7 +403,7 @@ impl Deployment {
         let identity = self.operator().credentials();
         let [cert, key, ca] =
             [&identity.certificate, &identity.key, &identity.ca].map(|file| file.display().to_string());
-        let flags = ["--endpoint", &signer.endpoint(), "--cert", &cert, "--key", &key, "--ca", &ca];
+        let flags = ["--signer", &signer.endpoint(), "--cert", &cert, "--key", &key, "--ca", &ca];
         Launch::new(&self.programs().signer, command.iter().copied().chain(flags)).run()
     }
 

@@ -229,7 +229,7 @@ fn headings(page: &Path) -> BTreeSet<String> {
     lines.map(anchor).collect()
 }
 
-/// A restart helps only after exit code 69, when another part was away. docs/reference/errors.md lists all exit codes except
+/// A restart helps only after exit code 69, when another part was unavailable. docs/reference/errors.md lists all exit codes except
 /// 64, which means wrong usage.
 #[test]
 fn systemd_units_do_not_restart_after_errors_that_a_restart_cannot_fix() {

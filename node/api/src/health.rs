@@ -18,7 +18,7 @@ use crate::{Backend, Metrics, snapshot::Observer, status_page};
 /// Serves until `shutdown` completes.
 ///
 /// - `/livez`: 200 while the process runs its event loop.
-/// - `/readyz`: 200 if this replica leads or could take over; else 503, and one line for each part that is away.
+/// - `/readyz`: 200 if this replica leads or could take over; else 503, and one line for each part that is unavailable.
 /// - `/leader`: 200 only on the leader; else 503.
 /// - `/metrics`: the [`Metrics`], for Prometheus.
 /// - `/`: the status page. It has no controls.

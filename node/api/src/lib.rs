@@ -43,14 +43,14 @@ pub trait Backend: Send + Sync + 'static {
     /// returns `None` from then on.
     fn leading(&self) -> Option<Arc<dyn NodeOps>>;
 
-    /// `Ok` if this replica leads or could take over. Otherwise, one line for each part that is away: Postgres, signer
+    /// `Ok` if this replica leads or could take over. Otherwise, one line for each part that is unavailable: Postgres, signer
     /// or bitcoind.
     fn readiness(&self) -> Result<(), Vec<String>>;
 
     /// More figures for monitoring. Does not wait for the node.
     fn watched(&self) -> Watched;
 
-    /// HTLCs in flight, while this replica leads. May block for as long as the signer is away.
+    /// HTLCs in flight, while this replica leads. May block for as long as the signer is unavailable.
     fn htlcs(&self) -> Option<Htlcs>;
 
     /// Describes the replica and its node. A standby knows only the node's id, network and alias.

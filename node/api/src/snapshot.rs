@@ -21,7 +21,7 @@ pub struct Snapshot {
     pub at: SystemTime,
     /// Whether this replica leads, with its node running.
     pub leading: bool,
-    /// One line for each part that is away. Empty if the replica is ready.
+    /// One line for each part that is unavailable. Empty if the replica is ready.
     pub away: Vec<String>,
     pub info: Option<v1::GetInfoResponse>,
     /// The leader according to the database, and the latest takeovers, newest first.
@@ -99,7 +99,7 @@ impl Observer {
         Self { backend, taking: Arc::default(), latest: Arc::new(Mutex::new(Arc::new(nothing))) }
     }
 
-    /// Takes a new snapshot. If the node is stuck because the signer is away, returns the last one with the replica's
+    /// Takes a new snapshot. If the node is stuck because the signer is unavailable, returns the last one with the replica's
     /// own current figures, because monitoring must work at such a time.
     pub async fn look(&self) -> Arc<Snapshot> {
         let deadline = tokio::time::Instant::now() + PATIENCE;
@@ -193,7 +193,7 @@ pub(super) mod tests {
         let during = observer.look().await;
         assert_eq!((during.at, during.htlcs), (before.at, before.htlcs));
         assert_eq!(observer.look().await.at, before.at);
-        // The replica's own figures are current: they show that the signer is away.
+        // The replica's own figures are current: they show that the signer is unavailable.
         let away = |s: &Snapshot| s.watched.parts.iter().filter(|part| part.away.is_some()).count();
         assert_eq!((away(&before), before.away.len()), (0, 0));
         assert_eq!((away(&during), during.away.len()), (1, 1));

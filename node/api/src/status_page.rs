@@ -161,7 +161,7 @@ fn cards(s: &Snapshot, info: &v1::GetInfoResponse) -> Vec<Card> {
             cards.push(card("leader", &leader.leader));
             cards.push(card("leads since", &moment(leader.elect_time.as_ref())));
         }
-        Err(_) => cards.push(card("leader", &"unknown: the database is away")),
+        Err(_) => cards.push(card("leader", &"unknown: the database is unavailable")),
     }
     if let Some(by) = &s.watched.paused_by {
         cards.push(Card { name: "signing", value: format!("paused by {by}"), bad: true });
@@ -230,7 +230,7 @@ impl Channel {
     fn of(channel: &v1::Channel) -> Self {
         let (class, state) = match (channel.usable, channel.state()) {
             (true, state) => ("good", state.word()),
-            (false, v1::ChannelState::Ready) => ("bad", "peer away".into()),
+            (false, v1::ChannelState::Ready) => ("bad", "peer offline".into()),
             (false, state) => ("soft", state.word()),
         };
         let name = if channel.short_channel_id.is_empty() { &channel.channel_id } else { &channel.short_channel_id };

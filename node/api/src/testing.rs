@@ -20,7 +20,7 @@ pub(super) struct Fake {
     pub leader: String,
     pub leader_api: String,
     pub away: Vec<String>,
-    /// While this is locked, the signer is away and the node does not answer.
+    /// While this is locked, the signer is unavailable and the node does not answer.
     pub stuck: Arc<Mutex<()>>,
     pub operators: Arc<Operators>,
     pub log: Arc<FakeLog>,

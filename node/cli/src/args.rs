@@ -4,8 +4,8 @@ use clap::{Parser, Subcommand};
 
 use crate::{
     commands::{
-        channel, channel_backup, forward, front, graph, invoice, leader, manual::ManualCommand, offer, payment, peer,
-        pki, refund, sign_order, signer, wallet, watch,
+        channel, channel_backup, forward, front, graph, invoice, leader, manual::ManualCommand, offer, order, payment,
+        peer, pki, refund, signer, wallet, watch,
     },
     settings::Connection,
 };
@@ -61,6 +61,9 @@ pub enum Command {
     /// Create, list and disable BOLT 12 offers
     #[command(subcommand)]
     Offer(offer::Command),
+    /// Sign orders for programs that call the API
+    #[command(subcommand)]
+    Order(order::Command),
     /// Send, probe and list payments
     #[command(subcommand)]
     Payment(payment::Command),
@@ -72,9 +75,6 @@ pub enum Command {
     Refund(refund::Command),
     /// Show the signers, pause signing, and limit daily spending
     Signer(signer::Args),
-    /// Sign an order that lets another program pay more than the daily allowance
-    #[command(subcommand)]
-    SignOrder(sign_order::Command),
     /// Use the on-chain wallet
     #[command(subcommand)]
     Wallet(wallet::Command),
@@ -146,7 +146,7 @@ mod tests {
             "offer create",
             "watch --from yesterday",
             "watch --count 0",
-            "sign-order payout bcrt1qx",
+            "order sign payout bcrt1qx",
             "completions",
             "channel-backup",
             "channel-backup recover",

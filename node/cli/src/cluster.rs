@@ -283,7 +283,7 @@ fn given_up(kind: Call<'_>, endpoint: &str, patience: Duration) -> Failure {
     let failure = Failure::new(Exit::TryAgain, format!("replica {endpoint} has not answered within {patience:?}"));
     failure.hint(match kind.key() {
         Some(key) => may_have_been_done(key),
-        None => "/readyz of the replica says which part is away; --timeout sets how long to wait".into(),
+        None => "/readyz of the replica says which part is unavailable; --timeout sets how long to wait".into(),
     })
 }
 
@@ -308,7 +308,7 @@ pub fn no_leader(seen: &[Seen]) -> Failure {
         message += &format!("\n  {endpoint}: {said}");
     }
     Failure::new(Exit::Unavailable, message).hint(if stands_by {
-        "a takeover needs Postgres and a signer: /readyz of each replica says which part is away"
+        "a takeover needs Postgres and a signer: /readyz of each replica says which part is unavailable"
     } else {
         "check that the replicas are running, and that these are their API addresses"
     })

@@ -77,7 +77,7 @@ async fn run(args: Args) -> Result<Output, Failure> {
         Command::Peer(command) => command.run(&cluster()?).await,
         Command::Refund(command) => command.run(&cluster()?).await,
         Command::Signer(args) => signer::run(connection, args, !json).await,
-        Command::SignOrder(command) => command.run(&cluster()?).await,
+        Command::Order(command) => command.run(&cluster()?).await,
         Command::Wallet(command) => wallet::run(&cluster()?, command).await,
         Command::Watch(args) => {
             let settings = Settings::load(connection)?;

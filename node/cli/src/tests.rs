@@ -71,7 +71,7 @@ async fn a_payments_options_arrive_in_the_request() {
 #[tokio::test]
 async fn a_channels_options_arrive_in_the_request() {
     let line = format!(
-        "channel open {NODE}@host:9735 5sat --push 1500msat --public --fee-rate 1.5 --min-htlc 7msat --max-htlcs 9 \
+        "channel open {NODE}@host:9735 5sat --push 1500msat --announce --fee-rate 1.5 --min-htlc 7msat --max-htlcs 9 \
          --max-in-flight 50"
     );
     let request: v1::OpenChannelRequest = asks(&line, "open_channel").await;
@@ -114,7 +114,7 @@ async fn orders_are_signed_with_the_operators_certificate() {
     let payment_hash = sha256::Hash::hash(&hex::decode(&request.preimage).unwrap()).to_byte_array().to_vec();
     assert_eq!(ordered(&request.order), What::Payment(Payment { payment_hash, amount_msat: 11_000 }));
 
-    let output = operate(&trust, &[&endpoint], &["sign-order", "push", "5sat"]).await.unwrap();
+    let output = operate(&trust, &[&endpoint], &["order", "sign", "push", "5sat"]).await.unwrap();
     assert_eq!(output.json["order"], output.text);
     let order = BASE64_STANDARD.decode(&output.text).unwrap();
     assert_eq!(ordered(&order), What::Push(Push { amount_msat: 5_000 }));
@@ -125,7 +125,7 @@ async fn a_payout_is_ordered_only_on_the_nodes_network() {
     let info = v1::GetInfoResponse { network: v1::Network::Regtest.into(), ..Default::default() };
     let trust = Trust::new();
     let (endpoint, _stop) = trust.start(Fake::leading().answers("get_info", &info)).await;
-    let order = async |address| operate(&trust, &[&endpoint], &["sign-order", "payout", address, "5sat"]).await;
+    let order = async |address| operate(&trust, &[&endpoint], &["order", "sign", "payout", address, "5sat"]).await;
     order("bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080").await.unwrap();
     let why = order("bc1qw508d6qejxtdg4y5r3zarvary0c5xw7kv8f3t4").await.unwrap_err().to_string();
     assert!(why.contains("not an address of the node's network, regtest"), "{why}");
@@ -179,7 +179,7 @@ async fn every_command_makes_its_call() {
         (format!("peer disconnect {NODE}"), "disconnect_peer"),
         ("refund create 5sat sorry --expiry 1d".into(), "create_refund"),
         ("decode lnbcrt1x".into(), "decode"),
-        ("sign-order push 5sat".into(), "get_info"),
+        ("order sign push 5sat".into(), "get_info"),
     ] {
         let words: Vec<&str> = line.split_whitespace().collect();
         let output = operate(&trust, &[&endpoint], &words).await.unwrap_or_else(|e| panic!("{line}: {e}"));
@@ -374,7 +374,7 @@ async fn a_replicas_error_is_reported_unchanged() {
     }
 }
 
-/// The signer is away.
+/// The signer is unavailable.
 #[tokio::test]
 async fn only_quick_calls_are_given_up_on() {
     let (trust, fake) = (Trust::new(), Fake { hangs: true, ..Fake::leading() });

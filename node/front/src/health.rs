@@ -1,6 +1,6 @@
 //! Health checks and metrics over plain HTTP, for the load balancer and for monitoring.
 
-use std::{io, time::UNIX_EPOCH};
+use std::{io, time::SystemTime};
 
 use axum::{
     Router,
@@ -34,11 +34,11 @@ pub async fn serve_health(listener: TcpListener, front: Front, credentials: Cred
 fn metrics(front: &Front, credentials: &Credentials) -> String {
     let mut registry = Registry::with_prefix("holdfast_front");
     front.register(&mut registry);
-    let expires = credentials.expires().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let left = credentials.expires().duration_since(SystemTime::now()).unwrap_or_default();
     for (name, help, value) in [
         ("ready", "1 if the load balancer should send peers here", front.readiness().is_ok().into()),
         ("term", "The term of the leader that this front follows, or 0", front.term().unwrap_or(0)),
-        ("certificate_expiry_timestamp_seconds", "When the first of its certificates expires", expires.as_secs()),
+        ("certificate_remaining_seconds", "Time until its certificate or its authority expires", left.as_secs()),
     ] {
         registry.register(name, help, ConstGauge::new(value.cast_signed()));
     }

@@ -27,7 +27,7 @@ use crate::{
     outgoing::Outgoing,
 };
 
-/// How many threads may be inside LDK for peers. While the signer is away, all of them wait.
+/// How many threads may be inside LDK for peers. While the signer is unavailable, all of them wait.
 const THREADS: usize = 16;
 /// How many of them may decrypt onion messages. Anybody can send those, and each waits for a possibly slow HSM.
 const ONION_THREADS: usize = 2;

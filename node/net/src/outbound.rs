@@ -113,7 +113,7 @@ async fn direct(host: Host<'_>, port: u16) -> Result<TcpStream, String> {
 
 /// The proxy resolves names, so that no DNS server here learns them.
 async fn through(proxy: &HostPort, host: Host<'_>, port: u16, isolation: &str) -> Result<TcpStream, String> {
-    let away = |error: io::Error| format!("the proxy {proxy} is away: {error}");
+    let away = |error: io::Error| format!("the proxy {proxy} is unavailable: {error}");
     let socket = TcpStream::connect(proxy.as_str()).await.map_err(away)?;
     // Tor accepts any credentials and keeps streams with different ones on different circuits.
     let connected = match host {

@@ -165,7 +165,7 @@ async fn an_unreachable_proxy_is_named_and_never_bypassed() {
     let unused = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     let outbound = Outbound::new(TorConfig { socks: Some(unused.parse().unwrap()), mode: TorMode::All });
     let error = outbound.connect(&format!("localhost:{port}"), "peer").await.unwrap_err();
-    assert!(error.contains(&unused) && error.contains("is away"), "{error}");
+    assert!(error.contains(&unused) && error.contains("is unavailable"), "{error}");
     let error = Outbound::default().connect(ONION, "peer").await.unwrap_err();
     assert!(error.contains("[tor] socks"), "{error}");
 }

@@ -67,7 +67,7 @@ impl Replica {
             let beating = self.aside.spawn(async move {
                 loop {
                     sleep(PACE).await;
-                    // Harmless: while a signer is away, no candidate can ask it either.
+                    // Harmless: while a signer is unavailable, no candidate can ask it either.
                     let _ = heartbeat.beat(&signer).await;
                 }
             });

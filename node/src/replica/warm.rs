@@ -1,4 +1,4 @@
-//! Keeps connections open and chain data fresh for a takeover, and notes which parts are away.
+//! Keeps connections open and chain data fresh for a takeover, and notes which parts are unavailable.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -18,7 +18,7 @@ pub(super) struct RecentChain {
     pub(super) blocks: BlockCache,
 }
 
-/// Which parts are away, each with the reason.
+/// Which parts are unavailable, each with the reason.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Health {
     pub(super) postgres: Option<String>,

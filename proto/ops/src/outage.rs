@@ -60,7 +60,7 @@ mod tests {
     fn the_first_failure_one_line_each_half_minute_and_the_end() {
         let (outage, start) = (Outage::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
-        assert_eq!(outage.over_at(at(0)), None, "nothing was away");
+        assert_eq!(outage.over_at(at(0)), None, "nothing was unavailable");
         let told: Vec<_> = (0..=130).map(|half| half * 500).filter(|ms| outage.failed_at(at(*ms))).collect();
         assert_eq!(told, [0, 30_000, 60_000]);
         assert_eq!(outage.over_at(at(70_000)), Some(Duration::from_secs(70)));

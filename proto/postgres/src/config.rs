@@ -39,10 +39,10 @@ pub enum PgTls {
     Require { ca_file: PathBuf },
 }
 
-/// The table as it is written. [`PgTable::check`] turns it into a [`PgConfig`].
 /// With `&'static str` in its place, serde would only read configurations that live forever.
 type TableName = &'static str;
 
+/// The table as it is written. [`PgTable::check`] turns it into a [`PgConfig`].
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PgTable {

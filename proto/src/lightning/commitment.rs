@@ -164,7 +164,7 @@ impl CommitmentFields {
             .try_fold(Amount::ZERO, |sum, value| sum.checked_add(value));
         match sum {
             Some(sum) if sum.to_sat() <= channel_value_sat => Ok(()),
-            _ => Err(Error::misuse("commitment", format!("pays more than the channel's {channel_value_sat} sat"))),
+            _ => Err(Error::misuse("commitment", format!("pays more than the channel's {channel_value_sat}sat"))),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Calls over mutual TLS to one or several signers.
 //!
-//! - [`signers`]: sends a call, and asks the next signer if the first is away or silent;
+//! - [`signers`]: sends a call, and asks the next signer if the first is unavailable or silent;
 //! - [`choice`]: decides which signer comes first; [`call`]: what each call needs.
 
 mod call;

@@ -9,17 +9,18 @@ use super::failure::{Exit, Failure};
 
 #[derive(clap::Args)]
 pub struct Connection {
-    /// A signer's address, host:port; may be repeated
-    #[arg(long = "endpoint", value_name = "ENDPOINT", default_value = "127.0.0.1:9911")]
+    /// A signer's address; may be repeated [env: HOLDFAST_SIGNERS, separated by commas]
+    #[arg(long = "signer", alias = "endpoint", value_name = "HOST:PORT", default_value = "127.0.0.1:9911")]
+    #[arg(env = "HOLDFAST_SIGNERS", hide_env = true, value_delimiter = ',')]
     endpoints: Vec<String>,
-    /// An operator's certificate
-    #[arg(long)]
+    /// An operator's certificate [env: HOLDFAST_CERT]
+    #[arg(long, value_name = "FILE", env = "HOLDFAST_CERT", hide_env = true)]
     cert: PathBuf,
-    /// The certificate's key
-    #[arg(long)]
+    /// The certificate's key [env: HOLDFAST_KEY]
+    #[arg(long, value_name = "FILE", env = "HOLDFAST_KEY", hide_env = true)]
     key: PathBuf,
-    /// The deployment's CA certificate
-    #[arg(long)]
+    /// The deployment's CA certificate [env: HOLDFAST_CA]
+    #[arg(long, value_name = "FILE", env = "HOLDFAST_CA", hide_env = true)]
     ca: PathBuf,
 }
 
@@ -37,7 +38,8 @@ impl Connection {
             .enable_all()
             .build()
             .map_err(|e| Failure::new(Exit::Software, format!("no runtime: {e}")))?;
+        let endpoints = self.endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect();
         let identity = credentials.identity().clone();
-        Ok(Operator { identity, signers: Signers::new(self.endpoints.clone(), credentials), runtime })
+        Ok(Operator { identity, signers: Signers::new(endpoints, credentials), runtime })
     }
 }

@@ -41,8 +41,8 @@ pub struct Args {
     #[arg(long, value_name = "ADDRESS")]
     to: Option<Address<NetworkUnchecked>>,
     /// The fee rate in sat/vB [default: bitcoind's estimate for six blocks]
-    #[arg(long, value_name = "RATE")]
-    feerate: Option<u64>,
+    #[arg(long, value_name = "RATE", alias = "feerate")]
+    fee_rate: Option<u64>,
     /// Search for closed channels from this block on [default: the last one that the signer knows]
     #[arg(long, value_name = "HEIGHT")]
     from_block: Option<u32>,
@@ -142,14 +142,14 @@ fn round(rescue: &Rescue, args: &Args, chain: &mut Chain) -> Result<Outlook, Err
     on_clean_stack(|| {
         let outlook = rescue.look(chain, feerate)?;
         rescue.carry_out(&outlook, feerate, |task, done| {
-            println!("{}: {} sat ({task}): {done}", task.channel(), task.amount.to_sat());
+            println!("{}: {}sat ({task}): {done}", task.channel(), task.amount.to_sat());
         })?;
         Ok(outlook)
     })
 }
 
 fn feerate(rescue: &Rescue, args: &Args) -> Result<FeeRate, Error> {
-    match args.feerate {
+    match args.fee_rate {
         Some(rate) => Ok(rescue.limited(FeeRate::from_sat_per_vb(rate).unwrap_or(FeeRate::MAX))),
         None => rescue.estimate(),
     }
@@ -162,7 +162,7 @@ fn show(rescue: &Rescue, outlook: &Outlook, feerate: FeeRate) {
             true => "now".to_owned(),
             false => format!("in block {}", task.from),
         };
-        println!("{}: {} sat, {when}: {task}", task.channel(), task.amount.to_sat());
+        println!("{}: {}sat, {when}: {task}", task.channel(), task.amount.to_sat());
         amount_sat += task.amount.to_sat();
         fee_sat += task.fee.to_sat();
     }
@@ -176,7 +176,7 @@ fn show(rescue: &Rescue, outlook: &Outlook, feerate: FeeRate) {
     if !outlook.tasks.is_empty() {
         let home = Address::from_script(&rescue.home, rescue.network).map(|home| home.to_string()).unwrap_or_default();
         println!(
-            "{amount_sat} sat go to {home}, less fees of about {fee_sat} sat at {} sat/vB.",
+            "{amount_sat}sat go to {home}, less fees of about {fee_sat}sat at {} sat/vB.",
             feerate.to_sat_per_vb_ceil()
         );
     }

@@ -11,7 +11,7 @@ use super::{
 #[derive(clap::Args)]
 #[command(after_help = "\
 Example:
-  holdfast-signer status --endpoint signer-1.example:9911 --endpoint signer-2.example:9911 \\
+  holdfast-signer status --signer signer-1.example:9911 --signer signer-2.example:9911 \\
       --cert operator-alice.pem --key operator-alice.key --ca ca.pem")]
 pub struct Args {
     #[command(flatten)]

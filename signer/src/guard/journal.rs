@@ -256,7 +256,7 @@ impl fmt::Display for Subject {
 
 impl fmt::Display for Approval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of up to {} sat", self.purpose, self.amount_msat.div_ceil(1000))?;
+        write!(f, "{} of up to {}sat", self.purpose, self.amount_msat.div_ceil(1000))?;
         self.ordered_by.as_ref().map_or(Ok(()), |by| write!(f, ", ordered by {by}"))
     }
 }

@@ -178,7 +178,7 @@ fn p5_a_failed_write_counts_as_signed() {
         assert_eq!(rule(guard.step(&ID, &sign(1, 2))), "commitment-repeat");
         guard.step(&ID, &sign(1, 1)).unwrap();
         guard.self_test().unwrap();
-        // Callers repeat a request for as long as the store is away.
+        // Callers repeat a request for as long as the store is unavailable.
         let mut entries = 0;
         guard.journal(0, |_| entries += 1).unwrap();
         assert!(entries <= 5, "{entries} entries for 4 answers");

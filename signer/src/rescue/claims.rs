@@ -354,7 +354,7 @@ impl Search<'_> {
         if later > Amount::ZERO {
             self.found.until = self.closing.height + LONGEST_PAYMENT;
             self.found.lost.push(format!(
-                "{} sat of the peer's revoked commitment can only be claimed when the peer moves them. Until block {}, \
+                "{}sat of the peer's revoked commitment can only be claimed when the peer moves them. Until block {}, \
                  run this command at least every {delay} blocks, or with --wait",
                 later.to_sat(),
                 self.found.until
@@ -404,7 +404,7 @@ fn received(htlc: &HTLCOutputInCommitment) -> String {
 
 fn unknown(htlc: &HTLCOutputInCommitment) -> String {
     let sat = htlc.amount_msat / 1000;
-    format!("{sat} sat of payment {} to us go back to the peer, unless its preimage becomes known", short(htlc))
+    format!("{sat}sat of payment {} to us go back to the peer, unless its preimage becomes known", short(htlc))
 }
 
 /// The beginning of the payment hash.

@@ -87,7 +87,7 @@ impl Rescue {
 
     /// The rate, or the highest one that the rules permit.
     pub fn limited(&self, feerate: FeeRate) -> FeeRate {
-        feerate.min(FeeRate::from_sat_per_vb(self.rules.onchain_max_feerate_sat_per_vb).unwrap_or(FeeRate::MAX))
+        feerate.min(FeeRate::from_sat_per_vb(self.rules.onchain_max_fee_rate_sat_per_vb).unwrap_or(FeeRate::MAX))
     }
 
     /// Reads the new blocks, and finds out what is left to do.

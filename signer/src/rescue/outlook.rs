@@ -71,7 +71,7 @@ impl Outlook {
                 }
                 None => {
                     let (channel, amount) = (channel.outpoint, amount.to_sat());
-                    self.lost.push(format!("{channel}: {amount} sat are worth less than the fee"));
+                    self.lost.push(format!("{channel}: {amount}sat is worth less than the fee"));
                 }
             }
         }
@@ -128,7 +128,7 @@ impl fmt::Display for Task {
             let payments = newest.commitment.nondust_htlcs().iter().filter(|htlc| htlc.offered == offered);
             let sat: u64 = payments.map(|htlc| htlc.amount_msat / 1000).sum();
             if sat > 0 {
-                write!(f, "; payments {which} us worth {sat} sat are pending")?;
+                write!(f, "; payments {which} us worth {sat}sat are pending")?;
             }
         }
         Ok(())

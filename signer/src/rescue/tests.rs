@@ -61,7 +61,7 @@ fn a_channel_that_we_close_pays_out() {
         // The peer's balance, the payment whose preimage we do not know, and the peer's anchor.
         assert_eq!(scene.left(closing), if anchors { vec![330, 40_000, 300_000] } else { vec![40_000, 300_000] });
         let ours = 608_000 + 20_000 + 30_000 + if anchors { COIN.to_sat() } else { 0 };
-        assert!((ours - 15_000..ours).contains(&paid), "{paid} sat of {ours}");
+        assert!((ours - 15_000..ours).contains(&paid), "{paid}sat of {ours}");
     }
 }
 
@@ -74,7 +74,7 @@ fn a_channel_that_the_peer_closes_pays_out() {
         let expected = if anchors { vec![330, 330, 40_000, 300_000] } else { vec![40_000, 300_000] };
         assert_eq!(scene.left(closing), expected);
         let ours = 608_000 + 20_000 + 30_000;
-        assert!((ours - 5_000..ours).contains(&paid), "{paid} sat of {ours}");
+        assert!((ours - 5_000..ours).contains(&paid), "{paid}sat of {ours}");
     }
 }
 
@@ -95,7 +95,7 @@ fn a_peer_that_publishes_a_revoked_commitment_loses_the_channel() {
 
         // The peer claims it, and would have to wait for its money.
         let outlook = scene.round(&mut chain);
-        assert!(!outlook.is_finished() && outlook.lost[0].contains("70000 sat"), "{:?}", outlook.lost);
+        assert!(!outlook.is_finished() && outlook.lost[0].contains("70000sat"), "{:?}", outlook.lost);
         let second = scene.peer_moves(forgotten, NUMBER - 1);
         scene.round(&mut chain);
         assert!(scene.left(second).is_empty());

@@ -11,8 +11,8 @@ pub struct RulesConfig {
     pub holder_contest_delay: Blocks,
     /// `contest-delay`: for how many blocks we may have to wait after we close.
     pub counterparty_contest_delay: Blocks,
-    /// `funding-script`: whether channels may be spliced. Holdfast's own node never splices. The signer does not see
-    /// the chain, so it cannot tell a splice that the peer agreed to from one that a compromised replica invents.
+    /// `funding-script`: whether channels may be spliced. Holdfast's own node never splices. The signer cannot tell
+    /// a splice that the peer agreed to from one that a compromised replica invents.
     pub splices: bool,
     /// `dust-exposure`: the highest sum of HTLCs without an output in one commitment. If the channel closes, this money goes
     /// to miners.
@@ -22,7 +22,8 @@ pub struct RulesConfig {
     pub onchain_max_fee_sat: u64,
     /// `onchain-fee`: the highest fee rate of a wallet transaction. One that pays for closing a channel is exempt,
     /// because it pays for its parent as well.
-    pub onchain_max_feerate_sat_per_vb: u64,
+    #[serde(alias = "onchain_max_feerate_sat_per_vb")]
+    pub onchain_max_fee_rate_sat_per_vb: u64,
     /// `onchain-fee`: the daily limit on the fees of all wallet transactions and sweeps. The daily allowance pays for
     /// any excess.
     pub onchain_daily_fee_sat: u64,
@@ -59,7 +60,7 @@ impl Default for RulesConfig {
             splices: false,
             dust_exposure_sat: 1_000_000,
             onchain_max_fee_sat: 5_000_000,
-            onchain_max_feerate_sat_per_vb: 1000,
+            onchain_max_fee_rate_sat_per_vb: 1000,
             onchain_daily_fee_sat: 1_000_000,
             onchain_daily_deadline_fee_sat: 10_000_000,
             daily_funding_sat: 1_000_000_000,

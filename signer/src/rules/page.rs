@@ -17,7 +17,7 @@ signer checks](../explanation/signer.md) explains how the rules work together.
 
 **Limits** are keys of `[rules]` in the [signer's configuration](configuration.md), with their defaults. The **daily
 allowance** is one budget for several rules: they refuse only what costs more than is left of it. By default it is 5 %
-of your balance in channels, and at least {LEAST_SAT} sat. [You can change it](../how-to/limits.md).
+of your balance in channels, and at least {LEAST_SAT}sat. [You can change it](../how-to/limits.md).
 
 *Generated from `signer/src/rules/mod.rs`. Edit that file, not this page.*
 "
@@ -40,7 +40,7 @@ of your balance in channels, and at least {LEAST_SAT} sat. [You can change it](.
 fn limit(rule: Rule) -> String {
     let limits = RulesConfig::default();
     let blocks = |key: &str, Blocks { min, max }: Blocks| format!("`{key}`: {min} to {max} blocks");
-    let feerate = format!("`onchain_max_feerate_sat_per_vb`: {}", limits.onchain_max_feerate_sat_per_vb);
+    let feerate = format!("`onchain_max_fee_rate_sat_per_vb`: {}", limits.onchain_max_fee_rate_sat_per_vb);
     match rule {
         Rule::ContestDelay => [
             blocks("holder_contest_delay", limits.holder_contest_delay),

@@ -43,7 +43,7 @@ impl Fee {
         let (fee, highest) = (self.amount.to_sat(), self.highest.to_sat());
         match fee > highest {
             true => Rule::OnchainFee.refuse(format!(
-                "the fee is {fee} sat, rules.onchain_max_fee_sat and onchain_max_feerate_sat_per_vb allow {highest} sat"
+                "the fee is {fee}sat, rules.onchain_max_fee_sat and onchain_max_fee_rate_sat_per_vb allow {highest}sat"
             )),
             false => Ok(()),
         }
@@ -88,7 +88,7 @@ pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Fee, Refusal> 
     if !spend.inputs.iter().any(|coin| matches!(coin, Coin::OfCommitment(_))) {
         let weight = spend.weight + WITNESS * spend.inputs.len() as u64;
         // A virtual byte is four weight units.
-        let most = weight.to_wu().saturating_mul(limits.onchain_max_feerate_sat_per_vb) / 4;
+        let most = weight.to_wu().saturating_mul(limits.onchain_max_fee_rate_sat_per_vb) / 4;
         fee.highest = fee.highest.min(Amount::from_sat(most));
     }
     Ok(fee)
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn a_fee_is_limited_in_rate_and_in_total() {
         let limits = RulesConfig::default();
-        let most = 110 * limits.onchain_max_feerate_sat_per_vb;
+        let most = 110 * limits.onchain_max_fee_rate_sat_per_vb;
         assert_eq!(refused(&spend(vec![coin(10_000_000)], 10_000_000 - most)), None);
         assert_eq!(refused(&spend(vec![coin(10_000_000)], 10_000_000 - most - 1)), Some(Rule::OnchainFee));
         // If the transaction also pays for a commitment, only the total fee is limited.

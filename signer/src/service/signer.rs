@@ -98,7 +98,7 @@ impl SignerCore {
         Ok(core)
     }
 
-    /// Lets only these operators pause signing and revoke certificates, if there is such a list.
+    /// Lets only these operators pause, revoke, set limits and give passes, if there is such a list.
     pub fn with_operators(self, operators: Option<Vec<String>>) -> Self {
         Self { operators, ..self }
     }

@@ -87,7 +87,7 @@ fn a_node_moves_to_two_signers_and_back_to_one() {
     site.announce("second", 6).unwrap();
     assert!(matches!(site.announce("first", 5), Err(Error::StaleTerm { newest: 6 })));
 
-    // Either signer pauses both, and a signer that is away does not matter.
+    // Either signer pauses both, and a signer that is unavailable does not matter.
     second.kill();
     let paused = site.operate(&["second", "first"], &["pause"]);
     assert!(paused.status.success(), "{}", stderr(&paused));

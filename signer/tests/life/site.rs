@@ -213,7 +213,7 @@ impl Site {
     /// Runs a command against running signers, as operator alice.
     pub fn operate(&self, names: &[&str], command: &[&str]) -> Output {
         let endpoints: Vec<_> = names.iter().map(|name| self.address(name, "listen")).collect();
-        let endpoints = endpoints.iter().flat_map(|endpoint| ["--endpoint", endpoint]);
+        let endpoints = endpoints.iter().flat_map(|endpoint| ["--signer", endpoint]);
         let alice = ["--cert", "operator-alice.pem", "--key", "operator-alice.key", "--ca", "ca.pem"];
         self.output(&command.iter().copied().chain(endpoints).chain(alice).collect::<Vec<_>>())
     }

@@ -7,7 +7,7 @@ const ALLOWANCE_SAT: u64 = 10_000;
 /// Asserts that the thief could take something, and no more than the limits allow.
 #[track_caller]
 fn check(taken_sat: u64) {
-    assert!((1..=ALLOWANCE_SAT).contains(&taken_sat), "he has taken {taken_sat} sat");
+    assert!((1..=ALLOWANCE_SAT).contains(&taken_sat), "he has taken {taken_sat}sat");
 }
 
 #[test]

@@ -21,5 +21,5 @@ async fn a_front_without_tor_does_not_serve_a_node_that_hides_behind_tor() {
     scene.wait_for("the other front to refuse", PROMPT, refuses).await.unwrap();
     exposed.kill().unwrap();
     let error = scene.connect_to(Keypair::random().public, "127.0.0.1:2".into()).await.unwrap_err();
-    assert!(error.to_string().contains("the proxy 127.0.0.1:1 is away"), "{error}");
+    assert!(error.to_string().contains("the proxy 127.0.0.1:1 is unavailable"), "{error}");
 }

@@ -124,7 +124,7 @@ async fn p3_a_replica_with_an_old_copy_of_the_database_does_not_replace_the_lead
     assert!(scene.info().await.unwrap().term > term);
 }
 
-/// If a part is away, the replica waits, and `/readyz` names the part.
+/// If a part is unavailable, the replica waits, and `/readyz` names the part.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_waits_for_a_missing_part_and_names_it() {
     let scene = Scene::start(Deployment::builder().replicas(2).durable(false)).await.unwrap();

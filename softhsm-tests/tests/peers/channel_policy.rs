@@ -40,7 +40,7 @@ async fn peers_open_only_channels_that_the_policy_allows_and_learn_why() {
     open(carol, 500_000).await;
     told(carol, "channels are accepted from known peers only").await;
     open(bob, 200_000).await;
-    told(bob, "channels of less than 300000 sat are not accepted").await;
+    told(bob, "channels of less than 300000sat are not accepted").await;
     assert!(scene.channels().await.unwrap().is_empty());
 
     let height = scene.bitcoind().height().await.unwrap();
@@ -54,7 +54,7 @@ async fn peers_open_only_channels_that_the_policy_allows_and_learn_why() {
     scene.wait_for("the trusted peer's channel to be usable", PROMPT, usable).await.unwrap();
     scene.receive(alice, 20_000_000).await.unwrap();
     let with_bob = scene.channel_with(bob).await.unwrap();
-    assert_eq!(with_bob.state(), ChannelState::Opening, "bob is not trusted, so his channel needs confirmations");
+    assert_eq!(with_bob.state(), ChannelState::Pending, "bob is not trusted, so his channel needs confirmations");
     assert_eq!(scene.bitcoind().height().await.unwrap(), height, "alice must be able to pay without a new block");
 
     open(alice, 400_000).await;
@@ -73,7 +73,7 @@ async fn peers_open_only_channels_that_the_policy_allows_and_learn_why() {
     let refusals: Vec<_> = log.lines().filter(|line| line.contains("refused a channel")).collect();
     let reasons = [
         "the peer is not in channels.allowed_peers",
-        "200000 sat are less than channels.min_capacity_sat = 300000",
+        "200000sat is less than channels.min_capacity_sat = 300000",
         "the node already has channels.max_channels = 2",
     ];
     let of = |why: &str| refusals.iter().filter(|line| line.contains(why)).count();
@@ -96,7 +96,7 @@ async fn p4_an_operator_closes_only_to_addresses_that_the_signer_allows() {
     let funding = scene.unconfirmed_transaction("the funding transaction").await.unwrap();
     let fee = COIN.to_sat() - funding.output.iter().map(|output| output.value.to_sat()).sum::<u64>();
     let weight = funding.weight().to_wu();
-    assert!(2 * 4 * fee >= 15 * weight && 4 * fee < 8 * weight, "{fee} sat for {weight} WU");
+    assert!(2 * 4 * fee >= 15 * weight && 4 * fee < 8 * weight, "{fee}sat for {weight} WU");
     scene.mine(6).await.unwrap();
     scene.channels_usable(1).await.unwrap();
     // Alice can pay with the 50 000 sat that we pushed.

@@ -70,7 +70,7 @@ async fn the_graph_and_its_routes_survive_a_takeover() {
     let unknown = "02eec7245d6b7d2ccb30380bfbe2a3648cd7a942653f5aa340edcea1f283686619";
     let base = route_to(bob);
     for (request, says) in [
-        (v1::FindRouteRequest { max_fee_msat: Some(0), ..base.clone() }, format!("costs {} msat", found.fee_msat)),
+        (v1::FindRouteRequest { max_fee_msat: Some(0), ..base.clone() }, format!("costs {}msat", found.fee_msat)),
         (v1::FindRouteRequest { max_hops: Some(1), ..base.clone() }, "needs 2 hops".into()),
         (v1::FindRouteRequest { max_cltv_delta: Some(42), ..base.clone() }, "blocks".into()),
         (v1::FindRouteRequest { amount_msat: 3_000_000_000, ..base.clone() }, "the node can send".into()),
@@ -190,7 +190,7 @@ async fn a_replica_connects_through_a_proxy_and_reports_when_it_is_away() {
     let address = alice.address().replace("127.0.0.1", "localhost");
     let request = v1::ConnectPeerRequest { node_id: alice.node_id().to_string(), address };
     let refused = client.connect_peer(request.clone()).await.unwrap_err();
-    assert!(refused.message().contains("the proxy") && refused.message().contains("is away"), "{refused:?}");
+    assert!(refused.message().contains("the proxy") && refused.message().contains("is unavailable"), "{refused:?}");
 
     let launch = Launch::new("microsocks", ["-i", "127.0.0.1", "-p", &port]);
     let process = Process::new("microsocks", launch, scene.logs());

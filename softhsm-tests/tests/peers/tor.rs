@@ -373,7 +373,7 @@ async fn the_onion_service_leads_to_the_next_leader(scene: &Scene, stage: &Stage
     leader.start().await.unwrap();
 }
 
-/// While Tor is away, nothing may bypass it. The test does not wait for bob, because his Tor may try old introduction points
+/// While Tor is unavailable, nothing may bypass it. The test does not wait for bob, because his Tor may try old introduction points
 /// for minutes.
 async fn tor_goes_away_and_comes_back(scene: &Scene, stage: &Stage) {
     let [alice, carol, dave] = ["alice", "carol", "dave"].map(|name| scene.counterparty(name));
@@ -387,7 +387,7 @@ async fn tor_goes_away_and_comes_back(scene: &Scene, stage: &Stage) {
     let (_, mut client) = scene.leader().await.unwrap();
     let request = v1::ConnectPeerRequest { node_id: dave.node_id().to_string(), address: dave.address() };
     let refused = client.connect_peer(request).await.unwrap_err();
-    assert!(refused.message().contains("the proxy") && refused.message().contains("is away"), "{refused:?}");
+    assert!(refused.message().contains("the proxy") && refused.message().contains("is unavailable"), "{refused:?}");
     let back = Instant::now();
     stage.ours.start().await.unwrap();
     connected(scene, alice).await.unwrap();
@@ -399,5 +399,5 @@ async fn tor_goes_away_and_comes_back(scene: &Scene, stage: &Stage) {
         Ok(Probe::when(with_alice.is_some_and(|channel| channel.usable), (), || format!("{with_alice:?}")))
     };
     scene.wait_for("the channel with alice", THROUGH_TOR, resumed).await.unwrap();
-    scene.pay(&alice.invoice(SMALL_MSAT, "after Tor was away").await.unwrap()).await.unwrap();
+    scene.pay(&alice.invoice(SMALL_MSAT, "after Tor was unavailable").await.unwrap()).await.unwrap();
 }

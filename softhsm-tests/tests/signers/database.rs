@@ -1,4 +1,4 @@
-//! The database of the guard loses its connections, restarts, is away for a while, and moves to its standby. Payments
+//! The database of the guard loses its connections, restarts, is unavailable for a while, and moves to its standby. Payments
 //! pause, and no channel is closed.
 
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ async fn p7_an_outage_of_the_guards_database_is_a_pause() {
         outages.push(begin..Instant::now());
         scene.explain(primary.start().await).unwrap();
         let gap = stream.settles_after(&scene, Instant::now()).await.unwrap();
-        println!("the database was away for {away:?}: the next payment settled {gap:?} after its start");
+        println!("the database was unavailable for {away:?}: the next payment settled {gap:?} after its start");
     }
 
     let begin = Instant::now();

@@ -51,7 +51,7 @@ async fn p6_an_old_copy_of_the_guard_costs_no_money() {
     bob.close_channel(bob.channels()[0].user_channel_id, node_id, true).await.unwrap();
     comes_home(&scene, &with_bob, &before).await;
 
-    // The newest copy is lost for good, and the operator accepts that. Alice is away for the moment.
+    // The newest copy is lost for good, and the operator accepts that. Alice is unavailable for the moment.
     let before = scene.balance().await.unwrap();
     alice.halt().await.unwrap();
     stop_signers(&scene);

@@ -55,7 +55,7 @@ pub struct Open {
     push: Amount,
     /// Announce the channel to the network
     #[arg(long)]
-    public: bool,
+    announce: bool,
     /// Fee rate of the funding transaction [default: bitcoind's estimate for twelve blocks]
     #[arg(long, value_name = "SAT/VB")]
     fee_rate: Option<FeeRate>,
@@ -175,7 +175,7 @@ impl Open {
             capacity_sat: capacity_sat
                 .ok_or_else(|| Failure::new(Exit::Usage, "the capacity must be in whole satoshi"))?,
             push_msat: self.push.msat,
-            announce: self.public,
+            announce: self.announce,
             fee_rate_sat_per_vb: self.fee_rate.map(|rate| rate.0),
             min_htlc_msat: self.min_htlc.map(|amount| amount.msat),
             max_htlcs: self.max_htlcs,

@@ -266,7 +266,7 @@ mod tests {
         let info = GetInfoResponse { signers: vec!["127.0.0.1:1".into(), endpoint.clone()], ..Default::default() };
         let (replica, _stop) = trust.start(Fake::leading().answers("get_info", &info)).await;
 
-        // The first signer is away, and the second one is enough.
+        // The first signer is unavailable, and the second one is enough.
         holdfast(&trust, &[&replica], "signer pause").await.unwrap();
         assert!(signer.paused.load(Ordering::SeqCst));
         let shown = holdfast(&trust, &[&replica], "signer status").await.unwrap();

@@ -120,7 +120,7 @@ fn nobody_serves<'a>(lost: impl Iterator<Item = &'a (&'a str, Lost)> + Clone) ->
         message += &format!("\n  {endpoint}: {why}");
     }
     Failure::new(Exit::Unavailable, message).hint(if answers {
-        "events are in Postgres: /readyz of each replica says which part is away"
+        "events are in Postgres: /readyz of each replica says which part is unavailable"
     } else {
         "check that the replicas are running, and that these are their API addresses"
     })

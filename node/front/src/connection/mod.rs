@@ -2,7 +2,7 @@
 //!
 //! After the [`handshake`], three loops run concurrently and share a [`state`]: one [`read`]s from the peer, one
 //! [`write`]s to it, and one [`relay`]s between the two and the leader. So the front answers pings even while the
-//! leader is away.
+//! leader is unavailable.
 
 mod handshake;
 mod read;

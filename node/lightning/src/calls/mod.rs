@@ -87,7 +87,7 @@ impl Calls {
         let order = match order {
             [] => Ok(None),
             bytes => SignedOrder::decode(bytes).map(Some).map_err(|_| {
-                Error::misuse("order", "is not a signed order: leave it out, or make one with `holdfast sign-order`")
+                Error::misuse("order", "is not a signed order: leave it out, or make one with `holdfast order sign`")
             }),
         };
         let keys = self.keys.clone();

@@ -160,10 +160,10 @@ impl Refusal {
             Self::Kind => "only channels of the types static-remote-key and anchors are accepted".into(),
             Self::Stranger => "channels are accepted from known peers only".into(),
             Self::ZeroConf => "channels that need no confirmation are accepted from trusted peers only".into(),
-            Self::TooSmall { min_sat, .. } => format!("channels of less than {min_sat} sat are not accepted"),
-            Self::TooLarge { max_sat, .. } => format!("channels of more than {max_sat} sat are not accepted"),
+            Self::TooSmall { min_sat, .. } => format!("channels of less than {min_sat}sat are not accepted"),
+            Self::TooLarge { max_sat, .. } => format!("channels of more than {max_sat}sat are not accepted"),
             Self::Push { max_sat: 0, .. } => "channels that push money to us are not accepted".into(),
-            Self::Push { max_sat, .. } => format!("channels that push more than {max_sat} sat to us are not accepted"),
+            Self::Push { max_sat, .. } => format!("channels that push more than {max_sat}sat to us are not accepted"),
             Self::Announced => "announced channels are not accepted".into(),
             Self::Unannounced => "unannounced channels are not accepted".into(),
             Self::TooMany { .. } => "no more channels are accepted".into(),
@@ -184,13 +184,13 @@ impl fmt::Display for Refusal {
                 f.write_str("it would be used before it is confirmed, and the peer is not in channels.zero_conf_peers")
             }
             Self::TooSmall { capacity_sat, min_sat } => {
-                write!(f, "{capacity_sat} sat are less than channels.min_capacity_sat = {min_sat}")
+                write!(f, "{capacity_sat}sat is less than channels.min_capacity_sat = {min_sat}")
             }
             Self::TooLarge { capacity_sat, max_sat } => {
-                write!(f, "{capacity_sat} sat are more than channels.max_capacity_sat = {max_sat}")
+                write!(f, "{capacity_sat}sat is more than channels.max_capacity_sat = {max_sat}")
             }
             Self::Push { push_msat, max_sat } => {
-                write!(f, "it pushes {push_msat} msat, which is more than channels.max_push_sat = {max_sat}")
+                write!(f, "it pushes {push_msat}msat, which is more than channels.max_push_sat = {max_sat}")
             }
             Self::Announced => f.write_str("it is announced, and channels.accept_announced is false"),
             Self::Unannounced => f.write_str("it is not announced, and channels.accept_unannounced is false"),
@@ -206,7 +206,7 @@ impl fmt::Display for Refusal {
             }
             Self::Reserve { spendable_sat, reserve_sat } => write!(
                 f,
-                "the wallet can spend {spendable_sat} sat, but would have to reserve {reserve_sat} sat for closes"
+                "the wallet can spend {spendable_sat}sat, but would have to reserve {reserve_sat}sat for closes"
             ),
         }
     }

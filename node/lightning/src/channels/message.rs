@@ -15,7 +15,7 @@ pub fn of(channel: &ChannelDetails, closes_again: bool, lost: bool) -> v1::Chann
     let state = match (closing, channel.is_channel_ready) {
         (true, _) => v1::ChannelState::Closing,
         (false, true) => v1::ChannelState::Ready,
-        (false, false) => v1::ChannelState::Opening,
+        (false, false) => v1::ChannelState::Pending,
     };
     let channel_type = if anchors { v1::ChannelType::Anchors } else { v1::ChannelType::StaticRemoteKey };
     v1::Channel {

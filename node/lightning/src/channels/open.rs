@@ -148,7 +148,7 @@ impl Channels {
         let known = match self.by_id(&channel.to_be_bytes()).await {
             Err(Error::NotFound(_)) => v1::Channel {
                 user_channel_id: format!("{channel:032x}"),
-                state: v1::ChannelState::Opening.into(),
+                state: v1::ChannelState::Pending.into(),
                 ..Default::default()
             },
             known => known?,
@@ -185,7 +185,7 @@ impl Channels {
         let spendable = self.wallet.balance().spendable_sat;
         if spendable < needed {
             let why = format!(
-                "needs {needed} sat with fees and the reserve for closes, but the wallet can spend only {spendable} sat"
+                "needs {needed}sat with fees and the reserve for closes, but the wallet can spend only {spendable}sat"
             );
             return Err(Error::misuse("capacity_sat", why));
         }
@@ -213,10 +213,14 @@ pub fn sat_per_kw(rate: FeeRate) -> u32 {
 /// Turns LDK's refusal into an error about `field`.
 pub fn misuse(field: &str, error: APIError) -> Error {
     match error {
-        APIError::APIMisuseError { err } | APIError::ChannelUnavailable { err } | APIError::InvalidRoute { err } => {
-            Error::misuse(field, err)
+        APIError::APIMisuseError { err }
+        | APIError::ChannelUnavailable { err }
+        | APIError::InvalidRoute { err }
+        | APIError::FeeRateTooHigh { err, .. } => Error::misuse(field, err),
+        APIError::MonitorUpdateInProgress => Error::misuse(field, "the channel is waiting for a commit: try again"),
+        APIError::IncompatibleShutdownScript { .. } => {
+            Error::misuse(field, "the peer does not accept this type of address: use a SegWit version 0 address")
         }
-        other => Error::misuse(field, format!("{other:?}")),
     }
 }
 
@@ -230,7 +234,7 @@ impl Amounts {
     fn parse(request: &v1::OpenChannelRequest) -> Result<Self, Error> {
         let capacity_sat = limits::sat("capacity_sat", request.capacity_sat)?;
         if capacity_sat < MIN_CAPACITY_SAT {
-            let why = format!("must be at least {MIN_CAPACITY_SAT} sat, is {capacity_sat}");
+            let why = format!("must be at least {MIN_CAPACITY_SAT}sat, is {capacity_sat}");
             return Err(Error::misuse("capacity_sat", why));
         }
         let push_msat = limits::msat("push_msat", request.push_msat)?;
@@ -249,7 +253,7 @@ fn set_limits(
 ) -> Result<(), Error> {
     if let Some(msat) = limits::optional_msat("min_htlc_msat", request.min_htlc_msat)? {
         if msat == 0 || msat >= capacity_sat * 1000 {
-            let why = format!("must be at least 1 msat and less than the capacity, is {msat} msat");
+            let why = format!("must be at least 1msat and less than the capacity, is {msat}msat");
             return Err(Error::misuse("min_htlc_msat", why));
         }
         config.our_htlc_minimum_msat = msat;

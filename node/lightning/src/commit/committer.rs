@@ -65,7 +65,7 @@ pub trait Machine: Send + Sync {
     fn encode_manager(&self) -> Vec<u8>;
     /// The facts that LDK has verified and the signer may not know; see [`Steps::facts`].
     fn facts(&self, asks: &[Ask]) -> Vec<u8>;
-    /// Fetches the signer's answers that LDK will need; see [`Steps::fetch`]. Blocks while the signer is away.
+    /// Fetches the signer's answers that LDK will need; see [`Steps::fetch`]. Blocks while the signer is unavailable.
     fn fetch(&self, asks: &[Ask]);
     /// Tells LDK that a monitor update is durable.
     fn monitor_updated(&self, channel_id: ChannelId, update_id: u64);
@@ -172,7 +172,7 @@ impl<M: Machine> Committer<M> {
         taken.updates
     }
 
-    /// Fetches the signer's answers that LDK will need when it hears of these updates. Blocks while the signer is away.
+    /// Fetches the signer's answers that LDK will need when it hears of these updates. Blocks while the signer is unavailable.
     pub fn fetch(&self, updates: &[Updates]) {
         if updates.iter().all(|updates| updates.acks.is_empty()) {
             return;

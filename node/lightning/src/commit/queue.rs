@@ -23,7 +23,7 @@ pub struct CommitQueue {
     close_records: CloseRecords,
     /// Held while state and the effects pushed for it change together, and while a commit is taken and encoded.
     state: Mutex<()>,
-    /// Held while messages that have left the channel manager are completed, however long the signer is away.
+    /// Held while messages that have left the channel manager are completed, however long the signer is unavailable.
     leaving: Mutex<()>,
     wake: Notify,
     committed: watch::Sender<u64>,
@@ -126,7 +126,7 @@ impl CommitQueue {
     /// not at all. LDK's events and all calls that change the node run in here. A change that nothing waits for is committed
     /// with the next one.
     ///
-    /// Not reentrant. `change` must not call the peer manager: a thread that holds its locks may be waiting for this mutex.
+    /// Not reentrant. `change` must not call the hub: a thread that holds its locks may be waiting for this mutex.
     pub fn with_state<R>(&self, change: impl FnOnce() -> R) -> R {
         let _state = self.lock_state();
         let result = change();
@@ -149,7 +149,7 @@ impl CommitQueue {
         let _ = self.committed.subscribe().wait_for(|done| *done >= commit).await;
     }
 
-    /// Like [`Self::committed`], and waits until LDK may continue as well, which takes as long as the signer is away.
+    /// Like [`Self::committed`], and waits until LDK may continue as well, which takes as long as the signer is unavailable.
     pub fn acknowledged(&self) -> impl Future<Output = bool> + Send + 'static {
         self.reached(&self.acknowledged)
     }

@@ -76,7 +76,7 @@ impl Routes {
         let sendable: u64 = channels.iter().map(|channel| channel.next_outbound_htlc_limit_msat).sum();
         if sendable < constraints.amount_msat {
             return format!(
-                "the node can send {sendable} msat now, less than the {} msat of the payment",
+                "the node can send {sendable}msat now, less than the {}msat of the payment",
                 constraints.amount_msat
             );
         }
@@ -91,7 +91,7 @@ impl Routes {
         if constraints.max_fee_msat.is_some()
             && let Ok(route) = self.try_route(&Constraints { max_fee_msat: None, ..*constraints }, channels)
         {
-            return format!("the cheapest route costs {} msat", route.get_total_fees());
+            return format!("the cheapest route costs {}msat", route.get_total_fees());
         }
         if constraints.max_hops < MOST_HOPS
             && let Ok(route) = self.try_route(&Constraints { max_hops: MOST_HOPS, ..*constraints }, channels)

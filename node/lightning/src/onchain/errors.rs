@@ -22,7 +22,7 @@ fn not_built(error: &WalletError) -> Option<String> {
             Some("is below the dust limit: the network would not relay it".into())
         }
         WalletError::Build(CreateTxError::CoinSelection(short)) => Some(format!(
-            "needs {} sat with the fee, but the coins that may be spent have only {} sat",
+            "needs {}sat with the fee, but the coins that may be spent have only {}sat",
             short.needed.to_sat(),
             short.available.to_sat()
         )),

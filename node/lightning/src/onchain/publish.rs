@@ -31,7 +31,7 @@ impl Onchain {
     /// Asks the signer to sign the transaction, and checks that bitcoind would accept it.
     pub async fn sign(&self, coins: &ReservedCoins<'_>, parent: Option<&Transaction>) -> Result<Transaction, Error> {
         let tx = block_in_place(|| self.signing_wallet.sign(coins.psbt.clone()))?;
-        let unavailable = |error: std::io::Error| Error::unavailable(format!("bitcoind is away: {error}"));
+        let unavailable = |error: std::io::Error| Error::unavailable(format!("bitcoind is unavailable: {error}"));
         if let Some(parent) = parent
             && !self.bitcoind.in_mempool(parent.compute_txid()).await.map_err(unavailable)?
         {

@@ -16,7 +16,7 @@ use lightning::offers::{
 };
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 
-use super::records::moment;
+use super::{bolt12_errors::parse_error, records::moment};
 
 pub fn decode(text: &str) -> Result<v1::DecodeResponse, Error> {
     let text = text.trim();
@@ -24,10 +24,10 @@ pub fn decode(text: &str) -> Result<v1::DecodeResponse, Error> {
     let wrong = |what: &str, why: String| Error::misuse("text", format!("is not {what}: {why}"));
     let content = match text.get(..3).map(str::to_ascii_lowercase).as_deref() {
         Some("lno") => {
-            Content::Offer(offer(&Offer::from_str(text).map_err(|e| wrong("a BOLT 12 offer", format!("{e:?}")))?))
+            Content::Offer(offer(&Offer::from_str(text).map_err(|e| wrong("a BOLT 12 offer", parse_error(e)))?))
         }
         Some("lnr") => {
-            Content::Refund(refund(&Refund::from_str(text).map_err(|e| wrong("a BOLT 12 refund", format!("{e:?}")))?))
+            Content::Refund(refund(&Refund::from_str(text).map_err(|e| wrong("a BOLT 12 refund", parse_error(e)))?))
         }
         _ => {
             let parsed = Bolt11Invoice::from_str(text).map_err(|e| wrong("a BOLT 11 invoice", e.to_string()))?;

@@ -82,10 +82,10 @@ impl Payments {
             min_final_cltv_expiry_delta: final_delta(request.final_cltv_delta, holds)?,
             payment_hash: given_hash,
         };
-        // Blocks while the signer is away.
+        // Blocks while the signer is unavailable.
         let invoice = block_in_place(|| {
             let invoice = self.manager.create_bolt11_invoice(params);
-            let invoice = invoice.map_err(|e| self.not_signed(format!("{e:?}")))?;
+            let invoice = invoice.map_err(|e| self.not_signed(e.to_string()))?;
             if metadata.is_empty() { Ok(invoice) } else { self.with_metadata(invoice, metadata.clone()) }
         })?;
         let payment_hash: [u8; 32] = *AsRef::<[u8; 32]>::as_ref(invoice.payment_hash());

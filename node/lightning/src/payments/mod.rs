@@ -3,6 +3,7 @@
 //! Uses `commit`, `calls`, `gossip` and `peers`, and LDK's channel manager.
 
 mod begin;
+mod bolt12_errors;
 pub mod budget;
 pub mod decode;
 pub mod ended;

@@ -31,6 +31,7 @@ use tokio::task::block_in_place;
 use super::{
     Payments,
     begin::{Begun, Outgoing},
+    bolt12_errors::{parse_error, semantic_error},
     budget::Budget,
     records::offer_message,
 };
@@ -102,7 +103,8 @@ impl Payments {
         self.calls.must_run()?;
         let id = parse::hash("offer_id", &request.offer_id)?;
         let row = self.offer_row(id).await?;
-        let offer = Offer::from_str(&row.offer).map_err(|e| Error::Internal(format!("a stored offer: {e:?}")))?;
+        let offer =
+            Offer::from_str(&row.offer).map_err(|e| Error::Internal(format!("a stored offer: {}", parse_error(e))))?;
         // LDK derives a key for each offer that it creates.
         let key = offer.issuer_signing_pubkey().ok_or_else(|| Error::Internal("an offer without a key".into()))?;
         block_in_place(|| {
@@ -123,8 +125,8 @@ impl Payments {
     pub async fn pay_offer(self: &Arc<Self>, request: v1::PayOfferRequest) -> Result<v1::Payment, Error> {
         self.calls.must_run()?;
         let text = request.offer.trim().to_owned();
-        let offer =
-            Offer::from_str(&text).map_err(|e| Error::misuse("offer", format!("is not a BOLT 12 offer: {e:?}")))?;
+        let offer = Offer::from_str(&text)
+            .map_err(|e| Error::misuse("offer", format!("is not a BOLT 12 offer: {}", parse_error(e))))?;
         if !offer.supports_chain(ChainHash::using_genesis_block(self.network)) {
             return Err(Error::misuse("offer", format!("is not for {}", self.network)));
         }
@@ -133,7 +135,7 @@ impl Payments {
             (Some(Amount::Bitcoin { amount_msats }), None) => amount_msats,
             (Some(Amount::Bitcoin { amount_msats }), Some(given)) if given >= amount_msats => given,
             (Some(Amount::Bitcoin { amount_msats }), Some(_)) => {
-                return Err(Error::misuse("amount_msat", format!("the offer asks for {amount_msats} msat")));
+                return Err(Error::misuse("amount_msat", format!("the offer asks for {amount_msats}msat")));
             }
             (Some(Amount::Currency { .. }), _) => {
                 return Err(Error::misuse("offer", "is in a currency other than bitcoin"));
@@ -194,6 +196,6 @@ pub fn not_begun(field: &str, error: Bolt12SemanticError) -> Error {
         Bolt12SemanticError::MissingPaths => Error::unavailable(
             "a path to this node: open a public channel, or connect to a peer that forwards onion messages",
         ),
-        other => Error::misuse(field, format!("{other:?}")),
+        other => Error::misuse(field, semantic_error(other)),
     }
 }

@@ -15,6 +15,7 @@ use tokio::task::block_in_place;
 use super::{
     Payments,
     begin::{Begun, Outgoing},
+    bolt12_errors::parse_error,
     budget::{Budget, DEFAULT_RETRY_FOR},
     offers::not_begun,
 };
@@ -78,8 +79,8 @@ impl Payments {
     pub async fn claim_refund(self: &Arc<Self>, request: v1::ClaimRefundRequest) -> Result<v1::Payment, Error> {
         self.calls.must_run()?;
         let text = request.refund.trim().to_owned();
-        let refund =
-            Refund::from_str(&text).map_err(|e| Error::misuse("refund", format!("is not a BOLT 12 refund: {e:?}")))?;
+        let refund = Refund::from_str(&text)
+            .map_err(|e| Error::misuse("refund", format!("is not a BOLT 12 refund: {}", parse_error(e))))?;
         if refund.chain() != ChainHash::using_genesis_block(self.network) {
             return Err(Error::misuse("refund", format!("is not for {}", self.network)));
         }

@@ -133,7 +133,7 @@ pub async fn follow(chain: Chain, synced: Synced) {
                 }
             }
             Err(error) if !std::mem::replace(&mut away, true) => {
-                tracing::warn!(error = explain(error), "bitcoind is away; the node waits for it");
+                tracing::warn!(error = explain(error), "bitcoind is unavailable; the node waits for it");
             }
             Err(_) => {}
         }

@@ -54,7 +54,7 @@ pub struct Resume {
 }
 
 impl Resume {
-    /// Asks the signer about each channel. Blocks while it is away.
+    /// Asks the signer about each channel. Blocks while it is unavailable.
     pub fn ask(
         keys: Arc<RemoteKeys>,
         forwards: Arc<Forwards>,

@@ -94,7 +94,7 @@ pub async fn until_reached(headers: &mut HeaderCache, source: &SignerFirst, netw
             Ok(tip) => return tip,
             Err(error) => {
                 if !logged {
-                    tracing::warn!(error = explain(error), "bitcoind is away; the takeover waits for it");
+                    tracing::warn!(error = explain(error), "bitcoind is unavailable; the takeover waits for it");
                     logged = true;
                 }
                 tokio::time::sleep(RETRY).await;
@@ -116,7 +116,7 @@ pub async fn sync(
         match synchronize_listeners(blocks, network, headers, behind).await {
             Ok(tip) => return tip,
             Err(error) => {
-                tracing::warn!(error = explain(error), "bitcoind is away; the takeover waits for it");
+                tracing::warn!(error = explain(error), "bitcoind is unavailable; the takeover waits for it");
                 tokio::time::sleep(RETRY).await;
             }
         }

@@ -50,7 +50,7 @@ mod tests {
             panic!("the limit follows the fee rate");
         };
         let signer = RulesConfig::default();
-        let highest_sat_per_kw = signer.onchain_max_feerate_sat_per_vb * 250;
+        let highest_sat_per_kw = signer.onchain_max_fee_rate_sat_per_vb * 250;
         assert!(highest_sat_per_kw * per_fee_rate <= signer.dust_exposure_sat * 1000);
     }
 }

@@ -221,7 +221,7 @@ impl Signers {
         let is_new = self.choice().failed(signer);
         let Signer { endpoint, outage, .. } = &self.all[signer];
         if is_new && outage.failed() {
-            tracing::warn!(signer = endpoint, %why, "a signer is away");
+            tracing::warn!(signer = endpoint, %why, "a signer is unavailable");
         }
     }
 

@@ -41,7 +41,7 @@ fn fatal_of<T>(call: impl FnOnce() -> T) -> String {
 fn a_call_waits_until_the_signer_is_back() {
     let signer = InProcess::new();
     let keys = keys(&signer);
-    let away = || Error::unavailable("the token is away");
+    let away = || Error::unavailable("the token is unavailable");
     // LDK cannot handle an error here, so the call waits even for refusals that pass.
     signer.order([away(), Error::Internal("a bug".into()), Error::refused("paused", "by an operator"), away()]);
     let secret = keys.ecdh(Recipient::Node, &point(7), None).unwrap();

@@ -65,8 +65,7 @@ impl Money {
         let trimmed_sat = sum(trimmed.iter()) / 1000;
         if trimmed_sat > limits.dust_exposure_sat {
             let limit = limits.dust_exposure_sat;
-            let why =
-                format!("HTLCs without an output are worth {trimmed_sat} sat, rules.dust_exposure_sat is {limit}");
+            let why = format!("HTLCs without an output are worth {trimmed_sat}sat, rules.dust_exposure_sat is {limit}");
             let pass = Pass { purpose: Purpose::dust(&funding), msat: trimmed_sat * 1000 };
             pass.demand(passes, Rule::DustExposure, why)?;
         }
@@ -74,17 +73,17 @@ impl Money {
         let claim_sat = if anchors { 0 } else { u64::from(commitment.feerate_sat_per_kw) * WEIGHT_OF_CLAIM / 1000 };
         if let Some(large) = trimmed.iter().find(|htlc| htlc.amount_msat / 1000 >= DUST_SAT + claim_sat) {
             return Rule::DustExposure
-                .refuse(format!("an HTLC of {} sat is large enough for an output", large.amount_msat / 1000));
+                .refuse(format!("an HTLC of {}sat is large enough for an output", large.amount_msat / 1000));
         }
         let we_fund = parameters.is_outbound_from_holder;
-        let limit = limits.onchain_max_feerate_sat_per_vb.saturating_mul(250);
+        let limit = limits.onchain_max_fee_rate_sat_per_vb.saturating_mul(250);
         // Without anchors, we pay this rate to claim the HTLCs of our commitment, even in a peer's channel. LDK counts
         // that as dust, so an honest node rarely reaches this limit.
         let claims_sat = claim_sat * commitment.htlcs.len() as u64;
         let we_pay = we_fund || side == Side::Holder && claims_sat > limits.onchain_max_fee_sat;
         if we_pay && u64::from(commitment.feerate_sat_per_kw) > limit {
-            let feerate = commitment.feerate_sat_per_kw;
-            let why = format!("the fee rate is {feerate} sat/kw, rules.onchain_max_feerate_sat_per_vb allows {limit}");
+            let (rate, limit) = (commitment.feerate_sat_per_kw.div_ceil(250), limits.onchain_max_fee_rate_sat_per_vb);
+            let why = format!("the fee rate is {rate} sat/vB, rules.onchain_max_fee_rate_sat_per_vb allows {limit}");
             let fees_sat = claims_sat + if we_fund { costs_sat } else { 0 };
             let pass = Pass { purpose: Purpose::commitment_fee(&funding), msat: fees_sat * 1000 };
             pass.demand(passes, Rule::CommitmentFeerate, why)?;
@@ -129,7 +128,7 @@ impl Money {
 
     /// The part of a cooperative close's fee that we may pay. The rest is the peer's money, or a loss of our balance.
     pub fn own_close_fee_sat(limits: &RulesConfig, we_fund: bool, fee_sat: u64) -> u64 {
-        let most = limits.onchain_max_feerate_sat_per_vb.saturating_mul(FORCE_CLOSE) / 4 + DELAY_SAT;
+        let most = limits.onchain_max_fee_rate_sat_per_vb.saturating_mul(FORCE_CLOSE) / 4 + DELAY_SAT;
         if we_fund { fee_sat.min(most) } else { 0 }
     }
 }
@@ -194,7 +193,7 @@ mod tests {
         // The peer pays the fee, so nothing of ours may go to miners. If we pay it, it is limited.
         let (ours, theirs) = close(false, 600_000_000, 2_000);
         assert_eq!(balance_msat(false, (ours - 100_000, theirs)), 500_000_000);
-        let limits = RulesConfig { onchain_max_feerate_sat_per_vb: 10, ..RulesConfig::default() };
+        let limits = RulesConfig { onchain_max_fee_rate_sat_per_vb: 10, ..RulesConfig::default() };
         assert_eq!(Money::of_close(&limits, true, 500_000, 100_000).balance_msat, 510_810_000);
     }
 }

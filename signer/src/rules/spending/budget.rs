@@ -17,7 +17,7 @@ pub fn allowance_msat(books: &dyn Books) -> u64 {
 
 /// The daily allowance is too small.
 #[derive(Debug, thiserror::Error)]
-#[error("needs {needed_sat} sat that nobody has ordered, and the daily allowance has {left_sat} sat left")]
+#[error("needs {needed_sat}sat that nobody has ordered, and the daily allowance has {left_sat}sat left")]
 pub struct Shortfall {
     needed_sat: u64,
     left_sat: u64,

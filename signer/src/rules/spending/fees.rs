@@ -67,7 +67,7 @@ fn charge_to(
     *fees_msat = fees_msat.saturating_add(more_msat);
     books.set_spending(today);
     take_allowance(books, more_msat.saturating_sub(left_msat)).or_else(|_| {
-        let why = format!("today's fees would exceed {limit_sat} sat (rules.{key}) and the daily allowance");
+        let why = format!("today's fees would exceed {limit_sat}sat (rules.{key}) and the daily allowance");
         pass.refuse(Rule::OnchainFee, why)
     })?;
     let mut rest_msat = more_msat;

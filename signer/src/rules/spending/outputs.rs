@@ -55,7 +55,7 @@ pub fn fund_channel(
         let (mut today, limit) = (books.today(), limits.daily_funding_sat);
         today.funded_msat = today.funded_msat.saturating_add(pass.msat);
         if today.funded_msat / 1000 > limit {
-            let why = format!("today's new channels would exceed {limit} sat (rules.daily_funding_sat)");
+            let why = format!("today's new channels would exceed {limit}sat (rules.daily_funding_sat)");
             return pass.refuse(Rule::FundingMax, why);
         }
         books.set_spending(today);

@@ -118,7 +118,7 @@ fn refuse(keys_id: &[u8; 32], cost: &Cost, left_msat: u64) -> Result<(), Refusal
     let (rule, payment, _) = largest.unwrap_or((Rule::Balance, None, 0));
     let subject = payment.map_or_else(|| "our balance".to_owned(), |hash| format!("payment {hash:?}"));
     let (lost, left) = (cost.total_msat().div_ceil(1000), left_msat / 1000);
-    let why = format!("{subject}: {lost} sat could be lost, and the daily allowance has {left} sat left");
+    let why = format!("{subject}: {lost}sat could be lost, and the daily allowance has {left}sat left");
     pass_for(keys_id, cost).refuse(rule, why)
 }
 

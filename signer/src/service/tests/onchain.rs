@@ -78,7 +78,7 @@ fn the_wallet_pays_strangers_only_what_an_operator_ordered() {
     sign(&side, &spend(&side, &[], &[1], vec![output(&change(&side), COIN - 1_000)])).unwrap();
     let Err(Error::Refused { rule, why }) = pay(&side, &[1], &stranger(1), 300_000, 1_000) else { panic!("paid") };
     let payee = bitcoin::Address::from_script(&stranger(1), Network::Regtest).unwrap().to_string();
-    assert!(rule == "onchain-outputs" && why.contains(&payee) && why.contains("needs 300000 sat"), "{rule}: {why}");
+    assert!(rule == "onchain-outputs" && why.contains(&payee) && why.contains("needs 300000sat"), "{rule}: {why}");
 
     order(&side, &stranger(1), 300_000);
     let paid = |coins: &[u32], to, value, fee| pay(&side, coins, &stranger(to), value, fee).map(drop);
@@ -250,7 +250,7 @@ fn without_anchors_the_fee_of_an_htlc_counts() {
 #[test]
 fn without_anchors_the_peers_fee_rate_is_limited_too() {
     let mut pair = Pair::open(TYPES[0]);
-    pair.acceptor.core.rules.onchain_max_feerate_sat_per_vb = 39;
+    pair.acceptor.core.rules.onchain_max_fee_rate_sat_per_vb = 39;
     let ours = pair.acceptor.commitment(1, 90_000, &[htlc(false, 60_000, 1)]);
     let ours = v1::Commitment { feerate_sat_per_kw: 10_000, ..ours };
     let signed = pair.opener.sign(ours.clone()).unwrap();

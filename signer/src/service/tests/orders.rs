@@ -120,8 +120,8 @@ fn the_journal_names_the_operator_and_the_amount() {
     side.core.guard.journal(0, |found| subjects.push(found.entry.subject.to_string())).unwrap();
     let address = bitcoin::Address::from_script(&script, Network::Regtest).unwrap();
     let expected = [
-        format!("payout {address} of up to 7000 sat, ordered by {}", operator.credentials.identity()),
-        format!("payment {} of up to 50 sat", "ab".repeat(32)),
+        format!("payout {address} of up to 7000sat, ordered by {}", operator.credentials.identity()),
+        format!("payment {} of up to 50sat", "ab".repeat(32)),
     ];
     assert!(subjects.ends_with(&expected), "{subjects:?}");
 }
@@ -154,7 +154,7 @@ fn the_allowance_pays_for_what_is_not_ordered() {
     assert_eq!(side.spent_sat(), 0);
     assert_eq!(refused(pay(2, 700_000)), "payment-covered");
     let why = side.approve(Some(&order), Some(What::Payment(payment(vec![2; 32], 700_000)))).unwrap_err().to_string();
-    assert!(why.contains("of up to 500000 sat") && why.contains("does not match"), "{why}");
+    assert!(why.contains("of up to 500000sat") && why.contains("does not match"), "{why}");
 
     side.approve(None, Some(What::Probe(vec![7; 64]))).unwrap();
     assert_eq!(misused(side.approve(None, Some(What::Probe(vec![7; 32])))), "probe", "that could be claimed");

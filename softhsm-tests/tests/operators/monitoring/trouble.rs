@@ -1,4 +1,4 @@
-//! Metrics, alerts and the status page show trouble: a refusal by the signer, and a signer that is away.
+//! Metrics, alerts and the status page show trouble: a refusal by the signer, and a signer that is unavailable.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub async fn a_missing_signer_is_reported_while_the_node_waits_for_it(
 ) -> Result<()> {
     let (alice, bob) = (scene.alice(), scene.bob());
     let (leader, mut client) = scene.leader().await?;
-    let ours = scene.invoice(1_000_000, "while the signer is away").await?.invoice;
+    let ours = scene.invoice(1_000_000, "while the signer is unavailable").await?.invoice;
     let theirs = v1::PayInvoiceRequest { invoice: alice.invoice(1_000_000, "as well").await?, ..Default::default() };
 
     scene.signer().kill()?;
@@ -64,7 +64,7 @@ pub async fn a_missing_signer_is_reported_while_the_node_waits_for_it(
                 && ready.body.contains("signer");
             Ok(Probe::when(told && (leads || !stuck), (), || format!("{}\n{text}\n{page}", ready.body)))
         };
-        scene.wait_for(&format!("{} to report that the signer is away", replica.name()), SEEN, told).await?;
+        scene.wait_for(&format!("{} to report that the signer is unavailable", replica.name()), SEEN, told).await?;
     }
     if let Some(prometheus) = prometheus {
         for alert in ["HoldfastNoSigner", "HoldfastPartAway"] {

@@ -35,7 +35,7 @@ pub struct Recorder {
     pub channels: Mutex<HashSet<PublicKey>>,
     /// Leaves with the hub's next flush.
     pub outgoing: Mutex<Vec<MessageSendEvent>>,
-    /// Write-lock it, and handlers block as they do while the signer is away.
+    /// Write-lock it, and handlers block as they do while the signer is unavailable.
     pub signer: RwLock<()>,
     pub ecdhs: AtomicUsize,
     /// All gossip that was offered. This graph accepts everything.

@@ -225,7 +225,7 @@ impl Recoveries {
     }
 
     fn found(&self, parsed: &ParsedEntry, mut recovery: Recovery, tx: &Transaction, height: u32, block: BlockHash) {
-        // This asks the signer, which may be away, so it must not hold a lock.
+        // This asks the signer, which may be unavailable, so it must not hold a lock.
         let (how, ours) = block_in_place(|| self.ours(parsed, tx));
         let outputs = ours.iter().map(|(vout, output, takes)| FoundOutput {
             vout: *vout,
@@ -320,7 +320,7 @@ impl Recoveries {
         Ok(())
     }
 
-    /// Blocks while the signer is away.
+    /// Blocks while the signer is unavailable.
     fn ours(
         &self,
         parsed: &ParsedEntry,

@@ -140,7 +140,7 @@ impl ParsedEntry {
         let capacity_sat = limits::sat("channels.capacity_sat", wire.capacity_sat)
             .ok()
             .filter(|capacity| *capacity > 0)
-            .ok_or_else(|| wrong("capacity_sat", "must be from 1 sat to 21 million bitcoin"))?;
+            .ok_or_else(|| wrong("capacity_sat", "must be from 1sat to 21 million bitcoin"))?;
         let channel_type = v1::ChannelType::try_from(wire.channel_type).unwrap_or_default();
         if channel_type == v1::ChannelType::Unspecified {
             return Err(wrong("channel_type", "must be anchors or static-remote-key"));

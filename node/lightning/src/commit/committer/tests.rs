@@ -11,7 +11,7 @@ type Story = Arc<Mutex<Vec<&'static str>>>;
 struct Parts {
     story: Story,
     facts: Mutex<Vec<u8>>,
-    /// Locked while the signer is away.
+    /// Locked while the signer is unavailable.
     signer: Arc<tokio::sync::Mutex<()>>,
 }
 

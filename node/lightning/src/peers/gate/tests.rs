@@ -340,7 +340,7 @@ fn p2_a_policy_waits_for_its_commit() {
     assert_eq!(setup.out(), ["policy for everyone"]);
 }
 
-/// Completing a message takes as long as the signer is away, and LDK force-closes channels after some ticks.
+/// Completing a message takes as long as the signer is unavailable, and LDK force-closes channels after some ticks.
 #[test]
 fn p7_no_tick_passes_while_a_message_is_completed() {
     #[derive(Clone)]

@@ -183,7 +183,7 @@ fn rounding_does_not_add_up() {
         });
         node.accept(0, after, &cost);
         paid_msat += cost.total_msat();
-        assert!(paid_msat + 999 >= lost_msat, "{lost_msat} msat are gone, and {paid_msat} were paid");
+        assert!(paid_msat + 999 >= lost_msat, "{lost_msat}msat are gone, and {paid_msat} were paid");
     }
 }
 

@@ -135,7 +135,7 @@ impl World {
         let (ours_msat, spent_msat) = (state.ours_msat, state.spent_msat);
         assert!(
             left_msat + spent_msat + self.ordered_msat >= ours_msat,
-            "{left_msat} msat are left of {ours_msat}, with {spent_msat} from the allowance:\n{}",
+            "{left_msat}msat are left of {ours_msat}, with {spent_msat} from the allowance:\n{}",
             history()
         );
         if live.iter().flatten().all(|money| money.htlcs.is_empty()) {

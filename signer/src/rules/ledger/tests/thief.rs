@@ -43,7 +43,7 @@ fn steal(seed: u64) -> u64 {
         let left_msat = worst(&live, &world.known);
         assert!(
             left_msat + world.spent_msat + ordered_msat >= 3 * BALANCE_MSAT,
-            "HOLDFAST_SEED={seed}: {left_msat} msat are left, {} from the allowance, {ordered_msat} ordered:\n{}",
+            "HOLDFAST_SEED={seed}: {left_msat}msat are left, {} from the allowance, {ordered_msat} ordered:\n{}",
             world.spent_msat,
             history.join("\n")
         );

@@ -1,4 +1,4 @@
-//! `holdfast sign-order`, for programs that call the API themselves.
+//! `holdfast order sign`, for programs that call the API themselves.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_ops::exit::Exit;
@@ -14,6 +14,13 @@ use crate::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
+    /// Sign an order that lets another program pay more than the daily allowance
+    #[command(subcommand)]
+    Sign(Sign),
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Sign {
     /// Sign an order for a Lightning payment
     Payment {
         /// BOLT 11 invoice, BOLT 12 offer or refund, or payment hash
@@ -43,18 +50,19 @@ pub enum Command {
 impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         let bad = |why: &str| Failure::new(Exit::Data, why);
-        let what = match self {
-            Self::Payment { text, amount, max_fee } => {
+        let Self::Sign(wanted) = self;
+        let what = match wanted {
+            Sign::Payment { text, amount, max_fee } => {
                 let bill = Bill::parse(&text);
                 let bill = bill.ok_or_else(|| bad("this is not an invoice, offer, refund or payment hash"))?;
                 payment(bill, amount, max_fee).ok_or_else(|| bad("the payment has no amount: pass --amount"))?
             }
-            Self::Payout { address, amount } => {
+            Sign::Payout { address, amount } => {
                 let amount_sat = amount.whole_sat().ok_or_else(|| bad("the amount must be in whole satoshi"))?;
                 check_network(cluster, &address).await?;
                 payout(&address, amount_sat.unsigned_abs()).ok_or_else(|| bad("this is not a valid address"))?
             }
-            Self::Push { amount } => push(amount.msat.unsigned_abs()),
+            Sign::Push { amount } => push(amount.msat.unsigned_abs()),
         };
         let order = BASE64_STANDARD.encode(sign(cluster, Some(what), LIFETIME).await?);
         Ok(Output::ok(json!({ "order": order }), order))
