@@ -12,7 +12,7 @@ Parameters:
     Type: String
     Default: ec2.amazonaws.com
     AllowedValues: [ec2.amazonaws.com, ecs-tasks.amazonaws.com, pods.eks.amazonaws.com]
-    Description: What the signer runs on, unless OidcIssuer is given.
+    Description: The AWS service that the signer runs on, unless OidcIssuer is given.
   OidcIssuer:
     Type: String
     Default: ""

@@ -22,7 +22,7 @@ groups:
         annotations:
           summary: Two replicas claim to lead
           description: >-
-            Only the one with the newest term can write or sign, so nothing is lost. But the other should have ended its process.
+            Only the one with the newest term can write or sign, so nothing is lost. But the other should have exited.
             Stop the one with the lower holdfast_term.
       - alert: HoldfastNoStandby
         expr: sum(holdfast_ready) < 2
@@ -35,7 +35,7 @@ groups:
         expr: changes(max(holdfast_term)[30m:10s]) > 4
         labels: {severity: page}
         annotations:
-          summary: The leader changes again and again
+          summary: The leader keeps changing
           description: >-
             {{ $value }} terms in half an hour. Look at the last log lines of the leaders. A stolen replica certificate could cause
             this as well.
@@ -110,8 +110,8 @@ groups:
         annotations:
           summary: The guard of signer {{ $labels.instance }} has lost records
           description: >-
-            An old copy may have been restored. The signer signs only what brings money home. docs/how-to/recover.md has the
-            way back.
+            An old copy may have been restored. The signer signs only transactions that recover your own funds. See
+            docs/how-to/recover.md for the next steps.
       - alert: HoldfastSignerSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(holdfast_signer_call_seconds_bucket{call!="get-node-info"}[10m]))) > 0.5
@@ -120,7 +120,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: One call to the signer in a hundred takes longer than {{ $value | humanizeDuration }}
-          description: Every payment waits for several. Check the token, and the disks of the guard and its standby.
+          description: Every payment waits for several calls. Check the token, and the disks of the guard and its standby.
       - alert: HoldfastCertificateExpires
         expr: >-
           holdfast_certificate_remaining_seconds < 14 * 86400 or holdfast_signer_certificate_remaining_seconds < 14 * 86400
@@ -158,7 +158,7 @@ groups:
         expr: sum(increase(holdfast_fronts_lost_total[30m])) > 4
         labels: {severity: ticket}
         annotations:
-          summary: The leader loses fronts again and again
+          summary: The leader keeps losing fronts
           description: >-
             Their peers must reconnect each time. The leader's log names the fronts. If they are only busy, raise timeout_ms on
             the replicas and on the fronts.
@@ -182,7 +182,7 @@ groups:
           unless holdfast_signer_refusals_total{rule=~"balance|payment-.*|onchain-outputs"} offset 10m)
         labels: {severity: page}
         annotations:
-          summary: The signer did not let money leave, by rule {{ $labels.rule }}
+          summary: The signer refused to release funds under rule {{ $labels.rule }}
           description: >-
             Nobody has ordered the payment, and it exceeds the daily allowance. If none of your programs has tried to pay, a replica
             is hijacked. The signer's log says which replica asked, and for what. docs/how-to/refusals.md says how to let it pass.
@@ -198,7 +198,7 @@ groups:
         expr: max(holdfast_signer_fees_today_sat) > min(holdfast_signer_daily_fees_sat)
         labels: {severity: page}
         annotations:
-          summary: Today's fees on the chain exceed their limit
+          summary: Today's on-chain fees exceed their limit
           description: >-
             Are fees high, or are many channels closing? If not, a hijacked replica may be wasting your coins: revoke its
             certificate. docs/how-to/limits.md says what the limit stops.
@@ -229,7 +229,7 @@ groups:
           unless holdfast_signer_refusals_total{rule!~"term|identity|paused|guard-behind|balance|payment-.*|onchain-outputs"} offset 10m)
         labels: {severity: page}
         annotations:
-          summary: The signer refused a request by rule {{ $labels.rule }}
+          summary: The signer refused a request under rule {{ $labels.rule }}
           description: >-
             An operator may have asked for more than a limit allows. A signer that hung for a moment refuses requests that another
             one has answered meanwhile. Otherwise a replica is broken or hijacked. The signer's log says which replica asked, and
@@ -269,9 +269,9 @@ groups:
         for: 10m
         labels: {severity: page}
         annotations:
-          summary: The leader shows the signers no new blocks
+          summary: The leader is not sending new blocks to the signers
           description: >-
-            Without blocks, the signers cannot notice that a peer has closed a channel. The leader's log says why it cannot show
+            Without blocks, the signers cannot notice that a peer has closed a channel. The leader's log says why it cannot send
             them. If it says nothing, the leader may be hijacked.
       - alert: HoldfastChainSilent
         # Requires two hours of data, so that a new Prometheus or replica causes no alert.
@@ -322,7 +322,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The node of {{ $labels.instance }} has not answered for {{ $value | humanizeDuration }}
-          description: Most likely it waits for the signer. holdfast_part_up and the log say more.
+          description: It is probably waiting for the signer. holdfast_part_up and the log say more.
       - alert: HoldfastMemoryGrows
         expr: >-
           holdfast_process_resident_memory_bytes > 1.5 * (holdfast_process_resident_memory_bytes offset 1d)

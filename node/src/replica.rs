@@ -1,8 +1,8 @@
 //! The life of one process: it stands by with warm caches, leads at most once, and exits.
 //!
 //! A replica that loses the lead exits at once, because nothing in its memory may act any more. The service manager
-//! restarts it as a standby. While Postgres or bitcoind is unavailable, the replica waits; it waits for the signer until
-//! `signer.deadline_seconds`.
+//! restarts it as a standby. While Postgres or bitcoind is unavailable, the replica waits; it waits for the signer
+//! until `signer.deadline_seconds`.
 
 mod aside;
 mod away;

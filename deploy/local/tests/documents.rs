@@ -229,8 +229,8 @@ fn headings(page: &Path) -> BTreeSet<String> {
     lines.map(anchor).collect()
 }
 
-/// A restart helps only after exit code 69, when another part was unavailable. docs/reference/errors.md lists all exit codes except
-/// 64, which means wrong usage.
+/// A restart helps only after exit code 69, when another part was unavailable. docs/reference/errors.md lists all exit
+/// codes except 64, which means wrong usage.
 #[test]
 fn systemd_units_do_not_restart_after_errors_that_a_restart_cannot_fix() {
     let page =

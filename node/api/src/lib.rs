@@ -43,8 +43,8 @@ pub trait Backend: Send + Sync + 'static {
     /// returns `None` from then on.
     fn leading(&self) -> Option<Arc<dyn NodeOps>>;
 
-    /// `Ok` if this replica leads or could take over. Otherwise, one line for each part that is unavailable: Postgres, signer
-    /// or bitcoind.
+    /// `Ok` if this replica leads or could take over. Otherwise, one line for each part that is unavailable: Postgres,
+    /// signer or bitcoind.
     fn readiness(&self) -> Result<(), Vec<String>>;
 
     /// More figures for monitoring. Does not wait for the node.

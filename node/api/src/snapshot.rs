@@ -99,8 +99,8 @@ impl Observer {
         Self { backend, taking: Arc::default(), latest: Arc::new(Mutex::new(Arc::new(nothing))) }
     }
 
-    /// Takes a new snapshot. If the node is stuck because the signer is unavailable, returns the last one with the replica's
-    /// own current figures, because monitoring must work at such a time.
+    /// Takes a new snapshot. If the node is stuck because the signer is unavailable, returns the last one with the
+    /// replica's own current figures, because monitoring must work at such a time.
     pub async fn look(&self) -> Arc<Snapshot> {
         let deadline = tokio::time::Instant::now() + PATIENCE;
         let mut fresh = false;

@@ -420,7 +420,7 @@ mod tests {
         assert!(shown(&snapshot).contains("<dt>term</dt><dd>7</dd>"));
         snapshot.channels = None;
         let html = shown(&snapshot);
-        assert!(html.contains("<h2>Channels</h2><p class=\"soft\">not known now</p>"), "{html}");
+        assert!(html.contains("<h2>Channels</h2><p class=\"soft\">currently unknown</p>"), "{html}");
     }
 
     #[test]

@@ -49,9 +49,9 @@ pub enum PaymentStatus {
 pub enum PaymentKind {
     Bolt11,
     Keysend,
-    /// By a BOLT 12 offer.
+    /// Paid through a BOLT 12 offer.
     Offer,
-    /// By a BOLT 12 refund.
+    /// Paid through a BOLT 12 refund.
     Refund,
 }
 
@@ -157,7 +157,7 @@ pub struct Deposit {
     pub standing: DepositStanding,
     /// Height and hash of the block that contains the deposit or, if it is gone, the transaction that replaced it.
     pub block: Option<(u32, bitcoin::BlockHash)>,
-    /// At the time of the last change; 0 if no block contains it.
+    /// Confirmations at the time of the last change; 0 if no block contains the deposit.
     pub confirmations: u32,
 }
 
@@ -173,7 +173,7 @@ pub enum DepositStanding {
 }
 
 impl Deposit {
-    /// For how many blocks a confirmed deposit is still watched. The wallet undoes a deeper reorganisation silently.
+    /// How many blocks the wallet keeps watching a confirmed deposit. It undoes a deeper reorganisation silently.
     pub const WATCHED_BLOCKS: u32 = 288;
 }
 
@@ -236,7 +236,7 @@ pub enum Effect {
     PeerRemoved {
         node_id: [u8; 33],
     },
-    /// A transaction for the network.
+    /// A transaction to broadcast.
     Broadcast {
         txid: bitcoin::Txid,
         raw: Vec<u8>,

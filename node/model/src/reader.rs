@@ -13,13 +13,13 @@ use crate::{
 /// Reads committed rows.
 #[async_trait]
 pub trait Reader: Send + Sync {
-    /// The channel with this id, or this user id. Of several attempts to open one, the last.
+    /// The channel with this id or user id. If opening it took several attempts, returns the last one.
     async fn channel(&self, id: &[u8]) -> Result<Option<ChannelRow>, ReadError>;
 
     /// The outcome of the request for the channel with this user id; none while it is undecided.
     async fn opening(&self, user_channel_id: u128) -> Result<Option<Opening>, ReadError>;
 
-    /// Those of `channel_ids` that are or were in the store.
+    /// The ids in `channel_ids` that are or were in the store.
     async fn known_channels(&self, channel_ids: &[[u8; 32]]) -> Result<HashSet<[u8; 32]>, ReadError>;
 
     /// All small records of one namespace, by key.
@@ -34,7 +34,7 @@ pub trait Reader: Send + Sync {
     /// One of our own offers.
     async fn offer(&self, offer_id: [u8; 32]) -> Result<Option<OfferRow>, ReadError>;
 
-    /// At most `limit` forwards, newest first, of those before the one with sequence `before`.
+    /// Up to `limit` forwards that precede the one with sequence `before`, newest first.
     async fn forwards(
         &self,
         limit: u32,

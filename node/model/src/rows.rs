@@ -17,7 +17,7 @@ pub struct ChannelRow {
     /// txid:vout
     pub funding: Option<String>,
     pub state: ChannelState,
-    /// Milliseconds since the Unix epoch, as every `_ms` below.
+    /// Milliseconds since the Unix epoch, like every `_ms` below.
     pub pending_ms: Option<u64>,
     pub ready_ms: Option<u64>,
     pub closed_ms: Option<u64>,
@@ -32,7 +32,7 @@ pub enum Opening {
         /// txid:vout
         funding_outpoint: String,
     },
-    /// The channel was given up before that.
+    /// The channel was abandoned before its funding transaction was broadcast.
     Ended { reason: String },
 }
 
@@ -74,9 +74,9 @@ pub struct PaymentFilter {
     pub kind: Option<PaymentKind>,
     pub status: Option<PaymentStatus>,
     pub label: Option<String>,
-    /// Created then or later.
+    /// Created at or after this time.
     pub since_ms: Option<u64>,
-    /// Created before then.
+    /// Created before this time.
     pub until_ms: Option<u64>,
 }
 
@@ -130,9 +130,9 @@ pub struct ForwardRow {
 /// Selects forwards; by default, all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ForwardFilter {
-    /// Settled then or later, in milliseconds since the Unix epoch.
+    /// Settled at or after this time, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
-    /// Settled before then.
+    /// Settled before this time.
     pub until_ms: Option<u64>,
     /// The incoming or outgoing channel.
     pub channel: Option<[u8; 32]>,

@@ -5,8 +5,8 @@ use holdfast_ops::outage::Outage;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::v1 as signer_v1;
 
-/// Why a signer is unavailable, if it is. A signer that failed its last self-test counts as away, because a leader cannot
-/// use it.
+/// Why a signer is unavailable, if it is. A signer that failed its last self-test counts as unavailable, because a
+/// leader cannot use it.
 pub(super) fn signer(asked: Result<&signer_v1::GetNodeInfoResponse, &Error>) -> Option<String> {
     match asked {
         Ok(info) => Some(info.not_ready_reason.clone()).filter(|why| !why.is_empty()),

@@ -111,7 +111,7 @@ END
 $$;
 COMMENT ON FUNCTION holdfast.commit_batch IS 'Writes one batch whole, if p_term is the newest term and p_sequence follows the last batch.';
 
--- Applied twice, an effect changes nothing the second time.
+-- Idempotent: applying an effect a second time changes nothing.
 CREATE FUNCTION holdfast.apply_effect(e jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     CASE e->>'effect'

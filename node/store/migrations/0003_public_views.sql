@@ -1,6 +1,6 @@
--- What people may query: views with names that stay, over the tables that batches write. A view holds nothing of its own,
--- so a row is seen from the moment at which the state that it describes is committed, and not before. Ids are hex, amounts
--- name their unit, times are the database server's.
+-- Views with stable names that people may query, over the tables that batches write. A view stores nothing, so a row
+-- becomes visible exactly when the state that it describes is committed. Ids are hex, amounts name their unit, and
+-- times are the database server's.
 
 CREATE SCHEMA holdfast_public;
 COMMENT ON SCHEMA holdfast_public IS 'Views for people and reports. Columns are added at the end of a view; none is renamed or removed without a new major version.';

@@ -1,5 +1,5 @@
--- Payments that have no hash yet (an offer is paid before its invoice is known), payments that wait for an operator's
--- word, the parts that a payment is made of, the keys that clients repeat their requests under, and offers.
+-- Adds payments that have no hash yet (paying an offer begins before its invoice is known), held payments, the parts of
+-- a payment, idempotency keys, and offers.
 
 ALTER TABLE holdfast.payments
     ADD COLUMN payment_id bytea,
@@ -14,7 +14,7 @@ ALTER TABLE holdfast.payments
     ADD COLUMN metadata bytea,
     ADD COLUMN payer_note text,
     ADD COLUMN cancel_height bigint;
--- A leader from before this schema goes on writing rows without an id.
+-- A leader that predates this schema keeps writing rows without an id.
 CREATE FUNCTION holdfast.give_payment_id() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     NEW.payment_id := COALESCE(NEW.payment_id, NEW.payment_hash);
@@ -62,7 +62,7 @@ CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS payments_new_pkey ON holdfast.pay
 CREATE INDEX CONCURRENTLY IF NOT EXISTS payments_payment_hash ON holdfast.payments (payment_hash);
 
 --@ short
--- Reads no rows: the constraint that was validated says that there is no null.
+-- Reads no rows: the validated constraint proves that there are no nulls.
 ALTER TABLE holdfast.payments ALTER COLUMN payment_id SET NOT NULL;
 ALTER TABLE holdfast.payments
     DROP CONSTRAINT payments_payment_id_given,
@@ -128,7 +128,7 @@ COMMENT ON TABLE holdfast.offers IS 'BOLT 12 offers that we made.';
 COMMENT ON COLUMN holdfast.offers.amount_msat IS 'Null: the payer chooses.';
 COMMENT ON COLUMN holdfast.offers.disabled_at IS 'From then on the node answers no request for it.';
 
--- Applied twice, an effect changes nothing the second time.
+-- Idempotent: applying an effect a second time changes nothing.
 CREATE FUNCTION holdfast.apply_payment_effect(e jsonb) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     -- A leader from before this schema names no payment_id.
@@ -249,7 +249,7 @@ BEGIN
 END
 $$;
 
--- New columns of a view go to its end.
+-- New columns must come last in a view.
 CREATE OR REPLACE VIEW holdfast_public.payments AS
 SELECT p.sequence, encode(p.payment_hash, 'hex') AS payment_hash, p.direction, p.kind, p.status, p.amount_msat, p.fee_msat,
        encode(p.preimage, 'hex') AS preimage, p.failure, p.invoice, p.created_at, p.updated_at,

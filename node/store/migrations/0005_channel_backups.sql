@@ -1,5 +1,5 @@
--- The static backup of the channels as a view: the entries are small records like others (holdfast.kv), written by the
--- batches that change a channel.
+-- A view of the static channel backup. Its entries are ordinary records in holdfast.kv, written by the batches that
+-- change a channel.
 
 CREATE VIEW holdfast_public.channel_backups AS
 SELECT k.key AS channel_id, e->>'counterparty' AS counterparty,

@@ -1,5 +1,5 @@
--- What happened, in the order of the commits that made it happen: one row an event, never changed, written by triggers on
--- the rows that it is about. So an event is as durable as its state, and an effect that changes nothing makes none.
+-- The event log, in commit order. Each event is one immutable row, written by a trigger on the row that it describes.
+-- So an event is as durable as its state, and an effect that changes nothing creates no event.
 
 CREATE TABLE holdfast.events (
     sequence bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -91,7 +91,7 @@ BEGIN
     RETURN NULL;
 END
 $$;
--- The raise of a term writes its history in the statement that changes the leadership row, and so after it has that row.
+-- One statement raises the term and writes its history, so it already holds the leadership row when this runs.
 CREATE TRIGGER event AFTER INSERT ON holdfast.leadership_history
     FOR EACH ROW EXECUTE FUNCTION holdfast.leader_event('elected');
 CREATE TRIGGER event AFTER UPDATE OF released_at ON holdfast.leadership

@@ -1,4 +1,4 @@
--- Nobody reads the updates of an archived monitor, so they go with it, in the batch that archives it.
+-- Nobody reads the updates of an archived monitor, so the batch that archives it deletes them.
 
 CREATE FUNCTION holdfast.archived_monitor() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
@@ -13,7 +13,7 @@ CREATE TRIGGER archived AFTER UPDATE OF archived_at ON holdfast.monitors
     EXECUTE FUNCTION holdfast.archived_monitor();
 
 --@ long
--- Those that were archived before.
+-- Deletes the updates of monitors that were archived before this migration.
 DO $$
 DECLARE
     archived bytea;

@@ -1,4 +1,4 @@
--- What peers gave back of our encrypted backup, and this database did not know, stands beside the channels' own entries.
+-- Peers return our encrypted backup. The view now also lists the returned entries that this database did not know.
 
 CREATE OR REPLACE VIEW holdfast_public.channel_backups WITH (security_barrier = true) AS
 SELECT k.key AS channel_id, e->>'counterparty' AS counterparty,

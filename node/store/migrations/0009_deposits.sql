@@ -1,4 +1,5 @@
--- Deposits: what others send to addresses of the wallet, from the first sight to the depth at which it counts, and back.
+-- Deposits: funds that others send to the wallet's addresses. Tracks each from its first appearance until it has enough
+-- confirmations, and through reorganisations.
 
 CREATE TABLE holdfast.deposits (
     outpoint      text PRIMARY KEY,
@@ -15,7 +16,7 @@ CREATE TABLE holdfast.deposits (
     CHECK ((block_height IS NULL) = (block_hash IS NULL))
 );
 CREATE UNIQUE INDEX deposits_sequence ON holdfast.deposits (sequence);
--- A leader loads these two.
+-- A leader loads deposits through these two indexes.
 CREATE INDEX deposits_open ON holdfast.deposits (outpoint) WHERE standing IN ('unconfirmed', 'mined');
 CREATE INDEX deposits_block_height ON holdfast.deposits (block_height);
 COMMENT ON TABLE holdfast.deposits IS 'Outputs that pay addresses that the wallet gave out, written by the batches that write the wallet. Change, and what channels leave, goes to other addresses.';

@@ -1,4 +1,4 @@
--- What was forwarded in a period, and by a channel, is found without reading everything that ever was.
+-- Indexes that find forwards by period and by channel without reading the whole table.
 
 --@ long
 CREATE INDEX CONCURRENTLY IF NOT EXISTS forwards_at ON holdfast.forwards (at, sequence) INCLUDE (amount_msat, fee_msat);

@@ -1,6 +1,6 @@
--- A forward whose incoming channel has closed has no fee, and the node hears of it again after each restart. It is kept once
--- for its two channels and its amount in satoshi: if the HTLC was claimed on chain, the node hears of the amount without the
--- last three digits.
+-- A forward whose incoming channel has closed has no fee, and LDK reports it again after each restart. Duplicates are
+-- detected by the two channels and the amount in satoshi, because the reported amount lacks its last three digits if
+-- the HTLC was claimed on chain.
 
 CREATE FUNCTION holdfast.skip_repeated_forward() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN

@@ -1,4 +1,4 @@
--- Invoices, offers and channels are asked for under idempotency keys as well.
+-- Requests for invoices, offers and channels now take idempotency keys too.
 
 COMMENT ON TABLE holdfast.payment_keys IS 'The idempotency keys of clients. What was done under a key is committed with it, and is never done again.';
 COMMENT ON COLUMN holdfast.payment_keys.request IS 'SHA-256 over what was asked for.';

@@ -16,7 +16,7 @@ COMMENT ON COLUMN holdfast_public.payment_parts.failure IS 'Why it failed, as in
 CREATE INDEX CONCURRENTLY IF NOT EXISTS payments_created ON holdfast.payments (created_at, sequence);
 
 --@ long
--- For whoever mostly pays, received payments are few among many, and the other way round.
+-- On a node that mostly sends, received payments are rare, and vice versa.
 CREATE INDEX CONCURRENTLY IF NOT EXISTS payments_direction ON holdfast.payments (direction, created_at, sequence);
 
 --@ long

@@ -76,6 +76,6 @@ impl Collector for CommitTimes {
     }
 }
 
-/// From a commit to a local disk up to an outage of the database.
+/// The buckets range from a commit to a local disk up to a database outage.
 const BUCKETS: [f64; 16] =
     [0.0005, 0.001, 0.002, 0.003, 0.005, 0.0075, 0.01, 0.015, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0, 300.0];

@@ -2,7 +2,8 @@
 //!
 //! - [`PgConfig`]: where the servers are, and how to reach them;
 //! - [`Session`]: one connection to the primary, which it finds among several servers;
-//! - [`committed`]: waits for a commit while its synchronous standby is unavailable, and looks for a newer primary meanwhile;
+//! - [`committed`]: waits for a commit while its synchronous standby is unavailable, and looks for a newer primary
+//!   meanwhile;
 //! - [`Failure`]: what to do about an error.
 
 mod config;

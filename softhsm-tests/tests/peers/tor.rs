@@ -373,8 +373,8 @@ async fn the_onion_service_leads_to_the_next_leader(scene: &Scene, stage: &Stage
     leader.start().await.unwrap();
 }
 
-/// While Tor is unavailable, nothing may bypass it. The test does not wait for bob, because his Tor may try old introduction points
-/// for minutes.
+/// While Tor is unavailable, nothing may bypass it. The test does not wait for bob, because his Tor may try old
+/// introduction points for minutes.
 async fn tor_goes_away_and_comes_back(scene: &Scene, stage: &Stage) {
     let [alice, carol, dave] = ["alice", "carol", "dave"].map(|name| scene.counterparty(name));
     stage.ours.stop().unwrap();

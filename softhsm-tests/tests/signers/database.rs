@@ -1,5 +1,5 @@
-//! The database of the guard loses its connections, restarts, is unavailable for a while, and moves to its standby. Payments
-//! pause, and no channel is closed.
+//! The database of the guard loses its connections, restarts, is unavailable for a while, and moves to its standby.
+//! Payments pause, and no channel is closed.
 
 use std::time::{Duration, Instant};
 

@@ -172,7 +172,8 @@ impl<M: Machine> Committer<M> {
         taken.updates
     }
 
-    /// Fetches the signer's answers that LDK will need when it hears of these updates. Blocks while the signer is unavailable.
+    /// Fetches the signer's answers that LDK will need when it hears of these updates. Blocks while the signer is
+    /// unavailable.
     pub fn fetch(&self, updates: &[Updates]) {
         if updates.iter().all(|updates| updates.acks.is_empty()) {
             return;

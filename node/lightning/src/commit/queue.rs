@@ -149,7 +149,8 @@ impl CommitQueue {
         let _ = self.committed.subscribe().wait_for(|done| *done >= commit).await;
     }
 
-    /// Like [`Self::committed`], and waits until LDK may continue as well, which takes as long as the signer is unavailable.
+    /// Like [`Self::committed`], and waits until LDK may continue as well, which takes as long as the signer is
+    /// unavailable.
     pub fn acknowledged(&self) -> impl Future<Output = bool> + Send + 'static {
         self.reached(&self.acknowledged)
     }

@@ -97,8 +97,8 @@ impl Background {
 /// Lets LDK finish the monitor updates that the last leader left behind.
 ///
 /// The stored manager may still owe a `revoke_and_ack` or a `commitment_signed` that the last leader has sent. LDK 0.2
-/// forgets that only if the channel's updates complete while its peer is offline. Otherwise, it sends the message twice,
-/// and the peer force-closes.
+/// forgets that only if the channel's updates complete while its peer is offline. Otherwise, it sends the message
+/// twice, and the peer force-closes.
 async fn finish_updates(node: &LightningNode, events: &Events) {
     let queue = node.calls.queue();
     loop {

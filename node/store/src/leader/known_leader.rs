@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_proto::signer::v1::GetNodeInfoResponse;
 
-/// A leader reports every second, so one that was silent for so long is gone.
+/// A leader reports every second, so one that has been silent this long is gone.
 pub(super) const SILENCE: Duration = Duration::from_secs(3);
 
 /// What the signer knows about the leader of the newest term.
@@ -35,7 +35,7 @@ impl From<GetNodeInfoResponse> for KnownLeader {
 }
 
 impl KnownLeader {
-    /// Combines what several signers know. One that has just started has not heard the leader yet.
+    /// Combines the answers of several signers. A signer that has just started has not heard from the leader yet.
     pub fn newest(known: impl IntoIterator<Item = Self>) -> Option<Self> {
         known.into_iter().reduce(|one, other| {
             let (same_term, silent) = (one.term == other.term, one.silent.min(other.silent));

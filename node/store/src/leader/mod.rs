@@ -24,13 +24,13 @@ use keeper::{Heart, Request};
 pub use known_leader::KnownLeader;
 pub use term::Lost;
 
-/// What the database shows about a leader.
+/// The details that the database shows about a leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaInfo {
     pub name: String,
     /// host:port of its operator API
     pub api_address: String,
-    /// host:port where it takes peers
+    /// host:port where it listens for peers
     pub peer_address: String,
 }
 
@@ -43,8 +43,7 @@ pub struct Leadership {
     _heart: Heart,
 }
 
-/// Why this replica cannot even try to lead. A server or signer that is down is no such reason: the replica waits for
-/// it.
+/// Why this replica cannot even try to lead. An unavailable server or signer is not an error: the replica waits for it.
 #[derive(Debug, thiserror::Error)]
 pub enum StandError {
     #[error("the database's schema is version {database}, newer than this program's {program}: run a newer program")]

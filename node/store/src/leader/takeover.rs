@@ -23,7 +23,7 @@ pub(super) struct Won {
     pub phases: BTreeMap<String, Duration>,
 }
 
-/// How often to try again when another session holds the leadership row. After that, another replica may try.
+/// How many times to retry when another session holds the leadership row. After that, another replica may try.
 const RAISE_ATTEMPTS: u32 = 20;
 const SIGNER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Gives the leader time to take its lock on the promoted server.
@@ -92,7 +92,7 @@ where
         if leader.batch.is_some() {
             break;
         }
-        // A signer that was just started has not heard any leader, so look once more.
+        // A signer that has just started has not heard from any leader, so check again.
     }
     if leader.is_ahead_of(term, batch) {
         return Ok(Err(StandError::OldDatabase { term, batch, leader }));
@@ -104,12 +104,12 @@ where
     Ok(Ok(Won { term, session, phases }))
 }
 
-/// How often to look for a leader that nobody has heard, because signers were started one after the other.
+/// How many times to check for a leader that no signer has heard from, because the signers started one after another.
 const LOOKS: usize = 3;
 
-/// Waits up to 3 s for the lock, and returns whether this session has it. No wait is longer, because a waiting
-/// statement keeps its snapshot, which keeps the vacuum from removing dead rows. The server catches the timeout,
-/// because it would log it as an error.
+/// Waits up to 3 s for the lock, and returns whether this session has it. The wait is short because a waiting statement
+/// holds its snapshot, which stops vacuum from removing dead rows. The SQL catches the timeout, because the server
+/// would otherwise log it as an error.
 async fn wait_for_lock(client: &Client) -> Result<bool, Failure> {
     let wait = format!(
         "DO $$ BEGIN

@@ -65,7 +65,7 @@ impl PgCaches {
         let rows = client.query_raw("SELECT hash, bytes FROM holdfast.cache_chunks WHERE name = $1", [name]).await?;
         let mut rows = std::pin::pin!(rows);
         while let Some(row) = rows.try_next().await? {
-            // With another length it is no hash; `join` will then miss the chunk.
+            // A value of another length is not a hash; `join` then reports the chunk as missing.
             if let Ok(hash) = row.try_get::<_, &[u8]>(0)?.try_into() {
                 chunks.insert(hash, row.try_get(1)?);
             }

@@ -71,7 +71,7 @@ fn cut_level(level: &[u8], known: &[Piece]) -> Vec<Piece> {
     let mut pieces = Vec::with_capacity(known.len() + 8);
     let (mut at, mut next) = (0, 0);
     while let Some(rest) = level.get(at..).filter(|rest| !rest.is_empty()) {
-        // Except for the last one, a piece ends where its content says. So the same content ends in the same place.
+        // Content defines the end of every piece but the last, so the same content ends in the same place.
         let same = known.get(next).filter(|piece| next + 1 < known.len() && rest.starts_with(&piece.bytes));
         let piece = match same {
             Some(piece) => {

@@ -139,7 +139,7 @@ impl PgStore {
         }
         // If the standby has these commits, it also has the earlier one that raised the term.
         if session.warned() {
-            return Err(Failure::Away("the server warned while it committed".into()));
+            return Err(Failure::Away("the server sent a warning during the commit".into()));
         }
         let mut stored = HashSet::new();
         for row in client.query("SELECT hash FROM holdfast.manager_chunk", &[]).await? {
@@ -153,7 +153,7 @@ impl PgStore {
         let row = client.query_one("SELECT term, sequence FROM holdfast.last_batch", &[]).await?;
         let (batch_term, sequence): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
         if batch_term != term {
-            return Ok(Err(StoreError::Damaged(format!("the last batch is of term {batch_term}, not of {term}"))));
+            return Ok(Err(StoreError::Damaged(format!("the last batch has term {batch_term}, expected {term}"))));
         }
         let statement = client.prepare(COMMIT).await?;
         let writer =
@@ -183,7 +183,7 @@ impl PgStore {
                 }
                 let statement = connected.client.prepare(COMMIT).await?;
                 if connected.warned() {
-                    return Err(Failure::Away("the server warned a new session".into()));
+                    return Err(Failure::Away("the server sent a warning on a new session".into()));
                 }
                 session.insert((connected, statement))
             }
@@ -220,7 +220,7 @@ impl PgStore {
         // `query_one` has waited for the end of the commit. A warning may mean that the commit did not wait for the
         // standby, so the batch is sent once more.
         if session.warned() {
-            return Err(Failure::Away("the server warned while it committed".into()));
+            return Err(Failure::Away("the server sent a warning during the commit".into()));
         }
         match row.try_get(0)? {
             "committed" => Ok(Verdict::Committed),
@@ -315,7 +315,7 @@ impl<'a> ManagerRows<'a> {
 /// Registers the session as the leader's, so that the next leader can end it, and makes its commits durable. The inner error
 /// is the newest term, if it is not `term`.
 pub(super) async fn prepare_session(client: &Client, term: i64) -> Result<Result<(), u64>, Failure> {
-    // Overrules a server that is set to lose commits, but not one that waits for standbys.
+    // Overrides a server setting that can lose commits, but not one that waits for standbys.
     client
         .query(
             "SELECT set_config('synchronous_commit', 'on', false)

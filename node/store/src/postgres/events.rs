@@ -48,7 +48,7 @@ impl PgReader {
     }
 
     /// Removes at most `limit` events older than `keep_seconds` if `term` is the newest, and returns how many. This is
-    /// the only write of a reader, which must therefore be [of the primary](Self::of_primary).
+    /// the reader's only write, so the reader must be [connected to the primary](Self::of_primary).
     pub async fn prune_events(&self, term: u64, keep_seconds: u64, limit: u32) -> Result<u64, ReadError> {
         let (term, keep) = (to_bigint("term", term), to_bigint("keep_seconds", keep_seconds));
         let (term, keep) = (term.map_err(ReadError::Broken)?, keep.map_err(ReadError::Broken)?);

@@ -8,7 +8,7 @@ use super::from_bigint;
 use super::read::{PgReader, array, period, unsigned};
 
 impl PgReader {
-    /// At most `limit` forwards, newest first, of those before the one with sequence `before`.
+    /// Up to `limit` forwards that precede the one with sequence `before`, newest first.
     pub async fn forwards(
         &self,
         limit: u32,

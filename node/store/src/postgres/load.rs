@@ -62,7 +62,7 @@ async fn manager(client: &Client) -> Result<Manager, Failure> {
     let mut chunks = HashMap::with_capacity(rows.len());
     for row in rows {
         let hash: &[u8] = row.try_get(0)?;
-        // With another length it is no hash; `join` will then miss the chunk.
+        // A value of another length is not a hash; `join` then reports the chunk as missing.
         if let Ok(hash) = hash.try_into() {
             chunks.insert(hash, row.try_get(1)?);
         }

@@ -30,7 +30,7 @@ pub use events::{EventRow, EventSpan};
 pub use migrate::migrate;
 pub use read::{LeaderRow, LeadershipView, PgReader, TakeoverRow};
 
-/// Why the leader's store cannot be opened or loaded. A server that is down is no such reason: the store waits for it.
+/// Why the leader's store cannot be opened or loaded. An unavailable server is not an error: the store waits for it.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("this replica no longer leads: its term is {ours}, the newest is {newest}")]

@@ -13,7 +13,7 @@ use super::read::{PgReader, array, named, period, unsigned};
 use super::rows::{direction_name, kind_name, status_name};
 
 impl PgReader {
-    /// At most `limit` payments, newest first, of those created before the one with sequence `before`.
+    /// Up to `limit` payments created before the one with sequence `before`, newest first.
     pub async fn payments(
         &self,
         limit: u32,
@@ -54,7 +54,7 @@ impl PgReader {
         Ok(self.rows_typed(sql, &[(&key, Type::TEXT)], decode).await?.pop())
     }
 
-    /// At most `limit` offers, newest first, of those made before the one with sequence `before`.
+    /// Up to `limit` offers created before the one with sequence `before`, newest first.
     pub async fn offers(&self, limit: u32, before: Option<u64>) -> Result<Vec<OfferRow>, ReadError> {
         let sql = format!("{OFFER} WHERE sequence < $1 ORDER BY sequence DESC LIMIT $2");
         self.rows(&sql, &[&page_end(before), &i64::from(limit)], offer).await

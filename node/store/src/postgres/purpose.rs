@@ -1,4 +1,4 @@
-//! What the node's sessions are for, with their timeouts.
+//! The kinds of database session that the node opens, with their timeouts.
 
 use holdfast_postgres::Purpose;
 

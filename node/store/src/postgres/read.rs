@@ -78,7 +78,7 @@ impl PgReader {
         self.rows(&sql, &[], channel).await
     }
 
-    /// The channel with this id, or this user id. Of several attempts to open one, the last.
+    /// The channel with this id or user id. If opening it took several attempts, returns the last one.
     pub async fn channel(&self, id: &[u8]) -> Result<Option<ChannelRow>, ReadError> {
         let sql = format!(
             "SELECT * FROM ({CHANNEL}) AS c WHERE channel_id = $1 OR user_channel_id = $1
@@ -125,7 +125,7 @@ impl PgReader {
         Ok(self.rows("SELECT node_id, network FROM holdfast.node", &[], whose).await?.pop())
     }
 
-    /// The newest term, who leads, and the last `history` takeovers.
+    /// The newest term, the leader, and the last `history` takeovers.
     pub async fn leadership(&self, history: u32) -> Result<LeadershipView, ReadError> {
         // The query would fail without tables, and Postgres would log an error at every first start.
         if !self.has_tables.load(Ordering::Relaxed) {
@@ -210,7 +210,7 @@ impl PgReader {
     }
 }
 
-/// Short, so that operators soon hear that the database is down.
+/// Short, so that operators learn quickly that the database is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn read_error(failure: Failure) -> ReadError {

@@ -265,7 +265,7 @@ impl Connections {
         )?;
         // So does an operator who cancels the wait. The server then sends a warning before the rows' end.
         if session.warned() {
-            return Err(Failure::Away("the server warned while it committed".into()));
+            return Err(Failure::Away("the server sent a warning during the commit".into()));
         }
         self.check_standby(&has_standby)?;
         self.idle().push(session);

@@ -1,4 +1,4 @@
--- The guard of Holdfast's signers: what they have signed, for all signers of one node.
+-- The guard: the record of everything that the signers of one Holdfast node have signed.
 -- `holdfast-signer guard schema` prints this. Run it as the owner of the database. You can run it again at any time.
 
 BEGIN;
