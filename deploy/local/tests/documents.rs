@@ -96,11 +96,14 @@ fn quoted_messages_are_in_the_code() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let crates = [
         "node",
+        "node/api",
         "node/chain",
         "node/cli",
+        "node/config",
         "node/front",
         "node/hub",
         "node/lightning",
+        "node/model",
         "node/net",
         "node/store",
         "node/wallet",

@@ -1,7 +1,7 @@
 -- Rewords the descriptions of the views, which docs/reference/sql.md lists. No view or table changes.
 
 COMMENT ON VIEW holdfast_public.channel_backups IS
-    'The data that you need to recover the funds of each channel after losing the database. It contains no keys.';
+    'The entries of `holdfast channel-backup export`: one for each channel, until all its funds are on chain.';
 COMMENT ON COLUMN holdfast_public.channel_backups.channel_id IS 'The channel id, in hex.';
 COMMENT ON COLUMN holdfast_public.channel_backups.counterparty IS 'The peer''s node id, in hex.';
 COMMENT ON COLUMN holdfast_public.channel_backups.addresses IS
@@ -95,9 +95,9 @@ COMMENT ON COLUMN holdfast_public.payment_parts.hops IS
 COMMENT ON COLUMN holdfast_public.payment_parts.amount_msat IS 'The amount for the payee, in millisatoshi.';
 COMMENT ON COLUMN holdfast_public.payment_parts.fee_msat IS 'The routing fees, in millisatoshi.';
 COMMENT ON COLUMN holdfast_public.payment_parts.held_ms IS
-    'How long the first hop held the HTLC, in steps of 100 ms. Null if the hop did not report it.';
+    'How long the first hop says it held the HTLC, in steps of 100 ms. Null if the hop did not report it.';
 COMMENT ON COLUMN holdfast_public.payment_parts.failed_channel IS
-    'The short channel id of the channel that caused the failure.';
+    'The short channel id of the channel that is blamed for the failure.';
 COMMENT ON COLUMN holdfast_public.payment_parts.ended_at IS 'When its outcome was committed.';
 
 COMMENT ON VIEW holdfast_public.payments IS 'Sent and received payments, with one row for each payment and direction.';

@@ -7,10 +7,12 @@ use tokio::runtime::{self, Runtime};
 
 use super::failure::{Exit, Failure};
 
+const LOCAL_SIGNER: &str = "127.0.0.1:9911";
+
 #[derive(clap::Args)]
 pub struct Connection {
     /// A signer's address; may be repeated [env: HOLDFAST_SIGNERS, separated by commas]
-    #[arg(long = "signer", alias = "endpoint", value_name = "HOST:PORT", default_value = "127.0.0.1:9911")]
+    #[arg(long = "signer", alias = "endpoint", value_name = "HOST:PORT", default_value = LOCAL_SIGNER)]
     #[arg(env = "HOLDFAST_SIGNERS", hide_env = true, value_delimiter = ',')]
     endpoints: Vec<String>,
     /// An operator's certificate [env: HOLDFAST_CERT]
@@ -38,7 +40,11 @@ impl Connection {
             .enable_all()
             .build()
             .map_err(|e| Failure::new(Exit::Software, format!("no runtime: {e}")))?;
-        let endpoints = self.endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect();
+        let endpoints = match &self.endpoints[..] {
+            // As for `holdfast`, an empty variable counts as unset.
+            [only] if only.is_empty() => vec![LOCAL_SIGNER.to_owned()],
+            all => all.iter().map(|endpoint| endpoint.trim().to_owned()).collect(),
+        };
         let identity = credentials.identity().clone();
         Ok(Operator { identity, signers: Signers::new(endpoints, credentials), runtime })
     }

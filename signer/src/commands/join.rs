@@ -24,7 +24,7 @@ use super::{
 Example:
   holdfast-signer join --config /etc/holdfast/signer.toml
 
-First bring what opens the keys: docs/how-to/several-signers.md lists it for each backend.")]
+First give this machine access to the keys. docs/how-to/several-signers.md shows how for each backend.")]
 pub struct Args {
     /// The signer's configuration
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]

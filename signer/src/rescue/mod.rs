@@ -80,7 +80,7 @@ impl Rescue {
         let estimate = match self.bitcoind.feerate()? {
             Some(estimate) => estimate,
             None if self.network != Network::Bitcoin => FeeRate::from_sat_per_vb_u32(4),
-            None => return Err(Error::unavailable("bitcoind has no fee estimate yet: wait, or set --feerate")),
+            None => return Err(Error::unavailable("bitcoind has no fee estimate yet: wait, or set --fee-rate")),
         };
         Ok(self.limited(estimate.max(self.bitcoind.least_feerate()?)))
     }

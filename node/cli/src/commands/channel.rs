@@ -17,7 +17,7 @@ use crate::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// List channels that are open, opening or closing
+    /// List channels that are pending, ready or closing
     List,
     /// Show a channel, even if it has closed
     Show {

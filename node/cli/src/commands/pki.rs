@@ -22,7 +22,7 @@ pub enum Command {
         /// Folder for ca.pem and ca.key; keep it offline
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
-        /// Trust domainthat all identities start with: spiffe://DOMAIN/...
+        /// Trust domain that all identities start with: spiffe://DOMAIN/...
         #[arg(long)]
         domain: String,
     },

@@ -17,7 +17,7 @@
 //! 5. **Fetch** from the signer, with one call, the secrets and signatures that LDK will ask for next.
 //! 6. **Acknowledge** the monitor updates. Only then does LDK use those answers, and send HTLC messages.
 //!
-//! The last two run concurrently with the next commits, because the signer may be slow or away.
+//! The last two run concurrently with the next commits, because the signer may be slow or unavailable.
 
 use std::{
     collections::{HashMap, HashSet},
