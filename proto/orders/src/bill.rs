@@ -40,8 +40,9 @@ impl Bill {
         let whole: String = text.chars().filter(|c| *c != '+' && !c.is_whitespace()).collect();
         let parsed = CheckedHrpstring::new::<NoChecksum>(&whole).ok()?;
         let offer: Vec<u8> = parsed.byte_iter().collect();
+        let amount_msat = offer_msat(&records(&offer)?);
         match parsed.hrp().to_lowercase().as_str() {
-            "lno" => Some(Self { amount_msat: offer_msat(&offer), payee: Payee::Offer(offer) }),
+            "lno" => Some(Self { amount_msat, payee: Payee::Offer(offer) }),
             "lnr" => Some(Self { amount_msat: None, payee: Payee::Offer(offer) }),
             _ => None,
         }
@@ -61,20 +62,24 @@ impl Bill {
 }
 
 /// The amount that an offer asks for, unless it is in another currency (BOLT 12).
-fn offer_msat(mut records: &[u8]) -> Option<u64> {
+fn offer_msat(records: &[(u64, &[u8])]) -> Option<u64> {
     const CURRENCY: u64 = 6;
     const AMOUNT: u64 = 8;
-    // The records are in the order of their types.
-    while let Some((kind, rest)) = big_size(records) {
+    let find = |wanted| records.iter().find(|(kind, _)| *kind == wanted).map(|(_, value)| *value);
+    find(AMOUNT).filter(|_| find(CURRENCY).is_none()).map(big_endian)
+}
+
+/// The type and value of each record. `None` if the last one is cut off: BOLT 12 has no checksum that would show that.
+fn records(mut bytes: &[u8]) -> Option<Vec<(u64, &[u8])>> {
+    let mut records = Vec::new();
+    while !bytes.is_empty() {
+        let (kind, rest) = big_size(bytes)?;
         let (length, rest) = big_size(rest)?;
         let (value, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
-        match kind {
-            CURRENCY => return None,
-            AMOUNT => return Some(big_endian(value)),
-            _ => records = rest,
-        }
+        records.push((kind, value));
+        bytes = rest;
     }
-    None
+    Some(records)
 }
 
 /// Splits off a number of variable length (BOLT 1).
@@ -137,7 +142,7 @@ mod tests {
 
     #[test]
     fn what_is_not_understood_is_not_ordered() {
-        for text in ["", "lnbcrt1x", "bcrt1qx", "lni1qqqs"] {
+        for text in ["", "lnbcrt1x", "bcrt1qx", "lni1qqqs", &OFFER[..60]] {
             assert!(Bill::parse(text).is_none(), "{text}");
             assert_eq!(payout(text, 1), None);
         }
