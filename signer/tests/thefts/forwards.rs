@@ -1,6 +1,7 @@
 //! Strangers send HTLCs to an honest node without any allowance. The signer warns of each forward that it would refuse,
 //! and lets the node fail the HTLC back.
 
+use bitcoin::{OutPoint, Transaction, TxIn};
 use holdfast_proto::{
     error::Error,
     signer::v1::{self, approve_request::What},
@@ -117,7 +118,7 @@ fn an_htlc_with_the_hash_of_an_uncovered_payment_can_be_failed() {
         node.agree(payee, |terms| terms.outgoing(1, 300)).unwrap();
         let closed = node.peers_commitment(payer);
         node.mine(&[closed]);
-        (0..6).for_each(|_| node.mine(&[]));
+        (HEIGHT..IN - 40).for_each(|_| node.mine(&[]));
 
         node.agree(honest, |terms| terms.incoming(1, SAT)).unwrap();
         assert_eq!(obstacle(&node, honest, SAT, IN, [OUT; 2]), "payment-covered");
@@ -127,4 +128,33 @@ fn an_htlc_with_the_hash_of_an_uncovered_payment_can_be_failed() {
         }
         node.agree(honest, |terms| terms.fails(1)).unwrap();
     }
+}
+
+/// The next peer is slow, so LDK offers the HTLC only after the first peer has closed its channel.
+#[test]
+fn a_forward_stays_covered_once_if_its_incoming_channel_closes() {
+    for (sat, is_breach) in [(300, false), (SAT, false), (300, true), (SAT, true)] {
+        let (mut node, payer, payee) = between_peers();
+        let (other, revoked) = (node.channel(500_000, 0), node.peers_commitment(payer));
+        node.agree(payer, |terms| terms.incoming(1, sat)).unwrap();
+        assert_eq!(obstacle(&node, payer, sat, IN, [OUT; 2]), "");
+        match is_breach {
+            true => node.mine(&[revoked.clone(), penalty(&revoked)]),
+            false => node.mine(&[node.peers_commitment(payer)]),
+        }
+        (0..12).for_each(|_| node.mine(&[]));
+
+        node.agree(payee, |terms| terms.outgoing(1, sat)).unwrap();
+        stopped_by("payment-covered", node.sign(other, |terms| terms.outgoing(1, sat)));
+        node.agree(payee, |terms| terms.claimed(1)).unwrap();
+        stopped_by("payment-covered", node.sign(other, |terms| terms.outgoing(1, sat)));
+        (HEIGHT..IN).for_each(|_| node.mine(&[]));
+        stopped_by("payment-covered", node.sign(other, |terms| terms.outgoing(1, sat).until(IN + 100)));
+    }
+}
+
+/// Takes all outputs of a revoked commitment.
+fn penalty(revoked: &Transaction) -> Transaction {
+    let spend = |vout| TxIn { previous_output: OutPoint::new(revoked.compute_txid(), vout), ..Default::default() };
+    Transaction { input: (0..revoked.output.len() as u32).map(spend).collect(), output: vec![], ..revoked.clone() }
 }

@@ -74,6 +74,7 @@ impl Progress<'_> {
         let mut heights = funded.iter().chain(&closed).copied().chain(outputs.iter().filter_map(changed));
         // A transaction that was not final may become final, or be reorganised out.
         heights.any(|height| height + FINAL > self.first)
+            || closed.is_some() && channel.ledger.may_forward(self.before)
             || self.blocks.iter().any(|block| {
                 let funded = |funding: &Funding| {
                     let output = funding.output();
@@ -111,6 +112,9 @@ impl Progress<'_> {
     }
 
     /// Updates the ledger for transactions that now have enough confirmations.
+    ///
+    /// LDK cannot take back a forward that waits for the next peer. So an incoming HTLC stays as its cover even if the
+    /// miners or a penalty got it. That gives a thief nothing: they could have forwarded it before the close.
     fn settle(&self, channel: &mut ChannelState) {
         let (tip, is_complete) = (self.tip(), channel.is_ledger_complete());
         let ChannelState { fundings, ledger, sightings, lost, .. } = channel;
@@ -130,11 +134,13 @@ impl Progress<'_> {
         match on_chain {
             Some(commitment) => ledger.keep_only(commitment),
             // A close leaves nothing pending, and after a breach everything is ours.
-            None if sightings.unpunished().is_none() => ledger.clear(),
+            None if sightings.unpunished().is_none() && !ledger.may_forward(tip) => ledger.clear(),
             None => {}
         }
         sightings.outputs.retain(|output| {
-            let is_final = output.fate.ended().is_some_and(|height| is_deep(height, FINAL, tip));
+            let is_cover =
+                matches!(output.fate, Fate::Trimmed(_)) && output.htlc.is_some_and(|htlc| htlc.may_be_forwarded(tip));
+            let is_final = !is_cover && output.fate.ended().is_some_and(|height| is_deep(height, FINAL, tip));
             if let (true, Some(htlc), Some(commitment)) = (is_final, output.htlc, on_chain) {
                 let is_claimed = match output.fate {
                     Fate::Ours(_) => !htlc.outgoing,

@@ -1,8 +1,24 @@
 //! Whether an incoming HTLC would cover a forward. The node asks before it offers the outgoing HTLC.
 
-use super::{Account, Ledger, Listed, Money, Place, Side, cost::Payments};
+use super::{
+    Account, Ledger, Listed, Money, Place, Side,
+    cost::{EXPIRY_DELTA, Payments},
+};
+use crate::rules::chain::MOST_BLOCKS;
+
+impl Listed {
+    /// Whether this is an incoming HTLC whose forward may still be waiting for a slow next peer.
+    pub fn may_be_forwarded(&self, tip: u32) -> bool {
+        !self.outgoing && (tip + EXPIRY_DELTA + 1..=tip + MOST_BLOCKS).contains(&self.expiry)
+    }
+}
 
 impl Ledger {
+    /// Whether a pending HTLC [may be forwarded](Listed::may_be_forwarded).
+    pub fn may_forward(&self, tip: u32) -> bool {
+        self.htlcs.iter().any(|htlc| htlc.is_pending() && htlc.listed.may_be_forwarded(tip))
+    }
+
     /// Whether `incoming`, an HTLC of this channel, covers an outgoing one of the same amount that expires at `expiry`.
     ///
     /// Other HTLCs of the payment do not count. Each may have an outgoing one that the signer has not seen yet.
