@@ -1,4 +1,4 @@
-# The images holdfast-node, holdfast-front and holdfast-signer: one target each. build.sh prepares the context.
+# The images holdfast-node, holdfast-front, holdfast-gateway and holdfast-signer: one target each. build.sh prepares the context.
 
 FROM scratch AS base
 ARG VERSION
@@ -20,6 +20,13 @@ LABEL org.opencontainers.image.title=holdfast-front
 COPY programs/holdfast-front /usr/bin/
 EXPOSE 9735 9739
 ENTRYPOINT ["/usr/bin/holdfast-front"]
+CMD ["run"]
+
+FROM base AS holdfast-gateway
+LABEL org.opencontainers.image.title=holdfast-gateway
+COPY programs/holdfast-gateway /usr/bin/
+EXPOSE 9740 9741
+ENTRYPOINT ["/usr/bin/holdfast-gateway"]
 CMD ["run"]
 
 FROM base AS holdfast-signer

@@ -7,7 +7,7 @@ set -euo pipefail
 export LC_ALL=C
 umask 022
 
-readonly IMAGES=(holdfast-node holdfast-front holdfast-signer)
+readonly IMAGES=(holdfast-node holdfast-front holdfast-gateway holdfast-signer)
 readonly PROGRAMS=(holdfast "${IMAGES[@]}")
 # Not /etc/ssl/certs, which also has the private authorities of this machine.
 readonly AUTHORITIES=/usr/share/ca-certificates/mozilla
