@@ -156,6 +156,7 @@ groups:
           holdfast_certificate_remaining_seconds < 14 * 86400
           or holdfast_signer_certificate_remaining_seconds{job="holdfast-signer"} < 14 * 86400
           or holdfast_front_certificate_remaining_seconds < 14 * 86400
+          or holdfast_gateway_certificate_remaining_seconds < 14 * 86400
         labels: {severity: ticket}
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
@@ -165,6 +166,7 @@ groups:
           holdfast_certificate_remaining_seconds < 2 * 86400
           or holdfast_signer_certificate_remaining_seconds{job="holdfast-signer"} < 2 * 86400
           or holdfast_front_certificate_remaining_seconds < 2 * 86400
+          or holdfast_gateway_certificate_remaining_seconds < 2 * 86400
         labels: {severity: page}
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
@@ -203,6 +205,33 @@ groups:
           description: >-
             Peers with channels may be among them. Its log names an address. Unless it is a flood, raise the limits in [peers], or
             add a front.
+
+  - name: holdfast-gateways
+    rules:
+      - alert: HoldfastNoGateway
+        expr: count(up{job="holdfast-gateway"}) unless count(holdfast_gateway_ready == 1)
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: No gateway is up and reaches the leader
+          description: The calls of their clients fail, and webhooks wait. If a replica leads, the gateways' logs say why.
+      - alert: HoldfastGatewayDown
+        expr: up{job="holdfast-gateway"} == 0 or holdfast_gateway_ready == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Gateway {{ $labels.instance }} is down or cannot reach the leader
+          description: Its log says what is wrong. If the node refuses it, check the role of its operator's certificate.
+      - alert: HoldfastWebhookBehind
+        # One gateway at a time delivers a webhook. The others report 0.
+        expr: max by (webhook) (holdfast_gateway_webhook_delay_seconds) > 600
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: Webhook {{ $labels.webhook }} does not accept an event that is {{ $value | humanizeDuration }} old
+          description: >-
+            All later events wait behind it. The gateways' logs have the receiver's answer. Mend the receiver before the node deletes
+            the events, after keep_days in [events].
 
   - name: holdfast-money
     rules:

@@ -51,6 +51,10 @@ tests:
       - {series: 'holdfast_front_ready{instance="f"}', values: '1x400'}
       - {series: 'holdfast_front_turned_away_total{instance="f"}', values: '0x200 50x200'}
       - {series: 'holdfast_front_certificate_remaining_seconds{instance="f"}', values: '20000000x400'}
+      - {series: 'up{job="holdfast-gateway",instance="g"}', values: '1x400'}
+      - {series: 'holdfast_gateway_ready{instance="g"}', values: '1x400'}
+      - {series: 'holdfast_gateway_webhook_delay_seconds{instance="g",webhook="shop"}', values: '0x350 0+10x50'}
+      - {series: 'holdfast_gateway_certificate_remaining_seconds{instance="g"}', values: '20000000x400'}
     promql_expr_test:
       - {expr: 'ALERTS', eval_time: 1h, exp_samples: []}
 

@@ -24,6 +24,11 @@ scrape_configs:
     sample_limit: 10000
     static_configs:
       - targets: ["front-1.example:9739", "front-2.example:9739"]
+  # Delete this job if you run no gateways.
+  - job_name: holdfast-gateway
+    sample_limit: 10000
+    static_configs:
+      - targets: ["gateway-1.example:9741", "gateway-2.example:9741"]
 
 # alerting:
 #   alertmanagers:

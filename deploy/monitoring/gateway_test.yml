@@ -1,0 +1,54 @@
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+
+tests:
+  - name: one lost gateway is a ticket, and the last one pages
+    interval: 1m
+    input_series:
+      - {series: 'up{job="holdfast-gateway",instance="dead"}', values: '1x9 0x30'}
+      - {series: 'holdfast_gateway_ready{instance="dead"}', values: '1x9 stale'}
+      - {series: 'up{job="holdfast-gateway",instance="cut"}', values: '1x40'}
+      # A takeover in minute 20, and no leader from minute 30.
+      - {series: 'holdfast_gateway_ready{instance="cut"}', values: '1x19 0 1x8 0x10'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertname=~".*Gateway.*",alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="HoldfastGatewayDown",instance="dead"}', value: 1}
+      - expr: count by (alertname, instance) (ALERTS{alertname=~".*Gateway.*",alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="HoldfastGatewayDown",instance="dead"}', value: 1}
+          - {labels: '{alertname="HoldfastGatewayDown",instance="cut"}', value: 1}
+          - {labels: '{alertname="HoldfastNoGateway"}', value: 1}
+
+  - name: gateways that serve no metrics page
+    interval: 1m
+    input_series:
+      - {series: 'up{job="holdfast-gateway",instance="dead"}', values: '0x5'}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HoldfastNoGateway",alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: a node without gateways misses none
+    interval: 1m
+    input_series:
+      - {series: 'up{job="holdfast",instance="a"}', values: '1x10'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname=~".*Gateway.*"}', eval_time: 10m, exp_samples: []}
+
+  - name: a webhook that stays behind, and a certificate that expires
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_gateway_webhook_delay_seconds{instance="g",webhook="stuck"}', values: '0+60x15'}
+      - {series: 'holdfast_gateway_webhook_delay_seconds{instance="h",webhook="stuck"}', values: '0x15'}
+      - {series: 'holdfast_gateway_webhook_delay_seconds{instance="g",webhook="restarting"}', values: '0x10 60+60x4'}
+      - {series: 'holdfast_gateway_certificate_remaining_seconds{instance="g"}', values: '173000-60x15'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, webhook) (ALERTS{alertname=~".*(Webhook|Certificate).*",alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="HoldfastWebhookBehind",webhook="stuck"}', value: 1}
+          - {labels: '{alertname="HoldfastCertificateExpires",instance="g"}', value: 1}
+          - {labels: '{alertname="HoldfastCertificateExpiresSoon",instance="g"}', value: 1}
