@@ -15,7 +15,7 @@ usage() {
   cat <<'END'
 usage: debs.sh [--small] [--version VERSION] PROGRAMS OUT
 
-  PROGRAMS           a folder with holdfast, holdfast-node, holdfast-signer and holdfast-front
+  PROGRAMS           a folder with holdfast, holdfast-node, holdfast-signer, holdfast-front and holdfast-gateway
   OUT                where to write NAME_VERSION_ARCH.deb
   --small            compress well, and slowly
   --version VERSION  the packages' version [default: the one in Cargo.toml]
@@ -31,7 +31,7 @@ main() {
   # dpkg-shlibdeps insists on a source package.
   mkdir -p "$work/debian" "$out"
   touch "$work/debian/control"
-  for name in holdfast holdfast-{node,signer,front,postgres}; do build "$name"; done
+  for name in holdfast holdfast-{node,signer,front,gateway,postgres}; do build "$name"; done
 }
 
 read_arguments() {
@@ -52,8 +52,8 @@ read_arguments() {
   [[ $version =~ ^[0-9][0-9A-Za-z.+~-]*$ ]] || die 64 "'$version' is no version: pass one such as 1.2.0"
   # Debian sorts 1.2.0~rc.1 before 1.2.0, as Cargo does 1.2.0-rc.1.
   version=${version//-/\~}
-  for name in holdfast holdfast-{node,signer,front}; do
-    [[ -f $programs/$name && -x $programs/$name ]] || die 66 "$programs has no program $name: pass a folder with all four"
+  for name in holdfast holdfast-{node,signer,front,gateway}; do
+    [[ -f $programs/$name && -x $programs/$name ]] || die 66 "$programs has no program $name: pass a folder with all five"
   done
 }
 

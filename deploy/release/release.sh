@@ -22,12 +22,12 @@ main() {
   set_source_date
   version=$(workspace_version)
 
-  programs=$("$here/programs.sh" holdfast-signer holdfast-cli holdfast-front holdfast-node)
+  programs=$("$here/programs.sh" holdfast-signer holdfast-cli holdfast-front holdfast-gateway holdfast-node)
   work=$(mktemp -d "$repository/target/release-work.XXXXXX")
   trap 'rm -rf "$work"' EXIT
   files=$work/files
   "$here/debs.sh" --small "$programs" "$files" >/dev/null
-  for name in holdfast holdfast-{node,signer,front}; do archive "$name"; done
+  for name in holdfast holdfast-{node,signer,front,gateway}; do archive "$name"; done
   deploy/images/build.sh "$programs" "$files" >/dev/null
   "$here/sbom.sh" "$files" >/dev/null
   describe_build >"$files/BUILD.txt"
@@ -62,7 +62,7 @@ describe_build() {
   echo "Holdfast $version, commit $commit"
   rustc --version
   dpkg-query --show --showformat '${Package} ${Version}\n' binutils libc6-dev "gcc-$(cc -dumpversion)"
-  (cd "$programs" && sha256sum holdfast holdfast-{front,node,signer})
+  (cd "$programs" && sha256sum holdfast holdfast-{front,gateway,node,signer})
 }
 
 main "$@"

@@ -27,7 +27,7 @@ cd "$work"
 cargo metadata --locked --format-version 1 >/dev/null
 "$tool/bin/cargo-cyclonedx" cyclonedx -qq --format json --spec-version 1.5 --describe binaries
 
-for program in holdfast holdfast-{node,signer,front}; do
+for program in holdfast holdfast-{node,signer,front,gateway}; do
   # The tool assumes the features of the whole workspace, tests included. `cargo tree` knows those of a single package.
   cargo tree --locked --package "$(cargo_package "$program")" --edges normal,build --prefix none --format '{p}' |
     cut -d ' ' -f 1,2 >built

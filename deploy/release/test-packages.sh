@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # test-packages.sh PROGRAMS: packs these programs, and takes the packages through their life on a clean Debian with systemd:
-# install, set up a node, pay, kill the leader, upgrade, remove, purge, install again. Needs root.
+# install, set up a node and a gateway, pay, kill the leader, upgrade, remove, purge, install again. Needs root.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 # shellcheck source-path=SCRIPTDIR source=common.sh
@@ -8,7 +8,7 @@ here=$(dirname "$(readlink -f "$0")")
 # shellcheck source-path=SCRIPTDIR source=test/container.sh
 . "$here/test/container.sh"
 
-[ $# -eq 1 ] || die 64 "pass the folder of the four programs: test-packages.sh target/debug"
+[ $# -eq 1 ] || die 64 "pass the folder of the five programs: test-packages.sh target/debug"
 [ "$EUID" -eq 0 ] || die 77 "this test starts a container: run it as root"
 
 tools=(mmdebstrap systemd-container dpkg-dev procps)

@@ -8,15 +8,16 @@ here=$(dirname "$0")
 # shellcheck source-path=SCRIPTDIR source=neighbours.sh
 . "$here/neighbours.sh"
 
-readonly SERVICES=(holdfast-signer holdfast-node holdfast-front)
+readonly SERVICES=(holdfast-signer holdfast-node holdfast-front holdfast-gateway)
 readonly PACKAGES=(holdfast holdfast-postgres "${SERVICES[@]}")
+readonly GET_INFO=https://localhost:9740/v1/getinfo
 
 main() {
   [ "$HOSTNAME" = holdfast-test ] || die 64 "this would change your machine: run test-packages.sh"
   trap 'echo "failed in line $LINENO: $BASH_COMMAND" >&2' ERR
   trap '[ $? -eq 0 ] || journalctl --no-pager --output cat --lines 40 --unit "holdfast-*" --unit "shop-*" >&2' EXIT
-  local steps=(install_starts_nothing packages_are_complete set_up_node open_channel pay_after_kill upgrade_restarts
-    upgrade_leaves_stopped_service remove_stops purge_keeps_secrets reinstall_continues) step
+  local steps=(install_starts_nothing packages_are_complete set_up_node set_up_gateway open_channel pay_after_kill
+    upgrade_restarts upgrade_leaves_stopped_service remove_stops purge_keeps_secrets reinstall_continues) step
   for step in "${steps[@]}"; do
     "$step"
     echo "ok: ${step//_/ }"
@@ -49,16 +50,38 @@ set_up_node() {
   useradd --create-home operator --no-user-group
   echo 'operator ALL = NOPASSWD: ALL' >/etc/sudoers.d/operator
   install -m 600 -o operator /root/bitcoind.password /home/operator/
-  local start=$SECONDS command commands=(
-    'holdfast init --network regtest --bitcoind-user holdfast --bitcoind-password-file bitcoind.password'
-    'sudo holdfast-setup/localhost/install.sh'
+  as_operator \
+    'holdfast init --network regtest --bitcoind-user holdfast --bitcoind-password-file bitcoind.password' \
+    'sudo holdfast-setup/localhost/install.sh' \
     'holdfast info'
-  )
-  for command in "${commands[@]}"; do
+}
+
+set_up_gateway() {
+  as_operator \
+    'sudo holdfast pki issue --dir holdfast-setup/authority --out /etc/holdfast/tls operator gateway' \
+    "holdfast-gateway config | sed '/^endpoints/c endpoints = [\"127.0.0.1:9736\"]' | sudo tee /etc/holdfast/gateway.toml >/dev/null" \
+    'sudo holdfast-gateway init' \
+    'sudo chown -R holdfast-gateway: /etc/holdfast/gateway /etc/holdfast/tls/operator-gateway.key' \
+    'sudo systemctl enable --now holdfast-gateway' \
+    '(umask 077; sudo holdfast-gateway token new shop --role invoice --for curl >shop.curl)' \
+    "curl --silent --config shop.curl $GET_INFO | jq --exit-status .identity_pubkey"
+  gateway_answers
+  [ "$(curl --silent --output /dev/null --write-out '%{http_code}' --cacert /etc/holdfast/gateway/tls.cert "$GET_INFO")" = 401 ]
+}
+
+gateway_answers() {
+  local answer
+  answer=$(curl --silent --show-error --fail --config /home/operator/shop.curl "$GET_INFO")
+  [ "$(jq --raw-output .identity_pubkey <<<"$answer")" = "$(us info --json | jq --raw-output .node_id)" ]
+}
+
+as_operator() { # as_operator <command line>...
+  local start=$SECONDS command
+  for command; do
     echo "\$ $command"
     runuser --login operator --command "$command"
   done
-  echo "the set-up took ${#commands[@]} commands and $((SECONDS - start)) seconds"
+  echo "the set-up took $# commands and $((SECONDS - start)) seconds"
 }
 
 open_channel() {
@@ -81,6 +104,7 @@ pay_after_kill() {
   leader=$(unit holdfast-node MainPID)
   ((leader > 0))
   kill -9 "$leader"
+  gateway_answers
   pay
   (($(unit holdfast-node MainPID) != leader))
 }
@@ -117,7 +141,7 @@ remove_stops() {
 purge_keeps_secrets() {
   local before
   before=$(what_must_stay)
-  for file in seed.sealed guard passphrase; do grep --quiet "$file" <<<"$before"; done
+  for file in seed.sealed guard passphrase token.key; do grep --quiet "$file" <<<"$before"; done
   apt_get purge "${SERVICES[@]}"
   diff <(echo "$before") <(what_must_stay)
   [ -z "$(find /usr /etc/systemd/system/*.wants -name '*holdfast*')" ]
@@ -129,11 +153,13 @@ what_must_stay() {
   id "${SERVICES[@]}"
 }
 
-# The signer would refuse to sign for the old channel without its seed, or without the guard's latest record.
+# The signer would refuse to sign for the old channel without its seed, or without the guard's latest record. The gateway
+# would refuse the old token without its key.
 reinstall_continues() {
   apt_get install "$here"/new/*.deb
   systemctl start "${SERVICES[@]}"
   pay
+  gateway_answers
 }
 
 pay() {
