@@ -52,7 +52,7 @@ class Pod(threading.Thread):
     def run(self) -> None:
         self._report(ready=False)
         until(f"the volumes of {self.name}", self._mount)
-        process = self._describe().start()
+        process = self.describe().start()
         startup = self.container["startupProbe"]
         patience = startup["periodSeconds"] * startup["failureThreshold"]
         until(f"{self.name} to start", lambda: process.poll() is not None or self._probe(startup), patience)
@@ -61,7 +61,7 @@ class Pod(threading.Thread):
         run("ip", "netns", "delete", self.name)
         call("DELETE", f"{CORE}/pods/{self.name}?gracePeriodSeconds=0")
 
-    def _describe(self) -> Container:
+    def describe(self) -> Container:
         security = self.spec["securityContext"]
         demand(self.container["securityContext"]["readOnlyRootFilesystem"], f"{self.name} has a writable root")
         return Container(
@@ -147,7 +147,7 @@ def read_volume(volume: Json) -> tuple[dict[str, bytes], int]:
     files = {}
     for source in volume["projected"]["sources"]:
         data = call("GET", f"{CORE}/secrets/{source['secret']['name']}")["data"]
-        for item in source["secret"]["items"]:
+        for item in source["secret"].get("items", [{"key": key, "path": key} for key in data]):
             if item["key"] not in data:
                 raise Failure(f"the Secret {source['secret']['name']} lacks {item['key']}")
             files[item["path"]] = b64decode(data[item["key"]])

@@ -15,7 +15,11 @@ expect() {
   exit 1
 }
 
-for example in examples/*.yaml; do "$helm" lint --quiet --strict holdfast --values "$example"; done
+gateways=(--values examples/gateways.yaml)
+for example in examples/{operators,secrets}.yaml; do
+  "$helm" lint --quiet --strict holdfast --values "$example"
+  "$helm" lint --quiet --strict holdfast --values "$example" "${gateways[@]}"
+done
 
 refuses secrets "'/network': value must be one of" --set network=mainnet
 refuses secrets "'cuont' not allowed" --set replicas.cuont=3
@@ -33,6 +37,8 @@ refuses operators "'/networkPolicy/dns'" --set-json 'networkPolicy.dns=[]'
 refuses operators 'with tls.certManager, remove' --set tls.replicaSecret=mine
 refuses operators 'raise fronts.autoscaling.max' --set fronts.count=30
 refuses operators 'set fronts.resources.requests.cpu' --set fronts.resources.requests.cpu=null
+for key in image operatorSecret filesSecret; do refuses operators "set gateways.$key" "${gateways[@]}" --set "gateways.$key="; done
+refuses secrets "'/networkPolicy/gatewayClients/0'" --set-json 'networkPolicy.gatewayClients=[{}]'
 
 gives operators 'dataDurability: required' --set postgres.cloudNativePG.spec.postgresql.synchronous.dataDurability=preferred
 gives operators 'number: 2' --set postgres.cloudNativePG.spec.postgresql.synchronous.number=2
@@ -42,3 +48,8 @@ gives operators '"192.168.0.0/16","198.51.100.7/32"' --set 'networkPolicy.signer
 gives operators 'value: "[\"10.0.9.0/24\"]"' --set 'peers.balancers={10.0.9.0/24}'
 gives operators 'name: RUST_LOG' --set 'replicas.env[0].name=RUST_LOG,replicas.env[0].value=debug'
 gives operators 'port: 9050' --set-json 'networkPolicy.frontEgress=[{"ports":[{"port":9050}]}]'
+# Without clients, the gateways' policy must have no rule: one with an empty list would admit everybody.
+gives secrets $'ingress:\n  egress:' "${gateways[@]}" --set-json 'networkPolicy.gatewayClients=[]'
+
+rendered=$("$helm" template it holdfast --values examples/secrets.yaml)
+[[ $rendered != *gateway* ]] || { echo 'the chart renders gateways although they are off' >&2; exit 1; }

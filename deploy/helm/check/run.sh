@@ -40,7 +40,7 @@ finish() {
 trap finish EXIT
 chmod 0755 "$work"
 mkdir "$work/programs" "$work/images"
-for program in holdfast holdfast-node holdfast-front holdfast-signer; do
+for program in holdfast holdfast-node holdfast-front holdfast-gateway holdfast-signer; do
   strip -o "$work/programs/$program" "$programs/$program"
 done
 BUILDER=buildah "$here/../../images/build.sh" "$work/programs" "$work/archives" >/dev/null

@@ -1,13 +1,16 @@
-"""Installs both examples, and lets one node pay the other through evictions, renewals and an upgrade. run.sh starts it."""
+"""Installs the examples, and lets one node pay the other through evictions, renewals and an upgrade. run.sh starts it."""
 
 import json
 import os
+import random
+import re
 import sys
 import threading
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from copy import deepcopy
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +24,9 @@ from network import INTERNET, LOAD_BALANCERS, Network
 from system import Failure, demand, log_of, run, until, write
 
 HELM = Path(__file__).resolve().parent.parent
-RELEASES = {"us": "operators", "shop": "secrets"}
-GROUPS = {("us", "replica"): 3, ("us", "front"): 2, ("shop", "replica"): 2, ("shop", "front"): 2}
+RELEASES = {"us": ["operators", "gateways"], "shop": ["secrets"]}
+GROUPS = {("us", "replica"): 3, ("us", "front"): 2, ("us", "gateway"): 2, ("shop", "replica"): 2, ("shop", "front"): 2}
+GATEWAYS = f"us-gateways.{NAMESPACE}.svc"
 
 
 class Scenario:
@@ -38,8 +42,14 @@ class Scenario:
             control_plane.define("cert-manager.io", "Certificate")
             control_plane.define("postgresql.cnpg.io", "Cluster")
         run("kubectl", "wait", "--for=condition=Established", "--all", "customresourcedefinitions")
-        for release, example in RELEASES.items():
-            run("helm", "install", release, HELM / "holdfast", "--values", HELM / f"examples/{example}.yaml")
+        for release, examples in RELEASES.items():
+            run(
+                "helm",
+                "install",
+                release,
+                HELM / "holdfast",
+                *[f"--values={HELM}/examples/{it}.yaml" for it in examples],
+            )
 
         self.bitcoind = services.Bitcoind(self.network, bitcoind)
         postgres = services.Postgres(self.network, items("clusters", "postgresql.cnpg.io/v1")[0])
@@ -53,6 +63,9 @@ class Scenario:
         for name, text in services.issue("operator", "till").items():
             write(f"till/{name}", text, UID)
         self.network.add_pod("till", {"app": "till"})
+        self.shop = services.Shop(self.network)
+        put_secret("gateway-tls", services.issue("operator", "gateway"))
+        put_secret("gateway-files", {**services.init_gateway(GATEWAYS), "shop.secret": self.shop.secret})
         self.kubelet = Kubelet(self.network)
         self.kubelet.start()
 
@@ -87,6 +100,21 @@ class Scenario:
         until("the channel", lambda: all(self.cli(it, "channel", "list")["channels"][0]["usable"] for it in RELEASES))
         self.pay()
 
+    def the_gateways_answer_a_token_and_deliver_a_webhook(self) -> None:
+        in_pod = self.kubelet.group("us", "gateway")[0].describe()
+        token = replace(in_pod, args=["token", "new", "shop", "--role", "read"]).run().strip()
+        write("shop.curl", f'header = "Authorization: Bearer {token}"\n')
+        info = self.ask_gateway()
+        demand(info["identity_pubkey"] == self.cli("us", "info")["node_id"], f"a gateway answers {info}")
+        until("a webhook for the payment", lambda: any(it["type"].startswith("payment.") for it in self.shop.events))
+
+    def the_gateways_serve_the_metrics_that_the_alerts_use(self) -> None:
+        used = set(re.findall(r"holdfast_gateway_\w+", (HELM.parent / "monitoring/alerts.yml").read_text()))
+        pods = self.kubelet.group("us", "gateway")
+        pages = run("curl", "--fail", *[f"http://{pod.address}:9741/metrics" for pod in pods])
+        served = set(re.findall(r"^\w+", pages, re.MULTILINE))
+        demand(used and used <= served, f"the alerts use {used}, and the gateways serve {served}")
+
     def an_evicted_leader_hands_over_and_the_budget_protects_the_others(self) -> None:
         leader = self.leader()
         standby = next(pod for pod in self.kubelet.group("us", "replica") if pod is not leader)
@@ -105,19 +133,22 @@ class Scenario:
         )
         self.pay()
 
-    def an_upgrade_replaces_every_pod_and_fails_no_payment(self) -> None:
-        old = self.kubelet.group("us", "replica") + self.kubelet.group("us", "front")
+    def an_upgrade_replaces_every_pod_and_fails_no_payment_or_call(self) -> None:
+        old = self.our_pods()
         changes = [
             "--set-literal",
             'replicas.config=alias = "upgraded"',
             "--set-literal",
             "fronts.config=peers.max_inbound = 99",
+            "--set-literal",
+            "gateways.podAnnotations.upgraded=yes",
         ]
         run("helm", "upgrade", "us", HELM / "holdfast", "--reuse-values", *changes)
         deadline, durations = time.monotonic() + 600, []
         while any(pod.is_alive() for pod in old):
             demand(time.monotonic() < deadline, "the upgrade does not finish")
             durations.append(self.pay())
+            self.ask_gateway()
         durations.append(self.pay())
         demand(self.cli("us", "info")["alias"] == "upgraded", "the leader has the old configuration")
         print(f"     {len(durations)} payments; the slowest took {max(durations):.1f} s")
@@ -142,18 +173,22 @@ class Scenario:
         self.network.add_pod("stranger", {})
         self.network.add_pod("prometheus", {}, "monitoring")
         replica, front = self.leader(), self.kubelet.group("us", "front")[0]
+        gateway, other_gateway = self.kubelet.group("us", "gateway")
         targets = {
             "api": (replica.address, 9736),
             "status": (replica.address, 9737),
             "leader": (replica.address, 9738),
             "peers": (front.address, 9735),
             "front's metrics": (front.address, 9739),
+            "gateway": (gateway.address, 9740),
+            "gateway's metrics": (gateway.address, 9741),
+            "webhook": services.WEBHOOK,
             "signer": (self.signer.address, 9911),
             "bitcoind": (services.BITCOIND, 18443),
             "postgres": (services.CLUSTER, 5432),
             "internet": (INTERNET, 9735),
         }
-        unprotected = {"peers", "signer", "bitcoind", "postgres", "internet"}
+        unprotected = {"peers", "webhook", "signer", "bitcoind", "postgres", "internet"}
         expected = {
             next(pod.name for pod in self.kubelet.group("us", "replica") if pod is not replica): {
                 "api",
@@ -163,8 +198,10 @@ class Scenario:
             },
             self.kubelet.group("us", "front")[1].name: {"leader", "internet"},
             self.kubelet.group("shop", "front")[0].name: {"internet"},
+            other_gateway.name: {"api", "webhook"},
+            "shop": {"gateway", *unprotected},
             "till": {"api", *unprotected},
-            "prometheus": {"status", "front's metrics", *unprotected},
+            "prometheus": {"status", "front's metrics", "gateway's metrics", *unprotected},
             "stranger": unprotected,
         }
         with ThreadPoolExecutor(len(targets)) as pool:
@@ -182,7 +219,7 @@ class Scenario:
         cli("laptop", network.forward(leader.address, 9736), "invoice", "create", "10sat", "tea")
 
     def uninstalling_keeps_the_database(self) -> None:
-        pods = self.kubelet.group("us", "replica") + self.kubelet.group("us", "front")
+        pods = self.our_pods()
         run("helm", "uninstall", "us")
         demand(items("clusters", "postgresql.cnpg.io/v1"), "helm has deleted the Cluster")
         until("the pods to exit", lambda: not any(pod.is_alive() for pod in pods))
@@ -192,6 +229,16 @@ class Scenario:
             f"{count} ready {role}s of {release}",
             lambda: sum(it.is_ready for it in self.kubelet.group(release, role)) == count,
         )
+
+    def our_pods(self) -> list[Pod]:
+        return [pod for role in ("replica", "front", "gateway") for pod in self.kubelet.group("us", role)]
+
+    def ask_gateway(self) -> Any:
+        """Like a Service, picks one ready pod, and tries no other."""
+        address = random.choice(network.ready_endpoints()["us-gateways"])
+        curl = ["curl", "--fail-with-body", "--config", "shop.curl", "--cacert", "gateway/tls.cert"]
+        target = ["--resolve", f"{GATEWAYS}:9740:{address}", f"https://{GATEWAYS}:9740/v1/getinfo"]
+        return json.loads(run("ip", "netns", "exec", "shop", *curl, *target))
 
     def leader(self) -> Pod:
         return until(
@@ -236,9 +283,11 @@ def main() -> None:
         scenario.the_pod_policy_refuses_a_pod_that_may_gain_privileges,
         scenario.each_group_spreads_over_zones,
         scenario.a_payment_passes_through_the_load_balancer,
+        scenario.the_gateways_answer_a_token_and_deliver_a_webhook,
+        scenario.the_gateways_serve_the_metrics_that_the_alerts_use,
         scenario.an_evicted_leader_hands_over_and_the_budget_protects_the_others,
         scenario.running_pods_use_renewed_certificates,
-        scenario.an_upgrade_replaces_every_pod_and_fails_no_payment,
+        scenario.an_upgrade_replaces_every_pod_and_fails_no_payment_or_call,
         scenario.without_a_signer_replicas_stay_reachable_and_are_neither_restarted_nor_evicted,
         scenario.the_network_policies_allow_what_the_node_needs_and_no_more,
         scenario.an_operator_outside_finds_the_leader_through_forwarded_ports,

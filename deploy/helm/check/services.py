@@ -1,11 +1,14 @@
-"""What the chart expects around it: bitcoind, Postgres, signers, and the Secrets of cert-manager and CloudNativePG."""
+"""What the chart expects around it: bitcoind, Postgres, signers, a shop, and the Secrets of cert-manager and CloudNativePG."""
 
 import json
 import os
 import pwd
 import secrets
 import shutil
+import threading
+from base64 import b64encode
 from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +19,7 @@ from system import demand, log_of, run, spawn, until, write
 
 DOMAIN = "lightning.example"
 BITCOIND, DATABASE, CLUSTER = "10.0.2.1", "10.0.3.1", "10.244.0.3"
+WEBHOOK = "10.0.4.1", 8080
 NEW_KEY = [
     "openssl",
     "req",
@@ -172,6 +176,33 @@ user = "holdfast_signer"
 password_file = "password"
 ca_file = "guard.crt"
 """
+
+
+class Shop:
+    """A pod that may call the gateways, and the receiver of their webhook."""
+
+    def __init__(self, network: Network) -> None:
+        self.secret = f"whsec_{b64encode(secrets.token_bytes()).decode()}"
+        self.events: list[Json] = []
+        events = self.events
+
+        class Receiver(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                events.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+                self.send_response_only(204)
+                self.end_headers()
+
+        network.add_address(WEBHOOK[0])
+        network.names["shop.example"] = WEBHOOK[0]
+        network.add_pod("shop", {"app": "shop"})
+        threading.Thread(target=ThreadingHTTPServer(WEBHOOK, Receiver).serve_forever, daemon=True).start()
+
+
+def init_gateway(host: str) -> dict[str, str]:
+    """The content of a Secret with the files of `holdfast-gateway init`."""
+    write("gateway.toml", run("holdfast-gateway", "config"))
+    run("holdfast-gateway", "init", "--config", "gateway.toml", "--host", host)
+    return {file.name: file.read_text() for file in Path("gateway").iterdir()}
 
 
 def issue(role: str, name: str) -> dict[str, str]:

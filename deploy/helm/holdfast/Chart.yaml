@@ -1,7 +1,7 @@
 apiVersion: v2
 name: holdfast
-description: Replicas and fronts of a highly available Lightning node. The signers run outside the cluster.
+description: Replicas, fronts and gateways of a highly available Lightning node. The signers run outside the cluster.
 type: application
 version: 0.1.0
-# The fronts' preStop hook needs the action `sleep`.
+# The preStop hooks need the action `sleep`.
 kubeVersion: ">=1.30.0-0"

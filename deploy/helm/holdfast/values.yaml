@@ -105,6 +105,27 @@ fronts:
   tolerations: []
   priorityClassName: ""
 
+# REST, LND's API and webhooks. WARNING: anyone who can read these two Secrets can spend as much as the gateways may.
+gateways:
+  enabled: false
+  # Required: the image holdfast-gateway in your registry, with a tag or a digest.
+  image: ""
+  count: 2
+  # Required, also with certManager: a Secret with an operator's `tls.crt`, `tls.key` and `ca.crt`.
+  operatorSecret: ""
+  # Required: a Secret with the files of `holdfast-gateway init` (`tls.cert`, `tls.key` and `token.key`), and with those
+  # that your webhooks need. The pods have them in /run/gateway.
+  filesSecret: ""
+  # More of gateway.toml, such as [limits] and [webhooks.NAME].
+  config: ""
+  env: []
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
 # Each list has entries as under `from` or `to` in a NetworkPolicy, such as `- ipBlock: {cidr: 10.0.1.0/24}`.
 networkPolicy:
   enabled: true
@@ -112,8 +133,9 @@ networkPolicy:
   signers: []
   bitcoind: []
   postgres: []
-  # Who may call the API.
+  # Who may call the replicas' API, and who may call the gateways.
   clients: []
+  gatewayClients: []
   # Who may read the metrics and the status page, which shows balances without a login.
   monitoring: []
   dns:
@@ -126,3 +148,5 @@ networkPolicy:
   # More rules as under `egress`, for Tor, rapid gossip sync or a trace collector.
   replicaEgress: []
   frontEgress: []
+  # The same for the receivers of webhooks. Without a rule, gateways reach only the replicas and DNS.
+  gatewayEgress: []

@@ -1,4 +1,4 @@
-{{/* These take (list $ ROLE), where ROLE is replica or front. */}}
+{{/* These take (list $ ROLE), where ROLE is replica, front or gateway. */}}
 
 {{- define "holdfast.selector" -}}
 app.kubernetes.io/name: holdfast
@@ -9,7 +9,9 @@ app.kubernetes.io/component: {{ last . }}
 {{/* The secret's name contains the identity, so that a new identity restarts the pods: a running program refuses it. */}}
 {{- define "holdfast.tlsSecret" -}}
 {{- $ := first . }}
-{{- if $.Values.tls.certManager.enabled -}}
+{{- if eq (last .) "gateway" -}}
+{{ $.Values.gateways.operatorSecret }}
+{{- else if $.Values.tls.certManager.enabled -}}
 {{ $.Release.Name }}-{{ last . }}-{{ $.Values.tls.certManager.name }}
 {{- else -}}
 {{ get $.Values.tls (print (last .) "Secret") }}

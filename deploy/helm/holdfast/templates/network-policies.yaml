@@ -24,6 +24,10 @@ spec:
       ports: [{port: 9738}]
     - from: {{ $replicas }}
       ports: [{port: 9736}]
+    {{- if .Values.gateways.enabled }}
+    - from: {{ include "holdfast.pods" (list . "gateway") }}
+      ports: [{port: 9736}]
+    {{- end }}
     {{- with $policy.clients }}
     - from: {{ toJson . }}
       ports: [{port: 9736}]
@@ -78,4 +82,31 @@ spec:
     - to: [{ipBlock: {cidr: 0.0.0.0/0, except: {{ uniq $except | toJson }}}}]
       ports: [{protocol: TCP}]
     {{- with $policy.frontEgress }}{{ toYaml . | nindent 4 }}{{ end }}
+{{- if .Values.gateways.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ .Release.Name }}-gateways
+  labels: {{- include "holdfast.selector" (list . "gateway") | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "holdfast.selector" (list . "gateway") | nindent 6 }}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    {{- with $policy.gatewayClients }}
+    - from: {{ toJson . }}
+      ports: [{port: 9740}]
+    {{- end }}
+    {{- with $policy.monitoring }}
+    - from: {{ toJson . }}
+      ports: [{port: 9741}]
+    {{- end }}
+  egress:
+    - to: {{ toJson $policy.dns }}
+      ports: [{port: 53, protocol: UDP}, {port: 53}]
+    - to: {{ $replicas }}
+      ports: [{port: 9736}]
+    {{- with $policy.gatewayEgress }}{{ toYaml . | nindent 4 }}{{ end }}
+{{- end }}
 {{- end }}
