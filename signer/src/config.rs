@@ -1,6 +1,7 @@
 //! The signer's configuration: a TOML file, and variables over it. Unknown keys are errors.
 
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     path::{Path, PathBuf},
 };
@@ -42,6 +43,9 @@ pub struct SignerConfig {
     pub operators: Option<Vec<String>>,
     /// The names of the operators who may sign orders. `None`: all operators.
     pub approvers: Option<Vec<String>>,
+    /// The most that each of these operators may order in a day.
+    #[serde(default)]
+    pub daily_orders_sat: BTreeMap<String, u64>,
     #[serde(default)]
     pub guard: GuardConfig,
     /// The signer's own source of blocks. Without it, the signer knows only those that the leader shows.
@@ -72,6 +76,12 @@ impl Config for SignerConfig {
         self.rules.check_network(self.network)?;
         if self.approvers.is_some() && self.operators.is_none() {
             return Err("`approvers` needs `operators` too, or every operator could raise the daily allowance".into());
+        }
+        let may_operate = |name: &&String| self.operators.as_ref().is_none_or(|operators| operators.contains(name));
+        if let Some(name) = self.daily_orders_sat.keys().find(may_operate) {
+            return Err(format!(
+                "`daily_orders_sat` limits {name}, who could raise the daily allowance: set `operators` to other names"
+            ));
         }
         Ok(())
     }
@@ -226,6 +236,13 @@ mod tests {
         let config: SignerConfig = config::parse("", Path::new(""), &variables).unwrap();
         assert!(matches!(config.custody, CustodyConfig::AwsKms(_)));
         assert_eq!(config.operators.unwrap(), ["alice", "bob"]);
+    }
+
+    #[test]
+    fn a_limited_approver_must_not_be_able_to_lift_limits() {
+        let with = |line: &str| parse(&format!("daily_orders_sat = {{ shop = 5 }}\n{line}\n{COMMENTED_DEFAULT}"));
+        assert!(with("").is_err() && with("operators = [\"shop\"]").is_err());
+        assert_eq!(with("operators = [\"alice\"]").unwrap().daily_orders_sat["shop"], 5);
     }
 
     #[test]

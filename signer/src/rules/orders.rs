@@ -123,6 +123,11 @@ impl Purpose {
         Self::of(b"progress", part.as_bytes())
     }
 
+    /// The sum of an operator's orders on one day.
+    pub fn ordered_by(name: &str, day: u64) -> Self {
+        Self::of(b"ordered-by", &[&day.to_be_bytes(), name.as_bytes()].concat())
+    }
+
     /// The order itself, so that nobody can replay it.
     pub fn order(order: &[u8]) -> Self {
         Self::of(b"order", order)

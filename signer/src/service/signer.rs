@@ -52,6 +52,8 @@ pub struct SignerCore {
     operators: Option<Vec<String>>,
     /// The operators who may sign orders; `None`: all.
     pub(super) approvers: Option<Vec<String>>,
+    /// The most that an approver may order in a day.
+    pub(super) daily_orders_sat: std::collections::BTreeMap<String, u64>,
     pub(super) setup: Option<v1::Setup>,
     channels: Channels,
     leader: Mutex<Heard>,
@@ -91,6 +93,7 @@ impl SignerCore {
             credentials: None,
             operators: None,
             approvers: None,
+            daily_orders_sat: Default::default(),
             setup: None,
             channels: Channels::default(),
             leader: Mutex::default(),
@@ -108,6 +111,11 @@ impl SignerCore {
     /// Accepts only the orders of these operators, if there is such a list.
     pub fn with_approvers(self, approvers: Option<Vec<String>>) -> Self {
         Self { approvers, ..self }
+    }
+
+    /// Limits what these approvers may order in a day.
+    pub fn with_daily_orders(self, daily_orders_sat: std::collections::BTreeMap<String, u64>) -> Self {
+        Self { daily_orders_sat, ..self }
     }
 
     /// Gives the rules another clock than the system's. It returns milliseconds since 1970.

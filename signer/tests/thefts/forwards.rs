@@ -120,9 +120,9 @@ fn an_htlc_with_the_hash_of_an_uncovered_payment_can_be_failed() {
         node.mine(&[closed]);
         (HEIGHT..IN - 40).for_each(|_| node.mine(&[]));
 
-        node.agree(honest, |terms| terms.incoming(1, SAT)).unwrap();
-        assert_eq!(obstacle(&node, honest, SAT, IN, [OUT; 2]), "payment-covered");
-        stopped_by("payment-covered", node.sign(payee, |terms| terms.outgoing(1, 1_000)));
+        node.agree(honest, |terms| terms.incoming(1, SAT).until(IN + 100)).unwrap();
+        assert_eq!(obstacle(&node, honest, SAT, IN + 100, [OUT + 100; 2]), "payment-covered");
+        stopped_by("payment-covered", node.sign(payee, |terms| terms.outgoing(1, 1_000).until(IN + 200)));
         if is_claimed {
             node.agree(payee, |terms| terms.claimed(1)).unwrap();
         }

@@ -55,9 +55,27 @@ pub struct SignedOrder {
     /// The part of the amount that may go to fees, if it orders a payment to an offer.
     pub fee_limit_msat: Option<u64>,
     pub expires_ms: u64,
+    /// The most that its operator may order in a day.
+    pub daily_limit_sat: Option<u64>,
 }
 
 impl SignedOrder {
+    /// An order counts in full, because a hijacked replica could use it after its payment has failed.
+    fn charge_its_operator(&self, books: &mut dyn Books) -> Result<(), Refusal> {
+        let Some(limit_sat) = self.daily_limit_sat else { return Ok(()) };
+        let today = Purpose::ordered_by(&self.by.name, day(books.now_ms()));
+        let left_msat = limit_sat.saturating_mul(1000).saturating_sub(noted_msat(books, &today));
+        if self.msat > left_msat {
+            let (name, sat, left_sat) = (&self.by.name, self.msat.div_ceil(1000), left_msat / 1000);
+            return Rule::Order.refuse(format!(
+                "it is for {sat}sat, and {name} may order {left_sat}sat more today: see `daily_orders_sat` in signer.toml"
+            ));
+        }
+        let total_msat = noted_msat(books, &today).saturating_add(self.msat);
+        note(books, today, total_msat, 2 * DAY_MS);
+        Ok(())
+    }
+
     pub fn record(&self, books: &mut dyn Books) -> Result<(), Refusal> {
         let Self { by, itself, purpose, payment, msat, fee_limit_msat, expires_ms, .. } = self;
         if books.node().revoked.contains(&by.to_string()) {
@@ -72,6 +90,7 @@ impl SignedOrder {
         if *expires_ms > books.now_ms() + DAY_MS + SKEW_MS {
             return Rule::Order.refuse("it expires more than a day ahead");
         }
+        self.charge_its_operator(books)?;
         let until_ms = expires_ms + DAY_MS;
         books.set_order(*itself, Some(Order { left_msat: 0, until_ms, kind: Kind::Ordered }));
         if let Some(hash) = payment {

@@ -120,7 +120,8 @@ impl SignerCore {
             None => return Err(Error::misuse("order.what", "is missing")),
         };
         let (itself, expires_ms) = (Purpose::order(&signed.order), order.expires.saturating_mul(1000));
-        Ok(SignedOrder { by, itself, purpose, name, payment, msat, fee_limit_msat, expires_ms })
+        let daily_limit_sat = self.daily_orders_sat.get(&by.name).copied();
+        Ok(SignedOrder { by, itself, purpose, name, payment, msat, fee_limit_msat, expires_ms, daily_limit_sat })
     }
 }
 

@@ -133,6 +133,23 @@ fn with_a_list_of_approvers_only_their_orders_count() {
 }
 
 #[test]
+fn p4_a_stolen_approver_orders_no_more_than_its_daily_limit() {
+    let mut side = Side::new(1);
+    side.allow(0);
+    let (operator, node_id) = (Operator::of(&mut side), side.core.status().node_id);
+    side.core = side.core.with_daily_orders([(operator.credentials.identity().name.clone(), 10)].into());
+    let order = |hash, sat| operator.order(&node_id, 600, Ordered::Payment(payment(vec![hash; 32], sat)));
+    let first = order(1, 6);
+    for _ in 0..2 {
+        side.approve(Some(&first), None).unwrap();
+    }
+    assert_eq!(refused(side.approve(Some(&order(2, 5)), None)), "order");
+    assert_eq!(refused(side.approve(None, Some(What::Payment(payment(vec![2; 32], 5))))), "payment-covered");
+    side.approve(Some(&order(3, 4)), None).unwrap();
+    assert_eq!(refused(side.approve(Some(&operator.order(&node_id, 600, Ordered::Push(push(1)))), None)), "order");
+}
+
+#[test]
 fn the_journal_names_the_operator_and_the_amount() {
     let mut side = Side::new(1);
     let operator = Operator::of(&mut side);
