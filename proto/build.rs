@@ -6,7 +6,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     const NODE: &str = "holdfast/node/v1/node.proto";
     const FILES: [&str; 3] = ["holdfast/signer/v1/signer.proto", "holdfast/signer/v1/error.proto", NODE];
     // These messages contain secrets. src/redact.rs implements `Debug` for them.
-    const SECRET: [&str; 21] = [
+    const SECRET: [&str; 23] = [
         "holdfast.signer.v1.GetReplicaSecretsResponse",
         "holdfast.signer.v1.EcdhRequest",
         "holdfast.signer.v1.EcdhResponse",
@@ -19,6 +19,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         "holdfast.signer.v1.SignCounterpartyHtlcRequest",
         "holdfast.signer.v1.SignJusticeRequest",
         "holdfast.node.v1.Invoice",
+        "holdfast.node.v1.InvoiceDetails",
+        "holdfast.node.v1.CreateInvoiceRequest",
         "holdfast.node.v1.PayInvoiceRequest",
         "holdfast.node.v1.PayOfferRequest",
         "holdfast.node.v1.SendKeysendRequest",
@@ -50,8 +52,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .skip_debug(["holdfast.front.v1.Session", "holdfast.front.v1.Messages"])
         .codec_path("crate::front::SmallBuffers")
         .compile_fds(protox::compile(["holdfast/front/v1/front.proto"], ["proto"])?)?;
-    // For gRPC reflection.
-    let node = protox::Compiler::new(["proto"])?.include_imports(true).open_file(NODE)?.encode_file_descriptor_set();
+    // For gRPC reflection. The gateway makes its OpenAPI document from the comments.
+    let mut compiler = protox::Compiler::new(["proto"])?;
+    let node = compiler.include_imports(true).include_source_info(true).open_file(NODE)?.encode_file_descriptor_set();
     fs::write(Path::new(&out).join("node.bin"), node)?;
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! The contract between Holdfast's programs.
 //!
 //! - [`signer`], [`node`], [`front`]: the generated messages; [`lightning`]: conversions to LDK's types and back;
+//! - [`roles`]: who may make which call; [`scid`]: short channel ids as text;
 //! - [`error`]: why a call failed, and what to do;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
 //! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay.
@@ -17,6 +18,8 @@ pub mod node;
 pub mod orders;
 pub mod pki;
 mod redact;
+pub mod roles;
+pub mod scid;
 pub mod signers;
 pub mod tls;
 mod wipe;

@@ -155,6 +155,7 @@ words! {
     LabelKind "LABEL_KIND_"
     ChannelState "CHANNEL_STATE_"
     ChannelType "CHANNEL_TYPE_"
+    CloseKind "CLOSE_KIND_"
     ChannelRecoveryState "CHANNEL_RECOVERY_STATE_"
     InvoiceState "INVOICE_STATE_"
     PaymentDirection "PAYMENT_DIRECTION_"

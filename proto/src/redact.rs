@@ -2,7 +2,7 @@
 //!
 //! Every field is listed here: a field added to a message does not compile until someone decides whether to print it.
 
-use std::fmt;
+use std::{collections::HashMap, fmt};
 
 use crate::{front::v1 as front, node::v1 as node, signer::v1 as signer};
 
@@ -46,14 +46,24 @@ redacted! {
     front::Session { node_id, init; sending_key, receiving_key, chaining_key }
     front::Messages { ; messages }
     node::Invoice {
-        payment_hash, state, amount_msat, received_msat, description, label, create_time, expire_time, sequence; invoice
+        payment_hash, state, amount_msat, received_msat, description, label, create_time, expire_time, sequence,
+        description_hash; invoice
     }
-    node::PayInvoiceRequest { amount_msat, max_fee_msat, wait, retry_for, label, idempotency_key, allow_internal; invoice, order }
+    node::InvoiceDetails { node_id, payment_hash, final_cltv_delta, route_hints, multi_part; payment_secret, metadata }
+    node::CreateInvoiceRequest {
+        amount_msat, description, expiry, label, hold, payment_hash, final_cltv_delta, metadata, idempotency_key,
+        description_hash; preimage
+    }
+    node::PayInvoiceRequest {
+        amount_msat, max_fee_msat, wait, retry_for, label, idempotency_key, allow_internal, route, details;
+        invoice, order, custom_records
+    }
     node::PayOfferRequest {
         amount_msat, max_fee_msat, wait, retry_for, label, idempotency_key; offer, payer_note, order
     }
     node::SendKeysendRequest {
-        node_id, amount_msat, max_fee_msat, wait, retry_for, label, idempotency_key; order, preimage
+        node_id, amount_msat, max_fee_msat, wait, retry_for, label, idempotency_key, route, route_hints, final_cltv_delta;
+        order, preimage, custom_records
     }
     node::ProbeRequest { node_id, amount_msat, max_fee_msat, retry_for; invoice }
     node::SettleInvoiceRequest { payment_hash; preimage }
@@ -62,8 +72,8 @@ redacted! {
     node::DecodeRequest { ; text }
     node::Payment {
         payment_id, payment_hash, direction, kind, status, failure_reason, amount_msat, fee_msat, label, cancel_height,
-        create_time, update_time, sequence, parts;
-        preimage, invoice, offer, refund, metadata, payer_note
+        create_time, update_time, sequence, parts, settle_sequence, expired, arrival_height, deadline_height;
+        preimage, invoice, offer, refund, metadata, payer_note, custom_records
     }
 }
 
@@ -88,6 +98,12 @@ impl fmt::Debug for Hidden<'_, Option<Vec<u8>>> {
             Some(bytes) => write!(f, "<{} bytes>", bytes.len()),
             None => f.write_str("<none>"),
         }
+    }
+}
+
+impl fmt::Debug for Hidden<'_, HashMap<String, String>> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "<{} of them>", self.0.len())
     }
 }
 

@@ -32,7 +32,7 @@ pub use events::{EventPage, EventSource, LOOK};
 pub use health::serve_health;
 pub use metrics::Metrics;
 pub use operators::Operators;
-pub use ops::{NetworkOps, NodeOps, PaymentOps, RecoveryOps, WalletOps};
+pub use ops::{GatewayOps, NetworkOps, NodeOps, PaymentOps, RecoveryOps, WalletOps};
 pub use paging::Rows;
 pub use service::serve;
 pub use snapshot::{BitcoindPart, Htlcs, Part, Watched};
@@ -83,6 +83,9 @@ pub trait Backend: Send + Sync + 'static {
 
     /// As [`Backend::payments`].
     async fn ledger_entries(&self, rows: Rows) -> Result<Vec<v1::LedgerEntry>, Error>;
+
+    /// From the database.
+    async fn revoked_tokens(&self) -> Result<v1::ListRevokedTokensResponse, Error>;
 
     /// What each operator may do.
     fn operators(&self) -> Arc<Operators>;

@@ -2,49 +2,15 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     sync::{Arc, PoisonError, RwLock},
 };
 
+pub use holdfast_proto::roles::{OperatorRole, required};
 use holdfast_proto::{
     error::Error,
     identity::{Identity, Role},
 };
 use serde::Deserialize;
-
-/// Each role includes the rights of those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum OperatorRole {
-    /// No rights: disables a certificate.
-    None,
-    /// Reads everything.
-    Read,
-    /// Receives money, and sets labels.
-    Invoice,
-    /// Spends money.
-    Spend,
-    /// Manages channels, peers and leadership.
-    Admin,
-}
-
-impl OperatorRole {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Read => "read",
-            Self::Invoice => "invoice",
-            Self::Spend => "spend",
-            Self::Admin => "admin",
-        }
-    }
-}
-
-impl fmt::Display for OperatorRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
 
 /// The `[operators]` table, and the certificates that were revoked since.
 #[derive(Clone, Debug, Deserialize)]
@@ -135,75 +101,14 @@ impl Operators {
     }
 }
 
-/// A call's name with a static lifetime, and the role that it requires.
-pub fn required(method: &str) -> Option<(&'static str, OperatorRole)> {
-    CALLS.iter().find(|(name, _)| *name == method).copied()
-}
-
 /// Calls that replicas may make.
 const REPLICAS: [&str; 2] = ["GetInfo", "GetLeader"];
-
-/// Every call of the service. A test fails if one is missing.
-const CALLS: &[(&str, OperatorRole)] = &[
-    ("GetInfo", OperatorRole::Read),
-    ("GetLeader", OperatorRole::Read),
-    ("Diagnose", OperatorRole::Read),
-    ("GetBalance", OperatorRole::Read),
-    ("ListLedgerEntries", OperatorRole::Read),
-    ("CheckLedger", OperatorRole::Read),
-    ("ListPeers", OperatorRole::Read),
-    ("ListFronts", OperatorRole::Read),
-    ("GetChannel", OperatorRole::Read),
-    ("ListChannels", OperatorRole::Read),
-    ("DescribeGraph", OperatorRole::Read),
-    ("FindRoute", OperatorRole::Read),
-    ("ExportChannelBackup", OperatorRole::Read),
-    ("ListChannelRecoveries", OperatorRole::Read),
-    ("GetInvoice", OperatorRole::Read),
-    ("ListInvoices", OperatorRole::Read),
-    ("GetPayment", OperatorRole::Read),
-    ("ListPayments", OperatorRole::Read),
-    ("ListForwards", OperatorRole::Read),
-    ("GetOffer", OperatorRole::Read),
-    ("ListOffers", OperatorRole::Read),
-    ("Decode", OperatorRole::Read),
-    ("ListAddresses", OperatorRole::Read),
-    ("ListUtxos", OperatorRole::Read),
-    ("ListLabels", OperatorRole::Read),
-    ("GetDescriptors", OperatorRole::Read),
-    ("WatchEvents", OperatorRole::Read),
-    ("NewAddress", OperatorRole::Invoice),
-    ("CreateInvoice", OperatorRole::Invoice),
-    ("SettleInvoice", OperatorRole::Invoice),
-    ("CancelInvoice", OperatorRole::Invoice),
-    ("CreateOffer", OperatorRole::Invoice),
-    ("DisableOffer", OperatorRole::Invoice),
-    ("ClaimRefund", OperatorRole::Invoice),
-    ("SetLabel", OperatorRole::Invoice),
-    ("PayInvoice", OperatorRole::Spend),
-    ("PayOffer", OperatorRole::Spend),
-    ("SendKeysend", OperatorRole::Spend),
-    ("CreateRefund", OperatorRole::Spend),
-    // A probe ties up our own money in HTLCs.
-    ("Probe", OperatorRole::Spend),
-    ("SendCoins", OperatorRole::Spend),
-    ("BumpTransaction", OperatorRole::Spend),
-    ("ConnectPeer", OperatorRole::Admin),
-    ("DisconnectPeer", OperatorRole::Admin),
-    ("CutFront", OperatorRole::Admin),
-    ("AdmitFront", OperatorRole::Admin),
-    ("OpenChannel", OperatorRole::Admin),
-    ("CloseChannel", OperatorRole::Admin),
-    ("SetChannelPolicy", OperatorRole::Admin),
-    ("RescanWallet", OperatorRole::Admin),
-    ("RecoverChannels", OperatorRole::Admin),
-    ("AcceptDatabaseLoss", OperatorRole::Admin),
-    ("Handover", OperatorRole::Admin),
-];
 
 #[cfg(test)]
 mod tests {
     use std::{collections::BTreeSet, env, fs, path::Path};
+
+    use holdfast_proto::roles::CALLS;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use holdfast_proto::{error::Error, node::v1};
 
 /// Peers, fronts, channels, BOLT 11 and keysend.
 #[async_trait]
-pub trait NodeOps: WalletOps + PaymentOps + NetworkOps + RecoveryOps + Send + Sync + 'static {
+pub trait NodeOps: WalletOps + PaymentOps + NetworkOps + RecoveryOps + GatewayOps + Send + Sync + 'static {
     async fn new_address(&self, request: v1::NewAddressRequest) -> Result<v1::WalletAddress, Error>;
     async fn balance(&self) -> Result<v1::GetBalanceResponse, Error>;
     async fn check_ledger(&self) -> Result<v1::CheckLedgerResponse, Error>;
@@ -36,10 +36,12 @@ pub trait WalletOps: Send + Sync {
     async fn set_label(&self, request: v1::SetLabelRequest) -> Result<v1::Label, Error>;
     async fn list_labels(&self) -> Result<Vec<v1::Label>, Error>;
     async fn descriptors(&self) -> Result<v1::GetDescriptorsResponse, Error>;
+    async fn list_transactions(&self, from_height: i32) -> Result<Vec<v1::Transaction>, Error>;
+    async fn quote_fee(&self, request: v1::QuoteFeeRequest) -> Result<v1::QuoteFeeResponse, Error>;
     async fn rescan(&self, request: v1::RescanWalletRequest) -> Result<v1::RescanWalletResponse, Error>;
 }
 
-/// Hold invoices, BOLT 12, probes and forwarding fees.
+/// Hold invoices, BOLT 12, probes, forwarding fees, closed channels and signed messages.
 #[async_trait]
 pub trait PaymentOps: Send + Sync {
     async fn settle_invoice(&self, request: v1::SettleInvoiceRequest) -> Result<v1::Payment, Error>;
@@ -50,6 +52,8 @@ pub trait PaymentOps: Send + Sync {
     async fn claim_refund(&self, request: v1::ClaimRefundRequest) -> Result<v1::Payment, Error>;
     async fn probe(&self, request: v1::ProbeRequest) -> Result<v1::ProbeResponse, Error>;
     async fn set_channel_policy(&self, request: v1::SetChannelPolicyRequest) -> Result<v1::Channel, Error>;
+    async fn list_closed_channels(&self) -> Result<Vec<v1::Channel>, Error>;
+    async fn sign_message(&self, request: v1::SignMessageRequest) -> Result<v1::SignMessageResponse, Error>;
 }
 
 /// The public network graph. These calls send nothing and change nothing.
@@ -69,4 +73,13 @@ pub trait RecoveryOps: Send + Sync {
     async fn channel_recoveries(&self) -> Result<Vec<v1::ChannelRecovery>, Error>;
 
     async fn accept_database_loss(&self) -> Result<v1::AcceptDatabaseLossResponse, Error>;
+}
+
+/// The records that gateways share.
+#[async_trait]
+pub trait GatewayOps: Send + Sync {
+    async fn reserve_budget(&self, request: v1::ReserveBudgetRequest) -> Result<v1::ReserveBudgetResponse, Error>;
+    async fn settle_budget(&self, request: v1::SettleBudgetRequest) -> Result<v1::SettleBudgetResponse, Error>;
+    async fn revoke_token(&self, request: v1::RevokeTokenRequest) -> Result<v1::RevokeTokenResponse, Error>;
+    async fn hold_cursor(&self, request: v1::HoldCursorRequest) -> Result<v1::HoldCursorResponse, Error>;
 }

@@ -59,6 +59,7 @@ macro_rules! paged {
 paged! {
     "ListAddresses" ListAddressesRequest { page_size page_token }
     "ListUtxos" ListUtxosRequest { page_size page_token }
+    "ListTransactions" ListTransactionsRequest { page_size page_token }
     "ListLabels" ListLabelsRequest { page_size page_token }
     "ListFronts" ListFrontsRequest { page_size page_token }
     "ListPeers" ListPeersRequest { page_size page_token }
@@ -124,7 +125,7 @@ macro_rules! rows {
 rows! { Payment Invoice Offer Forward LedgerEntry }
 
 /// An item that knows its position in the list, as text that sorts like the list.
-pub(super) trait Listed {
+pub(super) trait Listed: prost::Message {
     fn place(&self) -> String;
 }
 
@@ -134,10 +135,10 @@ pub(super) fn page<T: Listed>(items: Vec<T>, page_size: i32, page_token: &str) -
     let placed = items.into_iter().map(|item| (item.place(), item));
     let mut ahead: Vec<_> = placed.filter(|(place, _)| page_token.is_empty() || place.as_str() > page_token).collect();
     ahead.sort_by(|(a, _), (b, _)| a.cmp(b));
-    let is_last = ahead.len() <= size;
-    ahead.truncate(size);
-    let next = ahead.last().filter(|_| !is_last).map(|(place, _)| place.clone()).unwrap_or_default();
-    Ok((ahead.into_iter().map(|(_, item)| item).collect(), next))
+    let found = ahead.len();
+    let page = fitting(ahead.into_iter().take(size).map(|(_, item)| item).collect());
+    let next = page.last().filter(|_| page.len() < found).map(T::place).unwrap_or_default();
+    Ok((page, next))
 }
 
 fn size(page_size: i32, default: u32) -> Result<u32, Error> {
@@ -196,6 +197,13 @@ impl Listed for v1::WalletAddress {
 impl Listed for v1::Utxo {
     fn place(&self) -> String {
         format!("{:020}-{}", i64::MAX - self.amount_sat, self.outpoint)
+    }
+}
+
+/// The unconfirmed ones, and then the newest first.
+impl Listed for v1::Transaction {
+    fn place(&self) -> String {
+        format!("{:010}-{}", self.block_height.map_or(0, |height| i32::MAX - height), self.txid)
     }
 }
 

@@ -194,6 +194,7 @@ calls! {
     get_info "GetInfo" GetInfoRequest -> GetInfoResponse |s, _| s.backend.info().await;
     get_leader "GetLeader" GetLeaderRequest -> GetLeaderResponse |s, _| s.backend.leader().await;
     diagnose "Diagnose" DiagnoseRequest -> DiagnoseResponse |s, _| Ok(s.backend.diagnose().await);
+    sign_message "SignMessage" SignMessageRequest -> SignMessageResponse |s, q| s.node().await?.sign_message(q).await;
     handover "Handover" HandoverRequest -> HandoverResponse |s, q| s.handover(q).await;
 
     get_balance "GetBalance" GetBalanceRequest -> GetBalanceResponse |s, _| s.node().await?.balance().await;
@@ -216,6 +217,13 @@ calls! {
         let (utxos, next) = page(s.node().await?.list_utxos().await?, q.page_size, &q.page_token)?;
         Ok(v1::ListUtxosResponse { utxos, next_page_token: query.token(&next) })
     };
+    list_transactions "ListTransactions" ListTransactionsRequest -> ListTransactionsResponse |s, mut q| {
+        let query = Query::of(&mut q)?;
+        let all = s.node().await?.list_transactions(q.from_height).await?;
+        let (transactions, next) = page(all, q.page_size, &q.page_token)?;
+        Ok(v1::ListTransactionsResponse { transactions, next_page_token: query.token(&next) })
+    };
+    quote_fee "QuoteFee" QuoteFeeRequest -> QuoteFeeResponse |s, q| s.node().await?.quote_fee(q).await;
     send_coins "SendCoins" SendCoinsRequest -> SendCoinsResponse |s, q| s.node().await?.send_coins(q).await;
     bump_transaction "BumpTransaction" BumpTransactionRequest -> BumpTransactionResponse
         |s, q| s.node().await?.bump_transaction(q).await;
@@ -250,7 +258,9 @@ calls! {
     get_channel "GetChannel" GetChannelRequest -> Channel |s, q| s.node().await?.get_channel(q).await;
     list_channels "ListChannels" ListChannelsRequest -> ListChannelsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
-        let (channels, next) = page(s.node().await?.list_channels().await?, q.page_size, &q.page_token)?;
+        let node = s.node().await?;
+        let all = if q.closed { node.list_closed_channels().await? } else { node.list_channels().await? };
+        let (channels, next) = page(all, q.page_size, &q.page_token)?;
         Ok(v1::ListChannelsResponse { channels, next_page_token: query.token(&next) })
     };
     set_channel_policy "SetChannelPolicy" SetChannelPolicyRequest -> Channel
@@ -325,6 +335,15 @@ calls! {
         node.find_route(q).await
     };
     decode "Decode" DecodeRequest -> DecodeResponse |s, q| s.backend.decode(q);
+
+    reserve_budget "ReserveBudget" ReserveBudgetRequest -> ReserveBudgetResponse
+        |s, q| s.node().await?.reserve_budget(q).await;
+    settle_budget "SettleBudget" SettleBudgetRequest -> SettleBudgetResponse
+        |s, q| s.node().await?.settle_budget(q).await;
+    revoke_token "RevokeToken" RevokeTokenRequest -> RevokeTokenResponse |s, q| s.node().await?.revoke_token(q).await;
+    list_revoked_tokens "ListRevokedTokens" ListRevokedTokensRequest -> ListRevokedTokensResponse
+        |s, _| s.backend.revoked_tokens().await;
+    hold_cursor "HoldCursor" HoldCursorRequest -> HoldCursorResponse |s, q| s.node().await?.hold_cursor(q).await;
 }
 
 #[cfg(test)]

@@ -88,6 +88,10 @@ impl Backend for Fake {
         self.leads.then_some(Htlcs { inbound: 1, inbound_msat: 1_000, ..Htlcs::default() })
     }
 
+    async fn revoked_tokens(&self) -> Result<v1::ListRevokedTokensResponse, Error> {
+        Ok(v1::ListRevokedTokensResponse::default())
+    }
+
     fn operators(&self) -> Arc<Operators> {
         self.operators.clone()
     }
@@ -225,6 +229,8 @@ empty! {
         set_label(v1::SetLabelRequest) -> v1::Label;
         list_labels() -> Vec<v1::Label>;
         descriptors() -> v1::GetDescriptorsResponse;
+        list_transactions(i32) -> Vec<v1::Transaction>;
+        quote_fee(v1::QuoteFeeRequest) -> v1::QuoteFeeResponse;
         rescan(v1::RescanWalletRequest) -> v1::RescanWalletResponse;
     }
     PaymentOps {
@@ -236,6 +242,14 @@ empty! {
         claim_refund(v1::ClaimRefundRequest) -> v1::Payment;
         probe(v1::ProbeRequest) -> v1::ProbeResponse;
         set_channel_policy(v1::SetChannelPolicyRequest) -> v1::Channel;
+        list_closed_channels() -> Vec<v1::Channel>;
+        sign_message(v1::SignMessageRequest) -> v1::SignMessageResponse;
+    }
+    GatewayOps {
+        reserve_budget(v1::ReserveBudgetRequest) -> v1::ReserveBudgetResponse;
+        settle_budget(v1::SettleBudgetRequest) -> v1::SettleBudgetResponse;
+        revoke_token(v1::RevokeTokenRequest) -> v1::RevokeTokenResponse;
+        hold_cursor(v1::HoldCursorRequest) -> v1::HoldCursorResponse;
     }
     NetworkOps {
         describe_graph(v1::DescribeGraphRequest) -> v1::DescribeGraphResponse;

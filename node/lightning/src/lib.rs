@@ -8,6 +8,7 @@
 //! - [`payments`]: making, receiving and forwarding payments.
 //! - [`peers`]: dialing peers, and the gate that every message about a channel passes through.
 //! - [`gossip`]: the network graph, and finding routes in it.
+//! - [`gateways`]: the records that gateways share, such as budgets.
 //! - [`calls`]: code shared by all operator calls, such as idempotency keys.
 //! - [`restore`]: holds the node back if its database is an old copy.
 //! - [`commit`]: makes state durable before anything that depends on it leaves the replica.
@@ -16,6 +17,7 @@ pub mod calls;
 pub mod channels;
 mod clock;
 pub mod commit;
+pub mod gateways;
 pub mod gossip;
 pub mod ldk;
 pub mod ledger;

@@ -85,6 +85,12 @@ pub struct PaymentChange {
     pub metadata: Option<Vec<u8>>,
     /// The block height at which the node cancels a held payment.
     pub cancel_height: Option<u32>,
+    /// The preimage that the creator of an invoice has chosen, encrypted with a secret of the node.
+    pub sealed_preimage: Option<[u8; 32]>,
+    /// The payer's records in an inbound payment, by type.
+    pub custom_records: Vec<(u64, Vec<u8>)>,
+    /// The block heights at which an inbound payment came, and from which it cannot be claimed.
+    pub heights: Option<[u32; 2]>,
 }
 
 impl PaymentChange {
@@ -107,6 +113,9 @@ impl PaymentChange {
             label: None,
             metadata: None,
             cancel_height: None,
+            sealed_preimage: None,
+            custom_records: Vec::new(),
+            heights: None,
         }
     }
 

@@ -17,6 +17,9 @@ pub trait Reader: Send + Sync {
     /// The channel with this id or user id. If opening it took several attempts, returns the last one.
     async fn channel(&self, id: &[u8]) -> Result<Option<ChannelRow>, ReadError>;
 
+    /// All channels, closed ones included.
+    async fn channels(&self) -> Result<Vec<ChannelRow>, ReadError>;
+
     /// The outcome of the request for the channel with this user id; none while it is undecided.
     async fn opening(&self, user_channel_id: u128) -> Result<Option<Opening>, ReadError>;
 

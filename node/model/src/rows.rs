@@ -1,5 +1,7 @@
 //! The results of queries, and the filters that select them.
 
+use std::collections::HashMap;
+
 use crate::batch::{Direction, PartHop, PaymentKind, PaymentStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,11 +67,30 @@ pub struct PaymentRow {
     pub updated_ms: u64,
     /// Order of creation.
     pub sequence: u64,
+    /// The order in which inbound payments have succeeded.
+    pub settle_sequence: Option<u64>,
+    pub sealed_preimage: Option<[u8; 32]>,
+    /// By decimal type, in hex.
+    pub custom_records: HashMap<String, String>,
+    /// The block heights at which it came, and from which it could not be claimed.
+    pub heights: Option<[u32; 2]>,
+}
+
+/// The order of a list of payments, and where it begins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PaymentOrder {
+    #[default]
+    NewestFirst,
+    /// Oldest first, after this sequence.
+    CreatedAfter(u64),
+    /// In the order of success, after this settle sequence.
+    SettledAfter(u64),
 }
 
 /// Selects payments; by default, all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PaymentFilter {
+    pub order: PaymentOrder,
     pub direction: Option<Direction>,
     pub kind: Option<PaymentKind>,
     pub status: Option<PaymentStatus>,

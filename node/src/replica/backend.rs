@@ -10,19 +10,23 @@ use holdfast_api::{Backend, EventSource, Htlcs, NodeOps, Operators, Rows, Watche
 use holdfast_lightning::{
     calls::parse::{hash, time},
     channels::{HtlcsInFlight, backup, recovery::record},
+    gateways,
     ledger::entry_message,
     payments::{
         decode::decode,
         expiry::expired_through_s,
         offers,
-        records::{self, invoice_message, payment_message},
+        records::{self, current_payment_message, invoice_message, payment_message},
     },
     peers::storage::{self, entry},
 };
-use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentStatus};
+use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus};
 use holdfast_proto::{
     error::Error,
-    node::{Word, duration, signed, timestamp, v1},
+    node::{
+        Word, duration, signed, timestamp,
+        v1::{self, list_payments_request::Start},
+    },
 };
 
 use super::{Replica, Role};
@@ -126,6 +130,10 @@ impl Backend for Replica {
         Ok(v1::HandoverResponse { term: signed(self.hand_over().await?) })
     }
 
+    async fn revoked_tokens(&self) -> Result<v1::ListRevokedTokensResponse, Error> {
+        gateways::revoked_tokens(&*self.reader).await
+    }
+
     fn operators(&self) -> Arc<Operators> {
         self.operators.clone()
     }
@@ -145,18 +153,33 @@ impl Backend for Replica {
                 .ok_or_else(|| Error::NotFound("no payment has this idempotency key".into()));
         }
         let id = hash("payment_id", &request.payment_id)?;
-        let row = match direction(request.direction)? {
+        let direction = direction(request.direction)?;
+        if let Some(node) = self.node().filter(|_| direction != Some(Direction::Inbound)) {
+            node.payments.has_begun(id).await;
+        }
+        let through_s = self.expired_through_s(direction).await?;
+        let row = match direction {
             Some(direction) => self.reader.payment_in(id, direction).await?,
             None => self.reader.payment(id).await?,
         };
         let row = row.ok_or_else(|| Error::NotFound(format!("no payment has the id {}", request.payment_id)))?;
         let parts = self.reader.parts(row.payment_id, row.direction).await?;
         let parts = parts.into_iter().map(records::part_message).collect();
-        Ok(v1::Payment { parts, ..payment_message(row) })
+        Ok(v1::Payment { parts, ..current_payment_message(row, through_s) })
     }
 
     async fn payments(&self, rows: Rows, request: v1::ListPaymentsRequest) -> Result<Vec<v1::Payment>, Error> {
+        let number = |field, value: i64| u64::try_from(value).map_err(|_| Error::misuse(field, "must not be negative"));
+        let (order, before) = match request.start {
+            None => (PaymentOrder::NewestFirst, None),
+            Some(Start::BeforeSequence(end)) => (PaymentOrder::NewestFirst, Some(number("before_sequence", end)?)),
+            Some(Start::AfterSequence(last)) => (PaymentOrder::CreatedAfter(number("after_sequence", last)?), None),
+            Some(Start::AfterSettleSequence(last)) => {
+                (PaymentOrder::SettledAfter(number("after_settle_sequence", last)?), None)
+            }
+        };
         let filter = PaymentFilter {
+            order,
             direction: direction(request.direction)?,
             kind: None,
             status: status(request.status)?,
@@ -164,8 +187,9 @@ impl Backend for Replica {
             since_ms: time("since", request.since)?,
             until_ms: time("until", request.until)?,
         };
-        let rows = self.reader.payments(rows.limit, rows.before, &filter).await?;
-        Ok(rows.into_iter().map(payment_message).collect())
+        let through_s = self.expired_through_s(filter.direction).await?;
+        let rows = self.reader.payments(rows.limit, rows.before.or(before), &filter).await?;
+        Ok(rows.into_iter().map(|row| current_payment_message(row, through_s)).collect())
     }
 
     async fn invoice(&self, request: v1::GetInvoiceRequest) -> Result<v1::Invoice, Error> {
@@ -179,6 +203,7 @@ impl Backend for Replica {
 
     async fn invoices(&self, rows: Rows, request: v1::ListInvoicesRequest) -> Result<Vec<v1::Invoice>, Error> {
         let filter = PaymentFilter {
+            order: PaymentOrder::NewestFirst,
             direction: Some(Direction::Inbound),
             kind: Some(PaymentKind::Bolt11),
             status: None,
@@ -228,6 +253,13 @@ impl Backend for Replica {
 
     fn decode(&self, request: v1::DecodeRequest) -> Result<v1::DecodeResponse, Error> {
         decode(&request.text)
+    }
+}
+
+impl Replica {
+    /// Saves the query for outbound payments, which do not expire.
+    async fn expired_through_s(&self, direction: Option<Direction>) -> Result<u64, Error> {
+        Ok(if direction == Some(Direction::Outbound) { 0 } else { expired_through_s(&*self.reader).await? })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use holdfast_api::{NetworkOps, NodeOps, PaymentOps, RecoveryOps, WalletOps};
+use holdfast_api::{GatewayOps, NetworkOps, NodeOps, PaymentOps, RecoveryOps, WalletOps};
 use holdfast_lightning::LightningNode;
 use holdfast_proto::{error::Error, node::v1};
 use tokio::task::block_in_place;
@@ -125,6 +125,33 @@ impl PaymentOps for ApiCalls {
     async fn set_channel_policy(&self, request: v1::SetChannelPolicyRequest) -> Result<v1::Channel, Error> {
         self.0.channels.set_policy(request).await
     }
+
+    async fn list_closed_channels(&self) -> Result<Vec<v1::Channel>, Error> {
+        self.0.channels.list_closed().await
+    }
+
+    async fn sign_message(&self, request: v1::SignMessageRequest) -> Result<v1::SignMessageResponse, Error> {
+        block_in_place(|| self.0.sign_message(&request.message))
+    }
+}
+
+#[async_trait]
+impl GatewayOps for ApiCalls {
+    async fn reserve_budget(&self, request: v1::ReserveBudgetRequest) -> Result<v1::ReserveBudgetResponse, Error> {
+        self.0.gateways.reserve(request).await
+    }
+
+    async fn settle_budget(&self, request: v1::SettleBudgetRequest) -> Result<v1::SettleBudgetResponse, Error> {
+        self.0.gateways.settle(request).await
+    }
+
+    async fn revoke_token(&self, request: v1::RevokeTokenRequest) -> Result<v1::RevokeTokenResponse, Error> {
+        self.0.gateways.revoke(request).await
+    }
+
+    async fn hold_cursor(&self, request: v1::HoldCursorRequest) -> Result<v1::HoldCursorResponse, Error> {
+        self.0.gateways.hold_cursor(request).await
+    }
 }
 
 #[async_trait]
@@ -187,6 +214,14 @@ impl WalletOps for ApiCalls {
 
     async fn descriptors(&self) -> Result<v1::GetDescriptorsResponse, Error> {
         Ok(self.0.onchain.descriptors())
+    }
+
+    async fn list_transactions(&self, from_height: i32) -> Result<Vec<v1::Transaction>, Error> {
+        block_in_place(|| self.0.onchain.transactions(from_height))
+    }
+
+    async fn quote_fee(&self, request: v1::QuoteFeeRequest) -> Result<v1::QuoteFeeResponse, Error> {
+        block_in_place(|| self.0.onchain.quote(&request))
     }
 
     async fn rescan(&self, request: v1::RescanWalletRequest) -> Result<v1::RescanWalletResponse, Error> {

@@ -1,4 +1,4 @@
-//! The wallet's confirmed transactions, for the ledger.
+//! The wallet's transactions, for the ledger and for operators.
 
 use std::sync::Arc;
 
@@ -45,6 +45,15 @@ pub struct Movement {
     pub paid: Vec<Option<KeychainKind>>,
 }
 
+/// A transaction that is in the best chain, or may still get there.
+pub struct Listed {
+    pub txid: Txid,
+    pub movement: Movement,
+    pub block: Option<(u32, BlockHash)>,
+    /// Of its block, or when the wallet first saw it. In seconds since the Unix epoch.
+    pub time_s: u64,
+}
+
 impl Movement {
     pub fn received_sat(&self) -> u64 {
         let ours = self.tx.output.iter().zip(&self.paid).filter(|(_, keychain)| keychain.is_some());
@@ -86,6 +95,21 @@ impl Wallet {
             coin.chain_position.is_confirmed() && !coin.spent_by.as_ref().is_some_and(|(by, _)| by.is_confirmed())
         });
         History { transactions, coins_sat: coins.map(|coin| coin.txout.value.to_sat()).sum() }
+    }
+
+    /// The unconfirmed transactions, and those in blocks from this height on.
+    pub fn transactions(&self, from_height: u32) -> Vec<Listed> {
+        let inner = self.lock();
+        let listed = inner.wallet.transactions().filter_map(|known| {
+            let (block, time_s) = match known.chain_position {
+                ChainPosition::Confirmed { anchor, .. } if anchor.block_id.height < from_height => return None,
+                ChainPosition::Confirmed { anchor, .. } => (Some(anchor.block_id.into()), anchor.confirmation_time),
+                ChainPosition::Unconfirmed { first_seen, .. } => (None, first_seen.unwrap_or(0)),
+            };
+            let txid = known.tx_node.txid;
+            Some(Listed { txid, movement: inner.movement(txid, known.tx_node.tx), block, time_s })
+        });
+        listed.collect()
     }
 
     pub fn movement(&self, txid: Txid) -> Option<Movement> {

@@ -28,7 +28,7 @@ pub use claims::ClaimCoin;
 pub use coins::{Coin, GivenAddress};
 pub use conflicts::DoubleSpent;
 pub use destinations::Destinations;
-pub use history::{History, HistoryVersion, Mined, Movement};
+pub use history::{History, HistoryVersion, Listed, Mined, Movement};
 pub use lookahead::MAX_UNPAID;
 pub use reservations::Bid;
 pub use reserve::Reserve;

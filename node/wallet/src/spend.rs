@@ -25,6 +25,7 @@ pub struct Spend {
 #[derive(Clone, Debug)]
 pub enum Pays {
     Amount(ScriptBuf, Amount),
+    Several(Vec<TxOut>),
     /// Everything except the reserve, or the whole amount of the chosen coins.
     Everything(ScriptBuf),
 }
@@ -58,27 +59,26 @@ impl Wallet {
         reserve: Reserve,
     ) -> Result<(), WalletError> {
         let feerate = FeeRate::from_sat_per_kwu(feerate_sat_per_kw.into());
-        let pays = Pays::Amount(payment.script_pubkey.clone(), payment.value);
+        let pays = Pays::Several(vec![payment]);
+        self.quote(&Spend { pays, coins: vec![], feerate, reserve, height }).map(drop)
+    }
+
+    /// The fee that [`Wallet::build_spend`] would pay. Promises no coins, not even for a moment.
+    pub fn quote(&self, spend: &Spend) -> Result<Amount, WalletError> {
         let mut inner = self.lock();
-        let purse = inner.purse(reserve);
-        let tx =
-            pay(&mut inner, &purse, &Spend { pays, coins: vec![], feerate, reserve, height }, payment)?.unsigned_tx;
+        let purse = inner.purse(spend.reserve);
+        let tx = draft_spend(&mut inner, &purse, spend)?.unsigned_tx;
         inner.free_addresses(&tx);
         self.record(&mut inner);
-        purse.keeps(&spent(&tx), returned(&inner, &tx))
+        purse.keeps(&spent(&tx), returned(&inner, &tx))?;
+        inner.wallet.calculate_fee(&tx).map_err(|error| WalletError::Unsigned(error.to_string()))
     }
 
     /// Builds an unsigned transaction, and promises its coins to it until it is broadcast or you call [`Wallet::release`].
     pub fn build_spend(&self, spend: &Spend) -> Result<Psbt, WalletError> {
         let mut inner = self.lock();
         let purse = inner.purse(spend.reserve);
-        check_coins(&inner, &purse, &spend.coins)?;
-        let psbt = match &spend.pays {
-            Pays::Amount(script, amount) => {
-                pay(&mut inner, &purse, spend, TxOut { script_pubkey: script.clone(), value: *amount })?
-            }
-            Pays::Everything(script) => drain(&mut inner, &purse, spend, script)?,
-        };
+        let psbt = draft_spend(&mut inner, &purse, spend)?;
         self.promise(&mut inner, &purse, psbt)
     }
 
@@ -117,6 +117,17 @@ impl Wallet {
     }
 }
 
+fn draft_spend(inner: &mut Inner, purse: &Purse, spend: &Spend) -> Result<Psbt, WalletError> {
+    check_coins(inner, purse, &spend.coins)?;
+    match &spend.pays {
+        Pays::Amount(script, amount) => {
+            pay(inner, purse, spend, vec![TxOut { script_pubkey: script.clone(), value: *amount }])
+        }
+        Pays::Several(payments) => pay(inner, purse, spend, payments.clone()),
+        Pays::Everything(script) => drain(inner, purse, spend, script),
+    }
+}
+
 fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), WalletError> {
     if let Some(coin) = coins.iter().find(|coin| !purse.has(coin)) {
         let why = match inner.wallet.get_utxo(*coin) {
@@ -134,14 +145,14 @@ fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), W
     Ok(())
 }
 
-fn pay(inner: &mut Inner, purse: &Purse, spend: &Spend, payment: TxOut) -> Result<Psbt, WalletError> {
-    let draft = Draft { payment: Some(payment), ..Draft::new(spend.feerate, spend.height) };
+fn pay(inner: &mut Inner, purse: &Purse, spend: &Spend, payments: Vec<TxOut>) -> Result<Psbt, WalletError> {
+    let draft = Draft { payments, ..Draft::new(spend.feerate, spend.height) };
     let psbt = match spend.coins.is_empty() {
         true => select(inner, purse, &draft)?,
         false => build(inner, Draft { coins: Coins::Exactly(spend.coins.clone()), ..draft.clone() })?,
     };
     let tx = &psbt.unsigned_tx;
-    let is_change = |output: &&TxOut| Some(*output) != draft.payment.as_ref();
+    let is_change = |output: &&TxOut| !draft.payments.contains(output);
     let change = tx.output.iter().filter(is_change).map(|output| output.value).sum();
     let Some(kept) = purse.to_separate(&spent(tx), change) else { return Ok(psbt) };
     inner.free_addresses(tx);
@@ -206,7 +217,7 @@ fn drain(inner: &mut Inner, purse: &Purse, spend: &Spend, to: &ScriptBuf) -> Res
 #[derive(Clone)]
 struct Draft {
     coins: Coins,
-    payment: Option<TxOut>,
+    payments: Vec<TxOut>,
     /// An output for the reserve.
     kept: Option<Amount>,
     /// Receives the rest instead of the wallet.
@@ -223,7 +234,7 @@ enum Coins {
 
 impl Draft {
     fn new(feerate: FeeRate, height: u32) -> Self {
-        Self { coins: Coins::Exactly(Vec::new()), payment: None, kept: None, rest_to: None, feerate, height }
+        Self { coins: Coins::Exactly(Vec::new()), payments: Vec::new(), kept: None, rest_to: None, feerate, height }
     }
 }
 
@@ -246,7 +257,7 @@ fn build(inner: &mut Inner, draft: Draft) -> Result<Psbt, WalletError> {
         // Cannot fail: they come from the wallet, under its lock.
         let _ = builder.add_utxos(coins).map(|builder| builder.manually_selected_only());
     }
-    for TxOut { script_pubkey, value } in draft.payment.into_iter().chain(kept) {
+    for TxOut { script_pubkey, value } in draft.payments.into_iter().chain(kept) {
         builder.add_recipient(script_pubkey, value);
     }
     builder.drain_to(rest_to);

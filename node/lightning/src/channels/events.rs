@@ -51,6 +51,7 @@ pub struct ChannelEvents {
     pub sweeper: Arc<Sweeper>,
     pub outcomes: Arc<Outcomes>,
     pub unfunded: Arc<Unfunded>,
+    pub history: Arc<super::history::History>,
     pub restore: Arc<Restore>,
     pub dialer: Arc<Dialer>,
     pub backups: Arc<ChannelBackups>,
@@ -136,7 +137,18 @@ impl ChannelEvents {
                 // A splice changes the funding output.
                 self.backups.refresh();
             }
-            Event::ChannelClosed { channel_id, user_channel_id, reason, counterparty_node_id, .. } => {
+            Event::ChannelClosed {
+                channel_id,
+                user_channel_id,
+                reason,
+                counterparty_node_id,
+                channel_funding_txo,
+                last_local_balance_msat,
+                ..
+            } => {
+                if let Some(funding) = channel_funding_txo {
+                    self.history.closed(funding.into_bitcoin_outpoint(), &reason, last_local_balance_msat);
+                }
                 tracing::info!(channel = %channel_id, %reason, "a channel closed");
                 self.metrics.channel_closed();
                 self.unfunded.closed(&channel_id);

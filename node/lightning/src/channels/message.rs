@@ -3,9 +3,12 @@
 use holdfast_model::ChannelRow;
 use holdfast_proto::{
     error::Error,
-    node::{count, signed, v1},
+    node::{count, signed, timestamp, v1},
 };
-use lightning::ln::channel_state::{ChannelDetails, ChannelShutdownState};
+use lightning::{
+    ln::channel_state::{ChannelDetails, ChannelShutdownState},
+    types::payment::PaymentHash,
+};
 
 use crate::gossip::scid;
 
@@ -21,6 +24,8 @@ pub fn of(channel: &ChannelDetails, closes_again: bool, lost: bool) -> v1::Chann
         (false, false) => v1::ChannelState::Pending,
     };
     let channel_type = if anchors { v1::ChannelType::Anchors } else { v1::ChannelType::StaticRemoteKey };
+    let (pending_htlcs, peer) = (pending_htlcs(channel), &channel.counterparty);
+    let [local_msat, remote_msat] = sides_msat(channel, &pending_htlcs, anchors).map(signed);
     v1::Channel {
         channel_id: channel.channel_id.to_string(),
         user_channel_id: format!("{:032x}", channel.user_channel_id),
@@ -40,8 +45,54 @@ pub fn of(channel: &ChannelDetails, closes_again: bool, lost: bool) -> v1::Chann
         fee_ppm: channel.config.map_or(0, |config| count(config.forwarding_fee_proportional_millionths)),
         cltv_delta: channel.config.map_or(0, |config| config.cltv_expiry_delta.into()),
         close_reason: if lost { "the signer has lost its record of this channel".into() } else { String::new() },
-        refusal: String::new(),
+        local_msat,
+        remote_msat,
+        local_limits: Some(v1::ChannelLimits {
+            reserve_sat: signed(channel.unspendable_punishment_reserve.unwrap_or(0)),
+            min_htlc_msat: signed(peer.outbound_htlc_minimum_msat.unwrap_or(0)),
+            max_htlc_msat: signed(peer.outbound_htlc_maximum_msat.unwrap_or(0)),
+            close_delay_blocks: channel.force_close_spend_delay.unwrap_or(0).into(),
+        }),
+        remote_limits: Some(v1::ChannelLimits {
+            reserve_sat: signed(peer.unspendable_punishment_reserve),
+            min_htlc_msat: signed(channel.inbound_htlc_minimum_msat.unwrap_or(0)),
+            max_htlc_msat: signed(channel.inbound_htlc_maximum_msat.unwrap_or(0)),
+            close_delay_blocks: 0,
+        }),
+        pending_htlcs,
+        fee_rate_sat_per_kw: count(channel.feerate_sat_per_1000_weight.unwrap_or(0)),
+        ..Default::default()
     }
+}
+
+fn pending_htlcs(channel: &ChannelDetails) -> Vec<v1::PendingHtlc> {
+    let htlc = |inbound, amount_msat, hash: PaymentHash, expiry: u32| v1::PendingHtlc {
+        inbound,
+        amount_msat: signed(amount_msat),
+        payment_hash: hash.to_string(),
+        expiry_height: count(expiry),
+    };
+    let inbound =
+        channel.pending_inbound_htlcs.iter().map(|h| htlc(true, h.amount_msat, h.payment_hash, h.cltv_expiry));
+    let outbound = channel.pending_outbound_htlcs.iter();
+    inbound.chain(outbound.map(|h| htlc(false, h.amount_msat, h.payment_hash, h.cltv_expiry))).collect()
+}
+
+/// Our balance and the peer's. LDK shows each only as far as it exceeds its reserve and the funder's anchors, but one of
+/// them does.
+fn sides_msat(channel: &ChannelDetails, htlcs: &[v1::PendingHtlc], has_anchors: bool) -> [u64; 2] {
+    let hidden_msat =
+        |reserve_sat: u64, is_funder| (reserve_sat + if is_funder && has_anchors { 660 } else { 0 }) * 1000;
+    let ours_msat = hidden_msat(channel.unspendable_punishment_reserve.unwrap_or(0), channel.is_outbound);
+    let peers_msat = hidden_msat(channel.counterparty.unspendable_punishment_reserve, !channel.is_outbound);
+    let pending_msat: u64 = htlcs.iter().map(|htlc| htlc.amount_msat.unsigned_abs()).sum();
+    let both_msat = (channel.channel_value_satoshis * 1000).saturating_sub(pending_msat);
+    let local_msat = match (channel.outbound_capacity_msat, channel.inbound_capacity_msat) {
+        (0, 0) => 0,
+        (0, inbound) => both_msat.saturating_sub(inbound + peers_msat),
+        (outbound, _) => outbound + ours_msat,
+    };
+    [local_msat, both_msat.saturating_sub(local_msat)]
 }
 
 /// Adds the signer's refusal that holds the channel, if there is one. That of a limit names its pass.
@@ -60,6 +111,7 @@ pub fn of_closed(row: ChannelRow) -> v1::Channel {
         state: v1::ChannelState::Closed.into(),
         funding_outpoint: row.funding.unwrap_or_default(),
         close_reason: row.close_reason.unwrap_or_default(),
+        close_time: row.closed_ms.map(timestamp),
         ..Default::default()
     }
 }

@@ -9,6 +9,7 @@ mod close;
 pub mod events;
 pub mod fee_bumper;
 pub mod fundings;
+pub mod history;
 pub mod inbound;
 mod message;
 mod open;
@@ -24,15 +25,23 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bitcoin::Network;
 use holdfast_chain::FeeEstimates;
-use holdfast_proto::{error::Error, node::v1};
+use holdfast_model::{ChannelRow, ChannelState};
+use holdfast_proto::{
+    error::Error,
+    node::{signed, v1},
+};
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::{Wallet, WalletError};
-use lightning::ln::{channel_state::ChannelDetails, types::ChannelId};
+use lightning::{
+    chain::channelmonitor::Balance,
+    ln::{channel_state::ChannelDetails, types::ChannelId},
+};
 use tokio::sync::Notify;
 
 use self::{
     fee_bumper::Claims,
     fundings::Fundings,
+    history::History,
     reserve::{Exposure, ReservePolicy, ReserveState},
     unfunded::Unfunded,
 };
@@ -56,6 +65,7 @@ pub struct Channels {
     pub(crate) outcomes: Arc<Outcomes>,
     pub(crate) fundings: Arc<Fundings>,
     pub(crate) unfunded: Arc<Unfunded>,
+    pub(crate) history: Arc<History>,
     pub(crate) restore: Arc<Restore>,
     pub(crate) reserve: ReservePolicy,
     pub(crate) claims: Arc<Claims>,
@@ -81,6 +91,17 @@ impl Channels {
         let mut channels: Vec<_> = self.manager.list_channels().iter().map(|c| self.message(c)).collect();
         channels.sort_by(|a, b| a.channel_id.cmp(&b.channel_id));
         channels
+    }
+
+    pub async fn list_closed(&self) -> Result<Vec<v1::Channel>, Error> {
+        let closed = self.calls.reader().channels().await?.into_iter().filter(|row| row.state == ChannelState::Closed);
+        Ok(closed.map(|row| self.closed_message(row)).collect())
+    }
+
+    fn closed_message(&self, row: ChannelRow) -> v1::Channel {
+        let left = self.monitors.get_monitor(ChannelId(row.channel_id)).map(|monitor| self.unfunded.left_in(&monitor));
+        let closing_sat = signed(left.iter().flatten().map(Balance::claimable_amount_satoshis).sum());
+        self.history.complete(v1::Channel { closing_sat, ..message::of_closed(row) })
     }
 
     /// Finds a channel that has not closed.
@@ -113,7 +134,8 @@ impl Channels {
             return Ok(self.message(open));
         }
         let row = self.calls.reader().channel(id).await?;
-        row.map(message::of_closed).ok_or_else(|| Error::NotFound(format!("no channel has the id {}", hex::encode(id))))
+        row.map(|row| self.closed_message(row))
+            .ok_or_else(|| Error::NotFound(format!("no channel has the id {}", hex::encode(id))))
     }
 
     fn message(&self, channel: &ChannelDetails) -> v1::Channel {
@@ -137,7 +159,8 @@ impl Channels {
             }
         };
         let close_reason = why.into();
-        v1::Channel { state: state.into(), usable: false, outbound_msat: 0, inbound_msat: 0, close_reason, ..known }
+        let known = v1::Channel { outbound_msat: 0, inbound_msat: 0, local_msat: 0, remote_msat: 0, ..known };
+        v1::Channel { state: state.into(), usable: false, close_reason, ..known }
     }
 
     /// The channels whose close the wallet may have to pay for.

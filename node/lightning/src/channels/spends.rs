@@ -112,6 +112,12 @@ impl ChannelSpends {
         self.records().values().filter(|record| record.height.is_some()).map(|record| record.tx.clone()).collect()
     }
 
+    /// Shows each transaction that a block has, with that block's height.
+    pub fn each_confirmed(&self, mut see: impl FnMut(&Transaction, Option<u32>)) {
+        let records = self.records();
+        records.values().filter(|record| record.height.is_some()).for_each(|record| see(&record.tx, record.height));
+    }
+
     /// The transactions that a reorganisation removed and that are not mined again yet, parents first.
     pub fn unconfirmed(&self) -> Vec<Transaction> {
         let records = self.records();

@@ -39,6 +39,9 @@ pub fn describe(
     if let Some(id) = only.filter(|id| graph.node(id).is_none()) {
         return Err(Error::NotFound(format!("the graph has no node {id}")));
     }
+    if !request.short_channel_id.is_empty() {
+        return one_channel(graph, &request.short_channel_id);
+    }
     let after = Cursor::parse(&request.page_token)?;
     let room = match usize::try_from(request.page_size) {
         Ok(0) => PAGE,
@@ -80,6 +83,17 @@ pub fn describe(
         next_page_token: if more { last.to_string() } else { String::new() },
         node_count: count(graph.nodes().len()),
         channel_count: count(graph.channels().len()),
+    })
+}
+
+fn one_channel(graph: &ReadOnlyNetworkGraph<'_>, id: &str) -> Result<v1::DescribeGraphResponse, Error> {
+    let scid = scid::parse(id).ok_or_else(|| Error::misuse("short_channel_id", "must be BLOCKxTXxOUT"))?;
+    let info = graph.channel(scid).ok_or_else(|| Error::NotFound(format!("the graph has no channel {id}")))?;
+    Ok(v1::DescribeGraphResponse {
+        channels: vec![channel(scid, info)],
+        node_count: count(graph.nodes().len()),
+        channel_count: count(graph.channels().len()),
+        ..Default::default()
     })
 }
 
@@ -249,7 +263,10 @@ mod tests {
         page_size: i32,
         page_token: &str,
     ) -> Result<v1::DescribeGraphResponse, Error> {
-        describe(&graph.read_only(), &v1::DescribeGraphRequest { node_id, page_size, page_token: page_token.into() })
+        describe(
+            &graph.read_only(),
+            &v1::DescribeGraphRequest { node_id, page_size, page_token: page_token.into(), ..Default::default() },
+        )
     }
 
     #[test]

@@ -12,4 +12,5 @@ pub mod message_router;
 pub mod payment_router;
 pub mod rapid_sync;
 pub mod routes;
-pub mod scid;
+
+pub use holdfast_proto::scid;

@@ -1,8 +1,14 @@
-//! LDK's router for payments, with the expiry that a payee's blinded path of one hop demands.
+//! LDK's router for payments, with three additions:
 //!
-//! LDK ignores that demand, and adds only a random number of blocks. Core Lightning refuses the payment if they are too few.
+//! - A payment does not leave through a channel whose alias is among its failed channels.
+//! - A payment can lead back to us, through its hints.
+//! - It has the expiry that a payee's blinded path of one hop demands. LDK ignores that demand, and adds only a random
+//!   number of blocks. Core Lightning refuses the payment if they are too few.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::HashSet,
+    sync::{Arc, Mutex},
+};
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1, Signing, Verification};
 use holdfast_signer_client::RemoteKeys;
@@ -17,6 +23,12 @@ use lightning::{
 
 use crate::ldk::{Graph, Logger, Scorer};
 
+/// LDK finds no route to the payer, so this key stands for us. Nobody knows its secret (BIP 341), so no node has it.
+const NOBODY: [u8; 33] = [
+    0x02, 0x50, 0x92, 0x9b, 0x74, 0xc1, 0xa0, 0x49, 0x54, 0xb7, 0x8b, 0x4b, 0x60, 0x35, 0xe9, 0x7a, 0x5e, 0x07, 0x8a,
+    0x5a, 0x0f, 0x28, 0xec, 0x96, 0xd5, 0x47, 0xbf, 0xee, 0x9a, 0xce, 0x80, 0x3a, 0xc0,
+];
+
 pub struct PaymentRouter(pub LdkRouter);
 
 type LdkRouter =
@@ -30,8 +42,31 @@ impl Router for PaymentRouter {
         first_hops: Option<&[&ChannelDetails]>,
         in_flight: InFlightHtlcs,
     ) -> Result<Route, &'static str> {
-        let mut route = self.0.find_route(payer, params, first_hops, in_flight)?;
-        route.paths.iter_mut().try_for_each(|path| add_final_expiry(path, &params.payment_params))?;
+        let mut asked = params.clone();
+        let failed = &mut asked.payment_params.previously_failed_channels;
+        let mut barred: HashSet<u64> = failed.iter().copied().collect();
+        // Removes the aliases, because LDK searches the list for each channel of the graph.
+        let is_open = |channel: &&ChannelDetails| !channel.outbound_scid_alias.is_some_and(|id| barred.remove(&id));
+        let first_hops: Option<Vec<_>> = first_hops.map(|hops| hops.iter().copied().filter(is_open).collect());
+        failed.retain(|id| barred.contains(id));
+        let has_barred = failed.len() < params.payment_params.previously_failed_channels.len();
+        let stand_in = PublicKey::from_slice(&NOBODY).map_err(|_| "the key that stands for us is not valid")?;
+        if let Payee::Clear { node_id, route_hints, .. } = &mut asked.payment_params.payee {
+            if node_id == payer {
+                *node_id = stand_in;
+            }
+            // LDK would follow a hint through a channel of ours that is not among the first hops.
+            for hint in route_hints.iter_mut().filter(|_| has_barred) {
+                let through_us = hint.0.iter().rposition(|hop| hop.src_node_id == *payer);
+                hint.0.drain(..through_us.map_or(0, |ours| ours + 1));
+            }
+        }
+        let mut route = self.0.find_route(payer, &asked, first_hops.as_deref(), in_flight)?;
+        for path in &mut route.paths {
+            path.hops.iter_mut().filter(|hop| hop.pubkey == stand_in).for_each(|hop| hop.pubkey = *payer);
+            add_final_expiry(path, &params.payment_params)?;
+        }
+        route.route_params = Some(params.clone());
         Ok(route)
     }
 

@@ -10,7 +10,9 @@ mod errors;
 mod fate;
 pub mod labels;
 mod publish;
+mod quote;
 mod send;
+mod transactions;
 
 use std::{str::FromStr, sync::Arc};
 

@@ -1,9 +1,9 @@
 //! Sends coins, once per idempotency key. A repeated request returns the first transaction, or the one that replaced
 //! it, even from another leader.
 
-use std::{str::FromStr, sync::Arc};
+use std::{collections::HashSet, str::FromStr, sync::Arc};
 
-use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, Txid, consensus, hashes::Hash};
+use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxOut, Txid, consensus, hashes::Hash};
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
@@ -31,12 +31,20 @@ impl Onchain {
         let given_sat = request.amount_sat.map(|amount| limits::sat("amount_sat", amount)).transpose()?;
         let amount_sat = payee.amount_sat_or(given_sat).map_err(|why| Error::misuse("address", why))?;
         let amount_sat = amount_sat.map(|amount| limits::sat("address", signed(amount))).transpose()?;
-        let key = key(&request.idempotency_key, amount_sat, &request.utxos, &script)?;
+        let more = self.payouts("more_payouts", &request.more_payouts)?;
+        if !more.is_empty() && amount_sat.is_none() {
+            return Err(Error::misuse("amount_sat", "is needed with more_payouts"));
+        }
+        if more.iter().any(|output| output.script_pubkey == script) {
+            return Err(Error::misuse("more_payouts", "repeats the first address: add up its amounts"));
+        }
+        let key = key(&request.idempotency_key, amount_sat, &request.utxos, &script, &more)?;
+        let payees = Payees { first: script, amount_sat, more };
         let this = self.clone();
         let sent = self.calls.once(key, move |asked| async move {
             match asked {
-                Asked::Before(txid) => this.sent_before(Txid::from_byte_array(txid), &script),
-                Asked::Now(key) => this.send_now(request, amount_sat, script, key).await,
+                Asked::Before(txid) => this.sent_before(Txid::from_byte_array(txid), &payees),
+                Asked::Now(key) => this.send_now(request, payees, key).await,
             }
         });
         sent.await
@@ -46,39 +54,39 @@ impl Onchain {
     async fn send_now(
         &self,
         request: v1::SendCoinsRequest,
-        amount_sat: Option<u64>,
-        script: ScriptBuf,
+        payees: Payees,
         key: Option<Key>,
     ) -> Result<v1::SendCoinsResponse, Error> {
-        let coin = |text: &String| {
-            OutPoint::from_str(text)
-                .map_err(|_| Error::misuse("utxos", format!("must each be txid:vout, one is {text:?}")))
-        };
         let spend = Spend {
-            pays: match amount_sat {
-                Some(amount) => Pays::Amount(script.clone(), Amount::from_sat(amount)),
-                None => Pays::Everything(script.clone()),
-            },
-            coins: request.utxos.iter().map(coin).collect::<Result<_, _>>()?,
+            pays: payees.pays(),
+            coins: coins(&request.utxos)?,
             feerate: parse::fee_rate_or("fee_rate_sat_per_vb", request.fee_rate_sat_per_vb, self.fees.usual())?,
             reserve: self.channels.exposure().reserve(),
             height: self.channels.manager.current_best_block().height,
         };
-        self.calls.show_order(&request.order).await?;
+        for order in request.more_payouts.iter().map(|payout| &payout.order).chain([&request.order]) {
+            self.calls.show_order(order).await?;
+        }
         let built = self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
         let coins = ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?);
         let fee = coins.psbt.fee().map_err(internal)?;
+        if let Some(most_sat) = request.max_fee_sat.filter(|most_sat| signed(fee.to_sat()) > *most_sat) {
+            return Err(Error::misuse(
+                "max_fee_sat",
+                format!("is {most_sat}, and the fee would be {}sat", fee.to_sat()),
+            ));
+        }
         let tx = self.sign(&coins, None).await?;
         // A handover may have begun meanwhile.
         self.calls.must_run()?;
         labels::set(&*self.kv, Kind::Transaction, &tx.compute_txid().to_string(), labels::check(&request.label)?)?;
-        let drains = amount_sat.is_none().then_some(&script);
+        let drains = payees.amount_sat.is_none().then_some(&payees.first);
         self.publish(coins, &tx, Publishing { drains, ..Publishing::default() }, key).await?;
-        Ok(answer(&tx, fee, &script))
+        Ok(answer(&tx, fee, &payees))
     }
 
     /// Answers a repeated request. Broadcasts the transaction again, in case it never reached the network.
-    fn sent_before(&self, first: Txid, script: &ScriptBuf) -> Result<v1::SendCoinsResponse, Error> {
+    fn sent_before(&self, first: Txid, payees: &Payees) -> Result<v1::SendCoinsResponse, Error> {
         let txid = self.paying(first)?;
         let (tx, fee) = self.wallet.sent(txid).ok_or_else(|| {
             Error::Internal(format!("{txid} was sent under this key, but the wallet does not have it"))
@@ -87,12 +95,62 @@ impl Onchain {
             self.broadcaster.broadcast_transactions(&[&tx]);
         }
         let first_txid = if txid == first { String::new() } else { first.to_string() };
-        Ok(v1::SendCoinsResponse { first_txid, ..answer(&tx, fee, script) })
+        Ok(v1::SendCoinsResponse { first_txid, ..answer(&tx, fee, payees) })
+    }
+
+    pub(super) fn payouts(&self, field: &str, payouts: &[v1::Payout]) -> Result<Vec<TxOut>, Error> {
+        let mut scripts = HashSet::new();
+        let output = |payout: &v1::Payout| {
+            let script_pubkey = parse::address(&payout.address, self.network)?.script_pubkey();
+            // One order covers one output, and a repeated address is more often a mistake than a plan.
+            if !scripts.insert(script_pubkey.clone()) {
+                return Err(Error::misuse(field, "repeats an address: add up its amounts"));
+            }
+            Ok(TxOut { script_pubkey, value: Amount::from_sat(limits::sat("amount_sat", payout.amount_sat)?) })
+        };
+        let outputs: Vec<_> = payouts.iter().map(output).collect::<Result<_, _>>()?;
+        match outputs.iter().try_fold(Amount::MAX_MONEY, |left, output| left.checked_sub(output.value)) {
+            Some(_) => Ok(outputs),
+            None => Err(Error::misuse(field, "add up to more than 21 million bitcoin")),
+        }
     }
 }
 
+/// Whom a transaction pays.
+struct Payees {
+    first: ScriptBuf,
+    /// `None`: the first one gets everything.
+    amount_sat: Option<u64>,
+    more: Vec<TxOut>,
+}
+
+impl Payees {
+    fn pays(&self) -> Pays {
+        let Some(sat) = self.amount_sat else { return Pays::Everything(self.first.clone()) };
+        let first = TxOut { script_pubkey: self.first.clone(), value: Amount::from_sat(sat) };
+        Pays::Several([first].into_iter().chain(self.more.clone()).collect())
+    }
+
+    fn has(&self, script: &ScriptBuf) -> bool {
+        self.first == *script || self.more.iter().any(|output| output.script_pubkey == *script)
+    }
+}
+
+pub(super) fn coins(utxos: &[String]) -> Result<Vec<OutPoint>, Error> {
+    let wrong = |text| Error::misuse("utxos", format!("must each be txid:vout, one is {text:?}"));
+    utxos.iter().map(|text| OutPoint::from_str(text).map_err(|_| wrong(text))).collect()
+}
+
 /// An idempotency key stands for the payee and the amount. Without an amount, the chosen outputs decide what is sent.
-fn key(key: &str, amount_sat: Option<u64>, utxos: &[String], script: &ScriptBuf) -> Result<Option<Key>, Error> {
+fn key(
+    key: &str,
+    amount_sat: Option<u64>,
+    utxos: &[String],
+    script: &ScriptBuf,
+    more: &[TxOut],
+) -> Result<Option<Key>, Error> {
+    let mut more: Vec<_> = more.iter().map(consensus::serialize).collect();
+    more.sort();
     let amount = amount_sat.map(u64::to_be_bytes);
     let mut asked: Vec<&[u8]> = vec![b"onchain".as_slice(), script.as_bytes()];
     match &amount {
@@ -103,15 +161,16 @@ fn key(key: &str, amount_sat: Option<u64>, utxos: &[String], script: &ScriptBuf)
             asked.extend(utxos.iter().map(|utxo| utxo.as_bytes()));
         }
     }
+    asked.extend(more.iter().map(Vec::as_slice));
     Key::parse(key, &asked)
 }
 
-fn answer(tx: &Transaction, fee: Amount, script: &ScriptBuf) -> v1::SendCoinsResponse {
-    let paid = tx.output.iter().find(|output| output.script_pubkey == *script).map(|output| output.value);
+fn answer(tx: &Transaction, fee: Amount, payees: &Payees) -> v1::SendCoinsResponse {
+    let paid = tx.output.iter().filter(|output| payees.has(&output.script_pubkey)).map(|output| output.value.to_sat());
     v1::SendCoinsResponse {
         txid: tx.compute_txid().to_string(),
         fee_sat: signed(fee.to_sat()),
-        amount_sat: signed(paid.unwrap_or_default().to_sat()),
+        amount_sat: signed(paid.sum()),
         transaction: consensus::encode::serialize_hex(tx),
         ..Default::default()
     }
@@ -125,7 +184,9 @@ mod tests {
     fn a_key_stands_for_payee_and_amount() {
         let asked_with = |address: &[u8], amount_sat, utxos: &[&str]| {
             let utxos: Vec<String> = utxos.iter().map(|utxo| (*utxo).to_owned()).collect();
-            key("rent-april", amount_sat, &utxos, &ScriptBuf::from(address.to_vec())).unwrap().map(|key| key.request)
+            key("rent-april", amount_sat, &utxos, &ScriptBuf::from(address.to_vec()), &[])
+                .unwrap()
+                .map(|key| key.request)
         };
         let asked = |address: &[u8], amount_sat| asked_with(address, amount_sat, &[]);
         let first = asked(b"a", Some(5));
@@ -135,7 +196,7 @@ mod tests {
             assert_ne!(other, first);
         }
         assert_ne!(asked(b"a", None), asked(b"a", Some(0)));
-        assert_eq!(key("", Some(5), &[], &ScriptBuf::new()).unwrap(), None);
+        assert_eq!(key("", Some(5), &[], &ScriptBuf::new(), &[]).unwrap(), None);
         // Another output is another amount, unless the amount is given.
         assert_ne!(asked_with(b"a", None, &["x:0"]), asked(b"a", None));
         assert_ne!(asked_with(b"a", None, &["x:0"]), asked_with(b"a", None, &["x:1"]));

@@ -109,7 +109,9 @@ impl Payments {
         let request = Request::of(&outgoing);
         let key = outgoing.key.take();
         let this = self.clone();
+        let beginning = self.beginning.take(&hex::encode(outgoing.row.payment_id)).await;
         let begun = self.calls.once(key, move |asked| async move {
+            let _beginning = beginning;
             match asked {
                 Asked::Before(payment_id) => Ok((payment_id, None)),
                 Asked::Now(key) => {
@@ -279,7 +281,7 @@ pub fn not_sent(failure: RetryableSendFailure) -> Result<Begun, Error> {
         RetryableSendFailure::PaymentExpired => Err(Error::misuse("invoice", "has expired")),
         RetryableSendFailure::RouteNotFound => Ok(Begun::NoRoute),
         RetryableSendFailure::OnionPacketSizeExceeded => {
-            Err(Error::misuse("invoice", "its metadata does not fit into a payment"))
+            Err(Error::misuse("invoice", "its metadata and the custom records do not fit into a payment"))
         }
     }
 }

@@ -23,6 +23,8 @@ pub struct Draft {
     pub payment_secret: PaymentSecret,
     pub amount_msat: Option<u64>,
     pub description: String,
+    /// Replaces the description.
+    pub description_hash: Option<[u8; 32]>,
     /// Since the Unix epoch.
     pub created: Duration,
     pub expiry: Duration,
@@ -33,8 +35,12 @@ pub struct Draft {
 
 impl Draft {
     pub fn build(self) -> Result<RawBolt11Invoice, CreationError> {
-        let mut builder = InvoiceBuilder::new(currency(self.network))
-            .description(self.description)
+        let builder = InvoiceBuilder::new(currency(self.network));
+        let builder = match self.description_hash {
+            Some(hash) => builder.description_hash(sha256::Hash::from_byte_array(hash)),
+            None => builder.description(self.description),
+        };
+        let mut builder = builder
             .duration_since_epoch(self.created)
             .payee_pub_key(self.payee)
             .payment_hash(sha256::Hash::from_byte_array(self.payment_hash.0))
@@ -119,6 +125,7 @@ mod tests {
             payment_secret: PaymentSecret([2; 32]),
             amount_msat: Some(5000),
             description: "tea".into(),
+            description_hash: None,
             created: Duration::from_secs(1_700_000_000),
             expiry: Duration::from_secs(60),
             final_cltv_delta: 42,

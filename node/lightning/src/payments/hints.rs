@@ -14,6 +14,11 @@ pub fn route_hints(channels: &[ChannelDetails], amount_msat: Option<u64>) -> Vec
     choose(channels.iter().filter_map(Candidate::of).collect(), amount_msat)
 }
 
+/// The hint that leads through this channel, if it is ready.
+pub fn through(channel: &ChannelDetails) -> Option<RouteHint> {
+    Some(RouteHint(vec![Candidate::of(channel)?.hop]))
+}
+
 /// A channel through which a payment could arrive.
 struct Candidate {
     hop: RouteHintHop,

@@ -106,6 +106,11 @@ impl Holds {
         self.chain_time_s.fetch_max(time_s.into(), Ordering::Relaxed);
     }
 
+    /// The latest block time, in seconds since the Unix epoch.
+    pub fn chain_time_s(&self) -> u64 {
+        self.chain_time_s.load(Ordering::Relaxed)
+    }
+
     /// Adds a hold invoice, created at `now_s` by the clock and payable for `expiry_s`. Returns false if the hash has one
     /// already.
     pub fn add(&self, hash: [u8; 32], now_s: u64, expiry_s: u64) -> bool {

@@ -59,6 +59,7 @@ impl Payments {
                     return Err(refused("has expired"));
                 }
                 let preimage = self.manager.get_payment_preimage(PaymentHash(hash), secret);
+                let preimage = preimage.or_else(|unknown| self.chosen_preimage(&row).ok_or(unknown));
                 let preimage = Some(preimage.map_err(|_| refused("has a preimage that this node does not know"))?.0);
                 let status = PaymentStatus::Succeeded;
                 let received = PaymentChange::of_hash(hash, Direction::Inbound, PaymentKind::Bolt11, status);

@@ -2,11 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
+use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1};
-use lightning::{ln::channelmanager::MIN_FINAL_CLTV_EXPIRY_DELTA, types::payment::PaymentHash};
+use lightning::{
+    ln::channelmanager::MIN_FINAL_CLTV_EXPIRY_DELTA,
+    sign::NodeSigner,
+    types::payment::{PaymentHash, PaymentPreimage},
+};
 use lightning_invoice::{Bolt11Invoice, CreationError};
 use tokio::task::block_in_place;
+use zeroize::Zeroizing;
 
 use super::{
     Payments, bolt11::Draft, expiry::expired_through_s, hints::route_hints, holds::MARGIN_BLOCKS,
@@ -59,12 +65,24 @@ impl Payments {
         if expiry == 0 {
             return Err(Error::misuse("expiry", "must be at least a second"));
         }
-        let given_hash = match request.payment_hash.as_str() {
-            "" => None,
-            hex => Some(PaymentHash(parse::hash("payment_hash", hex)?)),
-        };
+        let given_hash = optional_hash("payment_hash", &request.payment_hash)?.map(PaymentHash);
         let holds = request.hold || given_hash.is_some();
+        let preimage = optional_hash("preimage", &request.preimage)?.map(PaymentPreimage);
+        if holds && preimage.is_some() {
+            return Err(Error::misuse(
+                "preimage",
+                "excludes hold and payment_hash: to hold a payment, give only its hash",
+            ));
+        }
+        let given_hash = given_hash.or(preimage.map(PaymentHash::from));
+        let description_hash = optional_hash("description_hash", &request.description_hash)?;
+        if description_hash.is_some() && !request.description.is_empty() {
+            return Err(Error::misuse("description_hash", "excludes description: give only one of them"));
+        }
+        // Until the row is durable, nothing else shows a second request that the hash is taken.
+        let mut _only_one = None;
         if let Some(given) = given_hash {
+            _only_one = Some(self.beginning.take(&format!("invoice {given}")).await);
             self.must_be_unused(given.0).await?;
         }
         let label = parse::label(request.label)?;
@@ -92,6 +110,7 @@ impl Payments {
                 payment_secret,
                 amount_msat,
                 description: request.description,
+                description_hash,
                 created: since_epoch(),
                 expiry: Duration::from_secs(expiry.into()),
                 final_cltv_delta: delta.map_or(MIN_FINAL_CLTV_EXPIRY_DELTA, |delta| delta + BLOCKS_ON_THE_WAY),
@@ -129,6 +148,7 @@ impl Payments {
                 invoice: Some(invoice.to_string()),
                 label,
                 metadata: (!metadata.is_empty()).then_some(metadata),
+                sealed_preimage: preimage.map(|preimage| self.toggle_seal(&payment_hash, preimage.0)),
                 ..row
             }));
             if let Some(key) = key {
@@ -139,6 +159,22 @@ impl Payments {
         drop(turn);
         self.calls.committed().await?;
         Ok(payment_hash)
+    }
+
+    /// Encrypts or decrypts the preimage of a hash. Otherwise, a reader of the database who is on the payment's route
+    /// could take the payment.
+    pub(super) fn toggle_seal(&self, hash: &[u8; 32], preimage: [u8; 32]) -> [u8; 32] {
+        let mut engine = HmacEngine::<sha256::Hash>::new(&Zeroizing::new(self.keys.get_receive_auth_key().0)[..]);
+        engine.input(b"holdfast sealed preimage");
+        engine.input(hash);
+        let pad = Hmac::from_engine(engine).to_byte_array();
+        std::array::from_fn(|at| preimage[at] ^ pad[at])
+    }
+
+    /// The preimage that the creator of the row's invoice has chosen.
+    pub(super) fn chosen_preimage(&self, row: &PaymentRow) -> Option<PaymentPreimage> {
+        let preimage = PaymentPreimage(self.toggle_seal(&row.payment_id, row.sealed_preimage?));
+        (PaymentHash::from(preimage).0 == row.payment_id).then_some(preimage)
     }
 
     async fn must_be_unused(&self, payment_hash: [u8; 32]) -> Result<(), Error> {
@@ -172,6 +208,10 @@ impl Payments {
 fn key(request: &v1::CreateInvoiceRequest) -> Result<Option<Key>, Error> {
     let invoice = v1::CreateInvoiceRequest { label: String::new(), idempotency_key: String::new(), ..request.clone() };
     Key::parse(&request.idempotency_key, &[b"invoice", &invoice.encode_to_vec()])
+}
+
+fn optional_hash(field: &str, hex: &str) -> Result<Option<[u8; 32]>, Error> {
+    (!hex.is_empty()).then(|| parse::hash(field, hex)).transpose()
 }
 
 fn exists(payment_hash: [u8; 32]) -> Error {

@@ -28,6 +28,7 @@ mod probes;
 mod receive;
 pub mod records;
 mod refunds;
+mod routing;
 pub mod screening;
 mod settle;
 
@@ -44,7 +45,7 @@ use self::{
     records::payment_message,
 };
 use super::{
-    calls::{Calls, outcomes::Outcomes},
+    calls::{Calls, idempotency::Turns, outcomes::Outcomes},
     ldk::{ChannelManager, MessageRouter, Router},
     peers::dialer::Dialer,
 };
@@ -68,6 +69,8 @@ pub struct Payments {
     pub(crate) offers: Arc<KnownOffers>,
     pub(crate) probe_results: Arc<ProbeResults>,
     pub(crate) ended: Arc<EndedPayments>,
+    /// The payments and invoices that were asked for, and whose rows are not durable yet.
+    pub(crate) beginning: Turns,
 }
 
 impl Payments {
@@ -75,6 +78,11 @@ impl Payments {
     async fn inbound(&self, payment_hash: [u8; 32]) -> Result<v1::Payment, Error> {
         let row = self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
         row.map(payment_message).ok_or_else(|| Error::Internal("a committed invoice has no row".into()))
+    }
+
+    /// Waits while this payment is about to begin. A payer that hung up must not hear that it does not exist.
+    pub async fn has_begun(&self, payment_id: [u8; 32]) {
+        drop(self.beginning.take(&hex::encode(payment_id)).await);
     }
 
     /// Waits until payments may begin. Right after a takeover, LDK would find no usable channel.

@@ -1,7 +1,8 @@
 //! Pays BOLT 11 invoices, and pays nodes without an invoice (keysend).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
+use bitcoin::{Network, secp256k1::PublicKey};
 use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -9,30 +10,40 @@ use holdfast_proto::{
     signer::v1::{Payment, approve_request::What},
 };
 use lightning::{
-    ln::channelmanager::{Bolt11PaymentError, PaymentId, RecipientOnionFields},
+    ln::channelmanager::{PaymentId, RecipientOnionFields},
     routing::router::{PaymentParameters, RouteParameters},
     sign::EntropySource,
-    types::payment::{PaymentHash, PaymentPreimage},
+    types::payment::{PaymentHash, PaymentPreimage, PaymentSecret},
 };
 
 use super::{
     Payments,
-    begin::{Begun, Outgoing, not_sent},
+    begin::{Begun, Outgoing, Request, not_sent},
     bolt11,
     budget::{Budget, DEFAULT_RETRY_FOR},
+    routing::{self, RouteLimits},
 };
 use crate::{
     calls::{limits, parse},
     clock::unix_now,
-    gossip::routes::FINAL_CLTV_DELTA,
 };
 
-impl Payments {
-    pub async fn pay(self: &Arc<Self>, request: v1::PayInvoiceRequest) -> Result<v1::Payment, Error> {
-        self.calls.must_run()?;
+/// What an invoice asks for, whether the payer has its text or only its details.
+struct Bill {
+    payee: PublicKey,
+    hash: [u8; 32],
+    secret: PaymentSecret,
+    amount_msat: u64,
+    metadata: Option<Vec<u8>>,
+    params: PaymentParameters,
+    text: Option<String>,
+}
+
+impl Bill {
+    fn of_invoice(request: &v1::PayInvoiceRequest, network: Network) -> Result<Self, Error> {
         let payee = parse::payee("invoice", &request.invoice)?;
         let (invoice, text) = payee.bolt11().map_err(|why| Error::misuse("invoice", why))?;
-        bolt11::must_be_for(self.network, &invoice)?;
+        bolt11::must_be_for(network, &invoice)?;
         let given_msat = parse::amount_for(&payee, request.amount_msat)?;
         let amount_msat = match (invoice.amount_milli_satoshis(), given_msat) {
             (Some(amount), None) | (None, Some(amount)) => amount,
@@ -42,41 +53,88 @@ impl Payments {
             }
             (None, None) => return Err(Error::misuse("amount_msat", "is needed: the invoice has no amount")),
         };
-        let is_ours = invoice.get_payee_pub_key() == self.manager.get_our_node_id();
-        if is_ours && !request.allow_internal {
+        Ok(Self {
+            payee: invoice.get_payee_pub_key(),
+            hash: *AsRef::<[u8; 32]>::as_ref(invoice.payment_hash()),
+            secret: *invoice.payment_secret(),
+            amount_msat,
+            metadata: invoice.payment_metadata().cloned(),
+            params: PaymentParameters::from_bolt11_invoice(&invoice),
+            text: Some(text.to_owned()),
+        })
+    }
+
+    fn of_details(request: &v1::PayInvoiceRequest, details: &v1::InvoiceDetails) -> Result<Self, Error> {
+        if !request.invoice.is_empty() {
+            return Err(Error::misuse("details", "excludes invoice: give only one of them"));
+        }
+        let payee = parse::node_id(&details.node_id)?;
+        let metadata = hex::decode(&details.metadata).map_err(|_| Error::misuse("details.metadata", "must be hex"))?;
+        Ok(Self {
+            payee,
+            hash: parse::hash("details.payment_hash", &details.payment_hash)?,
+            secret: PaymentSecret(parse::hash("details.payment_secret", &details.payment_secret)?),
+            amount_msat: limits::payable_msat("amount_msat", request.amount_msat.unwrap_or(0))?,
+            metadata: (!metadata.is_empty()).then_some(metadata),
+            params: routing::to_node(payee, details.final_cltv_delta, details.multi_part, &details.route_hints)?,
+            text: None,
+        })
+    }
+}
+
+impl Payments {
+    pub async fn pay(self: &Arc<Self>, request: v1::PayInvoiceRequest) -> Result<v1::Payment, Error> {
+        self.calls.must_run()?;
+        let Bill { payee, hash, secret, amount_msat, metadata, mut params, text } = match &request.details {
+            Some(details) => Bill::of_details(&request, details)?,
+            None => Bill::of_invoice(&request, self.network)?,
+        };
+        let (limits, is_ours) = (RouteLimits::parse(request.route)?, payee == self.manager.get_our_node_id());
+        let is_circle = is_ours && limits.is_directed();
+        if is_ours && !is_circle && !request.allow_internal {
             let why = "is this node's own: to settle it without moving money, set `allow_internal` (--allow-internal)";
             return Err(Error::misuse("invoice", why));
         }
-        let payment_hash: [u8; 32] = *AsRef::<[u8; 32]>::as_ref(invoice.payment_hash());
         let budget = Budget::new(amount_msat, request.max_fee_msat, request.retry_for, DEFAULT_RETRY_FOR)?;
+        let mut onion = routing::with_records(RecipientOnionFields::secret_only(secret), &request.custom_records)?;
+        onion.payment_metadata.clone_from(&metadata);
+        let is_whole = text.is_some();
         let row = PaymentChange {
             amount_msat: Some(amount_msat),
-            metadata: invoice.payment_metadata().cloned(),
+            metadata,
             label: parse::label(request.label)?,
-            invoice: Some(text.to_owned()),
-            ..PaymentChange::of_hash(payment_hash, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Pending)
+            invoice: text,
+            ..PaymentChange::of_hash(hash, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Pending)
         };
-        let wait = parse::wait(request.wait)?;
-        let outgoing = Outgoing::new(row, &request.idempotency_key, &[b"bolt11", &payment_hash], wait)?
-            .leaving(payment(payment_hash, amount_msat, budget), request.order);
-        if is_ours {
-            return self.pay_internally(outgoing, *invoice.payment_secret()).await;
+        let (wait, payee) = (parse::wait(request.wait)?, payee.serialize());
+        let asked: &[&[u8]] = if is_whole { &[b"bolt11", &hash] } else { &[b"details", &hash, &payee] };
+        let outgoing = Outgoing::new(row, &request.idempotency_key, asked, wait)?
+            .leaving(payment(hash, amount_msat, budget), request.order);
+        if is_ours && !is_circle {
+            // Nobody checks the secret and the amount of a payment that stays here, so the invoice has to prove them.
+            return match is_whole {
+                true => self.pay_internally(outgoing, secret).await,
+                false => Err(Error::misuse("details", "name this node: pay the invoice itself")),
+            };
         }
-        self.send(outgoing, move |this| {
-            if invoice.would_expire(Duration::from_secs(unix_now())) {
+        let asked = Request::of(&outgoing);
+        let sent = self.send(outgoing, move |this| {
+            if params.expiry_time.is_some_and(|expires_s| expires_s < unix_now()) {
                 return Err(Error::misuse("invoice", "has expired"));
             }
-            let given = invoice.amount_milli_satoshis().is_none().then_some(amount_msat);
-            let id = PaymentId(payment_hash);
-            match this.manager.pay_for_bolt11_invoice(&invoice, id, given, budget.route(), budget.retry()) {
-                Ok(()) => Ok(Begun::Now),
-                Err(Bolt11PaymentError::InvalidAmount) => {
-                    Err(Error::misuse("amount_msat", "does not match the invoice's"))
-                }
-                Err(Bolt11PaymentError::SendingFailed(failure)) => not_sent(failure),
+            match is_circle {
+                true => limits.apply_to_circle(&mut params, &this.manager.list_channels())?,
+                false => limits.apply(&mut params, || this.manager.list_channels())?,
             }
-        })
-        .await
+            let route = route(params, amount_msat, budget);
+            let sent = this.manager.send_payment(PaymentHash(hash), onion, PaymentId(hash), route, budget.retry());
+            sent.map_or_else(not_sent, |()| Ok(Begun::Now))
+        });
+        match sent.await? {
+            // The end of its inbound side has ended the wait.
+            sent if is_circle && sent.status() == v1::PaymentStatus::Pending => self.join(hash, &asked).await,
+            sent => Ok(sent),
+        }
     }
 
     pub async fn keysend(self: &Arc<Self>, request: v1::SendKeysendRequest) -> Result<v1::Payment, Error> {
@@ -100,12 +158,13 @@ impl Payments {
         let asked = [b"keysend".as_slice(), &payee.serialize()];
         let outgoing = Outgoing::new(row, &request.idempotency_key, &asked, parse::wait(request.wait)?)?
             .leaving(payment(payment_hash.0, amount_msat, budget), request.order);
-        // LDK would split it for a payee that announces support, and then fail it for lack of a payment secret.
-        let params = PaymentParameters::for_keysend(payee, FINAL_CLTV_DELTA, false).with_max_path_count(1);
-        let mut route = RouteParameters::from_payment_params_and_value(params, amount_msat);
-        route.max_total_routing_fee_msat = Some(budget.max_fee_msat);
+        let limits = RouteLimits::parse(request.route)?;
+        let mut params = routing::to_node(payee, request.final_cltv_delta, false, &request.route_hints)?;
+        let onion = routing::with_records(RecipientOnionFields::spontaneous_empty(), &request.custom_records)?;
         self.send(outgoing, move |this| {
-            let (onion, id) = (RecipientOnionFields::spontaneous_empty(), PaymentId(payment_hash.0));
+            limits.apply(&mut params, || this.manager.list_channels())?;
+            // LDK would split it for a payee that announces support, and then fail it for lack of a payment secret.
+            let (route, id) = (route(params.with_max_path_count(1), amount_msat, budget), PaymentId(payment_hash.0));
             match this.manager.send_spontaneous_payment(Some(preimage), onion, id, route, budget.retry()) {
                 Ok(_) => Ok(Begun::Now),
                 Err(failure) => not_sent(failure),
@@ -113,6 +172,10 @@ impl Payments {
         })
         .await
     }
+}
+
+fn route(payment_params: PaymentParameters, final_value_msat: u64, budget: Budget) -> RouteParameters {
+    RouteParameters { payment_params, final_value_msat, max_total_routing_fee_msat: Some(budget.max_fee_msat) }
 }
 
 /// The most that a payment may spend, including fees.

@@ -84,6 +84,7 @@ impl Payments {
         };
         let arrived = PaymentChange {
             amount_msat: Some(amount_msat),
+            custom_records: onion_fields.as_ref().map(|fields| fields.custom_tlvs().clone()).unwrap_or_default(),
             metadata: onion_fields.and_then(|fields| fields.payment_metadata),
             ..inbound(payment_hash, &purpose, PaymentStatus::Pending)
         };
@@ -106,18 +107,24 @@ impl Payments {
         {
             return refuse("its offer is disabled");
         }
-        match (self.holds.arrived(payment_hash.0, &purpose, claim_deadline, height), purpose.preimage()) {
+        let heights = claim_deadline.map(|deadline| [height, deadline]);
+        let preimage = purpose.preimage().or_else(|| self.chosen_preimage(row?));
+        match (self.holds.arrived(payment_hash.0, &purpose, claim_deadline, height), preimage) {
             (Arrival::Hold { cancel_height }, _) => {
                 tracing::info!(%payment_hash, cancel_height, "a payment waits to be settled or cancelled");
                 let cancel_height = Some(cancel_height);
-                let change = PaymentChange { status: PaymentStatus::Held, cancel_height, ..arrived };
+                let change = PaymentChange { status: PaymentStatus::Held, cancel_height, heights, ..arrived };
                 self.calls.queue().effect(Effect::Payment(change));
             }
             (Arrival::Refuse, _) => {
                 refuse("its hold invoice has ended, it came too late, or it was sent without the invoice");
             }
             (Arrival::NotHeld, Some(preimage)) => {
-                self.calls.queue().effect(Effect::Payment(arrived));
+                // LDK does not report a preimage that it has not derived. The claim is in the same commit.
+                let chosen = purpose.preimage().is_none().then_some(preimage.0);
+                // They cost a second write of the row, which other payments are spared.
+                let heights = heights.filter(|_| !arrived.custom_records.is_empty());
+                self.calls.queue().effect(Effect::Payment(PaymentChange { preimage: chosen, heights, ..arrived }));
                 if let Some(expires_s) = expires_s {
                     self.expiry.claims(payment_hash.0, expires_s);
                 }

@@ -10,7 +10,7 @@ use holdfast_model::{
 use holdfast_proto::{
     error::Error,
     node::{
-        Word, duration, signed, timestamp,
+        Word, count, duration, signed, timestamp,
         v1::{self, FailureReason},
     },
 };
@@ -201,7 +201,19 @@ pub fn payment_message(row: PaymentRow) -> v1::Payment {
         update_time: Some(timestamp(row.updated_ms)),
         sequence: signed(row.sequence),
         parts: Vec::new(),
+        settle_sequence: row.settle_sequence.map_or(0, signed),
+        custom_records: row.custom_records,
+        expired: false,
+        arrival_height: row.heights.map(|[arrival, _]| count(arrival)),
+        deadline_height: row.heights.map(|[_, deadline]| count(deadline)),
     }
+}
+
+/// Like [`payment_message`], and tells whether its invoice has expired. [`expiry::expired_through_s`] gives the time.
+pub fn current_payment_message(row: PaymentRow, expired_through_s: u64) -> v1::Payment {
+    let is_open = row.direction == Direction::Inbound && row.status == PaymentStatus::Pending;
+    let expired = is_open && expiry::of_row(&row).is_some_and(|at| at <= expired_through_s);
+    v1::Payment { expired, ..payment_message(row) }
 }
 
 pub fn part_message(row: PartRow) -> v1::PaymentPart {
@@ -242,15 +254,17 @@ pub fn invoice_message(row: PaymentRow, expired_through_s: u64) -> Result<v1::In
     };
     let received = matches!(state, v1::InvoiceState::Held | v1::InvoiceState::Paid);
     let (made, expires) = (invoice.duration_since_epoch(), invoice.expires_at().unwrap_or(Duration::MAX));
+    let (description, description_hash) = match invoice.description() {
+        Bolt11InvoiceDescriptionRef::Direct(text) => (text.as_inner().0.clone(), String::new()),
+        Bolt11InvoiceDescriptionRef::Hash(hash) => (String::new(), hash.0.to_string()),
+    };
     Ok(v1::Invoice {
         payment_hash: invoice.payment_hash().to_string(),
         state: state.into(),
         amount_msat: invoice.amount_milli_satoshis().map(signed),
         received_msat: row.amount_msat.filter(|_| received).map(signed),
-        description: match invoice.description() {
-            Bolt11InvoiceDescriptionRef::Direct(text) => text.as_inner().0.clone(),
-            Bolt11InvoiceDescriptionRef::Hash(_) => String::new(),
-        },
+        description,
+        description_hash,
         label: row.label.unwrap_or_default(),
         create_time: Some(moment(made)),
         expire_time: Some(moment(expires)),
@@ -390,6 +404,10 @@ mod tests {
             created_ms: 1_700_000_000_000,
             updated_ms: 1_700_000_000_000,
             sequence: 7,
+            settle_sequence: None,
+            sealed_preimage: None,
+            custom_records: Default::default(),
+            heights: None,
         };
         let invoice = invoice_message(row.clone(), 0).unwrap();
         assert_eq!((invoice.state(), invoice.received_msat), (v1::InvoiceState::Paid, Some(5000)));

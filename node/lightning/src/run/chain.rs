@@ -67,12 +67,15 @@ impl Listen for Chain {
                 if !self.catch_up.skips((&block.header, height), &block.txdata, outputs) {
                     self.monitors.block_connected(block, height);
                 }
-                self.events.payments.closed.saw_blocks(self.manager.list_channels());
+                let (open, history) = (self.manager.list_channels(), &self.events.channels.history);
+                history.saw_open(&open);
+                self.events.payments.closed.saw_blocks(open);
                 self.events.channels.unfunded.saw_block(|| self.manager.list_channels());
                 // This must happen now. Otherwise, an output that has left its monitor and has not reached the sweeper
                 // would be missing from the balance.
                 self.monitors.process_pending_events(&*self.events);
                 self.spends.block_connected(&block.txdata, height, &watched(&self.monitors));
+                self.spends.each_confirmed(|tx, height| history.saw_spend(tx, height));
                 for (channel, outputs) in self.spends.found_again(&self.monitors) {
                     // The sweeper ignores outputs that it already has.
                     self.events.channels.sweep(outputs, Some(channel));

@@ -26,7 +26,11 @@ pub struct Events {
 impl EventHandler for Events {
     fn handle_event(&self, event: Event) -> Result<(), ReplayEvent> {
         match event {
-            Event::ChannelPending { channel_id, .. } => self.ledger.channel_pending(channel_id),
+            Event::ChannelPending { channel_id, counterparty_node_id, .. } => {
+                self.ledger.channel_pending(channel_id);
+                let with_peer = self.payments.manager.list_channels_with_counterparty(&counterparty_node_id);
+                self.channels.history.saw_open(&with_peer);
+            }
             // It has a short id now, under which its payments are booked.
             Event::ChannelReady { .. } => self.ledger.note_channels(),
             Event::ChannelClosed { channel_id, .. } => {

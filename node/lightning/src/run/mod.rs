@@ -22,15 +22,16 @@ use holdfast_hub::Hub;
 use holdfast_model::KvKey;
 use holdfast_proto::{
     error::Error,
-    node::{count, v1},
+    node::{count, timestamp, v1},
 };
 use holdfast_signer_client::RemoteKeys;
-use lightning::ln::channel_state::ChannelDetails;
+use lightning::{ln::channel_state::ChannelDetails, sign::NodeSigner, types::features::NodeFeatures};
 use tokio::task::block_in_place;
 
 use super::{
     calls::Calls,
     channels::{Channels, recovery::keeper::Recoveries},
+    gateways::Gateways,
     gossip::{announcement::Announcement, graph, routes::Routes},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::Ledger,
@@ -43,6 +44,7 @@ use super::{
 pub struct LightningNode {
     pub channels: Arc<Channels>,
     pub fronts: FrontControl,
+    pub gateways: Gateways,
     pub ledger: Arc<Ledger>,
     pub onchain: Arc<Onchain>,
     pub payments: Arc<Payments>,
@@ -55,6 +57,7 @@ pub struct LightningNode {
     pub(crate) monitors: Arc<ChainMonitor>,
     pub(crate) sweeper: Arc<Sweeper>,
     pub(crate) announcement: Announcement,
+    pub(crate) features: NodeFeatures,
 }
 
 /// The key of the signers' newest mark.
@@ -89,6 +92,17 @@ impl LightningNode {
         info.usable_channel_count = count(channels.iter().filter(|channel| channel.is_usable).count());
         info.database_behind = self.restore().behind().unwrap_or_default();
         info.addresses = self.announcement.addresses.iter().map(|address| address.to_string()).collect();
+        info.color = format!("#{}", hex::encode(self.announcement.color));
+        info.block_time = Some(timestamp(self.payments.holds.chain_time_s() * 1000));
+        let bits = self.features.le_flags().iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
+        info.feature_bits = (0..).zip(bits).filter_map(|(bit, is_set)| is_set.then_some(bit)).collect();
+    }
+
+    /// Blocks while the signer is unavailable.
+    pub fn sign_message(&self, message: &[u8]) -> Result<v1::SignMessageResponse, Error> {
+        self.calls.must_sign()?;
+        let refused = |()| Error::refused("message", "the signer does not sign it: the replica's log says why");
+        Ok(v1::SignMessageResponse { signature: self.keys.sign_message(message).map_err(refused)? })
     }
 
     /// Tells the node which operator has paused signing, if somebody has.

@@ -29,11 +29,13 @@ use crate::{
         backup::{ChannelBackups, returned::ReturnedBackups},
         events::ChannelEvents,
         fee_bumper::{Claims, FeeBumper},
+        history::History,
         recovery::keeper::{Recoveries, RecoveryParts},
         reserve::ReservePolicy,
         unfunded::Unfunded,
     },
     commit::committer::{Committer, LdkMachine},
+    gateways::Gateways,
     gossip::{
         announcement::{Announcement, Announcer},
         funding::FundingOutputs,
@@ -143,9 +145,10 @@ impl LightningNode {
             keys: keys.clone(),
             chain: network.chain_hash(),
         };
+        let features = handlers.node_features();
         let announcer = Announcer {
             announcement: announcement.clone(),
-            features: handlers.node_features(),
+            features: features.clone(),
             keys: keys.clone(),
             graph: routing.graph.clone(),
             intake: intake.clone(),
@@ -177,6 +180,10 @@ impl LightningNode {
         for package in wallet.unconfirmed_packages() {
             outbox.send(package);
         }
+        let history = Arc::new(History::new(kv.clone()));
+        history.saw_open(&open);
+        memory.spends.each_confirmed(|tx, height| history.saw_spend(tx, height));
+        memory.holds.saw_block(tip.header.time);
         let process_messages = Arc::new(Notify::new());
         let committer = Arc::new(Committer::new(
             queue.clone(),
@@ -184,8 +191,11 @@ impl LightningNode {
                 manager: manager.clone(),
                 monitors: chain_monitor.clone(),
                 send_package: {
-                    let outbox = outbox.clone();
-                    Box::new(move |package| outbox.send(package))
+                    let (outbox, history) = (outbox.clone(), history.clone());
+                    Box::new(move |package| {
+                        package.iter().for_each(|tx| history.saw_spend(tx, None));
+                        outbox.send(package)
+                    })
                 },
                 process_messages: {
                     let process_messages = process_messages.clone();
@@ -258,6 +268,7 @@ impl LightningNode {
             sweeper: sweeper.clone(),
             outcomes: outcomes.clone(),
             unfunded: unfunded.clone(),
+            history: history.clone(),
             restore: restore.clone(),
             dialer: dialer.clone(),
             backups,
@@ -321,6 +332,7 @@ impl LightningNode {
             outcomes: outcomes.clone(),
             fundings: memory.fundings,
             unfunded,
+            history,
             restore,
             reserve: parts.reserve,
             claims,
@@ -356,12 +368,14 @@ impl LightningNode {
             offers: memory.offers,
             probe_results,
             ended,
+            beginning: Default::default(),
         });
         let node = Arc::new(LightningNode {
             channels,
             ledger,
             onchain,
             payments,
+            gateways: Gateways::new(calls.clone(), kv.clone()),
             fronts: FrontControl::load(calls.clone(), kv.clone(), hub.clone()),
             peers: Peers { calls: calls.clone(), manager: manager.clone(), hub, dialer, storage },
             recoveries,
@@ -372,6 +386,7 @@ impl LightningNode {
             monitors: chain_monitor.clone(),
             sweeper: sweeper.clone(),
             announcement,
+            features,
         });
         let background = Background {
             node: node.clone(),

@@ -16,6 +16,10 @@ impl Reader for PgReader {
         PgReader::channel(self, id).await
     }
 
+    async fn channels(&self) -> Result<Vec<ChannelRow>, ReadError> {
+        PgReader::channels(self).await
+    }
+
     async fn opening(&self, user_channel_id: u128) -> Result<Option<Opening>, ReadError> {
         PgReader::opening(self, user_channel_id).await
     }

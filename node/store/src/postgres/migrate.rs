@@ -39,6 +39,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (15, "plain_descriptions", include_str!("../../migrations/0015_plain_descriptions.sql")),
     (16, "failed_attempts", include_str!("../../migrations/0016_failed_attempts.sql")),
     (17, "ledger", include_str!("../../migrations/0017_ledger.sql")),
+    (18, "settle_order", include_str!("../../migrations/0018_settle_order.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.

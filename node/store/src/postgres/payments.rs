@@ -1,8 +1,8 @@
 //! Queries for payments and their parts, idempotency keys, and offers.
 
 use holdfast_model::{
-    Direction, KeyRow, OfferRow, PartHop, PartRow, PaymentFilter, PaymentKind, PaymentRow, PaymentStatus, ReadError,
-    to_bigint,
+    Direction, KeyRow, OfferRow, PartHop, PartRow, PaymentFilter, PaymentKind, PaymentOrder, PaymentRow, PaymentStatus,
+    ReadError, to_bigint,
 };
 use holdfast_postgres::Failure;
 use tokio_postgres::Row;
@@ -13,7 +13,7 @@ use super::read::{PgReader, array, named, period, unsigned};
 use super::rows::{direction_name, kind_name, status_name};
 
 impl PgReader {
-    /// Up to `limit` payments created before the one with sequence `before`, newest first.
+    /// Up to `limit` payments that follow the one with sequence `before`, in the filter's order.
     pub async fn payments(
         &self,
         limit: u32,
@@ -22,7 +22,13 @@ impl PgReader {
     ) -> Result<Vec<PaymentRow>, ReadError> {
         let before = before.map(|before| to_bigint("before", before).unwrap_or(i64::MAX));
         let (since, until) = period(filter.since_ms, filter.until_ms);
-        let sql = format!("{PAYMENT} FROM holdfast.payments WHERE {} AND {PAGE}", conditions(filter));
+        let bigint = |after| to_bigint("after", after).unwrap_or(i64::MAX);
+        let (page, before) = match filter.order {
+            PaymentOrder::NewestFirst => (PAGE.to_owned(), before),
+            PaymentOrder::CreatedAfter(after) => (PAGE_UPWARDS.to_owned(), before.or(Some(bigint(after)))),
+            PaymentOrder::SettledAfter(after) => (page_of_settled(bigint(after)), before),
+        };
+        let sql = format!("{PAYMENT} FROM holdfast.payments WHERE {} AND {page}", conditions(filter));
         self.rows(&sql, &[&since, &until, &filter.label, &before, &i64::from(limit)], payment).await
     }
 
@@ -89,7 +95,8 @@ fn page_end(before: Option<u64>) -> i64 {
 const PAYMENT: &str =
     "SELECT payment_id, payment_hash, direction, kind, status, amount_msat, fee_msat, preimage, failure,
     invoice, offer, label, metadata, cancel_height, payer_note, (extract(epoch FROM created_at) * 1000)::bigint,
-    (extract(epoch FROM updated_at) * 1000)::bigint, sequence";
+    (extract(epoch FROM updated_at) * 1000)::bigint, sequence, settle_sequence, sealed_preimage, custom_records,
+    heights";
 
 /// If the node pays its own invoice, the key that created the invoice has the same payment id.
 const ATTEMPT: &str = "SELECT attempt.* FROM holdfast.payment_keys k
@@ -101,6 +108,17 @@ const ATTEMPT: &str = "SELECT attempt.* FROM holdfast.payment_keys k
 const PAGE: &str = "($4::bigint IS NULL OR (created_at, sequence) <
     (SELECT created_at, $4 FROM holdfast.payments WHERE sequence <= $4 ORDER BY sequence DESC LIMIT 1))
     ORDER BY created_at DESC, sequence DESC LIMIT $5";
+
+const PAGE_UPWARDS: &str = "(created_at, sequence) >
+    (SELECT created_at, $4::bigint FROM holdfast.payments WHERE sequence >= $4 ORDER BY sequence LIMIT 1)
+    ORDER BY created_at, sequence LIMIT $5";
+
+fn page_of_settled(after: i64) -> String {
+    format!(
+        "settle_sequence > COALESCE((SELECT settle_sequence FROM holdfast.payments WHERE sequence = $4::bigint), {after})
+        ORDER BY settle_sequence LIMIT $5"
+    )
+}
 
 fn payment(row: &Row) -> Result<PaymentRow, Failure> {
     use PaymentStatus::{Failed, Held, Pending, Succeeded};
@@ -124,6 +142,10 @@ fn payment(row: &Row) -> Result<PaymentRow, Failure> {
         created_ms: from_bigint(row.try_get(15)?),
         updated_ms: from_bigint(row.try_get(16)?),
         sequence: from_bigint(row.try_get(17)?),
+        settle_sequence: unsigned(row, 18)?,
+        sealed_preimage: row.try_get::<_, Option<&[u8]>>(19)?.map(array).transpose()?,
+        custom_records: row.try_get::<_, Option<Json<_>>>(20)?.map(|Json(records)| records).unwrap_or_default(),
+        heights: row.try_get::<_, Option<Json<_>>>(21)?.map(|Json(heights)| heights),
     })
 }
 

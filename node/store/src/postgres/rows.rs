@@ -172,6 +172,7 @@ fn effect(effect: &Effect) -> Value {
 }
 
 fn payment(change: &PaymentChange) -> Value {
+    let records = change.custom_records.iter().map(|(kind, value)| (kind.to_string(), hex::encode(value)));
     json!({
         "effect": "payment",
         "payment_id": bytea(&change.payment_id),
@@ -190,6 +191,9 @@ fn payment(change: &PaymentChange) -> Value {
         "label": change.label.as_deref().map(text),
         "metadata": change.metadata.as_deref().map(bytea),
         "cancel_height": change.cancel_height,
+        "sealed_preimage": change.sealed_preimage.as_ref().map(|sealed| bytea(sealed)),
+        "heights": change.heights,
+        "custom_records": Some(records.collect::<BTreeMap<_, _>>()).filter(|records| !records.is_empty()),
     })
 }
 

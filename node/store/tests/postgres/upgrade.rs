@@ -105,6 +105,9 @@ async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_i
         DROP FUNCTION holdfast.add_to_balances, holdfast.keep_ledger, holdfast.book, holdfast.book_part,
             holdfast.book_forward CASCADE;
         DROP FUNCTION holdfast.keep_failed_attempt CASCADE;
+        DROP FUNCTION holdfast.number_settlement CASCADE;
+        DROP SEQUENCE holdfast.settle_sequence;
+        ALTER TABLE holdfast.payments DROP settle_sequence, DROP sealed_preimage, DROP custom_records, DROP heights;
         ALTER TABLE holdfast.payment_keys DROP COLUMN failed_attempt CASCADE;
         INSERT INTO holdfast.payments (payment_id, direction, kind, status)
             VALUES (sha256('p'), 'outbound', 'bolt11', 'failed');

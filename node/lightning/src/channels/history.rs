@@ -1,0 +1,124 @@
+//! Keeps what operators want to know about a closed channel, and LDK forgets: its size, its short id and how it ended.
+//!
+//! The records only inform. One that is missing or unreadable leaves fields empty.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bitcoin::{OutPoint, Transaction};
+use holdfast_proto::{
+    node::{count, signed, v1},
+    scid,
+};
+use lightning::{events::ClosureReason, ln::channel_state::ChannelDetails};
+use serde::{Deserialize, Serialize};
+
+use crate::commit::kv::BufferedKv;
+
+/// By funding output.
+const NAMESPACE: &str = "channel-history";
+
+pub struct History {
+    kv: Arc<BufferedKv>,
+    /// Held while a record changes.
+    changing: Mutex<()>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    capacity_sat: u64,
+    short_id: Option<u64>,
+    initiator: bool,
+    announced: bool,
+    /// A `v1::CloseKind`.
+    kind: i32,
+    local_msat: u64,
+    closing_txid: String,
+    closing_height: Option<u32>,
+}
+
+impl History {
+    pub fn new(kv: Arc<BufferedKv>) -> Self {
+        Self { kv, changing: Mutex::default() }
+    }
+
+    /// Call it whenever a channel may have appeared, or got its short id.
+    pub fn saw_open(&self, channels: &[ChannelDetails]) {
+        for channel in channels {
+            let Some(funding) = channel.funding_txo else { continue };
+            self.change(funding.into_bitcoin_outpoint(), |record| {
+                let record = record.get_or_insert_default();
+                record.capacity_sat = channel.channel_value_satoshis;
+                record.short_id = channel.short_channel_id;
+                (record.initiator, record.announced) = (channel.is_outbound, channel.is_announced);
+            });
+        }
+    }
+
+    pub fn closed(&self, funding: OutPoint, reason: &ClosureReason, local_msat: Option<u64>) {
+        self.change(funding, |record| {
+            let record = record.get_or_insert_default();
+            (record.kind, record.local_msat) = (kind(reason).into(), local_msat.unwrap_or(0));
+        });
+    }
+
+    /// Notes a transaction that the node broadcasts, or that the block at `height` has, if it closes a channel.
+    pub fn saw_spend(&self, tx: &Transaction, height: Option<u32>) {
+        let [input] = &tx.input[..] else { return };
+        self.change(input.previous_output, |record| {
+            let Some(record) = record.as_mut().filter(|record| height.is_some() || record.closing_height.is_none())
+            else {
+                return;
+            };
+            (record.closing_txid, record.closing_height) = (tx.compute_txid().to_string(), height);
+        });
+    }
+
+    /// Adds what is known to the message of a closed channel.
+    pub fn complete(&self, channel: v1::Channel) -> v1::Channel {
+        let Some(record) = self.get(&channel.funding_outpoint) else { return channel };
+        v1::Channel {
+            capacity_sat: signed(record.capacity_sat),
+            short_channel_id: record.short_id.map(scid::format).unwrap_or_default(),
+            initiator: record.initiator,
+            announced: record.announced,
+            close_kind: record.kind,
+            local_msat: signed(record.local_msat),
+            closing_txid: record.closing_txid,
+            closing_height: record.closing_height.map(count),
+            ..channel
+        }
+    }
+
+    fn get(&self, funding: &str) -> Option<Record> {
+        serde_json::from_slice(&self.kv.get(NAMESPACE, funding)?).ok()
+    }
+
+    fn change(&self, funding: OutPoint, change: impl FnOnce(&mut Option<Record>)) {
+        let (_changing, funding) = (self.changing.lock().unwrap_or_else(PoisonError::into_inner), funding.to_string());
+        let before = self.get(&funding);
+        let mut after = before.clone();
+        change(&mut after);
+        if after != before
+            && let Ok(bytes) = serde_json::to_vec(&after)
+        {
+            self.kv.put(NAMESPACE, &funding, bytes);
+        }
+    }
+}
+
+fn kind(reason: &ClosureReason) -> v1::CloseKind {
+    use ClosureReason::*;
+    match reason {
+        LegacyCooperativeClosure | CounterpartyInitiatedCooperativeClosure | LocallyInitiatedCooperativeClosure => {
+            v1::CloseKind::Cooperative
+        }
+        CounterpartyForceClosed { .. } | CommitmentTxConfirmed => v1::CloseKind::ForcedByPeer,
+        FundingTimedOut
+        | DisconnectedPeer
+        | CounterpartyCoopClosedUnfundedChannel
+        | LocallyCoopClosedUnfundedChannel
+        | FundingBatchClosure => v1::CloseKind::Unfunded,
+        _ => v1::CloseKind::ForcedByUs,
+    }
+}

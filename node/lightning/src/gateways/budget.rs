@@ -1,0 +1,71 @@
+//! What one token has spent today.
+
+use std::collections::BTreeMap;
+
+use holdfast_proto::error::Error;
+use serde::{Deserialize, Serialize};
+
+const DAY_S: u64 = 24 * 3600;
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Budget {
+    /// Days since 1970.
+    day: u64,
+    spent_msat: u64,
+    /// These count in full until they are settled. If their gateway dies, they stay for the day.
+    reserved_msat: BTreeMap<String, u64>,
+}
+
+impl Budget {
+    pub fn reserve(&mut self, now_s: u64, limit_msat: u64, reservation: &str, msat: u64) -> Result<(), Error> {
+        // The last leader's clock may be past midnight already.
+        if !(now_s / DAY_S..=now_s / DAY_S + 1).contains(&self.day) {
+            *self = Self { day: now_s / DAY_S, ..Self::default() };
+        }
+        if self.reserved_msat.contains_key(reservation) {
+            return Ok(());
+        }
+        let left_msat =
+            self.reserved_msat.values().chain([&self.spent_msat]).fold(limit_msat, |l, m| l.saturating_sub(*m));
+        if msat > left_msat {
+            let why = format!("this may cost {msat}msat, and the token has {left_msat}msat left until midnight UTC");
+            return Err(Error::refused("token-budget", why));
+        }
+        self.reserved_msat.insert(reservation.to_owned(), msat);
+        Ok(())
+    }
+
+    pub fn settle(&mut self, reservation: &str, spent_msat: u64) {
+        if self.reserved_msat.remove(reservation).is_some() {
+            self.spent_msat = self.spent_msat.saturating_add(spent_msat);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reservation_counts_once_and_only_what_was_spent_stays() {
+        let (mut budget, now_s) = (Budget::default(), 9 * DAY_S);
+        for _ in 0..2 {
+            budget.reserve(now_s, 100, "a", 70).unwrap();
+        }
+        assert!(budget.reserve(now_s, 100, "b", 31).unwrap_err().to_string().contains("30msat left"));
+        for _ in 0..2 {
+            budget.settle("a", 40);
+        }
+        assert!(budget.reserve(now_s, 100, "b", 61).is_err());
+        budget.reserve(now_s, 100, "b", 60).unwrap();
+    }
+
+    #[test]
+    fn a_day_begins_once_whatever_the_clocks_of_two_leaders_say() {
+        let mut budget = Budget::default();
+        budget.reserve(10 * DAY_S - 1, 100, "a", 100).unwrap();
+        budget.reserve(10 * DAY_S, 100, "b", 100).unwrap();
+        budget.settle("a", 0);
+        assert!(budget.reserve(10 * DAY_S - 1, 100, "c", 1).is_err());
+    }
+}

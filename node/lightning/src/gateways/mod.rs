@@ -1,0 +1,131 @@
+//! The records that all gateways of a node share: what tokens have spent, which of them are revoked, and how far each
+//! webhook has come. The node knows no token. It only keeps these records for its gateways.
+//!
+//! Uses `commit` and `calls`.
+
+mod budget;
+mod cursor;
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Instant,
+};
+
+use holdfast_model::Reader;
+use holdfast_proto::{error::Error, node::v1};
+use serde::{Serialize, de::DeserializeOwned};
+
+use self::{budget::Budget, cursor::Cursor};
+use crate::{
+    calls::{Calls, limits},
+    clock::unix_now,
+    commit::kv::BufferedKv,
+};
+
+const BUDGETS: &str = "token-budgets";
+const REVOKED: &str = "revoked-tokens";
+const CURSORS: &str = "webhook-cursors";
+
+pub struct Gateways {
+    calls: Arc<Calls>,
+    kv: Arc<BufferedKv>,
+    began: Instant,
+    /// When the holder of each cursor called last. Locked while any record changes.
+    renewed: Mutex<HashMap<String, Instant>>,
+}
+
+impl Gateways {
+    pub fn new(calls: Arc<Calls>, kv: Arc<BufferedKv>) -> Self {
+        Self { calls, kv, began: Instant::now(), renewed: Mutex::default() }
+    }
+
+    pub async fn reserve(&self, request: v1::ReserveBudgetRequest) -> Result<v1::ReserveBudgetResponse, Error> {
+        self.calls.must_run()?;
+        let (token, reservation) = (name("token_id", &request.token_id)?, name("reservation", &request.reservation)?);
+        let limit_msat = limits::msat("daily_limit_msat", request.daily_limit_msat)?;
+        let amount_msat = limits::msat("amount_msat", request.amount_msat)?;
+        if self.calls.reader().payment_key(&request.idempotency_key).await?.is_none() {
+            let _changing = self.lock();
+            self.change(BUDGETS, token, |budget: &mut Budget| {
+                budget.reserve(unix_now(), limit_msat, reservation, amount_msat)
+            })??;
+        }
+        self.calls.committed().await?;
+        Ok(v1::ReserveBudgetResponse {})
+    }
+
+    pub async fn settle(&self, request: v1::SettleBudgetRequest) -> Result<v1::SettleBudgetResponse, Error> {
+        self.calls.must_run()?;
+        let (token, spent_msat) =
+            (name("token_id", &request.token_id)?, limits::msat("spent_msat", request.spent_msat)?);
+        {
+            let _changing = self.lock();
+            self.change(BUDGETS, token, |budget: &mut Budget| budget.settle(&request.reservation, spent_msat))?;
+        }
+        self.calls.committed().await?;
+        Ok(v1::SettleBudgetResponse {})
+    }
+
+    pub async fn revoke(&self, request: v1::RevokeTokenRequest) -> Result<v1::RevokeTokenResponse, Error> {
+        self.calls.must_run()?;
+        self.kv.put(REVOKED, name("token_id", &request.token_id)?, vec![]);
+        self.calls.committed().await?;
+        Ok(v1::RevokeTokenResponse {})
+    }
+
+    pub async fn hold_cursor(&self, request: v1::HoldCursorRequest) -> Result<v1::HoldCursorResponse, Error> {
+        self.calls.must_run()?;
+        let webhook = name("name", &request.name)?;
+        name("holder", &request.holder)?;
+        let answer = {
+            let mut renewed = self.lock();
+            // The holder has a whole lease to find a new leader.
+            let silence = renewed.get(webhook).unwrap_or(&self.began).elapsed();
+            let answer = self.change(CURSORS, webhook, |cursor: &mut Cursor| cursor.hold(&request, silence))?;
+            if answer.held {
+                renewed.insert(webhook.to_owned(), Instant::now());
+            }
+            answer
+        };
+        // A deposed leader cannot commit, so it confirms no holder.
+        if answer.held || request.release {
+            self.calls.committed().await?;
+        }
+        Ok(answer)
+    }
+
+    /// Call it under [`Self::lock`].
+    fn change<R, T>(&self, namespace: &str, name: &str, change: impl FnOnce(&mut R) -> T) -> Result<T, Error>
+    where
+        R: Clone + Default + PartialEq + Serialize + DeserializeOwned,
+    {
+        let broken = |error| Error::Internal(format!("the record {namespace}/{name}: {error}"));
+        let before = self.kv.get(namespace, name).map(|bytes| serde_json::from_slice(&bytes));
+        let before: R = before.transpose().map_err(broken)?.unwrap_or_default();
+        let mut after = before.clone();
+        let result = change(&mut after);
+        if after != before {
+            self.kv.put(namespace, name, serde_json::to_vec(&after).map_err(broken)?);
+        }
+        Ok(result)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
+        // Each change is a single insert.
+        self.renewed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Any replica can read them.
+pub async fn revoked_tokens(reader: &dyn Reader) -> Result<v1::ListRevokedTokensResponse, Error> {
+    let token_ids = reader.records(REVOKED).await?.into_iter().map(|(id, _)| id).collect();
+    Ok(v1::ListRevokedTokensResponse { token_ids })
+}
+
+fn name<'a>(field: &str, text: &'a str) -> Result<&'a str, Error> {
+    match (1..=128).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => Ok(text),
+        false => Err(Error::misuse(field, "must be 1 to 128 ASCII characters, without spaces")),
+    }
+}

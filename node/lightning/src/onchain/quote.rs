@@ -1,0 +1,38 @@
+//! Tells what a transaction would cost.
+
+use holdfast_proto::{
+    error::Error,
+    node::{signed, v1},
+};
+use holdfast_wallet::{Pays, Spend};
+
+use super::{Onchain, errors::wallet_error, send::coins};
+use crate::calls::{limits, parse};
+
+impl Onchain {
+    pub fn quote(&self, request: &v1::QuoteFeeRequest) -> Result<v1::QuoteFeeResponse, Error> {
+        if request.fee_rate_sat_per_vb.is_some() && request.confirm_blocks.is_some() {
+            return Err(Error::misuse("confirm_blocks", "excludes fee_rate_sat_per_vb: give only one of them"));
+        }
+        let blocks = request.confirm_blocks.map(|blocks| limits::within("confirm_blocks", blocks, 1..=1008));
+        let estimate = match blocks.transpose()? {
+            Some(..=2) => self.fees.hurried(),
+            Some(..12) => self.fees.urgent().min(self.fees.hurried()),
+            _ => self.fees.usual(),
+        };
+        let feerate = parse::fee_rate_or("fee_rate_sat_per_vb", request.fee_rate_sat_per_vb, estimate)?;
+        let fee_rate_sat_per_vb = feerate.to_sat_per_kwu() as f64 / 250.0;
+        if request.payouts.is_empty() {
+            return Ok(v1::QuoteFeeResponse { fee_rate_sat_per_vb, fee_sat: 0 });
+        }
+        let spend = Spend {
+            pays: Pays::Several(self.payouts("payouts", &request.payouts)?),
+            coins: coins(&request.utxos)?,
+            feerate,
+            reserve: self.channels.exposure().reserve(),
+            height: self.channels.manager.current_best_block().height,
+        };
+        let fee = self.wallet.quote(&spend).map_err(wallet_error)?;
+        Ok(v1::QuoteFeeResponse { fee_rate_sat_per_vb, fee_sat: signed(fee.to_sat()) })
+    }
+}

@@ -1,0 +1,49 @@
+//! Lists the wallet's transactions.
+
+use bitcoin::{Address, consensus};
+use holdfast_proto::{
+    error::Error,
+    node::{count, signed, timestamp, v1},
+};
+use holdfast_wallet::Listed;
+
+use super::{
+    Onchain,
+    labels::{self, Kind},
+};
+use crate::calls::limits;
+
+impl Onchain {
+    pub fn transactions(&self, from_height: i32) -> Result<Vec<v1::Transaction>, Error> {
+        let all = self.wallet.transactions(limits::height("from_height", from_height)?);
+        Ok(all.into_iter().map(|listed| self.transaction(listed)).collect())
+    }
+
+    fn transaction(&self, Listed { txid, movement, block, time_s }: Listed) -> v1::Transaction {
+        let (txid, tx) = (txid.to_string(), &movement.tx);
+        let paid_sat: u64 = tx.output.iter().map(|output| output.value.to_sat()).sum();
+        let spent_sat: Option<u64> = movement.spent_sat.iter().copied().sum();
+        let inputs = tx.input.iter().zip(&movement.spent_sat).map(|(input, sat)| v1::TransactionInput {
+            outpoint: input.previous_output.to_string(),
+            own: sat.is_some(),
+        });
+        let outputs = tx.output.iter().zip(&movement.paid).map(|(output, keychain)| v1::TransactionOutput {
+            address: Address::from_script(&output.script_pubkey, self.network)
+                .map_or(String::new(), |to| to.to_string()),
+            amount_sat: signed(output.value.to_sat()),
+            own: keychain.is_some(),
+        });
+        v1::Transaction {
+            label: labels::get(&*self.kv, Kind::Transaction, &txid).unwrap_or_default(),
+            txid,
+            change_sat: movement.change_sat(),
+            fee_sat: spent_sat.map(|sat| signed(sat.saturating_sub(paid_sat))),
+            block_height: block.map(|(height, _)| count(height)),
+            block_hash: block.map(|(_, hash)| hash.to_string()).unwrap_or_default(),
+            time: Some(timestamp(time_s.saturating_mul(1000))),
+            transaction: consensus::encode::serialize_hex(&**tx),
+            inputs: inputs.collect(),
+            outputs: outputs.collect(),
+        }
+    }
+}
