@@ -95,6 +95,11 @@ pub enum Command {
         /// A BOLT 11 invoice, or a BOLT 12 offer or refund
         text: String,
     },
+    /// Sign a message with the node key, as LND and Core Lightning verify it
+    SignMessage {
+        /// The text to sign
+        message: String,
+    },
     /// Create the certificates, configuration and install script of each machine of a new node
     Init(crate::commands::init::Init),
     /// Create, inspect and revoke certificates

@@ -26,10 +26,7 @@ impl Once {
         if let Some(key) = self.idempotency_key {
             return Ok(Key(key));
         }
-        let mut random = [0; 16];
-        getrandom::fill(&mut random)
-            .map_err(|error| Failure::new(Exit::Software, format!("cannot generate a random key: {error}")))?;
-        Ok(Key(hex::encode(random)))
+        holdfast_client::new_key().map(Key).map_err(|error| Failure::new(Exit::Software, error.to_string()))
     }
 }
 

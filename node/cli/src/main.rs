@@ -95,6 +95,7 @@ async fn run(args: Args) -> Result<Output, Failure> {
         Command::Balance => node::balance(&cluster()?).await,
         Command::Doctor(doctor) => doctor.run(cluster()).await,
         Command::Decode { text } => node::decode(&cluster()?, text).await,
+        Command::SignMessage { message } => node::sign_message(&cluster()?, message).await,
         Command::Pay(send) => send.run(&cluster()?).await,
         Command::Address(new) => new.run(&cluster()?).await,
         Command::Payments(list) => payment::Command::List(list).run(&cluster()?).await,

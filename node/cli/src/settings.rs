@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use holdfast_client::Replicas;
 use holdfast_input::config::{self, Config, ConfigError};
 use holdfast_net::HostPort;
 use holdfast_ops::exit::Exit;
@@ -53,6 +54,10 @@ pub struct Settings {
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(30);
 
 impl Settings {
+    pub fn replicas(&self) -> Replicas {
+        Replicas { endpoints: self.endpoints.clone(), credentials: self.credentials.clone() }
+    }
+
     /// A file that the user names must exist; the one in the default place need not.
     pub fn load(args: Connection) -> Result<Self, Failure> {
         Self::find(args, None)

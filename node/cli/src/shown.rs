@@ -36,7 +36,7 @@ named! {
     DescribeGraphResponse Event FindRouteResponse Forward ForwardTotals Front GetBalanceResponse GetDescriptorsResponse
     GetInfoResponse GetLeaderResponse HandoverResponse Invoice Label Offer Payment Peer ProbeResponse
     SendCoinsResponse Utxo WalletAddress
-    CheckLedgerResponse LedgerAccount LedgerEntry Finding
+    CheckLedgerResponse LedgerAccount LedgerEntry Finding QuoteFeeResponse SignMessageResponse Transaction
 }
 
 static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {

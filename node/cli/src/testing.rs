@@ -193,6 +193,14 @@ replica! {
     describe_graph DescribeGraphRequest DescribeGraphResponse
     find_route FindRouteRequest FindRouteResponse
     decode DecodeRequest DecodeResponse
+    sign_message SignMessageRequest SignMessageResponse
+    list_transactions ListTransactionsRequest ListTransactionsResponse
+    quote_fee QuoteFeeRequest QuoteFeeResponse
+    reserve_budget ReserveBudgetRequest ReserveBudgetResponse
+    settle_budget SettleBudgetRequest SettleBudgetResponse
+    revoke_token RevokeTokenRequest RevokeTokenResponse
+    list_revoked_tokens ListRevokedTokensRequest ListRevokedTokensResponse
+    hold_cursor HoldCursorRequest HoldCursorResponse
 }
 
 /// A trust domain and the command's settings, in a temporary folder.

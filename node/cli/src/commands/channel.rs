@@ -18,7 +18,11 @@ use crate::{
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List channels that are pending, ready or closing
-    List,
+    List {
+        /// List the closed channels instead
+        #[arg(long)]
+        closed: bool,
+    },
     /// Show a channel, even if it has closed
     Show {
         /// The channel's id, from `channel list`
@@ -90,10 +94,12 @@ pub struct Close {
     fee_rate: Option<FeeRate>,
 }
 
-const SHOWN: [&str; 19] = [
+const SHOWN: [&str; 21] = [
     "channel_id",
     "state",
     "close_reason",
+    "close_kind",
+    "closing_txid",
     "refusal",
     "usable",
     "counterparty",
@@ -115,9 +121,9 @@ const SHOWN: [&str; 19] = [
 impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
-            Self::List => {
+            Self::List { closed } => {
                 let channels = pages(async |page_token: String| {
-                    let request = v1::ListChannelsRequest { page_token, ..Default::default() };
+                    let request = v1::ListChannelsRequest { page_token, closed, ..Default::default() };
                     let call = async |mut c: Client| c.list_channels(request.clone()).await;
                     let list = cluster.on_leader(Call::Quick(None), call).await?;
                     Ok((list.channels, list.next_page_token))
@@ -135,7 +141,9 @@ impl Command {
                     "pending_htlc_count",
                     "short_channel_id",
                 ];
-                let text = table(&channels, &columns, "no channels") + &notes;
+                let of_closed =
+                    ["channel_id", "counterparty", "capacity_sat", "close_time", "close_kind", "closing_txid"];
+                let text = table(&channels, if closed { &of_closed[..] } else { &columns }, "no channels") + &notes;
                 Ok(Output::ok(json!({ "channels": channels }), text))
             }
             Self::Show { channel_id: Hex32(channel_id) } => {

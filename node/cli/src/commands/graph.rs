@@ -56,7 +56,8 @@ impl Command {
         match self {
             Self::Show { node, limit, page_token, all } => {
                 let node_id = node.map(|node| node.0).unwrap_or_default();
-                let mut request = v1::DescribeGraphRequest { node_id, page_size: limit, page_token };
+                let mut request =
+                    v1::DescribeGraphRequest { node_id, page_size: limit, page_token, ..Default::default() };
                 let mut graph = v1::DescribeGraphResponse::default();
                 loop {
                     let call = async |mut c: Client| c.describe_graph(request.clone()).await;

@@ -61,6 +61,12 @@ pub struct Create {
     /// Text for the payer
     #[arg(default_value = "")]
     description: String,
+    /// SHA-256 of a description that the payer gets elsewhere, as in LNURL
+    #[arg(long, value_name = "HEX", conflicts_with = "description")]
+    description_hash: Option<Hex32>,
+    /// A preimage of your choice, with which the node settles; `-` reads it from standard input
+    #[arg(long, value_name = "HEX", conflicts_with_all = ["hold", "hash"])]
+    preimage: Option<String>,
     /// How long it can be paid
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     expiry: Duration,
@@ -106,6 +112,7 @@ impl Command {
                     "amount_msat",
                     "received_msat",
                     "description",
+                    "description_hash",
                     "label",
                     "create_time",
                     "expire_time",
@@ -145,6 +152,8 @@ impl Create {
             final_cltv_delta: self.final_cltv_delta,
             metadata: self.metadata,
             idempotency_key: key.to_string(),
+            description_hash: self.description_hash.map(|hash| hash.0).unwrap_or_default(),
+            preimage: self.preimage.map(read_preimage).transpose()?.unwrap_or_default(),
         };
         let call = async |mut c: Client| c.create_invoice(request.clone()).await;
         let created = cluster.on_leader(Call::Quick(Some(&key)), call).await?;

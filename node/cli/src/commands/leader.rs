@@ -5,7 +5,7 @@ use holdfast_proto::node::v1;
 use serde_json::{Value, json};
 
 use crate::{
-    cluster::{Answer, Call, Cluster, NoLeader, Seen, no_leader},
+    cluster::{Answer, Call, Cluster, Seen, explain_problem, no_leader},
     failure::Failure,
     output::Output,
     shown::{self, table},
@@ -63,8 +63,10 @@ fn replica(seen: &Seen) -> Value {
     let (state, problem) = match &seen.answer {
         Ok(answer) if answer.leader.leading => ("leader", None),
         Ok(_) => ("standby", None),
-        Err(why @ NoLeader::Unreached(_)) => ("unreachable", Some(why.to_string())),
-        Err(why @ NoLeader::Said(_)) => ("failing", Some(why.to_string())),
+        Err(problem) => {
+            let state = if problem.is_answer() { "failing" } else { "unreachable" };
+            (state, Some(explain_problem(&seen.endpoint, problem).message))
+        }
     };
     json!({ "endpoint": seen.endpoint, "state": state, "problem": problem })
 }

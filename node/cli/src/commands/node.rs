@@ -1,4 +1,4 @@
-//! `holdfast info`, `balance` and `decode`.
+//! `holdfast info`, `balance`, `decode` and `sign-message`.
 
 use holdfast_proto::node::v1;
 
@@ -62,4 +62,11 @@ pub async fn decode(cluster: &Cluster, text: String) -> Result<Output, Failure> 
     let names: Vec<_> = content.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
     let text = format!("{kind}\n{}", fields(&content, &names));
     Ok(Output::ok(decoded, text))
+}
+
+pub async fn sign_message(cluster: &Cluster, message: String) -> Result<Output, Failure> {
+    let request = v1::SignMessageRequest { message: message.into_bytes() };
+    let call = async |mut c: crate::cluster::Client| c.sign_message(request.clone()).await;
+    let signed = cluster.on_leader(Call::Quick(None), call).await?;
+    Ok(Output::ok(json(&signed), signed.signature))
 }

@@ -1,5 +1,7 @@
 //! `holdfast payment`, and its short form `holdfast pay`.
 
+mod route;
+
 use std::time::Duration;
 
 use bitcoin::hashes::{Hash, sha256};
@@ -11,6 +13,7 @@ use holdfast_proto::node::{
 };
 use serde_json::Value;
 
+use self::route::Route;
 use crate::{
     cluster::{Call, Client, Cluster},
     commands::{Page, page},
@@ -77,6 +80,8 @@ pub struct Send {
 pub struct Limits {
     #[command(flatten)]
     budget: Budget,
+    #[command(flatten)]
+    route: Route,
     /// Wait this long for the outcome; the payment continues either way
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     wait: Duration,
@@ -159,7 +164,7 @@ impl Command {
         match self {
             Self::Send(send) => send.run(cluster).await,
             Self::Keysend { node_id, amount, limits } => {
-                let Limits { budget: Budget { max_fee, retry_for, label, once }, wait } = limits;
+                let Limits { budget: Budget { max_fee, retry_for, label, once }, route, wait } = limits;
                 let (key, wait) = (once.key()?, Wait::of(wait));
                 // Chosen here, because an order names its hash.
                 let mut preimage = [0; 32];
@@ -177,6 +182,9 @@ impl Command {
                     idempotency_key: key.to_string(),
                     order: orders::sign(cluster, order, LIFETIME).await?,
                     preimage: hex::encode(preimage),
+                    route: route.limits(),
+                    custom_records: route.records(),
+                    ..Default::default()
                 };
                 let call = async |mut c: Client| {
                     c.send_keysend(v1::SendKeysendRequest { wait: wait.left(), ..request.clone() }).await
@@ -249,13 +257,19 @@ impl Send {
         if !self.yes && confirm::has_reader(cluster) {
             self.ask(cluster, asked, name).await?;
         }
-        let Limits { budget: Budget { max_fee, retry_for, label, once }, wait } = self.limits;
+        let Limits { budget: Budget { max_fee, retry_for, label, once }, route, wait } = self.limits;
         let (key, wait) = (once.key()?, Wait::of(wait));
         let (amount_msat, max_fee_msat) = (self.amount.map(|a| a.msat), max_fee.map(|fee| fee.msat));
         let (retry_for, idempotency_key) = (retry_for.map(node::duration), key.to_string());
         let order = bill.and_then(|bill| orders::payment(bill, self.amount, max_fee));
         let order = orders::sign(cluster, order, LIFETIME).await?;
         let payment = if offer.is_some() {
+            if route.is_given() {
+                return Err(Failure::new(
+                    Exit::Usage,
+                    "--first-channel, --last-node and --record do not work with an offer",
+                ));
+            }
             let request = v1::PayOfferRequest {
                 offer: self.text,
                 amount_msat,
@@ -287,6 +301,9 @@ impl Send {
                 idempotency_key,
                 order,
                 allow_internal: self.allow_internal,
+                route: route.limits(),
+                custom_records: route.records(),
+                details: None,
             };
             let call = async |mut c: Client| {
                 c.pay_invoice(v1::PayInvoiceRequest { wait: wait.left(), ..request.clone() }).await
@@ -359,6 +376,7 @@ impl List {
             label: self.label,
             since: self.since.map(|when| when.0),
             until: self.until.map(|when| when.0),
+            start: None,
         };
         let list = cluster.on_any(async |mut c| c.list_payments(request.clone()).await).await?;
         let columns = ["payment_id", "create_time", "direction", "status", "amount_msat", "fee_msat", "label"];
@@ -376,6 +394,9 @@ pub fn outcome(payment: &v1::Payment) -> Output {
     };
     let json = shown::json(payment);
     let mut text = fields(&json, &SHOWN);
+    let mut records: Vec<_> = payment.custom_records.iter().collect();
+    records.sort();
+    text.extend(records.into_iter().map(|(kind, value)| format!("\nrecord {kind}: {value}")));
     if payment.status() == PaymentStatus::Pending && payment.direction() == PaymentDirection::Outbound {
         text += &format!("\nstill under way: `holdfast payment show {}` shows the outcome", payment.payment_id);
     }

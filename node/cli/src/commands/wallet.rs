@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     cluster::{Call, Client, Cluster, pages},
+    commands::{Page, page},
     confirm,
     failure::Failure,
     idempotency::Once,
@@ -32,6 +33,28 @@ pub enum Command {
     },
     /// List unspent outputs
     Utxos,
+    /// List the wallet's transactions, newest first
+    Transactions {
+        #[command(flatten)]
+        page: Page,
+    },
+    /// Show what a transaction would cost now; without payees, only the fee rate
+    Quote {
+        /// An address and what it gets, such as bc1q...=2500sat
+        #[arg(value_name = "ADDRESS=AMOUNT", value_parser = payout)]
+        payouts: Vec<v1::Payout>,
+        /// The transaction should confirm within this many blocks [default: 12]
+        #[arg(long)]
+        blocks: Option<i32>,
+    },
+    /// Pay to several addresses in one transaction
+    SendMany {
+        /// An address and what it gets, such as bc1q...=2500sat
+        #[arg(required = true, value_name = "ADDRESS=AMOUNT", value_parser = payout)]
+        payouts: Vec<v1::Payout>,
+        #[command(flatten)]
+        how: How,
+    },
     /// Pay to an address
     Send {
         /// Address, bitcoin: URI or BIP 353 name to pay
@@ -92,6 +115,9 @@ pub struct How {
     /// Fee rate of the transaction [default: bitcoind's estimate for twelve blocks]
     #[arg(long, value_name = "SAT/VB")]
     fee_rate: Option<FeeRate>,
+    /// Send nothing if the fee would be higher
+    #[arg(long, value_name = "AMOUNT")]
+    max_fee: Option<Amount>,
     /// Spend only this output; may be repeated
     #[arg(long = "utxo", value_name = "TXID:VOUT")]
     utxos: Vec<String>,
@@ -121,13 +147,33 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             let text = table(&utxos, &["outpoint", "amount_sat", "block_height", "reserved", "label"], "no outputs");
             Ok(Output::ok(json!({ "utxos": utxos }), text))
         }
+        Command::Transactions { page: Page { limit, page_token } } => {
+            let request = v1::ListTransactionsRequest { page_size: limit, page_token, from_height: 0 };
+            let call = async |mut c: Client| c.list_transactions(request.clone()).await;
+            let list = cluster.on_leader(Call::Quick(None), call).await?;
+            let columns = ["txid", "time", "block_height", "change_sat", "fee_sat", "label"];
+            let (json, text) = page("transactions", shown::all(&list.transactions), &columns, &list.next_page_token);
+            Ok(Output::ok(json, text))
+        }
+        Command::Quote { payouts, blocks } => {
+            let request = v1::QuoteFeeRequest { payouts, confirm_blocks: blocks, ..Default::default() };
+            let call = async |mut c: Client| c.quote_fee(request.clone()).await;
+            let quote = shown::json(&cluster.on_leader(Call::Quick(None), call).await?);
+            let text = fields(&quote, &["fee_rate_sat_per_vb", "fee_sat"]);
+            Ok(Output::ok(quote, text))
+        }
+        Command::SendMany { mut payouts, how } => {
+            // The command line demands one.
+            let first = payouts.remove(0);
+            send(cluster, first.address, Some(first.amount_sat), payouts, how).await
+        }
         Command::Send { address, amount, how } => {
             let usage = |why: &str| Failure::new(Exit::Usage, why);
             let given =
                 amount.map(|amount| amount.whole_sat().ok_or_else(|| usage("the amount must be in whole satoshi")));
             let (address, amount_sat) = destination(cluster, &address, given.transpose()?).await?;
             let amount_sat = amount_sat.ok_or_else(|| usage("the amount is missing: add one, such as 2500sat"))?;
-            send(cluster, address, Some(amount_sat), how).await
+            send(cluster, address, Some(amount_sat), vec![], how).await
         }
         Command::SendAll { address, how, yes } => {
             let (address, None) = destination(cluster, &address, None).await? else {
@@ -137,7 +183,7 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
                 let most = most(cluster, &how.utxos).await?;
                 confirm::confirm(&format!("Send {most}sat, less the fee, to {address}?"))?;
             }
-            send(cluster, address, None, how).await
+            send(cluster, address, None, vec![], how).await
         }
         Command::Bump { txid: Hex32(txid), fee_rate: FeeRate(fee_rate_sat_per_vb), once } => {
             let key = once.key()?;
@@ -217,8 +263,18 @@ async fn most(cluster: &Cluster, named: &[String]) -> Result<i64, Failure> {
     Ok(utxos.iter().filter(|utxo| named.contains(&utxo.outpoint)).map(|utxo| utxo.amount_sat).sum())
 }
 
-async fn send(cluster: &Cluster, address: String, amount_sat: Option<i64>, how: How) -> Result<Output, Failure> {
+async fn send(
+    cluster: &Cluster,
+    address: String,
+    amount_sat: Option<i64>,
+    mut more_payouts: Vec<v1::Payout>,
+    how: How,
+) -> Result<Output, Failure> {
     let key = how.once.key()?;
+    for payout in &mut more_payouts {
+        let what = orders::payout(&payout.address, payout.amount_sat.unsigned_abs());
+        payout.order = orders::sign(cluster, what, LIFETIME).await?;
+    }
     let most = amount_sat.map_or(bitcoin::Amount::MAX_MONEY.to_sat(), i64::unsigned_abs);
     let order = orders::sign(cluster, orders::payout(&address, most), LIFETIME).await?;
     let request = v1::SendCoinsRequest {
@@ -229,11 +285,19 @@ async fn send(cluster: &Cluster, address: String, amount_sat: Option<i64>, how: 
         label: how.label,
         idempotency_key: key.to_string(),
         order,
+        more_payouts,
+        max_fee_sat: how.max_fee.map(|fee| fee.msat / 1000),
     };
     let call = async |mut c: Client| c.send_coins(request.clone()).await;
     let sent = shown::json(&cluster.on_leader(Call::Patient(Some(&key)), call).await?);
     let text = fields(&sent, &["txid", "first_txid", "amount_sat", "fee_sat"]);
     Ok(Output::ok(sent, text))
+}
+
+fn payout(text: &str) -> Result<v1::Payout, String> {
+    let (address, amount) = text.split_once('=').ok_or("must be ADDRESS=AMOUNT, such as bc1q...=2500sat")?;
+    let amount_sat = amount.parse::<Amount>()?.whole_sat().ok_or("the amount must be in whole satoshi")?;
+    Ok(v1::Payout { address: address.to_owned(), amount_sat, order: vec![] })
 }
 
 /// A label in the format of BIP 329.

@@ -3,26 +3,19 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
-    fmt,
     io::{self, Write},
     str::FromStr,
-    time::Duration,
 };
 
-use holdfast_net::HostPort;
+use holdfast_client::{Problem, Step};
 use holdfast_ops::exit::Exit;
-use holdfast_proto::{
-    error::Error,
-    identity::Role,
-    node::v1::{self, EventTopic, node_client::NodeClient},
-    tls::{self, ConnectFailure},
-};
+use holdfast_proto::node::v1::{self, EventTopic};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status, Streaming};
+use tokio::time::Instant;
+use tonic::Code;
 
 use crate::{
+    cluster::{explain, explain_problem},
     failure::Failure,
     settings::Settings,
     shown::{self, msat, printable},
@@ -62,62 +55,53 @@ impl FromStr for From {
 /// Shows events until `out` is closed or the limit is reached. If no replica answers, it fails after the timeout; once
 /// a replica has answered, it waits forever.
 pub async fn run(settings: &Settings, args: &Watch, json: bool, out: &mut impl Write) -> Result<(), Failure> {
-    let mut watch = Watching {
-        cursor: match args.from {
-            Some(From::Behind(cursor)) => Some(cursor),
-            _ => None,
-        },
-        from_oldest: args.from == Some(From::Oldest),
-        topics: args.topics.iter().map(|topic| (*topic).into()).collect(),
-        left: args.count,
-        json,
-        out,
+    let mut cursor = match args.from {
+        Some(From::Behind(cursor)) => Some(cursor),
+        _ => None,
     };
+    let topics = args.topics.iter().map(|topic| (*topic).into()).collect();
+    let request = v1::WatchEventsRequest { after: cursor, from_oldest: args.from == Some(From::Oldest), topics };
+    let mut watch = holdfast_client::Watch::new(settings.replicas(), request);
     let patience_ends = Instant::now() + settings.patience;
-    let mut served = false;
-    let mut lost: BTreeMap<usize, (&str, Lost)> = BTreeMap::new();
-    for (number, endpoint) in settings.endpoints.iter().map(HostPort::as_str).enumerate().cycle() {
-        let stop = match watch.open(settings, endpoint).await {
-            Ok(stream) => {
+    let (mut served, mut left, mut lost) = (false, args.count.unwrap_or(u64::MAX), BTreeMap::new());
+    while left > 0 {
+        match watch.step().await.map_err(|cause| explain(&cause))? {
+            Step::Opened { endpoint } => {
                 if served {
                     note(&format!("watching {endpoint}"));
                 }
                 served = true;
                 lost.clear();
-                match watch.follow(stream, endpoint).await {
-                    Err(stop) => stop,
-                    Ok(never) => match never {},
+            }
+            Step::Message(message) => {
+                cursor = Some(message.cursor);
+                left -= u64::from(message.event.is_some());
+                match show(message, json, out) {
+                    Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
+                    shown => shown.map_err(|error| Failure::new(Exit::Io, error.to_string()))?,
                 }
             }
-            Err(stop) => stop,
-        };
-        match stop {
-            Stop::Done => return Ok(()),
-            Stop::Fatal(failure) => return Err(failure),
-            Stop::Elsewhere(why) => {
+            Step::Lost { endpoint, problem } => {
                 if served && lost.is_empty() {
-                    let cursor = watch.cursor.map(|cursor| format!(" after {cursor}")).unwrap_or_default();
-                    note(&format!("{endpoint}: {why}; continuing elsewhere{cursor}"));
+                    let cursor = cursor.map(|cursor| format!(" after {cursor}")).unwrap_or_default();
+                    note(&format!("{endpoint}: {}; continuing elsewhere{cursor}", why(&endpoint, &problem)));
                 }
-                lost.insert(number, (endpoint, why));
+                lost.insert(endpoint, problem);
+                let has_asked_all = settings.endpoints.iter().all(|endpoint| lost.contains_key(endpoint.as_str()));
+                if !served && has_asked_all && Instant::now() >= patience_ends {
+                    return Err(nobody_serves(&lost));
+                }
             }
-        }
-        if lost.len() == settings.endpoints.len() {
-            if !served && Instant::now() >= patience_ends {
-                return Err(nobody_serves(lost.values()));
-            }
-            sleep(AGAIN).await;
         }
     }
-    // Never reached: settings have at least one endpoint, and the cycle over them has no end.
     Ok(())
 }
 
-fn nobody_serves<'a>(lost: impl Iterator<Item = &'a (&'a str, Lost)> + Clone) -> Failure {
-    let answers = lost.clone().any(|(_, why)| why.is_answer);
+fn nobody_serves(lost: &BTreeMap<String, Problem>) -> Failure {
+    let answers = lost.values().any(|problem| matches!(problem, Problem::Status(_)) && problem.is_answer());
     let mut message = if answers { "no replica can show events" } else { "no replica answers" }.to_owned();
-    for (endpoint, why) in lost {
-        message += &format!("\n  {endpoint}: {why}");
+    for (endpoint, problem) in lost {
+        message += &format!("\n  {endpoint}: {}", why(endpoint, problem));
     }
     Failure::new(Exit::Unavailable, message).hint(if answers {
         "events are in Postgres: /readyz of each replica says which part is unavailable"
@@ -126,9 +110,15 @@ fn nobody_serves<'a>(lost: impl Iterator<Item = &'a (&'a str, Lost)> + Clone) ->
     })
 }
 
-/// How long a replica may take to open a stream.
-const OPEN_WITHIN: Duration = Duration::from_secs(5);
-const AGAIN: Duration = Duration::from_millis(200);
+/// Why a replica streams no events.
+fn why(endpoint: &str, problem: &Problem) -> String {
+    match problem {
+        // A replica of an older release, in the middle of an upgrade.
+        Problem::Status(status) if status.code() == Code::Unimplemented => "its release does not support events".into(),
+        Problem::Status(_) => explain_problem(endpoint, problem).message,
+        _ => problem.to_string(),
+    }
+}
 
 /// Writes a note for people to stderr, because programs read standard output.
 fn note(text: &str) {
@@ -136,121 +126,19 @@ fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-enum Stop {
-    Done,
-    Fatal(Failure),
-    /// Another replica may serve the stream, or this one a moment later.
-    Elsewhere(Lost),
-}
-
-/// Why a replica streams no events.
-struct Lost {
-    why: String,
-    /// Whether the replica itself gave this reason.
-    is_answer: bool,
-}
-
-impl Lost {
-    fn silent(why: impl Into<String>) -> Self {
-        Self { why: why.into(), is_answer: false }
-    }
-}
-
-impl fmt::Display for Lost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.why)
-    }
-}
-
-struct Watching<'a, W> {
-    /// The last event that was shown or skipped.
-    cursor: Option<i64>,
-    from_oldest: bool,
-    topics: Vec<i32>,
-    left: Option<u64>,
-    json: bool,
-    out: &'a mut W,
-}
-
-impl<W: Write> Watching<'_, W> {
-    async fn open(&self, settings: &Settings, endpoint: &str) -> Result<Streaming<v1::WatchEventsResponse>, Stop> {
-        let channel = tls::reach(endpoint, &settings.credentials, Role::Replica, OPEN_WITHIN).await;
-        let channel = channel.map_err(|error| match Failure::of_certificates(&error) {
-            Some(failure) if matches!(error.why, ConnectFailure::OurCertificate(_)) => Stop::Fatal(failure),
-            _ => Stop::Elsewhere(Lost::silent(error.why.to_string())),
-        })?;
-        let request = v1::WatchEventsRequest {
-            after: self.cursor,
-            from_oldest: self.from_oldest && self.cursor.is_none(),
-            topics: self.topics.clone(),
-        };
-        match timeout(OPEN_WITHIN, NodeClient::new(channel).watch_events(request)).await {
-            Ok(Ok(stream)) => Ok(stream.into_inner()),
-            Ok(Err(status)) => Err(stop(&status, endpoint)),
-            Err(_) => Err(Stop::Elsewhere(Lost::silent(format!("no answer within {OPEN_WITHIN:?}")))),
+fn show(message: v1::WatchEventsResponse, json: bool, out: &mut impl Write) -> io::Result<()> {
+    let line = match (message.event, json) {
+        (Some(event), true) => {
+            let mut json = as_json(&event);
+            crate::former::add_keys(&mut json);
+            json.to_string()
         }
-    }
-
-    async fn follow(
-        &mut self,
-        mut stream: Streaming<v1::WatchEventsResponse>,
-        endpoint: &str,
-    ) -> Result<Infallible, Stop> {
-        loop {
-            let message = stream.message().await.map_err(|status| stop(&status, endpoint))?;
-            let Some(v1::WatchEventsResponse { cursor, event }) = message else {
-                return Err(Stop::Elsewhere(Lost::silent("the stream ended")));
-            };
-            let is_event = event.is_some();
-            self.show(cursor, event)?;
-            self.cursor = Some(cursor);
-            if is_event && let Some(left) = &mut self.left {
-                *left -= 1;
-                if *left == 0 {
-                    return Err(Stop::Done);
-                }
-            }
-        }
-    }
-
-    fn show(&mut self, cursor: i64, event: Option<v1::Event>) -> Result<(), Stop> {
-        let line = match (event, self.json) {
-            (Some(event), true) => {
-                let mut json = as_json(&event);
-                crate::former::add_keys(&mut json);
-                json.to_string()
-            }
-            (Some(event), false) => as_text(&event),
-            // Tells programs where to continue if they are stopped before the first event.
-            (None, true) => json!({ "cursor": cursor }).to_string(),
-            (None, false) => return Ok(()),
-        };
-        match writeln!(self.out, "{line}").and_then(|()| self.out.flush()) {
-            Ok(()) => Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Stop::Done),
-            Err(error) => Err(Stop::Fatal(Failure::new(Exit::Io, error.to_string()))),
-        }
-    }
-}
-
-fn stop(status: &Status, endpoint: &str) -> Stop {
-    match Error::from(status.clone()) {
-        Error::Refused { .. } | Error::Misuse { .. } | Error::NotFound(_) | Error::AlreadyExists(_) => {
-            Stop::Fatal(Failure::of_call(status, endpoint))
-        }
-        // A replica of an older release, in the middle of an upgrade.
-        Error::Internal(_) if status.code() == Code::Unimplemented => {
-            Stop::Elsewhere(Lost { why: "its release does not support events".into(), is_answer: true })
-        }
-        _ => {
-            let failure = Failure::of_call(status, endpoint);
-            match failure.exit {
-                Exit::NoPermission => Stop::Fatal(failure),
-                // An error without details does not come from the replica: the connection broke.
-                _ => Stop::Elsewhere(Lost { why: failure.message, is_answer: !status.details().is_empty() }),
-            }
-        }
-    }
+        (Some(event), false) => as_text(&event),
+        // Tells programs where to continue if they are stopped before the first event.
+        (None, true) => json!({ "cursor": message.cursor }).to_string(),
+        (None, false) => return Ok(()),
+    };
+    writeln!(out, "{line}").and_then(|()| out.flush())
 }
 
 fn as_json(event: &v1::Event) -> Value {
