@@ -1,0 +1,158 @@
+//! Decides whether a call may begin: by its token, the revocations, and the token's limits on rate.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use holdfast_client::{Node, v1};
+use holdfast_ops::{
+    outage::Outage,
+    token_bucket::{Bucket, Rate},
+};
+use holdfast_proto::roles::OperatorRole;
+use hyper::{HeaderMap, header::AUTHORIZATION};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    time::{sleep, timeout},
+};
+use tonic::Status;
+
+use crate::{
+    config::Limits,
+    token::{Token, TokenKey},
+};
+
+const LOOK: Duration = Duration::from_secs(1);
+/// If the list of revocations is older, calls wait for a new one.
+const FRESH: Duration = Duration::from_secs(5);
+
+pub struct Access {
+    key: TokenKey,
+    limits: Limits,
+    patience: Duration,
+    /// Only grows, so that a hijacked replica cannot take a revocation back.
+    revoked: watch::Sender<HashSet<String>>,
+    /// When the node last told us the revocations.
+    listed: watch::Sender<Option<Instant>>,
+    /// By token id. Only the key makes ids, so strangers cannot fill it.
+    used: Mutex<HashMap<String, (Bucket, Arc<Semaphore>)>>,
+}
+
+impl Access {
+    pub fn new(key: TokenKey, limits: Limits, patience: Duration) -> Self {
+        Self { key, limits, patience, revoked: Default::default(), listed: Default::default(), used: Mutex::default() }
+    }
+
+    /// The token of a call that needs `role`. The call counts as open until the permit is dropped.
+    pub async fn admit(
+        &self,
+        headers: &HeaderMap,
+        role: OperatorRole,
+    ) -> Result<(Token, OwnedSemaphorePermit), Status> {
+        if role == OperatorRole::None {
+            return Ok((Token::nobody(), self.count("")?));
+        }
+        let token = self.token(headers)?;
+        if token.role < role {
+            // LND's clients compare this text.
+            return Err(Status::permission_denied("permission denied"));
+        }
+        let permit = self.count(&token.id)?;
+        if !is_fresh(&self.listed.borrow()) {
+            let mut listed = self.listed.subscribe();
+            if timeout(self.patience, listed.wait_for(is_fresh)).await.is_err() {
+                return Err(Status::unavailable("no replica leads: the gateway's log says why"));
+            }
+            self.token(headers)?;
+        }
+        Ok((token, permit))
+    }
+
+    /// The token in the headers, if it is valid by what is known now.
+    pub fn token(&self, headers: &HeaderMap) -> Result<Token, Status> {
+        let bearer = || {
+            let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+            scheme.eq_ignore_ascii_case("bearer").then_some(token.as_bytes())
+        };
+        let macaroon = headers.get("macaroon").or(headers.get("grpc-metadata-macaroon")).map(|value| value.as_bytes());
+        let text = macaroon.or_else(bearer).ok_or_else(|| Status::unauthenticated("expected 1 macaroon, got 0"))?;
+        let invalid = |why: &str| Status::unauthenticated(format!("verification failed: the token {why}"));
+        let token = self.key.verify(text).map_err(invalid)?;
+        if token.has_expired() {
+            return Err(invalid("has expired"));
+        }
+        if self.revoked.borrow().contains(&token.id) {
+            return Err(invalid("was revoked"));
+        }
+        Ok(token)
+    }
+
+    /// Completes when the token expires or is revoked.
+    pub async fn ended(&self, token: &Token) {
+        let expired = async {
+            // In steps, because the clock may jump.
+            while let Some(expires) = token.expires {
+                let Ok(left) = Duration::try_from(expires - time::OffsetDateTime::now_utc()) else { return };
+                sleep(left.min(Duration::from_secs(60))).await;
+            }
+            std::future::pending().await
+        };
+        let mut revoked = self.revoked.subscribe();
+        tokio::select! {
+            () = expired => {}
+            _ = revoked.wait_for(|revoked| revoked.contains(&token.id)) => {}
+        }
+    }
+
+    /// Whether the node has answered within the time that calls wait for it.
+    pub fn has_node(&self) -> bool {
+        self.listed.borrow().is_some_and(|at| at.elapsed() < self.patience.max(FRESH))
+    }
+
+    /// Runs until dropped.
+    pub async fn follow_revocations(&self, node: &Node) {
+        let outage = Outage::default();
+        loop {
+            let request = v1::ListRevokedTokensRequest {};
+            match node.call(&request, |mut client, q| async move { client.list_revoked_tokens(q).await }).await {
+                Ok(list) => {
+                    if outage.over().is_some() {
+                        tracing::info!("the node answers again");
+                    }
+                    self.revoked.send_if_modified(|revoked| {
+                        let before = revoked.len();
+                        revoked.extend(list.token_ids);
+                        revoked.len() > before
+                    });
+                    self.listed.send_replace(Some(Instant::now()));
+                }
+                Err(failure) if outage.failed() => tracing::error!(error = %failure.cause, "cannot call the node"),
+                Err(_) => {}
+            }
+            sleep(LOOK).await;
+        }
+    }
+
+    fn count(&self, id: &str) -> Result<OwnedSemaphorePermit, Status> {
+        let Limits { calls_per_second, open_calls, .. } = self.limits;
+        let (rate, now) = (Rate::per_second(calls_per_second.get()), Instant::now());
+        // Each change is a single step.
+        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let unused = || (Bucket::full(rate, now), Arc::new(Semaphore::new(open_calls.get() as usize)));
+        let (bucket, open) = used.entry(id.to_owned()).or_insert_with(unused);
+        if !bucket.take(rate, now) {
+            return Err(Status::resource_exhausted(format!(
+                "a token may make {calls_per_second} calls a second: slow down"
+            )));
+        }
+        let full =
+            |_| Status::resource_exhausted(format!("a token may have {open_calls} calls open: close some streams"));
+        open.clone().try_acquire_owned().map_err(full)
+    }
+}
+
+fn is_fresh(listed: &Option<Instant>) -> bool {
+    listed.is_some_and(|at| at.elapsed() < FRESH)
+}

@@ -1,0 +1,59 @@
+//! The commands of `holdfast-gateway`, one file for each.
+
+pub mod init;
+pub mod run;
+pub mod token;
+
+use std::path::PathBuf;
+
+use holdfast_client::{Credentials, Replicas};
+use holdfast_input::config::{self, Config, ConfigError};
+use holdfast_ops::exit::Exit;
+use holdfast_proto::identity::Role;
+use tokio::runtime::Runtime;
+
+use crate::config::GatewayConfig;
+
+/// The exit code, and why.
+pub type Failure = (Exit, String);
+
+#[derive(clap::Args)]
+pub struct ConfigFile {
+    /// The default file may be missing if environment variables set all keys
+    #[arg(long, value_name = "FILE", default_value = GatewayConfig::DEFAULT_FILE)]
+    config: PathBuf,
+}
+
+impl ConfigFile {
+    fn load(&self) -> Result<GatewayConfig, Failure> {
+        config::load(&self.config).map_err(|error| match error {
+            ConfigError::Read { .. } => (Exit::NoInput, format!("{error}: `holdfast-gateway config` prints one")),
+            ConfigError::Parse { .. } => (Exit::Config, format!("{error}: compare with `holdfast-gateway config`")),
+        })
+    }
+}
+
+fn replicas(config: &GatewayConfig) -> Result<Replicas, Failure> {
+    let credentials = Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca)
+        .map_err(|error| (Exit::Config, format!("[tls]: {error}")))?;
+    let identity = credentials.identity();
+    if identity.role != Role::Operator {
+        return Err((
+            Exit::Config,
+            format!("tls.certificate is for {identity}, but a gateway needs one with the role operator"),
+        ));
+    }
+    Ok(Replicas { endpoints: config.replicas.endpoints.clone(), credentials })
+}
+
+fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let runtime = Runtime::new().map_err(|error| (Exit::Software, format!("cannot start the runtime: {error}")))?;
+    let result = runtime.block_on(work);
+    // Does not wait for the lookup of a host name.
+    runtime.shutdown_background();
+    result
+}
+
+fn wrong_config(why: String) -> Failure {
+    (Exit::Config, why)
+}

@@ -1,0 +1,86 @@
+//! `holdfast-gateway run`: one gateway from its start to its last answer.
+
+use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+
+use futures::future::{OptionFuture, join_all};
+use holdfast_net::HeldPort;
+use holdfast_ops::{
+    exit::Exit,
+    service::{self, Signals},
+    telemetry::{self, LogFormat, TelemetryConfig},
+};
+use tokio::{net::TcpListener, time::sleep};
+
+use super::{ConfigFile, Failure, block_on, replicas, wrong_config};
+use crate::{
+    gateway::Gateway,
+    metrics::serve_health,
+    serve::{certificate::Certificate, serve},
+    token::TokenKey,
+    webhook::Webhook,
+};
+
+/// How long the calls in flight may take after SIGTERM. A payment goes on without its client.
+const DRAIN: Duration = Duration::from_secs(25);
+
+#[derive(clap::Args)]
+pub struct Run {
+    #[command(flatten)]
+    file: ConfigFile,
+    /// How to write log lines to stderr: text or json. RUST_LOG filters them
+    #[arg(long, value_name = "FORMAT", default_value = "text")]
+    log_format: LogFormat,
+}
+
+impl Run {
+    pub fn run(self) -> Result<(), Failure> {
+        let config = self.file.load()?;
+        service::harden().map_err(|error| (Exit::Software, format!("cannot harden the process: {error}")))?;
+        service::allow_many_connections();
+        let (replicas, patience) = (replicas(&config)?, Duration::from_secs(config.replicas.patience_s.get().into()));
+        let name = replicas.credentials.identity().name.clone();
+        let _telemetry = telemetry::start(self.log_format, &TelemetryConfig::default(), "holdfast-gateway", &name)
+            .map_err(|error| (Exit::Software, error.to_string()))?;
+        let key = TokenKey::load(&config.api.token_key).map_err(wrong_config)?;
+        let certificate = Certificate::load(&config.api).map_err(wrong_config)?;
+        let webhooks = config.webhooks.iter().map(|(name, webhook)| Webhook::new(name, webhook));
+        let webhooks: Vec<_> = webhooks.collect::<Result<_, _>>().map_err(wrong_config)?;
+        let gateway = Arc::new(Gateway::new(replicas, patience, key, config.limits));
+        block_on(async {
+            let mut signals = Signals::new().map_err(|error| (Exit::Software, format!("signals: {error}")))?;
+            let listener = listen("api", config.api.listen)?;
+            let health = config.health.map(|health| listen("health", health.listen)).transpose()?;
+            let mut health = pin!(OptionFuture::from(health.map(|listener| serve_health(listener, gateway.clone()))));
+            let following = gateway.clone();
+            tokio::spawn(async move {
+                tokio::join!(following.feed.follow(), following.access.follow_revocations(&following.node))
+            });
+            let most = config.limits.connections.get() as usize;
+            let mut tasks = vec![tokio::spawn(serve(gateway.clone(), listener, certificate, most))];
+            tasks.extend(webhooks.into_iter().map(|webhook| tokio::spawn(webhook.run(gateway.clone()))));
+            tracing::info!(api = %config.api.listen, "serving");
+            service::report_ready();
+            let stopped = async {
+                let signal = signals.next().await;
+                tracing::info!(signal, "answering the calls in flight");
+                service::report_stopping();
+                gateway.stopping.cancel();
+                tokio::select! {
+                    _ = join_all(tasks) => tracing::info!("stopped"),
+                    () = sleep(DRAIN) => tracing::warn!("stopped with calls in flight"),
+                    signal = signals.next() => tracing::warn!(signal, "exiting at once"),
+                }
+            };
+            tokio::select! {
+                () = stopped => Ok(()),
+                Some(Err(error)) = &mut health => Err((Exit::Software, format!("health: {error}"))),
+            }
+        })
+    }
+}
+
+fn listen(table: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
+    HeldPort::bind(address).and_then(HeldPort::listen).map_err(|error| {
+        (Exit::Unavailable, format!("cannot listen on {address}: {error}: free this port, or change {table}.listen"))
+    })
+}

@@ -1,0 +1,170 @@
+//! `holdfast-gateway token`.
+
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use bitcoin::hashes::{Hash, sha256};
+use holdfast_client::{Node, v1};
+use holdfast_input::value;
+use holdfast_net::HostPort;
+use holdfast_ops::exit::Exit;
+use holdfast_proto::roles::OperatorRole;
+use time::OffsetDateTime;
+use zeroize::Zeroizing;
+
+use super::{ConfigFile, Failure, block_on, replicas, wrong_config};
+use crate::{
+    config::ApiConfig,
+    serve::certificate,
+    token::{self, Token, TokenKey},
+};
+
+/// Hex digits at the end of an id.
+const RANDOM: usize = 12;
+
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Make a token and print it. Nothing stores it, so note its id, which goes to stderr
+    New(New),
+    /// Make all gateways refuse a token within seconds, for good
+    Revoke {
+        #[command(flatten)]
+        file: ConfigFile,
+        /// The token's id. The gateway's log names it with each payment
+        #[arg(value_parser = id)]
+        id: String,
+    },
+}
+
+#[derive(clap::Args)]
+pub struct New {
+    #[command(flatten)]
+    file: ConfigFile,
+    /// Who uses it; its id begins with this name
+    #[arg(value_parser = token::name)]
+    name: String,
+    /// What it may do: read, invoice, spend or admin
+    #[arg(long, value_parser = token::role)]
+    role: OperatorRole,
+    /// How long it is valid, such as 90d [default: until you revoke it]
+    #[arg(long, value_name = "TIME", value_parser = value::duration)]
+    expiry: Option<Duration>,
+    /// The most that one payment may cost, with its fee limit
+    #[arg(long, value_name = "AMOUNT", value_parser = value::msat)]
+    max_payment: Option<u64>,
+    /// The most that it may spend in a day, at all gateways together
+    #[arg(long, value_name = "AMOUNT", value_parser = value::msat)]
+    max_daily: Option<u64>,
+    /// Print what this client needs, instead of the bare token
+    #[arg(long = "for", value_name = "CLIENT")]
+    client: Option<Client>,
+    /// Where that client reaches the gateway [default: api.listen]
+    #[arg(long, value_name = "HOST:PORT", requires = "client")]
+    address: Option<HostPort>,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Client {
+    /// A connection string for BTCPay Server
+    Btcpay,
+    /// Lines for the .env file of LNbits
+    Lnbits,
+    /// A URI for wallets and dashboards
+    Lndconnect,
+    /// A file for `curl --config`, which keeps the token out of the list of processes
+    Curl,
+    /// Bytes for a file that `lncli --macaroonpath` reads
+    Lncli,
+}
+
+impl Command {
+    /// Returns what to print.
+    pub fn run(self) -> Result<Zeroizing<Vec<u8>>, Failure> {
+        match self {
+            Self::New(new) => new.run(),
+            Self::Revoke { file, id } => {
+                let node = Node::new(replicas(&file.load()?)?, Duration::from_secs(30));
+                let request = v1::RevokeTokenRequest { token_id: id.clone() };
+                let revoked = node.call(&request, |mut client, q| async move { client.revoke_token(q).await });
+                block_on(async {
+                    revoked.await.map_err(|failure| (Exit::Unavailable, format!("{failure}: try again")))
+                })?;
+                Ok(format!("revoked {id}\n").into_bytes().into())
+            }
+        }
+    }
+}
+
+impl New {
+    fn run(self) -> Result<Zeroizing<Vec<u8>>, Failure> {
+        let usage = |why: &str| (Exit::Usage, why.to_owned());
+        if self.max_payment.or(self.max_daily).is_some() && self.role != OperatorRole::Spend {
+            return Err(usage(
+                "limits need --role spend: lower roles spend nothing, and no budget counts what admin costs",
+            ));
+        }
+        let expires =
+            |left: Duration| OffsetDateTime::now_utc().checked_add(left.try_into().ok()?)?.replace_nanosecond(0).ok();
+        let expires = self.expiry.map(|left| expires(left).ok_or_else(|| usage("--expiry is too long: leave it out")));
+        let api = self.file.load()?.api;
+        let random = holdfast_client::new_key().map_err(|error| (Exit::Software, error.to_string()))?;
+        let token = Token {
+            id: format!("{}-{}", self.name, &random[..RANDOM]),
+            role: self.role,
+            expires: expires.transpose()?,
+            payment_limit_msat: self.max_payment,
+            daily_limit_msat: self.max_daily,
+        };
+        let text = TokenKey::load(&api.token_key).and_then(|key| key.issue(&token)).map_err(wrong_config)?;
+        let printed = self.for_client(&api, &text)?;
+        // If this cannot be written, there is nowhere left to report it.
+        let _ = writeln!(io::stderr(), "to revoke this token, run: holdfast-gateway token revoke {}", token.id);
+        Ok(printed)
+    }
+
+    fn for_client(&self, api: &ApiConfig, token: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
+        let Some(client) = self.client else { return Ok(format!("{token}\n").into_bytes().into()) };
+        let own = match api.listen.ip().is_unspecified() {
+            true => format!("localhost:{}", api.listen.port()),
+            false => api.listen.to_string(),
+        };
+        let address = self.address.as_ref().map_or(own, ToString::to_string);
+        let file = std::path::absolute(&api.certificate).unwrap_or_else(|_| api.certificate.clone());
+        // BTCPay Server compares its pin with the last certificate of the chain.
+        let trusted = certificate::chain(&file)
+            .map_err(wrong_config)?
+            .pop()
+            .ok_or((Exit::Config, "no certificate".to_owned()))?;
+        let (file, bytes) = (file.display().to_string(), Zeroizing::new(hex::decode(token).unwrap_or_default()));
+        let text = match client {
+            Client::Btcpay => {
+                let pin = sha256::Hash::hash(&trusted);
+                format!("type=lnd-rest;server=https://{address}/;macaroon={token};certthumbprint={pin}")
+            }
+            Client::Lnbits => format!(
+                "LNBITS_BACKEND_WALLET_CLASS=LndRestWallet\nLND_REST_ENDPOINT=https://{address}/\n\
+                 LND_REST_CERT={file:?}\nLND_REST_MACAROON={token}"
+            ),
+            Client::Lndconnect => {
+                let [cert, macaroon] = [&trusted[..], &bytes].map(|bytes| BASE64_URL_SAFE_NO_PAD.encode(bytes));
+                format!("lndconnect://{address}?cert={cert}&macaroon={macaroon}")
+            }
+            Client::Curl => format!("cacert = {file:?}\nheader = \"Authorization: Bearer {token}\""),
+            Client::Lncli => return Ok(bytes),
+        };
+        Ok((text + "\n").into_bytes().into())
+    }
+}
+
+/// Refuses a bare name, whose revocation would succeed and stop nobody.
+fn id(text: &str) -> Result<String, String> {
+    let is_random =
+        |end: &str| end.len() == RANDOM && end.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    match text.rsplit_once('-') {
+        Some((name, end)) if is_random(end) && token::name(name).is_ok() => Ok(text.to_owned()),
+        _ => Err("must be the id that `token new` has printed, such as shop-3fa94c07d21e".into()),
+    }
+}

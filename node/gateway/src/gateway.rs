@@ -1,0 +1,157 @@
+//! The state that all calls share, and how a handler asks the node.
+
+use std::{sync::Arc, time::Duration};
+
+use holdfast_client::{Answer, Error, Failure, Node, Patience, Replicas, v1};
+use holdfast_proto::node;
+use tokio::{sync::Mutex, time::Instant};
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status};
+
+use crate::{
+    access::Access,
+    config::Limits,
+    feed::Feed,
+    metrics::Metrics,
+    token::{Token, TokenKey},
+};
+
+/// How often streams look for changes that have no event, such as a new block.
+pub const POLL: Duration = Duration::from_secs(1);
+
+pub struct Gateway {
+    pub node: Node,
+    pub feed: Feed,
+    pub access: Access,
+    pub metrics: Metrics,
+    /// Cancelled when the gateway begins to shut down.
+    pub stopping: CancellationToken,
+    pub polled_info: Polled<v1::GetInfoResponse>,
+    pub polled_channels: Polled<Vec<v1::Channel>>,
+}
+
+impl Gateway {
+    pub fn new(replicas: Replicas, patience: Duration, key: TokenKey, limits: Limits) -> Self {
+        Self {
+            node: Node::new(replicas.clone(), patience),
+            feed: Feed::new(replicas, patience),
+            access: Access::new(key, limits, patience),
+            metrics: Metrics::default(),
+            stopping: CancellationToken::new(),
+            polled_info: Polled(Mutex::default()),
+            polled_channels: Polled(Mutex::default()),
+        }
+    }
+}
+
+/// An answer that all streams share, so that their number does not burden the leader.
+pub struct Polled<T>(Mutex<Option<(Instant, Arc<T>)>>);
+
+impl<T> Polled<T> {
+    pub async fn get(&self, ask: impl Future<Output = Result<T, Status>>) -> Result<Arc<T>, Status> {
+        let mut known = self.0.lock().await;
+        match &*known {
+            Some((at, answer)) if at.elapsed() < POLL / 2 => Ok(answer.clone()),
+            _ => {
+                let answer = Arc::new(ask.await?);
+                Ok(known.insert((Instant::now(), answer)).1.clone())
+            }
+        }
+    }
+}
+
+/// One call of a client.
+#[derive(Clone)]
+pub struct Call {
+    pub gateway: Arc<Gateway>,
+    pub token: Arc<Token>,
+    pub patience: Patience,
+}
+
+/// Calls a method of the leader, through takeovers.
+macro_rules! ask {
+    ($call:expr, $method:ident, $request:expr) => {{
+        let (call, request) = ($call.clone(), $request);
+        async move {
+            call.on_leader(move |leader| {
+                let request = Clone::clone(&request);
+                async move { leader.client().$method(request).await.map(tonic::Response::into_inner) }
+            })
+            .await
+        }
+    }};
+}
+
+/// Collects the list `$items` from all pages of a method.
+macro_rules! ask_all {
+    ($call:expr, $method:ident, $items:ident, $request:expr) => {
+        async {
+            let (mut request, mut all) = ($request, Vec::new());
+            loop {
+                let page = $crate::gateway::ask!($call, $method, request.clone()).await?;
+                all.extend(page.$items);
+                if page.next_page_token.is_empty() {
+                    return Ok::<_, tonic::Status>(all);
+                }
+                request.page_token = page.next_page_token;
+            }
+        }
+    };
+}
+
+pub(crate) use {ask, ask_all};
+
+impl Call {
+    /// See [`Node::on_leader`]. [`is_certain`] tells whether an error means that nothing was done.
+    pub async fn on_leader<A, F>(&self, work: impl Fn(Arc<Answer>) -> F) -> Result<A, Status>
+    where
+        F: Future<Output = Result<A, Status>>,
+    {
+        let work = |leader| futures::TryFutureExt::map_err(work(leader), blame_peer);
+        self.gateway.node.on_leader(self.patience, work).await.map_err(|failure: Failure| {
+            let status = failure.status();
+            match failure.may_be_done && is_certain(&status) {
+                true => Status::unknown(format!("{}; an earlier attempt may have been carried out", status.message())),
+                false => status,
+            }
+        })
+    }
+
+    /// For a step that changes nothing, so that there is no outcome to wait for.
+    pub fn quickly(&self) -> Self {
+        Self { patience: Patience::Limited, ..self.clone() }
+    }
+
+    pub async fn info(&self) -> Result<v1::GetInfoResponse, Status> {
+        self.gateway.node.info().await.map_err(|failure| failure.status())
+    }
+
+    /// The channels that have not closed, or else the closed ones.
+    pub async fn channels(&self, closed: bool) -> Result<Vec<v1::Channel>, Status> {
+        ask_all!(self.quickly(), list_channels, channels, v1::ListChannelsRequest { closed, ..Default::default() })
+            .await
+    }
+}
+
+/// Whether this error proves that the call had no effect. Clients refund their users after such an error.
+pub fn is_certain(status: &Status) -> bool {
+    use Code::*;
+    matches!(status.code(), InvalidArgument | NotFound | AlreadyExists | FailedPrecondition | PermissionDenied)
+}
+
+/// No other leader would reach a peer whose address does not answer, so there is nothing to wait for.
+fn blame_peer(status: Status) -> Status {
+    let is_peers = |what: &str| what.strip_prefix("peer ").is_some_and(|rest| rest.get(66..70) == Some(" at "));
+    match Error::from(status.clone()) {
+        Error::Unavailable { what, .. } if is_peers(&what) => node::status(Error::refused("peer-unreachable", what)),
+        _ => status,
+    }
+}
+
+pub fn misuse(field: &str, why: impl Into<String>) -> Status {
+    node::status(Error::misuse(field, why))
+}
+
+pub fn new_key() -> Result<String, Status> {
+    holdfast_client::new_key().map_err(node::status)
+}

@@ -1,0 +1,270 @@
+//! Lists and follows channels.
+
+use std::collections::HashMap;
+
+use bitcoin::{Network, constants::genesis_block};
+use holdfast_client::v1::{self, ChannelState, CloseKind};
+use holdfast_proto::node::Word;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::{
+    convert::{bytes, chan_id, channel_point, outpoint, unsigned},
+    proto::lnrpc::{
+        self, Initiator,
+        channel_close_summary::ClosureType,
+        channel_event_update::{Channel as Update, UpdateType},
+        pending_channels_response::{ForceClosedChannel, PendingChannel, PendingOpenChannel, WaitingCloseChannel},
+    },
+};
+use crate::{
+    gateway::{Call, POLL, ask},
+    methods::Answers,
+};
+
+/// Whether LND would list it. A closing channel stays in that list until its closing transaction exists.
+pub fn is_open(channel: &v1::Channel) -> bool {
+    channel.state() != ChannelState::Pending && !channel.short_channel_id.is_empty()
+        || channel.state() == ChannelState::Ready
+}
+
+/// Whether a closed channel waits for its closing transaction to confirm.
+pub fn is_waiting(channel: &v1::Channel) -> bool {
+    let was_funded = !matches!(channel.close_kind(), CloseKind::Unspecified | CloseKind::Unfunded);
+    was_funded && channel.closing_height.is_none() && (!channel.short_channel_id.is_empty() || channel.closing_sat > 0)
+}
+
+pub async fn balance(call: Call, _: lnrpc::ChannelBalanceRequest) -> Result<lnrpc::ChannelBalanceResponse, Status> {
+    let (open, pending): (Vec<_>, Vec<_>) = call.channels(false).await?.into_iter().partition(is_open);
+    let sum = |channels: &[v1::Channel], msat: fn(&v1::Channel) -> i64| {
+        let msat: u64 = channels.iter().map(|channel| unsigned::<u64>(msat(channel))).sum();
+        lnrpc::Amount { sat: msat / 1000, msat }
+    };
+    let (local, pending_local) = (sum(&open, |it| it.local_msat), sum(&pending, |it| it.local_msat));
+    Ok(lnrpc::ChannelBalanceResponse {
+        balance: unsigned(local.sat),
+        pending_open_balance: unsigned(pending_local.sat),
+        local_balance: Some(local),
+        remote_balance: Some(sum(&open, |it| it.remote_msat)),
+        unsettled_local_balance: Some(sum(&open, |it| in_flight_msat(it, true))),
+        unsettled_remote_balance: Some(sum(&open, |it| in_flight_msat(it, false))),
+        pending_open_local_balance: Some(pending_local),
+        pending_open_remote_balance: Some(sum(&pending, |it| it.remote_msat)),
+    })
+}
+
+fn in_flight_msat(channel: &v1::Channel, inbound: bool) -> i64 {
+    channel.pending_htlcs.iter().filter(|htlc| htlc.inbound == inbound).map(|htlc| htlc.amount_msat).sum()
+}
+
+pub async fn list(call: Call, request: lnrpc::ListChannelsRequest) -> Result<lnrpc::ListChannelsResponse, Status> {
+    let lnrpc::ListChannelsRequest { active_only, inactive_only, public_only, private_only, peer, .. } = request;
+    let is_wanted = |channel: &&v1::Channel| {
+        let is_excluded = if channel.usable { inactive_only } else { active_only }
+            || if channel.announced { private_only } else { public_only };
+        is_open(channel) && !is_excluded && (peer.is_empty() || bytes(&channel.counterparty) == peer)
+    };
+    Ok(lnrpc::ListChannelsResponse {
+        channels: call.channels(false).await?.iter().filter(is_wanted).map(channel).collect(),
+    })
+}
+
+pub async fn pending(call: Call, _: lnrpc::PendingChannelsRequest) -> Result<lnrpc::PendingChannelsResponse, Status> {
+    let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
+    let mut answer = lnrpc::PendingChannelsResponse::default();
+    for opening in open.iter().filter(|channel| !is_open(channel) && !channel.funding_outpoint.is_empty()) {
+        let (channel, fee_per_kw) = (Some(pending_channel(opening)), opening.fee_rate_sat_per_kw.into());
+        answer.pending_open_channels.push(PendingOpenChannel { channel, fee_per_kw, ..Default::default() });
+    }
+    for closing in &closed {
+        let (channel, closing_txid, limbo_balance) =
+            (Some(pending_channel(closing)), closing.closing_txid.clone(), closing.closing_sat);
+        if is_waiting(closing) {
+            answer.waiting_close_channels.push(WaitingCloseChannel {
+                channel,
+                closing_txid,
+                limbo_balance,
+                ..Default::default()
+            });
+        } else if limbo_balance > 0 && closing.close_kind() != CloseKind::Cooperative {
+            let closing_txid = or_zeros(&closing_txid);
+            answer.pending_force_closing_channels.push(ForceClosedChannel {
+                channel,
+                closing_txid,
+                limbo_balance,
+                ..Default::default()
+            });
+        } else {
+            continue;
+        }
+        answer.total_limbo_balance += limbo_balance;
+    }
+    Ok(answer)
+}
+
+pub async fn closed(
+    call: Call,
+    request: lnrpc::ClosedChannelsRequest,
+) -> Result<lnrpc::ClosedChannelsResponse, Status> {
+    let lnrpc::ClosedChannelsRequest { cooperative, local_force, remote_force, breach, funding_canceled, abandoned } =
+        request;
+    // In the order of `ClosureType`.
+    let wanted = [cooperative, local_force, remote_force, breach, funding_canceled, abandoned];
+    let (info, closed) = tokio::try_join!(call.info(), call.channels(true))?;
+    let closed = closed.iter().filter(|channel| !channel.funding_outpoint.is_empty() && !is_waiting(channel));
+    let mut channels: Vec<_> = closed.map(|channel| summary(channel, &info)).collect();
+    channels.retain(|channel| !wanted.contains(&true) || wanted[channel.close_type() as usize]);
+    channels.sort_by_key(|channel| channel.close_height);
+    Ok(lnrpc::ClosedChannelsResponse { channels })
+}
+
+/// Compares the list of channels with the one before. The event log does not tell when a peer comes or goes.
+pub async fn subscribe(call: Call, _: lnrpc::ChannelEventSubscription, answers: Answers) -> Result<(), Status> {
+    let by_point = |channels: &[v1::Channel]| -> HashMap<String, v1::Channel> {
+        let funded = channels.iter().filter(|channel| !channel.funding_outpoint.is_empty());
+        funded.map(|channel| (channel.funding_outpoint.clone(), channel.clone())).collect()
+    };
+    let tell = async |kind: UpdateType, update| {
+        answers.send(&lnrpc::ChannelEventUpdate { r#type: kind.into(), channel: Some(update) }).await;
+    };
+    let mut known = by_point(&call.channels(false).await?);
+    let mut closing: Vec<_> =
+        call.channels(true).await?.into_iter().filter(is_waiting).map(|it| it.channel_id).collect();
+    loop {
+        sleep(POLL).await;
+        let now = by_point(&call.gateway.polled_channels.get(call.channels(false)).await?);
+        for (point, is) in &now {
+            let was = known.remove(point);
+            if was.is_none() {
+                tell(UpdateType::PendingOpenChannel, Update::PendingOpenChannel(pending_update(point))).await;
+            }
+            if is_open(is) && !was.as_ref().is_some_and(is_open) {
+                tell(UpdateType::OpenChannel, Update::OpenChannel(channel(is))).await;
+            }
+            match (was.is_some_and(|was| was.usable), is.usable) {
+                (false, true) => tell(UpdateType::ActiveChannel, Update::ActiveChannel(channel_point(point))).await,
+                (true, false) => tell(UpdateType::InactiveChannel, Update::InactiveChannel(channel_point(point))).await,
+                _ => {}
+            }
+        }
+        closing.extend(std::mem::replace(&mut known, now).into_values().map(|gone| gone.channel_id));
+        for channel_id in std::mem::take(&mut closing) {
+            let gone = ask!(call, get_channel, v1::GetChannelRequest { channel_id, ..Default::default() }).await?;
+            match is_waiting(&gone) {
+                true => closing.push(gone.channel_id),
+                false => {
+                    tell(UpdateType::ClosedChannel, Update::ClosedChannel(summary(&gone, &call.info().await?))).await
+                }
+            }
+        }
+    }
+}
+
+pub fn pending_update(funding: &str) -> lnrpc::PendingUpdate {
+    let lnrpc::OutPoint { txid_bytes, output_index, .. } = outpoint(funding);
+    lnrpc::PendingUpdate { txid: txid_bytes, output_index, ..Default::default() }
+}
+
+fn channel(channel: &v1::Channel) -> lnrpc::Channel {
+    let [local, remote] = [channel.local_limits, channel.remote_limits].map(Option::unwrap_or_default);
+    let constraints = |limits: v1::ChannelLimits| lnrpc::ChannelConstraints {
+        csv_delay: unsigned(limits.close_delay_blocks),
+        chan_reserve_sat: unsigned(limits.reserve_sat),
+        max_pending_amt_msat: unsigned(limits.max_htlc_msat),
+        min_htlc_msat: unsigned(limits.min_htlc_msat),
+        ..Default::default()
+    };
+    let htlc = |htlc: &v1::PendingHtlc| lnrpc::Htlc {
+        incoming: htlc.inbound,
+        amount: htlc.amount_msat / 1000,
+        hash_lock: bytes(&htlc.payment_hash),
+        expiration_height: unsigned(htlc.expiry_height),
+        ..Default::default()
+    };
+    lnrpc::Channel {
+        active: channel.usable,
+        remote_pubkey: channel.counterparty.clone(),
+        channel_point: channel.funding_outpoint.clone(),
+        chan_id: chan_id(&channel.short_channel_id),
+        capacity: channel.capacity_sat,
+        local_balance: channel.local_msat / 1000,
+        remote_balance: channel.remote_msat / 1000,
+        fee_per_kw: channel.fee_rate_sat_per_kw.into(),
+        unsettled_balance: (in_flight_msat(channel, true) + in_flight_msat(channel, false)) / 1000,
+        pending_htlcs: channel.pending_htlcs.iter().map(htlc).collect(),
+        csv_delay: unsigned(local.close_delay_blocks),
+        private: !channel.announced,
+        initiator: channel.initiator,
+        chan_status_flags: "ChanStatusDefault".into(),
+        local_chan_reserve_sat: local.reserve_sat,
+        remote_chan_reserve_sat: remote.reserve_sat,
+        static_remote_key: channel.channel_type() == v1::ChannelType::StaticRemoteKey,
+        commitment_type: commitment_type(channel).into(),
+        local_constraints: Some(constraints(local)),
+        remote_constraints: Some(constraints(remote)),
+        ..Default::default()
+    }
+}
+
+fn pending_channel(channel: &v1::Channel) -> PendingChannel {
+    PendingChannel {
+        remote_node_pub: channel.counterparty.clone(),
+        channel_point: channel.funding_outpoint.clone(),
+        capacity: channel.capacity_sat,
+        local_balance: channel.local_msat / 1000,
+        remote_balance: channel.remote_msat / 1000,
+        local_chan_reserve_sat: channel.local_limits.map_or(0, |limits| limits.reserve_sat),
+        remote_chan_reserve_sat: channel.remote_limits.map_or(0, |limits| limits.reserve_sat),
+        initiator: opener(channel).into(),
+        commitment_type: commitment_type(channel).into(),
+        private: !channel.announced,
+        ..Default::default()
+    }
+}
+
+fn summary(channel: &v1::Channel, info: &v1::GetInfoResponse) -> lnrpc::ChannelCloseSummary {
+    let (close_type, closer) = match channel.close_kind() {
+        CloseKind::Cooperative => (ClosureType::CooperativeClose, Initiator::Unknown),
+        CloseKind::ForcedByUs => (ClosureType::LocalForceClose, Initiator::Local),
+        CloseKind::ForcedByPeer => (ClosureType::RemoteForceClose, Initiator::Remote),
+        CloseKind::Unfunded => (ClosureType::FundingCanceled, Initiator::Unknown),
+        CloseKind::Unspecified => (ClosureType::Abandoned, Initiator::Unknown),
+    };
+    let network = info.network().word().parse::<Network>();
+    let locked_sat = if close_type == ClosureType::CooperativeClose { 0 } else { channel.closing_sat };
+    lnrpc::ChannelCloseSummary {
+        channel_point: channel.funding_outpoint.clone(),
+        chan_id: chan_id(&channel.short_channel_id),
+        chain_hash: network.map(|network| genesis_block(network).block_hash().to_string()).unwrap_or_default(),
+        closing_tx_hash: or_zeros(&channel.closing_txid),
+        remote_pubkey: channel.counterparty.clone(),
+        capacity: channel.capacity_sat,
+        close_height: unsigned(channel.closing_height.unwrap_or(0)),
+        settled_balance: channel.local_msat / 1000,
+        time_locked_balance: locked_sat,
+        close_type: close_type.into(),
+        open_initiator: opener(channel).into(),
+        close_initiator: closer.into(),
+        ..Default::default()
+    }
+}
+
+fn opener(channel: &v1::Channel) -> Initiator {
+    match (channel.capacity_sat, channel.initiator) {
+        (0, _) => Initiator::Unknown,
+        (_, true) => Initiator::Local,
+        (_, false) => Initiator::Remote,
+    }
+}
+
+fn commitment_type(channel: &v1::Channel) -> lnrpc::CommitmentType {
+    match channel.channel_type() {
+        v1::ChannelType::Anchors => lnrpc::CommitmentType::Anchors,
+        v1::ChannelType::StaticRemoteKey => lnrpc::CommitmentType::StaticRemoteKey,
+        v1::ChannelType::Unspecified => lnrpc::CommitmentType::UnknownCommitmentType,
+    }
+}
+
+fn or_zeros(txid: &str) -> String {
+    format!("{txid:0>64}")
+}

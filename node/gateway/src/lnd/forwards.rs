@@ -1,0 +1,186 @@
+//! Forwarding: its fees, its history and its events.
+
+use std::{collections::HashMap, time::SystemTime};
+
+use holdfast_client::v1::{self, event::Subject};
+use holdfast_proto::node::count;
+use tonic::Status;
+
+use super::{
+    channels::is_open,
+    convert::{chan_id, channel_point_text, nanoseconds, outpoint, seconds, timestamp, unsigned},
+    proto::{
+        lnrpc::{self, policy_update_request::Scope},
+        routerrpc::{self, htlc_event},
+    },
+    refuse,
+};
+use crate::{
+    gateway::{Call, ask},
+    methods::Answers,
+};
+
+const DAY_S: u64 = 24 * 3600;
+/// LND counts from the oldest forward, and the node lists from the newest, so the gateway reads the whole period.
+const MOST_IN_PERIOD: usize = 200_000;
+
+pub async fn set_policy(
+    call: Call,
+    request: lnrpc::PolicyUpdateRequest,
+) -> Result<lnrpc::PolicyUpdateResponse, Status> {
+    let lnrpc::PolicyUpdateRequest {
+        scope,
+        base_fee_msat,
+        fee_rate,
+        fee_rate_ppm,
+        time_lock_delta,
+        max_htlc_msat,
+        min_htlc_msat_specified,
+        inbound_fee,
+        min_htlc_msat: _,
+        create_missing_edge: _,
+    } = request;
+    refuse(&[
+        ("max_htlc_msat", max_htlc_msat != 0),
+        ("min_htlc_msat", min_htlc_msat_specified),
+        ("inbound_fee", inbound_fee.is_some_and(|fee| fee != lnrpc::InboundFee::default())),
+        ("both fee_rate and fee_rate_ppm", fee_rate != 0.0 && fee_rate_ppm != 0),
+        ("a fee_rate outside 0 to 1", !(0.0..=1.0).contains(&fee_rate)),
+        ("a base_fee_msat above 2147483647", i32::try_from(base_fee_msat).is_err()),
+    ])?;
+    let only = match &scope {
+        Some(Scope::Global(true)) => None,
+        Some(Scope::ChanPoint(point)) => Some(channel_point_text(Some(point))?),
+        _ => return Err(Status::invalid_argument("give global or a chan_point")),
+    };
+    let mut channels = call.channels(false).await?;
+    channels.retain(|channel| only.as_ref().map_or(is_open(channel), |only| *only == channel.funding_outpoint));
+    if let Some(only) = only.filter(|_| channels.is_empty()) {
+        let (reason, update_error) = (lnrpc::UpdateFailure::NotFound.into(), "not found".into());
+        let failed_updates = vec![lnrpc::FailedUpdate { outpoint: Some(outpoint(&only)), reason, update_error }];
+        return Ok(lnrpc::PolicyUpdateResponse { failed_updates });
+    }
+    for channel in channels {
+        let request = v1::SetChannelPolicyRequest {
+            channel_id: channel.channel_id,
+            base_fee_msat: Some(count(base_fee_msat)),
+            fee_ppm: Some(count(fee_rate_ppm).max((fee_rate * 1e6).round() as i32)),
+            cltv_delta: Some(count(time_lock_delta)),
+        };
+        ask!(call.quickly(), set_channel_policy, request).await?;
+    }
+    Ok(lnrpc::PolicyUpdateResponse::default())
+}
+
+pub async fn fee_report(call: Call, _: lnrpc::FeeReportRequest) -> Result<lnrpc::FeeReportResponse, Status> {
+    let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let mut sums = [1, 7, 30];
+    for days in &mut sums {
+        let since = timestamp(now_s.saturating_sub(*days * DAY_S));
+        let request = v1::ListForwardsRequest { page_size: 1, since, include_totals: true, ..Default::default() };
+        *days = unsigned(ask!(call, list_forwards, request).await?.totals.unwrap_or_default().fee_msat / 1000);
+    }
+    let [day_fee_sum, week_fee_sum, month_fee_sum] = sums;
+    let fees = call.channels(false).await?.into_iter().filter(is_open).map(|channel| lnrpc::ChannelFeeReport {
+        chan_id: chan_id(&channel.short_channel_id),
+        channel_point: channel.funding_outpoint,
+        base_fee_msat: channel.base_fee_msat.into(),
+        fee_per_mil: channel.fee_ppm.into(),
+        fee_rate: f64::from(channel.fee_ppm) / 1e6,
+        ..Default::default()
+    });
+    Ok(lnrpc::FeeReportResponse { channel_fees: fees.collect(), day_fee_sum, week_fee_sum, month_fee_sum })
+}
+
+pub async fn history(
+    call: Call,
+    request: lnrpc::ForwardingHistoryRequest,
+) -> Result<lnrpc::ForwardingHistoryResponse, Status> {
+    let ids = short_ids(&call).await?;
+    let (since, until) = (timestamp(request.start_time), timestamp(request.end_time));
+    let (mut period, mut all) =
+        (v1::ListForwardsRequest { page_size: 1000, since, until, ..Default::default() }, Vec::new());
+    loop {
+        let page = ask!(call, list_forwards, period.clone()).await?;
+        all.extend(page.forwards.iter().map(|forward| forwarding_event(forward, &ids)));
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        if all.len() >= MOST_IN_PERIOD {
+            return Err(Status::invalid_argument(format!(
+                "the period has more than {MOST_IN_PERIOD} forwards: ask for a shorter one"
+            )));
+        }
+        period.page_token = page.next_page_token;
+    }
+    let is_among = |wanted: &[u64], id: &u64| wanted.is_empty() || wanted.contains(id);
+    all.retain(|it| {
+        is_among(&request.incoming_chan_ids, &it.chan_id_in) && is_among(&request.outgoing_chan_ids, &it.chan_id_out)
+    });
+    let most = if request.num_max_events == 0 { 100 } else { request.num_max_events.min(50_000) };
+    let forwarding_events: Vec<_> =
+        all.into_iter().rev().skip(request.index_offset as usize).take(most as usize).collect();
+    let last_offset_index = request.index_offset.saturating_add(unsigned(forwarding_events.len()));
+    Ok(lnrpc::ForwardingHistoryResponse { forwarding_events, last_offset_index })
+}
+
+/// The node knows only the forwards that have succeeded. Each becomes two events, with its cursor as the id of its HTLCs.
+pub async fn subscribe(call: Call, _: routerrpc::SubscribeHtlcEventsRequest, answers: Answers) -> Result<(), Status> {
+    let (mut events, mut ids) = (call.gateway.feed.subscribe().await?, HashMap::new());
+    let subscribed = htlc_event::Event::SubscribedEvent(routerrpc::SubscribedEvent {});
+    answers.send(&routerrpc::HtlcEvent { event: Some(subscribed), ..Default::default() }).await;
+    loop {
+        for entry in events.next().await? {
+            let Some(Subject::Forward(forward)) = &entry.event.subject else { continue };
+            let channels = [&forward.incoming_channel_id, &forward.outgoing_channel_id];
+            if !channels.iter().all(|id| ids.contains_key(*id)) {
+                ids = short_ids(&call).await?;
+            }
+            let [incoming_channel_id, outgoing_channel_id] = channels.map(|id| ids.get(id).copied().unwrap_or(0));
+            let [outgoing_amt_msat, fee_msat] =
+                [forward.amount_msat, forward.fee_msat].map(|msat| unsigned::<u64>(msat.unwrap_or(0)));
+            let info = routerrpc::HtlcInfo {
+                incoming_amt_msat: outgoing_amt_msat + fee_msat,
+                outgoing_amt_msat,
+                ..Default::default()
+            };
+            let forwarded = htlc_event::Event::ForwardEvent(routerrpc::ForwardEvent { info: Some(info) });
+            for event in [forwarded, htlc_event::Event::SettleEvent(routerrpc::SettleEvent::default())] {
+                let event = routerrpc::HtlcEvent {
+                    incoming_channel_id,
+                    outgoing_channel_id,
+                    incoming_htlc_id: unsigned(entry.event.sequence),
+                    outgoing_htlc_id: unsigned(entry.event.sequence),
+                    timestamp_ns: unsigned(nanoseconds(entry.event.commit_time)),
+                    event_type: htlc_event::EventType::Forward.into(),
+                    event: Some(event),
+                };
+                answers.send(&event).await;
+            }
+        }
+    }
+}
+
+/// Of open and closed channels, by their ids.
+async fn short_ids(call: &Call) -> Result<HashMap<String, u64>, Status> {
+    let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
+    Ok(open.into_iter().chain(closed).map(|channel| (channel.channel_id, chan_id(&channel.short_channel_id))).collect())
+}
+
+fn forwarding_event(forward: &v1::Forward, ids: &HashMap<String, u64>) -> lnrpc::ForwardingEvent {
+    let [amt_out_msat, fee_msat] =
+        [forward.amount_msat, forward.fee_msat].map(|msat| unsigned::<u64>(msat.unwrap_or(0)));
+    lnrpc::ForwardingEvent {
+        timestamp: unsigned(seconds(forward.settle_time)),
+        timestamp_ns: unsigned(nanoseconds(forward.settle_time)),
+        chan_id_in: ids.get(&forward.incoming_channel_id).copied().unwrap_or(0),
+        chan_id_out: ids.get(&forward.outgoing_channel_id).copied().unwrap_or(0),
+        amt_in: (amt_out_msat + fee_msat) / 1000,
+        amt_out: amt_out_msat / 1000,
+        fee: fee_msat / 1000,
+        amt_in_msat: amt_out_msat + fee_msat,
+        amt_out_msat,
+        fee_msat,
+        ..Default::default()
+    }
+}

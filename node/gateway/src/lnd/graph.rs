@@ -1,0 +1,147 @@
+//! The public network.
+
+use holdfast_client::v1;
+use holdfast_proto::scid;
+use tonic::{Code, Status};
+
+use super::{
+    convert::{chan_id, seconds, unsigned},
+    proto::lnrpc,
+};
+use crate::gateway::{Call, ask};
+
+pub async fn network(call: Call, _: lnrpc::NetworkInfoRequest) -> Result<lnrpc::NetworkInfo, Status> {
+    let graph = ask!(call, describe_graph, v1::DescribeGraphRequest { page_size: 1, ..Default::default() }).await?;
+    Ok(lnrpc::NetworkInfo {
+        num_nodes: unsigned(graph.node_count),
+        num_channels: unsigned(graph.channel_count),
+        avg_out_degree: 2.0 * f64::from(graph.channel_count) / f64::from(graph.node_count.max(1)),
+        ..Default::default()
+    })
+}
+
+pub async fn node(call: Call, request: lnrpc::NodeInfoRequest) -> Result<lnrpc::NodeInfo, Status> {
+    let node_id = request.pub_key.to_ascii_lowercase();
+    if node_id.is_empty() {
+        return Err(Status::invalid_argument("pub_key is missing"));
+    }
+    let mut asked = v1::DescribeGraphRequest { page_size: 1000, node_id: node_id.clone(), ..Default::default() };
+    let (mut node, mut channels) = (None, Vec::new());
+    loop {
+        let page = match ask!(call, describe_graph, asked.clone()).await {
+            Err(status) if status.code() == Code::NotFound => break,
+            page => page?,
+        };
+        node = node.or(page.nodes.into_iter().next());
+        channels.extend(page.channels.into_iter().map(edge));
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        asked.page_token = page.next_page_token;
+    }
+    let node = match node {
+        Some(node) => node,
+        None => unannounced(&call, node_id).await?.ok_or_else(|| Status::not_found("unable to find node"))?,
+    };
+    let addresses = node.addresses.into_iter().map(|addr| lnrpc::NodeAddress { network: "tcp".into(), addr });
+    Ok(lnrpc::NodeInfo {
+        node: Some(lnrpc::LightningNode {
+            last_update: unsigned(seconds(node.update_time)),
+            pub_key: node.node_id,
+            alias: node.alias,
+            addresses: addresses.collect(),
+            color: if node.color.is_empty() { "#000000".into() } else { node.color },
+            ..Default::default()
+        }),
+        num_channels: unsigned(channels.len()),
+        total_capacity: channels.iter().map(|channel| channel.capacity).sum(),
+        channels: if request.include_channels { channels } else { vec![] },
+    })
+}
+
+/// LND's graph also has the node itself, and the peers of its private channels.
+async fn unannounced(call: &Call, node_id: String) -> Result<Option<v1::GraphNode>, Status> {
+    let v1::GetInfoResponse { node_id: ours, alias, color, addresses, .. } = call.info().await?;
+    if node_id == ours {
+        return Ok(Some(v1::GraphNode { node_id, alias, color, addresses, ..Default::default() }));
+    }
+    let is_peer = call.channels(false).await?.iter().any(|channel| channel.counterparty == node_id);
+    Ok(is_peer.then(|| v1::GraphNode { node_id, ..Default::default() }))
+}
+
+pub async fn channel(call: Call, request: lnrpc::ChanInfoRequest) -> Result<lnrpc::ChannelEdge, Status> {
+    let wanted = scid::format(request.chan_id);
+    let is_it = |it: &v1::Channel| {
+        it.short_channel_id == wanted || request.chan_id == 0 && it.funding_outpoint == request.chan_point
+    };
+    let ours = call.channels(false).await?.into_iter().find(is_it).filter(|it| !it.short_channel_id.is_empty());
+    let short_channel_id = ours.as_ref().map_or(wanted, |channel| channel.short_channel_id.clone());
+    let public =
+        match ask!(call, describe_graph, v1::DescribeGraphRequest { short_channel_id, ..Default::default() }).await {
+            Err(status) if status.code() == Code::NotFound => None,
+            graph => graph?.channels.pop(),
+        };
+    let Some(ours) = ours else { return public.map(edge).ok_or_else(|| Status::not_found("edge not found")) };
+    let public = match public {
+        Some(public) => public,
+        None => private(&ours, hex::encode(call.gateway.node.node_id().await?)),
+    };
+    Ok(lnrpc::ChannelEdge { chan_point: ours.funding_outpoint, capacity: ours.capacity_sat, ..edge(public) })
+}
+
+/// A channel of ours that is not in the graph, with our policy.
+fn private(channel: &v1::Channel, node_id: String) -> v1::GraphChannel {
+    let limits = channel.local_limits.unwrap_or_default();
+    let policy = v1::GraphPolicy {
+        enabled: channel.usable,
+        base_fee_msat: channel.base_fee_msat,
+        fee_ppm: channel.fee_ppm,
+        cltv_delta: channel.cltv_delta,
+        min_htlc_msat: limits.min_htlc_msat,
+        max_htlc_msat: limits.max_htlc_msat,
+        update_time: None,
+    };
+    let mut ends = [(node_id, Some(policy)), (channel.counterparty.clone(), None)];
+    ends.sort_by(|a, b| a.0.cmp(&b.0));
+    let [(node_1, policy_1), (node_2, policy_2)] = ends;
+    v1::GraphChannel {
+        short_channel_id: channel.short_channel_id.clone(),
+        node_1,
+        node_2,
+        policy_1,
+        policy_2,
+        capacity_sat: None,
+    }
+}
+
+fn edge(channel: v1::GraphChannel) -> lnrpc::ChannelEdge {
+    let [node1_policy, node2_policy] = [channel.policy_1, channel.policy_2].map(|policy| {
+        policy.map(|policy| lnrpc::RoutingPolicy {
+            time_lock_delta: unsigned(policy.cltv_delta),
+            min_htlc: policy.min_htlc_msat,
+            fee_base_msat: policy.base_fee_msat.into(),
+            fee_rate_milli_msat: policy.fee_ppm.into(),
+            disabled: !policy.enabled,
+            max_htlc_msat: unsigned(policy.max_htlc_msat),
+            last_update: unsigned(seconds(policy.update_time)),
+            ..Default::default()
+        })
+    });
+    let channel_id = chan_id(&channel.short_channel_id);
+    lnrpc::ChannelEdge {
+        channel_id,
+        // The graph does not keep the funding transaction's id, and clients fail without the form of one.
+        chan_point: format!("{}:{}", "0".repeat(64), channel_id & 0xffff),
+        last_update: [&node1_policy, &node2_policy]
+            .into_iter()
+            .flatten()
+            .map(|policy| policy.last_update)
+            .max()
+            .unwrap_or(0),
+        node1_pub: channel.node_1,
+        node2_pub: channel.node_2,
+        capacity: channel.capacity_sat.unwrap_or(0),
+        node1_policy,
+        node2_policy,
+    }
+}

@@ -1,0 +1,378 @@
+//! Invoices. Like LND, it also shows each payment that came without one as an invoice.
+
+use std::time::{Duration, SystemTime};
+
+use bitcoin::hashes::{Hash, sha256};
+use holdfast_client::{
+    orders::payee::Payee,
+    v1::{self, PaymentDirection::Inbound, PaymentStatus, list_payments_request::Start},
+};
+use holdfast_proto::node::{count, signed};
+use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::{
+    convert::{self, bytes, seconds, unsigned},
+    lists::{Page, ends},
+    payments::{about, find, whole},
+    proto::{
+        invoicesrpc::{self, lookup_invoice_msg::InvoiceRef},
+        lnrpc::{self, invoice::InvoiceState},
+    },
+    refuse,
+};
+use crate::{
+    gateway::{Call, POLL, ask, is_certain, new_key},
+    methods::Answers,
+};
+
+const DEFAULT_EXPIRY_S: i64 = 24 * 3600;
+/// The fewest blocks that the node asks of a payer, without and with a hold.
+const LEAST_DELTA: [u64; 2] = [42, 54];
+
+/// What both kinds of invoices have in common.
+struct Terms {
+    memo: String,
+    amount_msat: Option<i64>,
+    description_hash: Vec<u8>,
+    expiry_s: i64,
+    cltv_expiry: u64,
+}
+
+pub async fn add(call: Call, request: lnrpc::Invoice) -> Result<lnrpc::AddInvoiceResponse, Status> {
+    // The other fields are for answers.
+    let lnrpc::Invoice { memo, r_preimage, value, value_msat, description_hash, expiry, cltv_expiry, .. } = request;
+    refuse(&[
+        ("fallback_addr", !request.fallback_addr.is_empty()),
+        ("route_hints", !request.route_hints.is_empty()),
+        ("is_amp", request.is_amp),
+        ("is_blinded", request.is_blinded || request.blinded_path_config.is_some()),
+    ])?;
+    let preimage = if r_preimage.is_empty() { String::new() } else { convert::hash("r_preimage", &r_preimage)? };
+    let terms =
+        Terms { memo, amount_msat: convert::msat(value, value_msat)?, description_hash, expiry_s: expiry, cltv_expiry };
+    create(&call, terms, v1::CreateInvoiceRequest { preimage, ..Default::default() }).await
+}
+
+pub async fn add_hold(
+    call: Call,
+    request: invoicesrpc::AddHoldInvoiceRequest,
+) -> Result<invoicesrpc::AddHoldInvoiceResp, Status> {
+    let invoicesrpc::AddHoldInvoiceRequest {
+        memo,
+        hash,
+        value,
+        value_msat,
+        description_hash,
+        expiry,
+        fallback_addr,
+        cltv_expiry,
+        route_hints,
+        private: _,
+    } = request;
+    refuse(&[("fallback_addr", !fallback_addr.is_empty()), ("route_hints", !route_hints.is_empty())])?;
+    let terms =
+        Terms { memo, amount_msat: convert::msat(value, value_msat)?, description_hash, expiry_s: expiry, cltv_expiry };
+    let hold =
+        v1::CreateInvoiceRequest { payment_hash: convert::hash("hash", &hash)?, hold: true, ..Default::default() };
+    let lnrpc::AddInvoiceResponse { payment_request, add_index, payment_addr, .. } = create(&call, terms, hold).await?;
+    Ok(invoicesrpc::AddHoldInvoiceResp { payment_request, add_index, payment_addr })
+}
+
+async fn create(
+    call: &Call,
+    terms: Terms,
+    mut request: v1::CreateInvoiceRequest,
+) -> Result<lnrpc::AddInvoiceResponse, Status> {
+    match terms.description_hash.is_empty() {
+        true => request.description = terms.memo,
+        // Only the hash goes into the invoice.
+        false => {
+            (request.label, request.description_hash) =
+                (terms.memo, convert::hash("description_hash", &terms.description_hash)?)
+        }
+    }
+    let seconds = if terms.expiry_s == 0 { DEFAULT_EXPIRY_S } else { terms.expiry_s };
+    let request = v1::CreateInvoiceRequest {
+        amount_msat: terms.amount_msat,
+        expiry: Some(prost_types::Duration { seconds, nanos: 0 }),
+        final_cltv_delta: (terms.cltv_expiry > 0)
+            .then(|| count(terms.cltv_expiry.max(LEAST_DELTA[usize::from(request.hold)]))),
+        idempotency_key: new_key()?,
+        ..request
+    };
+    let invoice = ask!(call, create_invoice, request).await.map_err(|status| match status.code() {
+        Code::AlreadyExists => Status::already_exists("invoice with payment hash already exists"),
+        _ => status,
+    })?;
+    Ok(lnrpc::AddInvoiceResponse {
+        r_hash: bytes(&invoice.payment_hash),
+        add_index: unsigned(invoice.sequence),
+        payment_addr: invoice
+            .invoice
+            .parse()
+            .map(|it: Bolt11Invoice| it.payment_secret().0.to_vec())
+            .unwrap_or_default(),
+        payment_request: invoice.invoice,
+    })
+}
+
+pub async fn settle(
+    call: Call,
+    request: invoicesrpc::SettleInvoiceMsg,
+) -> Result<invoicesrpc::SettleInvoiceResp, Status> {
+    let (preimage, hash) = (convert::hash("preimage", &request.preimage)?, sha256::Hash::hash(&request.preimage));
+    let settled = ask!(call, settle_invoice, v1::SettleInvoiceRequest { preimage, payment_hash: String::new() }).await;
+    let Err(status) = settled else { return Ok(invoicesrpc::SettleInvoiceResp {}) };
+    if !is_certain(&status) {
+        return Err(status);
+    }
+    match state(&get(&call, hash.as_byte_array()).await?) {
+        InvoiceState::Settled => Ok(invoicesrpc::SettleInvoiceResp {}),
+        InvoiceState::Open => Err(Status::unknown("invoice still open")),
+        InvoiceState::Canceled => Err(Status::unknown("invoice already canceled")),
+        InvoiceState::Accepted => Err(status),
+    }
+}
+
+pub async fn cancel(
+    call: Call,
+    request: invoicesrpc::CancelInvoiceMsg,
+) -> Result<invoicesrpc::CancelInvoiceResp, Status> {
+    let payment_hash = convert::hash("payment_hash", &request.payment_hash)?;
+    match ask!(call, cancel_invoice, v1::CancelInvoiceRequest { payment_hash }).await {
+        Ok(_) => Ok(invoicesrpc::CancelInvoiceResp {}),
+        Err(status)
+            if is_certain(&status) && state(&get(&call, &request.payment_hash).await?) == InvoiceState::Settled =>
+        {
+            Err(Status::unknown("invoice already settled"))
+        }
+        Err(status) => Err(status),
+    }
+}
+
+pub async fn lookup(call: Call, request: lnrpc::PaymentHash) -> Result<lnrpc::Invoice, Status> {
+    let hash = match request.r_hash_str.as_str() {
+        "" => request.r_hash,
+        text => hex::decode(text).map_err(|_| Status::invalid_argument("r_hash_str must be hex"))?,
+    };
+    Ok(invoice(&get(&call, &hash).await?))
+}
+
+pub async fn lookup_v2(call: Call, request: invoicesrpc::LookupInvoiceMsg) -> Result<lnrpc::Invoice, Status> {
+    match request.invoice_ref {
+        Some(InvoiceRef::PaymentHash(hash)) => Ok(invoice(&get(&call, &hash).await?)),
+        _ => Err(Status::invalid_argument("Holdfast finds an invoice only by its payment_hash")),
+    }
+}
+
+async fn get(call: &Call, hash: &[u8]) -> Result<v1::Payment, Status> {
+    let found = find(call, convert::hash("the payment hash", hash)?, Inbound).await?;
+    found.ok_or_else(|| Status::not_found("unable to locate invoice"))
+}
+
+pub async fn list(call: Call, request: lnrpc::ListInvoiceRequest) -> Result<lnrpc::ListInvoiceResponse, Status> {
+    let page = Page {
+        direction: Inbound,
+        statuses: if request.pending_only {
+            &[PaymentStatus::Pending, PaymentStatus::Held]
+        } else {
+            &[PaymentStatus::Unspecified]
+        },
+        index_offset: request.index_offset,
+        length: if request.num_max_invoices == 0 { 100 } else { request.num_max_invoices },
+        reversed: request.reversed,
+        created: [request.creation_date_start, request.creation_date_end],
+    };
+    let page = page.read(&call, if request.pending_only { |payment| !payment.expired } else { |_| true }).await?;
+    let [first_index_offset, last_index_offset] = ends(&page);
+    Ok(lnrpc::ListInvoiceResponse {
+        invoices: page.iter().map(invoice).collect(),
+        first_index_offset,
+        last_index_offset,
+    })
+}
+
+/// Sends each invoice when it is added, and when it is settled. With an index, it first sends those after it.
+pub async fn subscribe(call: Call, request: lnrpc::InvoiceSubscription, answers: Answers) -> Result<(), Status> {
+    // Before the lists, so that nothing falls between them and the events.
+    let mut events = call.gateway.feed.subscribe().await?;
+    let (mut added, mut settled) = (signed(request.add_index), signed(request.settle_index));
+    if added > 0 {
+        added = replay(&call, Start::AfterSequence(added), &answers).await?.map_or(0, |last| last.sequence);
+    }
+    if settled > 0 {
+        settled =
+            replay(&call, Start::AfterSettleSequence(settled), &answers).await?.map_or(0, |last| last.settle_sequence);
+    }
+    loop {
+        for entry in events.next().await? {
+            let is_added = entry.event.kind() == v1::EventKind::PaymentCreated;
+            if about(&entry, Inbound).is_none() || !is_added && entry.event.kind() != v1::EventKind::PaymentSucceeded {
+                continue;
+            }
+            let payment = whole(&call, &entry).await?;
+            if is_added && payment.sequence > added {
+                let open = v1::Payment { status: PaymentStatus::Pending.into(), expired: false, ..payment.clone() };
+                answers.send(&invoice(&open)).await;
+            } else if !is_added && payment.settle_sequence > settled {
+                answers.send(&invoice(payment)).await;
+            }
+        }
+    }
+}
+
+/// Returns the last one that it has sent.
+async fn replay(call: &Call, start: Start, answers: &Answers) -> Result<Option<v1::Payment>, Status> {
+    let mut request = v1::ListPaymentsRequest { direction: Inbound.into(), start: Some(start), ..Default::default() };
+    let mut last = None;
+    loop {
+        let page = ask!(call, list_payments, request.clone()).await?;
+        for payment in page.payments {
+            answers.send(&invoice(last.insert(payment))).await;
+        }
+        if page.next_page_token.is_empty() {
+            return Ok(last);
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+/// Sends the invoice now and after each change, until it is final. Like LND, it waits for one that does not exist yet.
+pub async fn subscribe_single(
+    call: Call,
+    request: invoicesrpc::SubscribeSingleInvoiceRequest,
+    answers: Answers,
+) -> Result<(), Status> {
+    let hash = convert::hash("r_hash", &request.r_hash)?;
+    let (mut events, mut told) = (call.gateway.feed.subscribe().await?, None);
+    loop {
+        let now = find(&call, hash.clone(), Inbound).await?.as_ref().map(invoice);
+        if let Some(now) = now.as_ref().filter(|now| told.replace(now.state) != Some(now.state)) {
+            answers.send(now).await;
+        }
+        // An expiry has no event. The leader decides it within seconds of its time.
+        let wait = match now.map(|now| (now.state(), now.creation_date.saturating_add(now.expiry))) {
+            Some((InvoiceState::Settled | InvoiceState::Canceled, _)) => return Ok(()),
+            Some((InvoiceState::Open, expires_s)) => {
+                let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+                Duration::from_secs(unsigned(expires_s)).saturating_sub(now) + POLL
+            }
+            _ => Duration::MAX,
+        };
+        timeout(wait, super::payments::changed(&mut events, &hash, Inbound)).await.unwrap_or(Ok(()))?;
+    }
+}
+
+pub async fn decode(_: Call, request: lnrpc::PayReqString) -> Result<lnrpc::PayReq, Status> {
+    Ok(pay_req(&parse(&request.pay_req)?))
+}
+
+pub fn parse(text: &str) -> Result<Bolt11Invoice, Status> {
+    let invoice = text.parse().and_then(|payee: Payee| Ok(payee.bolt11()?.0));
+    invoice.map_err(|why| Status::invalid_argument(format!("the payment request {why}")))
+}
+
+fn pay_req(invoice: &Bolt11Invoice) -> lnrpc::PayReq {
+    let hop = |hop: lightning_invoice::RouteHintHop| lnrpc::HopHint {
+        node_id: hop.src_node_id.to_string(),
+        chan_id: hop.short_channel_id,
+        fee_base_msat: hop.fees.base_msat,
+        fee_proportional_millionths: hop.fees.proportional_millionths,
+        cltv_expiry_delta: hop.cltv_expiry_delta.into(),
+    };
+    let hints = invoice.route_hints().into_iter().map(|hint| hint.0.into_iter().map(hop).collect());
+    let flags = invoice.features().map_or(&[][..], |features| features.le_flags());
+    let bits = flags.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
+    let (description, description_hash) = match invoice.description() {
+        Bolt11InvoiceDescriptionRef::Direct(text) => (text.as_inner().0.clone(), String::new()),
+        Bolt11InvoiceDescriptionRef::Hash(hash) => (String::new(), hash.0.to_string()),
+    };
+    let num_msat = signed(invoice.amount_milli_satoshis().unwrap_or(0));
+    lnrpc::PayReq {
+        destination: invoice.get_payee_pub_key().to_string(),
+        payment_hash: invoice.payment_hash().to_string(),
+        num_satoshis: num_msat / 1000,
+        num_msat,
+        timestamp: signed(invoice.duration_since_epoch().as_secs()),
+        expiry: signed(invoice.expiry_time().as_secs()),
+        description,
+        description_hash,
+        fallback_addr: invoice.fallback_addresses().first().map(ToString::to_string).unwrap_or_default(),
+        cltv_expiry: signed(invoice.min_final_cltv_expiry_delta()),
+        route_hints: hints.map(|hop_hints| lnrpc::RouteHint { hop_hints }).collect(),
+        payment_addr: invoice.payment_secret().0.into(),
+        features: convert::features((0..).zip(bits).filter_map(|(bit, is_set)| is_set.then_some(bit))),
+    }
+}
+
+fn state(payment: &v1::Payment) -> InvoiceState {
+    match payment.status() {
+        PaymentStatus::Succeeded => InvoiceState::Settled,
+        PaymentStatus::Held => InvoiceState::Accepted,
+        PaymentStatus::Failed => InvoiceState::Canceled,
+        _ if payment.expired => InvoiceState::Canceled,
+        _ => InvoiceState::Open,
+    }
+}
+
+fn invoice(payment: &v1::Payment) -> lnrpc::Invoice {
+    let (state, parsed) = (state(payment), payment.invoice.parse().ok().as_ref().map(pay_req));
+    let (is_keysend, amount_msat) = (parsed.is_none(), payment.amount_msat.unwrap_or(0));
+    let without_text =
+        || lnrpc::PayReq { num_msat: amount_msat, timestamp: seconds(payment.create_time), ..Default::default() };
+    let terms = parsed.unwrap_or_else(without_text);
+    let settled = state == InvoiceState::Settled;
+    let paid_msat = if settled || state == InvoiceState::Accepted { amount_msat } else { 0 };
+    lnrpc::Invoice {
+        memo: if terms.description_hash.is_empty() { terms.description } else { payment.label.clone() },
+        r_preimage: if settled { bytes(&payment.preimage) } else { vec![] },
+        r_hash: bytes(&payment.payment_hash),
+        value: terms.num_msat / 1000,
+        value_msat: terms.num_msat,
+        settled,
+        creation_date: terms.timestamp,
+        settle_date: if settled { seconds(payment.update_time) } else { 0 },
+        payment_request: if is_keysend { String::new() } else { payment.invoice.clone() },
+        description_hash: bytes(&terms.description_hash),
+        expiry: terms.expiry,
+        cltv_expiry: unsigned(terms.cltv_expiry),
+        private: !terms.route_hints.is_empty(),
+        route_hints: terms.route_hints,
+        add_index: unsigned(payment.sequence),
+        settle_index: if settled { unsigned(payment.settle_sequence) } else { 0 },
+        amt_paid: paid_msat,
+        amt_paid_sat: paid_msat / 1000,
+        amt_paid_msat: paid_msat,
+        state: state.into(),
+        htlcs: htlc(payment, state).into_iter().collect(),
+        features: terms.features,
+        is_keysend,
+        payment_addr: terms.payment_addr,
+        ..Default::default()
+    }
+}
+
+/// One HTLC stands for the whole payment, if it was held or has records. Its expiry is the node's last block to settle it.
+fn htlc(payment: &v1::Payment, state: InvoiceState) -> Option<lnrpc::InvoiceHtlc> {
+    let (changed_s, amt_msat) = (seconds(payment.update_time), unsigned(payment.amount_msat?));
+    let (state, resolve_time) = match state {
+        InvoiceState::Open => return None,
+        InvoiceState::Accepted => (lnrpc::InvoiceHtlcState::Accepted, 0),
+        InvoiceState::Settled => (lnrpc::InvoiceHtlcState::Settled, changed_s),
+        InvoiceState::Canceled => (lnrpc::InvoiceHtlcState::Canceled, changed_s),
+    };
+    let records = payment.custom_records.iter().filter_map(|(kind, value)| Some((kind.parse().ok()?, bytes(value))));
+    Some(lnrpc::InvoiceHtlc {
+        amt_msat,
+        mpp_total_amt_msat: amt_msat,
+        accept_height: payment.arrival_height?,
+        expiry_height: payment.cancel_height.or(payment.deadline_height)?,
+        accept_time: changed_s,
+        resolve_time,
+        state: state.into(),
+        custom_records: records.collect(),
+        ..Default::default()
+    })
+}

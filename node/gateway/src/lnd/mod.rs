@@ -1,0 +1,159 @@
+//! LND's API, on top of ours. docs/reference/lnd-api.md lists the calls, and where they differ.
+//!
+//! A handler that moves money takes its request apart field by field, so that none can be overlooked. It honours each field
+//! that changes where money goes or what it costs, or refuses it.
+
+mod channels;
+mod convert;
+mod forwards;
+mod graph;
+mod invoices;
+mod lists;
+mod node;
+mod opening;
+mod pay;
+mod payments;
+mod wallet;
+
+use std::sync::LazyLock;
+
+use holdfast_proto::roles::OperatorRole;
+use prost_reflect::DescriptorPool;
+use tonic::{Code, Status};
+
+use crate::methods::{Api, Method, streaming, unary};
+
+#[allow(clippy::all, dead_code)]
+pub mod proto {
+    macro_rules! packages {
+        ($($name:ident)*) => {$(
+            pub mod $name {
+                include!(concat!(env!("OUT_DIR"), "/", stringify!($name), ".rs"));
+            }
+        )*};
+    }
+
+    packages! { lnrpc chainrpc invoicesrpc routerrpc verrpc walletrpc }
+}
+
+static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    // Cannot fail: they are compiled in, and every test of a call parses them.
+    DescriptorPool::decode(&include_bytes!(concat!(env!("OUT_DIR"), "/lnd.bin"))[..])
+        .expect("the descriptors are valid")
+});
+
+macro_rules! calls {
+    ($($service:literal { $($role:ident $name:ident $kind:ident($handler:path) $($route:literal)+;)* })*) => {
+        pub fn methods() -> Vec<Method> {
+            let calls = [$($(($service, stringify!($name), OperatorRole::$role, &[$($route),+][..], $kind($handler)),)*)*];
+            let method = |(service, name, role, routes, handler)| {
+                let descriptor = CONTRACT.get_service_by_name(service)?.methods().find(|method| method.name() == name)?;
+                Some(Method { api: Api::Lnd, descriptor, role, routes, handler })
+            };
+            calls.into_iter().filter_map(method).collect()
+        }
+    };
+}
+
+calls! {
+    "lnrpc.State" {
+        None    GetState unary(node::state) "GET /v1/state";
+        None    SubscribeState streaming(node::subscribe_state) "GET /v1/state/subscribe";
+    }
+    "lnrpc.Lightning" {
+        Read    GetInfo unary(node::info) "GET /v1/getinfo";
+        Admin   SignMessage unary(node::sign_message) "POST /v1/signmessage";
+        Read    ListPeers unary(node::peers) "GET /v1/peers";
+        Admin   ConnectPeer unary(node::connect) "POST /v1/peers";
+        Admin   DisconnectPeer unary(node::disconnect) "DELETE /v1/peers/{pub_key}";
+
+        Read    WalletBalance unary(wallet::balance) "GET /v1/balance/blockchain";
+        Invoice NewAddress unary(wallet::new_address) "GET /v1/newaddress";
+        Read    ListUnspent unary(wallet::unspent) "GET /v1/utxos";
+        Read    GetTransactions unary(wallet::transactions) "GET /v1/transactions";
+        Read    SubscribeTransactions streaming(wallet::subscribe) "GET /v1/transactions/subscribe";
+        Read    EstimateFee unary(wallet::estimate_fee) "GET /v1/transactions/fee";
+        Spend   SendCoins unary(wallet::send_coins) "POST /v1/transactions";
+        Spend   SendMany unary(wallet::send_many) "POST /v1/transactions/many";
+
+        Read    ChannelBalance unary(channels::balance) "GET /v1/balance/channels";
+        Read    ListChannels unary(channels::list) "GET /v1/channels";
+        Read    PendingChannels unary(channels::pending) "GET /v1/channels/pending";
+        Read    ClosedChannels unary(channels::closed) "GET /v1/channels/closed";
+        Read    SubscribeChannelEvents streaming(channels::subscribe) "GET /v1/channels/subscribe";
+        Admin   OpenChannelSync unary(opening::open_sync) "POST /v1/channels";
+        Admin   OpenChannel streaming(opening::open) "POST /v1/channels/stream";
+        Admin   CloseChannel streaming(opening::close)
+                    "DELETE /v1/channels/{channel_point.funding_txid_str}/{channel_point.output_index}";
+
+        Admin   UpdateChannelPolicy unary(forwards::set_policy) "POST /v1/chanpolicy";
+        Read    FeeReport unary(forwards::fee_report) "GET /v1/fees";
+        Read    ForwardingHistory unary(forwards::history) "POST /v1/switch";
+
+        Invoice AddInvoice unary(invoices::add) "POST /v1/invoices";
+        Read    LookupInvoice unary(invoices::lookup) "GET /v1/invoice/{r_hash_str}" "GET /v1/invoice/";
+        Read    ListInvoices unary(invoices::list) "GET /v1/invoices";
+        Read    SubscribeInvoices streaming(invoices::subscribe) "GET /v1/invoices/subscribe";
+        Read    DecodePayReq unary(invoices::decode) "GET /v1/payreq/{pay_req}";
+        Read    ListPayments unary(payments::list) "GET /v1/payments";
+
+        Read    GetNodeInfo unary(graph::node) "GET /v1/graph/node/{pub_key}";
+        Read    GetChanInfo unary(graph::channel) "GET /v1/graph/edge/{chan_id}";
+        Read    GetNetworkInfo unary(graph::network) "GET /v1/graph/info";
+    }
+    "invoicesrpc.Invoices" {
+        Invoice AddHoldInvoice unary(invoices::add_hold) "POST /v2/invoices/hodl";
+        Invoice SettleInvoice unary(invoices::settle) "POST /v2/invoices/settle";
+        Invoice CancelInvoice unary(invoices::cancel) "POST /v2/invoices/cancel";
+        Read    LookupInvoiceV2 unary(invoices::lookup_v2) "GET /v2/invoices/lookup";
+        Read    SubscribeSingleInvoice streaming(invoices::subscribe_single) "GET /v2/invoices/subscribe/{r_hash}";
+    }
+    "routerrpc.Router" {
+        Spend   SendPaymentV2 streaming(pay::send) "POST /v2/router/send";
+        Read    TrackPaymentV2 streaming(payments::track) "GET /v2/router/track/{payment_hash}";
+        Read    TrackPayments streaming(payments::track_all) "GET /v2/router/payments";
+        Read    SubscribeHtlcEvents streaming(forwards::subscribe) "GET /v2/router/htlcevents";
+    }
+    "walletrpc.WalletKit" {
+        Read    ListUnspent unary(wallet::unspent_v2) "POST /v2/wallet/utxos";
+    }
+    "verrpc.Versioner" {
+        Read    GetVersion unary(node::version) "GET /v2/versioner/version";
+    }
+    "chainrpc.ChainNotifier" {
+        Read    RegisterBlockEpochNtfn streaming(node::blocks) "POST /v2/chainnotifier/register/blocks";
+    }
+}
+
+/// LND's errors have no details. Its clients know that nothing was sent after PERMISSION_DENIED, and have never seen
+/// FAILED_PRECONDITION.
+pub fn status(status: Status) -> Status {
+    let code = if status.code() == Code::FailedPrecondition { Code::PermissionDenied } else { status.code() };
+    Status::new(code, status.message())
+}
+
+/// Refuses the first of these fields that is set.
+fn refuse(fields: &[(&str, bool)]) -> Result<(), Status> {
+    match fields.iter().find(|(_, is_set)| *is_set) {
+        Some((name, _)) => Err(Status::invalid_argument(format!("Holdfast does not support {name}: leave it out"))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_call_of_the_contract_is_served_and_documented_with_its_role() {
+        let (page, served) = (include_str!("../../../../docs/reference/lnd-api.md"), methods());
+        assert_eq!(served.len(), CONTRACT.services().map(|service| service.methods().len()).sum::<usize>());
+        for Method { descriptor, role, .. } in served {
+            let (call, role) = (format!("`{}`", descriptor.name()), format!("| `{role}` |"));
+            assert!(
+                page.lines().any(|row| row.starts_with(&role) && row.contains(&call)),
+                "{call} is not under {role}"
+            );
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The node itself, its peers, and new blocks.
+
+use holdfast_client::v1;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::{
+    convert::{features, seconds, txid_bytes, unsigned},
+    proto::{chainrpc, lnrpc, verrpc},
+    refuse,
+};
+use crate::{
+    gateway::{Call, POLL, ask, ask_all},
+    methods::Answers,
+};
+
+/// Clients choose their calls by LND's version.
+const MINOR: u32 = 21;
+
+fn lnd_version() -> String {
+    format!("0.{MINOR}.0-beta")
+}
+
+/// There is no wallet to unlock, and a call waits through a takeover.
+pub async fn state(_: Call, _: lnrpc::GetStateRequest) -> Result<lnrpc::GetStateResponse, Status> {
+    Ok(lnrpc::GetStateResponse { state: lnrpc::WalletState::ServerActive.into() })
+}
+
+pub async fn subscribe_state(_: Call, _: lnrpc::SubscribeStateRequest, answers: Answers) -> Result<(), Status> {
+    answers.send(&lnrpc::SubscribeStateResponse { state: lnrpc::WalletState::ServerActive.into() }).await;
+    std::future::pending().await
+}
+
+/// Without the tag `signrpc`, programs that need raw signatures refuse to start.
+pub async fn version(_: Call, _: verrpc::VersionRequest) -> Result<verrpc::Version, Status> {
+    Ok(verrpc::Version {
+        commit: concat!("holdfast-", env!("CARGO_PKG_VERSION")).into(),
+        version: lnd_version(),
+        app_minor: MINOR,
+        app_pre_release: "beta".into(),
+        build_tags: ["chainrpc", "invoicesrpc", "routerrpc", "walletrpc"].map(String::from).into(),
+        ..Default::default()
+    })
+}
+
+pub async fn info(call: Call, _: lnrpc::GetInfoRequest) -> Result<lnrpc::GetInfoResponse, Status> {
+    let (info, channels) = tokio::try_join!(call.info(), call.channels(false))?;
+    let count = |is: fn(&v1::Channel) -> bool| unsigned(channels.iter().filter(|channel| is(channel)).count());
+    let network = match info.network() {
+        v1::Network::Bitcoin => "mainnet",
+        v1::Network::Testnet4 => "testnet4",
+        v1::Network::Signet => "signet",
+        v1::Network::Regtest | v1::Network::Unspecified => "regtest",
+    };
+    Ok(lnrpc::GetInfoResponse {
+        version: format!("{} commit=holdfast-{}", lnd_version(), info.version),
+        num_pending_channels: count(|channel| channel.state() == v1::ChannelState::Pending),
+        num_active_channels: count(|channel| super::channels::is_open(channel) && channel.usable),
+        num_inactive_channels: count(|channel| super::channels::is_open(channel) && !channel.usable),
+        num_peers: unsigned(info.peer_count),
+        block_height: unsigned(info.block_height),
+        best_header_timestamp: seconds(info.block_time),
+        // A replica leads only once it has reached the chain's tip.
+        synced_to_chain: true,
+        synced_to_graph: true,
+        wallet_synced: true,
+        testnet: info.network() == v1::Network::Testnet4,
+        chains: vec![lnrpc::Chain { chain: "bitcoin".into(), network: network.into() }],
+        uris: info.addresses.iter().map(|address| format!("{}@{address}", info.node_id)).collect(),
+        features: features(info.feature_bits.into_iter().map(unsigned)),
+        identity_pubkey: info.node_id,
+        alias: info.alias,
+        color: info.color,
+        block_hash: info.block_hash,
+        ..Default::default()
+    })
+}
+
+pub async fn sign_message(
+    call: Call,
+    request: lnrpc::SignMessageRequest,
+) -> Result<lnrpc::SignMessageResponse, Status> {
+    let lnrpc::SignMessageRequest { msg: message, single_hash } = request;
+    refuse(&[("single_hash", single_hash)])?;
+    let signed = ask!(call.quickly(), sign_message, v1::SignMessageRequest { message }).await?;
+    Ok(lnrpc::SignMessageResponse { signature: signed.signature })
+}
+
+pub async fn peers(call: Call, _: lnrpc::ListPeersRequest) -> Result<lnrpc::ListPeersResponse, Status> {
+    let peers = ask_all!(call, list_peers, peers, v1::ListPeersRequest::default()).await?;
+    let peers = peers.into_iter().filter(|peer| peer.connected).map(|peer| lnrpc::Peer {
+        pub_key: peer.node_id,
+        address: peer.address,
+        inbound: peer.inbound,
+        ..Default::default()
+    });
+    Ok(lnrpc::ListPeersResponse { peers: peers.collect() })
+}
+
+pub async fn connect(call: Call, request: lnrpc::ConnectPeerRequest) -> Result<lnrpc::ConnectPeerResponse, Status> {
+    let peer = request.addr.ok_or_else(|| Status::invalid_argument("addr is missing"))?;
+    let has_port = peer.host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let address = if has_port { peer.host } else { format!("{}:9735", peer.host) };
+    let status = format!("connection to {}@{address} initiated", peer.pubkey);
+    ask!(call.quickly(), connect_peer, v1::ConnectPeerRequest { node_id: peer.pubkey, address }).await?;
+    Ok(lnrpc::ConnectPeerResponse { status })
+}
+
+pub async fn disconnect(
+    call: Call,
+    request: lnrpc::DisconnectPeerRequest,
+) -> Result<lnrpc::DisconnectPeerResponse, Status> {
+    ask!(call.quickly(), disconnect_peer, v1::DisconnectPeerRequest { node_id: request.pub_key }).await?;
+    Ok(lnrpc::DisconnectPeerResponse { status: "disconnect initiated".into() })
+}
+
+/// Sends the newest block, and then each new tip.
+pub async fn blocks(call: Call, request: chainrpc::BlockEpoch, answers: Answers) -> Result<(), Status> {
+    let mut told = request.hash;
+    loop {
+        let info = call.gateway.polled_info.get(call.info()).await?;
+        let hash = txid_bytes(&info.block_hash);
+        if hash != told {
+            told.clone_from(&hash);
+            answers.send(&chainrpc::BlockEpoch { hash, height: unsigned(info.block_height) }).await;
+        }
+        sleep(POLL).await;
+    }
+}

@@ -1,0 +1,188 @@
+//! Opens and closes channels.
+
+use std::time::Duration;
+
+use holdfast_client::v1::{self, ChannelState, CloseKind};
+use holdfast_proto::node::count;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::{
+    channels::{is_open, is_waiting, pending_update},
+    convert::{self, channel_point, channel_point_text, fee_rate, txid_bytes},
+    proto::lnrpc::{
+        self, CommitmentType, close_status_update::Update as Closing, open_status_update::Update as Opening,
+    },
+    refuse,
+};
+use crate::{
+    gateway::{Call, POLL, ask},
+    methods::Answers,
+};
+
+/// While a close is negotiated.
+const SOON: Duration = Duration::from_millis(250);
+
+pub async fn open_sync(call: Call, request: lnrpc::OpenChannelRequest) -> Result<lnrpc::ChannelPoint, Status> {
+    Ok(channel_point(&fund(&call, request).await?.funding_outpoint))
+}
+
+pub async fn open(call: Call, request: lnrpc::OpenChannelRequest, answers: Answers) -> Result<(), Status> {
+    let mut channel = fund(&call, request).await?;
+    let (funding, pending_chan_id) = (channel.funding_outpoint.clone(), convert::bytes(&channel.channel_id));
+    let status = |update| lnrpc::OpenStatusUpdate { pending_chan_id: pending_chan_id.clone(), update: Some(update) };
+    answers.send(&status(Opening::ChanPending(pending_update(&funding)))).await;
+    while channel.state() == ChannelState::Pending {
+        channel = later(&call, channel, POLL).await?;
+    }
+    if channel.state() == ChannelState::Closed || !is_open(&channel) {
+        return Err(Status::aborted(format!("the channel has closed before it was ready: {}", channel.close_reason)));
+    }
+    answers
+        .send(&status(Opening::ChanOpen(lnrpc::ChannelOpenUpdate { channel_point: Some(channel_point(&funding)) })))
+        .await;
+    Ok(())
+}
+
+/// Returns once the channel has its funding transaction.
+async fn fund(call: &Call, request: lnrpc::OpenChannelRequest) -> Result<v1::Channel, Status> {
+    let lnrpc::OpenChannelRequest {
+        node_pubkey,
+        node_pubkey_string,
+        local_funding_amount,
+        push_sat,
+        private,
+        sat_per_vbyte,
+        sat_per_byte,
+        target_conf,
+        min_htlc_msat,
+        remote_max_htlcs,
+        remote_max_value_in_flight_msat,
+        commitment_type,
+        base_fee,
+        use_base_fee,
+        fee_rate: fee_ppm,
+        use_fee_rate,
+        remote_csv_delay,
+        max_local_csv,
+        min_confs,
+        close_address,
+        funding_shim,
+        zero_conf,
+        scid_alias,
+        remote_chan_reserve_sat,
+        fund_max,
+        outpoints,
+        spend_unconfirmed: _,
+        memo: _,
+    } = request;
+    // The node takes the limit in whole percent of the capacity.
+    let percent_msat = local_funding_amount.unsigned_abs().saturating_mul(10).max(1);
+    refuse(&[
+        ("remote_csv_delay", remote_csv_delay != 0),
+        ("max_local_csv", max_local_csv != 0),
+        ("min_confs above 1", min_confs > 1),
+        ("close_address", !close_address.is_empty()),
+        ("funding_shim", funding_shim.is_some()),
+        ("zero_conf", zero_conf),
+        ("scid_alias", scid_alias),
+        ("remote_chan_reserve_sat", remote_chan_reserve_sat != 0),
+        ("fund_max", fund_max),
+        ("outpoints", !outpoints.is_empty()),
+        (
+            "this commitment_type",
+            ![CommitmentType::UnknownCommitmentType, CommitmentType::Anchors].map(i32::from).contains(&commitment_type),
+        ),
+        (
+            "a remote_max_value_in_flight_msat that is not a whole percentage",
+            !remote_max_value_in_flight_msat.is_multiple_of(percent_msat),
+        ),
+        ("a fee_rate above 1000000", use_fee_rate && fee_ppm > 1_000_000),
+        ("a base_fee above 2147483647", use_base_fee && i32::try_from(base_fee).is_err()),
+    ])?;
+    let mut request = v1::OpenChannelRequest {
+        node_id: if node_pubkey.is_empty() { node_pubkey_string } else { hex::encode(node_pubkey) },
+        capacity_sat: local_funding_amount,
+        push_msat: convert::msat(push_sat, 0)?.unwrap_or(0),
+        announce: !private,
+        fee_rate_sat_per_vb: fee_rate(call, sat_per_vbyte, sat_per_byte, target_conf).await?,
+        min_htlc_msat: (min_htlc_msat != 0).then_some(min_htlc_msat),
+        max_htlcs: (remote_max_htlcs != 0).then(|| count(remote_max_htlcs)),
+        max_in_flight_percent: (remote_max_value_in_flight_msat != 0)
+            .then(|| count(remote_max_value_in_flight_msat / percent_msat)),
+        ..Default::default()
+    };
+    call.authorise_channel(&mut request).await?;
+    let channel = loop {
+        let channel = ask!(call, open_channel, request.clone()).await?;
+        match (channel.funding_outpoint.is_empty(), channel.state()) {
+            (false, _) => break channel,
+            (true, ChannelState::Closed) => return Err(Status::aborted(channel.close_reason)),
+            (true, _) => sleep(POLL).await,
+        }
+    };
+    if use_base_fee || use_fee_rate {
+        let (base_fee_msat, fee_ppm) = (use_base_fee.then(|| count(base_fee)), use_fee_rate.then(|| count(fee_ppm)));
+        let policy = v1::SetChannelPolicyRequest {
+            channel_id: channel.channel_id.clone(),
+            base_fee_msat,
+            fee_ppm,
+            cltv_delta: None,
+        };
+        let unset = |status: Status| {
+            format!("channel {} is funded, but its fees are not set: {}", channel.funding_outpoint, status.message())
+        };
+        ask!(call, set_channel_policy, policy).await.map_err(|status| Status::unknown(unset(status)))?;
+    }
+    Ok(channel)
+}
+
+pub async fn close(call: Call, request: lnrpc::CloseChannelRequest, answers: Answers) -> Result<(), Status> {
+    let lnrpc::CloseChannelRequest {
+        channel_point,
+        force,
+        target_conf,
+        sat_per_byte,
+        sat_per_vbyte,
+        delivery_address,
+        max_fee_per_vbyte,
+        no_wait,
+    } = request;
+    refuse(&[("max_fee_per_vbyte", max_fee_per_vbyte != 0)])?;
+    let funding = channel_point_text(channel_point.as_ref())?;
+    let found = call.channels(false).await?.into_iter().find(|channel| channel.funding_outpoint == funding);
+    let request = v1::CloseChannelRequest {
+        channel_id: found.ok_or_else(|| Status::not_found("channel not found"))?.channel_id,
+        force,
+        address: delivery_address,
+        fee_rate_sat_per_vb: fee_rate(&call, sat_per_vbyte, sat_per_byte, target_conf).await?,
+    };
+    let mut channel = ask!(call, close_channel, request).await?;
+    let status = |update| lnrpc::CloseStatusUpdate { update: Some(update) };
+    if no_wait {
+        answers
+            .send(&status(Closing::CloseInstant(lnrpc::InstantUpdate {
+                num_pending_htlcs: channel.pending_htlc_count,
+            })))
+            .await;
+    }
+    let has_no_transaction = |channel: &v1::Channel| channel.close_kind() == CloseKind::Unfunded;
+    while channel.closing_txid.is_empty() && !has_no_transaction(&channel) {
+        channel = later(&call, channel, SOON).await?;
+    }
+    let pending =
+        lnrpc::PendingUpdate { txid: txid_bytes(&channel.closing_txid), local_close_tx: force, ..Default::default() };
+    answers.send(&status(Closing::ClosePending(pending))).await;
+    while channel.state() != ChannelState::Closed || is_waiting(&channel) {
+        channel = later(&call, channel, POLL).await?;
+    }
+    let closed = lnrpc::ChannelCloseUpdate { closing_txid: txid_bytes(&channel.closing_txid), success: true };
+    answers.send(&status(Closing::ChanClose(closed))).await;
+    Ok(())
+}
+
+async fn later(call: &Call, channel: v1::Channel, pause: Duration) -> Result<v1::Channel, Status> {
+    let waited = call.gateway.stopping.run_until_cancelled(sleep(pause)).await;
+    waited.ok_or_else(|| Status::unavailable("this gateway is shutting down; the node goes on with the channel"))?;
+    ask!(call, get_channel, v1::GetChannelRequest { channel_id: channel.channel_id, ..Default::default() }).await
+}

@@ -1,0 +1,266 @@
+//! `SendPaymentV2`: pays an invoice, the details of one, or a keysend.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, SystemTime},
+};
+
+use bitcoin::hashes::{Hash, sha256};
+use holdfast_client::v1::{self, PaymentStatus};
+use holdfast_proto::{
+    node::{count, duration, signed},
+    scid,
+};
+use tonic::{Code, Status};
+
+use super::{
+    convert::{self, chan_id},
+    invoices,
+    payments::{find, payment},
+    proto::{lnrpc, routerrpc},
+    refuse,
+};
+use crate::{
+    gateway::{Call, ask},
+    methods::Answers,
+    spending::cost_msat,
+};
+
+/// The custom record with a keysend's preimage.
+const KEYSEND: u64 = 5_482_373_484;
+const DEFAULT_TIMEOUT_S: i32 = 60;
+/// Most payments end within this time, and then need no second call for their outcome.
+const FIRST_WAIT: Duration = Duration::from_millis(300);
+const WAIT: Duration = Duration::from_secs(60);
+/// The fee limit of a smaller payment is not lowered further.
+const LEAST_CAP_MSAT: i64 = 50_000;
+
+/// A payment in the node's terms.
+struct Order {
+    request: Request,
+    hash: String,
+    payee: String,
+}
+
+#[expect(clippy::large_enum_variant, reason = "there is one for each call")]
+enum Request {
+    Invoice(v1::PayInvoiceRequest),
+    Keysend(v1::SendKeysendRequest),
+}
+
+pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: Answers) -> Result<(), Status> {
+    let tells_progress = !request.no_inflight_updates;
+    let mut order = Order::of(&call, request).await?;
+    let reservation = match &mut order.request {
+        Request::Invoice(request) => call.authorise_invoice(request).await?,
+        Request::Keysend(request) => call.authorise_keysend(request).await?,
+    };
+    let mut outcome = order.place(&call, if tells_progress { FIRST_WAIT } else { WAIT }).await;
+    // Some clients fail if the outcome is the only message.
+    if let Some(begun) = outcome.as_ref().ok().filter(|_| tells_progress) {
+        let (preimage, status) = (String::new(), PaymentStatus::Pending.into());
+        answers
+            .send(&payment(&v1::Payment { status, preimage, fee_msat: None, ..begun.clone() }, Some(&order.payee)))
+            .await;
+    }
+    while outcome.as_ref().is_ok_and(|payment| payment.status() == PaymentStatus::Pending) {
+        // The payment has begun, so no error may read as a refusal.
+        let lost = |status: Status| Status::unavailable(format!("{}; the payment goes on: track it", status.message()));
+        outcome = order.place(&call, WAIT).await.map_err(lost);
+    }
+    reservation.settle(&outcome, cost_msat).await;
+    match outcome {
+        Ok(ended) => answers.send(&payment(&ended, Some(&order.payee))).await,
+        Err(status) if status.code() == Code::AlreadyExists => {
+            let before = find(&call, order.hash, v1::PaymentDirection::Outbound).await?;
+            let is_paid = before.is_some_and(|before| before.status() == PaymentStatus::Succeeded);
+            return Err(Status::already_exists(if is_paid {
+                "invoice is already paid"
+            } else {
+                "payment is in transition"
+            }));
+        }
+        Err(status) => return Err(status),
+    }
+    Ok(())
+}
+
+impl Order {
+    async fn of(call: &Call, request: routerrpc::SendPaymentRequest) -> Result<Self, Status> {
+        let routerrpc::SendPaymentRequest {
+            payment_request,
+            dest,
+            payment_hash,
+            payment_addr,
+            final_cltv_delta,
+            route_hints,
+            dest_features,
+            mut dest_custom_records,
+            amt,
+            amt_msat,
+            fee_limit_sat,
+            fee_limit_msat,
+            timeout_seconds,
+            cltv_limit,
+            outgoing_chan_ids,
+            last_hop_pubkey,
+            max_parts,
+            allow_self_payment,
+            max_shard_size_msat,
+            amp,
+            first_hop_custom_records,
+            // Only a preference among the routes within the fee limit.
+            time_pref: _,
+            // Even LND may complete such a payment after its client has gone. ln-service always sets it.
+            cancelable: _,
+            no_inflight_updates: _,
+        } = request;
+        refuse(&[
+            ("amp", amp),
+            ("max_shard_size_msat", max_shard_size_msat > 0),
+            ("first_hop_custom_records", !first_hop_custom_records.is_empty()),
+        ])?;
+        let (given_msat, preimage) = (convert::msat(amt, amt_msat)?, dest_custom_records.remove(&KEYSEND));
+        let fee_limit_msat = convert::msat(fee_limit_sat, fee_limit_msat)?.unwrap_or(0);
+        let timeout_s = if timeout_seconds == 0 { DEFAULT_TIMEOUT_S } else { timeout_seconds };
+        let mut common = v1::PayInvoiceRequest {
+            amount_msat: given_msat,
+            retry_for: Some(prost_types::Duration { seconds: timeout_s.into(), nanos: 0 }),
+            allow_internal: allow_self_payment,
+            custom_records: records(dest_custom_records),
+            route: Some(v1::RouteLimits {
+                first_channel_ids: first_channels(call, &outgoing_chan_ids).await?,
+                last_node_id: hex::encode(last_hop_pubkey),
+                max_parts: (max_parts > 0).then(|| count(max_parts.min(255))),
+                max_cltv_delta: (cltv_limit != 0).then_some(cltv_limit),
+            }),
+            ..Default::default()
+        };
+        let wrong = |why: &str| Err(Status::invalid_argument(why));
+        let final_cltv_delta = (final_cltv_delta != 0).then_some(final_cltv_delta);
+        let order = if payment_request.is_empty() {
+            let Some(amount_msat) = given_msat else { return wrong("amount must be specified") };
+            common.max_fee_msat = Some(fee_limit(call, amount_msat, fee_limit_msat));
+            let details = v1::InvoiceDetails {
+                node_id: hex::encode(dest),
+                payment_hash: convert::hash("payment_hash", &payment_hash)?,
+                payment_secret: hex::encode(payment_addr),
+                final_cltv_delta,
+                route_hints: route_hints.into_iter().map(hint).collect(),
+                multi_part: dest_features.iter().any(|bit| bit & !1 == lnrpc::FeatureBit::MppReq as i32),
+                metadata: String::new(),
+            };
+            Self::without_invoice(common, details, preimage)?
+        } else {
+            let others = [
+                ("dest", !dest.is_empty()),
+                ("payment_hash", !payment_hash.is_empty()),
+                ("final_cltv_delta", final_cltv_delta.is_some()),
+            ];
+            if let Some((field, _)) = others.iter().find(|(_, is_set)| *is_set) {
+                return wrong(&format!("{field} and payment_request cannot appear together"));
+            }
+            refuse(&[
+                ("route_hints beside a payment_request", !route_hints.is_empty()),
+                ("payment_addr beside a payment_request", !payment_addr.is_empty()),
+                ("a keysend record beside a payment_request", preimage.is_some()),
+            ])?;
+            Self::of_invoice(call, v1::PayInvoiceRequest { invoice: payment_request, ..common }, fee_limit_msat)?
+        };
+        if !allow_self_payment && order.payee == hex::encode(call.gateway.node.node_id().await?) {
+            return wrong("self-payments not allowed");
+        }
+        Ok(order)
+    }
+
+    fn of_invoice(call: &Call, mut request: v1::PayInvoiceRequest, fee_limit_msat: i64) -> Result<Self, Status> {
+        let (invoice, wrong) = (invoices::parse(&request.invoice)?, |why: &str| Err(Status::invalid_argument(why)));
+        if invoice.would_expire(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()) {
+            return wrong("invoice expired");
+        }
+        let amount_msat = match (invoice.amount_milli_satoshis().map(signed), request.amount_msat) {
+            (Some(msat), None) | (None, Some(msat)) => msat,
+            (None, None) => return wrong("amount must be specified when paying a zero amount invoice"),
+            (Some(_), Some(_)) => return wrong("amount must not be specified when paying a non-zero amount invoice"),
+        };
+        request.max_fee_msat = Some(fee_limit(call, amount_msat, fee_limit_msat));
+        let (hash, payee) = (invoice.payment_hash().to_string(), invoice.get_payee_pub_key().to_string());
+        Ok(Self { request: Request::Invoice(request), hash, payee })
+    }
+
+    fn without_invoice(
+        common: v1::PayInvoiceRequest,
+        details: v1::InvoiceDetails,
+        preimage: Option<Vec<u8>>,
+    ) -> Result<Self, Status> {
+        let (hash, payee) = (details.payment_hash.clone(), details.node_id.clone());
+        let Some(preimage) = preimage else {
+            return Ok(Self {
+                request: Request::Invoice(v1::PayInvoiceRequest { details: Some(details), ..common }),
+                hash,
+                payee,
+            });
+        };
+        if sha256::Hash::hash(&preimage).to_string() != hash {
+            return Err(Status::invalid_argument("payment_hash is not the hash of the keysend record"));
+        }
+        let request = v1::SendKeysendRequest {
+            node_id: details.node_id,
+            amount_msat: common.amount_msat.unwrap_or(0),
+            max_fee_msat: common.max_fee_msat,
+            retry_for: common.retry_for,
+            preimage: hex::encode(preimage),
+            route: common.route,
+            custom_records: common.custom_records,
+            route_hints: details.route_hints,
+            final_cltv_delta: details.final_cltv_delta,
+            ..Default::default()
+        };
+        Ok(Self { request: Request::Keysend(request), hash, payee })
+    }
+
+    /// Begins the payment, or asks for its outcome: the key is always the same.
+    async fn place(&self, call: &Call, wait: Duration) -> Result<v1::Payment, Status> {
+        let wait = Some(duration(wait));
+        match &self.request {
+            Request::Invoice(request) => {
+                ask!(call, pay_invoice, v1::PayInvoiceRequest { wait, ..request.clone() }).await
+            }
+            Request::Keysend(request) => {
+                ask!(call, send_keysend, v1::SendKeysendRequest { wait, ..request.clone() }).await
+            }
+        }
+    }
+}
+
+/// Some clients send a limit of many bitcoin to mean "no limit". The order would cover that, and a hijacked replica could
+/// take it. So a fee never exceeds the amount, nor what the token's limit leaves.
+fn fee_limit(call: &Call, amount_msat: i64, asked_msat: i64) -> i64 {
+    let room_msat = call.token.payment_limit_msat.map_or(i64::MAX, |limit| (signed(limit) - amount_msat).max(0));
+    asked_msat.min(amount_msat.max(LEAST_CAP_MSAT)).min(room_msat)
+}
+
+async fn first_channels(call: &Call, chan_ids: &[u64]) -> Result<Vec<String>, Status> {
+    let channels = if chan_ids.is_empty() { vec![] } else { call.channels(false).await? };
+    let id = |wanted: &u64| {
+        let found = channels.iter().find(|channel| *wanted != 0 && chan_id(&channel.short_channel_id) == *wanted);
+        let unknown = || Status::invalid_argument(format!("outgoing_chan_ids: no open channel has the id {wanted}"));
+        found.map(|channel| channel.channel_id.clone()).ok_or_else(unknown)
+    };
+    chan_ids.iter().map(id).collect()
+}
+
+fn records(records: HashMap<u64, Vec<u8>>) -> HashMap<String, String> {
+    records.into_iter().map(|(kind, value)| (kind.to_string(), hex::encode(value))).collect()
+}
+
+fn hint(hint: lnrpc::RouteHint) -> v1::RouteHint {
+    let hop = |hop: lnrpc::HopHint| v1::HintHop {
+        node_id: hop.node_id,
+        short_channel_id: scid::format(hop.chan_id),
+        base_fee_msat: hop.fee_base_msat.into(),
+        fee_ppm: hop.fee_proportional_millionths.into(),
+        cltv_delta: count(hop.cltv_expiry_delta),
+    };
+    v1::RouteHint { hops: hint.hop_hints.into_iter().map(hop).collect() }
+}

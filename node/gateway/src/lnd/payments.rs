@@ -1,0 +1,194 @@
+//! Shows and follows outbound payments.
+
+use futures::{StreamExt, TryStreamExt, stream};
+use holdfast_client::v1::{self, PaymentDirection, PaymentDirection::Outbound, PaymentStatus, event::Subject};
+use lightning_invoice::Bolt11Invoice;
+use tonic::{Code, Status};
+
+use super::{
+    convert::{self, bytes, chan_id, nanoseconds, seconds, unsigned},
+    lists::{LONGEST, Page, ends},
+    proto::{
+        lnrpc::{self, PaymentFailureReason, htlc_attempt::HtlcStatus},
+        routerrpc,
+    },
+};
+use crate::{
+    feed::{Entry, Subscription},
+    gateway::{Call, ask},
+    methods::Answers,
+};
+
+pub async fn find(call: &Call, payment_id: String, direction: PaymentDirection) -> Result<Option<v1::Payment>, Status> {
+    let request = v1::GetPaymentRequest { payment_id, direction: direction.into(), ..Default::default() };
+    match ask!(call.quickly(), get_payment, request).await {
+        Err(status) if status.code() == Code::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// The payment that an event is about, as it was then, if it has this direction.
+pub fn about(entry: &Entry, direction: PaymentDirection) -> Option<&v1::Payment> {
+    match &entry.event.subject {
+        Some(Subject::Payment(payment)) if payment.direction() == direction => Some(payment),
+        _ => None,
+    }
+}
+
+/// The payment of an event with its invoice, as it was then or later.
+pub async fn whole<'a>(call: &Call, entry: &'a Entry) -> Result<&'a v1::Payment, Status> {
+    let lost = || Status::unavailable("the node has lost a payment of its event log: subscribe again");
+    let Some(Subject::Payment(then)) = &entry.event.subject else { return Err(lost()) };
+    let read = || async { find(call, then.payment_id.clone(), then.direction()).await?.ok_or_else(lost) };
+    entry.payment.get_or_try_init(read).await
+}
+
+/// Waits for an event about one payment.
+pub async fn changed(events: &mut Subscription<'_>, id: &str, direction: PaymentDirection) -> Result<(), Status> {
+    while !events.next().await?.iter().filter_map(|entry| about(entry, direction)).any(|it| it.payment_id == id) {}
+    Ok(())
+}
+
+pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers: Answers) -> Result<(), Status> {
+    let hash = convert::hash("payment_hash", &request.payment_hash)?;
+    let (mut events, mut wants_pending) = (call.gateway.feed.subscribe().await?, !request.no_inflight_updates);
+    loop {
+        let now =
+            find(&call, hash.clone(), Outbound).await?.ok_or_else(|| Status::not_found("payment isn't initiated"))?;
+        let is_final = now.status() != PaymentStatus::Pending;
+        if is_final || std::mem::take(&mut wants_pending) {
+            answers.send(&payment(&now, None)).await;
+        }
+        if is_final {
+            return Ok(());
+        }
+        changed(&mut events, &hash, Outbound).await?;
+    }
+}
+
+pub async fn track_all(call: Call, request: routerrpc::TrackPaymentsRequest, answers: Answers) -> Result<(), Status> {
+    let mut events = call.gateway.feed.subscribe().await?;
+    loop {
+        for entry in events.next().await? {
+            let Some(then) = about(&entry, Outbound) else { continue };
+            let is_wanted = match then.status() {
+                PaymentStatus::Pending => !request.no_inflight_updates,
+                // One that failed at once has two events.
+                _ => entry.event.kind() != v1::EventKind::PaymentCreated,
+            };
+            if is_wanted {
+                let v1::Payment { invoice, parts, .. } = whole(&call, &entry).await?.clone();
+                answers.send(&payment(&v1::Payment { invoice, parts, ..then.clone() }, None)).await;
+            }
+        }
+    }
+}
+
+pub async fn list(call: Call, request: lnrpc::ListPaymentsRequest) -> Result<lnrpc::ListPaymentsResponse, Status> {
+    let page = Page {
+        direction: Outbound,
+        statuses: if request.include_incomplete { &[PaymentStatus::Unspecified] } else { &[PaymentStatus::Succeeded] },
+        index_offset: request.index_offset,
+        length: if request.max_payments == 0 { LONGEST } else { request.max_payments },
+        reversed: request.reversed,
+        created: [request.creation_date_start, request.creation_date_end],
+    };
+    let page = page.read(&call, |_| true).await?;
+    let [first_index_offset, last_index_offset] = ends(&page);
+    let with_route = |listed: v1::Payment| {
+        let call = call.clone();
+        async move {
+            let has_route = listed.status() == PaymentStatus::Succeeded && !request.omit_hops;
+            let found = if has_route { find(&call, listed.payment_id.clone(), Outbound).await? } else { None };
+            Ok::<_, Status>(payment(&found.unwrap_or(listed), None))
+        }
+    };
+    let payments = stream::iter(page).map(with_route).buffered(4).try_collect().await?;
+    Ok(lnrpc::ListPaymentsResponse { payments, first_index_offset, last_index_offset, total_num_payments: 0 })
+}
+
+/// `payee` is for a payment without an invoice, if the caller knows it.
+pub fn payment(payment: &v1::Payment, payee: Option<&str>) -> lnrpc::Payment {
+    use lnrpc::payment::PaymentStatus::{Failed, InFlight, Succeeded};
+    let (status, failure_reason) = match (payment.status(), payment.failure_reason()) {
+        (PaymentStatus::Succeeded, _) => (Succeeded, PaymentFailureReason::FailureReasonNone),
+        (PaymentStatus::Failed, v1::FailureReason::NoRoute) => (Failed, PaymentFailureReason::FailureReasonNoRoute),
+        (PaymentStatus::Failed, v1::FailureReason::Timeout) => (Failed, PaymentFailureReason::FailureReasonTimeout),
+        (PaymentStatus::Failed, v1::FailureReason::Rejected) => {
+            (Failed, PaymentFailureReason::FailureReasonIncorrectPaymentDetails)
+        }
+        (PaymentStatus::Failed, _) => (Failed, PaymentFailureReason::FailureReasonError),
+        _ => (InFlight, PaymentFailureReason::FailureReasonNone),
+    };
+    let (value_msat, fee_msat) = (payment.amount_msat.unwrap_or(0), payment.fee_msat.unwrap_or(0));
+    let or_zeros = |hex: &str| format!("{hex:0>64}");
+    let is_bolt11 = payment.kind() == v1::PaymentKind::Bolt11;
+    lnrpc::Payment {
+        payment_hash: or_zeros(&payment.payment_hash),
+        payment_preimage: or_zeros(&payment.preimage),
+        payment_request: if is_bolt11 { payment.invoice.clone() } else { String::new() },
+        value: value_msat / 1000,
+        value_sat: value_msat / 1000,
+        value_msat,
+        fee: fee_msat / 1000,
+        fee_sat: fee_msat / 1000,
+        fee_msat,
+        creation_date: seconds(payment.create_time),
+        creation_time_ns: nanoseconds(payment.create_time),
+        status: status.into(),
+        failure_reason: failure_reason.into(),
+        htlcs: if status == Failed { vec![] } else { attempts(payment, payee) },
+        payment_index: unsigned(payment.sequence),
+    }
+}
+
+/// The node records a route only when its HTLC has gone, which is after the payment has succeeded. Until then, one
+/// attempt with a single hop has the sums: clients compute the fee from the attempts, and fail without any.
+fn attempts(payment: &v1::Payment, payee: Option<&str>) -> Vec<lnrpc::HtlcAttempt> {
+    let is_over = payment.status() == PaymentStatus::Succeeded;
+    let mut parts: Vec<_> = payment.parts.iter().filter(|part| part.succeeded && is_over).cloned().collect();
+    if parts.iter().map(|part| part.amount_msat).sum::<i64>() < payment.amount_msat.unwrap_or(0) {
+        let of_invoice = || Some(payment.invoice.parse::<Bolt11Invoice>().ok()?.get_payee_pub_key().to_string());
+        let node_id = payee.map(String::from).or_else(of_invoice).unwrap_or_else(|| "0".repeat(66));
+        let (amount_msat, fee_msat) = (payment.amount_msat.unwrap_or(0), payment.fee_msat.unwrap_or(0));
+        let hops = vec![v1::PaymentHop { node_id, fee_msat, ..Default::default() }];
+        parts =
+            vec![v1::PaymentPart { hops, amount_msat, fee_msat, end_time: payment.update_time, ..Default::default() }];
+    }
+    let attempt = |(attempt_id, part): (u64, v1::PaymentPart)| lnrpc::HtlcAttempt {
+        attempt_id,
+        status: if is_over { HtlcStatus::Succeeded } else { HtlcStatus::InFlight }.into(),
+        attempt_time_ns: nanoseconds(payment.create_time),
+        resolve_time_ns: if is_over { nanoseconds(part.end_time) } else { 0 },
+        preimage: bytes(&payment.preimage),
+        route: Some(route(part)),
+    };
+    (0..).zip(parts).map(attempt).collect()
+}
+
+fn route(part: v1::PaymentPart) -> lnrpc::Route {
+    let total_amt_msat = part.amount_msat.saturating_add(part.fee_msat);
+    let mut left_msat = total_amt_msat;
+    let hop = |hop: v1::PaymentHop| {
+        left_msat = left_msat.saturating_sub(hop.fee_msat);
+        lnrpc::Hop {
+            chan_id: chan_id(&hop.short_channel_id),
+            amt_to_forward: left_msat / 1000,
+            amt_to_forward_msat: left_msat,
+            fee: hop.fee_msat / 1000,
+            fee_msat: hop.fee_msat,
+            pub_key: hop.node_id,
+            tlv_payload: true,
+            ..Default::default()
+        }
+    };
+    lnrpc::Route {
+        hops: part.hops.into_iter().map(hop).collect(),
+        total_amt: total_amt_msat / 1000,
+        total_amt_msat,
+        first_hop_amount_msat: total_amt_msat,
+        total_fees: part.fee_msat / 1000,
+        total_fees_msat: part.fee_msat,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,285 @@
+//! The on-chain wallet.
+
+use std::collections::{HashMap, HashSet};
+
+use bitcoin::{Address, Script, Transaction, address::NetworkUnchecked, consensus::encode::deserialize_hex};
+use holdfast_client::v1;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::{
+    convert::{fee_rate, outpoint, outpoint_text, seconds, unsigned},
+    proto::{
+        lnrpc::{self, AddressType, OutputScriptType},
+        walletrpc,
+    },
+    refuse,
+};
+use crate::{
+    gateway::{Call, POLL, ask, ask_all, new_key},
+    methods::Answers,
+};
+
+const ACCOUNT: &str = "default";
+/// A subscription reports a transaction again if a reorganisation of up to this depth moves it.
+const WATCHED_BLOCKS: i32 = 6;
+
+fn only_account(account: &str) -> Result<(), Status> {
+    refuse(&[("any account but the default", !account.is_empty() && account != ACCOUNT)])
+}
+
+/// The wallet spends confirmed coins first, and then its own change.
+fn coin_choice(min_confs: i32, strategy: i32) -> Result<(), Status> {
+    refuse(&[("min_confs above 1", min_confs > 1), ("coin_selection_strategy", strategy != 0)])
+}
+
+pub async fn balance(call: Call, request: lnrpc::WalletBalanceRequest) -> Result<lnrpc::WalletBalanceResponse, Status> {
+    only_account(&request.account)?;
+    let balance = ask!(call, get_balance, v1::GetBalanceRequest {}).await?;
+    let (confirmed_balance, unconfirmed_balance) = (balance.onchain_confirmed_sat, balance.onchain_pending_sat);
+    Ok(lnrpc::WalletBalanceResponse {
+        total_balance: confirmed_balance.saturating_add(unconfirmed_balance),
+        confirmed_balance,
+        unconfirmed_balance,
+        locked_balance: 0,
+        reserved_balance_anchor_chan: balance.onchain_reserve_sat,
+        account_balance: [(ACCOUNT.into(), lnrpc::WalletAccountBalance { confirmed_balance, unconfirmed_balance })]
+            .into(),
+    })
+}
+
+pub async fn new_address(call: Call, request: lnrpc::NewAddressRequest) -> Result<lnrpc::NewAddressResponse, Status> {
+    only_account(&request.account)?;
+    let kind = AddressType::try_from(request.r#type);
+    if !matches!(kind, Ok(AddressType::WitnessPubkeyHash | AddressType::UnusedWitnessPubkeyHash)) {
+        return Err(Status::invalid_argument(
+            "Holdfast's wallet has only addresses of the type WITNESS_PUBKEY_HASH (p2wkh)",
+        ));
+    }
+    // Even for an unused one: the last address may have been given to a customer.
+    let address = ask!(call, new_address, v1::NewAddressRequest { idempotency_key: new_key()? }).await?.address;
+    Ok(lnrpc::NewAddressResponse { address })
+}
+
+pub async fn send_coins(call: Call, request: lnrpc::SendCoinsRequest) -> Result<lnrpc::SendCoinsResponse, Status> {
+    let lnrpc::SendCoinsRequest {
+        addr,
+        amount,
+        send_all,
+        target_conf,
+        sat_per_vbyte,
+        sat_per_byte,
+        label,
+        min_confs,
+        coin_selection_strategy,
+        outpoints,
+        spend_unconfirmed: _,
+    } = request;
+    coin_choice(min_confs, coin_selection_strategy)?;
+    if send_all && amount != 0 {
+        return Err(Status::invalid_argument("amount set while SendAll is active"));
+    }
+    let request = v1::SendCoinsRequest {
+        address: addr,
+        amount_sat: (!send_all).then_some(amount),
+        fee_rate_sat_per_vb: fee_rate(&call, sat_per_vbyte, sat_per_byte, target_conf).await?,
+        utxos: outpoints.iter().map(outpoint_text).collect(),
+        label,
+        ..Default::default()
+    };
+    Ok(lnrpc::SendCoinsResponse { txid: call.send_coins(request).await?.txid })
+}
+
+pub async fn send_many(call: Call, request: lnrpc::SendManyRequest) -> Result<lnrpc::SendManyResponse, Status> {
+    let lnrpc::SendManyRequest {
+        addr_to_amount,
+        target_conf,
+        sat_per_vbyte,
+        sat_per_byte,
+        label,
+        min_confs,
+        coin_selection_strategy,
+        spend_unconfirmed: _,
+    } = request;
+    coin_choice(min_confs, coin_selection_strategy)?;
+    let mut more_payouts = payouts(addr_to_amount);
+    let first = more_payouts.pop().ok_or_else(|| Status::invalid_argument("AddrToAmount is empty"))?;
+    let request = v1::SendCoinsRequest {
+        address: first.address,
+        amount_sat: Some(first.amount_sat),
+        more_payouts,
+        fee_rate_sat_per_vb: fee_rate(&call, sat_per_vbyte, sat_per_byte, target_conf).await?,
+        label,
+        ..Default::default()
+    };
+    Ok(lnrpc::SendManyResponse { txid: call.send_coins(request).await?.txid })
+}
+
+pub async fn estimate_fee(
+    call: Call,
+    request: lnrpc::EstimateFeeRequest,
+) -> Result<lnrpc::EstimateFeeResponse, Status> {
+    coin_choice(request.min_confs, request.coin_selection_strategy)?;
+    let request = v1::QuoteFeeRequest {
+        payouts: payouts(request.addr_to_amount),
+        fee_rate_sat_per_vb: None,
+        confirm_blocks: (request.target_conf != 0).then_some(request.target_conf.min(1008)),
+        utxos: request.inputs.iter().map(outpoint_text).collect(),
+    };
+    let quote = ask!(call, quote_fee, request).await?;
+    let rate = quote.fee_rate_sat_per_vb.ceil() as i64;
+    Ok(lnrpc::EstimateFeeResponse { fee_sat: quote.fee_sat, feerate_sat_per_byte: rate, sat_per_vbyte: unsigned(rate) })
+}
+
+fn payouts(amounts: HashMap<String, i64>) -> Vec<v1::Payout> {
+    amounts.into_iter().map(|(address, amount_sat)| v1::Payout { address, amount_sat, order: vec![] }).collect()
+}
+
+pub async fn unspent(call: Call, request: lnrpc::ListUnspentRequest) -> Result<lnrpc::ListUnspentResponse, Status> {
+    only_account(&request.account)?;
+    Ok(lnrpc::ListUnspentResponse { utxos: coins(&call, request.min_confs, request.max_confs).await? })
+}
+
+pub async fn unspent_v2(
+    call: Call,
+    request: walletrpc::ListUnspentRequest,
+) -> Result<walletrpc::ListUnspentResponse, Status> {
+    only_account(&request.account)?;
+    let is_open = request.min_confs == 0 && request.max_confs == 0 && !request.unconfirmed_only;
+    let utxos = coins(&call, request.min_confs, if is_open { i32::MAX } else { request.max_confs }).await?;
+    Ok(walletrpc::ListUnspentResponse { utxos })
+}
+
+async fn coins(call: &Call, least: i32, most: i32) -> Result<Vec<lnrpc::Utxo>, Status> {
+    let coins = ask_all!(call, list_utxos, utxos, v1::ListUtxosRequest::default()).await?;
+    let tip = call.info().await?.block_height;
+    let coins = coins.into_iter().filter(|coin| !coin.reserved).map(|coin| {
+        let address = coin.address.parse::<Address<NetworkUnchecked>>();
+        lnrpc::Utxo {
+            address_type: AddressType::WitnessPubkeyHash.into(),
+            pk_script: address.map(|it| it.assume_checked().script_pubkey().to_hex_string()).unwrap_or_default(),
+            address: coin.address,
+            amount_sat: coin.amount_sat,
+            outpoint: Some(outpoint(&coin.outpoint)),
+            confirmations: confirmations(coin.block_height, tip).into(),
+        }
+    });
+    Ok(coins.filter(|coin| (least.into()..=most.into()).contains(&coin.confirmations)).collect())
+}
+
+pub async fn transactions(
+    call: Call,
+    request: lnrpc::GetTransactionsRequest,
+) -> Result<lnrpc::TransactionDetails, Status> {
+    only_account(&request.account)?;
+    // The end -1, or none, includes the unconfirmed ones. With a start above the end, LND lists newest first.
+    let height = |given: i32, otherwise| {
+        if given < 0 {
+            i32::MAX
+        } else if given == 0 {
+            otherwise
+        } else {
+            given
+        }
+    };
+    let (start, end) = (height(request.start_height, 0), height(request.end_height, i32::MAX));
+    let mut all = read(&call, start.min(end)).await?;
+    all.retain(|transaction| transaction.block_height.unwrap_or(i32::MAX) <= start.max(end));
+    if start <= end {
+        all.reverse();
+    }
+    let (tip, most) = (
+        call.info().await?.block_height,
+        if request.max_transactions == 0 { u32::MAX } else { request.max_transactions },
+    );
+    let page = all.into_iter().skip(request.index_offset as usize).take(most as usize);
+    let transactions: Vec<_> = page.map(|listed| transaction(listed, tip)).collect();
+    let first_index = if transactions.is_empty() { 0 } else { request.index_offset.into() };
+    Ok(lnrpc::TransactionDetails {
+        first_index,
+        last_index: first_index + transactions.len().saturating_sub(1) as u64,
+        transactions,
+    })
+}
+
+/// Sends a transaction when the wallet first sees it, and when a block has it.
+pub async fn subscribe(call: Call, _: lnrpc::GetTransactionsRequest, answers: Answers) -> Result<(), Status> {
+    let (mut events, mut tip) = (call.gateway.feed.subscribe().await?, call.info().await?);
+    let place = |listed: &v1::Transaction| (listed.txid.clone(), listed.block_hash.clone());
+    let mut from_height = tip.block_height - WATCHED_BLOCKS;
+    let mut told: HashSet<_> = read(&call, from_height).await?.iter().map(place).collect();
+    let mut looks = 0;
+    loop {
+        let news = timeout(POLL, events.next()).await.unwrap_or(Ok(vec![]))?;
+        let now = call.gateway.polled_info.get(call.info()).await?;
+        let is_of_wallet = |topic| matches!(topic, v1::EventTopic::Onchain | v1::EventTopic::Deposit);
+        if now.block_hash != tip.block_hash || news.iter().any(|entry| is_of_wallet(entry.event.topic())) {
+            // The wallet has a funding or a sweep only when bitcoind has accepted it, a moment after its event.
+            looks = 3;
+        }
+        if looks == 0 {
+            continue;
+        }
+        (looks, tip) = (looks - 1, v1::GetInfoResponse::clone(&now));
+        let recent = read(&call, from_height).await?;
+        let known = std::mem::replace(&mut told, recent.iter().map(place).collect());
+        for listed in recent.into_iter().rev().filter(|listed| !known.contains(&place(listed))) {
+            answers.send(&transaction(listed, tip.block_height)).await;
+        }
+        from_height = from_height.max(tip.block_height - WATCHED_BLOCKS);
+    }
+}
+
+async fn read(call: &Call, from_height: i32) -> Result<Vec<v1::Transaction>, Status> {
+    let request = v1::ListTransactionsRequest { from_height: from_height.max(0), ..Default::default() };
+    ask_all!(call, list_transactions, transactions, request).await
+}
+
+fn confirmations(height: Option<i32>, tip: i32) -> i32 {
+    height.map_or(0, |height| (tip - height).max(0) + 1)
+}
+
+fn transaction(listed: v1::Transaction, tip: i32) -> lnrpc::Transaction {
+    let scripts = deserialize_hex::<Transaction>(&listed.transaction).map(|tx| tx.output).unwrap_or_default();
+    let outputs = (0..).zip(listed.outputs).zip(scripts).map(|((output_index, output), raw)| lnrpc::OutputDetail {
+        output_type: script_type(&raw.script_pubkey).into(),
+        address: output.address,
+        pk_script: raw.script_pubkey.to_hex_string(),
+        output_index,
+        amount: output.amount_sat,
+        is_our_address: output.own,
+    });
+    let output_details: Vec<_> = outputs.collect();
+    let spent =
+        |input: v1::TransactionInput| lnrpc::PreviousOutPoint { outpoint: input.outpoint, is_our_output: input.own };
+    lnrpc::Transaction {
+        tx_hash: listed.txid,
+        amount: listed.change_sat,
+        num_confirmations: confirmations(listed.block_height, tip),
+        block_hash: listed.block_hash,
+        block_height: listed.block_height.unwrap_or(0),
+        time_stamp: seconds(listed.time),
+        total_fees: listed.fee_sat.unwrap_or(0),
+        dest_addresses: output_details.iter().map(|it| it.address.clone()).filter(|it| !it.is_empty()).collect(),
+        output_details,
+        raw_tx_hex: listed.transaction,
+        label: listed.label,
+        previous_outpoints: listed.inputs.into_iter().map(spent).collect(),
+    }
+}
+
+fn script_type(script: &Script) -> OutputScriptType {
+    use OutputScriptType::*;
+    let kinds = [
+        (script.is_p2wpkh(), ScriptTypeWitnessV0PubkeyHash),
+        (script.is_p2wsh(), ScriptTypeWitnessV0ScriptHash),
+        (script.is_p2tr(), ScriptTypeWitnessV1Taproot),
+        (script.is_witness_program(), ScriptTypeWitnessUnknown),
+        (script.is_p2pkh(), ScriptTypePubkeyHash),
+        (script.is_p2sh(), ScriptTypeScriptHash),
+        (script.is_p2pk(), ScriptTypePubkey),
+        (script.is_multisig(), ScriptTypeMultisig),
+        (script.is_op_return(), ScriptTypeNulldata),
+    ];
+    kinds.into_iter().find(|(is_it, _)| *is_it).map_or(ScriptTypeNonStandard, |(_, kind)| kind)
+}

@@ -1,0 +1,154 @@
+//! The table of all calls. gRPC and REST both end here, with a request in protobuf's encoding.
+
+use std::{sync::Arc, time::Instant};
+
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
+use holdfast_client::Patience;
+use holdfast_proto::roles::OperatorRole;
+use hyper::{HeaderMap, body::Bytes};
+use prost::Message;
+use prost_reflect::MethodDescriptor;
+use tokio::{
+    sync::{OwnedSemaphorePermit, mpsc},
+    task::JoinSet,
+};
+use tonic::{Code, Status};
+
+use crate::{
+    gateway::{Call, Gateway},
+    lnd,
+};
+
+/// In bytes, as protobuf or as JSON.
+pub const LARGEST_REQUEST: usize = 1 << 20;
+
+pub struct Method {
+    pub api: Api,
+    pub descriptor: MethodDescriptor,
+    pub role: OperatorRole,
+    /// Such as `GET /v1/invoice/{r_hash_str}`.
+    pub routes: &'static [&'static str],
+    pub handler: Handler,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Api {
+    Lnd,
+    Holdfast,
+}
+
+pub type Handler = Box<dyn Fn(Call, Bytes, Answers) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
+
+/// Where a handler puts its answers.
+pub struct Answers(mpsc::Sender<Result<Bytes, Status>>);
+
+impl Answers {
+    /// Waits while the client does not read. If it has gone, the handler is about to be dropped.
+    pub async fn send(&self, answer: &impl Message) {
+        self.send_encoded(answer.encode_to_vec().into()).await;
+    }
+
+    pub async fn send_encoded(&self, answer: Bytes) {
+        let _ = self.0.send(Ok(answer)).await;
+    }
+}
+
+pub fn unary<Q, A, F>(handle: fn(Call, Q) -> F) -> Handler
+where
+    Q: Message + Default + 'static,
+    A: Message + 'static,
+    F: Future<Output = Result<A, Status>> + Send + 'static,
+{
+    Box::new(move |call, request, answers| {
+        let answer = async move {
+            answers.send(&handle(call, decode(request)?).await?).await;
+            Ok(())
+        };
+        answer.boxed()
+    })
+}
+
+pub fn streaming<Q, F>(handle: fn(Call, Q, Answers) -> F) -> Handler
+where
+    Q: Message + Default + 'static,
+    F: Future<Output = Result<(), Status>> + Send + 'static,
+{
+    Box::new(move |call, request, answers| async move { handle(call, decode(request)?, answers).await }.boxed())
+}
+
+pub fn decode<Q: Message + Default>(request: Bytes) -> Result<Q, Status> {
+    Q::decode(request).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// A call whose token is good. Its request is not read yet.
+pub struct Admitted {
+    method: &'static Method,
+    call: Call,
+    open: OwnedSemaphorePermit,
+}
+
+impl Method {
+    pub async fn admit(&'static self, gateway: &Arc<Gateway>, headers: &HeaderMap) -> Result<Admitted, Status> {
+        let admitted = gateway.access.admit(headers, self.role).await;
+        let (token, open) = admitted.inspect_err(|status| gateway.metrics.answered(self, status.code(), None))?;
+        // LND's clients have no idempotency key with which they could ask again.
+        let patience = if self.api == Api::Lnd && self.role >= OperatorRole::Spend {
+            Patience::UntilCertain
+        } else {
+            Patience::Limited
+        };
+        Ok(Admitted { method: self, call: Call { gateway: gateway.clone(), token: Arc::new(token), patience }, open })
+    }
+
+    /// A stream that only reports, and that its client can open again at another gateway.
+    fn is_subscription(&self) -> bool {
+        self.descriptor.is_server_streaming() && self.role < OperatorRole::Spend
+    }
+}
+
+impl Admitted {
+    /// Runs the handler until it ends, or the stream is dropped. So a request whose client has gone is not sent to the
+    /// node later, when the client may have concluded that it was never made.
+    ///
+    /// The handler has a task of its own. Otherwise, a client that stops reading would freeze it with a lock in its hand.
+    pub fn run(self, request: Bytes) -> BoxStream<'static, Result<Bytes, Status>> {
+        let Self { method, call, open } = self;
+        let (sender, mut receiver) = mpsc::channel(1);
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let (began, gateway, token) = (Instant::now(), call.gateway.clone(), call.token.clone());
+            let _counted = (open, gateway.metrics.open());
+            let result = tokio::select! {
+                result = (method.handler)(call, request, Answers(sender.clone())) => result,
+                () = gateway.access.ended(&token), if method.is_subscription() => {
+                    Err(Status::unauthenticated("verification failed: the token has expired or was revoked"))
+                }
+                () = gateway.stopping.cancelled(), if method.is_subscription() => {
+                    Err(Status::unavailable("this gateway is shutting down: subscribe again"))
+                }
+            };
+            let result = result.map_err(|status| if method.api == Api::Lnd { lnd::status(status) } else { status });
+            let (name, code) = (method.descriptor.name(), result.as_ref().map_or_else(Status::code, |()| Code::Ok));
+            gateway.metrics.answered(method, code, (!method.is_subscription()).then(|| began.elapsed()));
+            // Not the message, which can quote the request.
+            match method.role >= OperatorRole::Spend {
+                true => tracing::info!(method = name, token = token.id, ?code, "answered"),
+                false => tracing::debug!(method = name, token = token.id, ?code, "answered"),
+            }
+            if let Err(status) = result {
+                let _ = sender.send(Err(status)).await;
+            }
+        });
+        let answers = futures::stream::poll_fn(move |context| {
+            let _aborted_with_the_stream = &task;
+            receiver.poll_recv(context)
+        });
+        answers.boxed()
+    }
+}
+
+pub fn all() -> &'static [Method] {
+    static ALL: std::sync::LazyLock<Vec<Method>> =
+        std::sync::LazyLock::new(|| lnd::methods().into_iter().chain(crate::native::methods()).collect());
+    &ALL
+}

@@ -1,0 +1,251 @@
+//! Holdfast's own API, `holdfast.node.v1`, for clients that have a token instead of a certificate.
+//!
+//! Most calls pass through unchanged, with an idempotency key if they lack one. Those that spend get their order.
+
+pub mod openapi;
+
+use std::sync::LazyLock;
+
+use futures::FutureExt;
+use holdfast_client::v1;
+use holdfast_proto::{
+    node::FILE_DESCRIPTOR_SET,
+    roles::{OperatorRole, required},
+};
+use hyper::{body::Bytes, http::uri::PathAndQuery};
+use prost::Message;
+use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
+use tonic::{Status, client::Grpc};
+
+use crate::{
+    codec::Raw,
+    gateway::{Call, ask, misuse, new_key},
+    methods::{Answers, Api, Handler, Method, streaming, unary},
+    spending::cost_msat,
+};
+
+pub const PREFIX: &str = "/holdfast/";
+
+pub static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    // Cannot fail: they are compiled in, and every test of a call parses them.
+    DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the compiled descriptors are valid")
+});
+
+macro_rules! routes {
+    ($($call:ident $verb:ident $path:literal)*) => {
+        &[$((stringify!($call), &[concat!(stringify!($verb), " /holdfast/v1", $path)])),*]
+    };
+}
+
+/// The calls for gateways themselves are missing on purpose: a token must not settle its own budget.
+const ROUTES: &[(&str, &[&str])] = routes! {
+    GetInfo GET "/info"
+    GetLeader GET "/leader"
+    Handover POST "/leader/handover"
+    Diagnose GET "/diagnosis"
+    SignMessage POST "/signatures"
+    AcceptDatabaseLoss POST "/database/accept-loss"
+    WatchEvents GET "/events"
+
+    GetBalance GET "/balance"
+    ListLedgerEntries GET "/ledger"
+    CheckLedger GET "/ledger/check"
+
+    NewAddress POST "/wallet/addresses"
+    ListAddresses GET "/wallet/addresses"
+    ListUtxos GET "/wallet/utxos"
+    ListTransactions GET "/wallet/transactions"
+    SendCoins POST "/wallet/transactions"
+    BumpTransaction POST "/wallet/transactions/{txid}/bump"
+    QuoteFee POST "/wallet/quote"
+    SetLabel POST "/wallet/labels"
+    ListLabels GET "/wallet/labels"
+    GetDescriptors GET "/wallet/descriptors"
+    RescanWallet POST "/wallet/rescan"
+
+    ConnectPeer POST "/peers"
+    ListPeers GET "/peers"
+    DisconnectPeer DELETE "/peers/{node_id}"
+    ListFronts GET "/fronts"
+    CutFront POST "/fronts/{name}/cut"
+    AdmitFront POST "/fronts/{name}/admit"
+
+    OpenChannel POST "/channels"
+    ListChannels GET "/channels"
+    GetChannel GET "/channels/{channel_id}"
+    CloseChannel POST "/channels/{channel_id}/close"
+    SetChannelPolicy POST "/channels/{channel_id}/policy"
+    ExportChannelBackup GET "/channel-backup"
+    RecoverChannels POST "/channel-recoveries"
+    ListChannelRecoveries GET "/channel-recoveries"
+
+    CreateInvoice POST "/invoices"
+    ListInvoices GET "/invoices"
+    GetInvoice GET "/invoices/{payment_hash}"
+    SettleInvoice POST "/invoices/{payment_hash}/settle"
+    CancelInvoice POST "/invoices/{payment_hash}/cancel"
+
+    PayInvoice POST "/payments/invoice"
+    PayOffer POST "/payments/offer"
+    SendKeysend POST "/payments/keysend"
+    ListPayments GET "/payments"
+    GetPayment GET "/payment"
+    Probe POST "/probes"
+
+    CreateOffer POST "/offers"
+    ListOffers GET "/offers"
+    GetOffer GET "/offers/{offer_id}"
+    DisableOffer POST "/offers/{offer_id}/disable"
+    CreateRefund POST "/refunds"
+    ClaimRefund POST "/refunds/claim"
+
+    ListForwards GET "/forwards"
+    DescribeGraph GET "/graph"
+    FindRoute GET "/graph/route"
+    Decode POST "/decode"
+};
+
+pub fn methods() -> Vec<Method> {
+    let calls = CONTRACT.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+    let method = |descriptor: MethodDescriptor| {
+        let (_, routes) = ROUTES.iter().find(|(name, _)| *name == descriptor.name())?;
+        let (_, role) = required(descriptor.name())?;
+        Some(Method { api: Api::Holdfast, role, routes, handler: handler(&descriptor, role)?, descriptor })
+    };
+    calls.filter_map(method).collect()
+}
+
+fn handler(descriptor: &MethodDescriptor, role: OperatorRole) -> Option<Handler> {
+    Some(match descriptor.name() {
+        "GetInfo" => unary(|call, _: v1::GetInfoRequest| async move { call.info().await }),
+        "WatchEvents" => streaming(watch_events),
+        "Handover" => unary(handover),
+        "PayInvoice" => unary(pay_invoice),
+        "PayOffer" => unary(pay_offer),
+        "SendKeysend" => unary(send_keysend),
+        "CreateRefund" => unary(create_refund),
+        "SendCoins" => unary(|call, request| async move { call.send_coins(request).await }),
+        "BumpTransaction" => unary(bump),
+        "OpenChannel" => unary(open_channel),
+        // Any other call with this role would spend past the token's budget. A probe cannot be claimed.
+        name if role == OperatorRole::Spend && name != "Probe" => return None,
+        _ => {
+            let descriptor = descriptor.clone();
+            Box::new(move |call, request, answers| pass(descriptor.clone(), role, call, request, answers).boxed())
+        }
+    })
+}
+
+async fn pass(
+    method: MethodDescriptor,
+    role: OperatorRole,
+    call: Call,
+    request: Bytes,
+    answers: Answers,
+) -> Result<(), Status> {
+    // Also refuses what is not protobuf, which the replica would call an internal error.
+    let mut request =
+        DynamicMessage::decode(method.input(), request).map_err(|e| Status::invalid_argument(e.to_string()))?;
+    let key = method.input().get_field_by_name("idempotency_key").filter(|_| role > OperatorRole::Read);
+    if let Some(key) = key.filter(|key| !request.has_field(key)) {
+        request.set_field(&key, Value::String(new_key()?));
+    }
+    let request = Bytes::from(request.encode_to_vec());
+    let path = PathAndQuery::try_from(format!("/{}/{}", method.parent_service().full_name(), method.name()));
+    let path = path.map_err(|error| Status::internal(error.to_string()))?;
+    let answer = call.on_leader(|leader| {
+        let (request, path) = (request.clone(), path.clone());
+        async move {
+            let mut grpc = Grpc::new(leader.channel.clone());
+            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            grpc.unary(tonic::Request::new(request), path, Raw).await
+        }
+    });
+    answers.send_encoded(answer.await?.into_inner()).await;
+    Ok(())
+}
+
+async fn watch_events(call: Call, request: v1::WatchEventsRequest, answers: Answers) -> Result<(), Status> {
+    if request.topics.iter().any(|topic| !v1::EventTopic::try_from(*topic).is_ok_and(|_| *topic != 0)) {
+        return Err(misuse("topics", "contains a topic that this gateway does not know"));
+    }
+    let mut events = call.gateway.feed.subscribe_at(request.after, request.from_oldest).await?;
+    let mut told = None;
+    loop {
+        if told != Some(events.cursor()) {
+            answers.send(&v1::WatchEventsResponse { cursor: events.cursor(), event: None }).await;
+        }
+        for entry in events.next().await? {
+            if request.topics.is_empty() || request.topics.contains(&entry.event.topic) {
+                let cursor = *told.insert(entry.event.sequence);
+                answers.send(&v1::WatchEventsResponse { cursor, event: Some(entry.event.clone()) }).await;
+            }
+        }
+    }
+}
+
+/// Names the term, so that a repetition does not end the next one too.
+async fn handover(call: Call, request: v1::HandoverRequest) -> Result<v1::HandoverResponse, Status> {
+    let term = match request.term {
+        Some(term) => term,
+        None => call.info().await?.term,
+    };
+    ask!(call, handover, v1::HandoverRequest { term: Some(term) }).await
+}
+
+async fn pay_invoice(call: Call, mut request: v1::PayInvoiceRequest) -> Result<v1::Payment, Status> {
+    let reservation = call.authorise_invoice(&mut request).await?;
+    let payment = ask!(call, pay_invoice, request).await;
+    reservation.settle(&payment, cost_msat).await;
+    payment
+}
+
+async fn pay_offer(call: Call, mut request: v1::PayOfferRequest) -> Result<v1::Payment, Status> {
+    let reservation = call.authorise_offer(&mut request).await?;
+    let payment = ask!(call, pay_offer, request).await;
+    reservation.settle(&payment, cost_msat).await;
+    payment
+}
+
+async fn send_keysend(call: Call, mut request: v1::SendKeysendRequest) -> Result<v1::Payment, Status> {
+    let reservation = call.authorise_keysend(&mut request).await?;
+    let payment = ask!(call, send_keysend, request).await;
+    reservation.settle(&payment, cost_msat).await;
+    payment
+}
+
+async fn create_refund(call: Call, mut request: v1::CreateRefundRequest) -> Result<v1::CreateRefundResponse, Status> {
+    let reservation = call.authorise_refund(&mut request).await?;
+    let refund = ask!(call, create_refund, request).await;
+    reservation.settle(&refund, |refund| cost_msat(refund.payment.as_ref()?)).await;
+    refund
+}
+
+async fn bump(call: Call, mut request: v1::BumpTransactionRequest) -> Result<v1::BumpTransactionResponse, Status> {
+    call.must_be_unlimited("raise the fee of a transaction")?;
+    if request.idempotency_key.is_empty() {
+        request.idempotency_key = new_key()?;
+    }
+    ask!(call, bump_transaction, request).await
+}
+
+async fn open_channel(call: Call, mut request: v1::OpenChannelRequest) -> Result<v1::Channel, Status> {
+    call.authorise_channel(&mut request).await?;
+    ask!(call, open_channel, request).await
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::roles::CALLS;
+
+    use super::*;
+
+    #[test]
+    fn every_call_is_served_except_those_for_gateways() {
+        let served = methods();
+        let is_missing = |name: &&str| served.iter().all(|method| method.descriptor.name() != *name);
+        let mut missing: Vec<_> = CALLS.iter().map(|(name, _)| *name).filter(is_missing).collect();
+        missing.sort_unstable();
+        assert_eq!(missing, ["HoldCursor", "ListRevokedTokens", "ReserveBudget", "RevokeToken", "SettleBudget"]);
+    }
+}

@@ -1,0 +1,130 @@
+//! Converts between protobuf and its JSON form, with the field names of the `.proto` files.
+
+use hyper::body::Bytes;
+use prost::Message;
+use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
+use serde_json::{Map, Value};
+use tonic::Status;
+
+use crate::gateway::misuse;
+
+/// A request that is put together from a body, a path and a query.
+pub struct Request {
+    descriptor: MessageDescriptor,
+    /// Whether unknown fields are errors. LND ignores them, and its clients rely on that.
+    is_strict: bool,
+    fields: Map<String, Value>,
+}
+
+impl Request {
+    /// An empty body is an empty object.
+    pub fn new(descriptor: MessageDescriptor, body: &[u8], is_strict: bool) -> Result<Self, Status> {
+        let fields = match body.trim_ascii() {
+            [] => Map::new(),
+            body => serde_json::from_slice(body)
+                .map_err(|error| misuse("body", format!("is not a JSON object: {error}")))?,
+        };
+        Ok(Self { descriptor, is_strict, fields })
+    }
+
+    /// Sets a field from a URL, or adds to a list. Dots in `path` lead into messages.
+    pub fn set(&mut self, path: &str, text: &str) -> Result<(), Status> {
+        match set(&self.descriptor, &mut self.fields, path, text) {
+            None if self.is_strict => Err(misuse(path, "is not a parameter of this call")),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn encode(self) -> Result<Bytes, Status> {
+        let options = DeserializeOptions::new().deny_unknown_fields(self.is_strict);
+        let read = |json: &Value| DynamicMessage::deserialize_with_options(self.descriptor.clone(), json, &options);
+        let json = Value::Object(self.fields);
+        read(&json).map(|message| message.encode_to_vec().into()).map_err(|error| {
+            // The error does not say where it is.
+            let is_wrong = |(name, value): &(&String, &Value)| read(&serde_json::json!({ *name: value })).is_err();
+            misuse(
+                json.as_object().into_iter().flatten().find(is_wrong).map_or("body", |(name, _)| name),
+                error.to_string(),
+            )
+        })
+    }
+}
+
+fn set(message: &MessageDescriptor, fields: &mut Map<String, Value>, path: &str, text: &str) -> Option<()> {
+    // A key of a map follows in brackets.
+    let (name, rest) = path.split_once(['.', '[']).map_or((path, None), |(name, rest)| (name, Some(rest)));
+    let field = message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name))?;
+    let slot = fields.entry(field.name()).or_insert(Value::Null);
+    let value = match (field.kind(), rest) {
+        (Kind::Message(inner), Some(rest)) if !field.is_list() => {
+            *slot = Value::Object(slot.as_object().cloned().unwrap_or_default());
+            return match rest.strip_suffix(']').filter(|_| field.is_map()) {
+                Some(key) => slot.as_object_mut().map(|map| drop(map.insert(key.to_owned(), text.into()))),
+                None => set(&inner, slot.as_object_mut()?, rest, text),
+            };
+        }
+        (_, Some(_)) => return None,
+        (Kind::Bool, _) if ["true", "t", "1"].contains(&&*text.to_ascii_lowercase()) => Value::Bool(true),
+        (Kind::Bool, _) if ["false", "f", "0"].contains(&&*text.to_ascii_lowercase()) => Value::Bool(false),
+        (Kind::Enum(_), _) => text.parse::<i32>().map_or(text.into(), Value::from),
+        _ => text.into(),
+    };
+    match slot {
+        Value::Array(list) if field.is_list() => list.push(value),
+        _ => *slot = if field.is_list() { vec![value].into() } else { value },
+    }
+    Some(())
+}
+
+/// Appends an encoded message as JSON on one line. Zeros are there too, and 64-bit numbers are strings.
+pub fn write(descriptor: MessageDescriptor, encoded: Bytes, out: &mut Vec<u8>) -> Result<(), Status> {
+    let broken = |error: &dyn std::error::Error| Status::internal(format!("the answer has no JSON form: {error}"));
+    let message = DynamicMessage::decode(descriptor, encoded).map_err(|error| broken(&error))?;
+    let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
+    message.serialize_with_options(&mut serde_json::Serializer::new(out), &options).map_err(|error| broken(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        lnd::proto::{lnrpc, routerrpc},
+        methods,
+    };
+
+    fn request(call: &str, body: &str, query: &[(&str, &str)], is_strict: bool) -> Result<Bytes, Status> {
+        let method = methods::all().iter().find(|method| method.descriptor.name() == call).unwrap();
+        let mut request = Request::new(method.descriptor.input(), body.as_bytes(), is_strict)?;
+        query.iter().try_for_each(|(name, text)| request.set(name, text))?;
+        request.encode()
+    }
+
+    #[test]
+    fn requests_are_read_in_every_spelling_that_clients_use() {
+        let body =
+            r#"{"amt": "5", "feeLimitSat": 7, "dest": "-_8", "payment_addr": "+/8=", "dest_features": [17], "x": 1}"#;
+        let read = routerrpc::SendPaymentRequest::decode(request("SendPaymentV2", body, &[], false).unwrap()).unwrap();
+        assert_eq!((read.amt, read.fee_limit_sat, read.dest_features), (5, 7, vec![17]));
+        assert_eq!([read.dest, read.payment_addr], [[0xfb, 0xff]; 2]);
+
+        let query = [("channel_point.output_index", "3"), ("force", "True"), ("channel_point.x", "1"), ("_", "17")];
+        let read = lnrpc::CloseChannelRequest::decode(request("CloseChannel", "", &query, false).unwrap()).unwrap();
+        assert_eq!((read.channel_point.unwrap().output_index, read.force), (3, true));
+        let read = request("EstimateFee", "", &[("AddrToAmount[bc1q]", "9")], false).unwrap();
+        assert_eq!(lnrpc::EstimateFeeRequest::decode(read).unwrap().addr_to_amount["bc1q"], 9);
+    }
+
+    #[test]
+    fn an_error_names_the_field() {
+        for (body, query, field) in [
+            (r#"{"label": "a", "amount_msat": "many"}"#, &[][..], "amount_msat: "),
+            (r#"{"amount_sat": 5}"#, &[], "amount_sat: "),
+            ("[]", &[], "body: "),
+            ("", &[("hold", "perhaps")], "hold: "),
+            ("", &[("colour", "red")], "colour: "),
+        ] {
+            let error = request("CreateInvoice", body, query, true).unwrap_err();
+            assert!(error.message().starts_with(field), "{error}");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Answers REST requests. LND's streams have one JSON object on each line, and ours are server-sent events.
+
+use std::{collections::BTreeMap, convert::Infallible, sync::LazyLock, time::Duration};
+
+use axum::body::Body;
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use holdfast_client::{Error, v1};
+use http_body_util::{BodyExt, Limited};
+use hyper::{
+    Request, Response, StatusCode,
+    body::{Bytes, Incoming},
+    header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE},
+    http::request::Parts,
+};
+use percent_encoding::percent_decode_str;
+use prost::Message;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::{Connection, READ_WITHIN, json};
+use crate::{
+    gateway::misuse,
+    methods::{self, Api, LARGEST_REQUEST, Method},
+    native::PREFIX,
+};
+
+/// Proxies end a connection that is silent for long.
+const HEARTBEAT: Duration = Duration::from_secs(15);
+
+/// By HTTP method.
+static ROUTES: LazyLock<BTreeMap<&str, matchit::Router<&Method>>> = LazyLock::new(|| {
+    let mut routers = BTreeMap::<_, matchit::Router<_>>::new();
+    for method in methods::all() {
+        for (verb, path) in method.routes.iter().filter_map(|route| route.split_once(' ')) {
+            // Cannot fail: the routes are constants, and a test finds each of them.
+            routers.entry(verb).or_default().insert(path, method).expect("no two routes overlap");
+        }
+    }
+    routers
+});
+
+pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    let Some(found) = ROUTES.get(head.method.as_str()).and_then(|router| router.at(head.uri.path()).ok()) else {
+        return unknown(&head);
+    };
+    let method = *found.value;
+    let mut answers = match begin(client, method, (&head, body), &found.params).await {
+        Ok(answers) => answers,
+        Err(status) => return failure(method, &status),
+    };
+    // The head waits for the first message, so that an early error has its HTTP status.
+    let first = match answers.next().await {
+        Some(Ok(first)) => first,
+        Some(Err(status)) => return failure(method, &status),
+        None => return failure(method, &Status::internal("the call has ended without an answer")),
+    };
+    if !method.descriptor.is_server_streaming() {
+        let mut text = Vec::new();
+        return match json::write(method.descriptor.output(), first, &mut text) {
+            Ok(()) => response(StatusCode::OK, JSON, text.into()),
+            Err(status) => failure(method, &status),
+        };
+    }
+    let answers = stream::iter([Ok(first)]).chain(answers);
+    match method.api {
+        Api::Lnd => response(StatusCode::OK, JSON, Body::from_stream(answers.map(move |it| line(method, it)))),
+        Api::Holdfast => {
+            let events = stream::unfold(answers, move |mut answers| async move {
+                let text = match timeout(HEARTBEAT, answers.next()).await {
+                    Ok(answer) => event(method, answer?),
+                    Err(_) => b":\n\n".to_vec(),
+                };
+                Some((Ok::<_, Infallible>(text), answers))
+            });
+            response(StatusCode::OK, "text/event-stream", Body::from_stream(events))
+        }
+    }
+}
+
+async fn begin(
+    client: &Connection,
+    method: &'static Method,
+    (head, body): (&Parts, Incoming),
+    parameters: &matchit::Params<'_, '_>,
+) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+    let admitted = client.admit(method, &head.headers).await?;
+    let body = timeout(READ_WITHIN, Limited::new(body, LARGEST_REQUEST).collect()).await.ok().and_then(Result::ok);
+    let body = body.ok_or_else(|| misuse("body", "must be at most 1 MiB, and arrive within ten seconds"))?.to_bytes();
+    let mut request = json::Request::new(method.descriptor.input(), &body, method.api == Api::Holdfast)?;
+    for (name, text) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
+        request.set(&name, &text)?;
+    }
+    for (name, text) in parameters.iter() {
+        request.set(name, &percent_decode_str(text).decode_utf8_lossy())?;
+    }
+    if method.api == Api::Holdfast {
+        let header = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        let has_key = head.method == "POST" && method.descriptor.input().get_field_by_name("idempotency_key").is_some();
+        if let Some(key) = header("idempotency-key").filter(|_| has_key) {
+            request.set("idempotency_key", &key)?;
+        }
+        if let Some(cursor) = header("last-event-id").filter(|_| method.descriptor.is_server_streaming()) {
+            request.set("after", &cursor)?;
+            request.set("from_oldest", "false")?;
+        }
+    }
+    Ok(admitted.run(request.encode()?))
+}
+
+/// BTCPay Server fails on any other line, even an empty one.
+fn line(method: &Method, answer: Result<Bytes, Status>) -> Result<Vec<u8>, Infallible> {
+    let mut text = br#"{"result":"#.to_vec();
+    match answer.and_then(|answer| json::write(method.descriptor.output(), answer, &mut text)) {
+        Ok(()) => text.extend(b"}\n"),
+        Err(status) => text = format!("{}\n", json!({ "error": error(Api::Lnd, &status) })).into(),
+    }
+    Ok(text)
+}
+
+fn event(method: &Method, answer: Result<Bytes, Status>) -> Vec<u8> {
+    let written = answer.and_then(|answer| {
+        let cursor = v1::WatchEventsResponse::decode(answer.clone()).unwrap_or_default().cursor;
+        let mut text = format!("id: {cursor}\ndata: ").into_bytes();
+        json::write(method.descriptor.output(), answer, &mut text)?;
+        Ok([&text[..], b"\n\n"].concat())
+    });
+    written.unwrap_or_else(|status| format!("event: error\ndata: {}\n\n", error(Api::Holdfast, &status)).into())
+}
+
+fn unknown(head: &Parts) -> Response<Body> {
+    let path = head.uri.path();
+    let call = format!("{} {path}", head.method);
+    if !path.starts_with(PREFIX) {
+        return error_response(&unimplemented(&call), Api::Lnd, false);
+    }
+    let verbs: Vec<_> = ROUTES.iter().filter(|(_, router)| router.at(path).is_ok()).map(|(verb, _)| *verb).collect();
+    let status = Status::not_found(format!("there is no call {call}: `holdfast-gateway openapi` lists them"));
+    let mut response = error_response(&status, Api::Holdfast, false);
+    if let Some(allowed) = HeaderValue::from_str(&verbs.join(", ")).ok().filter(|_| !verbs.is_empty()) {
+        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+        response.headers_mut().insert(ALLOW, allowed);
+    }
+    response
+}
+
+pub fn unimplemented(call: &str) -> Status {
+    let call: String = call.chars().take(200).collect();
+    Status::unimplemented(format!("Holdfast's gateway does not serve {call}"))
+}
+
+fn failure(method: &Method, status: &Status) -> Response<Body> {
+    error_response(status, method.api, method.api == Api::Lnd && method.descriptor.is_server_streaming())
+}
+
+fn error_response(status: &Status, api: Api, is_in_stream: bool) -> Response<Body> {
+    let body = if is_in_stream { json!({ "error": error(api, status) }) } else { error(api, status) };
+    let mut response = response(http_status(status.code()), JSON, format!("{body}\n").into());
+    if status.code() == Code::Unauthenticated {
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    response
+}
+
+fn error(api: Api, status: &Status) -> Value {
+    let (code, message) = (status.code() as i32, status.message());
+    match (api, Error::from(status.clone())) {
+        (Api::Lnd, _) => json!({ "code": code, "message": message, "details": [] }),
+        (_, Error::Refused { rule, .. }) => json!({ "code": code, "message": message, "rule": rule }),
+        (_, Error::Misuse { field, .. }) => json!({ "code": code, "message": message, "field": field }),
+        _ => json!({ "code": code, "message": message }),
+    }
+}
+
+/// As google.rpc.Code maps them.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+const JSON: &str = "application/json";
+
+fn response(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_route_leads_to_its_call_and_names_its_fields() {
+        for method in methods::all() {
+            for (verb, path) in method.routes.iter().map(|route| route.split_once(' ').unwrap()) {
+                let example = path.replace(['{', '}'], "");
+                let found = ROUTES[verb].at(&example).unwrap();
+                assert_eq!(found.value.descriptor, method.descriptor, "{path}");
+                let mut request = json::Request::new(method.descriptor.input(), b"", true).unwrap();
+                found.params.iter().for_each(|(name, text)| request.set(name, text).unwrap());
+            }
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Everything that spends money goes through here, from both APIs: the token's limits, its daily budget, and the order
+//! for the signers.
+//!
+//! An order covers only what the client has asked for, as the gateway itself parses it. Nothing that a replica says
+//! decides who is paid.
+
+use bitcoin::hashes::{Hash, sha256};
+use holdfast_client::{
+    Error,
+    orders::{self, Bill, What, payee::Payee},
+    v1,
+};
+use holdfast_proto::node::{self, default_max_fee_msat, signed};
+use tonic::Status;
+
+use crate::gateway::{Call, ask, ask_all, is_certain, misuse, new_key};
+
+/// A part of the token's daily budget. If nobody settles it, it counts in full.
+#[must_use]
+pub struct Reservation {
+    call: Call,
+    /// `None` if the token has no daily limit.
+    name: Option<String>,
+}
+
+impl Reservation {
+    /// Returns the unspent part. `cost_msat` is `None` while the outcome is open.
+    pub async fn settle<T>(self, result: &Result<T, Status>, cost_msat: impl FnOnce(&T) -> Option<i64>) {
+        let spent_msat = result.as_ref().map_or_else(|status| is_certain(status).then_some(0), cost_msat);
+        let (Some(reservation), Some(spent_msat)) = (self.name, spent_msat) else { return };
+        let (token_id, call) = (self.call.token.id.clone(), self.call.quickly());
+        if let Err(error) =
+            ask!(call, settle_budget, v1::SettleBudgetRequest { token_id, reservation, spent_msat }).await
+        {
+            tracing::warn!(token = call.token.id, error = error.message(), "a reservation stays in the token's budget");
+        }
+    }
+}
+
+pub fn cost_msat(payment: &v1::Payment) -> Option<i64> {
+    match payment.status() {
+        v1::PaymentStatus::Succeeded => Some(payment.amount_msat?.saturating_add(payment.fee_msat?)),
+        v1::PaymentStatus::Failed => Some(0),
+        _ => None,
+    }
+}
+
+/// Each function completes a request with its key and its order, and reserves its cost.
+impl Call {
+    pub async fn authorise_invoice(&self, request: &mut v1::PayInvoiceRequest) -> Result<Reservation, Status> {
+        let text = match &request.details {
+            Some(details) => details.payment_hash.clone(),
+            None => {
+                let payee: Payee = request.invoice.parse().map_err(|why: String| misuse("invoice", why))?;
+                payee.bolt11().map_err(|why| misuse("invoice", why))?;
+                request.invoice.clone()
+            }
+        };
+        let bill = Bill::parse(&text).ok_or_else(|| misuse("details.payment_hash", "must be 64 hex digits"))?;
+        // The node would refuse it too, but only after the order exists.
+        if bill.amount_msat.zip(request.amount_msat).is_some_and(|(asked, given)| signed(asked) != given) {
+            return Err(misuse("amount_msat", "differs from the invoice's"));
+        }
+        let what = order_for(bill, request.amount_msat, request.max_fee_msat)?;
+        self.authorise(what, &mut request.idempotency_key, &mut request.order).await
+    }
+
+    pub async fn authorise_offer(&self, request: &mut v1::PayOfferRequest) -> Result<Reservation, Status> {
+        // A URI may have an invoice too, and the order would be for that.
+        let payee: Payee = request.offer.parse().map_err(|why: String| misuse("offer", why))?;
+        let bill =
+            payee.offer.as_deref().and_then(Bill::parse).ok_or_else(|| misuse("offer", "is not a BOLT 12 offer"))?;
+        request.amount_msat = request.amount_msat.or(payee.amount_msat.map(signed));
+        let what = order_for(bill, request.amount_msat, request.max_fee_msat)?;
+        self.authorise(what, &mut request.idempotency_key, &mut request.order).await
+    }
+
+    pub async fn authorise_keysend(&self, request: &mut v1::SendKeysendRequest) -> Result<Reservation, Status> {
+        if request.preimage.is_empty() {
+            request.preimage = new_key()? + &new_key()?;
+        }
+        let hash = hex::decode(&request.preimage).map(|preimage| sha256::Hash::hash(&preimage).to_string());
+        let bill =
+            hash.ok().and_then(|hash| Bill::parse(&hash)).ok_or_else(|| misuse("preimage", "must be 64 hex digits"))?;
+        let what = order_for(bill, Some(request.amount_msat), request.max_fee_msat)?;
+        self.authorise(what, &mut request.idempotency_key, &mut request.order).await
+    }
+
+    /// Only the replica knows the refund, so the gateway signs no order. The signers' daily allowance pays.
+    pub async fn authorise_refund(&self, request: &mut v1::CreateRefundRequest) -> Result<Reservation, Status> {
+        let amount_msat = amount("amount_msat", request.amount_msat)?;
+        let fee_msat =
+            request.max_fee_msat.map_or(Ok(default_max_fee_msat(amount_msat)), |fee| amount("max_fee_msat", fee));
+        self.reserve(amount_msat.saturating_add(fee_msat?), &mut request.idempotency_key).await
+    }
+
+    async fn authorise(
+        &self,
+        (what, msat): (What, u64),
+        key: &mut String,
+        order: &mut Vec<u8>,
+    ) -> Result<Reservation, Status> {
+        self.sign(what, order).await?;
+        self.reserve(msat, key).await
+    }
+
+    /// An order counts only once a replica shows it to a signer, and it leaves the gateway only with its request.
+    async fn sign(&self, what: What, order: &mut Vec<u8>) -> Result<(), Status> {
+        if order.is_empty() {
+            *order = self.gateway.node.sign_order(what).await?;
+        }
+        Ok(())
+    }
+
+    async fn reserve(&self, msat: u64, key: &mut String) -> Result<Reservation, Status> {
+        if let Some(limit_msat) = self.token.payment_limit_msat.filter(|limit_msat| msat > *limit_msat) {
+            return Err(refused(format!(
+                "this may cost {msat}msat with its fee limit, and the token allows {limit_msat}msat"
+            )));
+        }
+        if key.is_empty() {
+            *key = new_key()?;
+        }
+        let Some(limit_msat) = self.token.daily_limit_msat else {
+            return Ok(Reservation { call: self.clone(), name: None });
+        };
+        let reservation = new_key()?;
+        let request = v1::ReserveBudgetRequest {
+            token_id: self.token.id.clone(),
+            daily_limit_msat: signed(limit_msat),
+            reservation: reservation.clone(),
+            amount_msat: signed(msat),
+            idempotency_key: key.clone(),
+        };
+        // Whatever became of the reservation, nothing was paid.
+        let reserved = self.gateway.node.call(&request, |mut client, q| async move { client.reserve_budget(q).await });
+        reserved.await.map_err(|failure| failure.status())?;
+        Ok(Reservation { call: self.clone(), name: Some(reservation) })
+    }
+}
+
+/// Whole calls.
+impl Call {
+    pub async fn send_coins(&self, mut request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Status> {
+        let payee: Payee = request.address.parse().map_err(|why: String| misuse("address", why))?;
+        let given_sat = request.amount_sat.map(|sat| amount("amount_sat", sat)).transpose()?;
+        let first_sat = match payee.amount_sat_or(given_sat).map_err(|why| misuse("address", why))? {
+            Some(sat) => sat,
+            None if self.token.is_limited() => return Err(refused("a token with a limit must name the amount".into())),
+            // A replica that lies about the coins can only send more of them to the client's address.
+            None => {
+                let coins = ask_all!(self.quickly(), list_utxos, utxos, v1::ListUtxosRequest::default()).await?;
+                coins.iter().map(|coin| coin.amount_sat.unsigned_abs()).fold(0, u64::saturating_add)
+            }
+        };
+        let mut total_sat = first_sat;
+        self.sign(payout(&request.address, first_sat)?, &mut request.order).await?;
+        for more in &mut request.more_payouts {
+            let sat = amount("amount_sat", more.amount_sat)?;
+            total_sat = total_sat.saturating_add(sat);
+            self.sign(payout(&more.address, sat)?, &mut more.order).await?;
+        }
+        if self.token.is_limited() && request.max_fee_sat.is_none() {
+            request.max_fee_sat = Some(self.fee_limit_sat(&request, first_sat, total_sat).await?);
+        }
+        let most_sat = total_sat.saturating_add(amount("max_fee_sat", request.max_fee_sat.unwrap_or(0))?);
+        let reservation = self.reserve(most_sat.saturating_mul(1000), &mut request.idempotency_key).await?;
+        let sent = ask!(self, send_coins, request).await;
+        reservation.settle(&sent, |sent| sent.amount_sat.checked_add(sent.fee_sat)?.checked_mul(1000)).await;
+        sent
+    }
+
+    /// Twice the quote, as far as the token's limit has room: the wallet may choose other coins.
+    async fn fee_limit_sat(
+        &self,
+        request: &v1::SendCoinsRequest,
+        first_sat: u64,
+        total_sat: u64,
+    ) -> Result<i64, Status> {
+        let first = v1::Payout { address: request.address.clone(), amount_sat: signed(first_sat), order: vec![] };
+        let quote = v1::QuoteFeeRequest {
+            payouts: [first].into_iter().chain(request.more_payouts.clone()).collect(),
+            fee_rate_sat_per_vb: request.fee_rate_sat_per_vb,
+            confirm_blocks: None,
+            utxos: request.utxos.clone(),
+        };
+        let fee_sat = match ask!(self.quickly(), quote_fee, quote).await {
+            // The send fails in the same way, unless it is a repetition, and has spent these coins itself.
+            Err(status) if is_certain(&status) => 0,
+            quote => quote?.fee_sat,
+        };
+        let room_sat = self.token.payment_limit_msat.map_or(u64::MAX, |msat| (msat / 1000).saturating_sub(total_sat));
+        Ok(fee_sat.saturating_mul(2).min(signed(room_sat)))
+    }
+
+    /// Only a token without limits has the role for it.
+    pub async fn authorise_channel(&self, request: &mut v1::OpenChannelRequest) -> Result<(), Status> {
+        if request.idempotency_key.is_empty() {
+            request.idempotency_key = new_key()?;
+        }
+        match amount("push_msat", request.push_msat)? {
+            0 => Ok(()),
+            msat => self.sign(orders::push(msat), &mut request.order).await,
+        }
+    }
+
+    pub fn must_be_unlimited(&self, what: &str) -> Result<(), Status> {
+        if self.token.is_limited() { Err(refused(format!("a token with a limit cannot {what}"))) } else { Ok(()) }
+    }
+}
+
+/// The order, and the most that it can cost.
+fn order_for(bill: Bill, amount_msat: Option<i64>, max_fee_msat: Option<i64>) -> Result<(What, u64), Status> {
+    let amount_msat = amount_msat.map(|msat| amount("amount_msat", msat)).transpose()?;
+    let max_fee_msat = max_fee_msat.map(|msat| amount("max_fee_msat", msat)).transpose()?;
+    let what = bill.order(amount_msat, max_fee_msat);
+    match what {
+        Some(What::Payment(ref payment)) => Some(payment.amount_msat),
+        Some(What::Offer(ref payment)) => Some(payment.amount_msat),
+        _ => None,
+    }
+    .and_then(|msat| Some((what?, msat)))
+    .ok_or_else(|| misuse("amount_msat", "is needed: the payee names no amount"))
+}
+
+fn payout(address: &str, sat: u64) -> Result<What, Status> {
+    orders::payout(address, sat).ok_or_else(|| misuse("address", "is not a Bitcoin address"))
+}
+
+fn amount(field: &str, value: i64) -> Result<u64, Status> {
+    u64::try_from(value).map_err(|_| misuse(field, "must not be negative"))
+}
+
+fn refused(why: String) -> Status {
+    node::status(Error::refused("token-limit", why))
+}

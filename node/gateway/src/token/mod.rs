@@ -1,0 +1,182 @@
+//! Tokens: what they permit, and how they are made and verified. A token is a macaroon under a key that only the gateways
+//! have, so neither a replica nor the database can make one.
+
+mod macaroon;
+
+use std::path::Path;
+
+use holdfast_proto::{roles::OperatorRole, tls::read_private};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use zeroize::Zeroizing;
+
+use self::macaroon::Macaroon;
+
+const ROLE: &str = "role";
+/// As LND spells it.
+const EXPIRY: &str = "time-before";
+const PAYMENT_LIMIT: &str = "payment-limit-msat";
+const DAILY_LIMIT: &str = "daily-limit-msat";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Token {
+    /// Not secret. Logs, budgets and revocations name it.
+    pub id: String,
+    pub role: OperatorRole,
+    pub expires: Option<OffsetDateTime>,
+    /// The most that one call may spend, with its fees.
+    pub payment_limit_msat: Option<u64>,
+    pub daily_limit_msat: Option<u64>,
+}
+
+impl Token {
+    /// For calls that need none.
+    pub fn nobody() -> Self {
+        Self {
+            id: String::new(),
+            role: OperatorRole::None,
+            expires: None,
+            payment_limit_msat: None,
+            daily_limit_msat: None,
+        }
+    }
+
+    pub fn is_limited(&self) -> bool {
+        self.payment_limit_msat.or(self.daily_limit_msat).is_some()
+    }
+
+    pub fn has_expired(&self) -> bool {
+        self.expires.is_some_and(|expires| expires <= OffsetDateTime::now_utc())
+    }
+
+    /// Each caveat can only take something away.
+    fn restrict(&mut self, caveat: &[u8]) -> Option<()> {
+        fn lower<T: Ord + Copy>(limit: &mut Option<T>, to: T) {
+            *limit = Some(limit.map_or(to, |before| before.min(to)));
+        }
+        match std::str::from_utf8(caveat).ok()?.split_once(' ')? {
+            (ROLE, word) => self.role = self.role.min(role(word).ok()?),
+            (EXPIRY, time) => lower(&mut self.expires, OffsetDateTime::parse(time, &Rfc3339).ok()?),
+            (PAYMENT_LIMIT, msat) => lower(&mut self.payment_limit_msat, msat.parse().ok()?),
+            (DAILY_LIMIT, msat) => lower(&mut self.daily_limit_msat, msat.parse().ok()?),
+            _ => return None,
+        }
+        // Opening and closing channels costs money that no budget counts.
+        if self.is_limited() {
+            self.role = self.role.min(OperatorRole::Spend);
+        }
+        Some(())
+    }
+}
+
+pub struct TokenKey(Zeroizing<Vec<u8>>);
+
+impl TokenKey {
+    pub fn load(file: &Path) -> Result<Self, String> {
+        let text = read_private(file)
+            .map_err(|error| format!("api.token_key: {error}: `holdfast-gateway init` creates it"))?;
+        let key = hex::decode(text.trim_ascii()).ok().map(Zeroizing::new).filter(|key| key.len() == 32);
+        key.map(Self).ok_or_else(|| format!("api.token_key: {} must contain 64 hex digits", file.display()))
+    }
+
+    /// The token as clients send it, in hex.
+    pub fn issue(&self, token: &Token) -> Result<Zeroizing<String>, String> {
+        let expires = token.expires.map(|time| time.format(&Rfc3339)).transpose().map_err(|error| error.to_string())?;
+        let caveats = [
+            (ROLE, Some(token.role.to_string())),
+            (EXPIRY, expires),
+            (PAYMENT_LIMIT, token.payment_limit_msat.map(|msat| msat.to_string())),
+            (DAILY_LIMIT, token.daily_limit_msat.map(|msat| msat.to_string())),
+        ];
+        let caveats: Vec<_> =
+            caveats.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?))).collect();
+        let macaroon =
+            Macaroon { identifier: token.id.as_bytes(), caveats: caveats.iter().map(String::as_bytes).collect() };
+        Ok(Zeroizing::new(hex::encode(&*macaroon.sign(&self.0))))
+    }
+
+    /// The error completes "the token ...". Does not check expiry and revocation.
+    pub fn verify(&self, text: &[u8]) -> Result<Token, &'static str> {
+        let bytes = Zeroizing::new(hex::decode(text.trim_ascii()).map_err(|_| "is not hex")?);
+        let macaroon = Macaroon::verify(&bytes, &self.0)?;
+        let id = String::from_utf8_lossy(macaroon.identifier).into_owned();
+        let mut token = Token { id, role: OperatorRole::Admin, ..Token::nobody() };
+        for caveat in macaroon.caveats {
+            token.restrict(caveat).ok_or("has a caveat that the gateway does not know")?;
+        }
+        Ok(token)
+    }
+}
+
+pub fn role(word: &str) -> Result<OperatorRole, String> {
+    let roles = [OperatorRole::Read, OperatorRole::Invoice, OperatorRole::Spend, OperatorRole::Admin];
+    roles.into_iter().find(|role| role.as_str() == word).ok_or_else(|| "must be read, invoice, spend or admin".into())
+}
+
+/// The name of a token or a webhook.
+pub fn name(text: &str) -> Result<String, String> {
+    match (1..=64).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
+        true => Ok(text.to_owned()),
+        false => Err(format!("the name {text:?} must be 1 to 64 letters, digits, hyphens and underscores")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::hmac;
+
+    use super::*;
+
+    fn key(byte: u8) -> TokenKey {
+        TokenKey(Zeroizing::new(vec![byte; 32]))
+    }
+
+    fn shop() -> Token {
+        let expires = OffsetDateTime::from_unix_timestamp(1_900_000_000).ok();
+        Token {
+            id: "shop-1".into(),
+            role: OperatorRole::Spend,
+            expires,
+            payment_limit_msat: Some(5),
+            daily_limit_msat: Some(9),
+        }
+    }
+
+    /// Adds a caveat as a client does, without the key.
+    fn narrowed(token: &str, caveat: &str) -> String {
+        let bytes = hex::decode(token).unwrap();
+        let (head, signature) = (&bytes[..bytes.len() - 35], &bytes[bytes.len() - 32..]);
+        let next = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, signature), caveat.as_bytes());
+        hex::encode([head, &[2, caveat.len() as u8], caveat.as_bytes(), &[0, 0, 6, 32], next.as_ref()].concat())
+    }
+
+    #[test]
+    fn no_change_to_a_token_gives_it_other_rights() {
+        let text = key(1).issue(&shop()).unwrap();
+        assert_eq!(key(1).verify(text.as_bytes()), Ok(shop()));
+        assert!(key(2).verify(text.as_bytes()).is_err());
+        let bytes = hex::decode(&*text).unwrap();
+        for at in 0..bytes.len() {
+            assert!(key(1).verify(hex::encode(&bytes[..at]).as_bytes()).is_err());
+            for bit in 0..8 {
+                let mut changed = bytes.clone();
+                changed[at] ^= 1 << bit;
+                // The location is not signed.
+                assert!(key(1).verify(hex::encode(changed).as_bytes()).ok().is_none_or(|token| token == shop()));
+            }
+        }
+    }
+
+    #[test]
+    fn its_holder_can_narrow_a_token_and_never_widen_it() {
+        let text = key(1).issue(&shop()).unwrap();
+        let with = |caveat| key(1).verify(narrowed(&text, caveat).as_bytes());
+        for wider in ["role admin", "daily-limit-msat 10", "payment-limit-msat 6", "time-before 2099-01-01T00:00:00Z"] {
+            assert_eq!(with(wider), Ok(shop()));
+        }
+        assert_eq!(with("role read").unwrap().role, OperatorRole::Read);
+        assert!(with("time-before 2020-01-01T00:00:00.123456789Z").unwrap().has_expired());
+        assert!(with("ipaddr 10.0.0.1").is_err() && with("role root").is_err());
+        let admin = key(1).issue(&Token { role: OperatorRole::Admin, ..Token::nobody() }).unwrap();
+        assert_eq!(key(1).verify(narrowed(&admin, "daily-limit-msat 1").as_bytes()).unwrap().role, OperatorRole::Spend);
+    }
+}

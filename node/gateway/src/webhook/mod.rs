@@ -1,0 +1,151 @@
+//! Delivers events to the configured URLs: in order, and at least once.
+//!
+//! The node stores a cursor for each webhook, and lets one gateway at a time hold it. That gateway sends one event after the
+//! other, and repeats each until the receiver accepts it. The next holder repeats what was sent since the last stored cursor.
+
+mod send;
+
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use holdfast_client::{Error, v1};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tonic::Status;
+
+use self::send::Sender;
+use crate::{
+    config::WebhookConfig,
+    feed::Subscription,
+    gateway::{Gateway, new_key},
+};
+
+const RENEW: Duration = Duration::from_secs(3);
+/// With [`RENEW`], well below the 15 seconds after which the node gives the cursor to another gateway.
+const RENEW_WITHIN: Duration = Duration::from_secs(8);
+/// A busy webhook stores its cursor this often.
+const STORE: Duration = Duration::from_millis(500);
+const FIRST_RETRY: Duration = Duration::from_millis(250);
+const LONGEST_RETRY: Duration = Duration::from_secs(60);
+
+pub struct Webhook {
+    name: String,
+    /// All, if it is empty.
+    topics: Vec<v1::EventTopic>,
+    sender: Sender,
+    holder: String,
+}
+
+impl Webhook {
+    pub fn new(name: &str, config: &WebhookConfig) -> Result<Self, String> {
+        let sender = Sender::new(config).map_err(|why| format!("webhooks.{name}: {why}"))?;
+        let holder = new_key().map_err(|status| status.message().to_owned())?;
+        Ok(Self { name: name.into(), topics: config.topics.iter().map(|topic| topic.0).collect(), sender, holder })
+    }
+
+    /// Runs until the gateway stops.
+    pub async fn run(self, gateway: Arc<Gateway>) {
+        let delivered = watch::Sender::new(None);
+        let turns = async {
+            loop {
+                if let Err(error) = self.take_turn(&gateway, &delivered).await {
+                    tracing::warn!(webhook = self.name, error = error.message(), "cannot deliver events");
+                }
+                delivered.send_replace(None);
+                gateway.metrics.delayed(&self.name, 0);
+                sleep(RENEW).await;
+            }
+        };
+        gateway.stopping.run_until_cancelled(turns).await;
+        let cursor = *delivered.borrow();
+        // If this fails, the next gateway waits for the lease to end.
+        let _ = timeout(RENEW, self.hold(&gateway, cursor, true)).await;
+    }
+
+    /// Delivers for as long as this gateway holds the cursor.
+    async fn take_turn(&self, gateway: &Gateway, delivered: &watch::Sender<Option<i64>>) -> Result<(), Status> {
+        let v1::HoldCursorResponse { held: true, cursor } = self.hold(gateway, None, false).await? else {
+            return Ok(());
+        };
+        let events = match gateway.feed.subscribe_at(cursor, false).await {
+            Err(status) if matches!(Error::from(status.clone()), Error::Misuse { .. }) => {
+                tracing::error!(
+                    webhook = self.name,
+                    error = status.message(),
+                    "events are lost; continuing with the oldest"
+                );
+                gateway.feed.subscribe_at(None, true).await?
+            }
+            events => events?,
+        };
+        delivered.send_replace(Some(events.cursor()));
+        // The wait for the events may have outlasted the lease.
+        if !self.hold(gateway, Some(events.cursor()), false).await?.held {
+            return Ok(());
+        }
+        tracing::info!(webhook = self.name, cursor = events.cursor(), "delivering events");
+        tokio::select! {
+            lost = self.renew(gateway, delivered.subscribe()) => lost,
+            Err(status) = self.deliver(gateway, events, delivered) => Err(status),
+        }
+    }
+
+    async fn renew(&self, gateway: &Gateway, mut delivered: watch::Receiver<Option<i64>>) -> Result<(), Status> {
+        loop {
+            sleep(STORE).await;
+            let _ = timeout(RENEW - STORE, delivered.changed()).await;
+            let cursor = *delivered.borrow_and_update();
+            let answer = timeout(RENEW_WITHIN, self.hold(gateway, cursor, false)).await;
+            if !answer.map_err(|_| Status::unavailable("no leader has stored the cursor in time"))??.held {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn deliver(
+        &self,
+        gateway: &Gateway,
+        mut events: Subscription<'_>,
+        delivered: &watch::Sender<Option<i64>>,
+    ) -> Result<Infallible, Status> {
+        loop {
+            for entry in events.next().await? {
+                if self.topics.is_empty() || self.topics.contains(&entry.event.topic()) {
+                    self.until_accepted(gateway, &entry.event).await;
+                }
+                delivered.send_replace(Some(entry.event.sequence));
+            }
+        }
+    }
+
+    async fn until_accepted(&self, gateway: &Gateway, event: &v1::Event) {
+        let mut pause = FIRST_RETRY;
+        while let Err(error) = self.sender.send(event).await {
+            tracing::warn!(webhook = self.name, event = event.sequence, error, "a webhook has not accepted an event");
+            let committed = event.commit_time.and_then(|time| SystemTime::try_from(time).ok());
+            let age = committed.and_then(|time| time.elapsed().ok()).unwrap_or_default();
+            gateway.metrics.delivered(&self.name, false);
+            gateway.metrics.delayed(&self.name, age.as_secs().cast_signed());
+            sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_RETRY);
+        }
+        gateway.metrics.delivered(&self.name, true);
+        gateway.metrics.delayed(&self.name, 0);
+    }
+
+    async fn hold(
+        &self,
+        gateway: &Gateway,
+        cursor: Option<i64>,
+        release: bool,
+    ) -> Result<v1::HoldCursorResponse, Status> {
+        let request = v1::HoldCursorRequest { name: self.name.clone(), holder: self.holder.clone(), cursor, release };
+        let answer = gateway.node.call(&request, |mut client, q| async move { client.hold_cursor(q).await });
+        answer.await.map_err(|failure| failure.status())
+    }
+}
