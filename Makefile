@@ -9,6 +9,7 @@
 # make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses
 # make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n; writes a timeline
 # make interop  channels and payments with the LND, Core Lightning and Eclair that you have installed; ONLY=lnd, cln or eclair
+# make gateway-test  LNbits and ln-service through KILLS=20 kills of the leader, and Schemathesis against the REST API
 # make fuzz   coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
 # make release  packages, archives, images, checksums and SBOMs of this commit, into target/release-files
 # make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root
@@ -122,6 +123,10 @@ helm-test: bitcoind build
 aws-test: bitcoind moto build
 	deploy/aws/check.sh $(BUILT)/debug
 
+.PHONY: gateway-test
+gateway-test: system-test bitcoind build
+	HOLDFAST_KILLS=$(or $(KILLS),20) $(CARGO) test --workspace --test gateways -- --include-ignored --nocapture clients:: schema::
+
 .PHONY: interop
 # The tests of a missing peer say so and pass. The test `installed` fails if all peers are missing.
 interop: bitcoind build
@@ -129,9 +134,9 @@ interop: bitcoind build
 		--skip comparison:: $(if $(ONLY),installed $(ONLY)::)
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
-# signatures, custody or others. The last runs only if you name it, and needs LND or Eclair.
+# signatures, custody, gateway or others. The last two run only if you name them. `others` needs LND or Eclair.
 bench: system-bench bitcoind moto
-ifeq ($(filter signatures custody others,$(ONLY)),)
+ifeq ($(filter signatures custody gateway others,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON)))
 endif
@@ -141,6 +146,10 @@ endif
 ifeq ($(or $(ONLY),custody),custody)
 	@echo 'Custody backends: start, signatures and ECDH'
 	@$(CARGO) bench --quiet --package holdfast-signer --bench custody
+endif
+ifeq ($(ONLY),gateway)
+	$(CARGO) build --release --workspace --bins
+	@$(CARGO) test --quiet --release --workspace --test gateways -- --ignored --nocapture figures::
 endif
 ifeq ($(ONLY),others)
 	$(CARGO) build --release --workspace --bins
@@ -158,7 +167,7 @@ lint: system-lint
 	@! $(CARGO) tree --quiet --locked --package holdfast-node --package holdfast-cli --package holdfast-signer --edges normal --invert ring 2>/dev/null | grep .
 
 man: build
-	@for program in holdfast holdfast-front holdfast-node holdfast-signer; do \
+	@for program in holdfast holdfast-front holdfast-gateway holdfast-node holdfast-signer; do \
 		$(BUILT)/debug/$$program man --dir $(BUILT)/man || exit 1; \
 		for shell in bash zsh fish; do \
 			mkdir -p $(BUILT)/completions/$$shell; \

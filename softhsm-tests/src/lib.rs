@@ -8,6 +8,7 @@ pub mod cluster;
 mod last_check;
 pub mod ledger;
 pub mod onchain;
+pub mod rest;
 pub mod signers;
 mod turn;
 

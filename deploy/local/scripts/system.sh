@@ -73,6 +73,7 @@ to_test() {
   need pgbackrest 'archives and restores Postgres' pgbackrest
   need openssl "issues the certificates of Postgres' machines" openssl
   need python3-venv 'installs Patroni, which runs Postgres' '/usr/lib/python3*/ensurepip/__init__.py'
+  need npm 'installs ln-service, a client of the gateway' npm node
   need strace 'shows what the confinement denies' strace
   need p11-kit 'serves a token from another process' p11-kit
   local fetch='fetches a newer p11-kit'

@@ -208,6 +208,11 @@ impl Deployment {
         &self.holdfast().operator
     }
 
+    pub(crate) fn issue_operator(&self, name: &str) -> Result<Issued> {
+        let Settings { authority, certificates, .. } = &self.settings;
+        Ok(pki::issue(authority, Role::Operator, name, certificates, pki::LEAF_LIFETIME)?)
+    }
+
     pub fn programs(&self) -> &Programs {
         &self.holdfast().programs
     }

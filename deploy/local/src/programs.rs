@@ -13,6 +13,7 @@ pub struct Programs {
     pub signer: PathBuf,
     pub node: PathBuf,
     pub front: PathBuf,
+    pub gateway: PathBuf,
     pub cli: PathBuf,
 }
 
@@ -23,6 +24,7 @@ impl Programs {
             signer: folder.join("holdfast-signer"),
             node: folder.join("holdfast-node"),
             front: folder.join("holdfast-front"),
+            gateway: folder.join("holdfast-gateway"),
             cli: folder.join("holdfast"),
         }
     }
@@ -42,6 +44,7 @@ impl Programs {
             signer: find("holdfast-signer")?,
             node: find("holdfast-node")?,
             front: find("holdfast-front")?,
+            gateway: find("holdfast-gateway")?,
             cli: find("holdfast")?,
         })
     }

@@ -7,6 +7,7 @@ use std::{
 };
 
 const FRONT: &str = include_str!("../../../node/front/src/config.toml");
+const GATEWAY: &str = include_str!("../../../node/gateway/src/config.toml");
 const NODE: &str = include_str!("../../../node/config/src/config.toml");
 const SIGNER: &str = include_str!("../../../signer/src/config.toml");
 
@@ -18,13 +19,14 @@ fn the_configuration_reference_matches_the_programs() {
          Each program reads one TOML file, and checks all of it before it starts anything. Unknown keys are errors. Lines that\n\
          start with `#` and no space are optional keys with their defaults.\n\n\
          Environment variables override the file, or replace the default one: `HOLDFAST_NODE__API__LISTEN` is `listen` in `[api]`.\n\
-         The other prefixes are `HOLDFAST_SIGNER`, `HOLDFAST_FRONT` and, for `cli.toml`, `HOLDFAST_CLI`. Write `aws-kms` as `AWS_KMS`.\n\
+         The other prefixes are `HOLDFAST_SIGNER`, `HOLDFAST_FRONT`, `HOLDFAST_GATEWAY` and, for `cli.toml`, `HOLDFAST_CLI`. Write `aws-kms` as `AWS_KMS`.\n\
          A list is `a,b`, or TOML such as `[\"a\", \"b\"]`, which `postgres.host` and `[[bitcoind]]` need. Relative paths start at\n\
          the file's folder. Secrets stay in files. A front also reads `HOLDFAST_FRONT_<TABLE>_<KEY>`.\n\n\
          *Generated from the `config.toml` of each program. Edit that file, not this page.*\n\n\
          ## The signer: `holdfast-signer config`\n\n```toml\n{SIGNER}```\n\n\
          ## A replica: `holdfast-node config`\n\n```toml\n{NODE}```\n\n\
-         ## A front: `holdfast-front config`\n\n```toml\n{FRONT}```\n"
+         ## A front: `holdfast-front config`\n\n```toml\n{FRONT}```\n\n\
+         ## A gateway: `holdfast-gateway config`\n\n```toml\n{GATEWAY}```\n"
     );
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     if std::env::var_os("HOLDFAST_WRITE_DOCS").is_some() {
@@ -103,8 +105,10 @@ fn quoted_messages_are_in_the_code() {
         "node/api",
         "node/chain",
         "node/cli",
+        "node/client",
         "node/config",
         "node/front",
+        "node/gateway",
         "node/hub",
         "node/lightning",
         "node/model",
@@ -273,6 +277,7 @@ fn systemd_units_do_not_restart_after_errors_that_a_restart_cannot_fix() {
         (include_str!("../../systemd/holdfast-node.service"), "replica"),
         (include_str!("../../systemd/holdfast-signer.service"), "signer"),
         (include_str!("../../systemd/holdfast-front.service"), "front"),
+        (include_str!("../../systemd/holdfast-gateway.service"), "gateway"),
     ] {
         let of_program = rows.iter().filter(|row| row[1].split(", ").any(|name| name == program || name == "all"));
         let codes = of_program.flat_map(|row| row[2].split(", ")).filter(|code| *code != "69").chain(["64"]);

@@ -5,6 +5,7 @@
 mod closes;
 mod comparison;
 mod fees;
+mod gateway;
 mod gossip;
 mod htlcs;
 mod kills;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_local::web::metric;
+use holdfast_local::{Gateway, web::metric};
 use holdfast_softhsm_tests::Scene;
 
 use super::get;
@@ -15,15 +15,20 @@ const WHEN_IT_HAPPENS: [&str; 3] = [
     "holdfast_signer_deadline_blocks",
 ];
 
-pub async fn every_name_is_documented_and_every_documented_name_is_served(scene: &Scene) -> Result<()> {
+pub async fn every_name_is_documented_and_every_documented_name_is_served(
+    scene: &Scene,
+    gateway: &Gateway,
+) -> Result<()> {
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md"))?;
     let (replica, rest) = page.split_once("\n## Signer\n").context("no part for the signer")?;
     let (signer, front) = rest.split_once("\n## Front\n").context("no part for the front")?;
+    let (front, of_gateway) = front.split_once("\n## Gateway\n").context("no part for the gateway")?;
     let (leader, _) = scene.leader().await?;
     for (documented, served) in [
         (documented(replica), served(&get(&leader.health(), "/metrics").await?)),
         (documented(signer), served(&get(&scene.signer().health(), "/metrics").await?)),
         (documented(front), served(&get(&scene.fronts()[0].health(), "/metrics").await?)),
+        (documented(of_gateway), served(&get(&gateway.health(), "/metrics").await?)),
     ] {
         let undocumented: Vec<_> = served.difference(&documented).collect();
         ensure!(undocumented.is_empty(), "served, and not in docs/reference/metrics.md: {undocumented:?}");

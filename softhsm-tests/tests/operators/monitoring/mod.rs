@@ -8,9 +8,11 @@ mod prometheus;
 mod traces;
 mod trouble;
 
+use std::{fs, os::unix::fs::PermissionsExt};
+
 use anyhow::Result;
-use holdfast_local::{Deployment, Probe, web};
-use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
+use holdfast_local::{Deployment, Gateway, Probe, web};
+use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration, rest::Rest};
 
 /// One deployment for all checks, because each looks at the same payments and the same takeover.
 #[tokio::test(flavor = "multi_thread")]
@@ -20,14 +22,17 @@ async fn monitoring_matches_the_documentation() {
     let collector = collector::Collector::start().await.unwrap();
     send_traces_to(&scene, &collector.endpoint).await.unwrap();
 
-    let prometheus = scene.explain(prometheus::Prometheus::start(&scene)).unwrap();
+    let gateway = start_gateway(&scene).await.unwrap();
+    let prometheus = scene.explain(prometheus::Prometheus::start(&scene, &gateway)).unwrap();
 
     let alice = scene.alice();
     scene.pay(&alice.invoice(1_500_000, "seen from outside").await.unwrap()).await.unwrap();
     scene.receive(scene.bob(), 2_000_000).await.unwrap();
     scene.explain(traces::one_trace_covers_pay_commit_and_signer(&scene, &collector).await).unwrap();
 
-    scene.explain(metrics::every_name_is_documented_and_every_documented_name_is_served(&scene).await).unwrap();
+    scene
+        .explain(metrics::every_name_is_documented_and_every_documented_name_is_served(&scene, &gateway).await)
+        .unwrap();
     scene.explain(metrics::metrics_match_the_node(&scene).await).unwrap();
     scene.explain(page::leader_and_standby_show_the_same_cluster(&scene).await).unwrap();
     scene.explain(browser::shows_the_page(&scene).await).unwrap();
@@ -39,6 +44,24 @@ async fn monitoring_matches_the_documentation() {
     scene.explain(trouble::a_refusal_is_counted_and_fires_an_alert(&scene, prometheus.as_ref()).await).unwrap();
     let told = trouble::a_missing_signer_is_reported_while_the_node_waits_for_it(&scene, prometheus.as_ref()).await;
     scene.explain(told).unwrap();
+}
+
+/// Some of its metrics appear only with a call, or with an attempt at a webhook.
+async fn start_gateway(scene: &Scene) -> Result<Gateway> {
+    let secret = scene.folder().join("webhook.secret");
+    fs::write(&secret, format!("whsec_{}", "A".repeat(32)))?;
+    fs::set_permissions(&secret, fs::Permissions::from_mode(0o600))?;
+    let url = format!("http://{}/", scene.signer().health());
+    let gateway = scene
+        .start_gateway("gateway", &format!("[webhooks.shop]\nurl = '{url}'\nsecret_file = 'webhook.secret'\n"))
+        .await?;
+    let rest = Rest::with_role(&gateway, "invoice", &[])?;
+    let has_tried = async || {
+        rest.ok("POST /v1/invoices", serde_json::json!({})).await?;
+        gateway.metric("webhook_deliveries_total").await.map(|_| Probe::Ready(()))
+    };
+    scene.wait_for("an attempt at the webhook", PROMPT, has_tried).await?;
+    Ok(gateway)
 }
 
 /// Configures all programs to send traces to the collector, and restarts them.

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use holdfast_local::{
-    Probe,
+    Gateway, Probe,
     ports::Port,
     process::{Launch, Process},
 };
@@ -32,7 +32,7 @@ pub struct Prometheus {
 
 impl Prometheus {
     /// `None` if Prometheus is not installed.
-    pub fn start(scene: &Scene) -> Result<Option<Self>> {
+    pub fn start(scene: &Scene, gateway: &Gateway) -> Result<Option<Self>> {
         let there = |name| Command::new(name).arg("--version").output().is_ok_and(|output| output.status.success());
         if !(there("prometheus") && there("promtool")) {
             skip_outside_ci("check dashboards and alerts", "needs prometheus");
@@ -51,6 +51,7 @@ impl Prometheus {
                 { "job_name": "holdfast", "static_configs": [{ "targets": replicas }] },
                 { "job_name": "holdfast-signer", "static_configs": [{ "targets": [scene.signer().health()] }] },
                 { "job_name": "holdfast-front", "static_configs": [{ "targets": fronts }] },
+                { "job_name": "holdfast-gateway", "static_configs": [{ "targets": [gateway.health()] }] },
                 { "job_name": "prometheus", "static_configs": [{ "targets": [port.address().to_string()] }] },
             ],
         });

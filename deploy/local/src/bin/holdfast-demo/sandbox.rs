@@ -1,9 +1,9 @@
 //! `--keep`: everything keeps running after the demo, so that you can try it.
 
-use std::time::Duration;
+use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt, time::Duration};
 
 use anyhow::Result;
-use holdfast_local::{Deployment, Front, Replica, Signer, process::Process};
+use holdfast_local::{Deployment, Front, Gateway, Replica, Signer, process::Process};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::narrator::{detail, say};
@@ -11,8 +11,9 @@ use crate::narrator::{detail, say};
 /// Prints commands to try, and keeps the deployment running until Ctrl-C. Restarts programs that end, as systemd or
 /// Kubernetes would, and mines a block every 20 seconds.
 pub async fn keep_running(deployment: &Deployment) -> Result<()> {
-    start_again(deployment)?;
-    print_commands(deployment).await?;
+    let gateway = &deployment.start_gateway("gateway", "").await?;
+    start_again(deployment, gateway)?;
+    print_commands(deployment, gateway).await?;
     let mut blocks = interval(Duration::from_secs(20));
     blocks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut watch = interval(Duration::from_secs(2));
@@ -20,22 +21,22 @@ pub async fn keep_running(deployment: &Deployment) -> Result<()> {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => break,
             _ = blocks.tick() => deployment.bitcoind().mine(1).await?,
-            _ = watch.tick() => start_again(deployment)?,
+            _ = watch.tick() => start_again(deployment, gateway)?,
         }
     }
     say("stopping everything");
     Ok(())
 }
 
-fn start_again(deployment: &Deployment) -> Result<()> {
-    for process in processes(deployment).filter(|process| !process.is_running()) {
+fn start_again(deployment: &Deployment, gateway: &Gateway) -> Result<()> {
+    for process in processes(deployment, gateway).filter(|process| !process.is_running()) {
         say(&format!("{} has ended; starting it again", process.name()));
         process.start()?;
     }
     Ok(())
 }
 
-fn processes(deployment: &Deployment) -> impl Iterator<Item = &Process> {
+fn processes<'a>(deployment: &'a Deployment, gateway: &'a Gateway) -> impl Iterator<Item = &'a Process> {
     let signers = deployment.signers().iter().map(Signer::process);
     deployment
         .replicas()
@@ -43,12 +44,16 @@ fn processes(deployment: &Deployment) -> impl Iterator<Item = &Process> {
         .map(Replica::process)
         .chain(signers)
         .chain(deployment.fronts().iter().map(Front::process))
+        .chain([gateway.process()])
 }
 
-async fn print_commands(deployment: &Deployment) -> Result<()> {
+async fn print_commands(deployment: &Deployment, gateway: &Gateway) -> Result<()> {
     let alice = deployment.counterparty("alice");
     let invoices = [alice.invoice(10_000_000, "try it").await?, alice.invoice(20_000_000, "try it again").await?];
     let postgres = deployment.postgres();
+    let login = deployment.folder().join("admin.curl");
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&login)?;
+    writeln!(file, "{}", gateway.token("admin", &["--for", "curl"])?)?;
 
     say("everything is still running; Ctrl-C stops it. Try this in another terminal:");
     println!(
@@ -69,7 +74,10 @@ async fn print_commands(deployment: &Deployment) -> Result<()> {
     println!("hf signer status");
     println!("hf signer limits show");
     println!("hf front list");
-    for process in processes(deployment) {
+    let curl = format!("curl --config {} https://{}", login.display(), gateway.address());
+    println!("{curl}/v1/getinfo");
+    println!("{curl}/holdfast/v1/invoices --data '{{\"amount_msat\": 5000000}}'");
+    for process in processes(deployment, gateway) {
         if let Some(pid) = process.pid() {
             println!("kill -9 {pid}   # {}", process.name());
         }

@@ -1,0 +1,107 @@
+//! A gateway process. All gateways of a deployment share their certificate for clients and their key for tokens.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use holdfast_proto::pki::Issued;
+use rustix::process::Signal;
+
+use crate::{
+    deployment::Deployment,
+    files::quoted,
+    ports::Port,
+    process::{Launch, Process},
+    replica::Replica,
+    web,
+};
+
+const START: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub struct Gateway {
+    process: Process,
+    program: PathBuf,
+    configuration: PathBuf,
+    api: Port,
+    health: Port,
+}
+
+impl Deployment {
+    /// Starts a gateway that is the operator `name`. `tables` are added to its configuration.
+    pub async fn start_gateway(&self, name: &str, tables: &str) -> Result<Gateway> {
+        let Issued { certificate, key, ca, .. } = self.issue_operator(name)?;
+        let [certificate, key, ca] = [&certificate, &key, &ca].map(|file| quoted(file));
+        let replicas: Vec<_> = self.replicas().iter().map(Replica::api).collect();
+        let (api, health, configuration) = (Port::lease()?, Port::lease()?, self.folder().join(format!("{name}.toml")));
+        let content = format!(
+            "[tls]\ncertificate = {certificate}\nkey = {key}\nca = {ca}\n[replicas]\nendpoints = {replicas:?}\n\
+             [api]\nlisten = \"{}\"\n[health]\nlisten = \"{}\"\n{tables}",
+            api.address(),
+            health.address(),
+        );
+        fs::write(&configuration, content)?;
+        let program = self.programs().gateway.clone();
+        let launch = Launch::new(&program, ["run", "--config", &configuration.display().to_string()]);
+        let gateway = Gateway { process: Process::new(name, launch, self.logs()), program, configuration, api, health };
+        gateway.command(&["init"]).run()?;
+        self.explain(gateway.start().await)?;
+        Ok(gateway)
+    }
+}
+
+impl Gateway {
+    /// `host:port` for clients.
+    pub fn address(&self) -> String {
+        self.api.address().to_string()
+    }
+
+    /// `host:port` of its health and metrics.
+    pub fn health(&self) -> String {
+        self.health.address().to_string()
+    }
+
+    /// The certificate that clients check.
+    pub fn certificate(&self) -> PathBuf {
+        self.configuration.with_file_name("gateway/tls.cert")
+    }
+
+    pub fn configuration(&self) -> &Path {
+        &self.configuration
+    }
+
+    pub fn process(&self) -> &Process {
+        &self.process
+    }
+
+    /// A command of `holdfast-gateway`, with this gateway's configuration.
+    pub fn command(&self, arguments: &[&str]) -> Launch {
+        let configuration = self.configuration.display().to_string();
+        Launch::new(&self.program, arguments.iter().copied().chain(["--config", &configuration]))
+    }
+
+    /// What `holdfast-gateway token new` prints for this role and these further flags.
+    pub fn token(&self, role: &str, flags: &[&str]) -> Result<String> {
+        Ok(self.command(&[&["token", "new", role, "--role", role], flags].concat()).run()?.trim_end().to_owned())
+    }
+
+    /// The value of `holdfast_gateway_<name>`.
+    pub async fn metric(&self, name: &str) -> Result<f64> {
+        let page = web::get(&self.health(), "/metrics").await?.body;
+        web::metric(&page, &format!("holdfast_gateway_{name}")).with_context(|| format!("the metric {name}"))
+    }
+
+    /// Starts it, and waits until the leader answers it.
+    pub async fn start(&self) -> Result<()> {
+        self.process.start()?;
+        self.process.ready(START, async || web::ready(&self.health()).await).await
+    }
+
+    /// `kill -TERM`, and waits until it has drained.
+    pub fn stop(&self) -> Result<()> {
+        self.process.stop(Signal::TERM, Duration::from_secs(30))
+    }
+}

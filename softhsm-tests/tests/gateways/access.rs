@@ -1,0 +1,175 @@
+//! Who may call what, for how long, and how much.
+
+use std::{collections::BTreeMap, fs, path::Path, process::Command};
+
+use anyhow::{Context, Result};
+use holdfast_local::{Deployment, Gateway, Probe};
+use holdfast_softhsm_tests::{
+    PROMPT, Scene,
+    rest::{Lines, Rest, text},
+};
+use serde_json::{Value, json};
+use tonic::Code;
+
+use crate::{REPOSITORY, grpc};
+
+const ROLES: [&str; 5] = ["none", "read", "invoice", "spend", "admin"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_opens_only_the_calls_of_its_role_and_only_while_it_is_valid() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).durable(false)).await?;
+    let gateway = scene.start_gateway("gateway-1", "").await?;
+    let other = scene.start_gateway("gateway-2", "[limits]\ncalls_per_second = 20\nopen_calls = 2\n").await?;
+    every_call_with_every_role(&gateway).await?;
+    unknown_calls_are_named(&gateway).await?;
+    a_changed_token_is_refused(&gateway).await?;
+    an_end_reaches_all_gateways_and_their_streams(&scene, &gateway, &other).await?;
+    limits_hold(&other).await
+}
+
+struct Call {
+    grpc: String,
+    routes: Vec<String>,
+    role: usize,
+}
+
+fn read(file: &str) -> String {
+    fs::read_to_string(Path::new(REPOSITORY).join(file)).unwrap()
+}
+
+/// By the first column that is a role, and the names in the other columns.
+fn documented_roles(page: &str) -> BTreeMap<String, usize> {
+    let mut roles = BTreeMap::new();
+    for row in read(page).lines().filter(|line| line.starts_with('|')) {
+        let words: Vec<_> = row.split(|letter: char| !letter.is_ascii_alphanumeric()).collect();
+        let Some(role) =
+            row.split('|').find_map(|cell| ROLES.iter().position(|it| cell.trim_matches([' ', '`']) == *it))
+        else {
+            continue;
+        };
+        for word in words {
+            roles.entry(word.to_owned()).or_insert(role);
+        }
+    }
+    roles
+}
+
+/// The roles come from the manual.
+fn calls() -> Result<Vec<Call>> {
+    let (mut calls, roles) = (Vec::new(), documented_roles("docs/reference/lnd-api.md"));
+    let table = read("node/gateway/src/lnd/mod.rs");
+    let table = table.split_once("\ncalls! {").and_then(|(_, rest)| rest.split_once("\n}")).context("no table")?.0;
+    for (service, entries) in
+        table.split('}').collect::<String>().split("\n    \"").filter_map(|it| it.split_once("\" {"))
+    {
+        for entry in entries.split_terminator(';').filter(|entry| entry.contains('"')) {
+            let name = entry.split_whitespace().nth(1).context("no name")?;
+            let routes = entry.split('"').skip(1).step_by(2).map(str::to_owned).collect();
+            calls.push(Call { grpc: format!("/{service}/{name}"), routes, role: roles[name] });
+        }
+    }
+    let (lnds, roles) = (calls.len(), documented_roles("docs/reference/api.md"));
+    let openapi: Value = serde_json::from_str(&read("docs/reference/openapi.json"))?;
+    for (path, operations) in openapi["paths"].as_object().context("no paths")? {
+        for (verb, operation) in operations.as_object().context("no operations")? {
+            let (name, routes) = (text(&operation["operationId"]), vec![format!("{} {path}", verb.to_uppercase())]);
+            calls.push(Call { grpc: format!("/holdfast.node.v1.Node/{name}"), routes, role: roles[name] });
+        }
+    }
+    assert!(lnds > 40 && calls.len() > lnds + 50, "only {lnds} of LND's calls, and {} in all", calls.len());
+    Ok(calls)
+}
+
+/// The requests are broken, so that an admitted call fails too, and changes nothing.
+async fn every_call_with_every_role(gateway: &Gateway) -> Result<()> {
+    let (nobody, channel, calls) = (Rest::of(gateway)?, grpc::connect(gateway).await?, calls()?);
+    for (rank, role) in ROLES.into_iter().enumerate() {
+        let token = (rank > 0).then(|| gateway.token(role, &[])).transpose()?;
+        let rest = token.as_ref().map_or(nobody.clone(), |token| nobody.bearer(token));
+        for call in &calls {
+            let (code, status) = match rank {
+                _ if rank >= call.role => (Code::InvalidArgument, 400),
+                0 => (Code::Unauthenticated, 401),
+                _ => (Code::PermissionDenied, 403),
+            };
+            let answer = grpc::call_with_garbage(&channel, &call.grpc, token.as_deref()).await?;
+            assert_eq!(answer.code(), code, "{} as {role}: {answer}", call.grpc);
+            for route in &call.routes {
+                let answer = Lines::of(rest.request(&route.replace(['{', '}'], ""))?.body("{")).await?;
+                assert_eq!(answer.status(), status, "{route} as {role}");
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn unknown_calls_are_named(gateway: &Gateway) -> Result<()> {
+    let (token, channel) = (gateway.token("admin", &[])?, grpc::connect(gateway).await?);
+    for path in
+        ["/signrpc.Signer/SignOutputRaw", "/lnrpc.Lightning/BakeMacaroon", "/holdfast.node.v1.Node/SettleBudget"]
+    {
+        let status = grpc::call_with_garbage(&channel, path, Some(&token)).await?;
+        assert!(status.code() == Code::Unimplemented && status.message().contains(path), "{status}");
+    }
+    let (status, error) = Rest::of(gateway)?.bearer(&token).call("POST /v1/macaroon", json!({})).await?;
+    assert!(status == 501 && text(&error["message"]).contains("POST /v1/macaroon"), "{status} {error}");
+    Ok(())
+}
+
+async fn a_changed_token_is_refused(gateway: &Gateway) -> Result<()> {
+    let (rest, token) = (Rest::of(gateway)?, gateway.token("spend", &[])?);
+    rest.with_header("grpc-metadata-macaroon", token.clone()).get("/v1/getinfo").await?;
+    let promoted = token.replace(&hex::encode("spend"), &hex::encode("admin"));
+    assert_ne!(promoted, token);
+    for wrong in [&promoted, &token[..token.len() - 2], "00"] {
+        assert_eq!(rest.bearer(wrong).call("GET /v1/getinfo", Value::Null).await?.0, 401);
+    }
+    Ok(())
+}
+
+async fn an_end_reaches_all_gateways_and_their_streams(scene: &Scene, one: &Gateway, other: &Gateway) -> Result<()> {
+    let mut new = Command::new(&scene.programs().gateway);
+    let new = new.args(["token", "new", "shop", "--role", "read", "--config"]).arg(one.configuration()).output()?;
+    let (token, hint) = (String::from_utf8(new.stdout)?, String::from_utf8(new.stderr)?);
+    let revoked = Rest::of(other)?.bearer(token.trim());
+    let expiring = Rest::with_role(other, "read", &["--expiry", "3s"])?;
+    let mut streams = Vec::new();
+    for rest in [&revoked, &expiring] {
+        let mut stream = rest.open("GET /holdfast/v1/events", Value::Null).await?;
+        assert!(stream.data().await?["cursor"].is_string());
+        streams.push(stream);
+    }
+    one.command(&["token", "revoke", hint.split_whitespace().last().context("no id")?]).run()?;
+    for (mut stream, why) in streams.into_iter().zip(["was revoked", "has expired"]) {
+        let error = stream.data().await?;
+        assert!(error["code"] == 16 && stream.data().await.is_err(), "{why}: {error}");
+    }
+    // A gateway stores nothing.
+    other.stop()?;
+    other.start().await?;
+    for (rest, why) in [(revoked, "was revoked"), (expiring, "has expired")] {
+        let (status, error) = rest.call("GET /v1/getinfo", Value::Null).await?;
+        assert!(status == 401 && text(&error["message"]).contains(why), "{status} {error}");
+    }
+    Ok(())
+}
+
+async fn limits_hold(gateway: &Gateway) -> Result<()> {
+    let (rest, bystander) = (Rest::with_role(gateway, "invoice", &[])?, Rest::with_role(gateway, "read", &[])?);
+    let (status, error) = rest.call("POST /v1/invoices", json!({ "memo": "a".repeat(1 << 20) })).await?;
+    assert!(status == 400 && text(&error["message"]).contains("1 MiB"), "{status} {error}");
+
+    let events = async || rest.open("GET /holdfast/v1/events", Value::Null).await;
+    let streams = [events().await?, events().await?, events().await?];
+    assert_eq!(streams.each_ref().map(Lines::status), [200, 200, 429]);
+    drop(streams);
+
+    let rest = Rest::with_role(gateway, "read", &[])?;
+    let is_too_fast = async || {
+        let answers = futures::future::try_join_all((0..40).map(|_| rest.call("GET /v1/getinfo", Value::Null))).await?;
+        let is_slowed = |(status, error): &(u16, Value)| *status == 429 && text(&error["message"]).contains("a second");
+        Ok(Probe::when(answers.iter().any(is_slowed), (), || "all were served".into()))
+    };
+    holdfast_local::wait::wait_for("the limit on the rate", PROMPT, is_too_fast).await?;
+    bystander.get("/v1/getinfo").await.map(drop)
+}

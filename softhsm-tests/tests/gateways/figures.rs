@@ -1,0 +1,144 @@
+//! What a gateway costs, for `make bench ONLY=gateway`. Nothing here judges a figure.
+
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use bitcoin::Amount;
+use futures::future::try_join_all;
+use holdfast_local::{Deployment, Gateway, Probe};
+use holdfast_proto::node::v1::{self, node_client::NodeClient};
+use holdfast_softhsm_tests::{
+    PROMPT, Scene,
+    rest::{Lines, Rest},
+};
+use serde_json::{Value, json};
+
+use crate::grpc;
+
+const CALLS: usize = 500;
+const IN_FLIGHT: usize = 24;
+const ROUNDS: u32 = 4;
+const RUN: Duration = Duration::from_secs(3);
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark: run `make bench ONLY=gateway`"]
+async fn beside_direct_grpc() -> Result<()> {
+    let scene =
+        Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).in_memory(&["alice"])).await?;
+    scene.fund_all(2, Amount::from_sat(32_000_000)).await?;
+    scene.open_channel_to(scene.alice(), 16_000_000).await?;
+    let gateway = scene.start_gateway("gateway", "[limits]\ncalls_per_second = 100000\nopen_calls = 20000\n").await?;
+    let (token, node_id) = (gateway.token("spend", &[])?, scene.node_id().await?);
+    let (direct, rest) = (scene.leader().await?.1, Rest::of(&gateway)?.bearer(&token));
+    let through = NodeClient::with_interceptor(grpc::connect(&gateway).await?, |mut request: tonic::Request<()>| {
+        request.metadata_mut().insert("macaroon", token.parse().unwrap());
+        Ok(request)
+    });
+
+    let (balance, invoice) = (v1::GetBalanceRequest {}, v1::CreateInvoiceRequest::default);
+    let times = [
+        median_ms(async || Ok(direct.clone().get_balance(balance).await?)).await?,
+        median_ms(async || Ok(through.clone().get_balance(balance).await?)).await?,
+        median_ms(async || rest.get("/holdfast/v1/balance").await).await?,
+    ];
+    println!("a balance, p50 in ms: direct, gRPC, REST: {times:.2?}");
+    let add_invoice = async || rest.ok("POST /v1/invoices", json!({})).await;
+    let times = [
+        median_ms(async || Ok(direct.clone().create_invoice(invoice()).await?)).await?,
+        median_ms(async || Ok(through.clone().create_invoice(invoice()).await?)).await?,
+        median_ms(add_invoice).await?,
+    ];
+    println!("an invoice, p50 in ms: direct, gRPC, LND's REST: {times:.2?}");
+
+    let pay = async |way: usize| {
+        let invoice = scene.alice().invoice(600_000, "measured").await?;
+        let mut request = v1::PayInvoiceRequest { invoice: invoice.clone(), ..Default::default() };
+        let is_paid = match way {
+            0 => {
+                request.order = scene.operator().order(node_id, &invoice, None)?;
+                request.idempotency_key = hex::encode(crate::secret().0);
+                direct.clone().pay_invoice(request).await?.get_ref().status() == v1::PaymentStatus::Succeeded
+            }
+            1 => through.clone().pay_invoice(request).await?.get_ref().status() == v1::PaymentStatus::Succeeded,
+            _ => {
+                let request = json!({ "payment_request": invoice, "no_inflight_updates": true });
+                rest.ok("POST /v2/router/send", request).await?["result"]["status"] == "SUCCEEDED"
+            }
+        };
+        ensure!(is_paid, "a payment has failed");
+        Ok(())
+    };
+    let mut rates = [0.0; 3];
+    // Back and forth, because recent payments make the next ones dearer.
+    for way in [0, 1, 2, 2, 1, 0].into_iter().cycle().take(3 * ROUNDS as usize) {
+        rates[way] += rate(async || pay(way).await).await? / f64::from(ROUNDS);
+    }
+    println!("payments a second: direct, gRPC, LND's REST: {rates:.0?}, ratios {:.2?}", rates.map(|it| it / rates[0]));
+
+    // Its answers soon fill all buffers on the way.
+    let _deaf =
+        try_join_all((0..10).map(|_| rest.open("GET /holdfast/v1/events?from_oldest=true", Value::Null))).await?;
+    println!("an invoice beside ten clients that never read, p50 in ms: {:.2}", median_ms(add_invoice).await?);
+    subscriptions(&scene, &gateway, &rest).await
+}
+
+/// Each on a connection of its own.
+async fn subscriptions(scene: &Scene, gateway: &Gateway, rest: &Rest) -> Result<()> {
+    const SUBSCRIPTIONS: usize = 1000;
+    holdfast_ops::service::allow_many_connections();
+    let (before, open) = (resident_mb(gateway)?, gateway.metric("open_calls").await?);
+    let mut heads = Vec::new();
+    for number in 1..=SUBSCRIPTIONS {
+        heads.push(tokio::spawn(Lines::of(rest.request("GET /v1/invoices/subscribe")?)));
+        if number % 50 == 0 {
+            let are_open = async || {
+                let now = gateway.metric("open_calls").await?;
+                Ok(Probe::when(now >= open + number as f64, (), || format!("{now} calls")))
+            };
+            scene.wait_for("the subscriptions", PROMPT, are_open).await?;
+        }
+    }
+    rest.ok("POST /v1/invoices", json!({ "memo": "for everybody" })).await?;
+    let mut streams = Vec::new();
+    for head in heads {
+        let mut stream = head.await??;
+        while stream.result().await?["memo"] != "for everybody" {}
+        streams.push(stream);
+    }
+    println!("memory in MB: {before}, and {} with {} subscriptions", resident_mb(gateway)?, streams.len());
+    Ok(())
+}
+
+fn resident_mb(gateway: &Gateway) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{}/status", gateway.process().pid().context("it has ended")?))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
+    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? * 1024 / 1_000_000)
+}
+
+async fn median_ms<T>(call: impl AsyncFn() -> Result<T>) -> Result<f64> {
+    let mut times = Vec::new();
+    for _ in 0..CALLS {
+        let began = Instant::now();
+        call().await?;
+        times.push(began.elapsed());
+    }
+    times.sort();
+    Ok(times[CALLS / 2].as_secs_f64() * 1000.0)
+}
+
+async fn rate(pay: impl AsyncFn() -> Result<()>) -> Result<f64> {
+    let began = Instant::now();
+    let lane = async || {
+        let mut payments = 0u32;
+        while began.elapsed() < RUN {
+            pay().await?;
+            payments += 1;
+        }
+        anyhow::Ok(payments)
+    };
+    let payments: u32 = try_join_all((0..IN_FLIGHT).map(|_| lane())).await?.into_iter().sum();
+    Ok(f64::from(payments) / began.elapsed().as_secs_f64())
+}

@@ -1,0 +1,32 @@
+//! Gateways, and the calls that the node has for their clients.
+
+mod access;
+mod budgets;
+mod clients;
+mod figures;
+mod grpc;
+mod node_calls;
+mod schema;
+mod streams;
+mod webhooks;
+
+use std::{path::Path, process::Command};
+
+use bitcoin::hashes::{Hash, sha256};
+
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// A new preimage and its hash.
+fn secret() -> ([u8; 32], [u8; 32]) {
+    let mut preimage = [0; 32];
+    getrandom::fill(&mut preimage).unwrap();
+    (preimage, sha256::Hash::hash(&preimage).to_byte_array())
+}
+
+/// Runs a script that installs something once, and returns the folder that it prints.
+fn installed(script: &str, name: &str) -> String {
+    let output =
+        Command::new(Path::new(REPOSITORY).join("deploy/local/scripts").join(script)).arg(name).output().unwrap();
+    assert!(output.status.success(), "{script} {name}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}

@@ -1,0 +1,163 @@
+//! What shops and exchanges need of the node, through the command line. The peers and bitcoind are the witnesses.
+
+use anyhow::{Context, Result};
+use bitcoin::{Amount, Txid};
+use holdfast_local::Probe;
+use holdfast_softhsm_tests::{
+    PROMPT, Scene,
+    rest::{Rest, number, text},
+};
+use ldk_node::{
+    CustomTlvRecord, Event,
+    lightning::util::message_signing,
+    lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef},
+};
+use serde_json::{Value, json};
+
+use crate::secret;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invoices_routes_withdrawals_and_histories_are_as_asked() -> Result<()> {
+    let scene = Scene::with_channels().await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let rest = Rest::with_role(&gateway, "admin", &[])?;
+
+    let signature = scene.ok(&["sign-message", "this is our node"]);
+    assert!(message_signing::verify(b"this is our node", text(&signature["signature"]), &scene.node_id().await?));
+    an_invoice_has_the_callers_preimage_and_description_hash(&scene).await?;
+    records_travel_both_ways(&scene, &rest).await?;
+    a_payment_leaves_through_its_first_channel(&scene).await?;
+    one_transaction_pays_many(&scene, &rest).await?;
+    the_export_adds_up(&scene).await?;
+    a_closed_channel_is_listed(&scene, &rest).await?;
+    the_export_adds_up(&scene).await
+}
+
+async fn an_invoice_has_the_callers_preimage_and_description_hash(scene: &Scene) -> Result<()> {
+    let ((preimage, hash), described) = (secret(), hex::encode(secret().1));
+    let flags = ["invoice", "create", "700sat", "--preimage", &hex::encode(preimage), "--description-hash", &described];
+    let created = scene.ok(&flags);
+    let invoice: Bolt11Invoice = text(&created["invoice"]).parse().unwrap();
+    assert_eq!(invoice.payment_hash().to_string(), hex::encode(hash));
+    assert!(matches!(invoice.description(), Bolt11InvoiceDescriptionRef::Hash(it) if it.0.to_string() == described));
+    // Whoever reads the database before the payment must not learn the preimage.
+    let rows = scene.postgres().client().await?.query("SELECT value FROM holdfast.kv", &[]).await?;
+    let has = |value: &[u8], part: &[u8]| memchr::memmem::find(value, part).is_some();
+    let is_plain = |value: &[u8]| has(value, &preimage) || has(value, hex::encode(preimage).as_bytes());
+    assert!(!rows.is_empty() && !rows.iter().any(|row| is_plain(row.get(0))));
+
+    scene.take_over().await?;
+    scene.channels_usable(2).await?;
+    scene.settle(scene.bob(), text(&created["invoice"])).await?;
+    assert!(scene.fails(&flags).contains("already"));
+    Ok(())
+}
+
+async fn records_travel_both_ways(scene: &Scene, rest: &Rest) -> Result<()> {
+    let (alice, record) = (scene.alice(), CustomTlvRecord { type_num: 7_629_169, value: b"hi".into() });
+    scene.ok(&["payment", "keysend", &alice.node_id().to_string(), "800sat", "--record", "7629169=6869"]);
+    let has_record = |event: &Event| matches!(event, Event::PaymentReceived { custom_records, .. } if custom_records.contains(&record));
+    let arrived = async || Ok(Probe::when(alice.events().iter().any(has_record), (), || "no such event".into()));
+    scene.wait_for("alice to get the record", PROMPT, arrived).await?;
+
+    let (payer, ours) = (alice.node().spontaneous_payment(), scene.node_id().await?);
+    let id = tokio::task::block_in_place(|| payer.send_with_custom_tlvs(900_000, ours, None, vec![record]))?;
+    let is_settled = async || {
+        let invoice = rest.get(&format!("/v1/invoice/{}", hex::encode(id.0))).await?;
+        Ok(Probe::when(invoice["state"] == "SETTLED", invoice.clone(), || invoice.to_string()))
+    };
+    let invoice = scene.wait_for("alice's keysend", PROMPT, is_settled).await?;
+    assert_eq!(invoice["htlcs"][0]["custom_records"], json!({ "7629169": "aGk=" }));
+    Ok(())
+}
+
+async fn a_payment_leaves_through_its_first_channel(scene: &Scene) -> Result<()> {
+    let (alice, bob) = (scene.alice(), scene.bob());
+    let (to_alice, to_bob) = (scene.channel_with(alice).await?, scene.channel_with(bob).await?);
+    let invoice = bob.invoice(5_000_000, "the long way").await?;
+    let detour = ["pay", &invoice, "--first-channel", &to_alice.channel_id, "--retry-for", "1s"];
+    assert!(!scene.cli(&detour).status.success(), "alice has no channel with bob yet");
+
+    scene.open_channel_between(alice, bob, 1_000_000).await?;
+    let (from, to) = (alice.node_id().to_string(), bob.node_id().to_string());
+    let is_paid = async || {
+        let output = scene.cli(&detour);
+        Ok(Probe::when(output.status.success(), output.stdout, || String::from_utf8_lossy(&output.stderr).into()))
+    };
+    let paid = scene.wait_for("gossip of the new channel", 3 * PROMPT, is_paid).await?;
+    let paid = scene.whole_payment(text(&serde_json::from_slice::<Value>(&paid)?["payment_id"])).await?;
+    let hops = &paid.parts.iter().find(|part| part.succeeded).context("no part")?.hops;
+    assert_eq!(hops.iter().map(|hop| &hop.node_id).collect::<Vec<_>>(), [&from, &to]);
+
+    let own = scene.invoice(40_000_000, "rebalancing").await?.invoice;
+    let before = scene.channel_with(bob).await?.local_msat;
+    let moved = scene.ok(&["pay", &own, "--first-channel", &to_alice.channel_id, "--last-node", &to]);
+    assert!(number(&moved["fee_msat"]) > 0, "{moved}");
+    let has_moved = async || {
+        let now = scene.channel_with(bob).await?.local_msat;
+        Ok(Probe::when(now == before + 40_000_000, (), || format!("{now} after {before} in {}", to_bob.channel_id)))
+    };
+    scene.wait_for("the money to return through bob", PROMPT, has_moved).await
+}
+
+async fn one_transaction_pays_many(scene: &Scene, rest: &Rest) -> Result<()> {
+    let addresses = [scene.alice().new_address().await?, scene.bob().new_address().await?];
+    let payouts = [format!("{}=21000sat", addresses[0]), format!("{}=22000sat", addresses[1])];
+    let quote = scene.ok(&["wallet", "quote", &payouts[0], &payouts[1]]);
+    let (rate, quoted) = (quote["fee_rate_sat_per_vb"].to_string(), number(&quote["fee_sat"]));
+    let send =
+        ["wallet", "send-many", &payouts[0], &payouts[1], "--fee-rate", &rate, "--label", "=payroll", "--max-fee"];
+    assert!(scene.fails(&[&send[..], &["1sat"]].concat()).contains("fee"));
+    let sent = scene.ok(&[&send[..], &[&format!("{}sat", 2 * quoted)]].concat());
+
+    let tx = scene.unconfirmed_transaction("the payouts").await?;
+    assert_eq!(tx.compute_txid(), text(&sent["txid"]).parse::<Txid>()?);
+    for (address, sat) in addresses.iter().zip([21_000, 22_000]) {
+        let paid: Vec<_> = tx.output.iter().filter(|out| out.script_pubkey == address.script_pubkey()).collect();
+        assert_eq!(paid.iter().map(|out| out.value).collect::<Vec<_>>(), [Amount::from_sat(sat)]);
+    }
+    scene.mine(1).await?;
+    let (listed, fee) = (&scene.ok(&["wallet", "transactions"])["transactions"][0], number(&sent["fee_sat"]));
+    assert_eq!(
+        (&listed["txid"], number(&listed["change_sat"]), text(&listed["label"])),
+        (&sent["txid"], -43_000 - fee, "=payroll")
+    );
+    let lnds = rest.get("/v1/transactions").await?;
+    let lnds = lnds["transactions"].as_array().and_then(|all| all.iter().find(|it| it["tx_hash"] == sent["txid"]));
+    let lnds = lnds.context("LND's list lacks it")?;
+    assert_eq!(["amount", "total_fees", "num_confirmations"].map(|key| number(&lnds[key])), [-43_000 - fee, fee, 1]);
+    Ok(())
+}
+
+async fn a_closed_channel_is_listed(scene: &Scene, rest: &Rest) -> Result<()> {
+    let channel = scene.channel_with(scene.alice()).await?;
+    let route = format!("DELETE /v1/channels/{}", channel.funding_outpoint.replace(':', "/"));
+    let mut updates = rest.open(&route, Value::Null).await?;
+    assert!(updates.result().await?["close_pending"].is_object());
+    let txid = scene.unconfirmed_transaction("the close").await?.compute_txid().to_string();
+    scene.take_over().await?;
+    scene.mine(6).await?;
+    assert_eq!(updates.result().await?["chan_close"]["success"], true);
+
+    let closed = &scene.ok(&["channel", "list", "--closed"])["channels"][0];
+    assert_eq!(
+        ["channel_id", "close_kind", "closing_txid"].map(|key| text(&closed[key])),
+        [&channel.channel_id, "cooperative", &txid]
+    );
+    let lnds = &rest.get("/v1/channels/closed").await?["channels"][0];
+    assert_eq!(["close_type", "closing_tx_hash"].map(|key| text(&lnds[key])), ["COOPERATIVE_CLOSE", &txid]);
+    assert_eq!(number(&lnds["capacity"]), channel.capacity_sat);
+    Ok(())
+}
+
+async fn the_export_adds_up(scene: &Scene) -> Result<()> {
+    scene.mine_until_swept(1, |balance| balance.closing_sat == 0 && balance.onchain_pending_sat == 0).await?;
+    scene.ledger_is_equal().await?;
+    let export = String::from_utf8(scene.holdfast(&["ledger", "export"]).output()?.stdout)?;
+    let mut rows = export.lines().map(|row| row.split(',').collect::<Vec<_>>());
+    let column = rows.next().and_then(|head| head.iter().position(|name| *name == "change_msat")).context("no head")?;
+    let sum: i64 = rows.map(|row| row[column].parse::<i64>().unwrap()).sum();
+    let in_channels: i64 = scene.channels().await?.iter().map(|channel| channel.local_msat).sum();
+    assert_eq!(sum, scene.balance().await?.onchain_confirmed_sat * 1000 + in_channels);
+    Ok(())
+}

@@ -1,0 +1,40 @@
+//! Schemathesis makes up requests from the OpenAPI document, and judges the answers by it.
+
+use std::{fs, path::Path, process::Command};
+
+use anyhow::Result;
+use holdfast_softhsm_tests::{Scene, add_to_configuration};
+
+use crate::REPOSITORY;
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: run `make gateway-test`"]
+async fn schemathesis_finds_no_server_error() -> Result<()> {
+    let program = format!("{}/bin/schemathesis", crate::installed("python.sh", "schemathesis"));
+    let scene = Scene::with_channels().await?;
+    // It makes up addresses of peers. The node dials only through this proxy, which does not exist.
+    let proxy = holdfast_local::ports::Port::lease()?;
+    for replica in scene.replicas() {
+        add_to_configuration(
+            replica.configuration(),
+            &format!("[tor]\nsocks = '{}'\nmode = 'all'\n", proxy.address()),
+        )?;
+    }
+    scene.restart_replicas().await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let settings = format!(
+        "base-url = 'https://{}'\ntls-verify = '{}'\nheaders = {{ Authorization = 'Bearer {}' }}\n",
+        gateway.address(),
+        gateway.certificate().display(),
+        gateway.token("admin", &[])?
+    );
+    fs::write(scene.folder().join("schemathesis.toml"), settings)?;
+    let mut run = Command::new(program);
+    run.current_dir(scene.folder()).arg("run").arg(Path::new(REPOSITORY).join("docs/reference/openapi.json"));
+    run.args(["--checks", "not_a_server_error,response_schema_conformance,status_code_conformance"]);
+    // A stream has no end.
+    run.args(["--exclude-operation-id", "WatchEvents", "--phases", "coverage,fuzzing", "--continue-on-failure"]);
+    run.args(["--seed", "1", "--max-examples", "50", "--request-timeout", "90", "--suppress-health-check", "all"]);
+    assert!(tokio::task::block_in_place(|| run.status())?.success());
+    Ok(())
+}

@@ -1,0 +1,40 @@
+//! The gateway beside a real LND. They have a channel with each other, so each can play the other's part.
+
+mod compare;
+mod lncli;
+mod requests;
+
+use std::fs;
+
+use anyhow::{Context, Result};
+use holdfast_proto::node::v1;
+use holdfast_softhsm_tests::rest::Rest;
+
+use crate::{
+    peer::Kind,
+    stage::{Side, Stage},
+};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs LND: run `make interop`"]
+async fn lnd_and_the_gateway_answer_alike() -> Result<()> {
+    if !crate::is_installed(Kind::Lnd) {
+        return Ok(());
+    }
+    let stage = Stage::start(Kind::Lnd, &["alice"]).await?;
+    let gateway = stage.start_gateway("gateway", "").await?;
+    let ours = Rest::of(&gateway)?.with_header("grpc-metadata-macaroon", gateway.token("admin", &[])?);
+    let settings = fs::read_to_string(stage.peer.daemon().home.join("lnd.conf"))?;
+    let lnd = Rest::plain(settings.lines().find_map(|line| line.strip_prefix("restlisten=")).context("no REST")?)?;
+    stage.open_as(Side::Theirs, v1::OpenChannelRequest { announce: true, ..Default::default() }).await?;
+    let half = stage.invoice(1_000_000_000, "half of the channel").await?;
+    stage.until("LND to pay", async || stage.peer.pay(&half.invoice), |outcome| outcome.is_success()).await?;
+
+    let ourselves = stage.step("the gateway's answers", requests::all(&stage, &ours, &lnd)).await?;
+    let theirs = stage.step("LND's answers", requests::all(&stage, &lnd, &ours)).await?;
+    let differences = compare::differences(&ourselves, &theirs);
+    stage.step("lncli", lncli::daily_commands(&stage, &gateway)).await?;
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    println!("  {} answers are alike", ourselves.len());
+    Ok(())
+}
