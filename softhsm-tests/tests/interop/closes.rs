@@ -11,13 +11,15 @@ use crate::{
 
 pub async fn p4_cooperative_closes_pay_out(kind: Kind) -> Result<()> {
     let stage = &Stage::start(kind, &[]).await?;
-    stage.step("the peer closes its unused channel", close(stage, Side::Theirs, Side::Theirs, 0)).await?;
-    stage.step("we close our unused channel", close(stage, Side::Ours, Side::Ours, 0)).await?;
+    stage.step("the peer closes its unused channel", close(stage, Side::Theirs, Side::Theirs, 0, None)).await?;
+    stage.step("we close our unused channel", close(stage, Side::Ours, Side::Ours, 0, None)).await?;
     for opener in [Side::Theirs, Side::Ours] {
         for closer in [Side::Theirs, Side::Ours] {
             let name = format!("opener: {opener:?}, closer: {closer:?}");
-            stage.step(&name, close(stage, opener, closer, 300_000)).await?;
+            stage.step(&name, close(stage, opener, closer, 300_000, None)).await?;
         }
+        let name = format!("opener: {opener:?}, and we want a high fee");
+        stage.step(&name, close(stage, opener, Side::Ours, 300_000, Some(40.0))).await?;
     }
     // LND repeats the final `closing_signed`, when LDK has already forgotten the channel.
     let harmless: &[&str] = if kind == Kind::Lnd { &["No such channel"] } else { &[] };
@@ -25,7 +27,13 @@ pub async fn p4_cooperative_closes_pay_out(kind: Kind) -> Result<()> {
 }
 
 /// The opener pays `paid_sat` to the other side first.
-async fn close(stage: &Stage, opener: Side, closer: Side, paid_sat: u64) -> Result<()> {
+async fn close(
+    stage: &Stage,
+    opener: Side,
+    closer: Side,
+    paid_sat: u64,
+    fee_rate_sat_per_vb: Option<f64>,
+) -> Result<()> {
     let channel = stage.open(opener).await?;
     if paid_sat > 0 {
         match opener {
@@ -35,7 +43,11 @@ async fn close(stage: &Stage, opener: Side, closer: Side, paid_sat: u64) -> Resu
         stage.carries(0).await?;
     }
     if closer == Side::Ours {
-        let request = v1::CloseChannelRequest { channel_id: channel.channel_id.clone(), ..Default::default() };
+        let request = v1::CloseChannelRequest {
+            channel_id: channel.channel_id.clone(),
+            fee_rate_sat_per_vb,
+            ..Default::default()
+        };
         stage.api().await?.close_channel(request).await?;
     } else {
         stage.peer.close(funding(&channel), false)?;
@@ -48,6 +60,10 @@ async fn close(stage: &Stage, opener: Side, closer: Side, paid_sat: u64) -> Resu
     ensure!(!stage.bitcoind().is_unspent(funding(&channel)).await?, "the close has not confirmed");
 
     let fee_sat = CAPACITY_SAT - close.output.iter().map(|output| output.value.to_sat()).sum::<u64>();
+    ensure!(
+        opener == Side::Theirs || fee_sat as f64 >= fee_rate_sat_per_vb.unwrap_or(0.0) * close.vsize() as f64,
+        "{fee_sat} sat"
+    );
     let share_sat = if opener == Side::Ours { CAPACITY_SAT - paid_sat - fee_sat } else { paid_sat };
     let paid_out = async || {
         let coins = stage.utxos().await?.into_iter();

@@ -60,7 +60,9 @@ impl Channels {
             Some(rate) => Some(sat_per_kw(parse::fee_rate("fee_rate_sat_per_vb", rate)?)),
             None => None,
         };
-        if let Some(sat_per_kw) = feerate.filter(|_| channel.is_outbound) {
+        // If the peer pays, LDK would force-close when it offers less.
+        let feerate = feerate.filter(|_| channel.is_outbound);
+        if let Some(sat_per_kw) = feerate {
             // LDK shows our balance only as far as it exceeds the reserve.
             let reserve_sat = channel.unspendable_punishment_reserve.filter(|_| channel.outbound_capacity_msat > 0);
             must_afford(sat_per_kw, channel.outbound_capacity_msat / 1000 + reserve_sat.unwrap_or(0))?;

@@ -80,6 +80,8 @@ struct Pair {
     committer: Commits<KeysManager>,
     /// Whether the peer neither offers nor understands a range of fees, like LND.
     no_ranges: bool,
+    /// The fees with which the peer answers our offers for a close, last first. It sees only the offers after these.
+    haggles: Vec<u64>,
     lines: Arc<Mutex<VecDeque<String>>>,
     closed: Vec<ClosureReason>,
     their_fees: Arc<Moving>,
@@ -148,6 +150,7 @@ impl Pair {
             tips: [0; 2],
             committer,
             no_ranges: false,
+            haggles: vec![],
             lines,
             closed,
             their_fees,
@@ -204,6 +207,12 @@ impl Pair {
                             (&mut message, self.no_ranges)
                         {
                             offer.fee_range = None;
+                            if let Some(fee_satoshis) = self.haggles.pop() {
+                                offer.fee_satoshis = fee_satoshis;
+                                deliver(&*from.handler, to.id, message);
+                                busy = true;
+                                continue;
+                            }
                         }
                         busy = true;
                         deliver(&*to.handler, from.id, message);
@@ -240,7 +249,8 @@ impl Pair {
         let to = ShutdownScript::try_from(ScriptBuf::new_witness_program(&taproot)).unwrap();
         let closing = peer.manager.close_channel_with_feerate_and_script(&channel.channel_id, &ours.id, None, Some(to));
         closing.unwrap();
-        self.settle();
+        // A repeated offer waits for the next commit.
+        (0..=self.haggles.len()).for_each(|_| self.settle());
         let by_both = |reason: &ClosureReason| {
             use ClosureReason::*;
             matches!(reason, LocallyInitiatedCooperativeClosure | CounterpartyInitiatedCooperativeClosure)
@@ -307,6 +317,15 @@ fn p7_as_the_funder_we_pay_what_a_peer_without_estimates_wants() {
     pair.no_ranges = true;
     pair.mine(6);
     assert_eq!(pair.close(), 4512);
+}
+
+/// LND begins with its own estimate, and then comes closer.
+#[test]
+fn p7_as_the_funder_we_repeat_our_offer_to_a_peer_that_names_less() {
+    let mut pair = Pair::new(Estimates { usual: 253, close: 253 }, true, NEVER);
+    (pair.no_ranges, pair.haggles) = (true, vec![121, 110, 100]);
+    pair.mine(6);
+    assert!(pair.close() > 121 && pair.haggles.is_empty());
 }
 
 #[test]

@@ -3,9 +3,13 @@
 //! We accept any fee that costs less than a force-close. But LDK tells the peer the highest fee that it accepts, and an LDK
 //! peer then asks for exactly that. So our first offer names the usual fee, and only a peer that does not agree is offered
 //! more.
+//!
+//! Our first offer is also the lowest fee that LDK accepts, and it force-closes if a peer without ranges names less. LND
+//! does, and raises its fee by a tenth each time it hears ours. So we repeat our offer until the two meet.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
+    mem,
     ops::Deref,
     sync::{Mutex, PoisonError},
     time::{Duration, Instant},
@@ -44,6 +48,9 @@ pub trait LimitFees: Send + Sync {
 
     /// Lowers first offers to the usual fee, and repeats an offer with the full range if the peer has not answered.
     fn limit_offers(&self, events: &mut Vec<MessageSendEvent>);
+
+    /// Whether the answer to the peer's offer is ours again. LDK must then not see the peer's.
+    fn insists(&self, peer: &PublicKey, theirs: &ClosingSigned) -> bool;
 }
 
 /// Limits the fees of a manager's cooperative closes.
@@ -61,6 +68,9 @@ struct Offer {
     whole: ClosingSigned,
     /// When the peer was offered less. `None` once it knows the whole offer.
     since: Option<Instant>,
+    /// The peer's last fee that was too low. It must rise, or the two would haggle for ever.
+    too_low_sat: Option<u64>,
+    is_due: bool,
 }
 
 impl<M: Deref, F: Deref> CloseFees<M, F>
@@ -110,10 +120,11 @@ where
             let MessageSendEvent::SendClosingSigned { node_id, msg } = event else { continue };
             match offers.entry(msg.channel_id) {
                 // This is another round or another connection, so the peer did not agree to less.
-                Entry::Occupied(mut offer) => offer.get_mut().since = None,
+                Entry::Occupied(mut offer) => (offer.get_mut().since, offer.get_mut().too_low_sat) = (None, None),
                 Entry::Vacant(offers) => {
                     let Some(extra) = self.extra(node_id, &msg.channel_id) else { continue };
-                    offers.insert(Offer { peer: *node_id, whole: msg.clone(), since: Some(Instant::now()) });
+                    let (peer, whole, since) = (*node_id, msg.clone(), Some(Instant::now()));
+                    offers.insert(Offer { peer, whole, since, too_low_sat: None, is_due: false });
                     if let Some(range) = &mut msg.fee_range {
                         let usual = (range.max_fee_satoshis + USUAL_EXTRA_SAT).saturating_sub(extra);
                         range.max_fee_satoshis = usual.clamp(msg.fee_satoshis, range.max_fee_satoshis);
@@ -125,9 +136,23 @@ where
         for offer in offers.values_mut() {
             if offer.since.take_if(|since| since.elapsed() >= self.patience).is_some() {
                 tracing::info!(channel = %offer.whole.channel_id, "the peer does not accept the usual fee for the close; offering more");
+                offer.is_due = true;
+            }
+            if mem::take(&mut offer.is_due) {
                 events.push(MessageSendEvent::SendClosingSigned { node_id: offer.peer, msg: offer.whole.clone() });
             }
         }
+    }
+
+    fn insists(&self, peer: &PublicKey, theirs: &ClosingSigned) -> bool {
+        let mut offers = self.offers.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(offer) = offers.get_mut(&theirs.channel_id).filter(|offer| offer.peer == *peer) else { return false };
+        let is_too_low = theirs.fee_range.is_none() && theirs.fee_satoshis < offer.whole.fee_satoshis;
+        let insists = is_too_low && offer.too_low_sat.replace(theirs.fee_satoshis) < Some(theirs.fee_satoshis);
+        if insists {
+            (offer.since, offer.is_due) = (None, true);
+        }
+        insists
     }
 }
 

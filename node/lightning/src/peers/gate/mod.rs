@@ -394,7 +394,9 @@ where
         if let Some(shutdown) = shutdown {
             self.show_shutdown(their_node_id, &shutdown);
         }
-        self.manager.handle_closing_signed(their_node_id, msg);
+        if !self.close_fees.as_ref().is_some_and(|fees| fees.insists(&their_node_id, msg)) {
+            self.manager.handle_closing_signed(their_node_id, msg);
+        }
     }
 
     fn handle_error(&self, their_node_id: PublicKey, msg: &msgs::ErrorMessage) {
