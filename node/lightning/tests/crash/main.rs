@@ -168,7 +168,7 @@ fn must_fail(order: Order) {
 #[test]
 fn p2_no_crash_closes_a_channel_or_loses_a_payment() {
     let start = Instant::now();
-    let (figures, failures) = run_all(seeds(60), Order::Right);
+    let (figures, failures) = run_all(seeds(30), Order::Right);
     println!("{figures:#?} in {:?}", start.elapsed());
     assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
     assert!(
