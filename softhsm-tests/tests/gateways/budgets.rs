@@ -1,6 +1,7 @@
 //! What a token can spend. The signers' daily allowance is 0, so only the gateway's orders pay.
 
 use anyhow::Result;
+use base64::{Engine, prelude::BASE64_URL_SAFE};
 use futures::future::try_join_all;
 use holdfast_local::Probe;
 use holdfast_softhsm_tests::{
@@ -36,6 +37,9 @@ async fn a_budget_holds_across_gateways_and_takeovers() -> Result<()> {
     let too_large = pay(&rests[0], &alice.invoice(2_000_001, "too large").await?).await?;
     assert!(is_refused(&too_large, "token-limit"), "{too_large:?}");
 
+    let misspelt = json!({ "payment_request": alice.invoice(1000, "").await?, "outgoing_channel": "1" });
+    assert_eq!(rests[0].call("POST /v2/router/send", misspelt).await?.0, 400);
+
     // A failure costs nothing, and neither does a second attempt at a hash that is in flight.
     let hash = PaymentHash(secret().1);
     let invoice = alice.hold_invoice(2_000_000, hash).await?;
@@ -48,6 +52,16 @@ async fn a_budget_holds_across_gateways_and_takeovers() -> Result<()> {
     })?;
     assert_eq!(failed.1["result"]["status"], "FAILED", "{failed:?}");
     assert_eq!((again.0, text(&again.1["error"]["message"])), (409, "payment is in transition"));
+
+    // Nor does a failure that nobody waits for.
+    let hash = PaymentHash(secret().1);
+    let request = json!({ "invoice": alice.hold_invoice(1_900_000, hash).await?, "wait": "0.1s" });
+    assert_eq!(rests[0].ok("POST /holdfast/v1/payments/invoice", request).await?["status"], "PAYMENT_STATUS_PENDING");
+    let is_held = async || Ok(Probe::when(alice.holds(hash), (), || "she does not hold it".into()));
+    scene.wait_for("alice to get the payment", PROMPT, is_held).await?;
+    alice.fail(hash).await?;
+    let track = format!("/v2/router/track/{}", BASE64_URL_SAFE.encode(hash.0));
+    assert_eq!(rests[0].get(&track).await?["result"]["status"], "FAILED");
 
     let invoices = try_join_all((0..12).map(|_| alice.invoice(1_000_000, "within the budget?"))).await?;
     let payments = invoices.iter().zip(rests.iter().cycle()).map(|(invoice, rest)| pay(rest, invoice));
@@ -76,8 +90,10 @@ async fn a_budget_holds_across_gateways_and_takeovers() -> Result<()> {
     assert_eq!(ours.count(), paid.len());
 
     let unlimited = Rest::with_role(&gateways[1], "spend", &[])?;
-    let twice = pay(&unlimited, paid[0]).await?;
-    assert_eq!((twice.0, text(&twice.1["error"]["message"])), (409, "invoice is already paid"));
+    for rest in [&unlimited, &rests[0]] {
+        let twice = pay(rest, paid[0]).await?;
+        assert_eq!((twice.0, text(&twice.1["error"]["message"])), (409, "invoice is already paid"));
+    }
 
     // Our own API repeats a call under its key.
     let request = json!({ "address": address, "amount_sat": 30_000, "idempotency_key": "withdrawal-1" });

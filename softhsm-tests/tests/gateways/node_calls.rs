@@ -1,6 +1,7 @@
 //! What shops and exchanges need of the node, through the command line. The peers and bitcoind are the witnesses.
 
 use anyhow::{Context, Result};
+use base64::{Engine, prelude::BASE64_URL_SAFE};
 use bitcoin::{Amount, Txid};
 use holdfast_local::Probe;
 use holdfast_softhsm_tests::{
@@ -26,7 +27,7 @@ async fn invoices_routes_withdrawals_and_histories_are_as_asked() -> Result<()> 
     assert!(message_signing::verify(b"this is our node", text(&signature["signature"]), &scene.node_id().await?));
     an_invoice_has_the_callers_preimage_and_description_hash(&scene).await?;
     records_travel_both_ways(&scene, &rest).await?;
-    a_payment_leaves_through_its_first_channel(&scene).await?;
+    a_payment_leaves_through_its_first_channel(&scene, &rest).await?;
     one_transaction_pays_many(&scene, &rest).await?;
     the_export_adds_up(&scene).await?;
     a_closed_channel_is_listed(&scene, &rest).await?;
@@ -71,12 +72,19 @@ async fn records_travel_both_ways(scene: &Scene, rest: &Rest) -> Result<()> {
     Ok(())
 }
 
-async fn a_payment_leaves_through_its_first_channel(scene: &Scene) -> Result<()> {
+async fn a_payment_leaves_through_its_first_channel(scene: &Scene, rest: &Rest) -> Result<()> {
     let (alice, bob) = (scene.alice(), scene.bob());
     let (to_alice, to_bob) = (scene.channel_with(alice).await?, scene.channel_with(bob).await?);
     let invoice = bob.invoice(5_000_000, "the long way").await?;
     let detour = ["pay", &invoice, "--first-channel", &to_alice.channel_id, "--retry-for", "1s"];
     assert!(!scene.cli(&detour).status.success(), "alice has no channel with bob yet");
+    let chan_id = &rest
+        .get(&format!("/v1/channels?peer={}", BASE64_URL_SAFE.encode(alice.node_id().serialize())))
+        .await?["channels"][0]["chan_id"];
+    for (field, value) in [("outgoing_chan_id", chan_id.clone()), ("outgoing_chan_ids", json!([chan_id]))] {
+        let request = json!({ "payment_request": invoice, "timeout_seconds": 1, "fee_limit_sat": 50, field: value });
+        assert_eq!(rest.ok("POST /v2/router/send", request).await?["result"]["status"], "FAILED", "{field}");
+    }
 
     scene.open_channel_between(alice, bob, 1_000_000).await?;
     let (from, to) = (alice.node_id().to_string(), bob.node_id().to_string());

@@ -21,6 +21,10 @@ async fn schemathesis_finds_no_server_error() -> Result<()> {
         )?;
     }
     scene.restart_replicas().await?;
+    for peer in scene.counterparties() {
+        peer.connect(scene.node_id().await?, &scene.leader().await?.0.peer_address()).await?;
+    }
+    scene.channels_usable(2).await?;
     let gateway = scene.start_gateway("gateway", "").await?;
     let settings = format!(
         "base-url = 'https://{}'\ntls-verify = '{}'\nheaders = {{ Authorization = 'Bearer {}' }}\n",
@@ -32,8 +36,14 @@ async fn schemathesis_finds_no_server_error() -> Result<()> {
     let mut run = Command::new(program);
     run.current_dir(scene.folder()).arg("run").arg(Path::new(REPOSITORY).join("docs/reference/openapi.json"));
     run.args(["--checks", "not_a_server_error,response_schema_conformance,status_code_conformance"]);
-    // A stream has no end.
-    run.args(["--exclude-operation-id", "WatchEvents", "--phases", "coverage,fuzzing", "--continue-on-failure"]);
+    // A stream has no end, and a handover ends a replica.
+    run.args([
+        "--exclude-operation-id-regex",
+        "WatchEvents|Handover",
+        "--phases",
+        "coverage,fuzzing",
+        "--continue-on-failure",
+    ]);
     run.args(["--seed", "1", "--max-examples", "50", "--request-timeout", "90", "--suppress-health-check", "all"]);
     assert!(tokio::task::block_in_place(|| run.status())?.success());
     Ok(())

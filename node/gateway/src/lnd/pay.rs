@@ -21,13 +21,14 @@ use super::{
     refuse,
 };
 use crate::{
-    gateway::{Call, ask},
+    gateway::{Call, ask, is_certain},
     methods::Answers,
     spending::cost_msat,
 };
 
 /// The custom record with a keysend's preimage.
 const KEYSEND: u64 = 5_482_373_484;
+const IN_FLIGHT: &str = "payment is in transition";
 const DEFAULT_TIMEOUT_S: i32 = 60;
 /// Most payments end within this time, and then need no second call for their outcome.
 const FIRST_WAIT: Duration = Duration::from_millis(300);
@@ -52,8 +53,13 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
     let tells_progress = !request.no_inflight_updates;
     let mut order = Order::of(&call, request).await?;
     let reservation = match &mut order.request {
-        Request::Invoice(request) => call.authorise_invoice(request).await?,
-        Request::Keysend(request) => call.authorise_keysend(request).await?,
+        Request::Invoice(request) => call.authorise_invoice(request).await,
+        Request::Keysend(request) => call.authorise_keysend(request).await,
+    };
+    let reservation = match reservation {
+        // A client that asks again must not conclude that its first call was refused.
+        Err(status) if is_certain(&status) => return Err(order.earlier(&call).await?.unwrap_or(status)),
+        reservation => reservation?,
     };
     let mut outcome = order.place(&call, if tells_progress { FIRST_WAIT } else { WAIT }).await;
     // Some clients fail if the outcome is the only message.
@@ -72,13 +78,7 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
     match outcome {
         Ok(ended) => answers.send(&payment(&ended, Some(&order.payee))).await,
         Err(status) if status.code() == Code::AlreadyExists => {
-            let before = find(&call, order.hash, v1::PaymentDirection::Outbound).await?;
-            let is_paid = before.is_some_and(|before| before.status() == PaymentStatus::Succeeded);
-            return Err(Status::already_exists(if is_paid {
-                "invoice is already paid"
-            } else {
-                "payment is in transition"
-            }));
+            return Err(order.earlier(&call).await?.unwrap_or(Status::already_exists(IN_FLIGHT)));
         }
         Err(status) => return Err(status),
     }
@@ -102,7 +102,8 @@ impl Order {
             fee_limit_msat,
             timeout_seconds,
             cltv_limit,
-            outgoing_chan_ids,
+            outgoing_chan_id,
+            mut outgoing_chan_ids,
             last_hop_pubkey,
             max_parts,
             allow_self_payment,
@@ -120,6 +121,8 @@ impl Order {
             ("max_shard_size_msat", max_shard_size_msat > 0),
             ("first_hop_custom_records", !first_hop_custom_records.is_empty()),
         ])?;
+        // LND had this field until 0.20.
+        outgoing_chan_ids.extend((outgoing_chan_id != 0).then_some(outgoing_chan_id));
         let (given_msat, preimage) = (convert::msat(amt, amt_msat)?, dest_custom_records.remove(&KEYSEND));
         let fee_limit_msat = convert::msat(fee_limit_sat, fee_limit_msat)?.unwrap_or(0);
         let timeout_s = if timeout_seconds == 0 { DEFAULT_TIMEOUT_S } else { timeout_seconds };
@@ -217,6 +220,16 @@ impl Order {
             ..Default::default()
         };
         Ok(Self { request: Request::Keysend(request), hash, payee })
+    }
+
+    /// LND's error for a hash that another call has paid, or is paying.
+    async fn earlier(&self, call: &Call) -> Result<Option<Status>, Status> {
+        let earlier = find(call, self.hash.clone(), v1::PaymentDirection::Outbound).await?;
+        Ok(match earlier.map(|payment| payment.status()) {
+            Some(PaymentStatus::Succeeded) => Some(Status::already_exists("invoice is already paid")),
+            Some(PaymentStatus::Pending) => Some(Status::already_exists(IN_FLIGHT)),
+            _ => None,
+        })
     }
 
     /// Begins the payment, or asks for its outcome: the key is always the same.

@@ -8,6 +8,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use holdfast_client::{Error, v1};
+use holdfast_proto::roles::OperatorRole;
 use http_body_util::{BodyExt, Limited};
 use hyper::{
     Request, Response, StatusCode,
@@ -92,6 +93,10 @@ async fn begin(
     let body = timeout(READ_WITHIN, Limited::new(body, LARGEST_REQUEST).collect()).await.ok().and_then(Result::ok);
     let body = body.ok_or_else(|| misuse("body", "must be at most 1 MiB, and arrive within ten seconds"))?.to_bytes();
     let mut request = json::Request::new(method.descriptor.input(), &body, method.api == Api::Holdfast)?;
+    // A misspelt limit must not cost money. For the other calls, we declare only some of LND's fields.
+    if method.role >= OperatorRole::Spend {
+        request.refuse_unknown_fields();
+    }
     for (name, text) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
         request.set(&name, &text)?;
     }
@@ -102,7 +107,7 @@ async fn begin(
         let header = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
         let has_key = head.method == "POST" && method.descriptor.input().get_field_by_name("idempotency_key").is_some();
         if let Some(key) = header("idempotency-key").filter(|_| has_key) {
-            request.set("idempotency_key", &key)?;
+            request.set_once("idempotency_key", &key)?;
         }
         if let Some(cursor) = header("last-event-id").filter(|_| method.descriptor.is_server_streaming()) {
             request.set("after", &cursor)?;

@@ -12,12 +12,20 @@ pub struct Budget {
     /// Days since 1970.
     day: u64,
     spent_msat: u64,
-    /// These count in full until they are settled. If their gateway dies, they stay for the day.
+    /// These count in full until they are settled.
     reserved_msat: BTreeMap<String, u64>,
+    /// Their idempotency keys.
+    keys: BTreeMap<String, String>,
 }
 
 impl Budget {
-    pub fn reserve(&mut self, now_s: u64, limit_msat: u64, reservation: &str, msat: u64) -> Result<(), Error> {
+    pub fn reserve(
+        &mut self,
+        now_s: u64,
+        limit_msat: u64,
+        (reservation, key): (&str, &str),
+        msat: u64,
+    ) -> Result<(), Error> {
         // The last leader's clock may be past midnight already.
         if !(now_s / DAY_S..=now_s / DAY_S + 1).contains(&self.day) {
             *self = Self { day: now_s / DAY_S, ..Self::default() };
@@ -32,10 +40,17 @@ impl Budget {
             return Err(Error::refused("token-budget", why));
         }
         self.reserved_msat.insert(reservation.to_owned(), msat);
+        self.keys.insert(reservation.to_owned(), key.to_owned());
         Ok(())
     }
 
+    /// The open reservations, with their idempotency keys.
+    pub fn open(&self) -> BTreeMap<String, String> {
+        self.keys.clone()
+    }
+
     pub fn settle(&mut self, reservation: &str, spent_msat: u64) {
+        self.keys.remove(reservation);
         if self.reserved_msat.remove(reservation).is_some() {
             self.spent_msat = self.spent_msat.saturating_add(spent_msat);
         }
@@ -50,22 +65,22 @@ mod tests {
     fn a_reservation_counts_once_and_only_what_was_spent_stays() {
         let (mut budget, now_s) = (Budget::default(), 9 * DAY_S);
         for _ in 0..2 {
-            budget.reserve(now_s, 100, "a", 70).unwrap();
+            budget.reserve(now_s, 100, ("a", "key"), 70).unwrap();
         }
-        assert!(budget.reserve(now_s, 100, "b", 31).unwrap_err().to_string().contains("30msat left"));
+        assert!(budget.reserve(now_s, 100, ("b", "key"), 31).unwrap_err().to_string().contains("30msat left"));
         for _ in 0..2 {
             budget.settle("a", 40);
         }
-        assert!(budget.reserve(now_s, 100, "b", 61).is_err());
-        budget.reserve(now_s, 100, "b", 60).unwrap();
+        assert!(budget.reserve(now_s, 100, ("b", "key"), 61).is_err());
+        budget.reserve(now_s, 100, ("b", "key"), 60).unwrap();
     }
 
     #[test]
     fn a_day_begins_once_whatever_the_clocks_of_two_leaders_say() {
         let mut budget = Budget::default();
-        budget.reserve(10 * DAY_S - 1, 100, "a", 100).unwrap();
-        budget.reserve(10 * DAY_S, 100, "b", 100).unwrap();
+        budget.reserve(10 * DAY_S - 1, 100, ("a", "key"), 100).unwrap();
+        budget.reserve(10 * DAY_S, 100, ("b", "key"), 100).unwrap();
         budget.settle("a", 0);
-        assert!(budget.reserve(10 * DAY_S - 1, 100, "c", 1).is_err());
+        assert!(budget.reserve(10 * DAY_S - 1, 100, ("c", "key"), 1).is_err());
     }
 }

@@ -12,7 +12,7 @@ use std::{
     time::Instant,
 };
 
-use holdfast_model::Reader;
+use holdfast_model::{PaymentStatus, Reader};
 use holdfast_proto::{error::Error, node::v1};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -46,23 +46,42 @@ impl Gateways {
         let limit_msat = limits::msat("daily_limit_msat", request.daily_limit_msat)?;
         let amount_msat = limits::msat("amount_msat", request.amount_msat)?;
         if self.calls.reader().payment_key(&request.idempotency_key).await?.is_none() {
-            let _changing = self.lock();
-            self.change(BUDGETS, token, |budget: &mut Budget| {
-                budget.reserve(unix_now(), limit_msat, reservation, amount_msat)
-            })??;
+            let names = (reservation, request.idempotency_key.as_str());
+            let reserve = |budget: &mut Budget| budget.reserve(unix_now(), limit_msat, names, amount_msat);
+            if self.change_budget(token, reserve)?.is_err() {
+                self.settle_ended(token).await?;
+                self.change_budget(token, reserve)??;
+            }
         }
         self.calls.committed().await?;
         Ok(v1::ReserveBudgetResponse {})
+    }
+
+    /// Settles the payments whose end no gateway has waited for.
+    async fn settle_ended(&self, token: &str) -> Result<(), Error> {
+        for (reservation, key) in self.change_budget(token, |budget| budget.open())? {
+            let cost_msat = self.calls.reader().attempt(&key).await?.and_then(|payment| match payment.status {
+                PaymentStatus::Succeeded => payment.amount_msat?.checked_add(payment.fee_msat?),
+                PaymentStatus::Failed => Some(0),
+                _ => None,
+            });
+            if let Some(msat) = cost_msat {
+                self.change_budget(token, |budget| budget.settle(&reservation, msat))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn change_budget<T>(&self, token: &str, change: impl FnOnce(&mut Budget) -> T) -> Result<T, Error> {
+        let _changing = self.lock();
+        self.change(BUDGETS, token, change)
     }
 
     pub async fn settle(&self, request: v1::SettleBudgetRequest) -> Result<v1::SettleBudgetResponse, Error> {
         self.calls.must_run()?;
         let (token, spent_msat) =
             (name("token_id", &request.token_id)?, limits::msat("spent_msat", request.spent_msat)?);
-        {
-            let _changing = self.lock();
-            self.change(BUDGETS, token, |budget: &mut Budget| budget.settle(&request.reservation, spent_msat))?;
-        }
+        self.change_budget(token, |budget| budget.settle(&request.reservation, spent_msat))?;
         self.calls.committed().await?;
         Ok(v1::SettleBudgetResponse {})
     }
