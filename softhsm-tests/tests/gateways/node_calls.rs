@@ -47,7 +47,11 @@ async fn an_invoice_has_the_callers_preimage_and_description_hash(scene: &Scene)
     let is_plain = |value: &[u8]| has(value, &preimage) || has(value, hex::encode(preimage).as_bytes());
     assert!(!rows.is_empty() && !rows.iter().any(|row| is_plain(row.get(0))));
 
+    // The next leader must still know where alice is.
+    scene.ok(&["peer", "disconnect", &scene.alice().node_id().to_string()]);
     scene.take_over().await?;
+    let peers = scene.ok(&["peer", "list"]).to_string();
+    assert!(peers.contains(&scene.alice().address()) && !peers.contains(r#""persistent":false"#), "{peers}");
     scene.channels_usable(2).await?;
     scene.settle(scene.bob(), text(&created["invoice"])).await?;
     assert!(scene.fails(&flags).contains("already"));

@@ -136,7 +136,6 @@ impl Dialer {
         if !has_channel {
             wanted.remove(node_id);
         } else if let Some(peer) = wanted.get_mut(node_id) {
-            peer.persistent = false;
             // The peer stays disconnected for a moment.
             peer.next = Instant::now() + LONGEST_RETRY;
         }

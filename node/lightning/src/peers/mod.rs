@@ -55,7 +55,10 @@ impl Peers {
         let node_id = parse::node_id(&request.node_id)?;
         let has_channel = !self.manager.list_channels_with_counterparty(&node_id).is_empty();
         self.dialer.remove(&node_id, has_channel);
-        self.calls.queue().effect(Effect::PeerRemoved { node_id: node_id.serialize() });
+        // The next leader needs the address for the channel.
+        if !has_channel {
+            self.calls.queue().effect(Effect::PeerRemoved { node_id: node_id.serialize() });
+        }
         self.hub.disconnect(&node_id);
         self.calls.committed().await?;
         Ok(v1::DisconnectPeerResponse {})
