@@ -39,6 +39,7 @@ async fn a_budget_holds_across_gateways_and_takeovers() -> Result<()> {
 
     let misspelt = json!({ "payment_request": alice.invoice(1000, "").await?, "outgoing_channel": "1" });
     assert_eq!(rests[0].call("POST /v2/router/send", misspelt).await?.0, 400);
+    assert_eq!(rests[0].call("POST /v1/invoices", json!({ "amount": 5000 })).await?.0, 400);
 
     // A failure costs nothing, and neither does a second attempt at a hash that is in flight.
     let hash = PaymentHash(secret().1);

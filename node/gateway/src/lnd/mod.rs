@@ -125,11 +125,21 @@ calls! {
     }
 }
 
+/// Our names of fields in errors, and LND's.
+const FIELDS: [(&str, &str); 5] = [
+    ("details.payment_secret:", "payment_addr:"),
+    ("details.node_id:", "dest:"),
+    ("retry_for:", "timeout_seconds:"),
+    ("route.max_cltv_delta:", "cltv_limit:"),
+    ("route.last_node_id:", "last_hop_pubkey:"),
+];
+
 /// LND's errors have no details. Its clients know that nothing was sent after PERMISSION_DENIED, and have never seen
 /// FAILED_PRECONDITION.
 pub fn status(status: Status) -> Status {
     let code = if status.code() == Code::FailedPrecondition { Code::PermissionDenied } else { status.code() };
-    Status::new(code, status.message())
+    let in_lnds_terms = |text: String, (ours, lnds): &(&str, &str)| text.replacen(ours, lnds, 1);
+    Status::new(code, FIELDS.iter().fold(status.message().to_owned(), in_lnds_terms))
 }
 
 /// Refuses the first of these fields that is set.

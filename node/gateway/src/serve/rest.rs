@@ -93,8 +93,8 @@ async fn begin(
     let body = timeout(READ_WITHIN, Limited::new(body, LARGEST_REQUEST).collect()).await.ok().and_then(Result::ok);
     let body = body.ok_or_else(|| misuse("body", "must be at most 1 MiB, and arrive within ten seconds"))?.to_bytes();
     let mut request = json::Request::new(method.descriptor.input(), &body, method.api == Api::Holdfast)?;
-    // A misspelt limit must not cost money. For the other calls, we declare only some of LND's fields.
-    if method.role >= OperatorRole::Spend {
+    // A misspelt amount or limit must not cost money. For the other calls, we declare only some of LND's fields.
+    if method.role >= OperatorRole::Invoice {
         request.refuse_unknown_fields();
     }
     for (name, text) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
