@@ -54,7 +54,7 @@ pub async fn balance(call: Call, _: lnrpc::ChannelBalanceRequest) -> Result<lnrp
 }
 
 fn in_flight_msat(channel: &v1::Channel, inbound: bool) -> i64 {
-    channel.pending_htlcs.iter().filter(|htlc| htlc.inbound == inbound).map(|htlc| htlc.amount_msat).sum()
+    channel.htlcs.iter().filter(|htlc| htlc.inbound == inbound).map(|htlc| htlc.amount_msat).sum()
 }
 
 pub async fn list(call: Call, request: lnrpc::ListChannelsRequest) -> Result<lnrpc::ListChannelsResponse, Status> {
@@ -191,7 +191,7 @@ fn channel(channel: &v1::Channel) -> lnrpc::Channel {
         remote_balance: channel.remote_msat / 1000,
         fee_per_kw: channel.fee_rate_sat_per_kw.into(),
         unsettled_balance: (in_flight_msat(channel, true) + in_flight_msat(channel, false)) / 1000,
-        pending_htlcs: channel.pending_htlcs.iter().map(htlc).collect(),
+        pending_htlcs: channel.htlcs.iter().map(htlc).collect(),
         csv_delay: unsigned(local.close_delay_blocks),
         private: !channel.announced,
         initiator: channel.initiator,

@@ -43,7 +43,6 @@ struct Order {
     payee: String,
 }
 
-#[expect(clippy::large_enum_variant, reason = "there is one for each call")]
 enum Request {
     Invoice(v1::PayInvoiceRequest),
     Keysend(v1::SendKeysendRequest),

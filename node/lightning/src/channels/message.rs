@@ -59,7 +59,7 @@ pub fn of(channel: &ChannelDetails, closes_again: bool, lost: bool) -> v1::Chann
             max_htlc_msat: signed(channel.inbound_htlc_maximum_msat.unwrap_or(0)),
             close_delay_blocks: 0,
         }),
-        pending_htlcs,
+        htlcs: pending_htlcs,
         fee_rate_sat_per_kw: count(channel.feerate_sat_per_1000_weight.unwrap_or(0)),
         ..Default::default()
     }
