@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use axum::{
     Router,
     http::{HeaderMap, StatusCode, header::LOCATION},
@@ -19,7 +19,10 @@ use holdfast_local::{Gateway, Probe};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{Scene, rest::number};
 use serde_json::Value;
-use tokio::net::TcpListener;
+use tokio::{
+    net::TcpListener,
+    time::{Instant, timeout_at},
+};
 
 const SECRET: [u8; 24] = [7; 24];
 
@@ -94,9 +97,10 @@ async fn webhooks_and_streams_miss_no_event() -> Result<()> {
 
     let request = v1::WatchEventsRequest { after: after.map(|after| after.cursor), ..request };
     let (mut log, mut logged) = (scene.leader().await?.1.watch_events(request).await?.into_inner(), Vec::new());
-    let mut successes = 0;
+    let (mut successes, deadline) = (0, Instant::now() + holdfast_softhsm_tests::PROMPT);
     while successes < 5 {
-        if let Some(event) = log.message().await?.and_then(|message| message.event) {
+        let message = timeout_at(deadline, log.message()).await.context("the log lacks a payment")??;
+        if let Some(event) = message.context("the log has ended")?.event {
             successes += usize::from(event.kind() == v1::EventKind::PaymentSucceeded);
             logged.push(event.sequence);
         }
