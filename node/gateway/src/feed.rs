@@ -81,11 +81,20 @@ impl Feed {
         Ok(Subscription { feed: self, recent, generation, cursor })
     }
 
-    /// Begins where the request says. A replica checks its cursor.
+    /// Begins where the request says. A replica checks a cursor that is not among the newest, so that only clients who are
+    /// far behind wait for each other.
     pub async fn subscribe_at(&self, after: Option<i64>, from_oldest: bool) -> Result<Subscription<'_>, Status> {
         let subscription = self.subscribe().await?;
         if after.is_none() && !from_oldest {
             return Ok(subscription);
+        }
+        let is_recent = |after: &i64| {
+            let recent = self.recent.borrow();
+            let recent = recent.as_ref().filter(|recent| !from_oldest && recent.generation == subscription.generation);
+            recent.is_some_and(|recent| (recent.after..=recent.newest).contains(after))
+        };
+        if let Some(cursor) = after.filter(is_recent) {
+            return Ok(Subscription { cursor, ..subscription });
         }
         let (_, cursor) = self.read(v1::WatchEventsRequest { after, from_oldest, topics: vec![] }, i64::MIN).await?;
         Ok(Subscription { cursor, ..subscription })
