@@ -12,6 +12,7 @@ mod chain;
 mod doctor;
 mod feed;
 mod fit;
+mod follow;
 mod fronts;
 mod heartbeat;
 mod own_address;
@@ -35,7 +36,7 @@ use holdfast_api::{Metrics, Operators};
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_config::NodeConfig;
 use holdfast_hub::FollowCalls;
-use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartError};
+use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartError, Warm};
 use holdfast_net::Instance;
 use holdfast_ops::telemetry;
 use holdfast_proto::{error::Error, tls::Credentials};
@@ -74,6 +75,8 @@ pub struct Replica {
     operators: Arc<Operators>,
     /// The leader takes it. Locked during each update, so that a takeover never finds it half-updated.
     chain: tokio::sync::Mutex<Option<RecentChain>>,
+    /// The leader takes this too.
+    copy: tokio::sync::Mutex<Warm>,
     metrics: OnceLock<Arc<Metrics>>,
     credentials: Credentials,
     /// The node id that the signer reports. It never changes.
@@ -147,6 +150,7 @@ impl Replica {
             feed: Arc::new(Feed::new(config.postgres.clone())),
             operators: Arc::new(config.operators.clone()),
             chain: tokio::sync::Mutex::new(Some(RecentChain::default())),
+            copy: tokio::sync::Mutex::default(),
             metrics: OnceLock::new(),
             node_id: Mutex::default(),
             health: Mutex::default(),
@@ -194,6 +198,7 @@ impl Replica {
         // Not earlier: Postgres has answered, so the network is up.
         let api_address = own_address::api_address(&self.config).await.to_string();
         let info = ReplicaInfo { name: self.name.clone(), api_address, peer_address: self.peer_address() };
+        let following = AbortOnDrop(tokio::spawn(self.clone().follow_store()).abort_handle());
         // Only a replica that can follow the chain waits for the lock.
         let leadership = loop {
             self.until_chain_is_usable().await;
@@ -202,6 +207,7 @@ impl Replica {
                 () = self.until_chain_is_unusable() => {}
             }
         };
+        drop(following);
         // From here on, a panic in any thread ends the process, so that no other thread acts on a half-done step.
         abort_on_panic();
         self.lead(leadership, fronts).await

@@ -1,6 +1,7 @@
 //! Calls that only the leader's node can answer, by subject. Those that change something return after the commit (P2).
 
 use async_trait::async_trait;
+use holdfast_model::LazyList;
 use holdfast_proto::{error::Error, node::v1};
 
 /// Peers, fronts, channels, BOLT 11 and keysend.
@@ -28,15 +29,15 @@ pub trait NodeOps: WalletOps + PaymentOps + NetworkOps + RecoveryOps + GatewayOp
 /// The on-chain wallet.
 #[async_trait]
 pub trait WalletOps: Send + Sync {
-    async fn list_addresses(&self, include_change: bool) -> Result<Vec<v1::WalletAddress>, Error>;
-    async fn list_utxos(&self) -> Result<Vec<v1::Utxo>, Error>;
+    async fn list_addresses(&self, include_change: bool) -> Result<LazyList<v1::WalletAddress>, Error>;
+    async fn list_utxos(&self) -> Result<LazyList<v1::Utxo>, Error>;
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error>;
     async fn bump_transaction(&self, request: v1::BumpTransactionRequest)
     -> Result<v1::BumpTransactionResponse, Error>;
     async fn set_label(&self, request: v1::SetLabelRequest) -> Result<v1::Label, Error>;
     async fn list_labels(&self) -> Result<Vec<v1::Label>, Error>;
     async fn descriptors(&self) -> Result<v1::GetDescriptorsResponse, Error>;
-    async fn list_transactions(&self, from_height: i32) -> Result<Vec<v1::Transaction>, Error>;
+    async fn list_transactions(&self, from_height: i32) -> Result<LazyList<v1::Transaction>, Error>;
     async fn quote_fee(&self, request: v1::QuoteFeeRequest) -> Result<v1::QuoteFeeResponse, Error>;
     async fn rescan(&self, request: v1::RescanWalletRequest) -> Result<v1::RescanWalletResponse, Error>;
 }

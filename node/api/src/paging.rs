@@ -1,6 +1,7 @@
 //! Splits lists into pages that stay below gRPC's limit of 4 MB. A page token is a position in the list's order and not
 //! a count, so that changes between two pages neither hide nor repeat other items.
 
+use holdfast_model::LazyList;
 use holdfast_proto::{error::Error, node::v1};
 
 /// Identifies a call and its filters. Every page token starts with it, so that we reject a token from another query
@@ -131,12 +132,24 @@ pub(super) trait Listed: prost::Message {
 
 /// Returns the page after the position `page_token`, and the token of the next one.
 pub(super) fn page<T: Listed>(items: Vec<T>, page_size: i32, page_token: &str) -> Result<(Vec<T>, String), Error> {
-    let size = size(page_size, MOST_ITEMS)? as usize;
     let placed = items.into_iter().map(|item| (item.place(), item));
     let mut ahead: Vec<_> = placed.filter(|(place, _)| page_token.is_empty() || place.as_str() > page_token).collect();
     ahead.sort_by(|(a, _), (b, _)| a.cmp(b));
+    first_page(ahead.into_iter().map(|(_, item)| item), page_size)
+}
+
+/// Like [`page`], for a list that may have a hundred thousand items.
+pub(super) fn lazy_page<T: Listed>(
+    items: LazyList<T>,
+    page_size: i32,
+    page_token: &str,
+) -> Result<(Vec<T>, String), Error> {
+    first_page(items.from(|item| item.place().as_str() > page_token), page_size)
+}
+
+fn first_page<T: Listed>(ahead: impl ExactSizeIterator<Item = T>, page_size: i32) -> Result<(Vec<T>, String), Error> {
     let found = ahead.len();
-    let page = fitting(ahead.into_iter().take(size).map(|(_, item)| item).collect());
+    let page = fitting(ahead.take(size(page_size, MOST_ITEMS)? as usize).collect());
     let next = page.last().filter(|_| page.len() < found).map(T::place).unwrap_or_default();
     Ok((page, next))
 }

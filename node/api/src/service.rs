@@ -29,7 +29,7 @@ use crate::{
     door::Door,
     events::{self, EventStream, Places},
     limits,
-    paging::{Query, Rows, page},
+    paging::{Query, Rows, lazy_page, page},
     serving,
 };
 
@@ -209,18 +209,18 @@ calls! {
     list_addresses "ListAddresses" ListAddressesRequest -> ListAddressesResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let all = s.node().await?.list_addresses(q.include_change).await?;
-        let (addresses, next) = page(all, q.page_size, &q.page_token)?;
+        let (addresses, next) = lazy_page(all, q.page_size, &q.page_token)?;
         Ok(v1::ListAddressesResponse { addresses, next_page_token: query.token(&next) })
     };
     list_utxos "ListUtxos" ListUtxosRequest -> ListUtxosResponse |s, mut q| {
         let query = Query::of(&mut q)?;
-        let (utxos, next) = page(s.node().await?.list_utxos().await?, q.page_size, &q.page_token)?;
+        let (utxos, next) = lazy_page(s.node().await?.list_utxos().await?, q.page_size, &q.page_token)?;
         Ok(v1::ListUtxosResponse { utxos, next_page_token: query.token(&next) })
     };
     list_transactions "ListTransactions" ListTransactionsRequest -> ListTransactionsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let all = s.node().await?.list_transactions(q.from_height).await?;
-        let (transactions, next) = page(all, q.page_size, &q.page_token)?;
+        let (transactions, next) = lazy_page(all, q.page_size, &q.page_token)?;
         Ok(v1::ListTransactionsResponse { transactions, next_page_token: query.token(&next) })
     };
     quote_fee "QuoteFee" QuoteFeeRequest -> QuoteFeeResponse |s, q| s.node().await?.quote_fee(q).await;

@@ -2,6 +2,7 @@
 
 use std::{path::PathBuf, sync::Mutex, time::Duration};
 
+use holdfast_model::LazyList;
 use holdfast_proto::{
     identity::Role,
     node::{duration, timestamp, v1::node_client::NodeClient},
@@ -222,14 +223,14 @@ macro_rules! empty {
 
 empty! {
     WalletOps {
-        list_addresses(bool) -> Vec<v1::WalletAddress>;
-        list_utxos() -> Vec<v1::Utxo>;
+        list_addresses(bool) -> LazyList<v1::WalletAddress>;
+        list_utxos() -> LazyList<v1::Utxo>;
         send_coins(v1::SendCoinsRequest) -> v1::SendCoinsResponse;
         bump_transaction(v1::BumpTransactionRequest) -> v1::BumpTransactionResponse;
         set_label(v1::SetLabelRequest) -> v1::Label;
         list_labels() -> Vec<v1::Label>;
         descriptors() -> v1::GetDescriptorsResponse;
-        list_transactions(i32) -> Vec<v1::Transaction>;
+        list_transactions(i32) -> LazyList<v1::Transaction>;
         quote_fee(v1::QuoteFeeRequest) -> v1::QuoteFeeResponse;
         rescan(v1::RescanWalletRequest) -> v1::RescanWalletResponse;
     }

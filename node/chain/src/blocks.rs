@@ -6,19 +6,19 @@ use std::collections::HashMap;
 use bitcoin::{Block, BlockHash};
 use lightning_block_sync::{AsyncBlockSourceResult, BlockData, BlockHeaderData, BlockSource, BlockSourceResult};
 
-use crate::headers::HeaderCache;
+use crate::{headers::HeaderCache, summary::BlockSummary};
 
 /// LDK writes each monitor in full at least this often.
 const BLOCKS: usize = 60;
-/// Room for about half of [`BLOCKS`] if they are full mainnet blocks. The cache keeps the newest.
-const BYTES: usize = 64 << 20;
+/// How many of them are kept whole. The wallet and the channel manager are stored at every block.
+const WHOLE: usize = 6;
 /// How many blocks one call of [`BlockCache::follow`] fetches at most, so that it stays short.
 const FETCHED_AT_ONCE: usize = 8;
 
 /// The newest blocks of the best chain.
 #[derive(Default)]
 pub struct BlockCache {
-    blocks: HashMap<BlockHash, (Block, usize)>,
+    blocks: HashMap<BlockHash, (BlockSummary, Option<Block>)>,
 }
 
 impl BlockCache {
@@ -29,29 +29,21 @@ impl BlockCache {
         headers: &HeaderCache,
         tip: BlockHash,
     ) -> BlockSourceResult<()> {
-        let (mut bytes, mut fetched) = (0, 0);
-        let mut kept = HashMap::new();
-        for hash in headers.ancestors(tip).take(BLOCKS) {
-            let (block, size) = match self.blocks.remove(&hash) {
-                Some(known) => known,
-                None if fetched == FETCHED_AT_ONCE => break,
-                None => match source.get_block(&hash).await? {
-                    BlockData::FullBlock(block) => {
-                        fetched += 1;
-                        let size = block.total_size();
-                        (block, size)
-                    }
-                    BlockData::HeaderOnly(_) => break,
-                },
-            };
-            bytes += size;
-            kept.insert(hash, (block, size));
-            if bytes > BYTES {
-                break;
-            }
+        let wanted: Vec<BlockHash> = headers.ancestors(tip).take(BLOCKS).collect();
+        self.blocks.retain(|hash, _| wanted.contains(hash));
+        let missing = wanted.iter().filter(|hash| !self.blocks.contains_key(*hash)).take(FETCHED_AT_ONCE);
+        for hash in missing.copied().collect::<Vec<_>>() {
+            let BlockData::FullBlock(block) = source.get_block(&hash).await? else { break };
+            self.blocks.insert(hash, (BlockSummary::of(&block), Some(block)));
         }
-        self.blocks = kept;
+        for hash in wanted.iter().skip(WHOLE) {
+            self.blocks.entry(*hash).and_modify(|(_, whole)| *whole = None);
+        }
         Ok(())
+    }
+
+    pub fn summary(&self, block: &BlockHash) -> Option<&BlockSummary> {
+        self.blocks.get(block).map(|(summary, _)| summary)
     }
 }
 
@@ -72,8 +64,8 @@ impl<S: BlockSource> BlockSource for CachedBlocks<'_, S> {
 
     fn get_block<'a>(&'a self, hash: &'a BlockHash) -> AsyncBlockSourceResult<'a, BlockData> {
         match self.cache.blocks.get(hash) {
-            Some((block, _)) => Box::pin(async move { Ok(BlockData::FullBlock(block.clone())) }),
-            None => self.source.get_block(hash),
+            Some((_, Some(block))) => Box::pin(async move { Ok(BlockData::FullBlock(block.clone())) }),
+            _ => self.source.get_block(hash),
         }
     }
 
@@ -105,6 +97,7 @@ mod tests {
         }
         assert_eq!(blocks.blocks.len(), BLOCKS);
         assert_eq!(*chain.blocks_asked.lock().unwrap(), BLOCKS);
+        assert_eq!(blocks.blocks.values().filter(|(_, whole)| whole.is_some()).count(), WHOLE);
     }
 
     #[tokio::test]

@@ -12,6 +12,7 @@ mod fleet;
 mod headers;
 mod position;
 mod rpc;
+mod summary;
 mod tree;
 mod view;
 
@@ -23,4 +24,5 @@ pub use fees::{FeeEstimates, FeeReports, MAX_FEE_RATE, unhurried_budget_sat};
 pub use fleet::Sent;
 pub use headers::{HeaderCache, explain};
 pub use position::Position;
+pub use summary::{BlockSummary, touching};
 pub use view::{EndpointStatus, Status};

@@ -34,7 +34,7 @@ pub mod sweeps;
 pub use gossip::announcement::Announcement;
 pub use run::LightningNode;
 pub use start::{
-    Sources, StartError,
+    Sources, StartError, Warm,
     assemble::{Assembled, NodeCommitter, NodeParts},
     phases::Phases,
 };

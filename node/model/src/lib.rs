@@ -8,6 +8,7 @@
 //! implements it, so neither side depends on the other.
 
 mod batch;
+mod lazy;
 mod ledger;
 mod ranges;
 mod reader;
@@ -15,8 +16,11 @@ mod rows;
 mod store;
 
 pub use batch::*;
+pub use lazy::LazyList;
 pub use ledger::*;
 pub use ranges::{storable, to_bigint};
 pub use reader::{ReadError, Reader};
 pub use rows::*;
-pub use store::{Caches, CommitError, Loaded, LoadedMonitor, NotCached, Store};
+pub use store::{
+    Caches, CommitError, Loaded, LoadedMonitor, MonitorVersion, NotCached, Shelf, Store, Version, Versions,
+};

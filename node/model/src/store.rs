@@ -24,16 +24,59 @@ pub enum CommitError {
     Broken(String),
 }
 
-/// Everything that a leader needs to start its node, as of the last commit.
+/// Everything that a leader needs to start its node, as of the last commit, except what the reader has already.
 #[derive(Debug, Default)]
 pub struct Loaded {
     /// The encoded `ChannelManager`; absent before the first commit of a new node.
     pub manager: Option<Vec<u8>>,
+    /// The monitors that are new to the reader, or were written in full again.
     pub monitors: Vec<LoadedMonitor>,
-    /// Everything written with [`KvWrite`](crate::KvWrite).
+    /// Further updates of the monitors that the reader has.
+    pub continued: HashMap<MonitorKey, Vec<(u64, Vec<u8>)>>,
+    /// Everything written with [`KvWrite`](crate::KvWrite), on the shelves whose version is new to the reader.
     pub kv: HashMap<KvKey, Vec<u8>>,
     /// Deposits that may still change.
     pub deposits: Vec<Deposit>,
+    /// All that the store has. Whatever is not listed is gone.
+    pub versions: Versions,
+}
+
+/// Names one state of the store, so that a reader can ask for the changes since. The default is an empty store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Versions {
+    pub monitors: HashMap<MonitorKey, MonitorVersion>,
+    pub shelves: HashMap<Shelf, Version>,
+    /// By the name of the [cache](Caches).
+    pub caches: HashMap<String, Version>,
+}
+
+/// Two equal versions name the same content. They have no order: a restored database may go back.
+pub type Version = String;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MonitorVersion {
+    /// Of the full encoding.
+    pub full: Version,
+    /// The newest update, whether the full encoding contains it or not.
+    pub update_id: u64,
+}
+
+/// Records that share a version, and are read together.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Shelf {
+    pub primary: String,
+    /// The last byte of their keys. All bytes beyond ASCII count as 128.
+    pub last: u8,
+}
+
+impl Shelf {
+    pub fn of(key: &KvKey) -> Self {
+        Self { primary: key.primary.clone(), last: Self::last(key) }
+    }
+
+    pub fn last(key: &KvKey) -> u8 {
+        key.key.bytes().last().unwrap_or(0).min(128)
+    }
 }
 
 /// A channel's monitor: the last full encoding, and the later updates in order.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use holdfast_api::{GatewayOps, NetworkOps, NodeOps, PaymentOps, RecoveryOps, WalletOps};
 use holdfast_lightning::LightningNode;
+use holdfast_model::LazyList;
 use holdfast_proto::{error::Error, node::v1};
 use tokio::task::block_in_place;
 
@@ -185,12 +186,12 @@ impl RecoveryOps for ApiCalls {
 
 #[async_trait]
 impl WalletOps for ApiCalls {
-    async fn list_addresses(&self, include_change: bool) -> Result<Vec<v1::WalletAddress>, Error> {
-        Ok(self.0.onchain.addresses(include_change))
+    async fn list_addresses(&self, include_change: bool) -> Result<LazyList<v1::WalletAddress>, Error> {
+        Ok(block_in_place(|| self.0.onchain.addresses(include_change)))
     }
 
-    async fn list_utxos(&self) -> Result<Vec<v1::Utxo>, Error> {
-        Ok(self.0.onchain.utxos())
+    async fn list_utxos(&self) -> Result<LazyList<v1::Utxo>, Error> {
+        Ok(block_in_place(|| self.0.onchain.utxos()))
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
@@ -216,7 +217,7 @@ impl WalletOps for ApiCalls {
         Ok(self.0.onchain.descriptors())
     }
 
-    async fn list_transactions(&self, from_height: i32) -> Result<Vec<v1::Transaction>, Error> {
+    async fn list_transactions(&self, from_height: i32) -> Result<LazyList<v1::Transaction>, Error> {
         block_in_place(|| self.0.onchain.transactions(from_height))
     }
 

@@ -6,8 +6,7 @@ use std::{
 };
 
 use holdfast_lightning::{
-    Announcement, Assembled, LightningNode, NodeParts, Phases, Sources, gossip::cache::GossipCache,
-    metrics::NodeMetrics,
+    Announcement, Assembled, LightningNode, NodeParts, Phases, Sources, Warm, metrics::NodeMetrics,
 };
 use holdfast_model::Loaded;
 use holdfast_net::Outbound;
@@ -48,19 +47,19 @@ impl Replica {
             self.connect_keys(term, destinations.clone()).await
         };
         let known = *self.node_id.lock().unwrap_or_else(PoisonError::into_inner);
-        let (keys, store, loaded, gossip) = match known {
+        let (keys, (store, loaded, warm)) = match known {
             Some(node_id) => {
                 let (keys, opened) = tokio::join!(signer, self.open_store(term, node_id));
-                let (store, loaded, gossip) = opened?;
-                (keys?, store, loaded, gossip)
+                let opened = opened?;
+                (keys?, opened)
             }
             None => {
                 let keys = signer.await?;
-                let (store, loaded, gossip) = self.open_store(term, keys.node_id().serialize()).await?;
-                (keys, store, loaded, gossip)
+                let opened = self.open_store(term, keys.node_id().serialize()).await?;
+                (keys, opened)
             }
         };
-        if let Some(mark) = LightningNode::kept_mark(&loaded.kv) {
+        if let Some(mark) = warm.record(&LightningNode::mark_key()) {
             heartbeat.keep(mark);
         }
         // It was empty until now.
@@ -79,8 +78,9 @@ impl Replica {
             fees: self.fees.clone(),
             headers,
             blocks,
+            warm,
             loaded,
-            gossip,
+            caches: Box::new(PgCaches::new(self.config.postgres.clone(), term)),
             progress,
             deposit_confirmations: self.config.wallet.deposit_confirmations,
         };
@@ -103,19 +103,26 @@ impl Replica {
             peers,
         };
         let assembled = LightningNode::assemble(parts, phases).await?;
+        if let Some(metrics) = self.metrics.get() {
+            metrics.register(|registry| assembled.committer.register(registry));
+        }
         Ok(Prepared { assembled, store, times })
     }
 
-    async fn open_store(
-        &self,
-        term: u64,
-        node_id: [u8; 33],
-    ) -> Result<(Arc<PgStore>, Loaded, GossipCache), ReplicaError> {
+    async fn open_store(&self, term: u64, node_id: [u8; 33]) -> Result<(Arc<PgStore>, Loaded, Warm), ReplicaError> {
         let identity = NodeIdentity { node_id, network: self.config.network };
         let store = Arc::new(PgStore::open(&self.config.postgres, term, identity).await?);
-        let caches = PgCaches::new(self.config.postgres.clone(), term);
-        let (loaded, gossip) = tokio::join!(store.load(), GossipCache::load(Box::new(caches)));
-        Ok((store, loaded?, gossip))
+        let mut warm = std::mem::take(&mut *self.copy.lock().await);
+        let mut loaded = store.load_since(warm.versions()).await?;
+        tracing::info!(
+            monitors = loaded.monitors.len(),
+            continued = loaded.continued.len(),
+            records = loaded.kv.len(),
+            "has read what its copy of the node lacked"
+        );
+        tokio::task::block_in_place(|| warm.follow(&mut loaded));
+        warm.follow_gossip(&PgCaches::new(self.config.postgres.clone(), term), self.config.network).await;
+        Ok((store, loaded, warm))
     }
 
     /// Adds the leader's metrics to those of the replica.

@@ -124,7 +124,7 @@ fn child(inner: &mut Inner, stuck: &Transaction, feerate: FeeRate) -> Result<Psb
     let refuse = |why: &str| WalletError::Bump(txid, why.to_owned());
     let is_free = |coin: OutPoint| !inner.wallet.is_outpoint_locked(coin) && !inner.reservations.has(&coin);
     let own = inner.wallet.list_unspent().filter(|coin| coin.outpoint.txid == txid && is_free(coin.outpoint));
-    let Some(own) = own.max_by_key(|coin| coin.txout.value) else {
+    let Some(own) = own.max_by_key(|coin| coin.txout.value).cloned() else {
         return Err(refuse("cannot be replaced safely, and has no output of the wallet that could pay a fee"));
     };
     let shortfall = Unconfirmed::of(&inner.wallet).below([txid], feerate).shortfall(feerate);

@@ -29,7 +29,7 @@ impl Wallet {
     pub fn claim_coins(&self) -> Vec<ClaimCoin> {
         let inner = self.lock();
         let unconfirmed = Unconfirmed::of(&inner.wallet);
-        let describe = |coin: LocalOutput| {
+        let describe = |coin: &LocalOutput| {
             Some(ClaimCoin {
                 utxo: p2wpkh_utxo(coin.outpoint, &coin.txout)?,
                 holder: inner.reservations.holder(&coin.outpoint),

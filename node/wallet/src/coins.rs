@@ -78,17 +78,18 @@ impl Wallet {
         }
         let mut all = Vec::new();
         for keychain in [KeychainKind::External, KeychainKind::Internal].into_iter().take(if change { 2 } else { 1 }) {
-            let Some(last) = inner.wallet.derivation_index(keychain) else { continue };
-            all.extend((0..=last).rev().map(|index| {
-                let received = received.get(&(keychain, index)).copied();
-                GivenAddress {
-                    address: inner.wallet.peek_address(keychain, index).address,
-                    index,
-                    is_change: keychain == KeychainKind::Internal,
-                    received: received.unwrap_or_default(),
-                    is_used: received.is_some(),
-                }
-            }));
+            all.extend(inner.wallet.spk_index().revealed_keychain_spks(keychain).rev().filter_map(
+                |(index, script)| {
+                    let received = received.get(&(keychain, index)).copied();
+                    Some(GivenAddress {
+                        address: Address::from_script(&script, inner.wallet.network()).ok()?,
+                        index,
+                        is_change: keychain == KeychainKind::Internal,
+                        received: received.unwrap_or_default(),
+                        is_used: received.is_some(),
+                    })
+                },
+            ));
         }
         all
     }
@@ -134,7 +135,7 @@ impl Wallet {
             return Err(WalletError::Reorganised(height));
         }
         for (keychain, index) in paid_ahead {
-            inner.wallet.reveal_addresses_to(keychain, index).for_each(drop);
+            inner.wallet.reveal_to(keychain, index);
         }
         let mut fresh = Vec::new();
         let mut update = TxUpdate::<ConfirmationBlockTime>::default();

@@ -24,34 +24,37 @@ pub struct DoubleSpent {
 impl Wallet {
     pub fn double_spent(&self) -> HashMap<Txid, DoubleSpent> {
         let inner = self.lock();
-        let (graph, tip) = (inner.wallet.tx_graph(), inner.wallet.latest_checkpoint());
-        let mut all: HashMap<Txid, DoubleSpent> = HashMap::new();
-        for winner in graph.full_txs() {
-            let spenders = winner.tx.input.iter().flat_map(|input| graph.outspends(input.previous_output));
-            let rivals: BTreeSet<Txid> = spenders.copied().filter(|txid| *txid != winner.txid).collect();
-            if rivals.is_empty() {
-                continue;
-            }
-            let mut blocks = winner.anchors.iter().map(|anchor| anchor.block_id);
-            let Some(block) = blocks.find(|block| tip.get(block.height).is_some_and(|at| at.hash() == block.hash))
-            else {
-                continue;
-            };
-            let confirmations = tip.height() + 1 - block.height;
-            for rival in rivals {
-                for txid in iter::once(rival).chain(graph.walk_descendants(rival, |_, txid| Some(txid))) {
-                    let paid = graph.get_tx(txid).map(|tx| payees(&inner, &tx)).unwrap_or_default();
-                    let fresh = DoubleSpent { confirmations, replacement: None, has_payees: !paid.is_empty() };
-                    let lost = all.entry(txid).or_insert(fresh);
-                    lost.confirmations = lost.confirmations.max(confirmations);
-                    if txid == rival && paid == payees(&inner, &winner.tx) {
-                        lost.replacement = Some(winner.txid);
-                    }
+        inner.wallet.double_spent(|| double_spent(&inner))
+    }
+}
+
+fn double_spent(inner: &Inner) -> HashMap<Txid, DoubleSpent> {
+    let (graph, tip) = (inner.wallet.tx_graph(), inner.wallet.latest_checkpoint());
+    let mut all: HashMap<Txid, DoubleSpent> = HashMap::new();
+    for winner in graph.full_txs() {
+        let spenders = winner.tx.input.iter().flat_map(|input| graph.outspends(input.previous_output));
+        let rivals: BTreeSet<Txid> = spenders.copied().filter(|txid| *txid != winner.txid).collect();
+        if rivals.is_empty() {
+            continue;
+        }
+        let mut blocks = winner.anchors.iter().map(|anchor| anchor.block_id);
+        let Some(block) = blocks.find(|block| tip.get(block.height).is_some_and(|at| at.hash() == block.hash)) else {
+            continue;
+        };
+        let confirmations = tip.height() + 1 - block.height;
+        for rival in rivals {
+            for txid in iter::once(rival).chain(graph.walk_descendants(rival, |_, txid| Some(txid))) {
+                let paid = graph.get_tx(txid).map(|tx| payees(inner, &tx)).unwrap_or_default();
+                let fresh = DoubleSpent { confirmations, replacement: None, has_payees: !paid.is_empty() };
+                let lost = all.entry(txid).or_insert(fresh);
+                lost.confirmations = lost.confirmations.max(confirmations);
+                if txid == rival && paid == payees(inner, &winner.tx) {
+                    lost.replacement = Some(winner.txid);
                 }
             }
         }
-        all
     }
+    all
 }
 
 fn payees(inner: &Inner, tx: &Transaction) -> BTreeSet<ScriptBuf> {

@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use bdk_wallet::{
-    KeychainKind,
-    chain::{CanonicalizationParams, ChainPosition},
-};
+use bdk_wallet::{KeychainKind, chain::ChainPosition};
 use bitcoin::{BlockHash, OutPoint, Transaction, Txid};
 
 use crate::wallet::{Inner, Wallet};
@@ -88,11 +85,10 @@ impl Wallet {
         let mut transactions: Vec<Mined> = mined.collect();
         transactions.sort_by_key(|mined| (mined.height, mined.txid));
 
-        let (chain, ours) = (wallet.local_chain(), wallet.spk_index().outpoints().iter().cloned());
-        let params = CanonicalizationParams::default();
-        let coins = wallet.tx_graph().filter_chain_txouts(chain, chain.tip().block_id(), params, ours);
-        let coins = coins.map(|(_, coin)| coin).filter(|coin| {
-            coin.chain_position.is_confirmed() && !coin.spent_by.as_ref().is_some_and(|(by, _)| by.is_confirmed())
+        let is_mined = |txid: &Txid| wallet.get_tx(*txid).is_some_and(|known| known.chain_position.is_confirmed());
+        let coins = wallet.list_output().filter(|coin| {
+            let is_gone = coin.is_spent && wallet.tx_graph().outspends(coin.outpoint).iter().any(is_mined);
+            coin.chain_position.is_confirmed() && !is_gone
         });
         History { transactions, coins_sat: coins.map(|coin| coin.txout.value.to_sat()).sum() }
     }

@@ -2,6 +2,7 @@
 //!
 //! - [`Wallet`] has the state. Every change goes to the commit buffer before the call returns, so it is durable before
 //!   anything depends on it (P2).
+//! - [`WarmWallet`] is a standby's copy.
 //! - Coins are *promised* to a transaction that is not sent yet, or *reserved* for the fees of a channel's close.
 
 mod bump;
@@ -21,7 +22,9 @@ mod spend;
 #[cfg(test)]
 mod tests;
 mod unconfirmed;
+mod view;
 mod wallet;
+mod warm;
 
 pub use bump::Bump;
 pub use claims::ClaimCoin;
@@ -36,3 +39,4 @@ pub use signing::SigningWallet;
 pub use spend::{Pays, Spend};
 pub use unconfirmed::Ancestors;
 pub use wallet::{Balance, SIGNERS_WINDOW, TellDeposit, Wallet, WalletError};
+pub use warm::WarmWallet;

@@ -1,23 +1,20 @@
 //! The addresses that a rescan looks for, far beyond those that the wallet knows it has given out.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, ops::Range, thread};
 
 use bdk_wallet::{
     KeychainKind,
-    miniscript::{DescriptorPublicKey, ForEachKey},
+    descriptor::ExtendedDescriptor,
+    miniscript::{Descriptor, DescriptorPublicKey},
 };
-use bitcoin::{
-    Block, ScriptBuf,
-    bip32::{ChildNumber, Xpub},
-    secp256k1::SECP256K1,
-};
+use bitcoin::{Block, ScriptBuf, bip32::ChildNumber, secp256k1::SECP256K1};
 
 use crate::wallet::{SIGNERS_WINDOW, Wallet};
 
 /// How many addresses in a row may be given out without a payment to any of them.
 pub const MAX_UNPAID: u32 = 10_000;
 
-const KEYCHAINS: [KeychainKind; 2] = [KeychainKind::External, KeychainKind::Internal];
+pub(crate) const KEYCHAINS: [KeychainKind; 2] = [KeychainKind::External, KeychainKind::Internal];
 
 #[derive(Default)]
 pub(crate) struct Lookahead {
@@ -36,10 +33,9 @@ impl Wallet {
     pub(crate) fn derive(&self, end: impl Fn(u32) -> u32) {
         let mut known = self.lookahead.lock().unwrap_or_else(|e| e.into_inner());
         for (at, (keychain, next)) in KEYCHAINS.into_iter().zip(self.next_indexes()).enumerate() {
-            let Some(branch) = self.branch(keychain) else { continue };
-            for index in known.derived[at]..end(next) {
-                let Ok(key) = branch.ckd_pub(SECP256K1, ChildNumber::Normal { index }) else { continue };
-                known.scripts.insert(ScriptBuf::new_p2wpkh(&key.to_pub().wpubkey_hash()), (keychain, index));
+            let descriptor = self.lock().wallet.public_descriptor(keychain).clone();
+            for (index, script) in scripts(&descriptor, known.derived[at]..end(next)) {
+                known.scripts.insert(script, (keychain, index));
                 known.derived[at] = index + 1;
             }
         }
@@ -51,18 +47,27 @@ impl Wallet {
         let outputs = block.txdata.iter().flat_map(|tx| &tx.output);
         outputs.filter_map(|output| known.scripts.get(&output.script_pubkey).copied()).collect()
     }
+}
 
-    /// The parent key of a keychain's addresses. A descriptor would derive it again for each of them.
-    fn branch(&self, keychain: KeychainKind) -> Option<Xpub> {
-        let mut branch = None;
-        self.lock().wallet.public_descriptor(keychain).for_each_key(|key| {
-            if let DescriptorPublicKey::XPub(key) = key {
-                branch = key.xkey.derive_pub(SECP256K1, &key.derivation_path).ok();
-            }
-            true
-        });
-        branch
-    }
+/// Derives the scripts of these addresses in order, on all cores. Empty unless the descriptor has the signer's form.
+pub(crate) fn scripts(descriptor: &ExtendedDescriptor, indexes: Range<u32>) -> Vec<(u32, ScriptBuf)> {
+    let Descriptor::Wpkh(only) = descriptor else { return Vec::new() };
+    let DescriptorPublicKey::XPub(key) = only.as_inner() else { return Vec::new() };
+    // The descriptor would derive this parent key again for each address.
+    let Ok(branch) = key.xkey.derive_pub(SECP256K1, &key.derivation_path) else { return Vec::new() };
+    let script = move |index| {
+        let key = branch.ckd_pub(SECP256K1, ChildNumber::Normal { index }).ok()?;
+        Some((index, ScriptBuf::new_p2wpkh(&key.to_pub().wpubkey_hash())))
+    };
+    let share = indexes.len().div_ceil(thread::available_parallelism().map_or(1, usize::from)).max(1000);
+    let derive = |first| {
+        thread::spawn({
+            let indexes = (first..indexes.end).take(share);
+            move || indexes.filter_map(script).collect::<Vec<_>>()
+        })
+    };
+    let shares: Vec<_> = indexes.clone().step_by(share).map(derive).collect();
+    shares.into_iter().flat_map(|share| share.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
 }
 
 #[cfg(test)]

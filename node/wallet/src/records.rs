@@ -1,21 +1,21 @@
 //! The wallet's records in the database: one for each block, transaction and promised coin, and one for the addresses. A
 //! commit writes only the records that changed, however large the wallet is.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use bdk_wallet::{ChangeSet, chain::Merge};
 use bitcoin::Txid;
 use holdfast_model::KvKey;
 use lightning::util::persist::KVStoreSync;
 
-const NAMESPACE: &str = "wallet";
+pub(crate) const NAMESPACE: &str = "wallet";
 /// The record that every wallet has: the descriptors, and how many addresses were given out.
 const ADDRESSES: &str = "addresses";
 /// Up to schema 9, this record contained the whole wallet, and others the later changes.
 const OLD_BASE: &str = "base";
 
 /// How many blocks of the wallet's chain to keep. Deeper ones matter only if they contain one of its transactions.
-const BLOCKS_KEPT: u32 = 2016;
+pub(crate) const BLOCKS_KEPT: u32 = 2016;
 
 /// The commit buffer. Reading and writing neither fail nor block.
 pub type Kv = dyn KVStoreSync + Send + Sync;
@@ -36,10 +36,12 @@ pub enum RecordsError {
 
 impl Records {
     /// Reads the records of earlier leaders; `None` for a new node.
-    pub fn load(kv: &HashMap<KvKey, Vec<u8>>) -> Result<Option<(Self, ChangeSet)>, RecordsError> {
+    pub fn load<'a>(
+        kv: impl IntoIterator<Item = (&'a KvKey, &'a Vec<u8>)>,
+    ) -> Result<Option<(Self, ChangeSet)>, RecordsError> {
         // Sorted, because the changes of the old format are numbered and follow the base.
         let records: BTreeMap<&str, &[u8]> = kv
-            .iter()
+            .into_iter()
             .filter(|(key, _)| key.primary == NAMESPACE)
             .map(|(key, value)| (key.key.as_str(), value.as_slice()))
             .collect();
@@ -59,8 +61,14 @@ impl Records {
         Ok(Some((Self { old }, whole)))
     }
 
+    pub fn is_old(&self) -> bool {
+        self.old.is_some()
+    }
+
     /// Writes the records that a change affects.
     pub fn write(&mut self, kv: &Kv, mut change: ChangeSet) {
+        // All scripts would be in one record, which is written for each new address.
+        change.indexer.spk_cache.clear();
         if let Some((mut whole, keys)) = self.old.take() {
             keys.iter().for_each(|key| remove(kv, key));
             whole.merge(change);
@@ -192,7 +200,7 @@ mod tests {
     }
 
     fn load(kv: &Memory) -> (Records, ChangeSet) {
-        Records::load(&kv.0.lock().unwrap()).unwrap().unwrap()
+        Records::load(&*kv.0.lock().unwrap()).unwrap().unwrap()
     }
 
     #[test]
@@ -252,7 +260,7 @@ mod tests {
         records.write(&kv, new_node());
         records.write(&kv, block(1));
         kv.remove(NAMESPACE, "", ADDRESSES, false).unwrap();
-        assert!(matches!(Records::load(&kv.0.lock().unwrap()), Err(RecordsError::NoAddresses)));
+        assert!(matches!(Records::load(&*kv.0.lock().unwrap()), Err(RecordsError::NoAddresses)));
     }
 
     #[test]

@@ -7,6 +7,8 @@ use std::{
 
 use bitcoin::{Amount, FeeRate, Transaction, Txid, Weight};
 
+use crate::view::Viewed;
+
 pub(crate) struct Unconfirmed<'a> {
     wallet: &'a bdk_wallet::Wallet,
     transactions: BTreeMap<Txid, Arc<Transaction>>,
@@ -29,9 +31,8 @@ impl Ancestors {
 }
 
 impl<'a> Unconfirmed<'a> {
-    pub(crate) fn of(wallet: &'a bdk_wallet::Wallet) -> Self {
-        let waiting = wallet.transactions().filter(|tx| tx.chain_position.is_unconfirmed());
-        Self { wallet, transactions: waiting.map(|tx| (tx.tx_node.txid, tx.tx_node.tx)).collect() }
+    pub(crate) fn of(wallet: &'a Viewed) -> Self {
+        Self { wallet, transactions: wallet.unconfirmed().map(|tx| (tx.tx_node.txid, tx.tx_node.tx)).collect() }
     }
 
     /// All of them, parents before their children.

@@ -23,6 +23,8 @@ use crate::{
     reservations::{ReservationError, Reservations},
     reserve::{Purse, Reserve, Usable},
     unconfirmed::Unconfirmed,
+    view::Viewed,
+    warm::WarmWallet,
 };
 
 /// The node's wallet.
@@ -40,7 +42,7 @@ pub const SIGNERS_WINDOW: u32 = 50_000;
 pub type TellDeposit = dyn Fn(Deposit) + Send + Sync;
 
 pub(crate) struct Inner {
-    pub(crate) wallet: bdk_wallet::Wallet,
+    pub(crate) wallet: Viewed,
     records: Records,
     pub(crate) reservations: Reservations,
     pub(crate) deposits: DepositTracker,
@@ -49,10 +51,10 @@ pub(crate) struct Inner {
 impl Inner {
     /// Whether the next block may spend the coin. A block reward matures after a hundred blocks.
     pub(crate) fn is_mature(&self, coin: &LocalOutput) -> bool {
-        let mined = self.wallet.tx_graph().get_tx(coin.outpoint.txid).is_some_and(|tx| tx.is_coinbase());
+        let is_reward = || self.wallet.tx_graph().get_tx(coin.outpoint.txid).is_some_and(|tx| tx.is_coinbase());
         let height = coin.chain_position.confirmation_height_upper_bound();
         let next = self.wallet.latest_checkpoint().height() + 1;
-        !mined || height.is_some_and(|height| next >= height + COINBASE_MATURITY)
+        height.is_some_and(|height| next >= height + COINBASE_MATURITY) || !is_reward()
     }
 
     /// The coins that a withdrawal may use: confirmed ones, and change that nobody else can keep from confirming.
@@ -60,10 +62,10 @@ impl Inner {
         let unconfirmed = LazyCell::new(|| Unconfirmed::of(&self.wallet));
         let (mut usable, mut lent) = (Vec::new(), Amount::ZERO);
         for coin in self.wallet.list_unspent() {
-            let LocalOutput { outpoint, txout: TxOut { value, .. }, .. } = coin;
+            let LocalOutput { outpoint, txout: TxOut { value, .. }, .. } = *coin;
             if self.reservations.has(&outpoint) {
                 lent += value;
-            } else if !self.is_mature(&coin) || self.wallet.is_outpoint_locked(outpoint) {
+            } else if !self.is_mature(coin) || self.wallet.is_outpoint_locked(outpoint) {
                 continue;
             } else if coin.chain_position.is_confirmed() {
                 usable.push(Usable { outpoint, value, cluster: 0 });
@@ -158,17 +160,22 @@ impl Wallet {
         birthday: BestBlock,
         kv: Arc<Kv>,
     ) -> Result<Self, WalletError> {
-        let (wallet, records) = match Records::load(loaded)? {
-            Some((records, changes)) => {
-                let wallet = bdk_wallet::Wallet::load()
-                    .descriptor(KeychainKind::External, Some(receive.to_owned()))
-                    .descriptor(KeychainKind::Internal, Some(change.to_owned()))
-                    .check_network(network)
-                    .load_wallet_no_persist(changes)
-                    .map_err(Box::new)?
-                    .ok_or(WalletError::Empty)?;
-                (wallet, records)
-            }
+        let mut warm = WarmWallet::default();
+        warm.follow(loaded, [])?;
+        Self::take_over(warm, [receive, change], network, loaded, birthday, kv)
+    }
+
+    /// Like [`Self::open`], with a copy that has followed the database to its last commit. `loaded` may lack its records.
+    pub fn take_over(
+        warm: WarmWallet,
+        [receive, change]: [&str; 2],
+        network: Network,
+        loaded: &HashMap<KvKey, Vec<u8>>,
+        birthday: BestBlock,
+        kv: Arc<Kv>,
+    ) -> Result<Self, WalletError> {
+        let (wallet, records) = match warm.of([receive, change], network)? {
+            Some(stored) => stored,
             None => {
                 let mut wallet = bdk_wallet::Wallet::create(receive.to_owned(), change.to_owned())
                     .network(network)
@@ -176,7 +183,7 @@ impl Wallet {
                 let tip = BlockId { height: birthday.height, hash: birthday.block_hash };
                 let checkpoint = wallet.latest_checkpoint().insert(tip);
                 wallet.apply_update(Update { chain: Some(checkpoint), ..Default::default() })?;
-                (wallet, Records::default())
+                (Viewed::new(wallet), Records::default())
             }
         };
         let (reservations, deposits) = (Reservations::load(loaded)?, DepositTracker::new(1));
@@ -221,7 +228,7 @@ impl Wallet {
         for (keychain, next) in [KeychainKind::External, KeychainKind::Internal].into_iter().zip(next_indexes) {
             let most = inner.wallet.next_derivation_index(keychain).saturating_add(SIGNERS_WINDOW);
             if let Some(last) = next.min(most).checked_sub(1) {
-                inner.wallet.reveal_addresses_to(keychain, last).for_each(drop);
+                inner.wallet.reveal_to(keychain, last);
             }
         }
         self.record(&mut inner);
@@ -244,12 +251,14 @@ impl Wallet {
 
     pub fn balance(&self) -> Balance {
         let inner = self.lock();
-        let all = inner.wallet.balance();
-        Balance {
-            confirmed_sat: all.confirmed.to_sat(),
-            pending_sat: (all.trusted_pending + all.untrusted_pending + all.immature).to_sat(),
-            spendable_sat: inner.purse(Reserve::default()).value().to_sat(),
+        let mut balance =
+            Balance { spendable_sat: inner.purse(Reserve::default()).value().to_sat(), ..Balance::default() };
+        for coin in inner.wallet.list_unspent() {
+            let is_confirmed = coin.chain_position.is_confirmed() && inner.is_mature(coin);
+            *(if is_confirmed { &mut balance.confirmed_sat } else { &mut balance.pending_sat }) +=
+                coin.txout.value.to_sat();
         }
+        balance
     }
 
     /// Frees the coins that were promised to a transaction.
@@ -381,8 +390,8 @@ impl Listen for Wallet {
                 tracing::error!(%error, height, ?connected, "the wallet cannot connect a block");
             }
         }
-        let unspent: HashSet<OutPoint> = inner.wallet.list_unspent().map(|coin| coin.outpoint).collect();
-        let spent: Vec<_> = inner.wallet.list_locked_outpoints().filter(|coin| !unspent.contains(coin)).collect();
+        let spent: Vec<_> =
+            inner.wallet.list_locked_outpoints().filter(|coin| inner.wallet.get_utxo(*coin).is_none()).collect();
         for coin in spent {
             inner.wallet.unlock_outpoint(coin);
         }

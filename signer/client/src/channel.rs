@@ -1,6 +1,6 @@
 //! LDK's signer for one channel: a handle to the remote signer.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bitcoin::{
     Transaction, Txid,
@@ -42,10 +42,17 @@ use crate::{
 /// splices), a refusal ends the process instead.
 #[derive(Clone)]
 pub struct RemoteChannelSigner {
+    /// Empty while its keys are [pending](crate::PendingKeys).
+    pub(crate) bound: Arc<OnceLock<Bound>>,
+    pub(crate) keys_id: [u8; 32],
+}
+
+/// A channel's connection to the signer, in one term.
+#[derive(Clone)]
+pub(crate) struct Bound {
     session: Arc<Session>,
     steps: Arc<Steps>,
     known: Arc<Known>,
-    keys_id: [u8; 32],
 }
 
 /// How many points to fetch at once. A payment uses two.
@@ -54,22 +61,26 @@ const BATCH: u64 = 16;
 impl RemoteChannelSigner {
     pub(crate) fn new(session: Arc<Session>, steps: Arc<Steps>, keys_id: [u8; 32]) -> Self {
         let known = steps.channels.of(keys_id);
-        Self { session, steps, known, keys_id }
+        Self { bound: Arc::new(Bound { session, steps, known }.into()), keys_id }
+    }
+
+    pub(crate) fn bound(&self) -> &Bound {
+        self.bound.get().expect("a channel uses its signer only after `PendingKeys::bind`")
     }
 
     fn ask<T>(&self, call: &'static str, attempt: impl Fn(&dyn Transport) -> Result<T, Error>) -> Result<T, ()> {
-        self.steps.tell(self.keys_id);
-        self.session.ask(call, attempt).map_err(|Refused| ())
+        self.bound().steps.tell(self.keys_id);
+        self.bound().session.ask(call, attempt).map_err(|Refused| ())
     }
 
     /// Makes a call that can share its round trip with others.
     fn step<T>(&self, call: Call, parse: impl Fn(Answer) -> Result<T, Error>) -> Result<T, ()> {
-        self.steps.call(self.keys_id, &self.known, call, parse).map_err(|Refused| ())
+        self.bound().steps.call(self.keys_id, &self.bound().known, call, parse).map_err(|Refused| ())
     }
 
     /// Tells the signer what LDK has verified, now or before the next call about this channel.
     fn tell(&self, fact: Call) -> Result<(), ()> {
-        match self.steps.queue(self.keys_id, &fact) {
+        match self.bound().steps.queue(self.keys_id, &fact) {
             true => Ok(()),
             false => self.step(fact, |_| Ok(())),
         }
@@ -83,11 +94,11 @@ impl RemoteChannelSigner {
         attempt: impl Fn(&dyn Transport, R) -> Result<v1::SignatureResponse, Error>,
     ) -> Result<Signature, ()> {
         let digest = call_digest(call, &request);
-        if let Some(signature) = self.session.signed.get(&digest) {
+        if let Some(signature) = self.bound().session.signed.get(&digest) {
             return Ok(signature);
         }
         let signature = self.ask(call, |signer| signature(attempt(signer, request.clone())?))?;
-        self.session.signed.keep(digest, signature);
+        self.bound().session.signed.keep(digest, signature);
         Ok(signature)
     }
 
@@ -95,16 +106,16 @@ impl RemoteChannelSigner {
     fn registered(&self, parameters: &ChannelTransactionParameters) -> Result<v1::ChannelRef, ()> {
         let (funding, wire) = understood("register_funding", parameters_to_wire(parameters))?;
         let channel = self.channel(funding);
-        if self.steps.channels.registered(&funding).is_none_or(|(keys_id, _)| keys_id != self.keys_id) {
+        if self.bound().steps.channels.registered(&funding).is_none_or(|(keys_id, _)| keys_id != self.keys_id) {
             let request = v1::RegisterFundingRequest {
-                term: self.session.term,
+                term: self.bound().session.term,
                 channel: Some(channel.clone()),
                 parameters: Some(wire),
             };
             // Before the facts: with the parameters, the signer can verify the first commitment at once.
             let register = |signer: &dyn Transport| signer.register_funding(request.clone());
-            self.session.ask("register_funding", register).map_err(|Refused| ())?;
-            self.steps.channels.set_registered(funding, self.keys_id);
+            self.bound().session.ask("register_funding", register).map_err(|Refused| ())?;
+            self.bound().steps.channels.set_registered(funding, self.keys_id);
         }
         Ok(channel)
     }
@@ -123,7 +134,7 @@ impl RemoteChannelSigner {
         htlc: Option<&HTLCOutputInCommitment>,
     ) -> Result<Signature, ()> {
         let request = v1::SignJusticeRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel: Some(self.registered(parameters)?),
             per_commitment_secret: secret.secret_bytes().to_vec(),
             amount_sat,
@@ -138,18 +149,18 @@ impl RemoteChannelSigner {
 impl ChannelSigner for RemoteChannelSigner {
     fn get_per_commitment_point(&self, idx: u64, _secp: &Secp256k1<All>) -> Result<PublicKey, ()> {
         let number = understood("get_per_commitment_points", CommitmentNumber::from_ldk(idx))?;
-        if let Some(point) = self.known.point(number) {
+        if let Some(point) = self.bound().known.point(number) {
             return Ok(point);
         }
         let count = BATCH.min(CommitmentNumber::MAX.get() - number.get() + 1);
         let request = v1::GetPerCommitmentPointsRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel_keys_id: self.keys_id.to_vec(),
             first_number: number.get(),
             // At most BATCH.
             count: count as u32,
         };
-        let points = self.session.demand("get_per_commitment_points", |signer| {
+        let points = self.bound().session.demand("get_per_commitment_points", |signer| {
             let answer = signer.get_per_commitment_points(request.clone())?;
             if answer.points.len() as u64 != count {
                 return Err(Error::Internal(format!("{} points instead of {count}", answer.points.len())));
@@ -157,14 +168,14 @@ impl ChannelSigner for RemoteChannelSigner {
             let point = |bytes: &Vec<u8>| parse::public_key("points", bytes).map_err(not_ours);
             answer.points.iter().map(point).collect::<Result<Vec<_>, _>>()
         });
-        self.known.keep_points(number, &points);
+        self.bound().known.keep_points(number, &points);
         Ok(points[0])
     }
 
     fn release_commitment_secret(&self, idx: u64) -> Result<[u8; 32], ()> {
         let number = understood("release_commitment_secret", CommitmentNumber::from_ldk(idx))?;
         let request = v1::ReleaseCommitmentSecretRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel_keys_id: self.keys_id.to_vec(),
             number: number.get(),
         };
@@ -185,7 +196,7 @@ impl ChannelSigner for RemoteChannelSigner {
         let index = u16::try_from(spent.vout).map_err(|_| Error::misuse("channel.funding_outpoint", "beyond 65535"));
         let funding = OutPoint { txid: spent.txid, index: understood(call, index)? };
         let request = v1::ValidateHolderCommitmentRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel: Some(self.channel(funding)),
             commitment: Some(commitment(call, holder_tx)?),
             counterparty_signature: holder_tx.counterparty_sig.serialize_compact().to_vec(),
@@ -202,7 +213,7 @@ impl ChannelSigner for RemoteChannelSigner {
     fn validate_counterparty_revocation(&self, idx: u64, secret: &SecretKey) -> Result<(), ()> {
         let call = "validate_counterparty_revocation";
         let request = v1::ValidateCounterpartyRevocationRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel_keys_id: self.keys_id.to_vec(),
             number: understood(call, CommitmentNumber::from_ldk(idx))?.get(),
             secret: secret.secret_bytes().to_vec(),
@@ -211,13 +222,13 @@ impl ChannelSigner for RemoteChannelSigner {
     }
 
     fn pubkeys(&self, _secp: &Secp256k1<All>) -> ChannelPublicKeys {
-        self.known.public_keys(|| {
+        self.bound().known.public_keys(|| {
             let request = v1::GetChannelPublicKeysRequest {
-                term: self.session.term,
+                term: self.bound().session.term,
                 channel_keys_id: self.keys_id.to_vec(),
                 splice_parent_funding_txid: None,
             };
-            self.session.demand("get_channel_public_keys", |signer| {
+            self.bound().session.demand("get_channel_public_keys", |signer| {
                 let answer = signer.get_channel_public_keys(request.clone())?;
                 public_keys_to_ldk("public_keys", &answer).map_err(not_ours)
             })
@@ -225,13 +236,13 @@ impl ChannelSigner for RemoteChannelSigner {
     }
 
     fn new_funding_pubkey(&self, splice_parent_funding_txid: Txid, _secp: &Secp256k1<All>) -> PublicKey {
-        self.known.splice_key(splice_parent_funding_txid, || {
+        self.bound().known.splice_key(splice_parent_funding_txid, || {
             let request = v1::GetChannelPublicKeysRequest {
-                term: self.session.term,
+                term: self.bound().session.term,
                 channel_keys_id: self.keys_id.to_vec(),
                 splice_parent_funding_txid: Some(splice_parent_funding_txid.to_byte_array().to_vec()),
             };
-            self.session.demand("get_channel_public_keys", |signer| {
+            self.bound().session.demand("get_channel_public_keys", |signer| {
                 let answer = signer.get_channel_public_keys(request.clone())?;
                 parse::public_key("funding_pubkey", &answer.funding_pubkey).map_err(not_ours)
             })
@@ -255,11 +266,11 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
         let call = "sign_counterparty_commitment";
         let htlcs = commitment_tx.nondust_htlcs().len();
         let request = v1::SignCounterpartyCommitmentRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel: Some(self.registered(channel_parameters)?),
             commitment: Some(v1::Commitment {
                 // LDK has listed them in a monitor update.
-                trimmed: self.steps.trimmed(commitment_tx),
+                trimmed: self.bound().steps.trimmed(commitment_tx),
                 ..commitment(call, commitment_tx)?
             }),
             inbound_htlc_preimages: preimages(inbound_htlc_preimages),
@@ -274,7 +285,7 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
             let htlc_signatures = parse::signatures("htlc_signatures", &answer.htlc_signatures).map_err(not_ours)?;
             Ok((parse::signature("signature", &answer.signature).map_err(not_ours)?, htlc_signatures))
         });
-        signed.inspect(|_| self.steps.signed(commitment_tx))
+        signed.inspect(|_| self.bound().steps.signed(commitment_tx))
     }
 
     fn sign_holder_commitment(
@@ -285,9 +296,9 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
     ) -> Result<Signature, ()> {
         let call = "sign_holder_commitment";
         let number = understood(call, CommitmentNumber::from_ldk(commitment_tx.commitment_number()))?;
-        self.steps.hurry(&self.keys_id, number.get());
+        self.bound().steps.hurry(&self.keys_id, number.get());
         let request = v1::SignHolderCommitmentRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel: Some(self.registered(channel_parameters)?),
             commitment: Some(commitment(call, commitment_tx)?),
         };
@@ -341,7 +352,7 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
         let parameters = &htlc_descriptor.channel_derivation_parameters.transaction_parameters;
         let number = CommitmentNumber::from_ldk(htlc_descriptor.per_commitment_number);
         let request = v1::SignHolderHtlcRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel: Some(self.registered(parameters)?),
             commitment_number: understood(call, number)?.get(),
             commitment_txid: htlc_descriptor.commitment_txid.to_byte_array().to_vec(),
@@ -365,7 +376,7 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
         _secp: &Secp256k1<All>,
     ) -> Result<Signature, ()> {
         let request = v1::SignCounterpartyHtlcRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel: Some(self.registered(channel_parameters)?),
             per_commitment_point: per_commitment_point.serialize().to_vec(),
             htlc: Some(htlc_to_wire(htlc)),
@@ -383,7 +394,7 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
         _secp: &Secp256k1<All>,
     ) -> Result<Signature, ()> {
         let request = v1::SignClosingRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel: Some(self.registered(channel_parameters)?),
             to_holder_sat: closing_tx.to_holder_value_sat(),
             to_counterparty_sat: closing_tx.to_counterparty_value_sat(),
@@ -393,7 +404,9 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
         let call = "sign_closing";
         self.ask(call, |signer| {
             let signed = signer.sign_closing(request.clone());
-            self.known.decided(call, signed.as_ref().err().filter(|error| matches!(error, Error::Refused { .. })));
+            self.bound()
+                .known
+                .decided(call, signed.as_ref().err().filter(|error| matches!(error, Error::Refused { .. })));
             signature(signed?)
         })
     }
@@ -406,7 +419,7 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
         _secp: &Secp256k1<All>,
     ) -> Result<Signature, ()> {
         let request = v1::SignHolderAnchorRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel: Some(self.registered(channel_parameters)?),
             transaction: without_witnesses(anchor_tx),
             input_index: index(input)?,
@@ -421,7 +434,7 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
         _secp: &Secp256k1<All>,
     ) -> Result<Signature, ()> {
         let request = v1::SignChannelAnnouncementRequest {
-            term: self.session.term,
+            term: self.bound().session.term,
             channel: Some(self.registered(channel_parameters)?),
             channel_announcement: msg.encode(),
         };
@@ -438,15 +451,17 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
         let call = "sign_splice_input";
         let request = || {
             Ok(v1::SignSpliceInputRequest {
-                term: self.session.term,
+                term: self.bound().session.term,
                 channel: Some(self.registered(channel_parameters)?),
                 transaction: without_witnesses(tx),
                 input_index: index(input_index)?,
             })
         };
         match request() {
-            Ok(request) => self.session.demand(call, |signer| signature(signer.sign_splice_input(request.clone())?)),
-            Err(()) => self.session.end(crate::Fatal::Refused { call, why: "see the log".into() }),
+            Ok(request) => {
+                self.bound().session.demand(call, |signer| signature(signer.sign_splice_input(request.clone())?))
+            }
+            Err(()) => self.bound().session.end(crate::Fatal::Refused { call, why: "see the log".into() }),
         }
     }
 }

@@ -362,12 +362,16 @@ fn key(bytes: &[u8]) -> [u8; 32] {
     bytes.try_into().expect("`Inner::new` checked the length")
 }
 
+pub(crate) fn random_bytes() -> [u8; 32] {
+    let mut bytes = [0; 32];
+    // Linux's getrandom cannot fail after boot. Without randomness we must not continue.
+    getrandom::fill(&mut bytes).expect("the kernel has randomness");
+    bytes
+}
+
 impl EntropySource for RemoteKeys {
     fn get_secure_random_bytes(&self) -> [u8; 32] {
-        let mut bytes = [0; 32];
-        // Linux's getrandom cannot fail after boot. Without randomness we must not continue.
-        getrandom::fill(&mut bytes).expect("the kernel has randomness");
-        bytes
+        random_bytes()
     }
 }
 

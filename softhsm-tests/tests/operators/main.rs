@@ -6,4 +6,5 @@ mod events;
 mod init;
 mod ledger;
 mod monitoring;
+mod pages;
 mod python_client;

@@ -5,3 +5,4 @@ mod frozen;
 mod handover;
 mod kill;
 mod lost_answers;
+mod warm;

@@ -9,7 +9,11 @@ use std::{
 };
 
 use bitcoin::{
-    Block, BlockHash, Network, Transaction, block::Header, consensus::encode::deserialize_hex, hashes::Hash,
+    Block, BlockHash, Network, Transaction,
+    block::Header,
+    consensus::{self, encode::deserialize_hex},
+    hashes::Hash,
+    hex::FromHex,
     merkle_tree,
 };
 use lightning::chain::BestBlock;
@@ -143,7 +147,11 @@ impl Fleet {
                 }
                 answer => answer?,
             };
-            let verified = move || deserialize_hex(&hex).ok().filter(|block| is_whole(block, hash, network, height));
+            let verified = move || {
+                // In two steps, which is several times faster than `deserialize_hex`.
+                let block = consensus::deserialize(&Vec::from_hex(&hex).ok()?).ok();
+                block.filter(|block| is_whole(block, hash, network, height))
+            };
             rpc.compute(move || verified().ok_or_else(|| Failure::Lie(format!("sent a falsified block {hash}")))).await
         };
         let block = Arc::new(self.first(self.sources(height).await?, fetch).await?);

@@ -3,6 +3,7 @@
 //!
 //! Uses `commit`, the store and the signer.
 
+pub mod backlog;
 pub mod idempotency;
 pub mod limits;
 pub mod outcomes;

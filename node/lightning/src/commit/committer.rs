@@ -25,7 +25,7 @@ use std::{
     ops::Deref,
     sync::{Arc, Mutex, PoisonError, mpsc},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bitcoin::{Transaction, Txid, consensus};
@@ -41,6 +41,7 @@ use lightning::{
     sign::{EntropySource, ecdsa::EcdsaChannelSigner},
     util::{logger::Logger, ser::Writeable},
 };
+use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use tracing::{Instrument, Span};
 
 use super::{queue::CommitQueue, trace};
@@ -56,6 +57,7 @@ pub struct Committer<M> {
     recorded: Mutex<HashSet<Txid>>,
     /// The facts in the newest batch. Unknown before the first.
     facts: Mutex<Option<Vec<u8>>>,
+    encoding_seconds: Counter<f64>,
 }
 
 /// The commit loop's interface to the rest of the node.
@@ -111,7 +113,18 @@ impl<M: Machine> Committer<M> {
         if let Some(signer) = machine.signer() {
             queue.signer.get_or_init(|| signer);
         }
-        Self { queue, machine, recorded: Mutex::default(), facts: Mutex::default() }
+        Self {
+            queue,
+            machine,
+            recorded: Mutex::default(),
+            facts: Mutex::default(),
+            encoding_seconds: Counter::default(),
+        }
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Time that LDK took to encode the channel manager, during which it did nothing else";
+        registry.register("manager_encoding_seconds", help, self.encoding_seconds.clone());
     }
 
     pub fn queue(&self) -> &Arc<CommitQueue> {
@@ -127,7 +140,9 @@ impl<M: Machine> Committer<M> {
         let _state = self.queue.lock_state();
         let changed = self.machine.take_needs_persistence();
         let (number, taken) = self.queue.pending().take();
+        let began = Instant::now();
         let manager = (changed || taken.needs_manager()).then(|| self.machine.encode_manager());
+        self.encoding_seconds.inc_by(began.elapsed().as_secs_f64());
 
         let mut batch = Batch { manager, monitors: taken.monitors, kv: taken.kv, effects: taken.effects };
         batch.kv.extend(taken.closes);

@@ -20,7 +20,11 @@ pub struct BufferedKv {
 impl BufferedKv {
     /// `records` is the store's content at the start.
     pub fn new(queue: Arc<CommitQueue>, records: impl IntoIterator<Item = (KvKey, Vec<u8>)>) -> Self {
-        Self { queue, records: Mutex::new(records.into_iter().collect()) }
+        Self::with_sorted(queue, records.into_iter().collect())
+    }
+
+    pub fn with_sorted(queue: Arc<CommitQueue>, records: BTreeMap<KvKey, Vec<u8>>) -> Self {
+        Self { queue, records: Mutex::new(records) }
     }
 
     pub fn get(&self, namespace: &str, name: &str) -> Option<Vec<u8>> {

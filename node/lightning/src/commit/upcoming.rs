@@ -55,6 +55,22 @@ pub fn has_claims(update: &[u8]) -> bool {
     contents(&steps, HOLDER_COMMITMENT).any(|step| record(step, 1).is_some_and(|claimed| !claimed.is_empty()))
 }
 
+/// Whether an open channel's monitor only takes note of this encoded update, and neither signs nor broadcasts.
+pub fn is_off_chain(update: &[u8]) -> bool {
+    let is_noted = |(kind, _): &Step<'_>| {
+        matches!(*kind, HOLDER_COMMITMENT | COUNTERPARTY_COMMITMENT | PAYMENT_PREIMAGE | COMMITMENT_SECRET)
+    };
+    steps(update).is_some_and(|steps| steps.iter().all(is_noted))
+}
+
+/// A preimage, with its encoded claim unless it is a forward's.
+type Claimed<'a> = (PaymentPreimage, Option<&'a [u8]>);
+
+/// The preimages in an encoded update.
+pub fn preimages(update: &[u8]) -> Option<Vec<Claimed<'_>>> {
+    contents(&steps(update)?, PAYMENT_PREIMAGE).map(|step| Some((preimage(step)?, record(step, 1)))).collect()
+}
+
 /// Our new commitment in a step.
 fn holder_commitment(step: &[u8]) -> Option<NewCommitment> {
     let commitment = HolderCommitmentTransaction::read(&mut record(step, 0)?).ok()?;

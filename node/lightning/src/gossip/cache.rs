@@ -7,52 +7,89 @@ use std::{
 };
 
 use bitcoin::Network;
-use holdfast_model::Caches;
+use holdfast_model::{Caches, Version, Versions};
 use lightning::{
+    ln::msgs::DecodeError,
     routing::scoring::ProbabilisticScoringDecayParameters,
     util::ser::{ReadableArgs, Writeable},
 };
 use tokio::task::block_in_place;
 
-use crate::ldk::{Graph, Logger, Scorer};
+use crate::{
+    ldk::{Graph, Scorer},
+    logger::TracingLogger,
+};
 
 const GRAPH: &str = "graph";
 const SCORER: &str = "scorer";
 
-/// The graph and scores that the last leader stored.
+/// The graph and scores that a leader has stored.
+#[derive(Default)]
 pub struct GossipCache {
-    caches: Box<dyn Caches>,
-    graph: Option<Vec<u8>>,
-    scorer: Option<Vec<u8>>,
+    graph: Option<Read<Arc<Graph>>>,
+    /// Refers to that graph.
+    scorer: Option<Read<Scorer>>,
+}
+
+struct Read<T> {
+    value: T,
+    version: Option<Version>,
+    bytes: usize,
 }
 
 impl GossipCache {
-    pub async fn load(caches: Box<dyn Caches>) -> Self {
-        let (graph, scorer) = tokio::join!(caches.load(GRAPH), caches.load(SCORER));
-        Self { caches, graph, scorer }
+    /// Reads those again whose version has changed. It can be cancelled.
+    pub async fn follow(&mut self, caches: &dyn Caches, versions: &Versions, network: Network) {
+        if self.graph.take_if(|read| read.version.as_ref() != versions.caches.get(GRAPH)).is_some() {
+            self.scorer = None;
+        }
+        self.scorer.take_if(|read| read.version.as_ref() != versions.caches.get(SCORER));
+        if self.graph.is_none() {
+            let read = |mut bytes: &[u8]| Graph::read(&mut bytes, Arc::new(TracingLogger)).map(Arc::new);
+            self.graph = Some(Read::from(caches, versions, GRAPH, read, || empty_graph(network)).await);
+        }
+        if let (Some(Read { value: graph, .. }), None) = (&self.graph, &self.scorer) {
+            let arguments = || (ProbabilisticScoringDecayParameters::default(), graph.clone(), Arc::new(TracingLogger));
+            let read = |mut bytes: &[u8]| Scorer::read(&mut bytes, arguments());
+            self.scorer = Some(Read::from(caches, versions, SCORER, read, || no_scores(graph)).await);
+        }
     }
 
-    pub fn read(self, network: Network, logger: &Logger) -> (Arc<Graph>, Scorer, Saver) {
-        let graph = self.graph.and_then(|bytes| match Graph::read(&mut bytes.as_slice(), logger.clone()) {
-            Ok(graph) => Some(graph),
-            Err(error) => {
-                tracing::warn!(?error, "the stored network graph does not parse; starting with an empty graph");
-                None
-            }
-        });
-        let graph = Arc::new(graph.unwrap_or_else(|| Graph::new(network, logger.clone())));
-        let decay = ProbabilisticScoringDecayParameters::default();
-        let args = || (decay, graph.clone(), logger.clone());
-        let scorer = self.scorer.and_then(|bytes| match Scorer::read(&mut bytes.as_slice(), args()) {
-            Ok(scorer) => Some(scorer),
-            Err(error) => {
-                tracing::warn!(?error, "the stored scores do not parse; starting without scores");
-                None
-            }
-        });
-        let scorer = scorer.unwrap_or_else(|| Scorer::new(decay, graph.clone(), logger.clone()));
-        (graph, scorer, Saver::new(self.caches))
+    /// `caches` must be those of our term.
+    pub fn take_over(self, caches: Box<dyn Caches>, network: Network) -> (Arc<Graph>, Scorer, Saver) {
+        let (graph, graph_bytes) =
+            self.graph.map_or_else(|| (empty_graph(network), 0), |read| (read.value, read.bytes));
+        let (scorer, scorer_bytes) =
+            self.scorer.map_or_else(|| (no_scores(&graph), 0), |read| (read.value, read.bytes));
+        let saved = |name, bytes| Saved { name, last: 0, next: Instant::now() + pause_for(bytes) };
+        (graph, scorer, Saver { caches, graph: saved(GRAPH, graph_bytes), scorer: saved(SCORER, scorer_bytes) })
     }
+}
+
+impl<T> Read<T> {
+    async fn from(
+        caches: &dyn Caches,
+        versions: &Versions,
+        name: &str,
+        read: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+        empty: impl FnOnce() -> T,
+    ) -> Self {
+        let version = versions.caches.get(name).cloned();
+        match caches.load(name).await.map(|stored| (block_in_place(|| read(&stored)), stored.len())) {
+            Some((Ok(value), bytes)) => return Self { value, version, bytes },
+            Some((Err(error), _)) => tracing::warn!(?error, name, "a stored cache does not parse; starting without it"),
+            None => {}
+        }
+        Self { value: empty(), version, bytes: 0 }
+    }
+}
+
+fn empty_graph(network: Network) -> Arc<Graph> {
+    Arc::new(Graph::new(network, Arc::new(TracingLogger)))
+}
+
+fn no_scores(graph: &Arc<Graph>) -> Scorer {
+    Scorer::new(ProbabilisticScoringDecayParameters::default(), graph.clone(), Arc::new(TracingLogger))
 }
 
 /// Stores the graph and the scores when they have changed. The larger they are, the less often.
@@ -73,11 +110,6 @@ const LEAST: Duration = Duration::from_secs(5);
 const PER_MEGABYTE: Duration = Duration::from_secs(60);
 
 impl Saver {
-    fn new(caches: Box<dyn Caches>) -> Self {
-        let saved = |name| Saved { name, last: 0, next: Instant::now() + LEAST };
-        Self { caches, graph: saved(GRAPH), scorer: saved(SCORER) }
-    }
-
     pub async fn save(&mut self, graph: &Graph, scorer: &Mutex<Scorer>) {
         self.graph.save(&mut *self.caches, || graph.encode()).await;
         let encode = || scorer.lock().unwrap_or_else(PoisonError::into_inner).encode();

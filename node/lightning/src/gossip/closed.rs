@@ -12,6 +12,8 @@ use tokio::{task::block_in_place, time::sleep};
 use super::intake::Intake;
 
 const LOOK: Duration = Duration::from_secs(10);
+/// A new leader reconnects to its peers before it reads old blocks.
+const PEERS_FIRST: Duration = Duration::from_secs(3);
 /// We route through a closed channel for this many blocks, because a splice may continue it (BOLT 7).
 const DELAY: u32 = 12;
 /// How many blocks a new leader reads again at least. Its graph was saved up to an hour ago.
@@ -26,6 +28,7 @@ const SCRIPTS: usize = 2000;
 /// Runs until dropped.
 pub async fn remove(bitcoind: Arc<Bitcoind>, intake: Arc<Intake>) {
     let (mut next, mut last) = (None, None);
+    sleep(PEERS_FIRST).await;
     loop {
         if let Ok(tip) = bitcoind.height().await {
             let next = next.get_or_insert_with(|| first_block(intake.newest_stored_block(), tip));

@@ -20,7 +20,7 @@ use super::{
 use crate::commit::kv::BufferedKv;
 
 /// The namespace of each [`Booked`], by txid.
-const TRANSACTIONS: &str = "ledger-transactions";
+pub const TRANSACTIONS: &str = "ledger-transactions";
 const OPENING: (&str, &str) = ("ledger", "opening");
 /// How many transactions one commit books. Payments wait for that commit.
 const AT_ONCE: usize = 2000;

@@ -34,8 +34,8 @@ use lightning::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::holdings::shares;
 use self::{channel::ChannelBook, check::Checks, journal::Journal, transactions::ChannelOutputs};
+pub use self::{holdings::shares, journal::TRANSACTIONS};
 use crate::{
     channels::{
         spends::{ChannelSpends, outpoints},

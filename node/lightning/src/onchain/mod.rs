@@ -14,10 +14,11 @@ mod quote;
 mod send;
 mod transactions;
 
-use std::{str::FromStr, sync::Arc};
+use std::{cmp::Reverse, str::FromStr, sync::Arc};
 
 use bitcoin::{Network, OutPoint, Txid};
 use holdfast_chain::{Bitcoind, FeeEstimates, explain};
+use holdfast_model::LazyList;
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -63,14 +64,14 @@ impl Onchain {
                 Asked::Before(index) => u32::from_be_bytes([index[0], index[1], index[2], index[3]]),
                 Asked::Now(key) => this.reveal_address(key).await?,
             };
-            Ok(this.address(this.wallet.given(index)))
+            Ok(this.address(&this.wallet.given(index)))
         });
         made.await
     }
 
     /// Returns the index of a new receive address once it is durable.
     async fn reveal_address(&self, key: Option<Key>) -> Result<u32, Error> {
-        // Every new leader derives all addresses that were given out, and a restored wallet searches them in order.
+        // Every replica derives all addresses that were given out, and a restored wallet searches them in order.
         if self.wallet.unpaid_in_a_row() >= MAX_UNPAID {
             let why = format!("the last {MAX_UNPAID} addresses were never paid to: reuse one of them (ListAddresses)");
             return Err(Error::refused("address-gap", why));
@@ -90,11 +91,13 @@ impl Onchain {
         Ok(index)
     }
 
-    pub fn addresses(&self, include_change: bool) -> Vec<v1::WalletAddress> {
-        self.wallet.addresses(include_change).into_iter().map(|given| self.address(given)).collect()
+    /// Newest first, with change addresses at the end.
+    pub fn addresses(self: &Arc<Self>, include_change: bool) -> LazyList<v1::WalletAddress> {
+        let this = self.clone();
+        LazyList::new(self.wallet.addresses(include_change), move |given| this.address(given))
     }
 
-    fn address(&self, given: GivenAddress) -> v1::WalletAddress {
+    fn address(&self, given: &GivenAddress) -> v1::WalletAddress {
         let address = given.address.to_string();
         v1::WalletAddress {
             label: labels::get(&*self.kv, Kind::Address, &address).unwrap_or_default(),
@@ -106,21 +109,25 @@ impl Onchain {
         }
     }
 
-    pub fn utxos(&self) -> Vec<v1::Utxo> {
-        let label = |outpoint: &OutPoint| {
-            labels::get(&*self.kv, Kind::Output, &outpoint.to_string())
-                .or_else(|| labels::get(&*self.kv, Kind::Transaction, &outpoint.txid.to_string()))
+    /// Largest first, and then by the text of their outpoints.
+    pub fn utxos(&self) -> LazyList<v1::Utxo> {
+        let (kv, mut coins) = (self.kv.clone(), self.wallet.coins());
+        let label = move |outpoint: &OutPoint| {
+            labels::get(&*kv, Kind::Output, &outpoint.to_string())
+                .or_else(|| labels::get(&*kv, Kind::Transaction, &outpoint.txid.to_string()))
         };
-        let utxos = self.wallet.coins().into_iter().map(|coin| v1::Utxo {
+        coins.sort_by_cached_key(|coin| {
+            (Reverse(coin.value), as_written(coin.outpoint.txid), coin.outpoint.vout.to_string())
+        });
+        LazyList::new(coins, move |coin| v1::Utxo {
             outpoint: coin.outpoint.to_string(),
             amount_sat: signed(coin.value.to_sat()),
-            address: coin.address.map(|address| address.to_string()).unwrap_or_default(),
+            address: coin.address.as_ref().map(|address| address.to_string()).unwrap_or_default(),
             block_height: coin.height.map(count),
             change: coin.is_change,
             reserved: coin.is_promised,
             label: label(&coin.outpoint).unwrap_or_default(),
-        });
-        utxos.collect()
+        })
     }
 
     pub async fn set_label(&self, request: v1::SetLabelRequest) -> Result<v1::Label, Error> {
@@ -188,6 +195,13 @@ impl Onchain {
         self.calls.committed().await?;
         Ok(v1::RescanWalletResponse { next_height: count(end), tip_height: count(tip_height), txids })
     }
+}
+
+/// Sorts like the id's text.
+fn as_written(txid: Txid) -> [u8; 32] {
+    let mut bytes: [u8; 32] = *txid.as_ref();
+    bytes.reverse();
+    bytes
 }
 
 fn label_message(kind: Kind, reference: String, label: String) -> v1::Label {

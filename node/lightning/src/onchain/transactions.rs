@@ -1,6 +1,9 @@
 //! Lists the wallet's transactions.
 
+use std::{cmp::Reverse, sync::Arc};
+
 use bitcoin::{Address, consensus};
+use holdfast_model::LazyList;
 use holdfast_proto::{
     error::Error,
     node::{count, signed, timestamp, v1},
@@ -8,18 +11,21 @@ use holdfast_proto::{
 use holdfast_wallet::Listed;
 
 use super::{
-    Onchain,
+    Onchain, as_written,
     labels::{self, Kind},
 };
 use crate::calls::limits;
 
 impl Onchain {
-    pub fn transactions(&self, from_height: i32) -> Result<Vec<v1::Transaction>, Error> {
-        let all = self.wallet.transactions(limits::height("from_height", from_height)?);
-        Ok(all.into_iter().map(|listed| self.transaction(listed)).collect())
+    /// The unconfirmed ones, then the newest first, and then by the text of their ids.
+    pub fn transactions(self: &Arc<Self>, from_height: i32) -> Result<LazyList<v1::Transaction>, Error> {
+        let mut all = self.wallet.transactions(limits::height("from_height", from_height)?);
+        all.sort_by_cached_key(|listed| (listed.block.map(|(height, _)| Reverse(height)), as_written(listed.txid)));
+        let this = self.clone();
+        Ok(LazyList::new(all, move |listed| this.transaction(listed)))
     }
 
-    fn transaction(&self, Listed { txid, movement, block, time_s }: Listed) -> v1::Transaction {
+    fn transaction(&self, Listed { txid, movement, block, time_s }: &Listed) -> v1::Transaction {
         let (txid, tx) = (txid.to_string(), &movement.tx);
         let paid_sat: u64 = tx.output.iter().map(|output| output.value.to_sat()).sum();
         let spent_sat: Option<u64> = movement.spent_sat.iter().copied().sum();

@@ -106,7 +106,7 @@ impl Payments {
         mut outgoing: Outgoing,
         begin: impl FnOnce(&Self) -> Result<Begun, Error> + Send + 'static,
     ) -> Result<v1::Payment, Error> {
-        let request = Request::of(&outgoing);
+        let (place, request) = (self.backlog.enter()?, Request::of(&outgoing));
         let key = outgoing.key.take();
         let this = self.clone();
         let beginning = self.beginning.take(&hex::encode(outgoing.row.payment_id)).await;
@@ -116,7 +116,7 @@ impl Payments {
                 Asked::Before(payment_id) => Ok((payment_id, None)),
                 Asked::Now(key) => {
                     let payment_id = outgoing.row.payment_id;
-                    Ok((payment_id, this.begin(Outgoing { key, ..outgoing }, begin).await?))
+                    Ok((payment_id, place.run(this.begin(Outgoing { key, ..outgoing }, begin)).await?))
                 }
             }
         });
@@ -163,7 +163,7 @@ impl Payments {
         }
         // Lists all channels, so it must not run under the mutex. If a peer comes back after this, the payment is still
         // reported as one to try again, and not as failed.
-        let may_get_a_route = !is_known && self.forwards.peers_may_come(&self.manager, &self.dialer);
+        let were_missing = !is_known && self.forwards.peers_are_missing(&self.manager, &self.dialer);
         let (over, committed) = block_in_place(|| {
             self.calls.queue().with_state(|| {
                 // Checked under the mutex, so that no payment begins after a handover has begun to disconnect.
@@ -187,7 +187,7 @@ impl Payments {
                     // A new key is a new request, and its caller would book the payment a second time.
                     Begun::Before if key.is_some() => return Err(ordered_before(payment_id)),
                     Begun::Before => {}
-                    Begun::NoRoute if may_get_a_route => {
+                    Begun::NoRoute if were_missing || self.forwards.peers_may_come(&self.manager, &self.dialer) => {
                         return Err(Error::unavailable("a route to the payee: peers are not connected yet"));
                     }
                     Begun::NoRoute => {

@@ -42,11 +42,11 @@ impl Payments {
     pub async fn create_invoice(self: &Arc<Self>, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
         self.calls.must_run()?;
         let key = key(&request)?;
-        let this = self.clone();
+        let (this, place) = (self.clone(), self.backlog.enter()?);
         let made = self.calls.once(key, move |asked| async move {
             let (payment_hash, through_s) = match asked {
                 Asked::Before(payment_hash) => (payment_hash, expired_through_s(this.calls.reader()).await?),
-                Asked::Now(key) => (this.new_invoice(request, key).await?, 0),
+                Asked::Now(key) => (place.run(this.new_invoice(request, key)).await?, 0),
             };
             let row = this.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
             invoice_message(row.ok_or_else(|| Error::Internal("a committed invoice has no row".into()))?, through_s)

@@ -45,7 +45,7 @@ use self::{
     records::payment_message,
 };
 use super::{
-    calls::{Calls, idempotency::Turns, outcomes::Outcomes},
+    calls::{Calls, backlog::Backlog, idempotency::Turns, outcomes::Outcomes},
     ldk::{ChannelManager, MessageRouter, Router},
     peers::dialer::Dialer,
 };
@@ -71,6 +71,7 @@ pub struct Payments {
     pub(crate) ended: Arc<EndedPayments>,
     /// The payments and invoices that were asked for, and whose rows are not durable yet.
     pub(crate) beginning: Turns,
+    pub backlog: Backlog,
 }
 
 impl Payments {

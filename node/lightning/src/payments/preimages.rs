@@ -72,10 +72,15 @@ fn preimages(mut bytes: &[u8]) -> Option<Vec<Preimage<'_>>> {
         let hash = <[u8; 32]>::read(&mut bytes).ok()?;
         let preimage = bytes.split_off(..32)?;
         let count = CollectionLength::read(&mut bytes).ok()?.0;
-        let claims = (0..count).map(|_| find(&records(sized(&mut bytes)?)?, CLAIM_PARTS)).collect::<Option<_>>()?;
+        let claims = (0..count).map(|_| parts_of(&mut bytes)).collect::<Option<_>>()?;
         preimages.push(Preimage { hash, preimage, claims, bytes: &entry[..entry.len() - bytes.len()] });
     }
     Some(preimages)
+}
+
+/// Splits off an encoded claim, and returns its parts.
+pub fn parts_of<'a>(claim: &mut &'a [u8]) -> Option<&'a [u8]> {
+    find(&records(sized(claim)?)?, CLAIM_PARTS)
 }
 
 /// The channels of a claim's parts.

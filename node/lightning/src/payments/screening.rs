@@ -5,11 +5,15 @@
 //! committed manager, and LDK fails them itself before they expire.
 
 use std::{
+    collections::BTreeSet,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use bitcoin::hashes::{Hash, HashEngine, sha256};
+use bitcoin::{
+    hashes::{Hash, HashEngine, sha256},
+    secp256k1::PublicKey,
+};
 use holdfast_signer_client::{Cover, Forward};
 use lightning::{
     blinded_path::message::AsyncPaymentsContext,
@@ -34,6 +38,8 @@ pub struct Screening {
     /// Held from the question to the signer until the HTLCs are released.
     deciding: Mutex<()>,
     due: Notify,
+    /// The peers that may have offered an HTLC. `None` until all channels were searched once.
+    senders: Mutex<Option<BTreeSet<PublicKey>>>,
 }
 
 impl Screening {
@@ -52,11 +58,16 @@ impl Screening {
         self.due.notify_one();
     }
 
+    /// Call it when LDK has handled a peer's `commitment_signed`. From then on, LDK lists the HTLCs in it.
+    pub fn committed_by(&self, peer: PublicKey) {
+        self.senders().iter_mut().for_each(|senders| _ = senders.insert(peer));
+    }
+
     /// Releases or fails the parked HTLCs, and returns whether none is left. LDK carries that out when it processes
     /// forwards again. Blocks while the signer is unavailable. Do not hold the commit queue's mutex.
     pub fn decide(&self, manager: &impl AChannelManager, queue: &CommitQueue) -> bool {
         let _deciding = self.deciding();
-        let (parked, forwards): (Vec<_>, Vec<_>) = parked(manager).into_iter().unzip();
+        let (parked, forwards): (Vec<_>, Vec<_>) = parked(manager, &self.receiving(manager)).into_iter().unzip();
         let Some(signer) = queue.signer().filter(|_| !parked.is_empty()) else { return true };
         let (manager, covers) = (manager.get_cm(), signer.check_forwards(&forwards));
         // While LDK releases an HTLC, it is in none of its lists, and a commit would lose it.
@@ -95,6 +106,23 @@ impl Screening {
         incoming.all(|htlc| htlc.payment_hash != hash).then(sign)
     }
 
+    /// The channels with incoming HTLCs. It takes no time for peers that are idle.
+    fn receiving(&self, manager: &impl AChannelManager) -> Vec<ChannelDetails> {
+        let (manager, senders) = (manager.get_cm(), self.senders().replace(BTreeSet::new()));
+        let mut channels = match senders {
+            Some(senders) => senders.iter().flat_map(|peer| manager.list_channels_with_counterparty(peer)).collect(),
+            None => manager.list_channels(),
+        };
+        channels.retain(|channel| !channel.pending_inbound_htlcs.is_empty());
+        channels.iter().for_each(|channel| self.committed_by(channel.counterparty.node_id));
+        channels
+    }
+
+    fn senders(&self) -> MutexGuard<'_, Option<BTreeSet<PublicKey>>> {
+        // Each change is a single call.
+        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn deciding(&self) -> MutexGuard<'_, ()> {
         // It guards no data of its own.
         self.deciding.lock().unwrap_or_else(PoisonError::into_inner)
@@ -109,7 +137,7 @@ struct Parked {
 }
 
 /// Leaves out those of closed channels, which stay until they time out.
-fn parked(manager: &impl AChannelManager) -> Vec<(Parked, Forward)> {
+fn parked(manager: &impl AChannelManager, channels: &[ChannelDetails]) -> Vec<(Parked, Forward)> {
     let manager = manager.get_cm();
     let height = manager.current_best_block().height;
     let describe = |channel: &ChannelDetails, htlc: &InboundHTLCDetails| {
@@ -122,7 +150,7 @@ fn parked(manager: &impl AChannelManager) -> Vec<(Parked, Forward)> {
         Some((Parked { intercept_id, prev_outbound_scid_alias: channel.outbound_scid_alias?, htlc_id }, forward))
     };
     let mut parked = Vec::new();
-    for channel in &manager.list_channels() {
+    for channel in channels {
         parked.extend(channel.pending_inbound_htlcs.iter().filter_map(|htlc| describe(channel, htlc)));
     }
     parked

@@ -71,6 +71,8 @@ struct WantedPeer {
     /// When the last dial succeeded. `None` if it failed.
     connected: Option<Instant>,
     dialing: bool,
+    /// It had HTLCs in flight at the takeover.
+    is_urgent: bool,
 }
 
 /// A peer that the node connects to by itself.
@@ -99,7 +101,8 @@ impl Dialer {
             }
         }
         for channel in channels {
-            self.has_channel(channel.counterparty.node_id);
+            let is_urgent = !channel.pending_inbound_htlcs.is_empty() || !channel.pending_outbound_htlcs.is_empty();
+            self.lock().entry(channel.counterparty.node_id).or_insert_with(WantedPeer::new).is_urgent |= is_urgent;
         }
     }
 
@@ -242,7 +245,7 @@ impl Dialer {
         }
     }
 
-    /// The peers to dial now, and their addresses. Marks them as being dialed.
+    /// The peers to dial now, and their addresses, the urgent ones first. Marks them as being dialed.
     fn due(&self) -> Vec<(PublicKey, Vec<String>)> {
         let now = Instant::now();
         let mut due = Vec::new();
@@ -251,10 +254,11 @@ impl Dialer {
                 peer.is_there(now);
             } else {
                 peer.dialing = true;
-                due.push(*node_id);
+                due.push((!peer.is_urgent, *node_id));
             }
         }
-        due.into_iter().map(|node_id| (node_id, self.addresses(&node_id))).collect()
+        due.sort_unstable();
+        due.into_iter().map(|(_, node_id)| (node_id, self.addresses(&node_id))).collect()
     }
 
     fn dialed(&self, node_id: &PublicKey, result: Result<(), Error>) {
@@ -292,6 +296,7 @@ impl WantedPeer {
             next: Instant::now(),
             connected: None,
             dialing: false,
+            is_urgent: false,
         }
     }
 

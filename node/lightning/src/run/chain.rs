@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::Network;
-use holdfast_chain::{Bitcoind, FeeEstimates, HeaderCache, Outbox, Position, explain};
+use holdfast_chain::{Bitcoind, FeeEstimates, HeaderCache, Outbox, Position, explain, touching};
 use holdfast_model::{KvKey, KvWrite};
 use holdfast_wallet::Wallet;
 use lightning::{
@@ -61,11 +61,10 @@ impl Listen for Chain {
                 self.wallet.block_connected(block, height);
                 FeeEstimates::without_demands(|| self.manager.block_connected(block, height));
                 self.events.payments.holds.saw_block(block.header.time);
-                let monitors =
-                    || self.monitors.list_monitors().into_iter().flat_map(|id| self.monitors.get_monitor(id));
-                let outputs = || monitors().flat_map(|monitor| monitor.get_outputs_to_watch()).collect();
-                if !self.catch_up.skips((&block.header, height), &block.txdata, outputs) {
-                    self.monitors.block_connected(block, height);
+                // Otherwise, each monitor would search the whole block.
+                let relevant = touching(block, &watched(&self.monitors));
+                if !self.catch_up.skips((&block.header, height), !relevant.is_empty()) {
+                    self.monitors.filtered_block_connected(&block.header, &relevant, height);
                 }
                 let (open, history) = (self.manager.list_channels(), &self.events.channels.history);
                 history.saw_open(&open);

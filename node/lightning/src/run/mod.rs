@@ -12,7 +12,6 @@ mod restore;
 pub mod signer_first;
 
 use std::{
-    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -115,10 +114,9 @@ impl LightningNode {
         self.onchain.kv.put(MARK.0, MARK.1, mark);
     }
 
-    /// The mark that the last leader kept.
-    pub fn kept_mark(records: &HashMap<KvKey, Vec<u8>>) -> Option<&[u8]> {
-        let key = KvKey { primary: MARK.0.to_owned(), secondary: String::new(), key: MARK.1.to_owned() };
-        records.get(&key).map(Vec::as_slice)
+    /// The key of that record.
+    pub fn mark_key() -> KvKey {
+        KvKey { primary: MARK.0.to_owned(), secondary: String::new(), key: MARK.1.to_owned() }
     }
 
     /// One page of the network graph.

@@ -369,6 +369,7 @@ impl LightningNode {
             probe_results,
             ended,
             beginning: Default::default(),
+            backlog: Default::default(),
         });
         let node = Arc::new(LightningNode {
             channels,
@@ -409,7 +410,7 @@ impl LightningNode {
                 events,
                 spends: memory.spends,
                 outbox,
-                catch_up: CatchUp::new(bitcoind.clone()),
+                catch_up: CatchUp::new(shared.known_height()),
                 fees: fees.clone(),
             },
             synced: Synced { bitcoind: bitcoind.clone(), source, network, headers, tip },

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use lightning::{ln::types::ChannelId, sign::ecdsa::EcdsaChannelSigner};
 
-use super::load::ReadMonitor;
+use super::monitors::ReadMonitor;
 
 pub struct EncodedChannel {
     pub id: ChannelId,

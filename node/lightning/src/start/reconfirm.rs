@@ -15,7 +15,7 @@ use lightning_block_sync::{BlockData, BlockSource};
 
 use super::{
     encoded::{self, EncodedChannel, READY, SENT_READY},
-    load::ReadMonitor,
+    monitors::ReadMonitor,
 };
 
 /// Confirmations that were taken out of an encoded manager.

@@ -12,7 +12,7 @@ use lightning::{ln::types::ChannelId, sign::ecdsa::EcdsaChannelSigner};
 
 use super::{
     encoded::{self, EncodedChannel, SHUTDOWN},
-    load::ReadMonitor,
+    monitors::ReadMonitor,
 };
 use crate::commit::queue::CommitQueue;
 

@@ -68,4 +68,8 @@ impl GateHooks for Restored {
     fn htlc_arrived(&self, message: &UpdateAddHTLC) {
         self.resume.htlc_arrived(message);
     }
+
+    fn committed_by(&self, peer: PublicKey) {
+        self.resume.committed_by(peer);
+    }
 }

@@ -167,6 +167,10 @@ impl GateHooks for Resume {
             self.keys.prefetch_ecdh([point]);
         }
     }
+
+    fn committed_by(&self, peer: PublicKey) {
+        self.forwards.screening.committed_by(peer);
+    }
 }
 
 /// Explains why the database's state of a channel, as in its `channel_reestablish` (BOLT 2), is older than the

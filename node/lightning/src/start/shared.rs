@@ -9,6 +9,7 @@ use holdfast_signer_client::{RemoteKeys, Steps};
 use crate::{
     commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv, queue::CommitQueue},
     ldk::Logger,
+    run::catch_up::KnownHeight,
 };
 
 pub struct Shared {
@@ -22,4 +23,11 @@ pub struct Shared {
     pub kv: Arc<BufferedKv>,
     pub broadcaster: Arc<BufferedBroadcaster>,
     pub logger: Logger,
+}
+
+impl Shared {
+    pub fn known_height(&self) -> KnownHeight {
+        let bitcoind = self.bitcoind.clone();
+        Arc::new(move || bitcoind.known_height())
+    }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bitcoin::Network;
 use holdfast_chain::{Bitcoind, BlockCache, CachedBlocks, FeeEstimates, HeaderCache};
-use holdfast_model::Loaded;
-use holdfast_signer_client::{RemoteKeys, v1::Progress};
+use holdfast_model::{Caches, Loaded};
+use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys, v1::Progress};
 use holdfast_wallet::{Destinations, Wallet};
 use lightning::{
     chain::{BestBlock, Listen},
@@ -18,14 +18,14 @@ use tokio::task::block_in_place;
 use super::{
     error::StartError,
     load,
+    monitors::ReadMonitor,
     phases::Phases,
-    reconfirm::ConfirmedFundings,
-    reopen::reopen_closing,
     resume::Resume,
     shared::Shared,
     stored::{Memory, Records, Routing, WalletOptions, load_sweeper, open_wallet},
-    sync::{MonitorListener, Monitors, read_monitors, sync, until_caught_up, until_reached},
+    sync::{MonitorParts, sync, until_caught_up, until_reached},
     user_config::user_config,
+    warm::Warm,
 };
 use crate::{
     channels::{
@@ -37,7 +37,6 @@ use crate::{
         broadcaster::BufferedBroadcaster, close_watch::CloseWatch, committer::stored_facts, kv::BufferedKv,
         persister::BufferedPersister, policy_signatures::PolicySigner, queue::CommitQueue,
     },
-    gossip::cache::GossipCache,
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger,
     logger::TracingLogger,
@@ -56,8 +55,11 @@ pub struct Sources {
     pub fees: Arc<FeeEstimates>,
     pub headers: HeaderCache,
     pub blocks: BlockCache,
+    /// Has followed `loaded`, the last commit.
+    pub warm: Warm,
     pub loaded: Loaded,
-    pub gossip: GossipCache,
+    /// Those of our term.
+    pub caches: Box<dyn Caches>,
     /// How far the database had come, according to the signers.
     pub progress: Progress,
     pub deposit_confirmations: u32,
@@ -83,11 +85,11 @@ pub struct NodeState {
 
 impl NodeState {
     pub async fn load(sources: Sources, phases: &mut Phases) -> Result<Self, StartError> {
-        let Sources { network, keys, destinations, bitcoind, fees, mut headers, blocks, loaded, gossip, .. } = sources;
-        let Sources { deposit_confirmations, progress, .. } = sources;
-        let Loaded { manager: mut manager_bytes, monitors: monitor_bytes, kv: records, deposits } = loaded;
+        let Sources { network, keys, destinations, bitcoind, fees, mut headers, blocks, warm, loaded, .. } = sources;
+        let Sources { caches, deposit_confirmations, progress, .. } = sources;
+        let records = warm.few_records();
         let queue = Arc::new(CommitQueue::load(&records)?);
-        let kv = Arc::new(BufferedKv::new(queue.clone(), records.clone()));
+        let kv = Arc::new(BufferedKv::with_sorted(queue.clone(), warm.kv));
         let restore = Arc::new(Restore::load(kv.clone(), progress));
         if let Some(why) = restore.behind() {
             tracing::error!(why, "database behind signer: the node moves no money until an operator decides");
@@ -106,14 +108,17 @@ impl NodeState {
         let Shared { keys, fees, queue, broadcaster, logger, .. } = &shared;
         phases.end("tip");
 
-        let (monitors, channel_keys) = block_in_place(|| read_monitors(&monitor_bytes, &shared))?;
+        warm.keys.bind(keys);
+        let monitors = block_in_place(|| warm.monitors.take_over(broadcaster, fees, logger))?;
+        let channel_keys: ChannelKeys = monitors.iter().map(|read| (read.monitor.channel_id(), read.keys_id)).collect();
         phases.end("read-monitors");
 
         let forwards = Arc::new(Forwards::default());
         let resume = block_in_place(|| Resume::ask(keys.clone(), forwards.clone(), &channel_keys))?;
         phases.end("ask-signer");
 
-        let wallet_options = WalletOptions { deposit_confirmations, deposits };
+        warm.wallet_error.map_or(Ok(()), Err)?;
+        let wallet_options = WalletOptions { warm: warm.wallet, deposit_confirmations, deposits: loaded.deposits };
         let wallet = open_wallet(&shared, &records, tip, wallet_options)?;
         if let Some(indexes) = restore.lost_indexes() {
             // Before the wallet catches up with the chain, or it would miss the deposits to these addresses.
@@ -123,7 +128,7 @@ impl NodeState {
         let newest = monitors.iter().map(|read| read.monitor.current_best_block()).max_by_key(|block| block.height);
         until_caught_up(&shared.bitcoind, newest.into_iter().chain([wallet.best_block()])).await;
         let memory = Memory::load(&shared, &records, &wallet)?;
-        let routing = Routing::new(gossip, &shared);
+        let routing = Routing::new(warm.gossip, caches, &shared);
         phases.end("wallet-and-graph");
 
         let chain_monitor = Arc::new(ChainMonitor::new(
@@ -136,32 +141,27 @@ impl NodeState {
             keys.get_peer_storage_key(),
         ));
         let recent = CachedBlocks { source: &*shared.bitcoind, cache: &blocks };
-        let confirmations = match &mut manager_bytes {
-            Some(bytes) => ConfirmedFundings::take(bytes, &monitors, &recent).await,
-            None => ConfirmedFundings::default(),
-        };
-        let manager =
-            channel_manager(&shared, &routing, &chain_monitor, restore.clone(), manager_bytes, &monitors, tip)?;
-        block_in_place(|| confirmations.restore(&manager));
-        let manager = Arc::new(manager);
+        let stored = loaded.manager.map(|bytes| (bytes, &monitors[..], &recent));
+        let manager = Arc::new(channel_manager(&shared, &routing, &chain_monitor, restore.clone(), stored, tip).await?);
         phases.end("read-manager");
         until_caught_up(&shared.bitcoind, [manager.current_best_block()]).await;
 
         let sweeper = Arc::new(load_sweeper(&shared, &records, &wallet, manager.current_best_block())?);
         monitors.iter().for_each(|read| ledger::before_catching_up(&shared.kv, &read.monitor));
         let tip = {
-            let listeners: Vec<_> = monitors.iter().map(|read| MonitorListener::new(read, &shared)).collect();
+            let (broadcaster, fees, logger) = (broadcaster.clone(), fees.clone(), logger.clone());
+            let parts = MonitorParts { broadcaster, fees, logger, known_height: shared.known_height() };
             // The records of spends are committed together with the wallet, so they are at the same block.
             let watched = monitors.iter().flat_map(|read| outpoints(read.monitor.get_outputs_to_watch()));
             let spends = SpendsListener::new(memory.spends.clone(), watched);
-            let mut behind: Vec<(_, &(dyn Listen + Send + Sync))> = vec![
+            let behind: Vec<(_, &(dyn Listen + Send + Sync))> = vec![
                 (manager.current_best_block().block_hash, &*manager),
                 (sweeper.current_best_block().block_hash, &*sweeper),
                 (wallet.best_block().block_hash, &*wallet),
                 (wallet.best_block().block_hash, &spends),
             ];
-            behind.extend(listeners.iter().map(|l| (l.read.monitor.current_best_block().block_hash, l as _)));
-            sync(&CachedBlocks { source: &*source, cache: &blocks }, network, &mut headers, behind).await
+            sync(&CachedBlocks { source: &*source, cache: &blocks }, network, &mut headers, (&monitors, &parts), behind)
+                .await
         };
         phases.end("sync");
 
@@ -187,21 +187,23 @@ impl NodeState {
     }
 }
 
+/// The encoded manager, its monitors, and the recent blocks.
+type StoredChannels<'a> = (Vec<u8>, &'a [ReadMonitor<RemoteChannelSigner>], &'a CachedBlocks<'a, Bitcoind>);
+
 /// Reads the channel manager, or creates the first one of a new node.
-fn channel_manager(
+async fn channel_manager(
     shared: &Shared,
     routing: &Routing,
     chain_monitor: &Arc<ChainMonitor>,
     restore: Arc<Restore>,
-    stored: Option<Vec<u8>>,
-    monitors: &Monitors,
+    stored: Option<StoredChannels<'_>>,
     tip: BestBlock,
 ) -> Result<ChannelManager, StartError> {
     let Shared { network, keys, fees, queue, broadcaster, logger, .. } = shared;
     let watch = CloseWatch::new(chain_monitor.clone(), queue.clone());
     let watch = Arc::new(watch.with_stale(move |channel| restore.has_moved_on(channel)));
     let policy_signer = Arc::new(PolicySigner::new(keys.clone()));
-    let Some(mut bytes) = stored else {
+    let Some((bytes, monitors, blocks)) = stored else {
         return Ok(ChannelManager::new(
             fees.clone(),
             watch,
@@ -217,7 +219,6 @@ fn channel_manager(
             start_time()?,
         ));
     };
-    reopen_closing(queue, &mut bytes, monitors);
     let args = ChannelManagerReadArgs::new(
         keys.clone(),
         policy_signer,
@@ -231,7 +232,7 @@ fn channel_manager(
         user_config(),
         monitors.iter().map(|read| &read.monitor).collect(),
     );
-    Ok(block_in_place(|| load::read_manager(&bytes, args))?)
+    Ok(load::read_manager(bytes, monitors, queue, blocks, args).await?)
 }
 
 /// LDK takes the time in 32 bits.

@@ -5,8 +5,8 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use holdfast_model::{Deposit, KvKey};
-use holdfast_wallet::{SigningWallet, Wallet};
+use holdfast_model::{Caches, Deposit, KvKey};
+use holdfast_wallet::{SigningWallet, Wallet, WarmWallet};
 use lightning::{
     chain::BestBlock,
     routing::{router::DefaultRouter, scoring::ProbabilisticScoringFeeParameters},
@@ -30,6 +30,7 @@ use crate::{
 pub type Records = HashMap<KvKey, Vec<u8>>;
 
 pub struct WalletOptions {
+    pub warm: WarmWallet,
     pub deposit_confirmations: u32,
     pub deposits: Vec<Deposit>,
 }
@@ -42,8 +43,8 @@ pub fn open_wallet(
 ) -> Result<Arc<Wallet>, StartError> {
     let Shared { network, keys, queue, kv, .. } = shared;
     let info = keys.info();
-    let (receive, change) = (&info.wallet_descriptor, &info.wallet_change_descriptor);
-    let wallet = Wallet::open(receive, change, *network, records, tip, kv.clone())?;
+    let descriptors = [&info.wallet_descriptor, &info.wallet_change_descriptor].map(String::as_str);
+    let wallet = Wallet::take_over(options.warm, descriptors, *network, records, tip, kv.clone())?;
     let record = labels::deposit_recorder(queue, kv);
     Ok(Arc::new(wallet.with_deposits(options.deposit_confirmations, options.deposits, record)))
 }
@@ -79,9 +80,9 @@ pub struct Routing {
 }
 
 impl Routing {
-    pub fn new(gossip: GossipCache, shared: &Shared) -> Self {
+    pub fn new(gossip: GossipCache, caches: Box<dyn Caches>, shared: &Shared) -> Self {
         let Shared { network, keys, logger, .. } = shared;
-        let (graph, scorer, saver) = gossip.read(*network, logger);
+        let (graph, scorer, saver) = gossip.take_over(caches, *network);
         let scorer = Arc::new(Mutex::new(scorer));
         let params = ProbabilisticScoringFeeParameters::default();
         let router =

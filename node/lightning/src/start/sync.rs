@@ -1,99 +1,88 @@
-//! Reads the channel monitors, and brings everything that follows the chain to its tip.
+//! Brings everything that follows the chain to its tip.
 
 use std::{
-    sync::{Mutex, PoisonError},
-    thread,
+    ops::Deref,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use bitcoin::{BlockHash, Network};
-use holdfast_chain::{Bitcoind, CachedBlocks, HeaderCache, explain};
-use holdfast_model::LoadedMonitor;
+use bitcoin::{Block, BlockHash, Network, OutPoint, block::Header};
+use holdfast_chain::{Bitcoind, BlockSummary, CachedBlocks, HeaderCache, explain};
 use holdfast_ops::outage::Outage;
-use holdfast_signer_client::RemoteChannelSigner;
 use lightning::{
-    chain::{BestBlock, Listen},
-    ln::types::ChannelId,
+    chain::{
+        BestBlock, Listen,
+        chaininterface::{BroadcasterInterface, FeeEstimator},
+        channelmonitor::ChannelMonitor,
+        transaction::TransactionData,
+    },
+    sign::ecdsa::EcdsaChannelSigner,
+    util::logger::Logger,
 };
-use lightning_block_sync::{init::synchronize_listeners, poll::ValidatedBlockHeader};
+use lightning_block_sync::{BlockData, BlockSource, Cache, init::synchronize_listeners, poll::ValidatedBlockHeader};
 
-use super::{
-    load::{self, ReadMonitor},
-    shared::Shared,
-};
+use super::monitors::ReadMonitor;
 use crate::{
-    channels::backup::{ChannelKeys, KeysIdRecorder},
-    run::{catch_up::CatchUp, signer_first::SignerFirst},
+    channels::spends::outpoints,
+    run::{
+        catch_up::{CatchUp, KnownHeight},
+        signer_first::SignerFirst,
+    },
 };
 
-pub type Monitors = Vec<ReadMonitor<RemoteChannelSigner>>;
-
-/// Reads the monitors on all cores, because they are independent until the manager is read. Also returns the channels' keys
-/// ids.
-pub fn read_monitors(stored: &[LoadedMonitor], shared: &Shared) -> Result<(Monitors, ChannelKeys), load::LoadError> {
-    let Shared { keys, broadcaster, fees, logger, .. } = shared;
-    let read_share = &|share: &[LoadedMonitor]| {
-        let signers = KeysIdRecorder::new(keys);
-        let (mut monitors, mut channels) = (Vec::with_capacity(share.len()), Vec::with_capacity(share.len()));
-        for stored in share.chunks(1) {
-            monitors.extend(load::read_monitors(stored, (keys, &&signers), broadcaster, fees, logger)?);
-            let channel = stored.iter().map(|stored| ChannelId(stored.key.0));
-            channels.extend(channel.zip(signers.last()));
-        }
-        Ok::<_, load::LoadError>((monitors, channels))
-    };
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let share = stored.len().div_ceil(cores).max(1);
-    thread::scope(|scope| {
-        let readers: Vec<_> = stored.chunks(share).map(|share| scope.spawn(move || read_share(share))).collect();
-        let (mut monitors, mut channels) = (Vec::with_capacity(stored.len()), Vec::with_capacity(stored.len()));
-        for reader in readers {
-            match reader.join() {
-                Ok(read) => {
-                    let (read, keys) = read?;
-                    monitors.extend(read);
-                    channels.extend(keys);
-                }
-                Err(panic) => std::panic::resume_unwind(panic),
-            }
-        }
-        Ok((monitors, channels))
-    })
+/// What monitors need to catch up with the chain before LDK's chain monitor has them.
+pub struct MonitorParts<B, F, L> {
+    pub broadcaster: B,
+    pub fees: F,
+    pub logger: L,
+    pub known_height: KnownHeight,
 }
 
-/// Lets a monitor catch up with the chain before LDK's chain monitor has it.
-pub struct MonitorListener<'a> {
-    pub read: &'a ReadMonitor<RemoteChannelSigner>,
-    shared: &'a Shared,
+struct MonitorListener<'a, S: EcdsaChannelSigner, B, F, L> {
+    monitor: &'a ChannelMonitor<S>,
+    parts: &'a MonitorParts<B, F, L>,
     catch_up: CatchUp,
+    watched: Mutex<Vec<OutPoint>>,
+    /// Of the block that all monitors get at the moment.
+    summary: &'a Mutex<Option<(Header, BlockSummary)>>,
 }
 
-impl<'a> MonitorListener<'a> {
-    pub fn new(read: &'a ReadMonitor<RemoteChannelSigner>, shared: &'a Shared) -> Self {
-        Self { read, shared, catch_up: CatchUp::new(shared.bitcoind.clone()) }
+impl<S: EcdsaChannelSigner, B, F, L> MonitorListener<'_, S, B, F, L> {
+    fn is_concerned(&self, block: &BlockSummary) -> bool {
+        lock(&self.watched).iter().any(|output| block.touches(output))
     }
 }
 
-impl Listen for MonitorListener<'_> {
-    fn filtered_block_connected(
-        &self,
-        header: &bitcoin::block::Header,
-        txdata: &lightning::chain::transaction::TransactionData,
-        height: u32,
-    ) {
-        let Shared { broadcaster, fees, logger, .. } = self.shared;
-        let monitor = &self.read.monitor;
-        if !self.catch_up.skips((header, height), txdata.iter().map(|(_, tx)| *tx), || monitor.get_outputs_to_watch()) {
-            monitor.block_connected(header, txdata, height, broadcaster.clone(), fees.clone(), logger);
+impl<S: EcdsaChannelSigner, B, F, L> Listen for MonitorListener<'_, S, B, F, L>
+where
+    B: Deref<Target: BroadcasterInterface> + Clone,
+    F: Deref<Target: FeeEstimator> + Clone,
+    L: Deref<Target: Logger>,
+{
+    fn block_connected(&self, block: &Block, height: u32) {
+        let mut last = lock(self.summary);
+        last.take_if(|(header, _)| *header != block.header);
+        let (_, summary) = last.get_or_insert_with(|| (block.header, BlockSummary::of(block)));
+        let wanted = if self.is_concerned(summary) { &block.txdata[..] } else { &[] };
+        self.filtered_block_connected(&block.header, &wanted.iter().enumerate().collect::<Vec<_>>(), height);
+    }
+
+    fn filtered_block_connected(&self, header: &Header, txdata: &TransactionData, height: u32) {
+        let MonitorParts { broadcaster, fees, logger, .. } = self.parts;
+        if !self.catch_up.skips((header, height), !txdata.is_empty()) {
+            let more = self.monitor.block_connected(header, txdata, height, broadcaster.clone(), fees.clone(), logger);
+            if !more.is_empty() || !txdata.is_empty() {
+                *lock(&self.watched) = outpoints(self.monitor.get_outputs_to_watch());
+            }
         }
     }
 
     fn blocks_disconnected(&self, fork: BestBlock) {
-        let Shared { broadcaster, fees, logger, .. } = self.shared;
+        let MonitorParts { broadcaster, fees, logger, .. } = self.parts;
         if let Some((header, height)) = self.catch_up.take_skipped() {
-            self.read.monitor.block_connected(&header, &[], height, broadcaster.clone(), fees.clone(), logger);
+            self.monitor.block_connected(&header, &[], height, broadcaster.clone(), fees.clone(), logger);
         }
-        self.read.monitor.blocks_disconnected(fork, broadcaster.clone(), fees.clone(), logger);
+        self.monitor.blocks_disconnected(fork, broadcaster.clone(), fees.clone(), logger);
     }
 }
 
@@ -132,14 +121,49 @@ pub async fn until_caught_up(bitcoind: &Bitcoind, seen: impl IntoIterator<Item =
     }
 }
 
-/// Brings all listeners to the tip. After a failure, each continues from the block that it has reached.
-pub async fn sync(
-    blocks: &CachedBlocks<'_, SignerFirst>,
+/// Brings the monitors and the `others` to the tip. After a failure, each continues from the block that it has reached.
+pub async fn sync<S, B, F, L>(
+    blocks: &CachedBlocks<'_, impl BlockSource>,
     network: Network,
     headers: &mut HeaderCache,
-    listeners: Vec<(BlockHash, &(dyn Listen + Send + Sync))>,
-) -> ValidatedBlockHeader {
-    let tracked: Vec<Tracked<'_>> = listeners.into_iter().map(Tracked::new).collect();
+    (monitors, parts): (&[ReadMonitor<S>], &MonitorParts<B, F, L>),
+    others: Vec<(BlockHash, &(dyn Listen + Send + Sync))>,
+) -> ValidatedBlockHeader
+where
+    S: EcdsaChannelSigner + Send,
+    B: Deref<Target: BroadcasterInterface> + Clone + Sync,
+    F: Deref<Target: FeeEstimator> + Clone + Sync,
+    L: Deref<Target: Logger> + Sync,
+{
+    let (summary, mut listeners) = (&Mutex::default(), Vec::with_capacity(monitors.len()));
+    for ReadMonitor { monitor, .. } in monitors {
+        let watched = Mutex::new(outpoints(monitor.get_outputs_to_watch()));
+        let catch_up = CatchUp::new(Arc::clone(&parts.known_height));
+        let listener = MonitorListener { monitor, parts, catch_up, watched, summary };
+        listeners.push((monitor.current_best_block().block_hash, listener));
+    }
+    // The monitors are up to fifty blocks behind. Few of these concern any of them, and the others are not even fetched.
+    let tip = headers.follow(blocks, network).await.ok().map(|tip| tip.header.block_hash());
+    let summarised = tip.into_iter().flat_map(|tip| headers.ancestors(tip));
+    let summarised = summarised.map_while(|hash| Some((hash, *headers.look_up(&hash)?, blocks.cache.summary(&hash)?)));
+    for (hash, known, summary) in summarised.collect::<Vec<_>>().into_iter().rev() {
+        let mut whole = None;
+        for (at, listener) in listeners.iter_mut().filter(|(at, _)| *at == known.header.prev_blockhash) {
+            if listener.is_concerned(summary) {
+                if whole.is_none() {
+                    whole = Some(blocks.get_block(&hash).await);
+                }
+                let Some(Ok(BlockData::FullBlock(block))) = &whole else { continue };
+                listener.block_connected(block, known.height);
+            } else {
+                listener.filtered_block_connected(&known.header, &[], known.height);
+            }
+            *at = hash;
+        }
+    }
+
+    let listeners = listeners.iter().map(|(at, listener)| (*at, listener as &(dyn Listen + Send + Sync)));
+    let tracked: Vec<Tracked<'_>> = others.into_iter().chain(listeners).map(Tracked::new).collect();
     let outage = Outage::default();
     loop {
         let behind = tracked.iter().map(|t| (t.at(), t)).collect();
@@ -167,26 +191,21 @@ impl<'a> Tracked<'a> {
     }
 
     fn at(&self) -> BlockHash {
-        *self.at.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.at)
     }
 
     fn is_at(&self, hash: BlockHash) {
-        *self.at.lock().unwrap_or_else(PoisonError::into_inner) = hash;
+        *lock(&self.at) = hash;
     }
 }
 
 impl Listen for Tracked<'_> {
-    fn block_connected(&self, block: &bitcoin::Block, height: u32) {
+    fn block_connected(&self, block: &Block, height: u32) {
         self.listener.block_connected(block, height);
         self.is_at(block.block_hash());
     }
 
-    fn filtered_block_connected(
-        &self,
-        header: &bitcoin::block::Header,
-        txdata: &lightning::chain::transaction::TransactionData,
-        height: u32,
-    ) {
+    fn filtered_block_connected(&self, header: &Header, txdata: &TransactionData, height: u32) {
         self.listener.filtered_block_connected(header, txdata, height);
         self.is_at(header.block_hash());
     }
@@ -195,4 +214,9 @@ impl Listen for Tracked<'_> {
         self.listener.blocks_disconnected(fork);
         self.is_at(fork.block_hash);
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // Each change is a single assignment.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

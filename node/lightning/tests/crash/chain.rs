@@ -193,6 +193,11 @@ impl Chain {
                 self.mempool.push(tx);
             }
         }
+        // The node checks the witnesses.
+        let commitment = Block::compute_witness_commitment(&block.witness_root().unwrap(), &[0; 32]);
+        let script = [&[0x6a, 0x24, 0xaa, 0x21, 0xa9, 0xed][..], &commitment[..]].concat();
+        block.txdata[0].output.push(TxOut { value: Amount::ZERO, script_pubkey: script.into() });
+        block.txdata[0].input[0].witness.push([0; 32]);
         // The signer checks the work.
         block.header.merkle_root = block.compute_merkle_root().unwrap();
         while block.header.validate_pow(block.header.target()).is_err() {
@@ -252,9 +257,12 @@ pub struct Source(pub Arc<Mutex<Chain>>);
 impl BlockSource for Source {
     fn get_header<'a>(&'a self, hash: &'a BlockHash, _: Option<u32>) -> AsyncBlockSourceResult<'a, BlockHeaderData> {
         let chain = self.0.lock().unwrap();
-        let height = chain.blocks.iter().rposition(|block| block.block_hash() == *hash).unwrap() as u32;
-        let header = chain.block(height).header;
-        Box::pin(ready(Ok(BlockHeaderData { header, height, chainwork: header.work() })))
+        let (header, height) = match chain.blocks.iter().rposition(|block| block.block_hash() == *hash) {
+            Some(height) => (chain.blocks[height].header, height as u32),
+            None => (chain.undone[hash].0.header, chain.undone[hash].1.height + 1),
+        };
+        let chainwork = (0..height).fold(header.work(), |work, _| work + header.work());
+        Box::pin(ready(Ok(BlockHeaderData { header, height, chainwork })))
     }
 
     fn get_block<'a>(&'a self, hash: &'a BlockHash) -> AsyncBlockSourceResult<'a, BlockData> {

@@ -27,6 +27,10 @@ pub struct Figures {
     pub forwards_told: u64,
     pub received_told: u64,
     pub paths_told: u64,
+    /// Received payments that the metrics have counted.
+    pub received_counted: u64,
+    /// Monitors that a takeover had from a standby, and gave further updates.
+    pub monitors_continued: u64,
     /// Accounts of the ledger that were compared with their channel.
     pub accounts: u64,
 }
@@ -52,6 +56,8 @@ impl Figures {
         self.forwards_told += other.forwards_told;
         self.received_told += other.received_told;
         self.paths_told += other.paths_told;
+        self.received_counted += other.received_counted;
+        self.monitors_continued += other.monitors_continued;
         self.accounts += other.accounts;
     }
 }

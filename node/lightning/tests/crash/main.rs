@@ -16,6 +16,7 @@ mod pair;
 mod payments;
 mod rng;
 mod signer;
+mod standby;
 mod store;
 mod world;
 
@@ -176,6 +177,11 @@ fn p2_no_crash_closes_a_channel_or_loses_a_payment() {
         "no run had a reorganisation, or none used the signer"
     );
     assert!(figures.accounts > 0, "no run compared the ledger with a channel");
+    // In a single run, a crash may fall between every claim and its report.
+    if figures.runs > 1 {
+        assert!(figures.received_counted > 0, "no run counted a received payment");
+        assert!(figures.monitors_continued > 0, "no takeover continued a standby's monitor");
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ use bitcoin::{
     secp256k1::{PublicKey, Secp256k1, Signing, Verification},
     transaction::Version,
 };
+use holdfast_lightning::start::monitors::WarmMonitors;
 use holdfast_proto::signer::v1::order::What;
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
@@ -39,7 +40,7 @@ use lightning::{
     },
 };
 
-use crate::chain::Chain;
+use crate::{chain::Chain, standby::MonitorCopy, store::Memory};
 
 /// The keys of a node. The peers use LDK's own, and ours may use the signer.
 pub trait Keys:
@@ -52,9 +53,14 @@ pub trait Keys:
         None
     }
 
-    /// The keys id of the channel whose signer was derived last, if the keys are in a signer.
-    fn last_derived(&self) -> Option<[u8; 32]> {
-        None
+    /// The store's monitors. A standby's copy is of use only if the keys are in a signer.
+    fn monitors(&self, store: &Memory, _copy: MonitorCopy) -> WarmMonitors<Self::Signer>
+    where
+        Self: Sized,
+    {
+        let mut monitors = WarmMonitors::default();
+        monitors.follow(&mut store.load(&Default::default()), self);
+        monitors
     }
 
     /// Shows the signer what is new on the chain, if the keys are in one.

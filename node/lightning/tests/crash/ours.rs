@@ -1,4 +1,4 @@
-//! Our node: the real commit loop over the harness's store, one step at a time.
+//! Our node: the real start of its channels and the real commit loop over the harness's store, one step at a time.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -7,8 +7,9 @@ use std::{
     time::Instant,
 };
 
-use bitcoin::{Transaction, secp256k1::PublicKey};
+use bitcoin::{Network, Transaction, secp256k1::PublicKey};
 use futures::executor::block_on;
+use holdfast_chain::CachedBlocks;
 use holdfast_lightning::{
     channels::unfunded::Unfunded,
     commit::{
@@ -20,7 +21,11 @@ use holdfast_lightning::{
     },
     payments::{events::PaymentEvents, forwards::Forwards},
     peers::gate::{MessageGate, hooks::GateHooks},
-    start::{load, reconfirm::ConfirmedFundings, reopen::reopen_closing, resume::Resume},
+    start::{
+        load,
+        resume::Resume,
+        sync::{MonitorParts, sync},
+    },
 };
 use holdfast_model::Batch;
 use lightning::{
@@ -34,6 +39,7 @@ use crate::{
     chain::{Chain, Direct, Source},
     node::{DynBroadcaster, DynHandler, DynPersist, DynWatch, Keys, Manager, Monitors, NoRouter, Node, Parts, node_id},
     payments,
+    standby::{MonitorCopy, Recorded, Standby, contents},
     store::Memory,
 };
 
@@ -56,7 +62,7 @@ pub enum Order {
     GateOff,
     /// A restart forgets the signed closing transactions.
     ClosingsForgotten,
-    /// Channels that were closing are loaded as LDK stored them, and not as open.
+    /// The manager is loaded as LDK stored it, so channels that were closing are not open.
     ClosingNotReopened,
     /// Peers connect before LDK has finished the monitor updates of its last life.
     PeersFirst,
@@ -74,6 +80,7 @@ struct Hooks {
     under_way: UnderWay,
     /// The node's own hooks, if the keys are in a signer.
     resume: Option<Resume>,
+    forwards: Arc<Forwards>,
 }
 
 impl GateHooks for Hooks {
@@ -89,6 +96,10 @@ impl GateHooks for Hooks {
         let may = self.resume.as_ref().is_none_or(|resume| resume.may_resume(message));
         assert!(may, "channel {} is suspended", message.channel_id);
         may
+    }
+
+    fn committed_by(&self, peer: PublicKey) {
+        self.forwards.screening.committed_by(peer);
     }
 }
 
@@ -133,12 +144,12 @@ impl<K: Keys> Ours<K> {
     pub fn start(
         parts: &Parts,
         keys: Arc<K>,
-        store: &Memory,
+        (store, standby): (&Memory, Standby),
         chain: &Arc<Mutex<Chain>>,
         order: Order,
         updates_kept: u32,
     ) -> Result<Self, load::LoadError> {
-        let loaded = store.load();
+        let loaded = store.load(&Default::default());
         let no_records = Default::default();
         let records = if order == Order::ClosingsForgotten { &no_records } else { &loaded.kv };
         keys.see(chain);
@@ -160,19 +171,21 @@ impl<K: Keys> Ours<K> {
         let mut resume = None;
         let manager = match loaded.manager {
             None => Node::new_manager(parts, &keys, &broadcaster, watch, chain.lock().unwrap().tip()),
-            Some(mut bytes) => {
-                let (mut read, mut keys_ids) = (Vec::new(), Vec::new());
-                for stored in loaded.monitors.chunks(1) {
-                    let signers = (&keys, &keys);
-                    read.extend(load::read_monitors(stored, signers, &broadcaster, &parts.fees, &parts.log)?);
-                    keys_ids.extend(stored.iter().map(|stored| ChannelId(stored.key.0)).zip(keys.last_derived()));
-                }
+            Some(bytes) => {
+                let Standby { copy, mut headers, blocks } = standby;
+                let [(read, sent), (cold, cold_sent)] = [copy, MonitorCopy::default()].map(|copy| {
+                    let sent = Recorded::default();
+                    let read = keys.monitors(store, copy).take_over(&&sent, &parts.fees, &parts.log);
+                    (read, sent.0.into_inner().unwrap())
+                });
+                let read = read?;
+                assert!(contents(&read) == contents(&cold?), "the standby's monitors differ from a cold load");
+                assert_eq!(sent, cold_sent, "the standby broadcasts something else than a cold load");
+                sent.iter().for_each(|tx| broadcaster.broadcast_transactions(&[tx]));
+
+                let keys_ids: Vec<_> = read.iter().map(|read| (read.monitor.channel_id(), read.keys_id)).collect();
                 resume =
                     keys.remote().map(|keys| Resume::ask(Arc::new(keys.clone()), forwards.clone(), &keys_ids).unwrap());
-                let confirmations = block_on(ConfirmedFundings::take(&mut bytes, &read, &Source(chain.clone())));
-                if order != Order::ClosingNotReopened {
-                    reopen_closing(&queue, &mut bytes, &read);
-                }
                 let args = ChannelManagerReadArgs::new(
                     keys.clone(),
                     keys.clone(),
@@ -186,32 +199,18 @@ impl<K: Keys> Ours<K> {
                     parts.config.clone(),
                     read.iter().map(|read| &read.monitor).collect(),
                 );
-                let manager = Arc::new(load::read_manager(&bytes, args)?);
-                confirmations.restore(&*manager);
-                // Copies the blocks, because LDK broadcasts while it reads them, and that locks the chain.
-                let blocks: Vec<_> = {
-                    let chain = chain.lock().unwrap();
-                    (0..=chain.height()).map(|height| (height, chain.block(height).clone())).collect()
+                let blocks = CachedBlocks { source: &Source(chain.clone()), cache: &blocks };
+                let known = if order == Order::ClosingNotReopened { &[] } else { &read[..] };
+                let manager = Arc::new(block_on(load::read_manager(bytes, known, &queue, &blocks, args))?);
+                let height = chain.lock().unwrap().height();
+                let parts = MonitorParts {
+                    broadcaster: broadcaster.clone(),
+                    fees: parts.fees.clone(),
+                    logger: parts.log.clone(),
+                    known_height: Arc::new(move || Some(height)),
                 };
-                let fork_point = |tip| chain.lock().unwrap().fork_point(tip);
-                for read in &read {
-                    let fork = fork_point(read.best_block);
-                    if fork != read.best_block {
-                        read.monitor.blocks_disconnected(fork, broadcaster.clone(), parts.fees.clone(), &parts.log);
-                    }
-                    for (height, block) in &blocks[fork.height as usize + 1..] {
-                        let txdata: Vec<_> = block.txdata.iter().enumerate().collect();
-                        let (broadcaster, fees) = (broadcaster.clone(), parts.fees.clone());
-                        read.monitor.block_connected(&block.header, &txdata, *height, broadcaster, fees, &parts.log);
-                    }
-                }
-                let (tip, fork) = (manager.current_best_block(), fork_point(manager.current_best_block()));
-                if fork != tip {
-                    manager.blocks_disconnected(fork);
-                }
-                for (height, block) in &blocks[fork.height as usize + 1..] {
-                    manager.block_connected(block, *height);
-                }
+                let others = vec![(manager.current_best_block().block_hash, &*manager as &(dyn Listen + Send + Sync))];
+                block_on(sync(&blocks, Network::Regtest, &mut headers, (&read, &parts), others));
                 load::start_watching(&monitors, &persister, read)?;
                 manager
             }
@@ -222,7 +221,7 @@ impl<K: Keys> Ours<K> {
         let handler: Arc<DynHandler> = match order {
             Order::GateOff => manager.clone(),
             _ => {
-                let hooks = Hooks { under_way: under_way.clone(), resume };
+                let hooks = Hooks { under_way: under_way.clone(), resume, forwards: forwards.clone() };
                 Arc::new(MessageGate::with_hooks(manager.clone(), queue.clone(), Box::new(hooks)))
             }
         };

@@ -22,6 +22,7 @@ use bitcoin::{
 };
 use futures::executor::block_on;
 use holdfast_lightning::run::signer_first::catch_up;
+use holdfast_lightning::start::monitors::WarmMonitors;
 use holdfast_proto::{
     identity::{Identity, Role},
     orders, pki,
@@ -51,6 +52,8 @@ use crate::{
     chain::{Chain, Source},
     node::Keys,
     rng::Rng,
+    standby::MonitorCopy,
+    store::Memory,
 };
 
 /// A signer, and a record of its answers.
@@ -161,7 +164,7 @@ impl Signer {
         let options = Options { deadline: Duration::from_secs(1), on_fatal: Arc::new(|fatal| panic!("{fatal}")) };
         let remote = RemoteKeys::over(transport, options, term, Destinations::Signer).unwrap();
         let entropy = u64::from_le_bytes(self.seed[..8].try_into().unwrap()) ^ term.rotate_left(32);
-        Arc::new(SignerKeys { remote, entropy: Mutex::new(Rng::new(entropy)), last: Mutex::default() })
+        Arc::new(SignerKeys { remote, entropy: Mutex::new(Rng::new(entropy)) })
     }
 }
 
@@ -244,8 +247,6 @@ for_each_call!(in_process);
 pub struct SignerKeys {
     remote: RemoteKeys,
     entropy: Mutex<Rng>,
-    /// The keys id of the last derived signer.
-    last: Mutex<Option<[u8; 32]>>,
 }
 
 impl Keys for SignerKeys {
@@ -255,8 +256,8 @@ impl Keys for SignerKeys {
         Some(&self.remote)
     }
 
-    fn last_derived(&self) -> Option<[u8; 32]> {
-        *self.last.lock().unwrap()
+    fn monitors(&self, store: &Memory, copy: MonitorCopy) -> WarmMonitors<RemoteChannelSigner> {
+        copy.finish(store, &self.remote)
     }
 
     fn see(&self, chain: &Arc<Mutex<Chain>>) {
@@ -296,7 +297,6 @@ impl SignerProvider for SignerKeys {
     }
 
     fn derive_channel_signer(&self, channel_keys_id: [u8; 32]) -> RemoteChannelSigner {
-        *self.last.lock().unwrap() = Some(channel_keys_id);
         self.remote.derive_channel_signer(channel_keys_id)
     }
 

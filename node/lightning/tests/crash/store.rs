@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use holdfast_lightning::gossip::scid;
 use holdfast_model::{
-    Batch, Direction, Effect, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorWrite, PaymentPart,
-    PaymentStatus,
+    Batch, Direction, Effect, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion, MonitorWrite,
+    PaymentPart, PaymentStatus, Versions,
 };
 use lightning::ln::channel_state::ChannelDetails;
 
@@ -33,6 +33,8 @@ pub struct Forward {
 #[derive(Default)]
 struct Monitor {
     full: Vec<u8>,
+    /// The commit that wrote it, and its newest update.
+    written: (u64, u64),
     updates: Vec<(u64, Vec<u8>)>,
     archived: bool,
 }
@@ -47,7 +49,7 @@ impl Memory {
             match write {
                 MonitorWrite::Full { key, update_id, bytes } => {
                     let monitor = self.monitors.entry(*key).or_default();
-                    monitor.full = bytes.clone();
+                    (monitor.full, monitor.written) = (bytes.clone(), (self.commits, *update_id));
                     monitor.updates.retain(|(id, _)| id > update_id);
                 }
                 MonitorWrite::Update { key, update_id, bytes } => match self.monitors.get_mut(key) {
@@ -115,19 +117,21 @@ impl Memory {
         gained.cast_signed() - spent.cast_signed()
     }
 
-    pub fn load(&self) -> Loaded {
-        let live = self.monitors.iter().filter(|(_, monitor)| !monitor.archived);
-        Loaded {
-            manager: self.manager.clone(),
-            monitors: live
-                .map(|(key, monitor)| LoadedMonitor {
-                    key: *key,
-                    full: monitor.full.clone(),
-                    updates: monitor.updates.clone(),
-                })
-                .collect(),
-            kv: self.kv.clone(),
-            ..Loaded::default()
+    /// Always with all records.
+    pub fn load(&self, known: &Versions) -> Loaded {
+        let mut loaded = Loaded { manager: self.manager.clone(), kv: self.kv.clone(), ..Loaded::default() };
+        for (key, monitor) in self.monitors.iter().filter(|(_, monitor)| !monitor.archived) {
+            let (full, mut updates) = (monitor.written.0.to_string(), monitor.updates.clone());
+            let update_id = updates.iter().map(|(id, _)| *id).fold(monitor.written.1, u64::max);
+            match known.monitors.get(key).filter(|known| known.full == full) {
+                Some(known) => {
+                    updates.retain(|(id, _)| *id > known.update_id);
+                    loaded.continued.extend((!updates.is_empty()).then_some((*key, updates)));
+                }
+                None => loaded.monitors.push(LoadedMonitor { key: *key, full: monitor.full.clone(), updates }),
+            }
+            loaded.versions.monitors.insert(*key, MonitorVersion { full, update_id });
         }
+        loaded
     }
 }

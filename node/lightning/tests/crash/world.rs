@@ -36,6 +36,7 @@ use crate::{
     node::{DynBroadcaster, DynHandler, DynPersist, Fees, Instant, Keys, Log, Node, Parts, node_id},
     ours::{Ours, Step},
     rng::Rng,
+    standby::Standby,
     store::Memory,
 };
 
@@ -49,6 +50,7 @@ pub struct World<K: Keys> {
     pub rng: Rng,
     pub chain: Arc<Mutex<Chain>>,
     pub store: Memory,
+    standby: Standby,
     pub ours: Ours<K>,
     pub peers: [Node<KeysManager>; 2],
     make_keys: Box<dyn Fn(u64) -> Arc<K>>,
@@ -184,7 +186,9 @@ impl<K: Keys> World<K> {
         let store = Memory::default();
         let our_parts = parts(OURS);
         let updates_kept = 1 + rng.below(12) as u32;
-        let ours = Ours::start(&our_parts, make_keys(0), &store, &chain, plan.order, updates_kept).unwrap();
+        let ours =
+            Ours::start(&our_parts, make_keys(0), (&store, Standby::default()), &chain, plan.order, updates_kept)
+                .unwrap();
         let link = || Link { connected: false, to_ours: VecDeque::new(), to_end: VecDeque::new() };
         let mut world = Self {
             plan,
@@ -192,6 +196,7 @@ impl<K: Keys> World<K> {
             rng,
             chain,
             store,
+            standby: Standby::default(),
             ours,
             peers,
             make_keys: Box::new(make_keys),

@@ -13,7 +13,7 @@ use tokio_postgres::types::ToSql;
 
 use super::chunks::{self, ChunkHash, Difference, Tree};
 use super::commit::prepare_session;
-use super::purpose;
+use super::{load, purpose};
 
 /// The caches of one term.
 pub struct PgCaches {
@@ -55,6 +55,8 @@ impl PgCaches {
     async fn try_load(&self, name: &str) -> Result<Option<Vec<u8>>, Failure> {
         let session = Session::connect(&self.config, purpose::SETUP).await?;
         let client = &session.client;
+        // A leader may replace the value meanwhile.
+        client.batch_execute(load::SNAPSHOT).await?;
         let Some(root) = client.query_opt("SELECT depth, root FROM holdfast.caches WHERE name = $1", &[&name]).await?
         else {
             let old = "SELECT value FROM holdfast.kv
@@ -70,6 +72,7 @@ impl PgCaches {
                 chunks.insert(hash, row.try_get(1)?);
             }
         }
+        client.batch_execute("COMMIT").await?;
         let value = chunks::join(root.try_get(0)?, root.try_get(1)?, &chunks);
         value.map(Some).map_err(|error| Failure::Wrong(error.to_string()))
     }

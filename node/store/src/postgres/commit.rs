@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bitcoin::Network;
-use holdfast_model::{Batch, CommitError, Loaded, Store, to_bigint};
+use holdfast_model::{Batch, CommitError, Loaded, Store, Versions, to_bigint};
 use holdfast_postgres::{Deadline, Failure, Patience, PgConfig, Session, answered, committed};
 use tokio::sync::Mutex;
 use tokio_postgres::types::{Json, ToSql};
@@ -81,9 +81,14 @@ impl PgStore {
 
     /// Loads everything that the node needs to start. Waits while the server is down.
     pub async fn load(&self) -> Result<Loaded, StoreError> {
+        self.load_since(&Versions::default()).await
+    }
+
+    /// Like [`Self::load`], without the `known` monitors and records.
+    pub async fn load_since(&self, known: &Versions) -> Result<Loaded, StoreError> {
         let mut patience = Patience::new("load the node");
         loop {
-            match answered(&self.config, Deadline::BULK, load::load(&self.config)).await {
+            match answered(&self.config, Deadline::BULK, load::load(&self.config, known)).await {
                 Ok(loaded) => return loaded,
                 Err(Failure::Away(why)) => patience.wait(&why).await,
                 Err(Failure::Wrong(why)) => return Err(StoreError::Broken(why)),

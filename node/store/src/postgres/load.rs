@@ -1,49 +1,70 @@
-//! Loads a node with six queries on one snapshot, however many channels it has.
+//! Loads a node from one snapshot, with the same few queries however many channels it has. It leaves out what the reader
+//! has already.
 
 use std::collections::HashMap;
 
 use futures::try_join;
-use holdfast_model::{KvKey, Loaded, LoadedMonitor, MonitorKey};
+use holdfast_model::{KvKey, Loaded, LoadedMonitor, MonitorKey, Versions};
 use holdfast_postgres::{Failure, PgConfig, Session};
 use tokio_postgres::Client;
 
-use super::StoreError;
 use super::chunks::{self, ChunkHash};
 use super::deposits::deposits;
-use super::purpose;
+use super::versions::{self, SHELF};
+use super::{StoreError, from_bigint, purpose};
 
-pub(super) async fn load(config: &PgConfig) -> Result<Result<Loaded, StoreError>, Failure> {
+pub(super) const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
+
+pub(super) async fn load(config: &PgConfig, known: &Versions) -> Result<Result<Loaded, StoreError>, Failure> {
     let session = Session::connect(config, purpose::SETUP).await?;
     let client = &session.client;
-    client.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY").await?;
-    let (manager, monitors, kv, deposits) = try_join!(manager(client), monitors(client), kv(client), deposits(client))?;
+    client.batch_execute(SNAPSHOT).await?;
+    let (changes, manager, deposits, orphan) =
+        try_join!(changes(client, known), manager(client), deposits(client), orphan(client))?;
     client.batch_execute("COMMIT").await?;
-    Ok(assemble(manager, monitors, kv).map(|loaded| Loaded { deposits, ..loaded }))
+    if let Some(channel) = orphan {
+        return Ok(Err(StoreError::Damaged(format!("the monitor of channel {} is missing", hex::encode(channel)))));
+    }
+    let manager = manager.join(!changes.versions.monitors.is_empty());
+    Ok(manager.map(|manager| Loaded { manager, deposits, ..changes }))
 }
 
-fn assemble(
-    manager: Manager,
-    monitors: Result<Vec<LoadedMonitor>, StoreError>,
-    kv: HashMap<KvKey, Vec<u8>>,
-) -> Result<Loaded, StoreError> {
-    let monitors = monitors?;
-    let manager = match manager.root {
-        Some((depth, root)) => Some(
-            chunks::join(depth, &root, &manager.chunks)
-                .map_err(|error| StoreError::Damaged(format!("channel manager: {error}")))?,
-        ),
-        None if manager.expected || !monitors.is_empty() => {
-            return Err(StoreError::Damaged("the channel manager is missing".into()));
+/// The monitors and records that differ from the `known` ones. Call it in a [`SNAPSHOT`].
+pub(super) async fn changes(client: &Client, known: &Versions) -> Result<Loaded, Failure> {
+    let mut versions = versions::read(client).await?;
+    let mut rewritten = Vec::new();
+    for (key, now) in &mut versions.monitors {
+        match known.monitors.get(key).filter(|known| known.full == now.full) {
+            Some(known) => now.update_id = known.update_id,
+            None => rewritten.push(*key),
         }
-        None => None,
-    };
-    Ok(Loaded { manager, monitors, kv, ..Loaded::default() })
+    }
+    let (fulls, mut continued, kv) =
+        try_join!(fulls(client, &rewritten), updates(client, &versions), kv(client, &versions, known))?;
+    for (key, now) in &mut versions.monitors {
+        now.update_id = continued.get(key).and_then(|updates| updates.last()).map_or(now.update_id, |(id, _)| *id);
+    }
+    let monitor = |(key, full)| LoadedMonitor { key, full, updates: continued.remove(&key).unwrap_or_default() };
+    let monitors = fulls.into_iter().map(monitor).collect();
+    Ok(Loaded { monitors, continued, kv, versions, ..Loaded::default() })
 }
 
 struct Manager {
     expected: bool,
     root: Option<(i16, Vec<u8>)>,
     chunks: HashMap<ChunkHash, Vec<u8>>,
+}
+
+impl Manager {
+    fn join(self, has_monitors: bool) -> Result<Option<Vec<u8>>, StoreError> {
+        match self.root {
+            Some((depth, root)) => chunks::join(depth, &root, &self.chunks)
+                .map(Some)
+                .map_err(|error| StoreError::Damaged(format!("channel manager: {error}"))),
+            None if self.expected || has_monitors => Err(StoreError::Damaged("the channel manager is missing".into())),
+            None => Ok(None),
+        }
+    }
 }
 
 async fn manager(client: &Client) -> Result<Manager, Failure> {
@@ -70,48 +91,58 @@ async fn manager(client: &Client) -> Result<Manager, Failure> {
     Ok(Manager { expected: row.try_get(0)?, root, chunks })
 }
 
-async fn monitors(client: &Client) -> Result<Result<Vec<LoadedMonitor>, StoreError>, Failure> {
-    let (fulls, updates) = try_join!(
-        client.query("SELECT channel_id, bytes FROM holdfast.monitors WHERE archived_at IS NULL", &[]),
-        client.query(
-            "SELECT u.channel_id, u.update_id, u.bytes
-             FROM holdfast.monitor_updates u LEFT JOIN holdfast.monitors m USING (channel_id)
-             WHERE m.channel_id IS NULL OR (m.archived_at IS NULL AND u.update_id > m.update_id)
-             ORDER BY u.channel_id, u.update_id",
-            &[],
-        ),
-    )?;
-    let mut monitors = HashMap::with_capacity(fulls.len());
-    for row in fulls {
-        let Some(key) = key(row.try_get(0)?) else {
-            return Ok(Err(StoreError::Damaged("a monitor has a malformed channel id".into())));
-        };
-        monitors.insert(key, LoadedMonitor { key, full: row.try_get(1)?, updates: Vec::new() });
-    }
-    for row in updates {
-        let channel: &[u8] = row.try_get(0)?;
-        let Some(monitor) = key(channel).and_then(|key| monitors.get_mut(&key)) else {
-            let channel = hex::encode(channel);
-            return Ok(Err(StoreError::Damaged(format!("the monitor of channel {channel} is missing"))));
-        };
-        let update_id: i64 = row.try_get(1)?;
-        monitor.updates.push((super::from_bigint(update_id), row.try_get(2)?));
-    }
-    Ok(Ok(monitors.into_values().collect()))
+async fn fulls(client: &Client, keys: &[MonitorKey]) -> Result<Vec<(MonitorKey, Vec<u8>)>, Failure> {
+    let keys: Vec<&[u8]> = keys.iter().map(|key| &key.0[..]).collect();
+    let rows =
+        client.query("SELECT channel_id, bytes FROM holdfast.monitors WHERE channel_id = ANY ($1)", &[&keys]).await?;
+    rows.into_iter().map(|row| Ok((versions::key(&row)?, row.try_get(1)?))).collect()
 }
 
-async fn kv(client: &Client) -> Result<HashMap<KvKey, Vec<u8>>, Failure> {
-    // Before schema 11 the caches were here.
-    let sql = "SELECT primary_namespace, secondary_namespace, key, value FROM holdfast.kv WHERE primary_namespace <> 'gossip'";
-    let rows = client.query(sql, &[]).await?;
+type Updates = HashMap<MonitorKey, Vec<(u64, Vec<u8>)>>;
+
+/// The updates of each monitor after its version, in order.
+async fn updates(client: &Client, after: &Versions) -> Result<Updates, Failure> {
+    // The inner order keeps the planner from reading the whole table.
+    let sql = "SELECT m.channel_id, u.update_id, u.bytes
+        FROM unnest($1::bytea[], $2::bigint[]) AS m (channel_id, update_id), LATERAL (
+            SELECT update_id, bytes FROM holdfast.monitor_updates
+            WHERE channel_id = m.channel_id AND update_id > m.update_id ORDER BY update_id) u";
+    let (keys, ids): (Vec<&[u8]>, Vec<i64>) =
+        after.monitors.iter().map(|(key, version)| (&key.0[..], version.update_id.cast_signed())).unzip();
+    let mut updates = Updates::new();
+    for row in client.query(sql, &[&keys, &ids]).await? {
+        updates.entry(versions::key(&row)?).or_default().push((from_bigint(row.try_get(1)?), row.try_get(2)?));
+    }
+    updates.values_mut().for_each(|updates| updates.sort_by_key(|(id, _)| *id));
+    Ok(updates)
+}
+
+/// A channel that has updates, but no monitor.
+async fn orphan(client: &Client) -> Result<Option<Vec<u8>>, Failure> {
+    // Steps through the index from channel to channel.
+    let sql = "WITH RECURSIVE channels (id) AS (
+            (SELECT channel_id FROM holdfast.monitor_updates ORDER BY 1 LIMIT 1)
+            UNION ALL
+            SELECT (SELECT channel_id FROM holdfast.monitor_updates WHERE channel_id > id ORDER BY 1 LIMIT 1)
+            FROM channels WHERE id IS NOT NULL)
+        SELECT id FROM channels
+        WHERE id IS NOT NULL AND NOT EXISTS (SELECT FROM holdfast.monitors WHERE channel_id = id)";
+    Ok(client.query(sql, &[]).await?.first().map(|row| row.try_get(0)).transpose()?)
+}
+
+async fn kv(client: &Client, now: &Versions, known: &Versions) -> Result<HashMap<KvKey, Vec<u8>>, Failure> {
+    let changed = now.shelves.iter().filter(|(shelf, version)| known.shelves.get(*shelf) != Some(*version));
+    let (primaries, lasts): (Vec<&str>, Vec<i32>) =
+        changed.map(|(shelf, _)| (shelf.primary.as_str(), i32::from(shelf.last))).unzip();
+    let sql = format!(
+        "SELECT primary_namespace, secondary_namespace, key, value FROM holdfast.kv
+        WHERE primary_namespace = ANY ($1) AND ({SHELF}) IN (SELECT * FROM unnest($1::text[], $2::integer[]))"
+    );
+    let rows = client.query(&sql, &[&primaries, &lasts]).await?;
     let mut kv = HashMap::with_capacity(rows.len());
     for row in rows {
         let key = KvKey { primary: row.try_get(0)?, secondary: row.try_get(1)?, key: row.try_get(2)? };
         kv.insert(key, row.try_get(3)?);
     }
     Ok(kv)
-}
-
-fn key(channel_id: &[u8]) -> Option<MonitorKey> {
-    channel_id.try_into().ok().map(MonitorKey)
 }

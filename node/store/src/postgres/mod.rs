@@ -1,6 +1,7 @@
 //! The store in Postgres.
 //!
 //! - [`PgStore`] commits batches while its term is the newest, and loads the node.
+//! - [`PgFollower`] shows a standby what has changed.
 //! - [`PgCaches`] stores large values that a leader can do without, beside the batches.
 //! - [`PgReader`] answers queries on any replica, and reads from a standby server if there is no primary.
 //! - `migrations/` in this crate has the schema, with comments on every table.
@@ -12,6 +13,7 @@ mod chunks;
 mod commit;
 mod deposits;
 mod events;
+mod follow;
 mod for_lightning;
 mod forwards;
 mod known;
@@ -23,12 +25,14 @@ pub(crate) mod purpose;
 mod read;
 mod rows;
 mod servers;
+mod versions;
 
 pub use holdfast_postgres::{Copies, NewestTimeline, PgCertificate, PgConfig, PgServer, PgTls};
 
 pub use caches::PgCaches;
 pub use commit::{NodeIdentity, PgStore, StoreStats};
 pub use events::{EventRow, EventSpan};
+pub use follow::PgFollower;
 pub use migrate::migrate;
 pub use read::{LeaderRow, LeadershipView, PgReader, Reach, TakeoverRow};
 pub use servers::ServerFacts;

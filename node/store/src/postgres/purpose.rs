@@ -25,6 +25,13 @@ pub(crate) const SETUP: Purpose = Purpose {
     reads_standby: false,
 };
 
+/// Keeps a standby's copy of the node current. Only the primary has the versions that a takeover compares.
+pub(crate) const FOLLOW: Purpose = Purpose {
+    name: "follow",
+    settings: "-c idle_in_transaction_session_timeout=10000 -c lock_timeout=10000 -c jit=off",
+    reads_standby: false,
+};
+
 /// Answers queries; a hot standby is good enough.
 pub(crate) const READ: Purpose = Purpose {
     name: "read",

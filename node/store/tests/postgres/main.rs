@@ -4,6 +4,7 @@ mod caches;
 mod deposits;
 mod events;
 mod failover;
+mod follow;
 mod forwards;
 mod hosting;
 mod known;

@@ -3,7 +3,6 @@
 use std::sync::{Mutex, PoisonError};
 
 use bitcoin::ScriptBuf;
-use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
 use lightning::{
     ln::{script::ShutdownScript, types::ChannelId},
     sign::SignerProvider,
@@ -13,13 +12,13 @@ use lightning::{
 pub type ChannelKeys = Vec<(ChannelId, [u8; 32])>;
 
 /// Derives channel signers, and remembers the last keys id.
-pub struct KeysIdRecorder<'a> {
-    keys: &'a RemoteKeys,
+pub struct KeysIdRecorder<'a, K> {
+    keys: &'a K,
     last: Mutex<Option<[u8; 32]>>,
 }
 
-impl<'a> KeysIdRecorder<'a> {
-    pub fn new(keys: &'a RemoteKeys) -> Self {
+impl<'a, K> KeysIdRecorder<'a, K> {
+    pub fn new(keys: &'a K) -> Self {
         Self { keys, last: Mutex::default() }
     }
 
@@ -29,14 +28,14 @@ impl<'a> KeysIdRecorder<'a> {
     }
 }
 
-impl SignerProvider for KeysIdRecorder<'_> {
-    type EcdsaSigner = RemoteChannelSigner;
+impl<K: SignerProvider> SignerProvider for KeysIdRecorder<'_, K> {
+    type EcdsaSigner = K::EcdsaSigner;
 
     fn generate_channel_keys_id(&self, inbound: bool, user_channel_id: u128) -> [u8; 32] {
         self.keys.generate_channel_keys_id(inbound, user_channel_id)
     }
 
-    fn derive_channel_signer(&self, channel_keys_id: [u8; 32]) -> RemoteChannelSigner {
+    fn derive_channel_signer(&self, channel_keys_id: [u8; 32]) -> K::EcdsaSigner {
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(channel_keys_id);
         self.keys.derive_channel_signer(channel_keys_id)
     }

@@ -149,7 +149,7 @@ impl ChannelBackups {
             return Some(*keys_id);
         }
         let bytes = monitor.encode();
-        let recording = KeysIdRecorder::new(&self.keys);
+        let recording = KeysIdRecorder::new(&*self.keys);
         let read =
             <(BlockHash, ChannelMonitor<RemoteChannelSigner>)>::read(&mut bytes.as_slice(), (&*self.keys, &recording));
         match (read, recording.last()) {

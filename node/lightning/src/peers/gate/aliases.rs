@@ -3,7 +3,7 @@
 //! LDK names the channel by its real short id. Eclair knows a private channel only by aliases, drops that policy, and can
 //! then put no route hint into its invoices. BOLT 7 allows either name.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_signer_client::RemoteKeys;
@@ -19,9 +19,11 @@ pub struct Aliases {
 impl Aliases {
     /// Call it while the policies still have their placeholders for signatures.
     pub(super) fn repeat(&self, events: &mut Vec<MessageSendEvent>) {
+        // A peer that resumes a hundred channels gets a hundred policies at once.
+        let mut listed = HashMap::new();
         let alias_of = |peer: &PublicKey, id: u64| {
-            let mut channels = self.manager.list_channels_with_counterparty(peer).into_iter();
-            channels.find(|one| !one.is_announced && one.short_channel_id == Some(id))?.inbound_scid_alias
+            let channels = listed.entry(*peer).or_insert_with(|| self.manager.list_channels_with_counterparty(peer));
+            channels.iter().find(|one| !one.is_announced && one.short_channel_id == Some(id))?.inbound_scid_alias
         };
         repeat(events, alias_of, |policy| self.keys.prefetch_channel_update(policy));
     }
@@ -29,7 +31,7 @@ impl Aliases {
 
 fn repeat(
     events: &mut Vec<MessageSendEvent>,
-    alias_of: impl Fn(&PublicKey, u64) -> Option<u64>,
+    mut alias_of: impl FnMut(&PublicKey, u64) -> Option<u64>,
     prefetch: impl Fn(&UnsignedChannelUpdate),
 ) {
     let copy = |event: &MessageSendEvent| {

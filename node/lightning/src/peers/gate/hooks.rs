@@ -46,6 +46,9 @@ pub trait GateHooks: Send + Sync {
 
     /// Called when a peer has sent an HTLC over its channel with us. LDK will open the HTLC's onion soon.
     fn htlc_arrived(&self, _message: &msgs::UpdateAddHTLC) {}
+
+    /// Called when LDK has handled a peer's `commitment_signed`.
+    fn committed_by(&self, _peer: PublicKey) {}
 }
 
 /// Keeps every default.

@@ -444,16 +444,15 @@ where
 
     fn handle_commitment_signed(&self, their_node_id: PublicKey, msg: &msgs::CommitmentSigned) {
         self.fee_changes().signed((their_node_id, msg.channel_id));
-        let Some((dust, feerate)) =
-            self.dust.as_ref().and_then(|dust| Some((dust, dust.take_proposed(their_node_id, msg.channel_id)?)))
-        else {
-            return self.manager.handle_commitment_signed(their_node_id, msg);
-        };
-        self.hooks.without_adding(&mut || {
-            dust.raise(&their_node_id, &msg.channel_id, feerate);
-            self.manager.handle_commitment_signed(their_node_id, msg);
-            dust.restore(&their_node_id);
-        });
+        match self.dust.as_ref().and_then(|dust| Some((dust, dust.take_proposed(their_node_id, msg.channel_id)?))) {
+            Some((dust, feerate)) => self.hooks.without_adding(&mut || {
+                dust.raise(&their_node_id, &msg.channel_id, feerate);
+                self.manager.handle_commitment_signed(their_node_id, msg);
+                dust.restore(&their_node_id);
+            }),
+            None => self.manager.handle_commitment_signed(their_node_id, msg),
+        }
+        self.hooks.committed_by(their_node_id);
     }
 
     fn handle_announcement_signatures(&self, their_node_id: PublicKey, msg: &msgs::AnnouncementSignatures) {

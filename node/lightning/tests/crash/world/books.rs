@@ -103,9 +103,7 @@ impl<K: Keys> World<K> {
                 forwarded += payment.parts;
             }
         }
-        if self.news.is_empty() && self.figures.received_told > 20 {
-            wrong.push("no received payment was counted".into());
-        }
+        self.figures.received_counted += self.news.len() as u64;
         let rows = self.store.forwards.len() as u64;
         if rows != forwarded {
             wrong.push(format!("{rows} of {forwarded} forwards have a row"));

@@ -17,7 +17,13 @@ impl<K: Keys> World<K> {
                 self.taken.append(&mut self.fresh);
                 self.commit_facts();
             }
-            Step::Wrote => self.commit_facts(),
+            Step::Wrote => {
+                self.commit_facts();
+                // After some crashes, no standby is there.
+                if self.plan.signer && self.store.commits.is_multiple_of(2) && self.figures.crashes % 4 != 3 {
+                    self.standby.follow(&self.store, &self.chain);
+                }
+            }
             _ => {}
         }
         step
@@ -70,7 +76,10 @@ impl<K: Keys> World<K> {
         }
         let updates_kept = 1 + self.rng.below(12) as u32;
         let keys = (self.make_keys)(self.figures.crashes);
-        let ours = Ours::start(&self.our_parts, keys, &self.store, &self.chain, self.plan.order, updates_kept);
+        let standby = std::mem::take(&mut self.standby);
+        self.figures.monitors_continued += standby.copy.continued(&self.store) as u64;
+        let ours =
+            Ours::start(&self.our_parts, keys, (&self.store, standby), &self.chain, self.plan.order, updates_kept);
         match ours {
             Ok(ours) => self.ours = ours,
             Err(error) => panic!("our node does not load: {error}"),

@@ -1,0 +1,70 @@
+//! Bounds the payments and invoices that wait to begin, so that a node beyond its capacity refuses new ones at once.
+
+use std::sync::Arc;
+
+use holdfast_proto::error::Error;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The work of a few seconds.
+const PLACES: usize = 2000;
+/// Each of them may block a thread. One commit serves them all.
+const AT_WORK: usize = 128;
+
+pub struct Backlog {
+    places: Arc<Semaphore>,
+    at_work: Arc<Semaphore>,
+}
+
+impl Default for Backlog {
+    fn default() -> Self {
+        Self { places: Arc::new(Semaphore::new(PLACES)), at_work: Arc::new(Semaphore::new(AT_WORK)) }
+    }
+}
+
+/// Drop it when the request is durable. A payment's caller then waits for the outcome at no cost.
+pub struct Place {
+    _place: OwnedSemaphorePermit,
+    at_work: Arc<Semaphore>,
+}
+
+impl Backlog {
+    pub fn enter(&self) -> Result<Place, Error> {
+        let full = |_| Error::unavailable(format!("the node is busy: {PLACES} payments and invoices wait to begin"));
+        Ok(Place { _place: self.places.clone().try_acquire_owned().map_err(full)?, at_work: self.at_work.clone() })
+    }
+}
+
+impl Place {
+    /// Runs `work` when it is the request's turn.
+    pub async fn run<T>(self, work: impl Future<Output = T>) -> T {
+        // Nobody closes the semaphore.
+        let _turn = self.at_work.acquire().await;
+        work.await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::pending};
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn few_requests_work_more_wait_and_the_rest_is_refused() {
+        let (backlog, begun) = (Backlog::default(), Cell::new(0));
+        let work = async || {
+            begun.set(begun.get() + 1);
+            pending::<()>().await;
+        };
+        let mut requests: Vec<_> = (0..PLACES).map(|_| Box::pin(backlog.enter().unwrap().run(work()))).collect();
+        assert!(requests.iter_mut().all(|request| request.now_or_never().is_none()));
+        assert!(matches!(backlog.enter(), Err(Error::Unavailable { .. })));
+        assert_eq!(begun.get(), AT_WORK);
+
+        drop(requests.remove(0));
+        assert!(requests.iter_mut().all(|request| request.now_or_never().is_none()));
+        assert_eq!((begun.get(), backlog.enter().is_ok()), (AT_WORK + 1, true));
+    }
+}

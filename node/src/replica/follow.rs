@@ -1,0 +1,60 @@
+//! Keeps a standby's copy of the node current.
+
+use std::{
+    mem,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_ops::outage::Outage;
+use holdfast_store::postgres::{PgCaches, PgFollower};
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::{task::block_in_place, time::sleep};
+
+use super::Replica;
+
+/// The time between two rounds is at least this long.
+const PACE: Duration = Duration::from_millis(500);
+/// It is this many times as long as the last round, so that standbys cost Postgres little.
+const REST: u32 = 10;
+/// But it is no longer than this.
+const LONGEST: Duration = Duration::from_secs(3);
+
+impl Replica {
+    /// Runs until aborted. That leaves the copy as it was after some commit.
+    pub(super) async fn follow_store(self: Arc<Self>) {
+        let is_warm = Gauge::<i64>::default();
+        if let Some(metrics) = self.metrics.get() {
+            let help = "1 once this replica has read the node as a standby, so that it can take over quickly";
+            metrics.register(|registry| registry.register("warm", help, is_warm.clone()));
+        }
+        let (mut follower, outage) = (PgFollower::new(self.config.postgres.clone()), Outage::default());
+        // No leader has term 0, so these store nothing.
+        let caches = PgCaches::new(self.config.postgres.clone(), 0);
+        loop {
+            let (began, mut copy) = (Instant::now(), self.copy.lock().await);
+            match follower.changes(copy.versions()).await {
+                Ok(Some(mut changes)) => {
+                    // Taken out, so that a panic leaves an empty copy and not half of one.
+                    let mut taken = mem::take(&mut *copy);
+                    if block_in_place(|| catch_unwind(AssertUnwindSafe(|| taken.follow(&mut changes)))).is_err() {
+                        is_warm.set(0);
+                        return tracing::error!("cannot keep a copy of the node: a takeover will read all of it");
+                    }
+                    *copy = taken;
+                    outage.over();
+                    copy.follow_gossip(&caches, self.config.network).await;
+                    if is_warm.set(1) == 0 {
+                        tracing::info!(took_ms = began.elapsed().as_millis() as u64, "has read the node as a standby");
+                    }
+                }
+                Ok(None) => _ = outage.over(),
+                Err(error) if outage.failed() => tracing::info!(%error, "cannot follow the leader's commits"),
+                Err(_) => {}
+            }
+            drop(copy);
+            sleep((began.elapsed() * REST).clamp(PACE, LONGEST)).await;
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Lets a standby read what the leader commits. It needs no term, because it only reads.
+
+use holdfast_model::{Loaded, Versions};
+use holdfast_postgres::{Deadline, Failure, PgConfig, Session, answered};
+
+use super::{load, purpose, versions::SERVER};
+
+pub struct PgFollower {
+    config: PgConfig,
+    session: Option<Session>,
+    /// The newest writes at the last look.
+    seen: Option<String>,
+}
+
+impl PgFollower {
+    pub fn new(config: PgConfig) -> Self {
+        Self { config, session: None, seen: None }
+    }
+
+    /// The monitors and records that differ from the `known` ones, without manager and deposits. `None` if no leader has
+    /// written since the last call. Does not wait for a server that is down.
+    pub async fn changes(&mut self, known: &Versions) -> Result<Option<Loaded>, Failure> {
+        answered(&self.config.clone(), Deadline::BULK, self.try_changes(known)).await
+    }
+
+    async fn try_changes(&mut self, known: &Versions) -> Result<Option<Loaded>, Failure> {
+        // Taken, so that a failure ends the session.
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => Session::connect(&self.config, purpose::FOLLOW).await?,
+        };
+        let newest = format!(
+            "SELECT concat_ws(' ', {SERVER}, (SELECT xmin FROM holdfast.last_batch),
+                (SELECT max(stored_at) FROM holdfast.caches))"
+        );
+        let newest = Some(session.client.query_one(&newest, &[]).await?.try_get(0)?);
+        let mut changes = None;
+        if newest != self.seen {
+            session.client.batch_execute(load::SNAPSHOT).await?;
+            changes = Some(load::changes(&session.client, known).await?);
+            session.client.batch_execute("COMMIT").await?;
+        }
+        (self.session, self.seen) = (Some(session), newest);
+        Ok(changes)
+    }
+}

@@ -1,0 +1,153 @@
+//! Remembers which transactions count and which coins are unspent. BDK would walk the wallet's whole history again for each
+//! question, even about a single coin.
+
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, HashMap},
+    ops::{Deref, DerefMut},
+};
+
+use bdk_wallet::{
+    AddressInfo, ChangeSet, KeychainKind, LocalOutput, WalletTx,
+    chain::{CanonicalizationParams, ChainPosition, ConfirmationBlockTime, Indexer},
+};
+use bitcoin::{OutPoint, Txid};
+
+use crate::conflicts::DoubleSpent;
+
+/// BDK's wallet, with quicker versions of its methods that walk the history.
+pub(crate) struct Viewed {
+    wallet: bdk_wallet::Wallet,
+    view: OnceCell<View>,
+}
+
+type Position = ChainPosition<ConfirmationBlockTime>;
+
+struct View {
+    /// The transactions that are in the best chain, or may still get there.
+    positions: HashMap<Txid, Position>,
+    /// Those of them that concern the wallet, and of these the unconfirmed ones.
+    relevant: Vec<Txid>,
+    unconfirmed: Vec<Txid>,
+    /// In BDK's order: by keychain and address.
+    outputs: Vec<LocalOutput>,
+    unspent: BTreeMap<OutPoint, usize>,
+    double_spent: OnceCell<HashMap<Txid, DoubleSpent>>,
+}
+
+impl View {
+    fn of(wallet: &bdk_wallet::Wallet) -> Self {
+        let (graph, chain, index) = (wallet.tx_graph(), wallet.local_chain(), wallet.spk_index());
+        let (mut positions, mut relevant, mut unconfirmed) = (HashMap::new(), Vec::new(), Vec::new());
+        for known in graph.list_canonical_txs(chain, chain.tip().block_id(), CanonicalizationParams::default()) {
+            let txid = known.tx_node.txid;
+            if index.is_tx_relevant(&known.tx_node.tx) {
+                relevant.push(txid);
+                unconfirmed.extend(known.chain_position.is_unconfirmed().then_some(txid));
+            }
+            positions.insert(txid, known.chain_position);
+        }
+        let output = |&((keychain, derivation_index), outpoint): &((KeychainKind, u32), OutPoint)| {
+            Some(LocalOutput {
+                chain_position: *positions.get(&outpoint.txid)?,
+                txout: graph.get_txout(outpoint)?.clone(),
+                is_spent: graph.outspends(outpoint).iter().any(|spender| positions.contains_key(spender)),
+                outpoint,
+                keychain,
+                derivation_index,
+            })
+        };
+        let outputs: Vec<LocalOutput> = index.outpoints().iter().filter_map(output).collect();
+        let unspent = outputs.iter().enumerate().filter(|(_, output)| !output.is_spent);
+        let unspent = unspent.map(|(place, output)| (output.outpoint, place)).collect();
+        Self { positions, relevant, unconfirmed, outputs, unspent, double_spent: OnceCell::new() }
+    }
+}
+
+impl Viewed {
+    pub(crate) fn new(wallet: bdk_wallet::Wallet) -> Self {
+        Self { wallet, view: OnceCell::new() }
+    }
+
+    /// Walks the history now, so that the next question need not.
+    pub(crate) fn prepare(&self) {
+        self.view();
+    }
+
+    pub(crate) fn get_tx(&self, txid: Txid) -> Option<WalletTx<'_>> {
+        let chain_position = *self.view().positions.get(&txid)?;
+        Some(WalletTx { chain_position, tx_node: self.wallet.tx_graph().get_tx_node(txid)? })
+    }
+
+    pub(crate) fn transactions(&self) -> impl Iterator<Item = WalletTx<'_>> {
+        self.view().relevant.iter().filter_map(|txid| self.get_tx(*txid))
+    }
+
+    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = WalletTx<'_>> {
+        self.view().unconfirmed.iter().filter_map(|txid| self.get_tx(*txid))
+    }
+
+    pub(crate) fn list_output(&self) -> impl Iterator<Item = &LocalOutput> {
+        self.view().outputs.iter()
+    }
+
+    pub(crate) fn list_unspent(&self) -> impl Iterator<Item = &LocalOutput> {
+        self.list_output().filter(|output| !output.is_spent)
+    }
+
+    pub(crate) fn get_utxo(&self, outpoint: OutPoint) -> Option<LocalOutput> {
+        let view = self.view();
+        view.unspent.get(&outpoint).map(|place| view.outputs[*place].clone())
+    }
+
+    pub(crate) fn double_spent(&self, find: impl FnOnce() -> HashMap<Txid, DoubleSpent>) -> HashMap<Txid, DoubleSpent> {
+        self.view().double_spent.get_or_init(find).clone()
+    }
+
+    fn view(&self) -> &View {
+        self.view.get_or_init(|| View::of(&self.wallet))
+    }
+}
+
+/// The frequent changes that touch no transaction, and so keep the view.
+impl Viewed {
+    pub(crate) fn take_staged(&mut self) -> Option<ChangeSet> {
+        self.wallet.take_staged()
+    }
+
+    pub(crate) fn reveal_next_address(&mut self, keychain: KeychainKind) -> AddressInfo {
+        self.wallet.reveal_next_address(keychain)
+    }
+
+    pub(crate) fn reveal_to(&mut self, keychain: KeychainKind, index: u32) {
+        self.wallet.reveal_addresses_to(keychain, index).for_each(drop);
+    }
+
+    pub(crate) fn next_unused_address(&mut self, keychain: KeychainKind) -> AddressInfo {
+        self.wallet.next_unused_address(keychain)
+    }
+
+    pub(crate) fn lock_outpoint(&mut self, outpoint: OutPoint) {
+        self.wallet.lock_outpoint(outpoint);
+    }
+
+    pub(crate) fn unlock_outpoint(&mut self, outpoint: OutPoint) {
+        self.wallet.unlock_outpoint(outpoint);
+    }
+}
+
+impl Deref for Viewed {
+    type Target = bdk_wallet::Wallet;
+
+    fn deref(&self) -> &Self::Target {
+        &self.wallet
+    }
+}
+
+/// Any other change drops the view.
+impl DerefMut for Viewed {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        self.view.take();
+        &mut self.wallet
+    }
+}

@@ -1,0 +1,148 @@
+//! Reads the stored wallet, and keeps a standby's copy of it current.
+
+use std::collections::BTreeMap;
+
+use bdk_wallet::{
+    ChangeSet, LoadError, LoadMismatch, Update,
+    chain::{BlockId, DescriptorExt, Merge, TxUpdate},
+    descriptor::{ExtendedDescriptor, IntoWalletDescriptor},
+};
+use bitcoin::{Network, secp256k1::Secp256k1};
+use holdfast_model::KvKey;
+
+use crate::{
+    lookahead::{self, KEYCHAINS},
+    records::{BLOCKS_KEPT, NAMESPACE, Records},
+    view::Viewed,
+    wallet::WalletError,
+};
+
+/// The wallet as the database has it. It writes nothing.
+#[derive(Default)]
+pub struct WarmWallet(Option<(Viewed, Records)>);
+
+/// A record's value before and after a change.
+pub type Change<'a> = (&'a KvKey, Option<&'a [u8]>, Option<&'a [u8]>);
+
+impl WarmWallet {
+    /// The namespace of its records.
+    pub const NAMESPACE: &str = NAMESPACE;
+
+    /// Applies the `changes`, after which the database has `all`. Reads all of them again if a change is no addition, as after
+    /// a reorganisation or a restore. After an error it is empty.
+    pub fn follow<'a>(
+        &mut self,
+        all: impl IntoIterator<Item = (&'a KvKey, &'a Vec<u8>)>,
+        changes: impl IntoIterator<Item = Change<'a>>,
+    ) -> Result<(), WalletError> {
+        let mut changes = changes.into_iter().filter(|(key, ..)| key.primary == NAMESPACE).peekable();
+        let continues = match &mut self.0 {
+            Some(_) if changes.peek().is_none() => true,
+            Some((wallet, records)) if !records.is_old() => {
+                additions(changes, wallet.latest_checkpoint().height()).and_then(|new| add(wallet, new)).is_some()
+            }
+            _ => false,
+        };
+        if !continues {
+            let before = self.0.take().map(|(wallet, _)| wallet);
+            let Some((records, whole)) = Records::load(all)? else { return Ok(()) };
+            self.0 = Some((read(whole, before)?, records));
+        }
+        self.0.iter().for_each(|(wallet, _)| wallet.prepare());
+        Ok(())
+    }
+
+    /// `None` for a new node. Fails unless the wallet has these descriptors.
+    pub(crate) fn of(self, descriptors: [&str; 2], network: Network) -> Result<Option<(Viewed, Records)>, WalletError> {
+        let Some((wallet, _)) = &self.0 else { return Ok(None) };
+        let mismatch = |mismatch| Err(Box::new(LoadError::Mismatch(mismatch)).into());
+        if wallet.network() != network {
+            return mismatch(LoadMismatch::Network { loaded: wallet.network(), expected: network });
+        }
+        for (keychain, text) in KEYCHAINS.into_iter().zip(descriptors) {
+            let (expected, _) = text.into_wallet_descriptor(&Secp256k1::new(), network.into())?;
+            let loaded = wallet.spk_index().get_descriptor(keychain);
+            if loaded.map(DescriptorExt::descriptor_id) != Some(expected.descriptor_id()) {
+                let (loaded, expected) = (loaded.cloned().map(Box::new), Some(Box::new(expected)));
+                return mismatch(LoadMismatch::Descriptor { keychain, loaded, expected });
+            }
+        }
+        Ok(self.0)
+    }
+}
+
+/// Takes the scripts of the addresses from the wallet `before`, or derives them several times faster than BDK would.
+fn read(mut whole: ChangeSet, before: Option<Viewed>) -> Result<Viewed, WalletError> {
+    let known = |keychain, descriptor: &ExtendedDescriptor| {
+        let index = before.as_ref()?.spk_index();
+        (index.get_descriptor(keychain)? == descriptor).then(|| index.revealed_keychain_spks(keychain).collect())
+    };
+    for (keychain, descriptor) in KEYCHAINS.into_iter().zip([&whole.descriptor, &whole.change_descriptor]) {
+        let Some(descriptor) = descriptor else { continue };
+        let mut scripts: BTreeMap<_, _> = known(keychain, descriptor).unwrap_or_default();
+        let next = scripts.last_key_value().map_or(0, |(index, _)| index + 1);
+        let end = whole.indexer.last_revealed.get(&descriptor.descriptor_id()).map_or(0, |last| last + 1);
+        scripts.extend(lookahead::scripts(descriptor, next..end));
+        whole.indexer.spk_cache.insert(descriptor.descriptor_id(), scripts);
+    }
+    drop(before);
+    let wallet = bdk_wallet::Wallet::load().use_spk_cache(true).load_wallet_no_persist(whole).map_err(Box::new)?;
+    wallet.map(Viewed::new).ok_or(WalletError::Empty)
+}
+
+/// What the changes add. `None` if they take away anything but a promise or a block below the kept ones.
+fn additions<'a>(changes: impl Iterator<Item = Change<'a>>, tip: u32) -> Option<ChangeSet> {
+    let parse = |bytes: Option<&[u8]>| bytes.map_or(Some(ChangeSet::default()), |it| serde_json::from_slice(it).ok());
+    let (mut all, mut pruned) = (ChangeSet::default(), 0);
+    for (_, old, new) in changes {
+        let (mut old, mut new): (ChangeSet, ChangeSet) = (parse(old)?, parse(new)?);
+        for coin in std::mem::take(&mut old.locked_outpoints.outpoints).into_keys() {
+            new.locked_outpoints.outpoints.entry(coin).or_insert(false);
+        }
+        if new.is_empty() {
+            pruned = std::mem::take(&mut old.local_chain.blocks).into_keys().fold(pruned, u32::max);
+        }
+        // A merge keeps the second hash of a block, but the greater index or time.
+        let mut both = new.clone();
+        both.merge(old);
+        (both == new).then(|| all.merge(new))?;
+    }
+    let tip = all.local_chain.blocks.keys().copied().fold(tip, u32::max);
+    (pruned == 0 || pruned + BLOCKS_KEPT <= tip).then_some(all)
+}
+
+/// After `None`, the wallet is half changed.
+fn add(wallet: &mut Viewed, new: ChangeSet) -> Option<()> {
+    // Names every field, so that this does not compile if a new version of the library adds one.
+    let ChangeSet { descriptor: _, change_descriptor: _, network: _, local_chain, tx_graph, indexer, locked_outpoints } =
+        new;
+    for keychain in KEYCHAINS {
+        if let Some(last) = indexer.last_revealed.get(&wallet.public_descriptor(keychain).descriptor_id()) {
+            wallet.reveal_to(keychain, *last);
+        }
+    }
+    for (coin, is_locked) in locked_outpoints.outpoints {
+        if is_locked { wallet.lock_outpoint(coin) } else { wallet.unlock_outpoint(coin) }
+    }
+    if !local_chain.is_empty() || !tx_graph.is_empty() {
+        let mut chain = wallet.latest_checkpoint();
+        for (height, hash) in local_chain.blocks {
+            let block = BlockId { height, hash: hash? };
+            chain.get(height).is_none_or(|known| known.block_id() == block).then_some(())?;
+            chain = chain.insert(block);
+        }
+        let mut tx_update = TxUpdate::default();
+        tx_update.txs.extend(tx_graph.txs);
+        tx_update.txouts = tx_graph.txouts;
+        tx_update.anchors = tx_graph.anchors;
+        tx_update.seen_ats.extend(tx_graph.first_seen.into_iter().chain(tx_graph.last_seen));
+        tx_update.evicted_ats.extend(tx_graph.last_evicted);
+        wallet.apply_update(Update { chain: Some(chain), tx_update, ..Update::default() }).ok()?;
+    }
+    // The database has all of it already.
+    wallet.take_staged();
+    Some(())
+}
+
+#[cfg(test)]
+mod tests;
