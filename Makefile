@@ -134,7 +134,7 @@ interop: bitcoind build
 		--skip comparison:: $(if $(ONLY),installed $(ONLY)::)
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
-# signatures, custody, gateway or others. The last two run only if you name them. `others` needs LND or Eclair.
+# signatures, custody, aged, gateway or others. The last three run only if you name them. `others` needs LND or Eclair.
 bench: system-bench bitcoind moto
 ifeq ($(filter signatures custody gateway others,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins

@@ -116,7 +116,11 @@ impl Bitcoind {
 
     /// bitcoind writes a new cookie at each start.
     pub fn cookie_file(&self) -> PathBuf {
-        self.data.join("regtest/.cookie")
+        self.chain_folder().join(".cookie")
+    }
+
+    pub(crate) fn chain_folder(&self) -> PathBuf {
+        self.data.join("regtest")
     }
 
     pub fn rpc_port(&self) -> u16 {

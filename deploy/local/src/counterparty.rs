@@ -48,8 +48,16 @@ struct Recipe {
     log: PathBuf,
     address: SocketAddress,
     rpc: (u16, String, String),
-    anchors: bool,
-    level: LogLevel,
+    habits: Habits,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Habits {
+    /// Otherwise, it opens and accepts only `static_remotekey` channels.
+    pub anchors: bool,
+    pub gossip: bool,
+    /// It logs only warnings and errors.
+    pub quiet: bool,
 }
 
 struct Running {
@@ -80,18 +88,15 @@ struct Story {
 }
 
 impl Counterparty {
-    /// Without `anchors`, it opens and accepts only `static_remotekey` channels. If it is `quiet`, it logs only
-    /// warnings and errors.
     pub(crate) async fn start(
         name: &str,
         folder: &Path,
         logs: &Path,
         bitcoind: &Bitcoind,
-        anchors: bool,
-        quiet: bool,
+        habits: Habits,
     ) -> Result<Self> {
         let storage = folder.join(name);
-        fs::create_dir(&storage)?;
+        fs::create_dir_all(&storage)?;
         let port = Port::lease()?;
         let (user, password) = bitcoind.rpc_credentials();
         let recipe = Recipe {
@@ -100,8 +105,7 @@ impl Counterparty {
             log: logs.join(format!("{name}.log")),
             address: port.address().into(),
             rpc: (bitcoind.rpc_port(), user.to_owned(), password.to_owned()),
-            anchors,
-            level: if quiet { LogLevel::Warn } else { LogLevel::Debug },
+            habits,
         };
         let story = Arc::new(Mutex::new(Story::default()));
         let running = recipe.run(&story).await.with_context(|| format!("counterparty {name}"))?;
@@ -320,14 +324,19 @@ impl fmt::Debug for Counterparty {
 impl Recipe {
     async fn run(&self, story: &Arc<Mutex<Story>>) -> Result<Running> {
         let mut config = Config { network: Network::Regtest, ..Config::default() };
-        if !self.anchors {
+        if !self.habits.anchors {
             config.anchor_channels_config = None;
         }
         let mut builder = Builder::from_config(config);
+        if !self.habits.gossip {
+            // This is no URL, so it fetches nothing.
+            builder.set_gossip_source_rgs("none".into());
+        }
+        let level = if self.habits.quiet { LogLevel::Warn } else { LogLevel::Debug };
         let (port, user, password) = self.rpc.clone();
         builder
             .set_storage_dir_path(self.storage.display().to_string())
-            .set_filesystem_logger(Some(self.log.display().to_string()), Some(self.level))
+            .set_filesystem_logger(Some(self.log.display().to_string()), Some(level))
             .set_chain_source_bitcoind_rpc("127.0.0.1".into(), port, user, password)
             .set_runtime(runtime().handle().clone());
         builder.set_listening_addresses(vec![self.address.clone()]).map_err(|e| anyhow!("{e:?}"))?;

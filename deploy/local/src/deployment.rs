@@ -1,6 +1,7 @@
 //! A whole deployment on one machine, from an empty folder.
 
 mod builder;
+mod saved;
 
 use std::{
     fs,

@@ -142,7 +142,7 @@ impl Postgres {
     /// Starts a second server from a backup. This one keeps running.
     pub async fn start_copy(&self, backup: &Backup, logs: &Path) -> Result<Self> {
         let cluster = backup.copy.with_extension("running");
-        copy_folder(&backup.copy, &cluster)?;
+        files::replace(&cluster, &backup.copy)?;
         let port = Port::lease()?;
         let process = Process::new("postgres-copy", launch("postgres-copy", &cluster, &port, false)?, logs);
         let (administrator_password, password_file) = (self.administrator_password.clone(), self.password_file.clone());
@@ -203,7 +203,7 @@ impl Postgres {
     pub async fn back_up(&self) -> Result<Backup> {
         self.stop()?;
         let copy = self.cluster.with_file_name(format!("backup-{}", files::random_hex()));
-        copy_folder(&self.cluster, &copy)?;
+        files::replace(&copy, &self.cluster)?;
         self.start().await?;
         Ok(Backup { copy })
     }
@@ -213,9 +213,26 @@ impl Postgres {
         self.stop()?;
         let replaced = self.cluster.with_file_name(format!("backup-{}", files::random_hex()));
         fs::rename(&self.cluster, &replaced)?;
-        copy_folder(&backup.copy, &self.cluster)?;
+        files::replace(&self.cluster, &backup.copy)?;
         self.start().await?;
         Ok(Backup { copy: replaced })
+    }
+
+    /// Stops it, and copies its files and passwords into the folder.
+    pub(crate) fn save(&self, folder: &Path) -> Result<()> {
+        // The last checkpoint of a large database takes a while.
+        self.process.stop(Signal::INT, Duration::from_secs(120))?;
+        files::replace(&folder.join("cluster"), &self.cluster)?;
+        files::replace(&folder.join("password"), &self.password_file)?;
+        files::write_secret(&folder.join("administrator-password"), &self.administrator_password)
+    }
+
+    pub(crate) async fn restore_saved(&mut self, folder: &Path) -> Result<()> {
+        self.stop()?;
+        files::replace(&self.cluster, &folder.join("cluster"))?;
+        files::replace(&self.password_file, &folder.join("password"))?;
+        self.administrator_password = fs::read_to_string(folder.join("administrator-password"))?;
+        self.start().await
     }
 
     /// Replaces all its data with a copy of `primary`'s, and follows it from there. Returns when the commits there wait
@@ -373,11 +390,6 @@ fn programs() -> Result<PathBuf> {
     std::env::split_paths(&path)
         .find(|folder| folder.join("initdb").exists() && folder.join("postgres").exists())
         .ok_or_else(|| anyhow!("no Postgres server found: run 'make system' to install it"))
-}
-
-/// Keeps owners and permissions.
-fn copy_folder(from: &Path, to: &Path) -> Result<()> {
-    Launch::new("cp", ["--archive".to_owned(), from.display().to_string(), to.display().to_string()]).run().map(drop)
 }
 
 /// Gives a file to the user that Postgres runs as.

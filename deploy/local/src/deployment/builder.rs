@@ -7,10 +7,10 @@ use futures::future::try_join_all;
 use holdfast_proto::pki;
 use tempfile::TempDir;
 
-use super::{Deployment, Folder, Settings};
+use super::{Deployment, Folder, Settings, saved};
 use crate::{
     bitcoind::Bitcoind,
-    counterparty::Counterparty,
+    counterparty::{Counterparty, Habits},
     postgres::{Contents, Postgres, Site},
     programs::Programs,
     signer::Custody,
@@ -31,6 +31,8 @@ pub struct Builder {
     counterparties: Vec<String>,
     in_memory: Vec<String>,
     without_anchors: Vec<String>,
+    without_gossip: bool,
+    saved: Option<PathBuf>,
     custody: Option<Custody>,
     durable: bool,
     distance: Option<Duration>,
@@ -53,6 +55,8 @@ impl Default for Builder {
             counterparties: Vec::new(),
             in_memory: Vec::new(),
             without_anchors: Vec::new(),
+            without_gossip: false,
+            saved: None,
             custody: None,
             durable: true,
             distance: None,
@@ -169,6 +173,19 @@ impl Builder {
         self
     }
 
+    /// The counterparties neither ask for gossip nor check any.
+    pub fn without_gossip(mut self) -> Self {
+        self.without_gossip = true;
+        self
+    }
+
+    /// Continues from what [`Deployment::save`] has put into the folder. The node has its keys, so use [`Self::install`].
+    /// The faucet is empty, and the counterparties have new addresses.
+    pub fn saved(mut self, folder: impl Into<PathBuf>) -> Self {
+        self.saved = Some(folder.into());
+        self
+    }
+
     /// Starts everything, and waits until the first replica leads and the others stand by.
     pub async fn start(self) -> Result<Deployment> {
         let deployment = self.install(Programs::find()?).await?;
@@ -179,8 +196,10 @@ impl Builder {
 
     /// Starts the infrastructure, and configures `programs` without running them.
     pub async fn install(self, programs: Programs) -> Result<Deployment> {
+        let saved = self.saved.clone();
         let mut deployment = self.infrastructure().await?;
         deployment.configure(programs)?;
+        saved.iter().try_for_each(|folder| deployment.restore_signer(folder))?;
         Ok(deployment)
     }
 
@@ -197,13 +216,16 @@ impl Builder {
 
         progress("Postgres, bitcoind and a SoftHSM token");
         let site = Site { folder: folder.path(), logs: &logs, durable, distance: self.database_distance };
-        let (postgres, guard, (bitcoind, bitcoinds)) = tokio::try_join!(
+        let (mut postgres, guard, (bitcoind, bitcoinds)) = tokio::try_join!(
             Postgres::create(Contents::Node, site),
             guard(signers, guard_standby, site),
             Bitcoind::create(self.bitcoinds, self.isolated, folder.path(), &logs)
         )?;
         let custody = custody.unwrap_or(if signers > 1 { Custody::File } else { Custody::Pkcs11 });
         let token = SoftHsm::create(folder.path())?;
+        if let Some(saved) = &self.saved {
+            saved::restore(saved, &mut postgres, &bitcoind, &token).await?;
+        }
         if !counterparties.is_empty() {
             progress("the counterparties");
         }
@@ -214,9 +236,13 @@ impl Builder {
         let start = |name: String| {
             let in_memory = memory.as_ref().filter(|_| in_memory.contains(&name));
             let home = in_memory.map_or(folder.path(), TempDir::path);
-            let anchors = !without_anchors.contains(&name);
-            let (logs, bitcoind) = (&logs, &bitcoind);
-            async move { Counterparty::start(&name, home, logs, bitcoind, anchors, in_memory.is_some()).await }
+            let (anchors, gossip) = (!without_anchors.contains(&name), !self.without_gossip);
+            let habits = Habits { anchors, gossip, quiet: in_memory.is_some() };
+            let (logs, bitcoind, saved) = (&logs, &bitcoind, &self.saved);
+            async move {
+                saved.iter().try_for_each(|folder| saved::restore_peer(folder, &name, home))?;
+                Counterparty::start(&name, home, logs, bitcoind, habits).await
+            }
         };
         let counterparties = try_join_all(counterparties.into_iter().map(start)).await?;
         Ok(Deployment {

@@ -53,7 +53,7 @@ async fn call<T>(answer: impl Future<Output = Result<T, tonic::Status>>) -> Resu
     Ok(())
 }
 
-async fn timed(what: &str, calls: usize, mut call: impl AsyncFnMut() -> Result<()>) -> Result<Latency> {
+pub async fn timed(what: &str, calls: usize, mut call: impl AsyncFnMut() -> Result<()>) -> Result<Latency> {
     // The first calls open connections and fill caches.
     for _ in 0..3 {
         call().await?;

@@ -1,5 +1,6 @@
 //! Measures payments, signers and takeovers of deployments on this machine. It is not a test: it has no limits.
 
+mod aged;
 mod fronts;
 mod histogram;
 mod latency;
@@ -40,6 +41,15 @@ struct Arguments {
     /// Kills for each number of channels
     #[arg(long, default_value_t = 3)]
     kills: usize,
+    /// The sizes for the part `aged`, in percent of a node with 1,000 channels. The others are compared with the first
+    #[arg(long, value_delimiter = ',', default_values_t = [0, 10, 50, 100], value_parser = clap::value_parser!(u32).range(..=100))]
+    sizes: Vec<u32>,
+    /// Where to keep the aged nodes for the next run
+    #[arg(long, default_value = "target/aged")]
+    cache: PathBuf,
+    /// Draw the pause against the size into this SVG file
+    #[arg(long)]
+    plot: Option<PathBuf>,
     /// Measure only this: a minute without payments, this many minutes with them, then takeovers
     #[arg(long, value_name = "MINUTES", conflicts_with_all = ["seconds", "only"])]
     soak: Option<u64>,
@@ -72,6 +82,8 @@ enum Part {
     Calls,
     /// Kills of the leader
     Takeovers,
+    /// Takeovers, payments, calls and memory of a node with a year behind it. Only if you name it
+    Aged,
 }
 
 #[tokio::main]
@@ -121,6 +133,16 @@ async fn measure_all(arguments: &Arguments, report: &mut Report) -> Result<()> {
     if arguments.soak.is_none() && arguments.wants(Part::Trips) {
         report.trips = trips::measure().await?;
         trips::print(&report.trips);
+    }
+    if arguments.only.contains(&Part::Aged) {
+        for size in &arguments.sizes {
+            report.aged.push(aged::measure(aged::Size(*size), &arguments.cache, arguments.kills).await?);
+        }
+        aged::print(&report.aged);
+        if let Some(file) = &arguments.plot {
+            std::fs::write(file, aged::plot::svg(&report.aged))
+                .with_context(|| format!("writing {}", file.display()))?;
+        }
     }
     Ok(())
 }

@@ -5,8 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use bitcoin::{Amount, secp256k1::PublicKey};
 use futures::future::try_join_all;
-use holdfast_local::{Client, Counterparty, Deployment, Probe};
+use holdfast_local::{Client, Counterparty, Deployment, Probe, web};
 use holdfast_proto::node::v1;
+
+use crate::usage::{Programs, Used};
 
 pub const NAMES: [&str; 5] = ["payer", "peer-2", "peer-3", "peer-4", BASELINE];
 /// For benchmarks that need no other peers.
@@ -53,6 +55,37 @@ impl<'a> Network<'a> {
         deployment.mine(5).await?;
         network.usable().await?;
         Ok(network)
+    }
+
+    /// Continues with a saved deployment that has this many channels.
+    pub async fn resume(deployment: &'a Deployment, channels: usize) -> Result<Self> {
+        let network = Self { deployment, ours: deployment.node_id().await?, channels };
+        network.introduce().await?;
+        network.usable().await?;
+        Ok(network)
+    }
+
+    /// The id of the payer's channel for payments.
+    pub async fn wide_channel(&self) -> Result<Vec<u8>> {
+        let channels = self.deployment.channels().await?;
+        Ok(hex::decode(&channels.iter().max_by_key(|channel| channel.capacity_sat).context("no channel")?.channel_id)?)
+    }
+
+    /// Waits until the standby has read the node, and all programs together use less than a fifth of a core.
+    pub async fn at_rest(&self) -> Result<()> {
+        const LOOK: Duration = Duration::from_millis(1500);
+        let seconds = async || {
+            let Programs { leader, standby, signer } = Programs::look(self.deployment).await?;
+            anyhow::Ok([leader, standby, signer, Used::by_peers()?].iter().map(|used| used.cpu_seconds).sum::<f64>())
+        };
+        let rests = async || {
+            let page = web::get(&self.deployment.standby().await?.health(), "/metrics").await?.body;
+            let (is_warm, before) = (web::metric(&page, "holdfast_warm") == Some(1.0), seconds().await?);
+            tokio::time::sleep(LOOK).await;
+            let busy = (seconds().await? - before) / LOOK.as_secs_f64();
+            Ok(Probe::when(is_warm && busy < 0.2, (), || format!("warm: {is_warm}; {busy:.2} cores are busy")))
+        };
+        self.deployment.wait_for("all programs to rest", SETTLE, rests).await
     }
 
     pub fn payer(&self) -> &Counterparty {

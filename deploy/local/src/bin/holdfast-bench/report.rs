@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 
 use crate::{
+    aged::Aged,
     fronts::Figures,
     latency::Latency,
     payments::{Comparison, Rate},
@@ -23,6 +24,7 @@ pub struct Report {
     pub fronts: Figures,
     pub trips: Vec<Trips>,
     pub takeovers: Vec<Takeovers>,
+    pub aged: Vec<Aged>,
     pub latencies: Vec<Latency>,
     pub soak: Option<Soak>,
 }
@@ -48,6 +50,7 @@ impl Report {
             fronts: Figures::default(),
             trips: Vec::new(),
             takeovers: Vec::new(),
+            aged: Vec::new(),
             latencies: Vec::new(),
             soak: None,
         }
@@ -135,6 +138,9 @@ pub fn print_takeover(takeovers: &Takeovers) {
     row("the payer can use a channel", kills.iter().map(|kill| kill.first_channel_ms).collect());
     row("a payment that began after the kill settled", kills.iter().map(|kill| kill.settled_ms).collect());
     row("both sides can use all channels", kills.iter().map(|kill| kill.all_channels_ms).collect());
+    for (part, name) in ["the next leader", "the signer", "the peers"].into_iter().enumerate() {
+        row(&format!("  CPU of {name}"), kills.iter().map(|kill| kill.cpu_ms[part]).collect());
+    }
     let phases: BTreeSet<&String> = kills.iter().flat_map(|kill| kill.phases_us.keys()).collect();
     for phase in phases {
         let took = |micros: Option<&u64>| micros.map_or(0.0, |&micros| micros as f64 / 1000.0);

@@ -12,12 +12,16 @@ use holdfast_proto::node::{unix_ms, v1};
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::network::Network;
+use crate::{
+    network::Network,
+    payments::{Direction, Lane},
+    usage::Used,
+};
 
 const AMOUNT_MSAT: u64 = 2_000_000;
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Pause before each kill, so that the restart before it is over.
-const CALM: Duration = Duration::from_secs(3);
+/// Payments flow for this long right before each kill, so that the standby's copy lacks something.
+const BUSY: Duration = Duration::from_millis(300);
 /// The payer begins another payment when the last one has failed or has taken this long. If there were more at the same
 /// time, they would wait for each other in the payer's node.
 const PATIENCE: Duration = Duration::from_millis(500);
@@ -42,6 +46,8 @@ pub struct Kill {
     pub all_channels_ms: f64,
     /// Payments that began before one settled.
     pub attempts: usize,
+    /// Processor time until that payment had settled: of the next leader, the signer, and the peers.
+    pub cpu_ms: [f64; 3],
     /// The phases of the takeover, as the new leader recorded them.
     pub phases_us: BTreeMap<String, u64>,
 }
@@ -49,7 +55,8 @@ pub struct Kill {
 pub async fn measure(network: &Network<'_>, channels: usize, kills: usize) -> Result<Takeovers> {
     let mut all = Vec::new();
     for _ in 0..kills {
-        sleep(CALM).await;
+        network.at_rest().await?;
+        Lane::ours(network, Direction::Received).pay_until(1, Instant::now() + BUSY).await?;
         all.push(kill(network, channels).await?);
     }
     let mut settled: Vec<f64> = all.iter().map(|kill| kill.settled_ms).collect();
@@ -65,11 +72,13 @@ fn micros(took: &prost_types::Duration) -> u64 {
 async fn kill(network: &Network<'_>, channels: usize) -> Result<Kill> {
     let deployment = network.deployment;
     let (leader, _) = deployment.leader().await?;
-    let wall = SystemTime::now();
+    let (next, signer) = (deployment.standby().await?.process(), deployment.signer().process());
+    let used = || anyhow::Ok([Used::by(next)?, Used::by(signer)?, Used::by_peers()?]);
+    let (before, wall) = (used()?, SystemTime::now());
     let killed = Instant::now();
     leader.kill()?;
-    let (paid, all_channels) =
-        tokio::try_join!(first_payment(network.payer(), network.ours), all_usable(network, channels))?;
+    let pay = async { Ok((first_payment(network.payer(), network.ours, channels).await?, used()?)) };
+    let ((paid, after), all_channels) = tokio::try_join!(pay, all_usable(network, channels))?;
 
     let (_, mut client) = deployment.leader().await?;
     let status = client.get_leader(v1::GetLeaderRequest {}).await?.into_inner();
@@ -82,6 +91,7 @@ async fn kill(network: &Network<'_>, channels: usize) -> Result<Kill> {
         settled_ms: since(paid.settled),
         all_channels_ms: since(all_channels),
         attempts: paid.attempts,
+        cpu_ms: std::array::from_fn(|part| (after[part].cpu_seconds - before[part].cpu_seconds) * 1000.0),
         phases_us: takeover.phases.iter().map(|(name, took)| (name.clone(), micros(took))).collect(),
     };
 
@@ -99,7 +109,7 @@ struct Paid {
 }
 
 /// Pays again and again, from the moment at which the payer can use a channel, until a payment settles.
-async fn first_payment(payer: &Counterparty, ours: PublicKey) -> Result<Paid> {
+async fn first_payment(payer: &Counterparty, ours: PublicKey, channels: usize) -> Result<Paid> {
     let end = Instant::now() + DEADLINE;
     let (mut pending, mut attempts, mut last) = (Vec::new(), 0, None::<Instant>);
     let (mut gone, mut channel) = (false, None);
@@ -123,7 +133,7 @@ async fn first_payment(payer: &Counterparty, ours: PublicKey) -> Result<Paid> {
                 pending.extend(payer.keysend(ours, AMOUNT_MSAT).await);
             }
         }
-        sleep(Duration::from_millis(1)).await;
+        sleep(look(channels) / 5).await;
     }
     bail!("no payment settled within {DEADLINE:?} of the kill")
 }
@@ -137,7 +147,12 @@ async fn all_usable(network: &Network<'_>, channels: usize) -> Result<Instant> {
         if gone && usable == channels {
             return Ok(Instant::now());
         }
-        sleep(Duration::from_millis(5)).await;
+        sleep(look(channels)).await;
     }
     bail!("{} of {channels} channels were usable within {DEADLINE:?} of the kill", network.usable_to_peers())
+}
+
+/// Listing many channels often would take the processor from the node.
+fn look(channels: usize) -> Duration {
+    Duration::from_millis(5 + channels as u64 / 20)
 }

@@ -10,6 +10,7 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Used {
     pub resident_bytes: u64,
+    pub peak_bytes: u64,
     /// Since the process started.
     pub cpu_seconds: f64,
 }
@@ -51,21 +52,34 @@ impl Programs {
 impl Used {
     pub fn by(process: &Process) -> Result<Self> {
         let pid = process.pid().with_context(|| format!("{} is not running", process.name()))?;
+        Self::by_pid(&pid.to_string())
+    }
+
+    /// The peers run in this process.
+    pub fn by_peers() -> Result<Self> {
+        Self::by_pid("self")
+    }
+
+    fn by_pid(pid: &str) -> Result<Self> {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        Self::read(&status, &stat).with_context(|| format!("cannot parse /proc/{pid} of {}", process.name()))
+        Self::read(&status, &stat).with_context(|| format!("cannot parse /proc/{pid}"))
     }
 
     fn read(status: &str, stat: &str) -> Option<Self> {
         // USER_HZ, which is 100 on all current Linux platforms.
         const TICKS_PER_SECOND: f64 = 100.0;
-        let kilobytes: u64 =
-            status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?.trim().split(' ').next()?.parse().ok()?;
+        let bytes = |name: &str| {
+            Some(
+                status.lines().find_map(|l| l.strip_prefix(name))?.trim().split(' ').next()?.parse::<u64>().ok()?
+                    * 1024,
+            )
+        };
         // The second field is the program's name, which can contain spaces and brackets.
         let mut fields = stat.rsplit_once(") ")?.1.split(' ').skip(11);
         let mut ticks = || fields.next()?.parse::<f64>().ok();
         let cpu_seconds = (ticks()? + ticks()?) / TICKS_PER_SECOND;
-        Some(Self { resident_bytes: kilobytes * 1024, cpu_seconds })
+        Some(Self { resident_bytes: bytes("VmRSS:")?, peak_bytes: bytes("VmHWM:")?, cpu_seconds })
     }
 }
 

@@ -1,0 +1,205 @@
+//! The node that is measured, with one public channel to each of its peers.
+
+use std::{
+    fs,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use bitcoin::{Address, Amount, secp256k1::PublicKey};
+use holdfast_local::{
+    Client, Counterparty, Deployment, Probe,
+    ports::Port,
+    process::{Launch, Process},
+    wait::wait_for,
+};
+use holdfast_proto::node::v1;
+use holdfast_softhsm_tests::Scene;
+use tokio::{task::spawn_blocking, time::sleep};
+
+use crate::peer::{self, Kind, Peer};
+
+const PEERS: [&str; 4] = ["alice", "bob", "carol", "dave"];
+/// The `ldk-node` that is measured. Unlike the peers, it writes to a disk.
+const ORDINARY: &str = "ordinary";
+const CAPACITY_SAT: u64 = 16_000_000;
+/// Above the dust limit.
+pub const AMOUNT_MSAT: u64 = 600_000;
+/// Longer than Eclair's lease.
+pub const PAUSE: Duration = Duration::from_secs(600);
+
+pub struct Node<'a> {
+    pub name: &'static str,
+    pub scene: &'a Scene,
+    pub peers: Vec<&'a Counterparty>,
+    program: Program<'a>,
+}
+
+enum Program<'a> {
+    Ours { client: Client, node_id: PublicKey, leader: &'a Process },
+    Lnd { active: Arc<dyn Peer>, standby: Arc<dyn Peer>, _etcd: Box<(Process, [Port; 2])> },
+    Ldk(&'a Counterparty),
+}
+
+pub async fn start(round_trip: Duration, peers: usize) -> Result<Scene> {
+    let all = [&PEERS[..peers], &[ORDINARY]].concat();
+    let builder = Deployment::builder().replicas(2).counterparties(&all).in_memory(&PEERS);
+    let scene = Scene::start(if round_trip.is_zero() { builder } else { builder.distance(round_trip) }).await?;
+    scene.fund_all(PEERS.len() + 1, Amount::from_sat(2 * CAPACITY_SAT)).await?;
+    Ok(scene)
+}
+
+/// Creates the database `other`, and returns its owner's password.
+pub async fn database(scene: &Scene) -> Result<String> {
+    scene.postgres().administer(&format!("CREATE DATABASE other OWNER {}", scene.postgres().user())).await?;
+    Ok(fs::read_to_string(scene.postgres().password_file())?.trim().to_owned())
+}
+
+impl<'a> Node<'a> {
+    fn new(name: &'static str, scene: &'a Scene, program: Program<'a>) -> Self {
+        let peers = scene.counterparties().iter().filter(|peer| peer.name() != ORDINARY).collect();
+        Self { name, scene, peers, program }
+    }
+
+    /// Its payments have orders, and its daily allowance is 0.
+    pub async fn ours(scene: &'a Scene) -> Result<Self> {
+        let ((leader, client), node_id) = (scene.leader().await?, scene.node_id().await?);
+        let this = Self::new("Holdfast", scene, Program::Ours { client, node_id, leader: leader.process() });
+        for peer in &this.peers {
+            scene.open_channel_to(peer, CAPACITY_SAT).await?;
+        }
+        Ok(this)
+    }
+
+    pub async fn ldk(scene: &'a Scene) -> Result<Self> {
+        let ordinary = scene.counterparty(ORDINARY);
+        let this = Self::new("ldk-node", scene, Program::Ldk(ordinary));
+        for peer in &this.peers {
+            scene.open_channel_between(ordinary, peer, CAPACITY_SAT).await?;
+        }
+        Ok(this)
+    }
+
+    /// Two instances, which elect their leader through etcd.
+    pub async fn lnd(scene: &'a Scene) -> Result<Self> {
+        let ports = [Port::lease()?, Port::lease()?];
+        let [clients, peers] = ports.each_ref().map(|port| format!("http://{}", port.address()));
+        let arguments = [
+            format!("--data-dir={}", scene.folder().join("etcd").display()),
+            format!("--listen-client-urls={clients}"),
+            format!("--advertise-client-urls={clients}"),
+            format!("--listen-peer-urls={peers}"),
+        ];
+        let etcd = Process::new("etcd", Launch::new("etcd", arguments), scene.logs());
+        etcd.start()?;
+        let (postgres, password) = (scene.postgres(), database(scene).await?);
+        let dsn = format!(
+            "postgres://{}:{password}@127.0.0.1:{}/other?sslmode=disable",
+            postgres.user(),
+            postgres.distant_port()
+        );
+        let [active, standby] = [Kind::Lnd.create(scene, "lnd-a").await?, Kind::Lnd.create(scene, "lnd-b").await?];
+        for instance in [&active, &standby] {
+            instance.daemon().configure(&format!(
+            "[Application Options]\ndebuglevel=info\n[db]\ndb.backend=postgres\n[postgres]\ndb.postgres.dsn={dsn}\ndb.postgres.maxconnections=40\n\
+             [etcd]\ndb.etcd.host={}\ndb.etcd.disabletls=true\n\
+             [cluster]\ncluster.enable-leader-election=true\ncluster.leader-elector=etcd\ncluster.id={}\n",
+            ports[0].address(),
+            instance.daemon().process.name(),
+        ))?;
+        }
+        peer::start(&*active)
+            .await
+            .context("LND needs the build tags kvdb_postgres and kvdb_etcd, and etcd on PATH")?;
+        standby.daemon().process.start()?;
+
+        let coin = (active.new_address()?.parse::<Address<_>>()?.assume_checked(), Amount::from_sat(2 * CAPACITY_SAT));
+        scene.bitcoind().pay(&vec![coin; PEERS.len() + 1]).await?;
+        scene.mine(1).await?;
+        let this =
+            Self::new("LND", scene, Program::Lnd { active: active.clone(), standby, _etcd: Box::new((etcd, ports)) });
+        for peer in &this.peers {
+            let open = async || {
+                active.connect(&peer.node_id().to_string(), &peer.address())?;
+                active.open(&peer.node_id().to_string(), CAPACITY_SAT, true).map(Probe::Ready)
+            };
+            wait_for("LND to open a channel", PAUSE, open).await?;
+        }
+        let usable = async || {
+            scene.mine(1).await?;
+            sleep(Duration::from_millis(500)).await;
+            let usable = active.channels()?.iter().filter(|channel| channel.usable).count();
+            Ok(Probe::when(usable == this.peers.len(), (), || format!("{usable} are usable")))
+        };
+        wait_for("LND's channels", PAUSE, usable).await?;
+        Ok(this)
+    }
+
+    /// Its active process. `ldk-node` runs in this one.
+    pub fn process(&self) -> Option<&Process> {
+        match &self.program {
+            Program::Ours { leader, .. } => Some(leader),
+            Program::Lnd { active, .. } => Some(&active.daemon().process),
+            Program::Ldk(_) => None,
+        }
+    }
+
+    /// Kills the active process, and waits for a payment by the other one.
+    pub async fn pause(mut self) -> Result<()> {
+        let (scene, peer) = (self.scene, self.peers[0]);
+        wait_for("a payment", PAUSE, async || self.send(peer, AMOUNT_MSAT).await.map(Probe::Ready)).await?;
+        self.process().context("it has no standby")?.kill()?;
+        let killed = Instant::now();
+        match &mut self.program {
+            Program::Ours { .. } => drop(scene.pay(&peer.invoice(AMOUNT_MSAT, "comparison").await?).await?),
+            Program::Lnd { active, standby, .. } => {
+                std::mem::swap(active, standby);
+                wait_for("a payment", PAUSE, async || self.send(peer, AMOUNT_MSAT).await.map(Probe::Ready)).await?;
+            }
+            Program::Ldk(_) => bail!("it has no standby"),
+        }
+        println!("{}: {:.1?} from the kill to the next payment", self.name, killed.elapsed());
+        Ok(())
+    }
+
+    pub async fn send(&self, to: &Counterparty, amount_msat: u64) -> Result<()> {
+        let invoice = to.invoice(amount_msat, "comparison").await?;
+        match &self.program {
+            Program::Ours { client, node_id, .. } => {
+                let order = self.scene.operator().order(*node_id, &invoice, None)?;
+                let request = v1::PayInvoiceRequest { invoice, order, ..Default::default() };
+                let payment = client.clone().pay_invoice(request).await?.into_inner();
+                ensure!(payment.status() == v1::PaymentStatus::Succeeded, "{:?}", payment.failure_reason());
+            }
+            Program::Lnd { active, .. } => {
+                let lnd = active.clone();
+                let outcome = spawn_blocking(move || lnd.pay(&invoice)).await??;
+                ensure!(outcome.is_success(), "{outcome:?}");
+            }
+            Program::Ldk(node) => pay(node, &invoice).await?,
+        }
+        Ok(())
+    }
+
+    pub async fn receive(&self, from: &Counterparty) -> Result<()> {
+        let invoice = match &self.program {
+            Program::Ours { client, .. } => {
+                let request = v1::CreateInvoiceRequest { amount_msat: Some(AMOUNT_MSAT as i64), ..Default::default() };
+                client.clone().create_invoice(request).await?.into_inner().invoice
+            }
+            Program::Lnd { active, .. } => {
+                let lnd = active.clone();
+                spawn_blocking(move || lnd.invoice(AMOUNT_MSAT)).await??
+            }
+            Program::Ldk(node) => node.invoice(AMOUNT_MSAT, "comparison").await?,
+        };
+        pay(from, &invoice).await
+    }
+}
+
+pub async fn pay(payer: &Counterparty, invoice: &str) -> Result<()> {
+    let outcome = payer.outcome(payer.pay(invoice).await?, PAUSE).await?;
+    ensure!(outcome.is_success(), "{outcome:?}");
+    Ok(())
+}

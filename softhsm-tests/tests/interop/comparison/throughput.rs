@@ -1,0 +1,128 @@
+//! Keeps 256 payments in flight through a node: a third each are received, sent and forwarded.
+
+use std::{
+    cell::RefCell,
+    fs,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result};
+use futures::future::join_all;
+use holdfast_local::{Probe, process::Process, wait::wait_for, web};
+use holdfast_proto::node::v1;
+use tokio::time::{sleep, sleep_until};
+
+use super::node::{AMOUNT_MSAT, Node, PAUSE, pay};
+
+const IN_FLIGHT: usize = 256;
+const WARM_UP: Duration = Duration::from_secs(5);
+const MINUTE: Duration = Duration::from_secs(60);
+/// The calls of an overload.
+const BURST: usize = 10_000;
+
+pub async fn measure(node: &Node<'_>, minutes: u32) -> Result<()> {
+    let peers = &node.peers;
+    // Each lane has a kind and a peer. All peers pay as much as they are paid.
+    let payment = async |lane: usize| {
+        let (peer, next) = (peers[lane / 3 % peers.len()], peers[(lane / 3 + 1) % peers.len()]);
+        match lane % 3 {
+            0 => node.receive(peer).await,
+            1 => node.send(peer, AMOUNT_MSAT).await,
+            _ => pay(peer, &next.invoice(AMOUNT_MSAT, "forwarded").await?).await,
+        }
+    };
+    for peer in peers.iter().cycle().take(8 * peers.len()) {
+        wait_for("a peer's share", PAUSE, async || node.send(peer, 1_000_000_000).await.map(Probe::Ready)).await?;
+    }
+    for lane in 0..3 * peers.len() {
+        let works = async || {
+            let paid = wait_for("a payment", WARM_UP, async || payment(lane).await.map(Probe::Ready)).await;
+            if paid.is_err() {
+                // LDK repeats its gossip every six blocks.
+                node.scene.mine(6).await?;
+            }
+            paid.map(Probe::Ready)
+        };
+        wait_for("a route", PAUSE, works).await?;
+    }
+
+    // The payments of each kind since the last line, and those that failed.
+    let (counts, begin) = (RefCell::new([0u32; 4]), Instant::now() + WARM_UP);
+    let lane = async |lane| {
+        while Instant::now() < begin + MINUTE * minutes {
+            let is_paid = payment(lane).await.is_ok();
+            counts.borrow_mut()[if is_paid { lane % 3 } else { 3 }] += 1;
+            if !is_paid {
+                sleep(Duration::from_secs(1)).await;
+            }
+        }
+    };
+    let report = async {
+        println!(
+            "{}: minute, payments a second (received, sent, forwarded), failed; CPU ms for a payment; MB",
+            node.name
+        );
+        sleep_until(begin.into()).await;
+        let (mut before, _) = (usage(node).await?, counts.take());
+        for minute in 1..=minutes {
+            sleep_until((begin + MINUTE * minute).into()).await;
+            let ([received, sent, forwarded, failed], now) = (counts.take(), usage(node).await?);
+            let all = f64::from(received + sent + forwarded);
+            let each = [received, sent, forwarded].map(|count| count / 60);
+            let cpu =
+                now.iter().zip(&before).map(|((name, now), (_, was))| format!("{name} {:.1}", (now - was) * 1e3 / all));
+            let (cpu, memory) = (cpu.collect::<Vec<_>>().join(", "), node.process().map(megabytes).transpose()?);
+            println!("{minute:>3} {:>6.1} {each:?} {failed}; {cpu}; {}", all / 60.0, memory.unwrap_or(0));
+            before = now;
+        }
+        Ok(())
+    };
+    tokio::join!(report, join_all((0..IN_FLIGHT).map(lane))).0
+}
+
+/// Orders far more invoices at once than our node can make.
+pub async fn overload(node: &Node<'_>) -> Result<()> {
+    let (leader, client) = node.scene.leader().await?;
+    let (before, began) = (megabytes(leader.process())?, Instant::now());
+    let call = async |_| {
+        let answer = client.clone().create_invoice(v1::CreateInvoiceRequest::default()).await;
+        (answer.map(drop).map_err(|status| status.code()), began.elapsed())
+    };
+    let answers = join_all((0..BURST).map(call)).await;
+    for wanted in [Ok(()), Err(tonic::Code::Unavailable)] {
+        let times: Vec<_> = answers.iter().filter(|(answer, _)| *answer == wanted).map(|(_, took)| took).collect();
+        println!(
+            "{BURST} invoices at once: {} were {wanted:?}, the last after {:.1?}",
+            times.len(),
+            times.iter().max()
+        );
+    }
+    println!("the leader's MB: {before} before, {} after", megabytes(leader.process())?);
+    Ok(())
+}
+
+/// Seconds of processor time so far. The peers' include the load's own, and an `ldk-node` that is measured.
+async fn usage(node: &Node<'_>) -> Result<Vec<(&'static str, f64)>> {
+    let mut all = vec![("peers", cpu_seconds("self")?)];
+    if let Some(process) = node.process() {
+        all.push(("node", cpu_seconds(&process.pid().context("it has ended")?.to_string())?));
+    }
+    if node.name == "Holdfast" {
+        let page = web::get(&node.scene.leader().await?.0.health(), "/metrics").await?.body;
+        all.extend(web::metric(&page, "holdfast_manager_encoding_seconds_total").map(|it| ("of which encoding", it)));
+        all.push(("signer", cpu_seconds(&node.scene.signer().process().pid().context("it has ended")?.to_string())?));
+    }
+    Ok(all)
+}
+
+fn cpu_seconds(pid: &str) -> Result<f64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let ticks = stat.rsplit_once(") ").context("no name")?.1.split(' ').skip(11).take(2).map(str::parse::<f64>);
+    Ok(ticks.sum::<Result<f64, _>>()? / 100.0)
+}
+
+fn megabytes(process: &Process) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{}/status", process.pid().context("it has ended")?))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
+    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? * 1024 / 1_000_000)
+}
