@@ -163,7 +163,7 @@ impl Payments {
         }
         // Lists all channels, so it must not run under the mutex. If a peer comes back after this, the payment is still
         // reported as one to try again, and not as failed.
-        let were_missing = !is_known && self.forwards.peers_are_missing(&self.manager, &self.dialer);
+        let may_get_a_route = !is_known && self.forwards.peers_may_come(&self.manager, &self.dialer);
         let (over, committed) = block_in_place(|| {
             self.calls.queue().with_state(|| {
                 // Checked under the mutex, so that no payment begins after a handover has begun to disconnect.
@@ -187,7 +187,7 @@ impl Payments {
                     // A new key is a new request, and its caller would book the payment a second time.
                     Begun::Before if key.is_some() => return Err(ordered_before(payment_id)),
                     Begun::Before => {}
-                    Begun::NoRoute if were_missing || self.forwards.peers_may_come(&self.manager, &self.dialer) => {
+                    Begun::NoRoute if may_get_a_route => {
                         return Err(Error::unavailable("a route to the payee: peers are not connected yet"));
                     }
                     Begun::NoRoute => {

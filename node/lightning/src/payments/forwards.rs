@@ -58,13 +58,9 @@ impl Forwards {
 
     /// Whether a payment without a route may have one soon, because peers are still reconnecting.
     pub fn peers_may_come(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
-        self.peers_are_missing(manager, dialer) || peers_are_coming(manager, dialer)
-    }
-
-    /// Whether a peer has not come back yet after a recent takeover. Only then does it take the time to list all channels.
-    pub fn peers_are_missing(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
+        let is_young = self.undisturbed(dialer) < YOUTH;
         let is_away = |c: &ChannelDetails| c.is_channel_ready && !c.is_usable;
-        self.undisturbed(dialer) < YOUTH && manager.list_channels().iter().any(is_away)
+        peers_are_coming(manager, dialer) || is_young && manager.list_channels().iter().any(is_away)
     }
 
     fn is_time(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
