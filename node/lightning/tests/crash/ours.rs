@@ -180,7 +180,9 @@ impl<K: Keys> Ours<K> {
                 });
                 let read = read?;
                 assert!(contents(&read) == contents(&cold?), "the standby's monitors differ from a cold load");
-                assert_eq!(sent, cold_sent, "the standby broadcasts something else than a cold load");
+                // Signatures are randomised, and no part of an id.
+                let ids = |sent: &[Transaction]| sent.iter().map(Transaction::compute_txid).collect::<Vec<_>>();
+                assert_eq!(ids(&sent), ids(&cold_sent), "the standby broadcasts something else than a cold load");
                 sent.iter().for_each(|tx| broadcaster.broadcast_transactions(&[tx]));
 
                 let keys_ids: Vec<_> = read.iter().map(|read| (read.monitor.channel_id(), read.keys_id)).collect();
