@@ -10,6 +10,7 @@ pub mod ledger;
 pub mod onchain;
 pub mod rest;
 pub mod signers;
+pub mod tls;
 mod turn;
 
 use std::{

@@ -2,16 +2,13 @@
 
 use std::{
     fs,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::atomic::{AtomicU32, Ordering},
 };
 
 use holdfast_chain::{BitcoindAuth, Endpoint, Position, explain};
+use holdfast_softhsm_tests::tls::self_signed;
 use ldk_node::lightning::chain::BestBlock;
 use lightning_block_sync::{BlockSource, gossip::UtxoSource};
-use rustls::{ServerConfig, pki_types::PrivateKeyDer};
 
 use crate::{
     network::{Network, direct, endpoint, prune, start_client},
@@ -22,14 +19,8 @@ use crate::{
 async fn a_bitcoind_that_refuses_us_says_why_and_needs_no_restart_afterwards() {
     let network = Network::start(0).await;
     let (real, file) = (network.bitcoind(), |name| network.folder().join(name));
-    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    fs::write(file("ca.pem"), certified.cert.pem()).unwrap();
     fs::write(file("other.pem"), rcgen::generate_simple_self_signed([]).unwrap().cert.pem()).unwrap();
-    let tls = ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into());
-    let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
-    let tls = tls.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-    let tls = tls.with_single_cert(vec![certified.cert.der().clone()], key).unwrap();
-    let proxy = Proxy::start(real, Some(Arc::new(tls).into())).await;
+    let proxy = Proxy::start(real, Some(self_signed(&file("ca.pem")).unwrap())).await;
     let https = |ca| Endpoint { ca_file: Some(file(ca)), ..endpoint(real, format!("https://{}/token", proxy.address)) };
     network.says(&start_client(&[https("other.pem")]), 0, "certificate").await;
 

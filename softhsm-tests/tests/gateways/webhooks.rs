@@ -2,7 +2,10 @@
 
 use std::{
     fs::{self, Permissions},
+    io,
+    net::SocketAddr,
     os::unix::fs::PermissionsExt,
+    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -12,17 +15,19 @@ use axum::{
     Router,
     http::{HeaderMap, StatusCode, header::LOCATION},
     routing::{any, post},
+    serve::Listener,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
 use holdfast_local::{Gateway, Probe};
 use holdfast_proto::node::v1;
-use holdfast_softhsm_tests::{Scene, rest::number};
+use holdfast_softhsm_tests::{Scene, rest::number, tls::self_signed};
 use serde_json::Value;
 use tokio::{
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     time::{Instant, timeout_at},
 };
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 const SECRET: [u8; 24] = [7; 24];
 
@@ -56,14 +61,34 @@ impl Receiver {
     }
 }
 
-async fn serve(receiver: &Arc<Mutex<Receiver>>) -> Result<String> {
+struct Https(TcpListener, TlsAcceptor);
+
+impl Listener for Https {
+    type Io = TlsStream<TcpStream>;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Self::Io, SocketAddr) {
+        loop {
+            let (socket, from) = Listener::accept(&mut self.0).await;
+            if let Ok(stream) = self.1.accept(socket).await {
+                return (stream, from);
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+}
+
+async fn serve(receiver: &Arc<Mutex<Receiver>>, ca_file: &Path) -> Result<String> {
     let (configured, elsewhere) = (receiver.clone(), receiver.clone());
     let hook = async move |headers: HeaderMap, body: String| {
         (configured.lock().unwrap().receive(&headers, &body), [(LOCATION, "/elsewhere")])
     };
     let stray = async move || elsewhere.lock().unwrap().complaints.push("a redirect was followed".into());
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let url = format!("http://{}/hook", listener.local_addr()?);
+    let listener = Https(TcpListener::bind("127.0.0.1:0").await?, self_signed(ca_file)?);
+    let url = format!("https://{}/hook", listener.local_addr()?);
     tokio::spawn(axum::serve(listener, Router::new().route("/hook", post(hook)).fallback(any(stray))).into_future());
     Ok(url)
 }
@@ -78,8 +103,8 @@ async fn webhooks_and_streams_miss_no_event() -> Result<()> {
     let secret = scene.folder().join("shop.secret");
     fs::write(&secret, format!("whsec_{}\n", BASE64_STANDARD.encode(SECRET)))?;
     fs::set_permissions(&secret, Permissions::from_mode(0o600))?;
-    let url = serve(&receiver).await?;
-    let table = format!("[webhooks.shop]\nurl = '{url}'\nsecret_file = 'shop.secret'\ntopics = ['payment']\n");
+    let url = serve(&receiver, &scene.folder().join("shop.pem")).await?;
+    let table = format!("[webhooks.shop]\nurl = '{url}'\nca_file = 'shop.pem'\nsecret_file = 'shop.secret'\ntopics = ['payment']\n");
     let first = scene.start_gateway("gateway-1", &table).await?;
     let has_begun = async || Ok(Probe::when(delivers(&first), (), || "its log does not say so".into()));
     scene.wait_for("the first gateway to deliver", holdfast_softhsm_tests::PROMPT, has_begun).await?;

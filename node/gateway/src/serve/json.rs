@@ -6,6 +6,7 @@ use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor,
 use serde_json::{Map, Value};
 use tonic::Status;
 
+use super::unique::Unique;
 use crate::gateway::misuse;
 
 /// A request that is put together from a body, a path and a query.
@@ -23,8 +24,12 @@ impl Request {
     pub fn new(descriptor: MessageDescriptor, body: &[u8], is_strict: bool) -> Result<Self, Status> {
         let fields = match body.trim_ascii() {
             [] => Map::new(),
-            body => serde_json::from_slice(body)
-                .map_err(|error| misuse("body", format!("is not a JSON object: {error}")))?,
+            body => {
+                let fields = serde_json::from_slice(body)
+                    .map_err(|error| misuse("body", format!("is not a JSON object: {error}")))?;
+                serde_json::from_slice::<Unique>(body).map_err(|error| misuse("body", error.to_string()))?;
+                fields
+            }
         };
         Ok(Self { descriptor, is_strict, has_strict_body: is_strict, fields })
     }
@@ -139,6 +144,20 @@ mod tests {
         };
         let bodies = ["", r#"{"idempotency_key": "a"}"#, r#"{"idempotency_key": "b"}"#, r#"{"idempotencyKey": "b"}"#];
         assert_eq!(bodies.map(|body| with(body).is_ok()), [true, true, false, false]);
+    }
+
+    #[test]
+    fn no_field_may_be_given_twice() {
+        for body in [
+            r#"{"fee_limit_sat": 1, "fee_limit_sat": 900}"#,
+            r#"{"fee_limit_sat": 1, "feeLimitSat": 900}"#,
+            r#"{"route_hints": [{"hop_hints": [], "hop_hints": []}]}"#,
+        ] {
+            let error = request("SendPaymentV2", body, &[], false).unwrap_err();
+            assert!(error.message().contains("twice"), "{error}");
+        }
+        let body = r#"{"time_pref": -0.5, "amt": null, "route_hints": [{"hop_hints": []}, {"hop_hints": []}]}"#;
+        request("SendPaymentV2", body, &[], false).unwrap();
     }
 
     #[test]

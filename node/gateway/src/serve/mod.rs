@@ -4,6 +4,7 @@ pub mod certificate;
 mod grpc;
 pub mod json;
 mod rest;
+mod unique;
 
 use std::{
     convert::Infallible,
