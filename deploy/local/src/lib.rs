@@ -39,6 +39,7 @@ pub mod signer;
 pub mod sockets;
 pub mod softhsm;
 pub mod tor;
+pub mod used;
 pub mod wait;
 pub mod web;
 

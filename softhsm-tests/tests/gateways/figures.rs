@@ -1,14 +1,13 @@
 //! What a gateway costs, for `make bench ONLY=gateway`. Nothing here judges a figure.
 
 use std::{
-    fs,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bitcoin::Amount;
 use futures::future::try_join_all;
-use holdfast_local::{Deployment, Gateway, Probe};
+use holdfast_local::{Deployment, Gateway, Probe, used::Used};
 use holdfast_proto::node::v1::{self, node_client::NodeClient};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -89,7 +88,8 @@ async fn beside_direct_grpc() -> Result<()> {
 async fn subscriptions(scene: &Scene, gateway: &Gateway, rest: &Rest) -> Result<()> {
     const SUBSCRIPTIONS: usize = 1000;
     holdfast_ops::service::allow_many_connections();
-    let (before, open) = (resident_mb(gateway)?, gateway.metric("open_calls").await?);
+    let resident_mb = || Used::by(gateway.process()).map(|used| used.megabytes());
+    let (before, open) = (resident_mb()?, gateway.metric("open_calls").await?);
     let mut heads = Vec::new();
     for number in 1..=SUBSCRIPTIONS {
         heads.push(tokio::spawn(Lines::of(rest.request("GET /v1/invoices/subscribe")?)));
@@ -108,14 +108,8 @@ async fn subscriptions(scene: &Scene, gateway: &Gateway, rest: &Rest) -> Result<
         while stream.result().await?["memo"] != "for everybody" {}
         streams.push(stream);
     }
-    println!("memory in MB: {before}, and {} with {} subscriptions", resident_mb(gateway)?, streams.len());
+    println!("memory in MB: {before}, and {} with {} subscriptions", resident_mb()?, streams.len());
     Ok(())
-}
-
-fn resident_mb(gateway: &Gateway) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{}/status", gateway.process().pid().context("it has ended")?))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? * 1024 / 1_000_000)
 }
 
 async fn median_ms<T>(call: impl AsyncFn() -> Result<T>) -> Result<f64> {

@@ -2,13 +2,12 @@
 
 use std::{
     cell::RefCell,
-    fs,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use futures::future::join_all;
-use holdfast_local::{Probe, process::Process, wait::wait_for, web};
+use holdfast_local::{Probe, used::Used, wait::wait_for, web};
 use holdfast_proto::node::v1;
 use tokio::time::{sleep, sleep_until};
 
@@ -71,8 +70,8 @@ pub async fn measure(node: &Node<'_>, minutes: u32) -> Result<()> {
             let each = [received, sent, forwarded].map(|count| count / 60);
             let cpu =
                 now.iter().zip(&before).map(|((name, now), (_, was))| format!("{name} {:.1}", (now - was) * 1e3 / all));
-            let (cpu, memory) = (cpu.collect::<Vec<_>>().join(", "), node.process().map(megabytes).transpose()?);
-            println!("{minute:>3} {:>6.1} {each:?} {failed}; {cpu}; {}", all / 60.0, memory.unwrap_or(0));
+            let (cpu, memory) = (cpu.collect::<Vec<_>>().join(", "), node.process().map(Used::by).transpose()?);
+            println!("{minute:>3} {:>6.1} {each:?} {failed}; {cpu}; {}", all / 60.0, memory.map_or(0, |it| it.megabytes()));
             before = now;
         }
         Ok(())
@@ -83,7 +82,7 @@ pub async fn measure(node: &Node<'_>, minutes: u32) -> Result<()> {
 /// Orders far more invoices at once than our node can make.
 pub async fn overload(node: &Node<'_>) -> Result<()> {
     let (leader, client) = node.scene.leader().await?;
-    let (before, began) = (megabytes(leader.process())?, Instant::now());
+    let (before, began) = (Used::by(leader.process())?.megabytes(), Instant::now());
     let call = async |_| {
         let answer = client.clone().create_invoice(v1::CreateInvoiceRequest::default()).await;
         (answer.map(drop).map_err(|status| status.code()), began.elapsed())
@@ -97,32 +96,20 @@ pub async fn overload(node: &Node<'_>) -> Result<()> {
             times.iter().max()
         );
     }
-    println!("the leader's MB: {before} before, {} after", megabytes(leader.process())?);
+    println!("the leader's MB: {before} before, {} after", Used::by(leader.process())?.megabytes());
     Ok(())
 }
 
 /// Seconds of processor time so far. The peers' include the load's own, and an `ldk-node` that is measured.
 async fn usage(node: &Node<'_>) -> Result<Vec<(&'static str, f64)>> {
-    let mut all = vec![("peers", cpu_seconds("self")?)];
+    let mut all = vec![("peers", Used::by_peers()?.cpu_seconds)];
     if let Some(process) = node.process() {
-        all.push(("node", cpu_seconds(&process.pid().context("it has ended")?.to_string())?));
+        all.push(("node", Used::by(process)?.cpu_seconds));
     }
     if node.name == "Holdfast" {
         let page = web::get(&node.scene.leader().await?.0.health(), "/metrics").await?.body;
         all.extend(web::metric(&page, "holdfast_manager_encoding_seconds_total").map(|it| ("of which encoding", it)));
-        all.push(("signer", cpu_seconds(&node.scene.signer().process().pid().context("it has ended")?.to_string())?));
+        all.push(("signer", Used::by(node.scene.signer().process())?.cpu_seconds));
     }
     Ok(all)
-}
-
-fn cpu_seconds(pid: &str) -> Result<f64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let ticks = stat.rsplit_once(") ").context("no name")?.1.split(' ').skip(11).take(2).map(str::parse::<f64>);
-    Ok(ticks.sum::<Result<f64, _>>()? / 100.0)
-}
-
-fn megabytes(process: &Process) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{}/status", process.pid().context("it has ended")?))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? * 1024 / 1_000_000)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use bitcoin::{Amount, secp256k1::PublicKey};
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
-use holdfast_local::{
+use holdfast_local::{used::Used, 
     Custody, Deployment, Probe,
     crowd::{Attack, Crowd},
 };
@@ -23,7 +23,6 @@ use tokio::{
 use crate::{
     payments::{Rate, keysend},
     say,
-    usage::Used,
 };
 
 const FORWARDS: usize = 200;

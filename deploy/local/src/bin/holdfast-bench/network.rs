@@ -5,10 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use bitcoin::{Amount, secp256k1::PublicKey};
 use futures::future::try_join_all;
-use holdfast_local::{Client, Counterparty, Deployment, Probe, web};
+use holdfast_local::{Client, Counterparty, Deployment, Probe, used::Used, web};
 use holdfast_proto::node::v1;
 
-use crate::usage::{Programs, Used};
+use crate::usage::Programs;
 
 pub const NAMES: [&str; 5] = ["payer", "peer-2", "peer-3", "peer-4", BASELINE];
 /// For benchmarks that need no other peers.

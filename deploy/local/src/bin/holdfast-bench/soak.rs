@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use holdfast_local::{Client, Counterparty};
+use holdfast_local::{Client, Counterparty, used::Used};
 use holdfast_proto::node::v1::{self, PaymentStatus};
 use serde::Serialize;
 use tokio::{
@@ -15,7 +15,7 @@ use crate::{
     latency::percentile,
     network::Network,
     payments::settled,
-    usage::{Database, Programs, Table, Used},
+    usage::{Database, Programs, Table},
 };
 
 /// Above the dust limit, so that every payment needs a signature for its HTLC.

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use bitcoin::secp256k1::PublicKey;
-use holdfast_local::{Counterparty, Outcome, Probe};
+use holdfast_local::{Counterparty, Outcome, Probe, used::Used};
 use holdfast_proto::node::{unix_ms, v1};
 use serde::Serialize;
 use tokio::time::sleep;
@@ -15,7 +15,6 @@ use tokio::time::sleep;
 use crate::{
     network::Network,
     payments::{Direction, Lane},
-    usage::Used,
 };
 
 const AMOUNT_MSAT: u64 = 2_000_000;

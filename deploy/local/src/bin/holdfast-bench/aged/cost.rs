@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use holdfast_local::web;
+use holdfast_local::{used::Used, web};
 use serde::Serialize;
 
 use crate::{
     network::Network,
     payments::{Direction, Lane},
-    usage::{Programs, Used},
+    usage::Programs,
 };
 
 pub const ORDER: &str = "received 1 and 24 at a time, sent 1 and 24 at a time";

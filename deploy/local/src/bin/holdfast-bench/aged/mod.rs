@@ -126,7 +126,7 @@ async fn start_and_measure(deployment: &Deployment, size: Size, kills: usize) ->
     let database_bytes: i64 = client.query_one("SELECT pg_database_size(current_database())", &[]).await?.get(0);
     println!("cold start: {cold_start_ms:.0} ms; database: {} MB", database_bytes / 1_000_000);
     for (name, used) in [("leader", programs.leader), ("standby", programs.standby), ("signer", programs.signer)] {
-        println!("{name}: {} MB, at most {} MB", used.resident_bytes / 1_000_000, used.peak_bytes / 1_000_000);
+        println!("{name}: {} MB, at most {} MB", used.megabytes(), used.peak_bytes / 1_000_000);
     }
     Ok(Aged { percent: size, database_bytes, cold_start_ms, takeovers, costs, calls, programs })
 }
