@@ -40,6 +40,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (16, "failed_attempts", include_str!("../../migrations/0016_failed_attempts.sql")),
     (17, "ledger", include_str!("../../migrations/0017_ledger.sql")),
     (18, "settle_order", include_str!("../../migrations/0018_settle_order.sql")),
+    (19, "payments_by_kind", include_str!("../../migrations/0019_payments_by_kind.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.
