@@ -25,7 +25,7 @@ mod warm;
 
 use std::{
     fmt, process,
-    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, atomic::AtomicU64},
+    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, atomic::{AtomicBool, AtomicU64}},
     thread,
     time::Duration,
 };
@@ -77,6 +77,8 @@ pub struct Replica {
     chain: tokio::sync::Mutex<Option<RecentChain>>,
     /// The leader takes this too.
     copy: tokio::sync::Mutex<Warm>,
+    /// Whether `chain` has been complete.
+    has_blocks: AtomicBool,
     metrics: OnceLock<Arc<Metrics>>,
     credentials: Credentials,
     /// The node id that the signer reports. It never changes.
@@ -151,6 +153,7 @@ impl Replica {
             operators: Arc::new(config.operators.clone()),
             chain: tokio::sync::Mutex::new(Some(RecentChain::default())),
             copy: tokio::sync::Mutex::default(),
+            has_blocks: AtomicBool::default(),
             metrics: OnceLock::new(),
             node_id: Mutex::default(),
             health: Mutex::default(),

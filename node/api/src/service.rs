@@ -67,6 +67,9 @@ pub async fn serve(
         Door { operators: operators.clone(), metrics: metrics.clone(), inner: older_reflection },
     );
     tls::server()
+        .max_concurrent_streams(CALLS_PER_CONNECTION)
+        // `h2` ends a connection if its unread small frames, at 256 bytes each, fill half of the window.
+        .initial_connection_window_size(4 * 256 * CALLS_PER_CONNECTION)
         .add_service(Door { operators, metrics, inner: NodeServer::new(service) })
         .add_service(health)
         .add_service(reflection)
@@ -74,6 +77,9 @@ pub async fn serve(
         .serve_with_incoming_shutdown(tls::incoming(listener, credentials), shutdown)
         .await
 }
+
+/// The client queues further ones.
+const CALLS_PER_CONNECTION: u32 = 10_000;
 
 struct Service {
     backend: Arc<dyn Backend>,

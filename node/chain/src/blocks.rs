@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use bitcoin::{Block, BlockHash};
-use lightning_block_sync::{AsyncBlockSourceResult, BlockData, BlockHeaderData, BlockSource, BlockSourceResult};
+use lightning_block_sync::{AsyncBlockSourceResult, BlockData, BlockHeaderData, BlockSource, BlockSourceError, BlockSourceResult};
 
 use crate::{headers::HeaderCache, summary::BlockSummary};
 
@@ -12,8 +12,6 @@ use crate::{headers::HeaderCache, summary::BlockSummary};
 const BLOCKS: usize = 60;
 /// How many of them are kept whole. The wallet and the channel manager are stored at every block.
 const WHOLE: usize = 6;
-/// How many blocks one call of [`BlockCache::follow`] fetches at most, so that it stays short.
-const FETCHED_AT_ONCE: usize = 8;
 
 /// The newest blocks of the best chain.
 #[derive(Default)]
@@ -22,24 +20,26 @@ pub struct BlockCache {
 }
 
 impl BlockCache {
-    /// Fetches missing blocks from `tip` downwards, and drops old ones.
+    /// Fetches the newest missing block below `tip`, and drops old ones. Returns whether none is missing any more. It fetches
+    /// only one, because a takeover waits for the call.
     pub async fn follow<S: BlockSource>(
         &mut self,
         source: &S,
         headers: &HeaderCache,
         tip: BlockHash,
-    ) -> BlockSourceResult<()> {
+    ) -> BlockSourceResult<bool> {
         let wanted: Vec<BlockHash> = headers.ancestors(tip).take(BLOCKS).collect();
         self.blocks.retain(|hash, _| wanted.contains(hash));
-        let missing = wanted.iter().filter(|hash| !self.blocks.contains_key(*hash)).take(FETCHED_AT_ONCE);
-        for hash in missing.copied().collect::<Vec<_>>() {
-            let BlockData::FullBlock(block) = source.get_block(&hash).await? else { break };
-            self.blocks.insert(hash, (BlockSummary::of(&block), Some(block)));
+        if let Some(hash) = wanted.iter().find(|hash| !self.blocks.contains_key(*hash)) {
+            let BlockData::FullBlock(block) = source.get_block(hash).await? else {
+                return Err(BlockSourceError::transient("a block came without its transactions"));
+            };
+            self.blocks.insert(*hash, (BlockSummary::of(&block), Some(block)));
         }
         for hash in wanted.iter().skip(WHOLE) {
             self.blocks.entry(*hash).and_modify(|(_, whole)| *whole = None);
         }
-        Ok(())
+        Ok(self.blocks.len() == wanted.len())
     }
 
     pub fn summary(&self, block: &BlockHash) -> Option<&BlockSummary> {
@@ -83,18 +83,17 @@ mod tests {
 
     async fn warm(chain: &Chain, headers: &mut HeaderCache, blocks: &mut BlockCache) {
         headers.follow(chain, Network::Regtest).await.unwrap();
-        blocks.follow(chain, headers, chain.tip()).await.unwrap();
+        while !blocks.follow(chain, headers, chain.tip()).await.unwrap() {}
     }
 
     #[tokio::test]
-    async fn each_call_fetches_few_blocks_until_all_are_there() {
+    async fn each_call_fetches_one_block_until_all_are_there() {
         let chain = Chain::new(100);
         let (mut headers, mut blocks) = (HeaderCache::default(), BlockCache::default());
+        headers.follow(&chain, Network::Regtest).await.unwrap();
+        assert!(!blocks.follow(&chain, &headers, chain.tip()).await.unwrap());
+        assert_eq!(blocks.blocks.len(), 1);
         warm(&chain, &mut headers, &mut blocks).await;
-        assert_eq!(blocks.blocks.len(), FETCHED_AT_ONCE);
-        for _ in 0..BLOCKS {
-            warm(&chain, &mut headers, &mut blocks).await;
-        }
         assert_eq!(blocks.blocks.len(), BLOCKS);
         assert_eq!(*chain.blocks_asked.lock().unwrap(), BLOCKS);
         assert_eq!(blocks.blocks.values().filter(|(_, whole)| whole.is_some()).count(), WHOLE);

@@ -1,6 +1,6 @@
 //! Serves a `Gossip` call: takes a front's offers, and keeps its copy of the graph up to date.
 
-use std::{iter, sync::Arc, time::Duration};
+use std::{iter, sync::Arc, time::{Duration, Instant}};
 
 use holdfast_proto::front::v1;
 use holdfast_wire::{gossip::Gossip, link::Call};
@@ -8,15 +8,16 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 
 use crate::node::Graph;
 
-/// The graph travels in slices of this size, with a pause after each, because a new leader has more urgent work. The graph
-/// of the main network takes about ten seconds.
+/// The graph travels in slices of this size, with a pause after each. That of the main network takes about ten seconds.
 const SLICE: usize = 32 << 10;
 const PAUSE: Duration = Duration::from_millis(5);
+/// A leader that is younger has more urgent work, and sends only the first slice.
+const YOUNG: Duration = Duration::from_secs(2);
 
-pub async fn serve(graph: Arc<dyn Graph>, call: Call<v1::GossipResponse, v1::Messages>) {
+pub async fn serve(graph: Arc<dyn Graph>, leads_since: Instant, call: Call<v1::GossipResponse, v1::Messages>) {
     tokio::select! {
         _ = take_offers(call.receiver, graph.offers()) => {}
-        _ = send_graph(graph.clone(), call.sender) => {}
+        _ = send_graph(graph.clone(), leads_since, call.sender) => {}
     }
 }
 
@@ -29,7 +30,7 @@ async fn take_offers(mut front: mpsc::Receiver<v1::Messages>, graph: mpsc::Sende
 }
 
 /// Ends if the front falls too far behind. It then calls again, and gets the whole graph.
-async fn send_graph(graph: Arc<dyn Graph>, front: mpsc::Sender<v1::GossipResponse>) -> Option<()> {
+async fn send_graph(graph: Arc<dyn Graph>, leads_since: Instant, front: mpsc::Sender<v1::GossipResponse>) -> Option<()> {
     let mut changes = graph.changes();
     let mut rest = spawn_blocking(move || graph.messages()).await.ok()?;
     loop {
@@ -39,7 +40,7 @@ async fn send_graph(graph: Arc<dyn Graph>, front: mpsc::Sender<v1::GossipRespons
         if complete {
             break;
         }
-        sleep(PAUSE).await;
+        sleep(PAUSE.max(YOUNG.saturating_sub(leads_since.elapsed()))).await;
     }
     drop(rest);
     loop {

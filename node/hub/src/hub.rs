@@ -49,6 +49,7 @@ pub struct Hub {
     relay: Relay,
     graph: Arc<dyn Graph>,
     runtime: Handle,
+    since: Instant,
 }
 
 impl Hub {
@@ -62,7 +63,7 @@ impl Hub {
             stranded: Stranded::new(Instant::now()),
         };
         let leading = v1::Leading { term, node_id, chain_hash, only_tor };
-        Arc::new(Self { leading, fronts: Fronts::default(), peers, relay, graph, runtime })
+        Arc::new(Self { leading, fronts: Fronts::default(), peers, relay, graph, runtime, since: Instant::now() })
     }
 
     /// Creates a front's link to this hub. The caller vouches for the front's name.
@@ -187,11 +188,11 @@ impl Link for Entrance {
     }
 
     fn gossip(&self) -> Call<v1::Messages, v1::GossipResponse> {
-        let ((theirs, ours), graph) = (Call::pair(), self.hub.graph.clone());
+        let ((theirs, ours), graph, since) = (Call::pair(), self.hub.graph.clone(), self.hub.since);
         if let Some(front) = self.hub.fronts.get(&self.front) {
             self.hub.runtime.spawn(async move {
                 if let Ok(_only) = front.gossip_calls.try_acquire() {
-                    front.ended.run_until_cancelled(gossip::serve(graph, ours)).await;
+                    front.ended.run_until_cancelled(gossip::serve(graph, since, ours)).await;
                 }
             });
         }

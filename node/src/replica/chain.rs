@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -88,19 +88,27 @@ impl Replica {
             let height = status.height.filter(|_| is_read && self.bitcoind_part(&status).away.is_none());
             let stands_by = self.chain.lock().await.is_some();
             let _ = self.reader.show_reach(self.reach(height.filter(|_| stands_by))).await;
-            let mut chain = self.chain.lock().await;
-            let Some(RecentChain { headers, blocks }) = &mut *chain else { return };
-            if height.is_some() {
+            // A takeover can take the lock between two blocks.
+            let (began, mut is_done) = (Instant::now(), false);
+            while !is_done && began.elapsed() < PACE {
+                let mut chain = self.chain.lock().await;
+                let Some(RecentChain { headers, blocks }) = &mut *chain else { return };
+                if height.is_none() {
+                    break;
+                }
                 let fetched = match headers.follow(&*self.bitcoind, self.config.network).await {
                     Ok(tip) => blocks.follow(&*self.bitcoind, headers, tip.header.block_hash()).await,
                     Err(error) => Err(error),
                 };
-                if let Err(error) = fetched {
+                self.has_blocks.fetch_or(matches!(fetched, Ok(true)), Ordering::Relaxed);
+                is_done = fetched.unwrap_or_else(|error| {
                     tracing::debug!(error = explain(error), "cannot fetch the newest blocks");
-                }
+                    true
+                });
             }
-            drop(chain);
-            sleep(PACE).await;
+            if is_done || height.is_none() {
+                sleep(PACE).await;
+            }
         }
     }
 

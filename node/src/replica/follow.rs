@@ -3,7 +3,7 @@
 use std::{
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -26,12 +26,13 @@ impl Replica {
     pub(super) async fn follow_store(self: Arc<Self>) {
         let is_warm = Gauge::<i64>::default();
         if let Some(metrics) = self.metrics.get() {
-            let help = "1 once this replica has read the node as a standby, so that it can take over quickly";
+            let help = "1 once this replica has read the node and the newest blocks as a standby, so that it can take over quickly";
             metrics.register(|registry| registry.register("warm", help, is_warm.clone()));
         }
         let (mut follower, outage) = (PgFollower::new(self.config.postgres.clone()), Outage::default());
         // No leader has term 0, so these store nothing.
         let caches = PgCaches::new(self.config.postgres.clone(), 0);
+        let mut has_read = false;
         loop {
             let (began, mut copy) = (Instant::now(), self.copy.lock().await);
             match follower.changes(copy.versions()).await {
@@ -45,7 +46,7 @@ impl Replica {
                     *copy = taken;
                     outage.over();
                     copy.follow_gossip(&caches, self.config.network).await;
-                    if is_warm.set(1) == 0 {
+                    if !mem::replace(&mut has_read, true) {
                         tracing::info!(took_ms = began.elapsed().as_millis() as u64, "has read the node as a standby");
                     }
                 }
@@ -54,6 +55,7 @@ impl Replica {
                 Err(_) => {}
             }
             drop(copy);
+            is_warm.set((has_read && self.has_blocks.load(Ordering::Relaxed)).into());
             sleep((began.elapsed() * REST).clamp(PACE, LONGEST)).await;
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! LDK makes one call after another, and each takes a round trip to the signer. Two kinds are known earlier, so we
 //! fetch many at once: the shared secrets of onions, when their HTLCs arrive, and the signatures of channel policies,
-//! which leave only after the next commit.
+//! which leave together.
 
 use std::{
     collections::{HashMap, VecDeque},

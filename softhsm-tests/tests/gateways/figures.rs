@@ -37,20 +37,21 @@ async fn beside_direct_grpc() -> Result<()> {
         Ok(request)
     });
 
-    let (balance, invoice) = (v1::GetBalanceRequest {}, v1::CreateInvoiceRequest::default);
-    let times = [
-        median_ms(async || Ok(direct.clone().get_balance(balance).await?)).await?,
-        median_ms(async || Ok(through.clone().get_balance(balance).await?)).await?,
-        median_ms(async || rest.get("/holdfast/v1/balance").await).await?,
-    ];
-    println!("a balance, p50 in ms: direct, gRPC, REST: {times:.2?}");
-    let add_invoice = async || rest.ok("POST /v1/invoices", json!({})).await;
-    let times = [
-        median_ms(async || Ok(direct.clone().create_invoice(invoice()).await?)).await?,
-        median_ms(async || Ok(through.clone().create_invoice(invoice()).await?)).await?,
-        median_ms(add_invoice).await?,
-    ];
-    println!("an invoice, p50 in ms: direct, gRPC, LND's REST: {times:.2?}");
+    // The gateway gives each of LND's invoices an idempotency key, so the others get one too.
+    let new_key = || hex::encode(crate::secret().0);
+    let invoice = || v1::CreateInvoiceRequest { idempotency_key: new_key(), ..Default::default() };
+    let balance = async |way| match way {
+        0 => direct.clone().get_balance(v1::GetBalanceRequest {}).await.map(drop).map_err(Into::into),
+        1 => through.clone().get_balance(v1::GetBalanceRequest {}).await.map(drop).map_err(Into::into),
+        _ => rest.get("/holdfast/v1/balance").await.map(drop),
+    };
+    println!("a balance, p50 in ms: direct, gRPC, REST: {:.2?}", medians_ms(balance).await?);
+    let add_invoice = async |way| match way {
+        0 => direct.clone().create_invoice(invoice()).await.map(drop).map_err(Into::into),
+        1 => through.clone().create_invoice(invoice()).await.map(drop).map_err(Into::into),
+        _ => rest.ok("POST /v1/invoices", json!({})).await.map(drop),
+    };
+    println!("an invoice, p50 in ms: direct, gRPC, LND's REST: {:.2?}", medians_ms(add_invoice).await?);
 
     let pay = async |way: usize| {
         let invoice = scene.alice().invoice(600_000, "measured").await?;
@@ -58,7 +59,7 @@ async fn beside_direct_grpc() -> Result<()> {
         let is_paid = match way {
             0 => {
                 request.order = scene.operator().order(node_id, &invoice, None)?;
-                request.idempotency_key = hex::encode(crate::secret().0);
+                request.idempotency_key = new_key();
                 direct.clone().pay_invoice(request).await?.get_ref().status() == v1::PaymentStatus::Succeeded
             }
             1 => through.clone().pay_invoice(request).await?.get_ref().status() == v1::PaymentStatus::Succeeded,
@@ -80,7 +81,7 @@ async fn beside_direct_grpc() -> Result<()> {
     // Its answers soon fill all buffers on the way.
     let _deaf =
         try_join_all((0..10).map(|_| rest.open("GET /holdfast/v1/events?from_oldest=true", Value::Null))).await?;
-    println!("an invoice beside ten clients that never read, p50 in ms: {:.2}", median_ms(add_invoice).await?);
+    println!("an invoice beside ten clients that never read: {:.2?}", medians_ms(add_invoice).await?);
     subscriptions(&scene, &gateway, &rest).await
 }
 
@@ -112,15 +113,15 @@ async fn subscriptions(scene: &Scene, gateway: &Gateway, rest: &Rest) -> Result<
     Ok(())
 }
 
-async fn median_ms<T>(call: impl AsyncFn() -> Result<T>) -> Result<f64> {
-    let mut times = Vec::new();
-    for _ in 0..CALLS {
+/// Takes the three ways in turn, so that a slow moment of the machine hits all of them.
+async fn medians_ms(call: impl AsyncFn(usize) -> Result<()>) -> Result<[f64; 3]> {
+    let mut times: [Vec<Duration>; 3] = Default::default();
+    for way in (0..3).cycle().take(3 * CALLS) {
         let began = Instant::now();
-        call().await?;
-        times.push(began.elapsed());
+        call(way).await?;
+        times[way].push(began.elapsed());
     }
-    times.sort();
-    Ok(times[CALLS / 2].as_secs_f64() * 1000.0)
+    Ok(times.map(|mut times| times.select_nth_unstable(CALLS / 2).1.as_secs_f64() * 1000.0))
 }
 
 async fn rate(pay: impl AsyncFn() -> Result<()>) -> Result<f64> {

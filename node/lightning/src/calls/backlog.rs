@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use holdfast_proto::error::Error;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{sync::{OwnedSemaphorePermit, Semaphore}, task::block_in_place};
 
 /// The work of a few seconds.
 const PLACES: usize = 2000;
-/// Each of them may block a thread. One commit serves them all.
-const AT_WORK: usize = 128;
+/// Each of them blocks a thread, and each thread keeps megabytes for itself.
+const AT_WORK: usize = 8;
 
 pub struct Backlog {
     places: Arc<Semaphore>,
@@ -35,11 +35,16 @@ impl Backlog {
 }
 
 impl Place {
-    /// Runs `work` when it is the request's turn.
-    pub async fn run<T>(self, work: impl Future<Output = T>) -> T {
+    /// Runs a step that blocks a thread, when it is the request's turn. Wait for the commit outside, so that one commit
+    /// serves all requests.
+    pub async fn run<T>(&self, work: impl Future<Output = T>) -> T {
         // Nobody closes the semaphore.
         let _turn = self.at_work.acquire().await;
         work.await
+    }
+
+    pub async fn block<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.run(async { block_in_place(work) }).await
     }
 }
 
@@ -58,7 +63,8 @@ mod tests {
             begun.set(begun.get() + 1);
             pending::<()>().await;
         };
-        let mut requests: Vec<_> = (0..PLACES).map(|_| Box::pin(backlog.enter().unwrap().run(work()))).collect();
+        let request = async |place: Place| place.run(work()).await;
+        let mut requests: Vec<_> = (0..PLACES).map(|_| Box::pin(request(backlog.enter().unwrap()))).collect();
         assert!(requests.iter_mut().all(|request| request.now_or_never().is_none()));
         assert!(matches!(backlog.enter(), Err(Error::Unavailable { .. })));
         assert_eq!(begun.get(), AT_WORK);

@@ -23,7 +23,7 @@ use std::{
     collections::{HashMap, HashSet},
     iter,
     ops::Deref,
-    sync::{Arc, Mutex, PoisonError, mpsc},
+    sync::{Arc, Mutex, PoisonError, atomic::{AtomicUsize, Ordering}, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -39,12 +39,12 @@ use lightning::{
     },
     ln::{channelmanager::AChannelManager, types::ChannelId},
     sign::{EntropySource, ecdsa::EcdsaChannelSigner},
-    util::{logger::Logger, ser::Writeable},
+    util::logger::Logger,
 };
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use tracing::{Instrument, Span};
 
-use super::{queue::CommitQueue, trace};
+use super::{encode::encode, queue::CommitQueue, trace};
 
 #[cfg(doc)]
 use holdfast_signer_client::RemoteKeys;
@@ -57,6 +57,7 @@ pub struct Committer<M> {
     recorded: Mutex<HashSet<Txid>>,
     /// The facts in the newest batch. Unknown before the first.
     facts: Mutex<Option<Vec<u8>>>,
+    manager_bytes: AtomicUsize,
     encoding_seconds: Counter<f64>,
 }
 
@@ -64,7 +65,8 @@ pub struct Committer<M> {
 pub trait Machine: Send + Sync {
     /// Whether the manager has changed since the last call.
     fn take_needs_persistence(&self) -> bool;
-    fn encode_manager(&self) -> Vec<u8>;
+    /// `about` is the length of the last encoding.
+    fn encode_manager(&self, about: usize) -> Vec<u8>;
     /// The facts that LDK has verified and the signer may not know; see [`Steps::facts`].
     fn facts(&self, asks: &[Ask]) -> Vec<u8>;
     /// Fetches the signer's answers that LDK will need; see [`Steps::fetch`]. Blocks while the signer is unavailable.
@@ -118,6 +120,7 @@ impl<M: Machine> Committer<M> {
             machine,
             recorded: Mutex::default(),
             facts: Mutex::default(),
+            manager_bytes: AtomicUsize::default(),
             encoding_seconds: Counter::default(),
         }
     }
@@ -141,7 +144,11 @@ impl<M: Machine> Committer<M> {
         let changed = self.machine.take_needs_persistence();
         let (number, taken) = self.queue.pending().take();
         let began = Instant::now();
-        let manager = (changed || taken.needs_manager()).then(|| self.machine.encode_manager());
+        let manager = (changed || taken.needs_manager()).then(|| {
+            let bytes = self.machine.encode_manager(self.manager_bytes.load(Ordering::Relaxed));
+            self.manager_bytes.store(bytes.len(), Ordering::Relaxed);
+            bytes
+        });
         self.encoding_seconds.inc_by(began.elapsed().as_secs_f64());
 
         let mut batch = Batch { manager, monitors: taken.monitors, kv: taken.kv, effects: taken.effects };
@@ -297,8 +304,8 @@ where
         self.manager.get_cm().get_and_clear_needs_persistence()
     }
 
-    fn encode_manager(&self) -> Vec<u8> {
-        self.manager.get_cm().encode()
+    fn encode_manager(&self, about: usize) -> Vec<u8> {
+        encode(self.manager.get_cm(), about)
     }
 
     fn facts(&self, asks: &[Ask]) -> Vec<u8> {

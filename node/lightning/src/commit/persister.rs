@@ -20,6 +20,7 @@ use lightning::{
 };
 
 use super::{
+    encode::encode,
     queue::CommitQueue,
     upcoming::{asks, has_claims, is_revocation},
 };
@@ -48,10 +49,17 @@ impl BufferedPersister {
     /// grow with the channel. Reading this many bytes takes about as long as applying one update.
     const BYTES_PER_UPDATE: usize = 4096;
 
-    /// Registers a monitor that was loaded.
-    pub(crate) fn loaded<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, stored: Stored) {
+    /// LDK writes each monitor in full once in this many blocks.
+    const BLOCKS: u32 = 50;
+
+    /// Registers a monitor that was stored at block `height`, and has been brought to the tip. If it has missed its turn
+    /// while no leader ran, it is written now: standbys keep only so many blocks.
+    pub(crate) fn loaded<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, stored: Stored, height: u32) {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), stored);
         self.note_funding(monitor);
+        if monitor.current_best_block().height >= height + Self::BLOCKS {
+            self.push(self.whole(monitor), None, vec![]);
+        }
     }
 
     pub fn new(queue: Arc<CommitQueue>) -> Self {
@@ -77,7 +85,8 @@ impl BufferedPersister {
     fn whole<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) -> MonitorWrite {
         let channel_id = monitor.channel_id();
         self.note_funding(monitor);
-        let bytes = monitor.encode();
+        let before = self.stored.lock().unwrap_or_else(PoisonError::into_inner).get(&channel_id).copied();
+        let bytes = encode(monitor, before.unwrap_or_default().whole_bytes);
         let stored = Stored { whole_bytes: bytes.len(), updates: 0 };
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);
         MonitorWrite::Full { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), bytes }

@@ -1,4 +1,4 @@
-//! Signs our channels' policies (`channel_update`) while the messages wait for their commit.
+//! Signs our channels' policies (`channel_update`) outside of LDK's locks.
 //!
 //! LDK signs a policy each time a peer resumes a channel, one channel after the other and under the peer's lock. After
 //! a takeover, that would cost a round trip to the signer for each channel, and payments would wait for the last one.
@@ -39,10 +39,7 @@ impl PolicySigner {
 impl NodeSigner for PolicySigner {
     fn sign_gossip_message(&self, message: UnsignedGossipMessage) -> Result<Signature, ()> {
         match message {
-            UnsignedGossipMessage::ChannelUpdate(update) => {
-                self.0.prefetch_channel_update(update);
-                Ok(*PLACEHOLDER)
-            }
+            UnsignedGossipMessage::ChannelUpdate(_) => Ok(*PLACEHOLDER),
             other => self.0.sign_gossip_message(other),
         }
     }
@@ -82,11 +79,14 @@ impl NodeSigner for PolicySigner {
 
 /// Replaces the placeholder in a message that is about to leave.
 pub fn complete(event: &mut MessageSendEvent, sign: impl FnOnce(&UnsignedChannelUpdate) -> Signature) {
-    if let Some(update) = policy(event)
-        && update.signature == *PLACEHOLDER
-    {
+    if let Some(update) = unsigned(event) {
         update.signature = sign(&update.contents);
     }
+}
+
+/// The message's policy, if it still has the placeholder.
+pub fn unsigned(event: &mut MessageSendEvent) -> Option<&mut ChannelUpdate> {
+    policy(event).filter(|update| update.signature == *PLACEHOLDER)
 }
 
 fn policy(event: &mut MessageSendEvent) -> Option<&mut ChannelUpdate> {

@@ -13,7 +13,7 @@ use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gain, read,
+    decode, gain, read,
     transactions::{ChannelOutputs, entries},
     write,
 };
@@ -59,8 +59,8 @@ impl Journal {
             write(&kv, OPENING.0, OPENING.1, &opening);
             opening
         });
-        let record = |name: String| Some((name.parse().ok()?, read(&kv, TRANSACTIONS, &name)?));
-        let booked = kv.names(TRANSACTIONS).into_iter().filter_map(record).collect();
+        let record = |name: &str, bytes: &[u8]| Some((name.parse().ok()?, decode(TRANSACTIONS, name, bytes)?));
+        let booked = kv.read_all(TRANSACTIONS, record).into_iter().collect();
         Self { kv, opening, booked, seen: None }
     }
 

@@ -276,7 +276,11 @@ fn coin(descriptor: &SpendableOutputDescriptor) -> (OutPoint, u64) {
 
 /// A damaged record must not stop a start, so it counts as absent.
 fn read<T: DeserializeOwned>(kv: &BufferedKv, namespace: &str, name: &str) -> Option<T> {
-    let read = serde_json::from_slice(&kv.get(namespace, name)?);
+    decode(namespace, name, &kv.get(namespace, name)?)
+}
+
+fn decode<T: DeserializeOwned>(namespace: &str, name: &str, bytes: &[u8]) -> Option<T> {
+    let read = serde_json::from_slice(bytes);
     read.inspect_err(|error| tracing::error!(namespace, name, %error, "ignored a damaged record of the ledger")).ok()
 }
 

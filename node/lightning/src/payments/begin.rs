@@ -12,10 +12,10 @@ use holdfast_proto::{
     signer::v1::approve_request::What,
 };
 use lightning::ln::channelmanager::{RecentPaymentDetails, RetryableSendFailure};
-use tokio::task::block_in_place;
 
 use super::{Payments, records::payment_message};
 use crate::calls::{
+    backlog::Place,
     idempotency::{Asked, Key},
     outcomes::{Outcomes, Watch},
 };
@@ -116,7 +116,7 @@ impl Payments {
                 Asked::Before(payment_id) => Ok((payment_id, None)),
                 Asked::Now(key) => {
                     let payment_id = outgoing.row.payment_id;
-                    Ok((payment_id, place.run(this.begin(Outgoing { key, ..outgoing }, begin)).await?))
+                    Ok((payment_id, this.begin(Outgoing { key, ..outgoing }, &place, begin).await?))
                 }
             }
         });
@@ -129,11 +129,12 @@ impl Payments {
     async fn begin(
         &self,
         outgoing: Outgoing,
+        place: &Place,
         begin: impl FnOnce(&Self) -> Result<Begun, Error>,
     ) -> Result<Option<Watch>, Error> {
         let payment_id = outgoing.row.payment_id;
         self.ended.begins_again(&payment_id).await;
-        let begun = self.begin_once(outgoing, begin).await;
+        let begun = self.begin_once(outgoing, place, begin).await;
         // If LDK will not report an outcome, nothing else releases the amount that the signer may have reserved.
         if !matches!(begun, Ok(Some(_))) && !will_end(&self.manager.list_recent_payments(), payment_id) {
             self.ended.add(payment_id);
@@ -145,26 +146,29 @@ impl Payments {
     async fn begin_once(
         &self,
         outgoing: Outgoing,
+        place: &Place,
         begin: impl FnOnce(&Self) -> Result<Begun, Error>,
     ) -> Result<Option<Watch>, Error> {
         let Outgoing { mut row, key, order, leaving, .. } = outgoing;
         let payment_id = row.payment_id;
-        let approval = leaving.map(|leaving| self.calls.approve(&order, Some(leaving)));
+        let approval = place.run(async {
+            match leaving {
+                Some(leaving) => self.calls.approve(&order, Some(leaving)).await,
+                None => Ok(()),
+            }
+        });
         // LDK forgets a payment some time after it ends. The table does not.
-        let known = self.outbound_row(payment_id).await?.map(|known| known.status);
+        let (approved, known) = tokio::join!(approval, self.outbound_row(payment_id));
+        let known = known?.map(|known| known.status);
         // If the row is pending, LDK will report the outcome, or has just reported it and forgotten the payment.
         let is_known = matches!(known, Some(PaymentStatus::Succeeded | PaymentStatus::Pending));
-        let approved = match approval {
-            Some(approval) => approval.await,
-            None => Ok(()),
-        };
         if !is_known && approved.is_ok() {
             self.peers_are_back().await;
         }
-        // Lists all channels, so it must not run under the mutex. If a peer comes back after this, the payment is still
-        // reported as one to try again, and not as failed.
-        let may_get_a_route = !is_known && self.forwards.peers_may_come(&self.manager, &self.dialer);
-        let (over, committed) = block_in_place(|| {
+        let begun = place.block(|| {
+            // Asks the hub, so it must not run under the mutex. If a peer comes back after this, the payment is still
+            // reported as one to try again, and not as failed.
+            let may_get_a_route = !is_known && self.forwards.peers_may_come(&self.manager, &self.dialer);
             self.calls.queue().with_state(|| {
                 // Checked under the mutex, so that no payment begins after a handover has begun to disconnect.
                 self.calls.must_run()?;
@@ -205,7 +209,8 @@ impl Payments {
                 // Under the mutex, or the commit may have begun, and this would request another one.
                 Ok::<_, Error>((is_new.then(|| self.outcomes.watch(payment_id)), self.calls.committed()))
             })
-        })?;
+        });
+        let (over, committed) = begun.await?;
         committed.await?;
         Ok(over)
     }

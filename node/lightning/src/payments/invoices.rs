@@ -21,6 +21,7 @@ use super::{
 use crate::{
     calls::{
         self,
+        backlog::Place,
         idempotency::{Asked, Key},
         limits, parse,
     },
@@ -46,7 +47,7 @@ impl Payments {
         let made = self.calls.once(key, move |asked| async move {
             let (payment_hash, through_s) = match asked {
                 Asked::Before(payment_hash) => (payment_hash, expired_through_s(this.calls.reader()).await?),
-                Asked::Now(key) => (place.run(this.new_invoice(request, key)).await?, 0),
+                Asked::Now(key) => (this.new_invoice(request, key, place).await?, 0),
             };
             let row = this.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
             invoice_message(row.ok_or_else(|| Error::Internal("a committed invoice has no row".into()))?, through_s)
@@ -55,7 +56,7 @@ impl Payments {
     }
 
     /// Returns the invoice's payment hash once the invoice is durable.
-    async fn new_invoice(&self, request: v1::CreateInvoiceRequest, key: Option<Key>) -> Result<[u8; 32], Error> {
+    async fn new_invoice(&self, request: v1::CreateInvoiceRequest, key: Option<Key>, place: Place) -> Result<[u8; 32], Error> {
         self.calls.must_sign()?;
         // Some payers take 0 for "any amount", and others refuse it.
         let amount_msat = limits::optional_payable_msat("amount_msat", request.amount_msat)?;
@@ -118,13 +119,14 @@ impl Payments {
                 hints: route_hints(&self.manager.list_channels(), amount_msat),
             })
         };
-        let invoice = block_in_place(|| match given_hash {
+        let invoice = place.block(|| match given_hash {
             Some(hash) => self.forwards.screening.unless_forwarding(&*self.manager, hash, sign).unwrap_or_else(|| {
                 let why = format!("an HTLC with the hash {hash} is in flight: use another hash, or wait until it ends");
                 Err(Error::AlreadyExists(why))
             }),
             None => sign(),
-        })?;
+        });
+        let invoice = invoice.await?;
         let payment_hash = payment_hash.0;
         let mut turn = None;
         if given_hash.is_some() {
@@ -132,7 +134,7 @@ impl Payments {
             turn = Some(self.arrivals.turn().await);
             self.must_be_unused(payment_hash).await?;
         }
-        self.calls.queue().with_state(|| {
+        let record = || {
             if turn.as_ref().is_some_and(|turn| self.has_just_ended(&payment_hash, turn)) {
                 return Err(exists(payment_hash));
             }
@@ -155,7 +157,9 @@ impl Payments {
                 self.calls.queue().effect(key.stands_for(payment_hash));
             }
             Ok(())
-        })?;
+        };
+        // Without waiting for its turn, because arriving payments may wait for it.
+        block_in_place(|| self.calls.queue().with_state(record))?;
         drop(turn);
         self.calls.committed().await?;
         Ok(payment_hash)

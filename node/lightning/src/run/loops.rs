@@ -36,7 +36,7 @@ use crate::{
     ldk::{Graph, Scorer},
     logger::TracingLogger,
     onchain::deposits,
-    peers::handlers::OnionMessenger,
+    peers::{gate::policies::Policies, handlers::OnionMessenger},
 };
 
 /// The loops of a node.
@@ -52,6 +52,7 @@ pub struct Background {
     pub(crate) take_gossip: BoxFuture<'static, ()>,
     /// Notified when a commit has released messages.
     pub(crate) process_messages: Arc<Notify>,
+    pub(crate) policies: Arc<Policies>,
     pub(crate) returned_backups: ReturnedBackups,
     pub(crate) chain: Chain,
     pub(crate) synced: Synced,
@@ -73,6 +74,7 @@ impl Background {
         finish_updates(&node, &events).await;
         let mut tasks = JoinSet::new();
         tasks.spawn(handle_events(node.clone(), events.clone(), onion_messenger.clone()));
+        tasks.spawn(self.policies.run(process_messages.clone()));
         tasks.spawn(send_messages(node.clone(), process_messages));
         tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
         tasks.spawn(closed::remove(synced.bitcoind.clone(), self.intake));

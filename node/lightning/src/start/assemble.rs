@@ -54,7 +54,7 @@ use crate::{
         Peers,
         dialer::Dialer,
         fronts::FrontControl,
-        gate::{MessageGate, aliases::Aliases, close_fees::CloseFees, dust::DustLimits},
+        gate::{MessageGate, policies::Policies, close_fees::CloseFees, dust::DustLimits},
         handlers::{Handlers, OnionMessenger},
         onion_limiter::OnionLimiter,
         storage::PeerStorage,
@@ -120,7 +120,8 @@ impl LightningNode {
         let gate = MessageGate::with_hooks(manager.clone(), queue.clone(), Box::new(hooks));
         let gate = gate.with_close_fees(CloseFees::new(manager.clone(), fees.clone()));
         let gate = gate.with_dust_limits(DustLimits::new(manager.clone(), fees.clone()));
-        let gate = gate.with_aliases(Aliases { manager: manager.clone(), keys: keys.clone() });
+        let policies = Arc::new(Policies::new(manager.clone(), keys.clone()));
+        let gate = gate.with_policies(policies.clone());
         let onion_messenger = Arc::new(OnionMessenger::new_with_offline_peer_interception(
             keys.clone(),
             keys.clone(),
@@ -399,6 +400,7 @@ impl LightningNode {
             take_gossip,
             intake,
             process_messages,
+            policies,
             returned_backups,
             chain: Chain {
                 queue: queue.clone(),

@@ -130,9 +130,9 @@ where
     ES: Deref,
     ES::Target: EntropySource,
 {
-    for ReadMonitor { monitor, stored, .. } in monitors {
+    for ReadMonitor { monitor, stored, height, .. } in monitors {
         let (channel_id, update_id) = (monitor.channel_id(), monitor.get_latest_update_id());
-        persister.loaded(&monitor, stored);
+        persister.loaded(&monitor, stored, height);
         chain_monitor
             .load_existing_monitor(channel_id, monitor)
             .map_err(|()| LoadError::Twice { channel: channel_id.to_string() })?;

@@ -37,6 +37,8 @@ pub struct ReadMonitor<S: EcdsaChannelSigner> {
     pub monitor: ChannelMonitor<S>,
     pub keys_id: [u8; 32],
     pub(super) stored: Stored,
+    /// The block that its full encoding had reached.
+    pub(super) height: u32,
     /// The preimages that it holds, and some that it has dropped. `None` if they are unknown.
     pub(super) may_hold: Option<Vec<Held>>,
     /// The updates that it has not got yet.
@@ -128,7 +130,8 @@ impl<S: EcdsaChannelSigner> ReadMonitor<S> {
         };
         let may_hold = Held::in_monitor(&full, &monitor.channel_id());
         let stored = Stored { whole_bytes: full.len(), updates: 0 };
-        Ok(Self { monitor, keys_id, stored, may_hold, waiting: updates.into() })
+        let height = monitor.current_best_block().height;
+        Ok(Self { monitor, keys_id, stored, height, may_hold, waiting: updates.into() })
     }
 
     /// Applies the waiting updates, as long as they are `wanted`.

@@ -1,6 +1,6 @@
 //! Loads the state of the node: the wallet, the channel manager and its monitors, all at the chain's tip.
 
-use std::sync::Arc;
+use std::{panic::resume_unwind, sync::Arc};
 
 use bitcoin::Network;
 use holdfast_chain::{Bitcoind, BlockCache, CachedBlocks, FeeEstimates, HeaderCache};
@@ -13,7 +13,7 @@ use lightning::{
     sign::NodeSigner,
 };
 use lightning_block_sync::poll::ValidatedBlockHeader;
-use tokio::task::block_in_place;
+use tokio::task::{block_in_place, spawn_blocking};
 
 use super::{
     error::StartError,
@@ -114,8 +114,10 @@ impl NodeState {
         phases.end("read-monitors");
 
         let forwards = Arc::new(Forwards::default());
-        let resume = block_in_place(|| Resume::ask(keys.clone(), forwards.clone(), &channel_keys))?;
-        phases.end("ask-signer");
+        let asking = {
+            let (keys, forwards, channel_keys) = (keys.clone(), forwards.clone(), channel_keys.clone());
+            spawn_blocking(move || Resume::ask(keys, forwards, &channel_keys))
+        };
 
         warm.wallet_error.map_or(Ok(()), Err)?;
         let wallet_options = WalletOptions { warm: warm.wallet, deposit_confirmations, deposits: loaded.deposits };
@@ -144,6 +146,9 @@ impl NodeState {
         let stored = loaded.manager.map(|bytes| (bytes, &monitors[..], &recent));
         let manager = Arc::new(channel_manager(&shared, &routing, &chain_monitor, restore.clone(), stored, tip).await?);
         phases.end("read-manager");
+        // Before a block can make a monitor sign its commitment.
+        let resume = asking.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
+        phases.end("ask-signer");
         until_caught_up(&shared.bitcoind, [manager.current_best_block()]).await;
 
         let sweeper = Arc::new(load_sweeper(&shared, &records, &wallet, manager.current_best_block())?);

@@ -34,7 +34,10 @@ impl Standby {
         self.copy.follow(store);
         let source = Source(chain.clone());
         let tip = block_on(self.headers.follow(&source, Network::Regtest)).unwrap();
-        block_on(self.blocks.follow(&source, &self.headers, tip.header.block_hash())).unwrap();
+        // After many new blocks, some are still missing at the next takeover.
+        for _ in 0..8 {
+            block_on(self.blocks.follow(&source, &self.headers, tip.header.block_hash())).unwrap();
+        }
     }
 }
 

@@ -5,6 +5,8 @@ use holdfast_postgres::{Deadline, Failure, PgConfig, Session, answered};
 
 use super::{load, purpose, versions::SERVER};
 
+const LARGE: usize = 1 << 20;
+
 pub struct PgFollower {
     config: PgConfig,
     session: Option<Session>,
@@ -40,7 +42,9 @@ impl PgFollower {
             changes = Some(load::changes(&session.client, known).await?);
             session.client.batch_execute("COMMIT").await?;
         }
-        (self.session, self.seen) = (Some(session), newest);
+        // A session's buffer stays as large as the largest row that it has read.
+        let is_small = changes.iter().flat_map(|changes| &changes.monitors).all(|monitor| monitor.full.len() < LARGE);
+        (self.session, self.seen) = (is_small.then_some(session), newest);
         Ok(changes)
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use holdfast_local::{Probe, wait::wait_for};
 use tokio::time::sleep;
 
-use self::node::{Node, PAUSE, database, start};
+use self::node::{Node, PAUSE, PEERS, database, start};
 use crate::peer::{self, Kind};
 
 /// `HOLDFAST_MINUTES` shortens the long runs, and `HOLDFAST_OTHERS_MINUTES` those of the other nodes.
@@ -22,7 +22,7 @@ async fn payments_a_second() {
     let has_lnd = crate::is_installed(Kind::Lnd);
     for (round_trip, ours, others) in [(Duration::ZERO, ours, others), (Duration::from_millis(1), 1, 1)] {
         println!("\n{round_trip:?} added to each round trip to Postgres and to the signer");
-        let scene = start(round_trip, 4).await.unwrap();
+        let scene = start(round_trip, PEERS.len()).await.unwrap();
         let node = Node::ours(&scene).await.unwrap();
         throughput::measure(&node, ours).await.unwrap();
         if round_trip.is_zero() {
@@ -30,11 +30,11 @@ async fn payments_a_second() {
         }
         drop(scene);
         if has_lnd {
-            let scene = start(round_trip, 4).await.unwrap();
+            let scene = start(round_trip, PEERS.len()).await.unwrap();
             throughput::measure(&Node::lnd(&scene).await.unwrap(), others).await.unwrap();
         }
         if round_trip.is_zero() {
-            let scene = start(round_trip, 4).await.unwrap();
+            let scene = start(round_trip, PEERS.len()).await.unwrap();
             throughput::measure(&Node::ldk(&scene).await.unwrap(), others).await.unwrap();
         }
     }

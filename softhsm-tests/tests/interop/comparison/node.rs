@@ -20,7 +20,8 @@ use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::peer::{self, Kind, Peer};
 
-const PEERS: [&str; 4] = ["alice", "bob", "carol", "dave"];
+/// Enough for all payments in flight, because LDK accepts 50 HTLCs in a channel.
+pub const PEERS: [&str; 8] = ["alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi"];
 /// The `ldk-node` that is measured. Unlike the peers, it writes to a disk.
 const ORDINARY: &str = "ordinary";
 const CAPACITY_SAT: u64 = 16_000_000;

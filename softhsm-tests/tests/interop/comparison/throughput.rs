@@ -2,6 +2,7 @@
 
 use std::{
     cell::RefCell,
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -47,9 +48,11 @@ pub async fn measure(node: &Node<'_>, minutes: u32) -> Result<()> {
 
     // The payments of each kind since the last line, and those that failed.
     let (counts, begin) = (RefCell::new([0u32; 4]), Instant::now() + WARM_UP);
+    let failure = RefCell::new(String::new());
     let lane = async |lane| {
         while Instant::now() < begin + MINUTE * minutes {
-            let is_paid = payment(lane).await.is_ok();
+            let paid = payment(lane).await;
+            let is_paid = paid.map_err(|error| failure.replace(format!("the last failure: {error:#}"))).is_ok();
             counts.borrow_mut()[if is_paid { lane % 3 } else { 3 }] += 1;
             if !is_paid {
                 sleep(Duration::from_secs(1)).await;
@@ -74,6 +77,7 @@ pub async fn measure(node: &Node<'_>, minutes: u32) -> Result<()> {
             println!("{minute:>3} {:>6.1} {each:?} {failed}; {cpu}; {}", all / 60.0, memory.map_or(0, |it| it.megabytes()));
             before = now;
         }
+        println!("{}", failure.take());
         Ok(())
     };
     tokio::join!(report, join_all((0..IN_FLIGHT).map(lane))).0
@@ -85,17 +89,15 @@ pub async fn overload(node: &Node<'_>) -> Result<()> {
     let (before, began) = (Used::by(leader.process())?.megabytes(), Instant::now());
     let call = async |_| {
         let answer = client.clone().create_invoice(v1::CreateInvoiceRequest::default()).await;
-        (answer.map(drop).map_err(|status| status.code()), began.elapsed())
+        (answer.map(drop).map_err(|status| format!("{:?}: {}", status.code(), status.message())), began.elapsed())
     };
     let answers = join_all((0..BURST).map(call)).await;
-    for wanted in [Ok(()), Err(tonic::Code::Unavailable)] {
-        let times: Vec<_> = answers.iter().filter(|(answer, _)| *answer == wanted).map(|(_, took)| took).collect();
-        println!(
-            "{BURST} invoices at once: {} were {wanted:?}, the last after {:.1?}",
-            times.len(),
-            times.iter().max()
-        );
+    let mut kinds = BTreeMap::<String, (usize, Duration)>::new();
+    for (answer, took) in answers {
+        let (count, last) = kinds.entry(answer.err().unwrap_or_else(|| "made".to_owned())).or_default();
+        (*count, *last) = (*count + 1, took.max(*last));
     }
+    println!("{BURST} invoices at once, how many and the last of each: {kinds:.1?}");
     println!("the leader's MB: {before} before, {} after", Used::by(leader.process())?.megabytes());
     Ok(())
 }

@@ -4,9 +4,8 @@
 //! otherwise turn a cooperative close into a force-close ([`close_again`], [`finished_closes`], [`deferred_shutdowns`],
 //! [`close_fees`], [`fee_changes`]), trust a peer too early ([`owed_revocations`]), close a channel over its [`dust`], or
 //! never announce it ([`early_signatures`]). Incoming HTLCs are marked, so that they wait for the signer's consent
-//! ([`parking`]). Policies of private channels also leave under their [`aliases`].
+//! ([`parking`]). Most [`policies`] wait until the signer has time.
 
-pub mod aliases;
 mod close_again;
 pub mod close_fees;
 mod deferred_shutdowns;
@@ -17,6 +16,7 @@ mod finished_closes;
 pub mod hooks;
 mod owed_revocations;
 mod parking;
+pub mod policies;
 mod splicing;
 mod view;
 
@@ -46,6 +46,7 @@ use self::{
     finished_closes::FinishedCloses,
     hooks::{GateHooks, NoHooks},
     owed_revocations::OwedRevocations,
+    policies::Policies,
     view::{ChannelView, ClosingState},
 };
 use super::storage::PeerStorage;
@@ -66,7 +67,7 @@ pub struct MessageGate<CM: Deref> {
     storage: Option<Arc<PeerStorage>>,
     close_fees: Option<Box<dyn LimitFees>>,
     dust: Option<Box<dyn LimitDust>>,
-    aliases: Option<aliases::Aliases>,
+    policies: Option<Arc<Policies>>,
     /// Whether the manager can park HTLCs. Otherwise, it would fail those with the mark.
     parks: bool,
     /// Messages that have left the manager, and that were not processed yet.
@@ -81,6 +82,8 @@ pub struct MessageGate<CM: Deref> {
     /// The channels of connected peers: all channels of a peer that has resumed one, and each channel that became
     /// ready.
     live: Mutex<BTreeSet<Address>>,
+    /// The connected peers for whom the hooks have seen each of our `channel_reestablish`.
+    checked: Mutex<BTreeSet<PublicKey>>,
 }
 
 impl<CM: Deref> MessageGate<CM>
@@ -101,7 +104,7 @@ where
             storage: None,
             close_fees: None,
             dust: None,
-            aliases: None,
+            policies: None,
             fresh: Mutex::default(),
             shutdowns: Mutex::default(),
             revocations: Mutex::default(),
@@ -110,6 +113,7 @@ where
             close_again: CloseAgain::default(),
             finished_closes: FinishedCloses::default(),
             live: Mutex::default(),
+            checked: Mutex::default(),
         }
     }
 
@@ -128,8 +132,8 @@ where
         Self { dust: Some(Box::new(limits)), ..self }
     }
 
-    pub fn with_aliases(self, aliases: aliases::Aliases) -> Self {
-        Self { aliases: Some(aliases), ..self }
+    pub fn with_policies(self, policies: Arc<Policies>) -> Self {
+        Self { policies: Some(policies), ..self }
     }
 
     fn records(&self) -> &CloseRecords {
@@ -208,6 +212,11 @@ where
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn checked(&self) -> MutexGuard<'_, BTreeSet<PublicKey>> {
+        // Each change is a single insert or remove.
+        self.checked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn fresh(&self) -> MutexGuard<'_, Vec<MessageSendEvent>> {
         // Each change is a single call.
         self.fresh.lock().unwrap_or_else(PoisonError::into_inner)
@@ -263,7 +272,7 @@ where
                 self.show_signatures((*node_id, msg.channel_id), msg.short_channel_id);
             }
         }
-        self.aliases.iter().for_each(|aliases| aliases.repeat(&mut out));
+        self.policies.iter().for_each(|policies| policies.sort(&mut out));
         // This waits for the signer outside of LDK's locks, so LDK's clock must be stopped; see `tick_manager`.
         let _leaving = self.queue.lock_leaving();
         out.iter_mut().for_each(|event| self.hooks.complete(event));
@@ -281,7 +290,9 @@ where
         self.signatures().disconnected(&their_node_id);
         self.fee_changes().disconnected(&their_node_id);
         self.dust.iter().for_each(|dust| dust.disconnected(&their_node_id));
+        self.policies.iter().for_each(|policies| policies.disconnected(&their_node_id));
         self.close_again.disconnected(&their_node_id);
+        self.checked().remove(&their_node_id);
         self.live().retain(|(peer, _)| *peer != their_node_id);
         self.manager.peer_disconnected(their_node_id);
     }
@@ -331,8 +342,11 @@ where
             storage.heard(&their_node_id);
         }
         // Our own `channel_reestablish` has been in the manager since the peer connected. Check it before LDK sees the
-        // peer's.
-        self.take_from_manager();
+        // peer's. That visits every channel of the node, so it happens once for each connection.
+        if !self.checked().contains(&their_node_id) || !self.close_again.is_empty() {
+            self.take_from_manager();
+            self.checked().insert(their_node_id);
+        }
         if self.hooks.is_suspended(&channel) {
             tracing::warn!(%channel, "the peer resumes a suspended channel; ignoring it");
             return;
@@ -407,7 +421,8 @@ where
     }
 
     fn handle_channel_ready(&self, their_node_id: PublicKey, msg: &msgs::ChannelReady) {
-        if self.manager.closing_state(&their_node_id, &msg.channel_id) != ClosingState::Unknown {
+        let is_live = self.live().contains(&(their_node_id, msg.channel_id));
+        if !is_live && self.manager.closing_state(&their_node_id, &msg.channel_id) != ClosingState::Unknown {
             self.live().insert((their_node_id, msg.channel_id));
         }
         self.manager.handle_channel_ready(their_node_id, msg);

@@ -1,0 +1,10 @@
+//! Encodes LDK's large objects in one pass. Its own `encode` makes two, the first only to learn the length.
+
+use lightning::util::ser::Writeable;
+
+/// `about` is the length that the encoding had last time.
+pub fn encode(object: &impl Writeable, about: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(about + about / 8);
+    object.write(&mut bytes).expect("a vector takes everything");
+    bytes
+}

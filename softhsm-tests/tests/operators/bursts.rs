@@ -1,0 +1,49 @@
+//! More work at once than the node does at once.
+
+use anyhow::{Context, Result};
+use bitcoin::Amount;
+use futures::{StreamExt, stream::FuturesUnordered};
+use holdfast_local::Probe;
+use holdfast_proto::node::v1;
+use holdfast_softhsm_tests::{PROMPT, Scene};
+use tokio::time::timeout;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_of_many_policies_arrives_and_too_many_invoices_are_refused() -> Result<()> {
+    let scene = Scene::empty().await?;
+    the_last_policy_arrives(&scene).await?;
+
+    let ((_, client), signer) = (scene.leader().await?, scene.signer().process());
+    signer.freeze()?;
+    let order = async |_| client.clone().create_invoice(v1::CreateInvoiceRequest::default()).await;
+    let mut calls: FuturesUnordered<_> = (0..6000).map(order).collect();
+    for _ in 2000..6000 {
+        let answer = timeout(PROMPT, calls.next()).await?.context("no call is left")?;
+        let refusal = answer.err().context("an invoice without the signer")?;
+        assert!(refusal.code() == tonic::Code::Unavailable && refusal.message().contains("busy"), "{refusal}");
+    }
+    signer.thaw()?;
+    timeout(PROMPT, calls.next()).await?.context("no call is left")??;
+    // Quicker than all the others.
+    scene.take_over().await
+}
+
+async fn the_last_policy_arrives(scene: &Scene) -> Result<()> {
+    let (alice, (leader, mut client)) = (scene.alice(), scene.leader().await?);
+    scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
+    alice.open_channel(scene.node_id().await?, &leader.peer_address(), 1_000_000, false).await?;
+    scene.unconfirmed_transaction("the funding").await?;
+    scene.mine(6).await?;
+    scene.channels_usable(1).await?;
+
+    let channel_id = scene.channels().await?.remove(0).channel_id;
+    for fee in 1..=20 {
+        let (channel_id, base_fee_msat) = (channel_id.clone(), Some(fee));
+        client.set_channel_policy(v1::SetChannelPolicyRequest { channel_id, base_fee_msat, ..Default::default() }).await?;
+    }
+    let is_known = async || {
+        let fee = alice.channels()[0].counterparty_forwarding_info_fee_base_msat;
+        Ok(Probe::when(fee == Some(20), (), || format!("{fee:?}")))
+    };
+    scene.wait_for("alice to know the last policy", PROMPT, is_known).await
+}
