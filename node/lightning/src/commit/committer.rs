@@ -240,7 +240,9 @@ impl<M: Machine + 'static> Committer<M> {
         thread::spawn(move || this.acknowledge_all(&released));
         loop {
             let _ = tokio::time::timeout(MAX_PAUSE, self.queue.woken()).await;
+            let began = Instant::now();
             let taken = self.take_and_encode();
+            let next = began + pace(&taken.batch, began.elapsed());
             if !taken.batch.is_empty()
                 && let Err(error) = store.commit(&taken.batch).instrument(trace::write(&taken.updates.span)).await
             {
@@ -249,6 +251,10 @@ impl<M: Machine + 'static> Committer<M> {
             }
             // Fails only after a panic, which ends the process.
             let _ = durable.send(self.release(taken));
+            // Even a timer that is due waits for the next millisecond.
+            if Instant::now() < next {
+                tokio::time::sleep_until(next.into()).await;
+            }
         }
     }
 
@@ -280,6 +286,15 @@ fn facts_key() -> KvKey {
 
 /// How long a change that nothing waits for may take until it is durable.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+/// The least time from the beginning of this commit to that of the next. LDK stands still while it encodes the manager. If
+/// many payments are in flight, that gets only a sixth of the time, and each commit carries more.
+fn pace(batch: &Batch, encoding: Duration) -> Duration {
+    const MANY_WRITES: usize = 6;
+    const LONGEST: Duration = Duration::from_millis(150);
+    let is_busy = batch.monitors.len() + batch.effects.len() >= MANY_WRITES;
+    if is_busy { (6 * encoding).min(LONGEST) } else { Duration::ZERO }
+}
 
 /// A [`Machine`] built from LDK's parts.
 pub struct LdkMachine<CM, CH> {
