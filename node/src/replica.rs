@@ -25,7 +25,10 @@ mod warm;
 
 use std::{
     fmt, process,
-    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, atomic::{AtomicBool, AtomicU64}},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicU64},
+    },
     thread,
     time::Duration,
 };

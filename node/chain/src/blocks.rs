@@ -4,7 +4,9 @@
 use std::collections::HashMap;
 
 use bitcoin::{Block, BlockHash};
-use lightning_block_sync::{AsyncBlockSourceResult, BlockData, BlockHeaderData, BlockSource, BlockSourceError, BlockSourceResult};
+use lightning_block_sync::{
+    AsyncBlockSourceResult, BlockData, BlockHeaderData, BlockSource, BlockSourceError, BlockSourceResult,
+};
 
 use crate::{headers::HeaderCache, summary::BlockSummary};
 

@@ -1,6 +1,10 @@
 //! Serves a `Gossip` call: takes a front's offers, and keeps its copy of the graph up to date.
 
-use std::{iter, sync::Arc, time::{Duration, Instant}};
+use std::{
+    iter,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use holdfast_proto::front::v1;
 use holdfast_wire::{gossip::Gossip, link::Call};
@@ -30,7 +34,11 @@ async fn take_offers(mut front: mpsc::Receiver<v1::Messages>, graph: mpsc::Sende
 }
 
 /// Ends if the front falls too far behind. It then calls again, and gets the whole graph.
-async fn send_graph(graph: Arc<dyn Graph>, leads_since: Instant, front: mpsc::Sender<v1::GossipResponse>) -> Option<()> {
+async fn send_graph(
+    graph: Arc<dyn Graph>,
+    leads_since: Instant,
+    front: mpsc::Sender<v1::GossipResponse>,
+) -> Option<()> {
     let mut changes = graph.changes();
     let mut rest = spawn_blocking(move || graph.messages()).await.ok()?;
     loop {

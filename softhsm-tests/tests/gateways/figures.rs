@@ -1,8 +1,6 @@
 //! What a gateway costs, for `make bench ONLY=gateway`. Nothing here judges a figure.
 
-use std::{
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bitcoin::Amount;

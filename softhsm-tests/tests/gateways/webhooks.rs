@@ -104,7 +104,9 @@ async fn webhooks_and_streams_miss_no_event() -> Result<()> {
     fs::write(&secret, format!("whsec_{}\n", BASE64_STANDARD.encode(SECRET)))?;
     fs::set_permissions(&secret, Permissions::from_mode(0o600))?;
     let url = serve(&receiver, &scene.folder().join("shop.pem")).await?;
-    let table = format!("[webhooks.shop]\nurl = '{url}'\nca_file = 'shop.pem'\nsecret_file = 'shop.secret'\ntopics = ['payment']\n");
+    let table = format!(
+        "[webhooks.shop]\nurl = '{url}'\nca_file = 'shop.pem'\nsecret_file = 'shop.secret'\ntopics = ['payment']\n"
+    );
     let first = scene.start_gateway("gateway-1", &table).await?;
     let has_begun = async || Ok(Probe::when(delivers(&first), (), || "its log does not say so".into()));
     scene.wait_for("the first gateway to deliver", holdfast_softhsm_tests::PROMPT, has_begun).await?;

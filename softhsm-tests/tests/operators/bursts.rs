@@ -39,7 +39,9 @@ async fn the_last_policy_arrives(scene: &Scene) -> Result<()> {
     let channel_id = scene.channels().await?.remove(0).channel_id;
     for fee in 1..=20 {
         let (channel_id, base_fee_msat) = (channel_id.clone(), Some(fee));
-        client.set_channel_policy(v1::SetChannelPolicyRequest { channel_id, base_fee_msat, ..Default::default() }).await?;
+        client
+            .set_channel_policy(v1::SetChannelPolicyRequest { channel_id, base_fee_msat, ..Default::default() })
+            .await?;
     }
     let is_known = async || {
         let fee = alice.channels()[0].counterparty_forwarding_info_fee_base_msat;

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use holdfast_proto::error::Error;
-use tokio::{sync::{OwnedSemaphorePermit, Semaphore}, task::block_in_place};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::block_in_place,
+};
 
 /// The work of a few seconds.
 const PLACES: usize = 2000;

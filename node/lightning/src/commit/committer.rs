@@ -23,7 +23,11 @@ use std::{
     collections::{HashMap, HashSet},
     iter,
     ops::Deref,
-    sync::{Arc, Mutex, PoisonError, atomic::{AtomicUsize, Ordering}, mpsc},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+        mpsc,
+    },
     thread,
     time::{Duration, Instant},
 };

@@ -56,7 +56,12 @@ impl Payments {
     }
 
     /// Returns the invoice's payment hash once the invoice is durable.
-    async fn new_invoice(&self, request: v1::CreateInvoiceRequest, key: Option<Key>, place: Place) -> Result<[u8; 32], Error> {
+    async fn new_invoice(
+        &self,
+        request: v1::CreateInvoiceRequest,
+        key: Option<Key>,
+        place: Place,
+    ) -> Result<[u8; 32], Error> {
         self.calls.must_sign()?;
         // Some payers take 0 for "any amount", and others refuse it.
         let amount_msat = limits::optional_payable_msat("amount_msat", request.amount_msat)?;

@@ -54,7 +54,7 @@ use crate::{
         Peers,
         dialer::Dialer,
         fronts::FrontControl,
-        gate::{MessageGate, policies::Policies, close_fees::CloseFees, dust::DustLimits},
+        gate::{MessageGate, close_fees::CloseFees, dust::DustLimits, policies::Policies},
         handlers::{Handlers, OnionMessenger},
         onion_limiter::OnionLimiter,
         storage::PeerStorage,

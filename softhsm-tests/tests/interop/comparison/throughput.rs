@@ -74,7 +74,11 @@ pub async fn measure(node: &Node<'_>, minutes: u32) -> Result<()> {
             let cpu =
                 now.iter().zip(&before).map(|((name, now), (_, was))| format!("{name} {:.1}", (now - was) * 1e3 / all));
             let (cpu, memory) = (cpu.collect::<Vec<_>>().join(", "), node.process().map(Used::by).transpose()?);
-            println!("{minute:>3} {:>6.1} {each:?} {failed}; {cpu}; {}", all / 60.0, memory.map_or(0, |it| it.megabytes()));
+            println!(
+                "{minute:>3} {:>6.1} {each:?} {failed}; {cpu}; {}",
+                all / 60.0,
+                memory.map_or(0, |it| it.megabytes())
+            );
             before = now;
         }
         println!("{}", failure.take());

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use bitcoin::{Amount, secp256k1::PublicKey};
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
-use holdfast_local::{used::Used, 
+use holdfast_local::{
     Custody, Deployment, Probe,
     crowd::{Attack, Crowd},
+    used::Used,
 };
 use holdfast_wire::{bolt8::Keypair, testing::Peer};
 use ldk_node::lightning::ln::{msgs, types::ChannelId};
