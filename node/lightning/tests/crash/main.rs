@@ -151,7 +151,7 @@ fn run_all(seeds: Vec<u64>, order: Order) -> (Figures, Vec<String>) {
     results.into_inner().unwrap()
 }
 
-/// The most runs of a wrong order to try. Most wrong orders fail in the first, an early broadcast in the 24th.
+/// The most runs of a wrong order to try. Most fail in the first.
 const WRONG_RUNS: u64 = 120;
 
 /// Checks the harness itself: with this wrong order, some run must fail.

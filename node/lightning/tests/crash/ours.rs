@@ -103,6 +103,22 @@ impl GateHooks for Hooks {
     }
 }
 
+/// Our node's way to the chain.
+struct Outlet {
+    chain: Direct,
+    sent: Arc<Recorded>,
+    /// Also gets each transaction, in [`Order::BroadcastFirst`].
+    queue: Option<BufferedBroadcaster>,
+}
+
+impl BroadcasterInterface for Outlet {
+    fn broadcast_transactions(&self, transactions: &[&Transaction]) {
+        self.chain.broadcast_transactions(transactions);
+        self.sent.broadcast_transactions(transactions);
+        self.queue.iter().for_each(|queue| queue.broadcast_transactions(transactions));
+    }
+}
+
 pub struct Ours<K: Keys> {
     pub node: Node<K>,
     pub queue: Arc<CommitQueue>,
@@ -111,6 +127,8 @@ pub struct Ours<K: Keys> {
     pub payments: PaymentEvents<Manager<K>>,
     pub unfunded: Unfunded,
     pub accepts_peers: bool,
+    /// All that has reached the chain in this life.
+    pub broadcast: Arc<Recorded>,
     committer: Commits<K>,
     order: Order,
     phase: Phase,
@@ -155,8 +173,10 @@ impl<K: Keys> Ours<K> {
         keys.see(chain);
         let signer = keys.remote().map(|remote| remote.share_trips(stored_facts(records)).unwrap());
         let queue = Arc::new(CommitQueue::load(records).unwrap());
+        let broadcast = Arc::<Recorded>::default();
+        let outlet = |queue| Outlet { chain: Direct(chain.clone()), sent: broadcast.clone(), queue };
         let broadcaster: Arc<DynBroadcaster> = match order {
-            Order::BroadcastFirst => Arc::new(Direct(chain.clone())),
+            Order::BroadcastFirst => Arc::new(outlet(Some(BufferedBroadcaster::new(queue.clone())))),
             _ => Arc::new(BufferedBroadcaster::new(queue.clone())),
         };
         let persister = Arc::new(BufferedPersister::with_updates_kept(queue.clone(), updates_kept));
@@ -227,12 +247,12 @@ impl<K: Keys> Ours<K> {
                 Arc::new(MessageGate::with_hooks(manager.clone(), queue.clone(), Box::new(hooks)))
             }
         };
-        let network = chain.clone();
+        let network = outlet(None);
         let machine = LdkMachine {
             manager: manager.clone(),
             monitors: monitors.clone(),
             send_package: Box::new(move |package: Vec<Transaction>| {
-                Direct(network.clone()).broadcast_transactions(&package.iter().collect::<Vec<_>>());
+                network.broadcast_transactions(&package.iter().collect::<Vec<_>>());
             }),
             // The world decides when to fetch messages.
             process_messages: Box::new(|| {}),
@@ -250,6 +270,7 @@ impl<K: Keys> Ours<K> {
             payments,
             unfunded,
             accepts_peers: order == Order::PeersFirst,
+            broadcast,
             committer,
             order,
             phase: Phase::Idle,

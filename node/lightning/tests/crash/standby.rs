@@ -71,7 +71,7 @@ pub fn contents<S: EcdsaChannelSigner>(monitors: &[ReadMonitor<S>]) -> impl Part
     monitors.iter().map(content).collect::<Vec<_>>()
 }
 
-/// Keeps what the monitors broadcast while they are read.
+/// Keeps what it gets to broadcast.
 #[derive(Default)]
 pub struct Recorded(pub Mutex<Vec<Transaction>>);
 

@@ -1,7 +1,8 @@
 //! The harness's store: what was committed, and nothing else.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use bitcoin::Txid;
 use holdfast_lightning::gossip::scid;
 use holdfast_model::{
     Batch, Direction, Effect, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion, MonitorWrite,
@@ -17,6 +18,7 @@ pub struct Memory {
     pub payments: BTreeMap<([u8; 32], bool), PaymentStatus>,
     pub forwards: Vec<Forward>,
     pub parts: BTreeMap<[u8; 32], PaymentPart>,
+    pub broadcasts: BTreeSet<Txid>,
     /// Writes that are wrong, whatever the order of commits.
     pub contradictions: Vec<String>,
     pub commits: u64,
@@ -80,6 +82,7 @@ impl Memory {
                     }
                 }
                 Effect::PaymentPart(part) => drop(self.parts.entry(part.part_id).or_insert_with(|| part.clone())),
+                Effect::Broadcast { txid, .. } => _ = self.broadcasts.insert(*txid),
                 _ => {}
             }
             if let Effect::Payment(change) = effect {

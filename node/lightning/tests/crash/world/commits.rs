@@ -60,6 +60,11 @@ impl<K: Keys> World<K> {
     pub fn crash(&mut self) {
         self.figures.crashes += 1;
         self.our_parts.log.note(|| "--- crash".into());
+        for txid in self.ours.broadcast.0.lock().unwrap().iter().map(|tx| tx.compute_txid()) {
+            if !self.store.broadcasts.contains(&txid) {
+                self.violations.push(format!("{txid} was broadcast before its commit"));
+            }
+        }
         let mut unanswered = vec![];
         for fact in std::mem::take(&mut self.fresh).into_iter().chain(std::mem::take(&mut self.taken)) {
             match fact {
