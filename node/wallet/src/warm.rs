@@ -86,8 +86,14 @@ fn read(mut whole: ChangeSet, before: Option<Viewed>) -> Result<Viewed, WalletEr
         whole.indexer.spk_cache.insert(descriptor.descriptor_id(), scripts);
     }
     drop(before);
+    // BDK's load ignores when it first saw a transaction.
+    let mut times = ChangeSet::default();
+    times.tx_graph.first_seen = whole.tx_graph.first_seen.clone();
     let wallet = bdk_wallet::Wallet::load().use_spk_cache(true).load_wallet_no_persist(whole).map_err(Box::new)?;
-    wallet.map(Viewed::new).ok_or(WalletError::Empty)
+    let mut wallet = wallet.map(Viewed::new).ok_or(WalletError::Empty)?;
+    // Only blocks can make it fail.
+    let _ = add(&mut wallet, times);
+    Ok(wallet)
 }
 
 /// What the changes add. `None` if they take away anything but a promise or a block below the kept ones.

@@ -136,3 +136,16 @@ fn the_scripts_of_addresses_are_not_stored() {
     assert_eq!(open(&kv).new_address().index, 300);
     assert!(kv.written() - before < 1500, "{} bytes", kv.written() - before);
 }
+
+#[test]
+fn a_transaction_keeps_the_time_at_which_it_was_first_seen() {
+    let kv = Arc::new(Memory::default());
+    let deposit = pay(open(&kv).new_address().script_pubkey(), 1000, 1);
+    let (txid, stored) = (deposit.compute_txid(), kv.0.lock().unwrap().clone());
+    let (_, mut whole) = Records::load(&stored).unwrap().unwrap();
+    whole.tx_graph.txs.insert(Arc::new(deposit));
+    whole.tx_graph.first_seen.insert(txid, 5);
+    whole.tx_graph.last_seen.insert(txid, 9);
+    let position = read(whole, None).unwrap().get_tx(txid).unwrap().chain_position;
+    assert_eq!(position, bdk_wallet::chain::ChainPosition::Unconfirmed { first_seen: Some(5), last_seen: Some(9) });
+}
