@@ -9,9 +9,10 @@ use holdfast_softhsm_tests::{PROMPT, Scene};
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_of_many_policies_arrives_and_too_many_invoices_are_refused() -> Result<()> {
+async fn the_last_of_many_policies_arrives_and_too_much_work_is_refused() -> Result<()> {
     let scene = Scene::empty().await?;
     the_last_policy_arrives(&scene).await?;
+    a_full_channel_refuses_a_payment(&scene).await?;
 
     let ((_, client), signer) = (scene.leader().await?, scene.signer().process());
     signer.freeze()?;
@@ -48,4 +49,27 @@ async fn the_last_policy_arrives(scene: &Scene) -> Result<()> {
         Ok(Probe::when(fee == Some(20), (), || format!("{fee:?}")))
     };
     scene.wait_for("alice to know the last policy", PROMPT, is_known).await
+}
+
+/// Alice accepts 50 HTLCs.
+async fn a_full_channel_refuses_a_payment(scene: &Scene) -> Result<()> {
+    let (alice, (_, client)) = (scene.alice(), scene.leader().await?);
+    scene.receive(alice, 90_000_000).await?;
+    let mut requests = Vec::new();
+    for _ in 0..80 {
+        requests.push(scene.ordered(&alice.invoice(500_000, "one of many").await?).await?);
+    }
+    // Without commits, no HTLC ends.
+    let database = scene.postgres().client().await?;
+    database.batch_execute("BEGIN; LOCK holdfast.manager").await?;
+    let pay = async |request: v1::PayInvoiceRequest| (client.clone().pay_invoice(request.clone()).await, request);
+    let mut calls: FuturesUnordered<_> = requests.into_iter().map(pay).collect();
+    let (first, request) = timeout(PROMPT, calls.next()).await?.context("no call is left")?;
+    database.batch_execute("COMMIT").await?;
+    let refusal = first.err().context("a payment has ended without a commit")?;
+    assert!(refusal.code() == tonic::Code::Unavailable && refusal.message().contains("HTLCs"), "{refusal}");
+
+    timeout(PROMPT, calls.count()).await?;
+    assert_eq!(pay(request).await.0?.get_ref().status(), v1::PaymentStatus::Succeeded);
+    Ok(())
 }

@@ -11,7 +11,10 @@ use holdfast_proto::{
     },
     signer::v1::approve_request::What,
 };
-use lightning::ln::channelmanager::{RecentPaymentDetails, RetryableSendFailure};
+use lightning::ln::{
+    channel_state::ChannelDetails,
+    channelmanager::{RecentPaymentDetails, RetryableSendFailure},
+};
 
 use super::{Payments, records::payment_message};
 use crate::calls::{
@@ -194,6 +197,11 @@ impl Payments {
                     Begun::NoRoute if may_get_a_route => {
                         return Err(Error::unavailable("a route to the payee: peers are not connected yet"));
                     }
+                    Begun::NoRoute if self.manager.list_usable_channels().iter().any(|it| is_full(it, &row)) => {
+                        return Err(Error::unavailable(
+                            "a route to the payee: a channel carries all the HTLCs that it may",
+                        ));
+                    }
                     Begun::NoRoute => {
                         self.calls.queue().effect(Effect::Payment(PaymentChange {
                             status: PaymentStatus::Failed,
@@ -256,6 +264,12 @@ pub fn ordered_before(payment_id: [u8; 32]) -> Error {
     Error::AlreadyExists(format!(
         "payment {id} pays this invoice already, and was not ordered with this idempotency key: nothing more is paid"
     ))
+}
+
+/// Whether the channel has the money for the payment, but takes no further HTLC until one of its own has ended.
+fn is_full(channel: &ChannelDetails, payment: &PaymentChange) -> bool {
+    let has_money = channel.outbound_capacity_msat >= payment.amount_msat.unwrap_or(0).max(1);
+    has_money && channel.next_outbound_htlc_limit_msat == 0 && !channel.pending_outbound_htlcs.is_empty()
 }
 
 /// Whether LDK would call it a duplicate. LDK knows a payment until its last HTLC is gone, whatever its outcome.
