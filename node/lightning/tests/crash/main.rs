@@ -172,13 +172,11 @@ fn p2_no_crash_closes_a_channel_or_loses_a_payment() {
     let (figures, failures) = run_all(seeds(30), Order::Right);
     println!("{figures:#?} in {:?}", start.elapsed());
     assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
-    assert!(
-        figures.reorganisations > 0 && figures.signer_calls > 0,
-        "no run had a reorganisation, or none used the signer"
-    );
+    assert!(figures.signer_calls > 0, "no run used the signer");
     assert!(figures.accounts > 0, "no run compared the ledger with a channel");
-    // In a single run, a crash may fall between every claim and its report.
+    // A single run may have no reorganisation, and a crash may fall between every claim and its report.
     if figures.runs > 1 {
+        assert!(figures.reorganisations > 0, "no run had a reorganisation");
         assert!(figures.received_counted > 0, "no run counted a received payment");
         assert!(figures.monitors_continued > 0, "no takeover continued a standby's monitor");
     }
