@@ -4,7 +4,7 @@
 //! otherwise turn a cooperative close into a force-close ([`close_again`], [`finished_closes`], [`deferred_shutdowns`],
 //! [`close_fees`], [`fee_changes`]), trust a peer too early ([`owed_revocations`]), close a channel over its [`dust`], or
 //! never announce it ([`early_signatures`]). Incoming HTLCs are marked, so that they wait for the signer's consent
-//! ([`parking`]). Most [`policies`] wait until the signer has time.
+//! ([`parking`]). A burst of [`policies`] is signed in the background.
 
 mod close_again;
 pub mod close_fees;
