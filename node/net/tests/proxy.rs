@@ -3,8 +3,12 @@
 //! A relay in front of it records each request: a name that arrives unresolved was not looked up here.
 
 use std::{
+    net::{Ipv4Addr, SocketAddr},
     process::{Child, Command, Stdio},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU8, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -25,16 +29,13 @@ struct Proxy {
 
 impl Proxy {
     async fn start(arguments: &[&str]) -> Self {
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = free.local_addr().unwrap().port().to_string();
-        drop(free);
+        let server = unused_address();
         let process = Command::new("microsocks")
-            .args(["-i", "127.0.0.1", "-p", &port])
+            .args(["-i", &server.ip().to_string(), "-p", &server.port().to_string()])
             .args(arguments)
             .stderr(Stdio::null())
             .spawn()
             .expect("microsocks, which deploy/local/scripts/system.sh installs");
-        let server = format!("127.0.0.1:{port}");
         let deadline = Instant::now() + Duration::from_secs(20);
         while TcpStream::connect(&server).await.is_err() {
             assert!(Instant::now() < deadline, "microsocks does not listen");
@@ -73,6 +74,14 @@ impl Drop for Proxy {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+/// An address at which nobody listens. On 127.0.0.1, another test could take the port, or a client connect to itself.
+fn unused_address() -> SocketAddr {
+    static NEXT: AtomicU8 = AtomicU8::new(2);
+    let [.., high, low] = std::process::id().to_be_bytes();
+    let ip = Ipv4Addr::new(127, high, low, NEXT.fetch_add(1, Ordering::Relaxed));
+    std::net::TcpListener::bind((ip, 0)).unwrap().local_addr().unwrap()
 }
 
 async fn relay(client: TcpStream, server: TcpStream, written: Arc<Mutex<Vec<Vec<u8>>>>, at: usize) {
@@ -162,7 +171,7 @@ async fn each_peer_has_credentials_of_its_own() {
 #[tokio::test]
 async fn an_unreachable_proxy_is_named_and_never_bypassed() {
     let port = echo().await;
-    let unused = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+    let unused = unused_address().to_string();
     let outbound = Outbound::new(TorConfig { socks: Some(unused.parse().unwrap()), mode: TorMode::All });
     let error = outbound.connect(&format!("localhost:{port}"), "peer").await.unwrap_err();
     assert!(error.contains(&unused) && error.contains("is unavailable"), "{error}");
