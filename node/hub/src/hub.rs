@@ -66,6 +66,11 @@ impl Hub {
         Arc::new(Self { leading, fronts: Fronts::default(), peers, relay, graph, runtime, since: Instant::now() })
     }
 
+    /// Where the peers' messages go.
+    pub fn node(&self) -> &Arc<dyn Node> {
+        &self.relay.node
+    }
+
     /// Creates a front's link to this hub. The caller vouches for the front's name.
     pub fn link(self: &Arc<Self>, front: &str) -> Arc<dyn Link> {
         self.charged_link(front, None)

@@ -3,7 +3,11 @@
 use std::collections::HashSet;
 
 use bdk_wallet::{KeychainKind, error::CreateTxError};
-use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxOut, absolute::LockTime};
+use bitcoin::{
+    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxOut,
+    absolute::LockTime,
+    key::rand::{SeedableRng, rngs::StdRng},
+};
 
 use crate::{
     reserve::{Purse, Reserve},
@@ -261,12 +265,18 @@ fn build(inner: &mut Inner, draft: Draft) -> Result<Psbt, WalletError> {
         builder.add_recipient(script_pubkey, value);
     }
     builder.drain_to(rest_to);
-    let built = builder.finish();
+    let built = builder.finish_with_aux_rand(&mut shuffler());
     let outputs = built.as_ref().map_or(&[][..], |psbt| &psbt.unsigned_tx.output);
     for unused in taken.iter().filter(|script| !outputs.iter().any(|output| output.script_pubkey == **script)) {
         inner.free_address(unused);
     }
     Ok(built?)
+}
+
+/// For BDK's choice of coins and order of outputs. Its own generator is one that the crash harness cannot seed.
+fn shuffler() -> StdRng {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).map_or_else(|_| StdRng::from_entropy(), |()| StdRng::from_seed(seed))
 }
 
 fn spent(tx: &Transaction) -> HashSet<OutPoint> {

@@ -7,10 +7,11 @@
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use lightning::ln::channel_state::ChannelDetails;
+use tokio::time::Instant;
 
 use super::screening::Screening;
 use crate::{ldk::ChannelManager, peers::dialer::Dialer};
@@ -69,7 +70,7 @@ impl Forwards {
 
     /// The time since the takeover, or since a front has dropped a peer.
     fn undisturbed(&self, dialer: &Dialer) -> Duration {
-        dialer.hub().last_stranded().unwrap_or(self.since).elapsed()
+        dialer.hub().last_stranded().map_or(self.since, Instant::from_std).elapsed()
     }
 
     /// Forwards nothing from now on. HTLCs that wait are left to the next leader.

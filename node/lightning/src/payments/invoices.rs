@@ -172,7 +172,7 @@ impl Payments {
 
     /// Encrypts or decrypts the preimage of a hash. Otherwise, a reader of the database who is on the payment's route
     /// could take the payment.
-    pub(super) fn toggle_seal(&self, hash: &[u8; 32], preimage: [u8; 32]) -> [u8; 32] {
+    pub fn toggle_seal(&self, hash: &[u8; 32], preimage: [u8; 32]) -> [u8; 32] {
         let mut engine = HmacEngine::<sha256::Hash>::new(&Zeroizing::new(self.keys.get_receive_auth_key().0)[..]);
         engine.input(b"holdfast sealed preimage");
         engine.input(hash);

@@ -60,7 +60,7 @@ pub struct Payments {
     pub(crate) message_router: Arc<MessageRouter>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) outcomes: Arc<Outcomes>,
-    pub(crate) forwards: Arc<Forwards>,
+    pub forwards: Arc<Forwards>,
     pub(crate) arrivals: Arc<Arrivals>,
     pub(crate) closed: Arc<ClosedChannels>,
     pub(crate) expiry: Expiry,

@@ -34,8 +34,8 @@ impl Payments {
         self.receive_ours().await;
     }
 
-    /// While the database is unavailable, payments wait (P7).
-    async fn receive_ours(&self) {
+    /// The part for our own payments. While the database is unavailable, they wait (P7).
+    pub async fn receive_ours(&self) {
         let mut is_away = false;
         loop {
             let mut failure = None;

@@ -53,6 +53,17 @@ pub struct Synced {
     pub tip: ValidatedBlockHeader,
 }
 
+impl Chain {
+    /// The work that waits for the last of several new blocks.
+    pub fn reached_tip(&self) {
+        let channels = &self.events.channels;
+        channels.fee_bumper.claims.wake();
+        self.monitors.archive_fully_resolved_channel_monitors();
+        channels.unfunded.keep(&self.monitors.list_monitors());
+        block_in_place(|| self.queue.with_state(|| channels.backups.refresh()));
+    }
+}
+
 impl Listen for Chain {
     fn block_connected(&self, block: &bitcoin::Block, height: u32) {
         block_in_place(|| {
@@ -143,12 +154,7 @@ pub async fn follow(chain: Chain, synced: Synced) {
         }
         let _ = timeout(POLL, bitcoind.tip_changed(ours.block_hash)).await;
         match client.poll_best_tip().await {
-            Ok((ChainTip::Better(_), true)) => {
-                chain.events.channels.fee_bumper.claims.wake();
-                chain.monitors.archive_fully_resolved_channel_monitors();
-                chain.events.channels.unfunded.keep(&chain.monitors.list_monitors());
-                block_in_place(|| chain.queue.with_state(|| chain.events.channels.backups.refresh()));
-            }
+            Ok((ChainTip::Better(_), true)) => chain.reached_tip(),
             Ok((ChainTip::Common, _)) => {}
             // The replica logs the outage, or the block that is missing.
             Ok(_) => sleep(POLL).await,

@@ -11,8 +11,6 @@ use std::{
 use futures::future::BoxFuture;
 use holdfast_net::{Outbound, fetch::Source};
 use lightning::{
-    chain::chaininterface::BroadcasterInterface,
-    events::EventsProvider,
     ln::msgs::{ChannelMessageHandler, OnionMessageHandler},
     routing::scoring::ScoreUpdate,
 };
@@ -24,14 +22,13 @@ use tokio::{
 
 use super::{
     LightningNode,
-    chain::{self, Chain, Synced, sweep},
+    chain::{self, Chain, Synced},
     conflicts,
     events::Events,
 };
 use crate::{
     channels::{backup::returned::ReturnedBackups, reserve::ReserveState},
     clock::since_epoch,
-    commit::revocations,
     gossip::{announcement::Announcer, cache::Saver, closed, intake::Intake, rapid_sync},
     ldk::{Graph, Scorer},
     logger::TracingLogger,
@@ -54,7 +51,7 @@ pub struct Background {
     pub(crate) process_messages: Arc<Notify>,
     pub(crate) policies: Arc<Policies>,
     pub(crate) returned_backups: ReturnedBackups,
-    pub(crate) chain: Chain,
+    pub chain: Chain,
     pub(crate) synced: Synced,
     /// The rapid gossip sync server, if one is configured.
     pub(crate) rapid_sync: Option<(Source, Arc<Outbound>)>,
@@ -71,7 +68,7 @@ impl Background {
         node.payments.holds.saw_block(synced.tip.header.time);
         // Writes entries that the last leader did not get to.
         queue.with_state(|| events.channels.backups.refresh());
-        finish_updates(&node, &events).await;
+        node.finish_updates(&*events).await;
         let mut tasks = JoinSet::new();
         tasks.spawn(handle_events(node.clone(), events.clone(), onion_messenger.clone()));
         tasks.spawn(self.policies.run(process_messages.clone()));
@@ -102,46 +99,10 @@ impl Background {
     }
 }
 
-/// Lets LDK finish the monitor updates that the last leader left behind.
-///
-/// The stored manager may still owe a `revoke_and_ack` or a `commitment_signed` that the last leader has sent. LDK 0.2
-/// forgets that only if the channel's updates complete while its peer is offline. Otherwise, it sends the message
-/// twice, and the peer force-closes.
-async fn finish_updates(node: &LightningNode, events: &Events) {
-    let queue = node.calls.queue();
-    loop {
-        block_in_place(|| {
-            queue.with_state(|| {
-                revocations::acknowledge(queue, &*node.monitors);
-                node.manager.process_pending_events(events);
-            });
-        });
-        if !queue.take_updated() || !queue.acknowledged().await {
-            return;
-        }
-    }
-}
-
 /// Handles events and forwards HTLCs as soon as LDK has some.
 async fn handle_events(node: Arc<LightningNode>, events: Arc<Events>, onion_messenger: Arc<OnionMessenger>) {
-    let (queue, forwards) = (node.calls.queue(), &node.payments.forwards);
     loop {
-        block_in_place(|| {
-            let followed = queue.followed();
-            queue.with_state(|| {
-                revocations::acknowledge(queue, &*node.monitors);
-                followed.in_scope(|| node.manager.process_pending_events(&*events));
-                node.monitors.process_pending_events(&*events);
-                onion_messenger.process_pending_events(&*events);
-                queue.events_handled();
-            });
-            if forwards.process(&node.manager, node.dialer()) {
-                // A failed forward and an incoming payment are events.
-                queue.with_state(|| node.manager.process_pending_events(&*events));
-            }
-            followed.in_scope(|| node.hub().flush());
-            queue.follow_no_more(&followed);
-        });
+        block_in_place(|| node.handle_events(&*events, &onion_messenger, || node.hub().flush()));
         tokio::select! {
             () = node.manager.get_event_or_persistence_needed_future() => {}
             () = node.monitors.get_update_future() => {}
@@ -204,18 +165,12 @@ async fn tick_onion_messages(node: Arc<LightningNode>, onion_messenger: Arc<Onio
     }
 }
 
-/// Broadcasts claims, sweeps and closes again, with current fee rates: at each new block or claim, and twice a minute.
+/// Repeats the claims at each new block or claim, and twice a minute.
 async fn tick_claims(node: Arc<LightningNode>, events: Arc<Events>) {
     let (bumper, mut was_low) = (&events.channels.fee_bumper, false);
     loop {
         block_in_place(|| {
-            node.calls.queue().with_state(|| {
-                bumper.round(&node.monitors, &*events, node.manager.current_best_block().height);
-                sweep(&node.sweeper);
-                for close in node.channels.unconfirmed_closes() {
-                    bumper.broadcaster.broadcast_transactions(&[&close]);
-                }
-            });
+            node.repeat_claims(&events);
             let ReserveState { missing_sat, covered_sat_per_vb, .. } = node.channels.reserve_state();
             if !std::mem::replace(&mut was_low, missing_sat > 0) && was_low {
                 tracing::warn!(missing_sat, covered_sat_per_vb, "the wallet's confirmed coins are below the reserve");

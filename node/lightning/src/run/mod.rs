@@ -8,6 +8,7 @@ pub mod chain;
 mod conflicts;
 pub mod events;
 pub mod loops;
+mod passes;
 mod restore;
 pub mod signer_first;
 

@@ -1,12 +1,13 @@
 //! Applies the decisions about a database that has [lost commits](crate::restore) to the channels that peers resume.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use bitcoin::secp256k1::PublicKey;
 use lightning::ln::{
     msgs::{ChannelReestablish, MessageSendEvent, UpdateAddHTLC},
     types::ChannelId,
 };
+use tokio::time::Instant;
 
 use super::resume::Resume;
 use crate::{

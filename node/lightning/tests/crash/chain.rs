@@ -66,6 +66,18 @@ impl Chain {
         self.block(height).block_hash()
     }
 
+    /// The best chain, from the first block on.
+    pub fn hashes(&self) -> Vec<BlockHash> {
+        let parents = self.blocks.iter().skip(1).map(|block| block.header.prev_blockhash);
+        parents.chain([self.tip().block_hash]).collect()
+    }
+
+    /// A block of the best chain, or one that was disconnected.
+    pub fn any_block(&self, hash: BlockHash) -> &Block {
+        let height = self.hashes().iter().position(|other| *other == hash);
+        height.map_or_else(|| &self.undone[&hash].0, |height| &self.blocks[height])
+    }
+
     /// A transaction that pays `value` to `script` out of thin air. It still has to be submitted.
     pub fn fund(&mut self, script: ScriptBuf, value: Amount) -> Transaction {
         self.faucet += 1;
@@ -227,6 +239,15 @@ impl Chain {
         self.known.get(&outpoint.txid)?.tx.output.get(outpoint.vout as usize).cloned()
     }
 
+    /// All outputs that neither a block nor the mempool spends.
+    pub fn unspent(&self) -> Vec<TxOut> {
+        let outputs = self
+            .known
+            .iter()
+            .flat_map(|(txid, known)| (0..).map(|vout| OutPoint::new(*txid, vout)).zip(&known.tx.output));
+        outputs.filter(|(outpoint, _)| !self.spent.contains_key(outpoint)).map(|(_, output)| output.clone()).collect()
+    }
+
     pub fn spender(&self, outpoint: &OutPoint) -> Option<&Transaction> {
         self.spent.get(outpoint).map(|txid| &self.known[txid].tx)
     }
@@ -266,10 +287,7 @@ impl BlockSource for Source {
     }
 
     fn get_block<'a>(&'a self, hash: &'a BlockHash) -> AsyncBlockSourceResult<'a, BlockData> {
-        let chain = self.0.lock().unwrap();
-        let block =
-            chain.blocks.iter().rfind(|block| block.block_hash() == *hash).unwrap_or_else(|| &chain.undone[hash].0);
-        Box::pin(ready(Ok(BlockData::FullBlock(block.clone()))))
+        Box::pin(ready(Ok(BlockData::FullBlock(self.0.lock().unwrap().any_block(*hash).clone()))))
     }
 
     fn get_best_block(&self) -> AsyncBlockSourceResult<'_, (BlockHash, Option<u32>)> {

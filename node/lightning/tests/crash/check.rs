@@ -2,24 +2,22 @@
 
 use lightning::ln::channel_state::ChannelDetails;
 
-use crate::{
-    node::Keys,
-    world::{CloseOrder, ENDS, OURS, World},
-};
+use crate::world::{CloseOrder, ENDS, OURS, World};
 
 /// Enough blocks for every timeout and delay of a force-closed channel.
 const BLOCKS: u32 = 400;
 
-impl<K: Keys> World<K> {
+impl World {
     /// Ends the run: stops the crashes, mines until everything is resolved, and checks the invariants.
     pub fn finish(&mut self) {
+        self.is_ending = true;
         self.quiesce();
         for _ in 0..BLOCKS {
             if self.at_rest() {
                 break;
             }
             self.mine();
-            self.ours.node.tick();
+            self.ours.manager.timer_tick_occurred();
             for peer in &self.peers {
                 peer.tick();
             }
@@ -31,6 +29,7 @@ impl<K: Keys> World<K> {
         self.check_balances();
         self.check_books();
         self.check_ledger();
+        self.check_sweeps();
         self.figures.commits = self.store.commits;
     }
 

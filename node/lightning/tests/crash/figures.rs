@@ -1,6 +1,6 @@
 //! The parameters of a run, and its statistics.
 
-use crate::ours::Order;
+use crate::commits::Order;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Figures {
@@ -18,6 +18,8 @@ pub struct Figures {
     /// Force-closes that a crash lost, and that were ordered again.
     pub orders_repeated: u64,
     pub reorganisations: u64,
+    /// The `update_fee` messages of our node and of the peers.
+    pub fee_updates: u64,
     pub blocks_undone: u64,
     /// Calls that the signer answered.
     pub signer_calls: u64,
@@ -50,6 +52,7 @@ impl Figures {
         self.forced += other.forced;
         self.orders_repeated += other.orders_repeated;
         self.reorganisations += other.reorganisations;
+        self.fee_updates += other.fee_updates;
         self.blocks_undone += other.blocks_undone;
         self.signer_calls += other.signer_calls;
         self.forwards += other.forwards;
@@ -70,8 +73,7 @@ pub struct Plan {
     pub steps: u32,
     /// Roughly one step in this many is a crash.
     pub crash_every: u64,
-    /// Whether our node's keys are in the signer, behind its rules. Otherwise, they are LDK's own.
-    pub signer: bool,
+    pub fees_move: bool,
     /// Whether some channels are force-closed.
     pub force_closes: bool,
     /// How many channels are opened, and how many are closed, in a thousand steps.

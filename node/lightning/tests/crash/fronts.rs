@@ -3,17 +3,14 @@
 //! Sockets would make a run unrepeatable. So the harness runs first, and then LDK's own peer manager sends everything that
 //! the peers have said once more, through a real front and a real hub.
 
-use std::sync::Arc;
-
 use holdfast_hub::{Incoming, Outgoing};
 use holdfast_rig::{LdkPeer, Rig, Seen, until};
 use holdfast_wire::bolt8::Keypair;
 use lightning::{ln::msgs::MessageSendEvent, sign::KeysManager};
 
 use crate::{
-    figures::Plan,
+    commits::Order,
     net::{Message, messages},
-    ours::Order,
     plan,
     world::World,
 };
@@ -24,11 +21,14 @@ fn ldk_gets_the_same_messages_with_and_without_separate_fronts() {
     for seed in 1..=6 {
         let run = move || {
             holdfast_seeded::seed_thread(seed);
-            let plan = Plan { signer: false, ..plan(seed, Order::Right) };
-            let mut world = World::new(plan, |life| Arc::new(KeysManager::new(&[5; 32], life, 0, true)));
+            let plan = plan(seed, Order::Right);
+            let mut world = World::new(plan);
             (0..plan.steps).for_each(|_| world.step());
             world.finish();
-            let ours = Keypair::from_bytes(&world.ours.node.keys.get_node_secret_key().secret_bytes()).unwrap();
+            let ours = Keypair::from_bytes(
+                &KeysManager::new(&world.signer.seed, 0, 0, true).get_node_secret_key().secret_bytes(),
+            )
+            .unwrap();
             (ours, [0, 1].map(|peer| (world.peers[peer].keys.clone(), world.said[peer].clone())))
         };
         let (ours, peers) = std::thread::spawn(run).join().unwrap();

@@ -1,19 +1,23 @@
-//! The crash harness: three real LDK nodes in one process. Ours is in the middle. It runs the real commit loop, which
-//! can crash between any two of its steps, and its keys are in the real signer's core, including rules and guard. A
-//! seed determines everything that happens, and a failure prints it.
+//! The crash harness: three nodes in one process. Ours is in the middle, between two LDK peers. The product's own code
+//! starts it, handles its events and blocks, and commits, and it can crash between any two steps. Its keys are in the real
+//! signer's core, including rules and guard. A seed determines everything that happens, and a failure prints it.
 //!
 //! `HOLDFAST_CRASH_SEEDS=n` runs n seeds. `HOLDFAST_CRASH_SEED=s` runs only the seed s. `HOLDFAST_CRASH_LOG=n` prints
 //! the last n lines that the nodes logged before a run failed.
 
+mod bitcoind;
 mod chain;
 mod check;
+mod commits;
 mod figures;
 mod fronts;
+mod life;
+mod log;
 mod net;
 mod node;
 mod ours;
 mod pair;
-mod payments;
+mod reader;
 mod rng;
 mod signer;
 mod standby;
@@ -22,17 +26,15 @@ mod world;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex},
+    sync::Mutex,
     time::Instant,
 };
 
-use lightning::sign::KeysManager;
+use holdfast_signer::rules::RulesConfig;
 
 use crate::{
+    commits::Order,
     figures::{Figures, Plan},
-    node::Keys,
-    ours::Order,
-    signer::{Heard, Signer},
     world::{ENDS, OURS, Trips, World},
 };
 
@@ -42,19 +44,14 @@ fn plan(seed: u64, order: Order) -> Plan {
         order,
         steps: 1500,
         crash_every: 90,
-        // The harness must notice a wrong order by itself. The signer would refuse much of the damage.
-        signer: matches!(order, Order::Right | Order::FactsFirst | Order::FetchFirst),
+        fees_move: seed % 5 >= 2,
         force_closes: seed.is_multiple_of(3),
         opens_and_closes: 3,
     };
     match order {
         // Every fourth run concentrates on opening and closing channels.
         Order::Right if seed % 4 == 1 => Plan { crash_every: 40, opens_and_closes: 25, ..plan },
-        // The time between a broadcast and its commit is short, so a crash seldom hits it.
-        Order::BroadcastFirst => Plan { crash_every: 30, force_closes: true, opens_and_closes: 100, ..plan },
-        Order::ClosingsForgotten | Order::ClosingNotReopened => {
-            Plan { crash_every: 40, force_closes: false, opens_and_closes: 25, ..plan }
-        }
+        Order::ClosingsForgotten => Plan { crash_every: 40, force_closes: false, opens_and_closes: 25, ..plan },
         _ => plan,
     }
 }
@@ -69,27 +66,11 @@ fn run(plan: Plan) -> Result<Figures, String> {
 }
 
 fn run_here(plan: Plan) -> Result<Figures, String> {
-    let mut seed = [0x55; 32];
-    seed[..8].copy_from_slice(&plan.seed.to_le_bytes());
-    if plan.signer {
-        let signer = Signer::new(seed);
-        let heard = signer.heard();
-        return run_with(plan, &heard, move |life| signer.keys(life));
-    }
-    // The start time gives each life of the node other entropy.
-    run_with(plan, &Heard::default(), move |life| Arc::new(KeysManager::new(&seed, life, 0, true)))
-}
-
-fn run_with<K: Keys>(
-    plan: Plan,
-    heard: &Heard,
-    make_keys: impl Fn(u64) -> Arc<K> + 'static,
-) -> Result<Figures, String> {
-    let log = Arc::new(Mutex::new(None));
-    let keep = log.clone();
-    let result = catch_unwind(AssertUnwindSafe(move || {
-        let mut world = World::new(plan, make_keys);
-        *keep.lock().unwrap() = Some(world.log.clone());
+    let (signer, log) = (world::signer(plan, RulesConfig::default()), world::log());
+    let heard = signer.heard();
+    let _logging = (log.keep > 0).then(|| tracing::subscriber::set_default(log.clone()));
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        let mut world = World::with(plan, signer, log.clone());
         for _ in 0..plan.steps {
             world.step();
             world.violations.append(&mut heard.refusals.lock().unwrap());
@@ -104,11 +85,7 @@ fn run_with<K: Keys>(
         }
         (world.figures, world.violations)
     }));
-    let tail = || {
-        let log = log.lock().unwrap().take();
-        log.map(|lines| lines.lock().unwrap().iter().fold(String::new(), |all, line| all + "\n" + line))
-            .unwrap_or_default()
-    };
+    let tail = || log.lines.lock().unwrap().iter().fold(String::new(), |all, line| all + "\n" + line);
     match result {
         Ok((figures, violations)) if violations.is_empty() => Ok(figures),
         Ok((_, violations)) => Err(format!("{plan:?}: {violations:#?}{}", tail())),
@@ -177,6 +154,7 @@ fn p2_no_crash_closes_a_channel_or_loses_a_payment() {
     // A single run may have no reorganisation, and a crash may fall between every claim and its report.
     if figures.runs > 1 {
         assert!(figures.reorganisations > 0, "no run had a reorganisation");
+        assert!(figures.fee_updates > 0, "no run changed the fee rate of a channel");
         assert!(figures.received_counted > 0, "no run counted a received payment");
         assert!(figures.monitors_continued > 0, "no takeover continued a standby's monitor");
     }
@@ -184,10 +162,8 @@ fn p2_no_crash_closes_a_channel_or_loses_a_payment() {
 
 #[test]
 fn a_seed_replays() {
-    for signer in [true, false] {
-        let plan = Plan { signer, ..plan(9, Order::Right) };
-        assert_eq!(run(plan), run(plan));
-    }
+    let plan = plan(9, Order::Right);
+    assert_eq!(run(plan).unwrap(), run(plan).unwrap());
 }
 
 /// The trips to the signer and to the database that a payment waits for, one after the other. There are more if a new
@@ -197,9 +173,8 @@ fn a_seed_replays() {
 fn a_payment_waits_for_few_trips() {
     let measure = || {
         holdfast_seeded::seed_thread(1);
-        let signer = Signer::new([0x55; 32]);
-        let heard = signer.heard();
-        let mut world = World::new(plan(1, Order::Right), move |life| signer.keys(life));
+        let mut world = World::new(plan(1, Order::Right));
+        let heard = world.signer.heard();
         let trips = [ENDS[0], OURS].map(|sender| world.trips(&heard, sender));
         assert!(world.violations.is_empty(), "{:#?}", world.violations);
         trips
@@ -216,9 +191,8 @@ fn a_payment_waits_for_few_trips() {
 fn the_signer_hears_of_every_htlc() {
     let pay = || {
         holdfast_seeded::seed_thread(1);
-        let signer = Signer::new([0x55; 32]);
-        let heard = signer.heard();
-        let mut world = World::new(plan(1, Order::Right), move |life| signer.keys(life));
+        let mut world = World::new(plan(1, Order::Right));
+        let heard = world.signer.heard();
         for _ in 0..40 {
             (0..5).for_each(|_| world.pay());
             world.quiesce();
@@ -265,9 +239,4 @@ fn the_harness_sees_messages_that_do_not_wait() {
 #[test]
 fn the_harness_sees_forgotten_cooperative_closes() {
     must_fail(Order::ClosingsForgotten);
-}
-
-#[test]
-fn the_harness_sees_closing_channels_loaded_as_ldk_stored_them() {
-    must_fail(Order::ClosingNotReopened);
 }

@@ -1,10 +1,6 @@
-//! A node built from LDK's parts. The harness drives it synchronously, without network, router or wallet.
+//! A peer built from LDK's parts. The harness drives it synchronously, without network, router or wallet.
 
-use std::{
-    cell::RefCell,
-    collections::VecDeque,
-    sync::{Arc, Mutex},
-};
+use std::{cell::RefCell, sync::Arc};
 
 use bitcoin::{
     Block, Network, Transaction,
@@ -12,14 +8,11 @@ use bitcoin::{
     secp256k1::{PublicKey, Secp256k1, Signing, Verification},
     transaction::Version,
 };
-use holdfast_lightning::start::monitors::WarmMonitors;
-use holdfast_proto::signer::v1::order::What;
-use holdfast_signer_client::RemoteKeys;
 use lightning::{
     blinded_path::payment::{BlindedPaymentPath, ReceiveTlvs},
     chain::{
-        BestBlock, ChannelMonitorUpdateStatus, Filter, Listen, Watch,
-        chaininterface::{BroadcasterInterface, ConfirmationTarget, FeeEstimator},
+        BestBlock, ChannelMonitorUpdateStatus, Filter, Listen,
+        chaininterface::{BroadcasterInterface, FeeEstimator},
         chainmonitor::{ChainMonitor, Persist},
         channelmonitor::{ChannelMonitor, ChannelMonitorUpdate},
     },
@@ -31,142 +24,83 @@ use lightning::{
     },
     onion_message::messenger::NullMessageRouter,
     routing::router::{InFlightHtlcs, Route, RouteParameters, Router},
-    sign::{EntropySource, KeysManager, NodeSigner, Recipient, SignerProvider, ecdsa::EcdsaChannelSigner},
-    types::payment::PaymentHash,
-    util::{
-        config::UserConfig,
-        logger::{Logger, Record},
-        persist::MonitorName,
-    },
+    sign::{InMemorySigner, KeysManager, NodeSigner, Recipient, SignerProvider, ecdsa::EcdsaChannelSigner},
+    util::{config::UserConfig, persist::MonitorName},
 };
 
-use crate::{chain::Chain, standby::MonitorCopy, store::Memory};
+use crate::log::Log;
 
-/// The keys of a node. The peers use LDK's own, and ours may use the signer.
-pub trait Keys:
-    NodeSigner + EntropySource + SignerProvider<EcdsaSigner = <Self as Keys>::Signer> + Send + Sync + 'static
-{
-    type Signer: EcdsaChannelSigner + Send + Sync + 'static;
-
-    /// The signer's client, if the keys are in a signer.
-    fn remote(&self) -> Option<&RemoteKeys> {
-        None
-    }
-
-    /// The store's monitors. A standby's copy is of use only if the keys are in a signer.
-    fn monitors(&self, store: &Memory, _copy: MonitorCopy) -> WarmMonitors<Self::Signer>
-    where
-        Self: Sized,
-    {
-        let mut monitors = WarmMonitors::default();
-        monitors.follow(&mut store.load(&Default::default()), self);
-        monitors
-    }
-
-    /// Shows the signer what is new on the chain, if the keys are in one.
-    fn see(&self, _chain: &Arc<Mutex<Chain>>) {}
-
-    /// Signs and shows an operator's order, if the keys are in a signer.
-    fn order(&self, _what: What) {}
-
-    /// Has an invoice for this hash signed, if the keys are in a signer.
-    fn invoice(&self, _hash: PaymentHash) {}
-}
-
-impl Keys for KeysManager {
-    type Signer = lightning::sign::InMemorySigner;
-}
-
-pub type SignerOf<K> = <K as Keys>::Signer;
 pub type DynBroadcaster = dyn BroadcasterInterface + Send + Sync;
-pub type DynPersist<K> = dyn Persist<SignerOf<K>> + Send + Sync;
-pub type DynWatch<K> = dyn Watch<SignerOf<K>> + Send + Sync;
 pub type DynFees = dyn FeeEstimator + Send + Sync;
 pub type DynHandler = dyn ChannelMessageHandler + Send + Sync;
 
-pub type Monitors<K> = ChainMonitor<
-    SignerOf<K>,
+pub type Monitors = ChainMonitor<
+    InMemorySigner,
     Arc<dyn Filter + Send + Sync>,
     Arc<DynBroadcaster>,
     Arc<DynFees>,
     Arc<Log>,
-    Arc<DynPersist<K>>,
-    Arc<K>,
+    Arc<Instant>,
+    Arc<KeysManager>,
 >;
 
-pub type Manager<K> = ChannelManager<
-    Arc<DynWatch<K>>,
+pub type Manager = ChannelManager<
+    Arc<Monitors>,
     Arc<DynBroadcaster>,
-    Arc<K>,
-    Arc<K>,
-    Arc<K>,
+    Arc<KeysManager>,
+    Arc<KeysManager>,
+    Arc<KeysManager>,
     Arc<DynFees>,
     Arc<NoRouter>,
     Arc<NullMessageRouter>,
     Arc<Log>,
 >;
 
-pub struct Node<K: Keys> {
+pub struct Node {
     pub id: PublicKey,
-    pub keys: Arc<K>,
-    pub manager: Arc<Manager<K>>,
-    pub monitors: Arc<Monitors<K>>,
+    pub keys: Arc<KeysManager>,
+    pub manager: Arc<Manager>,
+    pub monitors: Arc<Monitors>,
     pub broadcaster: Arc<DynBroadcaster>,
     /// Receives the messages from the network.
     pub handler: Arc<DynHandler>,
 }
 
-/// The parts that every node needs besides keys and persistence.
-#[derive(Clone)]
+/// The parts that every node needs besides keys.
 pub struct Parts {
     pub fees: Arc<DynFees>,
     pub log: Arc<Log>,
     pub config: UserConfig,
 }
 
-pub fn node_id<K: Keys>(keys: &K) -> PublicKey {
-    keys.get_node_id(Recipient::Node).unwrap()
-}
-
-impl<K: Keys> Node<K> {
-    pub fn monitors(
-        parts: &Parts,
-        keys: &Arc<K>,
-        broadcaster: &Arc<DynBroadcaster>,
-        persist: Arc<DynPersist<K>>,
-    ) -> Arc<Monitors<K>> {
-        Arc::new(ChainMonitor::new(
+impl Node {
+    pub fn new(parts: Parts, keys: KeysManager, broadcaster: Arc<DynBroadcaster>, best_block: BestBlock) -> Self {
+        let (Parts { fees, log, config }, keys) = (parts, Arc::new(keys));
+        let monitors = Arc::new(ChainMonitor::new(
             None,
             broadcaster.clone(),
-            parts.log.clone(),
-            parts.fees.clone(),
-            persist,
+            log.clone(),
+            fees.clone(),
+            Arc::new(Instant),
             keys.clone(),
             keys.get_peer_storage_key(),
-        ))
-    }
-
-    pub fn new_manager(
-        parts: &Parts,
-        keys: &Arc<K>,
-        broadcaster: &Arc<DynBroadcaster>,
-        watch: Arc<DynWatch<K>>,
-        best_block: BestBlock,
-    ) -> Arc<Manager<K>> {
-        Arc::new(ChannelManager::new(
-            parts.fees.clone(),
-            watch,
+        ));
+        let manager = Arc::new(ChannelManager::new(
+            fees,
+            monitors.clone(),
             broadcaster.clone(),
             Arc::new(NoRouter),
             Arc::new(NullMessageRouter {}),
-            parts.log.clone(),
+            log,
             keys.clone(),
             keys.clone(),
             keys.clone(),
-            parts.config.clone(),
+            config,
             ChainParameters { network: Network::Regtest, best_block },
             1_700_000_000,
-        ))
+        ));
+        let id = keys.get_node_id(Recipient::Node).unwrap();
+        Self { id, keys, handler: manager.clone(), manager, monitors, broadcaster }
     }
 
     /// The channels, in an order that does not depend on hashing.
@@ -254,15 +188,6 @@ impl<S: EcdsaChannelSigner> Persist<S> for Instant {
     fn archive_persisted_channel(&self, _: MonitorName) {}
 }
 
-/// One constant fee rate for everything.
-pub struct Fees;
-
-impl FeeEstimator for Fees {
-    fn get_est_sat_per_1000_weight(&self, _: ConfirmationTarget) -> u32 {
-        253
-    }
-}
-
 /// Finds no routes, because the harness makes them itself.
 pub struct NoRouter;
 
@@ -286,32 +211,5 @@ impl Router for NoRouter {
         _: &Secp256k1<T>,
     ) -> Result<Vec<BlindedPaymentPath>, ()> {
         Err(())
-    }
-}
-
-/// The last lines that LDK logged, for the report of a failed run.
-pub struct Log {
-    pub name: &'static str,
-    pub lines: Arc<Mutex<VecDeque<String>>>,
-    pub keep: usize,
-}
-
-impl Log {
-    pub fn note(&self, line: impl FnOnce() -> String) {
-        if self.keep == 0 {
-            return;
-        }
-        let line = line();
-        let mut lines = self.lines.lock().unwrap();
-        if lines.len() == self.keep {
-            lines.pop_front();
-        }
-        lines.push_back(line);
-    }
-}
-
-impl Logger for Log {
-    fn log(&self, record: Record) {
-        self.note(|| format!("{} {} {}:{} {}", self.name, record.level, record.module_path, record.line, record.args));
     }
 }

@@ -1,357 +1,201 @@
-//! Our node: the real start of its channels and the real commit loop over the harness's store, one step at a time.
+//! Our node, as the product starts it. The harness calls the passes of its loops, and carries its messages.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    mem,
-    sync::{Arc, Mutex},
-    time::Instant,
-};
+use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
-use bitcoin::{Network, Transaction, secp256k1::PublicKey};
-use futures::executor::block_on;
-use holdfast_chain::CachedBlocks;
+use bitcoin::{Network, Transaction, TxIn, absolute::LockTime, secp256k1::PublicKey, transaction::Version};
+use holdfast_chain::FeeEstimates;
+use holdfast_hub::{Incoming, Node};
 use holdfast_lightning::{
-    channels::unfunded::Unfunded,
-    commit::{
-        broadcaster::BufferedBroadcaster,
-        close_watch::CloseWatch,
-        committer::{Committer, LdkMachine, Machine, Taken, Updates, stored_facts, write_facts},
-        persister::BufferedPersister,
-        queue::CommitQueue,
-    },
-    payments::{events::PaymentEvents, forwards::Forwards},
-    peers::gate::{MessageGate, hooks::GateHooks},
-    start::{
-        load,
-        resume::Resume,
-        sync::{MonitorParts, sync},
-    },
+    Announcement, Assembled, LightningNode, NodeParts, Phases, Sources,
+    channels::{acceptance::Acceptance, reserve::ReservePolicy},
+    commit::queue::CommitQueue,
+    ldk::{ChainMonitor, ChannelManager},
+    metrics::NodeMetrics,
+    run::{chain::Chain, events::Events},
 };
-use holdfast_model::Batch;
 use lightning::{
-    chain::{Listen, chaininterface::BroadcasterInterface},
-    ln::{channelmanager::ChannelManagerReadArgs, msgs::ChannelReestablish, types::ChannelId},
-    onion_message::messenger::NullMessageRouter,
-    util::ser::Writeable,
+    events::{Event, EventHandler, ReplayEvent},
+    ln::{
+        channel_state::ChannelDetails,
+        msgs::{BaseMessageHandler, Init, MessageSendEvent},
+    },
 };
+use prometheus_client::{encoding::text::encode, registry::Registry};
 
 use crate::{
-    chain::{Chain, Direct, Source},
-    node::{DynBroadcaster, DynHandler, DynPersist, DynWatch, Keys, Manager, Monitors, NoRouter, Node, Parts, node_id},
-    payments,
-    standby::{MonitorCopy, Recorded, Standby, contents},
+    bitcoind::Bitcoinds,
+    commits::{Commits, Order},
+    life::Life,
+    net::{Message, deliver},
+    reader::NoCaches,
+    signer::Keys,
+    standby::Standby,
     store::Memory,
 };
 
-/// The order of the commit loop, or one of the ways to get it wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// The correct order.
-    Right,
-    /// LDK's default: monitors are stored and acknowledged first, and the manager some time later.
-    MonitorsFirst,
-    /// The manager is encoded before the buffer is taken.
-    EncodeFirst,
-    /// The signer's facts are read before the manager is encoded.
-    FactsFirst,
-    /// The signer's answers are fetched before the commit.
-    FetchFirst,
-    /// Transactions are broadcast immediately, before the commit.
-    BroadcastFirst,
-    /// Messages are sent immediately, before the commit.
-    GateOff,
-    /// A restart forgets the signed closing transactions.
-    ClosingsForgotten,
-    /// The manager is loaded as LDK stored it, so channels that were closing are not open.
-    ClosingNotReopened,
-    /// Peers connect before LDK has finished the monitor updates of its last life.
-    PeersFirst,
+/// What outlives a crash.
+pub struct Surroundings {
+    pub bitcoind: Bitcoinds,
+    pub fees: Arc<FeeEstimates>,
+    pub zero_conf_peers: BTreeSet<PublicKey>,
 }
 
-/// The real commit loop over the real parts.
-pub type Commits<K> = Committer<LdkMachine<Arc<Manager<K>>, Arc<Monitors<K>>>>;
-
-/// The peers whose messages are still in flight to us. In the harness, the gate waits for these instead of for a time.
-#[derive(Clone, Default)]
-pub struct UnderWay(pub Arc<Mutex<BTreeSet<PublicKey>>>);
-
-/// The gate's hooks.
-struct Hooks {
-    under_way: UnderWay,
-    /// The node's own hooks, if the keys are in a signer.
-    resume: Option<Resume>,
-    forwards: Arc<Forwards>,
-}
-
-impl GateHooks for Hooks {
-    fn has_repeated(&self, peer: &PublicKey, _since: Instant) -> bool {
-        !self.under_way.0.lock().unwrap().contains(peer)
-    }
-
-    fn close_signed(&self, channel: &ChannelId) -> bool {
-        self.resume.as_ref().is_some_and(|resume| resume.close_signed(channel))
-    }
-
-    fn may_resume(&self, message: &ChannelReestablish) -> bool {
-        let may = self.resume.as_ref().is_none_or(|resume| resume.may_resume(message));
-        assert!(may, "channel {} is suspended", message.channel_id);
-        may
-    }
-
-    fn committed_by(&self, peer: PublicKey) {
-        self.forwards.screening.committed_by(peer);
-    }
-}
-
-/// Our node's way to the chain.
-struct Outlet {
-    chain: Direct,
-    sent: Arc<Recorded>,
-    /// Also gets each transaction, in [`Order::BroadcastFirst`].
-    queue: Option<BufferedBroadcaster>,
-}
-
-impl BroadcasterInterface for Outlet {
-    fn broadcast_transactions(&self, transactions: &[&Transaction]) {
-        self.chain.broadcast_transactions(transactions);
-        self.sent.broadcast_transactions(transactions);
-        self.queue.iter().for_each(|queue| queue.broadcast_transactions(transactions));
-    }
-}
-
-pub struct Ours<K: Keys> {
-    pub node: Node<K>,
+pub struct Ours {
+    pub id: PublicKey,
+    pub keys: Keys,
+    pub node: Arc<LightningNode>,
+    pub manager: Arc<ChannelManager>,
+    pub monitors: Arc<ChainMonitor>,
     pub queue: Arc<CommitQueue>,
-    pub under_way: UnderWay,
-    pub forwards: Arc<Forwards>,
-    pub payments: PaymentEvents<Manager<K>>,
-    pub unfunded: Unfunded,
+    pub chain: Chain,
+    pub commits: Commits,
     pub accepts_peers: bool,
-    /// All that has reached the chain in this life.
-    pub broadcast: Arc<Recorded>,
-    committer: Commits<K>,
-    order: Order,
-    phase: Phase,
-    /// Updates that are durable, and those among them whose answers were fetched.
-    durable: Vec<Updates>,
-    fetched: VecDeque<Updates>,
-    /// Encoded too early, in [`Order::EncodeFirst`] and [`Order::FactsFirst`].
-    early: Option<Vec<u8>>,
-    /// Stored too late, in [`Order::MonitorsFirst`].
-    late: Option<Vec<u8>>,
+    has_gate: bool,
+    /// `None` after the crash.
+    pub life: Option<Life>,
 }
 
-enum Phase {
-    Idle,
-    Taken(Taken),
-    Written(Taken),
+/// Passes events to the node's own handler, and keeps them for the harness.
+pub struct Witness {
+    events: Arc<Events>,
+    /// Each event, and whether the metrics have counted it.
+    pub seen: RefCell<Vec<(Event, bool)>>,
 }
 
-/// What a step of the commit loop did.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Step {
-    Nothing,
-    Took,
-    Wrote,
-    Released,
-    Fetched,
-    Acknowledged,
+impl EventHandler for Witness {
+    fn handle_event(&self, event: Event) -> Result<(), ReplayEvent> {
+        let may_count = matches!(event, Event::PaymentForwarded { .. } | Event::PaymentClaimed { .. });
+        let count = || may_count.then(|| counted(&self.events.payments.metrics));
+        let before = count();
+        self.events.handle_event(event.clone())?;
+        self.seen.borrow_mut().push((event, count() > before));
+        Ok(())
+    }
 }
 
-impl<K: Keys> Ours<K> {
-    pub fn start(
-        parts: &Parts,
-        keys: Arc<K>,
-        (store, standby): (&Memory, Standby),
-        chain: &Arc<Mutex<Chain>>,
-        order: Order,
-        updates_kept: u32,
-    ) -> Result<Self, load::LoadError> {
-        let loaded = store.load(&Default::default());
-        let no_records = Default::default();
-        let records = if order == Order::ClosingsForgotten { &no_records } else { &loaded.kv };
-        keys.see(chain);
-        let signer = keys.remote().map(|remote| remote.share_trips(stored_facts(records)).unwrap());
-        let queue = Arc::new(CommitQueue::load(records).unwrap());
-        let broadcast = Arc::<Recorded>::default();
-        let outlet = |queue| Outlet { chain: Direct(chain.clone()), sent: broadcast.clone(), queue };
-        let broadcaster: Arc<DynBroadcaster> = match order {
-            Order::BroadcastFirst => Arc::new(outlet(Some(BufferedBroadcaster::new(queue.clone())))),
-            _ => Arc::new(BufferedBroadcaster::new(queue.clone())),
-        };
-        let persister = Arc::new(BufferedPersister::with_updates_kept(queue.clone(), updates_kept));
-        let forwards = Arc::new(Forwards::default());
-        let persist: Arc<DynPersist<K>> = persister.clone();
-        let monitors = Node::monitors(parts, &keys, &broadcaster, persist);
-        let watch: Arc<DynWatch<K>> = match order {
-            Order::ClosingsForgotten => monitors.clone(),
-            _ => Arc::new(CloseWatch::new(monitors.clone(), queue.clone())),
-        };
+/// How many forwards and received payments the metrics have counted.
+fn counted(metrics: &NodeMetrics) -> u64 {
+    let (mut registry, mut text) = (Registry::default(), String::new());
+    metrics.register(&mut registry);
+    encode(&mut text, &registry).unwrap();
+    let count = |name| text.lines().find_map(|line| line.strip_prefix(name)).map_or(0, |count| count.parse().unwrap());
+    count("forwards_total ") + count("payments_total{direction=\"inbound\",outcome=\"succeeded\"} ")
+}
 
-        let mut resume = None;
-        let manager = match loaded.manager {
-            None => Node::new_manager(parts, &keys, &broadcaster, watch, chain.lock().unwrap().tip()),
-            Some(bytes) => {
-                let Standby { copy, mut headers, blocks } = standby;
-                let [(read, sent), (cold, cold_sent)] = [copy, MonitorCopy::default()].map(|copy| {
-                    let sent = Recorded::default();
-                    let read = keys.monitors(store, copy).take_over(&&sent, &parts.fees, &parts.log);
-                    (read, sent.0.into_inner().unwrap())
-                });
-                let read = read?;
-                assert!(contents(&read) == contents(&cold?), "the standby's monitors differ from a cold load");
-                // Signatures are randomised, and no part of an id.
-                let ids = |sent: &[Transaction]| sent.iter().map(Transaction::compute_txid).collect::<Vec<_>>();
-                assert_eq!(ids(&sent), ids(&cold_sent), "the standby broadcasts something else than a cold load");
-                sent.iter().for_each(|tx| broadcaster.broadcast_transactions(&[tx]));
-
-                let keys_ids: Vec<_> = read.iter().map(|read| (read.monitor.channel_id(), read.keys_id)).collect();
-                resume =
-                    keys.remote().map(|keys| Resume::ask(Arc::new(keys.clone()), forwards.clone(), &keys_ids).unwrap());
-                let args = ChannelManagerReadArgs::new(
-                    keys.clone(),
-                    keys.clone(),
-                    keys.clone(),
-                    parts.fees.clone(),
-                    watch,
-                    broadcaster.clone(),
-                    Arc::new(NoRouter),
-                    Arc::new(NullMessageRouter {}),
-                    parts.log.clone(),
-                    parts.config.clone(),
-                    read.iter().map(|read| &read.monitor).collect(),
-                );
-                let blocks = CachedBlocks { source: &Source(chain.clone()), cache: &blocks };
-                let known = if order == Order::ClosingNotReopened { &[] } else { &read[..] };
-                let manager = Arc::new(block_on(load::read_manager(bytes, known, &queue, &blocks, args))?);
-                let height = chain.lock().unwrap().height();
-                let parts = MonitorParts {
-                    broadcaster: broadcaster.clone(),
-                    fees: parts.fees.clone(),
-                    logger: parts.log.clone(),
-                    known_height: Arc::new(move || Some(height)),
-                };
-                let others = vec![(manager.current_best_block().block_hash, &*manager as &(dyn Listen + Send + Sync))];
-                block_on(sync(&blocks, Network::Regtest, &mut headers, (&read, &parts), others));
-                load::start_watching(&monitors, &persister, read)?;
-                manager
-            }
+impl Ours {
+    pub fn start(around: &Surroundings, keys: Keys, store: &Memory, standby: Standby, order: Order) -> Self {
+        let Surroundings { bitcoind, fees, zero_conf_peers } = around;
+        let Standby { mut warm, copy, headers, blocks } = standby;
+        let life = Life::begin(bitcoind.runtime.handle());
+        bitcoind.show();
+        let mut loaded = store.load(warm.versions());
+        warm.follow(&mut loaded);
+        let sources = Sources {
+            network: Network::Regtest,
+            keys: keys.remote.clone(),
+            destinations: keys.destinations.clone(),
+            bitcoind: bitcoind.client.clone(),
+            fees: fees.clone(),
+            headers,
+            blocks,
+            warm,
+            loaded,
+            caches: Box::new(NoCaches),
+            progress: Default::default(),
+            deposit_confirmations: 1,
         };
-        queue.rebroadcast_closes();
-
-        let under_way = UnderWay::default();
-        let handler: Arc<DynHandler> = match order {
-            Order::GateOff => manager.clone(),
-            _ => {
-                let hooks = Hooks { under_way: under_way.clone(), resume, forwards: forwards.clone() };
-                Arc::new(MessageGate::with_hooks(manager.clone(), queue.clone(), Box::new(hooks)))
-            }
+        let parts = NodeParts {
+            term: keys.term,
+            sources,
+            peers_runtime: tokio::runtime::Handle::current(),
+            announcement: Announcement { alias: [0; 32], color: [0; 3], addresses: vec![] },
+            outbound: Arc::default(),
+            rapid_sync: None,
+            metrics: NodeMetrics::default(),
+            // Peers push, so that both sides can pay at once.
+            acceptance: Acceptance {
+                max_push_sat: 1_000_000,
+                zero_conf_peers: zero_conf_peers.clone(),
+                ..Acceptance::default()
+            },
+            reserve: ReservePolicy { fee_rate_sat_per_vb: 300, htlcs_per_channel: 2, per_channel_sat: None },
+            leave_backup: true,
+            reader: store.invoices.clone(),
+            peers: vec![],
         };
-        let network = outlet(None);
-        let machine = LdkMachine {
-            manager: manager.clone(),
-            monitors: monitors.clone(),
-            send_package: Box::new(move |package: Vec<Transaction>| {
-                network.broadcast_transactions(&package.iter().collect::<Vec<_>>());
-            }),
-            // The world decides when to fetch messages.
-            process_messages: Box::new(|| {}),
-            signer,
-        };
-        let node = Node { id: node_id(&*keys), keys, manager, monitors, broadcaster, handler };
-        let committer = Committer::new(queue.clone(), machine);
-        let payments = payments::load(&node, &queue, &loaded.kv);
-        let unfunded = Unfunded::load(queue.clone(), &loaded.kv, &node.channels());
-        Ok(Self {
+        let assembled = life.finish(LightningNode::assemble(parts, &mut Phases::default()));
+        let Assembled { node, committer, background } =
+            assembled.unwrap_or_else(|error| panic!("our node does not load: {error}"));
+        copy.must_equal_cold_load(store, &keys.remote, fees);
+        let chain = background.chain;
+        Self {
+            id: node.node_id(),
+            keys,
             node,
-            queue,
-            under_way,
-            forwards,
-            payments,
-            unfunded,
+            manager: chain.manager.clone(),
+            monitors: chain.monitors.clone(),
+            queue: chain.queue.clone(),
+            chain,
+            commits: Commits::new(committer, order),
             accepts_peers: order == Order::PeersFirst,
-            broadcast,
-            committer,
-            order,
-            phase: Phase::Idle,
-            durable: vec![],
-            fetched: VecDeque::new(),
-            early: None,
-            late: None,
-        })
-    }
-
-    /// One step of the commit loop. A crash may come between any two.
-    pub fn commit_step(&mut self, store: &mut Memory) -> Step {
-        match mem::replace(&mut self.phase, Phase::Idle) {
-            Phase::Idle => {
-                if let Some(manager) = self.late.take() {
-                    store.apply(&Batch { manager: Some(manager), ..Batch::default() });
-                    return Step::Wrote;
-                }
-                let early = match self.order {
-                    Order::EncodeFirst => Some(self.node.manager.encode()),
-                    Order::FactsFirst => Some(self.committer.machine().facts(&[])),
-                    _ => None,
-                };
-                if early.is_some() && self.early.is_none() {
-                    self.early = early;
-                    return Step::Nothing;
-                }
-                let mut taken = self.committer.take_and_encode();
-                match self.early.take() {
-                    Some(_) if taken.batch.manager.is_none() => {}
-                    Some(early) if self.order == Order::FactsFirst => taken.batch.kv.push(write_facts(early)),
-                    Some(early) => taken.batch.manager = Some(early),
-                    _ => {}
-                }
-                if taken.is_empty() {
-                    self.committer.release(taken);
-                    return Step::Nothing;
-                }
-                if self.order == Order::FetchFirst {
-                    self.committer.fetch(std::slice::from_ref(&taken.updates));
-                }
-                self.phase = Phase::Taken(taken);
-                Step::Took
-            }
-            Phase::Taken(mut taken) => {
-                if self.order == Order::MonitorsFirst {
-                    self.late = taken.batch.manager.take();
-                }
-                store.apply(&taken.batch);
-                self.phase = Phase::Written(taken);
-                Step::Wrote
-            }
-            Phase::Written(taken) => {
-                self.durable.push(self.committer.release(taken));
-                Step::Released
-            }
+            has_gate: order != Order::GateOff,
+            life: Some(life),
         }
     }
 
-    /// One step of the work that runs concurrently with the commits: fetches the signer's answers, or acknowledges the
-    /// updates of one commit.
-    pub fn acknowledge_step(&mut self) -> Step {
-        if let Some(updates) = self.fetched.pop_front() {
-            self.committer.acknowledge(updates);
-            return Step::Acknowledged;
-        }
-        if self.durable.is_empty() {
-            return Step::Nothing;
-        }
-        self.committer.fetch(&self.durable);
-        self.fetched.extend(self.durable.drain(..));
-        Step::Fetched
+    pub fn life(&self) -> &Life {
+        self.life.as_ref().unwrap()
     }
 
-    /// Whether no commit is in progress.
-    pub fn is_committed(&self) -> bool {
-        matches!(self.phase, Phase::Idle) && self.late.is_none()
+    pub fn witness(&self) -> Witness {
+        Witness { events: self.chain.events.clone(), seen: RefCell::default() }
     }
 
-    /// Whether LDK waits for nothing either.
-    pub fn idle(&self) -> bool {
-        self.is_committed() && self.durable.is_empty() && self.fetched.is_empty()
+    /// The channels, in an order that does not depend on hashing.
+    pub fn channels(&self) -> Vec<ChannelDetails> {
+        let mut channels = self.manager.list_channels();
+        channels.sort_by_key(|channel| channel.channel_id.0);
+        channels
+    }
+
+    /// Lets the outbox send all that it has. It keeps the order, so a last transaction marks the end.
+    pub fn empty_outbox(&self, bitcoind: &Bitcoinds) {
+        let mark = Transaction {
+            version: Version::TWO,
+            lock_time: LockTime::ZERO,
+            input: vec![TxIn::default()],
+            output: vec![],
+        };
+        self.chain.outbox.send(vec![mark]);
+        self.life().finish(bitcoind.server.marked.notified());
+    }
+
+    pub fn handlers(&self) -> &dyn Node {
+        &**self.node.hub().node()
+    }
+
+    pub fn connected(&self, peer: PublicKey, init: &Init) {
+        match self.has_gate {
+            true => assert!(self.handlers().connected(peer, init, true)),
+            false => self.manager.peer_connected(peer, init, true).unwrap(),
+        }
+    }
+
+    pub fn disconnected(&self, peer: PublicKey) {
+        match self.has_gate {
+            true => self.handlers().disconnected(peer),
+            false => self.manager.peer_disconnected(peer),
+        }
+    }
+
+    pub fn receive(&self, peer: PublicKey, message: Message) {
+        match message {
+            Message::Sent(Incoming::Channel(message)) if self.has_gate => self.handlers().receive(peer, message),
+            message => deliver(&*self.manager, peer, message),
+        }
+    }
+
+    pub fn outgoing(&self) -> Vec<MessageSendEvent> {
+        if self.has_gate { self.handlers().outgoing() } else { self.manager.get_and_clear_pending_msg_events() }
     }
 }

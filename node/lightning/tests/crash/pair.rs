@@ -38,9 +38,9 @@ use lightning::{
 
 use crate::{
     chain::{Chain, Direct},
+    log::Log,
     net::{Message, deliver, messages},
-    node::{DynBroadcaster, DynFees, DynHandler, Instant, Log, Node, Parts, node_id},
-    ours::Commits,
+    node::{DynBroadcaster, DynFees, Manager, Monitors, Node, Parts},
 };
 
 const CAPACITY_SAT: u64 = 1_000_000;
@@ -75,9 +75,9 @@ impl FeeEstimator for Moving {
 struct Pair {
     chain: Arc<Mutex<Chain>>,
     /// Our node, and the peer.
-    nodes: [Node<KeysManager>; 2],
+    nodes: [Node; 2],
     tips: [u32; 2],
-    committer: Commits<KeysManager>,
+    committer: Committer<LdkMachine<Arc<Manager>, Arc<Monitors>>>,
     /// Whether the peer neither offers nor understands a range of fees, like LND.
     no_ranges: bool,
     /// The fees with which the peer answers our offers for a close, last first. It sees only the offers after these.
@@ -93,7 +93,7 @@ struct Pair {
 struct Prompt;
 
 impl GateHooks for Prompt {
-    fn has_repeated(&self, _: &bitcoin::secp256k1::PublicKey, _: std::time::Instant) -> bool {
+    fn has_repeated(&self, _: &bitcoin::secp256k1::PublicKey, _: tokio::time::Instant) -> bool {
         true
     }
 }
@@ -123,11 +123,12 @@ impl Pair {
             place += 1;
             let log = Log { name: if place == 1 { "ours" } else { "peer" }, lines: Arc::clone(&lines), keep: 10_000 };
             let parts = Parts { fees, log: Arc::new(log), config: config.clone() };
-            let keys = Arc::new(KeysManager::new(&[place; 32], 1, 0, true));
-            let monitors = Node::monitors(&parts, &keys, &broadcaster, Arc::new(Instant));
-            let manager = Node::new_manager(&parts, &keys, &broadcaster, monitors.clone(), chain.lock().unwrap().tip());
-            let handler: Arc<DynHandler> = manager.clone();
-            Node { id: node_id(&*keys), keys, manager, monitors, broadcaster: broadcaster.clone(), handler }
+            Node::new(
+                parts,
+                KeysManager::new(&[place; 32], 1, 0, true),
+                broadcaster.clone(),
+                chain.lock().unwrap().tip(),
+            )
         });
         let [mut ours, peer] = nodes;
         let queue = Arc::new(CommitQueue::default());
@@ -158,7 +159,7 @@ impl Pair {
         };
 
         let [ours, peer] = &pair.nodes;
-        let init = |node: &Node<_>, other: &Node<_>| {
+        let init = |node: &Node, other: &Node| {
             let features = node.handler.provided_init_features(other.id);
             Init { features, networks: None, remote_network_address: None }
         };

@@ -36,3 +36,8 @@ impl Rng {
         bytes
     }
 }
+
+/// Runs code that draws random numbers, without affecting the run's random sequence.
+pub fn aside<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(work).join().unwrap())
+}

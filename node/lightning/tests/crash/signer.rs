@@ -6,23 +6,12 @@ use std::{
     collections::BTreeMap,
     fs,
     sync::{Arc, LazyLock, Mutex},
-    thread,
     time::Duration,
 };
 
-use bitcoin::{
-    Block, Network, ScriptBuf,
-    hashes::Hash,
-    secp256k1::{
-        PublicKey, Scalar,
-        ecdh::SharedSecret,
-        ecdsa::{RecoverableSignature, Signature},
-        schnorr,
-    },
-};
+use bitcoin::{Block, Network, hashes::Hash};
 use futures::executor::block_on;
 use holdfast_lightning::run::signer_first::catch_up;
-use holdfast_lightning::start::monitors::WarmMonitors;
 use holdfast_proto::{
     identity::{Identity, Role},
     orders, pki,
@@ -37,28 +26,24 @@ use holdfast_signer::{
     service::SignerCore,
 };
 use holdfast_signer_client::{
-    Destinations, Error, Options, RemoteChannelSigner, RemoteKeys, Transport, for_each_call,
+    Error, Options, RemoteKeys, Transport, for_each_call,
     v1::{self, step::Call},
 };
+use holdfast_wallet::Destinations;
 use lightning::{
-    ln::{inbound_payment::ExpandedKey, msgs::UnsignedGossipMessage, script::ShutdownScript},
-    offers::invoice::UnsignedBolt12Invoice,
-    sign::{EntropySource, NodeSigner, PeerStorageKey, ReceiveAuthKey, Recipient, SignerProvider},
+    sign::{NodeSigner, Recipient},
     types::payment::{PaymentHash, PaymentSecret},
 };
-use lightning_invoice::{Currency, InvoiceBuilder, RawBolt11Invoice};
+use lightning_invoice::{Currency, InvoiceBuilder};
 
 use crate::{
     chain::{Chain, Source},
-    node::Keys,
-    rng::Rng,
-    standby::MonitorCopy,
-    store::Memory,
+    rng::aside,
 };
 
 /// A signer, and a record of its answers.
 pub struct Signer {
-    seed: [u8; 32],
+    pub seed: [u8; 32],
     rules: RulesConfig,
     guard: Arc<EmbeddedStore>,
     core: Mutex<Arc<SignerCore>>,
@@ -134,11 +119,7 @@ fn unexplained_msat(parameters: &v1::ChannelParameters, commitment: &v1::Commitm
 }
 
 impl Signer {
-    pub fn new(seed: [u8; 32]) -> Self {
-        Self::with_rules(seed, RulesConfig::default())
-    }
-
-    pub fn with_rules(seed: [u8; 32], rules: RulesConfig) -> Self {
+    pub fn new(seed: [u8; 32], rules: RulesConfig) -> Self {
         let guard = Arc::new(EmbeddedStore::in_memory().unwrap());
         let core = start(seed, guard.clone(), rules.clone());
         let operator = Identity::new("test", Role::Operator, "one").unwrap();
@@ -152,7 +133,7 @@ impl Signer {
 
     /// The keys for one life of our node, with a term one higher than the last. Before every second life, the signer
     /// itself restarts with nothing but its records.
-    pub fn keys(&self, life: u64) -> Arc<SignerKeys> {
+    pub fn keys(&self, life: u64) -> Keys {
         let mut core = self.core.lock().unwrap();
         if life % 2 == 1 {
             *core = start(self.seed, self.guard.clone(), self.rules.clone());
@@ -162,9 +143,9 @@ impl Signer {
         core.announce_term(&caller, v1::AnnounceTermRequest { term }).unwrap();
         let transport = Arc::new(InProcess { core: core.clone(), caller, heard: self.heard.clone() });
         let options = Options { deadline: Duration::from_secs(1), on_fatal: Arc::new(|fatal| panic!("{fatal}")) };
-        let remote = RemoteKeys::over(transport, options, term, Destinations::Signer).unwrap();
-        let entropy = u64::from_le_bytes(self.seed[..8].try_into().unwrap()) ^ term.rotate_left(32);
-        Arc::new(SignerKeys { remote, entropy: Mutex::new(Rng::new(entropy)) })
+        let destinations = Arc::<Destinations>::default();
+        let remote = Arc::new(RemoteKeys::over(transport, options, term, destinations.clone()).unwrap());
+        Keys { remote, destinations, term }
     }
 }
 
@@ -189,11 +170,6 @@ static CERTIFICATES: LazyLock<[Credentials; 2]> = LazyLock::new(|| {
         })
     })
 });
-
-/// Runs code that draws random numbers, without affecting the run's random sequence.
-fn aside<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    thread::scope(|scope| scope.spawn(work).join().unwrap())
-}
 
 struct Known {
     seed: [u8; 32],
@@ -243,36 +219,30 @@ macro_rules! in_process {
 
 for_each_call!(in_process);
 
-/// The client's keys, with entropy from a seed.
-pub struct SignerKeys {
-    remote: RemoteKeys,
-    entropy: Mutex<Rng>,
+/// The signer's client in one life of our node.
+pub struct Keys {
+    pub remote: Arc<RemoteKeys>,
+    pub destinations: Arc<Destinations>,
+    pub term: u64,
 }
 
-impl Keys for SignerKeys {
-    type Signer = RemoteChannelSigner;
-
-    fn remote(&self) -> Option<&RemoteKeys> {
-        Some(&self.remote)
-    }
-
-    fn monitors(&self, store: &Memory, copy: MonitorCopy) -> WarmMonitors<RemoteChannelSigner> {
-        copy.finish(store, &self.remote)
-    }
-
-    fn see(&self, chain: &Arc<Mutex<Chain>>) {
+impl Keys {
+    /// Shows the signer what is new on the chain.
+    pub fn see(&self, chain: &Arc<Mutex<Chain>>) {
         let tip = chain.lock().unwrap().tip().block_hash;
         let show = |height, blocks: &[Block]| self.remote.connect_blocks(height, blocks);
         block_on(catch_up(&Source(chain.clone()), tip, show)).unwrap();
     }
 
-    fn order(&self, what: What) {
+    /// Signs and shows an operator's order.
+    pub fn order(&self, what: What) {
         let node_id = self.remote.node_id().serialize();
         let order = aside(|| orders::sign(&CERTIFICATES[1], &node_id, Duration::from_secs(3600), what).unwrap());
         self.remote.approve(Some(order), None, vec![]).unwrap();
     }
 
-    fn invoice(&self, hash: PaymentHash) {
+    /// Has an invoice for this hash signed.
+    pub fn invoice(&self, hash: PaymentHash) {
         let invoice = InvoiceBuilder::new(Currency::Regtest)
             .description(String::new())
             .payment_hash(Hash::from_byte_array(hash.0))
@@ -280,69 +250,5 @@ impl Keys for SignerKeys {
             .duration_since_epoch(Duration::from_secs(1_700_000_000))
             .min_final_cltv_expiry_delta(144);
         self.remote.sign_invoice(&invoice.build_raw().unwrap(), Recipient::Node).unwrap();
-    }
-}
-
-impl EntropySource for SignerKeys {
-    fn get_secure_random_bytes(&self) -> [u8; 32] {
-        self.entropy.lock().unwrap().bytes()
-    }
-}
-
-impl SignerProvider for SignerKeys {
-    type EcdsaSigner = RemoteChannelSigner;
-
-    fn generate_channel_keys_id(&self, _inbound: bool, _user_channel_id: u128) -> [u8; 32] {
-        self.get_secure_random_bytes()
-    }
-
-    fn derive_channel_signer(&self, channel_keys_id: [u8; 32]) -> RemoteChannelSigner {
-        self.remote.derive_channel_signer(channel_keys_id)
-    }
-
-    fn get_destination_script(&self, channel_keys_id: [u8; 32]) -> Result<ScriptBuf, ()> {
-        self.remote.get_destination_script(channel_keys_id)
-    }
-
-    fn get_shutdown_scriptpubkey(&self) -> Result<ShutdownScript, ()> {
-        self.remote.get_shutdown_scriptpubkey()
-    }
-}
-
-impl NodeSigner for SignerKeys {
-    fn get_expanded_key(&self) -> ExpandedKey {
-        self.remote.get_expanded_key()
-    }
-
-    fn get_peer_storage_key(&self) -> PeerStorageKey {
-        self.remote.get_peer_storage_key()
-    }
-
-    fn get_receive_auth_key(&self) -> ReceiveAuthKey {
-        self.remote.get_receive_auth_key()
-    }
-
-    fn get_node_id(&self, recipient: Recipient) -> Result<PublicKey, ()> {
-        self.remote.get_node_id(recipient)
-    }
-
-    fn ecdh(&self, recipient: Recipient, other_key: &PublicKey, tweak: Option<&Scalar>) -> Result<SharedSecret, ()> {
-        self.remote.ecdh(recipient, other_key, tweak)
-    }
-
-    fn sign_invoice(&self, invoice: &RawBolt11Invoice, recipient: Recipient) -> Result<RecoverableSignature, ()> {
-        self.remote.sign_invoice(invoice, recipient)
-    }
-
-    fn sign_bolt12_invoice(&self, invoice: &UnsignedBolt12Invoice) -> Result<schnorr::Signature, ()> {
-        self.remote.sign_bolt12_invoice(invoice)
-    }
-
-    fn sign_gossip_message(&self, message: UnsignedGossipMessage) -> Result<Signature, ()> {
-        self.remote.sign_gossip_message(message)
-    }
-
-    fn sign_message(&self, message: &[u8]) -> Result<String, ()> {
-        self.remote.sign_message(message)
     }
 }

@@ -1,20 +1,28 @@
 //! The harness's store: what was committed, and nothing else.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use bitcoin::Txid;
 use holdfast_lightning::gossip::scid;
 use holdfast_model::{
     Batch, Direction, Effect, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion, MonitorWrite,
-    PaymentPart, PaymentStatus, Versions,
+    PaymentPart, PaymentStatus, Shelf, Versions,
 };
 use lightning::ln::channel_state::ChannelDetails;
+
+use crate::reader::Invoices;
 
 #[derive(Default)]
 pub struct Memory {
     pub manager: Option<Vec<u8>>,
     monitors: BTreeMap<MonitorKey, Monitor>,
-    kv: HashMap<KvKey, Vec<u8>>,
+    pub kv: BTreeMap<KvKey, Vec<u8>>,
+    /// The commit that last changed each.
+    shelves: HashMap<Shelf, u64>,
+    pub invoices: Arc<Invoices>,
     pub payments: BTreeMap<([u8; 32], bool), PaymentStatus>,
     pub forwards: Vec<Forward>,
     pub parts: BTreeMap<[u8; 32], PaymentPart>,
@@ -62,6 +70,8 @@ impl Memory {
             }
         }
         for write in &batch.kv {
+            let (KvWrite::Put { key, .. } | KvWrite::Remove { key }) = write;
+            self.shelves.insert(Shelf::of(key), self.commits);
             match write {
                 KvWrite::Put { key, value } => drop(self.kv.insert(key.clone(), value.clone())),
                 KvWrite::Remove { key } => drop(self.kv.remove(key)),
@@ -86,6 +96,7 @@ impl Memory {
                 _ => {}
             }
             if let Effect::Payment(change) = effect {
+                self.invoices.apply(change);
                 let key = (change.payment_id, change.direction == Direction::Outbound);
                 match self.payments.get(&key) {
                     Some(PaymentStatus::Pending) | None => drop(self.payments.insert(key, change.status)),
@@ -120,9 +131,11 @@ impl Memory {
         gained.cast_signed() - spent.cast_signed()
     }
 
-    /// Always with all records.
     pub fn load(&self, known: &Versions) -> Loaded {
-        let mut loaded = Loaded { manager: self.manager.clone(), kv: self.kv.clone(), ..Loaded::default() };
+        let mut loaded = Loaded { manager: self.manager.clone(), ..Loaded::default() };
+        loaded.versions.shelves = self.shelves.iter().map(|(shelf, at)| (shelf.clone(), at.to_string())).collect();
+        let is_new = |shelf: Shelf| known.shelves.get(&shelf) != loaded.versions.shelves.get(&shelf);
+        loaded.kv = self.kv.clone().into_iter().filter(|(key, _)| is_new(Shelf::of(key))).collect();
         for (key, monitor) in self.monitors.iter().filter(|(_, monitor)| !monitor.archived) {
             let (full, mut updates) = (monitor.written.0.to_string(), monitor.updates.clone());
             let update_id = updates.iter().map(|(id, _)| *id).fold(monitor.written.1, u64::max);

@@ -4,38 +4,47 @@ mod blocks;
 mod books;
 mod commits;
 mod events;
+mod fees;
 mod links;
 mod operators;
 mod refusals;
 mod repeats;
 mod replays;
 mod short_ids;
+mod sweeps;
 mod trips;
 mod unfunded;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
-use bitcoin::{OutPoint, secp256k1::PublicKey};
-use holdfast_signer::rules::chain::FUNDING_DEPTH;
+use bitcoin::{Network, OutPoint, secp256k1::PublicKey};
+use holdfast_chain::FeeEstimates;
+use holdfast_signer::rules::RulesConfig;
 use lightning::{
     chain::BestBlock,
     ln::{channel_state::ChannelDetails, msgs::MessageSendEvent, types::ChannelId},
     sign::KeysManager,
     types::payment::{PaymentHash, PaymentPreimage},
-    util::config::UserConfig,
+    util::config::{ChannelHandshakeConfig, UserConfig},
 };
 
+use self::fees::Market;
 pub use self::trips::Trips;
 use crate::{
+    bitcoind::Bitcoinds,
     chain::{Chain, Direct},
+    commits::Step,
     figures::{Figures, Plan},
+    log::Log,
     net::Message,
-    node::{DynBroadcaster, DynHandler, DynPersist, Fees, Instant, Keys, Log, Node, Parts, node_id},
-    ours::{Ours, Step},
+    node::{Node, Parts},
+    ours::{Ours, Surroundings},
     rng::Rng,
+    signer::Signer,
     standby::Standby,
     store::Memory,
 };
@@ -45,25 +54,33 @@ pub const ENDS: [usize; 2] = [0, 2];
 pub const OURS: usize = 1;
 const NAMES: [&str; 3] = ["A", "ours", "C"];
 
-pub struct World<K: Keys> {
+pub struct World {
     pub plan: Plan,
     pub rng: Rng,
     pub chain: Arc<Mutex<Chain>>,
     pub store: Memory,
     standby: Standby,
-    pub ours: Ours<K>,
-    pub peers: [Node<KeysManager>; 2],
-    make_keys: Box<dyn Fn(u64) -> Arc<K>>,
-    our_parts: Parts,
+    pub ours: Ours,
+    around: Surroundings,
+    market: Arc<Market>,
+    pub signer: Signer,
+    pub peers: [Node; 2],
+    /// The peers' settings for new channels.
+    handshake: ChannelHandshakeConfig,
+    /// Whether our node's outbox may have a transaction.
+    may_broadcast: bool,
+    /// If it is set, the harness decides about the payments that arrive, and claims those whose preimage it has.
+    claims_itself: bool,
+    /// Whether the crashes are over, so that no standby is needed.
+    pub is_ending: bool,
     tips: [BestBlock; 3],
     links: [Link; 2],
     /// Everything that each peer has wanted to send.
     pub said: [Vec<MessageSendEvent>; 2],
     pub payments: Vec<Payment>,
     pub channels: BTreeMap<[u8; 32], Channel>,
-    pushes: BTreeMap<u128, u64>,
-    /// Whether our node uses new channels of peers before they confirm.
-    zero_conf: bool,
+    /// The capacity and the push of each channel that was asked for, in msat, by its temporary id.
+    asked: BTreeMap<[u8; 32], [u64; 2]>,
     /// Channels that no route uses.
     avoided: BTreeSet<[u8; 32]>,
     /// Facts about our node that are not durable yet: those since the last commit was taken, and those in the commit in
@@ -75,7 +92,7 @@ pub struct World<K: Keys> {
     pub counted: u64,
     pub figures: Figures,
     pub violations: Vec<String>,
-    pub log: Arc<Mutex<VecDeque<String>>>,
+    pub log: Log,
 }
 
 /// The link between a peer and our node.
@@ -143,15 +160,28 @@ enum Outcome {
     Claimed,
 }
 
-impl<K: Keys> World<K> {
-    pub fn new(plan: Plan, make_keys: impl Fn(u64) -> Arc<K> + 'static) -> Self {
+pub fn signer(plan: Plan, rules: RulesConfig) -> Signer {
+    let mut seed = [0x55; 32];
+    seed[..8].copy_from_slice(&plan.seed.to_le_bytes());
+    Signer::new(seed, rules)
+}
+
+pub fn log() -> Log {
+    let keep = std::env::var("HOLDFAST_CRASH_LOG").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
+    Log { name: NAMES[OURS], lines: Arc::default(), keep }
+}
+
+impl World {
+    pub fn new(plan: Plan) -> Self {
+        Self::with(plan, signer(plan, RulesConfig::default()), log())
+    }
+
+    pub fn with(plan: Plan, signer: Signer, log: Log) -> Self {
         let mut rng = Rng::new(plan.seed);
         let chain = Arc::new(Mutex::new(Chain::new()));
         for _ in 0..10 {
             chain.lock().unwrap().mine();
         }
-        let log = Arc::new(Mutex::new(VecDeque::new()));
-        let keep = std::env::var("HOLDFAST_CRASH_LOG").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
         let mut config = UserConfig::default();
         config.channel_handshake_config.minimum_depth = 1 + rng.below(3) as u32;
         config.channel_handshake_config.negotiate_anchors_zero_fee_htlc_tx = rng.one_in(2);
@@ -162,33 +192,25 @@ impl<K: Keys> World<K> {
         config.channel_handshake_limits.force_announced_channel_preference = false;
         config.manually_accept_inbound_channels = true;
         config.accept_forwards_to_priv_channels = true;
-        let parts = |place: usize| {
-            let mut config = config.clone();
-            if place == OURS {
-                // The signer relies on a peer's channel only at this depth.
-                config.channel_handshake_config.minimum_depth = FUNDING_DEPTH;
-                config.enable_htlc_hold = plan.signer;
-            }
-            Parts { fees: Arc::new(Fees), log: Arc::new(Log { name: NAMES[place], lines: log.clone(), keep }), config }
-        };
         let tip = chain.lock().unwrap().tip();
+        let market = Arc::<Market>::default();
         let peers = ENDS.map(|place| {
-            let keys = Arc::new(KeysManager::new(&rng.bytes(), 1, place as u32, true));
-            let parts = parts(place);
-            let broadcaster: Arc<DynBroadcaster> = Arc::new(Direct(chain.clone()));
-            let persist: Arc<DynPersist<KeysManager>> = Arc::new(Instant);
-            let monitors = Node::monitors(&parts, &keys, &broadcaster, persist);
-            let best_block = chain.lock().unwrap().tip();
-            let manager = Node::new_manager(&parts, &keys, &broadcaster, monitors.clone(), best_block);
-            let handler: Arc<DynHandler> = manager.clone();
-            Node { id: node_id(&*keys), keys, manager, monitors, broadcaster, handler }
+            let log = Arc::new(Log { name: NAMES[place], ..log.clone() });
+            let parts = Parts { fees: market.clone(), log, config: config.clone() };
+            Node::new(
+                parts,
+                KeysManager::new(&rng.bytes(), 1, place as u32, true),
+                Arc::new(Direct(chain.clone())),
+                tip,
+            )
         });
+        let around = Surroundings {
+            bitcoind: Bitcoinds::start(&chain),
+            fees: Arc::new(FeeEstimates::new(Network::Regtest)),
+            zero_conf_peers: BTreeSet::new(),
+        };
         let store = Memory::default();
-        let our_parts = parts(OURS);
-        let updates_kept = 1 + rng.below(12) as u32;
-        let ours =
-            Ours::start(&our_parts, make_keys(0), (&store, Standby::default()), &chain, plan.order, updates_kept)
-                .unwrap();
+        let ours = Ours::start(&around, signer.keys(0), &store, Standby::default(), plan.order);
         let link = || Link { connected: false, to_ours: VecDeque::new(), to_end: VecDeque::new() };
         let mut world = Self {
             plan,
@@ -199,14 +221,18 @@ impl<K: Keys> World<K> {
             standby: Standby::default(),
             ours,
             peers,
-            make_keys: Box::new(make_keys),
-            our_parts,
+            around,
+            market,
+            signer,
+            handshake: config.channel_handshake_config,
+            may_broadcast: true,
+            claims_itself: false,
+            is_ending: false,
             tips: [tip; 3],
             links: [link(), link()],
             payments: vec![],
             channels: BTreeMap::new(),
-            pushes: BTreeMap::new(),
-            zero_conf: false,
+            asked: BTreeMap::new(),
             avoided: BTreeSet::new(),
             fresh: vec![],
             taken: vec![],
@@ -216,16 +242,13 @@ impl<K: Keys> World<K> {
             violations: vec![],
             log,
         };
-        world.quiesce();
-        for link in 0..2 {
-            world.connect(link);
-        }
+        world.deposit();
         // Each link has two channels, so that payments can be split and one channel can be closed.
         for (link, by_ours) in [(0, false), (0, true), (1, true), (1, false)] {
             world.open(link, by_ours);
             world.quiesce();
         }
-        for _ in 0..4 {
+        for _ in 0..6 {
             world.mine();
             world.quiesce();
         }
@@ -245,11 +268,14 @@ impl<K: Keys> World<K> {
             return self.open(link, by_ours);
         }
         match self.rng.below(1000) {
-            0..480 => self.deliver_one(),
+            0..10 if self.plan.fees_move => self.move_fees(),
+            0..440 => self.deliver_one(),
+            440..460 => drop(self.broadcast()),
+            460..480 => self.wait(),
             480..600 => self.fetch_our_messages(),
             600..660 => self.our_events(),
             660..740 => drop(self.commit_step()),
-            740..820 => drop(self.ours.acknowledge_step()),
+            740..820 => drop(self.ours.commits.acknowledge_step()),
             820..900 => self.pay(),
             900..904 => self.mine(),
             904..908 => {
@@ -262,12 +288,18 @@ impl<K: Keys> World<K> {
             }
             995..996 => self.reorganise(),
             996..999 => self.sync_ours(),
-            _ => self.ours.node.monitors.rebroadcast_pending_claims(),
+            _ => self.repeat_claims(),
         }
     }
 
-    /// Runs without crashes until everything is at rest.
+    /// Runs without crashes until everything is at rest, and stays so when time passes.
     pub fn quiesce(&mut self) {
+        self.run_to_rest();
+        self.wait();
+        self.run_to_rest();
+    }
+
+    fn run_to_rest(&mut self) {
         for _ in 0..5_000 {
             for link in 0..2 {
                 self.connect(link);
@@ -281,12 +313,13 @@ impl<K: Keys> World<K> {
             self.fetch_our_messages();
             self.our_events();
             busy |= self.commit_step() != Step::Nothing;
-            busy |= self.ours.acknowledge_step() != Step::Nothing;
-            if !busy && self.ours.idle() {
+            busy |= self.ours.commits.acknowledge_step() != Step::Nothing;
+            busy |= self.broadcast();
+            if !busy && self.ours.commits.idle() {
                 self.fetch_our_messages();
                 self.our_events();
                 let quiet = self.links.iter().all(|link| link.to_end.is_empty() && link.to_ours.is_empty());
-                if quiet && self.commit_step() == Step::Nothing && self.ours.idle() {
+                if quiet && self.commit_step() == Step::Nothing && self.ours.commits.idle() {
                     return;
                 }
             }
@@ -294,11 +327,18 @@ impl<K: Keys> World<K> {
         self.violations.push("the nodes never come to rest".into());
     }
 
+    /// Lets the gate's and the forwards' waits run out, unless a peer's messages are under way: it sends them at once.
+    fn wait(&mut self) {
+        if self.links.iter().all(|link| link.to_ours.is_empty()) {
+            self.ours.life().pass(Duration::from_secs(3));
+        }
+    }
+
     fn id(&self, place: usize) -> PublicKey {
-        if place == OURS { self.ours.node.id } else { self.peers[place / 2].id }
+        if place == OURS { self.ours.id } else { self.peers[place / 2].id }
     }
 
     pub fn channels_of(&self, place: usize) -> Vec<ChannelDetails> {
-        if place == OURS { self.ours.node.channels() } else { self.peers[place / 2].channels() }
+        if place == OURS { self.ours.channels() } else { self.peers[place / 2].channels() }
     }
 }

@@ -12,7 +12,7 @@ use std::{
     mem,
     ops::Deref,
     sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bitcoin::secp256k1::PublicKey;
@@ -25,6 +25,7 @@ use lightning::{
     },
     util::config::ChannelConfigUpdate,
 };
+use tokio::time::Instant;
 
 /// How long a peer has to answer the first offer. LDK force-closes after a minute without an agreement.
 const PATIENCE: Duration = Duration::from_secs(10);

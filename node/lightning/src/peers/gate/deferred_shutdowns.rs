@@ -1,9 +1,10 @@
 //! Peers' `shutdown` messages that LDK must not see yet.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::collections::BTreeMap;
 
 use bitcoin::secp256k1::PublicKey;
 use lightning::ln::{msgs, types::ChannelId};
+use tokio::time::Instant;
 
 use crate::commit::held_messages::Address;
 

@@ -1,12 +1,13 @@
 //! Lets the rest of the node decide about resumed channels, and tells it about incoming HTLCs.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bitcoin::secp256k1::PublicKey;
 use lightning::ln::{
     msgs::{self, MessageSendEvent},
     types::ChannelId,
 };
+use tokio::time::Instant;
 
 /// How long after a peer resumed a channel it may still repeat messages of the last connection. It sends them all at once.
 const REPEATING: Duration = Duration::from_secs(2);

@@ -10,13 +10,17 @@ use std::{
     collections::VecDeque,
     mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_signer_client::RemoteKeys;
 use lightning::ln::msgs::{ChannelUpdate, MessageSendEvent};
-use tokio::{sync::Notify, task::block_in_place, time::sleep};
+use tokio::{
+    sync::Notify,
+    task::block_in_place,
+    time::{Instant, sleep},
+};
 
 use crate::{commit::policy_signatures, ldk::ChannelManager};
 

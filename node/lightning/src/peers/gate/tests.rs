@@ -4,7 +4,7 @@
 use std::{
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
     thread::{self, JoinHandle},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bitcoin::{
@@ -16,6 +16,7 @@ use lightning::{
     types::payment::PaymentHash,
     util::errors::APIError,
 };
+use tokio::time::Instant;
 
 use super::*;
 use holdfast_wire::testing::channel_update;

@@ -1,17 +1,50 @@
-//! Mines and reorganises blocks, and passes them to the nodes.
+//! Mines and reorganises blocks, passes them to the nodes, and takes our node's transactions.
 
-use lightning::chain::BestBlock;
+use bitcoin::Amount;
+use lightning::chain::{BestBlock, Listen};
 
 use super::{ENDS, OURS, World};
-use crate::node::Keys;
 
 /// The deepest reorganisation: as many blocks as LDK waits for before it considers something final.
 const DEEPEST: u32 = 6;
 
-impl<K: Keys> World<K> {
+impl World {
     pub fn mine(&mut self) {
         self.chain.lock().unwrap().mine();
         self.tell_of_blocks();
+    }
+
+    /// Gives our wallet coins for fundings, and for the fees of closes.
+    pub(super) fn deposit(&mut self) {
+        for _ in 0..8 {
+            let (script, mut chain) =
+                (self.ours.chain.wallet.new_address().script_pubkey(), self.chain.lock().unwrap());
+            let tx = chain.fund(script, Amount::from_sat(5_000_000));
+            chain.submit(&tx);
+        }
+        self.mine();
+        self.quiesce();
+    }
+
+    /// Lets our node send the transactions that it has released. Returns whether the chain has got a new one.
+    pub(super) fn broadcast(&mut self) -> bool {
+        if !std::mem::take(&mut self.may_broadcast) {
+            return false;
+        }
+        self.ours.empty_outbox(&self.around.bitcoind);
+        let mut is_new = false;
+        for tx in std::mem::take(&mut *self.around.bitcoind.server.sent.lock().unwrap()) {
+            let txid = tx.compute_txid();
+            is_new |= self.chain.lock().unwrap().knows(&txid);
+            if !self.store.broadcasts.contains(&txid) {
+                self.violations.push(format!("{txid} was broadcast before its commit"));
+            }
+        }
+        is_new
+    }
+
+    pub fn repeat_claims(&self) {
+        self.ours.node.repeat_claims(&self.ours.chain.events);
     }
 
     /// Replaces the last blocks with others. Their transactions confirm again a little later.
@@ -23,7 +56,7 @@ impl<K: Keys> World<K> {
         let depth = 1 + self.rng.below(u64::from(deepest)) as u32;
         self.figures.reorganisations += 1;
         self.figures.blocks_undone += u64::from(depth);
-        self.our_parts.log.note(|| format!("--- {depth} blocks are undone"));
+        self.log.note(|| format!("--- {depth} blocks are undone"));
         let rng = &mut self.rng;
         self.chain.lock().unwrap().reorganise(depth, || !rng.one_in(3));
         self.tell_of_blocks();
@@ -58,13 +91,15 @@ impl<K: Keys> World<K> {
     }
 
     pub(super) fn sync_ours(&mut self) {
-        self.sync(OURS);
+        if self.tips[OURS] != self.chain.lock().unwrap().tip() {
+            self.ours.keys.see(&self.chain);
+            self.sync(OURS);
+            self.ours.chain.reached_tip();
+            self.may_broadcast = true;
+        }
     }
 
     fn sync(&mut self, place: usize) {
-        if place == OURS && self.tips[OURS] != self.chain.lock().unwrap().tip() {
-            self.ours.node.keys.see(&self.chain);
-        }
         loop {
             let tip = self.tips[place];
             let (fork, next) = {
@@ -75,7 +110,7 @@ impl<K: Keys> World<K> {
             };
             if fork != tip {
                 match place {
-                    OURS => self.ours.node.disconnect(fork),
+                    OURS => self.ours.chain.blocks_disconnected(fork),
                     _ => self.peers[place / 2].disconnect(fork),
                 }
             }
@@ -83,10 +118,7 @@ impl<K: Keys> World<K> {
             let Some(block) = next else { return };
             let height = fork.height + 1;
             match place {
-                OURS => {
-                    self.ours.node.connect(&block, height);
-                    self.ours.unfunded.saw_block(|| self.ours.node.channels());
-                }
+                OURS => self.ours.chain.block_connected(&block, height),
                 _ => self.peers[place / 2].connect(&block, height),
             }
             self.tips[place] = BestBlock::new(block.block_hash(), height);

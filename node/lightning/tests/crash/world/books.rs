@@ -9,41 +9,31 @@ use holdfast_model::Direction;
 use lightning::{events::Event, util::ser::Writeable};
 
 use super::{Fact, OURS, World};
-use crate::{node::Keys, payments::counted};
+use crate::ours::Witness;
 
-impl<K: Keys> World<K> {
-    /// Passes an event of our node to the node's own handler, if it concerns payments.
-    pub(super) fn book(&mut self, event: &Event) {
-        let payments = &self.ours.payments;
-        match event {
-            Event::PaymentForwarded { .. } => self.figures.forwards_told += 1,
-            Event::PaymentClaimed { .. } => self.figures.received_told += 1,
-            Event::PaymentPathSuccessful { .. } => self.figures.paths_told += 1,
-            Event::PaymentClaimable { .. }
-            | Event::PaymentSent { .. }
-            | Event::PaymentFailed { .. }
-            | Event::PaymentPathFailed { .. }
-            | Event::HTLCHandlingFailed { .. } => {}
-            Event::ChannelClosed { channel_id, .. } => {
-                return payments.closed.closed(*channel_id, &payments.manager.list_channels());
+impl World {
+    /// Takes note of the events that our node has handled.
+    pub(super) fn judge(&mut self, witness: &Witness) {
+        for (event, is_counted) in witness.seen.take() {
+            match &event {
+                Event::PaymentForwarded { .. } => {
+                    self.figures.forwards_told += 1;
+                    self.fresh.extend(is_counted.then_some(Fact::Counted));
+                }
+                Event::PaymentClaimed { payment_hash, .. } => {
+                    self.figures.received_told += 1;
+                    self.fresh.extend(is_counted.then_some(Fact::News(*payment_hash)));
+                }
+                Event::PaymentPathSuccessful { .. } => self.figures.paths_told += 1,
+                _ => {}
             }
-            _ => return,
-        }
-        let before = counted(&payments.metrics);
-        payments.handle(event.clone());
-        let [forwards, received] = counted(&payments.metrics);
-        match event {
-            Event::PaymentClaimed { payment_hash, .. } if received > before[1] => {
-                self.fresh.push(Fact::News(*payment_hash));
-            }
-            _ if forwards > before[0] => self.fresh.push(Fact::Counted),
-            _ => {}
+            self.handle(OURS, event);
         }
     }
 
     /// Claims or refuses the payments that have arrived earlier, perhaps before a crash.
-    pub(super) fn decide_arrivals(&mut self) {
-        let payments = &self.ours.payments;
+    pub(super) fn decide_arrivals(&self) {
+        let payments = &self.ours.chain.events.payments;
         for hash in payments.arrivals.waiting().now_or_never().unwrap_or_default() {
             payments.arrivals.take(hash);
             let payment = self.payments.iter().find(|payment| payment.hash.0 == hash).unwrap();
@@ -57,9 +47,8 @@ impl<K: Keys> World<K> {
     }
 
     /// The ledger's check of the open channels: the rows must add up to our share, as the node's own check reads it.
-    /// The harness has no wallet and no sweeper, so it cannot check the other accounts.
     pub fn check_ledger(&mut self) {
-        let shares = shares(&self.ours.node.manager.encode(), |id| self.channels.contains_key(&id.0));
+        let shares = shares(&self.ours.manager.encode(), |id| self.channels.contains_key(&id.0));
         for open in self.channels_of(OURS) {
             let id = open.channel_id;
             let Some(channel) = self.channels.get(&id.0) else { continue };

@@ -4,24 +4,33 @@ use lightning::ln::types::ChannelId;
 
 use super::{CloseOrder, Fact, OURS, World};
 use crate::{
-    node::Keys,
-    ours::{Ours, Step},
+    commits::{Order, Step},
+    ours::Ours,
 };
 
-impl<K: Keys> World<K> {
+impl World {
     pub(super) fn commit_step(&mut self) -> Step {
-        let step = self.ours.commit_step(&mut self.store);
+        let step = self.ours.commits.commit_step(&mut self.store);
         match step {
-            Step::Took => self.taken.append(&mut self.fresh),
-            Step::Nothing if self.ours.is_committed() => {
+            Step::Took => {
+                self.taken.append(&mut self.fresh);
+                if self.plan.order == Order::BroadcastFirst {
+                    self.ours.chain.outbox.send(self.ours.commits.taken_transactions());
+                    self.may_broadcast = true;
+                    self.broadcast();
+                }
+            }
+            Step::Released => self.may_broadcast = true,
+            Step::Nothing if self.ours.commits.is_committed() => {
                 self.taken.append(&mut self.fresh);
                 self.commit_facts();
             }
             Step::Wrote => {
                 self.commit_facts();
                 // After some crashes, no standby is there.
-                if self.plan.signer && self.store.commits.is_multiple_of(2) && self.figures.crashes % 4 != 3 {
-                    self.standby.follow(&self.store, &self.chain);
+                if !self.is_ending && self.store.commits.is_multiple_of(2) && self.figures.crashes % 4 != 3 {
+                    self.around.bitcoind.show();
+                    self.ours.life().finish(self.standby.follow(&self.store, &self.around.bitcoind.client));
                 }
             }
             _ => {}
@@ -31,7 +40,7 @@ impl<K: Keys> World<K> {
 
     /// Makes everything durable, and tells LDK.
     pub(super) fn commit_all(&mut self) {
-        while self.commit_step() != Step::Nothing || self.ours.acknowledge_step() != Step::Nothing {}
+        while self.commit_step() != Step::Nothing || self.ours.commits.acknowledge_step() != Step::Nothing {}
     }
 
     pub(super) fn commit_facts(&mut self) {
@@ -59,12 +68,7 @@ impl<K: Keys> World<K> {
 
     pub fn crash(&mut self) {
         self.figures.crashes += 1;
-        self.our_parts.log.note(|| "--- crash".into());
-        for txid in self.ours.broadcast.0.lock().unwrap().iter().map(|tx| tx.compute_txid()) {
-            if !self.store.broadcasts.contains(&txid) {
-                self.violations.push(format!("{txid} was broadcast before its commit"));
-            }
-        }
+        self.log.note(|| "--- crash".into());
         let mut unanswered = vec![];
         for fact in std::mem::take(&mut self.fresh).into_iter().chain(std::mem::take(&mut self.taken)) {
             match fact {
@@ -79,16 +83,17 @@ impl<K: Keys> World<K> {
         for link in 0..2 {
             self.hang_up(link);
         }
-        let updates_kept = 1 + self.rng.below(12) as u32;
-        let keys = (self.make_keys)(self.figures.crashes);
-        let standby = std::mem::take(&mut self.standby);
-        self.figures.monitors_continued += standby.copy.continued(&self.store) as u64;
-        let ours =
-            Ours::start(&self.our_parts, keys, (&self.store, standby), &self.chain, self.plan.order, updates_kept);
-        match ours {
-            Ok(ours) => self.ours = ours,
-            Err(error) => panic!("our node does not load: {error}"),
+        self.ours.life = None;
+        let mut standby = std::mem::take(&mut self.standby);
+        if self.plan.order == Order::ClosingsForgotten {
+            self.store.kv.retain(|key, _| !key.primary.starts_with("closing"));
+            standby = Default::default();
         }
+        self.figures.monitors_continued += standby.copy.continued(&self.store) as u64;
+        let keys = self.signer.keys(self.figures.crashes);
+        self.ours = Ours::start(&self.around, keys, &self.store, standby, self.plan.order);
+        self.ours.chain.events.channels.fee_bumper.claims.wake();
+        self.may_broadcast = true;
         self.tips[OURS] = self.chain.lock().unwrap().tip();
         unanswered.into_iter().for_each(|id| self.repeat(id));
     }
@@ -97,7 +102,7 @@ impl<K: Keys> World<K> {
     /// has signed our commitment for broadcast, and never revokes it after that (`revoke-signed`).
     fn repeat(&mut self, id: ChannelId) {
         let Some(channel) = self.channels_of(OURS).into_iter().find(|channel| channel.channel_id == id) else { return };
-        let (manager, peer) = (&self.ours.node.manager, channel.counterparty.node_id);
+        let (manager, peer) = (&self.ours.manager, channel.counterparty.node_id);
         let why = || "ordered again".to_string();
         let close = || manager.force_close_broadcasting_latest_txn(&id, &peer, why());
         if self.ours.queue.with_state(close).is_ok() {

@@ -9,10 +9,9 @@ use lightning::{
     types::payment::PaymentHash,
 };
 
-use super::{Channel, CloseOrder, ENDS, Fact, NAMES, OURS, Outcome, Payment, World};
-use crate::node::Keys;
+use super::{Channel, CloseOrder, Fact, NAMES, OURS, Outcome, Payment, World};
 
-impl<K: Keys> World<K> {
+impl World {
     /// Our node reports an outcome to operators only after its commit. An outcome that a crash undoes was never
     /// reported.
     pub(super) fn tell(&mut self, place: usize, hash: PaymentHash, outcome: Outcome) {
@@ -35,60 +34,27 @@ impl<K: Keys> World<K> {
     }
 
     pub(super) fn handle(&mut self, place: usize, event: Event) {
-        self.our_parts.log.note(|| format!("{} event {event:?}", NAMES[place]));
-        if place == OURS {
-            self.book(&event);
-        }
+        self.log.note(|| format!("{} event {event:?}", NAMES[place]));
         match event {
-            Event::OpenChannelRequest { temporary_channel_id, counterparty_node_id, .. } => {
-                let user_id = u128::from(self.rng.next());
-                let (id, from) = (temporary_channel_id, counterparty_node_id);
-                // Fails if the peer has disconnected meanwhile.
-                let _ = match place {
-                    OURS if self.zero_conf => {
-                        self.ours.node.manager.accept_inbound_channel_from_trusted_peer_0conf(&id, &from, user_id, None)
-                    }
-                    OURS => self.ours.node.manager.accept_inbound_channel(&id, &from, user_id, None),
-                    _ => self.peers[place / 2].manager.accept_inbound_channel(&id, &from, user_id, None),
-                };
+            Event::OpenChannelRequest { temporary_channel_id, counterparty_node_id, .. } if place != OURS => {
+                let (manager, user_id) = (&self.peers[place / 2].manager, u128::from(self.rng.next()));
+                // Fails if our node has disconnected meanwhile.
+                let _ = manager.accept_inbound_channel(&temporary_channel_id, &counterparty_node_id, user_id, None);
             }
             Event::FundingGenerationReady {
-                temporary_channel_id,
-                counterparty_node_id,
-                channel_value_satoshis,
-                output_script,
-                user_channel_id,
-            } => {
-                let value = Amount::from_sat(channel_value_satoshis);
-                let tx = self.chain.lock().unwrap().fund(output_script, value);
+                temporary_channel_id: id, channel_value_satoshis, output_script, ..
+            } if place != OURS => {
+                let tx = self.chain.lock().unwrap().fund(output_script, Amount::from_sat(channel_value_satoshis));
                 let funding = OutPoint { txid: tx.compute_txid(), vout: 0 };
-                let id = ChannelId::v1_from_funding_txid(funding.txid.as_ref(), 0);
-                let end = *ENDS.iter().find(|end| **end == place || self.id(**end) == counterparty_node_id).unwrap();
-                let channel = Channel {
-                    end,
-                    funder: place,
-                    funding,
-                    capacity_msat: channel_value_satoshis * 1000,
-                    push_msat: self.pushes[&user_channel_id],
-                    ordered: None,
-                    closed: BTreeMap::new(),
-                };
-                // Fails if the peer has disconnected meanwhile.
-                let done = match place {
-                    OURS => self.ours.node.manager.funding_transaction_generated(
-                        temporary_channel_id,
-                        counterparty_node_id,
-                        tx,
-                    ),
-                    _ => self.peers[place / 2].manager.funding_transaction_generated(
-                        temporary_channel_id,
-                        counterparty_node_id,
-                        tx,
-                    ),
-                };
-                if done.is_ok() {
-                    self.channels.insert(id.0, channel);
+                // Fails if our node has disconnected meanwhile.
+                if self.peers[place / 2].manager.funding_transaction_generated(id, self.ours.id, tx).is_ok() {
+                    self.add_channel(id, funding, [place, place]);
                 }
+            }
+            Event::ChannelPending { channel_id, former_temporary_channel_id: Some(id), funding_txo, .. }
+                if place != OURS && !self.channels.contains_key(&channel_id.0) =>
+            {
+                self.add_channel(id, funding_txo, [place, OURS]);
             }
             Event::PaymentClaimable { payment_hash, .. } if place != OURS => {
                 let payment = self.payments.iter().find(|p| p.hash == payment_hash).unwrap();
@@ -110,26 +76,26 @@ impl<K: Keys> World<K> {
             Event::PaymentFailed { payment_id, .. } => {
                 self.tell(place, PaymentHash(payment_id.0), Outcome::Failed);
             }
-            Event::ChannelPending { channel_id, .. } if place == OURS => {
-                let channels = self.channels_of(OURS);
-                channels.iter().filter(|c| c.channel_id == channel_id).for_each(|c| self.ours.unfunded.opened(c));
-            }
             Event::ChannelClosed { channel_id, reason, last_local_balance_msat, .. } => {
                 self.check_close(place, channel_id, &reason);
                 let balance = last_local_balance_msat.unwrap_or(0);
                 if place == OURS {
-                    self.ours.unfunded.closed(&channel_id);
                     self.fresh.push(Fact::Closed(channel_id, balance));
                 } else if let Some(channel) = self.channels.get_mut(&channel_id.0) {
                     channel.closed.insert(place, balance);
                 }
             }
-            Event::BumpTransaction(bump) => match place {
-                OURS => self.ours.node.bump(&bump),
-                _ => self.peers[place / 2].bump(&bump),
-            },
+            Event::BumpTransaction(bump) if place != OURS => self.peers[place / 2].bump(&bump),
             _ => {}
         }
+    }
+
+    fn add_channel(&mut self, temporary: ChannelId, funding: OutPoint, [end, funder]: [usize; 2]) {
+        let id = ChannelId::v1_from_funding_txid(funding.txid.as_ref(), funding.vout as u16);
+        let [capacity_msat, push_msat] = self.asked[&temporary.0];
+        let channel =
+            Channel { end, funder, funding, capacity_msat, push_msat, ordered: None, closed: BTreeMap::new() };
+        self.channels.insert(id.0, channel);
     }
 
     pub(super) fn payment(&mut self, hash: PaymentHash) -> &mut Payment {

@@ -1,16 +1,17 @@
 //! Connects the nodes, and delivers their messages.
 
+use std::pin::pin;
+
 use holdfast_hub::{ChannelMessage, Incoming};
-use holdfast_lightning::commit::revocations;
 use lightning::ln::msgs::{Init, MessageSendEvent};
 
-use super::{ENDS, NAMES, OURS, World};
+use super::{ENDS, NAMES, World};
 use crate::{
+    life::step,
     net::{Message, deliver, messages},
-    node::Keys,
 };
 
-impl<K: Keys> World<K> {
+impl World {
     pub(super) fn connect(&mut self, link: usize) {
         if self.links[link].connected {
             return;
@@ -20,31 +21,32 @@ impl<K: Keys> World<K> {
         self.fetch_our_messages();
         self.settle_peer(link);
         self.links[link].connected = true;
-        let (peer, ours) = (&self.peers[link], &self.ours.node);
+        let (peer, ours) = (&self.peers[link], &self.ours);
         let init = |features| Init { features, networks: None, remote_network_address: None };
-        let our_init = init(ours.handler.provided_init_features(peer.id));
-        let their_init = init(peer.handler.provided_init_features(ours.id));
-        peer.handler.peer_connected(ours.id, &our_init, false).unwrap();
-        ours.handler.peer_connected(peer.id, &their_init, true).unwrap();
+        peer.handler.peer_connected(ours.id, &init(ours.handlers().features()), false).unwrap();
+        ours.connected(peer.id, &init(peer.handler.provided_init_features(ours.id)));
         self.settle_peer(link);
     }
 
     /// Finishes old monitor updates, as a new leader does before it accepts peers.
     fn finish_updates(&mut self) {
-        while !self.ours.accepts_peers {
-            self.our_events();
-            self.ours.accepts_peers = !self.ours.queue.take_updated();
-            if !self.ours.accepts_peers {
-                self.commit_all();
-            }
+        if std::mem::replace(&mut self.ours.accepts_peers, true) {
+            return;
         }
+        let (node, witness) = (self.ours.node.clone(), self.ours.witness());
+        let mut finishing = pin!(node.finish_updates(&witness));
+        while !step(finishing.as_mut()) {
+            self.judge(&witness);
+            self.commit_all();
+        }
+        self.judge(&witness);
     }
 
     pub(super) fn disconnect(&mut self, link: usize) {
         if !self.links[link].connected {
             return;
         }
-        self.ours.node.handler.peer_disconnected(self.peers[link].id);
+        self.ours.disconnected(self.peers[link].id);
         self.hang_up(link);
     }
 
@@ -54,7 +56,7 @@ impl<K: Keys> World<K> {
         state.to_end.clear();
         state.to_ours.clear();
         if std::mem::take(&mut state.connected) {
-            self.peers[link].handler.peer_disconnected(self.ours.node.id);
+            self.peers[link].handler.peer_disconnected(self.ours.id);
             self.settle_peer(link);
         }
     }
@@ -70,35 +72,29 @@ impl<K: Keys> World<K> {
         let Some(&(link, to_ours)) = self.rng.pick(&waiting) else { return };
         let queue = if to_ours { &mut self.links[link].to_ours } else { &mut self.links[link].to_end };
         let Some(message) = queue.pop_front() else { return };
-        self.our_parts.log.note(|| format!("{} {} {message:?}", NAMES[ENDS[link]], if to_ours { "->" } else { "<-" }));
+        self.log.note(|| format!("{} {} {message:?}", NAMES[ENDS[link]], if to_ours { "->" } else { "<-" }));
         match &message {
             Message::Disconnect => return self.disconnect(link),
             Message::Sent(Incoming::Channel(ChannelMessage::ErrorMessage(error))) => {
                 self.check_complaint(&error.channel_id, &error.data, to_ours)
             }
+            Message::Sent(Incoming::Channel(ChannelMessage::UpdateFee(_))) => self.figures.fee_updates += 1,
             Message::Sent(Incoming::Warning(warning)) => {
                 self.check_complaint(&warning.channel_id, &warning.data, to_ours)
             }
             _ => {}
         }
-        self.note_under_way();
-        let (peer, ours) = (&self.peers[link], &self.ours.node);
+        let (peer, ours) = (&self.peers[link], &self.ours);
         if to_ours {
-            deliver(&*ours.handler, peer.id, message);
+            ours.receive(peer.id, message);
         } else {
             deliver(&*peer.handler, ours.id, message);
             self.settle_peer(link);
         }
     }
 
-    pub(super) fn note_under_way(&self) {
-        let links = self.links.iter().zip(&self.peers).filter(|(link, _)| !link.to_ours.is_empty());
-        *self.ours.under_way.0.lock().unwrap() = links.map(|(_, peer)| peer.id).collect();
-    }
-
     pub(super) fn fetch_our_messages(&mut self) {
-        self.note_under_way();
-        for event in self.ours.node.handler.get_and_clear_pending_msg_events() {
+        for event in self.ours.outgoing() {
             if let MessageSendEvent::SendRevokeAndACK { msg, .. } = &event {
                 assert!(msg.release_htlc_message_paths.is_empty(), "the peer could release a parked HTLC");
             }
@@ -137,18 +133,18 @@ impl<K: Keys> World<K> {
     }
 
     pub(super) fn our_events(&mut self) {
-        let queue = self.ours.queue.clone();
-        // These two tasks decide about what an earlier turn has left them, so a crash can come in between.
-        self.ours.forwards.screening.decide(&*self.ours.node.manager, &queue);
-        queue.with_state(|| self.decide_arrivals());
-        queue.with_state(|| {
-            revocations::acknowledge(&queue, &*self.ours.node.monitors);
-            if self.ours.node.manager.needs_pending_htlc_processing() {
-                self.ours.node.manager.process_pending_htlc_forwards();
-            }
-            for event in self.ours.node.take_events() {
-                self.handle(OURS, event);
-            }
-        });
+        let (node, events, witness) = (self.ours.node.clone(), self.ours.chain.events.clone(), self.ours.witness());
+        // These tasks decide about what an earlier turn has left them, so a crash can come in between.
+        node.payments.forwards.screening.decide(&*self.ours.manager, &self.ours.queue);
+        if self.claims_itself {
+            self.ours.queue.with_state(|| self.decide_arrivals());
+        } else {
+            step(pin!(node.payments.receive_ours()));
+        }
+        if self.ours.accepts_peers && step(pin!(events.channels.fee_bumper.claims.woken())) {
+            self.repeat_claims();
+        }
+        node.handle_events(&witness, &events.onion_messenger, || ());
+        self.judge(&witness);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::signer::v1::{Payment as Paid, Push, order::What};
 use lightning::{
     ln::{
@@ -17,14 +18,13 @@ use lightning::{
 };
 
 use super::{CloseOrder, ENDS, Fact, OURS, Payment, World};
-use crate::node::Keys;
 
 /// Our node's forwarding fee: LDK's default.
 const FORWARD_FEE_MSAT: u64 = 1000;
 const FORWARD_DELTA: u32 = 72;
 const FINAL_DELTA: u32 = 80;
 
-impl<K: Keys> World<K> {
+impl World {
     pub(super) fn open(&mut self, link: usize, by_ours: bool) {
         if !self.links[link].connected {
             return;
@@ -32,17 +32,19 @@ impl<K: Keys> World<K> {
         let user_id = u128::from(self.rng.next());
         let capacity = 600_000 + self.rng.below(600_000);
         let push_msat = capacity * 300 + self.rng.below(100_000_000);
-        self.pushes.insert(user_id, push_msat);
-        let (peer, ours) = (&self.peers[link], &self.ours.node);
-        // Fails if the peer is busy. Then there is no channel.
-        if by_ours {
-            let queue = self.ours.queue.clone();
+        let (peer, ours) = (&self.peers[link], &self.ours);
+        let asked = if by_ours {
+            let mut config = ours.manager.get_current_config();
+            config.channel_handshake_config.announce_for_forwarding = self.handshake.announce_for_forwarding;
             ours.keys.order(What::Push(Push { amount_msat: push_msat }));
-            let _ = queue.with_state(|| ours.manager.create_channel(peer.id, capacity, push_msat, user_id, None, None));
+            ours.queue
+                .with_state(|| ours.manager.create_channel(peer.id, capacity, push_msat, user_id, None, Some(config)))
         } else {
-            let _ = peer.manager.create_channel(ours.id, capacity, push_msat, user_id, None, None);
-            self.settle_peer(link);
-        }
+            peer.manager.create_channel(ours.id, capacity, push_msat, user_id, None, None)
+        };
+        // It fails if the peer is busy. Then there is no channel.
+        self.asked.extend(asked.map(|temporary| (temporary.0, [capacity * 1000, push_msat])));
+        self.settle_peer(link);
     }
 
     /// Closes a channel, unless it is the last usable one on its link.
@@ -62,7 +64,7 @@ impl<K: Keys> World<K> {
         let id = usable[self.rng.below(usable.len() as u64) as usize].channel_id;
         let order =
             if self.plan.force_closes && self.rng.one_in(3) { CloseOrder::Forced } else { CloseOrder::Cooperative };
-        let manager = (&self.ours.node.manager, &self.peers[link].manager);
+        let manager = (&self.ours.manager, &self.peers[link].manager);
         let why = || "ordered".to_string();
         let done = match (by_ours, order) {
             (true, CloseOrder::Cooperative) => self.ours.queue.with_state(|| manager.0.close_channel(&id, &other)),
@@ -106,13 +108,19 @@ impl<K: Keys> World<K> {
             let manager = |place: usize| &self.peers[place / 2].manager;
             let year = 31_536_000;
             match receiver {
-                OURS => self.ours.node.manager.create_inbound_payment_for_hash(hash, Some(amount_msat), year, None),
+                OURS => self.ours.manager.create_inbound_payment_for_hash(hash, Some(amount_msat), year, None),
                 place => manager(place).create_inbound_payment_for_hash(hash, Some(amount_msat), year, None),
             }
         };
         // Offers and keysends have no invoice that the signer sees.
         if receiver == OURS && hash.0[0].is_multiple_of(2) {
-            self.ours.node.keys.invoice(hash);
+            self.ours.keys.invoice(hash);
+        }
+        // Without this row, our node lacks the preimage, and refuses the payment.
+        if receiver == OURS && claim {
+            let row = PaymentChange::of_hash(hash.0, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
+            let sealed_preimage = Some(self.ours.node.payments.toggle_seal(&hash.0, preimage.0));
+            self.store.invoices.apply(&PaymentChange { sealed_preimage, ..row });
         }
         let onion = RecipientOnionFields::secret_only(secret.unwrap());
         let id = PaymentId(hash.0);
@@ -134,8 +142,8 @@ impl<K: Keys> World<K> {
         self.figures.payments += 1;
         if sender == OURS {
             let queue = self.ours.queue.clone();
-            self.ours.node.keys.order(What::Payment(Paid { payment_hash: hash.0.to_vec(), amount_msat }));
-            let done = queue.with_state(|| self.ours.node.manager.send_payment_with_route(route, hash, onion, id));
+            self.ours.keys.order(What::Payment(Paid { payment_hash: hash.0.to_vec(), amount_msat }));
+            let done = queue.with_state(|| self.ours.manager.send_payment_with_route(route, hash, onion, id));
             done.unwrap();
             self.fresh.push(Fact::Pay(index));
         } else {

@@ -4,33 +4,30 @@ use std::{sync::Arc, thread};
 
 use bitcoin::{TxOut, consensus::serialize};
 use holdfast_lightning::channels::fee_bumper::refused;
+use holdfast_proto::node::v1::GetInfoResponse;
 use holdfast_signer::rules::RulesConfig;
 use lightning::chain::channelmonitor::Balance;
 
-use super::{CloseOrder, ENDS, OURS, World};
-use crate::{
-    figures::Plan,
-    node::Keys,
-    ours::Order,
-    plan,
-    signer::{Heard, Signer, SignerKeys},
-};
+use super::{CloseOrder, ENDS, OURS, World, log, signer};
+use crate::{commits::Order, figures::Plan, plan, signer::Heard};
 
 const AMOUNT_MSAT: u64 = 20_000_000;
 const DUST_MSAT: u64 = 200_000;
+/// With this bit, LDK announces that it parks HTLCs.
+const HTLC_HOLD_BIT: i32 = 153;
 
-fn with_world(seed: u64, rules: RulesConfig, test: impl FnOnce(&mut World<SignerKeys>, &Arc<Heard>) + Send) {
+fn with_world(seed: u64, rules: RulesConfig, test: impl FnOnce(&mut World, &Arc<Heard>) + Send) {
     let run = || {
         holdfast_seeded::seed_thread(seed);
-        let signer = Signer::with_rules([0x55; 32], rules);
-        let heard = signer.heard();
         let plan = Plan { force_closes: false, ..plan(seed, Order::Right) };
-        test(&mut World::new(plan, move |life| signer.keys(life)), &heard);
+        let signer = signer(plan, rules);
+        let heard = signer.heard();
+        test(&mut World::with(plan, signer, log()), &heard);
     };
     thread::scope(|scope| scope.spawn(run).join().unwrap());
 }
 
-impl World<SignerKeys> {
+impl World {
     /// Forwards a payment, and returns whether it has arrived.
     fn forwards(&mut self, amount_msat: u64) -> bool {
         let before = self.payments.len();
@@ -57,7 +54,7 @@ impl World<SignerKeys> {
             0 => self.deliver_one(),
             1 => self.our_events(),
             2 => drop(self.commit_step()),
-            3 => drop(self.ours.acknowledge_step()),
+            3 => drop(self.ours.commits.acknowledge_step()),
             _ => self.fetch_our_messages(),
         }
     }
@@ -70,7 +67,7 @@ fn a_forward_with_the_hash_of_our_invoice_fails_alone() {
         for steps in (0..60).step_by(3) {
             let payment = world.payments.len();
             world.pay_to(ENDS[0], ENDS[1], AMOUNT_MSAT, 1, true);
-            world.ours.node.keys.invoice(world.payments[payment].hash);
+            world.ours.keys.invoice(world.payments[payment].hash);
             (0..steps).for_each(|step| world.tick(step));
             world.crash();
             world.quiesce();
@@ -100,7 +97,9 @@ fn dust_is_forwarded_across_a_takeover_at_any_step() {
 fn a_forward_from_a_channel_fails_until_the_signer_has_seen_it_confirm() {
     with_world(2, RulesConfig::default(), |world, heard| {
         let old: Vec<_> = world.channels.keys().copied().collect();
-        world.zero_conf = true;
+        world.around.zero_conf_peers.insert(world.peers[0].id);
+        world.crash();
+        world.quiesce();
         world.open(0, false);
         world.quiesce();
         world.avoided = old.into_iter().filter(|id| world.channels[id].end == ENDS[0]).collect();
@@ -122,7 +121,7 @@ fn a_forward_fails_if_it_may_have_expired_by_the_signers_chain() {
     with_world(2, RulesConfig::default(), |world, heard| {
         // The signer's own bitcoind is far ahead of the leader's, and of the peers'.
         (0..100).for_each(|_| world.chain.lock().unwrap().mine());
-        world.ours.node.keys.see(&world.chain);
+        world.ours.keys.see(&world.chain);
         world.pay_to(ENDS[0], ENDS[1], AMOUNT_MSAT, 1, true);
         (0..500).for_each(|step| world.tick(step));
         assert!(!world.has_arrived(0));
@@ -136,9 +135,10 @@ fn a_forward_fails_if_it_may_have_expired_by_the_signers_chain() {
 #[test]
 fn peers_neither_see_nor_release_parked_htlcs() {
     with_world(2, RulesConfig::default(), |world, _| {
-        let gate = &world.ours.node.handler;
-        assert!(!gate.provided_init_features(world.peers[0].id).supports_htlc_hold());
-        assert!(!gate.provided_node_features().supports_htlc_hold());
+        assert!(!world.ours.handlers().features().supports_htlc_hold());
+        let mut info = GetInfoResponse::default();
+        world.ours.node.describe(&mut info);
+        assert!(!info.feature_bits.is_empty() && !info.feature_bits.contains(&HTLC_HOLD_BIT));
         // `fetch_our_messages` checks every revocation.
         assert!(world.forwards(AMOUNT_MSAT));
     });
@@ -154,7 +154,7 @@ fn a_channel_whose_commitment_is_refused_says_so_and_can_be_force_closed() {
             // The next leader must know it too.
             world.crash();
             world.quiesce();
-            let refusal = |funding| world.ours.node.keys.remote().unwrap().refusal(&funding);
+            let refusal = |funding| world.ours.keys.remote.refusal(&funding);
             let mut held = world.channels_of(OURS);
             held.retain(|channel| refusal(channel.funding_txo.unwrap()).is_some());
             let [channel] = &held[..] else { panic!("{held:?}") };
@@ -163,29 +163,28 @@ fn a_channel_whose_commitment_is_refused_says_so_and_can_be_force_closed() {
             assert!(channel.is_usable, "the channel was not resumed");
 
             let (id, peer) = (channel.channel_id, channel.counterparty.node_id);
-            let close = |world: &World<SignerKeys>| {
-                let node = &world.ours.node;
-                refused::close(node.keys.remote().unwrap(), &*node.monitors.get_monitor(id).unwrap())
-            };
+            let close =
+                |world: &World| refused::close(&world.ours.keys.remote, &*world.ours.monitors.get_monitor(id).unwrap());
             assert!(close(world).is_none(), "nobody has ordered a close");
             world.order(id, CloseOrder::Forced);
             // The peer must not close the channel for us.
             world.disconnect(0);
-            world.ours.node.manager.force_close_broadcasting_latest_txn(&id, &peer, String::new()).unwrap();
+            world.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, String::new()).unwrap();
             world.our_events();
             world.commit_all();
-            let funding = world.channels[&id.0].funding;
-            assert!(world.chain.lock().unwrap().spender(&funding).is_none(), "LDK cannot close it");
-
             let (commitment, bump) = close(world).unwrap();
             types.push(bump.is_some());
+            let funding = world.channels[&id.0].funding;
             let TxOut { value, script_pubkey } = world.chain.lock().unwrap().output(&funding).unwrap();
             bitcoinconsensus::verify(script_pubkey.as_bytes(), value.to_sat(), &serialize(&commitment), 0).unwrap();
-            assert!(world.chain.lock().unwrap().submit(&commitment));
+            world.repeat_claims();
+            world.commit_all();
+            world.broadcast();
+            assert!(world.chain.lock().unwrap().knows(&commitment.compute_txid()), "the node has not broadcast it");
             world.mine();
             world.sync_ours();
             assert!(close(world).is_none(), "it has confirmed");
-            let balances = world.ours.node.monitors.get_monitor(id).unwrap().get_claimable_balances();
+            let balances = world.ours.monitors.get_monitor(id).unwrap().get_claimable_balances();
             let is_ours = |balance: &Balance| matches!(balance, Balance::ClaimableAwaitingConfirmations { .. });
             assert!(balances.iter().any(is_ours), "LDK does not recognise it: {balances:?}");
         });

@@ -1,12 +1,9 @@
 //! The leader dies after it has sent a revocation that its stored state still owes.
 
-use std::sync::Arc;
-
 use holdfast_hub::{ChannelMessage, Incoming};
-use lightning::sign::KeysManager;
 
 use super::World;
-use crate::{net::Message, ours::Order, plan};
+use crate::{commits::Order, net::Message, plan};
 
 #[test]
 fn p7_a_revocation_is_not_sent_twice() {
@@ -19,7 +16,7 @@ fn p7_a_revocation_is_not_sent_twice() {
 /// Lets payments cross, and crashes when LDK has just released an update that waited for an event.
 fn violations(seed: u64, order: Order) -> Vec<String> {
     holdfast_seeded::seed_thread(seed);
-    let mut world = World::new(plan(seed, order), |life| Arc::new(KeysManager::new(&[0x55; 32], life, 0, true)));
+    let mut world = World::new(plan(seed, order));
     for _ in 0..30 {
         (0..world.rng.below(3)).for_each(|_| world.pay());
         world.commit_all();
@@ -40,7 +37,7 @@ fn violations(seed: u64, order: Order) -> Vec<String> {
     world.violations
 }
 
-impl World<KeysManager> {
+impl World {
     /// Crashes when the peers have all our messages, and reconnects at once.
     fn take_over(&mut self) {
         self.exchange();

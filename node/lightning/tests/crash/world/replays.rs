@@ -1,20 +1,15 @@
 //! Stored claims that LDK cannot replay. The harness claims every payment that arrives, as older releases did, so it
 //! writes the states that they wrote.
 
-use std::sync::Arc;
-
 use holdfast_lightning::commit::revocations;
 use holdfast_model::{Batch, MonitorKey, MonitorWrite};
-use lightning::{
-    ln::{
-        channelmanager::{PaymentId, RecipientOnionFields},
-        types::ChannelId,
-    },
-    sign::KeysManager,
+use lightning::ln::{
+    channelmanager::{PaymentId, RecipientOnionFields},
+    types::ChannelId,
 };
 
 use super::{CloseOrder, ENDS, OURS, World};
-use crate::{ours::Order, plan};
+use crate::{commits::Order, plan};
 
 const AMOUNT_MSAT: u64 = 5_000_000;
 
@@ -60,8 +55,8 @@ fn p7_a_waiting_payment_with_a_paid_hash_can_be_refused_after_a_crash() {
     world.pay_again();
     for _ in 0..10 {
         world.exchange();
-        revocations::acknowledge(&world.ours.queue, &*world.ours.node.monitors);
-        world.ours.node.manager.process_pending_htlc_forwards();
+        revocations::acknowledge(&world.ours.queue, &*world.ours.monitors);
+        world.ours.manager.process_pending_htlc_forwards();
         world.commit_all();
     }
     assert_eq!(world.inbound_htlcs(), 1);
@@ -84,20 +79,21 @@ fn a_node_starts_after_the_channel_of_a_claimed_part_is_archived() {
     assert_eq!(world.channels_of(OURS).iter().filter(|channel| channel.is_usable).count(), 3);
 }
 
-fn paid_once(parts: u64) -> World<KeysManager> {
+fn paid_once(parts: u64) -> World {
     holdfast_seeded::seed_thread(1);
-    let mut world = World::new(plan(1, Order::Right), |life| Arc::new(KeysManager::new(&[0x55; 32], life, 0, true)));
+    let mut world = World::new(plan(1, Order::Right));
+    world.claims_itself = true;
     world.pay_to(ENDS[0], OURS, AMOUNT_MSAT, parts, true);
     world.quiesce();
     assert!(world.payments[0].claimed);
     world
 }
 
-impl World<KeysManager> {
+impl World {
     /// The other peer pays the hash of the first payment.
     fn pay_again(&mut self) {
         let hash = self.payments[0].hash;
-        let secret = self.ours.node.manager.create_inbound_payment_for_hash(hash, None, 31_536_000, None).unwrap();
+        let secret = self.ours.manager.create_inbound_payment_for_hash(hash, None, 31_536_000, None).unwrap();
         let route = self.route(ENDS[1], OURS, AMOUNT_MSAT, 1).unwrap();
         let onion = RecipientOnionFields::secret_only(secret);
         self.peers[1].manager.send_payment_with_route(route, hash, onion, PaymentId(hash.0)).unwrap();
@@ -107,7 +103,7 @@ impl World<KeysManager> {
     fn force_close(&mut self, id: ChannelId) {
         self.order(id, CloseOrder::Forced);
         let peer = self.id(self.channels[&id.0].end);
-        self.ours.node.manager.force_close_broadcasting_latest_txn(&id, &peer, "ordered".into()).unwrap();
+        self.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, "ordered".into()).unwrap();
         self.quiesce();
     }
 

@@ -1,23 +1,18 @@
 //! A reorganisation gives the short id of one new channel to another.
 
-use std::sync::Arc;
-
-use lightning::sign::KeysManager;
-
 use super::{OURS, World};
-use crate::{ours::Order, plan};
+use crate::{commits::Order, plan};
 
 #[test]
 fn a_channel_can_get_the_short_id_that_another_had_before_a_takeover() {
     for crashes_after_reorganisation in [false, true] {
-        let mut world =
-            World::new(plan(1, Order::Right), |life| Arc::new(KeysManager::new(&[0x55; 32], life, 0, true)));
+        let mut world = World::new(plan(1, Order::Right));
         let [first, second] = [0, 1].map(|link| {
             world.open(link, false);
             world.quiesce();
             world.chain.lock().unwrap().withhold().remove(0)
         });
-        let channel = |world: &World<_>, funding: &bitcoin::Transaction| {
+        let channel = |world: &World, funding: &bitcoin::Transaction| {
             let mut channels = world.channels_of(OURS).into_iter();
             channels.find(|channel| channel.funding_txo.unwrap().txid == funding.compute_txid()).unwrap()
         };
@@ -40,8 +35,10 @@ fn a_channel_can_get_the_short_id_that_another_had_before_a_takeover() {
             world.quiesce();
             world.crash();
         }
-        world.mine();
-        world.quiesce();
+        for _ in 0..4 {
+            world.mine();
+            world.quiesce();
+        }
         let ready = channel(&world, &second);
         assert_eq!((ready.short_channel_id, ready.is_channel_ready), (Some(short_id), true));
     }

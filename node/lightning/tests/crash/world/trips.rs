@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{ENDS, OURS, World};
-use crate::{node::Keys, ours::Step, signer::Heard};
+use crate::{commits::Step, signer::Heard};
 
 /// How often a payment waited for an answer of the signer, and for a commit in the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ const AHEAD: [&str; 4] = ["ecdh", "get_per_commitment_points", "approve", "sign_
 const WARM_UP: usize = 12;
 const AMOUNT_MSAT: u64 = 2_000_000;
 
-impl<K: Keys> World<K> {
+impl World {
     /// Lets the first peer pay us, or us pay the first peer. Returns what the payment waited for until the payer had the
     /// preimage, and, if that is us, until its outcome was durable.
     pub fn trips(&mut self, heard: &Heard, sender: usize) -> Trips {
@@ -40,7 +40,7 @@ impl<K: Keys> World<K> {
             }
             while !matches!(self.commit_step(), Step::Released | Step::Nothing) {}
             if !self.is_paid() {
-                while self.ours.acknowledge_step() != Step::Nothing {}
+                while self.ours.commits.acknowledge_step() != Step::Nothing {}
             }
         }
         let made = calls().into_iter().filter(|(call, _)| !AHEAD.contains(call));
@@ -51,7 +51,9 @@ impl<K: Keys> World<K> {
     }
 
     fn is_paid(&self) -> bool {
-        self.payments.last().is_some_and(|payment| payment.sent.is_some())
+        let payment = self.payments.last().unwrap();
+        assert!(!payment.failed, "{payment:?}");
+        payment.sent.is_some()
     }
 
     /// Exchanges messages and handles events until the payment ends, or only a commit can change anything.

@@ -1,0 +1,64 @@
+//! One pass of each loop that changes the state of channels. [`loops`](super::loops) repeats them as tasks, and the crash
+//! harness calls them in the order that a seed chooses.
+
+use lightning::{
+    chain::chaininterface::BroadcasterInterface,
+    events::{EventHandler, EventsProvider},
+};
+use tokio::task::block_in_place;
+
+use super::{LightningNode, chain::sweep, events::Events};
+use crate::{commit::revocations, peers::handlers::OnionMessenger};
+
+impl LightningNode {
+    /// Lets LDK finish the monitor updates that the last leader left behind.
+    ///
+    /// The stored manager may still owe a `revoke_and_ack` or a `commitment_signed` that the last leader has sent. LDK 0.2
+    /// forgets that only if the channel's updates complete while its peer is offline. Otherwise, it sends the message
+    /// twice, and the peer force-closes.
+    pub async fn finish_updates(&self, events: &impl EventHandler) {
+        let queue = self.calls.queue();
+        loop {
+            block_in_place(|| {
+                queue.with_state(|| {
+                    revocations::acknowledge(queue, &*self.monitors);
+                    self.manager.process_pending_events(events);
+                });
+            });
+            if !queue.take_updated() || !queue.acknowledged().await {
+                return;
+            }
+        }
+    }
+
+    /// Handles LDK's events and forwards HTLCs. Then it calls `send` for the messages that follow from that. Blocks.
+    pub fn handle_events(&self, events: &impl EventHandler, onion_messenger: &OnionMessenger, send: impl FnOnce()) {
+        let queue = self.calls.queue();
+        let followed = queue.followed();
+        queue.with_state(|| {
+            revocations::acknowledge(queue, &*self.monitors);
+            followed.in_scope(|| self.manager.process_pending_events(events));
+            self.monitors.process_pending_events(events);
+            onion_messenger.process_pending_events(events);
+            queue.events_handled();
+        });
+        if self.payments.forwards.process(&self.manager, self.dialer()) {
+            // A failed forward and an incoming payment are events.
+            queue.with_state(|| self.manager.process_pending_events(events));
+        }
+        followed.in_scope(send);
+        queue.follow_no_more(&followed);
+    }
+
+    /// Broadcasts claims, sweeps and closes again, with current fee rates. Blocks.
+    pub fn repeat_claims(&self, events: &Events) {
+        let bumper = &events.channels.fee_bumper;
+        self.calls.queue().with_state(|| {
+            bumper.round(&self.monitors, events, self.manager.current_best_block().height);
+            sweep(&self.sweeper);
+            for close in self.channels.unconfirmed_closes() {
+                bumper.broadcaster.broadcast_transactions(&[&close]);
+            }
+        });
+    }
+}

@@ -1,0 +1,121 @@
+//! What our node reads from the store while it runs: the rows of its invoices.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Mutex,
+};
+
+use async_trait::async_trait;
+use holdfast_model::{
+    Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, NotCached,
+    OfferRow, Opening, PaymentChange, PaymentRow, ReadError, Reader,
+};
+
+#[derive(Default)]
+pub struct Invoices(Mutex<BTreeMap<[u8; 32], PaymentRow>>);
+
+impl Invoices {
+    pub fn apply(&self, change: &PaymentChange) {
+        let PaymentChange { payment_id, payment_hash, direction, kind, status, amount_msat, sealed_preimage, .. } =
+            *change;
+        let new = PaymentRow {
+            payment_id,
+            payment_hash,
+            direction,
+            kind,
+            status,
+            amount_msat,
+            fee_msat: None,
+            preimage: None,
+            failure: None,
+            invoice: None,
+            offer: None,
+            label: None,
+            metadata: None,
+            payer_note: None,
+            cancel_height: None,
+            created_ms: 0,
+            updated_ms: 0,
+            sequence: 0,
+            settle_sequence: None,
+            sealed_preimage,
+            custom_records: HashMap::new(),
+            heights: None,
+        };
+        if direction == Direction::Inbound {
+            self.0.lock().unwrap().entry(payment_id).or_insert(new).status = status;
+        }
+    }
+}
+
+fn unserved<T>() -> Result<T, ReadError> {
+    panic!("the harness makes no call that reads this")
+}
+
+#[async_trait]
+impl Reader for Invoices {
+    async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError> {
+        match direction {
+            Direction::Inbound => Ok(self.0.lock().unwrap().get(&payment_id).cloned()),
+            Direction::Outbound => unserved(),
+        }
+    }
+
+    async fn channel(&self, _: &[u8]) -> Result<Option<ChannelRow>, ReadError> {
+        unserved()
+    }
+
+    async fn channels(&self) -> Result<Vec<ChannelRow>, ReadError> {
+        unserved()
+    }
+
+    async fn opening(&self, _: u128) -> Result<Option<Opening>, ReadError> {
+        unserved()
+    }
+
+    async fn known_channels(&self, _: &[[u8; 32]]) -> Result<HashSet<[u8; 32]>, ReadError> {
+        unserved()
+    }
+
+    async fn records(&self, _: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError> {
+        unserved()
+    }
+
+    async fn payment_key(&self, _: &str) -> Result<Option<KeyRow>, ReadError> {
+        unserved()
+    }
+
+    async fn attempt(&self, _: &str) -> Result<Option<PaymentRow>, ReadError> {
+        unserved()
+    }
+
+    async fn offer(&self, _: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {
+        unserved()
+    }
+
+    async fn forwards(&self, _: u32, _: Option<u64>, _: ForwardFilter) -> Result<Vec<ForwardRow>, ReadError> {
+        unserved()
+    }
+
+    async fn forward_totals(&self, _: ForwardFilter) -> Result<ForwardTotals, ReadError> {
+        unserved()
+    }
+
+    async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError> {
+        unserved()
+    }
+}
+
+/// The harness has no network graph.
+pub struct NoCaches;
+
+#[async_trait]
+impl Caches for NoCaches {
+    async fn load(&self, _: &str) -> Option<Vec<u8>> {
+        None
+    }
+
+    async fn store(&mut self, name: &str, _: Vec<u8>) -> Result<(), NotCached> {
+        Err(NotCached(format!("the harness does not keep {name}")))
+    }
+}
