@@ -109,6 +109,8 @@ impl FeeBumper {
     /// Broadcasts all claims again, with the bids that are due at `height`. `events` must pass LDK's requests for coins to
     /// [`Self::handle`]. Call it under the commit queue's mutex.
     pub fn round(&self, monitors: &ChainMonitor, events: &impl EventHandler, height: u32) {
+        // A request from the blocks that a takeover has replayed may be settled already. Its coins would never become free.
+        monitors.process_pending_events(events);
         lock(&self.claims.events).clear();
         let closing = self.repeat_claims(monitors);
         monitors.process_pending_events(events);

@@ -138,7 +138,9 @@ impl World {
 
     /// A peer has no reason to complain about a channel that nobody closes.
     pub(super) fn check_complaint(&mut self, id: &ChannelId, data: &str, to_ours: bool) {
-        if self.funded(&id.0) && self.ordered(id).is_none() {
+        // Timers may tick twice while a message is under way.
+        let is_impatient = self.plan.fees_move && !self.is_ending && data.contains("timeout awaiting response");
+        if self.funded(&id.0) && self.ordered(id).is_none() && !is_impatient {
             let who = if to_ours { "a peer" } else { "our node" };
             self.violations.push(format!("{who} complains about {id}: {data}"));
         }

@@ -1,8 +1,10 @@
 //! The money of closed channels must reach the wallet, and the wallet must agree with the chain.
 
+use holdfast_chain::FeeReports;
 use lightning::{ln::types::ChannelId, util::sweep::OutputSpendStatus};
 
-use super::World;
+use super::{CloseOrder, ENDS, OURS, World};
+use crate::{commits::Order, plan};
 
 /// How many blocks come at once, and how often at most. That is enough for an HTLC's timeout and two delays.
 const BLOCKS: u32 = 15;
@@ -45,4 +47,36 @@ impl World {
         let outputs = outputs.iter().map(|output| format!("{output:?} is not swept"));
         balances.map(|balance| format!("{balance:?} is not claimed")).chain(outputs).collect()
     }
+}
+
+/// While a new leader replays blocks, LDK asks for coins for our commitment. A later block has the peer's.
+#[test]
+fn no_coin_stays_reserved_for_a_commitment_that_lost_during_a_takeover() {
+    let worlds = (1..).map(|seed| World::new(plan(seed, Order::Right)));
+    let mut world = { worlds }.find(|world| world.handshake.negotiate_anchors_zero_fee_htlc_tx).unwrap();
+    // An HTLC makes the commitment worth a fee.
+    world.pay_to(ENDS[0], OURS, 50_000_000, 1, false);
+    world.exchange();
+    let channel =
+        world.channels_of(OURS).into_iter().find(|channel| !channel.pending_inbound_htlcs.is_empty()).unwrap();
+    let (id, peer) = (channel.channel_id, channel.counterparty.node_id);
+    world.order(id, CloseOrder::Forced);
+    world.disconnect(0);
+    world.peers[0].manager.force_close_broadcasting_latest_txn(&id, &world.ours.id, String::new()).unwrap();
+    world.settle_peer(0);
+    world.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, String::new()).unwrap();
+    world.our_events();
+    world.commit_all();
+    {
+        let mut chain = world.chain.lock().unwrap();
+        let theirs = chain.withhold().remove(0);
+        chain.mine();
+        assert!(chain.submit(&theirs));
+        chain.mine();
+    }
+    world.around.fees.update(&FeeReports { usual: vec![5000], ..FeeReports::default() });
+    world.crash();
+    world.repeat_claims();
+    world.finish();
+    assert_eq!(world.violations, [""; 0]);
 }
