@@ -1,11 +1,14 @@
 //! More work at once than the node does at once.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use bitcoin::Amount;
 use futures::{StreamExt, stream::FuturesUnordered};
 use holdfast_local::Probe;
-use holdfast_proto::node::v1;
+use holdfast_proto::node::{duration, v1};
 use holdfast_softhsm_tests::{PROMPT, Scene};
+use ldk_node::lightning_types::payment::PaymentHash;
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,5 +74,28 @@ async fn a_full_channel_refuses_a_payment(scene: &Scene) -> Result<()> {
 
     timeout(PROMPT, calls.count()).await?;
     assert_eq!(pay(request).await.0?.get_ref().status(), v1::PaymentStatus::Succeeded);
+
+    // If the channel stays full, a caller who repeats the payment gets its failure.
+    let hashes: Vec<_> = (0..50).map(|number| PaymentHash([number; 32])).collect();
+    for hash in &hashes {
+        let request = scene.ordered(&alice.hold_invoice(500_000, *hash).await?).await?;
+        pay(v1::PayInvoiceRequest { wait: Some(duration(Duration::from_millis(1))), ..request }).await.0?;
+    }
+    let request = scene.ordered(&alice.invoice(500_000, "one too many").await?).await?;
+    let request = v1::PayInvoiceRequest { retry_for: Some(duration(Duration::from_secs(1))), ..request };
+    assert_eq!(pay(request.clone()).await.0.err().map(|refusal| refusal.code()), Some(tonic::Code::Unavailable));
+    let answer = async || {
+        let failure = pay(request.clone()).await.0.map(|payment| payment.get_ref().status());
+        Ok(Probe::when(failure.as_ref().is_ok_and(|status| *status == v1::PaymentStatus::Failed), (), || {
+            format!("{failure:?}")
+        }))
+    };
+    scene.wait_for("the payment to fail", Duration::from_secs(10), answer).await?;
+    let are_held =
+        async || Ok(Probe::when(hashes.iter().all(|hash| alice.holds(*hash)), (), || "some are under way".into()));
+    scene.wait_for("alice to hold all payments", PROMPT, are_held).await?;
+    for hash in hashes {
+        alice.fail(hash).await?;
+    }
     Ok(())
 }

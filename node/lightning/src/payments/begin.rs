@@ -1,6 +1,9 @@
 //! Begins a payment once, and waits for its outcome.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, storable};
 use holdfast_proto::{
@@ -16,7 +19,7 @@ use lightning::ln::{
     channelmanager::{RecentPaymentDetails, RetryableSendFailure},
 };
 
-use super::{Payments, records::payment_message};
+use super::{Payments, budget::DEFAULT_RETRY_FOR, forwards::YOUTH, records::payment_message};
 use crate::calls::{
     backlog::Place,
     idempotency::{Asked, Key},
@@ -30,6 +33,7 @@ pub struct Outgoing {
     wait: Duration,
     order: Vec<u8>,
     leaving: Option<What>,
+    retry_for: Duration,
 }
 
 impl Outgoing {
@@ -44,7 +48,7 @@ impl Outgoing {
         }
         // LDK must not begin a payment whose row could never be written.
         storable(&Effect::Payment(row.clone())).map_err(Error::Internal)?;
-        Ok(Self { key, row, wait, order: vec![], leaving: None })
+        Ok(Self { key, row, wait, order: vec![], leaving: None, retry_for: DEFAULT_RETRY_FOR })
     }
 
     /// Earlier releases covered an offer as it was spelled, and 88b5f24 without the note.
@@ -52,6 +56,11 @@ impl Outgoing {
         let (text, amount) = (text.as_bytes(), self.row.amount_msat.unwrap_or(0).to_be_bytes());
         let both = |key: Key| key.formerly(&[b"offer", text, note, &amount]).formerly(&[b"offer", text, &amount]);
         Self { key: self.key.map(both), ..self }
+    }
+
+    /// How long the payer waits for a route.
+    pub fn retrying_for(self, retry_for: Duration) -> Self {
+        Self { retry_for, ..self }
     }
 
     /// The spending that the signer must approve first, and the operator's order for it, if there is one.
@@ -152,7 +161,7 @@ impl Payments {
         place: &Place,
         begin: impl FnOnce(&Self) -> Result<Begun, Error>,
     ) -> Result<Option<Watch>, Error> {
-        let Outgoing { mut row, key, order, leaving, .. } = outgoing;
+        let Outgoing { mut row, key, order, leaving, retry_for, .. } = outgoing;
         let payment_id = row.payment_id;
         let approval = place.run(async {
             match leaving {
@@ -185,6 +194,8 @@ impl Payments {
                     begun => begun?,
                 };
                 let is_new = matches!(begun, Begun::Now | Begun::WithOffer(_));
+                let may_wait = |patience| self.put_off.once_more(payment_id, patience, Instant::now());
+                let has_no_room = |row| self.manager.list_usable_channels().iter().any(|it| is_full(it, row));
                 match begun {
                     Begun::Now => self.calls.queue().effect(Effect::Payment(row)),
                     Begun::WithOffer(offer) => {
@@ -194,10 +205,10 @@ impl Payments {
                     // A new key is a new request, and its caller would book the payment a second time.
                     Begun::Before if key.is_some() => return Err(ordered_before(payment_id)),
                     Begun::Before => {}
-                    Begun::NoRoute if may_get_a_route => {
+                    Begun::NoRoute if may_get_a_route && may_wait(retry_for.max(YOUTH)) => {
                         return Err(Error::unavailable("a route to the payee: peers are not connected yet"));
                     }
-                    Begun::NoRoute if self.manager.list_usable_channels().iter().any(|it| is_full(it, &row)) => {
+                    Begun::NoRoute if !may_get_a_route && has_no_room(&row) && may_wait(retry_for) => {
                         return Err(Error::unavailable(
                             "a route to the payee: a channel carries all the HTLCs that it may",
                         ));

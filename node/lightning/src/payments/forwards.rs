@@ -19,7 +19,7 @@ use crate::{ldk::ChannelManager, peers::dialer::Dialer};
 /// How long forwarding waits after a takeover for peers that may still connect.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How long after a takeover an absent peer is still likely to come back.
-const YOUTH: Duration = Duration::from_secs(20);
+pub const YOUTH: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(5);
 
 /// Forwards HTLCs when it is time.

@@ -25,6 +25,7 @@ mod pay;
 pub mod preimages;
 pub mod probe_results;
 mod probes;
+mod put_off;
 mod receive;
 pub mod records;
 mod refunds;
@@ -71,6 +72,7 @@ pub struct Payments {
     pub(crate) ended: Arc<EndedPayments>,
     /// The payments and invoices that were asked for, and whose rows are not durable yet.
     pub(crate) beginning: Turns,
+    pub(crate) put_off: put_off::PutOff,
     pub backlog: Backlog,
 }
 

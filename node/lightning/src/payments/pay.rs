@@ -109,6 +109,7 @@ impl Payments {
         let (wait, payee) = (parse::wait(request.wait)?, payee.serialize());
         let asked: &[&[u8]] = if is_whole { &[b"bolt11", &hash] } else { &[b"details", &hash, &payee] };
         let outgoing = Outgoing::new(row, &request.idempotency_key, asked, wait)?
+            .retrying_for(budget.timeout)
             .leaving(payment(hash, amount_msat, budget), request.order);
         if is_ours && !is_circle {
             // Nobody checks the secret and the amount of a payment that stays here, so the invoice has to prove them.
@@ -157,6 +158,7 @@ impl Payments {
         };
         let asked = [b"keysend".as_slice(), &payee.serialize()];
         let outgoing = Outgoing::new(row, &request.idempotency_key, &asked, parse::wait(request.wait)?)?
+            .retrying_for(budget.timeout)
             .leaving(payment(payment_hash.0, amount_msat, budget), request.order);
         let limits = RouteLimits::parse(request.route)?;
         let mut params = routing::to_node(payee, request.final_cltv_delta, false, &request.route_hints)?;

@@ -370,6 +370,7 @@ impl LightningNode {
             probe_results,
             ended,
             beginning: Default::default(),
+            put_off: Default::default(),
             backlog: Default::default(),
         });
         let node = Arc::new(LightningNode {
