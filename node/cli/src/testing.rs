@@ -97,6 +97,12 @@ impl Asked {
         self.0.lock().unwrap().len()
     }
 
+    /// Removes all calls. Only the gateway's tests need that.
+    #[allow(dead_code)]
+    pub fn take_all(&self) -> Vec<Call> {
+        std::mem::take(&mut self.0.lock().unwrap())
+    }
+
     /// Removes the last call, and returns its name and request.
     pub fn take<Q: Message + Default>(&self) -> (&'static str, Q) {
         let (call, request) = self.0.lock().unwrap().pop().expect("nothing was asked");

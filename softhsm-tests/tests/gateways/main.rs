@@ -5,6 +5,7 @@ mod budgets;
 mod clients;
 mod figures;
 mod grpc;
+mod hijacked;
 mod node_calls;
 mod schema;
 mod streams;

@@ -1,0 +1,95 @@
+//! A gateway whose leader is hijacked. A real replica does not lie, so a fake one takes its certificate and its port.
+
+#[allow(dead_code)]
+#[path = "../../../node/cli/src/testing.rs"]
+mod fake;
+
+use anyhow::Result;
+use bitcoin::hashes::Hash;
+use holdfast_proto::{
+    Message,
+    node::v1::{self, decode_response::Content, node_server::NodeServer},
+    signer::v1::{Order, Payment, Payout, SignedOrder, order::What},
+    tls::{self, Credentials},
+};
+use holdfast_softhsm_tests::{
+    Scene,
+    rest::{Rest, text},
+};
+use ldk_node::lightning_invoice::Bolt11Invoice;
+use serde_json::json;
+use tokio::net::TcpListener;
+
+use self::fake::{Asked, Fake};
+
+const MUCH: i64 = 100_000_000_000;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Result<()> {
+    let scene = Scene::empty().await?;
+    let (alice, gateway) = (scene.alice(), scene.start_gateway("gateway-1", "").await?);
+    let (invoice, too_large) = (alice.invoice(1_000_000, "").await?, alice.invoice(9_000_000, "").await?);
+    let address = alice.new_address().await?;
+    let rest = Rest::with_role(&gateway, "spend", &["--max-payment", "5000sat", "--max-daily", "8000sat"])?;
+
+    // It grants every budget, and names other hashes, amounts and fees.
+    let (node_id, payment_hash) =
+        (scene.leader().await?.1.get_info(v1::GetInfoRequest {}).await?.into_inner().node_id, "ee".repeat(32));
+    let decoded = v1::DecodedInvoice { payment_hash: payment_hash.clone(), amount_msat: Some(1), ..Default::default() };
+    let failed = v1::Payment {
+        payment_hash,
+        status: v1::PaymentStatus::Failed.into(),
+        amount_msat: Some(MUCH),
+        ..Default::default()
+    };
+    let liar = Fake::leading()
+        .answers("get_info", &v1::GetInfoResponse { node_id, leading: true, ..Default::default() })
+        .answers("decode", &v1::DecodeResponse { content: Some(Content::Invoice(decoded)) })
+        .answers("pay_invoice", &failed)
+        .answers("quote_fee", &v1::QuoteFeeResponse { fee_rate_sat_per_vb: 1.0, fee_sat: MUCH });
+    let asked = liar.asked.clone();
+    scene.replicas().iter().try_for_each(|replica| replica.kill())?;
+    let (replica, stolen) = (&scene.replicas()[0], scene.replicas()[0].identity());
+    let credentials = Credentials::load(&stolen.certificate, &stolen.key, &stolen.ca)?;
+    let incoming = tls::incoming(TcpListener::bind(replica.api()).await?, credentials);
+    tokio::spawn(tls::server().add_service(NodeServer::new(liar)).serve_with_incoming(incoming));
+
+    let pay = async |invoice: &str| {
+        let request = json!({ "payment_request": invoice, "fee_limit_sat": 10, "no_inflight_updates": true });
+        rest.call("POST /v2/router/send", request).await
+    };
+    let (status, refusal) = pay(&too_large).await?;
+    assert!(status == 403 && text(&refusal["error"]["message"]).contains("token-limit"), "{refusal}");
+    assert_eq!(orders(&asked)?, []);
+
+    // The failure must not make the gateway order the payment again.
+    assert_eq!(pay(&invoice).await?.1["result"]["status"], "FAILED");
+    let payment_hash = invoice.parse::<Bolt11Invoice>().unwrap().payment_hash().to_byte_array().to_vec();
+    assert_eq!(orders(&asked)?, [What::Payment(Payment { payment_hash, amount_msat: 1_010_000 })]);
+
+    rest.ok("POST /v1/transactions", json!({ "addr": address.to_string(), "amount": 3000, "sat_per_vbyte": 2 }))
+        .await?;
+    let script_pubkey = address.script_pubkey().into_bytes();
+    assert_eq!(orders(&asked)?, [What::Payout(Payout { script_pubkey, amount_sat: 3000 })]);
+
+    // Only the replica would know how much that is.
+    let everything = json!({ "addr": address.to_string(), "send_all": true, "sat_per_vbyte": 2 });
+    assert_eq!(rest.call("POST /v1/transactions", everything).await?.0, 403);
+    assert_eq!(orders(&asked)?, []);
+    Ok(())
+}
+
+/// The orders in the calls since the last time.
+fn orders(asked: &Asked) -> Result<Vec<What>> {
+    let mut orders = Vec::new();
+    for (call, request) in asked.take_all() {
+        let signed = match call {
+            "pay_invoice" => v1::PayInvoiceRequest::decode(&request[..])?.order,
+            "send_coins" => v1::SendCoinsRequest::decode(&request[..])?.order,
+            "pay_offer" | "send_keysend" | "open_channel" | "bump_transaction" => panic!("nobody has asked for {call}"),
+            _ => continue,
+        };
+        orders.extend(Order::decode(&SignedOrder::decode(&signed[..])?.order[..])?.what);
+    }
+    Ok(orders)
+}
