@@ -8,7 +8,7 @@ use std::{
 use bitcoin::Txid;
 use holdfast_lightning::gossip::scid;
 use holdfast_model::{
-    Batch, Direction, Effect, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion, MonitorWrite,
+    Account, Batch, Direction, Effect, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion, MonitorWrite,
     PaymentPart, PaymentStatus, Shelf, Versions,
 };
 use lightning::ln::channel_state::ChannelDetails;
@@ -26,6 +26,8 @@ pub struct Memory {
     pub payments: BTreeMap<([u8; 32], bool), PaymentStatus>,
     pub forwards: Vec<Forward>,
     pub parts: BTreeMap<[u8; 32], PaymentPart>,
+    /// The ledger's account of the wallet.
+    pub wallet_msat: i64,
     pub broadcasts: BTreeSet<Txid>,
     /// Writes that are wrong, whatever the order of commits.
     pub contradictions: Vec<String>,
@@ -92,6 +94,7 @@ impl Memory {
                     }
                 }
                 Effect::PaymentPart(part) => drop(self.parts.entry(part.part_id).or_insert_with(|| part.clone())),
+                Effect::Ledger(entry) => self.wallet_msat += entry.change_msat(&Account::Wallet),
                 Effect::Broadcast { txid, .. } => _ = self.broadcasts.insert(*txid),
                 _ => {}
             }

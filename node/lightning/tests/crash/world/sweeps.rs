@@ -1,4 +1,4 @@
-//! The money of closed channels must reach the wallet, and the wallet must agree with the chain.
+//! The money of closed channels must reach the wallet, and the wallet and its account must agree with the chain.
 
 use holdfast_chain::FeeReports;
 use lightning::{ln::types::ChannelId, util::sweep::OutputSpendStatus};
@@ -35,6 +35,10 @@ impl World {
         let balance = wallet.balance();
         if balance.spendable_sat != on_chain {
             self.violations.push(format!("the chain has {on_chain} sat of ours, and the wallet {balance:?}"));
+        }
+        if self.store.wallet_msat != (on_chain * 1000).cast_signed() {
+            self.violations
+                .push(format!("the chain has {on_chain} sat of ours, and the ledger {} msat", self.store.wallet_msat));
         }
     }
 
