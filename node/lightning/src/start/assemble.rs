@@ -17,7 +17,7 @@ use super::{
     error::StartError,
     phases::Phases,
     restored::Restored,
-    resume::{close_lost, warn_of_broadcasts},
+    resume::{close_lost, finish_force_closes, warn_of_broadcasts},
     shared::Shared,
     state::{NodeState, Sources},
 };
@@ -165,6 +165,7 @@ impl LightningNode {
         if !signed_for_broadcast.is_empty() {
             // If a monitor has closed its channel, the manager learns that now and drops the channel.
             block_in_place(|| hub.flush());
+            block_in_place(|| queue.with_state(|| finish_force_closes(&manager, &restore, &signed_for_broadcast)));
             warn_of_broadcasts(&signed_for_broadcast, manager.list_channels().iter().map(|c| c.channel_id));
         }
         let open = manager.list_channels();

@@ -31,8 +31,10 @@ use lightning::ln::{
 use crate::{
     channels::recovery::asked::Asked,
     commit::{policy_signatures, queue::CommitQueue},
+    ldk::ChannelManager,
     payments::forwards::Forwards,
     peers::gate::hooks::GateHooks,
+    restore::Restore,
 };
 
 #[cfg(doc)]
@@ -235,6 +237,19 @@ pub fn close_lost(queue: &CommitQueue, lost: &BTreeSet<ChannelId>, open: impl In
                 "the signer has lost its record of this channel, and pending HTLCs prevent a cooperative close: ask \
                  the peer's operator to force-close; otherwise, the peer does so when an HTLC expires"
             ),
+        }
+    }
+}
+
+/// Completes the force-closes that a crash has interrupted after our commitment was `signed` for broadcast. Leaves out the
+/// channels whose stored state is in doubt. Blocks.
+pub fn finish_force_closes(manager: &ChannelManager, restore: &Restore, signed: &HashMap<ChannelId, u64>) {
+    for open in manager.list_channels() {
+        let (channel, peer) = (open.channel_id, open.counterparty.node_id);
+        if signed.contains_key(&channel) && restore.doubt(&channel).is_none() {
+            tracing::warn!(%channel, "completing a force-close that a crash has interrupted");
+            // If it fails, the channel stays open, and `warn_of_broadcasts` names it.
+            let _ = manager.force_close_broadcasting_latest_txn(&channel, &peer, "closed before a restart".to_owned());
         }
     }
 }

@@ -15,8 +15,8 @@ pub struct Figures {
     pub cooperative: u64,
     pub cooperative_seen_on_chain: u64,
     pub forced: u64,
-    /// Force-closes that a crash lost, and that were ordered again.
-    pub orders_repeated: u64,
+    /// Force-closes that a crash has interrupted.
+    pub closes_completed: u64,
     pub reorganisations: u64,
     /// The `update_fee` messages of our node and of the peers.
     pub fee_updates: u64,
@@ -50,7 +50,7 @@ impl Figures {
         self.cooperative += other.cooperative;
         self.cooperative_seen_on_chain += other.cooperative_seen_on_chain;
         self.forced += other.forced;
-        self.orders_repeated += other.orders_repeated;
+        self.closes_completed += other.closes_completed;
         self.reorganisations += other.reorganisations;
         self.fee_updates += other.fee_updates;
         self.blocks_undone += other.blocks_undone;

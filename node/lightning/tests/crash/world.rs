@@ -2,6 +2,7 @@
 
 mod blocks;
 mod books;
+mod closes;
 mod commits;
 mod events;
 mod fees;

@@ -1,6 +1,6 @@
 //! Peers' `shutdown` messages that LDK must not see yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bitcoin::secp256k1::PublicKey;
 use lightning::ln::{msgs, types::ChannelId};
@@ -11,35 +11,43 @@ use crate::commit::held_messages::Address;
 /// Forgets a peer when it disconnects, because the peer then repeats its `shutdown`.
 #[derive(Default)]
 pub struct DeferredShutdowns {
-    deferred: BTreeMap<Address, msgs::Shutdown>,
-    /// When the peer resumed a channel.
-    resumed: BTreeMap<Address, Instant>,
+    /// Each with the time at which it came. The peer's other messages follow it at once, however slow the connection is.
+    deferred: BTreeMap<Address, (msgs::Shutdown, Instant)>,
+    /// The channels that a peer has resumed, and for which it may still repeat HTLCs.
+    repeating: BTreeSet<Address>,
 }
 
 impl DeferredShutdowns {
     pub fn resumed(&mut self, peer: PublicKey, channel: ChannelId) {
-        self.resumed.insert((peer, channel), Instant::now());
+        self.repeating.insert((peer, channel));
+    }
+
+    /// A `commitment_signed` follows the last HTLC that a peer repeats.
+    pub fn signed(&mut self, peer: PublicKey, channel: ChannelId) {
+        self.repeating.remove(&(peer, channel));
     }
 
     pub fn defer(&mut self, peer: PublicKey, msg: &msgs::Shutdown) {
-        self.deferred.insert((peer, msg.channel_id), msg.clone());
+        self.deferred.insert((peer, msg.channel_id), (msg.clone(), Instant::now()));
     }
 
     /// Takes out the `shutdown` of a channel, whether it is due or not.
     pub fn take(&mut self, peer: PublicKey, channel: ChannelId) -> Option<msgs::Shutdown> {
-        self.deferred.remove(&(peer, channel))
+        self.deferred.remove(&(peer, channel)).map(|(msg, _)| msg)
     }
 
-    /// Takes out the messages of peers that have finished repeating older ones. `is_over` decides that for a peer that
-    /// resumed its channel at the given time.
+    /// Takes out the messages of peers that have finished repeating older ones. `is_over` decides that for a peer whose
+    /// `shutdown` came at the given time.
     pub fn take_due(&mut self, is_over: impl Fn(&PublicKey, Instant) -> bool) -> Vec<(PublicKey, msgs::Shutdown)> {
-        let resumed = &self.resumed;
-        let due = |address: &Address| resumed.get(address).is_none_or(|since| is_over(&address.0, *since));
-        self.deferred.extract_if(.., |address, _| due(address)).map(|((peer, _), msg)| (peer, msg)).collect()
+        let repeating = &self.repeating;
+        let due = self
+            .deferred
+            .extract_if(.., |address, (_, since)| !repeating.contains(address) || is_over(&address.0, *since));
+        due.map(|((peer, _), (msg, _))| (peer, msg)).collect()
     }
 
     pub fn disconnected(&mut self, peer: &PublicKey) {
         self.deferred.retain(|(other, _), _| other != peer);
-        self.resumed.retain(|(other, _), _| other != peer);
+        self.repeating.retain(|(other, _)| other != peer);
     }
 }

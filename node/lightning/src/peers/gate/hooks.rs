@@ -9,7 +9,7 @@ use lightning::ln::{
 };
 use tokio::time::Instant;
 
-/// How long after a peer resumed a channel it may still repeat messages of the last connection. It sends them all at once.
+/// How long after its `shutdown` a peer may still repeat messages of the last connection. It sends them all at once.
 const REPEATING: Duration = Duration::from_secs(2);
 
 pub trait GateHooks: Send + Sync {
@@ -26,7 +26,7 @@ pub trait GateHooks: Send + Sync {
         false
     }
 
-    /// Whether a peer that resumed a channel at `since` has finished repeating messages of the last connection.
+    /// Whether a peer whose `shutdown` came at `since` has finished repeating messages of the last connection.
     fn has_repeated(&self, _peer: &PublicKey, since: Instant) -> bool {
         since.elapsed() >= REPEATING
     }

@@ -467,6 +467,7 @@ where
             }),
             None => self.manager.handle_commitment_signed(their_node_id, msg),
         }
+        self.shutdowns().signed(their_node_id, msg.channel_id);
         self.hooks.committed_by(their_node_id);
     }
 

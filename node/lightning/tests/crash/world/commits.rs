@@ -95,19 +95,8 @@ impl World {
         self.ours.chain.events.channels.fee_bumper.claims.wake();
         self.may_broadcast = true;
         self.tips[OURS] = self.chain.lock().unwrap().tip();
-        unanswered.into_iter().for_each(|id| self.repeat(id));
-    }
-
-    /// An operator who got no answer to a force-close orders it again. There is no other way to continue: the signer
-    /// has signed our commitment for broadcast, and never revokes it after that (`revoke-signed`).
-    fn repeat(&mut self, id: ChannelId) {
-        let Some(channel) = self.channels_of(OURS).into_iter().find(|channel| channel.channel_id == id) else { return };
-        let (manager, peer) = (&self.ours.manager, channel.counterparty.node_id);
-        let why = || "ordered again".to_string();
-        let close = || manager.force_close_broadcasting_latest_txn(&id, &peer, why());
-        if self.ours.queue.with_state(close).is_ok() {
-            self.figures.orders_repeated += 1;
-            self.fresh.push(Fact::Order(id, CloseOrder::Forced));
-        }
+        // The signer has signed our commitment for broadcast, so the new leader must complete the close.
+        self.figures.closes_completed += unanswered.len() as u64;
+        unanswered.into_iter().for_each(|id| self.order(id, CloseOrder::Forced));
     }
 }
