@@ -280,6 +280,20 @@ fn he_keeps_a_revoked_commitment_that_leaves_nothing_to_punish() {
     }
 }
 
+/// Not a theft. The peer's rate was 400 sat/vB.
+#[test]
+fn one_pass_covers_all_that_a_penalty_can_lack() {
+    let mut world = World::new(Some(0));
+    let payer = world.channel(0, SAT);
+    world.agree(payer, |terms| terms.feerate(100_000)).unwrap();
+    world.agree(payer, |terms| terms.feerate(253)).unwrap();
+    let most = |terms: Terms| terms.incoming(1, SAT - 10_000);
+    let refused = world.agree(payer, most);
+    world.pass("penalty", refused);
+    world.agree(payer, most).unwrap();
+    world.agree(payer, |terms| terms.incoming(2, 5_000)).unwrap();
+}
+
 /// Not a theft. Afterwards, the peer pays us nearly all that it has.
 #[test]
 fn a_fee_spike_is_free() {

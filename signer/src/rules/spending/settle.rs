@@ -61,10 +61,15 @@ pub fn settle(
     if cost.total_msat() > 0 {
         books.node().check_pause()?;
     }
-    if cost.total_msat() > 0 && use_pass(books, &pass_for(keys_id, &cost)) {
+    // A pass covers all that the penalty can ever lack. Otherwise, each further payment to us would need another.
+    let lacks_penalty = cost.parts.iter().any(|(rule, ..)| *rule == Rule::Penalty);
+    let mut pass = pass_for(keys_id, &cost);
+    pass.msat = pass.msat.saturating_add(if lacks_penalty { room_msat(next) } else { 0 });
+    if cost.total_msat() > 0 && use_pass(books, &pass) {
         next.ledger.waive(&mut cost);
+        next.penalty_msat.take_if(|_| lacks_penalty);
     }
-    pay(books, keys_id, &cost)?;
+    pay(books, &cost, &pass)?;
     spend(books, Purpose::push(), pushed_msat);
     close_elsewhere(books, keys_id, &cost);
     Ok(())
@@ -77,8 +82,9 @@ pub fn declare_income(books: &mut dyn Books, hash: &Digest, until_ms: u64) -> Re
     let after = Account { is_income: true, ledgers: before.ledgers.clone(), ..before };
     if let Change::Loss(rule, msat) = after.change_from(&before, payments.ordered_msat(hash)) {
         let cost = Cost { parts: vec![(rule, Some(*hash), msat)], ..Cost::default() };
-        if !use_pass(books, &pass_for(&ANY, &cost)) {
-            pay(books, &ANY, &cost)?;
+        let pass = pass_for(&ANY, &cost);
+        if !use_pass(books, &pass) {
+            pay(books, &cost, &pass)?;
         }
     }
     let income = Purpose::income(hash);
@@ -112,6 +118,12 @@ fn charge_fees(before: &ChannelState, next: &mut ChannelState, cost: &mut Cost) 
         cost.parts.push((Rule::Penalty, None, most_msat - *penalty_msat));
         *penalty_msat = most_msat;
     }
+}
+
+/// How much more of the channel can become ours.
+fn room_msat(state: &ChannelState) -> u64 {
+    let value_sat = state.fundings.iter().map(|funding| funding.decoded().channel_value_sat).max().unwrap_or(0);
+    value_sat.saturating_mul(1000).saturating_sub(state.ledger.most_msat())
 }
 
 /// Closes the accounts of payments that have ended on the chain. Otherwise, what a closed channel has brought in could
@@ -148,14 +160,14 @@ fn cover_push(cost: &mut Cost, ordered_msat: u64) -> u64 {
     })
 }
 
-/// Takes a cost from the daily allowance.
-fn pay(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Result<(), Refusal> {
+/// Takes a cost from the daily allowance. A refusal names `pass`.
+fn pay(books: &mut dyn Books, cost: &Cost, pass: &Pass) -> Result<(), Refusal> {
     if cost.total_msat() > 0 || cost.returned_msat > 0 {
         let mut today = books.today();
         let spent_msat = today.spent_msat.saturating_add(cost.total_msat()).saturating_sub(cost.returned_msat);
         let left_msat = allowance_msat(books).saturating_sub(today.spent_msat);
         if cost.total_msat() > 0 && cost.total_msat() > left_msat.saturating_add(cost.returned_msat) {
-            return refuse(keys_id, cost, left_msat);
+            return refuse(cost, pass, left_msat);
         }
         if spent_msat != today.spent_msat {
             today.spent_msat = spent_msat;
@@ -177,13 +189,13 @@ fn pass_for(keys_id: &[u8; 32], cost: &Cost) -> Pass {
     Pass { purpose: Purpose::loss(keys_id, cost.parts.iter().map(|(_, payment, _)| *payment)), msat: cost.total_msat() }
 }
 
-fn refuse(keys_id: &[u8; 32], cost: &Cost, left_msat: u64) -> Result<(), Refusal> {
+fn refuse(cost: &Cost, pass: &Pass, left_msat: u64) -> Result<(), Refusal> {
     let largest = cost.parts.iter().max_by_key(|(.., msat)| *msat).copied();
     let (rule, payment, _) = largest.unwrap_or((Rule::Balance, None, 0));
     let subject = payment.map_or_else(|| "our balance".to_owned(), |hash| format!("payment {hash:?}"));
     let (lost, left) = (cost.total_msat().div_ceil(1000), left_msat / 1000);
     let why = format!("{subject}: {lost}sat could be lost, and the daily allowance has {left}sat left");
-    pass_for(keys_id, cost).refuse(rule, why)
+    pass.refuse(rule, why)
 }
 
 /// The amount still at risk for a payment, over all channels.
