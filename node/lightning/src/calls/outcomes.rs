@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bitcoin::hashes::{Hash, sha256};
 use tokio::sync::watch;
 
 use crate::commit::queue::CommitQueue;
@@ -16,6 +17,11 @@ pub struct Outcomes(Mutex<HashMap<[u8; 32], watch::Sender<Option<u64>>>>);
 
 /// Gets the number of the commit that contains an outcome.
 pub type Watch = watch::Receiver<Option<u64>>;
+
+/// The id for the outcome of a payment to us. One that we send can have the same hash.
+pub fn inbound_id(payment_hash: [u8; 32]) -> [u8; 32] {
+    sha256::Hash::hash(&payment_hash).to_byte_array()
+}
 
 impl Outcomes {
     /// Subscribes to an outcome. Call this before the payment begins, or read the payment's row afterwards.

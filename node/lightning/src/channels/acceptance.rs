@@ -106,6 +106,7 @@ pub enum Refusal {
     Announced,
     Unannounced,
     NoAnchors,
+    FeeRate { max_sat_per_vb: u32 },
     TooMany { max: u32 },
     TooManyWithPeer { max: u32 },
     TooOften { max: u32 },
@@ -174,6 +175,7 @@ impl Refusal {
             Self::Announced => "announced channels are not accepted".into(),
             Self::Unannounced => "unannounced channels are not accepted".into(),
             Self::NoAnchors => "channels without anchors are not accepted".into(),
+            Self::FeeRate { max_sat_per_vb } => format!("fee rates above {max_sat_per_vb} sat/vB are not accepted"),
             Self::TooMany { .. } => "no more channels are accepted".into(),
             Self::TooManyWithPeer { max } => format!("no more than {max} channels with one peer are accepted"),
             Self::TooOften { .. } => "no more channels are accepted at present".into(),
@@ -203,6 +205,9 @@ impl fmt::Display for Refusal {
             Self::Announced => f.write_str("it is announced, and channels.accept_announced is false"),
             Self::Unannounced => f.write_str("it is not announced, and channels.accept_unannounced is false"),
             Self::NoAnchors => f.write_str("it has no anchors, and channels.accept_without_anchors is false"),
+            Self::FeeRate { max_sat_per_vb } => {
+                write!(f, "its fee rate is above {max_sat_per_vb} sat/vB, and far above the market's")
+            }
             Self::TooMany { max } => write!(f, "the node already has channels.max_channels = {max}"),
             Self::TooManyWithPeer { max } => {
                 write!(f, "the peer already has channels.max_channels_per_peer = {max}")

@@ -15,10 +15,11 @@ use lightning::{
     events::{Event, FundingInfo, InboundChannelFunds},
     ln::types::ChannelId,
     sign::SpendableOutputDescriptor,
+    util::config::{ChannelConfigOverrides, ChannelHandshakeConfigUpdate},
 };
 
 use super::{
-    acceptance::{Acceptance, ChannelRequest, Confirmations, Holdings},
+    acceptance::{Acceptance, ChannelRequest, Confirmations, Holdings, Refusal},
     backup::ChannelBackups,
     fee_bumper::FeeBumper,
     fundings::{self, Fundings},
@@ -32,7 +33,7 @@ use crate::{
     commit::{broadcaster::BufferedBroadcaster, queue::CommitQueue},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     metrics::NodeMetrics,
-    peers::dialer::Dialer,
+    peers::{dialer::Dialer, gate::fee_rates},
     restore::Restore,
 };
 
@@ -103,6 +104,7 @@ impl ChannelEvents {
                 channel_negotiation_type: funds,
                 channel_type,
                 is_announced,
+                params,
                 ..
             } => {
                 let request = ChannelRequest {
@@ -112,7 +114,7 @@ impl ChannelEvents {
                     is_announced,
                     kind: channel_type,
                 };
-                self.accept_or_refuse(temporary_channel_id, &request);
+                self.accept_or_refuse(temporary_channel_id, &request, params.commitment_feerate_sat_per_1000_weight);
             }
 
             Event::ChannelPending { channel_id, user_channel_id, counterparty_node_id, funding_txo, .. } => {
@@ -124,10 +126,13 @@ impl ChannelEvents {
                     funding: funding_txo,
                 });
                 let channels = self.manager.list_channels_with_counterparty(&counterparty_node_id);
-                channels
-                    .iter()
-                    .filter(|channel| channel.channel_id == channel_id)
-                    .for_each(|c| self.unfunded.opened(c));
+                let is_ours = || self.wallet.knows(funding_txo.txid) || self.fundings.channel_of(funding_txo).is_some();
+                match channels.iter().find(|channel| channel.channel_id == channel_id) {
+                    Some(channel) => self.unfunded.opened(channel),
+                    // It has closed since this event, so its peer may never fund it.
+                    None if !is_ours() => self.unfunded.abandoned(&channel_id),
+                    None => {}
+                }
                 self.dialer.has_channel(counterparty_node_id);
                 self.backups.refresh();
             }
@@ -233,7 +238,7 @@ impl ChannelEvents {
         }
     }
 
-    fn accept_or_refuse(&self, temporary: ChannelId, request: &ChannelRequest) {
+    fn accept_or_refuse(&self, temporary: ChannelId, request: &ChannelRequest, sat_per_kw: u32) {
         let ChannelRequest { peer, capacity_sat, .. } = *request;
         // The operator may still replace this database.
         if self.restore.behind().is_some() {
@@ -245,7 +250,10 @@ impl ChannelEvents {
             spendable_sat: self.wallet.balance().spendable_sat,
             reserve_sat: self.exposure().with_new(capacity_sat).reserve().total.to_sat(),
         };
+        let has_anchors = request.kind.requires_anchors_zero_fee_htlc_tx();
+        let highest = fee_rates::highest(&*self.fees, has_anchors);
         let decided = self.acceptance.decide(request, &holdings).and_then(|confirmations| match confirmations {
+            _ if sat_per_kw > highest => Err(Refusal::FeeRate { max_sat_per_vb: highest / 250 }),
             Confirmations::Zero => Ok(confirmations),
             Confirmations::Awaited => {
                 self.open_limiter().count(&self.acceptance, peer, Instant::now()).map(|()| confirmations)
@@ -262,10 +270,13 @@ impl ChannelEvents {
             }
         };
         let id = user_id::new(&*self.keys);
+        let max_accepted_htlcs = (!has_anchors).then_some(fee_rates::HTLCS_WITHOUT_ANCHORS);
+        let handshake_overrides = Some(ChannelHandshakeConfigUpdate { max_accepted_htlcs, ..Default::default() });
+        let limits = Some(ChannelConfigOverrides { handshake_overrides, update_overrides: None });
         let accepted = match confirmations {
-            Confirmations::Awaited => self.manager.accept_inbound_channel(&temporary, &peer, id, None),
+            Confirmations::Awaited => self.manager.accept_inbound_channel(&temporary, &peer, id, limits),
             Confirmations::Zero => {
-                self.manager.accept_inbound_channel_from_trusted_peer_0conf(&temporary, &peer, id, None)
+                self.manager.accept_inbound_channel_from_trusted_peer_0conf(&temporary, &peer, id, limits)
             }
         };
         let unconfirmed = confirmations == Confirmations::Zero;

@@ -84,7 +84,7 @@ impl Unfunded {
         self.lock().get(channel) == Some(&Stage::Closed)
     }
 
-    /// Records a channel of ours whose funding transaction will never be sent, or never confirm.
+    /// Records a closed channel whose funding transaction may never be sent, or never confirm.
     pub fn abandoned(&self, channel: &ChannelId) {
         self.lock().insert(*channel, Stage::Awaited);
         self.closed(channel);

@@ -7,32 +7,28 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    ops::Deref,
     sync::Arc,
 };
 
 use lightning::{
-    chain::{
-        Filter,
-        chaininterface::{BroadcasterInterface, FeeEstimator},
-        chainmonitor::{ChainMonitor, Persist},
-        channelmonitor::Balance,
-    },
+    chain::channelmonitor::Balance,
     ln::{channel_state::ChannelDetails, types::ChannelId},
-    sign::{EntropySource, ecdsa::EcdsaChannelSigner},
-    util::{logger::Logger, ser::Writeable},
+    util::ser::Writeable,
 };
 use serde::{Deserialize, Serialize};
 
 use super::preimages::EncodedMonitor;
-use crate::{commit::kv::BufferedKv, ldk::ChannelManager};
+use crate::{
+    commit::kv::BufferedKv,
+    ldk::{ChainMonitor, ChannelManager},
+};
 
 const NAMESPACE: &str = "closed-inbound";
 
 /// Call its methods under the commit queue's mutex.
 pub struct ClosedChannels {
     pub kv: Arc<BufferedKv>,
-    pub monitors: Arc<dyn Monitors>,
+    pub monitors: Arc<ChainMonitor>,
 }
 
 /// An incoming HTLC whose preimage we did not know at the close.
@@ -53,7 +49,7 @@ impl ClosedChannels {
             self.store(channel, &htlcs);
         }
         // HTLCs that timed out stay in their record until the monitor is archived.
-        let monitored = self.monitors.channels();
+        let monitored = self.monitors.list_monitors();
         for name in self.kv.names(NAMESPACE) {
             let mut id = [0; 32];
             if hex::decode_to_slice(&name, &mut id).is_err() || !monitored.contains(&ChannelId(id)) {
@@ -67,12 +63,11 @@ impl ClosedChannels {
     pub fn saw_blocks(&self, listed: Vec<ChannelDetails>) {
         let is_unspent = |balance: &Balance| matches!(balance, Balance::ClaimableOnChannelClose { .. });
         let has_lost_htlcs = |channel: &ChannelDetails| {
-            !channel.pending_inbound_htlcs.is_empty()
-                && !self.monitors.balances(channel.channel_id).iter().any(is_unspent)
+            !channel.pending_inbound_htlcs.is_empty() && !self.balances(channel.channel_id).iter().any(is_unspent)
         };
         let open: Vec<_> = listed.into_iter().filter(|channel| !has_lost_htlcs(channel)).collect();
         let is_open: HashSet<_> = open.iter().map(|channel| channel.channel_id).collect();
-        for channel in self.monitors.channels().into_iter().filter(|id| !is_open.contains(id)) {
+        for channel in self.monitors.list_monitors().into_iter().filter(|id| !is_open.contains(id)) {
             if self.kv.get(NAMESPACE, &channel.to_string()).is_none() && !self.unsettled(channel).is_empty() {
                 self.closed(channel, &open);
             }
@@ -96,7 +91,7 @@ impl ClosedChannels {
     /// Removes a forwarded HTLC from the record of the close.
     fn take(&self, incoming: ChannelId, fits: impl Fn(&Unsettled) -> bool) -> Option<Unsettled> {
         let mut htlcs: Vec<Unsettled> = serde_json::from_slice(&self.kv.get(NAMESPACE, &incoming.to_string())?).ok()?;
-        let bytes = self.monitors.encoded(incoming)?;
+        let bytes = self.encoded(incoming)?;
         let preimages = EncodedMonitor::parse(&bytes, &incoming)?.preimages;
         let is_forwarded = |hash| preimages.iter().any(|entry| entry.hash == hash && entry.claims.is_empty());
         let candidates = htlcs.iter().enumerate().filter(|(_, htlc)| fits(htlc) && is_forwarded(htlc.hash));
@@ -107,7 +102,14 @@ impl ClosedChannels {
         Some(htlc)
     }
 
-    /// Whether claiming a held payment of this amount would bring it in whole. A close gives HTLCs that are too small
+    /// It looks only at the channels of this one's peer.
+    pub fn has_closed(&self, manager: &ChannelManager, channel: ChannelId) -> bool {
+        let peer = self.monitors.get_monitor(channel).ok().map(|monitor| monitor.get_counterparty_node_id());
+        let open = peer.map(|peer| manager.list_channels_with_counterparty(&peer));
+        open.unwrap_or_default().iter().all(|open| open.channel_id != channel)
+    }
+
+    /// Whether claiming a payment of this amount would bring it in whole. A close gives HTLCs that are too small
     /// for an output to the miners.
     pub fn can_claim(&self, manager: &ChannelManager, hash: [u8; 32], amount_msat: u64) -> bool {
         let open = manager.list_channels();
@@ -117,7 +119,7 @@ impl ClosedChannels {
             return true;
         }
         let is_closed = |id: &ChannelId| open.iter().all(|channel| channel.channel_id != *id);
-        let outputs = self.monitors.channels().into_iter().filter(is_closed).flat_map(|id| self.unsettled(id));
+        let outputs = self.monitors.list_monitors().into_iter().filter(is_closed).flat_map(|id| self.unsettled(id));
         // An output lacks the last three digits of its HTLC's amount.
         let closed_msat: u64 = outputs.filter(|htlc| htlc.hash == hash).map(|htlc| htlc.amount_sat * 1000 + 999).sum();
         open_msat + closed_msat >= amount_msat
@@ -130,7 +132,7 @@ impl ClosedChannels {
             }
             _ => None,
         };
-        self.monitors.balances(channel).into_iter().filter_map(unsettled).collect()
+        self.balances(channel).into_iter().filter_map(unsettled).collect()
     }
 
     /// LDK does not list the dust of a closed channel. So this looks in the monitor's encoding for the hashes of the HTLCs
@@ -154,7 +156,7 @@ impl ClosedChannels {
         if offered.is_empty() {
             return None;
         }
-        let bytes = self.monitors.encoded(channel)?;
+        let bytes = self.encoded(channel)?;
         for settled in EncodedMonitor::parse(&bytes, &channel)?.preimages {
             offered.remove(&settled.hash[..]);
         }
@@ -167,36 +169,13 @@ impl ClosedChannels {
             _ => self.kv.delete(NAMESPACE, &channel.to_string()),
         }
     }
-}
 
-/// The part of a chain monitor that [`ClosedChannels`] uses.
-pub trait Monitors: Send + Sync {
-    fn channels(&self) -> Vec<ChannelId>;
     /// Empty if the channel's monitor is archived.
-    fn balances(&self, channel: ChannelId) -> Vec<Balance>;
-    fn encoded(&self, channel: ChannelId) -> Option<Vec<u8>>;
-}
-
-impl<S, C, T, F, L, P, ES> Monitors for ChainMonitor<S, C, T, F, L, P, ES>
-where
-    Self: Send + Sync,
-    S: EcdsaChannelSigner,
-    C: Deref<Target: Filter>,
-    T: Deref<Target: BroadcasterInterface>,
-    F: Deref<Target: FeeEstimator>,
-    L: Deref<Target: Logger>,
-    P: Deref<Target: Persist<S>>,
-    ES: Deref<Target: EntropySource>,
-{
-    fn channels(&self) -> Vec<ChannelId> {
-        self.list_monitors()
-    }
-
     fn balances(&self, channel: ChannelId) -> Vec<Balance> {
-        self.get_monitor(channel).map_or(vec![], |monitor| monitor.get_claimable_balances())
+        self.monitors.get_monitor(channel).map_or(vec![], |monitor| monitor.get_claimable_balances())
     }
 
     fn encoded(&self, channel: ChannelId) -> Option<Vec<u8>> {
-        self.get_monitor(channel).ok().map(|monitor| monitor.encode())
+        self.monitors.get_monitor(channel).ok().map(|monitor| monitor.encode())
     }
 }

@@ -15,7 +15,7 @@ use holdfast_signer_client::RemoteKeys;
 use lightning::{
     blinded_path::message::OffersContext,
     events::{Event, PathFailure, PaymentPurpose},
-    ln::channelmanager::{AChannelManager, Bolt12PaymentError, FailureCode, PaymentId},
+    ln::channelmanager::{Bolt12PaymentError, FailureCode, PaymentId},
     offers::invoice::Bolt12Invoice,
     routing::{router::Path, scoring::ScoreUpdate},
     sign::EntropySource,
@@ -34,7 +34,7 @@ use super::{
     records::{self, EndedPart},
 };
 use crate::{
-    calls::outcomes::Outcomes,
+    calls::outcomes::{Outcomes, inbound_id},
     clock::since_epoch,
     commit::queue::CommitQueue,
     ldk::{ChannelManager, Graph, Scorer},
@@ -42,10 +42,10 @@ use crate::{
 };
 
 /// Handles events under the commit queue's mutex, so that their effects are committed with LDK's state.
-pub struct PaymentEvents<M = ChannelManager> {
-    pub manager: Arc<M>,
+pub struct PaymentEvents {
+    pub manager: Arc<ChannelManager>,
     pub queue: Arc<CommitQueue>,
-    pub keys: Arc<dyn PaymentKeys>,
+    pub keys: Arc<RemoteKeys>,
     pub graph: Arc<Graph>,
     pub scorer: Arc<Mutex<Scorer>>,
     pub outcomes: Arc<Outcomes>,
@@ -59,19 +59,7 @@ pub struct PaymentEvents<M = ChannelManager> {
     pub metrics: NodeMetrics,
 }
 
-/// What the events need of the node's keys.
-pub trait PaymentKeys: EntropySource + Send + Sync {
-    /// Asks whether the payment of a BOLT 12 invoice may begin.
-    fn approve_invoice(&self, payment: Payment, invoice: &Bolt12Invoice) -> Result<(), Error>;
-}
-
-impl PaymentKeys for RemoteKeys {
-    fn approve_invoice(&self, payment: Payment, invoice: &Bolt12Invoice) -> Result<(), Error> {
-        self.approve(None, Some(What::Payment(payment)), invoice.encode())
-    }
-}
-
-impl<M: AChannelManager> PaymentEvents<M> {
+impl PaymentEvents {
     pub fn handle(&self, event: Event) {
         match event {
             Event::PaymentClaimable { payment_hash, ref onion_fields, .. } => {
@@ -80,9 +68,9 @@ impl<M: AChannelManager> PaymentEvents<M> {
                 if let Some((id, _)) = unknown {
                     tracing::info!(%payment_hash, id, "refused a payment with an unknown mandatory TLV record");
                     let code = FailureCode::InvalidOnionPayload(Some((*id, 0)));
-                    return self.manager.get_cm().fail_htlc_backwards_with_reason(&payment_hash, code);
+                    return self.manager.fail_htlc_backwards_with_reason(&payment_hash, code);
                 }
-                self.arrivals.add(payment_hash.0, event, self.manager.get_cm().current_best_block().height);
+                self.arrivals.add(payment_hash.0, event, self.manager.current_best_block().height);
             }
             Event::PaymentClaimed { payment_hash, purpose, amount_msat, htlcs, payment_id, .. } => {
                 if self.fresh_claims.take(&payment_hash) {
@@ -99,7 +87,7 @@ impl<M: AChannelManager> PaymentEvents<M> {
                 for part in records::inbound_parts(payment_hash, payment_id, &htlcs) {
                     self.queue.effect(Effect::PaymentPart(part));
                 }
-                self.outcomes.notify(&payment_hash.0, &self.queue);
+                self.outcomes.notify(&inbound_id(payment_hash.0), &self.queue);
             }
 
             Event::InvoiceReceived { payment_id, invoice, context, .. } => {
@@ -214,7 +202,7 @@ impl<M: AChannelManager> PaymentEvents<M> {
             }
             Event::HTLCIntercepted { intercept_id, .. } => {
                 // Interception is off, so nothing would forward it.
-                let _ = self.manager.get_cm().fail_intercepted_htlc(intercept_id);
+                let _ = self.manager.fail_intercepted_htlc(intercept_id);
             }
             other => tracing::error!(?other, "ignored an event that does not concern payments"),
         }
@@ -226,9 +214,9 @@ impl<M: AChannelManager> PaymentEvents<M> {
         let max_fee_msat = self.offers.answered(&payment_id.0);
         if let Err(error) = self.approve_invoice(invoice, max_fee_msat) {
             tracing::warn!(%payment_id, %error, "the signer refused to approve a BOLT 12 invoice");
-            return self.manager.get_cm().abandon_payment(payment_id);
+            return self.manager.abandon_payment(payment_id);
         }
-        let sent = self.manager.get_cm().send_payment_for_bolt12_invoice(invoice, context);
+        let sent = self.manager.send_payment_for_bolt12_invoice(invoice, context);
         if let Err(error) = &sent {
             tracing::info!(%payment_id, ?error, "did not pay a BOLT 12 invoice");
             self.ended.add(invoice.payment_hash().0);
@@ -249,7 +237,7 @@ impl<M: AChannelManager> PaymentEvents<M> {
             payment_hash: invoice.payment_hash().0.to_vec(),
             amount_msat: amount_msat + max_fee_msat.unwrap_or_else(|| default_max_fee_msat(amount_msat)),
         };
-        self.keys.approve_invoice(payment, invoice)
+        self.keys.approve(None, Some(What::Payment(payment)), invoice.encode())
     }
 
     /// Passes on the result of a probe, which always fails: at best, at the payee.

@@ -73,8 +73,14 @@ impl Payments {
     }
 
     fn decide(&self, payment_hash: PaymentHash, row: Option<&PaymentRow>, turn: &Turn<'_>) {
-        let Some(Event::PaymentClaimable { purpose, amount_msat, onion_fields, claim_deadline, .. }) =
-            self.arrivals.take(payment_hash.0)
+        let Some(Event::PaymentClaimable {
+            purpose,
+            amount_msat,
+            onion_fields,
+            claim_deadline,
+            receiving_channel_ids,
+            ..
+        }) = self.arrivals.take(payment_hash.0)
         else {
             return;
         };
@@ -101,6 +107,11 @@ impl Payments {
         }
         if claim_deadline.is_some_and(|deadline| height >= deadline) {
             return refuse("its deadline has passed");
+        }
+        if receiving_channel_ids.iter().any(|(channel, _)| self.closed.has_closed(&self.manager, *channel))
+            && !self.closed.can_claim(&self.manager, payment_hash.0, amount_msat)
+        {
+            return refuse("its channel has closed, and the chain does not hold the whole amount");
         }
         if let PaymentPurpose::Bolt12OfferPayment { payment_context, .. } = &purpose
             && self.offers.is_disabled(&payment_context.offer_id)

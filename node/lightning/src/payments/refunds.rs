@@ -23,7 +23,7 @@ use crate::{
     calls::{
         idempotency::{Asked, Key},
         limits,
-        outcomes::Outcomes,
+        outcomes::{Outcomes, inbound_id},
         parse,
     },
     clock::unix_now,
@@ -100,7 +100,7 @@ impl Payments {
             }
         });
         let payment_hash = claimed.await?;
-        let over = self.outcomes.watch(payment_hash);
+        let over = self.outcomes.watch(inbound_id(payment_hash));
         // Makes everything before the watch durable, so that the row shows it.
         self.calls.committed().await?;
         let mut payment = self.inbound(payment_hash).await?;

@@ -19,7 +19,10 @@ use tokio::{
 
 use super::{Payments, expiry, holds::Verdict};
 use crate::{
-    calls::{outcomes::Outcomes, parse},
+    calls::{
+        outcomes::{Outcomes, inbound_id},
+        parse,
+    },
     clock::unix_now,
 };
 
@@ -48,7 +51,7 @@ impl Payments {
         };
         let row = self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
         let held_msat = row.and_then(|row| row.amount_msat).unwrap_or(0);
-        let over = self.outcomes.watch(payment_hash);
+        let over = self.outcomes.watch(inbound_id(payment_hash));
         block_in_place(|| {
             self.calls.queue().with_state(|| {
                 self.calls.must_run()?;

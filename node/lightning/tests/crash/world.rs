@@ -5,6 +5,7 @@ mod books;
 mod closes;
 mod commits;
 mod events;
+mod fee_rates;
 mod fees;
 mod links;
 mod operators;

@@ -18,6 +18,7 @@ use lightning::{
     util::config::{ChannelConfigUpdate, MaxDustHTLCExposure},
 };
 
+use super::fee_rates;
 use crate::commit::held_messages::Address;
 
 /// The limit on HTLCs without an output, in millisatoshi for each satoshi per 1000 weight units of the highest fee rate that
@@ -97,8 +98,12 @@ where
 
     fn raise(&self, peer: &PublicKey, channel: &ChannelId, feerate: u32) {
         let Some(details) = self.channels(peer).find(|details| details.channel_id == *channel) else { return };
+        let has_anchors = details.channel_type.is_some_and(|kind| kind.supports_anchors_zero_fee_htlc_tx());
         let limit = if details.feerate_sat_per_1000_weight.is_some_and(|current| feerate <= current) {
             HIGHEST_LIMIT_MSAT
+        } else if feerate > fee_rates::highest(&*self.fees, has_anchors) {
+            // LDK then closes the channel, before we have signed this rate.
+            0
         } else {
             let expected = self.fees.get_est_sat_per_1000_weight(ConfirmationTarget::MaximumFeeEstimate);
             let outgoing = details.pending_outbound_htlcs.iter().map(|htlc| htlc.amount_msat);

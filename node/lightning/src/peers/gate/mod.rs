@@ -12,6 +12,7 @@ mod deferred_shutdowns;
 pub mod dust;
 mod early_signatures;
 mod fee_changes;
+pub mod fee_rates;
 mod finished_closes;
 pub mod hooks;
 mod owed_revocations;

@@ -1,5 +1,6 @@
-//! Closes that a takeover interrupts.
+//! Closes that come at a bad moment.
 
+use futures::FutureExt;
 use holdfast_hub::{ChannelMessage, Incoming};
 
 use super::{CloseOrder, ENDS, OURS, World};
@@ -55,4 +56,23 @@ fn a_force_close_that_is_signed_but_not_committed_needs_no_operator() {
     world.finish();
     assert_eq!(world.violations, [""; 0]);
     assert_eq!(world.figures.forced, 1);
+}
+
+#[test]
+fn dust_whose_channel_closes_before_the_claim_is_not_booked() {
+    let mut world = World::new(plan(2, Order::Right));
+    world.pay_to(ENDS[0], OURS, 200_000, 1, true);
+    let arrivals = world.ours.chain.events.payments.arrivals.clone();
+    while arrivals.waiting().now_or_never().is_none() {
+        world.exchange();
+        world.commit_all();
+        world.our_events();
+    }
+    let channel = world.channels_of(OURS).into_iter().find(|it| !it.pending_inbound_htlcs.is_empty()).unwrap();
+    let (id, peer) = (channel.channel_id, channel.counterparty.node_id);
+    world.order(id, CloseOrder::Forced);
+    world.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, String::new()).unwrap();
+    world.finish();
+    assert_eq!(world.violations, [""; 0]);
+    assert!(world.payments[0].failed);
 }

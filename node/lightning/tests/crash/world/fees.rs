@@ -20,12 +20,18 @@ impl Default for Market {
     }
 }
 
+impl Market {
+    pub fn set(&self, sat_per_kw: u32) {
+        self.0.store(sat_per_kw, Ordering::Relaxed);
+    }
+}
+
 impl FeeEstimator for Market {
     fn get_est_sat_per_1000_weight(&self, target: ConfirmationTarget) -> u32 {
         use ConfirmationTarget::*;
         match target {
             // The peers accept every rate, so that a close is never their fault.
-            MaximumFeeEstimate => 10 * HIGHEST,
+            MaximumFeeEstimate => 100 * HIGHEST,
             MinAllowedAnchorChannelRemoteFee | MinAllowedNonAnchorChannelRemoteFee | ChannelCloseMinimum => LOWEST,
             _ => self.0.load(Ordering::Relaxed),
         }
@@ -43,7 +49,7 @@ impl World {
         }
         let percent = 50 + self.rng.below(151) as u32;
         let rate = (self.market.0.load(Ordering::Relaxed) * percent / 100).clamp(LOWEST, HIGHEST);
-        self.market.0.store(rate, Ordering::Relaxed);
+        self.market.set(rate);
         let (rates, height) = (|| vec![rate], self.tips[OURS].height);
         // Without anchors, our node closes a channel whose peer goes below half of this estimate, even in a late message.
         let slow = vec![if self.handshake.negotiate_anchors_zero_fee_htlc_tx { rate } else { LOWEST }];

@@ -91,7 +91,9 @@ impl World {
         let amount_msat = match self.rng.below(3) {
             // An HTLC below the dust limit is lost to its receiver when the channel is closed by force.
             0 if !self.plan.force_closes => 1000 + self.rng.below(300_000),
-            1 => 1_000_000 + self.rng.below(5_000_000),
+            1 if !self.plan.force_closes => 1_000_000 + self.rng.below(5_000_000),
+            // At the highest fee rate, each half of this is still worth a claim.
+            _ if self.plan.force_closes => 20_000_000 + self.rng.below(25_000_000),
             _ => 5_000_000 + self.rng.below(40_000_000),
         };
         let parts = if amount_msat > 1_000_000 && self.rng.one_in(4) { 2 } else { 1 };

@@ -4,7 +4,6 @@ use holdfast_chain::FeeReports;
 use lightning::{ln::types::ChannelId, util::sweep::OutputSpendStatus};
 
 use super::{CloseOrder, ENDS, OURS, World};
-use crate::{commits::Order, plan};
 
 /// How many blocks come at once, and how often at most. That is enough for an HTLC's timeout and two delays.
 const BLOCKS: u32 = 15;
@@ -56,8 +55,7 @@ impl World {
 /// While a new leader replays blocks, LDK asks for coins for our commitment. A later block has the peer's.
 #[test]
 fn no_coin_stays_reserved_for_a_commitment_that_lost_during_a_takeover() {
-    let worlds = (1..).map(|seed| World::new(plan(seed, Order::Right)));
-    let mut world = { worlds }.find(|world| world.handshake.negotiate_anchors_zero_fee_htlc_tx).unwrap();
+    let mut world = World::with_anchors(true);
     // An HTLC makes the commitment worth a fee.
     world.pay_to(ENDS[0], OURS, 50_000_000, 1, false);
     world.exchange();

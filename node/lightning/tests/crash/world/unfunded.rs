@@ -52,3 +52,24 @@ fn money_pushed_with_an_unfunded_channel_does_not_count() {
     let monitor = monitors.get_monitor(id).unwrap();
     assert!(!world.ours.chain.events.channels.unfunded.left_in(&monitor).is_empty(), "the balance counts now");
 }
+
+#[test]
+fn a_channel_that_closes_before_its_first_event_is_handled_counts_as_unfunded() {
+    let mut world = World::with_anchors(true);
+    let before: BTreeSet<_> = world.channels.keys().copied().collect();
+    world.open(0, false);
+    while world.channels.len() == before.len() {
+        world.exchange();
+        world.our_events();
+        world.commit_all();
+    }
+    let id = ChannelId(*world.channels.keys().find(|id| !before.contains(*id)).unwrap());
+    world.exchange();
+    world.commit_all();
+    // The peer never gets our signature.
+    world.disconnect(0);
+    world.ours.manager.force_close_broadcasting_latest_txn(&id, &world.peers[0].id, String::new()).unwrap();
+    world.finish();
+    assert_eq!(world.violations, [""; 0]);
+    assert!(world.ours.chain.events.channels.unfunded.has_closed(&id));
+}
