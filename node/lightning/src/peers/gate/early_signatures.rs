@@ -7,9 +7,24 @@
 use std::collections::BTreeMap;
 
 use bitcoin::secp256k1::PublicKey;
-use lightning::ln::{msgs::AnnouncementSignatures, types::ChannelId};
+use lightning::ln::{
+    msgs::{AnnouncementSignatures, MessageSendEvent},
+    types::ChannelId,
+};
 
+use super::view::ChannelView;
 use crate::commit::held_messages::Address;
+
+/// LDK's `channel_reestablish` asks for the signatures as soon as we have seen the channel confirm. Core Lightning crashes if it
+/// has not. A peer that has not sent `channel_ready` yet sends them by itself.
+pub fn ask_only_when_ready(manager: &(impl ChannelView + ?Sized), event: &mut MessageSendEvent) {
+    if let MessageSendEvent::SendChannelReestablish { node_id, msg } = event
+        && let Some(locked) = msg.my_current_funding_locked.as_mut().filter(|locked| locked.retransmit_flags != 0)
+        && manager.short_id(node_id, &msg.channel_id).is_none()
+    {
+        locked.retransmit_flags = 0;
+    }
+}
 
 /// Forgets a peer when it disconnects, because it then answers our signatures with its own (BOLT 7).
 #[derive(Default)]

@@ -190,6 +190,7 @@ where
         let mut fresh = self.fresh();
         let mut events = self.manager.get_and_clear_pending_msg_events();
         events.iter_mut().for_each(parking::conceal);
+        events.iter_mut().for_each(|event| early_signatures::ask_only_when_ready(&*self.manager, event));
         events.iter().for_each(|event| self.fee_changes().answered(event));
         if let Some(fees) = &self.close_fees {
             fees.limit_offers(&mut events);

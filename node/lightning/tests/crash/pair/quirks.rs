@@ -113,6 +113,31 @@ fn a_channel_is_announced_although_the_peers_signatures_overtake_its_channel_rea
 }
 
 #[test]
+fn a_peer_that_has_not_seen_the_channel_confirm_is_not_asked_for_its_signatures() {
+    let mut pair = Pair::calm(true);
+    (0..6).for_each(|_| pair.chain.lock().unwrap().mine());
+    pair.sync(0);
+    pair.settle();
+    let [ours, peer] = &pair.nodes;
+    for (node, other) in [(ours, peer), (peer, ours)] {
+        node.handler.peer_disconnected(other.id);
+        let features = other.handler.provided_init_features(node.id);
+        node.handler
+            .peer_connected(other.id, &Init { features, networks: None, remote_network_address: None }, true)
+            .unwrap();
+    }
+    let mut events = ours.handler.get_and_clear_pending_msg_events();
+    pair.committer.release(pair.committer.take_and_encode());
+    events.extend(ours.handler.get_and_clear_pending_msg_events());
+    let [MessageSendEvent::SendChannelReestablish { msg, .. }] = &events[..] else { panic!("{events:?}") };
+    assert_eq!(msg.my_current_funding_locked.as_ref().unwrap().retransmit_flags, 0);
+
+    peer.handler.handle_channel_reestablish(ours.id, msg);
+    pair.mine(0);
+    assert!(pair.announced);
+}
+
+#[test]
 fn signatures_for_another_place_in_the_chain_close_no_channel() {
     let mut pair = Pair::calm(true);
     let (signatures, ready) = pair.confirm_unheard();
