@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bitcoin::Network;
 use holdfast_model::{Batch, CommitError, Loaded, Store, Versions, to_bigint};
 use holdfast_postgres::{Deadline, Failure, Patience, PgConfig, Session, answered, committed};
-use tokio::sync::Mutex;
+use tokio::{sync::Mutex, time::timeout};
 use tokio_postgres::types::{Json, ToSql};
 use tokio_postgres::{Client, Statement};
 
@@ -60,6 +60,9 @@ enum Verdict {
     Fenced { newest: u64 },
     Gap { newest_batch: i64 },
 }
+
+/// A session's two buffers stay as large as its largest statement. So one that has written this many bytes at once is replaced.
+const LARGE: usize = 8 << 20;
 
 const COMMIT: &str = "SELECT verdict, newest_term, last_sequence FROM holdfast.commit_batch(
     $1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)";
@@ -172,6 +175,22 @@ impl PgStore {
         }))
     }
 
+    /// The inner error is the newest term, if it is not ours.
+    async fn connect(&self) -> Result<Result<(Session, Statement), u64>, Failure> {
+        let session = Session::connect(&self.config, purpose::WRITE).await?;
+        if let Some(copies) = self.config.copies {
+            session.must_keep(copies, self.config.table).await?;
+        }
+        if let Err(newest) = prepare_session(&session.client, self.term).await? {
+            return Ok(Err(newest));
+        }
+        let statement = session.client.prepare(COMMIT).await?;
+        if session.warned() {
+            return Err(Failure::Away("the server sent a warning on a new session".into()));
+        }
+        Ok(Ok((session, statement)))
+    }
+
     async fn attempt(
         &self,
         session: &mut Option<(Session, Statement)>,
@@ -181,20 +200,10 @@ impl PgStore {
     ) -> Result<Verdict, Failure> {
         let (session, statement) = match session {
             Some(ready) => ready,
-            None => {
-                let connected = Session::connect(&self.config, purpose::WRITE).await?;
-                if let Some(copies) = self.config.copies {
-                    connected.must_keep(copies, self.config.table).await?;
-                }
-                if let Err(newest) = prepare_session(&connected.client, self.term).await? {
-                    return Ok(Verdict::Fenced { newest });
-                }
-                let statement = connected.client.prepare(COMMIT).await?;
-                if connected.warned() {
-                    return Err(Failure::Away("the server sent a warning on a new session".into()));
-                }
-                session.insert((connected, statement))
-            }
+            None => match self.connect().await? {
+                Ok(connected) => session.insert(connected),
+                Err(newest) => return Ok(Verdict::Fenced { newest }),
+            },
         };
         let none = ManagerRows::default();
         let chunks = manager.unwrap_or(&none);
@@ -291,6 +300,12 @@ impl Store for PgStore {
             });
             writer.stored.extend(difference.gained.keys());
             writer.manager = tree;
+        }
+        // The old session stays if there is no new one, so that a server without free connections stops no payment.
+        if rows.full_bytes.iter().map(|bytes| bytes.len()).sum::<usize>() >= LARGE
+            && let Ok(Ok(Ok(session))) = timeout(Deadline::COMMIT.usual, self.connect()).await
+        {
+            writer.session = Some(session);
         }
         Ok(())
     }

@@ -46,6 +46,29 @@ async fn a_full_monitor_replaces_its_updates_and_a_new_manager_its_chunks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_has_written_a_large_monitor_is_replaced_if_the_server_allows() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let admin = server.admin().await;
+    let sessions_after = async |bytes: usize| {
+        let monitors = vec![MonitorWrite::Full { key: MonitorKey([1; 32]), update_id: 0, bytes: vec![7; bytes] }];
+        let batch = Batch { manager: Some(vec![1]), monitors, ..Batch::default() };
+        timeout(Duration::from_secs(60), store.commit(&batch)).await.unwrap().unwrap();
+        let ever = "SELECT count(*) FROM holdfast.leader_backend WHERE purpose = 'write'";
+        admin.query_one(ever, &[]).await.unwrap().get::<_, i64>(0)
+    };
+    assert_eq!(sessions_after(1 << 20).await, 1);
+    assert_eq!(sessions_after(9 << 20).await, 2);
+    let alive =
+        "SELECT count(*) = 1 FROM holdfast.leader_backend JOIN pg_stat_activity USING (pid) WHERE purpose = 'write'";
+    until(&admin, alive).await;
+
+    admin.batch_execute("ALTER ROLE holdfast NOLOGIN").await.unwrap();
+    assert_eq!(sessions_after(9 << 20).await, 2);
+    assert_eq!(sessions_after(1).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn archiving_a_monitor_deletes_its_updates_and_no_others() {
     let server = Server::quick().await;
     let (_leadership, store) = open(&server.config()).await;
