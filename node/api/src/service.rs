@@ -226,7 +226,9 @@ calls! {
     list_transactions "ListTransactions" ListTransactionsRequest -> ListTransactionsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let all = s.node().await?.list_transactions(q.from_height).await?;
-        let (transactions, next) = lazy_page(all, q.page_size, &q.page_token)?;
+        // Each of them waits for the wallet's mutex.
+        let page = tokio::task::spawn_blocking(move || lazy_page(all, q.page_size, &q.page_token)).await;
+        let (transactions, next) = page.map_err(|error| Error::Internal(error.to_string()))??;
         Ok(v1::ListTransactionsResponse { transactions, next_page_token: query.token(&next) })
     };
     quote_fee "QuoteFee" QuoteFeeRequest -> QuoteFeeResponse |s, q| s.node().await?.quote_fee(q).await;

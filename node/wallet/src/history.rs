@@ -45,7 +45,7 @@ pub struct Movement {
 /// A transaction that is in the best chain, or may still get there.
 pub struct Listed {
     pub txid: Txid,
-    pub movement: Movement,
+    tx: Arc<Transaction>,
     pub block: Option<(u32, BlockHash)>,
     /// Of its block, or when the wallet first saw it. In seconds since the Unix epoch.
     pub time_s: u64,
@@ -102,10 +102,14 @@ impl Wallet {
                 ChainPosition::Confirmed { anchor, .. } => (Some(anchor.block_id.into()), anchor.confirmation_time),
                 ChainPosition::Unconfirmed { first_seen, .. } => (None, first_seen.unwrap_or(0)),
             };
-            let txid = known.tx_node.txid;
-            Some(Listed { txid, movement: inner.movement(txid, known.tx_node.tx), block, time_s })
+            Some(Listed { txid: known.tx_node.txid, tx: known.tx_node.tx, block, time_s })
         });
         listed.collect()
+    }
+
+    /// It takes most of the time, so a list asks only for the page that it shows.
+    pub fn movement_of(&self, listed: &Listed) -> Movement {
+        self.lock().movement(listed.txid, listed.tx.clone())
     }
 
     pub fn movement(&self, txid: Txid) -> Option<Movement> {

@@ -25,7 +25,8 @@ impl Onchain {
         Ok(LazyList::new(all, move |listed| this.transaction(listed)))
     }
 
-    fn transaction(&self, Listed { txid, movement, block, time_s }: &Listed) -> v1::Transaction {
+    fn transaction(&self, listed: &Listed) -> v1::Transaction {
+        let (Listed { txid, block, time_s, .. }, movement) = (listed, self.wallet.movement_of(listed));
         let (txid, tx) = (txid.to_string(), &movement.tx);
         let paid_sat: u64 = tx.output.iter().map(|output| output.value.to_sat()).sum();
         let spent_sat: Option<u64> = movement.spent_sat.iter().copied().sum();
