@@ -10,10 +10,9 @@ use std::{
     time::Duration,
 };
 
-use lightning::ln::channel_state::ChannelDetails;
 use tokio::time::Instant;
 
-use super::screening::Screening;
+use super::{absent::AbsentPeers, screening::Screening};
 use crate::{ldk::ChannelManager, peers::dialer::Dialer};
 
 /// How long forwarding waits after a takeover for peers that may still connect.
@@ -27,11 +26,17 @@ pub struct Forwards {
     stopped: Mutex<bool>,
     since: Instant,
     pub screening: Screening,
+    pub absent: AbsentPeers,
 }
 
 impl Default for Forwards {
     fn default() -> Self {
-        Self { stopped: Mutex::new(false), since: Instant::now(), screening: Screening::default() }
+        Self {
+            stopped: Mutex::new(false),
+            since: Instant::now(),
+            screening: Screening::default(),
+            absent: AbsentPeers::default(),
+        }
     }
 }
 
@@ -60,12 +65,12 @@ impl Forwards {
     /// Whether a payment without a route may have one soon, because peers are still reconnecting.
     pub fn peers_may_come(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
         let is_young = self.undisturbed(dialer) < YOUTH;
-        let is_away = |c: &ChannelDetails| c.is_channel_ready && !c.is_usable;
-        peers_are_coming(manager, dialer) || is_young && manager.list_channels().iter().any(is_away)
+        self.absent.any(manager, |peer| is_young || dialer.is_hopeful(peer))
     }
 
+    /// It is not while a channel may become usable soon: its peer is about to resume it, or is being dialed for the first time.
     fn is_time(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
-        self.undisturbed(dialer) >= PATIENCE || !peers_are_coming(manager, dialer)
+        self.undisturbed(dialer) >= PATIENCE || !self.absent.any(manager, |peer| dialer.is_hopeful(peer))
     }
 
     /// The time since the takeover, or since a front has dropped a peer.
@@ -88,11 +93,4 @@ impl Forwards {
     fn stopped(&self) -> MutexGuard<'_, bool> {
         self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Whether a channel may become usable soon: its peer is about to resume it, or is being dialed for the first time.
-fn peers_are_coming(manager: &ChannelManager, dialer: &Dialer) -> bool {
-    manager.list_channels().iter().any(|channel| {
-        channel.is_channel_ready && !channel.is_usable && dialer.is_hopeful(&channel.counterparty.node_id)
-    })
 }

@@ -2,6 +2,7 @@
 //!
 //! Uses `commit`, `calls`, `gossip` and `peers`, and LDK's channel manager.
 
+mod absent;
 pub mod arrivals;
 mod begin;
 mod bolt11;

@@ -101,7 +101,7 @@ impl Screening {
         hash: PaymentHash,
         sign: impl FnOnce() -> T,
     ) -> Option<T> {
-        let (_deciding, channels) = (self.deciding(), manager.get_cm().list_channels());
+        let (_deciding, channels) = (self.deciding(), self.receiving(manager));
         let mut incoming = channels.iter().flat_map(|channel| &channel.pending_inbound_htlcs);
         incoming.all(|htlc| htlc.payment_hash != hash).then(sign)
     }

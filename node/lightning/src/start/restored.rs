@@ -70,6 +70,10 @@ impl GateHooks for Restored {
         self.resume.htlc_arrived(message);
     }
 
+    fn disconnected(&self, peer: PublicKey) {
+        self.resume.disconnected(peer);
+    }
+
     fn committed_by(&self, peer: PublicKey) {
         self.resume.committed_by(peer);
     }

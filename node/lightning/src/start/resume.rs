@@ -173,6 +173,10 @@ impl GateHooks for Resume {
     fn committed_by(&self, peer: PublicKey) {
         self.forwards.screening.committed_by(peer);
     }
+
+    fn disconnected(&self, peer: PublicKey) {
+        self.forwards.absent.add(peer);
+    }
 }
 
 /// Explains why the database's state of a channel, as in its `channel_reestablish` (BOLT 2), is older than the

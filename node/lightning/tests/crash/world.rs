@@ -1,5 +1,6 @@
 //! Three nodes, two links and one chain. A seed decides what happens to them.
 
+mod absences;
 mod blocks;
 mod books;
 mod closes;

@@ -50,6 +50,9 @@ pub trait GateHooks: Send + Sync {
 
     /// Called when LDK has handled a peer's `commitment_signed`.
     fn committed_by(&self, _peer: PublicKey) {}
+
+    /// Called when LDK knows that a peer with a channel has disconnected.
+    fn disconnected(&self, _peer: PublicKey) {}
 }
 
 /// Keeps every default.

@@ -297,6 +297,9 @@ where
         self.checked().remove(&their_node_id);
         self.live().retain(|(peer, _)| *peer != their_node_id);
         self.manager.peer_disconnected(their_node_id);
+        if !self.manager.channels_with(&their_node_id).is_empty() {
+            self.hooks.disconnected(their_node_id);
+        }
     }
 
     fn provided_node_features(&self) -> NodeFeatures {
