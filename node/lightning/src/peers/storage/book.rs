@@ -3,10 +3,11 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bitcoin::secp256k1::PublicKey;
+use tokio::time::Instant;
 
 use super::blob::{Channel, NamedEntry, Packed};
 

@@ -17,7 +17,6 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    time::Instant,
 };
 
 use bitcoin::secp256k1::PublicKey;
@@ -29,7 +28,7 @@ use lightning::{
     sign::PeerStorageKey,
     types::features::{InitFeatures, NodeFeatures},
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use self::{
     blob::{Channel, Seal},
