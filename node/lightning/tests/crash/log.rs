@@ -6,8 +6,16 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use lightning::util::logger::{Logger, Record};
+use holdfast_lightning::logger::TracingLogger;
+use lightning::util::logger::{Level, Logger, Record};
 use tracing::{Event, Metadata, Subscriber, field::Field, span};
+
+use crate::rng::aside;
+
+/// Our node makes a hash map at the first warning of the process. In a run's thread, that would change the keys of all later maps.
+pub fn prepare() {
+    aside(|| TracingLogger.log(Record::new(Level::Warn, None, None, format_args!("a run begins"), "", "", 0, None)));
+}
 
 #[derive(Clone)]
 pub struct Log {

@@ -170,6 +170,7 @@ pub fn signer(plan: Plan, rules: RulesConfig) -> Signer {
 }
 
 pub fn log() -> Log {
+    crate::log::prepare();
     let keep = std::env::var("HOLDFAST_CRASH_LOG").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
     Log { name: NAMES[OURS], lines: Arc::default(), keep }
 }
