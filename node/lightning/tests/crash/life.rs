@@ -36,6 +36,8 @@ impl Wake for Woken {
 impl Life {
     pub fn begin(real_time: &Handle) -> Self {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        // Tokio takes a key for hash maps when a thread first waits. That moment must not depend on the machine.
+        runtime.block_on(async {});
         let (busy, ended) = mpsc::channel::<()>();
         runtime.spawn_blocking(move || ended.recv());
         let entered = Box::leak(Box::new(runtime.handle().clone())).enter();

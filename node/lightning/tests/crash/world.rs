@@ -334,6 +334,7 @@ impl World {
     /// Lets the gate's and the forwards' waits run out, unless a peer's messages are under way: it sends them at once.
     fn wait(&mut self) {
         if self.links.iter().all(|link| link.to_ours.is_empty()) {
+            self.idle_outbox();
             self.ours.life().pass(Duration::from_secs(3));
         }
     }

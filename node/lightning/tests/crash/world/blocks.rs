@@ -43,6 +43,13 @@ impl World {
         is_new
     }
 
+    /// Call it before our node's tasks run for another reason. How far the outbox got meanwhile would depend on the machine.
+    pub(super) fn idle_outbox(&self) {
+        if self.may_broadcast {
+            self.ours.empty_outbox(&self.around.bitcoind);
+        }
+    }
+
     pub fn repeat_claims(&self) {
         self.ours.node.repeat_claims(&self.ours.chain.events);
     }

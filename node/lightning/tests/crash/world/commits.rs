@@ -30,6 +30,7 @@ impl World {
                 // After some crashes, no standby is there.
                 if !self.is_ending && self.store.commits.is_multiple_of(2) && self.figures.crashes % 4 != 3 {
                     self.around.bitcoind.show();
+                    self.idle_outbox();
                     self.ours.life().finish(self.standby.follow(&self.store, &self.around.bitcoind.client));
                 }
             }
