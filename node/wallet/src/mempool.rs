@@ -45,6 +45,18 @@ impl Wallet {
         let is_counted = |deposit: &Deposit| inner.wallet.tx_graph().get_tx(deposit.outpoint.txid).is_some();
         inner.deposits.in_mempool().filter(|deposit| !is_counted(deposit)).map(|deposit| deposit.amount_sat).sum()
     }
+
+    /// The sum of others' deposits that a reorganisation has returned to the mempool. [`Wallet::balance`] counts them as
+    /// pending.
+    pub fn reorganised_sat(&self) -> u64 {
+        let inner = self.lock();
+        let coin = |deposit: &Deposit| {
+            let known = inner.wallet.get_tx(deposit.outpoint.txid)?.tx_node;
+            let was_mined = !known.anchors.is_empty() && !known.tx.input.iter().any(|input| is_ours(&inner, input));
+            inner.wallet.get_utxo(deposit.outpoint).filter(|_| was_mined)
+        };
+        inner.deposits.in_mempool().filter_map(coin).map(|coin| coin.txout.value.to_sat()).sum()
+    }
 }
 
 fn is_ours(inner: &Inner, input: &TxIn) -> bool {
@@ -134,6 +146,19 @@ mod tests {
         assert_eq!(standings, [DepositStanding::Gone, DepositStanding::Mined]);
         assert_eq!((next.incoming_sat(), next.balance().confirmed_sat), (0, 49_000));
         assert!(database.kv.0.lock().unwrap().keys().all(|key| key.primary != INPUTS));
+    }
+
+    #[test]
+    fn a_reorganised_deposit_counts_once_and_can_be_taken_back() {
+        let wallet = Database::default().lead();
+        let (fork, deposit) = (wallet.best_block(), pay(wallet.new_address().script_pubkey(), 50_000, 1));
+        let look = || (wallet.balance().pending_sat + wallet.incoming_sat(), wallet.reorganised_sat());
+        mine(&wallet, vec![deposit.clone()]);
+        wallet.block_connected(&block(fork.block_hash, 77, vec![]), fork.height + 1);
+        wallet.saw_in_mempool(&deposit);
+        assert_eq!(look(), (50_000, 50_000));
+        mine(&wallet, vec![deposit]);
+        assert_eq!(look(), (0, 0));
     }
 
     /// Its parent may have been replaced, which no block shows.

@@ -27,7 +27,7 @@ impl LightningNode {
         let onchain = self.onchain.wallet.balance();
         let (incoming_sat, lost) = (self.onchain.wallet.incoming_sat(), self.onchain.wallet.double_spent());
         let channels = self.manager.list_channels();
-        let open: Vec<ChannelId> = channels.iter().map(|channel| channel.channel_id).collect();
+        let open: HashSet<ChannelId> = channels.iter().map(|channel| channel.channel_id).collect();
         let (mut lightning_sat, mut of_open, mut of_closed) = (0u64, Vec::new(), Vec::new());
         for id in self.monitors.list_monitors() {
             let Ok(monitor) = self.monitors.get_monitor(id) else { continue };
@@ -62,7 +62,7 @@ impl LightningNode {
         v1::GetBalanceResponse {
             onchain_confirmed_sat: signed(onchain.confirmed_sat),
             onchain_pending_sat: signed(onchain.pending_sat + incoming_sat),
-            onchain_incoming_sat: signed(incoming_sat),
+            onchain_incoming_sat: signed(incoming_sat + self.onchain.wallet.reorganised_sat()),
             failed_send_txids: self.onchain.failed_sends(&lost).iter().map(ToString::to_string).collect(),
             onchain_spendable_sat: signed(onchain.spendable_sat),
             onchain_reserve_sat: signed(reserve.total_sat),
