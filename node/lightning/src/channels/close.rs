@@ -88,10 +88,6 @@ impl Channels {
                 Err(error) if is_busy(&error) => return Ok(false),
                 begun => begun.map_err(|error| explain(id, error))?,
             }
-            if wanted.force {
-                // If the signer refuses our newest commitment, LDK asks for no round, and only a round sends the one before.
-                self.claims.wake();
-            }
             if feerate.is_some() {
                 self.calls.queue().begin_close(id, feerate);
             }

@@ -157,6 +157,10 @@ impl ChannelEvents {
                 tracing::info!(channel = %channel_id, %reason, "a channel closed");
                 self.metrics.channel_closed();
                 self.unfunded.closed(&channel_id);
+                // If the signer refuses our newest commitment, LDK asks for no round, and only a round sends the one before.
+                if channel_funding_txo.is_some() {
+                    self.fee_bumper.claims.wake();
+                }
                 self.queue.effect(Effect::ChannelClosed {
                     channel_id: channel_id.0,
                     user_channel_id,

@@ -3,6 +3,7 @@
 use std::{sync::Arc, thread};
 
 use bitcoin::{TxOut, consensus::serialize};
+use futures::FutureExt;
 use holdfast_lightning::channels::fee_bumper::refused;
 use holdfast_proto::node::v1::GetInfoResponse;
 use holdfast_signer::rules::RulesConfig;
@@ -169,8 +170,11 @@ fn a_channel_whose_commitment_is_refused_says_so_and_can_be_force_closed() {
             world.order(id, CloseOrder::Forced);
             // The peer must not close the channel for us.
             world.disconnect(0);
+            let claims = world.ours.chain.events.channels.fee_bumper.claims.clone();
+            claims.woken().now_or_never();
             world.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, String::new()).unwrap();
             world.our_events();
+            assert!(claims.woken().now_or_never().is_some(), "the close waits for the timer");
             world.commit_all();
             let (commitment, bump) = close(world).unwrap();
             types.push(bump.is_some());
