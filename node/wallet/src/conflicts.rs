@@ -8,7 +8,7 @@ use std::{
 use bdk_wallet::KeychainKind;
 use bitcoin::{ScriptBuf, Transaction, Txid};
 
-use crate::wallet::{Inner, Wallet};
+use crate::wallet::Wallet;
 
 /// What became of a transaction that lost one of its coins, or whose ancestor did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,13 +23,12 @@ pub struct DoubleSpent {
 
 impl Wallet {
     pub fn double_spent(&self) -> HashMap<Txid, DoubleSpent> {
-        let inner = self.lock();
-        inner.wallet.double_spent(|| double_spent(&inner))
+        self.lock().wallet.double_spent().clone()
     }
 }
 
-fn double_spent(inner: &Inner) -> HashMap<Txid, DoubleSpent> {
-    let (graph, tip) = (inner.wallet.tx_graph(), inner.wallet.latest_checkpoint());
+pub(crate) fn double_spent(wallet: &bdk_wallet::Wallet) -> HashMap<Txid, DoubleSpent> {
+    let (graph, tip) = (wallet.tx_graph(), wallet.latest_checkpoint());
     let mut all: HashMap<Txid, DoubleSpent> = HashMap::new();
     for winner in graph.full_txs() {
         let spenders = winner.tx.input.iter().flat_map(|input| graph.outspends(input.previous_output));
@@ -44,11 +43,11 @@ fn double_spent(inner: &Inner) -> HashMap<Txid, DoubleSpent> {
         let confirmations = tip.height() + 1 - block.height;
         for rival in rivals {
             for txid in iter::once(rival).chain(graph.walk_descendants(rival, |_, txid| Some(txid))) {
-                let paid = graph.get_tx(txid).map(|tx| payees(inner, &tx)).unwrap_or_default();
+                let paid = graph.get_tx(txid).map(|tx| payees(wallet, &tx)).unwrap_or_default();
                 let fresh = DoubleSpent { confirmations, replacement: None, has_payees: !paid.is_empty() };
                 let lost = all.entry(txid).or_insert(fresh);
                 lost.confirmations = lost.confirmations.max(confirmations);
-                if txid == rival && paid == payees(inner, &winner.tx) {
+                if txid == rival && paid == payees(wallet, &winner.tx) {
                     lost.replacement = Some(winner.txid);
                 }
             }
@@ -57,9 +56,8 @@ fn double_spent(inner: &Inner) -> HashMap<Txid, DoubleSpent> {
     all
 }
 
-fn payees(inner: &Inner, tx: &Transaction) -> BTreeSet<ScriptBuf> {
-    let is_change = |script: &ScriptBuf| {
-        matches!(inner.wallet.derivation_of_spk(script.clone()), Some((KeychainKind::Internal, _)))
-    };
+fn payees(wallet: &bdk_wallet::Wallet, tx: &Transaction) -> BTreeSet<ScriptBuf> {
+    let is_change =
+        |script: &ScriptBuf| matches!(wallet.derivation_of_spk(script.clone()), Some((KeychainKind::Internal, _)));
     tx.output.iter().map(|output| output.script_pubkey.clone()).filter(|script| !is_change(script)).collect()
 }

@@ -5,14 +5,35 @@ use std::sync::Arc;
 use bdk_wallet::{KeychainKind, chain::ChainPosition};
 use bitcoin::{BlockHash, OutPoint, Transaction, Txid};
 
-use crate::wallet::{Inner, Wallet};
+use crate::{view::Viewed, wallet::Wallet};
 
 /// The wallet as if no unconfirmed transaction existed.
+#[derive(Clone)]
 pub struct History {
     /// Oldest first.
     pub transactions: Vec<Mined>,
     /// The value of the coins that no block has spent.
     pub coins_sat: u64,
+}
+
+impl History {
+    pub(crate) fn of(wallet: &Viewed) -> Self {
+        let mined = wallet.transactions().filter_map(|known| {
+            let ChainPosition::Confirmed { anchor, .. } = known.chain_position else { return None };
+            let (txid, block) = (known.tx_node.txid, anchor.block_id);
+            let change_sat = wallet.movement(txid, known.tx_node.tx).change_sat();
+            Some(Mined { height: block.height, block: block.hash, txid, change_sat })
+        });
+        let mut transactions: Vec<Mined> = mined.collect();
+        transactions.sort_by_key(|mined| (mined.height, mined.txid));
+
+        let is_mined = |txid: &Txid| wallet.get_tx(*txid).is_some_and(|known| known.chain_position.is_confirmed());
+        let coins = wallet.list_output().filter(|coin| {
+            let is_gone = coin.is_spent && wallet.tx_graph().outspends(coin.outpoint).iter().any(is_mined);
+            coin.chain_position.is_confirmed() && !is_gone
+        });
+        Self { transactions, coins_sat: coins.map(|coin| coin.txout.value.to_sat()).sum() }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,23 +95,7 @@ impl Wallet {
     }
 
     pub fn history(&self) -> History {
-        let inner = self.lock();
-        let wallet = &inner.wallet;
-        let mined = wallet.transactions().filter_map(|known| {
-            let ChainPosition::Confirmed { anchor, .. } = known.chain_position else { return None };
-            let (txid, block) = (known.tx_node.txid, anchor.block_id);
-            let change_sat = inner.movement(txid, known.tx_node.tx).change_sat();
-            Some(Mined { height: block.height, block: block.hash, txid, change_sat })
-        });
-        let mut transactions: Vec<Mined> = mined.collect();
-        transactions.sort_by_key(|mined| (mined.height, mined.txid));
-
-        let is_mined = |txid: &Txid| wallet.get_tx(*txid).is_some_and(|known| known.chain_position.is_confirmed());
-        let coins = wallet.list_output().filter(|coin| {
-            let is_gone = coin.is_spent && wallet.tx_graph().outspends(coin.outpoint).iter().any(is_mined);
-            coin.chain_position.is_confirmed() && !is_gone
-        });
-        History { transactions, coins_sat: coins.map(|coin| coin.txout.value.to_sat()).sum() }
+        self.lock().wallet.history().clone()
     }
 
     /// The unconfirmed transactions, and those in blocks from this height on.
@@ -109,12 +114,12 @@ impl Wallet {
 
     /// It takes most of the time, so a list asks only for the page that it shows.
     pub fn movement_of(&self, listed: &Listed) -> Movement {
-        self.lock().movement(listed.txid, listed.tx.clone())
+        self.lock().wallet.movement(listed.txid, listed.tx.clone())
     }
 
     pub fn movement(&self, txid: Txid) -> Option<Movement> {
         let inner = self.lock();
-        Some(inner.movement(txid, inner.wallet.tx_graph().get_tx(txid)?))
+        Some(inner.wallet.movement(txid, inner.wallet.tx_graph().get_tx(txid)?))
     }
 
     /// The wallet's transactions that spend an output, even those that were replaced.
@@ -123,9 +128,9 @@ impl Wallet {
     }
 }
 
-impl Inner {
+impl Viewed {
     fn movement(&self, txid: Txid, tx: Arc<Transaction>) -> Movement {
-        let coin = |outpoint| self.wallet.spk_index().txout(outpoint);
+        let coin = |outpoint| self.spk_index().txout(outpoint);
         let spent_sat = tx.input.iter().map(|input| Some(coin(input.previous_output)?.1.value.to_sat())).collect();
         let keychain = |(vout, _)| coin(OutPoint { txid, vout }).map(|((keychain, _), _)| keychain);
         let paid = (0..).zip(&tx.output).map(keychain).collect();

@@ -13,7 +13,10 @@ use bdk_wallet::{
 };
 use bitcoin::{OutPoint, Txid};
 
-use crate::conflicts::DoubleSpent;
+use crate::{
+    conflicts::{DoubleSpent, double_spent},
+    history::History,
+};
 
 /// BDK's wallet, with quicker versions of its methods that walk the history.
 pub(crate) struct Viewed {
@@ -33,6 +36,7 @@ struct View {
     outputs: Vec<LocalOutput>,
     unspent: BTreeMap<OutPoint, usize>,
     double_spent: OnceCell<HashMap<Txid, DoubleSpent>>,
+    history: OnceCell<History>,
 }
 
 impl View {
@@ -60,7 +64,15 @@ impl View {
         let outputs: Vec<LocalOutput> = index.outpoints().iter().filter_map(output).collect();
         let unspent = outputs.iter().enumerate().filter(|(_, output)| !output.is_spent);
         let unspent = unspent.map(|(place, output)| (output.outpoint, place)).collect();
-        Self { positions, relevant, unconfirmed, outputs, unspent, double_spent: OnceCell::new() }
+        Self {
+            positions,
+            relevant,
+            unconfirmed,
+            outputs,
+            unspent,
+            double_spent: OnceCell::new(),
+            history: OnceCell::new(),
+        }
     }
 }
 
@@ -71,7 +83,12 @@ impl Viewed {
 
     /// Walks the history now, so that the next question need not.
     pub(crate) fn prepare(&self) {
-        self.view();
+        self.history();
+        self.double_spent();
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        self.view().history.get_or_init(|| History::of(self))
     }
 
     pub(crate) fn get_tx(&self, txid: Txid) -> Option<WalletTx<'_>> {
@@ -100,8 +117,8 @@ impl Viewed {
         view.unspent.get(&outpoint).map(|place| view.outputs[*place].clone())
     }
 
-    pub(crate) fn double_spent(&self, find: impl FnOnce() -> HashMap<Txid, DoubleSpent>) -> HashMap<Txid, DoubleSpent> {
-        self.view().double_spent.get_or_init(find).clone()
+    pub(crate) fn double_spent(&self) -> &HashMap<Txid, DoubleSpent> {
+        self.view().double_spent.get_or_init(|| double_spent(&self.wallet))
     }
 
     fn view(&self) -> &View {

@@ -44,14 +44,6 @@ impl BufferedKv {
         self.names_in(namespace, "")
     }
 
-    /// What `read` makes of each name and value in a namespace. It must not use the records.
-    pub fn read_all<T>(&self, namespace: &str, read: impl Fn(&str, &[u8]) -> Option<T>) -> Vec<T> {
-        let records = self.records();
-        let all = records.range(kv_key(namespace, "", "")..);
-        let all = all.take_while(|(key, _)| key.primary == namespace && key.secondary.is_empty());
-        all.filter_map(|(key, value)| read(&key.key, value)).collect()
-    }
-
     fn put_at(&self, key: KvKey, value: Vec<u8>) {
         // Pushed under the lock, so that the store sees two writes of one key in the same order as readers here.
         let mut records = self.records();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bitcoin::{BlockHash, Txid};
-use holdfast_model::{Account, EntryKind, LedgerEntry};
+use holdfast_model::{Account, EntryKind, KvKey, LedgerEntry};
 use holdfast_wallet::{History, HistoryVersion, Mined, Wallet};
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,24 @@ pub struct Journal {
     seen: Option<(HistoryVersion, u64)>,
 }
 
+/// The records of the booked transactions, parsed. A standby keeps them current, because an old wallet has many.
+#[derive(Default)]
+pub struct WarmJournal(BTreeMap<Txid, Booked>);
+
+impl WarmJournal {
+    /// Takes the new value of any record. `None` if it was removed.
+    pub fn follow(&mut self, key: &KvKey, value: Option<&[u8]>) {
+        if key.primary == TRANSACTIONS
+            && let Ok(txid) = key.key.parse()
+        {
+            match value.and_then(|bytes| decode(TRANSACTIONS, &key.key, bytes)) {
+                Some(booked) => self.0.insert(txid, booked),
+                None => self.0.remove(&txid),
+            };
+        }
+    }
+}
+
 /// The transactions from before the ledger began, which are booked as one sum. A rescan may find more of them.
 #[derive(Serialize, Deserialize)]
 struct Opening {
@@ -52,15 +70,13 @@ struct Booked {
 
 impl Journal {
     /// `tip` is the wallet's height.
-    pub fn load(kv: Arc<BufferedKv>, tip: u32) -> Self {
+    pub fn load(kv: Arc<BufferedKv>, WarmJournal(booked): WarmJournal, tip: u32) -> Self {
         let opening = read(&kv, OPENING.0, OPENING.1).unwrap_or_else(|| {
             // The newest blocks get entries of their own, because a reorganisation may still remove them.
             let opening = Opening { through_height: tip.saturating_sub(ANTI_REORG_DELAY), sat: 0 };
             write(&kv, OPENING.0, OPENING.1, &opening);
             opening
         });
-        let record = |name: &str, bytes: &[u8]| Some((name.parse().ok()?, decode(TRANSACTIONS, name, bytes)?));
-        let booked = kv.read_all(TRANSACTIONS, record).into_iter().collect();
         Self { kv, opening, booked, seen: None }
     }
 
@@ -127,5 +143,28 @@ impl Booked {
             let entry = LedgerEntry::new(kind, &from.into(), &to.into(), *amount_msat, reference);
             LedgerEntry { block_height: Some(self.height), ..entry }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitcoin::hashes::Hash;
+
+    use super::*;
+
+    #[test]
+    fn a_standby_forgets_a_transaction_whose_entries_were_reversed() {
+        let [kept, reversed, other] = [1, 2, 3].map(|byte| Txid::from_byte_array([byte; 32]));
+        let key =
+            |primary: &str, txid: Txid| KvKey { primary: primary.into(), secondary: "".into(), key: txid.to_string() };
+        let booked = Booked { block: BlockHash::all_zeros(), height: 7, change_sat: 1, entries: vec![] };
+        let (mut warm, record) = (WarmJournal::default(), serde_json::to_vec(&booked).unwrap());
+        for key in [key(TRANSACTIONS, kept), key(TRANSACTIONS, reversed), key("labels", other)] {
+            warm.follow(&key, Some(&record));
+        }
+        warm.follow(&key(TRANSACTIONS, reversed), None);
+        warm.follow(&key("labels", kept), None);
+        let journal = Journal::load(Arc::new(BufferedKv::new(Arc::default(), [])), warm, 7);
+        assert_eq!([kept, reversed, other].map(|txid| journal.has(&txid)), [true, false, false]);
     }
 }

@@ -35,7 +35,10 @@ use lightning::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{channel::ChannelBook, check::Checks, journal::Journal, transactions::ChannelOutputs};
-pub use self::{holdings::shares, journal::TRANSACTIONS};
+pub use self::{
+    holdings::shares,
+    journal::{TRANSACTIONS, WarmJournal},
+};
 use crate::{
     channels::{
         spends::{ChannelSpends, outpoints},
@@ -78,13 +81,13 @@ struct Books {
 
 impl Ledger {
     /// Loads the records, and books what the chain has changed since the last leader's end.
-    pub fn load(parts: LedgerParts) -> Self {
+    pub fn load(parts: LedgerParts, journal: WarmJournal) -> Self {
         let book = |name: String| {
             let id = ChannelId(hex::decode(&name).ok()?.try_into().ok()?);
             Some((id, read(&parts.kv, CHANNELS, &name)?))
         };
         let channels = parts.kv.names(CHANNELS).into_iter().filter_map(book).collect();
-        let journal = Journal::load(parts.kv.clone(), parts.wallet.best_block().height);
+        let journal = Journal::load(parts.kv.clone(), journal, parts.wallet.best_block().height);
         let this = Self { parts, books: Mutex::new(Books { journal, channels }), checks: Checks::default() };
         this.parts.queue.with_state(|| this.follow());
         this

@@ -105,7 +105,7 @@ impl LightningNode {
         let NodeParts { sources, announcement, outbound, rapid_sync, metrics, acceptance, leave_backup, .. } = parts;
         let state = NodeState::load(sources, phases).await?;
         let NodeState { shared, records, wallet, memory, routing, chain_monitor, manager, sweeper, .. } = state;
-        let NodeState { forwards, resume, restore, channel_keys, source, headers, tip, .. } = state;
+        let NodeState { forwards, journal, resume, restore, channel_keys, source, headers, tip, .. } = state;
         let (reader, network) = (parts.reader, shared.network);
         let Shared { keys, fees, bitcoind, queue, kv, broadcaster, logger, .. } = &shared;
 
@@ -244,7 +244,7 @@ impl LightningNode {
         let fresh_claims = Arc::new(FreshClaims::default());
         let probe_results = Arc::new(ProbeResults::default());
         let ended = Arc::new(EndedPayments::default());
-        let unfunded = Arc::new(Unfunded::load(queue.clone(), &records, &manager.list_channels()));
+        let unfunded = Arc::new(Unfunded::load(queue.clone(), &records, &open));
         let claims = Arc::new(Claims::default());
         let channel_events = ChannelEvents {
             manager: manager.clone(),
@@ -280,7 +280,7 @@ impl LightningNode {
             metrics: metrics.clone(),
         };
         // The last leader's channels that were not funded yet are gone, so their coins are free again.
-        let alive: Vec<u128> = manager.list_channels().iter().map(|channel| channel.user_channel_id).collect();
+        let alive: Vec<u128> = open.iter().map(|channel| channel.user_channel_id).collect();
         for gone in memory.fundings.channels().into_iter().filter(|id| !alive.contains(id)) {
             channel_events.release_funding(gone);
         }
@@ -313,7 +313,7 @@ impl LightningNode {
             spends: memory.spends.clone(),
             unfunded: unfunded.clone(),
         };
-        let ledger = Arc::new(block_in_place(|| Ledger::load(ledger)));
+        let ledger = Arc::new(block_in_place(|| Ledger::load(ledger, journal)));
         let events = Arc::new(Events {
             channels: channel_events,
             payments: payment_events,

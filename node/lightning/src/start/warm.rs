@@ -14,7 +14,10 @@ use holdfast_signer_client::{PendingKeys, RemoteChannelSigner};
 use holdfast_wallet::{WalletError, WarmWallet};
 
 use super::{monitors::WarmMonitors, stored::Records};
-use crate::{gossip::cache::GossipCache, ledger};
+use crate::{
+    gossip::cache::GossipCache,
+    ledger::{self, WarmJournal},
+};
 
 /// It has no term, so it can neither sign, nor send, nor write.
 #[derive(Default)]
@@ -26,6 +29,7 @@ pub struct Warm {
     pub(super) wallet: WarmWallet,
     /// Why there is no wallet.
     pub(super) wallet_error: Option<WalletError>,
+    pub(super) journal: WarmJournal,
     pub(super) gossip: GossipCache,
 }
 
@@ -42,6 +46,7 @@ impl Warm {
         let before = mem::replace(&mut self.versions, mem::take(&mut loaded.versions));
         let changes = self.replace_shelves(&before, mem::take(&mut loaded.kv));
         let changes = changes.iter().map(|(key, old)| (key, old.as_deref(), self.kv.get(key).map(Vec::as_slice)));
+        changes.clone().for_each(|(key, _, new)| self.journal.follow(key, new));
         self.wallet_error = self.wallet.follow(&self.kv, changes).err();
     }
 
