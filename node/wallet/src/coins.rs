@@ -1,9 +1,6 @@
 //! The operators' view of the wallet: coins, addresses and descriptors. Also rescans old blocks.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use bdk_wallet::{
     KeychainKind, Update,
@@ -26,10 +23,9 @@ pub struct Coin {
     pub is_promised: bool,
 }
 
-/// An address that was given out.
+/// An address that was given out. [`Wallet::address_of`] looks it up, because a list shows few of many.
 #[derive(Clone, Debug)]
 pub struct GivenAddress {
-    pub address: Address,
     pub index: u32,
     pub is_change: bool,
     /// The sum of all payments to it, unconfirmed ones included.
@@ -72,26 +68,28 @@ impl Wallet {
     /// The addresses that were given out, newest first; with `change`, also those for change.
     pub fn addresses(&self, change: bool) -> Vec<GivenAddress> {
         let inner = self.lock();
-        let mut received: HashMap<(KeychainKind, u32), Amount> = HashMap::new();
-        for output in inner.wallet.list_output() {
-            *received.entry((output.keychain, output.derivation_index)).or_default() += output.txout.value;
-        }
         let mut all = Vec::new();
         for keychain in [KeychainKind::External, KeychainKind::Internal].into_iter().take(if change { 2 } else { 1 }) {
-            all.extend(inner.wallet.spk_index().revealed_keychain_spks(keychain).rev().filter_map(
-                |(index, script)| {
-                    let received = received.get(&(keychain, index)).copied();
-                    Some(GivenAddress {
-                        address: Address::from_script(&script, inner.wallet.network()).ok()?,
-                        index,
-                        is_change: keychain == KeychainKind::Internal,
-                        received: received.unwrap_or_default(),
-                        is_used: received.is_some(),
-                    })
-                },
-            ));
+            let Some(last) = inner.wallet.derivation_index(keychain) else { continue };
+            let is_change = keychain == KeychainKind::Internal;
+            let unused = |index| GivenAddress { index, is_change, received: Amount::ZERO, is_used: false };
+            let mut given: Vec<_> = (0..=last).map(unused).collect();
+            for output in inner.wallet.list_output().filter(|output| output.keychain == keychain) {
+                if let Some(paid) = given.get_mut(output.derivation_index as usize) {
+                    (paid.received, paid.is_used) = (paid.received + output.txout.value, true);
+                }
+            }
+            all.extend(given.into_iter().rev());
         }
         all
+    }
+
+    pub fn address_of(&self, given: &GivenAddress) -> Address {
+        let wallet = &self.lock().wallet;
+        let keychain = if given.is_change { KeychainKind::Internal } else { KeychainKind::External };
+        let script = wallet.spk_index().spk_at_index(keychain, given.index);
+        let known = script.and_then(|script| Address::from_script(&script, wallet.network()).ok());
+        known.unwrap_or_else(|| wallet.peek_address(keychain, given.index).address)
     }
 
     /// The receive address with this index.
@@ -100,13 +98,7 @@ impl Wallet {
         let place = (KeychainKind::External, index);
         let outputs = inner.wallet.list_output().filter(|output| (output.keychain, output.derivation_index) == place);
         let received: Vec<Amount> = outputs.map(|output| output.txout.value).collect();
-        GivenAddress {
-            address: inner.wallet.peek_address(KeychainKind::External, index).address,
-            index,
-            is_change: false,
-            is_used: !received.is_empty(),
-            received: received.into_iter().sum(),
-        }
+        GivenAddress { index, is_change: false, is_used: !received.is_empty(), received: received.into_iter().sum() }
     }
 
     /// The watch-only descriptors with their checksums: for receiving, and for change.
@@ -169,5 +161,27 @@ impl Wallet {
             self.deposited(&mut inner, |deposits, address| deposits.scanned(block, height, tip, address));
         }
         Ok(fresh)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lightning::chain::Listen;
+
+    use super::*;
+    use crate::tests::{Memory, block, open, pay};
+
+    #[test]
+    fn addresses_come_newest_first_with_what_each_has_received() {
+        let wallet = open(&Arc::new(Memory::default()));
+        let [first, second] = [(); 2].map(|()| wallet.new_address().script_pubkey());
+        let change = wallet.own_script();
+        let paid = vec![pay(first.clone(), 1000, 1), pay(first.clone(), 2000, 2), pay(change.clone(), 500, 3)];
+        wallet.block_connected(&block(wallet.best_block().block_hash, 1, paid), 1);
+        let show = |given| (wallet.address_of(&given).script_pubkey(), given.received.to_sat(), given.is_used);
+        let listed = |change| wallet.addresses(change).into_iter().map(show).collect::<Vec<_>>();
+        let expected = [(second, 0, false), (first, 3000, true), (change, 500, true)];
+        assert_eq!(listed(true), expected);
+        assert_eq!(listed(false), expected[..2]);
     }
 }

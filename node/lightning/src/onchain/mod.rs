@@ -98,7 +98,7 @@ impl Onchain {
     }
 
     fn address(&self, given: &GivenAddress) -> v1::WalletAddress {
-        let address = given.address.to_string();
+        let address = self.wallet.address_of(given).to_string();
         v1::WalletAddress {
             label: labels::get(&*self.kv, Kind::Address, &address).unwrap_or_default(),
             address,
