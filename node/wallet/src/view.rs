@@ -9,9 +9,11 @@ use std::{
 
 use bdk_wallet::{
     AddressInfo, ChangeSet, KeychainKind, LocalOutput, WalletTx,
-    chain::{CanonicalizationParams, ChainPosition, ConfirmationBlockTime, Indexer},
+    chain::{
+        BlockId, CanonicalizationParams, ChainPosition, ConfirmationBlockTime, Indexer, local_chain::CannotConnectError,
+    },
 };
-use bitcoin::{OutPoint, Txid};
+use bitcoin::{Block, OutPoint, Txid};
 
 use crate::{
     conflicts::{DoubleSpent, double_spent},
@@ -151,6 +153,20 @@ impl Viewed {
     pub(crate) fn unlock_outpoint(&mut self, outpoint: OutPoint) {
         self.wallet.unlock_outpoint(outpoint);
     }
+
+    /// Keeps the view if the block only lengthens the chain. Payments wait while the view is built again.
+    pub(crate) fn apply_block(&mut self, block: &Block, height: u32) -> Result<(), CannotConnectError> {
+        let (view, id) = (self.view.take(), BlockId { height, hash: block.block_hash() });
+        let is_next = self.wallet.latest_checkpoint().hash() == block.header.prev_blockhash;
+        self.wallet.apply_block(block, height)?;
+        // BDK anchors each transaction that concerns the wallet, or conflicts with one that does.
+        let mut anchors = self.wallet.tx_graph().all_anchors().values().flatten();
+        if let Some(mut view) = view.filter(|_| is_next && anchors.all(|anchor| anchor.block_id != id)) {
+            view.double_spent.get_mut().into_iter().flatten().for_each(|(_, lost)| lost.confirmations += 1);
+            self.view = view.into();
+        }
+        Ok(())
+    }
 }
 
 impl Deref for Viewed {
@@ -166,5 +182,39 @@ impl DerefMut for Viewed {
     fn deref_mut(&mut self) -> &mut Self::Target {
         self.view.take();
         &mut self.wallet
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use lightning::chain::Listen;
+
+    use super::*;
+    use crate::tests::{Memory, block, open, pay};
+
+    #[test]
+    fn only_a_block_without_news_keeps_the_view() {
+        let wallet = open(&Arc::new(Memory::default()));
+        let keeps = |block: &Block, height| {
+            wallet.lock().wallet.prepare();
+            wallet.block_connected(block, height);
+            let viewed = &wallet.lock().wallet;
+            let is_kept = viewed.view.get().is_some_and(|view| view.history.get().is_some());
+            assert_eq!(*viewed.double_spent(), double_spent(viewed));
+            assert_eq!(viewed.view().positions, View::of(viewed).positions);
+            is_kept
+        };
+        let deposit = |salt| pay(wallet.new_address().script_pubkey(), 1000, salt);
+        wallet.saw_unconfirmed(&deposit(1));
+        let rival = block(wallet.best_block().block_hash, 1, vec![pay(Default::default(), 1000, 1)]);
+        let empty = block(rival.block_hash(), 2, vec![]);
+        let paying = block(empty.block_hash(), 3, vec![deposit(2)]);
+        assert_eq!([keeps(&rival, 1), keeps(&empty, 2), keeps(&paying, 3)], [false, true, false]);
+        assert_eq!(wallet.double_spent().len(), 1);
+        // The chain forks, and then returns to blocks that the wallet knows.
+        let fork = block(rival.block_hash(), 4, vec![]);
+        assert_eq!([keeps(&fork, 2), keeps(&empty, 2), keeps(&paying, 3)], [false; 3]);
     }
 }
