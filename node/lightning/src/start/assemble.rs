@@ -110,7 +110,9 @@ impl LightningNode {
         let Shared { keys, fees, bitcoind, queue, kv, broadcaster, logger, .. } = &shared;
 
         let closed = Arc::new(ClosedChannels { kv: kv.clone(), monitors: chain_monitor.clone() });
-        block_in_place(|| queue.with_state(|| closed.saw_blocks(manager.list_channels())));
+        let listed = manager.list_channels();
+        let unfunded = Arc::new(Unfunded::load(queue.clone(), &records, &listed));
+        block_in_place(|| queue.with_state(|| closed.saw_blocks(listed)));
         let (signed_for_broadcast, lost) = (resume.signed_for_broadcast(), resume.lost());
         let asked = resume.asked();
         let mut storage_key = keys.get_peer_storage_key();
@@ -122,6 +124,13 @@ impl LightningNode {
         let gate = gate.with_dust_limits(DustLimits::new(manager.clone(), fees.clone()));
         let policies = Arc::new(Policies::new(manager.clone(), keys.clone()));
         let gate = gate.with_policies(policies.clone());
+        let gate = gate.on_funding({
+            let (manager, unfunded) = (manager.clone(), unfunded.clone());
+            move |(peer, id)| {
+                let theirs = manager.list_channels_with_counterparty(&peer);
+                theirs.iter().filter(|channel| channel.channel_id == id).for_each(|channel| unfunded.opened(channel));
+            }
+        });
         let onion_messenger = Arc::new(OnionMessenger::new_with_offline_peer_interception(
             keys.clone(),
             keys.clone(),
@@ -244,7 +253,6 @@ impl LightningNode {
         let fresh_claims = Arc::new(FreshClaims::default());
         let probe_results = Arc::new(ProbeResults::default());
         let ended = Arc::new(EndedPayments::default());
-        let unfunded = Arc::new(Unfunded::load(queue.clone(), &records, &open));
         let claims = Arc::new(Claims::default());
         let channel_events = ChannelEvents {
             manager: manager.clone(),

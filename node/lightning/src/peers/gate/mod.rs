@@ -69,6 +69,7 @@ pub struct MessageGate<CM: Deref> {
     close_fees: Option<Box<dyn LimitFees>>,
     dust: Option<Box<dyn LimitDust>>,
     policies: Option<Arc<Policies>>,
+    on_funding: Box<dyn Fn(Address) + Send + Sync>,
     /// Whether the manager can park HTLCs. Otherwise, it would fail those with the mark.
     parks: bool,
     /// Messages that have left the manager, and that were not processed yet.
@@ -106,6 +107,7 @@ where
             close_fees: None,
             dust: None,
             policies: None,
+            on_funding: Box::new(drop),
             fresh: Mutex::default(),
             shutdowns: Mutex::default(),
             revocations: Mutex::default(),
@@ -135,6 +137,12 @@ where
 
     pub fn with_policies(self, policies: Arc<Policies>) -> Self {
         Self { policies: Some(policies), ..self }
+    }
+
+    /// Reports each channel whose peer has named a funding output, under the commit queue's mutex. LDK's own event comes only
+    /// after a commit, and never if the channel closes first.
+    pub fn on_funding(self, report: impl Fn(Address) + Send + Sync + 'static) -> Self {
+        Self { on_funding: Box::new(report), ..self }
     }
 
     fn records(&self) -> &CloseRecords {
@@ -425,6 +433,15 @@ where
         self.manager.handle_error(their_node_id, msg);
     }
 
+    fn handle_funding_created(&self, their_node_id: PublicKey, msg: &msgs::FundingCreated) {
+        self.manager.handle_funding_created(their_node_id, msg);
+        let channel = ChannelId::v1_from_funding_txid(msg.funding_txid.as_ref(), msg.funding_output_index);
+        // Only for channels that exist: otherwise a stranger could keep the mutex busy.
+        if self.manager.closing_state(&their_node_id, &channel) != ClosingState::Unknown {
+            self.queue.with_state(|| (self.on_funding)((their_node_id, channel)));
+        }
+    }
+
     fn handle_channel_ready(&self, their_node_id: PublicKey, msg: &msgs::ChannelReady) {
         let is_live = self.live().contains(&(their_node_id, msg.channel_id));
         if !is_live && self.manager.closing_state(&their_node_id, &msg.channel_id) != ClosingState::Unknown {
@@ -504,7 +521,6 @@ where
         handle_open_channel_v2(&msgs::OpenChannelV2),
         handle_accept_channel(&msgs::AcceptChannel),
         handle_accept_channel_v2(&msgs::AcceptChannelV2),
-        handle_funding_created(&msgs::FundingCreated),
         handle_funding_signed(&msgs::FundingSigned),
         handle_stfu(&msgs::Stfu),
         handle_splice_ack(&msgs::SpliceAck),

@@ -55,6 +55,16 @@ fn money_pushed_with_an_unfunded_channel_does_not_count() {
 
 #[test]
 fn a_channel_that_closes_before_its_first_event_is_handled_counts_as_unfunded() {
+    closes_early(World::commit_all);
+}
+
+/// LDK then never reports it as pending.
+#[test]
+fn a_channel_that_closes_before_its_first_commit_counts_as_unfunded() {
+    closes_early(|_| ());
+}
+
+fn closes_early<T>(after_funding_created: fn(&mut World) -> T) {
     let mut world = World::with_anchors(true);
     let before: BTreeSet<_> = world.channels.keys().copied().collect();
     world.open(0, false);
@@ -65,7 +75,7 @@ fn a_channel_that_closes_before_its_first_event_is_handled_counts_as_unfunded() 
     }
     let id = ChannelId(*world.channels.keys().find(|id| !before.contains(*id)).unwrap());
     world.exchange();
-    world.commit_all();
+    after_funding_created(&mut world);
     // The peer never gets our signature.
     world.disconnect(0);
     world.ours.manager.force_close_broadcasting_latest_txn(&id, &world.peers[0].id, String::new()).unwrap();
