@@ -10,8 +10,9 @@ const BLOCKS: u32 = 400;
 impl World {
     /// Ends the run: stops the crashes, mines until everything is resolved, and checks the invariants.
     pub fn finish(&mut self) {
-        self.is_ending = true;
+        // A complaint about the last ticks may still be under way.
         self.quiesce();
+        self.is_ending = true;
         for _ in 0..BLOCKS {
             if self.at_rest() {
                 break;
