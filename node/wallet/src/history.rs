@@ -18,10 +18,10 @@ pub struct History {
 
 impl History {
     pub(crate) fn of(wallet: &Viewed) -> Self {
-        let mined = wallet.transactions().filter_map(|known| {
-            let ChainPosition::Confirmed { anchor, .. } = known.chain_position else { return None };
-            let (txid, block) = (known.tx_node.txid, anchor.block_id);
-            let change_sat = wallet.movement(txid, known.tx_node.tx).change_sat();
+        let mined = wallet.transactions().filter_map(|(txid, tx, position)| {
+            let ChainPosition::Confirmed { anchor, .. } = position else { return None };
+            let (txid, block) = (*txid, anchor.block_id);
+            let change_sat = wallet.movement(txid, tx.clone()).change_sat();
             Some(Mined { height: block.height, block: block.hash, txid, change_sat })
         });
         let mut transactions: Vec<Mined> = mined.collect();
@@ -101,13 +101,13 @@ impl Wallet {
     /// The unconfirmed transactions, and those in blocks from this height on.
     pub fn transactions(&self, from_height: u32) -> Vec<Listed> {
         let inner = self.lock();
-        let listed = inner.wallet.transactions().filter_map(|known| {
-            let (block, time_s) = match known.chain_position {
+        let listed = inner.wallet.transactions().filter_map(|(txid, tx, position)| {
+            let (block, time_s) = match *position {
                 ChainPosition::Confirmed { anchor, .. } if anchor.block_id.height < from_height => return None,
                 ChainPosition::Confirmed { anchor, .. } => (Some(anchor.block_id.into()), anchor.confirmation_time),
                 ChainPosition::Unconfirmed { first_seen, .. } => (None, first_seen.unwrap_or(0)),
             };
-            Some(Listed { txid: known.tx_node.txid, tx: known.tx_node.tx, block, time_s })
+            Some(Listed { txid: *txid, tx: tx.clone(), block, time_s })
         });
         listed.collect()
     }

@@ -5,6 +5,7 @@ use std::{
     cell::OnceCell,
     collections::{BTreeMap, HashMap},
     ops::{Deref, DerefMut},
+    sync::Arc,
 };
 
 use bdk_wallet::{
@@ -13,7 +14,7 @@ use bdk_wallet::{
         BlockId, CanonicalizationParams, ChainPosition, ConfirmationBlockTime, Indexer, local_chain::CannotConnectError,
     },
 };
-use bitcoin::{Block, OutPoint, Txid};
+use bitcoin::{Block, OutPoint, Transaction, Txid};
 
 use crate::{
     conflicts::{DoubleSpent, double_spent},
@@ -32,7 +33,7 @@ struct View {
     /// The transactions that are in the best chain, or may still get there.
     positions: HashMap<Txid, Position>,
     /// Those of them that concern the wallet, and of these the unconfirmed ones.
-    relevant: Vec<Txid>,
+    relevant: Vec<(Txid, Arc<Transaction>, Position)>,
     unconfirmed: Vec<Txid>,
     /// In BDK's order: by keychain and address.
     outputs: Vec<LocalOutput>,
@@ -48,7 +49,7 @@ impl View {
         for known in graph.list_canonical_txs(chain, chain.tip().block_id(), CanonicalizationParams::default()) {
             let txid = known.tx_node.txid;
             if index.is_tx_relevant(&known.tx_node.tx) {
-                relevant.push(txid);
+                relevant.push((txid, known.tx_node.tx, known.chain_position));
                 unconfirmed.extend(known.chain_position.is_unconfirmed().then_some(txid));
             }
             positions.insert(txid, known.chain_position);
@@ -98,8 +99,8 @@ impl Viewed {
         Some(WalletTx { chain_position, tx_node: self.wallet.tx_graph().get_tx_node(txid)? })
     }
 
-    pub(crate) fn transactions(&self) -> impl Iterator<Item = WalletTx<'_>> {
-        self.view().relevant.iter().filter_map(|txid| self.get_tx(*txid))
+    pub(crate) fn transactions(&self) -> impl Iterator<Item = &(Txid, Arc<Transaction>, Position)> {
+        self.view().relevant.iter()
     }
 
     pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = WalletTx<'_>> {
@@ -187,8 +188,6 @@ impl DerefMut for Viewed {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use lightning::chain::Listen;
 
     use super::*;

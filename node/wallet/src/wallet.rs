@@ -57,8 +57,14 @@ impl Inner {
         height.is_some_and(|height| next >= height + COINBASE_MATURITY) || !is_reward()
     }
 
-    /// The coins that a withdrawal may use: confirmed ones, and change that nobody else can keep from confirming.
     pub(crate) fn purse(&self, reserve: Reserve) -> Purse {
+        let (usable, lent) = self.usable();
+        Purse::new(usable, reserve, lent)
+    }
+
+    /// The coins that a withdrawal may use: confirmed ones, and change that nobody else can keep from confirming. Also the
+    /// value of those that pay for claims.
+    fn usable(&self) -> (Vec<Usable>, Amount) {
         let unconfirmed = LazyCell::new(|| Unconfirmed::of(&self.wallet));
         let (mut usable, mut lent) = (Vec::new(), Amount::ZERO);
         for coin in self.wallet.list_unspent() {
@@ -73,7 +79,7 @@ impl Inner {
                 usable.push(Usable { outpoint, value, cluster: unconfirmed.cluster_size(outpoint.txid) });
             }
         }
-        Purse::new(usable, reserve, lent)
+        (usable, lent)
     }
 
     /// The script of the next unused change address. After the last one that the signer knows, they repeat.
@@ -251,8 +257,8 @@ impl Wallet {
 
     pub fn balance(&self) -> Balance {
         let inner = self.lock();
-        let mut balance =
-            Balance { spendable_sat: inner.purse(Reserve::default()).value().to_sat(), ..Balance::default() };
+        let spendable_sat = inner.usable().0.iter().map(|coin| coin.value.to_sat()).sum();
+        let mut balance = Balance { spendable_sat, ..Balance::default() };
         for coin in inner.wallet.list_unspent() {
             let is_confirmed = coin.chain_position.is_confirmed() && inner.is_mature(coin);
             *(if is_confirmed { &mut balance.confirmed_sat } else { &mut balance.pending_sat }) +=

@@ -42,7 +42,7 @@ fn said(wallet: &Wallet) -> impl PartialEq + std::fmt::Debug + use<> {
     assert!(outputs.iter().all(|output| viewed.get_utxo(output.outpoint) == plain.get_utxo(output.outpoint)));
     let position = |known: bdk_wallet::WalletTx<'_>| (known.tx_node.txid, known.chain_position);
     let positions: BTreeMap<_, _> = plain.transactions().map(position).collect();
-    assert_eq!(viewed.transactions().map(position).collect::<BTreeMap<_, _>>(), positions);
+    assert_eq!(viewed.transactions().map(|(txid, _, at)| (*txid, *at)).collect::<BTreeMap<_, _>>(), positions);
     assert_eq!(balance.confirmed_sat, plain.balance().confirmed.to_sat());
     assert_eq!(balance.confirmed_sat + balance.pending_sat, plain.balance().total().to_sat());
     let promised: std::collections::BTreeSet<OutPoint> = plain.list_locked_outpoints().collect();
