@@ -26,16 +26,17 @@ const REMEMBERED: usize = 512;
 
 impl Logger for TracingLogger {
     fn log(&self, record: Record) {
-        let channel = record.channel_id.map(|id| id.to_string());
-        let peer = record.peer_id.map(|id| id.to_string());
+        // Few of the lines are logged, so these are made on demand.
+        let channel = || record.channel_id.map(|id| id.to_string());
+        let peer = || record.peer_id.map(|id| id.to_string());
         macro_rules! emit {
             ($level:ident, $repeats:expr) => {
                 tracing::event!(
                     target: "ldk",
                     tracing::Level::$level,
                     module = record.module_path,
-                    channel,
-                    peer,
+                    channel = channel(),
+                    peer = peer(),
                     repeats = $repeats,
                     "{}",
                     record.args
@@ -56,10 +57,10 @@ impl Logger for TracingLogger {
         let text = record.args.to_string();
         // LDK indents the lines that continue an error.
         if level == Level::Error && !text.starts_with(' ') {
-            let about = channel.as_ref().map(|channel| format!("channel {channel}: ")).unwrap_or_default();
+            let about = channel().map(|channel| format!("channel {channel}: ")).unwrap_or_default();
             LAST_ERROR.set(Some(about + &text));
         }
-        let line = (record.module_path, record.line, &channel, &peer, text);
+        let line = (record.module_path, record.line, channel(), peer(), text);
         let say = SAID.lock().unwrap_or_else(PoisonError::into_inner).again(&line, Instant::now());
         match (say, level) {
             (None, _) => emit!(DEBUG, None::<u64>),

@@ -61,7 +61,8 @@ async fn close(
 
     let fee_sat = CAPACITY_SAT - close.output.iter().map(|output| output.value.to_sat()).sum::<u64>();
     ensure!(
-        opener == Side::Theirs || fee_sat as f64 >= fee_rate_sat_per_vb.unwrap_or(0.0) * close.weight().to_wu() as f64 / 4.0,
+        opener == Side::Theirs
+            || fee_sat as f64 >= fee_rate_sat_per_vb.unwrap_or(0.0) * close.weight().to_wu() as f64 / 4.0,
         "{fee_sat} sat"
     );
     let share_sat = if opener == Side::Ours { CAPACITY_SAT - paid_sat - fee_sat } else { paid_sat };

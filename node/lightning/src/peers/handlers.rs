@@ -16,7 +16,7 @@ use lightning::{
     types::features::{InitFeatures, NodeFeatures},
 };
 
-use super::{gate::MessageGate, onion_limiter::OnionLimiter, storage::PeerStorage};
+use super::{gate::MessageGate, onion_limiter::OnionLimiter, short_ids::ShortIds, storage::PeerStorage};
 use crate::{
     gossip::intake::Intake,
     ldk::{ChannelManager, Logger, MessageRouter},
@@ -42,6 +42,7 @@ pub struct Handlers {
     pub gate: MessageGate<Arc<ChannelManager>>,
     pub onion_messenger: Arc<OnionMessenger>,
     pub onion_limiter: OnionLimiter,
+    pub short_ids: ShortIds,
     /// Not LDK's chain monitor, which would leave channel state with peers.
     pub storage: Arc<PeerStorage>,
     pub gossip: Arc<Intake>,
@@ -62,8 +63,10 @@ impl Handlers {
     }
 
     fn is_public_channel(&self, peer: &PublicKey, id: u64) -> bool {
-        let channels = self.manager.list_channels_with_counterparty(peer);
-        channels.iter().any(|channel| channel.is_announced && channel.short_channel_id == Some(id))
+        self.short_ids.is_public(*peer, id, tokio::time::Instant::now(), || {
+            let channels = self.manager.list_channels_with_counterparty(peer);
+            channels.iter().filter_map(|channel| Some((channel.short_channel_id?, channel.is_announced))).collect()
+        })
     }
 }
 

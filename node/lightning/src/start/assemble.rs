@@ -150,6 +150,7 @@ impl LightningNode {
             gate: gate.with_storage(storage.clone()),
             onion_messenger: onion_messenger.clone(),
             onion_limiter: OnionLimiter::default(),
+            short_ids: Default::default(),
             storage: storage.clone(),
             gossip: intake.clone(),
             keys: keys.clone(),
