@@ -55,7 +55,12 @@ fn money_pushed_with_an_unfunded_channel_does_not_count() {
 
 #[test]
 fn a_channel_that_closes_before_its_first_event_is_handled_counts_as_unfunded() {
-    closes_early(World::commit_all);
+    closes_early(|world| {
+        world.our_events();
+        world.commit_all();
+        world.exchange();
+        world.commit_all();
+    });
 }
 
 /// LDK then never reports it as pending.
@@ -64,17 +69,18 @@ fn a_channel_that_closes_before_its_first_commit_counts_as_unfunded() {
     closes_early(|_| ());
 }
 
-fn closes_early<T>(after_funding_created: fn(&mut World) -> T) {
+fn closes_early(after_funding_created: fn(&mut World)) {
     let mut world = World::with_anchors(true);
     let before: BTreeSet<_> = world.channels.keys().copied().collect();
     world.open(0, false);
-    while world.channels.len() == before.len() {
+    let id = loop {
         world.exchange();
+        if let Some(id) = world.ours.monitors.list_monitors().into_iter().find(|id| !before.contains(&id.0)) {
+            break id;
+        }
         world.our_events();
         world.commit_all();
-    }
-    let id = ChannelId(*world.channels.keys().find(|id| !before.contains(*id)).unwrap());
-    world.exchange();
+    };
     after_funding_created(&mut world);
     // The peer never gets our signature.
     world.disconnect(0);
