@@ -38,12 +38,12 @@ pub use turn::Turn;
 /// Enough for everything that does not wait for an outage, a block or gossip.
 pub const PROMPT: Duration = Duration::from_secs(30);
 
-/// A running deployment, and the machine to itself. Most tests begin with one. It ends with a check of the ledger.
+/// A running deployment, and its share of the machine. Most tests begin with one. It ends with a check of the ledger.
 #[derive(Debug)]
 pub struct Scene {
     // Dropped in this order: the next test starts when everything has ended.
     deployment: Deployment,
-    _turn: Turn,
+    turn: Turn,
     checks_ledger: AtomicBool,
 }
 
@@ -61,13 +61,18 @@ impl Scene {
     /// Waits for its turn, then starts what `builder` describes.
     pub async fn start(builder: Builder) -> Result<Self> {
         let turn = tokio::task::spawn_blocking(Turn::take).await??;
-        Ok(Self { deployment: builder.start().await?, _turn: turn, checks_ledger: true.into() })
+        Ok(Self { deployment: builder.start().await?, turn, checks_ledger: true.into() })
     }
 
     /// Waits for its turn, then starts the infrastructure and configures `programs`, without running them.
     pub async fn install(builder: Builder, programs: Programs) -> Result<Self> {
         let turn = tokio::task::spawn_blocking(Turn::take).await??;
-        Ok(Self { deployment: builder.install(programs).await?, _turn: turn, checks_ledger: true.into() })
+        Ok(Self { deployment: builder.install(programs).await?, turn, checks_ledger: true.into() })
+    }
+
+    /// Waits until this test has the machine to itself. Call it before a tight deadline, or before a flood.
+    pub fn alone(&self) -> Result<()> {
+        tokio::task::block_in_place(|| self.turn.alone())
     }
 
     /// Opens a channel to alice and has bob open one to us. Afterwards all three can pay each other, alice and bob

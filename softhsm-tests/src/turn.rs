@@ -2,23 +2,29 @@ use std::fs::File;
 
 use anyhow::{Context, Result};
 
-/// Reserves the machine for one test, because a busy machine misses the deadlines of a deployment.
+/// A test's share of the machine.
 ///
-/// `cargo nextest` runs the tests of this suite one by one anyway. `cargo test` runs them in threads of one process,
-/// and you may run the tests of two checkouts at once. A locked file prevents both from overlapping.
+/// Most tests wait much of the time, so `cargo test` may run one for each core. A test with a tight deadline, or one
+/// that floods the machine, needs it [alone](Self::alone). The lock is a file, so that it also holds between checkouts.
 #[derive(Debug)]
 pub struct Turn {
-    _lock: File,
+    lock: File,
 }
 
 impl Turn {
-    /// Blocks until no other test is running. [`Scene`](crate::Scene) calls it; other tests that start programs do so
-    /// themselves.
+    /// Blocks while another test has the machine alone. [`Scene`](crate::Scene) calls it; other tests that start
+    /// programs do so themselves.
     pub fn take() -> Result<Self> {
         let path = std::env::temp_dir().join(format!("holdfast-turn-{}", rustix::process::geteuid().as_raw()));
         let file = File::options().create(true).truncate(false).write(true).open(&path);
-        let file = file.with_context(|| format!("opening {}", path.display()))?;
-        file.lock().with_context(|| format!("locking {}", path.display()))?;
-        Ok(Self { _lock: file })
+        let lock = file.with_context(|| format!("opening {}", path.display()))?;
+        lock.lock_shared().with_context(|| format!("locking {}", path.display()))?;
+        Ok(Self { lock })
+    }
+
+    /// Blocks until no other test is running, and keeps new ones from starting.
+    pub fn alone(&self) -> Result<()> {
+        // Two tests that kept their shares would wait for each other.
+        self.lock.unlock().and_then(|()| self.lock.lock()).context("waiting for the other tests to end")
     }
 }

@@ -22,6 +22,7 @@ async fn p7_losing_either_bitcoind_delays_no_block_and_no_broadcast_for_long() {
         let sent = scene.ok(&["wallet", "send", &address, "10000sat", "--fee-rate", "2"]);
         in_mempool(&scene, scene.bitcoind(), sent["txid"].as_str().unwrap().parse().unwrap()).await;
     };
+    scene.alone().unwrap();
     for (round, (index, freezes)) in [(0, false), (1, true), (0, true), (1, false)].into_iter().enumerate() {
         let (lost, other) = (&scene.bitcoinds()[index], &scene.bitcoinds()[1 - index]);
         if freezes { lost.process().freeze() } else { lost.process().kill() }.unwrap();

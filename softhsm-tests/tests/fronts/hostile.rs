@@ -12,6 +12,7 @@ use crate::two_fronts;
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_peers_fail_no_payment_and_keep_nobody_out() {
     let scene = Scene::start(two_fronts().fronts(1)).await.unwrap().open_channels().await.unwrap();
+    scene.alone().unwrap();
     let front = &scene.fronts()[0];
     let crowd = Crowd::at(&scene, &front.peer_address()).await.unwrap();
     let (mut stream, began) = (scene.stream().await.unwrap(), Instant::now());

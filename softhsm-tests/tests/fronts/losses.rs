@@ -10,6 +10,7 @@ use crate::two_fronts;
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_the_peers_of_a_killed_or_drained_front_continue_through_another() {
     let scene = Scene::start(two_fronts()).await.unwrap().open_channels().await.unwrap();
+    scene.alone().unwrap();
     let mut stream = scene.stream().await.unwrap();
     for round in 0..8 {
         let front = scene.front_of(scene.alice().node_id()).await.unwrap();

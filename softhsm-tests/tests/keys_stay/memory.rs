@@ -23,6 +23,7 @@ use memchr::memmem::Finder;
 async fn p1_keys_stay() {
     let builder = holdfast_local::Deployment::builder().fronts(1).counterparties(&["alice", "bob"]).durable(false);
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
+    scene.alone().unwrap();
     let stream = scene.stream().await.unwrap();
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     stream.finish(&scene).await.unwrap();

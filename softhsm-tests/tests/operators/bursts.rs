@@ -14,6 +14,7 @@ use tokio::time::timeout;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_of_many_policies_arrives_and_too_much_work_is_refused() -> Result<()> {
     let scene = Scene::empty().await?;
+    scene.alone()?;
     the_last_policy_arrives(&scene).await?;
     a_full_channel_refuses_a_payment(&scene).await?;
 
