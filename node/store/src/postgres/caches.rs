@@ -3,7 +3,7 @@
 //! They have a connection of their own, and are written in pieces so small that no payment waits long behind one. A value
 //! replaces the previous one when its last piece is there, so a crash in between loses nothing.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use async_trait::async_trait;
 use futures::TryStreamExt;
@@ -11,7 +11,7 @@ use holdfast_model::{Caches, NotCached, to_bigint};
 use holdfast_postgres::{Deadline, Failure, Patience, PgConfig, Session, answered};
 use tokio_postgres::types::ToSql;
 
-use super::chunks::{self, ChunkHash, Difference, Tree};
+use super::chunks::{self, Difference, Hashes, Tree};
 use super::commit::prepare_session;
 use super::{load, purpose};
 
@@ -21,7 +21,7 @@ pub struct PgCaches {
     term: u64,
     session: Option<Session>,
     /// The chunks that the database is known to have, by cache.
-    stored: HashMap<String, HashSet<ChunkHash>>,
+    stored: HashMap<String, Hashes>,
 }
 
 /// Bytes in one statement, which takes a few milliseconds.
@@ -146,7 +146,7 @@ impl Caches for PgCaches {
     }
 }
 
-async fn hashes(session: &Session, name: &str) -> Result<HashSet<ChunkHash>, Failure> {
+async fn hashes(session: &Session, name: &str) -> Result<Hashes, Failure> {
     let rows = session.client.query("SELECT hash FROM holdfast.cache_chunks WHERE name = $1", &[&name]).await?;
     let hash = |row: &tokio_postgres::Row| {
         row.try_get::<_, &[u8]>(0)?.try_into().map_err(|_| Failure::Wrong("a chunk has a malformed hash".into()))

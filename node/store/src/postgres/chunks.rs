@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bitcoin::hashes::{Hash as _, sha256};
 use fastcdc::v2020::FastCDC;
+use foldhash::fast::RandomState;
 
 /// Shorter values are not split. A row of this size still fits a page without TOAST.
 const ROOT_MAX: usize = 1500;
@@ -20,6 +21,8 @@ const CHUNK_MAX: usize = 1900;
 const DEPTH_MAX: i16 = 8;
 
 pub(crate) type ChunkHash = [u8; 32];
+/// Each commit looks up all hashes of the manager, which is slow with the standard hasher.
+pub(crate) type Hashes = HashSet<ChunkHash, RandomState>;
 
 /// A value in pieces.
 #[derive(Debug, Default)]
@@ -67,7 +70,7 @@ pub(crate) fn cut(value: &[u8], before: &Tree) -> Tree {
 
 fn cut_level(level: &[u8], known: &[Piece]) -> Vec<Piece> {
     let chunker = FastCDC::new(level, CHUNK_MIN, CHUNK_AVERAGE, CHUNK_MAX);
-    let mut places: Option<HashMap<&ChunkHash, usize>> = None;
+    let mut places: Option<HashMap<&ChunkHash, usize, RandomState>> = None;
     let mut pieces = Vec::with_capacity(known.len() + 8);
     let (mut at, mut next) = (0, 0);
     while let Some(rest) = level.get(at..).filter(|rest| !rest.is_empty()) {
@@ -127,11 +130,12 @@ pub(crate) struct Difference {
 }
 
 impl Tree {
-    pub fn difference(&self, stored: &HashSet<ChunkHash>) -> Difference {
+    pub fn difference(&self, stored: &Hashes) -> Difference {
         let pieces = || self.levels.iter().flatten();
         let gained = pieces().filter(|piece| !stored.contains(&piece.hash));
         let gained: HashMap<_, _> = gained.map(|piece| (piece.hash, piece.bytes.clone())).collect();
-        let kept: HashSet<&ChunkHash> = pieces().map(|piece| &piece.hash).collect();
+        let mut kept: HashSet<&ChunkHash, _> = HashSet::with_capacity_and_hasher(stored.len(), RandomState::default());
+        kept.extend(pieces().map(|piece| &piece.hash));
         let lost = stored.iter().filter(|hash| !kept.contains(hash)).copied().collect();
         Difference { gained, lost }
     }
@@ -159,7 +163,7 @@ mod tests {
     }
 
     fn chunks(tree: &Tree) -> HashMap<ChunkHash, Vec<u8>> {
-        tree.difference(&HashSet::new()).gained.into_iter().map(|(hash, bytes)| (hash, bytes.to_vec())).collect()
+        tree.difference(&Hashes::default()).gained.into_iter().map(|(hash, bytes)| (hash, bytes.to_vec())).collect()
     }
 
     fn written(before: &Tree, after: &Tree) -> usize {
@@ -182,7 +186,7 @@ mod tests {
             let mut tree = cut(&value, &Tree::default());
             prop_assert!(tree.root.len() <= ROOT_MAX);
             prop_assert_eq!(&join(tree.depth, &tree.root, &chunks(&tree)).unwrap(), &value);
-            let mut stored: HashSet<_> = chunks(&tree).into_keys().collect();
+            let mut stored: Hashes = chunks(&tree).into_keys().collect();
             for (count, (place, gone, come)) in (1..).zip(edits) {
                 let place = place.index(value.len() + 1);
                 value.splice(place..(place + gone).min(value.len()), vec![come as u8; come]);
@@ -190,7 +194,7 @@ mod tests {
                 let Difference { gained, lost } = tree.difference(&stored);
                 prop_assert!(gained.keys().all(|hash| stored.insert(*hash)));
                 prop_assert!(lost.iter().all(|hash| stored.remove(hash)));
-                prop_assert_eq!(&chunks(&tree).into_keys().collect::<HashSet<_>>(), &stored);
+                prop_assert_eq!(&chunks(&tree).into_keys().collect::<Hashes>(), &stored);
                 prop_assert_eq!(&join(tree.depth, &tree.root, &chunks(&tree)).unwrap(), &value);
                 let alone = cut(&value, &Tree::default());
                 let common = chunks(&alone).keys().filter(|hash| stored.contains(*hash)).count();

@@ -1,6 +1,5 @@
 //! Commits each batch in one statement that checks the leader's term, and retries until it is durable.
 
-use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bitcoin::Network;
@@ -10,7 +9,7 @@ use tokio::{sync::Mutex, time::timeout};
 use tokio_postgres::types::{Json, ToSql};
 use tokio_postgres::{Client, Statement};
 
-use super::chunks::{self, ChunkHash, Difference, Tree};
+use super::chunks::{self, Difference, Hashes, Tree};
 use super::migrate::{self, SchemaState};
 use super::purpose;
 use super::rows::Rows;
@@ -48,7 +47,7 @@ struct Writer {
     /// The number of the last batch of this term that is known to be committed.
     sequence: i64,
     /// The chunks that the database holds.
-    stored: HashSet<ChunkHash>,
+    stored: Hashes,
     /// The manager of the last batch that had one.
     manager: Tree,
     /// Set during a commit. If its future is dropped, nobody knows whether the batch arrived.
@@ -149,7 +148,7 @@ impl PgStore {
         if session.warned() {
             return Err(Failure::Away("the server sent a warning during the commit".into()));
         }
-        let mut stored = HashSet::new();
+        let mut stored = Hashes::default();
         for row in client.query("SELECT hash FROM holdfast.manager_chunk", &[]).await? {
             let hash: &[u8] = row.try_get(0)?;
             match hash.try_into() {
