@@ -72,3 +72,31 @@ impl Connection {
         self.since.elapsed() < AT_ONCE && self.peer.inbound != newer.inbound && self.peer.inbound == they_are_smaller
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bitcoin::secp256k1::{Secp256k1, SecretKey};
+    use lightning::types::features::InitFeatures;
+
+    use super::*;
+
+    fn connection(node_id: PublicKey, inbound: bool) -> Connection {
+        let peer = PeerInfo { node_id, address: String::new(), inbound, front: String::new() };
+        let init = Init { features: InitFeatures::empty(), networks: None, remote_network_address: None };
+        Connection::new(peer, init, CancellationToken::new())
+    }
+
+    #[test]
+    fn after_simultaneous_dials_both_sides_keep_the_one_of_the_smaller_id() {
+        let mut ids = [1, 2].map(|byte| SecretKey::from_slice(&[byte; 32]).unwrap().public_key(&Secp256k1::new()));
+        ids.sort_by_key(PublicKey::serialize);
+        let [smaller, larger] = ids;
+        for (us, them, keeps_inbound) in [(smaller, larger, false), (larger, smaller, true)] {
+            let (mut kept, other) = (connection(them, keeps_inbound), connection(them, !keeps_inbound));
+            assert!(kept.outranks(&other.peer, &us) && !other.outranks(&kept.peer, &us));
+            assert!(!kept.outranks(&kept.peer, &us), "a second dial of the same side replaces the first");
+            kept.since -= AT_ONCE;
+            assert!(!kept.outranks(&other.peer, &us), "an older connection is taken for dead");
+        }
+    }
+}
