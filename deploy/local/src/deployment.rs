@@ -41,6 +41,9 @@ use crate::{
     web,
 };
 
+/// Enough for the benchmark's aged node to start, or to read full blocks, on a slow machine.
+const CATCH_UP: Duration = Duration::from_secs(180);
+
 async fn set_allowance(signers: Vec<String>, operator: &Issued, daily: Amount) -> Result<()> {
     let credentials = Credentials::load(&operator.certificate, &operator.key, &operator.ca)?;
     let request = SetLimitsRequest { daily_allowance_sat: Some(daily.to_sat()) };
@@ -251,7 +254,7 @@ impl Deployment {
     pub async fn synced(&self) -> Result<()> {
         let height = self.bitcoind.height().await?;
         try_join_all(self.counterparties.iter().map(Counterparty::sync)).await?;
-        self.wait_for("all nodes to see the tip", Duration::from_secs(60), async || {
+        self.wait_for("all nodes to see the tip", CATCH_UP, async || {
             for counterparty in self.counterparties.iter().filter(|counterparty| counterparty.is_running()) {
                 let seen = counterparty.node().status().current_best_block.height;
                 if seen < height {
@@ -397,7 +400,7 @@ impl Deployment {
         for (index, replica) in self.replicas().iter().enumerate() {
             self.explain(replica.start().await)?;
             if index == 0 {
-                self.leader().await?;
+                self.explain(self.operator().leader(CATCH_UP).await)?;
             }
         }
         self.explain(try_join_all(self.fronts().iter().map(Front::start)).await).map(drop)
