@@ -17,7 +17,7 @@ use crate::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// List channels that are pending, ready or closing
+    /// List channels that are pending, ready or closing cooperatively
     List {
         /// List the closed channels instead
         #[arg(long)]
