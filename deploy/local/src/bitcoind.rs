@@ -211,11 +211,16 @@ impl Bitcoind {
         let fork = self.height().await? - blocks;
         let first = self.rpc("getblockhash", &[json!(fork + 1)]).await?;
         self.rpc("invalidateblock", &[first]).await?;
+        self.mine_empty(blocks + 1).await
+    }
+
+    /// Mines blocks that leave the mempool as it is.
+    pub async fn mine_empty(&self, blocks: u32) -> Result<()> {
         // A new address each time, or a block could be identical to one that was invalidated before.
         let program = sha256::Hash::hash(files::random_hex().as_bytes());
         let elsewhere = ScriptBuf::new_p2wsh(&bitcoin::WScriptHash::from_byte_array(program.to_byte_array()));
         let elsewhere = Address::from_script(&elsewhere, NETWORK).context("P2WSH has an address")?.to_string();
-        for _ in 0..=blocks {
+        for _ in 0..blocks {
             self.rpc("generateblock", &[json!(elsewhere), json!([])]).await?;
         }
         Ok(())

@@ -86,7 +86,8 @@ async fn reorganised(anchors: bool, kind: Htlc) {
     scene.mine(SIX).await.unwrap();
     reorganise(&scene).await.unwrap();
     scene.bitcoind().forget_mempool().await.unwrap();
-    scene.mine(1).await.unwrap();
+    // The block must not confirm a broadcast that has waited for bitcoind's restart.
+    scene.bitcoind().mine_empty(1).await.unwrap();
     confirm_again(&scene, funding, &commitment).await;
 
     // Reorganise the HTLC's second-level transaction.
