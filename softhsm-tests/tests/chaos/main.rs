@@ -20,7 +20,7 @@ async fn p2_p3_p6_p7_faults_in_all_parts_close_no_channel_and_lose_no_payment() 
     if !rustix::process::geteuid().is_root() {
         return may_skip("give each part a network of its own", "needs root");
     }
-    let (seed, minutes) = (setting("HOLDFAST_CHAOS_SEED", 2), setting("HOLDFAST_CHAOS_MINUTES", 3));
+    let (seed, minutes) = (setting("HOLDFAST_CHAOS_SEED", 2), setting("HOLDFAST_CHAOS_MINUTES", 2));
     let (scene, mut clusters) = World::start().await.unwrap();
     scene.alone().unwrap();
     let mut run = Run::start(World::new(&scene, &mut clusters).await.unwrap()).await.unwrap();

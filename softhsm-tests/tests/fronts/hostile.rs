@@ -18,7 +18,8 @@ async fn hostile_peers_fail_no_payment_and_keep_nobody_out() {
     let (mut stream, began) = (scene.stream().await.unwrap(), Instant::now());
     let endless: JoinSet<_> = [Attack::Floods, Attack::NeverReading].into_iter().map(|how| crowd.attack(how)).collect();
     let slow = tokio::spawn(crowd.attack(Attack::SlowHandshakes));
-    let short = tokio::spawn(crowd.attack(Attack::ShortConnections(100_000)));
+    // `make bench ONLY=fronts` makes ten times as many.
+    let short = tokio::spawn(crowd.attack(Attack::ShortConnections(10_000)));
     while !(slow.is_finished() && short.is_finished()) {
         stream.settles_after(&scene, Instant::now()).await.unwrap();
         scene.explain(crowd.join(1, &Keypair::random()).await).expect("an honest newcomer gets in");
