@@ -146,7 +146,100 @@ fn pause_for(bytes: usize) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
+
+    use bitcoin::{
+        constants::ChainHash,
+        secp256k1::{PublicKey, Secp256k1, SecretKey},
+    };
+    use holdfast_model::NotCached;
+    use lightning::{
+        ln::msgs::UnsignedChannelUpdate,
+        routing::{
+            router::{Path, RouteHop},
+            scoring::ScoreUpdate,
+        },
+        types::features::{ChannelFeatures, NodeFeatures},
+    };
+
     use super::*;
+    use crate::clock::since_epoch;
+
+    #[derive(Default)]
+    struct Stored(HashMap<String, Vec<u8>>);
+
+    #[async_trait::async_trait]
+    impl Caches for Stored {
+        async fn load(&self, name: &str) -> Option<Vec<u8>> {
+            self.0.get(name).cloned()
+        }
+
+        async fn store(&mut self, name: &str, value: Vec<u8>) -> Result<(), NotCached> {
+            self.0.insert(name.into(), value);
+            Ok(())
+        }
+    }
+
+    fn node(byte: u8) -> PublicKey {
+        SecretKey::from_slice(&[byte; 32]).unwrap().public_key(&Secp256k1::new())
+    }
+
+    fn add_channel(graph: &Graph, id: u64) {
+        let (now, features) = (since_epoch().as_secs(), ChannelFeatures::empty());
+        graph.add_channel_from_partial_announcement(id, None, now, features, node(2).into(), node(1).into()).unwrap();
+        for channel_flags in [0, 1] {
+            let policy = UnsignedChannelUpdate {
+                chain_hash: ChainHash::REGTEST,
+                short_channel_id: id,
+                timestamp: now.try_into().unwrap(),
+                message_flags: 1,
+                channel_flags,
+                cltv_expiry_delta: 40,
+                htlc_minimum_msat: 0,
+                htlc_maximum_msat: 1_000_000,
+                fee_base_msat: 0,
+                fee_proportional_millionths: 0,
+                excess_data: vec![],
+            };
+            graph.update_channel_unsigned(&policy).unwrap();
+        }
+    }
+
+    fn fail(scorer: &mut Scorer, id: u64, amount_msat: u64) {
+        let hop = RouteHop {
+            pubkey: node(1),
+            node_features: NodeFeatures::empty(),
+            short_channel_id: id,
+            channel_features: ChannelFeatures::empty(),
+            fee_msat: amount_msat,
+            cltv_expiry_delta: 40,
+            maybe_announced_channel: true,
+        };
+        scorer.payment_path_failed(&Path { hops: vec![hop], blinded_tail: None }, id, since_epoch());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_standby_has_the_newest_scores_for_the_newest_graph_whichever_was_stored_last() {
+        for changes in [[GRAPH, SCORER], [SCORER, GRAPH]] {
+            let graph = empty_graph(Network::Regtest);
+            let mut scorer = no_scores(&graph);
+            let (mut standby, mut stored, mut versions) = <(GossipCache, Stored, Versions)>::default();
+            for id in [1, 2] {
+                add_channel(&graph, id);
+                fail(&mut scorer, id, 5000 * id);
+                for name in changes {
+                    stored.store(name, if name == GRAPH { graph.encode() } else { scorer.encode() }).await.unwrap();
+                    versions.caches.insert(name.into(), id.to_string());
+                    standby.follow(&stored, &versions, Network::Regtest).await;
+                }
+            }
+            // Nothing has changed, so it must read nothing.
+            standby.follow(&Stored::default(), &versions, Network::Regtest).await;
+            let (_, scorer, _) = standby.take_over(Box::new(stored), Network::Regtest);
+            let known = [1, 2].map(|id| scorer.estimated_channel_liquidity_range(id, &node(1).into()));
+            assert_eq!(known, [Some((0, 5000)), Some((0, 10_000))], "{changes:?}");
+        }
+    }
 
     #[test]
     fn the_main_networks_graph_is_saved_about_once_an_hour() {
