@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what `holdfast init` has put into this folder, and starts it. You can run it again at any time: it never
-# replaces keys or data, and keeps a numbered copy of each configuration that it changes.
+# replaces keys, data or your edits, and keeps a numbered copy of each configuration that it changes.
 #
 # With --no-keys, a signer only gets its configuration, so that you can qualify a token, or import or restore a seed.
 set -euo pipefail
@@ -25,39 +25,102 @@ as() { # as <user> <command>...
   (cd / && runuser --user "$1" -- "${@:2}")
 }
 
-# The value of a key in a configuration that init has written.
-setting() { sed -n "s/^$2 = \"\(.*\)\"\$/\1/p" "$1.toml"; }
-
-# The authority's file only grows: by a line or more for each revoked certificate.
-keep_revocations() { # keep_revocations <new ca.pem> <installed ca.pem>
-  [[ -e $2 && $(sed '/END CERTIFICATE/q' "$1") == "$(sed '/END CERTIFICATE/q' "$2")" ]] || return 0
-  (($(stat --format %s "$1") + 20 > $(stat --format %s "$2"))) ||
-    die "$2 revokes more certificates than this folder's: run holdfast init again, and use its new folder"
+setting() { # setting <file> <key>
+  sed -nE "s/^\s*$2\s*=\s*(\"([^\"]*)\"|'([^']*)').*/\2\3/p" "$1"
 }
 
-# A program reads its certificate again when it changes, so each file is replaced at once.
-configure() { # configure <program>
-  local user=holdfast-$1 file
-  if [ -e "/etc/holdfast/$1.toml" ] && ! grep -q '^# Written by .holdfast init' "/etc/holdfast/$1.toml"; then
-    die "/etc/holdfast/$1.toml was written by hand, and this folder has another authority and other secrets: edit that file instead"
+# Beside each file is the checksum of what this script has installed. A file without one counts as edited.
+record_of() { echo "${1%/*}/.${1##*/}.sha256"; }
+# shellcheck disable=SC2094
+record() { (umask 077 && sha256sum <"$1" >"$(record_of "$1")"); }
+is_recorded() { # is_recorded <installed file> [<other content>]
+  sha256sum <"${2:-$1}" | cmp -s - "$(record_of "$1")"
+}
+
+# Installs standard input, or prints why it does not. `update` replaces only an unedited file, `renew` any file if the input
+# is new, and `hold` none. A program reads its certificate again when it changes, so each file is replaced at once.
+place() { # place update|renew|hold <file> <mode> [<owner>]
+  local file=$2 new=$2.from-init
+  rm -f "$new"
+  (umask 077 && cat >"$new")
+  chmod "$3" "$new"
+  [ -z "${4:-}" ] || chown "$4:" "$new"
+  if [ ! -e "$file" ]; then
+    mv --backup=numbered "$new" "$file"
+  elif cmp -s "$new" "$file"; then
+    rm "$new"
+  elif is_recorded "$file" "$new"; then
+    rm "$new"
+    echo "kept $file: you have edited it, and this folder has nothing new for it"
+    return
+  elif [ "$1" = renew ] || { [ "$1" = update ] && is_recorded "$file"; }; then
+    # A service's outdated secrets should not pile up.
+    if [ -z "${4:-}" ] || ! is_recorded "$file"; then cp --force --preserve --backup=numbered "$file" "$file"; fi
+    mv --force "$new" "$file"
+  else
+    echo "kept $file, so this folder's version is NOT in use: compare it with $new, copy what you want, and run this again"
+    return
   fi
-  install -d -m 0755 /etc/holdfast
-  install -d -m 0750 -g "$user" "/etc/holdfast/$1"
-  keep_revocations "$1/ca.pem" "/etc/holdfast/$1/ca.pem"
+  record "$file"
+}
+
+# Writes as $writer, if that is set. The notes come last, where you see them.
+put() {
+  local note run=()
+  [ -z "${writer:-}" ] || run=(as "$writer")
+  note=$("${run[@]}" bash -euc "$(declare -f record_of record is_recorded place); place \"\$@\"" bash "$@")
+  notes+=${note:+$note$'\n'}
+}
+notes='' writer=''
+trap 'printf %s "$notes" >&2' EXIT
+
+authorities() { sed -n '/BEGIN CERTIFICATE/,/END CERTIFICATE/p' "$1"; }
+trusts_us() { # trusts_us <program> <folder>
+  [[ -e $2/$1/ca.pem && $(authorities "$2/$1/ca.pem") == *"$(authorities "$1/ca.pem")"* ]]
+}
+
+put_program() { # put_program <program> <folder> <configuration's mode> <other files' mode> [<their owner>]
+  local file ca=$1/ca.pem authority=update certificate=hold secret=update
+  if [[ -e $2/$ca && $(authorities "$ca") == "$(authorities "$2/$ca")" ]]; then
+    # The authority's file only grows: by a line or more for each revoked certificate.
+    (($(stat --format %s "$ca") + 20 > $(stat --dereference --format %s "$2/$ca"))) ||
+      die "$2/$ca revokes more certificates than this folder's: run holdfast init again, and use its new folder"
+    authority=renew
+  fi
+  put $authority "$2/$ca" "${@:4}" <"$ca"
+  if trusts_us "$1" "$2"; then certificate=renew; fi
+  put update "$2/$1.toml" "$3" <"$1.toml"
+  # A new password may belong to a new user or server, which the kept configuration does not name.
+  [ ! -e "$2/$1.toml.from-init" ] || secret=hold
   for file in "$1"/*; do
-    if [[ $file == */custody-file-passphrase && -e /etc/holdfast/$file ]] && ! cmp -s "$file" "/etc/holdfast/$file"; then
-      die "/etc/holdfast/$file differs from this folder's, and may be the only way to a seed: use the folder that set up this machine"
+    case $file in
+      "$ca") ;;
+      *.pem | *.key) put $certificate "$2/$file" "${@:4}" <"$file" ;;
+      *) put $secret "$2/$file" "${@:4}" <"$file" ;;
+    esac
+  done
+}
+
+configure() { # configure <program>
+  local user=holdfast-$1 file=/etc/holdfast/$1.toml passphrase=$1/custody-file-passphrase
+  if [ -e "$file" ] && ! grep -q '^# Written by .holdfast init' "$file" && ! trusts_us "$1" /etc/holdfast; then
+    die "$file was written by hand, and this folder has another authority and other secrets: edit that file instead"
+  fi
+  if [[ -e $passphrase && -e /etc/holdfast/$passphrase ]] && ! cmp -s "$passphrase" "/etc/holdfast/$passphrase"; then
+    if is_recorded "/etc/holdfast/$passphrase" || ! trusts_us "$1" /etc/holdfast; then
+      die "/etc/holdfast/$passphrase differs from this folder's, and may be the only way to a seed: use the folder that set up this machine"
     fi
-  done
-  for file in "$1"/*; do
-    install -m 0400 -o "$user" -g "$user" "$file" "/etc/holdfast/$file.new"
-    mv "/etc/holdfast/$file.new" "/etc/holdfast/$file"
-  done
-  previous=$(cat "/etc/holdfast/$1.toml" 2>/dev/null) || true
-  install -m 0644 --compare --backup=numbered "$1.toml" /etc/holdfast/
+  fi
+  [ -d /etc/holdfast ] || install -d -m 0755 /etc/holdfast
+  [ -d "/etc/holdfast/$1" ] || install -d -m 0750 -g "$user" "/etc/holdfast/$1"
+  previous=$(cat "$file" 2>/dev/null) || true
+  put_program "$1" /etc/holdfast 0644 0400 "$user"
   install -d "/etc/systemd/system/$user.service.d"
-  printf '# The secrets are in /etc/holdfast/%s.\n[Service]\nLoadCredential=\n' "$1" \
-    >"/etc/systemd/system/$user.service.d/00-init.conf"
+  put update "/etc/systemd/system/$user.service.d/00-init.conf" 0644 <<END
+# The secrets are in /etc/holdfast/$1.
+[Service]
+LoadCredential=
+END
 }
 
 start() { # start <program>
@@ -65,12 +128,13 @@ start() { # start <program>
   systemctl --quiet enable "holdfast-$1"
   if ! systemctl restart "holdfast-$1"; then
     journalctl --unit "holdfast-$1" --lines 10 --no-pager >&2
-    if [[ -n $previous && $previous != "$(<"$1.toml")" ]]; then
+    if [[ -n $previous && $previous != "$(<"/etc/holdfast/$1.toml")" ]]; then
       echo "going back to the previous /etc/holdfast/$1.toml" >&2
       echo "$previous" >"/etc/holdfast/$1.toml"
+      record "/etc/holdfast/$1.toml"
       systemctl restart "holdfast-$1" || true
     fi
-    die "holdfast-$1 does not start: correct the description, and run holdfast init and this script again"
+    die "holdfast-$1 does not start: correct the description or your edits, and run holdfast init and this script again"
   fi
   echo "holdfast-$1 is running"
 }
@@ -92,7 +156,9 @@ signer() {
   need holdfast-signer
   configure signer
   local data
-  data=$(setting signer data_dir)
+  data=$(setting /etc/holdfast/signer.toml data_dir)
+  [ -n "$data" ] || data=$(setting signer.toml data_dir)
+  [[ $data == /* ]] || data=/etc/holdfast/$data
   install -d -m 0700 -o holdfast-signer -g holdfast-signer "$data"
   if [ -n "$no_keys" ]; then
     echo "give the signer its keys with sudo -u holdfast-signer holdfast-signer, and run this again without --no-keys"
@@ -122,14 +188,16 @@ signer() {
 
 node() {
   need holdfast-node
-  local cookie
+  local cookie used=/etc/holdfast/node.toml
+  if [ ! -e $used ] || is_recorded $used; then used=node.toml; fi
   while read -r cookie; do
+    [[ $cookie == /* ]] || cookie=/etc/holdfast/$cookie
     # The service cannot see home folders.
     if [[ $cookie =~ ^/(home|root|tmp)/ ]] || ! as holdfast-node test -r "$cookie"; then
       die "the service cannot read $cookie: give holdfast init an RPC user and a password file instead; or run bitcoind" \
         "outside /home with rpccookieperms=group, chmod g+x the cookie's folder, and add the user holdfast-node to its group"
     fi
-  done < <(setting node cookie_file)
+  done < <(setting $used cookie_file)
   configure node
   if [ -e creates-database ]; then
     if ! compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null; then
@@ -154,16 +222,10 @@ front() {
 cli() {
   local user=${SUDO_USER:-$(id -un)} folder run=()
   folder=$(getent passwd "$user" | cut -d: -f6)/.config/holdfast
-  [ "$user" = "$(id -un)" ] || run=(as "$user")
-  keep_revocations cli/ca.pem "$folder/cli/ca.pem"
-  "${run[@]}" mkdir -p "$folder"
-  "${run[@]}" chmod 0700 "$folder"
-  local file
-  for file in cli.toml cli/*; do
-    # shellcheck disable=SC2016
-    "${run[@]}" sh -c 'umask 077; mkdir -p "${1%/*}"; cat >"$1.new"
-      if cmp -s "$1.new" "$1"; then rm "$1.new"; else mv --backup=numbered "$1.new" "$1"; fi' sh "$folder/$file" <"$file"
-  done
+  [ "$user" = "$(id -un)" ] || { run=(as "$user") && writer=$user; }
+  "${run[@]}" mkdir -p "$folder/cli"
+  "${run[@]}" chmod 0700 "$folder" "$folder/cli"
+  put_program cli "$folder" 0600 0600
   if [ -e node.toml ] && ! holdfast --config cli.toml --timeout 1m balance >/dev/null 2>&1; then
     echo "the node does not lead yet, perhaps because bitcoind is syncing: 'holdfast doctor' says why"
   fi

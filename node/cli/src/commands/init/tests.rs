@@ -61,6 +61,22 @@ fn each_machine_gets_only_its_own_secrets_and_a_second_run_keeps_them() {
 }
 
 #[test]
+fn the_yearly_renewal_keeps_every_edit() {
+    let folder = tempfile::tempdir().unwrap();
+    let description = "network = 'regtest'\nsigners = ['localhost']\nreplicas = ['localhost']\n\
+        [node.bitcoind]\nurl = '127.0.0.1:1'\nuser = 'us'\npassword_file = 'bitcoind.password'";
+    let years = ["first", "renewed"].map(|name| folder.path().join(name));
+    for year in &years {
+        init(&folder, description).unwrap();
+        fs::rename(folder.path().join("out/localhost"), year).unwrap();
+        fs::remove_dir_all(folder.path().join("out/authority/issued")).unwrap();
+    }
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands/init/test-install.sh");
+    let ran = std::process::Command::new(script).args(years).output().unwrap();
+    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+}
+
+#[test]
 fn a_description_that_cannot_work_is_refused_before_anything_is_written() {
     let folder = tempfile::tempdir().unwrap();
     let without =

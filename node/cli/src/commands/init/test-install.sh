@@ -1,0 +1,112 @@
+#!/usr/bin/env bash
+# test-install.sh FIRST RENEWED: runs the install.sh of two folders `localhost` of one node, under a scratch root. The second
+# has new certificates. The services are simulated; `make package-test` runs real ones.
+set -Eeuo pipefail
+
+enter_scratch_root() {
+  root=$(mktemp -d)
+  trap 'rm -rf --one-file-system "$root"' EXIT
+  cp -r "$1" "$root/first"
+  cp -r "$2" "$root/renewed"
+  cp "$0" "$root/test"
+  cd "$root"
+  rm -f {first,renewed}/creates-database
+  mkdir -p dev etc host proc run/systemd/system tmp usr/bin
+  for name in root holdfast-signer holdfast-node; do
+    echo "$name:x:0:0::/root:" >>etc/passwd
+    echo "$name:x:0:" >>etc/group
+  done
+  for name in holdfast holdfast-node holdfast-signer journalctl; do ln -s /host/bin/true usr/bin/$name; done
+  printf '#!/bin/sh\necho "$*" >>/ran\n' >usr/bin/runuser
+  printf '#!/bin/sh\ncase $* in restart*) ! grep -q typo /etc/holdfast/*.toml; esac\n' >usr/bin/systemctl
+  chmod +x usr/bin/{runuser,systemctl}
+  ln -s /host/{bin,lib,lib64} .
+  ln -s /host/{lib,lib64} usr
+  ln -s /host/bin/env usr/bin
+  env --ignore-environment PATH=/usr/bin:/bin:/usr/sbin unshare --map-root-user --mount sh -ec \
+    'mount --rbind /usr host; mount --rbind /dev dev; mount --rbind /proc proc; exec chroot . /test'
+}
+
+renews() {
+  /next/install.sh &>/said
+  for file in /next/{signer,node}/*.{pem,key}; do cmp "$file" "/etc/holdfast/${file#/next/}"; done
+  for file in /next/cli/*; do cmp "$file" "/root/.config/holdfast/${file#/next/}"; done
+}
+
+refuses() { ! /next/install.sh &>/said && grep -q "$1" /said; }
+
+edits_stay() {
+  local edited=(/etc/holdfast/{signer.toml,node.toml,node/bitcoind-password,signer/custody-file-passphrase}
+    /etc/systemd/system/holdfast-signer.service.d/00-init.conf /root/.config/holdfast/cli.toml)
+  for file in "${edited[@]}"; do echo '# mine' >>"$file"; done
+  sed -i "1d; s|^data_dir.*|data_dir='/var/moved' # larger\napprovers = ['alice']|" signer.toml
+  mv /var/lib/holdfast-signer /var/moved
+  sha256sum "${edited[@]}" /ran >/sums
+  for _ in 1 2; do
+    renews
+    sha256sum --check --quiet /sums
+    for file in "${edited[@]}"; do grep -q "^kept $file" /said; done
+  done
+}
+
+edits_stay_without_a_record() {
+  find /etc /root -name '.*.sha256' -delete
+  edits_stay
+}
+
+a_new_description_reaches_only_unedited_files() {
+  renews
+  echo '# mine' >>node.toml
+  echo '# new' | tee -a /next/{signer.toml,node.toml,node/bitcoind-password} >/dev/null
+  renews
+  cmp {/next/,}signer.toml
+  cmp {/first/,}node/bitcoind-password
+  grep -q mine node.toml
+  grep -q 'NOT in use.*node.toml.from-init' /said
+  mv node.toml{.from-init,}
+  renews
+  cmp {/next/,}node/bitcoind-password
+  [[ $(</said) != *kept* && $(stat --format %a node/bitcoind-password) == 400 ]]
+}
+
+a_rollback_is_no_edit() {
+  renews
+  echo '# typo' >>/next/node.toml
+  refuses 'going back'
+  sed -i s/typo/right/ /next/node.toml
+  renews
+  cmp {/next/,}node.toml
+}
+
+an_authority_of_your_own_stays() {
+  sed -i 2s/^/mine/ node/*.{pem,key}
+  sha256sum node/* >/sums
+  /next/install.sh &>/said
+  sha256sum --check --quiet /sums
+}
+
+revocations_and_the_passphrase_are_never_lost() {
+  seq 30 >>/next/node/ca.pem
+  renews
+  cp /{renewed,next}/node/ca.pem
+  refuses 'revokes more'
+  echo other >/next/signer/custody-file-passphrase
+  refuses 'only way to a seed'
+}
+
+if [ "$0" != /test ]; then
+  enter_scratch_root "$@"
+  exit
+fi
+trap 'echo "$check failed in line $LINENO: $BASH_COMMAND" | cat - /said >&2' ERR
+for check in edits_stay edits_stay_without_a_record a_new_description_reaches_only_unedited_files a_rollback_is_no_edit \
+  an_authority_of_your_own_stays revocations_and_the_passphrase_are_never_lost; do
+  cd /
+  rm -rf /etc/holdfast /etc/systemd/system/holdfast-* /root/.config/holdfast /var/{lib/holdfast-signer,moved} /next
+  cp -r /renewed /next
+  /first/install.sh &>/said
+  [ "$(cat /first/signer/*.key)" != "$(cat /next/signer/*.key)" ]
+  touch /var/lib/holdfast-signer/node_id
+  cd /etc/holdfast
+  "$check"
+done
