@@ -59,44 +59,34 @@ async fn the_last_policy_arrives(scene: &Scene) -> Result<()> {
 async fn a_full_channel_refuses_a_payment(scene: &Scene) -> Result<()> {
     let (alice, (_, client)) = (scene.alice(), scene.leader().await?);
     scene.receive(alice, 90_000_000).await?;
-    let mut requests = Vec::new();
-    for _ in 0..80 {
-        requests.push(scene.ordered(&alice.invoice(500_000, "one of many").await?).await?);
-    }
-    // Without commits, no HTLC ends.
-    let database = scene.postgres().client().await?;
-    database.batch_execute("BEGIN; LOCK holdfast.manager").await?;
-    let pay = async |request: v1::PayInvoiceRequest| (client.clone().pay_invoice(request.clone()).await, request);
-    let mut calls: FuturesUnordered<_> = requests.into_iter().map(pay).collect();
-    let (first, request) = timeout(PROMPT, calls.next()).await?.context("no call is left")?;
-    database.batch_execute("COMMIT").await?;
-    let refusal = first.err().context("a payment has ended without a commit")?;
-    assert!(refusal.code() == tonic::Code::Unavailable && refusal.message().contains("HTLCs"), "{refusal}");
-
-    timeout(PROMPT, calls.count()).await?;
-    assert_eq!(pay(request).await.0?.get_ref().status(), v1::PaymentStatus::Succeeded);
-
-    // If the channel stays full, a caller who repeats the payment gets its failure.
+    let pay = async |request: v1::PayInvoiceRequest| client.clone().pay_invoice(request).await;
     let hashes: Vec<_> = (0..50).map(|number| PaymentHash([number; 32])).collect();
     for hash in &hashes {
         let request = scene.ordered(&alice.hold_invoice(500_000, *hash).await?).await?;
-        pay(v1::PayInvoiceRequest { wait: Some(duration(Duration::from_millis(1))), ..request }).await.0?;
+        pay(v1::PayInvoiceRequest { wait: Some(duration(Duration::from_millis(1))), ..request }).await?;
     }
     let request = scene.ordered(&alice.invoice(500_000, "one too many").await?).await?;
-    let request = v1::PayInvoiceRequest { retry_for: Some(duration(Duration::from_secs(1))), ..request };
-    assert_eq!(pay(request.clone()).await.0.err().map(|refusal| refusal.code()), Some(tonic::Code::Unavailable));
-    let answer = async || {
-        let failure = pay(request.clone()).await.0.map(|payment| payment.get_ref().status());
-        Ok(Probe::when(failure.as_ref().is_ok_and(|status| *status == v1::PaymentStatus::Failed), (), || {
-            format!("{failure:?}")
-        }))
+    let ends_as = async |request: &v1::PayInvoiceRequest, end| {
+        let status = pay(request.clone()).await.map(|payment| payment.get_ref().status());
+        Ok(Probe::when(status.as_ref().is_ok_and(|status| *status == end), (), || format!("{status:?}")))
     };
-    scene.wait_for("the payment to fail", Duration::from_secs(10), answer).await?;
+    // If the channel stays full, a caller who repeats the payment gets its failure.
+    let hasty = v1::PayInvoiceRequest { retry_for: Some(duration(Duration::from_secs(1))), ..request.clone() };
+    assert_eq!(pay(hasty.clone()).await.err().map(|refusal| refusal.code()), Some(tonic::Code::Unavailable));
+    let fails = async || ends_as(&hasty, v1::PaymentStatus::Failed).await;
+    scene.wait_for("the payment to fail", Duration::from_secs(10), fails).await?;
     let are_held =
         async || Ok(Probe::when(hashes.iter().all(|hash| alice.holds(*hash)), (), || "some are under way".into()));
     scene.wait_for("alice to hold all payments", PROMPT, are_held).await?;
+
+    let retry = v1::PayInvoiceRequest { idempotency_key: "retry".into(), retry_for: Some(duration(PROMPT)), ..request };
+    let refusal = pay(retry.clone()).await.err().context("a payment through a full channel")?;
+    assert!(refusal.code() == tonic::Code::Unavailable && refusal.message().contains("HTLCs"), "{refusal}");
+    let newest =
+        client.clone().list_payments(v1::ListPaymentsRequest::default()).await?.into_inner().payments.remove(0);
+    assert_eq!((&newest.invoice, newest.status()), (&retry.invoice, v1::PaymentStatus::Pending));
     for hash in hashes {
         alice.fail(hash).await?;
     }
-    Ok(())
+    scene.wait_for("the retry to succeed", PROMPT, async || ends_as(&retry, v1::PaymentStatus::Succeeded).await).await
 }

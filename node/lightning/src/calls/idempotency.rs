@@ -67,7 +67,7 @@ impl Key {
 }
 
 /// These hashes are stored for good, so the parts of a request must never change.
-fn fingerprint(asked: &[&[u8]]) -> [u8; 32] {
+pub fn fingerprint(asked: &[&[u8]]) -> [u8; 32] {
     let mut engine = sha256::Hash::engine();
     for part in asked {
         engine.input(&(part.len() as u64).to_be_bytes());

@@ -22,7 +22,7 @@ use lightning::ln::{
 use super::{Payments, budget::DEFAULT_RETRY_FOR, forwards::YOUTH, records::payment_message};
 use crate::calls::{
     backlog::Place,
-    idempotency::{Asked, Key},
+    idempotency::{Asked, Key, fingerprint},
     outcomes::{Outcomes, Watch},
 };
 
@@ -34,6 +34,10 @@ pub struct Outgoing {
     order: Vec<u8>,
     leaving: Option<What>,
     retry_for: Duration,
+    /// Identifies the call and its repetitions. `None` if each of them gets another payment id.
+    call: Option<[u8; 32]>,
+    /// Whether the row and the key are committed already, because the payment was [put off](super::put_off).
+    is_accepted: bool,
 }
 
 impl Outgoing {
@@ -41,6 +45,8 @@ impl Outgoing {
     pub fn new(row: PaymentChange, key: &str, payee: &[&[u8]], wait: Duration) -> Result<Self, Error> {
         let amount = row.amount_msat.unwrap_or(0).to_be_bytes();
         let asked: Vec<&[u8]> = payee.iter().copied().chain([&amount[..]]).collect();
+        let invoice = row.invoice.as_deref().unwrap_or_default().to_ascii_lowercase();
+        let call = row.payment_hash.map(|_| fingerprint(&[&fingerprint(&asked), key.as_bytes(), invoice.as_bytes()]));
         let mut key = Key::parse(key, &asked)?;
         // Release 88b5f24 did not cover a refund's expiry.
         if let (PaymentKind::Refund, [kind, what, _]) = (row.kind, payee) {
@@ -48,7 +54,21 @@ impl Outgoing {
         }
         // LDK must not begin a payment whose row could never be written.
         storable(&Effect::Payment(row.clone())).map_err(Error::Internal)?;
-        Ok(Self { key, row, wait, order: vec![], leaving: None, retry_for: DEFAULT_RETRY_FOR })
+        Ok(Self {
+            key,
+            row,
+            wait,
+            order: vec![],
+            leaving: None,
+            retry_for: DEFAULT_RETRY_FOR,
+            call,
+            is_accepted: false,
+        })
+    }
+
+    /// Nobody can track or continue a payment whose hash the node has drawn, until it has begun.
+    pub fn with_random_hash(self, is_random: bool) -> Self {
+        Self { call: self.call.filter(|_| !is_random), ..self }
     }
 
     /// Earlier releases covered an offer as it was spelled, and 88b5f24 without the note.
@@ -124,13 +144,14 @@ impl Payments {
         let beginning = self.beginning.take(&hex::encode(outgoing.row.payment_id)).await;
         let begun = self.calls.once(key, move |asked| async move {
             let _beginning = beginning;
+            let payment_id = outgoing.row.payment_id;
+            outgoing.is_accepted = this.put_off.awaits(payment_id, outgoing.call);
             match asked {
-                Asked::Before(payment_id) => Ok((payment_id, None)),
-                Asked::Now(key) => {
-                    let payment_id = outgoing.row.payment_id;
-                    Ok((payment_id, this.begin(Outgoing { key, ..outgoing }, &place, begin).await?))
-                }
+                Asked::Before(_) if outgoing.is_accepted => {}
+                Asked::Before(payment_id) => return Ok((payment_id, None)),
+                Asked::Now(key) => outgoing.key = key,
             }
+            Ok((payment_id, this.begin(outgoing, &place, begin).await?))
         });
         match begun.await? {
             (payment_id, Some(over)) => self.outcome(payment_id, over, &request).await,
@@ -157,81 +178,122 @@ impl Payments {
     /// Returns once the beginning of the payment is durable, with `None` if the payment did not begin now.
     async fn begin_once(
         &self,
-        outgoing: Outgoing,
+        mut outgoing: Outgoing,
         place: &Place,
         begin: impl FnOnce(&Self) -> Result<Begun, Error>,
     ) -> Result<Option<Watch>, Error> {
-        let Outgoing { mut row, key, order, leaving, retry_for, .. } = outgoing;
-        let payment_id = row.payment_id;
+        let (payment_id, leaving) = (outgoing.row.payment_id, outgoing.leaving.take());
         let approval = place.run(async {
             match leaving {
-                Some(leaving) => self.calls.approve(&order, Some(leaving)).await,
+                Some(leaving) => self.calls.approve(&outgoing.order, Some(leaving)).await,
                 None => Ok(()),
             }
         });
         // LDK forgets a payment some time after it ends. The table does not.
         let (approved, known) = tokio::join!(approval, self.outbound_row(payment_id));
         let known = known?.map(|known| known.status);
-        // If the row is pending, LDK will report the outcome, or has just reported it and forgotten the payment.
-        let is_known = matches!(known, Some(PaymentStatus::Succeeded | PaymentStatus::Pending));
-        if !is_known && approved.is_ok() {
+        let is_known = match known {
+            // Unless it was put off, LDK will report the outcome, or has just reported it and forgotten the payment.
+            Some(PaymentStatus::Pending) => !outgoing.is_accepted,
+            Some(PaymentStatus::Succeeded) => true,
+            _ => outgoing.is_accepted,
+        };
+        let (queue, ldk_has_it) =
+            (self.calls.queue(), || is_in_flight(&self.manager.list_recent_payments(), payment_id));
+        if !is_known && approved.is_ok() && !self.forwards.is_time(&self.manager, &self.dialer) {
+            // The earlier failure must not show during the wait.
+            if known == Some(PaymentStatus::Failed) && !ldk_has_it() {
+                place.block(|| queue.with_state(|| self.postpone(&mut outgoing))).await;
+                self.calls.committed().await?;
+            }
             self.peers_are_back().await;
         }
         let begun = place.block(|| {
             // Asks the hub, so it must not run under the mutex. If a peer comes back after this, the payment is still
             // reported as one to try again, and not as failed.
             let may_get_a_route = !is_known && self.forwards.peers_may_come(&self.manager, &self.dialer);
-            self.calls.queue().with_state(|| {
+            queue.with_state(|| {
                 // Checked under the mutex, so that no payment begins after a handover has begun to disconnect.
                 self.calls.must_run()?;
+                let has_just_failed = outgoing.is_accepted && !self.put_off.awaits(payment_id, outgoing.call);
                 let begin = || self.calls.must_sign().and(approved).and_then(|()| begin(self));
-                let begun = match if is_known { Ok(Begun::Before) } else { begin() } {
+                let begun = match if is_known || has_just_failed { Ok(Begun::Before) } else { begin() } {
                     // LDK looks for a route before it checks for duplicates. The HTLCs of a payment in flight may use
                     // the capacity that the route needs, and such a payment must not be reported as failed.
-                    Err(_) | Ok(Begun::NoRoute) if is_in_flight(&self.manager.list_recent_payments(), payment_id) => {
-                        Begun::Before
-                    }
-                    begun => begun?,
+                    Err(_) | Ok(Begun::NoRoute) if ldk_has_it() => Ok(Begun::Before),
+                    Ok(Begun::NoRoute) => self.without_route(&outgoing, may_get_a_route),
+                    begun => begun,
                 };
-                let is_new = matches!(begun, Begun::Now | Begun::WithOffer(_));
-                let may_wait = |patience| self.put_off.once_more(payment_id, patience, Instant::now());
-                let has_no_room = |row| self.manager.list_usable_channels().iter().any(|it| is_full(it, row));
-                match begun {
-                    Begun::Now => self.calls.queue().effect(Effect::Payment(row)),
-                    Begun::WithOffer(offer) => {
-                        row.offer = Some(offer);
-                        self.calls.queue().effect(Effect::Payment(row));
+                let is_new = matches!(begun, Ok(Begun::Now | Begun::WithOffer(_)));
+                match &begun {
+                    Ok(Begun::Now) => self.record(outgoing.row, outgoing.key),
+                    Ok(Begun::WithOffer(offer)) => {
+                        self.record(PaymentChange { offer: Some(offer.clone()), ..outgoing.row }, outgoing.key);
                     }
                     // A new key is a new request, and its caller would book the payment a second time.
-                    Begun::Before if key.is_some() => return Err(ordered_before(payment_id)),
-                    Begun::Before => {}
-                    Begun::NoRoute if may_get_a_route && may_wait(retry_for.max(YOUTH)) => {
-                        return Err(Error::unavailable("a route to the payee: peers are not connected yet"));
+                    Ok(Begun::Before) if outgoing.key.is_some() => return Err(ordered_before(payment_id)),
+                    Ok(Begun::Before) => {}
+                    Ok(Begun::NoRoute) => self.fail(outgoing.row, outgoing.key, FailureReason::NoRoute),
+                    Err(error @ Error::Unavailable { .. }) if outgoing.is_accepted => {
+                        self.put_off.repeated(payment_id);
+                        return Err(error.clone());
                     }
-                    Begun::NoRoute if !may_get_a_route && has_no_room(&row) && may_wait(retry_for) => {
-                        return Err(Error::unavailable(
-                            "a route to the payee: a channel carries all the HTLCs that it may",
-                        ));
-                    }
-                    Begun::NoRoute => {
-                        self.calls.queue().effect(Effect::Payment(PaymentChange {
-                            status: PaymentStatus::Failed,
-                            failure: Some(FailureReason::NoRoute.word()),
-                            ..row
-                        }));
-                        self.outcomes.notify(&payment_id, self.calls.queue());
-                    }
-                }
-                if let Some(key) = key {
-                    self.calls.queue().effect(key.stands_for(payment_id));
+                    Err(Error::Unavailable { .. }) => self.postpone(&mut outgoing),
+                    // The caller repeats it at the next leader.
+                    Err(error @ Error::StaleTerm { .. }) => return Err(error.clone()),
+                    Err(_) if outgoing.is_accepted => self.fail(outgoing.row, None, FailureReason::Other),
+                    Err(error) => return Err(error.clone()),
                 }
                 // Under the mutex, or the commit may have begun, and this would request another one.
-                Ok::<_, Error>((is_new.then(|| self.outcomes.watch(payment_id)), self.calls.committed()))
+                Ok((begun.map(|_| is_new.then(|| self.outcomes.watch(payment_id))), self.calls.committed()))
             })
         });
         let (over, committed) = begun.await?;
         committed.await?;
-        Ok(over)
+        over
+    }
+
+    /// Tells the caller to repeat the payment while a route may come. No peer must be able to hold it for ever.
+    fn without_route(&self, outgoing: &Outgoing, peers_may_come: bool) -> Result<Begun, Error> {
+        let waited = self.put_off.waited(outgoing.row.payment_id);
+        let has_no_room = || self.manager.list_usable_channels().iter().any(|it| is_full(it, &outgoing.row));
+        if peers_may_come && waited < outgoing.retry_for.max(YOUTH) {
+            Err(Error::unavailable("a route to the payee: peers are not connected yet"))
+        } else if waited < outgoing.retry_for && has_no_room() {
+            Err(Error::unavailable("a route to the payee: a channel carries all the HTLCs that it may"))
+        } else {
+            Ok(Begun::NoRoute)
+        }
+    }
+
+    /// Fails the payments that were put off, and that nobody repeats. Call it under the commit queue's mutex.
+    pub fn fail_abandoned(&self, now: Instant) {
+        for id in self.put_off.abandoned(now) {
+            // The store keeps the kind with which the payment began.
+            let row = PaymentChange::new(id, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Failed);
+            self.fail(row, None, FailureReason::Timeout);
+        }
+    }
+
+    fn postpone(&self, outgoing: &mut Outgoing) {
+        let Some(call) = outgoing.call else { return };
+        self.record(outgoing.row.clone(), outgoing.key.take());
+        self.put_off.add(outgoing.row.payment_id, call);
+        outgoing.is_accepted = true;
+    }
+
+    fn fail(&self, row: PaymentChange, key: Option<Key>, reason: FailureReason) {
+        self.outcomes.notify(&row.payment_id, self.calls.queue());
+        self.record(PaymentChange { status: PaymentStatus::Failed, failure: Some(reason.word()), ..row }, key);
+    }
+
+    fn record(&self, row: PaymentChange, key: Option<Key>) {
+        let payment_id = row.payment_id;
+        self.put_off.remove(payment_id);
+        self.calls.queue().effect(Effect::Payment(row));
+        if let Some(key) = key {
+            self.calls.queue().effect(key.stands_for(payment_id));
+        }
     }
 
     /// Like [`Self::outcome`], for a payment that may be over already.

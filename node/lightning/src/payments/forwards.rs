@@ -69,7 +69,7 @@ impl Forwards {
     }
 
     /// It is not while a channel may become usable soon: its peer is about to resume it, or is being dialed for the first time.
-    fn is_time(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
+    pub fn is_time(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
         self.undisturbed(dialer) >= PATIENCE || !self.absent.any(manager, |peer| dialer.is_hopeful(peer))
     }
 

@@ -26,7 +26,7 @@ mod pay;
 pub mod preimages;
 pub mod probe_results;
 mod probes;
-mod put_off;
+pub mod put_off;
 mod receive;
 pub mod records;
 mod refunds;

@@ -159,6 +159,7 @@ impl Payments {
         let asked = [b"keysend".as_slice(), &payee.serialize()];
         let outgoing = Outgoing::new(row, &request.idempotency_key, &asked, parse::wait(request.wait)?)?
             .retrying_for(budget.timeout)
+            .with_random_hash(request.preimage.is_empty())
             .leaving(payment(payment_hash.0, amount_msat, budget), request.order);
         let limits = RouteLimits::parse(request.route)?;
         let mut params = routing::to_node(payee, request.final_cltv_delta, false, &request.route_hints)?;

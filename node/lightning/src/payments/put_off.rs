@@ -1,47 +1,65 @@
-//! Payments that had no route, and whose callers were told to repeat them.
+//! Payments that the leader has accepted, but cannot hand to LDK yet. Their callers are told to repeat them.
 //!
-//! Clients do that for as long as it takes. A peer who keeps a channel full, or never resumes it, must not hold them for ever.
+//! Such a payment is committed as pending, with its key, so that nobody reads "failed" or "unknown" and refunds it. A
+//! repetition continues it at any leader. It fails if none comes, or if it finds no route for too long.
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
-/// A payment that nobody has asked for in this time gets its whole patience again.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+use hex::FromHex;
 
-/// When each payment was put off first, and last.
-#[derive(Default)]
-pub struct PutOff(Mutex<HashMap<[u8; 32], [Instant; 2]>>);
+use crate::commit::kv::BufferedKv;
 
-impl PutOff {
-    /// Whether the payment may be put off now. If not, it must fail.
-    pub fn once_more(&self, payment_id: [u8; 32], patience: Duration, now: Instant) -> bool {
-        // Each change is complete in itself.
-        let mut payments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        payments.retain(|_, [_, last]| now.duration_since(*last) < FORGOTTEN_AFTER);
-        let first = payments.remove(&payment_id).map_or(now, |[first, _]| first);
-        let may = now.duration_since(first) < patience;
-        payments.extend(may.then_some((payment_id, [first, now])));
-        may
-    }
+/// Has the fingerprint of each payment's call, by the payment's id.
+const NAMESPACE: &str = "put-off-payments";
+/// If nobody has repeated a payment in this time, its caller has gone.
+const ABANDONED_AFTER: Duration = Duration::from_secs(30);
+
+/// Change it under the commit queue's mutex, together with the payment's row.
+pub struct PutOff {
+    kv: Arc<BufferedKv>,
+    /// When this leader put each payment off first, and last.
+    times: Mutex<HashMap<[u8; 32], [Instant; 2]>>,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl PutOff {
+    pub fn load(kv: Arc<BufferedKv>) -> Self {
+        let ids = kv.names(NAMESPACE).into_iter().filter_map(|name| <[u8; 32]>::from_hex(name).ok());
+        Self { times: Mutex::new(ids.map(|id| (id, [Instant::now(); 2])).collect()), kv }
+    }
 
-    #[test]
-    fn a_payment_is_put_off_for_its_patience_and_then_fails() {
-        let (put_off, start) = (PutOff::default(), Instant::now());
-        let at = |id, s| put_off.once_more([id; 32], Duration::from_secs(60), start + Duration::from_secs(s));
-        assert_eq!(
-            [at(1, 0), at(1, 25), at(1, 50), at(2, 50), at(1, 60), at(2, 60)],
-            [true, true, true, true, false, true]
-        );
-        assert!(at(1, 61), "another attempt begins anew");
-        assert!(at(2, 120), "and so does one that nobody has repeated");
-        assert_eq!(put_off.0.lock().unwrap().len(), 1);
+    /// Whether the payment waits for a repetition of this call.
+    pub fn awaits(&self, payment_id: [u8; 32], call: Option<[u8; 32]>) -> bool {
+        self.kv.get(NAMESPACE, &hex::encode(payment_id)).zip(call).is_some_and(|(stored, call)| stored == call)
+    }
+
+    pub fn waited(&self, payment_id: [u8; 32]) -> Duration {
+        self.times().get(&payment_id).map_or(Duration::ZERO, |[first, _]| first.elapsed())
+    }
+
+    pub fn add(&self, payment_id: [u8; 32], call: [u8; 32]) {
+        self.times().insert(payment_id, [Instant::now(); 2]);
+        self.kv.put(NAMESPACE, &hex::encode(payment_id), call.to_vec());
+    }
+
+    pub fn repeated(&self, payment_id: [u8; 32]) {
+        self.times().entry(payment_id).and_modify(|[_, last]| *last = Instant::now());
+    }
+
+    pub fn remove(&self, payment_id: [u8; 32]) {
+        self.times().remove(&payment_id);
+        self.kv.delete(NAMESPACE, &hex::encode(payment_id));
+    }
+
+    pub fn abandoned(&self, now: Instant) -> Vec<[u8; 32]> {
+        self.times().iter().filter(|(_, [_, last])| now >= *last + ABANDONED_AFTER).map(|(id, _)| *id).collect()
+    }
+
+    fn times(&self) -> MutexGuard<'_, HashMap<[u8; 32], [Instant; 2]>> {
+        // Each change is a single call.
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,6 +1,9 @@
 //! Settles hold invoices, cancels invoices, and cancels held payments that nobody settles in time.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
@@ -117,8 +120,8 @@ impl Payments {
         }
     }
 
-    /// Cancels held payments that were not settled in time, and payments whose payee sent no invoice, and lets invoices
-    /// expire. Runs until dropped.
+    /// Cancels held payments that were not settled in time, and payments whose payee sent no invoice or whose caller has
+    /// gone, and lets invoices expire. Runs until dropped.
     pub async fn cancel_overdue(self: Arc<Self>) {
         let mut look = interval(LOOK);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -133,6 +136,7 @@ impl Payments {
                     }
                     self.holds.forget();
                     self.expiry.advance(unix_now(), |hash| self.fresh_claims.contains(&PaymentHash(*hash)));
+                    self.fail_abandoned(Instant::now());
                     for payment_id in self.offers.take_unanswered() {
                         self.manager.abandon_payment(payment_id);
                     }

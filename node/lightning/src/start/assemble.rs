@@ -48,7 +48,7 @@ use crate::{
     onchain::Onchain,
     payments::{
         Payments, arrivals::Arrivals, closed::ClosedChannels, ended::EndedPayments, events::PaymentEvents,
-        expiry::Expiry, fresh_claims::FreshClaims, offer_gate::OfferGate, probe_results::ProbeResults,
+        expiry::Expiry, fresh_claims::FreshClaims, offer_gate::OfferGate, probe_results::ProbeResults, put_off::PutOff,
     },
     peers::{
         Peers,
@@ -380,7 +380,7 @@ impl LightningNode {
             probe_results,
             ended,
             beginning: Default::default(),
-            put_off: Default::default(),
+            put_off: PutOff::load(kv.clone()),
             backlog: Default::default(),
         });
         let node = Arc::new(LightningNode {

@@ -1,4 +1,4 @@
-//! What our node reads from the store while it runs: the rows of its invoices.
+//! What our node reads from the store while it runs: the rows of its invoices and payments.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -12,9 +12,17 @@ use holdfast_model::{
 };
 
 #[derive(Default)]
-pub struct Invoices(Mutex<BTreeMap<[u8; 32], PaymentRow>>);
+pub struct Invoices {
+    /// By id, and by whether we pay.
+    rows: Mutex<BTreeMap<([u8; 32], bool), PaymentRow>>,
+    pub keys: Mutex<BTreeMap<String, KeyRow>>,
+}
 
 impl Invoices {
+    pub fn sent(&self, payment_id: [u8; 32]) -> Option<PaymentRow> {
+        self.rows.lock().unwrap().get(&(payment_id, true)).cloned()
+    }
+
     pub fn apply(&self, change: &PaymentChange) {
         let PaymentChange { payment_id, payment_hash, direction, kind, status, amount_msat, sealed_preimage, .. } =
             *change;
@@ -42,9 +50,7 @@ impl Invoices {
             custom_records: HashMap::new(),
             heights: None,
         };
-        if direction == Direction::Inbound {
-            self.0.lock().unwrap().entry(payment_id).or_insert(new).status = status;
-        }
+        self.rows.lock().unwrap().entry((payment_id, direction == Direction::Outbound)).or_insert(new).status = status;
     }
 }
 
@@ -55,10 +61,7 @@ fn unserved<T>() -> Result<T, ReadError> {
 #[async_trait]
 impl Reader for Invoices {
     async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError> {
-        match direction {
-            Direction::Inbound => Ok(self.0.lock().unwrap().get(&payment_id).cloned()),
-            Direction::Outbound => unserved(),
-        }
+        Ok(self.rows.lock().unwrap().get(&(payment_id, direction == Direction::Outbound)).cloned())
     }
 
     async fn channel(&self, _: &[u8]) -> Result<Option<ChannelRow>, ReadError> {
@@ -81,12 +84,13 @@ impl Reader for Invoices {
         unserved()
     }
 
-    async fn payment_key(&self, _: &str) -> Result<Option<KeyRow>, ReadError> {
-        unserved()
+    async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
+        Ok(self.keys.lock().unwrap().get(key).copied())
     }
 
-    async fn attempt(&self, _: &str) -> Result<Option<PaymentRow>, ReadError> {
-        unserved()
+    /// Knows only the newest attempt.
+    async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError> {
+        Ok(self.payment_key(key).await?.and_then(|key| self.sent(key.payment_id)))
     }
 
     async fn offer(&self, _: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {

@@ -8,8 +8,8 @@ use std::{
 use bitcoin::Txid;
 use holdfast_lightning::gossip::scid;
 use holdfast_model::{
-    Account, Batch, Direction, Effect, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion, MonitorWrite,
-    PaymentPart, PaymentStatus, Shelf, Versions,
+    Account, Batch, Direction, Effect, KeyRow, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion,
+    MonitorWrite, PaymentPart, PaymentStatus, Shelf, Versions,
 };
 use lightning::ln::channel_state::ChannelDetails;
 
@@ -94,6 +94,10 @@ impl Memory {
                     }
                 }
                 Effect::PaymentPart(part) => drop(self.parts.entry(part.part_id).or_insert_with(|| part.clone())),
+                Effect::PaymentKey { key, request, payment_id } => {
+                    let row = KeyRow { request: *request, payment_id: *payment_id };
+                    self.invoices.keys.lock().unwrap().insert(key.clone(), row);
+                }
                 Effect::Ledger(entry) => self.wallet_msat += entry.change_msat(&Account::Wallet),
                 Effect::Broadcast { txid, .. } => _ = self.broadcasts.insert(*txid),
                 _ => {}

@@ -13,6 +13,7 @@ mod operators;
 mod refusals;
 mod repeats;
 mod replays;
+mod retries;
 mod short_ids;
 mod sweeps;
 mod trips;
