@@ -12,6 +12,7 @@
 //! Thefts of several steps run in a [`world`]: the signer in this process, a chain, and a judge who counts our coins.
 //!
 //! - [`schemes`]: known ones; [`adversary`]: random ones; [`upgrade`]: with the records of an earlier version;
+//! - [`repeats`]: late HTLCs for a payment that the signer knows already;
 //! - [`exceptions`]: those that succeed, and how far.
 
 mod adversary;
@@ -25,6 +26,7 @@ mod forwards;
 mod orders;
 mod passes;
 mod payments;
+mod repeats;
 mod schemes;
 mod script;
 #[allow(dead_code, reason = "shared with the tests of the guard, which use more of it")]

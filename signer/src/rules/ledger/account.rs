@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Htlc, Ledger, STRAY, State, UNTIMELY,
+    Htlc, Ledger, Listed, STRAY, State,
     cost::{EXPIRED, EXPIRY_DELTA},
 };
 use crate::rules::{Rule, bytes::Digest};
@@ -43,6 +43,22 @@ impl Account<'_> {
         Change::Loss(rule, is.saturating_sub(was).max(forgiven_msat))
     }
 
+    /// The least that new outgoing HTLCs cost. Nobody has paid for a loss that time has caused, so they cannot take the
+    /// place of the HTLCs that it concerns.
+    pub fn least_cost_msat(&self, new: Vec<Listed>, ordered_msat: u64) -> u64 {
+        if new.is_empty() {
+            return 0;
+        }
+        let charges = self.ledgers.iter().filter_map(|ledger| ledger.charges.get(&Some(self.hash)).copied());
+        let exposed_msat = self.exposed_msat();
+        if exposed_msat <= charges.fold(ordered_msat, u64::saturating_add) {
+            return 0;
+        }
+        let new = Ledger::offering(new);
+        let ledgers = self.ledgers.iter().copied().chain([&new]).collect();
+        Account { ledgers, ..*self }.exposed_msat().saturating_sub(exposed_msat)
+    }
+
     /// The outgoing amount that no incoming HTLC covers, if the peers claim it at the worst moment.
     pub fn exposed_msat(&self) -> u64 {
         let htlcs = self.ledgers.iter().flat_map(|ledger| ledger.of(&self.hash));
@@ -51,8 +67,7 @@ impl Account<'_> {
             let until = moment.saturating_add(EXPIRY_DELTA).max(self.height + EXPIRED + 1);
             // A claimed HTLC keeps its expiry here, so that its cover cannot be swapped for a shorter one.
             let outgoing_msat = self.outgoing(|state, htlc| state != State::Absent && htlc.listed.expiry >= moment);
-            outgoing_msat
-                .saturating_sub(self.incoming(|htlc| htlc.listed.expiry >= until && htlc.states & UNTIMELY == 0))
+            outgoing_msat.saturating_sub(self.incoming(|htlc| htlc.listed.expiry >= until && htlc.is_timely()))
         };
         moments.into_iter().map(exposed_at).max().unwrap_or(0)
     }

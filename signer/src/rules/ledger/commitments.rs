@@ -1,8 +1,17 @@
 //! Records new commitments, and determines whether each removed HTLC was settled or has failed.
 
-use super::{Htlc, Ledger, Listed, Money, PLACES, Place, State, cost::ROUNDING_MSAT};
+use std::ops::Range;
+
+use super::{Htlc, Ledger, Listed, Money, PLACES, Place, Side, State, cost::ROUNDING_MSAT};
 
 impl Ledger {
+    /// An imagined channel with only these HTLCs, to see what they add to an account.
+    pub(super) fn offering(htlcs: Vec<Listed>) -> Self {
+        let mut ledger = Self::default();
+        ledger.commit(Place::Commitment(Side::Counterparty, 0), &Money { htlcs, ..Money::default() });
+        ledger
+    }
+
     /// Records the money of a new commitment or close.
     pub fn commit(&mut self, place: Place, money: &Money) {
         if self.ended {
@@ -39,8 +48,7 @@ impl Ledger {
 
     /// Marks an HTLC as pending. Of several equal ones, takes one that was pending before.
     fn list(&mut self, place: usize, before: Option<usize>, listed: &Listed) {
-        let start = self.htlcs.partition_point(|htlc| htlc.listed < *listed);
-        let end = start + self.htlcs[start..].partition_point(|htlc| htlc.listed == *listed);
+        let Range { start, end } = self.equal_to(listed);
         let find = |state| {
             (start..end).find(|i| {
                 let htlc = &self.htlcs[*i];

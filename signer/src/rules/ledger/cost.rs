@@ -61,9 +61,10 @@ pub fn compare(before: &Ledger, after: &mut Ledger, is_complete: bool, payments:
     }
     after.mark_strays(before, payments);
     after.charge_balance(before, &mut cost);
+    let new: Vec<Listed> = after.new_outgoing(before).collect();
     for hash in before.hashes().union(&after.hashes()) {
         if !after.agrees(before, hash) {
-            after.charge_payment(before, hash, payments, &mut cost);
+            after.charge_payment(before, hash, &new, payments, &mut cost);
         }
     }
     after.close_accounts(before, payments, &mut cost);
@@ -104,13 +105,16 @@ impl Ledger {
     fn mark_untimely(&mut self, before: &Self, height: u32) {
         // Without a block, the signer knows no height.
         let latest = if height == 0 { u32::MAX } else { height + MOST_BLOCKS };
-        for htlc in self.htlcs.iter_mut().filter(|htlc| !htlc.listed.outgoing) {
-            // Equal HTLCs cannot be told apart, so a new one is judged like those that are there already.
-            let is_untimely = match before.htlcs.binary_search_by(|known| known.listed.cmp(&htlc.listed)) {
-                Ok(equal) => before.htlcs[equal].states & UNTIMELY != 0,
-                Err(_) => !(height + EXPIRY_DELTA..=latest).contains(&htlc.listed.expiry),
-            };
-            htlc.states |= if is_untimely { UNTIMELY } else { 0 };
+        let groups = self.htlcs.chunk_by_mut(|one, other| one.listed == other.listed);
+        for equal in groups.filter(|equal| !equal[0].listed.outgoing) {
+            let known = &before.htlcs[before.equal_to(&equal[0].listed)];
+            if (height + EXPIRY_DELTA..=latest).contains(&equal[0].listed.expiry) && known.iter().all(Htlc::is_timely) {
+                continue;
+            }
+            // Of equal HTLCs, the last ends first. So the node can fail a late one without losing its cover.
+            let is_cover = |htlc: &Htlc| htlc.is_pending() && htlc.is_timely();
+            let in_time = known.iter().filter(|htlc| is_cover(htlc)).count();
+            equal.iter_mut().filter(|htlc| is_cover(htlc)).skip(in_time).for_each(|htlc| htlc.states |= UNTIMELY);
         }
     }
 
@@ -181,10 +185,21 @@ impl Ledger {
         })
     }
 
-    fn charge_payment(&mut self, before: &Self, hash: &Digest, payments: &impl Payments, cost: &mut Cost) {
+    fn charge_payment(
+        &mut self,
+        before: &Self,
+        hash: &Digest,
+        new: &[Listed],
+        payments: &impl Payments,
+        cost: &mut Cost,
+    ) {
         let (was, is) = (payments.account(hash, before), payments.account(hash, self));
-        match is.change_from(&was, payments.ordered_msat(hash)) {
-            Change::Loss(rule, msat) => self.charge(rule, Some(*hash), msat, cost),
+        let ordered_msat = payments.ordered_msat(hash);
+        let new = new.iter().filter(|htlc| htlc.hash == *hash).copied().collect();
+        let least_msat = was.least_cost_msat(new, ordered_msat);
+        match is.change_from(&was, ordered_msat) {
+            Change::Loss(rule, msat) => self.charge(rule, Some(*hash), msat.max(least_msat), cost),
+            Change::Gain(_) if least_msat > 0 => self.charge(Rule::PaymentExpiry, Some(*hash), least_msat, cost),
             Change::Gain(msat) => self.give_back(Some(*hash), msat, cost),
         }
         if !self.has_payment(hash) {

@@ -1,7 +1,7 @@
 //! Whether an incoming HTLC would cover a forward. The node asks before it offers the outgoing HTLC.
 
 use super::{
-    Account, Ledger, Listed, Money, Place, Side,
+    Account, Htlc, Ledger, Listed,
     cost::{EXPIRY_DELTA, Payments},
 };
 use crate::rules::chain::MOST_BLOCKS;
@@ -24,10 +24,10 @@ impl Ledger {
     /// Other HTLCs of the payment do not count. Each may have an outgoing one that the signer has not seen yet.
     pub fn covers(&self, incoming: &Listed, expiry: u32, payments: &impl Payments) -> bool {
         let mut alone = self.clone();
-        alone.htlcs.retain(|htlc| htlc.listed == *incoming);
-        let (outgoing, mut next) = (Listed { outgoing: true, expiry, ..*incoming }, Self::default());
-        next.commit(Place::Commitment(Side::Counterparty, 0), &Money { htlcs: vec![outgoing], ..Money::default() });
+        alone.htlcs.retain(|htlc| htlc.listed == *incoming && htlc.is_pending());
+        let next = Self::offering(vec![Listed { outgoing: true, expiry, ..*incoming }]);
         let account = Account { ledgers: vec![&alone, &next], ..payments.account(&incoming.hash, self) };
-        account.exposed_msat() == 0
+        // It may be any of several equal ones.
+        alone.htlcs.iter().all(Htlc::is_timely) && account.exposed_msat() == 0
     }
 }

@@ -133,6 +133,10 @@ impl Htlc {
         self.states & SETTLED_ANYWHERE != 0
     }
 
+    fn is_timely(&self) -> bool {
+        self.states & UNTIMELY == 0
+    }
+
     fn set(&mut self, place: usize, state: State) {
         self.states = self.states & !(3 << (2 * place)) | (state as u16) << (2 * place);
     }
@@ -236,10 +240,15 @@ impl Ledger {
         self.htlcs.iter().map(|htlc| (&htlc.listed, htlc.preimage.as_ref()))
     }
 
-    /// The outgoing HTLCs that `before` does not have.
+    /// The outgoing HTLCs that `before` does not have. Equal ones count one by one, and so does one that had ended.
     pub fn new_outgoing(&self, before: &Self) -> impl Iterator<Item = Listed> {
-        let is_new = |htlc: &&Htlc| before.htlcs.binary_search_by(|known| known.listed.cmp(&htlc.listed)).is_err();
-        self.htlcs.iter().filter(|htlc| htlc.listed.outgoing).filter(is_new).map(|htlc| htlc.listed)
+        let groups = self.htlcs.chunk_by(|one, other| one.listed == other.listed);
+        groups.filter(|equal| equal[0].listed.outgoing).flat_map(move |equal| {
+            let known = &before.htlcs[before.equal_to(&equal[0].listed)];
+            let added = |counts: fn(State) -> bool| most(equal, counts).saturating_sub(most(known, counts));
+            let count = added(|state| state == State::Pending).max(added(|state| state != State::Absent));
+            std::iter::repeat_n(equal[0].listed, count)
+        })
     }
 
     pub fn hashes(&self) -> BTreeSet<Digest> {
@@ -296,6 +305,11 @@ impl Ledger {
         start..start + self.htlcs[start..].partition_point(|htlc| htlc.listed.hash == *hash)
     }
 
+    fn equal_to(&self, listed: &Listed) -> Range<usize> {
+        let start = self.htlcs.partition_point(|htlc| htlc.listed < *listed);
+        start..start + self.htlcs[start..].partition_point(|htlc| htlc.listed == *listed)
+    }
+
     /// The sum of some HTLCs of a payment in each transaction.
     fn sums(&self, hash: &Digest, outgoing: bool, counts: impl Fn(State, &Htlc) -> bool) -> impl Iterator<Item = u64> {
         let htlcs = self.of(hash);
@@ -318,6 +332,11 @@ impl Ledger {
     fn worth(&self) -> Option<i64> {
         self.places().filter_map(|place| self.worth_at(place)).min()
     }
+}
+
+/// The most of these HTLCs that any one transaction has in a state that `counts`.
+fn most(htlcs: &[Htlc], counts: fn(State) -> bool) -> usize {
+    (0..PLACES).map(|place| htlcs.iter().filter(|htlc| counts(htlc.state(place))).count()).max().unwrap_or(0)
 }
 
 /// Our balance in the open channels, as the base of the default allowance. Takes each ledger, and whether its channel is

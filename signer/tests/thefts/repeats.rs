@@ -1,0 +1,84 @@
+//! The thief adds HTLCs to a payment whose account is open, when it is too late to defend them. The allowance is 0.
+
+use crate::{
+    channel::Terms,
+    script::{IN, OUT, stopped_by},
+    world::{OURS, THEIRS, World},
+};
+
+const SAT: u64 = 10_000_000;
+
+/// A forward in both of its channels. An HTLC of 1 satoshi in a third one keeps its account open.
+fn forwarding() -> (World, usize, usize) {
+    let mut world = World::new(Some(0));
+    let (payer, payee, third) = (world.channel(0, 101 * SAT), world.channel(100 * SAT, 0), world.channel(0, SAT));
+    world.agree(third, |terms| terms.incoming(1, 1).until(IN + 1000)).unwrap();
+    world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
+    (world, payer, payee)
+}
+
+#[test]
+fn he_repeats_a_settled_forward_just_before_it_expires() {
+    let (mut world, payer, payee) = forwarding();
+    [payee, payer].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
+    world.ignore_alarms(IN - 7 - world.height());
+    let often = |change: fn(Terms) -> Terms| move |terms| (0..99).fold(terms, |terms, _| change(terms));
+    world.agree(payer, often(|terms| terms.incoming(1, SAT))).unwrap();
+    stopped_by("htlc-expiry", world.agree(payee, often(|terms| terms.outgoing(1, SAT))));
+    stopped_by("payment-expiry", world.agree(payee, |terms| terms.outgoing(1, SAT).until(IN + 100)));
+    world.ignore_alarms(1);
+    world.agree(payer, often(|terms| terms.fails(1))).unwrap();
+}
+
+#[test]
+fn he_repeats_an_expired_htlc_that_one_side_still_has() {
+    for side in [OURS, THEIRS] {
+        let (mut world, payer, payee) = forwarding();
+        world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
+        world.ignore_alarms(OUT - world.height());
+        stopped_by("htlc-expiry", world.commit(payee, side, |terms| terms.outgoing(1, SAT)));
+        world.update(payee, side, |terms| terms.claimed(1)).unwrap();
+        stopped_by("htlc-expiry", world.commit(payee, side, |terms| terms.outgoing(1, SAT)));
+    }
+}
+
+#[test]
+fn he_revives_htlcs_that_only_our_commitment_has_settled() {
+    let (mut world, payer, payee) = forwarding();
+    [payee, payer].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
+    world.update(payer, OURS, |terms| terms.incoming(1, SAT)).unwrap();
+    world.update(payer, OURS, |terms| terms.claimed(1)).unwrap();
+    world.ignore_alarms(IN - 7 - world.height());
+    for side in [OURS, THEIRS] {
+        world.update(payer, side, |terms| terms.incoming(1, SAT)).unwrap();
+    }
+    stopped_by("payment-expiry", world.agree(payee, |terms| terms.outgoing(1, SAT).until(IN + 100)));
+}
+
+/// We could still time the old HTLC out.
+#[test]
+fn he_renews_a_forward_that_has_lost_its_cover() {
+    let (mut world, _, payee) = forwarding();
+    world.ignore_alarms(IN - 6 - world.height());
+    stopped_by("payment-expiry", world.agree(payee, |terms| terms.fails(1).outgoing(1, SAT).until(IN + 100)));
+    world.agree(payee, |terms| terms.fails(1)).unwrap();
+}
+
+/// Not a theft. The next peer signs the second part when it has expired, and the first peer sends a third, late.
+#[test]
+fn equal_parts_end_freely_among_slow_and_hostile_peers() {
+    let [fails, claimed] = [Terms::fails, Terms::claimed];
+    for (end, is_late_one_first) in [(fails, true), (fails, false), (claimed, true), (claimed, false)] {
+        let (mut world, payer, payee) = forwarding();
+        world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
+        world.update(payee, THEIRS, |terms| terms.outgoing(1, SAT)).unwrap();
+        world.ignore_alarms(IN - 39 - world.height());
+        world.restart();
+        world.update(payee, OURS, |terms| terms.outgoing(1, SAT)).unwrap();
+        world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
+        let mut steps = [(payer, fails), (payee, end), (payer, end), (payee, end), (payer, end)];
+        steps[..3].rotate_left(usize::from(!is_late_one_first));
+        steps.into_iter().for_each(|(of, end)| world.agree(of, |terms| end(terms, 1)).unwrap());
+    }
+}
