@@ -11,7 +11,7 @@ use holdfast_api::Operators;
 use holdfast_chain::{BitcoindAuth, Endpoint};
 pub use holdfast_input::config::ConfigError;
 use holdfast_input::config::{self, Config, Document, TlsConfig};
-use holdfast_lightning::channels::acceptance::{self, Acceptance};
+use holdfast_model::Acceptance;
 use holdfast_net::{HostPort, Instance, TorConfig};
 use holdfast_ops::telemetry::TelemetryConfig;
 use holdfast_postgres::PgConfig;
@@ -49,7 +49,7 @@ pub struct NodeConfig {
     pub bitcoind: Vec<Endpoint>,
     #[serde(default)]
     pub wallet: WalletConfig,
-    #[serde(default, deserialize_with = "acceptance::checked")]
+    #[serde(default, deserialize_with = "Acceptance::checked")]
     pub channels: Acceptance,
     #[serde(default)]
     pub peers: PeersConfig,

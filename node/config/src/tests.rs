@@ -205,3 +205,25 @@ fn a_variable_reaches_into_a_list_of_one_bitcoind() {
     let config: NodeConfig = config::parse(&text, Path::new(""), &variables).unwrap();
     assert_eq!(config.bitcoind[0].url.address(), "b.example:1");
 }
+
+#[test]
+fn an_invalid_policy_is_refused_by_name() {
+    #[derive(Debug, Deserialize)]
+    struct Config {
+        #[serde(deserialize_with = "Acceptance::checked")]
+        channels: Acceptance,
+    }
+    let parse = |table: &str| toml::from_str::<Config>(&format!("[channels]\n{table}")).map(|config| config.channels);
+    assert_eq!(parse("").unwrap(), Acceptance::default());
+    let peer = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798";
+    assert_eq!(parse(&format!("allowed_peers = [\"{peer}\"]")).unwrap().allowed_peers, [peer.parse().unwrap()].into());
+    for (table, says) in [
+        ("min_capacity_sat = 5\nmax_capacity_sat = 4", "min_capacity_sat = 5 is more than max_capacity_sat = 4"),
+        ("zero_conf_peers = [\"02ab\"]", "`02ab` is not a node id"),
+        ("max_channels = -1", "max_channels"),
+        ("max_chanels = 1", "max_chanels"),
+    ] {
+        let error = parse(table).unwrap_err().to_string();
+        assert!(error.contains(says), "{table}: {error}");
+    }
+}

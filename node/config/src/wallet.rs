@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use holdfast_lightning::channels::reserve::ReservePolicy;
+use holdfast_model::ReservePolicy;
 use serde::{Deserialize, Deserializer, de::Error};
 
 /// The on-chain wallet.

@@ -3,6 +3,7 @@
 //! - A [`Batch`] is everything that is committed together. A [`Store`] commits it.
 //! - A [`Reader`] answers queries with rows, such as [`PaymentRow`].
 //! - [`Caches`] keeps large values that a leader can do without.
+//! - [`Acceptance`] and [`ReservePolicy`] come from the configuration.
 //!
 //! This crate knows neither LDK nor Postgres. `holdfast-lightning` and `holdfast-wallet` use it, and `holdfast-store`
 //! implements it, so neither side depends on the other.
@@ -10,6 +11,7 @@
 mod batch;
 mod lazy;
 mod ledger;
+mod policies;
 mod ranges;
 mod reader;
 mod rows;
@@ -18,6 +20,7 @@ mod store;
 pub use batch::*;
 pub use lazy::LazyList;
 pub use ledger::*;
+pub use policies::{Acceptance, ReservePolicy};
 pub use ranges::{storable, to_bigint};
 pub use reader::{ReadError, Reader};
 pub use rows::*;

@@ -1,68 +1,10 @@
 //! Decides which channels peers may open with us. Plain functions over plain data.
 
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
 use bitcoin::secp256k1::PublicKey;
+pub use holdfast_model::Acceptance;
 use lightning::types::features::ChannelTypeFeatures;
-use serde::{Deserialize, Deserializer, de::Error as _};
-
-/// The section `[channels]` of the configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Acceptance {
-    pub min_capacity_sat: u64,
-    pub max_capacity_sat: u64,
-    /// The limit for all channels, including those that we open.
-    pub max_channels: u32,
-    /// The limit for all channels with one peer.
-    pub max_channels_per_peer: u32,
-    /// How much a peer may push to us when it opens a channel, in satoshi.
-    pub max_push_sat: u64,
-    /// How many channels of peers are accepted in an hour.
-    pub max_opens_per_hour: u32,
-    /// How many channels of one peer are accepted in an hour.
-    pub max_opens_per_hour_per_peer: u32,
-    pub accept_announced: bool,
-    pub accept_unannounced: bool,
-    /// Without anchors, the peer sets the fees of our claims, and they can use the daily allowance (`htlc-fees`).
-    pub accept_without_anchors: bool,
-    /// The peers that may open channels. If it is empty, every peer may.
-    #[serde(deserialize_with = "node_ids")]
-    pub allowed_peers: BTreeSet<PublicKey>,
-    /// Peers whose channels are used before they confirm. These peers could double-spend the funding output, and are
-    /// trusted not to. They also count as allowed.
-    #[serde(deserialize_with = "node_ids")]
-    pub zero_conf_peers: BTreeSet<PublicKey>,
-}
-
-impl Default for Acceptance {
-    fn default() -> Self {
-        Self {
-            min_capacity_sat: 20_000,
-            max_capacity_sat: 1_000_000_000,
-            max_channels: 1000,
-            max_channels_per_peer: 100,
-            max_push_sat: 0,
-            max_opens_per_hour: 60,
-            max_opens_per_hour_per_peer: 10,
-            accept_announced: true,
-            accept_unannounced: true,
-            accept_without_anchors: true,
-            allowed_peers: BTreeSet::new(),
-            zero_conf_peers: BTreeSet::new(),
-        }
-    }
-}
-
-/// Reads an [`Acceptance`] and checks it.
-pub fn checked<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Acceptance, D::Error> {
-    let read = Acceptance::deserialize(deserializer)?;
-    let Acceptance { min_capacity_sat: min, max_capacity_sat: max, .. } = read;
-    if min > max {
-        return Err(D::Error::custom(format!("min_capacity_sat = {min} is more than max_capacity_sat = {max}")));
-    }
-    Ok(read)
-}
 
 /// A channel that a peer wants to open.
 #[derive(Clone, Debug)]
@@ -114,51 +56,49 @@ pub enum Refusal {
     Reserve { spendable_sat: u64, reserve_sat: u64 },
 }
 
-impl Acceptance {
-    /// Whether a channel is accepted, and whether it may be used before it confirms.
-    pub fn decide(&self, request: &ChannelRequest, holdings: &Holdings) -> Result<Confirmations, Refusal> {
-        let ChannelRequest { peer, capacity_sat, push_msat, is_announced, ref kind } = *request;
-        let anchors = kind.requires_anchors_zero_fee_htlc_tx();
-        if !anchors && !kind.requires_static_remote_key() {
-            return Err(Refusal::Kind);
-        }
-        let trusted = self.zero_conf_peers.contains(&peer);
-        if !self.allowed_peers.is_empty() && !self.allowed_peers.contains(&peer) && !trusted {
-            return Err(Refusal::Stranger);
-        }
-        if kind.requires_zero_conf() && !trusted {
-            return Err(Refusal::ZeroConf);
-        }
-        if capacity_sat < self.min_capacity_sat {
-            return Err(Refusal::TooSmall { capacity_sat, min_sat: self.min_capacity_sat });
-        }
-        if capacity_sat > self.max_capacity_sat {
-            return Err(Refusal::TooLarge { capacity_sat, max_sat: self.max_capacity_sat });
-        }
-        // If the funding never confirms, the pushed money does not exist, but makes LDK keep the monitor forever.
-        if push_msat > self.max_push_sat.saturating_mul(1000) && !trusted {
-            return Err(Refusal::Push { push_msat, max_sat: self.max_push_sat });
-        }
-        match is_announced {
-            true if !self.accept_announced => return Err(Refusal::Announced),
-            false if !self.accept_unannounced => return Err(Refusal::Unannounced),
-            _ => {}
-        }
-        if !anchors && !self.accept_without_anchors {
-            return Err(Refusal::NoAnchors);
-        }
-        if holdings.channels >= self.max_channels as usize {
-            return Err(Refusal::TooMany { max: self.max_channels });
-        }
-        if holdings.channels_with_peer >= self.max_channels_per_peer as usize {
-            return Err(Refusal::TooManyWithPeer { max: self.max_channels_per_peer });
-        }
-        let Holdings { spendable_sat, reserve_sat, .. } = *holdings;
-        if anchors && spendable_sat < reserve_sat {
-            return Err(Refusal::Reserve { spendable_sat, reserve_sat });
-        }
-        Ok(if trusted { Confirmations::Zero } else { Confirmations::Awaited })
+/// Whether a channel is accepted, and whether it may be used before it confirms.
+pub fn decide(policy: &Acceptance, request: &ChannelRequest, holdings: &Holdings) -> Result<Confirmations, Refusal> {
+    let ChannelRequest { peer, capacity_sat, push_msat, is_announced, ref kind } = *request;
+    let anchors = kind.requires_anchors_zero_fee_htlc_tx();
+    if !anchors && !kind.requires_static_remote_key() {
+        return Err(Refusal::Kind);
     }
+    let trusted = policy.zero_conf_peers.contains(&peer);
+    if !policy.allowed_peers.is_empty() && !policy.allowed_peers.contains(&peer) && !trusted {
+        return Err(Refusal::Stranger);
+    }
+    if kind.requires_zero_conf() && !trusted {
+        return Err(Refusal::ZeroConf);
+    }
+    if capacity_sat < policy.min_capacity_sat {
+        return Err(Refusal::TooSmall { capacity_sat, min_sat: policy.min_capacity_sat });
+    }
+    if capacity_sat > policy.max_capacity_sat {
+        return Err(Refusal::TooLarge { capacity_sat, max_sat: policy.max_capacity_sat });
+    }
+    // If the funding never confirms, the pushed money does not exist, but makes LDK keep the monitor forever.
+    if push_msat > policy.max_push_sat.saturating_mul(1000) && !trusted {
+        return Err(Refusal::Push { push_msat, max_sat: policy.max_push_sat });
+    }
+    match is_announced {
+        true if !policy.accept_announced => return Err(Refusal::Announced),
+        false if !policy.accept_unannounced => return Err(Refusal::Unannounced),
+        _ => {}
+    }
+    if !anchors && !policy.accept_without_anchors {
+        return Err(Refusal::NoAnchors);
+    }
+    if holdings.channels >= policy.max_channels as usize {
+        return Err(Refusal::TooMany { max: policy.max_channels });
+    }
+    if holdings.channels_with_peer >= policy.max_channels_per_peer as usize {
+        return Err(Refusal::TooManyWithPeer { max: policy.max_channels_per_peer });
+    }
+    let Holdings { spendable_sat, reserve_sat, .. } = *holdings;
+    if anchors && spendable_sat < reserve_sat {
+        return Err(Refusal::Reserve { spendable_sat, reserve_sat });
+    }
+    Ok(if trusted { Confirmations::Zero } else { Confirmations::Awaited })
 }
 
 impl Refusal {
@@ -224,13 +164,6 @@ impl fmt::Display for Refusal {
             ),
         }
     }
-}
-
-fn node_ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<PublicKey>, D::Error> {
-    let parse = |text: String| {
-        text.parse().map_err(|_| D::Error::custom(format!("`{text}` is not a node id, which is 66 hex digits")))
-    };
-    Vec::<String>::deserialize(deserializer)?.into_iter().map(parse).collect()
 }
 
 #[cfg(test)]

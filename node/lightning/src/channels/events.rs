@@ -19,7 +19,7 @@ use lightning::{
 };
 
 use super::{
-    acceptance::{Acceptance, ChannelRequest, Confirmations, Holdings, Refusal},
+    acceptance::{Acceptance, ChannelRequest, Confirmations, Holdings, Refusal, decide},
     backup::ChannelBackups,
     fee_bumper::FeeBumper,
     fundings::{self, Fundings},
@@ -256,7 +256,7 @@ impl ChannelEvents {
         };
         let has_anchors = request.kind.requires_anchors_zero_fee_htlc_tx();
         let highest = fee_rates::highest(&*self.fees, has_anchors);
-        let decided = self.acceptance.decide(request, &holdings).and_then(|confirmations| match confirmations {
+        let decided = decide(&self.acceptance, request, &holdings).and_then(|confirmations| match confirmations {
             _ if sat_per_kw > highest => Err(Refusal::FeeRate { max_sat_per_vb: highest / 250 }),
             Confirmations::Zero => Ok(confirmations),
             Confirmations::Awaited => {

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use bitcoin::Amount;
 use holdfast_chain::MAX_FEE_RATE;
+pub use holdfast_model::ReservePolicy;
 use holdfast_wallet::Reserve;
 use lightning::{
     chain::channelmonitor::Balance,
@@ -15,15 +16,6 @@ use crate::ldk::{ChainMonitor, ChannelManager};
 
 /// Names the refusal of a transaction that has to wait until the reserve is in confirmed coins of its own.
 pub const RESERVE_UNCONFIRMED: &str = "reserve-unconfirmed";
-
-/// What the reserve is meant to cover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReservePolicy {
-    pub fee_rate_sat_per_vb: u32,
-    pub htlcs_per_channel: u32,
-    /// A fixed amount for each channel, instead of the one that follows from the other two.
-    pub per_channel_sat: Option<u64>,
-}
 
 /// How well the wallet's confirmed coins cover the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

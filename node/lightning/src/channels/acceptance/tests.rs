@@ -1,5 +1,7 @@
 //! Compares the decision with a second formulation of the rules, and checks what must never happen.
 
+use std::collections::BTreeSet;
+
 use bitcoin::secp256k1::{Secp256k1, SecretKey};
 use proptest::{collection::btree_set, prelude::*, sample::select};
 
@@ -99,7 +101,7 @@ proptest! {
             && now.channels < policy.max_channels as usize
             && now.channels_with_peer < policy.max_channels_per_peer as usize
             && (!anchors || now.spendable_sat >= now.reserve_sat);
-        let decided = policy.decide(&request, &now);
+        let decided = decide(&policy, &request, &now);
         prop_assert_eq!(decided.is_ok(), fits, "{:?}", decided);
         if let Ok(confirmations) = decided {
             prop_assert_eq!(confirmations == Confirmations::Zero, trusted);
@@ -111,7 +113,7 @@ proptest! {
     fn a_refusal_has_a_reason_and_does_not_reveal_the_wallet(
         policy in policies(), request in requests(), now in standings()
     ) {
-        if let Err(refusal) = policy.decide(&request, &now) {
+        if let Err(refusal) = decide(&policy, &request, &now) {
             let (told, logged) = (refusal.told(), refusal.to_string());
             for text in [&told, &logged] {
                 prop_assert!(!text.is_empty() && !text.contains('\n'), "{}", text);
@@ -136,8 +138,8 @@ proptest! {
             Acceptance { zero_conf_peers: BTreeSet::new(), ..policy.clone() },
         ];
         for narrower in narrower {
-            let before = policy.decide(&request, &now);
-            if narrower.decide(&request, &now).is_ok() {
+            let before = decide(&policy, &request, &now);
+            if decide(&narrower, &request, &now).is_ok() {
                 prop_assert!(before.is_ok(), "{:?} {:?}", narrower, before);
             }
         }
@@ -148,15 +150,15 @@ proptest! {
 fn channels_without_anchors_can_be_refused() {
     let policy = Acceptance { accept_without_anchors: false, ..Acceptance::default() };
     let without = ChannelRequest { kind: ChannelTypeFeatures::only_static_remote_key(), ..request() };
-    assert_eq!(policy.decide(&without, &RICH), Err(Refusal::NoAnchors));
-    assert_eq!(policy.decide(&request(), &RICH), Ok(Confirmations::Awaited));
+    assert_eq!(decide(&policy, &without, &RICH), Err(Refusal::NoAnchors));
+    assert_eq!(decide(&policy, &request(), &RICH), Ok(Confirmations::Awaited));
 }
 
 #[test]
 fn a_channel_that_could_not_be_closed_is_not_accepted() {
     let policy = Acceptance::default();
     let with = |kind, spendable_sat, reserve_sat| {
-        policy.decide(&ChannelRequest { kind, ..request() }, &Holdings { spendable_sat, reserve_sat, ..RICH })
+        decide(&policy, &ChannelRequest { kind, ..request() }, &Holdings { spendable_sat, reserve_sat, ..RICH })
     };
     assert_eq!(with(anchors(), 0, 10_000), Err(Refusal::Reserve { spendable_sat: 0, reserve_sat: 10_000 }));
     assert_eq!(with(anchors(), 10_000, 10_000), Ok(Confirmations::Awaited));
@@ -169,14 +171,14 @@ fn a_channel_that_could_not_be_closed_is_not_accepted() {
 #[test]
 fn a_peer_may_push_money_only_up_to_the_limit_or_if_it_is_trusted() {
     let gift = ChannelRequest { push_msat: 1, ..request() };
-    let refused = Acceptance::default().decide(&gift, &RICH);
+    let refused = decide(&Acceptance::default(), &gift, &RICH);
     assert_eq!(refused, Err(Refusal::Push { push_msat: 1, max_sat: 0 }));
     assert_eq!(refused.unwrap_err().told(), "channels that push money to us are not accepted");
     let generous = Acceptance { max_push_sat: 1, ..Acceptance::default() };
-    assert!(generous.decide(&ChannelRequest { push_msat: 1000, ..request() }, &RICH).is_ok());
-    assert!(generous.decide(&ChannelRequest { push_msat: 1001, ..request() }, &RICH).is_err());
+    assert!(decide(&generous, &ChannelRequest { push_msat: 1000, ..request() }, &RICH).is_ok());
+    assert!(decide(&generous, &ChannelRequest { push_msat: 1001, ..request() }, &RICH).is_err());
     let trusting = Acceptance { zero_conf_peers: [node_id(1)].into(), ..Acceptance::default() };
-    assert!(trusting.decide(&gift, &RICH).is_ok());
+    assert!(decide(&trusting, &gift, &RICH).is_ok());
 }
 
 #[test]
@@ -184,35 +186,13 @@ fn only_trusted_peers_may_open_zero_conf_channels() {
     let trusting = Acceptance { zero_conf_peers: [node_id(1)].into(), ..Acceptance::default() };
     for kind in [anchors(), zero_conf(anchors())] {
         let request = ChannelRequest { kind, ..request() };
-        assert_eq!(trusting.decide(&request, &RICH), Ok(Confirmations::Zero));
+        assert_eq!(decide(&trusting, &request, &RICH), Ok(Confirmations::Zero));
         let other = ChannelRequest { peer: node_id(2), ..request };
-        assert_ne!(trusting.decide(&other, &RICH), Ok(Confirmations::Zero));
+        assert_ne!(decide(&trusting, &other, &RICH), Ok(Confirmations::Zero));
     }
     let request = ChannelRequest { kind: zero_conf(anchors()), ..request() };
-    assert_eq!(Acceptance::default().decide(&request, &RICH), Err(Refusal::ZeroConf));
+    assert_eq!(decide(&Acceptance::default(), &request, &RICH), Err(Refusal::ZeroConf));
     // Closing their channels needs a reserve as well.
     let poor = Holdings { spendable_sat: 0, ..RICH };
-    assert!(matches!(trusting.decide(&request, &poor), Err(Refusal::Reserve { .. })));
-}
-
-#[test]
-fn an_invalid_policy_is_refused_by_name() {
-    #[derive(Debug, Deserialize)]
-    struct Config {
-        #[serde(deserialize_with = "checked")]
-        channels: Acceptance,
-    }
-    let parse = |table: &str| toml::from_str::<Config>(&format!("[channels]\n{table}")).map(|config| config.channels);
-    assert_eq!(parse("").unwrap(), Acceptance::default());
-    let peer = node_id(3);
-    assert_eq!(parse(&format!("allowed_peers = [\"{peer}\"]")).unwrap().allowed_peers, [peer].into());
-    for (table, says) in [
-        ("min_capacity_sat = 5\nmax_capacity_sat = 4", "min_capacity_sat = 5 is more than max_capacity_sat = 4"),
-        ("zero_conf_peers = [\"02ab\"]", "`02ab` is not a node id"),
-        ("max_channels = -1", "max_channels"),
-        ("max_chanels = 1", "max_chanels"),
-    ] {
-        let error = parse(table).unwrap_err().to_string();
-        assert!(error.contains(says), "{table}: {error}");
-    }
+    assert!(matches!(decide(&trusting, &request, &poor), Err(Refusal::Reserve { .. })));
 }

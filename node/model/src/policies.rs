@@ -1,0 +1,82 @@
+//! The policies for channels, which the configuration sets and `holdfast-lightning` applies.
+
+use std::collections::BTreeSet;
+
+use bitcoin::secp256k1::PublicKey;
+use serde::{Deserialize, Deserializer, de::Error as _};
+
+/// The section `[channels]` of the configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Acceptance {
+    pub min_capacity_sat: u64,
+    pub max_capacity_sat: u64,
+    /// The limit for all channels, including those that we open.
+    pub max_channels: u32,
+    /// The limit for all channels with one peer.
+    pub max_channels_per_peer: u32,
+    /// How much a peer may push to us when it opens a channel, in satoshi.
+    pub max_push_sat: u64,
+    /// How many channels of peers are accepted in an hour.
+    pub max_opens_per_hour: u32,
+    /// How many channels of one peer are accepted in an hour.
+    pub max_opens_per_hour_per_peer: u32,
+    pub accept_announced: bool,
+    pub accept_unannounced: bool,
+    /// Without anchors, the peer sets the fees of our claims, and they can use the daily allowance (`htlc-fees`).
+    pub accept_without_anchors: bool,
+    /// The peers that may open channels. If it is empty, every peer may.
+    #[serde(deserialize_with = "node_ids")]
+    pub allowed_peers: BTreeSet<PublicKey>,
+    /// Peers whose channels are used before they confirm. These peers could double-spend the funding output, and are
+    /// trusted not to. They also count as allowed.
+    #[serde(deserialize_with = "node_ids")]
+    pub zero_conf_peers: BTreeSet<PublicKey>,
+}
+
+impl Acceptance {
+    /// Reads the section and checks it.
+    pub fn checked<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let read = Self::deserialize(deserializer)?;
+        let Self { min_capacity_sat: min, max_capacity_sat: max, .. } = read;
+        if min > max {
+            return Err(D::Error::custom(format!("min_capacity_sat = {min} is more than max_capacity_sat = {max}")));
+        }
+        Ok(read)
+    }
+}
+
+impl Default for Acceptance {
+    fn default() -> Self {
+        Self {
+            min_capacity_sat: 20_000,
+            max_capacity_sat: 1_000_000_000,
+            max_channels: 1000,
+            max_channels_per_peer: 100,
+            max_push_sat: 0,
+            max_opens_per_hour: 60,
+            max_opens_per_hour_per_peer: 10,
+            accept_announced: true,
+            accept_unannounced: true,
+            accept_without_anchors: true,
+            allowed_peers: BTreeSet::new(),
+            zero_conf_peers: BTreeSet::new(),
+        }
+    }
+}
+
+fn node_ids<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeSet<PublicKey>, D::Error> {
+    let parse = |text: String| {
+        text.parse().map_err(|_| D::Error::custom(format!("`{text}` is not a node id, which is 66 hex digits")))
+    };
+    Vec::<String>::deserialize(deserializer)?.into_iter().map(parse).collect()
+}
+
+/// What the reserve is meant to cover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReservePolicy {
+    pub fee_rate_sat_per_vb: u32,
+    pub htlcs_per_channel: u32,
+    /// A fixed amount for each channel, instead of the one that follows from the other two.
+    pub per_channel_sat: Option<u64>,
+}
