@@ -11,7 +11,7 @@ minutes=${1:-} only=${2:-}
 out=${CARGO_TARGET_DIR:-target}/fuzz
 
 packages=()
-for package in wire front hub lightning signer orders; do packages+=(--package "holdfast-$package"); done
+for package in wire front hub encoding signer orders; do packages+=(--package "holdfast-$package"); done
 programs=$(RUSTC_WORKSPACE_WRAPPER=$scripts/fuzz-rustc.sh cargo test "${packages[@]}" --lib --no-run \
   --message-format json-render-diagnostics | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')
 

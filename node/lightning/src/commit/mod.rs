@@ -17,4 +17,4 @@ pub mod policy_signatures;
 pub mod queue;
 pub mod revocations;
 mod trace;
-pub mod upcoming;
+mod upcoming;

@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use holdfast_encoding::update::{has_claims, is_revocation};
 use holdfast_model::{MonitorKey, MonitorWrite};
 use holdfast_signer_client::Ask;
 use lightning::{
@@ -19,11 +20,7 @@ use lightning::{
     util::{persist::MonitorName, ser::Writeable},
 };
 
-use super::{
-    encode::encode,
-    queue::CommitQueue,
-    upcoming::{asks, has_claims, is_revocation},
-};
+use super::{encode::encode, queue::CommitQueue, upcoming::asks};
 
 /// Pushes every write of a monitor onto the commit queue. The commit loop acknowledges it when it is durable.
 pub struct BufferedPersister {

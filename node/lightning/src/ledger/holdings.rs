@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use holdfast_encoding::EncodedManager;
 use holdfast_model::Account;
 use lightning::{
     chain::channelmonitor::{ANTI_REORG_DELAY, Balance, BalanceSource},
@@ -134,24 +135,9 @@ fn certain_sat(balance: &Balance) -> Option<u64> {
 }
 
 /// Our share of each of these channels in millisatoshi, without HTLCs in flight. LDK shows it only in its encoding.
-///
-/// This depends on the encoding of LDK 0.2. Every deployment test fails if another version differs. Anybody can send us an
-/// onion with bytes that look like a channel, so this leaves out a channel that it finds twice.
 pub fn shares(manager: &[u8], is_open: impl Fn(&ChannelId) -> bool) -> HashMap<ChannelId, u64> {
-    let share_at = |start: usize| {
-        // Two versions, half of the user's id, and zeros.
-        let rest = manager[start..].strip_prefix(&[4, 4])?.get(8..)?.strip_prefix(&[0; 8])?;
-        let (id, rest) = rest.split_first_chunk().filter(|(id, _)| is_open(&ChannelId(**id)))?;
-        // State, capacity, update id and a key; then a script with its length, and two commitment numbers.
-        let (length, rest) = rest.get(4 + 8 + 8 + 33..)?.split_first_chunk()?;
-        let share = rest.get(usize::from(u16::from_be_bytes(*length)) + 8 + 8..)?.first_chunk()?;
-        Some((ChannelId(*id), u64::from_be_bytes(*share)))
-    };
-    let mut found = HashMap::new();
-    for (id, msat) in memchr::memchr_iter(4, manager).filter_map(share_at) {
-        found.entry(id).and_modify(|share| *share = None).or_insert(Some(msat));
-    }
-    found.into_iter().filter_map(|(id, msat)| Some((id, msat?))).collect()
+    let channels = EncodedManager::parse(manager).into_iter().flat_map(|manager| manager.channels);
+    channels.filter(|channel| is_open(&channel.id)).map(|channel| (channel.id, channel.share_msat)).collect()
 }
 
 #[cfg(test)]
@@ -189,16 +175,5 @@ mod tests {
         assert_eq!(channel(&inbound, &outbound).balances(1000), [700, 720, 1000, 1020].into());
         let many: Vec<_> = (0..483).map(|number| (1 << (number % 30), Outbound::Committed)).collect();
         assert!(channel(&[], &many).balances(1 << 40).is_empty());
-    }
-
-    #[test]
-    fn an_onion_that_imitates_a_channel_cannot_change_its_share() {
-        let encoded = |id: u8, msat: u64| {
-            let script = [0, 3, 1, 2, 3];
-            [&[4, 4][..], &[7; 8], &[0; 8], &[id; 32], &[9; 53], &script, &[9; 16], &msat.to_be_bytes()].concat()
-        };
-        let manager = [encoded(1, 5), encoded(2, 6), encoded(3, 7), encoded(2, 8)].concat();
-        assert_eq!(shares(&manager, |id| id.0[0] < 3), [(ChannelId([1; 32]), 5)].into());
-        assert!((0..encoded(1, 5).len()).all(|length| shares(&manager[..length], |_| true).is_empty()));
     }
 }

@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
 };
 
+use holdfast_encoding::EncodedMonitor;
 use lightning::{
     chain::channelmonitor::Balance,
     ln::{channel_state::ChannelDetails, types::ChannelId},
@@ -17,7 +18,6 @@ use lightning::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::preimages::EncodedMonitor;
 use crate::{
     commit::kv::BufferedKv,
     ldk::{ChainMonitor, ChannelManager},
@@ -92,7 +92,7 @@ impl ClosedChannels {
     fn take(&self, incoming: ChannelId, fits: impl Fn(&Unsettled) -> bool) -> Option<Unsettled> {
         let mut htlcs: Vec<Unsettled> = serde_json::from_slice(&self.kv.get(NAMESPACE, &incoming.to_string())?).ok()?;
         let bytes = self.encoded(incoming)?;
-        let preimages = EncodedMonitor::parse(&bytes, &incoming)?.preimages;
+        let preimages = EncodedMonitor::parse(&bytes)?.preimages;
         let is_forwarded = |hash| preimages.iter().any(|entry| entry.hash == hash && entry.claims.is_empty());
         let candidates = htlcs.iter().enumerate().filter(|(_, htlc)| fits(htlc) && is_forwarded(htlc.hash));
         // The smallest leaves the larger ones for the forwards that need them.
@@ -157,10 +157,11 @@ impl ClosedChannels {
             return None;
         }
         let bytes = self.encoded(channel)?;
-        for settled in EncodedMonitor::parse(&bytes, &channel)?.preimages {
+        let monitor = EncodedMonitor::parse(&bytes)?;
+        for settled in &monitor.preimages {
             offered.remove(&settled.hash[..]);
         }
-        Some(bytes.windows(32).filter_map(|hash| offered.remove(hash)).flatten().collect())
+        Some(monitor.htlc_hashes().filter_map(|hash| offered.remove(hash)).flatten().collect())
     }
 
     fn store(&self, channel: ChannelId, htlcs: &[Unsettled]) {

@@ -23,7 +23,6 @@ mod invoices;
 pub mod offer_gate;
 pub mod offers;
 mod pay;
-pub mod preimages;
 pub mod probe_results;
 mod probes;
 pub mod put_off;

@@ -12,6 +12,7 @@
 use std::ops::Deref;
 
 use bitcoin::BlockHash;
+use holdfast_encoding::EncodedManager;
 use lightning::{
     chain::{
         self,
@@ -82,10 +83,20 @@ where
     L: Deref + Clone,
     L::Target: Logger,
 {
-    let confirmations = ConfirmedFundings::take(&mut bytes, monitors, blocks).await;
-    reopen_closing(queue, &mut bytes, monitors);
+    let (mut channels, waiting) = match EncodedManager::parse(&bytes) {
+        Some(EncodedManager { channels, waiting }) => (channels, Some(waiting)),
+        None => {
+            tracing::error!("cannot find the channels in the stored manager; closes under way may end by force");
+            (vec![], None)
+        }
+    };
+    // LDK drops a new channel whose monitor was not stored yet.
+    channels.retain(|channel| args.channel_monitors.contains_key(&channel.id));
+    reopen_closing(queue, &mut bytes, &channels);
+    let confirmations = ConfirmedFundings::take(&mut bytes, channels, blocks).await;
+    let may_wait = |hash: &[u8; 32]| waiting.as_ref().is_none_or(|waiting| waiting.contains(hash));
     let mut copies = Vec::new();
-    for (channel, copy) in block_in_place(|| without_unsafe_replays(&bytes, monitors)) {
+    for (channel, copy) in block_in_place(|| without_unsafe_replays(may_wait, monitors)) {
         let keys = (&*args.entropy_source, &*args.signer_provider);
         match <(BlockHash, ChannelMonitor<_>)>::read(&mut copy.as_slice(), keys) {
             Ok((_, copy)) => copies.push((channel, copy)),

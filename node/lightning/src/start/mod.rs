@@ -4,7 +4,6 @@
 //! node. Uses all other groups.
 
 pub mod assemble;
-mod encoded;
 mod error;
 pub mod load;
 pub mod monitors;

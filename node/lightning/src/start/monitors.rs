@@ -12,6 +12,7 @@ use std::{
 };
 
 use bitcoin::{BlockHash, Transaction};
+use holdfast_encoding::{EncodedMonitor, Preimage, update};
 use holdfast_model::{Loaded, LoadedMonitor, MonitorKey};
 use lightning::{
     chain::{
@@ -25,12 +26,8 @@ use lightning::{
     },
 };
 
-use super::{load::LoadError, replays::Held};
-use crate::{
-    channels::backup::KeysIdRecorder,
-    commit::{persister::Stored, upcoming::is_off_chain},
-    logger::TracingLogger,
-};
+use super::load::LoadError;
+use crate::{channels::backup::KeysIdRecorder, commit::persister::Stored, logger::TracingLogger};
 
 /// A monitor as of its last commit.
 pub struct ReadMonitor<S: EcdsaChannelSigner> {
@@ -40,7 +37,7 @@ pub struct ReadMonitor<S: EcdsaChannelSigner> {
     /// The block that its full encoding had reached.
     pub(super) height: u32,
     /// The preimages that it holds, and some that it has dropped. `None` if they are unknown.
-    pub(super) may_hold: Option<Vec<Held>>,
+    pub(super) may_hold: Option<Vec<Preimage>>,
     /// The updates that it has not got yet.
     waiting: VecDeque<(u64, Vec<u8>)>,
 }
@@ -113,7 +110,7 @@ impl<S: EcdsaChannelSigner> Work<S> {
         if read.waiting.is_empty() || !read.monitor.get_claimable_balances().iter().any(is_open) {
             return Ok(read);
         }
-        read.update(is_off_chain, &&NoTerm, &&NoTerm, &&TracingLogger)
+        read.update(update::is_off_chain, &&NoTerm, &&NoTerm, &&TracingLogger)
     }
 }
 
@@ -128,7 +125,7 @@ impl<S: EcdsaChannelSigner> ReadMonitor<S> {
         let Some(keys_id) = signers.last().filter(|_| monitor.channel_id().0 == key.0) else {
             return Err(LoadError::Key { channel: channel() });
         };
-        let may_hold = Held::in_monitor(&full, &monitor.channel_id());
+        let may_hold = EncodedMonitor::parse(&full).map(|monitor| monitor.preimages);
         let stored = Stored { whole_bytes: full.len(), updates: 0 };
         let height = monitor.current_best_block().height;
         Ok(Self { monitor, keys_id, stored, height, may_hold, waiting: updates.into() })
@@ -165,8 +162,8 @@ impl<S: EcdsaChannelSigner> ReadMonitor<S> {
             if !follows || self.monitor.update_monitor(&update, broadcaster, fees, log).is_err() {
                 return Err(LoadError::Update { channel: channel(), update: id });
             }
-            match (&mut self.may_hold, Held::in_update(&bytes)) {
-                (Some(held), Some(more)) => held.extend(more),
+            match (&mut self.may_hold, update::preimages(&bytes)) {
+                (Some(held), Some(more)) => held.extend(more.into_iter().map(|(_, held)| held)),
                 _ => self.may_hold = None,
             }
         }

@@ -13,52 +13,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lightning::{
-    ln::types::ChannelId, sign::ecdsa::EcdsaChannelSigner, types::payment::PaymentHash, util::ser::Writeable,
-};
+use holdfast_encoding::{Claim, EncodedMonitor, Preimage};
+use lightning::{ln::types::ChannelId, sign::ecdsa::EcdsaChannelSigner, util::ser::Writeable};
 
 use super::monitors::ReadMonitor;
-use crate::{
-    commit::upcoming,
-    payments::preimages::{EncodedMonitor, channels_of, parts_of},
-};
-
-/// A preimage in a monitor.
-pub struct Held {
-    hash: [u8; 32],
-    /// The encoded parts of each claim.
-    claims: Vec<Vec<u8>>,
-}
-
-impl Held {
-    pub fn in_monitor(encoded: &[u8], channel: &ChannelId) -> Option<Vec<Self>> {
-        let preimages = EncodedMonitor::parse(encoded, channel)?.preimages.into_iter();
-        Some(
-            preimages
-                .map(|one| Self { hash: one.hash, claims: one.claims.into_iter().map(Vec::from).collect() })
-                .collect(),
-        )
-    }
-
-    pub fn in_update(encoded: &[u8]) -> Option<Vec<Self>> {
-        let held = |(preimage, claim): (_, Option<&[u8]>)| {
-            let claims =
-                claim.into_iter().map(|mut claim| parts_of(&mut claim).map(Vec::from)).collect::<Option<_>>()?;
-            Some(Self { hash: PaymentHash::from(preimage).0, claims })
-        };
-        upcoming::preimages(encoded)?.into_iter().map(held).collect()
-    }
-}
 
 /// The encodings of those `monitors` that hold a preimage which LDK must not replay, each without those preimages.
 pub fn without_unsafe_replays<S: EcdsaChannelSigner>(
-    manager: &[u8],
+    may_wait: impl Fn(&[u8; 32]) -> bool + Copy,
     monitors: &[ReadMonitor<S>],
 ) -> Vec<(ChannelId, Vec<u8>)> {
     let monitors: BTreeMap<_, _> = monitors.iter().map(|read| (read.monitor.channel_id(), read)).collect();
     let is_loaded = |channel: &ChannelId| monitors.contains_key(channel);
     let exact = |channel: &ChannelId| {
-        let held = Held::in_monitor(&monitors.get(channel)?.monitor.encode(), channel);
+        let held = EncodedMonitor::parse(&monitors.get(channel)?.monitor.encode()).map(|monitor| monitor.preimages);
         if held.is_none() {
             tracing::warn!(%channel, "cannot find the claims in this channel's monitor; LDK replays all of them");
         }
@@ -68,21 +36,21 @@ pub fn without_unsafe_replays<S: EcdsaChannelSigner>(
     let unknown: Vec<_> =
         monitors.iter().filter(|(_, read)| read.may_hold.is_none()).filter_map(|(id, _)| exact(id)).collect();
     let known = monitors.iter().filter_map(|(channel, read)| Some((channel, read.may_hold.as_ref()?)));
-    let suspects = unsafe_replays(manager, known.chain(unknown.iter().map(|(id, held)| (id, held))), is_loaded);
+    let suspects = unsafe_replays(may_wait, known.chain(unknown.iter().map(|(id, held)| (id, held))), is_loaded);
     let suspects: Vec<_> = holders(&suspects).iter().filter_map(exact).collect();
-    let hashes = unsafe_replays(manager, suspects.iter().map(|(id, held)| (id, held)), is_loaded);
+    let hashes = unsafe_replays(may_wait, suspects.iter().map(|(id, held)| (id, held)), is_loaded);
 
     let without = |channel: ChannelId| {
         tracing::info!(%channel, "skipping the replay of a claim that LDK cannot repeat; nothing is lost");
         let bytes = monitors.get(&channel)?.monitor.encode();
-        Some((channel, EncodedMonitor::parse(&bytes, &channel)?.without(|hash| hashes.contains_key(hash))?))
+        Some((channel, EncodedMonitor::parse(&bytes)?.without(|hash| hashes.contains_key(hash))))
     };
     holders(&hashes).into_iter().filter_map(without).collect()
 }
 
 fn unsafe_replays<'a>(
-    manager: &[u8],
-    monitors: impl Iterator<Item = (&'a ChannelId, &'a Vec<Held>)>,
+    may_wait: impl Fn(&[u8; 32]) -> bool,
+    monitors: impl Iterator<Item = (&'a ChannelId, &'a Vec<Preimage>)>,
     is_loaded: impl Fn(&ChannelId) -> bool,
 ) -> BTreeMap<[u8; 32], Replay<'a>> {
     let mut hashes: BTreeMap<[u8; 32], Replay<'a>> = BTreeMap::new();
@@ -90,16 +58,11 @@ fn unsafe_replays<'a>(
         let replay = hashes.entry(held.hash).or_default();
         replay.monitors.push(*channel);
         for parts in &held.claims {
-            replay.is_unsafe |= !channels_of(parts).is_some_and(|channels| channels.iter().all(&is_loaded));
-            replay.is_unsafe |= *replay.parts.get_or_insert(parts) != parts.as_slice();
+            replay.is_unsafe |= !parts.0.iter().all(|(channel, _)| is_loaded(channel));
+            replay.is_unsafe |= *replay.parts.get_or_insert(parts) != parts;
         }
     }
-    for hash in waiting_hashes(if hashes.is_empty() { &[] } else { manager }) {
-        if let Some(replay) = hashes.get_mut(hash) {
-            replay.is_unsafe = true;
-        }
-    }
-    hashes.retain(|_, replay| replay.is_unsafe);
+    hashes.retain(|hash, replay| replay.is_unsafe || may_wait(hash));
     hashes
 }
 
@@ -112,14 +75,7 @@ fn holders(hashes: &BTreeMap<[u8; 32], Replay<'_>>) -> BTreeSet<ChannelId> {
 struct Replay<'a> {
     /// The monitors that hold the preimage.
     monitors: Vec<ChannelId>,
-    /// The encoded parts of the first claim. Each monitor of a payment with several parts lists them all.
-    parts: Option<&'a [u8]>,
+    /// The parts of the first claim. Each monitor of a payment with several parts lists them all.
+    parts: Option<&'a Claim>,
     is_unsafe: bool,
-}
-
-/// The hashes of the payments that wait in the manager, among other bytes. LDK writes each hash before the number of its
-/// HTLCs, which has eight bytes. A false match only costs a replay, which is not needed.
-fn waiting_hashes(manager: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let is_count = |bytes: &[u8]| matches!(bytes, [0, 0, 0, 0, 0, 0, high, low] if high | low != 0);
-    manager.windows(40).filter(move |bytes| is_count(&bytes[32..])).map(|bytes| &bytes[..32])
 }

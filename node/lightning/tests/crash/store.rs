@@ -6,6 +6,7 @@ use std::{
 };
 
 use bitcoin::Txid;
+use holdfast_encoding::{EncodedManager, EncodedMonitor, update};
 use holdfast_lightning::gossip::scid;
 use holdfast_model::{
     Account, Batch, Direction, Effect, KeyRow, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion,
@@ -54,6 +55,7 @@ struct Monitor {
 impl Memory {
     pub fn apply(&mut self, batch: &Batch) {
         self.commits += 1;
+        assert!(is_understood(batch), "LDK has written something that holdfast-encoding cannot read");
         if let Some(manager) = &batch.manager {
             self.manager = Some(manager.clone());
         }
@@ -157,4 +159,15 @@ impl Memory {
         }
         loaded
     }
+}
+
+fn is_understood(batch: &Batch) -> bool {
+    let is_read = |write: &MonitorWrite| match write {
+        MonitorWrite::Full { bytes, .. } => {
+            EncodedMonitor::parse(bytes).is_some_and(|read| read.without(|_| false) == *bytes)
+        }
+        MonitorWrite::Update { bytes, .. } => update::preimages(bytes).is_some(),
+        MonitorWrite::Archive { .. } => true,
+    };
+    batch.manager.iter().all(|bytes| EncodedManager::parse(bytes).is_some()) && batch.monitors.iter().all(is_read)
 }

@@ -1,0 +1,164 @@
+//! The channel manager, as `ChannelManager::write` and `FundedChannel::write` encode it.
+
+use std::{collections::HashSet, ops::Range};
+
+use bitcoin::BlockHash;
+use lightning::ln::types::ChannelId;
+
+use crate::scanner::{Field, Field::*, Scanner};
+
+pub struct EncodedManager {
+    /// In the order of the encoding.
+    pub channels: Vec<EncodedChannel>,
+    /// The hashes of the incoming payments that wait for a claim, or for more parts.
+    pub waiting: HashSet<[u8; 32]>,
+}
+
+impl EncodedManager {
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let mut rest = Scanner(bytes);
+        // The chain, and its newest block.
+        rest.skip(&[Version(1), Bytes(32 + 4 + 32)])?;
+        let channels = rest.list(|rest| EncodedChannel::parse(rest, bytes))?;
+        // The forwards, by short id.
+        rest.skip(&[List(&[Bytes(8), List(&[Enum])])])?;
+        let waiting = rest.list(|rest| {
+            let hash = rest.read::<[u8; 32]>()?;
+            rest.skip(&[List(&[Struct])]).map(|()| hash)
+        })?;
+        Some(Self { channels, waiting: waiting.into_iter().collect() })
+    }
+}
+
+pub struct EncodedChannel {
+    pub id: ChannelId,
+    /// Our share, which changes only when both sides have removed an HTLC.
+    pub share_msat: u64,
+    /// `None` if we have sent `channel_ready`, or if the funding was never confirmed.
+    pub early_confirmation: Option<Confirmation>,
+    state: u32,
+    state_at: usize,
+}
+
+impl EncodedChannel {
+    fn parse<'a>(rest: &mut Scanner<'a>, manager: &'a [u8]) -> Option<Self> {
+        // Half of the user's id, and zeros.
+        rest.skip(&[Version(4), Bytes(8 + 8)])?;
+        let (id, state_at, state) = (rest.read()?, rest.since(manager).len(), rest.read::<u32>()?);
+        // The capacity, the newest update, a key, our destination and two commitment numbers.
+        rest.skip(&[Bytes(8 + 8 + 33), Script, Bytes(8 + 8)])?;
+        let share_msat = rest.read()?;
+        rest.skip(PENDING)?;
+        let (block, start) = (rest.read::<Option<BlockHash>>()?, rest.since(manager).len());
+        let (height, short_id) = rest.read::<(u32, Option<u64>)>()?;
+        let fields = start..rest.since(manager).len();
+        rest.skip(PARAMETERS)?;
+        let early = block.zip(short_id).filter(|_| state & (READY | SENT_READY) == 0);
+        let early_confirmation = early.map(|(block, short_id)| Confirmation { block, height, short_id, fields });
+        Some(Self { id, share_msat, early_confirmation, state, state_at })
+    }
+
+    /// Whether either side has sent `shutdown`.
+    pub fn is_closing(&self) -> bool {
+        self.state & SHUTDOWN != 0
+    }
+
+    /// Clears both `shutdown` flags in the parsed bytes.
+    pub fn reopen(&self, manager: &mut [u8]) {
+        manager[self.state_at..][..4].copy_from_slice(&(self.state & !SHUTDOWN).to_be_bytes());
+    }
+}
+
+pub struct Confirmation {
+    pub block: BlockHash,
+    /// Zero if the block was disconnected. LDK keeps the short id even then.
+    pub height: u32,
+    pub short_id: u64,
+    /// The position of the height and the short id.
+    fields: Range<usize>,
+}
+
+impl Confirmation {
+    /// Writes height zero and no short id into the parsed bytes. That moves the later channels, so edit those first.
+    pub fn remove(&self, manager: &mut Vec<u8>) {
+        manager.splice(self.fields.clone(), [0; 5]);
+    }
+}
+
+// Flags of a channel's state.
+const SENT_READY: u32 = 1 << 5;
+const READY: u32 = 1 << 6;
+const SHUTDOWN: u32 = 1 << 10 | 1 << 11;
+
+/// Id, amount, expiry and hash.
+const HTLC: Field = Bytes(8 + 8 + 4 + 32);
+const ONION: Field = Bytes(1 + 33 + 1300 + 32);
+/// A failure, a malformed onion or a preimage.
+const REMOVAL: Field = OneOf(&[(0, &[ByteVec]), (1, &[Bytes(32 + 2)]), (2, &[Bytes(32)])]);
+
+#[rustfmt::skip]
+const PENDING: &[Field] = &[
+    // Inbound HTLCs with their states, and outbound ones with their sources and states.
+    List(&[HTLC, OneOf(&[(1, &[Enum]), (2, &[Enum]), (3, &[]), (4, &[REMOVAL])])]),
+    List(&[HTLC, Enum, OneOf(&[(0, &[ONION]), (1, &[]), (3, &[Optional]), (4, &[Optional])])]),
+    // The holding cell: new HTLCs, claims and failures.
+    List(&[OneOf(&[(0, &[Bytes(8 + 4 + 32), Enum, ONION]), (1, &[Bytes(32 + 8)]), (2, &[Bytes(8), ByteVec])])]),
+    // Four flags, and the forwards and failures that wait for the monitor.
+    Bytes(4), List(&[Struct, Bytes(8)]), List(&[Enum, Bytes(32), Enum]),
+    // Two pending fee rates, two HTLC ids, a time, the fee rate and an unused byte.
+    Optional, Optional, Bytes(8 + 8 + 4 + 4 + 1),
+];
+
+#[rustfmt::skip]
+const PARAMETERS: &[Field] = &[
+    // Seven limits, the minimum depth, and the peer's forwarding policy.
+    Bytes(6 * 8 + 2 + 4), OneOf(&[(0, &[]), (1, &[Bytes(4 + 4 + 2)])]),
+    // The transactions' parameters, and the funding transaction.
+    Struct, Optional,
+    // The peer's two points, id, shutdown script and secrets.
+    Optional, Optional, Bytes(33), Optional, Bytes(49 * 40), Struct,
+    // Whether the channel is disabled, and all newer fields.
+    Bytes(1), Struct,
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORED: &[u8] = include_bytes!("../fixtures/manager.bin");
+
+    /// The stored manager, with these flags of its only channel flipped.
+    fn flipped(flags: u32) -> Vec<u8> {
+        let EncodedChannel { state, state_at, .. } = channel(STORED);
+        [&STORED[..state_at], &(state ^ flags).to_be_bytes(), &STORED[state_at + 4..]].concat()
+    }
+
+    fn channel(manager: &[u8]) -> EncodedChannel {
+        EncodedManager::parse(manager).unwrap().channels.remove(0)
+    }
+
+    #[test]
+    fn the_channel_of_an_earlier_release_is_read_and_reopened() {
+        assert_eq!((channel(STORED).share_msat, channel(STORED).is_closing()), (1_846_000_000, false));
+        for mut manager in [1 << 10, 1 << 11, SHUTDOWN].map(flipped) {
+            assert!(channel(&manager).is_closing());
+            channel(&manager).reopen(&mut manager);
+            assert_eq!(manager, STORED);
+        }
+    }
+
+    #[test]
+    fn fuzz_encoded_manager() {
+        assert!(channel(STORED).early_confirmation.is_none() && channel(&flipped(READY)).early_confirmation.is_some());
+        let target = |bytes: &[u8]| {
+            let (Some(mut manager), mut edited) = (EncodedManager::parse(bytes), bytes.to_vec()) else { return };
+            while let Some(channel) = manager.channels.pop() {
+                channel.reopen(&mut edited);
+                channel.early_confirmation.inspect(|confirmation| confirmation.remove(&mut edited));
+            }
+            let channels = EncodedManager::parse(&edited).unwrap().channels;
+            assert!(channels.iter().all(|channel| !channel.is_closing() && channel.early_confirmation.is_none()));
+        };
+        holdfast_fuzz::fuzz(|| (vec![flipped(READY | SHUTDOWN)], target));
+    }
+}
