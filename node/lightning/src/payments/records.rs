@@ -157,7 +157,11 @@ pub fn hops(path: &Path) -> Vec<PartHop> {
 }
 
 /// Converts a payment's row into the API's message, without the payment's parts.
-pub fn payment_message(row: PaymentRow) -> v1::Payment {
+pub fn payment_message(mut row: PaymentRow) -> v1::Payment {
+    // Anyone who reads a refund can claim its money, and an invoice for it repeats its fields.
+    if row.kind == PaymentKind::Refund && row.status != PaymentStatus::Succeeded {
+        (row.offer, row.invoice) = (None, None);
+    }
     let direction = match row.direction {
         Direction::Inbound => v1::PaymentDirection::Inbound,
         Direction::Outbound => v1::PaymentDirection::Outbound,

@@ -50,7 +50,7 @@ impl Payments {
         let lasts = expiry.as_millis().to_be_bytes();
         let asked = [b"refund".as_slice(), request.description.as_bytes(), &lasts];
         let outgoing = Outgoing::new(row, &request.idempotency_key, &asked, Duration::ZERO)?;
-        let payment = self
+        let mut payment = self
             .send(outgoing, move |this| {
                 let id = PaymentId(payment_id);
                 let (retry, route): (Retry, _) = (budget.retry(), budget.route());
@@ -78,6 +78,9 @@ impl Payments {
             .await?;
         // An order names the refund, so it can only come with a later call.
         self.calls.show_order(&request.order).await?;
+        // Only this call shows a refund that can still be claimed.
+        let row = self.outbound_row(parse::hash("payment_id", &payment.payment_id)?).await?;
+        payment.refund = row.and_then(|row| row.offer).ok_or_else(|| Error::Internal("a refund has no text".into()))?;
         Ok(v1::CreateRefundResponse { refund: payment.refund.clone(), payment: Some(payment) })
     }
 

@@ -41,6 +41,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (17, "ledger", include_str!("../../migrations/0017_ledger.sql")),
     (18, "settle_order", include_str!("../../migrations/0018_settle_order.sql")),
     (19, "payments_by_kind", include_str!("../../migrations/0019_payments_by_kind.sql")),
+    (20, "unclaimed_refunds", include_str!("../../migrations/0020_unclaimed_refunds.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.
