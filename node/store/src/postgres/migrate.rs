@@ -42,6 +42,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (18, "settle_order", include_str!("../../migrations/0018_settle_order.sql")),
     (19, "payments_by_kind", include_str!("../../migrations/0019_payments_by_kind.sql")),
     (20, "unclaimed_refunds", include_str!("../../migrations/0020_unclaimed_refunds.sql")),
+    (21, "other_payees", include_str!("../../migrations/0021_other_payees.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.

@@ -67,6 +67,29 @@ async fn each_key_keeps_the_outcome_of_its_own_attempt() {
     }
     assert_eq!(reader.attempt("d").await.unwrap().unwrap().status, Succeeded);
     assert_eq!(reader.attempt("e").await.unwrap(), None);
+
+    // The label is that of one invoice. An internal payment begins with its success.
+    for (id, invoice, begins, label) in [
+        (2, Some("LNBC1"), Pending, Some("order")),
+        (3, Some("lnbc2"), Pending, None),
+        (4, None, Pending, None),
+        (5, Some("lnbc2"), Succeeded, None),
+    ] {
+        let row = |status, invoice: Option<&str>, label: Option<&str>| {
+            let (invoice, label, plain) =
+                (invoice.map(String::from), label.map(String::from), payment(id, Direction::Outbound, status));
+            Effect::Payment(PaymentChange { amount_msat: Some(1), invoice, label, ..plain })
+        };
+        store
+            .commit(&batch(vec![row(Failed, Some("lnbc1"), Some("order")), key(&id.to_string(), 7, id)]))
+            .await
+            .unwrap();
+        store.commit(&batch(vec![row(begins, invoice, None), row(Succeeded, None, None)])).await.unwrap();
+        let paid = reader.payment([id; 32]).await.unwrap().unwrap();
+        assert_eq!((paid.status, paid.invoice.as_deref(), paid.label.as_deref()), (Succeeded, invoice, label));
+        let first = reader.attempt(&id.to_string()).await.unwrap().unwrap();
+        assert_eq!((first.status, first.label.as_deref()), (Failed, Some("order")));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

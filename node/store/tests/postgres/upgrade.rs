@@ -106,6 +106,8 @@ async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_i
             holdfast.book_forward CASCADE;
         DROP FUNCTION holdfast.keep_failed_attempt CASCADE;
         DROP FUNCTION holdfast.number_settlement CASCADE;
+        DROP FUNCTION holdfast.apply_payment_effect;
+        ALTER FUNCTION holdfast.merge_payment_effect RENAME TO apply_payment_effect;
         DROP SEQUENCE holdfast.settle_sequence;
         ALTER TABLE holdfast.payments DROP settle_sequence, DROP sealed_preimage, DROP custom_records, DROP heights;
         ALTER TABLE holdfast.payment_keys DROP COLUMN failed_attempt CASCADE;
