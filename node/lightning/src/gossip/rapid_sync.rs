@@ -113,6 +113,12 @@ fn pause_after(failures: u32) -> Duration {
     FIRST_RETRY.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(FRESH)
 }
 
+// The tests of holdfast-net use all of it.
+#[cfg(test)]
+#[allow(dead_code)]
+#[path = "../../../net/tests/https/server.rs"]
+mod https;
+
 #[cfg(test)]
 mod tests {
     use tokio::{
@@ -141,6 +147,21 @@ mod tests {
     fn graph() -> (Arc<Graph>, Logger) {
         let logger: Logger = Arc::new(TracingLogger);
         (Arc::new(NetworkGraph::new(Network::Bitcoin, logger.clone())), logger)
+    }
+
+    /// The CA file is replaced while the replica runs.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_snapshot_arrives_over_https() {
+        let (now, root, (graph, logger)) = (unix_now(), https::Authority::new("a root"), graph());
+        let (_folder, ca_file) = https::trusting(&[&https::Authority::new("another").certificate]);
+        let server = https::serve(root.issue(|_| ()), https::ok(&snapshot(now))).await;
+        let url = format!("https://localhost:{}", server.port()).parse().unwrap();
+        let (source, outbound) = (Source { url, ca_file: Some(ca_file.clone()) }, Outbound::default());
+        let sync = async || sync(&source, &outbound, Network::Bitcoin, &graph, &logger).await;
+        let error = sync().await.unwrap_err();
+        assert!(error.contains("issued by a CA that is not trusted here"), "{error}");
+        std::fs::write(&ca_file, root.certificate.pem()).unwrap();
+        assert_eq!(sync().await, Ok(now as u32));
     }
 
     /// Answers each request in turn with these bytes, and returns the requested paths.
