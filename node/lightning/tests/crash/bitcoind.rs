@@ -34,6 +34,8 @@ pub struct Bitcoinds {
     pub server: Arc<Server>,
     /// Has the real time, and threads of its own.
     pub runtime: Runtime,
+    /// The tip that the client is known to have.
+    followed: Mutex<Option<BlockHash>>,
     _cookie: TempDir,
 }
 
@@ -64,14 +66,17 @@ impl Bitcoinds {
             let endpoint = Endpoint { url, auth: BitcoindAuth::Cookie(cookie), ca_file: None };
             let client = Arc::new(Bitcoind::start(Network::Regtest, &[endpoint], runtime.handle()).unwrap());
             client.resume(None);
-            Self { client, server, runtime, _cookie: folder }
+            Self { client, server, runtime, followed: Mutex::default(), _cookie: folder }
         })
     }
 
     /// Lets the client see the chain as it is now.
     pub fn show(&self) {
+        let tip = self.server.chain.lock().unwrap().tip().block_hash;
+        if self.followed.lock().unwrap().replace(tip) == Some(tip) {
+            return;
+        }
         let hashes = self.server.chain.lock().unwrap().hashes();
-        let tip = *hashes.last().unwrap();
         *self.server.shown.lock().unwrap() = hashes;
         let has_tip = async {
             while !self.client.get_best_block().await.is_ok_and(|(best, _)| best == tip) {

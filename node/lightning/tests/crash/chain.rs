@@ -8,7 +8,7 @@ use std::{
 };
 
 use bitcoin::{
-    Amount, Block, BlockHash, Network, OutPoint, ScriptBuf, Sequence, Transaction, TxIn, TxOut, Txid, Witness,
+    Amount, Block, BlockHash, Network, OutPoint, ScriptBuf, Sequence, Transaction, TxIn, TxOut, Txid, Witness, Work,
     absolute::LockTime, block, constants::genesis_block, hashes::Hash, relative, transaction::Version,
 };
 use lightning::chain::{BestBlock, chaininterface::BroadcasterInterface};
@@ -74,8 +74,12 @@ impl Chain {
 
     /// A block of the best chain, or one that was disconnected.
     pub fn any_block(&self, hash: BlockHash) -> &Block {
-        let height = self.hashes().iter().position(|other| *other == hash);
-        height.map_or_else(|| &self.undone[&hash].0, |height| &self.blocks[height])
+        self.position(hash).map_or_else(|| &self.undone[&hash].0, |height| &self.blocks[height])
+    }
+
+    fn position(&self, hash: BlockHash) -> Option<usize> {
+        let as_parent = || self.blocks[1..].iter().rposition(|block| block.header.prev_blockhash == hash);
+        if hash == self.tip().block_hash { Some(self.blocks.len() - 1) } else { as_parent() }
     }
 
     /// A transaction that pays `value` to `script` out of thin air. It still has to be submitted.
@@ -278,11 +282,12 @@ pub struct Source(pub Arc<Mutex<Chain>>);
 impl BlockSource for Source {
     fn get_header<'a>(&'a self, hash: &'a BlockHash, _: Option<u32>) -> AsyncBlockSourceResult<'a, BlockHeaderData> {
         let chain = self.0.lock().unwrap();
-        let (header, height) = match chain.blocks.iter().rposition(|block| block.block_hash() == *hash) {
+        let (header, height) = match chain.position(*hash) {
             Some(height) => (chain.blocks[height].header, height as u32),
             None => (chain.undone[hash].0.header, chain.undone[hash].1.height + 1),
         };
-        let chainwork = (0..height).fold(header.work(), |work, _| work + header.work());
+        // Each block of regtest has a work of 2.
+        let chainwork = Work::from_unprefixed_hex(&format!("{:x}", 2 * (height + 1))).unwrap();
         Box::pin(ready(Ok(BlockHeaderData { header, height, chainwork })))
     }
 

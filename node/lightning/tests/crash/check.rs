@@ -1,5 +1,7 @@
 //! The invariants that must hold at the end of a run.
 
+use bitcoin::Txid;
+use holdfast_proto::error::Error;
 use lightning::ln::channel_state::ChannelDetails;
 
 use crate::world::{CloseOrder, ENDS, OURS, World};
@@ -7,7 +9,26 @@ use crate::world::{CloseOrder, ENDS, OURS, World};
 /// Enough blocks for every timeout and delay of a force-closed channel.
 const BLOCKS: u32 = 400;
 
+/// What must not happen. Each kind that a wrong [order](crate::commits::Order) causes has a variant.
+#[derive(Debug, PartialEq)]
+pub enum Violation {
+    /// A node has closed a channel in a way that nobody ordered.
+    Closed(String),
+    /// A node has sent an error or a warning about a channel that nobody closes.
+    Complaint(String),
+    NotClosed(String),
+    BroadcastBeforeCommit(Txid),
+    /// The signer's call, and its answer.
+    Refused(&'static str, Error),
+    Panic(String),
+    Other(String),
+}
+
 impl World {
+    pub fn wrong(&mut self, what: String) {
+        self.violations.push(Violation::Other(what));
+    }
+
     /// Ends the run: stops the crashes, mines until everything is resolved, and checks the invariants.
     pub fn finish(&mut self) {
         // A complaint about the last ticks may still be under way.
@@ -24,7 +45,7 @@ impl World {
             }
             self.quiesce();
         }
-        self.violations.append(&mut self.store.contradictions);
+        self.violations.extend(self.store.contradictions.drain(..).map(Violation::Other));
         self.check_payments();
         self.check_channels();
         self.check_balances();
@@ -48,7 +69,8 @@ impl World {
     fn check_payments(&mut self) {
         for payment in self.payments.clone() {
             let hash = payment.hash;
-            let mut wrong = |what: &str| self.violations.push(format!("payment {hash} {what}: {payment:?}"));
+            let mut wrong =
+                |what: &str| self.violations.push(Violation::Other(format!("payment {hash} {what}: {payment:?}")));
             match (payment.lost, payment.sent, payment.failed) {
                 (true, None, false) if !payment.claimed => {}
                 (true, ..) => wrong("was never accepted, but happened"),
@@ -71,18 +93,15 @@ impl World {
             let open = [OURS, channel.end].map(|place| self.channels_of(place).iter().any(|c| c.channel_id.0 == id));
             match (channel.ordered, spender) {
                 (None, None) if open == [true, true] => {}
-                (None, spender) => self.violations.push(format!("channel {name}: open {open:?}, spent by {spender:?}")),
-                (Some(_), None) => {
-                    self.violations.push(format!("channel {name} was ordered to close, but is open {open:?}"))
-                }
+                (None, spender) => self.wrong(format!("channel {name}: open {open:?}, spent by {spender:?}")),
+                (Some(_), None) => self.violations.push(Violation::NotClosed(format!("{name} is open: {open:?}"))),
                 (Some(CloseOrder::Forced), Some(_)) => self.figures.forced += 1,
                 (Some(CloseOrder::Cooperative), Some(tx)) => {
                     self.figures.cooperative += 1;
                     // A commitment hides its number in the locktime.
                     let commitment = tx.lock_time.to_consensus_u32() != 0;
                     if commitment {
-                        self.violations
-                            .push(format!("channel {name} was closed cooperatively, but ended in a commitment"));
+                        self.wrong(format!("channel {name} was closed cooperatively, but ended in a commitment"));
                     }
                 }
             }
@@ -117,7 +136,7 @@ impl World {
                 });
                 match now {
                     [Some(ours), Some(theirs)] if ours + theirs == channel.capacity_msat => found += i128::from(ours),
-                    other => self.violations.push(format!(
+                    other => self.wrong(format!(
                         "channel {} of {} msat holds {other:?}",
                         hex::encode(id),
                         channel.capacity_msat
@@ -133,7 +152,7 @@ impl World {
                 }
             }
             if expected != found {
-                self.violations.push(format!("on the link to {end} we hold {found} msat, but should hold {expected}"));
+                self.wrong(format!("on the link to {end} we hold {found} msat, but should hold {expected}"));
             }
         }
     }

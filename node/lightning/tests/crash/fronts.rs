@@ -9,37 +9,25 @@ use holdfast_wire::bolt8::Keypair;
 use lightning::{ln::msgs::MessageSendEvent, sign::KeysManager};
 
 use crate::{
-    commits::Order,
     net::{Message, messages},
-    plan,
+    rng::aside,
     world::World,
 };
 
-#[test]
-fn ldk_gets_the_same_messages_with_and_without_separate_fronts() {
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    for seed in 1..=6 {
-        let run = move || {
-            holdfast_seeded::seed_thread(seed);
-            let plan = plan(seed, Order::Right);
-            let mut world = World::new(plan);
-            (0..plan.steps).for_each(|_| world.step());
-            world.finish();
-            let ours = Keypair::from_bytes(
-                &KeysManager::new(&world.signer.seed, 0, 0, true).get_node_secret_key().secret_bytes(),
-            )
-            .unwrap();
-            (ours, [0, 1].map(|peer| (world.peers[peer].keys.clone(), world.said[peer].clone())))
-        };
-        let (ours, peers) = std::thread::spawn(run).join().unwrap();
-        let rig = Rig::new(ours);
+/// Call it at the end of a run.
+pub fn must_pass_on_the_same_messages(world: &World) {
+    let key = KeysManager::new(&world.signer.seed, 0, 0, true).get_node_secret_key();
+    let peers = [0, 1].map(|peer| (world.peers[peer].keys.clone(), world.said[peer].clone()));
+    aside(move || {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let rig = Rig::new(Keypair::from_bytes(&key.secret_bytes()).unwrap());
         for (keys, mut said) in peers {
             said.retain(|event| matches!(event.clone().into(), Outgoing::To { hang_up: false, .. }));
             for separate in [false, true] {
                 runtime.block_on(replay(&rig, LdkPeer::new(keys.clone()), &said, separate));
             }
         }
-    }
+    });
 }
 
 async fn replay(rig: &Rig, peer: LdkPeer, said: &[MessageSendEvent], separate: bool) {

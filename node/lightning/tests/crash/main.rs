@@ -33,10 +33,14 @@ use std::{
 use holdfast_signer::rules::RulesConfig;
 
 use crate::{
+    check::Violation,
     commits::Order,
     figures::{Figures, Plan},
     world::{ENDS, OURS, Trips, World},
 };
+
+/// The first seeds also check the [`fronts`].
+const RUNS_THROUGH_FRONTS: u64 = 6;
 
 fn plan(seed: u64, order: Order) -> Plan {
     let plan = Plan {
@@ -56,8 +60,8 @@ fn plan(seed: u64, order: Order) -> Plan {
     }
 }
 
-/// Runs one seed to its end, in a new thread, whose hash maps the seed orders. The error says what went wrong.
-fn run(plan: Plan) -> Result<Figures, String> {
+/// Runs one seed to its end, in a new thread, whose hash maps the seed orders.
+fn run(plan: Plan) -> Result<Figures, Vec<Violation>> {
     let seeded = || {
         holdfast_seeded::seed_thread(plan.seed);
         run_here(plan)
@@ -65,7 +69,7 @@ fn run(plan: Plan) -> Result<Figures, String> {
     std::thread::scope(|scope| scope.spawn(seeded).join().unwrap())
 }
 
-fn run_here(plan: Plan) -> Result<Figures, String> {
+fn run_here(plan: Plan) -> Result<Figures, Vec<Violation>> {
     let (signer, log) = (world::signer(plan, RulesConfig::default()), world::log());
     let heard = signer.heard();
     let _logging = (log.keep > 0).then(|| tracing::subscriber::set_default(log.clone()));
@@ -82,19 +86,23 @@ fn run_here(plan: Plan) -> Result<Figures, String> {
             world.finish();
             world.violations.append(&mut heard.refusals.lock().unwrap());
             world.figures.signer_calls = heard.calls.lock().unwrap().values().sum();
+            if plan.order == Order::Right && plan.seed <= RUNS_THROUGH_FRONTS {
+                fronts::must_pass_on_the_same_messages(&world);
+            }
         }
         (world.figures, world.violations)
     }));
-    let tail = || log.lines.lock().unwrap().iter().fold(String::new(), |all, line| all + "\n" + line);
-    match result {
-        Ok((figures, violations)) if violations.is_empty() => Ok(figures),
-        Ok((_, violations)) => Err(format!("{plan:?}: {violations:#?}{}", tail())),
+    let mut violations = match result {
+        Ok((figures, violations)) if violations.is_empty() => return Ok(figures),
+        Ok((_, violations)) => violations,
         Err(panic) => {
             let why = panic.downcast_ref::<String>().cloned().or(panic.downcast_ref::<&str>().map(|s| s.to_string()));
-            let (why, refusals) = (why.unwrap_or_default(), heard.refusals.lock().unwrap());
-            Err(format!("{plan:?}: panicked: {why}; refused: {refusals:?}{}", tail()))
+            vec![Violation::Panic(why.unwrap_or_default())]
         }
-    }
+    };
+    violations.append(&mut heard.refusals.lock().unwrap());
+    println!("{plan:?}: {violations:#?}\n{}", log.lines.lock().unwrap().make_contiguous().join("\n"));
+    Err(violations)
 }
 
 fn seeds(default: u64) -> Vec<u64> {
@@ -106,7 +114,7 @@ fn seeds(default: u64) -> Vec<u64> {
 }
 
 /// Runs all seeds, on all processors. Returns the sum of their figures, and the failures.
-fn run_all(seeds: Vec<u64>, order: Order) -> (Figures, Vec<String>) {
+fn run_all(seeds: Vec<u64>) -> (Figures, Vec<String>) {
     let results = Mutex::new((Figures::default(), Vec::new()));
     let queue = Mutex::new(seeds.into_iter());
     let workers = std::thread::available_parallelism().map_or(1, |n| n.get());
@@ -115,11 +123,11 @@ fn run_all(seeds: Vec<u64>, order: Order) -> (Figures, Vec<String>) {
             scope.spawn(|| {
                 loop {
                     let Some(seed) = queue.lock().unwrap().next() else { break };
-                    let result = run(plan(seed, order));
+                    let result = run(plan(seed, Order::Right));
                     let mut results = results.lock().unwrap();
                     match result {
                         Ok(figures) => results.0.add(&figures),
-                        Err(why) => results.1.push(why),
+                        Err(why) => results.1.push(format!("seed {seed}: {why:?}")),
                     }
                 }
             });
@@ -131,22 +139,16 @@ fn run_all(seeds: Vec<u64>, order: Order) -> (Figures, Vec<String>) {
 /// The most runs of a wrong order to try. Most fail in the first.
 const WRONG_RUNS: u64 = 120;
 
-/// Checks the harness itself: with this wrong order, some run must fail.
-fn must_fail(order: Order) {
-    let seeds: Vec<_> = (1..=WRONG_RUNS).collect();
-    for some in seeds.chunks(4) {
-        if let Some(why) = run_all(some.to_vec(), order).1.first() {
-            println!("{}", why.lines().take(3).collect::<Vec<_>>().join("\n"));
-            return;
-        }
-    }
-    panic!("{order:?} passed {WRONG_RUNS} runs");
+/// Checks the harness itself: with this wrong order, some run must show the expected violation.
+fn must_fail(order: Order, first_seed: u64, is_expected: fn(&Violation) -> bool) {
+    let shows_it = |seed| run(plan(seed, order)).is_err_and(|violations| violations.iter().any(is_expected));
+    assert!((first_seed..=WRONG_RUNS).any(shows_it), "{order:?} never failed in the expected way");
 }
 
 #[test]
 fn p2_no_crash_closes_a_channel_or_loses_a_payment() {
     let start = Instant::now();
-    let (figures, failures) = run_all(seeds(30), Order::Right);
+    let (figures, failures) = run_all(seeds(30));
     println!("{figures:#?} in {:?}", start.elapsed());
     assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
     assert!(figures.signer_calls > 0, "no run used the signer");
@@ -216,35 +218,35 @@ fn the_signer_hears_of_every_htlc() {
 
 #[test]
 fn the_harness_sees_monitors_stored_before_the_manager() {
-    must_fail(Order::MonitorsFirst);
+    must_fail(Order::MonitorsFirst, 1, |it| matches!(it, Violation::Closed(_)));
 }
 
 #[test]
 fn the_harness_sees_a_manager_encoded_before_the_take() {
-    must_fail(Order::EncodeFirst);
+    must_fail(Order::EncodeFirst, 1, |it| matches!(it, Violation::Closed(_)));
 }
 
 #[test]
 fn the_harness_sees_facts_read_before_the_manager() {
-    must_fail(Order::FactsFirst);
+    must_fail(Order::FactsFirst, 1, |it| matches!(it, Violation::Refused(..)));
 }
 
 #[test]
 fn the_harness_sees_answers_fetched_before_the_commit() {
-    must_fail(Order::FetchFirst);
+    must_fail(Order::FetchFirst, 4, |it| matches!(it, Violation::Refused(..)));
 }
 
 #[test]
 fn the_harness_sees_a_broadcast_before_the_commit() {
-    must_fail(Order::BroadcastFirst);
+    must_fail(Order::BroadcastFirst, 1, |it| matches!(it, Violation::BroadcastBeforeCommit(_)));
 }
 
 #[test]
 fn the_harness_sees_messages_that_do_not_wait() {
-    must_fail(Order::GateOff);
+    must_fail(Order::GateOff, 6, |it| matches!(it, Violation::Closed(_)));
 }
 
 #[test]
 fn the_harness_sees_forgotten_cooperative_closes() {
-    must_fail(Order::ClosingsForgotten);
+    must_fail(Order::ClosingsForgotten, 2, |it| matches!(it, Violation::NotClosed(_)));
 }

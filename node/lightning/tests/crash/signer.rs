@@ -38,6 +38,7 @@ use lightning_invoice::{Currency, InvoiceBuilder};
 
 use crate::{
     chain::{Chain, Source},
+    check::Violation,
     rng::aside,
 };
 
@@ -56,7 +57,7 @@ pub struct Heard {
     /// How often each call was made.
     pub calls: Mutex<BTreeMap<&'static str, u64>>,
     /// Every refusal. Each is a bug, in a rule or in the node.
-    pub refusals: Mutex<Vec<String>>,
+    pub refusals: Mutex<Vec<Violation>>,
     /// The parameters of each channel, by its id.
     parameters: Mutex<BTreeMap<Vec<u8>, v1::ChannelParameters>>,
     /// How many HTLCs without an output the requests have listed.
@@ -92,13 +93,13 @@ impl Heard {
         *self.calls.lock().unwrap().entry(call).or_default() += 1;
         let mut refusals = self.refusals.lock().unwrap();
         match answer {
-            Err(error) => refusals.push(format!("{call}: {error}")),
+            Err(error) => refusals.push(Violation::Refused(call, error.clone())),
             // Its steps are refused one by one.
             Ok(answer) => {
                 let steps = (answer as &dyn Any).downcast_ref::<v1::AdvanceResponse>();
                 for step in steps.iter().flat_map(|answer| &answer.answers) {
                     if let Some(v1::step_answer::Answer::Error(error)) = &step.answer {
-                        refusals.push(format!("{call}: {}", Error::from(error.clone())));
+                        refusals.push(Violation::Refused(call, error.clone().into()));
                     }
                 }
             }

@@ -8,6 +8,7 @@ mod commits;
 mod events;
 mod fee_rates;
 mod fees;
+mod imitations;
 mod links;
 mod operators;
 mod refusals;
@@ -41,6 +42,7 @@ pub use self::trips::Trips;
 use crate::{
     bitcoind::Bitcoinds,
     chain::{Chain, Direct},
+    check::Violation,
     commits::Step,
     figures::{Figures, Plan},
     log::Log,
@@ -95,7 +97,7 @@ pub struct World {
     pub news: BTreeMap<[u8; 32], u64>,
     pub counted: u64,
     pub figures: Figures,
-    pub violations: Vec<String>,
+    pub violations: Vec<Violation>,
     pub log: Log,
 }
 
@@ -329,7 +331,7 @@ impl World {
                 }
             }
         }
-        self.violations.push("the nodes never come to rest".into());
+        self.wrong("the nodes never come to rest".into());
     }
 
     /// Lets the gate's and the forwards' waits run out, unless a peer's messages are under way: it sends them at once.

@@ -3,7 +3,7 @@
 use bitcoin::Amount;
 use lightning::chain::{BestBlock, Listen};
 
-use super::{ENDS, OURS, World};
+use super::{ENDS, OURS, Violation, World};
 
 /// The deepest reorganisation: as many blocks as LDK waits for before it considers something final.
 const DEEPEST: u32 = 6;
@@ -37,7 +37,7 @@ impl World {
             let txid = tx.compute_txid();
             is_new |= self.chain.lock().unwrap().knows(&txid);
             if !self.store.broadcasts.contains(&txid) {
-                self.violations.push(format!("{txid} was broadcast before its commit"));
+                self.violations.push(Violation::BroadcastBeforeCommit(txid));
             }
         }
         is_new

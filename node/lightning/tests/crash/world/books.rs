@@ -57,8 +57,7 @@ impl World {
             let booked_msat = first_msat.cast_signed() + self.store.booked_msat(&open);
             let held_msat = shares.get(&id).map(|msat| msat.cast_signed());
             if held_msat != Some(booked_msat) {
-                self.violations
-                    .push(format!("channel {id} has {booked_msat} msat in the ledger, and holds {held_msat:?}"));
+                self.wrong(format!("channel {id} has {booked_msat} msat in the ledger, and holds {held_msat:?}"));
             }
             self.figures.accounts += 1;
         }
@@ -102,6 +101,6 @@ impl World {
             wrong.push(format!("{} forwards are counted, but {with_fee} have a fee", self.counted));
         }
         self.figures.forwards += rows;
-        self.violations.append(&mut wrong);
+        wrong.into_iter().for_each(|what| self.wrong(what));
     }
 }

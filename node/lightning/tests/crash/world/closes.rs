@@ -40,7 +40,7 @@ fn p7_a_close_stays_cooperative_if_the_peer_repeats_its_shutdown_late() {
         world.deliver_one();
     }
     world.finish();
-    assert_eq!(world.violations, [""; 0]);
+    assert_eq!(world.violations, []);
     assert!(world.payments[0].sent.is_some() || world.payments[0].failed);
     assert_eq!(world.figures.cooperative, 1);
 }
@@ -54,7 +54,7 @@ fn a_force_close_that_is_signed_but_not_committed_needs_no_operator() {
     world.order(id, CloseOrder::Forced);
     world.crash();
     world.finish();
-    assert_eq!(world.violations, [""; 0]);
+    assert_eq!(world.violations, []);
     assert_eq!(world.figures.forced, 1);
 }
 
@@ -73,6 +73,6 @@ fn dust_whose_channel_closes_before_the_claim_is_not_booked() {
     world.order(id, CloseOrder::Forced);
     world.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, String::new()).unwrap();
     world.finish();
-    assert_eq!(world.violations, [""; 0]);
+    assert_eq!(world.violations, []);
     assert!(world.payments[0].failed);
 }

@@ -9,7 +9,7 @@ use lightning::{
     types::payment::PaymentHash,
 };
 
-use super::{Channel, CloseOrder, Fact, NAMES, OURS, Outcome, Payment, World};
+use super::{Channel, CloseOrder, Fact, NAMES, OURS, Outcome, Payment, Violation, World};
 
 impl World {
     /// Our node reports an outcome to operators only after its commit. An outcome that a crash undoes was never
@@ -29,7 +29,7 @@ impl World {
             Outcome::Claimed => payment.claimed = true,
         }
         if payment.failed && payment.sent.is_some() {
-            self.violations.push(format!("payment {hash} failed and was sent"));
+            self.wrong(format!("payment {hash} failed and was sent"));
         }
     }
 
@@ -66,7 +66,7 @@ impl World {
             Event::PaymentClaimed { payment_hash, amount_msat, .. } => {
                 let expected = self.payment(payment_hash).amount_msat;
                 if expected != amount_msat {
-                    self.violations.push(format!("claimed {amount_msat} of {expected} msat"));
+                    self.wrong(format!("claimed {amount_msat} of {expected} msat"));
                 }
                 self.tell(place, payment_hash, Outcome::Claimed);
             }
@@ -132,7 +132,8 @@ impl World {
         }
         if !fits {
             let ordered = self.ordered(&id);
-            self.violations.push(format!("{} closed {id}, ordered {ordered:?}, because {reason:?}", NAMES[place]));
+            let what = format!("{} closed {id}, ordered {ordered:?}, because {reason:?}", NAMES[place]);
+            self.violations.push(Violation::Closed(what));
         }
     }
 
@@ -142,7 +143,7 @@ impl World {
         let is_impatient = self.plan.fees_move && !self.is_ending && data.contains("timeout awaiting response");
         if self.funded(&id.0) && self.ordered(id).is_none() && !is_impatient {
             let who = if to_ours { "a peer" } else { "our node" };
-            self.violations.push(format!("{who} complains about {id}: {data}"));
+            self.violations.push(Violation::Complaint(format!("{who} about {id}: {data}")));
         }
     }
 }

@@ -40,8 +40,8 @@ impl World {
     }
 
     fn must_have_no_refusal(&self) {
-        assert_eq!(*self.signer.heard().refusals.lock().unwrap(), [""; 0]);
-        assert_eq!(self.violations, [""; 0]);
+        assert_eq!(*self.signer.heard().refusals.lock().unwrap(), []);
+        assert_eq!(self.violations, []);
     }
 }
 

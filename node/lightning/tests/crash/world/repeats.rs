@@ -2,19 +2,19 @@
 
 use holdfast_hub::{ChannelMessage, Incoming};
 
-use super::World;
+use super::{Violation, World};
 use crate::{commits::Order, net::Message, plan};
 
 #[test]
 fn p7_a_revocation_is_not_sent_twice() {
     let run = |seed, order| std::thread::spawn(move || violations(seed, order)).join().unwrap();
-    let is_repeated = |violation: &String| violation.contains("revoke");
+    let is_repeated = |it: &Violation| matches!(it, Violation::Closed(by_ldk) if by_ldk.contains("revoke"));
     let seed = (1..=20).find(|seed| run(*seed, Order::PeersFirst).iter().any(is_repeated)).expect("no run shows it");
-    assert_eq!(run(seed, Order::Right), [""; 0]);
+    assert_eq!(run(seed, Order::Right), []);
 }
 
 /// Lets payments cross, and crashes when LDK has just released an update that waited for an event.
-fn violations(seed: u64, order: Order) -> Vec<String> {
+fn violations(seed: u64, order: Order) -> Vec<Violation> {
     holdfast_seeded::seed_thread(seed);
     let mut world = World::new(plan(seed, order));
     for _ in 0..30 {

@@ -26,13 +26,13 @@ fn a_node_starts_after_it_has_claimed_one_hash_twice() {
         world.crash();
         world.quiesce();
     }
-    assert_eq!(world.violations, [""; 0]);
+    assert_eq!(world.violations, []);
 }
 
 #[test]
 fn p2_a_second_claim_of_a_hash_survives_a_crash_at_any_step() {
+    let mut world = paid_once(1);
     for steps in 0..24 {
-        let mut world = paid_once(1);
         let before = world.outbound_msat();
         world.pay_again();
         for step in 0..steps {
@@ -44,8 +44,9 @@ fn p2_a_second_claim_of_a_hash_survives_a_crash_at_any_step() {
         }
         world.crash();
         world.quiesce();
-        assert_eq!(world.violations, [""; 0], "after {steps} steps");
+        assert_eq!(world.violations, [], "after {steps} steps");
         assert_eq!(world.outbound_msat(), before + AMOUNT_MSAT, "after {steps} steps");
+        world.pay_first(1);
     }
 }
 
@@ -83,16 +84,21 @@ fn paid_once(parts: u64) -> World {
     holdfast_seeded::seed_thread(1);
     let mut world = World::new(plan(1, Order::Right));
     world.claims_itself = true;
-    world.pay_to(ENDS[0], OURS, AMOUNT_MSAT, parts, true);
-    world.quiesce();
-    assert!(world.payments[0].claimed);
+    world.pay_first(parts);
     world
 }
 
 impl World {
-    /// The other peer pays the hash of the first payment.
+    fn pay_first(&mut self, parts: u64) {
+        let payment = self.payments.len();
+        self.pay_to(ENDS[0], OURS, AMOUNT_MSAT, parts, true);
+        self.quiesce();
+        assert!(self.payments[payment].claimed);
+    }
+
+    /// The other peer pays the hash of the last payment.
     fn pay_again(&mut self) {
-        let hash = self.payments[0].hash;
+        let hash = self.payments.last().unwrap().hash;
         let secret = self.ours.manager.create_inbound_payment_for_hash(hash, None, 31_536_000, None).unwrap();
         let route = self.route(ENDS[1], OURS, AMOUNT_MSAT, 1).unwrap();
         let onion = RecipientOnionFields::secret_only(secret);

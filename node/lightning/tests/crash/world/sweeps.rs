@@ -23,7 +23,7 @@ impl World {
             }
             self.quiesce();
         }
-        self.violations.extend(self.unclaimed());
+        self.unclaimed().into_iter().for_each(|what| self.wrong(what));
 
         self.mine();
         self.quiesce();
@@ -33,11 +33,10 @@ impl World {
             coins.iter().filter(|coin| wallet.is_mine(&coin.script_pubkey)).map(|coin| coin.value.to_sat()).sum();
         let balance = wallet.balance();
         if balance.spendable_sat != on_chain {
-            self.violations.push(format!("the chain has {on_chain} sat of ours, and the wallet {balance:?}"));
+            self.wrong(format!("the chain has {on_chain} sat of ours, and the wallet {balance:?}"));
         }
         if self.store.wallet_msat != (on_chain * 1000).cast_signed() {
-            self.violations
-                .push(format!("the chain has {on_chain} sat of ours, and the ledger {} msat", self.store.wallet_msat));
+            self.wrong(format!("the chain has {on_chain} sat of ours, and the ledger {} msat", self.store.wallet_msat));
         }
     }
 
@@ -80,5 +79,5 @@ fn no_coin_stays_reserved_for_a_commitment_that_lost_during_a_takeover() {
     world.crash();
     world.repeat_claims();
     world.finish();
-    assert_eq!(world.violations, [""; 0]);
+    assert_eq!(world.violations, []);
 }

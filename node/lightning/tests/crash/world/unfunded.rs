@@ -86,6 +86,6 @@ fn closes_early(after_funding_created: fn(&mut World)) {
     world.disconnect(0);
     world.ours.manager.force_close_broadcasting_latest_txn(&id, &world.peers[0].id, String::new()).unwrap();
     world.finish();
-    assert_eq!(world.violations, [""; 0]);
+    assert_eq!(world.violations, []);
     assert!(world.ours.chain.events.channels.unfunded.has_closed(&id));
 }
