@@ -14,7 +14,7 @@ use holdfast_proto::{
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
     blinded_path::message::OffersContext,
-    events::{Event, PathFailure, PaymentPurpose},
+    events::{Event, PathFailure},
     ln::channelmanager::{Bolt12PaymentError, FailureCode, PaymentId},
     offers::invoice::Bolt12Invoice,
     routing::{router::Path, scoring::ScoreUpdate},
@@ -24,14 +24,14 @@ use lightning::{
 };
 
 use super::{
-    arrivals::Arrivals,
-    closed::ClosedChannels,
-    ended::EndedPayments,
-    fresh_claims::FreshClaims,
-    holds::Holds,
+    forwarding::closed::ClosedChannels,
     offer_gate::KnownOffers,
-    probe_results::{ProbeResults, is_probe},
-    records::{self, EndedPart},
+    receiving::{arrivals::Arrivals, fresh_claims::FreshClaims, holds::Holds},
+    records::{self, EndedPart, inbound},
+    sending::{
+        ended::EndedPayments,
+        probe_results::{ProbeResults, is_probe},
+    },
 };
 use crate::{
     calls::outcomes::{Outcomes, inbound_id},
@@ -267,24 +267,6 @@ fn outbound(payment_id: PaymentId, payment_hash: Option<PaymentHash>, status: Pa
     PaymentChange {
         payment_hash: payment_hash.map(|hash| hash.0),
         ..PaymentChange::new(payment_id.0, Direction::Outbound, PaymentKind::Bolt11, status)
-    }
-}
-
-pub(super) fn inbound(payment_hash: PaymentHash, purpose: &PaymentPurpose, status: PaymentStatus) -> PaymentChange {
-    let mut change = PaymentChange::of_hash(payment_hash.0, Direction::Inbound, kind_of(purpose), status);
-    if let PaymentPurpose::Bolt12OfferPayment { payment_context, .. } = purpose {
-        change.offer_id = Some(payment_context.offer_id.0);
-        change.payer_note = payment_context.invoice_request.payer_note_truncated.as_ref().map(|note| note.0.clone());
-    }
-    change
-}
-
-fn kind_of(purpose: &PaymentPurpose) -> PaymentKind {
-    match purpose {
-        PaymentPurpose::SpontaneousPayment(_) => PaymentKind::Keysend,
-        PaymentPurpose::Bolt11InvoicePayment { .. } => PaymentKind::Bolt11,
-        PaymentPurpose::Bolt12OfferPayment { .. } => PaymentKind::Offer,
-        PaymentPurpose::Bolt12RefundPayment { .. } => PaymentKind::Refund,
     }
 }
 

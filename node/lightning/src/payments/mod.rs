@@ -2,36 +2,19 @@
 //!
 //! Uses `commit`, `calls`, `gossip` and `peers`, and LDK's channel manager.
 
-mod absent;
-pub mod arrivals;
-mod begin;
 mod bolt11;
 mod bolt12;
 mod bolt12_errors;
-pub mod budget;
-pub mod closed;
 pub mod decode;
-pub mod ended;
 pub mod events;
 pub mod expiry;
-pub mod forwards;
-pub mod fresh_claims;
-mod hints;
-pub mod holds;
-mod internal;
-mod invoices;
+pub mod forwarding;
 pub mod offer_gate;
 pub mod offers;
-mod pay;
-pub mod probe_results;
-mod probes;
-pub mod put_off;
-mod receive;
+pub mod receiving;
 pub mod records;
 mod refunds;
-mod routing;
-pub mod screening;
-mod settle;
+pub mod sending;
 
 use std::sync::Arc;
 
@@ -41,9 +24,12 @@ use holdfast_proto::{error::Error, node::v1};
 use holdfast_signer_client::RemoteKeys;
 
 use self::{
-    arrivals::Arrivals, closed::ClosedChannels, ended::EndedPayments, expiry::Expiry, forwards::Forwards,
-    fresh_claims::FreshClaims, holds::Holds, offer_gate::KnownOffers, probe_results::ProbeResults,
+    expiry::Expiry,
+    forwarding::{closed::ClosedChannels, forwards::Forwards},
+    offer_gate::KnownOffers,
+    receiving::{arrivals::Arrivals, fresh_claims::FreshClaims, holds::Holds},
     records::payment_message,
+    sending::{ended::EndedPayments, probe_results::ProbeResults, put_off::PutOff},
 };
 use super::{
     calls::{Calls, backlog::Backlog, idempotency::Turns, outcomes::Outcomes},
@@ -72,7 +58,7 @@ pub struct Payments {
     pub(crate) ended: Arc<EndedPayments>,
     /// The payments and invoices that were asked for, and whose rows are not durable yet.
     pub(crate) beginning: Turns,
-    pub(crate) put_off: put_off::PutOff,
+    pub(crate) put_off: PutOff,
     pub backlog: Backlog,
 }
 

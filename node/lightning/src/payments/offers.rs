@@ -29,12 +29,13 @@ use lightning::{
 use tokio::task::block_in_place;
 
 use super::{
-    Payments,
-    begin::{Begun, Outgoing},
-    bolt12,
+    Payments, bolt12,
     bolt12_errors::{parse_error, semantic_error},
-    budget::Budget,
     records::offer_message,
+    sending::{
+        begin::{Begun, Outgoing},
+        budget::Budget,
+    },
 };
 use crate::{
     calls::{

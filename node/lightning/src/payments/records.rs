@@ -4,8 +4,8 @@ use std::{str::FromStr, time::Duration};
 
 use bitcoin::hashes::{Hash, HashEngine, sha256};
 use holdfast_model::{
-    Direction, ForwardFilter, ForwardRow, ForwardTotals, OfferRow, PartHop, PartRow, PaymentKind, PaymentPart,
-    PaymentRow, PaymentStatus, Reader,
+    Direction, ForwardFilter, ForwardRow, ForwardTotals, OfferRow, PartHop, PartRow, PaymentChange, PaymentKind,
+    PaymentPart, PaymentRow, PaymentStatus, Reader,
 };
 use holdfast_proto::{
     error::Error,
@@ -15,7 +15,7 @@ use holdfast_proto::{
     },
 };
 use lightning::{
-    events::{ClaimedHTLC, PathFailure, PaymentFailureReason},
+    events::{ClaimedHTLC, PathFailure, PaymentFailureReason, PaymentPurpose},
     ln::channelmanager::PaymentId,
     routing::router::Path,
     types::payment::PaymentHash,
@@ -48,6 +48,24 @@ pub fn outbound_part(part_id: [u8; 32], ended: EndedPart<'_>) -> PaymentPart {
         fee_msat: path.fee_msat(),
         held_ms: hold_times.first().map(|held| u64::from(*held) * 100),
         failed_channel: failed_channel.map(scid::format),
+    }
+}
+
+pub(super) fn inbound(payment_hash: PaymentHash, purpose: &PaymentPurpose, status: PaymentStatus) -> PaymentChange {
+    let mut change = PaymentChange::of_hash(payment_hash.0, Direction::Inbound, kind_of(purpose), status);
+    if let PaymentPurpose::Bolt12OfferPayment { payment_context, .. } = purpose {
+        change.offer_id = Some(payment_context.offer_id.0);
+        change.payer_note = payment_context.invoice_request.payer_note_truncated.as_ref().map(|note| note.0.clone());
+    }
+    change
+}
+
+fn kind_of(purpose: &PaymentPurpose) -> PaymentKind {
+    match purpose {
+        PaymentPurpose::SpontaneousPayment(_) => PaymentKind::Keysend,
+        PaymentPurpose::Bolt11InvoicePayment { .. } => PaymentKind::Bolt11,
+        PaymentPurpose::Bolt12OfferPayment { .. } => PaymentKind::Offer,
+        PaymentPurpose::Bolt12RefundPayment { .. } => PaymentKind::Refund,
     }
 }
 

@@ -13,11 +13,12 @@ use lightning::{
 use tokio::task::block_in_place;
 
 use super::{
-    Payments,
-    begin::{Begun, Outgoing},
-    bolt12,
-    budget::{Budget, DEFAULT_RETRY_FOR},
+    Payments, bolt12,
     offers::not_begun,
+    sending::{
+        begin::{Begun, Outgoing},
+        budget::{Budget, DEFAULT_RETRY_FOR},
+    },
 };
 use crate::{
     calls::{

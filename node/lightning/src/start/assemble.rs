@@ -47,8 +47,13 @@ use crate::{
     metrics::NodeMetrics,
     onchain::Onchain,
     payments::{
-        Payments, arrivals::Arrivals, closed::ClosedChannels, ended::EndedPayments, events::PaymentEvents,
-        expiry::Expiry, fresh_claims::FreshClaims, offer_gate::OfferGate, probe_results::ProbeResults, put_off::PutOff,
+        Payments,
+        events::PaymentEvents,
+        expiry::Expiry,
+        forwarding::closed::ClosedChannels,
+        offer_gate::OfferGate,
+        receiving::{arrivals::Arrivals, fresh_claims::FreshClaims},
+        sending::{ended::EndedPayments, probe_results::ProbeResults, put_off::PutOff},
     },
     peers::{
         Peers,

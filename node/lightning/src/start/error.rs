@@ -8,7 +8,7 @@ use super::load::LoadError;
 use crate::{
     channels::{fundings::FundingError, recovery::record::RecoveryError, spends::SpendError},
     commit::close_records::CloseRecordError,
-    payments::{holds::HoldError, offer_gate::OfferError},
+    payments::{offer_gate::OfferError, receiving::holds::HoldError},
 };
 
 /// Why a node cannot be loaded. Trying again does not help: an operator must look at it.

@@ -32,7 +32,7 @@ use crate::{
     channels::recovery::asked::Asked,
     commit::{policy_signatures, queue::CommitQueue},
     ldk::ChannelManager,
-    payments::forwards::Forwards,
+    payments::forwarding::forwards::Forwards,
     peers::gate::hooks::GateHooks,
     restore::Restore,
 };

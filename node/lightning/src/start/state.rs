@@ -40,7 +40,7 @@ use crate::{
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::{self, WarmJournal},
     logger::TracingLogger,
-    payments::forwards::Forwards,
+    payments::forwarding::forwards::Forwards,
     restore::Restore,
     run::signer_first::SignerFirst,
 };

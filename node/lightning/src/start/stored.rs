@@ -22,7 +22,7 @@ use crate::{
     },
     ldk::{Graph, MessageRouter, NoFilter, Router, Scorer, Sweeper},
     onchain::labels,
-    payments::{holds::Holds, offer_gate::KnownOffers},
+    payments::{offer_gate::KnownOffers, receiving::holds::Holds},
     sweeps::Sweeps,
 };
 

@@ -17,15 +17,14 @@ use lightning::{
 };
 
 use super::{
-    Payments,
     begin::{Begun, Outgoing, Request, not_sent},
-    bolt11,
     budget::{Budget, DEFAULT_RETRY_FOR},
     routing::{self, RouteLimits},
 };
 use crate::{
     calls::{limits, parse},
     clock::unix_now,
+    payments::{Payments, bolt11},
 };
 
 /// What an invoice asks for, whether the payer has its text or only its details.

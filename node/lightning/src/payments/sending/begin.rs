@@ -19,11 +19,14 @@ use lightning::ln::{
     channelmanager::{RecentPaymentDetails, RetryableSendFailure},
 };
 
-use super::{Payments, budget::DEFAULT_RETRY_FOR, forwards::YOUTH, records::payment_message};
-use crate::calls::{
-    backlog::Place,
-    idempotency::{Asked, Key, fingerprint},
-    outcomes::{Outcomes, Watch},
+use super::budget::DEFAULT_RETRY_FOR;
+use crate::{
+    calls::{
+        backlog::Place,
+        idempotency::{Asked, Key, fingerprint},
+        outcomes::{Outcomes, Watch},
+    },
+    payments::{Payments, forwarding::forwards::YOUTH, records::payment_message},
 };
 
 /// A payment that is about to begin.
@@ -327,7 +330,7 @@ impl Payments {
         Ok(payment_message(row))
     }
 
-    pub(super) async fn outbound_row(&self, payment_id: [u8; 32]) -> Result<Option<PaymentRow>, Error> {
+    pub(crate) async fn outbound_row(&self, payment_id: [u8; 32]) -> Result<Option<PaymentRow>, Error> {
         Ok(self.calls.reader().payment_in(payment_id, Direction::Outbound).await?)
     }
 }

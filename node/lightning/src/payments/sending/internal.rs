@@ -7,14 +7,11 @@ use holdfast_proto::{error::Error, node::v1};
 use lightning::types::payment::{PaymentHash, PaymentSecret};
 use tokio::task::block_in_place;
 
-use super::{
-    Payments,
-    begin::{Outgoing, Request, ordered_before},
-    expiry,
-};
+use super::begin::{Outgoing, Request, ordered_before};
 use crate::{
     calls::idempotency::{Asked, Key},
     clock::unix_now,
+    payments::{Payments, expiry},
 };
 
 impl Payments {

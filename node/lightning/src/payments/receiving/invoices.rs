@@ -14,10 +14,7 @@ use lightning_invoice::{Bolt11Invoice, CreationError};
 use tokio::task::block_in_place;
 use zeroize::Zeroizing;
 
-use super::{
-    Payments, bolt11::Draft, expiry::expired_through_s, hints::route_hints, holds::MARGIN_BLOCKS,
-    records::invoice_message,
-};
+use super::{hints::route_hints, holds::MARGIN_BLOCKS};
 use crate::{
     calls::{
         self,
@@ -26,6 +23,7 @@ use crate::{
         limits, parse,
     },
     clock::since_epoch,
+    payments::{Payments, bolt11::Draft, expiry::expired_through_s, records::invoice_message},
 };
 
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(3600);
@@ -181,7 +179,7 @@ impl Payments {
     }
 
     /// The preimage that the creator of the row's invoice has chosen.
-    pub(super) fn chosen_preimage(&self, row: &PaymentRow) -> Option<PaymentPreimage> {
+    pub(crate) fn chosen_preimage(&self, row: &PaymentRow) -> Option<PaymentPreimage> {
         let preimage = PaymentPreimage(self.toggle_seal(&row.payment_id, row.sealed_preimage?));
         (PaymentHash::from(preimage).0 == row.payment_id).then_some(preimage)
     }

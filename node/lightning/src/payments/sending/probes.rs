@@ -18,14 +18,11 @@ use lightning::{
 };
 use tokio::{task::block_in_place, time::Instant};
 
-use super::{
-    Payments, bolt11,
-    probe_results::{ProbeResult, payment_hash, secret},
-    records,
-};
+use super::probe_results::{ProbeResult, payment_hash, secret};
 use crate::{
     calls::{limits, parse},
     gossip::{routes::FINAL_CLTV_DELTA, scid},
+    payments::{Payments, bolt11, records},
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,10 +10,10 @@ use lightning::{
 };
 use lightning_invoice::{RouteHint, RouteHintHop, RoutingFees};
 
-use super::hints;
 use crate::{
     calls::{limits, parse},
     gossip::routes::FINAL_CLTV_DELTA,
+    payments::receiving::hints,
 };
 
 /// BOLT 4's limit for the blocks of a whole route.

@@ -20,13 +20,14 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{Payments, expiry, holds::Verdict};
+use super::holds::Verdict;
 use crate::{
     calls::{
         outcomes::{Outcomes, inbound_id},
         parse,
     },
     clock::unix_now,
+    payments::{Payments, expiry},
 };
 
 /// How long the call waits for LDK to report a claim that is already committed.

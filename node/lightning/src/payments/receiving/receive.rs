@@ -17,8 +17,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Payments, arrivals::Turn, events::inbound, expiry, holds::Arrival};
-use crate::clock::unix_now;
+use super::{arrivals::Turn, holds::Arrival};
+use crate::{
+    clock::unix_now,
+    payments::{Payments, expiry, records::inbound},
+};
 
 /// How many rows are asked for at a time.
 const AT_ONCE: usize = 64;
@@ -147,7 +150,7 @@ impl Payments {
 
     /// Whether the hash is paid or cancelled although a row that was read during this turn may not show it. Call it under
     /// the commit queue's mutex.
-    pub(super) fn has_just_ended(&self, hash: &[u8; 32], turn: &Turn<'_>) -> bool {
+    pub(crate) fn has_just_ended(&self, hash: &[u8; 32], turn: &Turn<'_>) -> bool {
         self.fresh_claims.contains(&PaymentHash(*hash)) || turn.has_ended(hash)
     }
 

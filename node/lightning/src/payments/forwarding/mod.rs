@@ -1,0 +1,8 @@
+//! Forwarding: decides when HTLCs of others go on, and follows those whose incoming channel has closed.
+//!
+//! Uses neither `sending` nor `receiving`.
+
+mod absent;
+pub mod closed;
+pub mod forwards;
+pub mod screening;
