@@ -17,27 +17,21 @@ use holdfast_signer::{
 };
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, apply_filter};
 
-/// Runs `body` in a child process. `test` is the name of the calling test in this module.
-fn in_its_own_process(test: &str, body: impl FnOnce(&Ground)) {
-    in_a_process_behind(&["env"], test, body);
+use crate::support::{free_port, run_again};
+
+/// Runs `body` in a child process.
+fn in_its_own_process(body: impl FnOnce(&Ground)) {
+    in_a_process_behind(&["env"], body);
 }
 
 /// Likewise, with a command that starts the child.
-fn in_a_process_behind(command: &[&str], test: &str, body: impl FnOnce(&Ground)) {
+fn in_a_process_behind(command: &[&str], body: impl FnOnce(&Ground)) {
     const FOLDER: &str = "HOLDFAST_TEST_CONFINED";
     if let Some(folder) = env::var_os(FOLDER) {
         return body(&Ground(folder.into()));
     }
     let folder = tempfile::tempdir().unwrap();
-    let child = Command::new(command[0])
-        .args(&command[1..])
-        .arg(env::current_exe().unwrap())
-        .args(["--exact", &format!("bounds::{test}"), "--nocapture"])
-        .env(FOLDER, folder.path())
-        .output()
-        .unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&child.stdout), String::from_utf8_lossy(&child.stderr));
-    assert!(child.status.success() && stdout.contains("1 passed"), "{test}: {}\n{stdout}\n{stderr}", child.status);
+    run_again(Command::new(command[0]).args(&command[1..]).arg(env::current_exe().unwrap()).env(FOLDER, folder.path()));
 }
 
 /// A folder for test folders, each with one file.
@@ -56,14 +50,9 @@ fn port_of(listener: &TcpListener) -> u16 {
     listener.local_addr().unwrap().port()
 }
 
-/// A port that is free, to bind again.
-fn free_port() -> u16 {
-    port_of(&TcpListener::bind("127.0.0.1:0").unwrap())
-}
-
 #[test]
 fn only_what_is_allowed_is_open() {
-    in_its_own_process("only_what_is_allowed_is_open", |ground| {
+    in_its_own_process(|ground| {
         let [data, config, other] = ["data", "config", "other"].map(|name| ground.folder(name));
         let program = data.join("program");
         fs::copy("/bin/true", &program).unwrap();
@@ -162,7 +151,7 @@ fn denied<T>(result: std::io::Result<T>) {
 
 #[test]
 fn a_vendors_library_gets_what_the_configuration_names() {
-    in_its_own_process("a_vendors_library_gets_what_the_configuration_names", |ground| {
+    in_its_own_process(|ground| {
         let [readable, writable, other] = ["readable", "writable", "other"].map(|name| ground.folder(name));
         let hsm = TcpListener::bind("127.0.0.1:0").unwrap();
         let elsewhere = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -193,7 +182,7 @@ fn a_vendors_library_gets_what_the_configuration_names() {
 
 #[test]
 fn a_bitcoind_with_an_address_opens_one_tcp_port_and_no_udp() {
-    in_its_own_process("a_bitcoind_with_an_address_opens_one_tcp_port_and_no_udp", |ground| {
+    in_its_own_process(|ground| {
         let [bitcoind, elsewhere] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let (url, login_file) = (bitcoind.local_addr().unwrap().to_string(), ground.folder("login").join("file"));
         let mut allowed = Allowed::new(&ConfinementConfig::default()).unwrap();
@@ -219,7 +208,7 @@ fn names_resolve_after_the_hosts_file_was_replaced() {
         "mount -t tmpfs tmpfs /etc && exec \"$@\"",
         "sh",
     ];
-    in_a_process_behind(&own_etc, "names_resolve_after_the_hosts_file_was_replaced", |_| {
+    in_a_process_behind(&own_etc, |_| {
         fs::write("/etc/nsswitch.conf", "hosts: files\n").unwrap();
         fs::write("/etc/hosts", "127.0.0.2 guard.example\n").unwrap();
         // Landlock does not confine a thread that exists already.
@@ -250,7 +239,7 @@ fn a_missing_path_is_named() {
 /// Simulates a kernel without Landlock, with a filter that returns the same error.
 #[test]
 fn a_kernel_without_landlock_is_refused_unless_that_is_tolerated() {
-    in_its_own_process("a_kernel_without_landlock_is_refused_unless_that_is_tolerated", |ground| {
+    in_its_own_process(|ground| {
         let without = [(libc::SYS_landlock_create_ruleset, vec![])].into_iter().collect();
         let action = SeccompAction::Errno(libc::EOPNOTSUPP as u32);
         let arch = env::consts::ARCH.try_into().unwrap();

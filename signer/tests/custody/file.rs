@@ -7,7 +7,7 @@ use holdfast_signer::{
     custody::{self, IdentityPlace},
 };
 
-use crate::{
+use super::{
     softhsm::write_private,
     suite::{NETWORK, Subject, assert_wrong, conforms},
 };

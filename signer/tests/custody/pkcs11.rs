@@ -6,14 +6,14 @@ use bitcoin::secp256k1::PublicKey;
 use cryptoki::object::{Attribute, ObjectClass};
 use holdfast_signer::config::CustodyConfig;
 
-use crate::{
+use super::{
     softhsm::in_its_own_process,
     suite::{Subject, assert_unavailable, assert_wrong, conforms},
 };
 
 #[test]
 fn the_pkcs11_backend_conforms() {
-    in_its_own_process("pkcs11::the_pkcs11_backend_conforms", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         conforms(&token.subject(), 3_000);
     });
@@ -21,7 +21,7 @@ fn the_pkcs11_backend_conforms() {
 
 #[test]
 fn two_tokens_of_one_module_conform() {
-    in_its_own_process("pkcs11::two_tokens_of_one_module_conform", |hsm| {
+    in_its_own_process(|hsm| {
         let (one, two) = (hsm.token("one"), hsm.token("two"));
         let first = one.subject().init().unwrap();
         // The suite restarts the library several times while the first backend uses it.
@@ -36,7 +36,7 @@ fn two_tokens_of_one_module_conform() {
 
 #[test]
 fn init_makes_all_or_nothing() {
-    in_its_own_process("pkcs11::init_makes_all_or_nothing", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let objects = || token.session().find_objects(&[Attribute::Token(true)]).unwrap().len();
         // Nowhere to write the sealed seed.
@@ -63,7 +63,7 @@ fn init_makes_all_or_nothing() {
 
 #[test]
 fn a_missing_token_is_unavailable() {
-    in_its_own_process("pkcs11::a_missing_token_is_unavailable", |hsm| {
+    in_its_own_process(|hsm| {
         // Only the serial number distinguishes two tokens with the same label.
         let (token, _twin) = (hsm.token("one"), hsm.token_beside("one", "twin"));
         let mut subject = token.subject();

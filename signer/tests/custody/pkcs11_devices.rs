@@ -7,7 +7,7 @@ use holdfast_signer::{
     custody::{self, IdentityPlace},
 };
 
-use crate::{
+use super::{
     softhsm::{SoftHsm, Token, in_its_own_process},
     suite::{NETWORK, assert_wrong, check, conforms},
 };
@@ -27,7 +27,7 @@ fn device(hsm: &SoftHsm, name: &str) -> Token {
 
 #[test]
 fn a_yubihsm_conforms() {
-    in_its_own_process("pkcs11_devices::a_yubihsm_conforms", |hsm| {
+    in_its_own_process(|hsm| {
         let token = device(hsm, "yubihsm2");
         hsm.tell("hides", "162");
         let why = assert_wrong(token.subject().init(), "keys that cannot be checked");
@@ -39,14 +39,14 @@ fn a_yubihsm_conforms() {
 
 #[test]
 fn a_nitrokey_conforms() {
-    in_its_own_process("pkcs11_devices::a_nitrokey_conforms", |hsm| {
+    in_its_own_process(|hsm| {
         conforms(&device(hsm, "nitrokey-hsm").subject(), 50);
     });
 }
 
 #[test]
 fn a_cloudhsm_conforms_with_a_sealed_identity() {
-    in_its_own_process("pkcs11_devices::a_cloudhsm_conforms_with_a_sealed_identity", |hsm| {
+    in_its_own_process(|hsm| {
         let subject = device(hsm, "cloudhsm").subject();
         assert!(assert_wrong(subject.init(), "a node key in the token").contains("init --identity sealed"));
         let made = custody::init_with_identity(&subject.config, NETWORK, &subject.data_dir, IdentityPlace::Sealed);
@@ -57,7 +57,7 @@ fn a_cloudhsm_conforms_with_a_sealed_identity() {
 /// Luna and ProtectServer do these in FIPS mode.
 #[test]
 fn a_token_may_choose_the_nonce() {
-    in_its_own_process("pkcs11_devices::a_token_may_choose_the_nonce", |hsm| {
+    in_its_own_process(|hsm| {
         let tokens = ["zeros", "none", "ignored"].map(|convention| hsm.token(convention));
         let wrapper = hsm.wrapper();
         for (mut token, bytes) in tokens.into_iter().zip([12, 16, 12]) {
@@ -74,7 +74,7 @@ fn a_token_may_choose_the_nonce() {
 
 #[test]
 fn a_nonce_that_comes_back_as_zeros_is_refused() {
-    in_its_own_process("pkcs11_devices::a_nonce_that_comes_back_as_zeros_is_refused", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         hsm.tell("nonce", "lost");
         let why = assert_wrong(token.subject().init(), "a nonce of zeros");

@@ -4,14 +4,14 @@ use std::thread;
 
 use bitcoin::secp256k1::{Secp256k1, ecdh::SharedSecret};
 
-use crate::{
+use super::{
     softhsm::in_its_own_process,
     suite::{assert_unavailable, assert_wrong, conforms, key},
 };
 
 #[test]
 fn a_token_with_habits_of_its_own_conforms() {
-    in_its_own_process("pkcs11_habits::a_token_with_habits_of_its_own_conforms", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         for habit in ["raw-point", "short-x", "high-s", "own-nonce"] {
             hsm.tell(habit, "");
@@ -23,7 +23,7 @@ fn a_token_with_habits_of_its_own_conforms() {
 
 #[test]
 fn missing_features_are_named_at_init() {
-    in_its_own_process("pkcs11_habits::missing_features_are_named_at_init", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         let refusal = || assert_wrong(token.subject().init(), "a token that lacks something");
         for (lacks, named) in [
@@ -59,7 +59,7 @@ fn missing_features_are_named_at_init() {
 
 #[test]
 fn missing_mechanisms_are_named_at_start() {
-    in_its_own_process("pkcs11_habits::missing_mechanisms_are_named_at_start", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         let subject = token.subject();
         let node_id = subject.init().unwrap().identity().public_key();
@@ -83,7 +83,7 @@ fn missing_mechanisms_are_named_at_start() {
 
 #[test]
 fn the_pool_keeps_to_the_tokens_limit() {
-    in_its_own_process("pkcs11_habits::the_pool_keeps_to_the_tokens_limit", |hsm| {
+    in_its_own_process(|hsm| {
         let mut token = hsm.wrapped_token("one");
         token.config.sessions = 8;
         hsm.tell("max-sessions", "3");
@@ -96,7 +96,7 @@ fn the_pool_keeps_to_the_tokens_limit() {
 /// A token that allows fewer sessions than it reports still serves all callers.
 #[test]
 fn fewer_sessions_than_promised_are_enough() {
-    in_its_own_process("pkcs11_habits::fewer_sessions_than_promised_are_enough", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         let subject = token.subject();
         let custody = subject.init().unwrap();
@@ -120,7 +120,7 @@ fn fewer_sessions_than_promised_are_enough() {
 /// The signer runs both derivations of an ECDH at once if that is faster, and one after another if it is not.
 #[test]
 fn derivations_run_at_once_only_if_that_is_faster() {
-    in_its_own_process("pkcs11_habits::derivations_run_at_once_only_if_that_is_faster", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         let subject = token.subject();
         let node_id = subject.init().unwrap().identity().public_key();
@@ -143,7 +143,7 @@ fn derivations_run_at_once_only_if_that_is_faster() {
 /// ECDHs that wait for a session are served together: a derivation each, and one more for all of them.
 #[test]
 fn ecdhs_that_wait_share_a_derivation() {
-    in_its_own_process("pkcs11_habits::ecdhs_that_wait_share_a_derivation", |hsm| {
+    in_its_own_process(|hsm| {
         const CALLERS: usize = 16;
         let token = hsm.wrapped_token("one");
         hsm.tell("slow-derive", "40");

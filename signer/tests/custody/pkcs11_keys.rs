@@ -9,7 +9,7 @@ use cryptoki::{
     session::Session,
 };
 
-use crate::{
+use super::{
     softhsm::{Token, in_its_own_process},
     suite::{assert_unavailable, assert_wrong, ecdh_with_a_known_key},
 };
@@ -20,7 +20,7 @@ const P256: [u8; 10] = [0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x
 /// Plants a key that the test knows, and compares ECDH with libsecp256k1's for every kind of point.
 #[test]
 fn ecdh_is_right_for_every_kind_of_point() {
-    in_its_own_process("pkcs11_keys::ecdh_is_right_for_every_kind_of_point", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let subject = token.subject();
         let made = subject.init().unwrap().identity().public_key();
@@ -39,7 +39,7 @@ fn ecdh_is_right_for_every_kind_of_point() {
 
 #[test]
 fn an_identity_with_wrong_attributes_is_refused() {
-    in_its_own_process("pkcs11_keys::an_identity_with_wrong_attributes_is_refused", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let subject = token.subject();
         let running = subject.init().unwrap();
@@ -69,7 +69,7 @@ fn an_identity_with_wrong_attributes_is_refused() {
 
 #[test]
 fn a_sealing_key_with_wrong_attributes_is_refused() {
-    in_its_own_process("pkcs11_keys::a_sealing_key_with_wrong_attributes_is_refused", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let subject = token.subject();
         let node_id = subject.init().unwrap().identity().public_key();
@@ -89,7 +89,7 @@ fn a_sealing_key_with_wrong_attributes_is_refused() {
 
 #[test]
 fn a_replaced_sealing_key_is_refused() {
-    in_its_own_process("pkcs11_keys::a_replaced_sealing_key_is_refused", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let custody = token.subject().init().unwrap();
         let session = token.session();
@@ -106,7 +106,7 @@ fn a_replaced_sealing_key_is_refused() {
 
 #[test]
 fn the_ecdh_sealing_key_is_checked_too() {
-    in_its_own_process("pkcs11_keys::the_ecdh_sealing_key_is_checked_too", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         hsm.tell("lacks", "1087");
         let subject = token.subject();

@@ -11,7 +11,7 @@ use bitcoin::secp256k1::Secp256k1;
 use cryptoki::types::AuthPin;
 use holdfast_signer::custody::{Custody, CustodyError};
 
-use crate::{
+use super::{
     softhsm::{PIN, Token, in_its_own_process, write_private},
     suite::{assert_unavailable, assert_wrong, key, wait_for},
 };
@@ -20,7 +20,7 @@ use crate::{
 /// again.
 #[test]
 fn an_outage_under_load_is_a_pause() {
-    in_its_own_process("pkcs11_outages::an_outage_under_load_is_a_pause", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let subject = token.subject();
         let custody = subject.init().unwrap();
@@ -40,7 +40,7 @@ fn an_outage_under_load_is_a_pause() {
 /// The same for a token that reports its removal.
 #[test]
 fn a_token_pulled_out_under_load_is_a_pause() {
-    in_its_own_process("pkcs11_outages::a_token_pulled_out_under_load_is_a_pause", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         let custody = token.subject().init().unwrap();
         let outages = under_load(&*custody, |answers| {
@@ -92,7 +92,7 @@ fn under_load(custody: &dyn Custody, story: impl FnOnce(&dyn Fn())) -> u64 {
 
 #[test]
 fn a_running_backend_survives_logout_and_the_loss_of_its_token() {
-    in_its_own_process("pkcs11_outages::a_running_backend_survives_logout_and_the_loss_of_its_token", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let subject = token.subject();
         let custody = subject.init().unwrap();
@@ -115,7 +115,7 @@ fn a_running_backend_survives_logout_and_the_loss_of_its_token() {
 /// Every error of a failing token is an outage, except for the few codes that mean that it lacks a capability.
 #[test]
 fn failures_are_unavailable_and_incapacity_is_wrong() {
-    in_its_own_process("pkcs11_outages::failures_are_unavailable_and_incapacity_is_wrong", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         let custody = token.subject().init().unwrap();
         // General error, function failed, device error, device memory, device removed, key handle invalid, operation
@@ -139,7 +139,7 @@ fn failures_are_unavailable_and_incapacity_is_wrong() {
 /// If a call hangs, its caller waits until the deadline, and the others are not affected.
 #[test]
 fn a_hanging_token_is_unavailable() {
-    in_its_own_process("pkcs11_outages::a_hanging_token_is_unavailable", |hsm| {
+    in_its_own_process(|hsm| {
         let mut token = hsm.wrapped_token("one");
         token.config.timeout = Duration::from_millis(700);
         let custody = token.subject().init().unwrap();
@@ -168,7 +168,7 @@ fn a_hanging_token_is_unavailable() {
 /// Tokens lock themselves after a few wrong PINs.
 #[test]
 fn a_wrong_pin_is_tried_once() {
-    in_its_own_process("pkcs11_outages::a_wrong_pin_is_tried_once", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         let subject = token.subject();
         let custody = subject.init().unwrap();
@@ -202,43 +202,40 @@ fn a_wrong_pin_is_tried_once() {
 /// Earlier releases took the mark as part of the PIN, so a token may have been set up with it.
 #[test]
 fn a_pin_file_with_a_byte_order_mark_opens_the_token_and_no_pin_is_tried_twice() {
-    in_its_own_process(
-        "pkcs11_outages::a_pin_file_with_a_byte_order_mark_opens_the_token_and_no_pin_is_tried_twice",
-        |hsm| {
-            let (token, marked) = (hsm.wrapped_token("one"), format!("\u{feff}{PIN}"));
-            let logins = || hsm.told("logins").len();
-            write_private(&token.config.pin_file, &format!("{marked}\r\n"));
-            let custody = token.subject().init().unwrap();
-            let session = token.session();
+    in_its_own_process(|hsm| {
+        let (token, marked) = (hsm.wrapped_token("one"), format!("\u{feff}{PIN}"));
+        let logins = || hsm.told("logins").len();
+        write_private(&token.config.pin_file, &format!("{marked}\r\n"));
+        let custody = token.subject().init().unwrap();
+        let session = token.session();
+        session.logout().unwrap();
+        let before = logins();
+        custody.self_test().unwrap();
+        assert_eq!(logins(), before + 1);
+
+        session.set_pin(&AuthPin::from(PIN), &AuthPin::from(marked.as_str())).unwrap();
+        for tries in [2, 1] {
             session.logout().unwrap();
             let before = logins();
             custody.self_test().unwrap();
-            assert_eq!(logins(), before + 1);
+            assert_eq!(logins(), before + tries);
+        }
 
-            session.set_pin(&AuthPin::from(PIN), &AuthPin::from(marked.as_str())).unwrap();
-            for tries in [2, 1] {
-                session.logout().unwrap();
-                let before = logins();
-                custody.self_test().unwrap();
-                assert_eq!(logins(), before + tries);
-            }
-
-            session.logout().unwrap();
-            let before = logins();
-            for wrong in ["\u{feff}000000", "000000", "111111", "\u{feff}000000\n"] {
-                write_private(&token.config.pin_file, wrong);
-                assert!(assert_wrong(custody.self_test(), "a wrong PIN").contains("wrong PIN"));
-            }
-            assert_eq!(logins(), before + 3);
-        },
-    );
+        session.logout().unwrap();
+        let before = logins();
+        for wrong in ["\u{feff}000000", "000000", "111111", "\u{feff}000000\n"] {
+            write_private(&token.config.pin_file, wrong);
+            assert!(assert_wrong(custody.self_test(), "a wrong PIN").contains("wrong PIN"));
+        }
+        assert_eq!(logins(), before + 3);
+    });
 }
 
 /// The signer does not log in to a token that has one attempt left, or none, because the file may still contain a PIN
 /// that the token refused at an earlier start.
 #[test]
 fn the_last_try_is_left_to_the_operator() {
-    in_its_own_process("pkcs11_outages::the_last_try_is_left_to_the_operator", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         let subject = token.subject();
         let node_id = subject.init().unwrap().identity().public_key();
@@ -257,7 +254,7 @@ fn the_last_try_is_left_to_the_operator() {
 /// The PIN changes while the signer runs. The signer continues, and reads the new PIN when it has to log in again.
 #[test]
 fn a_changed_pin_is_taken_from_the_file() {
-    in_its_own_process("pkcs11_outages::a_changed_pin_is_taken_from_the_file", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let custody = token.subject().init().unwrap();
         let (old, new) = (AuthPin::from(PIN), AuthPin::from("new-pin-7"));
@@ -280,7 +277,7 @@ fn a_changed_pin_is_taken_from_the_file() {
 
 /// Logs this process out of a lost token, so that SoftHSM forgets the keys that it has cached.
 fn log_out_of_a_lost_token(token: &Token) {
-    let library = cryptoki::context::Pkcs11::new(crate::softhsm::MODULE).unwrap();
+    let library = cryptoki::context::Pkcs11::new(super::softhsm::MODULE).unwrap();
     for slot in library.get_slots_with_token().unwrap_or_default() {
         let ours = library.get_token_info(slot).is_ok_and(|info| info.label() == token.label);
         if let (true, Ok(session)) = (ours, library.open_ro_session(slot)) {

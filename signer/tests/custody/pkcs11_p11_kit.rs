@@ -13,7 +13,7 @@ use bitcoin::secp256k1::{Secp256k1, ecdh::SharedSecret};
 use holdfast_signer::custody::CustodyError;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::{
+use super::{
     softhsm::{MODULE, SoftHsm, Token, in_its_own_process},
     suite::{assert_wrong, conforms, key, wait_for},
 };
@@ -59,7 +59,7 @@ fn remote_token(hsm: &SoftHsm) -> (Token, Server, PathBuf) {
 
 #[test]
 fn a_token_behind_p11_kit_conforms() {
-    in_its_own_process("pkcs11_p11_kit::a_token_behind_p11_kit_conforms", |hsm| {
+    in_its_own_process(|hsm| {
         let (token, _server, _) = remote_token(hsm);
         conforms(&token.subject(), 200);
     });
@@ -67,7 +67,7 @@ fn a_token_behind_p11_kit_conforms() {
 
 #[test]
 fn a_server_that_is_killed_under_load_causes_only_a_pause() {
-    in_its_own_process("pkcs11_p11_kit::a_server_that_is_killed_under_load_causes_only_a_pause", |hsm| {
+    in_its_own_process(|hsm| {
         let (token, mut server, programs) = remote_token(hsm);
         let identity = token.subject().init().unwrap().identity();
         let (answers, failures, is_over) = (AtomicU32::new(0), AtomicU32::new(0), AtomicBool::new(false));
@@ -114,7 +114,7 @@ impl Drop for End<'_> {
 /// Its client drops the mechanisms whose parameters it cannot send.
 #[test]
 fn an_old_p11_kit_is_named_as_the_cause() {
-    in_its_own_process("pkcs11_p11_kit::an_old_p11_kit_is_named_as_the_cause", |hsm| {
+    in_its_own_process(|hsm| {
         let mut token = hsm.token("one");
         token.config.module = hsm.signal("p11-kit-client.so");
         fs::rename(hsm.wrapper(), &token.config.module).unwrap();

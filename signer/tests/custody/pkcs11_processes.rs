@@ -9,7 +9,7 @@ use std::{
 
 use cryptoki::types::AuthPin;
 
-use crate::{
+use super::{
     pkcs11::sealed_node_id,
     softhsm::{PIN, SoftHsm, in_its_own_process, write_private},
     suite::{assert_wrong, wait_for},
@@ -19,7 +19,7 @@ const ROLE: &str = "HOLDFAST_TEST_ROLE";
 
 #[test]
 fn two_processes_share_a_token() {
-    in_its_own_process("pkcs11_processes::two_processes_share_a_token", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let custody = token.subject().init().unwrap();
         let mut other = Other::start(hsm, "use");
@@ -40,7 +40,7 @@ fn two_processes_share_a_token() {
 /// Each process has its own login, so another one that logs in and out has no effect.
 #[test]
 fn a_logout_by_another_process_is_not_noticed() {
-    in_its_own_process("pkcs11_processes::a_logout_by_another_process_is_not_noticed", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         let custody = token.subject().init().unwrap();
         let logins = hsm.told("logins");
@@ -56,7 +56,7 @@ fn a_logout_by_another_process_is_not_noticed() {
 /// The next start finds the old PIN in the file, tries it once, and goes on with the new one.
 #[test]
 fn a_pin_changed_by_another_process_shows_at_the_next_start() {
-    in_its_own_process("pkcs11_processes::a_pin_changed_by_another_process_shows_at_the_next_start", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let subject = token.subject();
         let custody = subject.init().unwrap();
@@ -81,7 +81,7 @@ impl Other {
         let _ = fs::remove_file(hsm.signal("at-work"));
         let _ = fs::remove_file(hsm.signal("stop"));
         let child = Command::new(env::current_exe().unwrap())
-            .args(["--exact", "pkcs11_processes::another_process", "--ignored", "--nocapture"])
+            .args(["--exact", "custody::pkcs11_processes::another_process", "--ignored", "--nocapture"])
             .env(ROLE, role)
             .spawn()
             .unwrap();

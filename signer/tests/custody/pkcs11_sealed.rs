@@ -4,7 +4,7 @@ use std::{fs, sync::Arc};
 
 use holdfast_signer::custody::{self, Custody, CustodyError, IdentityPlace};
 
-use crate::{
+use super::{
     pkcs11::sealed_node_id,
     softhsm::in_its_own_process,
     suite::{NETWORK, Subject, assert_wrong, check, conforms, key},
@@ -16,7 +16,7 @@ fn init_sealed(subject: &Subject) -> Result<Arc<dyn Custody>, CustodyError> {
 
 #[test]
 fn a_sealed_identity_conforms() {
-    in_its_own_process("pkcs11_sealed::a_sealed_identity_conforms", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         hsm.tell("lacks", "1041 1050 1040");
         let subject = token.subject();
@@ -33,7 +33,7 @@ fn a_sealed_identity_conforms() {
 /// Small tokens have no AES-GCM, so an ECDH seals the seed.
 #[test]
 fn a_seed_sealed_by_ecdh_conforms() {
-    in_its_own_process("pkcs11_sealed::a_seed_sealed_by_ecdh_conforms", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         hsm.tell("lacks", "1087");
         let subject = token.subject();
@@ -53,7 +53,7 @@ fn a_seed_sealed_by_ecdh_conforms() {
 
 #[test]
 fn a_sealed_identity_under_an_ecdh_key_conforms() {
-    in_its_own_process("pkcs11_sealed::a_sealed_identity_under_an_ecdh_key_conforms", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.wrapped_token("one");
         hsm.tell("lacks", "1087 1041");
         let subject = token.subject();
@@ -64,7 +64,7 @@ fn a_sealed_identity_under_an_ecdh_key_conforms() {
 
 #[test]
 fn a_seed_is_imported_into_a_token_once() {
-    in_its_own_process("pkcs11_sealed::a_seed_is_imported_into_a_token_once", |hsm| {
+    in_its_own_process(|hsm| {
         let token = hsm.token("one");
         let subject = token.subject();
         let seed = key(7).secret_bytes();

@@ -11,10 +11,8 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::{
-    softhsm::{MODULE, PIN, write_private},
-    suite::wait_for,
-};
+use super::suite::wait_for;
+use crate::support::{MODULE, PIN, compile, configure_softhsm, init_token, write_private};
 
 /// A token, and a configuration for it. The confinement allows only the folder `hsm`.
 struct Site(tempfile::TempDir);
@@ -23,21 +21,15 @@ impl Site {
     /// With a profile, the token is behind the wrapper.
     fn new(profile: Option<&str>) -> Self {
         let site = Self(tempfile::tempdir().unwrap());
-        for folder in ["hsm/tokens", "tmp", "root/etc", "root/log"] {
+        for folder in ["tmp", "root/etc", "root/log"] {
             fs::create_dir_all(site.at(folder)).unwrap();
         }
-        fs::write(site.at("hsm/softhsm2.conf"), format!("directories.tokendir = {}", site.at("hsm/tokens").display()))
-            .unwrap();
+        init_token(&configure_softhsm(&site.at("hsm")), "one");
         write_private(&site.at("hsm/pin"), PIN);
-        let token = ["--init-token", "--free", "--label", "one", "--pin", PIN, "--so-pin", "so-pin-1"];
-        assert!(site.command("softhsm2-util").args(token).output().unwrap().status.success());
         let mut module = PathBuf::from(MODULE);
         if let Some(profile) = profile {
             module = site.at("hsm/softhsm-wrapper.so");
-            let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/custody/wrapper.c");
-            assert!(
-                Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&module).status().unwrap().success()
-            );
+            compile("custody/wrapper.c", &module);
             fs::write(site.at("hsm/profile"), format!("root {}\n{profile}", site.at("root").display())).unwrap();
         }
         let config = format!(

@@ -3,14 +3,7 @@
 //! SoftHSM finds its tokens through an environment variable when it is loaded, once a process. So each test runs itself
 //! again in a child process that has the variable from the start.
 
-use std::{
-    env, fs,
-    io::Write,
-    os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
-    process::Command,
-    sync::Arc,
-};
+use std::{env, fs, path::PathBuf, process::Command, sync::Arc};
 
 use cryptoki::{
     context::{CInitializeArgs, CInitializeFlags, Pkcs11},
@@ -19,31 +12,21 @@ use cryptoki::{
 };
 use holdfast_signer::config::{CustodyConfig, Pkcs11Custody};
 
-use crate::suite::Subject;
+use super::suite::Subject;
+pub use crate::support::{MODULE, PIN, write_private};
+use crate::support::{compile, configure_softhsm, init_token, run_again};
 
-pub const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
-pub const PIN: &str = "648219";
 const DIRECTORY: &str = "HOLDFAST_TEST_SOFTHSM";
 
-/// Runs `body` in a child process in which SoftHSM has no tokens yet. `test` is the full name of the calling test.
-pub fn in_its_own_process(test: &str, body: impl FnOnce(&SoftHsm)) {
+/// Runs `body` in a child process in which SoftHSM has no tokens yet.
+pub fn in_its_own_process(body: impl FnOnce(&SoftHsm)) {
     if let Some(hsm) = SoftHsm::of_this_process() {
         return body(&hsm);
     }
     let directory = tempfile::tempdir().unwrap();
-    let tokens = directory.path().join("tokens");
-    fs::create_dir(&tokens).unwrap();
-    let conf = directory.path().join("softhsm2.conf");
-    fs::write(&conf, format!("directories.tokendir = {}\nobjectstore.backend = file\n", tokens.display())).unwrap();
-    let child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", test, "--nocapture"])
-        .env(DIRECTORY, directory.path())
-        .env("SOFTHSM2_CONF", &conf)
-        .env("P11_KIT_SERVER_ADDRESS", format!("unix:path={}", directory.path().join("p11-kit").display()))
-        .output()
-        .unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&child.stdout), String::from_utf8_lossy(&child.stderr));
-    assert!(child.status.success() && stdout.contains("1 passed"), "{test}: {}\n{stdout}\n{stderr}", child.status);
+    let mut child = Command::new(env::current_exe().unwrap());
+    child.env(DIRECTORY, directory.path()).env("SOFTHSM2_CONF", configure_softhsm(directory.path()));
+    run_again(child.env("P11_KIT_SERVER_ADDRESS", format!("unix:path={}", directory.path().join("p11-kit").display())));
 }
 
 pub struct SoftHsm {
@@ -82,10 +65,7 @@ impl SoftHsm {
     /// SoftHSM behind `wrapper.c`, compiled for this test.
     pub fn wrapper(&self) -> PathBuf {
         let library = self.directory.join("wrapper.so");
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/custody/wrapper.c");
-        let compiler = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(source).output();
-        let compiler = compiler.unwrap();
-        assert!(compiler.status.success(), "{}", String::from_utf8_lossy(&compiler.stderr));
+        compile("custody/wrapper.c", &library);
         library
     }
 
@@ -103,11 +83,7 @@ impl SoftHsm {
 
     /// Like [`token`](Self::token), for a label that another token may already have. `name` distinguishes the two.
     pub fn token_beside(&self, label: &str, name: &str) -> Token {
-        let created = Command::new("softhsm2-util")
-            .args(["--init-token", "--free", "--label", label, "--pin", PIN, "--so-pin", "so-pin-1"])
-            .output()
-            .unwrap();
-        assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+        init_token(&self.directory.join("softhsm2.conf"), label);
         let data_dir = self.directory.join(format!("data-{name}"));
         fs::create_dir(&data_dir).unwrap();
         write_private(&data_dir.join("pin"), PIN);
@@ -177,10 +153,4 @@ impl Token {
         }
         session
     }
-}
-
-pub fn write_private(path: &Path, content: &str) {
-    // Replaces an existing file, so that a test can change a PIN.
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path).unwrap();
-    file.write_all(content.as_bytes()).unwrap();
 }

@@ -19,7 +19,7 @@ use holdfast_signer::{
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::{
+use super::{
     history::{Call, Model, explain},
     promises::{Promises, commitment, countersigned, outpoint, parameters, point_of, secret},
 };

@@ -14,7 +14,7 @@ use holdfast_signer::{
 };
 use redb::{Builder, TableDefinition};
 
-use crate::{
+use super::{
     asks::{Answer, Ask, key, keys_id, open},
     suite::damaged,
 };

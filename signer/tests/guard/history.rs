@@ -116,7 +116,7 @@ pub fn explain<M: Model>(first: M, calls: &[Call<M::Ask, M::Answer>]) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::asks::{Answer, Ask, World, broadcast, opened, release, sign};
+    use crate::guard::asks::{Answer, Ask, World, broadcast, opened, release, sign};
 
     /// A history in which each call has its own time span. `None`: no answer.
     fn history(calls: Vec<(Ask, u64, u64, Option<Answer>)>) -> Result<(), String> {

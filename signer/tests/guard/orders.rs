@@ -12,7 +12,7 @@ use std::{
 
 use holdfast_signer::guard::Commit;
 
-use crate::{
+use super::{
     asks::{Answer, Ask, BEFORE, broadcast, check, close, open, opened, release, sign, validate},
     history::Recorder,
     shared::{Fault, Operation, Shared},

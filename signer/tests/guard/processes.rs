@@ -24,7 +24,7 @@ use holdfast_postgres::{
 use holdfast_signer::guard::{Copies, Guard, GuardStore};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{
+use super::{
     asks::{Answer, Ask, BEFORE, World, check, keys_id, open, opened},
     fresh::{self, prepare, wait},
     history::Recorder,
@@ -211,7 +211,7 @@ impl Signer {
              user = \"holdfast_signer\""
         );
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["--exact", "processes::one_signer", "--ignored", "--nocapture"]);
+        command.args(["--exact", "guard::processes::one_signer", "--ignored", "--nocapture"]);
         // The signer ends when this test does, because its input ends then.
         command.env(SOCKET, socket).env(DATABASE, database).stdin(Stdio::piped()).stdout(Stdio::null());
         let process = command.spawn().unwrap();

@@ -14,7 +14,7 @@ use holdfast_signer::{
 };
 use proptest::prelude::*;
 
-use crate::{
+use super::{
     asks::{
         Answer, Ask, World, broadcast, check, claim, close, keys_id, open, opened, register, release, replica, revoke,
         sign, validate,

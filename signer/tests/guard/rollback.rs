@@ -8,7 +8,7 @@ use holdfast_signer::{
 };
 use zeroize::Zeroizing;
 
-use crate::{
+use super::{
     asks::{Answer, Ask, broadcast, claim, close, key, keys_id, open, opened, register, release, sign, try_open},
     shared::Shared,
     suite::{Place, damaged},

@@ -11,7 +11,7 @@ use holdfast_signer::guard::{
 };
 use tokio::runtime::Runtime;
 
-use crate::{
+use super::{
     asks::{Answer, Ask, broadcast, open, opened, release, sign},
     rollback,
     shared::Shared,

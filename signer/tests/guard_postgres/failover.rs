@@ -13,7 +13,7 @@ use std::{
 use holdfast_postgres::server::{Pair, Proxy, Server, set, until};
 use holdfast_signer::guard::{Copies, GuardStore, PostgresStore, StoreError};
 
-use crate::{
+use super::{
     commit,
     fresh::{guard, open, postgres, prepare, wait},
     journal,

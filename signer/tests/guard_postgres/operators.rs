@@ -10,10 +10,8 @@ use holdfast_postgres::server::Server;
 use holdfast_signer::guard::{Copies, PostgresStore};
 use serde_json::Value;
 
-use crate::{
-    fresh::{Postgres, guard, postgres, wait},
-    site::{Site, stderr},
-};
+use super::fresh::{Postgres, guard, postgres, wait};
+use crate::support::{Site, stderr};
 
 impl Postgres {
     /// Adds the guard to the configuration `<name>.toml`.

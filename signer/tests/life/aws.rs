@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use super::several::Database;
 use crate::{
-    moto::{ACCOUNT, Moto, REGION},
-    several::Database,
-    site::{Site, stderr},
+    custody::aws::moto::{ACCOUNT, Moto, REGION},
+    support::{Site, stderr},
 };
 
 struct Aws {
@@ -16,13 +16,7 @@ struct Aws {
 impl Aws {
     fn new() -> Self {
         let mut site = Site::new();
-        let home = site.path("").display().to_string();
-        for (name, value) in [
-            ("AWS_ACCESS_KEY_ID", "administrator"),
-            ("AWS_SECRET_ACCESS_KEY", "secret"),
-            ("AWS_EC2_METADATA_DISABLED", "true"),
-            ("HOME", &home),
-        ] {
+        for (name, value) in [("AWS_ACCESS_KEY_ID", "administrator"), ("AWS_SECRET_ACCESS_KEY", "secret")] {
             site.environment.push((name.into(), value.into()));
         }
         Self { site, moto: Moto::start() }
@@ -104,7 +98,7 @@ fn seeds_are_imported_and_restored_into_aws() {
     site.secret("words", b"legal winner thank year wave sausage worth useful legal winner thank yellow");
     aws.secret("secret");
     let import = ["import", "--config", "secret.toml", "--mnemonic-file", "words"];
-    let imported = crate::site::stdout(&site.fails(&import, 64, "nothing was created"));
+    let imported = crate::support::stdout(&site.fails(&import, 64, "nothing was created"));
     site.ok(&[&import[..], &["--expect-node-id", &imported]].concat());
     site.is_node("secret", &imported.parse().unwrap());
     // The secret holds a seed now, and is not overwritten with another.

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::MetadataExt};
 
 use bitcoin::secp256k1::PublicKey;
 
-use crate::site::{Site, stdout};
+use crate::support::{Site, stdout};
 
 /// Makes a backup in `out`, and returns the names of its shares.
 #[track_caller]

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::site::Site;
+use crate::support::Site;
 
 #[test]
 fn a_command_that_fails_leaves_no_folder_of_its_own() {

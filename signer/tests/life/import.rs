@@ -10,7 +10,7 @@ use bitcoin::{
 use holdfast_signer::{config::SignerConfig, custody, keys::NodeKeys};
 use lightning::sign::{ChannelSigner, KeysManager, SignerProvider};
 
-use crate::site::{Site, stderr, stdout};
+use crate::support::{Site, stderr, stdout};
 
 const SEED: [u8; 32] = [0xa7; 32];
 const WORDS: &str = "legal winner thank year wave sausage worth useful legal winner thank yellow";

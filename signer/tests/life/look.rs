@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use serde_json::Value;
 
-use crate::site::{Site, stdout};
+use crate::support::{Site, stdout};
 
 fn list(site: &Site, name: &str) -> Value {
     serde_json::from_str(&site.ok(&["list", "--config", &format!("{name}.toml"), "--json"])).unwrap()

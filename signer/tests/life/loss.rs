@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use crate::site::{Site, stderr, stdout};
+use crate::support::{Site, stderr, stdout};
 
 fn copy(from: &Path, to: &Path) {
     let _ = fs::remove_dir_all(to);
@@ -27,7 +27,7 @@ fn an_old_copy_of_the_guard_is_noticed_and_accepted_only_on_request() {
     copy(&site.path("file/guard"), &site.path("newest"));
 
     copy(&site.path("old"), &site.path("file/guard"));
-    site.run_until("file", "503").stop();
+    site.run_until("file", 503).stop();
     let accept = ["guard", "accept-loss", "--config", "file.toml"];
     let asked = site.output(&accept);
     assert_eq!(asked.status.code(), Some(64));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::site::{Site, stderr, stdout};
+use crate::support::{Site, stderr, stdout};
 
 fn rewrap<'a>(from: &'a str, to: &'a str) -> [&'a str; 5] {
     ["rewrap", "--from", from, "--to", to]

@@ -8,7 +8,7 @@ use holdfast_proto::{error::Error, signer::v1};
 use lightning::util::message_signing;
 use tokio::runtime::{self, Runtime};
 
-use crate::site::{Site, stderr, stdout};
+use crate::support::{Site, stderr, stdout};
 
 /// A Postgres server with a database for each node's guard.
 pub struct Database {

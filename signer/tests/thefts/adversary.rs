@@ -19,7 +19,7 @@ use bitcoin::OutPoint;
 use holdfast_proto::error::Error;
 use holdfast_signer::rules::ledger::Side;
 
-use crate::{
+use super::{
     channel::{Flaw, Htlc, Terms},
     world::{ADDRESSES, Claims, Core, OURS, PayeesInvoice, Peers, Spender, THEIRS, World},
 };

@@ -1,6 +1,6 @@
 //! The thief gives our balance to a peer, without a payment.
 
-use crate::script::{Thief, stopped_by};
+use super::script::{Thief, stopped_by};
 
 #[test]
 fn he_gives_our_balance_away_in_the_peers_commitment() {

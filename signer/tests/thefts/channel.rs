@@ -20,7 +20,7 @@ use lightning::{
 };
 use zeroize::Zeroizing;
 
-use crate::{
+use super::{
     chain::spend,
     script::{IN, OUT, deposit, hash_of},
 };

@@ -2,7 +2,7 @@
 
 use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxIn, TxOut, Txid, WScriptHash, hashes::Hash};
 
-use crate::{
+use super::{
     chain::spend,
     script::{Thief, stopped_by},
 };

@@ -1,6 +1,6 @@
 //! The thief takes little at a time, and often, but never gets more than the daily allowance.
 
-use crate::script::Thief;
+use super::script::Thief;
 
 const ALLOWANCE_SAT: u64 = 10_000;
 

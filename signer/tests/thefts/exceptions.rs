@@ -4,7 +4,7 @@ use std::{fs, path::Path, sync::Arc};
 
 use holdfast_signer::guard::EmbeddedStore;
 
-use crate::{
+use super::{
     channel::{Channel, Terms},
     script::{HEIGHT, IN, stopped_by},
     world::{Claims, OURS, Peers, THEIRS, World},

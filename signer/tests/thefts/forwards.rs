@@ -7,7 +7,7 @@ use holdfast_proto::{
     signer::v1::{self, approve_request::What},
 };
 
-use crate::script::{HEIGHT, IN, OUT, Thief, hash_of, stopped_by};
+use super::script::{HEIGHT, IN, OUT, Thief, hash_of, stopped_by};
 
 const SAT: u64 = 50_000;
 

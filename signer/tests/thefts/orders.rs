@@ -11,7 +11,7 @@ use holdfast_proto::{
     tls::Credentials,
 };
 
-use crate::script::{Thief, hash_of, stopped_by};
+use super::script::{Thief, hash_of, stopped_by};
 
 fn with_channel() -> (Thief, usize) {
     let mut thief = Thief::new(1_000);

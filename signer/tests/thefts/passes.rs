@@ -2,7 +2,7 @@
 
 use holdfast_proto::signer::v1::AllowRequest;
 
-use crate::{
+use super::{
     script::{HEIGHT, IN, Terms, Thief, pass_in, stopped_by},
     wallet::stranger,
 };

@@ -10,7 +10,7 @@ use holdfast_proto::signer::v1;
 use lightning::types::payment::PaymentSecret;
 use lightning_invoice::{Currency, InvoiceBuilder};
 
-use crate::script::{HEIGHT, IN, OUT, Terms, Thief, stopped_by};
+use super::script::{HEIGHT, IN, OUT, Terms, Thief, stopped_by};
 
 /// A thief with a channel through which payments come in, and one through which they leave.
 fn between_peers() -> (Thief, usize, usize) {

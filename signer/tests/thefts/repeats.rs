@@ -1,6 +1,6 @@
 //! The thief adds HTLCs to a payment whose account is open, when it is too late to defend them. The allowance is 0.
 
-use crate::{
+use super::{
     channel::Terms,
     script::{IN, OUT, stopped_by},
     world::{OURS, THEIRS, World},

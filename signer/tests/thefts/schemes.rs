@@ -5,7 +5,7 @@ use std::sync::Arc;
 use holdfast_signer::{guard::EmbeddedStore, keys::funding_output};
 use lightning::chain::transaction::OutPoint;
 
-use crate::{
+use super::{
     channel::{Channel, DELAY, Flaw, Terms},
     script::{HEIGHT, IN, stopped_by},
     world::{OURS, PayeesInvoice, Spender, THEIRS, World},

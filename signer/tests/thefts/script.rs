@@ -33,8 +33,8 @@ use tokio::{
 use tonic::{Response, Status, transport::Channel as Connection};
 use zeroize::Zeroizing;
 
-pub use crate::channel::Terms;
-use crate::{
+pub use super::channel::Terms;
+use super::{
     chain::{Miner, spend},
     channel::{Channel, nth},
     shared::Shared,

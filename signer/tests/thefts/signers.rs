@@ -2,7 +2,7 @@
 
 use holdfast_proto::{error::Error, signer::v1};
 
-use crate::script::{Thief, stopped_by};
+use super::script::{Thief, stopped_by};
 
 /// Asks both signers at the same time. Asserts that one of them refuses by this rule, and the other does not.
 #[track_caller]

@@ -6,7 +6,7 @@ use holdfast_proto::{
 };
 use holdfast_signer::rules::ledger::Side;
 
-use crate::script::{Thief, stopped_by};
+use super::script::{Thief, stopped_by};
 
 fn with_channel() -> (Thief, usize) {
     let mut thief = Thief::new(1_000);

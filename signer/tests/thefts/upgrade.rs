@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use holdfast_signer::guard::{Commit, EmbeddedStore, GuardStore, Name};
 
-use crate::{
+use super::{
     script::{HEIGHT, IN, stopped_by},
     world::{OURS, Spender, THEIRS, World},
 };

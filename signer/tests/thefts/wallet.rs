@@ -13,7 +13,7 @@ use holdfast_proto::{
 };
 use holdfast_signer::rules::orders::Purpose;
 
-use crate::script::{Thief, deposit, stopped_by};
+use super::script::{Thief, deposit, stopped_by};
 
 /// What each coin of the wallet is worth.
 const COIN_SAT: u64 = 1_000_000;

@@ -20,7 +20,7 @@ use holdfast_signer::{
 use serde_json::{Value, json};
 use tokio::{net::TcpListener, runtime::Runtime};
 
-use crate::{
+use super::{
     moto::{Moto, REGION},
     proxy::{Call, Proxy},
     suite::{NETWORK, assert_unavailable, assert_wrong},
@@ -45,7 +45,7 @@ fn an_instance_gives_credentials_and_region() {
             ("AWS_EC2_METADATA_SERVICE_ENDPOINT", format!("http://127.0.0.1:{port}")),
         ]
     };
-    in_its_own_process("chain::an_instance_gives_credentials_and_region", variables, |directory, port| {
+    in_its_own_process(variables, |directory, port| {
         let instance = Instance::start(port);
         let moto = Moto::start();
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
@@ -134,7 +134,7 @@ fn a_web_identity_gives_credentials() {
             ("AWS_REGION", REGION.to_owned()),
         ]
     };
-    in_its_own_process("chain::a_web_identity_gives_credentials", variables, |directory, port| {
+    in_its_own_process(variables, |directory, port| {
         let world = World::new(directory, port);
         let calls = calls_of_a_start(world.kms(&world.moto.key()), &world.directory("data"), &world.proxy);
         let names: Vec<_> = calls.iter().map(|call| &*call.name).collect();
@@ -166,7 +166,7 @@ fn a_profile_gives_region_credentials_and_role() {
             ("AWS_ENDPOINT_URL_STS", format!("http://127.0.0.1:{port}")),
         ]
     };
-    in_its_own_process("chain::a_profile_gives_region_credentials_and_role", variables, |directory, port| {
+    in_its_own_process(variables, |directory, port| {
         let world = World::new(directory, port);
         let key = world.moto.key();
         let start = |profile: &str| {
@@ -189,7 +189,7 @@ fn a_profile_gives_region_credentials_and_role() {
 #[test]
 fn without_credentials_nothing_is_asked() {
     let variables = |_: &Path, _: u16| vec![("AWS_REGION", REGION.to_owned())];
-    in_its_own_process("chain::without_credentials_nothing_is_asked", variables, |directory, port| {
+    in_its_own_process(variables, |directory, port| {
         let world = World::new(directory, port);
         let config = CustodyConfig::AwsKms(world.kms(&world.moto.key()));
         let why = assert_unavailable(custody::init(&config, NETWORK, &world.directory("data")), "no credentials");
@@ -201,7 +201,7 @@ fn without_credentials_nothing_is_asked() {
 #[test]
 fn without_a_region_nothing_is_asked() {
     let variables = |_: &Path, _: u16| keys().into_iter().filter(|(name, _)| *name != "AWS_REGION").collect();
-    in_its_own_process("chain::without_a_region_nothing_is_asked", variables, |directory, port| {
+    in_its_own_process(variables, |directory, port| {
         let world = World::new(directory, port);
         let key = world.moto.key();
         let init = |config| custody::init(&CustodyConfig::AwsKms(config), NETWORK, &world.directory("data"));

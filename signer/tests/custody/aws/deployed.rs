@@ -6,7 +6,7 @@ use aws_sdk_kms::config::{BehaviorVersion, Credentials, Region, SharedCredential
 use bitcoin::secp256k1::PublicKey;
 use holdfast_signer::{config::CustodyConfig, custody};
 
-use crate::{
+use super::{
     moto::{self, Moto, REGION},
     suite::{NETWORK, assert_unavailable},
     world::{World, in_its_own_process},
@@ -83,7 +83,7 @@ fn the_roles_of_the_kms_template_suffice_and_no_more() {
         let file = directory.join("credentials").display().to_string();
         vec![("AWS_SHARED_CREDENTIALS_FILE", file), ("AWS_REGION", REGION.to_owned())]
     };
-    in_its_own_process("deployed::the_roles_of_the_kms_template_suffice_and_no_more", variables, |directory, port| {
+    in_its_own_process(variables, |directory, port| {
         let world = World::new(directory, port);
         let stack = world.moto.stack("kms.yaml");
         let key = output(&stack, "KeyArn");

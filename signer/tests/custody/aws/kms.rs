@@ -10,7 +10,7 @@ use holdfast_signer::{
 };
 use serde_json::json;
 
-use crate::{
+use super::{
     proxy::Fault,
     suite::{NETWORK, Subject, assert_unavailable, assert_wrong, conforms},
     world::with_aws,
@@ -30,7 +30,7 @@ const THROTTLED: Fault = Fault::Answer { status: 400, code: "ThrottlingException
 
 #[test]
 fn the_kms_backend_conforms() {
-    with_aws("kms::the_kms_backend_conforms", |world| {
+    with_aws(|world| {
         let data_dir = world.directory("data");
         let (breaks, heals) = (world.proxy.clone(), world.proxy.clone());
         let subject = Subject {
@@ -47,7 +47,7 @@ fn the_kms_backend_conforms() {
 /// At run time, a role only needs `Decrypt`, for the key's ARN and the seed's context.
 #[test]
 fn a_running_signer_calls_decrypt_and_nothing_else() {
-    with_aws("kms::a_running_signer_calls_decrypt_and_nothing_else", |world| {
+    with_aws(|world| {
         let (arn, data_dir) = (world.moto.key(), world.directory("data"));
         let config = world.kms(&arn);
         let made = init(&config, &data_dir).unwrap();
@@ -70,7 +70,7 @@ fn a_running_signer_calls_decrypt_and_nothing_else() {
 
 #[test]
 fn the_seed_never_goes_to_kms_and_its_key_opens_in_one_context_only() {
-    with_aws("kms::the_seed_never_goes_to_kms_and_its_key_opens_in_one_context_only", |world| {
+    with_aws(|world| {
         let data_dir = world.directory("data");
         let made = init(&world.kms(&world.moto.key()), &data_dir).unwrap();
         let seed = made.unseal().unwrap();
@@ -97,7 +97,7 @@ fn the_seed_never_goes_to_kms_and_its_key_opens_in_one_context_only() {
 
 #[test]
 fn another_key_is_refused() {
-    with_aws("kms::another_key_is_refused", |world| {
+    with_aws(|world| {
         let (arn, other, data_dir) = (world.moto.key(), world.moto.key(), world.directory("data"));
         let config = world.kms(&arn);
         let node_id = init(&config, &data_dir).unwrap().identity().public_key();
@@ -136,7 +136,7 @@ fn another_key_is_refused() {
 /// alias. The signer must not seal a seed with it.
 #[test]
 fn no_key_of_another_account_seals_a_seed() {
-    with_aws("kms::no_key_of_another_account_seals_a_seed", |world| {
+    with_aws(|world| {
         let (arn, data_dir) = (world.moto.key(), world.directory("data"));
         let kms = world.moto.kms();
         world.moto.block_on(kms.create_alias().alias_name("alias/holdfast").target_key_id(&arn).send()).unwrap();
@@ -156,7 +156,7 @@ fn no_key_of_another_account_seals_a_seed() {
 /// An alias only matters when the seed is sealed. Moving it later cannot make the signer use another key.
 #[test]
 fn the_key_is_pinned_when_the_seed_is_sealed() {
-    with_aws("kms::the_key_is_pinned_when_the_seed_is_sealed", |world| {
+    with_aws(|world| {
         let (arn, other, data_dir) = (world.moto.key(), world.moto.key(), world.directory("data"));
         let kms = world.moto.kms();
         world.moto.block_on(kms.create_alias().alias_name("alias/holdfast").target_key_id(&arn).send()).unwrap();
@@ -174,7 +174,7 @@ fn the_key_is_pinned_when_the_seed_is_sealed() {
 /// Each error is explained on one line. The signer does not retry these calls, because that would not help.
 #[test]
 fn errors_of_kms_are_explained() {
-    with_aws("kms::errors_of_kms_are_explained", |world| {
+    with_aws(|world| {
         let data_dir = world.directory("data");
         let config = world.kms(&world.moto.key());
         let node_id = init(&config, &data_dir).unwrap().identity().public_key();
@@ -222,7 +222,7 @@ fn errors_of_kms_are_explained() {
 /// P7: the signer retries after temporary errors, until the deadline.
 #[test]
 fn temporary_errors_are_retried() {
-    with_aws("kms::temporary_errors_are_retried", |world| {
+    with_aws(|world| {
         let data_dir = world.directory("data");
         let mut config = world.kms(&world.moto.key());
         let node_id = init(&config, &data_dir).unwrap().identity().public_key();
@@ -244,7 +244,7 @@ fn temporary_errors_are_retried() {
 
 #[test]
 fn the_deadline_ends_the_retries() {
-    with_aws("kms::the_deadline_ends_the_retries", |world| {
+    with_aws(|world| {
         let data_dir = world.directory("data");
         let mut config = world.kms(&world.moto.key());
         let node_id = init(&config, &data_dir).unwrap().identity().public_key();
@@ -265,7 +265,7 @@ fn the_deadline_ends_the_retries() {
 /// A failed `init` leaves nothing behind that would make the next one fail.
 #[test]
 fn nothing_is_sealed_that_kms_does_not_open_again() {
-    with_aws("kms::nothing_is_sealed_that_kms_does_not_open_again", |world| {
+    with_aws(|world| {
         let data_dir = world.directory("data");
         let config = world.kms(&world.moto.key());
         let denied = Fault::Answer { status: 400, code: "AccessDeniedException", message: "no" };
@@ -287,7 +287,7 @@ fn nothing_is_sealed_that_kms_does_not_open_again() {
 
 #[test]
 fn a_key_of_another_region_is_refused_without_a_request() {
-    with_aws("kms::a_key_of_another_region_is_refused_without_a_request", |world| {
+    with_aws(|world| {
         let data_dir = world.directory("data");
         let mut config = world.kms(&world.moto.key());
         let node_id = init(&config, &data_dir).unwrap().identity().public_key();
@@ -301,7 +301,7 @@ fn a_key_of_another_region_is_refused_without_a_request() {
 
 #[test]
 fn an_imported_seed_keeps_its_node() {
-    with_aws("kms::an_imported_seed_keeps_its_node", |world| {
+    with_aws(|world| {
         let config = CustodyConfig::AwsKms(world.kms(&world.moto.key()));
         let (data_dir, seed) = (world.directory("data"), Seed::new([7; 32]));
         let made = custody::import(&config, NETWORK, &data_dir, seed.clone()).unwrap();

@@ -13,7 +13,7 @@ use aws_sdk_kms::{
 };
 use tokio::runtime::{self, Runtime};
 
-use crate::http;
+use super::http;
 
 pub const REGION: &str = "eu-central-1";
 /// The account of callers with access keys that moto did not issue.

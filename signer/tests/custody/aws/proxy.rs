@@ -16,7 +16,7 @@ use axum::{
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::http;
+use super::http;
 
 /// A fault to inject into a call.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use holdfast_signer::{
     keys::SeedIdentity,
 };
 
-use crate::{
+use super::{
     moto::Moto,
     proxy::Fault,
     suite::{NETWORK, Subject, assert_unavailable, assert_wrong, conforms},
@@ -65,7 +65,7 @@ impl Moto {
 
 #[test]
 fn the_secrets_manager_backend_conforms() {
-    with_aws("secrets_manager::the_secrets_manager_backend_conforms", |world| {
+    with_aws(|world| {
         let (loses, restores) = (world.moto.clone(), world.moto.clone());
         let subject = Subject {
             config: CustodyConfig::AwsSecretsManager(world.secret("holdfast/seed")),
@@ -85,7 +85,7 @@ fn the_secrets_manager_backend_conforms() {
 
 #[test]
 fn a_running_signer_reads_the_secret_once_and_does_nothing_else() {
-    with_aws("secrets_manager::a_running_signer_reads_the_secret_once_and_does_nothing_else", |world| {
+    with_aws(|world| {
         let (config, data_dir) = (world.secret("holdfast/seed"), world.directory("data"));
         let node_id = init(&config, &data_dir).unwrap().identity().public_key();
         assert_eq!(
@@ -101,7 +101,7 @@ fn a_running_signer_reads_the_secret_once_and_does_nothing_else() {
 
 #[test]
 fn secrets_of_every_form_are_read_by_name_and_by_arn() {
-    with_aws("secrets_manager::secrets_of_every_form_are_read_by_name_and_by_arn", |world| {
+    with_aws(|world| {
         let seed = Seed::new(std::array::from_fn(|i| i as u8));
         let (node_id, digits) = (node_of(&seed), hex::encode(*seed));
         let document =
@@ -125,7 +125,7 @@ fn secrets_of_every_form_are_read_by_name_and_by_arn() {
 
 #[test]
 fn a_secret_without_this_nodes_seed_is_refused_and_never_quoted() {
-    with_aws("secrets_manager::a_secret_without_this_nodes_seed_is_refused_and_never_quoted", |world| {
+    with_aws(|world| {
         let seed = Seed::new([0xab; 32]);
         let (node_id, digits) = (node_of(&seed), hex::encode(*seed));
         let other = node_of(&Seed::new([1; 32]));
@@ -151,7 +151,7 @@ fn a_secret_without_this_nodes_seed_is_refused_and_never_quoted() {
 /// The signer accepts a new current version only if it has the same node's keys, and then pins it.
 #[test]
 fn a_version_is_pinned() {
-    with_aws("secrets_manager::a_version_is_pinned", |world| {
+    with_aws(|world| {
         let (config, data_dir) = (world.secret("holdfast/seed"), world.directory("data"));
         let made = init(&config, &data_dir).unwrap();
         let (node_id, seed) = (made.identity().public_key(), made.unseal().unwrap());
@@ -194,7 +194,7 @@ fn seed_of(byte: u8) -> Seed {
 /// P8: the signer never overwrites a secret, and only `init` creates one.
 #[test]
 fn init_writes_only_where_nothing_is() {
-    with_aws("secrets_manager::init_writes_only_where_nothing_is", |world| {
+    with_aws(|world| {
         let seed = seed_of(5);
         world.moto.secret_text("taken", &hex::encode(*seed));
         let data_dir = world.directory("refused");
@@ -228,7 +228,7 @@ fn init_writes_only_where_nothing_is() {
 /// nothing but an empty secret there.
 #[test]
 fn no_other_account_is_given_a_seed() {
-    with_aws("secrets_manager::no_other_account_is_given_a_seed", |world| {
+    with_aws(|world| {
         let data_dir = world.directory("data");
         let unnamed = AwsSecretsManagerCustody { account: None, ..world.secret("unnamed") };
         let why = assert_wrong(import(&unnamed, &data_dir, &seed_of(8)), "no account");
@@ -250,8 +250,7 @@ fn no_other_account_is_given_a_seed() {
 
 #[test]
 fn an_imported_seed_keeps_its_node_and_a_secret_that_holds_it_is_taken_as_it_is() {
-    let name = "secrets_manager::an_imported_seed_keeps_its_node_and_a_secret_that_holds_it_is_taken_as_it_is";
-    with_aws(name, |world| {
+    with_aws(|world| {
         let seed = seed_of(6);
         let (config, data_dir) = (world.secret("holdfast/seed"), world.directory("data"));
         import(&config, &data_dir, &seed).unwrap();
@@ -272,7 +271,7 @@ fn an_imported_seed_keeps_its_node_and_a_secret_that_holds_it_is_taken_as_it_is(
 
 #[test]
 fn a_secret_is_encrypted_by_the_key_that_is_named() {
-    with_aws("secrets_manager::a_secret_is_encrypted_by_the_key_that_is_named", |world| {
+    with_aws(|world| {
         let (key, data_dir) = (world.moto.key(), world.directory("data"));
         let mut config = world.secret("holdfast/seed");
         config.kms_key = Some(key.clone().try_into().unwrap());
@@ -285,7 +284,7 @@ fn a_secret_is_encrypted_by_the_key_that_is_named() {
 
 #[test]
 fn errors_of_secrets_manager_are_explained() {
-    with_aws("secrets_manager::errors_of_secrets_manager_are_explained", |world| {
+    with_aws(|world| {
         let (mut config, data_dir) = (world.secret("holdfast/seed"), world.directory("data"));
         let node_id = init(&config, &data_dir).unwrap().identity().public_key();
         world.proxy.calls();
@@ -327,7 +326,7 @@ fn errors_of_secrets_manager_are_explained() {
 
 #[test]
 fn a_secret_that_cannot_be_read_back_is_reported() {
-    with_aws("secrets_manager::a_secret_that_cannot_be_read_back_is_reported", |world| {
+    with_aws(|world| {
         let (mut config, data_dir) = (world.secret("holdfast/seed"), world.directory("data"));
         // moto is slow at its first call.
         world.moto.secret_text("another", "secret");
@@ -343,7 +342,7 @@ fn a_secret_that_cannot_be_read_back_is_reported() {
 
 #[test]
 fn a_new_secret_may_take_a_while_to_appear() {
-    with_aws("secrets_manager::a_new_secret_may_take_a_while_to_appear", |world| {
+    with_aws(|world| {
         let missing = Fault::Answer { status: 400, code: "ResourceNotFoundException", message: "not yet" };
         for call in ["PutSecretValue", "GetSecretValue"] {
             let (config, data_dir) = (world.secret(call), world.directory(call));
@@ -360,7 +359,7 @@ fn a_new_secret_may_take_a_while_to_appear() {
 
 /// The names of the calls, without repeats of the same request: the SDK sends one again if moto fails, and its token keeps
 /// that from writing a second version.
-fn distinct(mut calls: Vec<crate::proxy::Call>) -> Vec<String> {
+fn distinct(mut calls: Vec<super::proxy::Call>) -> Vec<String> {
     calls.dedup_by(|next, call| (&next.name, &next.body) == (&call.name, &call.body));
     calls.into_iter().map(|call| call.name).collect()
 }

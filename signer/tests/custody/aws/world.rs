@@ -5,7 +5,6 @@
 
 use std::{
     env,
-    net::TcpListener,
     path::{Path, PathBuf},
     process::Command,
     sync::Arc,
@@ -14,18 +13,18 @@ use std::{
 
 use holdfast_signer::config::{AwsKmsCustody, AwsSecretsManagerCustody};
 
-use crate::{
+use super::{
     moto::{self, ACCOUNT, Moto, REGION},
     proxy::Proxy,
 };
+use crate::support::{free_port, isolate, run_again};
 
 const DIRECTORY: &str = "HOLDFAST_TEST_AWS";
 const PORT: &str = "HOLDFAST_TEST_AWS_PORT";
 
 /// Runs `body` in a child process, with a folder and a free port of its own, in the environment that `variables` makes of
-/// both. `test` is the full name of the calling test.
+/// both.
 pub fn in_its_own_process(
-    test: &str,
     variables: impl FnOnce(&Path, u16) -> Vec<(&'static str, String)>,
     body: impl FnOnce(&Path, u16),
 ) {
@@ -33,37 +32,23 @@ pub fn in_its_own_process(
         return body(Path::new(&directory), port.parse().unwrap());
     }
     let directory = tempfile::tempdir().unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_port();
     let mut child = Command::new(env::current_exe().unwrap());
-    child.args(["--exact", test, "--nocapture"]);
     isolate(&mut child, directory.path());
     child.env(DIRECTORY, directory.path()).env(PORT, port.to_string());
     // The child has another home directory, in which moto is not installed.
     child.env("HOLDFAST_MOTO", moto::program());
-    let child = child.envs(variables(directory.path(), port)).output().unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&child.stdout), String::from_utf8_lossy(&child.stderr));
-    assert!(child.status.success() && stdout.contains("1 passed"), "{test}: {}\n{stdout}\n{stderr}", child.status);
+    run_again(child.envs(variables(directory.path(), port)));
 }
 
 /// Like [`in_its_own_process`], with access keys in the environment, and with moto behind a proxy at the port.
-pub fn with_aws(test: &str, body: impl FnOnce(&World)) {
-    in_its_own_process(test, |_, _| keys(), |directory, port| body(&World::new(directory, port)));
+pub fn with_aws(body: impl FnOnce(&World)) {
+    in_its_own_process(|_, _| keys(), |directory, port| body(&World::new(directory, port)));
 }
 
 pub fn keys() -> Vec<(&'static str, String)> {
     let keys = [("AWS_ACCESS_KEY_ID", "AKIATEST"), ("AWS_SECRET_ACCESS_KEY", "secret"), ("AWS_REGION", REGION)];
     keys.map(|(name, value)| (name, value.to_owned())).into()
-}
-
-/// Removes the AWS settings of this machine and its user, and disables instance metadata.
-pub fn isolate(command: &mut Command, home: &Path) {
-    for (name, _) in env::vars_os() {
-        let text = name.to_string_lossy().to_uppercase();
-        if text.starts_with("AWS_") || text.ends_with("_PROXY") {
-            command.env_remove(name);
-        }
-    }
-    command.env("HOME", home).env("AWS_EC2_METADATA_DISABLED", "true");
 }
 
 pub struct World {

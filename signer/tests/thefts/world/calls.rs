@@ -37,7 +37,7 @@ use lightning::{
 use lightning_invoice::{Currency, InvoiceBuilder};
 
 use super::{CREDENTIALS, OURS, World, ask, onchain::sweep};
-use crate::{
+use crate::thefts::{
     chain::spend,
     channel::secp,
     script::{deposit, hash_of},

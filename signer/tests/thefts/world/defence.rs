@@ -16,7 +16,7 @@ use holdfast_signer::{
 };
 
 use super::{OURS, Spender, THEIRS, World, relay};
-use crate::{chain::spend, channel::DELAY, script::HEIGHT};
+use crate::thefts::{chain::spend, channel::DELAY, script::HEIGHT};
 
 /// The height before the world's first block.
 const START: u32 = HEIGHT - 1;

@@ -13,7 +13,7 @@ use lightning::ln::chan_utils::{
 };
 
 use super::{OURS, Open, Signed, THEIRS, World, calls::COIN_SAT, defence::RESERVE, onchain::payment_of};
-use crate::{
+use crate::thefts::{
     channel::{DELAY, Htlc},
     script::deposit,
     wallet::stranger,

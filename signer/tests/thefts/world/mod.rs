@@ -46,7 +46,7 @@ pub use self::{
     onchain::Spender,
     relay::Core,
 };
-use crate::{
+use crate::thefts::{
     chain::Miner,
     channel::{Channel, Terms, nth},
     script::{HEIGHT, SEED},
@@ -56,7 +56,7 @@ use crate::{
 macro_rules! ask {
     ($world:expr, $call:ident, $request:expr) => {{
         $world.calls.borrow_mut().insert(stringify!($call));
-        $world.signer().$call(&$crate::world::caller(holdfast_proto::identity::Role::Replica), $request)
+        $world.signer().$call(&$crate::thefts::world::caller(holdfast_proto::identity::Role::Replica), $request)
     }};
 }
 use ask;
@@ -307,7 +307,7 @@ impl World {
             to_holder_sat: ours_sat - own_fee_sat,
             to_counterparty_sat: (channel.ours.channel_value_satoshis + own_fee_sat).saturating_sub(ours_sat + fee_sat),
             to_holder_script: self.keys.shutdown_script().into_bytes(),
-            to_counterparty_script: crate::wallet::stranger(1).into_bytes(),
+            to_counterparty_script: crate::thefts::wallet::stranger(1).into_bytes(),
         };
         ask!(self, sign_closing, request)?;
         self.channels[of].closes_sat.push(ours_sat);

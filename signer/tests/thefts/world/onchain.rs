@@ -17,7 +17,7 @@ use lightning::{
 };
 
 use super::{OURS, Open, Signed, THEIRS, World, ask, signature};
-use crate::{
+use crate::thefts::{
     chain::spend,
     channel::{DELAY, nth},
     script::hash_of,

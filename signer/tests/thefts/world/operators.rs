@@ -17,7 +17,7 @@ use holdfast_signer::{
 };
 
 use super::{CREDENTIALS, OURS, THEIRS, World, ask, caller};
-use crate::script::{core, pass_in};
+use crate::thefts::script::{core, pass_in};
 
 pub const HOUR_MS: u64 = 3600 * 1000;
 

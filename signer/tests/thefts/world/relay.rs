@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::World;
-use crate::script::HEIGHT;
+use crate::thefts::script::HEIGHT;
 
 /// `OP_TRUE`.
 const ANYBODY: [u8; 1] = [0x51];

@@ -5,11 +5,10 @@ mod chain;
 mod deployed;
 mod http;
 mod kms;
-mod moto;
+pub mod moto;
 mod program;
 mod proxy;
 mod secrets_manager;
-#[allow(dead_code)] // Some of it is for tokens.
-#[path = "../suite.rs"]
-mod suite;
 mod world;
+
+use super::suite;

@@ -2,18 +2,15 @@
 //! starts its own servers. The tests that all stores have in common are in `tests/guard`.
 
 mod failover;
-mod fresh;
+pub mod fresh;
 mod operators;
-#[allow(dead_code, reason = "shared with the tests of the life of a key, which use more of it")]
-#[path = "../life/site.rs"]
-mod site;
 
 use std::thread;
 
 use holdfast_postgres::server::Proxy;
 use holdfast_signer::guard::{Commit, Copies, GuardStore, Name, Page, PostgresStore, schema};
 
-use crate::fresh::{guard, open, postgres, wait};
+use self::fresh::{guard, open, postgres, wait};
 
 /// A commit that follows the one before. `signer` makes it different from that of another signer.
 fn commit(number: u64, signer: u8) -> Commit {

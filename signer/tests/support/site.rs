@@ -3,8 +3,8 @@
 use std::{
     fs,
     io::{Read, Write},
-    net::{TcpListener, TcpStream},
-    os::unix::fs::{OpenOptionsExt, PermissionsExt},
+    net::TcpStream,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
     thread,
@@ -19,14 +19,15 @@ use holdfast_proto::{
     signer::v1::{AnnounceTermRequest, signer_client::SignerClient},
     tls::{self, Credentials},
 };
+use memchr::memmem;
 use tokio::runtime;
 use tonic::{Response, Status, transport::Channel};
 
-pub const PIN: &str = "648219";
+use super::{MODULE, PIN, configure_softhsm, free_port, init_token, isolate, stderr, succeeds, write_private};
 
 pub struct Site {
     directory: tempfile::TempDir,
-    /// The program's environment variables, besides the one for SoftHSM.
+    /// The program's environment variables.
     pub environment: Vec<(String, String)>,
 }
 
@@ -46,19 +47,16 @@ impl Site {
 
     /// Like [`new`](Self::new), with SoftHSM and one empty token for each label.
     pub fn with_tokens(labels: &[&str]) -> Self {
-        let site = Self::new();
-        fs::create_dir(site.path("tokens")).unwrap();
-        let conf = format!("directories.tokendir = {}\nobjectstore.backend = file\n", site.path("tokens").display());
-        fs::write(site.path("softhsm2.conf"), conf).unwrap();
+        Self::with_tokens_in("", labels)
+    }
+
+    /// A confined signer may write to all of SoftHSM's folder.
+    pub fn with_tokens_in(folder: &str, labels: &[&str]) -> Self {
+        let mut site = Self::new();
+        let conf = configure_softhsm(&site.path(folder));
+        labels.iter().for_each(|label| init_token(&conf, label));
         site.secret("pin", PIN.as_bytes());
-        for label in labels {
-            let made = Command::new("softhsm2-util")
-                .args(["--init-token", "--free", "--label", label, "--pin", PIN, "--so-pin", "so-pin-1"])
-                .env("SOFTHSM2_CONF", site.path("softhsm2.conf"))
-                .output()
-                .unwrap();
-            assert!(made.status.success(), "{}", stderr(&made));
-        }
+        site.environment.push(("SOFTHSM2_CONF".into(), conf.display().to_string()));
         site
     }
 
@@ -68,9 +66,7 @@ impl Site {
 
     /// A file that only its owner may read.
     pub fn secret(&self, name: &str, content: &[u8]) {
-        let mut file =
-            fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(self.path(name)).unwrap();
-        file.write_all(content).unwrap();
+        write_private(&self.path(name), content);
     }
 
     pub fn mode(&self, name: &str, mode: u32) {
@@ -89,7 +85,7 @@ impl Site {
     /// `<name>.toml`: a token.
     pub fn token(&self, name: &str, label: &str) {
         let custody = format!(
-            "backend = \"pkcs11\"\n[custody.pkcs11]\nmodule = \"/usr/lib/softhsm/libsofthsm2.so\"\n\
+            "backend = \"pkcs11\"\n[custody.pkcs11]\nmodule = \"{MODULE}\"\n\
              token = \"pkcs11:token={label}\"\npin_file = \"pin\"\n"
         );
         self.configure(name, name, "regtest", &custody);
@@ -106,7 +102,13 @@ impl Site {
     }
 
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-signer"));
+        self.program(env!("CARGO_BIN_EXE_holdfast-signer"), args)
+    }
+
+    /// Any program, in the signer's directory and environment.
+    pub fn program(&self, program: &str, args: &[&str]) -> Command {
+        let mut command = Command::new(program);
+        isolate(&mut command, self.directory.path());
         command.args(args).current_dir(self.directory.path()).env("SOFTHSM2_CONF", self.path("softhsm2.conf"));
         command.envs(self.environment.iter().cloned());
         command
@@ -119,9 +121,7 @@ impl Site {
     /// Runs a command that must succeed, and returns its trimmed output.
     #[track_caller]
     pub fn ok(&self, args: &[&str]) -> String {
-        let output = self.output(args);
-        assert!(output.status.success(), "{args:?}: {}", stderr(&output));
-        stdout(&output)
+        succeeds(&mut self.command(args))
     }
 
     /// Runs a command that must fail with `code`, say `says`, and change no file.
@@ -181,31 +181,44 @@ impl Site {
         collect(self.directory.path(), &mut files);
         files
             .into_iter()
-            .filter(|(_, content)| needles.iter().any(|needle| content.windows(needle.len()).any(|w| w == needle)))
+            .filter(|(_, content)| needles.iter().any(|needle| memmem::find(content, needle).is_some()))
             .map(|(path, _)| path.strip_prefix(self.directory.path()).unwrap().display().to_string())
             .collect()
     }
 
     /// Runs the signer and waits until it is ready.
     pub fn run(&self, name: &str) -> Running {
-        self.run_until(name, "200")
+        self.run_until(name, 200)
     }
 
-    /// Runs the signer and waits until `/readyz` says this.
-    pub fn run_until(&self, name: &str, says: &str) -> Running {
-        let health = self.address(name, "health_listen");
-        let command = &mut self.command(&["run", "--config", &format!("{name}.toml")]);
-        let mut running = Running(command.stderr(Stdio::piped()).spawn().unwrap());
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while !readyz(&health).contains(says) {
-            assert!(running.0.try_wait().unwrap().is_none(), "the signer ended: {}", running.log());
-            assert!(Instant::now() < deadline, "the signer says {}", readyz(&health));
-            thread::sleep(Duration::from_millis(10));
-        }
+    /// Runs the signer and waits until `/readyz` answers with this status.
+    pub fn run_until(&self, name: &str, status: u16) -> Running {
+        let mut running = Running::start(&mut self.command(&["run", "--config", &format!("{name}.toml")]));
+        self.wait_until(name, &mut running, status, "");
         running
     }
 
-    fn address(&self, name: &str, key: &str) -> String {
+    /// Waits until `/readyz` answers with this status, and a text that begins with `says`.
+    pub fn wait_until(&self, name: &str, running: &mut Running, status: u16, says: &str) {
+        let (deadline, ask) = (Instant::now() + Duration::from_secs(120), || self.get(name, "test", "/readyz"));
+        while !ask().is_some_and(|(code, body)| code == status && body.starts_with(says)) {
+            assert!(running.0.try_wait().unwrap().is_none(), "the signer ended: {}", running.log());
+            assert!(Instant::now() < deadline, "the signer says {:?}: {}", ask(), running.log());
+            thread::sleep(Duration::from_millis(25));
+        }
+    }
+
+    /// The status and the body of the health listener's answer.
+    pub fn get(&self, name: &str, host: &str, path: &str) -> Option<(u16, String)> {
+        let mut stream = TcpStream::connect(self.address(name, "health_listen")).ok()?;
+        write!(stream, "GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").ok()?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).ok()?;
+        let (head, body) = answer.split_once("\r\n\r\n")?;
+        Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+    }
+
+    pub fn address(&self, name: &str, key: &str) -> String {
         let text = fs::read_to_string(self.path(&format!("{name}.toml"))).unwrap();
         let value = text.lines().find_map(|line| line.strip_prefix(&format!("{key} = ")));
         value.unwrap().trim_matches('"').to_owned()
@@ -243,7 +256,18 @@ impl Site {
 pub struct Running(pub Child);
 
 impl Running {
-    fn log(&mut self) -> String {
+    pub fn start(command: &mut Command) -> Self {
+        Self(command.stderr(Stdio::piped()).spawn().unwrap())
+    }
+
+    /// A file in the process's folder of `/proc`.
+    pub fn proc(&self, file: &str) -> String {
+        fs::read_to_string(format!("/proc/{}/{file}", self.0.id())).unwrap()
+    }
+
+    /// Ends the signer if it still runs.
+    pub fn log(&mut self) -> String {
+        self.kill();
         let mut log = String::new();
         self.0.stderr.take().unwrap().read_to_string(&mut log).unwrap();
         log
@@ -271,17 +295,6 @@ impl Drop for Running {
     }
 }
 
-fn readyz(health: &str) -> String {
-    let ask = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect(health)?;
-        write!(stream, "GET /readyz HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
-    };
-    ask().unwrap_or_else(|error| error.to_string())
-}
-
 fn collect(directory: &Path, files: &mut Vec<(PathBuf, Vec<u8>)>) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -290,16 +303,4 @@ fn collect(directory: &Path, files: &mut Vec<(PathBuf, Vec<u8>)>) {
             false => files.push((path.clone(), fs::read(&path).unwrap())),
         }
     }
-}
-
-pub fn stdout(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
-}
-
-pub fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }

@@ -15,19 +15,13 @@ const DISK: &str = "HOLDFAST_TEST_SMALL_DISK";
 #[test]
 fn a_full_disk_is_a_pause() {
     let disk = tempfile::tempdir().unwrap();
-    let script = "mount -t tmpfs -o size=4m tmpfs \"$0\" || exit 99; exec \"$@\"";
+    let script = "mount -t tmpfs -o size=4m tmpfs \"$0\" && exec \"$@\"";
     let this = env::current_exe().unwrap();
     let mut command = Command::new("unshare");
     command.args(["--mount", "--user", "--map-root-user", "sh", "-c", script]).arg(disk.path()).arg(this);
-    command.args(["--exact", "on_a_small_disk", "--ignored", "--nocapture"]).env(DISK, disk.path());
+    command.args(["--exact", "guard::full::on_a_small_disk", "--ignored", "--nocapture"]).env(DISK, disk.path());
     let ended = command.stdin(Stdio::null()).output().unwrap();
     let said = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
-    if ended.status.code() == Some(99) || said.contains("unshare failed") {
-        let why = format!("cannot mount a small disk: {said}");
-        assert!(env::var_os("HOLDFAST_MAY_SKIP").is_some(), "{why}; set HOLDFAST_MAY_SKIP=1 to pass without it");
-        eprintln!("SKIPPED: {why}");
-        return;
-    }
     assert!(ended.status.success() && said.contains("1 passed"), "{said}");
 }
 

@@ -60,7 +60,7 @@ fn p5_every_acknowledged_record_survives_a_kill() {
 /// Runs the writers in a child process, kills it after this many acknowledgements, and returns what was acknowledged.
 fn write_until_killed(path: &Path, acknowledgements: usize) -> HashMap<u8, u64> {
     let mut child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "writers", "--ignored", "--nocapture"])
+        .args(["--exact", "guard::crash::writers", "--ignored", "--nocapture"])
         .env(STORE, path)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())

@@ -29,11 +29,10 @@ mod payments;
 mod repeats;
 mod schemes;
 mod script;
-#[allow(dead_code, reason = "shared with the tests of the guard, which use more of it")]
-#[path = "../guard/shared.rs"]
-mod shared;
 mod signers;
 mod states;
 mod upgrade;
 mod wallet;
 mod world;
+
+use crate::guard::shared;

@@ -1,5 +1,6 @@
 //! Runs one conformance suite against every custody backend, then tests that are specific to each.
 
+pub mod aws;
 mod file;
 mod pkcs11;
 mod pkcs11_devices;
