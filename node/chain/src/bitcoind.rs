@@ -10,6 +10,7 @@ use bitcoin::{
     Amount, Block, BlockHash, Network, OutPoint, ScriptBuf, Transaction, TxOut, Txid,
     consensus::encode::{deserialize_hex, serialize_hex},
 };
+use holdfast_bitcoind::{Endpoint, Failure, NOT_FOUND, Rpc, printable};
 use lightning::chain::BestBlock;
 use lightning_block_sync::{
     AsyncBlockSourceResult, BlockData, BlockHeaderData, BlockSource, BlockSourceError, gossip::UtxoSource,
@@ -19,10 +20,8 @@ use serde_json::{Value, json};
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 use crate::{
-    endpoint::Endpoint,
     fleet::{self, Fleet, Sent},
     position::Position,
-    rpc::{Failure, NOT_FOUND, Rpc, printable},
     view::{Info, Status, View},
 };
 

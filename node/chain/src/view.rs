@@ -11,11 +11,12 @@ use std::{
 };
 
 use bitcoin::{BlockHash, Network, block::Header};
+use holdfast_bitcoind::printable;
 use lightning::chain::BestBlock;
 use lightning_block_sync::BlockHeaderData;
 use serde::Deserialize;
 
-use crate::{position::Position, rpc::printable, tree::Tree};
+use crate::{position::Position, tree::Tree};
 
 /// A bitcoind that has not answered for this long is asked last, and nobody waits for it.
 pub const SLOW: Duration = Duration::from_secs(1);

@@ -2,6 +2,7 @@
 //!
 //! - [`file`](mod@file): text files from any editor, each kind with a limit on its size;
 //! - [`config`]: a TOML file and variables over it, with errors that quote no line;
+//! - [`trust`]: the CA certificates for HTTPS;
 //! - [`value`]: amounts, durations and pasted text;
 //! - [`secret`]: hides passwords and keys that were put in the wrong place.
 
@@ -9,4 +10,6 @@
 pub mod config;
 pub mod file;
 pub mod secret;
+#[cfg(feature = "trust")]
+pub mod trust;
 pub mod value;

@@ -2,10 +2,9 @@
 //!
 //! This module asks about blocks and unspent outputs.
 //!
-//! - [`config`]: where bitcoind is; [`http`]: the connection; [`mempool`]: fees and unconfirmed transactions.
+//! - [`config`]: where bitcoind is; [`mempool`]: fees and unconfirmed transactions.
 
 mod config;
-mod http;
 mod mempool;
 
 #[cfg(test)]
@@ -14,18 +13,18 @@ mod tests;
 use std::{ops::RangeInclusive, time::Duration};
 
 use bitcoin::{Amount, Block, BlockHash, Network, OutPoint, ScriptBuf, TxOut, block::Header, consensus};
+use holdfast_bitcoind::{Blocking, Failure};
 use holdfast_proto::error::Error;
 use serde_json::{Value, json};
 
-use self::http::Http;
 pub use self::{
-    config::{BitcoindConfig, Url},
+    config::BitcoindConfig,
     mempool::{Rival, Sent},
 };
 
 /// All calls block.
 pub struct Bitcoind {
-    http: Http,
+    rpc: Blocking,
     network: Network,
 }
 
@@ -69,8 +68,9 @@ const MATURITY: u32 = 100;
 impl Bitcoind {
     /// Connects at each call.
     pub fn new(config: BitcoindConfig, network: Network) -> Result<Self, Error> {
-        let http = Http::new(config).map_err(|error| Error::Internal(format!("a client for bitcoind: {error}")))?;
-        Ok(Self { http, network })
+        let rpc = Blocking::new(config.url, config.login_file, config.ca_file);
+        let rpc = rpc.map_err(|error| Error::Internal(format!("a client for bitcoind: {error}")))?;
+        Ok(Self { rpc, network })
     }
 
     /// Fails if bitcoind follows another network, or is still catching up.
@@ -152,7 +152,7 @@ impl Bitcoind {
 
     /// An error that names this bitcoind.
     pub fn away(&self, why: impl std::fmt::Display) -> Error {
-        Error::unavailable(format!("bitcoind at {}: {why}", self.http.config.url))
+        Error::unavailable(format!("bitcoind at {}: {why}", self.rpc.url))
     }
 
     fn decoded<T: consensus::Decodable>(&self, method: &str, parameters: Value) -> Result<T, Error> {
@@ -170,48 +170,23 @@ impl Bitcoind {
     }
 
     fn ask(&self, method: &str, parameters: Value, patience: Duration) -> Result<Answer, Error> {
-        let reply = self.post(method, &json!({ "id": 0, "method": method, "params": parameters }), patience)?;
-        self.answer(method, reply)
+        self.answer(self.rpc.call(patience, method, parameters))
     }
 
     /// Calls one method many times, in few requests.
     fn ask_each(&self, method: &str, parameters: impl Iterator<Item = Value>) -> Result<Vec<Answer>, Error> {
-        let call = |(id, parameters): (usize, Value)| json!({ "id": id, "method": method, "params": parameters });
-        let calls: Vec<Value> = parameters.enumerate().map(call).collect();
-        let mut answers = Vec::with_capacity(calls.len());
-        for batch in calls.chunks(BATCH) {
-            let mut replies = match self.post(method, &json!(batch), PATIENCE)? {
-                Value::Array(replies) if replies.len() == batch.len() => replies,
-                _ => return Err(self.unexpected(method)),
-            };
-            replies.sort_by_key(|reply| reply["id"].as_u64());
-            for reply in replies {
-                answers.push(self.answer(method, reply)?);
-            }
+        let mut answers = Vec::new();
+        for batch in parameters.collect::<Vec<_>>().chunks(BATCH) {
+            answers.extend(self.rpc.batch(PATIENCE, method, batch).map_err(|failure| self.away(failure))?);
         }
-        Ok(answers)
+        answers.into_iter().map(|answer| self.answer(answer)).collect()
     }
 
-    fn post(&self, method: &str, request: &Value, patience: Duration) -> Result<Value, Error> {
-        let (status, body) = self.http.post(request.to_string(), patience).map_err(|why| self.away(why))?;
-        serde_json::from_slice(&body).map_err(|_| self.away(format!("answers {method} with {status}, and no JSON")))
-    }
-
-    fn answer(&self, method: &str, reply: Value) -> Result<Answer, Error> {
-        /// RPC_IN_WARMUP.
-        const STARTING: i64 = -28;
-        let Value::Object(mut reply) = reply else { return Err(self.unexpected(method)) };
-        let error = reply.remove("error").unwrap_or_default();
-        if error.is_null() {
-            return reply.remove("result").map(Ok).ok_or_else(|| self.unexpected(method));
-        }
-        let refusal = Refusal {
-            code: error["code"].as_i64().unwrap_or_default(),
-            message: error["message"].as_str().unwrap_or_default().to_owned(),
-        };
-        match refusal.code {
-            STARTING => Err(self.refuses(method, &refusal)),
-            _ => Ok(Err(refusal)),
+    /// A refusal is an answer. Any other failure is an outage.
+    fn answer(&self, answer: Result<Value, Failure>) -> Result<Answer, Error> {
+        match answer {
+            Err(Failure::Refused { code, message }) => Ok(Err(Refusal { code, message })),
+            other => other.map(Ok).map_err(|failure| self.away(failure)),
         }
     }
 

@@ -71,7 +71,9 @@ fn a_bitcoind_that_is_of_no_use_says_why() {
         ("200 OK", info("signet", 812, false), "follows the network `signet`"),
         ("200 OK", info("main", 900, false), "is at block 812 of 900"),
         ("200 OK", info("main", 812, true), "wait until it is synced"),
-        ("200 OK", "{}".into(), "is not as expected"),
+        ("200 OK", "{}".into(), "its answer has no result"),
+        ("200 OK", r#"{"result":null}"#.into(), "is not as expected"),
+        ("403 Forbidden", String::new(), "rpcwhitelist"),
         ("401 Unauthorized", String::new(), "refuses the user or the password in /"),
         ("500 Internal Server Error", starting.into(), "Loading block index"),
         ("503 Service Unavailable", "Work queue depth exceeded".into(), "503 Service Unavailable"),
@@ -94,7 +96,7 @@ fn a_frozen_bitcoind_is_given_up() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (bitcoind, _folder) = client(&listener.local_addr().unwrap().to_string(), Network::Bitcoin, None);
     let error = bitcoind.call_within("getblockcount", json!([]), Duration::from_millis(50)).unwrap_err();
-    assert!(error.to_string().contains("no answer within"), "{error}");
+    assert!(error.to_string().contains("no answer in 0.05 s"), "{error}");
 }
 
 #[test]

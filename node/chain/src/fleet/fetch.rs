@@ -16,6 +16,7 @@ use bitcoin::{
     hex::FromHex,
     merkle_tree,
 };
+use holdfast_bitcoind::{Failure, Rpc};
 use lightning::chain::BestBlock;
 use lightning_block_sync::BlockHeaderData;
 use serde_json::json;
@@ -23,7 +24,6 @@ use tokio::time::sleep;
 
 use super::Fleet;
 use crate::{
-    rpc::{Failure, Rpc},
     tree::{PERIOD, period_start},
     view::{Id, View},
 };

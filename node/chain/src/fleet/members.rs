@@ -9,7 +9,8 @@ use std::{
 };
 
 use bitcoin::Network;
-use holdfast_net::fetch;
+use holdfast_bitcoind::{Endpoint, Rpc};
+use holdfast_input::trust;
 use rustls::ClientConfig;
 use tokio::{
     net::lookup_host,
@@ -20,7 +21,7 @@ use tokio::{
 };
 
 use super::{Fleet, Member};
-use crate::{endpoint::Endpoint, rpc::Rpc, view::Report};
+use crate::view::Report;
 
 /// Time between two lookups of a host name.
 const RESOLVE: Duration = Duration::from_secs(30);
@@ -31,7 +32,7 @@ const BACKLOG: usize = 1024;
 pub fn start(network: Network, endpoints: &[Endpoint], runtime: &Handle) -> io::Result<(Arc<Fleet>, JoinSet<()>)> {
     let (fleet, mut tasks) = (Arc::new(Fleet::new(network)), JoinSet::new());
     for (index, endpoint) in endpoints.iter().enumerate() {
-        let tls = fetch::tls(endpoint.url.is_tls(), endpoint.ca_file.as_deref()).map_err(io::Error::other)?;
+        let tls = trust::tls(endpoint.url.is_tls(), endpoint.ca_file.as_deref()).map_err(io::Error::other)?;
         // A proxy may offer several bitcoinds under different paths.
         let is_second = endpoints[..index].iter().any(|other| other.url.address() == endpoint.url.address());
         let suffix = if is_second { format!("#{}", index + 1) } else { String::new() };

@@ -19,6 +19,7 @@ use std::{
 
 use bitcoin::{Block, BlockHash, Network};
 use futures::{StreamExt, stream::FuturesUnordered};
+use holdfast_bitcoind::{Failure, Rpc};
 use tokio::{
     sync::{self, mpsc},
     time::{self, timeout, timeout_at},
@@ -27,10 +28,7 @@ use tokio::{
 pub use members::start;
 pub use send::Sent;
 
-use crate::{
-    rpc::{Failure, Rpc},
-    view::{Id, SLOW, View},
-};
+use crate::view::{Id, SLOW, View};
 
 /// How long a question waits for a bitcoind to become fit, and for the other answers after the first.
 const GRACE: Duration = Duration::from_secs(2);

@@ -3,14 +3,12 @@
 use std::{io, sync::Arc, time::Instant};
 
 use bitcoin::{Transaction, consensus::encode::serialize_hex};
+use holdfast_bitcoind::{Failure, Rpc};
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{Fleet, Member};
-use crate::{
-    rpc::{Failure, Rpc},
-    view::SLOW,
-};
+use crate::view::SLOW;
 
 /// bitcoind's answer to a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]

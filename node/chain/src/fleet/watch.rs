@@ -7,12 +7,12 @@ use std::{
 
 use bitcoin::{Block, BlockHash, consensus::encode::serialize_hex};
 use futures::{StreamExt, stream::FuturesUnordered};
+use holdfast_bitcoind::{Failure, printable};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::{Fleet, Member, fetch};
 use crate::{
-    rpc::{Failure, printable},
     tree::Unlinked,
     view::{Claim, Info, Report, SLOW},
 };

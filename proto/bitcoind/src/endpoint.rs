@@ -1,9 +1,8 @@
 //! Where a bitcoind is, and how to log in.
 
-use std::{path::PathBuf, str::FromStr};
+use std::{fmt, net::SocketAddr, path::PathBuf, str::FromStr};
 
 use holdfast_input::secret::hidden;
-use holdfast_net::HostPort;
 use hyper::Uri;
 use serde::Deserialize;
 
@@ -31,14 +30,24 @@ pub enum BitcoindAuth {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct BitcoindUrl {
-    address: HostPort,
+    address: String,
+    port: u16,
     uri: Uri,
 }
 
 impl BitcoindUrl {
     /// `host:port`. Logs and metrics show only this, because a provider may put a token into the path.
     pub fn address(&self) -> &str {
-        self.address.as_str()
+        &self.address
+    }
+
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Whether it is reached without looking up a name.
+    pub fn has_ip_address(&self) -> bool {
+        self.address.parse::<SocketAddr>().is_ok()
     }
 
     pub fn is_tls(&self) -> bool {
@@ -55,25 +64,30 @@ impl FromStr for BitcoindUrl {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if text.contains('@') {
-            return Err("url contains a login: move it to user and password_file".into());
+            return Err("url contains a login: move it to user and password_file, or to a signer's login file".into());
         }
         let bad = || format!("`{}` is not of the form host:port, http://host:port or https://host:port", hidden(text));
-        let Some((scheme, _)) = text.split_once("://") else {
-            let address: HostPort = text.parse().map_err(|_| bad())?;
-            return Ok(Self { uri: format!("http://{address}/").parse().map_err(|_| bad())?, address });
-        };
-        let usual_port = match scheme {
-            "http" => 80,
-            "https" => 443,
+        let has_scheme = text.contains("://");
+        let uri = if has_scheme { text.parse::<Uri>() } else { format!("http://{text}").parse() };
+        let uri = uri.map_err(|_| bad())?;
+        let host = uri.host().filter(|host| (1..=255).contains(&host.len())).ok_or_else(bad)?;
+        let lacks_port = has_scheme && uri.authority().is_some_and(|authority| authority.as_str() == host);
+        let port = match (uri.scheme_str(), uri.port_u16()) {
+            (Some("http" | "https"), Some(port @ 1..)) => port,
+            (Some("http"), None) if lacks_port => 80,
+            (Some("https"), None) if lacks_port => 443,
             _ => return Err(bad()),
         };
-        let uri: Uri = text.parse().map_err(|_| bad())?;
-        let authority = uri.authority().ok_or_else(bad)?;
-        let address = match authority.as_str() == authority.host() {
-            true => format!("{authority}:{usual_port}"),
-            false => authority.to_string(),
-        };
-        Ok(Self { address: address.parse().map_err(|_| bad())?, uri })
+        let url = Self { address: format!("{host}:{port}"), port, uri };
+        // Brackets hold an IPv6 address, perhaps with the name of an interface.
+        let is_odd = url.address.starts_with('[') && !url.has_ip_address() && !url.address.contains('%');
+        if is_odd { Err(bad()) } else { Ok(url) }
+    }
+}
+
+impl fmt::Display for BitcoindUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.address)
     }
 }
 
@@ -101,8 +115,9 @@ mod tests {
         ] {
             let url: BitcoindUrl = text.parse().unwrap();
             assert_eq!((url.address(), url.is_tls(), url.uri().path()), (address, is_tls, path), "{text}");
+            assert_eq!(url.has_ip_address(), !text.contains("example"), "{text}");
         }
-        for bad in ["localhost", "localhost:x", "ftp://a:1", "http://", "http://a:99999", "http://a:0"] {
+        for bad in ["", ":1", "a", "a:x", "a:0", "[a]:1", "ftp://a:1", "http://", "http://a:99999", "http://a:0"] {
             assert!(bad.parse::<BitcoindUrl>().unwrap_err().contains("host:port"), "{bad}");
         }
         let error = "http://alice:secret@a:1".parse::<BitcoindUrl>().unwrap_err();

@@ -1,0 +1,4 @@
+//! Connections to real servers on this machine.
+
+mod https;
+mod proxy;

@@ -1,0 +1,86 @@
+//! Posts requests over HTTP or HTTPS.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use holdfast_input::trust::explain;
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::{
+    Method, Request, Response, StatusCode, Uri,
+    body::{Bytes, Incoming},
+    header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue},
+};
+use hyper_rustls::HttpsConnector;
+use hyper_util::{
+    client::legacy::{Client, ResponseFuture, connect::HttpConnector},
+    rt::{TokioExecutor, TokioIo},
+};
+use rustls::ClientConfig;
+use tokio::{net::TcpStream, time::timeout};
+use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
+use zeroize::Zeroizing;
+
+use crate::{endpoint::BitcoindUrl, message::Failure};
+
+pub struct Http {
+    client: Client<HttpsConnector<Dialer>, Full<Bytes>>,
+    uri: Uri,
+}
+
+type Dialer = BoxCloneSyncService<Uri, TokioIo<TcpStream>, BoxError>;
+
+/// bitcoind closes a connection that has been idle for 30 s.
+const IDLE: Duration = Duration::from_secs(15);
+
+impl Http {
+    /// Connects to `address`, or else to the URL's host. Keeps up to `most_idle` connections open.
+    pub fn new(url: &BitcoindUrl, address: Option<SocketAddr>, tls: Arc<ClientConfig>, most_idle: usize) -> Self {
+        let address = address.map_or_else(|| url.to_string(), |address| address.to_string());
+        let dialer = Dialer::new(service_fn(move |_: Uri| dial(address.clone())));
+        let mut client = Client::builder(TokioExecutor::new());
+        client.pool_idle_timeout(IDLE).pool_max_idle_per_host(most_idle);
+        Self { client: client.build(HttpsConnector::from((dialer, tls))), uri: url.uri().clone() }
+    }
+
+    pub fn post(&self, login: HeaderValue, body: Bytes) -> ResponseFuture {
+        let mut request = Request::new(Full::new(body));
+        (*request.method_mut(), *request.uri_mut()) = (Method::POST, self.uri.clone());
+        request.headers_mut().insert(AUTHORIZATION, login);
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        self.client.request(request)
+    }
+}
+
+async fn dial(address: String) -> Result<TokioIo<TcpStream>, BoxError> {
+    let (mut tcp, uri) = (HttpConnector::new(), format!("http://{address}").parse::<Uri>()?);
+    tcp.set_nodelay(true);
+    Ok(tcp.oneshot(uri).await?)
+}
+
+/// The `Authorization` header for `user:password`. Its memory is zeroised when the last clone is dropped.
+pub fn login(pair: &[u8]) -> Result<HeaderValue, Failure> {
+    let mut text = Zeroizing::new(String::with_capacity(2 * pair.len() + 16));
+    text.push_str("Basic ");
+    BASE64_STANDARD.encode_string(pair, &mut text);
+    let mut login =
+        HeaderValue::from_maybe_shared(Bytes::from_owner(text)).map_err(|error| Failure::Away(error.to_string()))?;
+    login.set_sensitive(true);
+    Ok(login)
+}
+
+/// The status and a body of at most `limit` bytes.
+pub async fn read(method: &str, response: Response<Incoming>, limit: usize) -> Result<(StatusCode, Bytes), Failure> {
+    let status = response.status();
+    if status == StatusCode::FORBIDDEN {
+        return Err(Failure::Forbidden(method.to_owned()));
+    }
+    match Limited::new(response.into_body(), limit).collect().await {
+        Ok(body) => Ok((status, body.to_bytes())),
+        Err(error) if error.is::<LengthLimitError>() => Err(Failure::TooLarge(limit)),
+        Err(error) => Err(Failure::Away(explain(&*error))),
+    }
+}
+
+pub async fn within<T>(patience: Duration, call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    timeout(patience, call).await.map_err(|_| Failure::Away(format!("no answer in {} s", patience.as_secs_f32())))?
+}

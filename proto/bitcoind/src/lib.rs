@@ -1,0 +1,13 @@
+//! JSON-RPC to one bitcoind. Every call has a deadline, and every answer a size limit. This crate trusts no answer,
+//! and of Holdfast's crates it uses only `holdfast-input`. You call through [`Rpc`] in a task, or [`Blocking`] in a thread.
+
+mod blocking;
+mod endpoint;
+mod http;
+mod message;
+mod rpc;
+
+pub use blocking::Blocking;
+pub use endpoint::{BitcoindAuth, BitcoindUrl, Endpoint};
+pub use message::{Failure, NOT_FOUND, printable};
+pub use rpc::Rpc;

@@ -1,0 +1,100 @@
+//! Requests, replies, and what they mean.
+
+use std::vec::IntoIter;
+
+use hyper::StatusCode;
+use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+
+/// Why a call has no result.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    /// bitcoind has understood the call, and will answer the same again.
+    #[error("{message}")]
+    Refused { code: i64, message: String },
+    #[error("refuses {0}: check its rpcallowip and rpcwhitelist")]
+    Forbidden(String),
+    #[error("its answer is larger than {0} bytes")]
+    TooLarge(usize),
+    /// It may answer later.
+    #[error("{0}")]
+    Away(String),
+    /// No honest bitcoind gives this answer.
+    #[error("{0}")]
+    Lie(String),
+}
+
+/// RPC_INVALID_ADDRESS_OR_KEY: bitcoind does not know the block or the transaction.
+pub const NOT_FOUND: i64 = -5;
+/// RPC_IN_WARMUP
+const WARMING_UP: i64 = -28;
+
+pub fn call(id: usize, method: &str, params: impl Serialize) -> Value {
+    json!({ "id": id, "method": method, "params": params })
+}
+
+pub fn batch(method: &str, params: &[Value]) -> Value {
+    params.iter().enumerate().map(|(id, params)| call(id, method, params)).collect()
+}
+
+/// The replies to a [`batch`] of `count` calls, in the order of the calls.
+pub fn in_order<T>(method: &str, count: usize, mut replies: Vec<Reply<T>>) -> Result<IntoIter<Reply<T>>, Failure> {
+    replies.sort_by_key(|reply| reply.id);
+    if !replies.iter().map(|reply| reply.id).eq((0..count).map(Some)) {
+        return Err(Failure::Lie(format!("gave other answers than those to {count} calls of {method}")));
+    }
+    Ok(replies.into_iter())
+}
+
+#[derive(Deserialize)]
+#[serde(bound = "T: Deserialize<'de>")]
+pub struct Reply<T> {
+    id: Option<usize>,
+    #[serde(default, deserialize_with = "present")]
+    result: Option<Option<T>>,
+    error: Option<ReplyError>,
+}
+
+#[derive(Deserialize)]
+struct ReplyError {
+    code: i64,
+    message: String,
+}
+
+impl<T: DeserializeOwned> Reply<T> {
+    /// Like [`Self::into_result`], but a missing result does not count as null.
+    pub fn into_stated_result(self) -> Result<T, Failure> {
+        match (&self.error, &self.result) {
+            (None, None) => Err(Failure::Lie("its answer has no result".into())),
+            _ => self.into_result(),
+        }
+    }
+
+    pub fn into_result(self) -> Result<T, Failure> {
+        match (self.error, self.result.flatten()) {
+            (Some(ReplyError { code: WARMING_UP, message }), _) => {
+                Err(Failure::Away(format!("is starting: {}", printable(&message))))
+            }
+            (Some(ReplyError { code, message }), _) => Err(Failure::Refused { code, message: printable(&message) }),
+            (None, Some(result)) => Ok(result),
+            (None, None) => T::deserialize(Value::Null).map_err(|_| Failure::Lie("its answer has no result".into())),
+        }
+    }
+}
+
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
+}
+
+/// bitcoind sends the error of a call with status 400, 404 or 500.
+pub fn parse<R: DeserializeOwned>(method: &str, status: StatusCode, body: &[u8]) -> Result<R, Failure> {
+    serde_json::from_slice(body).map_err(|error| match status.is_success() {
+        true => Failure::Lie(printable(&format!("its answer to {method} is malformed: {error}"))),
+        false => Failure::Away(format!("answered {method} with HTTP {status}")),
+    })
+}
+
+/// Makes a bitcoind's text fit for one line of the log.
+pub fn printable(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(300).collect()
+}
