@@ -3,14 +3,13 @@
 
 use std::{
     fs,
-    os::unix::fs::{PermissionsExt, chown},
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, ensure};
+use holdfast_postgres::server::cluster::{Cluster, HAS_SYNCHRONOUS_STANDBY, UNPRIVILEGED, hand_over, program};
 use rustix::process::Signal;
-use tokio_postgres::NoTls;
 
 use crate::{
     distance::Distance,
@@ -20,8 +19,6 @@ use crate::{
     wait::{Probe, wait_for},
 };
 
-/// Postgres refuses to run as root. Debian's packages create this user for it.
-const UNPRIVILEGED: &str = "postgres";
 const ADMINISTRATOR: &str = "postgres";
 const START: Duration = Duration::from_secs(60);
 
@@ -30,10 +27,9 @@ pub struct Postgres {
     process: Process,
     port: Port,
     distance: Option<Distance>,
-    cluster: PathBuf,
+    cluster: Cluster,
     database: &'static str,
     user: &'static str,
-    administrator_password: String,
     password_file: PathBuf,
 }
 
@@ -78,34 +74,15 @@ impl Postgres {
     pub(crate) async fn create(purpose: Contents, site: Site<'_>) -> Result<Self> {
         let [name, database, user] = purpose.names();
         let password_file = site.folder.join(format!("{name}-password"));
-        files::write_secret(&password_file, &files::random_hex())?;
+        let password = files::random_hex();
+        files::write_secret(&password_file, &password)?;
         let postgres = Self::new(name, site, (database, user), files::random_hex(), password_file)?;
-
-        let initial = postgres.cluster.with_file_name("password");
-        files::write_secret(&initial, &postgres.administrator_password)?;
-        hand_over(&initial)?;
-        Launch::new(
-            programs()?.join("initdb"),
-            [
-                format!("--pgdata={}", postgres.cluster.display()),
-                format!("--username={ADMINISTRATOR}"),
-                format!("--pwfile={}", initial.display()),
-                "--auth=scram-sha-256".into(),
-                "--encoding=UTF8".into(),
-                "--locale=C".into(),
-                "--no-sync".into(),
-                "--no-instructions".into(),
-            ],
-        )
-        .unprivileged(UNPRIVILEGED)
-        .run()
-        .context("creating a Postgres cluster (can the user postgres enter the folder?)")?;
-        // Isolated hosts have other loopback addresses.
-        let clients = postgres.cluster.join("pg_hba.conf");
-        fs::write(&clients, fs::read_to_string(&clients)?.replace("127.0.0.1/32", "127.0.0.0/8"))?;
-        fs::remove_file(initial)?;
+        postgres.cluster.create().context("creating a Postgres cluster (can the user postgres enter the folder?)")?;
+        let owner = if purpose == Contents::Node { user } else { ADMINISTRATOR };
+        // The passwords need no quoting: they are hex digits.
+        let sql = format!("CREATE ROLE {user} LOGIN PASSWORD '{password}'\nCREATE DATABASE {database} OWNER {owner}");
+        postgres.cluster.secure(&sql).context("creating the database")?;
         postgres.start().await?;
-        postgres.create_database(purpose).await?;
         Ok(postgres)
     }
 
@@ -116,7 +93,7 @@ impl Postgres {
         let names = format!("ALTER SYSTEM SET synchronous_standby_names = '\"{}\", \"{name}\"'", self.process.name());
         self.administer(&names).await?;
         self.administer("SELECT pg_reload_conf()").await?;
-        let password = self.administrator_password.clone();
+        let password = self.cluster.password.clone();
         let standby = Self::new(&name, site, (self.database, self.user), password, self.password_file.clone())?;
         standby.follow(self).await?;
         Ok(standby)
@@ -127,27 +104,27 @@ impl Postgres {
         name: &str,
         site: Site<'_>,
         (database, user): (&'static str, &'static str),
-        administrator_password: String,
+        password: String,
         password_file: PathBuf,
     ) -> Result<Self> {
         let data = site.folder.join(name);
         fs::create_dir(&data)?;
         hand_over(&data)?;
-        let (port, cluster) = (Port::lease()?, data.join("cluster"));
-        let process = Process::new(name, launch(name, &cluster, &port, site.durable)?, site.logs);
+        let port = Port::lease()?;
+        let cluster = Cluster { data: data.join("cluster"), port: port.number(), superuser: ADMINISTRATOR, password };
+        let process = Process::new(name, launch(name, &cluster, site.durable)?, site.logs);
         let distance = site.distance.map(|round_trip| Distance::to(port.number(), round_trip)).transpose()?;
-        Ok(Self { process, port, distance, cluster, database, user, administrator_password, password_file })
+        Ok(Self { process, port, distance, cluster, database, user, password_file })
     }
 
     /// Starts a second server from a backup. This one keeps running.
     pub async fn start_copy(&self, backup: &Backup, logs: &Path) -> Result<Self> {
-        let cluster = backup.copy.with_extension("running");
-        files::replace(&cluster, &backup.copy)?;
-        let port = Port::lease()?;
-        let process = Process::new("postgres-copy", launch("postgres-copy", &cluster, &port, false)?, logs);
-        let (administrator_password, password_file) = (self.administrator_password.clone(), self.password_file.clone());
-        let (distance, database, user) = (None, self.database, self.user);
-        let postgres = Self { process, port, distance, cluster, database, user, administrator_password, password_file };
+        let (port, data) = (Port::lease()?, backup.copy.with_extension("running"));
+        files::replace(&data, &backup.copy)?;
+        let cluster = Cluster { data, port: port.number(), ..self.cluster.clone() };
+        let process = Process::new("postgres-copy", launch("postgres-copy", &cluster, false)?, logs);
+        let (distance, database, user, password_file) = (None, self.database, self.user, self.password_file.clone());
+        let postgres = Self { process, port, distance, cluster, database, user, password_file };
         postgres.start().await?;
         Ok(postgres)
     }
@@ -186,9 +163,9 @@ impl Postgres {
             if !self.process.is_running() {
                 self.process.start()?;
             }
-            match self.connect(ADMINISTRATOR, &self.administrator_password, "postgres").await {
+            match self.cluster.admin("postgres").await {
                 Ok(_) => Ok(Probe::Ready(())),
-                Err(error) => Ok(Probe::Waiting(format!("{error:#}\n{}", self.process.log_tail(5)))),
+                Err(error) => Ok(Probe::Waiting(format!("{error:?}\n{}", self.process.log_tail(5)))),
             }
         })
         .await
@@ -202,8 +179,8 @@ impl Postgres {
     /// Stops it, copies all its files, and starts it again.
     pub async fn back_up(&self) -> Result<Backup> {
         self.stop()?;
-        let copy = self.cluster.with_file_name(format!("backup-{}", files::random_hex()));
-        files::replace(&copy, &self.cluster)?;
+        let copy = self.cluster.data.with_file_name(format!("backup-{}", files::random_hex()));
+        files::replace(&copy, &self.cluster.data)?;
         self.start().await?;
         Ok(Backup { copy })
     }
@@ -211,9 +188,9 @@ impl Postgres {
     /// Stops it, replaces all its files with those of the backup, and starts it again. Returns what was replaced.
     pub async fn restore(&self, backup: &Backup) -> Result<Backup> {
         self.stop()?;
-        let replaced = self.cluster.with_file_name(format!("backup-{}", files::random_hex()));
-        fs::rename(&self.cluster, &replaced)?;
-        files::replace(&self.cluster, &backup.copy)?;
+        let replaced = self.cluster.data.with_file_name(format!("backup-{}", files::random_hex()));
+        fs::rename(&self.cluster.data, &replaced)?;
+        files::replace(&self.cluster.data, &backup.copy)?;
         self.start().await?;
         Ok(Backup { copy: replaced })
     }
@@ -222,16 +199,16 @@ impl Postgres {
     pub(crate) fn save(&self, folder: &Path) -> Result<()> {
         // The last checkpoint of a large database takes a while.
         self.process.stop(Signal::INT, Duration::from_secs(120))?;
-        files::replace(&folder.join("cluster"), &self.cluster)?;
+        files::replace(&folder.join("cluster"), &self.cluster.data)?;
         files::replace(&folder.join("password"), &self.password_file)?;
-        files::write_secret(&folder.join("administrator-password"), &self.administrator_password)
+        files::write_secret(&folder.join("administrator-password"), &self.cluster.password)
     }
 
     pub(crate) async fn restore_saved(&mut self, folder: &Path) -> Result<()> {
         self.stop()?;
-        files::replace(&self.cluster, &folder.join("cluster"))?;
+        files::replace(&self.cluster.data, &folder.join("cluster"))?;
         files::replace(&self.password_file, &folder.join("password"))?;
-        self.administrator_password = fs::read_to_string(folder.join("administrator-password"))?;
+        self.cluster.password = fs::read_to_string(folder.join("administrator-password"))?;
         self.start().await
     }
 
@@ -239,39 +216,25 @@ impl Postgres {
     /// for this server.
     pub async fn follow(&self, primary: &Self) -> Result<()> {
         self.stop()?;
-        if self.cluster.exists() {
+        if self.cluster.data.exists() {
             // Processes of a killed server may still write into their folder.
-            fs::rename(&self.cluster, self.cluster.with_file_name(format!("former-{}", files::random_hex())))?;
+            fs::rename(
+                &self.cluster.data,
+                self.cluster.data.with_file_name(format!("former-{}", files::random_hex())),
+            )?;
         }
-        Launch::new(
-            programs()?.join("pg_basebackup"),
-            [
-                "--no-sync".into(),
-                "--checkpoint=fast".into(),
-                "--write-recovery-conf".into(),
-                "--host=127.0.0.1".into(),
-                format!("--port={}", primary.distant_port()),
-                format!("--username={ADMINISTRATOR}"),
-                format!("--pgdata={}", self.cluster.display()),
-            ],
-        )
-        .env("PGPASSWORD", &*self.administrator_password)
-        .unprivileged(UNPRIVILEGED)
-        .run()
-        .context("copying a Postgres cluster")?;
+        self.cluster.create_standby(primary.distant_port()).context("copying a Postgres cluster")?;
         self.start().await?;
         wait_for("the standby to be synchronous", START, async || {
-            let administrator = primary.administrator().await?;
-            let states = "SELECT coalesce(string_agg(sync_state, ' '), 'nobody follows') FROM pg_stat_replication";
-            let states: String = administrator.query_one(states, &[]).await?.get(0);
-            Ok(Probe::when(states.contains("sync") && !states.contains("async"), (), || states.clone()))
+            let is_synchronous = primary.administrator().await?.query_one(HAS_SYNCHRONOUS_STANDBY, &[]).await?.get(0);
+            Ok(Probe::when(is_synchronous, (), || self.process.log_tail(5)))
         })
         .await
     }
 
     /// Turns a standby into the primary.
     pub async fn promote(&self) -> Result<()> {
-        let promoted: bool = self.administrator().await?.query_one("SELECT pg_promote()", &[]).await?.get(0);
+        let promoted = self.cluster.promote().await?;
         ensure!(promoted, "{} was not promoted:\n{}", self.process.name(), self.process.log_tail(5));
         Ok(())
     }
@@ -294,7 +257,7 @@ impl Postgres {
         let server =
             ["--host=127.0.0.1".into(), format!("--port={}", self.port()), format!("--username={}", self.user)];
         let what = ["--inserts", "--no-owner", "--no-privileges", self.database].map(str::to_owned);
-        let dump = Launch::new(programs()?.join("pg_dump"), server.into_iter().chain(what));
+        let dump = Launch::new(program("pg_dump")?, server.into_iter().chain(what));
         let dump = dump.env("PGPASSWORD", fs::read_to_string(&self.password_file)?).run()?;
         // Lines that begin with a backslash are for `psql`.
         Ok(dump.split_inclusive('\n').filter(|line| !line.starts_with('\\')).collect())
@@ -302,7 +265,7 @@ impl Postgres {
 
     /// Drops the node's database and creates an empty one.
     pub async fn lose_database(&self) -> Result<()> {
-        let administrator = self.connect(ADMINISTRATOR, &self.administrator_password, "postgres").await?;
+        let administrator = self.cluster.admin("postgres").await?;
         let (user, database) = (self.user, self.database);
         administrator.batch_execute(&format!("DROP DATABASE {database} WITH (FORCE)")).await?;
         administrator.batch_execute(&format!("CREATE DATABASE {database} OWNER {user}")).await?;
@@ -316,48 +279,19 @@ impl Postgres {
     /// Connects to the programs' database as their user.
     pub async fn client(&self) -> Result<tokio_postgres::Client> {
         let password = fs::read_to_string(&self.password_file)?;
-        self.connect(self.user, &password, self.database).await
+        Ok(self.cluster.connect(self.user, &password, self.database).await?)
     }
 
     async fn administrator(&self) -> Result<tokio_postgres::Client> {
-        self.connect(ADMINISTRATOR, &self.administrator_password, self.database).await
-    }
-
-    async fn create_database(&self, purpose: Contents) -> Result<()> {
-        let administrator = self.connect(ADMINISTRATOR, &self.administrator_password, "postgres").await?;
-        let password = fs::read_to_string(&self.password_file)?;
-        // The password needs no quoting: it is hex digits.
-        let (user, database) = (self.user, self.database);
-        let owner = if purpose == Contents::Node { user } else { ADMINISTRATOR };
-        administrator.batch_execute(&format!("CREATE ROLE {user} LOGIN PASSWORD '{password}'")).await?;
-        administrator.batch_execute(&format!("CREATE DATABASE {database} OWNER {owner}")).await?;
-        Ok(())
-    }
-
-    async fn connect(&self, user: &str, password: &str, database: &str) -> Result<tokio_postgres::Client> {
-        let (client, connection) = tokio_postgres::Config::new()
-            .host("127.0.0.1")
-            .port(self.port())
-            .user(user)
-            .password(password)
-            .dbname(database)
-            .connect_timeout(Duration::from_secs(5))
-            .connect(NoTls)
-            .await?;
-        // Ends with the client. The client's next call reports its error.
-        tokio::spawn(connection);
-        Ok(client)
+        Ok(self.cluster.admin(self.database).await?)
     }
 }
 
-fn launch(name: &str, cluster: &Path, port: &Port, durable: bool) -> Result<Launch> {
+fn launch(name: &str, cluster: &Cluster, durable: bool) -> Result<Launch> {
     let on_off = if durable { "on" } else { "off" };
     let settings = [
         // The name under which a standby follows.
         format!("cluster_name={name}"),
-        format!("port={}", port.number()),
-        "listen_addresses=127.0.0.1".into(),
-        "unix_socket_directories=".into(),
         format!("fsync={on_off}"),
         format!("full_page_writes={on_off}"),
         "shared_buffers=64MB".into(),
@@ -365,50 +299,6 @@ fn launch(name: &str, cluster: &Path, port: &Port, durable: bool) -> Result<Laun
         "log_line_prefix=%m [%p] %a ".into(),
         // After a crash, flush the whole disk at once, and not thousands of files one by one.
         "recovery_init_sync_method=syncfs".into(),
-        // How soon a standby connects again.
-        "wal_retrieve_retry_interval=200ms".into(),
     ];
-    let mut arguments = vec!["-D".to_owned(), cluster.display().to_string()];
-    arguments.extend(settings.into_iter().flat_map(|setting| ["-c".to_owned(), setting]));
-    Ok(Launch::new(programs()?.join("postgres"), arguments).unprivileged(UNPRIVILEGED))
-}
-
-/// The folder of `initdb` and `postgres`. Debian has one for each version, none of them in PATH.
-fn programs() -> Result<PathBuf> {
-    let mut versions: Vec<(u32, PathBuf)> = fs::read_dir("/usr/lib/postgresql")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path().join("bin"))))
-        .filter(|(_, bin)| bin.join("initdb").exists())
-        .collect();
-    versions.sort();
-    if let Some((_, newest)) = versions.pop() {
-        return Ok(newest);
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .find(|folder| folder.join("initdb").exists() && folder.join("postgres").exists())
-        .ok_or_else(|| anyhow!("no Postgres server found: run 'make system' to install it"))
-}
-
-/// Gives a file to the user that Postgres runs as.
-fn hand_over(path: &Path) -> Result<()> {
-    if !rustix::process::geteuid().is_root() {
-        return Ok(());
-    }
-    let users = fs::read_to_string("/etc/passwd")?;
-    let ids = users.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        let (user, group) = (fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?);
-        (name == UNPRIVILEGED).then_some((user, group))
-    });
-    let Some((user, group)) = ids else {
-        bail!("there is no user {UNPRIVILEGED}: run 'make system' to install Postgres")
-    };
-    chown(path, Some(user), Some(group))?;
-    let mode = if path.is_dir() { 0o700 } else { 0o600 };
-    fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
-    Ok(())
+    Ok(Launch::new(program("postgres")?, cluster.arguments(&settings)).unprivileged(UNPRIVILEGED))
 }

@@ -19,7 +19,7 @@ fn manager(channels: u64) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
 async fn measure_commits() {
-    let server = Server::start(&[]).await;
+    let server = Server::on_disk().await;
     let (_leadership, store) = open(&server.config()).await;
     for channels in [0, 1, 100, 1000] {
         let mut manager = manager(channels);
@@ -87,7 +87,7 @@ async fn measure_commits() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
 async fn measure_the_ledger() {
-    let server = Server::start(&[]).await;
+    let server = Server::on_disk().await;
     let ((_leadership, store), admin) = (open(&server.config()).await, server.admin().await);
     for name in ["received", "sent", "forwarded"] {
         let mut took = [Vec::new(), Vec::new()];

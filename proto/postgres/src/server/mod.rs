@@ -1,66 +1,65 @@
 //! Postgres servers for tests, each on a free port and with a temporary folder.
 //!
+//! - [`cluster`]: a server's files and logins, also for the demo and the benchmarks;
 //! - [`Server`]: one server; [`Pair`]: a primary whose commits wait for its standby;
 //! - [`Proxy`]: cuts connections at the worst moment.
 
+pub mod cluster;
 mod pair;
 mod proxy;
 
-use std::os::unix::fs::{PermissionsExt, chown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::Client;
 
+use cluster::{Cluster, hand_over};
 pub use pair::{Pair, set};
 pub use proxy::Proxy;
 
 use crate::{NewestTimeline, PgConfig, PgServer, PgTls};
 
+const MEMORY: &str = "/dev/shm";
+
 /// It ends with the thread that started it.
 pub struct Server {
     folder: tempfile::TempDir,
-    bin: PathBuf,
+    cluster: Cluster,
     pub port: u16,
     options: Vec<String>,
     process: Option<Child>,
 }
 
 impl Server {
+    /// Keeps its files in memory if there is room. They outlast its processes there too, and fsync costs nothing.
     pub async fn start(options: &[&str]) -> Self {
-        Self::made_by(options, |server| {
-            let mut initdb = server.command("initdb");
-            initdb.args(["--no-sync", "--auth=trust", "--username=holdfast", "--encoding=UTF8", "--locale=C", "-D"]);
-            initdb
-        })
-        .await
+        let has_room = rustix::fs::statvfs(MEMORY).is_ok_and(|memory| memory.f_bavail * memory.f_frsize > 2 << 30);
+        let home = if has_room { MEMORY.into() } else { std::env::temp_dir() };
+        Self::made_by(&home, options, Cluster::create).await
+    }
+
+    /// With Postgres' own settings, for measurements.
+    pub async fn on_disk() -> Self {
+        Self::made_by(&std::env::temp_dir(), &[], Cluster::create).await
     }
 
     /// A hot standby that streams from `primary`, with the same options.
     pub async fn standby_of(primary: &Self) -> Self {
         let options: Vec<_> = primary.options.iter().map(String::as_str).collect();
-        Self::made_by(&options, |server| {
-            let mut backup = server.command("pg_basebackup");
-            backup.args(["--no-sync", "--checkpoint=fast", "--write-recovery-conf", "-h", "127.0.0.1"]);
-            backup.args(["-U", "holdfast", "-p", &primary.port.to_string(), "-D"]);
-            backup
-        })
-        .await
+        Self::made_by(primary.folder().parent().unwrap(), &options, |new| new.create_standby(primary.port)).await
     }
 
-    async fn made_by(options: &[&str], program: impl FnOnce(&Self) -> Command) -> Self {
-        let folder = tempfile::Builder::new().prefix("holdfast-postgres-").tempdir().unwrap();
-        if is_root() {
-            let (uid, gid) = postgres_user();
-            chown(folder.path(), Some(uid), Some(gid)).unwrap();
-        }
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    async fn made_by(home: &Path, options: &[&str], create: impl FnOnce(&Cluster) -> std::io::Result<()>) -> Self {
+        let folder = tempfile::Builder::new().prefix("holdfast-postgres-").tempdir_in(home).unwrap();
+        hand_over(folder.path()).unwrap();
+        let data = folder.path().join("data");
+        let mut cluster = Cluster { data, port: 0, superuser: "holdfast", password: String::new() };
+        create(&cluster).unwrap();
+        // As late as possible, because another test may take the port until the server listens.
+        cluster.port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let options = options.iter().map(|option| option.to_string()).collect();
-        let mut server = Self { folder, bin: binaries(), port, options, process: None };
-        let data = server.data();
-        let made = program(&server).arg(&data).output().unwrap();
-        assert!(made.status.success(), "making {}: {}", data.display(), String::from_utf8_lossy(&made.stderr));
+        let mut server = Self { folder, port: cluster.port, cluster, options, process: None };
         server.launch().await;
         server
     }
@@ -75,20 +74,16 @@ impl Server {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             let mut command = self.command("postgres");
-            command.arg("-D").arg(self.data()).args(["-p", &self.port.to_string(), "-h", "127.0.0.1", "-k"]);
-            command.arg(self.folder.path());
-            for option in &self.options {
-                command.args(["-c", option]);
-            }
+            command.args(self.cluster.arguments(&self.options));
             command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log.try_clone().unwrap());
             let mut process = command.spawn().unwrap();
             while process.try_wait().unwrap().is_none() {
-                if self.try_admin("postgres").await.is_some() {
+                if self.cluster.admin("postgres").await.is_ok() {
                     self.process = Some(process);
                     return;
                 }
                 assert!(Instant::now() < deadline, "postgres does not start: {}", self.log());
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
             // The shared memory of a killed server may still exist for a moment.
             assert!(Instant::now() < deadline, "postgres does not start: {}", self.log());
@@ -136,18 +131,11 @@ impl Server {
 
     /// A superuser's connection.
     pub async fn admin(&self) -> Client {
-        self.try_admin("postgres").await.unwrap()
+        self.cluster.admin("postgres").await.unwrap()
     }
 
     pub async fn admin_of(&self, database: &str) -> Client {
-        self.try_admin(database).await.unwrap()
-    }
-
-    async fn try_admin(&self, database: &str) -> Option<Client> {
-        let url = format!("host=127.0.0.1 port={} user=holdfast dbname={database}", self.port);
-        let (client, connection) = tokio_postgres::connect(&url, NoTls).await.ok()?;
-        tokio::spawn(connection);
-        Some(client)
+        self.cluster.admin(database).await.unwrap()
     }
 
     /// A client in its own process, which you can freeze.
@@ -171,15 +159,7 @@ impl Server {
     pub fn write_for_postgres(&self, name: &str, text: &str) {
         let path = self.folder().join(name);
         std::fs::write(&path, text).unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).unwrap();
-        if is_root() {
-            let (uid, gid) = postgres_user();
-            chown(&path, Some(uid), Some(gid)).unwrap();
-        }
-    }
-
-    fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
+        hand_over(&path).unwrap();
     }
 
     pub fn log(&self) -> String {
@@ -189,11 +169,8 @@ impl Server {
     /// Runs as an unprivileged user, as Postgres requires, and ends when the test ends. `program` is one of Postgres',
     /// or an absolute path.
     pub fn command(&self, program: &str) -> Command {
-        let mut command = Command::new("setpriv");
-        if is_root() {
-            command.args(["--reuid", "postgres", "--regid", "postgres", "--clear-groups"]);
-        }
-        command.args(["--pdeathsig", "QUIT"]).arg(self.bin.join(program)).current_dir(self.folder.path());
+        let mut command = cluster::command(cluster::program(program).unwrap());
+        command.current_dir(self.folder.path());
         command
     }
 }
@@ -256,27 +233,4 @@ pub async fn until(client: &Client, sql: &str) {
 fn signal(name: &str, pid: u32) {
     let status = Command::new("kill").args([&format!("-{name}"), &pid.to_string()]).status().unwrap();
     assert!(status.success(), "kill -{name} {pid}");
-}
-
-fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
-fn postgres_user() -> (u32, u32) {
-    let passwd = std::fs::read_to_string("/etc/passwd").unwrap();
-    let line = passwd.lines().find(|line| line.starts_with("postgres:")).expect("no user postgres");
-    let mut fields = line.split(':').skip(2).map(|field| field.parse().unwrap());
-    (fields.next().unwrap(), fields.next().unwrap())
-}
-
-/// Debian installs them outside PATH, in a folder for each version.
-fn binaries() -> PathBuf {
-    let by_version = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let newest = by_version.map(|entry| entry.path().join("bin")).filter(|bin| bin.join("initdb").exists()).max();
-    newest
-        .or_else(|| {
-            let path = std::env::var_os("PATH")?;
-            std::env::split_paths(&path).find(|bin| bin.join("initdb").exists())
-        })
-        .expect("initdb: install PostgreSQL")
 }

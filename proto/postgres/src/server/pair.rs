@@ -2,7 +2,7 @@
 
 use tokio_postgres::Client;
 
-use super::{Server, until};
+use super::{Server, cluster::HAS_SYNCHRONOUS_STANDBY, until};
 use crate::PgConfig;
 
 pub struct Pair {
@@ -19,7 +19,7 @@ impl Pair {
         let wire = standby.admin().await.query_one("SHOW primary_conninfo", &[]).await.unwrap().get(0);
         let admin = primary.admin().await;
         set(&admin, "synchronous_standby_names", "*").await;
-        until(&admin, "SELECT EXISTS (SELECT FROM pg_stat_replication WHERE sync_state = 'sync')").await;
+        until(&admin, HAS_SYNCHRONOUS_STANDBY).await;
         Self { primary, standby, wire }
     }
 
@@ -40,7 +40,7 @@ impl Pair {
     }
 
     pub async fn promote(&self) {
-        self.standby.admin().await.execute("SELECT pg_promote()", &[]).await.unwrap();
+        assert!(self.standby.cluster.promote().await.unwrap(), "{}", self.standby.log());
     }
 }
 

@@ -55,6 +55,7 @@ impl Proxy {
 
 async fn relay(client: TcpStream, server: TcpStream, cut: Arc<AtomicBool>, mut cut_all: watch::Receiver<()>) {
     cut_all.mark_unchanged();
+    let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
     let asking = tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
