@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use bitcoin::hashes::{Hash, sha256};
 use holdfast_model::{Batch, Caches, Store};
 use holdfast_store::postgres::PgCaches;
 
@@ -10,9 +9,13 @@ use crate::server::{Server, lead, open, until};
 use crate::store::put;
 
 fn noise(bytes: usize, salt: u64) -> Vec<u8> {
-    let blocks =
-        (0..bytes.div_ceil(32) as u64).flat_map(|n| sha256::Hash::hash(&(salt + n).to_be_bytes()).to_byte_array());
-    blocks.take(bytes).collect()
+    let (mut noise, mut state) = (Vec::with_capacity(bytes + 16), u128::from(salt));
+    while noise.len() < bytes {
+        state = (state ^ (state >> 64)).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835).wrapping_add(1);
+        noise.extend_from_slice(&state.to_le_bytes());
+    }
+    noise.truncate(bytes);
+    noise
 }
 
 /// About the size of the main network's graph.

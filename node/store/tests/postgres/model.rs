@@ -6,7 +6,7 @@ use holdfast_model::{
     Batch, Direction, Effect, KvKey, KvWrite, Loaded, MonitorKey, MonitorWrite, PaymentChange, PaymentFilter,
     PaymentRow, PaymentStatus, Store,
 };
-use holdfast_store::postgres::PgReader;
+use holdfast_store::postgres::{PgReader, migrate};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
@@ -186,6 +186,8 @@ fn lawful(batches: Vec<(Batch, bool)>) -> Vec<(Batch, bool)> {
 fn load_returns_everything_that_was_committed() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let server = runtime.block_on(Server::quick());
+    // Each new database is a copy of this one.
+    runtime.block_on(migrate(&server.config_of("template1"))).unwrap();
     let mut runner = TestRunner::new(Config { cases: 20, failure_persistence: None, ..Config::default() });
     let case = std::cell::Cell::new(0);
     let outcome = runner.run(&batches().prop_map(lawful), |batches| {
