@@ -21,7 +21,13 @@ macro_rules! from_kind {
     )*};
 }
 
-from_kind!(follow_response FollowResponse, relay_request RelayRequest, relay_response RelayResponse);
+from_kind!(relay_request RelayRequest, relay_response RelayResponse);
+
+impl From<v1::follow_response::Kind> for v1::FollowResponse {
+    fn from(kind: v1::follow_response::Kind) -> Self {
+        Self { kind: Some(kind), twin: None }
+    }
+}
 
 /// Protobuf with buffers that start small, because each peer has a call of its own, and most of them are idle.
 #[derive(Default)]

@@ -108,7 +108,26 @@ impl From<DailyAllowance> for SetLimitsRequest {
     }
 }
 
-/// A refusal names this command if an operator can let the request pass.
+/// The rules with a limit that an operator can let a request exceed. A channel waits if one of them refuses, so replicas
+/// must know a new one before a signer applies it.
+pub const LIMIT_RULES: &[&str] = &[
+    "balance",
+    "commitment-feerate",
+    "commitment-relay",
+    "dust-exposure",
+    "funding-max",
+    "htlc-expiry",
+    "htlc-fees",
+    "lost-channel",
+    "onchain-fee",
+    "onchain-outputs",
+    "payment-covered",
+    "payment-expiry",
+    "payment-preimage",
+    "penalty",
+];
+
+/// A refusal names this command if an operator can let the request pass. Replicas up to d57b3a5 look for this text.
 pub const ALLOW_COMMAND: &str = "holdfast signer allow";
 
 /// Reads the amount of a pass, as a refusal prints it.

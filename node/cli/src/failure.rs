@@ -15,11 +15,13 @@ pub struct Failure {
     pub message: String,
     /// What the operator can do.
     pub hint: Option<String>,
+    /// The field of the request that the node has rejected.
+    pub field: Option<String>,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), hint: None }
+        Self { exit, message: message.into(), hint: None, field: None }
     }
 
     pub fn hint(self, hint: impl Into<String>) -> Self {
@@ -48,7 +50,9 @@ impl Failure {
         let answered = !status.details().is_empty();
         match Error::from(status.clone()) {
             Error::Refused { rule, why } => Self::new(Exit::NoPermission, format!("refused by rule {rule}: {why}")),
-            Error::Misuse { field, why } => Self::new(Exit::Data, format!("{field}: {why}")),
+            Error::Misuse { field, why } => {
+                Self { field: Some(field.clone()), ..Self::new(Exit::Data, format!("{field}: {why}")) }
+            }
             Error::NotFound(what) | Error::AlreadyExists(what) => Self::new(Exit::Data, what),
             Error::Unavailable { what, .. } if answered => Self::new(Exit::Unavailable, what),
             Error::StaleTerm { newest } => {

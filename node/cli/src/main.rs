@@ -138,7 +138,7 @@ fn print(output: &Output, json: bool) -> ExitCode {
 
 fn report(failure: &Failure, json: bool) -> ExitCode {
     let text = if json {
-        let Failure { exit, message, hint } = failure;
+        let Failure { exit, message, hint, .. } = failure;
         format!("{:#}", json!({ "error": { "exit_code": *exit as u8, "message": message, "hint": hint } }))
     } else {
         failure.to_string()

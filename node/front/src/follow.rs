@@ -17,8 +17,9 @@ pub async fn follow(shared: Arc<Shared>, link: Arc<dyn Link>, gone: Cancellation
     let refusals = Outage::default();
     while !gone.is_cancelled() {
         let mut call = link.follow();
-        let refused = match gone.run_until_cancelled(call.receive()).await.flatten().and_then(|response| response.kind)
-        {
+        let response = gone.run_until_cancelled(call.receive()).await.flatten().unwrap_or_default();
+        let is_twin = is_twin(&response);
+        let refused = match response.kind {
             Some(Kind::Leading(leading)) if leading.only_tor && !shared.outbound.is_only_tor() => {
                 Some("the node dials only through Tor: copy [tor] from node.toml to this front".into())
             }
@@ -41,11 +42,15 @@ pub async fn follow(shared: Arc<Shared>, link: Arc<dyn Link>, gone: Cancellation
         sleep(RETRY).await;
         match refused {
             // Two addresses may lead to one replica, which admits only the first call.
-            Some(why) if why.starts_with(TWIN) && shared.leaders.term().is_some() => shared.leaders.until_none().await,
+            Some(_) if is_twin && shared.leaders.term().is_some() => shared.leaders.until_none().await,
             Some(why) if refusals.failed() => tracing::warn!(why, "cannot follow the leader"),
             _ => {}
         }
     }
+}
+
+fn is_twin(response: &v1::FollowResponse) -> bool {
+    response.twin.unwrap_or_else(|| matches!(&response.kind, Some(Kind::Refused(why)) if why.starts_with(TWIN)))
 }
 
 async fn obey(shared: &Arc<Shared>, leader: &Leader, call: &mut Call<v1::FollowRequest, v1::FollowResponse>) {
@@ -70,5 +75,17 @@ async fn obey(shared: &Arc<Shared>, leader: &Leader, call: &mut Call<v1::FollowR
     tokio::select! {
         () = dial => {}
         ((), ()) = futures::future::join(gossip, drain) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_marks_a_twin_only_if_an_earlier_release_has_sent_it() {
+        let is = |why: &str, twin| is_twin(&v1::FollowResponse { kind: Some(Kind::Refused(why.into())), twin });
+        assert!(is("other words", Some(true)) && !is(TWIN, Some(false)));
+        assert!(is("another front is connected as one", None) && !is("other words", None));
     }
 }

@@ -68,8 +68,8 @@ impl Fronts {
         let (orders, mut dials) = mpsc::channel(64);
         let front = match self.admit(Front::new(name, orders, self.closed.child_token())) {
             Ok(front) => front,
-            Err(why) => {
-                call.send(Kind::Refused(why)).await;
+            Err(refusal) => {
+                call.send(refusal).await;
                 return;
             }
         };
@@ -139,26 +139,27 @@ impl Fronts {
         states.into_iter().map(|(name, state)| FrontInfo { name: name.clone(), state, peers: peers(name) }).collect()
     }
 
-    fn admit(&self, front: Front) -> Result<Arc<Front>, String> {
-        let mut result = Err(String::new());
+    fn admit(&self, front: Front) -> Result<Arc<Front>, v1::FollowResponse> {
+        let mut result = Err(v1::FollowResponse::default());
         self.state.send_modify(|state| result = state.admit(front));
         result
     }
 }
 
 impl State {
-    fn admit(&mut self, mut front: Front) -> Result<Arc<Front>, String> {
+    fn admit(&mut self, mut front: Front) -> Result<Arc<Front>, v1::FollowResponse> {
         let (name, certificate) = (&front.name, Instance::certificate(&front.name));
         let group: Vec<_> =
             self.following.values().filter(|other| Instance::certificate(&other.name) == certificate).collect();
+        let refuse = |why, twin| Err(v1::FollowResponse { kind: Some(Kind::Refused(why)), twin: Some(twin) });
         if self.cut.contains(certificate) {
-            return Err(is_cut(name));
+            return refuse(is_cut(name), false);
         } else if self.following.contains_key(name) {
-            return Err(format!(
-                "{TWIN} {name}: give each a certificate of its own, or set instance so that they differ"
-            ));
+            let why = format!("{TWIN} {name}: give each a certificate of its own, or set instance so that they differ");
+            return refuse(why, true);
         } else if group.len() >= MAX_INSTANCES {
-            return Err(format!("{MAX_INSTANCES} fronts share the certificate {certificate}: issue another one"));
+            let why = format!("{MAX_INSTANCES} fronts share the certificate {certificate}: issue another one");
+            return refuse(why, false);
         }
         // The holder of a certificate chooses its instances freely, and must not get more of the signer that way.
         if let Some(other) = group.first() {

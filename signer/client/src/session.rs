@@ -12,7 +12,7 @@ use std::{
 };
 
 use holdfast_ops::trace::TARGET;
-use holdfast_proto::{error::Error, signer::v1, signers::ALLOW_COMMAND, tls::Credentials};
+use holdfast_proto::{error::Error, signer::v1, signers::LIMIT_RULES, tls::Credentials};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tracing::Span;
 
@@ -256,9 +256,10 @@ fn is_undecided(error: &Error) -> bool {
     }
 }
 
-/// Whether a limit has refused the request, so that an operator can give it a pass.
+/// Whether a rule with a limit has refused the request. If the request is malformed too, no pass helps, and the channel
+/// waits as it does when the operator gives none.
 pub(crate) fn exceeds_limit(error: &Error) -> bool {
-    matches!(error, Error::Refused { why, .. } if why.contains(ALLOW_COMMAND))
+    matches!(error, Error::Refused { rule, .. } if LIMIT_RULES.contains(&rule.as_str()))
 }
 
 /// An operator has paused signing.

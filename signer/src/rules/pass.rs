@@ -23,6 +23,8 @@ pub type Passes<'a> = &'a dyn Fn(&Pass) -> bool;
 impl Pass {
     /// Refuses, and says how to give this pass.
     pub fn refuse<T>(&self, rule: Rule, why: impl fmt::Display) -> Result<T, Refusal> {
+        #[cfg(test)]
+        assert!(holdfast_proto::signers::LIMIT_RULES.contains(&rule.name()), "replicas would not wait for {rule}");
         let (sat, id) = (self.msat.div_ceil(1000), self.purpose);
         rule.refuse(format!("{why}: to let this request pass, run `{ALLOW_COMMAND} {sat}sat {id}`"))
     }

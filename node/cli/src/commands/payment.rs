@@ -228,7 +228,7 @@ impl Send {
             let earlier = failure.hint.as_ref().map(|hint| format!("{hint}\n  ")).unwrap_or_default();
             let invoice = payee.invoice.as_deref().unwrap_or_default();
             let again = format!("{name} makes a new invoice each time");
-            let hint = if failure.message.starts_with("idempotency_key") {
+            let hint = if failure.field.as_deref() == Some("idempotency_key") {
                 let list = format!("holdfast payments --label {label}");
                 format!("{again}. An earlier payment with this key may have succeeded: see `{list}`")
             } else {

@@ -110,11 +110,13 @@ async fn a_record_without_signatures_is_refused_although_the_resolver_vouches_fo
 /// The service makes a new invoice each time, and the node refuses the key for it.
 #[tokio::test]
 async fn a_repeated_key_does_not_read_as_a_payment_that_was_never_made() {
-    let trouble = Some(Error::misuse("idempotency_key", "was used for another request"));
-    let world = World::start(Fake { trouble, ..Fake::leading() }).await;
-    let line = ["pay", &format!("fixed@{}", world.host), "--idempotency-key", "k"];
-    let why = world.run(&line).await.unwrap_err().to_string();
-    assert!(why.contains("may have succeeded") && why.contains("--label fixed@localhost"), "{why}");
+    let quoted = Error::NotFound("idempotency_key is only a word here".into());
+    for (trouble, is_repeated) in [(Error::misuse("idempotency_key", "other words"), true), (quoted, false)] {
+        let world = World::start(Fake { trouble: Some(trouble), ..Fake::leading() }).await;
+        let line = ["pay", &format!("fixed@{}", world.host), "--idempotency-key", "k"];
+        let why = world.run(&line).await.unwrap_err().to_string();
+        assert_eq!(why.contains("may have succeeded") && why.contains("--label fixed@localhost"), is_repeated, "{why}");
+    }
 }
 
 struct World {

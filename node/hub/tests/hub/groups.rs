@@ -16,8 +16,10 @@ async fn a_group_has_a_limited_number_of_names_and_is_cut_off_as_a_whole() {
     let mut members = futures::future::join_all((0..32).map(|number| follow(format!("i{number}")))).await;
     assert!(members.iter().all(|(answer, _)| matches!(answer, Some(Kind::Leading(_)))));
     assert_eq!(leader.hub.fronts()[0].name, "group/i0");
-    for (instance, says) in [("i0", "set instance"), ("i32", "32 fronts share")] {
-        assert!(matches!(follow(instance.into()).await.0, Some(Kind::Refused(why)) if why.contains(says)));
+    for (instance, says, is_twin) in [("i0", "set instance", true), ("i32", "32 fronts share", false)] {
+        let refusal = soon(rig.link_in_group("group", instance, &leader).follow().receive()).await.unwrap();
+        assert_eq!(refusal.twin, Some(is_twin));
+        assert!(matches!(refusal.kind, Some(Kind::Refused(why)) if why.contains(says)));
     }
 
     leader.hub.cut(["group".to_owned()].into());

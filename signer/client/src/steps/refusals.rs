@@ -45,7 +45,7 @@ impl Steps {
 /// Whether the signer objects to a commitment of ours as such. Other refusals mean that its record differs from ours, so
 /// that the commitment before may be revoked.
 pub(super) fn concerns_content(error: &Error) -> bool {
-    const RULES: [&str; 4] = ["commitment-relay", "dust-exposure", "holder-countersigned", "paused"];
+    const RULES: [&str; 2] = ["holder-countersigned", "paused"];
     match error {
         Error::Refused { rule, .. } => RULES.contains(&rule.as_str()) || exceeds_limit(error),
         _ => matches!(error, Error::Misuse { .. }),

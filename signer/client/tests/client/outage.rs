@@ -94,6 +94,17 @@ fn only_a_rules_refusal_is_an_err() {
 }
 
 #[test]
+fn the_rule_decides_whether_a_channel_waits_for_a_pass_and_not_the_text() {
+    let signer = InProcess::new();
+    let keys = keys(&signer);
+    let channel = keys.derive_channel_signer([1; 32]);
+    for (rule, why, waits) in [("balance", "other words", true), ("revoke-signed", "holdfast signer allow", false)] {
+        signer.order([Error::refused(rule, why)]);
+        assert_eq!((channel.release_commitment_secret(LAST), keys.take_deferred()), (Err(()), waits), "{rule}");
+    }
+}
+
+#[test]
 fn a_stale_term_ends_the_process() {
     let signer = InProcess::new();
     let keys = keys(&signer);
