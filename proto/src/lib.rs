@@ -2,13 +2,15 @@
 //!
 //! - [`signer`], [`node`], [`front`]: the generated messages; [`lightning`]: conversions to LDK's types and back;
 //! - [`roles`]: who may make which call; [`scid`]: short channel ids as text;
+//! - [`encoded`]: gRPC with messages that stay encoded;
 //! - [`error`]: why a call failed, and what to do;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
 //! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay.
 
-// Before the modules, because they use its macro.
-include!(concat!(env!("OUT_DIR"), "/signer_calls.rs"));
+// Before the modules, because they use its macros.
+include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
+pub mod encoded;
 pub mod error;
 pub mod front;
 pub mod identity;

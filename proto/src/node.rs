@@ -16,14 +16,42 @@ pub mod v1 {
 /// The compiled contract, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/node.bin"));
 
+/// The calls that gateways serve, each with its option `rest` in node.proto.
+pub const ROUTES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/routes.rs"));
+
+/// The rule that refuses a call because a peer's address does not answer. No other leader would reach it either.
+/// Replicas encode it with [`peer_unavailable`].
+pub const PEER_UNREACHABLE: &str = "peer-unreachable";
+
 /// The domain of the [`ErrorInfo`](tonic_types::ErrorInfo) that every error carries.
 const DOMAIN: &str = "holdfast";
 const RULE: &str = "rule";
 const NEWEST_TERM: &str = "newest_term";
+const PARTY: &str = "party";
+const PEER: &str = "peer";
 
 /// Encodes an error with google.rpc details, which clients in any language can read. docs/reference/api.md lists the
 /// reasons.
 pub fn status(error: Error) -> Status {
+    encode(error, "node")
+}
+
+/// Like [`status`], for an [`Error::Unavailable`] that is the fault of a peer.
+pub fn peer_unavailable(error: Error) -> Status {
+    encode(error, PEER)
+}
+
+/// Whether [`peer_unavailable`] made this status.
+pub fn is_peer_unavailable(status: &Status) -> bool {
+    let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN && info.reason == "UNAVAILABLE");
+    info.is_some_and(|info| match info.metadata.get(PARTY) {
+        Some(party) => party == PEER,
+        // Replicas up to d57b3a5 name no party.
+        None => status.message().strip_prefix("peer ").is_some_and(|rest| rest.get(66..70) == Some(" at ")),
+    })
+}
+
+fn encode(error: Error, party: &str) -> Status {
     let mut details = ErrorDetails::new();
     let mut metadata = HashMap::new();
     let (code, reason, message) = match error {
@@ -41,6 +69,7 @@ pub fn status(error: Error) -> Status {
             (Code::Aborted, "STALE_TERM", format!("another replica leads, in term {newest}"))
         }
         Error::Unavailable { what, retry_after_ms } => {
+            metadata.insert(PARTY.to_owned(), party.to_owned());
             details.set_retry_info(Some(Duration::from_millis(retry_after_ms.into())));
             (Code::Unavailable, "UNAVAILABLE", what)
         }
@@ -185,6 +214,17 @@ mod tests {
         assert_eq!(invalid.get_details_bad_request().unwrap().field_violations[0].field, "amount_msat");
         let away = status(Error::Unavailable { what: "postgres".into(), retry_after_ms: 100 });
         assert_eq!(away.get_details_retry_info().unwrap().retry_delay, Some(Duration::from_millis(100)));
+    }
+
+    #[test]
+    fn the_text_blames_a_peer_only_if_an_earlier_release_has_sent_it() {
+        let phrase = format!("peer {} at host:9735: refused", "02".repeat(33));
+        assert!(is_peer_unavailable(&peer_unavailable(Error::unavailable("other words"))));
+        assert!(!is_peer_unavailable(&status(Error::unavailable(&phrase))));
+        for (text, is_peers) in [(phrase.as_str(), true), ("postgres", false)] {
+            let details = ErrorDetails::with_error_info("UNAVAILABLE", DOMAIN, HashMap::new());
+            assert_eq!(is_peer_unavailable(&Status::with_error_details(Code::Unavailable, text, details)), is_peers);
+        }
     }
 
     #[test]

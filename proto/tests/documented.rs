@@ -16,6 +16,7 @@ fn every_field_is_documented() {
             // A field that shares its line with its message or has a comment behind it does not end like this.
             let field = line.starts_with("  ") && line.trim_end().ends_with(';') && line.contains(" = ");
             if field
+                && !line.trim_start().starts_with("option ")
                 && !is_enum_value(line.trim())
                 && !line.contains("//")
                 && !line_above.trim_start().starts_with("//")

@@ -31,8 +31,7 @@ const STANDARD: [&str; 3] =
     ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
 
 impl<S: NamedService> Door<S> {
-    /// Why the request is rejected, if it is. Unknown methods go on to the service, which reports them as unknown. The
-    /// service also refuses methods that are missing from the table of roles.
+    /// Why the request is rejected, if it is. Unknown methods go on to the service, which reports them as unknown.
     fn refusal<B>(&self, request: &http::Request<B>) -> Option<Status> {
         let Some(PeerIdentity(caller)) = request.extensions().get() else {
             return Some(node::status(Error::refused("identity", "the connection carries no identity")));

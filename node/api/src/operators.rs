@@ -106,9 +106,7 @@ const REPLICAS: [&str; 2] = ["GetInfo", "GetLeader"];
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, env, fs, path::Path};
-
-    use holdfast_proto::roles::CALLS;
+    use std::{env, fs, path::Path};
 
     use super::*;
 
@@ -122,18 +120,7 @@ mod tests {
         Identity::new("test", role, name).unwrap()
     }
 
-    #[test]
-    fn every_call_of_the_service_needs_exactly_one_role() {
-        let of_contract: BTreeSet<&str> =
-            CONTRACT.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next()).collect();
-        assert!(of_contract.len() > 30, "{of_contract:?}");
-        let in_table: BTreeSet<&str> = CALLS.iter().map(|(name, _)| *name).collect();
-        assert_eq!(in_table, of_contract);
-        assert_eq!(in_table.len(), CALLS.len(), "a call is twice in the table");
-        assert!(CALLS.iter().all(|(_, role)| *role > OperatorRole::None), "a call requires no rights");
-    }
-
-    /// The table of calls in docs/reference/api.md comes from the contract's comments and the roles here.
+    /// The table of calls in docs/reference/api.md comes from the contract's comments and roles.
     /// `HOLDFAST_WRITE_DOCS=1` writes it.
     #[test]
     fn the_documented_calls_are_those_of_the_contract() {

@@ -1,25 +1,23 @@
-//! Serves `holdfast.node.v1` over gRPC. Every call runs through [`Service::answer`], which checks the caller; `calls!`
-//! has one line for each.
+//! Serves `holdfast.node.v1` over gRPC. Every call runs through `Service::answer`, which checks the caller. Most then go
+//! to the leader's node unchanged, and the others have an entry in `handlers!`.
 
-use std::{future::Future, sync::Arc, time::Instant};
+use std::{future::Future, pin::Pin, sync::Arc, time::Instant};
 
 use holdfast_ops::{telemetry, trace};
 use holdfast_proto::{
+    encoded::{self, Answers, NodeServer},
     error::Error,
-    node::{
-        self,
-        v1::{
-            self,
-            node_server::{Node, NodeServer},
-        },
-    },
+    for_each_leader_call, for_each_node_call,
+    node::{self, PEER_UNREACHABLE, v1},
     tls::{self, Credentials},
 };
+use prost::{Message, bytes::Bytes};
 use tokio::{
     net::TcpListener,
     sync::{Mutex, watch},
 };
-use tonic::{Request, Response, Status};
+use tokio_stream::StreamExt;
+use tonic::{Request, Status};
 use tonic_health::server::health_reporter;
 use tracing::{Instrument, Span};
 
@@ -27,7 +25,7 @@ use crate::operators::Operators;
 use crate::{
     Backend, Metrics, NodeOps,
     door::Door,
-    events::{self, EventStream, Places},
+    events::{self, Places},
     limits,
     paging::{Query, Rows, lazy_page, page},
     serving,
@@ -70,7 +68,7 @@ pub async fn serve(
         .max_concurrent_streams(CALLS_PER_CONNECTION)
         // `h2` ends a connection if its unread small frames, at 256 bytes each, fill half of the window.
         .initial_connection_window_size(4 * 256 * CALLS_PER_CONNECTION)
-        .add_service(Door { operators, metrics, inner: NodeServer::new(service) })
+        .add_service(Door { operators, metrics, inner: NodeServer(Arc::new(service)) })
         .add_service(health)
         .add_service(reflection)
         .add_service(older_reflection)
@@ -95,45 +93,43 @@ struct Service {
     stopping: watch::Receiver<()>,
 }
 
-impl Service {
+#[tonic::async_trait]
+impl encoded::Node for Service {
     /// Checks the caller and the sizes of the fields, answers the call, counts it and logs errors.
-    async fn answer<Q, A, F>(
-        &self,
-        method: &'static str,
-        request: Request<Q>,
-        answer: impl FnOnce(Q) -> F,
-    ) -> Result<Response<A>, Status>
-    where
-        Q: prost::Message,
-        F: Future<Output = Result<A, Error>>,
-    {
+    async fn answer(&self, method: &'static str, request: Request<Bytes>) -> Result<Answers, Status> {
         let started = Instant::now();
         let caller =
             tls::peer_identity(&request).and_then(|caller| self.operators.authorise(&caller, method).map(|()| caller));
         let (caller, result) = match caller {
             Ok(caller) => {
                 let span = traced(method, &request);
-                let result = match limits::check(method, request.get_ref()) {
-                    Ok(()) => answer(request.into_inner()).instrument(span).await,
-                    Err(error) => Err(error),
-                };
+                let result = self.run(method, &caller.name, request.into_inner()).instrument(span).await;
                 (caller.to_string(), result)
             }
             Err(error) => (String::new(), Err(error)),
+        };
+        // Clients know this refusal as UNAVAILABLE.
+        let (result, status): (_, fn(Error) -> Status) = match result {
+            Err(Error::Refused { rule, why }) if rule == PEER_UNREACHABLE => {
+                (Err(Error::unavailable(why)), node::peer_unavailable)
+            }
+            result => (result, node::status),
         };
         self.metrics.answered(method, &result, started.elapsed());
         match result {
             Ok(answer) => {
                 tracing::debug!(method, caller, "answered");
-                Ok(Response::new(answer))
+                Ok(answer)
             }
             Err(error) => {
                 tracing::info!(method, caller, %error, "a call failed");
-                Err(node::status(error))
+                Err(status(error))
             }
         }
     }
+}
 
+impl Service {
     /// The node if this replica leads; else an error that names the leader.
     async fn node(&self) -> Result<Arc<dyn NodeOps>, Error> {
         if let Some(node) = self.backend.leading() {
@@ -160,6 +156,12 @@ impl Service {
         self.node().await?;
         self.backend.handover().await
     }
+
+    async fn watch_events(&self, caller: &str, request: v1::WatchEventsRequest) -> Result<Answers, Error> {
+        let place = self.watchers.take(caller)?;
+        let events = events::watch(self.backend.events(), request, self.stopping.clone(), place).await?;
+        Ok(Box::pin(events.map(encoded::item)))
+    }
 }
 
 /// Starts a trace of the call, or continues the caller's.
@@ -171,59 +173,75 @@ fn traced<Q>(method: &'static str, request: &Request<Q>) -> Span {
     span
 }
 
-/// Implements the calls that have a single answer. In each line, `s` is the service and `q` the request.
-macro_rules! calls {
-    ($($name:ident $method:literal $request:ident -> $answer:ident |$service:ident, $body:pat_param| $work:expr;)*) => {
-        #[tonic::async_trait]
-        impl Node for Service {
-            $(async fn $name(&self, request: Request<v1::$request>) -> Result<Response<v1::$answer>, Status> {
-                let $service = self;
-                let answer = self.answer($method, request, |$body| async move { $work }).await?;
-                Ok(answer.map(|answer| limits::abridged($method, answer)))
-            })*
+fn parse<Q: Message + Default>(method: &str, request: Bytes) -> Result<Q, Error> {
+    let request = Q::decode(request).map_err(|error| Error::Internal(error.to_string()))?;
+    limits::check(method, &request).map(|()| request)
+}
 
-            type WatchEventsStream = EventStream;
+type Running<'a> = Pin<Box<dyn Future<Output = Result<Answers, Error>> + Send + 'a>>;
 
-            async fn watch_events(&self, r: Request<v1::WatchEventsRequest>) -> Result<Response<EventStream>, Status> {
-                let caller = tls::peer_identity(&r).map(|caller| caller.name);
-                self.answer("WatchEvents", r, |q| async move {
-                    let place = self.watchers.take(&caller?)?;
-                    events::watch(self.backend.events(), q, self.stopping.clone(), place).await
-                })
-                .await
+/// Runs the method with the call's name, so a unary call without one does not compile.
+macro_rules! dispatch {
+    ($($call:ident $name:literal ($request:ident) -> $answer:ident;)*) => {
+        impl Service {
+            fn run<'a>(&'a self, method: &'static str, caller: &'a str, request: Bytes) -> Running<'a> {
+                match method {
+                    $($name => Box::pin(async move {
+                        let answer: v1::$answer = self.$call(parse::<v1::$request>(method, request)?).await?;
+                        Ok(encoded::single(limits::abridged(method, answer).encode_to_vec()))
+                    }),)*
+                    "WatchEvents" => Box::pin(async move { self.watch_events(caller, parse(method, request)?).await }),
+                    _ => Box::pin(async move { Err(Error::Internal(format!("the stream {method} has no handler"))) }),
+                }
             }
         }
     };
 }
 
-calls! {
-    get_info "GetInfo" GetInfoRequest -> GetInfoResponse |s, _| s.backend.info().await;
-    get_leader "GetLeader" GetLeaderRequest -> GetLeaderResponse |s, _| s.backend.leader().await;
-    diagnose "Diagnose" DiagnoseRequest -> DiagnoseResponse |s, _| Ok(s.backend.diagnose().await);
-    sign_message "SignMessage" SignMessageRequest -> SignMessageResponse |s, q| s.node().await?.sign_message(q).await;
-    handover "Handover" HandoverRequest -> HandoverResponse |s, q| s.handover(q).await;
+/// In each entry, `s` is the service and `q` the request.
+macro_rules! handlers {
+    ($($call:ident $request:ident -> $answer:ident |$service:ident, $body:pat_param| $work:expr;)*) => {
+        impl Service {
+            $(async fn $call(&self, $body: v1::$request) -> Result<v1::$answer, Error> {
+                let $service = self;
+                $work
+            })*
+        }
+    };
+}
 
-    get_balance "GetBalance" GetBalanceRequest -> GetBalanceResponse |s, _| s.node().await?.balance().await;
-    list_ledger_entries "ListLedgerEntries" ListLedgerEntriesRequest -> ListLedgerEntriesResponse |s, mut q| {
+macro_rules! pass_on {
+    ($($call:ident $name:literal ($request:ident) -> $answer:ident;)*) => {
+        handlers! { $($call $request -> $answer |s, q| s.node().await?.$call(q).await;)* }
+    };
+}
+
+for_each_node_call!(dispatch);
+for_each_leader_call!(pass_on);
+
+handlers! {
+    get_info GetInfoRequest -> GetInfoResponse |s, _| s.backend.info().await;
+    get_leader GetLeaderRequest -> GetLeaderResponse |s, _| s.backend.leader().await;
+    diagnose DiagnoseRequest -> DiagnoseResponse |s, _| Ok(s.backend.diagnose().await);
+
+    list_ledger_entries ListLedgerEntriesRequest -> ListLedgerEntriesResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let rows = Rows::of(q.page_size, &q.page_token)?;
         let (entries, next) = rows.page(s.backend.ledger_entries(rows).await?);
         Ok(v1::ListLedgerEntriesResponse { entries, next_page_token: query.token(&next) })
     };
-    check_ledger "CheckLedger" CheckLedgerRequest -> CheckLedgerResponse |s, _| s.node().await?.check_ledger().await;
-    new_address "NewAddress" NewAddressRequest -> WalletAddress |s, q| s.node().await?.new_address(q).await;
-    list_addresses "ListAddresses" ListAddressesRequest -> ListAddressesResponse |s, mut q| {
+    list_addresses ListAddressesRequest -> ListAddressesResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let all = s.node().await?.list_addresses(q.include_change).await?;
         let (addresses, next) = lazy_page(all, q.page_size, &q.page_token)?;
         Ok(v1::ListAddressesResponse { addresses, next_page_token: query.token(&next) })
     };
-    list_utxos "ListUtxos" ListUtxosRequest -> ListUtxosResponse |s, mut q| {
+    list_utxos ListUtxosRequest -> ListUtxosResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let (utxos, next) = lazy_page(s.node().await?.list_utxos().await?, q.page_size, &q.page_token)?;
         Ok(v1::ListUtxosResponse { utxos, next_page_token: query.token(&next) })
     };
-    list_transactions "ListTransactions" ListTransactionsRequest -> ListTransactionsResponse |s, mut q| {
+    list_transactions ListTransactionsRequest -> ListTransactionsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let all = s.node().await?.list_transactions(q.from_height).await?;
         // Each of them waits for the wallet's mutex.
@@ -231,55 +249,32 @@ calls! {
         let (transactions, next) = page.map_err(|error| Error::Internal(error.to_string()))??;
         Ok(v1::ListTransactionsResponse { transactions, next_page_token: query.token(&next) })
     };
-    quote_fee "QuoteFee" QuoteFeeRequest -> QuoteFeeResponse |s, q| s.node().await?.quote_fee(q).await;
-    send_coins "SendCoins" SendCoinsRequest -> SendCoinsResponse |s, q| s.node().await?.send_coins(q).await;
-    bump_transaction "BumpTransaction" BumpTransactionRequest -> BumpTransactionResponse
-        |s, q| s.node().await?.bump_transaction(q).await;
-    set_label "SetLabel" SetLabelRequest -> Label |s, q| s.node().await?.set_label(q).await;
-    list_labels "ListLabels" ListLabelsRequest -> ListLabelsResponse |s, mut q| {
+    list_labels ListLabelsRequest -> ListLabelsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let (labels, next) = page(s.node().await?.list_labels().await?, q.page_size, &q.page_token)?;
         Ok(v1::ListLabelsResponse { labels, next_page_token: query.token(&next) })
     };
-    get_descriptors "GetDescriptors" GetDescriptorsRequest -> GetDescriptorsResponse
-        |s, _| s.node().await?.descriptors().await;
-    rescan_wallet "RescanWallet" RescanWalletRequest -> RescanWalletResponse |s, q| s.node().await?.rescan(q).await;
 
-    connect_peer "ConnectPeer" ConnectPeerRequest -> Peer |s, q| s.node().await?.connect_peer(q).await;
-    disconnect_peer "DisconnectPeer" DisconnectPeerRequest -> DisconnectPeerResponse
-        |s, q| s.node().await?.disconnect_peer(q).await;
-    list_peers "ListPeers" ListPeersRequest -> ListPeersResponse |s, mut q| {
+    list_peers ListPeersRequest -> ListPeersResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let (peers, next) = page(s.node().await?.list_peers().await?, q.page_size, &q.page_token)?;
         Ok(v1::ListPeersResponse { peers, next_page_token: query.token(&next) })
     };
-    list_fronts "ListFronts" ListFrontsRequest -> ListFrontsResponse |s, mut q| {
+    list_fronts ListFrontsRequest -> ListFrontsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let (fronts, next) = page(s.node().await?.list_fronts().await?, q.page_size, &q.page_token)?;
         Ok(v1::ListFrontsResponse { fronts, next_page_token: query.token(&next) })
     };
-    cut_front "CutFront" CutFrontRequest -> CutFrontResponse |s, q| s.node().await?.cut_front(q).await;
-    admit_front "AdmitFront" AdmitFrontRequest -> AdmitFrontResponse |s, q| s.node().await?.admit_front(q).await;
 
-    open_channel "OpenChannel" OpenChannelRequest -> Channel |s, q| s.node().await?.open_channel(q).await;
-    close_channel "CloseChannel" CloseChannelRequest -> Channel |s, q| s.node().await?.close_channel(q).await;
-    get_channel "GetChannel" GetChannelRequest -> Channel |s, q| s.node().await?.get_channel(q).await;
-    list_channels "ListChannels" ListChannelsRequest -> ListChannelsResponse |s, mut q| {
+    list_channels ListChannelsRequest -> ListChannelsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let node = s.node().await?;
         let all = if q.closed { node.list_closed_channels().await? } else { node.list_channels().await? };
         let (channels, next) = page(all, q.page_size, &q.page_token)?;
         Ok(v1::ListChannelsResponse { channels, next_page_token: query.token(&next) })
     };
-    set_channel_policy "SetChannelPolicy" SetChannelPolicyRequest -> Channel
-        |s, q| s.node().await?.set_channel_policy(q).await;
-    export_channel_backup "ExportChannelBackup" ExportChannelBackupRequest -> ChannelBackup
-        |s, _| s.backend.channel_backup().await;
-    recover_channels "RecoverChannels" RecoverChannelsRequest -> RecoverChannelsResponse
-        |s, q| s.node().await?.recover_channels(q).await;
-    accept_database_loss "AcceptDatabaseLoss" AcceptDatabaseLossRequest -> AcceptDatabaseLossResponse
-        |s, _| s.node().await?.accept_database_loss().await;
-    list_channel_recoveries "ListChannelRecoveries" ListChannelRecoveriesRequest -> ListChannelRecoveriesResponse
+    export_channel_backup ExportChannelBackupRequest -> ChannelBackup |s, _| s.backend.channel_backup().await;
+    list_channel_recoveries ListChannelRecoveriesRequest -> ListChannelRecoveriesResponse
         |s, mut q| {
             let query = Query::of(&mut q)?;
             let all = s.node().await?.channel_recoveries().await?;
@@ -287,71 +282,52 @@ calls! {
             Ok(v1::ListChannelRecoveriesResponse { channels, next_page_token: query.token(&next) })
         };
 
-    create_invoice "CreateInvoice" CreateInvoiceRequest -> Invoice |s, q| s.node().await?.create_invoice(q).await;
-    get_invoice "GetInvoice" GetInvoiceRequest -> Invoice |s, q| s.backend.invoice(q).await;
-    list_invoices "ListInvoices" ListInvoicesRequest -> ListInvoicesResponse |s, mut q| {
+    get_invoice GetInvoiceRequest -> Invoice |s, q| s.backend.invoice(q).await;
+    list_invoices ListInvoicesRequest -> ListInvoicesResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let rows = Rows::of(q.page_size, &q.page_token)?;
         let (invoices, next) = rows.page(s.backend.invoices(rows, q).await?);
         Ok(v1::ListInvoicesResponse { invoices, next_page_token: query.token(&next) })
     };
-    settle_invoice "SettleInvoice" SettleInvoiceRequest -> Payment |s, q| s.node().await?.settle_invoice(q).await;
-    cancel_invoice "CancelInvoice" CancelInvoiceRequest -> Payment |s, q| s.node().await?.cancel_invoice(q).await;
 
-    pay_invoice "PayInvoice" PayInvoiceRequest -> Payment |s, q| s.node().await?.pay_invoice(q).await;
-    pay_offer "PayOffer" PayOfferRequest -> Payment |s, q| s.node().await?.pay_offer(q).await;
-    send_keysend "SendKeysend" SendKeysendRequest -> Payment |s, q| s.node().await?.send_keysend(q).await;
-    get_payment "GetPayment" GetPaymentRequest -> Payment |s, q| s.backend.payment(q).await;
-    list_payments "ListPayments" ListPaymentsRequest -> ListPaymentsResponse |s, mut q| {
+    get_payment GetPaymentRequest -> Payment |s, q| s.backend.payment(q).await;
+    list_payments ListPaymentsRequest -> ListPaymentsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let rows = Rows::of(q.page_size, &q.page_token)?;
         let (payments, next) = rows.page(s.backend.payments(rows, q).await?);
         Ok(v1::ListPaymentsResponse { payments, next_page_token: query.token(&next) })
     };
-    probe "Probe" ProbeRequest -> ProbeResponse |s, q| s.node().await?.probe(q).await;
 
-    create_offer "CreateOffer" CreateOfferRequest -> Offer |s, q| s.node().await?.create_offer(q).await;
-    get_offer "GetOffer" GetOfferRequest -> Offer |s, q| s.backend.offer(q).await;
-    list_offers "ListOffers" ListOffersRequest -> ListOffersResponse |s, mut q| {
+    get_offer GetOfferRequest -> Offer |s, q| s.backend.offer(q).await;
+    list_offers ListOffersRequest -> ListOffersResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let rows = Rows::of(q.page_size, &q.page_token)?;
         let (offers, next) = rows.page(s.backend.offers(rows).await?);
         Ok(v1::ListOffersResponse { offers, next_page_token: query.token(&next) })
     };
-    disable_offer "DisableOffer" DisableOfferRequest -> Offer |s, q| s.node().await?.disable_offer(q).await;
-    create_refund "CreateRefund" CreateRefundRequest -> CreateRefundResponse
-        |s, q| s.node().await?.create_refund(q).await;
-    claim_refund "ClaimRefund" ClaimRefundRequest -> Payment |s, q| s.node().await?.claim_refund(q).await;
 
-    list_forwards "ListForwards" ListForwardsRequest -> ListForwardsResponse |s, mut q| {
+    list_forwards ListForwardsRequest -> ListForwardsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let rows = Rows::of(q.page_size, &q.page_token)?;
         let answer = s.backend.forwards(rows, q).await?;
         let (forwards, next) = rows.page(answer.forwards);
         Ok(v1::ListForwardsResponse { forwards, next_page_token: query.token(&next), totals: answer.totals })
     };
-    describe_graph "DescribeGraph" DescribeGraphRequest -> DescribeGraphResponse |s, mut q| {
+    describe_graph DescribeGraphRequest -> DescribeGraphResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let node = s.node().await?;
         let _turn = s.searches.lock().await;
         let graph = node.describe_graph(q).await?;
         Ok(v1::DescribeGraphResponse { next_page_token: query.token(&graph.next_page_token), ..graph })
     };
-    find_route "FindRoute" FindRouteRequest -> FindRouteResponse |s, q| {
+    find_route FindRouteRequest -> FindRouteResponse |s, q| {
         let node = s.node().await?;
         let _turn = s.searches.lock().await;
         node.find_route(q).await
     };
-    decode "Decode" DecodeRequest -> DecodeResponse |s, q| s.backend.decode(q);
+    decode DecodeRequest -> DecodeResponse |s, q| s.backend.decode(q);
 
-    reserve_budget "ReserveBudget" ReserveBudgetRequest -> ReserveBudgetResponse
-        |s, q| s.node().await?.reserve_budget(q).await;
-    settle_budget "SettleBudget" SettleBudgetRequest -> SettleBudgetResponse
-        |s, q| s.node().await?.settle_budget(q).await;
-    revoke_token "RevokeToken" RevokeTokenRequest -> RevokeTokenResponse |s, q| s.node().await?.revoke_token(q).await;
-    list_revoked_tokens "ListRevokedTokens" ListRevokedTokensRequest -> ListRevokedTokensResponse
-        |s, _| s.backend.revoked_tokens().await;
-    hold_cursor "HoldCursor" HoldCursorRequest -> HoldCursorResponse |s, q| s.node().await?.hold_cursor(q).await;
+    list_revoked_tokens ListRevokedTokensRequest -> ListRevokedTokensResponse |s, _| s.backend.revoked_tokens().await;
 }
 
 #[cfg(test)]

@@ -177,7 +177,7 @@ async fn take(backend: &dyn Backend) -> Snapshot {
         snapshot.htlcs = backend.htlcs();
         snapshot.channels = node.list_channels().await.ok();
         snapshot.peers = node.list_peers().await.ok();
-        snapshot.balance = node.balance().await.ok();
+        snapshot.balance = node.get_balance(v1::GetBalanceRequest {}).await.ok();
     }
     snapshot
 }

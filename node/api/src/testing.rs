@@ -4,8 +4,9 @@ use std::{path::PathBuf, sync::Mutex, time::Duration};
 
 use holdfast_model::LazyList;
 use holdfast_proto::{
+    Message, for_each_leader_call,
     identity::Role,
-    node::{duration, timestamp, v1::node_client::NodeClient},
+    node::{PEER_UNREACHABLE, duration, timestamp, v1::node_client::NodeClient},
     pki,
     tls::{self, Credentials},
 };
@@ -209,110 +210,32 @@ impl EventSource for FakeLog {
 
 struct FakeNode;
 
-/// Answers each call with an empty message.
-macro_rules! empty {
-    ($($ops:ident { $($name:ident($($request:ty)?) -> $answer:ty;)* })*) => {$(
-        #[async_trait]
-        impl $ops for FakeNode {
-            $(async fn $name(&self $(, _: $request)?) -> Result<$answer, Error> {
-                Ok(<$answer>::default())
-            })*
-        }
-    )*};
+/// Most answers are empty.
+fn made_up(call: &str) -> Result<Vec<u8>, Error> {
+    let balance = v1::GetBalanceResponse { onchain_confirmed_sat: 1_000_000, lightning_sat: 500, ..Default::default() };
+    match call {
+        "NewAddress" => Ok(v1::WalletAddress { address: "bcrt1qfake".into(), ..Default::default() }.encode_to_vec()),
+        "GetBalance" => Ok(balance.encode_to_vec()),
+        "ConnectPeer" => Err(Error::refused(PEER_UNREACHABLE, "nobody answers")),
+        _ => Ok(Vec::new()),
+    }
 }
 
-empty! {
-    WalletOps {
-        list_addresses(bool) -> LazyList<v1::WalletAddress>;
-        list_utxos() -> LazyList<v1::Utxo>;
-        send_coins(v1::SendCoinsRequest) -> v1::SendCoinsResponse;
-        bump_transaction(v1::BumpTransactionRequest) -> v1::BumpTransactionResponse;
-        set_label(v1::SetLabelRequest) -> v1::Label;
-        list_labels() -> Vec<v1::Label>;
-        descriptors() -> v1::GetDescriptorsResponse;
-        list_transactions(i32) -> LazyList<v1::Transaction>;
-        quote_fee(v1::QuoteFeeRequest) -> v1::QuoteFeeResponse;
-        rescan(v1::RescanWalletRequest) -> v1::RescanWalletResponse;
-    }
-    PaymentOps {
-        settle_invoice(v1::SettleInvoiceRequest) -> v1::Payment;
-        cancel_invoice(v1::CancelInvoiceRequest) -> v1::Payment;
-        create_offer(v1::CreateOfferRequest) -> v1::Offer;
-        disable_offer(v1::DisableOfferRequest) -> v1::Offer;
-        create_refund(v1::CreateRefundRequest) -> v1::CreateRefundResponse;
-        claim_refund(v1::ClaimRefundRequest) -> v1::Payment;
-        probe(v1::ProbeRequest) -> v1::ProbeResponse;
-        set_channel_policy(v1::SetChannelPolicyRequest) -> v1::Channel;
-        list_closed_channels() -> Vec<v1::Channel>;
-        sign_message(v1::SignMessageRequest) -> v1::SignMessageResponse;
-    }
-    GatewayOps {
-        reserve_budget(v1::ReserveBudgetRequest) -> v1::ReserveBudgetResponse;
-        settle_budget(v1::SettleBudgetRequest) -> v1::SettleBudgetResponse;
-        revoke_token(v1::RevokeTokenRequest) -> v1::RevokeTokenResponse;
-        hold_cursor(v1::HoldCursorRequest) -> v1::HoldCursorResponse;
-    }
-    NetworkOps {
-        describe_graph(v1::DescribeGraphRequest) -> v1::DescribeGraphResponse;
-        find_route(v1::FindRouteRequest) -> v1::FindRouteResponse;
-    }
-    RecoveryOps {
-        recover_channels(v1::RecoverChannelsRequest) -> v1::RecoverChannelsResponse;
-        channel_recoveries() -> Vec<v1::ChannelRecovery>;
-        accept_database_loss() -> v1::AcceptDatabaseLossResponse;
-    }
+macro_rules! leader_calls {
+    ($($call:ident $name:literal ($request:ident) -> $answer:ident;)*) => {
+        #[async_trait]
+        impl LeaderCalls for FakeNode {
+            $(async fn $call(&self, _: v1::$request) -> Result<v1::$answer, Error> {
+                Ok(Message::decode(&made_up($name)?[..]).unwrap())
+            })*
+        }
+    };
 }
+
+for_each_leader_call!(leader_calls);
 
 #[async_trait]
 impl NodeOps for FakeNode {
-    async fn new_address(&self, _: v1::NewAddressRequest) -> Result<v1::WalletAddress, Error> {
-        Ok(v1::WalletAddress { address: "bcrt1qfake".into(), ..Default::default() })
-    }
-
-    async fn balance(&self) -> Result<v1::GetBalanceResponse, Error> {
-        Ok(v1::GetBalanceResponse { onchain_confirmed_sat: 1_000_000, lightning_sat: 500, ..Default::default() })
-    }
-
-    async fn check_ledger(&self) -> Result<v1::CheckLedgerResponse, Error> {
-        Ok(v1::CheckLedgerResponse::default())
-    }
-
-    async fn connect_peer(&self, _: v1::ConnectPeerRequest) -> Result<v1::Peer, Error> {
-        Ok(v1::Peer::default())
-    }
-
-    async fn disconnect_peer(&self, _: v1::DisconnectPeerRequest) -> Result<v1::DisconnectPeerResponse, Error> {
-        Ok(v1::DisconnectPeerResponse {})
-    }
-
-    async fn list_peers(&self) -> Result<Vec<v1::Peer>, Error> {
-        Ok(Vec::new())
-    }
-
-    async fn list_fronts(&self) -> Result<Vec<v1::Front>, Error> {
-        Ok(Default::default())
-    }
-
-    async fn cut_front(&self, _: v1::CutFrontRequest) -> Result<v1::CutFrontResponse, Error> {
-        Ok(Default::default())
-    }
-
-    async fn admit_front(&self, _: v1::AdmitFrontRequest) -> Result<v1::AdmitFrontResponse, Error> {
-        Ok(Default::default())
-    }
-
-    async fn open_channel(&self, _: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
-        Ok(v1::Channel::default())
-    }
-
-    async fn close_channel(&self, _: v1::CloseChannelRequest) -> Result<v1::Channel, Error> {
-        Ok(v1::Channel::default())
-    }
-
-    async fn get_channel(&self, _: v1::GetChannelRequest) -> Result<v1::Channel, Error> {
-        Ok(v1::Channel::default())
-    }
-
     async fn list_channels(&self) -> Result<Vec<v1::Channel>, Error> {
         Ok(vec![v1::Channel {
             channel_id: "cd".repeat(32),
@@ -326,20 +249,44 @@ impl NodeOps for FakeNode {
         }])
     }
 
-    async fn create_invoice(&self, _: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
-        Ok(v1::Invoice::default())
+    async fn list_peers(&self) -> Result<Vec<v1::Peer>, Error> {
+        Ok(Default::default())
     }
 
-    async fn pay_invoice(&self, _: v1::PayInvoiceRequest) -> Result<v1::Payment, Error> {
-        Ok(v1::Payment::default())
+    async fn list_fronts(&self) -> Result<Vec<v1::Front>, Error> {
+        Ok(Default::default())
     }
 
-    async fn pay_offer(&self, _: v1::PayOfferRequest) -> Result<v1::Payment, Error> {
-        Ok(v1::Payment::default())
+    async fn list_addresses(&self, _: bool) -> Result<LazyList<v1::WalletAddress>, Error> {
+        Ok(Default::default())
     }
 
-    async fn send_keysend(&self, _: v1::SendKeysendRequest) -> Result<v1::Payment, Error> {
-        Ok(v1::Payment::default())
+    async fn list_utxos(&self) -> Result<LazyList<v1::Utxo>, Error> {
+        Ok(Default::default())
+    }
+
+    async fn list_labels(&self) -> Result<Vec<v1::Label>, Error> {
+        Ok(Default::default())
+    }
+
+    async fn list_transactions(&self, _: i32) -> Result<LazyList<v1::Transaction>, Error> {
+        Ok(Default::default())
+    }
+
+    async fn list_closed_channels(&self) -> Result<Vec<v1::Channel>, Error> {
+        Ok(Default::default())
+    }
+
+    async fn describe_graph(&self, _: v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error> {
+        Ok(Default::default())
+    }
+
+    async fn find_route(&self, _: v1::FindRouteRequest) -> Result<v1::FindRouteResponse, Error> {
+        Ok(Default::default())
+    }
+
+    async fn channel_recoveries(&self) -> Result<Vec<v1::ChannelRecovery>, Error> {
+        Ok(Default::default())
     }
 }
 

@@ -6,11 +6,10 @@
 use std::sync::LazyLock;
 
 use comfy_table::{CellAlignment, Table, presets};
-use holdfast_proto::{
-    Message,
-    node::{self, v1},
+use holdfast_proto::node;
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, FieldDescriptor, Kind, ReflectMessage, Value as Field, prost::Name,
 };
-use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, ReflectMessage, Value as Field};
 use serde_json::{Map, Value, json};
 use time::{
     OffsetDateTime,
@@ -18,40 +17,19 @@ use time::{
     macros::format_description,
 };
 
-/// A message with its full name in the API.
-pub trait Named: Message {
-    const NAME: &str;
-}
-
-macro_rules! named {
-    ($($name:ident)*) => {$(
-        impl Named for v1::$name {
-            const NAME: &str = concat!("holdfast.node.v1.", stringify!($name));
-        }
-    )*};
-}
-
-named! {
-    BumpTransactionResponse Channel ChannelBackup ChannelRecovery CreateRefundResponse DecodeResponse
-    DescribeGraphResponse Event FindRouteResponse Forward ForwardTotals Front GetBalanceResponse GetDescriptorsResponse
-    GetInfoResponse GetLeaderResponse HandoverResponse Invoice Label Offer Payment Peer ProbeResponse
-    SendCoinsResponse Utxo WalletAddress
-    CheckLedgerResponse LedgerAccount LedgerEntry Finding QuoteFeeResponse SignMessageResponse Transaction
-}
-
 static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
     // Cannot fail: they are compiled in, and every test that prints an answer parses them.
     DescriptorPool::decode(node::FILE_DESCRIPTOR_SET).expect("the compiled descriptors are valid")
 });
 
-pub fn json<M: Named>(message: &M) -> Value {
+pub fn json<M: Name>(message: &M) -> Value {
     let dynamic = CONTRACT
-        .get_message_by_name(M::NAME)
+        .get_message_by_name(&M::full_name())
         .and_then(|descriptor| DynamicMessage::decode(descriptor, &message.encode_to_vec()[..]).ok());
     dynamic.as_ref().map(object).unwrap_or_default()
 }
 
-pub fn all<M: Named>(messages: &[M]) -> Vec<Value> {
+pub fn all<M: Name>(messages: &[M]) -> Vec<Value> {
     messages.iter().map(json).collect()
 }
 
@@ -216,7 +194,7 @@ pub fn printable(text: &str) -> String {
 mod tests {
     use holdfast_proto::node::{duration, timestamp};
 
-    use super::*;
+    use super::{node::v1, *};
 
     #[test]
     fn json_has_the_apis_names_and_null_for_absent_fields() {

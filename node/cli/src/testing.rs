@@ -3,28 +3,23 @@
 use std::{
     collections::HashMap,
     path::Path,
-    pin::Pin,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use holdfast_proto::{
     Message,
+    encoded::{self, Answers, NodeServer},
     error::Error,
+    for_each_node_call,
     identity::Role,
-    node::{
-        self,
-        v1::{
-            self,
-            node_server::{Node, NodeServer},
-        },
-    },
+    node::{self, v1},
     pki,
     tls::{self, Credentials},
 };
 use tokio::{net::TcpListener, sync::oneshot, time::sleep};
-use tokio_stream::{Stream, StreamExt, wrappers::IntervalStream};
-use tonic::{Request, Response, Status};
+use tokio_stream::{StreamExt, wrappers::IntervalStream};
+use tonic::{Request, Status, codegen::Bytes};
 
 /// Answers each call with an empty message, unless another answer was prepared.
 #[derive(Clone, Default)]
@@ -65,22 +60,15 @@ impl Fake {
         self
     }
 
-    async fn answer<Q: Message, A: Message + Default>(
-        &self,
-        call: &'static str,
-        request: Request<Q>,
-    ) -> Result<Response<A>, Status> {
+    async fn unary(&self, call: &'static str, request: Bytes) -> Result<Vec<u8>, Status> {
         let mut answer = self.answers.get(call).cloned().unwrap_or_default();
-        if let Some(error) = &self.error {
-            return Err(node::status(error.clone()));
-        }
         if call == "get_leader" {
             let (leader, api_address) = (self.leader.clone(), self.leader_api.clone());
             let status =
                 v1::GetLeaderResponse { term: 7, leader, api_address, leading: self.leads, ..Default::default() };
             answer = status.encode_to_vec();
         } else {
-            self.asked.0.lock().unwrap().push((call, request.into_inner().encode_to_vec()));
+            self.asked.0.lock().unwrap().push((call, request.to_vec()));
             if self.hangs {
                 std::future::pending::<()>().await;
             }
@@ -88,7 +76,22 @@ impl Fake {
                 return Err(node::status(error.clone()));
             }
         }
-        Ok(Response::new(A::decode(&answer[..]).unwrap()))
+        Ok(answer)
+    }
+
+    /// Streams the log from its beginning, or from a cursor.
+    fn watch_events(&self, v1::WatchEventsRequest { after, topics, .. }: v1::WatchEventsRequest) -> Answers {
+        let (log, mut cursor) = (self.log.clone(), after.unwrap_or(0));
+        let first = v1::WatchEventsResponse { cursor, event: None };
+        let next = move |_| {
+            let is_next =
+                |event: &&v1::Event| event.sequence > cursor && (topics.is_empty() || topics.contains(&event.topic));
+            let event = log.lock().unwrap().iter().find(is_next).cloned()?;
+            cursor = event.sequence;
+            Some(v1::WatchEventsResponse { cursor, event: Some(event) })
+        };
+        let later = IntervalStream::new(tokio::time::interval(Duration::from_millis(1))).filter_map(next);
+        Box::pin(tokio_stream::once(first).chain(later).map(Ok).map(encoded::item))
     }
 }
 
@@ -110,103 +113,21 @@ impl Asked {
     }
 }
 
-macro_rules! replica {
-    ($($call:ident $request:ident $answer:ident)*) => {
-        #[tonic::async_trait]
-        impl Node for Fake {
-            $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$answer>, Status> {
-                self.answer(stringify!($call), request).await
-            })*
-
-            type WatchEventsStream = Pin<Box<dyn Stream<Item = Result<v1::WatchEventsResponse, Status>> + Send>>;
-
-            /// Streams the log from its beginning, or from a cursor.
-            async fn watch_events(
-                &self,
-                request: Request<v1::WatchEventsRequest>,
-            ) -> Result<Response<Self::WatchEventsStream>, Status> {
-                if let Some(error) = &self.error {
-                    return Err(node::status(error.clone()));
-                }
-                let (log, v1::WatchEventsRequest { after, topics, .. }) = (self.log.clone(), request.into_inner());
-                let mut cursor = after.unwrap_or(0);
-                let first = v1::WatchEventsResponse { cursor, event: None };
-                let next = move |_| {
-                    let is_next = |event: &&v1::Event| {
-                        event.sequence > cursor && (topics.is_empty() || topics.contains(&event.topic))
-                    };
-                    let event = log.lock().unwrap().iter().find(is_next).cloned()?;
-                    cursor = event.sequence;
-                    Some(v1::WatchEventsResponse { cursor, event: Some(event) })
-                };
-                let later = IntervalStream::new(tokio::time::interval(Duration::from_millis(1))).filter_map(next);
-                Ok(Response::new(Box::pin(tokio_stream::once(first).chain(later).map(Ok))))
-            }
-        }
-    };
+macro_rules! names {
+    ($($call:ident $name:literal ($request:ident) -> $answer:ident;)*) => { [$(($name, stringify!($call))),*] };
 }
 
-replica! {
-    get_info GetInfoRequest GetInfoResponse
-    get_leader GetLeaderRequest GetLeaderResponse
-    diagnose DiagnoseRequest DiagnoseResponse
-    handover HandoverRequest HandoverResponse
-    get_balance GetBalanceRequest GetBalanceResponse
-    new_address NewAddressRequest WalletAddress
-    list_addresses ListAddressesRequest ListAddressesResponse
-    list_utxos ListUtxosRequest ListUtxosResponse
-    send_coins SendCoinsRequest SendCoinsResponse
-    bump_transaction BumpTransactionRequest BumpTransactionResponse
-    set_label SetLabelRequest Label
-    list_labels ListLabelsRequest ListLabelsResponse
-    get_descriptors GetDescriptorsRequest GetDescriptorsResponse
-    rescan_wallet RescanWalletRequest RescanWalletResponse
-    connect_peer ConnectPeerRequest Peer
-    disconnect_peer DisconnectPeerRequest DisconnectPeerResponse
-    list_peers ListPeersRequest ListPeersResponse
-    list_fronts ListFrontsRequest ListFrontsResponse
-    cut_front CutFrontRequest CutFrontResponse
-    admit_front AdmitFrontRequest AdmitFrontResponse
-    open_channel OpenChannelRequest Channel
-    close_channel CloseChannelRequest Channel
-    get_channel GetChannelRequest Channel
-    list_channels ListChannelsRequest ListChannelsResponse
-    set_channel_policy SetChannelPolicyRequest Channel
-    export_channel_backup ExportChannelBackupRequest ChannelBackup
-    recover_channels RecoverChannelsRequest RecoverChannelsResponse
-    accept_database_loss AcceptDatabaseLossRequest AcceptDatabaseLossResponse
-    list_channel_recoveries ListChannelRecoveriesRequest ListChannelRecoveriesResponse
-    create_invoice CreateInvoiceRequest Invoice
-    get_invoice GetInvoiceRequest Invoice
-    list_invoices ListInvoicesRequest ListInvoicesResponse
-    settle_invoice SettleInvoiceRequest Payment
-    cancel_invoice CancelInvoiceRequest Payment
-    pay_invoice PayInvoiceRequest Payment
-    pay_offer PayOfferRequest Payment
-    send_keysend SendKeysendRequest Payment
-    get_payment GetPaymentRequest Payment
-    list_payments ListPaymentsRequest ListPaymentsResponse
-    probe ProbeRequest ProbeResponse
-    create_offer CreateOfferRequest Offer
-    get_offer GetOfferRequest Offer
-    list_offers ListOffersRequest ListOffersResponse
-    disable_offer DisableOfferRequest Offer
-    create_refund CreateRefundRequest CreateRefundResponse
-    claim_refund ClaimRefundRequest Payment
-    list_ledger_entries ListLedgerEntriesRequest ListLedgerEntriesResponse
-    check_ledger CheckLedgerRequest CheckLedgerResponse
-    list_forwards ListForwardsRequest ListForwardsResponse
-    describe_graph DescribeGraphRequest DescribeGraphResponse
-    find_route FindRouteRequest FindRouteResponse
-    decode DecodeRequest DecodeResponse
-    sign_message SignMessageRequest SignMessageResponse
-    list_transactions ListTransactionsRequest ListTransactionsResponse
-    quote_fee QuoteFeeRequest QuoteFeeResponse
-    reserve_budget ReserveBudgetRequest ReserveBudgetResponse
-    settle_budget SettleBudgetRequest SettleBudgetResponse
-    revoke_token RevokeTokenRequest RevokeTokenResponse
-    list_revoked_tokens ListRevokedTokensRequest ListRevokedTokensResponse
-    hold_cursor HoldCursorRequest HoldCursorResponse
+#[tonic::async_trait]
+impl encoded::Node for Fake {
+    async fn answer(&self, method: &'static str, request: Request<Bytes>) -> Result<Answers, Status> {
+        if let Some(error) = &self.error {
+            return Err(node::status(error.clone()));
+        }
+        match for_each_node_call!(names).into_iter().find(|(name, _)| *name == method) {
+            Some((_, call)) => self.unary(call, request.into_inner()).await.map(encoded::single),
+            None => Ok(self.watch_events(Message::decode(request.into_inner()).unwrap())),
+        }
+    }
 }
 
 /// A trust domain and the command's settings, in a temporary folder.
@@ -249,7 +170,7 @@ impl Trust {
     pub fn serve(&self, name: &str, listener: TcpListener, fake: Fake) -> oneshot::Sender<()> {
         let (stop, stopped) = oneshot::channel::<()>();
         let incoming = tls::incoming(listener, self.replica(name));
-        let serving = tls::server().add_service(NodeServer::new(fake)).serve_with_incoming(incoming);
+        let serving = tls::server().add_service(NodeServer(Arc::new(fake))).serve_with_incoming(incoming);
         // Dropping the server ends all streams at once.
         tokio::spawn(async move {
             tokio::select! {

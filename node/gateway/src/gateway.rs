@@ -3,10 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use holdfast_client::{Answer, Error, Failure, Node, Patience, Replicas, v1};
-use holdfast_proto::node;
+use holdfast_proto::{Message, encoded::Raw, for_each_node_call, node};
+use hyper::{body::Bytes, http::uri::PathAndQuery};
 use tokio::{sync::Mutex, time::Instant};
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Response, Status, client::Grpc};
 
 use crate::{
     access::Access,
@@ -70,17 +71,27 @@ pub struct Call {
 
 /// Calls a method of the leader, through takeovers.
 macro_rules! ask {
-    ($call:expr, $method:ident, $request:expr) => {{
-        let (call, request) = ($call.clone(), $request);
-        async move {
-            call.on_leader(move |leader| {
-                let request = Clone::clone(&request);
-                async move { leader.client().$method(request).await.map(tonic::Response::into_inner) }
-            })
-            .await
-        }
-    }};
+    ($call:expr, $method:ident, $request:expr) => {
+        $crate::gateway::Leader($call.clone()).$method($request)
+    };
 }
+
+/// Has a method for each unary call of the node.
+pub struct Leader(pub Call);
+
+macro_rules! leader {
+    ($($call:ident $name:literal ($request:ident) -> $answer:ident;)*) => {
+        #[allow(dead_code)]
+        impl Leader {
+            $(pub async fn $call(self, request: v1::$request) -> Result<v1::$answer, Status> {
+                let answer = self.0.on_leader($name, request.encode_to_vec().into()).await?;
+                Message::decode(answer).map_err(|error| Status::internal(error.to_string()))
+            })*
+        }
+    };
+}
+
+for_each_node_call!(leader);
 
 /// Collects the list `$items` from all pages of a method.
 macro_rules! ask_all {
@@ -103,11 +114,17 @@ pub(crate) use {ask, ask_all};
 
 impl Call {
     /// See [`Node::on_leader`]. [`is_certain`] tells whether an error means that nothing was done.
-    pub async fn on_leader<A, F>(&self, work: impl Fn(Arc<Answer>) -> F) -> Result<A, Status>
-    where
-        F: Future<Output = Result<A, Status>>,
-    {
-        let work = |leader| futures::TryFutureExt::map_err(work(leader), blame_peer);
+    pub async fn on_leader(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
+        let path = PathAndQuery::try_from(format!("/{}/{method}", v1::node_server::SERVICE_NAME));
+        let path = path.map_err(|error| Status::internal(error.to_string()))?;
+        let work = |leader: Arc<Answer>| {
+            let (request, path) = (Request::new(request.clone()), path.clone());
+            async move {
+                let mut grpc = Grpc::new(leader.channel.clone());
+                grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+                grpc.unary(request, path, Raw).await.map(Response::into_inner).map_err(blame_peer)
+            }
+        };
         self.gateway.node.on_leader(self.patience, work).await.map_err(|failure: Failure| {
             let status = failure.status();
             match failure.may_be_done && is_certain(&status) {
@@ -141,10 +158,9 @@ pub fn is_certain(status: &Status) -> bool {
 
 /// No other leader would reach a peer whose address does not answer, so there is nothing to wait for.
 fn blame_peer(status: Status) -> Status {
-    let is_peers = |what: &str| what.strip_prefix("peer ").is_some_and(|rest| rest.get(66..70) == Some(" at "));
-    match Error::from(status.clone()) {
-        Error::Unavailable { what, .. } if is_peers(&what) => node::status(Error::refused("peer-unreachable", what)),
-        _ => status,
+    match node::is_peer_unavailable(&status) {
+        true => node::status(Error::refused(node::PEER_UNREACHABLE, status.message())),
+        false => status,
     }
 }
 

@@ -8,7 +8,6 @@
 //! 3. The handler asks the leader through [`gateway`], or reads events from [`feed`]. If it pays, [`spending`] comes first.
 
 mod access;
-mod codec;
 mod commands;
 mod config;
 mod feed;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use holdfast_api::{GatewayOps, NetworkOps, NodeOps, PaymentOps, RecoveryOps, WalletOps};
+use holdfast_api::{LeaderCalls, NodeOps};
 use holdfast_lightning::LightningNode;
 use holdfast_model::LazyList;
 use holdfast_proto::{error::Error, node::v1};
@@ -21,18 +21,18 @@ impl ApiCalls {
 }
 
 #[async_trait]
-impl NodeOps for ApiCalls {
+impl LeaderCalls for ApiCalls {
     async fn new_address(&self, request: v1::NewAddressRequest) -> Result<v1::WalletAddress, Error> {
         let address = self.recorded(self.0.onchain.new_address(request)).await?;
         self.0.restore().witnessed().await;
         Ok(address)
     }
 
-    async fn balance(&self) -> Result<v1::GetBalanceResponse, Error> {
+    async fn get_balance(&self, _: v1::GetBalanceRequest) -> Result<v1::GetBalanceResponse, Error> {
         Ok(self.0.balance())
     }
 
-    async fn check_ledger(&self) -> Result<v1::CheckLedgerResponse, Error> {
+    async fn check_ledger(&self, _: v1::CheckLedgerRequest) -> Result<v1::CheckLedgerResponse, Error> {
         self.0.ledger.check().await
     }
 
@@ -42,14 +42,6 @@ impl NodeOps for ApiCalls {
 
     async fn disconnect_peer(&self, request: v1::DisconnectPeerRequest) -> Result<v1::DisconnectPeerResponse, Error> {
         self.0.peers.disconnect(request).await
-    }
-
-    async fn list_peers(&self) -> Result<Vec<v1::Peer>, Error> {
-        Ok(self.0.peers.list())
-    }
-
-    async fn list_fronts(&self) -> Result<Vec<v1::Front>, Error> {
-        Ok(self.0.fronts.list())
     }
 
     async fn cut_front(&self, request: v1::CutFrontRequest) -> Result<v1::CutFrontResponse, Error> {
@@ -72,10 +64,6 @@ impl NodeOps for ApiCalls {
         self.0.channels.get(request).await
     }
 
-    async fn list_channels(&self) -> Result<Vec<v1::Channel>, Error> {
-        Ok(self.0.channels.list())
-    }
-
     async fn create_invoice(&self, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
         self.recorded(self.0.payments.create_invoice(request)).await
     }
@@ -91,10 +79,7 @@ impl NodeOps for ApiCalls {
     async fn send_keysend(&self, request: v1::SendKeysendRequest) -> Result<v1::Payment, Error> {
         self.recorded(self.0.payments.keysend(request)).await
     }
-}
 
-#[async_trait]
-impl PaymentOps for ApiCalls {
     async fn settle_invoice(&self, request: v1::SettleInvoiceRequest) -> Result<v1::Payment, Error> {
         self.recorded(self.0.payments.settle(request)).await
     }
@@ -127,17 +112,10 @@ impl PaymentOps for ApiCalls {
         self.0.channels.set_policy(request).await
     }
 
-    async fn list_closed_channels(&self) -> Result<Vec<v1::Channel>, Error> {
-        self.0.channels.list_closed().await
-    }
-
     async fn sign_message(&self, request: v1::SignMessageRequest) -> Result<v1::SignMessageResponse, Error> {
         block_in_place(|| self.0.sign_message(&request.message))
     }
-}
 
-#[async_trait]
-impl GatewayOps for ApiCalls {
     async fn reserve_budget(&self, request: v1::ReserveBudgetRequest) -> Result<v1::ReserveBudgetResponse, Error> {
         self.0.gateways.reserve(request).await
     }
@@ -153,21 +131,7 @@ impl GatewayOps for ApiCalls {
     async fn hold_cursor(&self, request: v1::HoldCursorRequest) -> Result<v1::HoldCursorResponse, Error> {
         self.0.gateways.hold_cursor(request).await
     }
-}
 
-#[async_trait]
-impl NetworkOps for ApiCalls {
-    async fn describe_graph(&self, request: v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error> {
-        block_in_place(|| self.0.describe_graph(&request))
-    }
-
-    async fn find_route(&self, request: v1::FindRouteRequest) -> Result<v1::FindRouteResponse, Error> {
-        block_in_place(|| self.0.routes.find(&request))
-    }
-}
-
-#[async_trait]
-impl RecoveryOps for ApiCalls {
     async fn recover_channels(
         &self,
         request: v1::RecoverChannelsRequest,
@@ -175,23 +139,11 @@ impl RecoveryOps for ApiCalls {
         self.0.recoveries.recover(request).await
     }
 
-    async fn channel_recoveries(&self) -> Result<Vec<v1::ChannelRecovery>, Error> {
-        Ok(self.0.recoveries.list())
-    }
-
-    async fn accept_database_loss(&self) -> Result<v1::AcceptDatabaseLossResponse, Error> {
+    async fn accept_database_loss(
+        &self,
+        _: v1::AcceptDatabaseLossRequest,
+    ) -> Result<v1::AcceptDatabaseLossResponse, Error> {
         self.0.accept_database_loss().await
-    }
-}
-
-#[async_trait]
-impl WalletOps for ApiCalls {
-    async fn list_addresses(&self, include_change: bool) -> Result<LazyList<v1::WalletAddress>, Error> {
-        Ok(block_in_place(|| self.0.onchain.addresses(include_change)))
-    }
-
-    async fn list_utxos(&self) -> Result<LazyList<v1::Utxo>, Error> {
-        Ok(block_in_place(|| self.0.onchain.utxos()))
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
@@ -209,23 +161,62 @@ impl WalletOps for ApiCalls {
         self.0.onchain.set_label(request).await
     }
 
-    async fn list_labels(&self) -> Result<Vec<v1::Label>, Error> {
-        Ok(self.0.onchain.labels())
-    }
-
-    async fn descriptors(&self) -> Result<v1::GetDescriptorsResponse, Error> {
+    async fn get_descriptors(&self, _: v1::GetDescriptorsRequest) -> Result<v1::GetDescriptorsResponse, Error> {
         Ok(self.0.onchain.descriptors())
-    }
-
-    async fn list_transactions(&self, from_height: i32) -> Result<LazyList<v1::Transaction>, Error> {
-        block_in_place(|| self.0.onchain.transactions(from_height))
     }
 
     async fn quote_fee(&self, request: v1::QuoteFeeRequest) -> Result<v1::QuoteFeeResponse, Error> {
         block_in_place(|| self.0.onchain.quote(&request))
     }
 
-    async fn rescan(&self, request: v1::RescanWalletRequest) -> Result<v1::RescanWalletResponse, Error> {
+    async fn rescan_wallet(&self, request: v1::RescanWalletRequest) -> Result<v1::RescanWalletResponse, Error> {
         self.0.onchain.rescan(request).await
+    }
+}
+
+#[async_trait]
+impl NodeOps for ApiCalls {
+    async fn list_peers(&self) -> Result<Vec<v1::Peer>, Error> {
+        Ok(self.0.peers.list())
+    }
+
+    async fn list_fronts(&self) -> Result<Vec<v1::Front>, Error> {
+        Ok(self.0.fronts.list())
+    }
+
+    async fn list_channels(&self) -> Result<Vec<v1::Channel>, Error> {
+        Ok(self.0.channels.list())
+    }
+
+    async fn list_closed_channels(&self) -> Result<Vec<v1::Channel>, Error> {
+        self.0.channels.list_closed().await
+    }
+
+    async fn describe_graph(&self, request: v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error> {
+        block_in_place(|| self.0.describe_graph(&request))
+    }
+
+    async fn find_route(&self, request: v1::FindRouteRequest) -> Result<v1::FindRouteResponse, Error> {
+        block_in_place(|| self.0.routes.find(&request))
+    }
+
+    async fn channel_recoveries(&self) -> Result<Vec<v1::ChannelRecovery>, Error> {
+        Ok(self.0.recoveries.list())
+    }
+
+    async fn list_addresses(&self, include_change: bool) -> Result<LazyList<v1::WalletAddress>, Error> {
+        Ok(block_in_place(|| self.0.onchain.addresses(include_change)))
+    }
+
+    async fn list_utxos(&self) -> Result<LazyList<v1::Utxo>, Error> {
+        Ok(block_in_place(|| self.0.onchain.utxos()))
+    }
+
+    async fn list_labels(&self) -> Result<Vec<v1::Label>, Error> {
+        Ok(self.0.onchain.labels())
+    }
+
+    async fn list_transactions(&self, from_height: i32) -> Result<LazyList<v1::Transaction>, Error> {
+        block_in_place(|| self.0.onchain.transactions(from_height))
     }
 }

@@ -8,7 +8,8 @@ use anyhow::Result;
 use bitcoin::hashes::Hash;
 use holdfast_proto::{
     Message,
-    node::v1::{self, decode_response::Content, node_server::NodeServer},
+    encoded::NodeServer,
+    node::v1::{self, decode_response::Content},
     signer::v1::{Order, Payment, Payout, SignedOrder, order::What},
     tls::{self, Credentials},
 };
@@ -52,7 +53,7 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
     let (replica, stolen) = (&scene.replicas()[0], scene.replicas()[0].identity());
     let credentials = Credentials::load(&stolen.certificate, &stolen.key, &stolen.ca)?;
     let incoming = tls::incoming(TcpListener::bind(replica.api()).await?, credentials);
-    tokio::spawn(tls::server().add_service(NodeServer::new(liar)).serve_with_incoming(incoming));
+    tokio::spawn(tls::server().add_service(NodeServer(std::sync::Arc::new(liar))).serve_with_incoming(incoming));
 
     let pay = async |invoice: &str| {
         let request = json!({ "payment_request": invoice, "fee_limit_sat": 10, "no_inflight_updates": true });

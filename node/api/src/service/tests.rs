@@ -42,6 +42,30 @@ async fn an_operator_may_do_everything_and_a_replica_may_ask_who_leads() {
 }
 
 #[tokio::test]
+async fn an_unreachable_peer_is_told_from_an_unavailable_node_whatever_the_text() {
+    for (fixture, is_peers) in [(Fixture::leading().await, true), (Fixture::standing_by("b", "b:1").await, false)] {
+        let mut operator = fixture.client(Role::Operator, "o").await;
+        let status = operator.connect_peer(v1::ConnectPeerRequest::default()).await.unwrap_err();
+        assert_eq!((status.code(), node::is_peer_unavailable(&status)), (Code::Unavailable, is_peers));
+        assert_eq!(status.message() == "nobody answers", is_peers, "earlier gateways need the text unchanged");
+    }
+}
+
+#[tokio::test]
+async fn every_call_of_the_contract_has_a_handler_and_no_other_path() {
+    let fixture = Fixture::leading().await;
+    let mut grpc = tonic::client::Grpc::new(fixture.channel(Role::Operator, "o").await);
+    let known = holdfast_proto::roles::CALLS.iter().map(|(name, _)| (*name, true));
+    for (name, is_known) in known.chain([("NoSuchCall", false), ("SendCoins/GetInfo", false)]) {
+        let path = format!("/holdfast.node.v1.Node/{name}").parse().unwrap();
+        grpc.ready().await.unwrap();
+        let answer = grpc.server_streaming(Request::new(Bytes::new()), path, encoded::Raw).await;
+        let code = answer.map_or_else(|status| status.code(), |_| Code::Ok);
+        assert!(code != Code::Internal && (code != Code::Unimplemented) == is_known, "{name}: {code}");
+    }
+}
+
+#[tokio::test]
 async fn a_standby_says_where_the_leader_is() {
     let fixture = Fixture::standing_by("b", "10.0.0.2:9736").await;
     let mut operator = fixture.client(Role::Operator, "o").await;

@@ -57,7 +57,7 @@ impl Dying {
         let endpoint = listener.local_addr().unwrap().to_string();
         replica.spawn(async move {
             let incoming = holdfast_proto::tls::incoming(TcpListener::from_std(listener).unwrap(), credentials);
-            let service = v1::node_server::NodeServer::new(fake);
+            let service = holdfast_proto::encoded::NodeServer(std::sync::Arc::new(fake));
             holdfast_proto::tls::server().add_service(service).serve_with_incoming(incoming).await
         });
         Self { endpoint, asked, replica }

@@ -9,16 +9,15 @@ use std::sync::LazyLock;
 use futures::FutureExt;
 use holdfast_client::v1;
 use holdfast_proto::{
-    node::FILE_DESCRIPTOR_SET,
+    node::{FILE_DESCRIPTOR_SET, ROUTES},
     roles::{OperatorRole, required},
 };
-use hyper::{body::Bytes, http::uri::PathAndQuery};
+use hyper::body::Bytes;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
-use tonic::{Status, client::Grpc};
+use tonic::Status;
 
 use crate::{
-    codec::Raw,
     gateway::{Call, ask, misuse, new_key},
     methods::{Answers, Api, Handler, Method, streaming, unary},
     spending::cost_msat,
@@ -31,84 +30,11 @@ pub static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the compiled descriptors are valid")
 });
 
-macro_rules! routes {
-    ($($call:ident $verb:ident $path:literal)*) => {
-        &[$((stringify!($call), &[concat!(stringify!($verb), " /holdfast/v1", $path)])),*]
-    };
-}
-
-/// The calls for gateways themselves are missing on purpose: a token must not settle its own budget.
-const ROUTES: &[(&str, &[&str])] = routes! {
-    GetInfo GET "/info"
-    GetLeader GET "/leader"
-    Handover POST "/leader/handover"
-    Diagnose GET "/diagnosis"
-    SignMessage POST "/signatures"
-    AcceptDatabaseLoss POST "/database/accept-loss"
-    WatchEvents GET "/events"
-
-    GetBalance GET "/balance"
-    ListLedgerEntries GET "/ledger"
-    CheckLedger GET "/ledger/check"
-
-    NewAddress POST "/wallet/addresses"
-    ListAddresses GET "/wallet/addresses"
-    ListUtxos GET "/wallet/utxos"
-    ListTransactions GET "/wallet/transactions"
-    SendCoins POST "/wallet/transactions"
-    BumpTransaction POST "/wallet/transactions/{txid}/bump"
-    QuoteFee POST "/wallet/quote"
-    SetLabel POST "/wallet/labels"
-    ListLabels GET "/wallet/labels"
-    GetDescriptors GET "/wallet/descriptors"
-    RescanWallet POST "/wallet/rescan"
-
-    ConnectPeer POST "/peers"
-    ListPeers GET "/peers"
-    DisconnectPeer DELETE "/peers/{node_id}"
-    ListFronts GET "/fronts"
-    CutFront POST "/fronts/{name}/cut"
-    AdmitFront POST "/fronts/{name}/admit"
-
-    OpenChannel POST "/channels"
-    ListChannels GET "/channels"
-    GetChannel GET "/channels/{channel_id}"
-    CloseChannel POST "/channels/{channel_id}/close"
-    SetChannelPolicy POST "/channels/{channel_id}/policy"
-    ExportChannelBackup GET "/channel-backup"
-    RecoverChannels POST "/channel-recoveries"
-    ListChannelRecoveries GET "/channel-recoveries"
-
-    CreateInvoice POST "/invoices"
-    ListInvoices GET "/invoices"
-    GetInvoice GET "/invoices/{payment_hash}"
-    SettleInvoice POST "/invoices/{payment_hash}/settle"
-    CancelInvoice POST "/invoices/{payment_hash}/cancel"
-
-    PayInvoice POST "/payments/invoice"
-    PayOffer POST "/payments/offer"
-    SendKeysend POST "/payments/keysend"
-    ListPayments GET "/payments"
-    GetPayment GET "/payment"
-    Probe POST "/probes"
-
-    CreateOffer POST "/offers"
-    ListOffers GET "/offers"
-    GetOffer GET "/offers/{offer_id}"
-    DisableOffer POST "/offers/{offer_id}/disable"
-    CreateRefund POST "/refunds"
-    ClaimRefund POST "/refunds/claim"
-
-    ListForwards GET "/forwards"
-    DescribeGraph GET "/graph"
-    FindRoute GET "/graph/route"
-    Decode POST "/decode"
-};
-
 pub fn methods() -> Vec<Method> {
     let calls = CONTRACT.services().flat_map(|service| service.methods().collect::<Vec<_>>());
     let method = |descriptor: MethodDescriptor| {
-        let (_, routes) = ROUTES.iter().find(|(name, _)| *name == descriptor.name())?;
+        let (_, route) = ROUTES.iter().find(|(name, _)| *name == descriptor.name())?;
+        let routes = std::slice::from_ref(route);
         let (_, role) = required(descriptor.name())?;
         Some(Method { api: Api::Holdfast, role, routes, handler: handler(&descriptor, role)?, descriptor })
     };
@@ -150,18 +76,7 @@ async fn pass(
     if let Some(key) = key.filter(|key| !request.has_field(key)) {
         request.set_field(&key, Value::String(new_key()?));
     }
-    let request = Bytes::from(request.encode_to_vec());
-    let path = PathAndQuery::try_from(format!("/{}/{}", method.parent_service().full_name(), method.name()));
-    let path = path.map_err(|error| Status::internal(error.to_string()))?;
-    let answer = call.on_leader(|leader| {
-        let (request, path) = (request.clone(), path.clone());
-        async move {
-            let mut grpc = Grpc::new(leader.channel.clone());
-            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            grpc.unary(tonic::Request::new(request), path, Raw).await
-        }
-    });
-    answers.send_encoded(answer.await?.into_inner()).await;
+    answers.send_encoded(call.on_leader(method.name(), request.encode_to_vec().into()).await?).await;
     Ok(())
 }
 

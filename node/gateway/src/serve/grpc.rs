@@ -3,6 +3,7 @@
 use std::{collections::HashMap, future::ready, sync::LazyLock};
 
 use axum::body::Body;
+use holdfast_proto::encoded::Raw;
 use hyper::{
     Request, Response,
     body::{Bytes, Incoming},
@@ -11,10 +12,7 @@ use tokio::time::timeout;
 use tonic::{Status, server::Grpc};
 
 use super::{Connection, READ_WITHIN};
-use crate::{
-    codec::Raw,
-    methods::{self, LARGEST_REQUEST, Method},
-};
+use crate::methods::{self, LARGEST_REQUEST, Method};
 
 static BY_PATH: LazyLock<HashMap<String, &Method>> = LazyLock::new(|| {
     let path =

@@ -10,7 +10,7 @@ use std::{
 use bitcoin::secp256k1::PublicKey;
 use holdfast_hub::{DialReason, Hub};
 use holdfast_model::PeerRow;
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, node::PEER_UNREACHABLE};
 use lightning::ln::channel_state::ChannelDetails;
 use tokio::sync::Notify;
 
@@ -187,7 +187,8 @@ impl Dialer {
     pub async fn connect(&self, node_id: PublicKey, address: &str) -> Result<(), Error> {
         let was_connected = self.is_connected(&node_id);
         let connected = self.hub.connect(node_id, address, DialReason::Peer).await;
-        connected.map_err(|why| Error::unavailable(format!("peer {node_id} at {address}: {why}")))?;
+        // Gateways up to d57b3a5 recognise this text.
+        connected.map_err(|why| Error::refused(PEER_UNREACHABLE, format!("peer {node_id} at {address}: {why}")))?;
         if !was_connected && let Some(peer) = self.lock().get_mut(&node_id) {
             peer.last = Some(address.to_owned());
         }
