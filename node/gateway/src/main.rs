@@ -3,7 +3,7 @@
 //!
 //! A request passes through these parts:
 //!
-//! 1. [`serve`] reads it, after [`access`] has checked its [`token`].
+//! 1. [`serve`] finds its call in the [`table`] and reads it, after [`access`] has checked its [`token`].
 //! 2. [`methods`] runs its handler, which is in [`lnd`] or in [`native`].
 //! 3. The handler asks the leader through [`gateway`], or reads events from [`feed`]. If it pays, [`spending`] comes first.
 
@@ -12,12 +12,14 @@ mod commands;
 mod config;
 mod feed;
 mod gateway;
+mod health;
 mod lnd;
 mod methods;
 mod metrics;
 mod native;
 mod serve;
 mod spending;
+mod table;
 mod token;
 mod webhook;
 

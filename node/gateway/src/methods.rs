@@ -1,4 +1,4 @@
-//! The table of all calls. gRPC and REST both end here, with a request in protobuf's encoding.
+//! Admits a call and runs its handler. gRPC and REST both end here, with a request in protobuf's encoding.
 
 use std::{sync::Arc, time::Instant};
 
@@ -14,10 +14,7 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-use crate::{
-    gateway::{Call, Gateway},
-    lnd,
-};
+use crate::gateway::{Call, Gateway};
 
 /// In bytes, as protobuf or as JSON.
 pub const LARGEST_REQUEST: usize = 1 << 20;
@@ -29,6 +26,8 @@ pub struct Method {
     /// Such as `GET /v1/invoice/{r_hash_str}`.
     pub routes: &'static [&'static str],
     pub handler: Handler,
+    /// Puts an error of the handler in the terms of this API.
+    pub status: fn(Status) -> Status,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,7 +89,8 @@ pub struct Admitted {
 impl Method {
     pub async fn admit(&'static self, gateway: &Arc<Gateway>, headers: &HeaderMap) -> Result<Admitted, Status> {
         let admitted = gateway.access.admit(headers, self.role).await;
-        let (token, open) = admitted.inspect_err(|status| gateway.metrics.answered(self, status.code(), None))?;
+        let (token, open) =
+            admitted.inspect_err(|status| gateway.metrics.answered(&self.descriptor, status.code(), None))?;
         // LND's clients have no idempotency key with which they could ask again.
         let patience = if self.api == Api::Lnd && self.role >= OperatorRole::Spend {
             Patience::UntilCertain
@@ -127,9 +127,9 @@ impl Admitted {
                     Err(Status::unavailable("this gateway is shutting down: subscribe again"))
                 }
             };
-            let result = result.map_err(|status| if method.api == Api::Lnd { lnd::status(status) } else { status });
+            let result = result.map_err(method.status);
             let (name, code) = (method.descriptor.name(), result.as_ref().map_or_else(Status::code, |()| Code::Ok));
-            gateway.metrics.answered(method, code, (!method.is_subscription()).then(|| began.elapsed()));
+            gateway.metrics.answered(&method.descriptor, code, (!method.is_subscription()).then(|| began.elapsed()));
             // Not the message, which can quote the request.
             match method.role >= OperatorRole::Spend {
                 true => tracing::info!(method = name, token = token.id, ?code, "answered"),
@@ -145,10 +145,4 @@ impl Admitted {
         });
         answers.boxed()
     }
-}
-
-pub fn all() -> &'static [Method] {
-    static ALL: std::sync::LazyLock<Vec<Method>> =
-        std::sync::LazyLock::new(|| lnd::methods().into_iter().chain(crate::native::methods()).collect());
-    &ALL
 }

@@ -1,16 +1,7 @@
-//! Health checks and metrics over plain HTTP, for the load balancer and for monitoring.
+//! Counts calls, connections and deliveries.
 
-use std::{
-    io,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::time::Duration;
 
-use axum::{
-    Router,
-    http::{StatusCode, header},
-    routing::get,
-};
 use prometheus_client::{
     encoding::text::encode,
     metrics::{
@@ -21,12 +12,8 @@ use prometheus_client::{
     },
     registry::Registry,
 };
-use tokio::net::TcpListener;
+use prost_reflect::MethodDescriptor;
 use tonic::Code;
-
-use crate::{gateway::Gateway, methods::Method};
-
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels<const N: usize> = [(&'static str, String); N];
 
@@ -63,8 +50,8 @@ impl Metrics {
         Open(self.open.clone())
     }
 
-    pub fn answered(&self, method: &Method, code: Code, took: Option<Duration>) {
-        let method = ("method", method.descriptor.full_name().to_owned());
+    pub fn answered(&self, method: &MethodDescriptor, code: Code, took: Option<Duration>) {
+        let method = ("method", method.full_name().to_owned());
         self.calls.get_or_create(&[method.clone(), ("code", format!("{code:?}"))]).inc();
         if let Some(took) = took {
             self.seconds.get_or_create(&[method]).observe(took.as_secs_f64());
@@ -80,50 +67,31 @@ impl Metrics {
     pub fn delayed(&self, webhook: &str, seconds: i64) {
         self.delay.get_or_create(&[("webhook", webhook.into())]).set(seconds);
     }
-}
 
-/// Serves `/livez`, `/readyz` and `/metrics`, until dropped.
-pub async fn serve_health(listener: TcpListener, gateway: Arc<Gateway>) -> io::Result<()> {
-    let asked = gateway.clone();
-    let readyz = async move || match readiness(&asked) {
-        Ok(()) => (StatusCode::OK, "ok\n"),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why),
-    };
-    let router = Router::new()
-        .route("/livez", get(async || "ok\n"))
-        .route("/readyz", get(readyz))
-        .route("/metrics", get(async move || ([(header::CONTENT_TYPE, OPEN_METRICS)], page(&gateway))));
-    axum::serve(listener, router).await
-}
-
-/// A takeover must not make a load balancer drop all gateways.
-fn readiness(gateway: &Gateway) -> Result<(), &'static str> {
-    match (gateway.stopping.is_cancelled(), gateway.access.has_node() && gateway.feed.newest().is_some()) {
-        (true, _) => Err("shutting down\n"),
-        (false, false) => Err("no leader answers\n"),
-        (false, true) => Ok(()),
+    /// `left` is the time until the certificate expires.
+    pub fn page(&self, is_ready: bool, left: Duration) -> String {
+        let Metrics { calls, seconds, open, connections, deliveries, delay } = self;
+        let mut registry = Registry::with_prefix("holdfast_gateway");
+        registry.register(
+            "ready",
+            "1 if the load balancer should send clients here",
+            ConstGauge::new(i64::from(is_ready)),
+        );
+        registry.register("calls", "Calls that have ended, by their gRPC code", calls.clone());
+        registry.register("call_seconds", "How long calls took, other than subscriptions", seconds.clone());
+        registry.register("open_calls", "Calls in progress, with subscriptions", open.clone());
+        registry.register("connections", "Open connections of clients", connections.clone());
+        registry.register("webhook_deliveries", "Attempts to deliver an event", deliveries.clone());
+        registry.register(
+            "webhook_delay_seconds",
+            "Age of the event that a webhook does not accept, or 0",
+            delay.clone(),
+        );
+        let help = "Time until its operator's certificate or the authority expires";
+        registry.register("certificate_remaining_seconds", help, ConstGauge::new(left.as_secs().cast_signed()));
+        let mut page = String::new();
+        // Writing to a string cannot fail.
+        let _ = encode(&mut page, &registry);
+        page
     }
-}
-
-fn page(gateway: &Gateway) -> String {
-    let Metrics { calls, seconds, open, connections, deliveries, delay } = &gateway.metrics;
-    let left = gateway.node.replicas().credentials.expires().duration_since(SystemTime::now()).unwrap_or_default();
-    let mut registry = Registry::with_prefix("holdfast_gateway");
-    registry.register(
-        "ready",
-        "1 if the load balancer should send clients here",
-        ConstGauge::new(i64::from(readiness(gateway).is_ok())),
-    );
-    registry.register("calls", "Calls that have ended, by their gRPC code", calls.clone());
-    registry.register("call_seconds", "How long calls took, other than subscriptions", seconds.clone());
-    registry.register("open_calls", "Calls in progress, with subscriptions", open.clone());
-    registry.register("connections", "Open connections of clients", connections.clone());
-    registry.register("webhook_deliveries", "Attempts to deliver an event", deliveries.clone());
-    registry.register("webhook_delay_seconds", "Age of the event that a webhook does not accept, or 0", delay.clone());
-    let help = "Time until its operator's certificate or the authority expires";
-    registry.register("certificate_remaining_seconds", help, ConstGauge::new(left.as_secs().cast_signed()));
-    let mut page = String::new();
-    // Writing to a string cannot fail.
-    let _ = encode(&mut page, &registry);
-    page
 }

@@ -14,7 +14,7 @@ use tokio::{net::TcpListener, time::sleep};
 use super::{ConfigFile, Failure, block_on, replicas, wrong_config};
 use crate::{
     gateway::Gateway,
-    metrics::serve_health,
+    health::serve_health,
     serve::{certificate::Certificate, serve},
     token::TokenKey,
     webhook::Webhook,

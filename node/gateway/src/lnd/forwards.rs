@@ -9,11 +9,11 @@ use tonic::Status;
 use super::{
     channels::is_open,
     convert::{chan_id, channel_point_text, nanoseconds, outpoint, seconds, timestamp, unsigned},
+    errors::refuse,
     proto::{
         lnrpc::{self, policy_update_request::Scope},
         routerrpc::{self, htlc_event},
     },
-    refuse,
 };
 use crate::{
     gateway::{Call, ask},

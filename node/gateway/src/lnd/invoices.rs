@@ -14,13 +14,13 @@ use tonic::{Code, Status};
 
 use super::{
     convert::{self, bytes, seconds, unsigned},
+    errors::refuse,
     lists::{Page, ends},
     payments::{about, find, whole},
     proto::{
         invoicesrpc::{self, lookup_invoice_msg::InvoiceRef},
         lnrpc::{self, invoice::InvoiceState},
     },
-    refuse,
 };
 use crate::{
     gateway::{Call, POLL, ask, is_certain, new_key},

@@ -5,6 +5,7 @@
 
 mod channels;
 mod convert;
+mod errors;
 mod forwards;
 mod graph;
 mod invoices;
@@ -13,28 +14,15 @@ mod node;
 mod opening;
 mod pay;
 mod payments;
+pub mod proto;
 mod wallet;
 
 use std::sync::LazyLock;
 
 use holdfast_proto::roles::OperatorRole;
 use prost_reflect::DescriptorPool;
-use tonic::{Code, Status};
 
 use crate::methods::{Api, Method, streaming, unary};
-
-#[allow(clippy::all, dead_code)]
-pub mod proto {
-    macro_rules! packages {
-        ($($name:ident)*) => {$(
-            pub mod $name {
-                include!(concat!(env!("OUT_DIR"), "/", stringify!($name), ".rs"));
-            }
-        )*};
-    }
-
-    packages! { lnrpc chainrpc invoicesrpc routerrpc verrpc walletrpc }
-}
 
 static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
     // Cannot fail: they are compiled in, and every test of a call parses them.
@@ -48,7 +36,7 @@ macro_rules! calls {
             let calls = [$($(($service, stringify!($name), OperatorRole::$role, &[$($route),+][..], $kind($handler)),)*)*];
             let method = |(service, name, role, routes, handler)| {
                 let descriptor = CONTRACT.get_service_by_name(service)?.methods().find(|method| method.name() == name)?;
-                Some(Method { api: Api::Lnd, descriptor, role, routes, handler })
+                Some(Method { api: Api::Lnd, descriptor, role, routes, handler, status: errors::status })
             };
             calls.into_iter().filter_map(method).collect()
         }
@@ -122,31 +110,6 @@ calls! {
     }
     "chainrpc.ChainNotifier" {
         Read    RegisterBlockEpochNtfn streaming(node::blocks) "POST /v2/chainnotifier/register/blocks";
-    }
-}
-
-/// Our names of fields in errors, and LND's.
-const FIELDS: [(&str, &str); 5] = [
-    ("details.payment_secret:", "payment_addr:"),
-    ("details.node_id:", "dest:"),
-    ("retry_for:", "timeout_seconds:"),
-    ("route.max_cltv_delta:", "cltv_limit:"),
-    ("route.last_node_id:", "last_hop_pubkey:"),
-];
-
-/// LND's errors have no details. Its clients know that nothing was sent after PERMISSION_DENIED, and have never seen
-/// FAILED_PRECONDITION.
-pub fn status(status: Status) -> Status {
-    let code = if status.code() == Code::FailedPrecondition { Code::PermissionDenied } else { status.code() };
-    let in_lnds_terms = |text: String, (ours, lnds): &(&str, &str)| text.replacen(ours, lnds, 1);
-    Status::new(code, FIELDS.iter().fold(status.message().to_owned(), in_lnds_terms))
-}
-
-/// Refuses the first of these fields that is set.
-fn refuse(fields: &[(&str, bool)]) -> Result<(), Status> {
-    match fields.iter().find(|(_, is_set)| *is_set) {
-        Some((name, _)) => Err(Status::invalid_argument(format!("Holdfast does not support {name}: leave it out"))),
-        None => Ok(()),
     }
 }
 

@@ -6,8 +6,8 @@ use tonic::Status;
 
 use super::{
     convert::{features, seconds, txid_bytes, unsigned},
+    errors::refuse,
     proto::{chainrpc, lnrpc, verrpc},
-    refuse,
 };
 use crate::{
     gateway::{Call, POLL, ask, ask_all},

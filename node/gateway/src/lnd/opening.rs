@@ -10,10 +10,10 @@ use tonic::Status;
 use super::{
     channels::{is_open, is_waiting, pending_update},
     convert::{self, channel_point, channel_point_text, fee_rate, txid_bytes},
+    errors::refuse,
     proto::lnrpc::{
         self, CommitmentType, close_status_update::Update as Closing, open_status_update::Update as Opening,
     },
-    refuse,
 };
 use crate::{
     gateway::{Call, POLL, ask},

@@ -15,10 +15,10 @@ use tonic::{Code, Status};
 
 use super::{
     convert::{self, chan_id},
+    errors::refuse,
     invoices,
     payments::{find, payment},
     proto::{lnrpc, routerrpc},
-    refuse,
 };
 use crate::{
     gateway::{Call, ask, is_certain},

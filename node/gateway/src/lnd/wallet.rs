@@ -9,11 +9,11 @@ use tonic::Status;
 
 use super::{
     convert::{fee_rate, outpoint, outpoint_text, seconds, unsigned},
+    errors::refuse,
     proto::{
         lnrpc::{self, AddressType, OutputScriptType},
         walletrpc,
     },
-    refuse,
 };
 use crate::{
     gateway::{Call, POLL, ask, ask_all, new_key},

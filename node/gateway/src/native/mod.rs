@@ -4,7 +4,7 @@
 
 pub mod openapi;
 
-use std::sync::LazyLock;
+use std::{convert::identity, sync::LazyLock};
 
 use futures::FutureExt;
 use holdfast_client::v1;
@@ -36,7 +36,14 @@ pub fn methods() -> Vec<Method> {
         let (_, route) = ROUTES.iter().find(|(name, _)| *name == descriptor.name())?;
         let routes = std::slice::from_ref(route);
         let (_, role) = required(descriptor.name())?;
-        Some(Method { api: Api::Holdfast, role, routes, handler: handler(&descriptor, role)?, descriptor })
+        Some(Method {
+            api: Api::Holdfast,
+            role,
+            routes,
+            handler: handler(&descriptor, role)?,
+            descriptor,
+            status: identity,
+        })
     };
     calls.filter_map(method).collect()
 }

@@ -4,12 +4,12 @@ use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value, json};
 
 use super::CONTRACT;
-use crate::methods::{self, Api, Method};
+use crate::methods::Method;
 
 /// OpenAPI 3.1.
 pub fn document() -> Value {
     let mut paths = json!({});
-    for method in methods::all().iter().filter(|method| method.api == Api::Holdfast) {
+    for method in &super::methods() {
         for (verb, path) in method.routes.iter().filter_map(|route| route.split_once(' ')) {
             paths[path][verb.to_ascii_lowercase()] = operation(method, verb, path);
         }

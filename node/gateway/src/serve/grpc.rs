@@ -12,12 +12,15 @@ use tokio::time::timeout;
 use tonic::{Status, server::Grpc};
 
 use super::{Connection, READ_WITHIN};
-use crate::methods::{self, LARGEST_REQUEST, Method};
+use crate::{
+    methods::{LARGEST_REQUEST, Method},
+    table,
+};
 
 static BY_PATH: LazyLock<HashMap<String, &Method>> = LazyLock::new(|| {
     let path =
         |method: &Method| format!("/{}/{}", method.descriptor.parent_service().full_name(), method.descriptor.name());
-    methods::all().iter().map(|method| (path(method), method)).collect()
+    table::all().iter().map(|method| (path(method), method)).collect()
 });
 
 pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response<Body> {

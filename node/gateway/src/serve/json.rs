@@ -111,11 +111,11 @@ mod tests {
     use super::*;
     use crate::{
         lnd::proto::{lnrpc, routerrpc},
-        methods,
+        table,
     };
 
     fn request(call: &str, body: &str, query: &[(&str, &str)], is_strict: bool) -> Result<Bytes, Status> {
-        let method = methods::all().iter().find(|method| method.descriptor.name() == call).unwrap();
+        let method = table::all().iter().find(|method| method.descriptor.name() == call).unwrap();
         let mut request = Request::new(method.descriptor.input(), body.as_bytes(), is_strict)?;
         query.iter().try_for_each(|(name, text)| request.set(name, text))?;
         request.encode()
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_header_never_replaces_another_idempotency_key() {
-        let method = methods::all().iter().find(|method| method.descriptor.name() == "PayInvoice").unwrap();
+        let method = table::all().iter().find(|method| method.descriptor.name() == "PayInvoice").unwrap();
         let with = |body: &str| {
             Request::new(method.descriptor.input(), body.as_bytes(), true)?.set_once("idempotency_key", "a")
         };

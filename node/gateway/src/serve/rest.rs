@@ -25,8 +25,9 @@ use tonic::{Code, Status};
 use super::{Connection, READ_WITHIN, json};
 use crate::{
     gateway::misuse,
-    methods::{self, Api, LARGEST_REQUEST, Method},
+    methods::{Api, LARGEST_REQUEST, Method},
     native::PREFIX,
+    table,
 };
 
 /// Proxies end a connection that is silent for long.
@@ -35,7 +36,7 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 /// By HTTP method.
 static ROUTES: LazyLock<BTreeMap<&str, matchit::Router<&Method>>> = LazyLock::new(|| {
     let mut routers = BTreeMap::<_, matchit::Router<_>>::new();
-    for method in methods::all() {
+    for method in table::all() {
         for (verb, path) in method.routes.iter().filter_map(|route| route.split_once(' ')) {
             // Cannot fail: the routes are constants, and a test finds each of them.
             routers.entry(verb).or_default().insert(path, method).expect("no two routes overlap");
@@ -212,7 +213,7 @@ mod tests {
 
     #[test]
     fn every_route_leads_to_its_call_and_names_its_fields() {
-        for method in methods::all() {
+        for method in table::all() {
             for (verb, path) in method.routes.iter().map(|route| route.split_once(' ').unwrap()) {
                 let example = path.replace(['{', '}'], "");
                 let found = ROUTES[verb].at(&example).unwrap();
