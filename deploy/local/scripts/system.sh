@@ -30,8 +30,8 @@ to_build() {
 to_lint() {
   to_build
   need shellcheck 'checks the shell scripts' shellcheck
-  # Only in CI, because it is large. Without it, the checks of metrics, alerts and dashboards are skipped.
-  if [ -n "${CI:-}" ]; then need prometheus 'checks metrics, alerts and dashboards' prometheus promtool; fi
+  need prometheus 'checks metrics, alerts and dashboards' prometheus promtool
+  python3 -c 'import ensurepip' 2>/dev/null || missing python3-venv 'installs ruff and mypy'
 }
 
 to_fuzz() {
@@ -82,7 +82,7 @@ to_test() {
   need zstd "$fetch" zstd
   need iproute2 'gives each part a network that a test can cut' ip
   need libfaketime "shifts one program's clock" '/usr/lib/*/faketime/libfaketimeMT.so.1'
-  if [ -n "${CI:-}" ]; then need chromium 'shows the status page' chromium; fi
+  need chromium 'shows the status page' chromium
 }
 
 purpose=${1:-}

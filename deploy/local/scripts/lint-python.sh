@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# Checks our Python files with ruff and mypy, which it installs once, into the user's cache directory.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+tools=$(deploy/local/scripts/python.sh linters)/bin
+mapfile -t folders < <(find deploy -name '*.py' -printf '%h\n' | sort --unique)
+
+"$tools/ruff" check --no-cache "${folders[@]}"
+"$tools/ruff" format --no-cache --check --line-length 120 "${folders[@]}"
+# Each folder is a program of its own, and their modules share names.
+for folder in "${folders[@]}"; do
+  "$tools/mypy" --strict --cache-dir "${CARGO_TARGET_DIR:-target}/mypy/$folder" "$folder"
+done
