@@ -4,7 +4,7 @@ use bitcoin::{OutPoint, Transaction, consensus::encode::serialize_hex};
 use holdfast_chain::{Outbox, Sent};
 use serde_json::json;
 
-use crate::{
+use crate::bitcoinds::{
     network::{COIN, Network, direct, endpoint, in_mempool, spend},
     proxy::{Answer, Proxy},
 };

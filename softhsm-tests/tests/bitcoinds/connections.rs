@@ -10,7 +10,7 @@ use holdfast_softhsm_tests::tls::self_signed;
 use ldk_node::lightning::chain::BestBlock;
 use lightning_block_sync::{BlockSource, gossip::UtxoSource};
 
-use crate::{
+use crate::bitcoinds::{
     network::{Network, direct, endpoint, prune, start_client},
     proxy::{Answer, Proxy},
 };

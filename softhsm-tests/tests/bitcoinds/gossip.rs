@@ -11,7 +11,7 @@ use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene};
 use holdfast_wire::{bolt8::Keypair, gossip::funding_script, testing::Channel};
 
-use crate::{network::prune, proxy::Proxy};
+use crate::bitcoinds::{network::prune, proxy::Proxy};
 
 const CAPACITY_SAT: i64 = 700_000;
 

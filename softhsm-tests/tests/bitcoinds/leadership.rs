@@ -4,7 +4,7 @@ use bitcoin::Amount;
 use holdfast_local::{Deployment, Probe, Replica};
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
-use crate::losses::shows;
+use crate::bitcoinds::losses::shows;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_a_bitcoind_that_lacks_the_funding_closes_no_channel_and_shuts_out_no_standby() {

@@ -8,7 +8,7 @@ use holdfast_local::Bitcoind;
 use lightning_block_sync::{BlockSource, gossip::UtxoSource};
 use serde_json::json;
 
-use crate::{
+use crate::bitcoinds::{
     network::{COIN, Network, direct, endpoint, spend},
     proxy::{Answer, Proxy},
 };

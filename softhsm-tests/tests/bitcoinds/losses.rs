@@ -6,7 +6,7 @@ use bitcoin::Amount;
 use holdfast_local::{Deployment, Probe, Replica, web};
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
-use crate::network::in_mempool;
+use crate::bitcoinds::network::in_mempool;
 
 /// How long the loss may delay a block or a broadcast.
 const PROMISED: Duration = Duration::from_secs(3);

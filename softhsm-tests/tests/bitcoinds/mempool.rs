@@ -10,7 +10,7 @@ use holdfast_local::{Deployment, Probe};
 use holdfast_softhsm_tests::{PROMPT, Scene};
 use serde_json::Value;
 
-use crate::{
+use crate::bitcoinds::{
     network::spend,
     proxy::{Answer, Proxy},
 };

@@ -9,7 +9,7 @@ use std::{
 use holdfast_local::{books::Books, load::Sent};
 use serde_json::Value;
 
-use crate::faults::Fault;
+use crate::chaos::faults::Fault;
 
 #[derive(Clone)]
 pub struct History {

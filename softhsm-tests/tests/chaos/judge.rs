@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use holdfast_softhsm_tests::signers::check_journal;
 
-use crate::{
+use crate::chaos::{
     faults::{Fault, Harm},
     history::{History, Records},
 };

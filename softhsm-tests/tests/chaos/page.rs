@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{faults::Group, history::History};
+use crate::chaos::{faults::Group, history::History};
 
 /// In pixels.
 const ROW: usize = 22;

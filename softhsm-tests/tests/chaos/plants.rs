@@ -3,7 +3,7 @@
 use holdfast_local::books::Booked;
 use serde_json::{Value, json};
 
-use crate::{
+use crate::chaos::{
     history::{History, Records},
     judge::{RESUMES, judge},
 };

@@ -13,7 +13,7 @@ use holdfast_local::{
 use serde_json::json;
 use tokio::{sync::mpsc, time::sleep};
 
-use crate::{
+use crate::chaos::{
     faults::{Episode, Group},
     history::{History, Records, Strike},
     judge::RESUMES,

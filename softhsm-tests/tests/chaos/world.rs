@@ -14,7 +14,7 @@ use holdfast_softhsm_tests::{
 use rustix::process::Signal;
 use tokio::task::block_in_place;
 
-use crate::faults::{Fault, Group, Harm, Victim};
+use crate::chaos::faults::{Fault, Group, Harm, Victim};
 
 /// In sat/vB. After the first spike, mempools stay full at the floor.
 const CALM: u64 = 25;

@@ -5,7 +5,7 @@ use holdfast_softhsm_tests::{PROMPT, Scene};
 use holdfast_wire::{bolt8::Keypair, gossip::Gossip};
 use tokio::time::timeout;
 
-use crate::two_fronts;
+use crate::fronts::two_fronts;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_behind_one_address_get_gossip_and_outlive_the_leader() {

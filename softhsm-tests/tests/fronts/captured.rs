@@ -12,7 +12,7 @@ use holdfast_proto::{
 use holdfast_softhsm_tests::{PROMPT, Scene};
 use tonic::Code;
 
-use crate::two_fronts;
+use crate::fronts::two_fronts;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p1_a_front_gets_nothing_from_signer_or_api_and_stays_cut_off_after_a_takeover() {

@@ -6,7 +6,7 @@ use holdfast_softhsm_tests::{PROMPT, Scene};
 use holdfast_wire::bolt8::Keypair;
 use ldk_node::lightning::ln::msgs::{QueryChannelRange, ReplyChannelRange};
 
-use crate::two_fronts;
+use crate::fronts::two_fronts;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_channel_is_no_longer_passed_on() {

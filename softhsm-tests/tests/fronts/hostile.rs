@@ -7,7 +7,7 @@ use holdfast_softhsm_tests::Scene;
 use holdfast_wire::bolt8::Keypair;
 use tokio::task::JoinSet;
 
-use crate::two_fronts;
+use crate::fronts::two_fronts;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_peers_fail_no_payment_and_keep_nobody_out() {

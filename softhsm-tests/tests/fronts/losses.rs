@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use holdfast_local::Probe;
 use holdfast_softhsm_tests::Scene;
 
-use crate::two_fronts;
+use crate::fronts::two_fronts;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_the_peers_of_a_killed_or_drained_front_continue_through_another() {

@@ -4,7 +4,7 @@ use holdfast_local::Probe;
 use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
 use holdfast_wire::bolt8::Keypair;
 
-use crate::two_fronts;
+use crate::fronts::two_fronts;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_front_without_tor_does_not_serve_a_node_that_hides_behind_tor() {

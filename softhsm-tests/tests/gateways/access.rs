@@ -11,7 +11,7 @@ use holdfast_softhsm_tests::{
 use serde_json::{Value, json};
 use tonic::Code;
 
-use crate::{REPOSITORY, grpc};
+use crate::gateways::{REPOSITORY, grpc};
 
 const ROLES: [&str; 5] = ["none", "read", "invoice", "spend", "admin"];
 

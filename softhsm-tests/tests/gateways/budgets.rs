@@ -11,7 +11,7 @@ use holdfast_softhsm_tests::{
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
 
-use crate::secret;
+use crate::gateways::secret;
 
 async fn pay(rest: &Rest, invoice: &str) -> Result<(u16, Value)> {
     rest.call("POST /v2/router/send", json!({ "payment_request": invoice, "no_inflight_updates": true })).await

@@ -13,7 +13,7 @@ use holdfast_softhsm_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::grpc;
+use crate::gateways::grpc;
 
 const CALLS: usize = 500;
 const IN_FLIGHT: usize = 24;
@@ -36,7 +36,7 @@ async fn beside_direct_grpc() -> Result<()> {
     });
 
     // The gateway gives each of LND's invoices an idempotency key, so the others get one too.
-    let new_key = || hex::encode(crate::secret().0);
+    let new_key = || hex::encode(crate::gateways::secret().0);
     let invoice = || v1::CreateInvoiceRequest { idempotency_key: new_key(), ..Default::default() };
     let balance = async |way| match way {
         0 => direct.clone().get_balance(v1::GetBalanceRequest {}).await.map(drop).map_err(Into::into),

@@ -15,7 +15,7 @@ use ldk_node::{
 };
 use serde_json::{Value, json};
 
-use crate::secret;
+use crate::gateways::secret;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invoices_routes_withdrawals_and_histories_are_as_asked() -> Result<()> {

@@ -5,12 +5,12 @@ use std::{fs, path::Path, process::Command};
 use anyhow::Result;
 use holdfast_softhsm_tests::{Scene, add_to_configuration};
 
-use crate::REPOSITORY;
+use crate::gateways::REPOSITORY;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: run `make gateway-test`"]
 async fn schemathesis_finds_no_server_error() -> Result<()> {
-    let program = format!("{}/bin/schemathesis", crate::installed("python.sh", "schemathesis"));
+    let program = format!("{}/bin/schemathesis", crate::gateways::installed("python.sh", "schemathesis"));
     let scene = Scene::with_channels().await?;
     // It makes up addresses of peers. The node dials only through this proxy, which does not exist.
     let proxy = holdfast_local::ports::Port::lease()?;

@@ -120,7 +120,7 @@ async fn webhooks_and_streams_miss_no_event() -> Result<()> {
     assert!(!delivers(&second), "two gateways deliver at once");
     first.process().kill()?;
     // These payments are made while no gateway delivers.
-    crate::streams::miss_nothing(&scene).await?;
+    crate::gateways::streams::miss_nothing(&scene).await?;
 
     let request = v1::WatchEventsRequest { after: after.map(|after| after.cursor), ..request };
     let (mut log, mut logged) = (scene.leader().await?.1.watch_events(request).await?.into_inner(), Vec::new());

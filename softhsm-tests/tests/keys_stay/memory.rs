@@ -137,7 +137,7 @@ impl Keys {
     fn of(scene: &Scene) -> Self {
         let node_id = fs::read_to_string(scene.signer().data().join("node_id")).unwrap();
         let output = Command::new(std::env::current_exe().unwrap())
-            .args(["--ignored", "--exact", "memory::unseal", "--nocapture"])
+            .args(["--ignored", "--exact", "keys_stay::memory::unseal", "--nocapture"])
             .env("SOFTHSM2_CONF", scene.token().configuration())
             .env("HOLDFAST_TEST_SIGNER", scene.signer().configuration())
             .env("HOLDFAST_TEST_NODE_ID", node_id.trim())

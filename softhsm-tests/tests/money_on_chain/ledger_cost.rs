@@ -1,4 +1,4 @@
-//! A measurement, not a test: `cargo test -p holdfast-softhsm-tests --test money_on_chain -- --ignored --nocapture ledger_cost`.
+//! A measurement, not a test: `cargo test --workspace --test deployments -- --ignored --nocapture ledger_cost`.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ async fn p5_answers_are_final() {
     a_cancelled_invoice_is_never_paid(&scene).await;
     our_own_invoice_is_settled_once_on_request(&scene).await;
     scene.lift_allowance().await.unwrap();
-    crate::finality::random_calls_never_change_a_final_state(&scene).await;
+    crate::payments::finality::random_calls_never_change_a_final_state(&scene).await;
     a_payment_that_is_delayed_past_the_expiry_is_returned(&scene).await;
 }
 

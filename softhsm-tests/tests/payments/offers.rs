@@ -17,7 +17,7 @@ use ldk_node::{
     lightning::offers::{offer::Offer, refund::Refund},
 };
 
-use crate::input;
+use crate::payments::input;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p2_offers_and_refunds_are_paid_both_ways() {

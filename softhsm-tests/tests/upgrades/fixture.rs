@@ -42,7 +42,7 @@ pub async fn install(programs: Programs) -> Scene {
     // The fixture's events must not expire.
     let builder = builder.durable(false).default_allowance().node_tables("[events]\nkeep_days = 36500\n");
     let scene = Scene::install(builder, programs).await.unwrap();
-    crate::configure_as_released(&scene);
+    crate::upgrades::configure_as_released(&scene);
     scene
 }
 

@@ -8,14 +8,14 @@ use holdfast_softhsm_tests::{PROMPT, Scene, Stream};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the programs of a release: `make upgrade-test`"]
 async fn p7_an_upgrade_and_a_rollback_fail_no_payment() {
-    let (old, new) = (Programs::in_folder(&crate::release()), Programs::find().unwrap());
+    let (old, new) = (Programs::in_folder(&crate::upgrades::release()), Programs::find().unwrap());
     let folder = tempfile::tempdir().unwrap();
     let installed = Programs::in_folder(folder.path());
     install(&old.signer, &installed.signer);
     install_node(&old, &installed);
     let builder = Deployment::builder().replicas(2).signers(2).fronts(2).counterparties(&["alice", "bob"]);
     let scene = Scene::install(builder.durable(false), installed.clone()).await.unwrap();
-    crate::configure_as_released(&scene);
+    crate::upgrades::configure_as_released(&scene);
     scene.create_keys().await.unwrap();
     scene.start_holdfast().await.unwrap();
     // The earlier release charges small HTLCs to the allowance after a takeover.

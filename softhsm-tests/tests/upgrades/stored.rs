@@ -8,7 +8,7 @@ use holdfast_softhsm_tests::{PROMPT, Scene};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
 
-use crate::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run};
+use crate::upgrades::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run};
 
 /// Schema 9, guard format 1, and version 1 of the sealed seed, the shares and the channel backup.
 #[tokio::test(flavor = "multi_thread")]

@@ -9,12 +9,12 @@ use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
 
-use crate::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run};
+use crate::upgrades::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `make release-fixtures`"]
 async fn write_the_fixture_of_a_release() {
-    let programs = crate::release();
+    let programs = crate::upgrades::release();
     let commit = programs.file_name().unwrap().to_str().unwrap();
     let scene = fixture::install(Programs::in_folder(&programs)).await;
     scene.create_keys().await.unwrap();

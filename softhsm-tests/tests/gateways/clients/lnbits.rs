@@ -42,7 +42,7 @@ pub struct Lnbits {
 pub fn install() -> Option<String> {
     let check = "import sys; sys.exit(not (3, 10) <= sys.version_info < (3, 13))";
     let fits = Command::new("python3").args(["-c", check]).status().unwrap().success();
-    fits.then(|| crate::installed("python.sh", "lnbits"))
+    fits.then(|| crate::gateways::installed("python.sh", "lnbits"))
 }
 
 impl Lnbits {

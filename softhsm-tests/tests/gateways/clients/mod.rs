@@ -16,7 +16,7 @@ use holdfast_softhsm_tests::{PROMPT, Scene, skip_outside_ci};
 use ldk_node::{lightning_invoice::Bolt11Invoice, lightning_types::payment::PaymentHash};
 
 use self::{ln_service::LnService, lnbits::Lnbits};
-use crate::secret;
+use crate::gateways::secret;
 
 /// Each call is made once. An error fails the test.
 #[tonic::async_trait(?Send)]
@@ -41,7 +41,7 @@ trait Shop {
 #[tokio::test(flavor = "multi_thread")]
 async fn lnbits_and_ln_service_notice_no_takeover() -> Result<()> {
     let kills = std::env::var("HOLDFAST_KILLS").map_or(Ok(2), |kills| kills.parse::<usize>())?;
-    let (lnbits, ln_service) = (lnbits::install(), crate::installed("npm.sh", "ln-service"));
+    let (lnbits, ln_service) = (lnbits::install(), crate::gateways::installed("npm.sh", "ln-service"));
     let scene = Scene::with_channels().await?;
     let gateway = scene.start_gateway("gateway", "").await?;
     let mut shops: Vec<Box<dyn Shop>> = vec![Box::new(LnService::start(&scene, &gateway, &ln_service).await?)];

@@ -7,7 +7,7 @@ use holdfast_softhsm_tests::{PROMPT, onchain::output_of};
 use serde_json::json;
 
 use super::{History, field, judge::elsewhere};
-use crate::double_spends::{senders_address, spend};
+use crate::money_on_chain::double_spends::{senders_address, spend};
 
 impl History<'_> {
     pub async fn deposit(&mut self, sat: u64) -> Result<()> {

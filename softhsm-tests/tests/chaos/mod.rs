@@ -13,7 +13,7 @@ use std::{env, fs, path::Path, time::Duration};
 
 use holdfast_softhsm_tests::may_skip;
 
-use crate::{faults::Schedule, judge::judge, run::Run, world::World};
+use crate::chaos::{faults::Schedule, judge::judge, run::Run, world::World};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p2_p3_p6_p7_faults_in_all_parts_close_no_channel_and_lose_no_payment() {
