@@ -331,3 +331,20 @@ fn a_commitment_of_ours_that_exceeds_a_limit_waits_for_an_operator() {
     assert!(keys.refusal(&funding).is_none());
     assert!(steps.facts(&[]).is_empty());
 }
+
+#[test]
+fn a_commitment_that_no_pass_can_save_hides_no_revocation_from_the_signer() {
+    let (_signer, keys, steps) = setup();
+    let channel = channel(&keys, 1);
+    sign(&channel);
+    channel.validate_holder(1);
+    let transaction = (*channel.holder_commitment(1)).clone();
+    let trimmed = vec![HTLCOutputInCommitment { amount_msat: 5_000_000, ..trimmed() }];
+    commit(&steps, &[Ask::Revocation(NewCommitment { transaction, trimmed, claimed: vec![] })]);
+    channel.remote.validate_counterparty_revocation(ldk_number(0), &channel.their_secret(0)).unwrap();
+    // This call tells the channel's facts first.
+    let refused = channel.holder_commitment(1);
+    assert!(channel.remote.sign_holder_commitment(&channel.parameters, &refused, &channel.secp).is_err());
+    assert_eq!(keys.channel_state(channel.keys_id).unwrap().counterparty_revoked, Some(0));
+    assert!(channel.remote.release_commitment_secret(ldk_number(0)).is_err());
+}
