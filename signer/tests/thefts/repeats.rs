@@ -56,6 +56,17 @@ fn he_revives_htlcs_that_only_our_commitment_has_settled() {
     stopped_by("payment-expiry", world.agree(payee, |terms| terms.outgoing(1, SAT).until(IN + 100)));
 }
 
+/// Not a theft. A peer repeats an early HTLC when the forward has lost its cover, and the node fails it.
+#[test]
+fn a_stray_that_equals_an_earlier_htlc_fails_freely() {
+    let (mut world, ..) = forwarding();
+    let other = world.channel(0, SAT);
+    world.agree(other, |terms| terms.incoming(1, SAT / 4).until(IN + 1000)).unwrap();
+    world.ignore_alarms(IN - 6 - world.height());
+    world.agree(other, |terms| terms.incoming(1, SAT / 4).until(IN + 1000)).unwrap();
+    world.agree(other, |terms| terms.fails(1)).unwrap();
+}
+
 /// We could still time the old HTLC out.
 #[test]
 fn he_renews_a_forward_that_has_lost_its_cover() {

@@ -121,13 +121,13 @@ impl Ledger {
     /// Anybody can send an HTLC with the hash of a payment that has lost its cover or outlasted its order. If that counted
     /// as a gain, failing it would be a loss, and the refusal would hold the channel that it came through.
     fn mark_strays(&mut self, before: &Self, payments: &impl Payments) {
-        for htlc in self.htlcs.iter_mut().filter(|htlc| !htlc.listed.outgoing) {
-            let hash = &htlc.listed.hash;
-            let is_stray = match before.htlcs.binary_search_by(|known| known.listed.cmp(&htlc.listed)) {
-                Ok(equal) => before.htlcs[equal].states & STRAY != 0,
-                Err(_) => payments.account(hash, before).exposed_msat() > payments.ordered_msat(hash),
-            };
-            htlc.states |= if is_stray { STRAY } else { 0 };
+        let groups = self.htlcs.chunk_by_mut(|one, other| one.listed == other.listed);
+        for equal in groups.filter(|equal| !equal[0].listed.outgoing) {
+            let (hash, known) = (equal[0].listed.hash, &before.htlcs[before.equal_to(&equal[0].listed)]);
+            let is_exposed = || payments.account(&hash, before).exposed_msat() > payments.ordered_msat(&hash);
+            if equal.len() > known.len() && (known.iter().any(|htlc| htlc.states & STRAY != 0) || is_exposed()) {
+                equal[known.len()..].iter_mut().for_each(|htlc| htlc.states |= STRAY);
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Whether an incoming HTLC would cover a forward. The node asks before it offers the outgoing HTLC.
 
 use super::{
-    Account, Htlc, Ledger, Listed,
+    Account, Htlc, Ledger, Listed, STRAY,
     cost::{EXPIRY_DELTA, Payments},
 };
 use crate::rules::chain::MOST_BLOCKS;
@@ -28,6 +28,7 @@ impl Ledger {
         let next = Self::offering(vec![Listed { outgoing: true, expiry, ..*incoming }]);
         let account = Account { ledgers: vec![&alone, &next], ..payments.account(&incoming.hash, self) };
         // It may be any of several equal ones.
-        alone.htlcs.iter().all(Htlc::is_timely) && account.exposed_msat() == 0
+        alone.htlcs.iter().all(|htlc: &Htlc| htlc.is_timely() && htlc.states & STRAY == 0)
+            && account.exposed_msat() == 0
     }
 }
