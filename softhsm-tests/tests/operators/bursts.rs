@@ -80,6 +80,13 @@ async fn a_full_channel_refuses_a_payment(scene: &Scene) -> Result<()> {
     scene.wait_for("alice to hold all payments", PROMPT, are_held).await?;
 
     let retry = v1::PayInvoiceRequest { idempotency_key: "retry".into(), retry_for: Some(duration(PROMPT)), ..request };
+    // The call goes on without its caller, so the earlier failure must not show while it waits for the signer.
+    let signer = scene.signer().process();
+    signer.freeze()?;
+    let _ = timeout(Duration::from_secs(2), pay(retry.clone())).await;
+    let listed = client.clone().list_payments(v1::ListPaymentsRequest::default()).await;
+    signer.thaw()?;
+    assert_eq!(listed?.get_ref().payments[0].status(), v1::PaymentStatus::Pending);
     let refusal = pay(retry.clone()).await.err().context("a payment through a full channel")?;
     assert!(refusal.code() == tonic::Code::Unavailable && refusal.message().contains("HTLCs"), "{refusal}");
     let newest =

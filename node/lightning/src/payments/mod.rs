@@ -59,6 +59,7 @@ pub struct Payments {
     /// The payments and invoices that were asked for, and whose rows are not durable yet.
     pub(crate) beginning: Turns,
     pub(crate) put_off: PutOff,
+    pub restore: Arc<crate::restore::Restore>,
     pub backlog: Backlog,
 }
 

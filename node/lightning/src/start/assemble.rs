@@ -349,7 +349,7 @@ impl LightningNode {
             fundings: memory.fundings,
             unfunded,
             history,
-            restore,
+            restore: restore.clone(),
             reserve: parts.reserve,
             claims,
             division_wanted: Notify::new(),
@@ -386,6 +386,7 @@ impl LightningNode {
             ended,
             beginning: Default::default(),
             put_off: PutOff::load(kv.clone()),
+            restore,
             backlog: Default::default(),
         });
         let node = Arc::new(LightningNode {

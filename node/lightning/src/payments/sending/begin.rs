@@ -29,6 +29,9 @@ use crate::{
     payments::{Payments, forwarding::forwards::YOUTH, records::payment_message},
 };
 
+/// A retry that waits longer for the signer is put off. A prompt refusal leaves its key unused.
+const PROMPT_APPROVAL: Duration = Duration::from_millis(250);
+
 /// A payment that is about to begin.
 pub struct Outgoing {
     pub row: PaymentChange,
@@ -88,7 +91,12 @@ impl Outgoing {
 
     /// The spending that the signer must approve first, and the operator's order for it, if there is one.
     pub fn leaving(self, what: What, order: Vec<u8>) -> Self {
-        Self { order, leaving: Some(what), ..self }
+        // A token's budget counts only the first call with a key, so no repetition may bring another fee limit.
+        let call = match &what {
+            What::Payment(most) => self.call.map(|call| fingerprint(&[&call, &most.amount_msat.to_be_bytes()])),
+            _ => self.call,
+        };
+        Self { order, call, leaving: Some(what), ..self }
     }
 }
 
@@ -186,14 +194,16 @@ impl Payments {
         begin: impl FnOnce(&Self) -> Result<Begun, Error>,
     ) -> Result<Option<Watch>, Error> {
         let (payment_id, leaving) = (outgoing.row.payment_id, outgoing.leaving.take());
-        let approval = place.run(async {
+        let order = std::mem::take(&mut outgoing.order);
+        let mut approval = Box::pin(place.run(async {
             match leaving {
-                Some(leaving) => self.calls.approve(&outgoing.order, Some(leaving)).await,
+                Some(leaving) => self.calls.approve(&order, Some(leaving)).await,
                 None => Ok(()),
             }
-        });
+        }));
+        let prompt = tokio::time::timeout(PROMPT_APPROVAL, &mut approval);
         // LDK forgets a payment some time after it ends. The table does not.
-        let (approved, known) = tokio::join!(approval, self.outbound_row(payment_id));
+        let (prompt, known) = tokio::join!(prompt, self.outbound_row(payment_id));
         let known = known?.map(|known| known.status);
         let is_known = match known {
             // Unless it was put off, LDK will report the outcome, or has just reported it and forgotten the payment.
@@ -203,9 +213,20 @@ impl Payments {
         };
         let (queue, ldk_has_it) =
             (self.calls.queue(), || is_in_flight(&self.manager.list_recent_payments(), payment_id));
+        let approved = match prompt {
+            Ok(approved) => approved,
+            Err(_) => {
+                if !is_known && known == Some(PaymentStatus::Failed) && !ldk_has_it() {
+                    // Without a turn: the calls that wait for the signer may have them all.
+                    tokio::task::block_in_place(|| queue.with_state(|| self.postpone(&mut outgoing)));
+                    self.calls.committed().await?;
+                }
+                approval.await
+            }
+        };
         if !is_known && approved.is_ok() && !self.forwards.is_time(&self.manager, &self.dialer) {
             // The earlier failure must not show during the wait.
-            if known == Some(PaymentStatus::Failed) && !ldk_has_it() {
+            if known == Some(PaymentStatus::Failed) && !outgoing.is_accepted && !ldk_has_it() {
                 place.block(|| queue.with_state(|| self.postpone(&mut outgoing))).await;
                 self.calls.committed().await?;
             }
@@ -271,7 +292,8 @@ impl Payments {
 
     /// Fails the payments that were put off, and that nobody repeats. Call it under the commit queue's mutex.
     pub fn fail_abandoned(&self, now: Instant) {
-        for id in self.put_off.abandoned(now) {
+        // Commits that the database has lost may have paid them.
+        for id in self.put_off.abandoned(now).into_iter().filter(|_| self.restore.behind().is_none()) {
             // The store keeps the kind with which the payment began.
             let row = PaymentChange::new(id, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Failed);
             self.fail(row, None, FailureReason::Timeout);

@@ -26,6 +26,10 @@ fn a_retry_is_pending_until_it_is_sent_or_its_caller_has_gone() {
     assert!(matches!(world.keysend("hangs up", 5000), (Err(Error::Unavailable { .. }), Pending)));
     assert!(matches!(world.keysend("another", 5000), (Err(Error::AlreadyExists(_)), Pending)));
     world.crash();
+    world.ours.node.payments.restore.resumes(lightning::ln::types::ChannelId([0; 32]), true);
+    world.fail_abandoned(later());
+    assert_eq!(world.store.invoices.sent(hash).unwrap().status, Pending, "the database is behind");
+    world.ours.node.payments.restore.accept([]);
     world.fail_abandoned(later());
     assert!(matches!(world.keysend("hangs up", 5000), (Ok(_), Failed)), "a late repetition must not pay");
 
@@ -33,6 +37,9 @@ fn a_retry_is_pending_until_it_is_sent_or_its_caller_has_gone() {
     world.crash();
     world.fail_abandoned(Instant::now());
     world.quiesce();
+    assert!(matches!(world.keysend_within("repeats", 5000, Some(1_000_000_000)), (Ok(_), Pending)));
+    let is_idle = world.ours.channels().iter().all(|channel| channel.pending_outbound_htlcs.is_empty());
+    assert!(is_idle, "no budget has counted the higher fee limit");
     for _ in 0..2 {
         assert!(matches!(world.keysend("repeats", 5000), (Ok(_), Pending)));
         assert_eq!(world.ours.channels().iter().flat_map(|channel| &channel.pending_outbound_htlcs).count(), 1);
@@ -43,7 +50,17 @@ fn a_retry_is_pending_until_it_is_sent_or_its_caller_has_gone() {
 impl World {
     /// Makes the operator's call. Returns its answer, and the committed status.
     fn keysend(&mut self, key: &str, amount_msat: i64) -> (Result<v1::Payment, Error>, PaymentStatus) {
+        self.keysend_within(key, amount_msat, None)
+    }
+
+    fn keysend_within(
+        &mut self,
+        key: &str,
+        amount_msat: i64,
+        max_fee_msat: Option<i64>,
+    ) -> (Result<v1::Payment, Error>, PaymentStatus) {
         let request = v1::SendKeysendRequest {
+            max_fee_msat,
             node_id: self.peers[0].id.to_string(),
             amount_msat,
             preimage: PREIMAGE.to_string(),
