@@ -19,7 +19,11 @@ use tonic::transport::{Endpoint, Uri};
 use tracing::{Metadata, Span, Subscriber};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{
-    EnvFilter, Layer, filter::filter_fn, fmt as lines, layer::SubscriberExt, registry::LookupSpan,
+    EnvFilter, Layer,
+    filter::{FilterExt, filter_fn},
+    fmt as lines,
+    layer::SubscriberExt,
+    registry::LookupSpan,
     util::SubscriberInitExt,
 };
 
@@ -136,7 +140,12 @@ pub fn start(
         Some(endpoint) => Some(Traces::start(endpoint, config.sample_ratio, program, name)?),
         None => None,
     };
-    let layer = traces.as_ref().map(|traces| {
+    subscriber(format, traces.as_ref()).try_init().map_err(|error| TelemetryError(error.to_string()))?;
+    Ok(Telemetry(traces))
+}
+
+fn subscriber(format: LogFormat, traces: Option<&Traces>) -> impl Subscriber + Send + Sync + use<> {
+    let layer = traces.map(|traces| {
         tracing_opentelemetry::layer()
             .with_tracer(traces.provider.tracer("holdfast"))
             .with_location(false)
@@ -145,12 +154,9 @@ pub fn start(
             .with_tracked_inactivity(false)
             .with_filter(filter_fn(of_traces))
     });
-    tracing_subscriber::registry()
-        .with(log_lines(format))
-        .with(layer)
-        .try_init()
-        .map_err(|error| TelemetryError(error.to_string()))?;
-    Ok(Telemetry(traces))
+    // A layer that is `None` has no filter, and so would have every span of every library recorded.
+    let layers: Vec<_> = [log_lines(format)].into_iter().chain(layer.map(Layer::boxed)).collect();
+    tracing_subscriber::registry().with(layers)
 }
 
 /// Returns the current thread's trace, to send along with a call to another process.
@@ -225,7 +231,8 @@ where
         LogFormat::Text => to_stderr.with_ansi(std::io::stderr().is_terminal()).boxed(),
         LogFormat::Json => to_stderr.json().flatten_event(true).with_current_span(false).with_span_list(false).boxed(),
     };
-    shown.with_filter(chosen).with_filter(filter_fn(|metadata| !of_traces(metadata))).boxed()
+    let others = filter_fn(|metadata| !of_traces(metadata)).with_max_level_hint(tracing::Level::TRACE);
+    shown.with_filter(chosen.and(others)).boxed()
 }
 
 fn of_traces(metadata: &Metadata<'_>) -> bool {
@@ -259,6 +266,13 @@ mod tests {
         ] {
             assert!(bad.parse::<OtlpEndpoint>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn spans_that_nobody_reads_are_not_recorded() {
+        let _default = subscriber(LogFormat::Text, None).set_default();
+        assert!(tracing::trace_span!(target: "h2", "poll").is_disabled());
+        assert!(tracing::enabled!(tracing::Level::ERROR));
     }
 
     #[test]
