@@ -23,7 +23,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail};
-use bitcoin::Amount;
+use bitcoin::{
+    Amount,
+    hashes::{Hash, sha256},
+};
 use holdfast_local::{
     Builder, Counterparty, Deployment, Outcome, Probe,
     books::{Balances, Summary},
@@ -216,17 +219,9 @@ pub fn add_to_configuration(file: &Path, tables: &str) -> Result<()> {
     Ok(file.write_all(tables.as_bytes())?)
 }
 
-/// For a large program that `make system` installs only in CI. There, a test must not pass without it.
-pub fn skip_outside_ci(what: &str, why: &str) {
-    match std::env::var_os("CI").is_some_and(|ci| !ci.is_empty()) {
-        true => may_skip(what, why),
-        false => eprintln!("SKIPPED: cannot {what}, which {why}"),
-    }
-}
-
-/// Fails because a part of a test is impossible here, unless the caller has allowed skipping it.
-pub fn may_skip(what: &str, why: &str) {
-    let may = std::env::var_os("HOLDFAST_MAY_SKIP").is_some();
-    assert!(may, "cannot {what}, which {why}; set HOLDFAST_MAY_SKIP=1 to pass without it");
-    eprintln!("SKIPPED: cannot {what}, which {why}");
+/// A new preimage and its hash.
+pub fn secret() -> ([u8; 32], [u8; 32]) {
+    let mut preimage = [0; 32];
+    getrandom::fill(&mut preimage).unwrap();
+    (preimage, sha256::Hash::hash(&preimage).to_byte_array())
 }

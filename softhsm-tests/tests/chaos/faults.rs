@@ -53,6 +53,8 @@ pub struct Episode {
     pub faults: Vec<(Fault, Duration)>,
     /// Whether the repair waits until payments have resumed without it. Otherwise it may fall into a failover.
     pub is_held: bool,
+    /// Whether the run waits for evidence that each fault has hurt. In a random pair, one may hide the other.
+    pub must_hurt: bool,
 }
 
 /// Deals every fault once before it repeats any. Half of them get a second fault, in another group.
@@ -116,6 +118,19 @@ impl Fault {
 }
 
 impl Episode {
+    /// The short run: a takeover, and then a full disk and a lost guard.
+    pub fn fixed() -> [Self; 2] {
+        let fault = |group, victim, harm| (Fault::Part(group, victim, harm), Duration::from_secs(1));
+        let kills = [Group::Replicas, Group::Signers].map(|group| fault(group, Victim::Busy, Harm::Kill));
+        let outages =
+            [fault(Group::Database, Victim::Busy, Harm::FillDisk), fault(Group::Guard, Victim::All, Harm::Vanish)];
+        [(kills, false), (outages, true)].map(|(faults, must_hurt)| Self {
+            faults: faults.into(),
+            is_held: true,
+            must_hurt,
+        })
+    }
+
     pub fn is_survivable(&self) -> bool {
         self.faults.iter().all(|(fault, _)| fault.is_survivable())
     }
@@ -143,7 +158,7 @@ impl Iterator for Schedule {
             faults.push((random.choice(others)?, Duration::ZERO));
         }
         faults.last_mut()?.1 += Duration::from_millis(random.u64(1_000..12_000));
-        Some(Episode { faults, is_held: random.u8(..4) > 0 })
+        Some(Episode { faults, is_held: random.u8(..4) > 0, must_hurt: false })
     }
 }
 

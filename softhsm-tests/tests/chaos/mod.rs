@@ -1,5 +1,5 @@
 //! Random faults in all parts of a whole deployment, under payments and with the default limits. A judge then checks the
-//! books, and that payments went on. `make chaos` runs it for longer.
+//! books, and that payments went on. Without the minutes that `make chaos` sets, it plays a few fixed faults.
 
 mod faults;
 mod history;
@@ -11,20 +11,23 @@ mod world;
 
 use std::{env, fs, path::Path, time::Duration};
 
-use holdfast_softhsm_tests::may_skip;
-
-use crate::chaos::{faults::Schedule, judge::judge, run::Run, world::World};
+use crate::chaos::{
+    faults::{Episode, Schedule},
+    judge::judge,
+    run::Run,
+    world::World,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p2_p3_p6_p7_faults_in_all_parts_close_no_channel_and_lose_no_payment() {
-    if !rustix::process::geteuid().is_root() {
-        return may_skip("give each part a network of its own", "needs root");
-    }
-    let (seed, minutes) = (setting("HOLDFAST_CHAOS_SEED", 2), setting("HOLDFAST_CHAOS_MINUTES", 2));
+    let (seed, minutes) = (setting("HOLDFAST_CHAOS_SEED", 2), setting("HOLDFAST_CHAOS_MINUTES", 0));
     let (scene, mut clusters) = World::start().await.unwrap();
     scene.alone().unwrap();
     let mut run = Run::start(World::new(&scene, &mut clusters).await.unwrap()).await.unwrap();
-    run.follow(Schedule::new(seed), Duration::from_secs(60 * minutes)).await;
+    match minutes {
+        0 => run.follow(Episode::fixed().into_iter(), Duration::MAX).await,
+        _ => run.follow(Schedule::new(seed), Duration::from_secs(60 * minutes)).await,
+    }
     let history = run.finish().await;
 
     let violations = judge(&history);

@@ -101,7 +101,8 @@ impl<'a> Run<'a> {
             println!("{began:7.1?} {fault} ({victims})");
             self.history.strikes.push(Strike { fault: *fault, victims, time: began..began });
             let until = Instant::now() + *pause;
-            while Instant::now() < until {
+            while Instant::now() < until || (episode.must_hurt && !self.world.is_hurt(aimed).await?) {
+                ensure!(until.elapsed() < RESUMES, "no part has noticed that {fault}");
                 self.tick().await?;
             }
         }

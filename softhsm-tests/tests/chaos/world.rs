@@ -3,6 +3,7 @@
 use std::{net::Ipv4Addr, path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail};
+use futures::future::join_all;
 use holdfast_local::{
     Deployment, Host, Probe, host::shift_clock, market::Market, process::Process, programs::Programs, wait::wait_for,
     web,
@@ -113,6 +114,20 @@ impl<'a> World<'a> {
             })?);
         }
         Ok(names.join(", "))
+    }
+
+    /// Whether the parts themselves report the fault.
+    pub async fn is_hurt(&self, aimed: &Aimed) -> Result<bool> {
+        match aimed.fault {
+            Fault::Part(Group::Database, _, Harm::FillDisk) => {
+                Ok(self.clusters[0].machines[aimed.victims[0]].log()?.contains("No space left on device"))
+            }
+            Fault::Part(Group::Guard, Victim::All, _) => {
+                let asked = self.scene.signers().iter().map(async |signer| web::get(&signer.health(), "/readyz").await);
+                Ok(join_all(asked).await.iter().all(|answer| answer.as_ref().is_ok_and(|it| it.status == 503)))
+            }
+            fault => bail!("no evidence is known for this fault: {fault}"),
+        }
     }
 
     pub async fn repair(&mut self, aimed: &Aimed) -> Result<()> {

@@ -16,17 +16,6 @@ mod stage;
 
 use peer::Kind;
 
-#[test]
-#[ignore = "needs LND, Core Lightning or Eclair: run `make interop`"]
-fn installed() {
-    let found = [Kind::Lnd, Kind::Cln, Kind::Eclair].map(is_installed);
-    assert!(found.contains(&true), "no peer is installed; see docs/reference/interop.md");
-}
-
-fn is_installed(kind: Kind) -> bool {
-    kind.program().inspect_err(|why| eprintln!("SKIPPED: {kind} is missing: {why:#}")).is_ok()
-}
-
 /// Makes a test of each scenario for each peer, such as `cln::p6_a_breach_is_punished`.
 macro_rules! suite {
     ($($module:ident::$scenario:ident,)*) => {
@@ -39,9 +28,8 @@ macro_rules! suite {
             #[tokio::test(flavor = "multi_thread")]
             #[ignore = "needs LND, Core Lightning or Eclair: run `make interop`"]
             async fn $scenario() {
-                if crate::is_installed(crate::Kind::$kind) {
-                    crate::$module::$scenario(crate::Kind::$kind).await.unwrap();
-                }
+                crate::Kind::$kind.program().unwrap();
+                crate::$module::$scenario(crate::Kind::$kind).await.unwrap();
             }
         )*}
     };

@@ -15,15 +15,15 @@ use holdfast_signer::{
     custody,
     guard::{EmbeddedStore, GuardStore, Name},
 };
-use holdfast_softhsm_tests::{Scene, may_skip};
+use holdfast_softhsm_tests::Scene;
 use ldk_node::lightning::sign::KeysManager;
 use memchr::memmem::Finder;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p1_keys_stay() {
+    assert!(rustix::process::geteuid().is_root(), "reading the memory of other programs needs root");
     let builder = holdfast_local::Deployment::builder().fronts(1).counterparties(&["alice", "bob"]).durable(false);
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
-    scene.alone().unwrap();
     let stream = scene.stream().await.unwrap();
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     stream.finish(&scene).await.unwrap();
@@ -33,12 +33,7 @@ async fn p1_keys_stay() {
         scene.replicas().iter().map(|replica| (replica.name(), pid(replica.process()))).collect();
     let (leader, _) = scene.leader().await.unwrap();
 
-    // Only root can read the memory of these processes.
-    if rustix::process::geteuid().is_root() {
-        look_into_memory(&scene, &replicas, leader.name());
-    } else {
-        may_skip("search the memory of other programs", "needs root");
-    }
+    look_into_memory(&scene, &replicas, leader.name());
     // The signer and Postgres never come back.
     scene.skip_last_ledger_check();
     scene.signer().kill().unwrap();
@@ -53,7 +48,7 @@ async fn p1_keys_stay() {
 fn look_into_memory(scene: &Scene, replicas: &[(&str, u32)], leader: &str) {
     let signer = scene.signer().process().pid().unwrap();
     let memory_of_signer = memory(signer);
-    let dump_of_signer = core_dump(signer, scene.folder());
+    let dump = core_dump(signer, scene.folder());
     let memory_of_replicas: Vec<(&str, Vec<Region>)> =
         replicas.iter().map(|(name, pid)| (*name, memory(*pid))).collect();
     let memory_of_front = memory(scene.fronts()[0].process().pid().unwrap());
@@ -86,25 +81,17 @@ fn look_into_memory(scene: &Scene, replicas: &[(&str, u32)], leader: &str) {
         Vec::<&str>::new(),
         "the signer has not erased channel keys"
     );
-    if let Some(dump) = dump_of_signer {
-        assert!(is_in(&dump, &node_id), "the search misses the node id in the core dump");
-        assert_eq!(found(&dump, &keys.secret), Vec::<&str>::new(), "in a core dump of the signer");
-    }
+    assert!(is_in(&dump, &node_id), "the search misses the node id in the core dump");
+    assert_eq!(found(&dump, &keys.secret), Vec::<&str>::new(), "in a core dump of the signer");
 }
 
-/// A core dump that root takes with a debugger. `None` if there is no debugger and the caller allows that.
-fn core_dump(pid: u32, folder: &Path) -> Option<Vec<Region>> {
+/// A core dump that root takes with a debugger.
+fn core_dump(pid: u32, folder: &Path) -> Vec<Region> {
     let prefix = folder.join("core");
-    let output = match Command::new("gcore").arg("-o").arg(&prefix).arg(pid.to_string()).output() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            may_skip("search a core dump of the signer", "needs gcore from gdb");
-            return None;
-        }
-        output => output.unwrap(),
-    };
+    let output = Command::new("gcore").arg("-o").arg(&prefix).arg(pid.to_string()).output().expect("gcore, from gdb");
     let said = String::from_utf8_lossy(&output.stderr);
     let bytes = fs::read(prefix.with_extension(pid.to_string())).unwrap_or_else(|error| panic!("{error}: {said}"));
-    Some(vec![Region { flags: String::new(), bytes }])
+    vec![Region { flags: String::new(), bytes }]
 }
 
 /// [`Keys::of`] runs this as a process, because SoftHSM finds its token through an environment variable.

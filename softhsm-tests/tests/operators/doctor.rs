@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use holdfast_local::{Deployment, Probe, host::shift_clock, web};
 use holdfast_proto::pki::LEAF_LIFETIME;
-use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration, may_skip};
+use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
 use serde_json::Value;
 
 /// What the test's deployment lacks from the start.
@@ -88,9 +88,6 @@ async fn the_doctor_finds_what_is_broken() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_finds_wrong_clocks_and_certificates_that_expire_soon() {
-    if !rustix::process::geteuid().is_root() {
-        return may_skip("give a part a clock of its own", "needs root");
-    }
     let scene = Scene::start(Deployment::builder().replicas(1).isolated().durable(false)).await.unwrap();
     let finds = async |wanted: &[&str]| {
         let is_found = async || {

@@ -17,7 +17,7 @@ use holdfast_local::{
     programs::Programs,
     web,
 };
-use holdfast_softhsm_tests::{PROMPT, Turn, may_skip};
+use holdfast_softhsm_tests::{PROMPT, Turn};
 use ldk_node::{lightning_invoice::Bolt11Invoice, lightning_types::payment::PaymentHash};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -26,9 +26,6 @@ const AMOUNT_MSAT: u64 = 600_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_groups_grow_and_shrink_until_no_first_address_remains_and_no_payment_fails() {
-    if !rustix::process::geteuid().is_root() {
-        return may_skip("give each machine an address and a name", "needs root");
-    }
     let _turn = tokio::task::spawn_blocking(Turn::take).await.unwrap().unwrap();
     let around = Deployment::builder().counterparties(&["alice"]).durable(false).infrastructure().await.unwrap();
     let cloud = Cloud::new(&around).unwrap();

@@ -3,13 +3,10 @@
 use std::time::Instant;
 
 use holdfast_local::{Deployment, Probe};
-use holdfast_softhsm_tests::{PROMPT, Scene, may_skip};
+use holdfast_softhsm_tests::{PROMPT, Scene};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_a_leader_without_signers_or_fronts_leaves_the_lead_to_a_standby_that_has_them() {
-    if !rustix::process::geteuid().is_root() {
-        return may_skip("cut a network", "needs root");
-    }
     let builder = Deployment::builder().signers(2).fronts(1).counterparties(&["alice", "bob"]).isolated();
     let scene = Scene::start(builder.durable(false)).await.unwrap().open_channels().await.unwrap();
     // Payments make LDK's threads wait for the signers.

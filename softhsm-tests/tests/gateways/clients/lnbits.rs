@@ -1,6 +1,6 @@
 //! LNbits' server with one wallet, through its own API.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::symlink, process::Command, time::Duration};
+use std::{collections::BTreeSet, fs, os::unix::fs::symlink, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_local::{
@@ -36,13 +36,6 @@ pub struct Lnbits {
     process: Process,
     wallet: Rest,
     _port: Port,
-}
-
-/// `None` if it does not run on this machine's Python.
-pub fn install() -> Option<String> {
-    let check = "import sys; sys.exit(not (3, 10) <= sys.version_info < (3, 13))";
-    let fits = Command::new("python3").args(["-c", check]).status().unwrap().success();
-    fits.then(|| crate::gateways::installed("python.sh", "lnbits"))
 }
 
 impl Lnbits {

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use futures::future::try_join_all;
 use holdfast_local::{Outcome, Probe};
 use holdfast_proto::node::v1::{self, PaymentDirection, PaymentStatus};
-use holdfast_softhsm_tests::{PROMPT, Scene, skip_outside_ci};
+use holdfast_softhsm_tests::{PROMPT, Scene};
 use ldk_node::{lightning_invoice::Bolt11Invoice, lightning_types::payment::PaymentHash};
 
 use self::{ln_service::LnService, lnbits::Lnbits};
@@ -39,20 +39,24 @@ trait Shop {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lnbits_and_ln_service_notice_no_takeover() -> Result<()> {
-    let kills = std::env::var("HOLDFAST_KILLS").map_or(Ok(2), |kills| kills.parse::<usize>())?;
-    let (lnbits, ln_service) = (lnbits::install(), crate::gateways::installed("npm.sh", "ln-service"));
+async fn ln_service_notices_no_takeover() -> Result<()> {
+    let folder = crate::gateways::installed("npm.sh", "ln-service");
     let scene = Scene::with_channels().await?;
     let gateway = scene.start_gateway("gateway", "").await?;
-    let mut shops: Vec<Box<dyn Shop>> = vec![Box::new(LnService::start(&scene, &gateway, &ln_service).await?)];
-    match lnbits {
-        Some(folder) => {
-            let both = [false, true].map(|is_grpc| Lnbits::start(&scene, &gateway, &folder, is_grpc));
-            shops.extend(try_join_all(both).await?.into_iter().map(|shop| Box::new(shop) as _));
-        }
-        None => skip_outside_ci("run LNbits", "needs Python 3.10, 3.11 or 3.12"),
-    }
+    notice_no_takeover(&scene, &[&LnService::start(&scene, &gateway, &folder).await?]).await
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn lnbits_notices_no_takeover() -> Result<()> {
+    let folder = crate::gateways::installed("python.sh", "lnbits");
+    let scene = Scene::with_channels().await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let both = try_join_all([false, true].map(|is_grpc| Lnbits::start(&scene, &gateway, &folder, is_grpc))).await?;
+    notice_no_takeover(&scene, &[&both[0], &both[1]]).await
+}
+
+async fn notice_no_takeover(scene: &Scene, shops: &[&dyn Shop]) -> Result<()> {
+    let kills = std::env::var("HOLDFAST_KILLS").map_or(Ok(2), |kills| kills.parse::<usize>())?;
     let (is_over, steps) = (AtomicBool::new(false), shops.iter().map(|_| AtomicUsize::new(0)).collect::<Vec<_>>());
     let killer = async {
         for _ in 0..kills {
@@ -68,8 +72,8 @@ async fn lnbits_and_ln_service_notice_no_takeover() -> Result<()> {
         Ok(())
     };
     let traders = shops.iter().zip(&steps).map(|(shop, steps)| {
-        let (scene, is_over) = (&scene, &is_over);
-        async move { trade(scene, &**shop, steps, is_over).await.with_context(|| shop.name().to_owned()) }
+        let is_over = &is_over;
+        async move { trade(scene, *shop, steps, is_over).await.with_context(|| shop.name().to_owned()) }
     });
     let (hashes, ()) = scene.explain(tokio::try_join!(try_join_all(traders), killer))?;
 

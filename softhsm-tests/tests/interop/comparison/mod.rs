@@ -19,7 +19,7 @@ async fn payments_a_second() {
     let minutes = |name| std::env::var(name).ok().map(|minutes| minutes.parse::<u32>().unwrap());
     let ours = minutes("HOLDFAST_MINUTES").unwrap_or(10);
     let others = minutes("HOLDFAST_OTHERS_MINUTES").unwrap_or(ours);
-    let has_lnd = crate::is_installed(Kind::Lnd);
+    Kind::Lnd.program().unwrap();
     for (round_trip, ours, others) in [(Duration::ZERO, ours, others), (Duration::from_millis(1), 1, 1)] {
         println!("\n{round_trip:?} added to each round trip to Postgres and to the signer");
         let scene = start(round_trip, PEERS.len()).await.unwrap();
@@ -29,10 +29,9 @@ async fn payments_a_second() {
             throughput::overload(&node).await.unwrap();
         }
         drop(scene);
-        if has_lnd {
-            let scene = start(round_trip, PEERS.len()).await.unwrap();
-            throughput::measure(&Node::lnd(&scene).await.unwrap(), others).await.unwrap();
-        }
+        let scene = start(round_trip, PEERS.len()).await.unwrap();
+        throughput::measure(&Node::lnd(&scene).await.unwrap(), others).await.unwrap();
+        drop(scene);
         if round_trip.is_zero() {
             let scene = start(round_trip, PEERS.len()).await.unwrap();
             throughput::measure(&Node::ldk(&scene).await.unwrap(), others).await.unwrap();
@@ -45,18 +44,13 @@ async fn payments_a_second() {
 async fn holdfast_and_lnd_after_a_kill() {
     let scene = start(Duration::ZERO, 1).await.unwrap();
     Node::ours(&scene).await.unwrap().pause().await.unwrap();
-    if crate::is_installed(Kind::Lnd) {
-        Node::lnd(&scene).await.unwrap().pause().await.unwrap();
-    }
+    Node::lnd(&scene).await.unwrap().pause().await.unwrap();
 }
 
 /// A second instance would exit because of the lease, so a service manager has to start it again and again.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: run `make bench ONLY=others`"]
 async fn eclair_after_a_kill() {
-    if !crate::is_installed(Kind::Eclair) {
-        return;
-    }
     let scene = start(Duration::ZERO, 0).await.unwrap();
     let (eclair, password) = (Kind::Eclair.create(&scene, "eclair").await.unwrap(), database(&scene).await.unwrap());
     let (postgres, process) = (scene.postgres(), &eclair.daemon().process);

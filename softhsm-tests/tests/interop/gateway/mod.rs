@@ -18,9 +18,7 @@ use crate::{
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs LND: run `make interop`"]
 async fn lnd_and_the_gateway_answer_alike() -> Result<()> {
-    if !crate::is_installed(Kind::Lnd) {
-        return Ok(());
-    }
+    Kind::Lnd.program()?;
     let stage = Stage::start(Kind::Lnd, &["alice"]).await?;
     let gateway = stage.start_gateway("gateway", "").await?;
     let ours = Rest::of(&gateway)?.with_header("grpc-metadata-macaroon", gateway.token("admin", &[])?);

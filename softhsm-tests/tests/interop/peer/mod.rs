@@ -103,8 +103,7 @@ impl Kind {
             Self::Eclair => ("HOLDFAST_ECLAIR", "eclair-node.sh"),
         };
         let program = match env::var_os(variable) {
-            // A misspelt path must not skip the tests.
-            Some(path) => fs::canonicalize(&path).unwrap_or_else(|error| panic!("{variable}={path:?}: {error}")),
+            Some(path) => fs::canonicalize(&path).with_context(|| format!("{variable}={path:?}"))?,
             None => on_path(name).with_context(|| format!("put {name} on PATH, or set {variable}"))?,
         };
         if self == Self::Eclair {

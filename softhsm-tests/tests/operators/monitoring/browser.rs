@@ -1,15 +1,13 @@
-//! The status page in Chromium, if it is installed (Debian's package `chromium`).
+//! The status page in Chromium (Debian's package `chromium`).
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_softhsm_tests::{Scene, skip_outside_ci};
+use holdfast_softhsm_tests::Scene;
 
 pub async fn shows_the_page(scene: &Scene) -> Result<()> {
-    let Some(browser) = ["chromium", "chromium-browser", "google-chrome"].into_iter().find(|name| runs(name)) else {
-        skip_outside_ci("show the status page in a browser", "needs chromium");
-        return Ok(());
-    };
+    let browser = ["chromium", "chromium-browser", "google-chrome"].into_iter().find(|name| runs(name));
+    let browser = browser.context("chromium is missing: run 'make system'")?;
     let pictures = scene.folder().join("pictures");
     fs::create_dir_all(&pictures)?;
     let (leader, _) = scene.leader().await?;

@@ -36,13 +36,11 @@ async fn monitoring_matches_the_documentation() {
     scene.explain(metrics::metrics_match_the_node(&scene).await).unwrap();
     scene.explain(page::leader_and_standby_show_the_same_cluster(&scene).await).unwrap();
     scene.explain(browser::shows_the_page(&scene).await).unwrap();
-    if let Some(prometheus) = &prometheus {
-        // Some queries have data only while an HTLC is in flight.
-        scene.hold(scene.bob(), alice, 31_000).await.unwrap();
-        prometheus.has_data_for_everything(&scene).await.unwrap();
-    }
-    scene.explain(trouble::a_refusal_is_counted_and_fires_an_alert(&scene, prometheus.as_ref()).await).unwrap();
-    let told = trouble::a_missing_signer_is_reported_while_the_node_waits_for_it(&scene, prometheus.as_ref()).await;
+    // Some queries have data only while an HTLC is in flight.
+    scene.hold(scene.bob(), alice, 31_000).await.unwrap();
+    prometheus.has_data_for_everything(&scene).await.unwrap();
+    scene.explain(trouble::a_refusal_is_counted_and_fires_an_alert(&scene, &prometheus).await).unwrap();
+    let told = trouble::a_missing_signer_is_reported_while_the_node_waits_for_it(&scene, &prometheus).await;
     scene.explain(told).unwrap();
 }
 

@@ -1,10 +1,9 @@
-//! Runs the dashboards' queries and the alert rules in Prometheus, if it is installed (Debian's package `prometheus`).
+//! Runs the dashboards' queries and the alert rules in Prometheus (Debian's package `prometheus`).
 
 use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
-    process::Command,
     time::Duration,
 };
 
@@ -14,7 +13,7 @@ use holdfast_local::{
     ports::Port,
     process::{Launch, Process},
 };
-use holdfast_softhsm_tests::{Scene, skip_outside_ci};
+use holdfast_softhsm_tests::Scene;
 
 /// Panels that stay empty while a deployment is healthy.
 const EMPTY_PANELS: [&str; 3] = ["Refusals by rule", "Alerts", "Blocks to claim money"];
@@ -31,13 +30,7 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// `None` if Prometheus is not installed.
-    pub fn start(scene: &Scene, gateway: &Gateway) -> Result<Option<Self>> {
-        let there = |name| Command::new(name).arg("--version").output().is_ok_and(|output| output.status.success());
-        if !(there("prometheus") && there("promtool")) {
-            skip_outside_ci("check dashboards and alerts", "needs prometheus");
-            return Ok(None);
-        }
+    pub fn start(scene: &Scene, gateway: &Gateway) -> Result<Self> {
         let port = Port::lease()?;
         let home = scene.folder().join("prometheus");
         fs::create_dir_all(&home)?;
@@ -64,7 +57,7 @@ impl Prometheus {
         ];
         let process = Process::new("prometheus", Launch::new("prometheus", arguments), scene.logs());
         process.start()?;
-        Ok(Some(Self { _process: process, url: format!("http://{}", port.address()), _port: port }))
+        Ok(Self { _process: process, url: format!("http://{}", port.address()), _port: port })
     }
 
     /// Checks that all panels and alert rules have data, that no rule fails, and that no alert fires.

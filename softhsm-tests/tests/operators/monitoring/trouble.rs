@@ -16,7 +16,7 @@ use super::{get, prometheus::Prometheus};
 const FEE_RATE_SAT_PER_VB: f64 = 5_000.0;
 const SEEN: Duration = Duration::from_secs(30);
 
-pub async fn a_refusal_is_counted_and_fires_an_alert(scene: &Scene, prometheus: Option<&Prometheus>) -> Result<()> {
+pub async fn a_refusal_is_counted_and_fires_an_alert(scene: &Scene, prometheus: &Prometheus) -> Result<()> {
     let (_, mut client) = scene.leader().await?;
     let address = client.new_address(v1::NewAddressRequest::default()).await?.into_inner().address;
     let request = v1::SendCoinsRequest {
@@ -29,19 +29,17 @@ pub async fn a_refusal_is_counted_and_fires_an_alert(scene: &Scene, prometheus: 
     ensure!(refused.message().contains("onchain-fee"), "{refused:?}");
     let text = get(&scene.signer().health(), "/metrics").await?;
     ensure!(metric(&text, "holdfast_signer_refusals_total{rule=\"onchain-fee\"}") == Some(1.0), "{text}");
-    if let Some(prometheus) = prometheus {
-        let firing = "ALERTS{alertname=\"HoldfastRefusals\",alertstate=\"firing\",rule=\"onchain-fee\"}";
-        prometheus.answers(scene, "the alert of a refusal", firing).await?;
-        let shown = prometheus.query_of("holdfast-signer.json", "Refusals by rule")?;
-        prometheus.answers(scene, "the refusal on its panel", &format!("{shown} == 1 or {shown} > 1")).await?;
-    }
+    let firing = "ALERTS{alertname=\"HoldfastRefusals\",alertstate=\"firing\",rule=\"onchain-fee\"}";
+    prometheus.answers(scene, "the alert of a refusal", firing).await?;
+    let shown = prometheus.query_of("holdfast-signer.json", "Refusals by rule")?;
+    prometheus.answers(scene, "the refusal on its panel", &format!("{shown} == 1 or {shown} > 1")).await?;
     Ok(())
 }
 
 /// While a payment in each direction waits for the signer, metrics, the page and `/readyz` still answer and report it.
 pub async fn a_missing_signer_is_reported_while_the_node_waits_for_it(
     scene: &Scene,
-    prometheus: Option<&Prometheus>,
+    prometheus: &Prometheus,
 ) -> Result<()> {
     let (alice, bob) = (scene.alice(), scene.bob());
     let (leader, mut client) = scene.leader().await?;
@@ -66,10 +64,8 @@ pub async fn a_missing_signer_is_reported_while_the_node_waits_for_it(
         };
         scene.wait_for(&format!("{} to report that the signer is unavailable", replica.name()), SEEN, told).await?;
     }
-    if let Some(prometheus) = prometheus {
-        for alert in ["HoldfastNoSigner", "HoldfastPartAway"] {
-            prometheus.answers(scene, alert, &format!("ALERTS{{alertname=\"{alert}\"}}")).await?;
-        }
+    for alert in ["HoldfastNoSigner", "HoldfastPartAway"] {
+        prometheus.answers(scene, alert, &format!("ALERTS{{alertname=\"{alert}\"}}")).await?;
     }
     scene.signer().start().await?;
     let outcome = scene.explain(bob.outcome(hash, PROMPT).await)?;
