@@ -85,14 +85,14 @@ async fn p2_a_repeated_send_returns_the_transaction_with_the_raised_fee() {
 async fn p2_a_send_is_broadcast_only_after_its_commit() {
     let scene = funded().await;
     // The lost transaction uses up the order, and the signer cannot know that nobody will broadcast it.
-    scene.lift_allowance().await.unwrap();
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "default"]);
     let to = address(&scene).await;
     let mut postgres = scene.postgres().client().await.unwrap();
 
     // This lock stops all commits. The leader builds and signs the transaction, and keeps it in its wallet.
     let held = postgres.transaction().await.unwrap();
     held.execute("SELECT FROM holdfast.last_batch FOR UPDATE", &[]).await.unwrap();
-    let waiting_send = begin(&scene, &to, "200000sat");
+    let waiting_send = begin(&scene, &to, "60000sat");
     let lost = built(&scene).await.unwrap();
     // At each block, the wallet broadcasts its unconfirmed transactions again. This one must wait for its commit.
     scene.bitcoind().mine(1).await.unwrap();
@@ -114,12 +114,12 @@ async fn p2_a_send_is_broadcast_only_after_its_commit() {
     held.rollback().await.unwrap();
     let sent = answer(waiting_send).unwrap();
     assert_eq!(waiting(&scene).await, [txid(&sent)]);
-    assert_eq!(answer(begin(&scene, &to, "200000sat")).unwrap(), sent);
+    assert_eq!(answer(begin(&scene, &to, "60000sat")).unwrap(), sent);
     leader.start().await.unwrap();
     scene.mine(1).await.unwrap();
     assert_eq!(waiting(&scene).await, []);
     println!("{lost} was never committed or broadcast; {} was sent instead", txid(&sent));
-    let spent = 200_000 + sent["fee_sat"].as_i64().unwrap();
+    let spent = 60_000 + sent["fee_sat"].as_i64().unwrap();
     assert_eq!(scene.balance().await.unwrap().onchain_confirmed_sat, 3_000_000 - spent);
 }
 

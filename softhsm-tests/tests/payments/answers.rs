@@ -15,7 +15,6 @@ async fn p5_answers_are_final() {
     descriptions_come_back_unchanged(&scene);
     a_cancelled_invoice_is_never_paid(&scene).await;
     our_own_invoice_is_settled_once_on_request(&scene).await;
-    scene.lift_allowance().await.unwrap();
     crate::payments::finality::random_calls_never_change_a_final_state(&scene).await;
     a_payment_that_is_delayed_past_the_expiry_is_returned(&scene).await;
 }

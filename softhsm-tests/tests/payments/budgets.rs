@@ -23,7 +23,8 @@ const SMALL_MSAT: i64 = 5_000_000;
 /// alice needs both channels.
 async fn chain() -> Scene {
     let scene = Scene::empty().await.unwrap();
-    scene.lift_allowance().await.unwrap();
+    // Probes have no orders.
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "default"]);
     let (alice, bob) = (scene.alice(), scene.bob());
     scene.fund_all(3, Amount::from_sat(5_000_000)).await.unwrap();
     for _ in 0..2 {
@@ -213,7 +214,6 @@ async fn p5_payments_respect_their_fee_limit_use_several_parts_and_are_made_once
 async fn p5_a_repeated_call_joins_the_payment_in_flight() {
     const HELD_MSAT: u64 = 150_000_000;
     let scene = Scene::empty().await.unwrap();
-    scene.lift_allowance().await.unwrap();
     let alice = scene.alice();
     scene.fund_all(1, Amount::from_sat(5_000_000)).await.unwrap();
     scene.open_channel_to(alice, CAPACITY_SAT).await.unwrap();
@@ -224,7 +224,7 @@ async fn p5_a_repeated_call_joins_the_payment_in_flight() {
     let (_, client) = scene.leader().await.unwrap();
     let pay = async |invoice: &str, wait_ms| {
         let wait = Some(duration(Duration::from_millis(wait_ms)));
-        let request = v1::PayInvoiceRequest { invoice: invoice.into(), wait, ..Default::default() };
+        let request = v1::PayInvoiceRequest { wait, ..scene.ordered(invoice).await.unwrap() };
         client.clone().pay_invoice(request).await.map(|answer| answer.into_inner())
     };
     let begun = pay(&invoice, 1).await.unwrap();
@@ -233,8 +233,8 @@ async fn p5_a_repeated_call_joins_the_payment_in_flight() {
     scene.wait_for("alice to hold the payment", PROMPT, held).await.unwrap();
 
     let first = {
-        let (mut client, invoice) = (client.clone(), invoice.clone());
-        tokio::spawn(async move { client.pay_invoice(v1::PayInvoiceRequest { invoice, ..Default::default() }).await })
+        let (mut client, request) = (client.clone(), scene.ordered(&invoice).await.unwrap());
+        tokio::spawn(async move { client.pay_invoice(request).await })
     };
     let other = alice.invoice(HELD_MSAT, "no room for it").await.unwrap();
     let no_room = pay(&other, 1).await.unwrap();

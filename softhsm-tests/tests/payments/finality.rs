@@ -30,7 +30,8 @@ pub async fn random_calls_never_change_a_final_state(scene: &Scene) {
     println!("HOLDFAST_SEED={seed}");
     let before_msat = scene.balances().await.unwrap().totals["ours"];
     let earlier = scene.payments().await.unwrap().first().map_or(0, |payment| payment.sequence);
-    let mut run = Run { scene, rng: Rng::with_seed(seed), bills: vec![], keyed: vec![], finals: BTreeMap::new() };
+    let (node_id, rng) = (scene.node_id().await.unwrap(), Rng::with_seed(seed));
+    let mut run = Run { scene, node_id, rng, bills: vec![], keyed: vec![], finals: BTreeMap::new() };
     for round in 0..rounds {
         run.round(round % 30 == 20).await;
     }
@@ -57,6 +58,7 @@ pub async fn random_calls_never_change_a_final_state(scene: &Scene) {
 
 struct Run<'a> {
     scene: &'a Scene,
+    node_id: bitcoin::secp256k1::PublicKey,
     rng: Rng,
     bills: Vec<Bill>,
     /// The calls with an idempotency key, whether they were answered or not.
@@ -169,9 +171,12 @@ impl Run<'_> {
             (6..8, _, Some(preimage)) => Call::AliceFails(preimage.into()),
             _ => {
                 let amount_msat = if self.rng.u8(..3) == 0 { AMOUNT_MSAT } else { TOO_MUCH_MSAT };
+                let amount_msat = (!is_ours && preimage.is_none()).then_some(amount_msat);
+                let order = self.scene.operator().order(self.node_id, &invoice, amount_msat.map(i64::unsigned_abs));
                 let call = Call::Pay(v1::PayInvoiceRequest {
+                    order: order.unwrap(),
                     invoice,
-                    amount_msat: (!is_ours && preimage.is_none()).then_some(amount_msat),
+                    amount_msat,
                     wait: Some(duration(Duration::from_millis(self.rng.u64(..60)))),
                     idempotency_key: self.new_key(),
                     allow_internal: true,

@@ -22,7 +22,7 @@ use crate::payments::input;
 #[tokio::test(flavor = "multi_thread")]
 async fn p2_offers_and_refunds_are_paid_both_ways() {
     let scene = Scene::with_channels().await.unwrap();
-    scene.lift_allowance().await.unwrap();
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "default"]);
     let alice = scene.alice();
     let (_, mut client) = scene.leader().await.unwrap();
 
@@ -94,12 +94,16 @@ async fn p2_offers_and_refunds_are_paid_both_ways() {
     let request = v1::CreateRefundRequest { amount_msat: 500_000, description: "sorry".into(), ..Default::default() };
     let made = client.create_refund(request).await.unwrap().into_inner();
     assert_eq!(made.payment.as_ref().unwrap().status(), PaymentStatus::Pending);
+    let listed = client.list_payments(v1::ListPaymentsRequest::default()).await.unwrap().into_inner().payments;
+    assert_eq!((listed[0].kind(), listed[0].refund.as_str()), (PaymentKind::Refund, ""), "a reader could claim it");
+    let hidden = "SELECT FROM holdfast_public.payments WHERE kind = 'refund' AND offer IS NULL";
+    scene.postgres().client().await.unwrap().query_one(hidden, &[]).await.unwrap();
     let refund = Refund::from_str(&made.refund).unwrap();
     let node = alice.node().clone();
     tokio::task::spawn_blocking(move || node.bolt12_payment().request_refund_payment(&refund)).await.unwrap().unwrap();
     let id = made.payment.unwrap().payment_id;
     let sent = paid(&scene, |payment| payment.payment_id == id).await.unwrap();
-    assert_eq!((sent.kind(), sent.amount_msat), (PaymentKind::Refund, Some(500_000)));
+    assert_eq!((sent.kind(), sent.amount_msat, sent.refund), (PaymentKind::Refund, Some(500_000), made.refund));
 
     // We claim alice's refund.
     let node = alice.node().clone();

@@ -19,7 +19,7 @@ async fn p7_an_upgrade_and_a_rollback_fail_no_payment() {
     scene.create_keys().await.unwrap();
     scene.start_holdfast().await.unwrap();
     // The earlier release charges small HTLCs to the allowance after a takeover.
-    scene.lift_allowance().await.unwrap();
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "default"]);
     let scene = scene.open_channels().await.unwrap();
     let mut load = Load { stream: scene.stream().await.unwrap(), scene: &scene, steps: Vec::new() };
     load.flows_after("the start").await;
