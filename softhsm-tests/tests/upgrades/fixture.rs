@@ -1,7 +1,8 @@
 //! What a release has left behind, in two files.
 //!
 //! - `fixtures/<commit>.tar.gz` has the database, the signer's folder with its guard and sealed seed, shares of the seed, a
-//!   channel backup, the block chain and the storage of the peer, alice. All keys in it are for regtest.
+//!   channel backup, the block chain and the storage of the peer, alice. From d57b3a5 on, it also has the gateway's tokens and
+//!   answers, and the folders of `holdfast init`. All keys in it are for regtest.
 //! - `fixtures/<commit>.jsonl` has commands, and what the release answered to them.
 
 use std::{
@@ -21,11 +22,13 @@ pub const INBOUND: PaymentPreimage = PaymentPreimage([2; 32]);
 pub const HELD_MSAT: u64 = 7_000_000;
 
 /// The archive's content, relative to the deployment's folder.
-pub const FILES: [&str; 8] = [
+pub const FILES: [&str; 10] = [
     "alice",
     "blocks.hex",
     "channel-backup.json",
     "database.sql",
+    "gateway",
+    "init",
     "shares",
     "signer-1/data",
     "signer-1/passphrase",

@@ -1,6 +1,8 @@
 //! Today's programs continue where those of a release stopped, and answer as they did.
 
 mod fixture;
+mod gateway;
+mod init;
 mod rolling;
 mod stored;
 mod write;
@@ -14,7 +16,7 @@ fn release() -> PathBuf {
     env::var_os("HOLDFAST_OLD_PROGRAMS").expect("HOLDFAST_OLD_PROGRAMS names a release's programs").into()
 }
 
-/// The releases know only one bitcoind, in a plain table.
+/// The first releases know only one bitcoind, in a plain table.
 fn configure_as_released(scene: &Scene) {
     for replica in scene.replicas() {
         replica.use_bitcoinds(&scene.bitcoind().table().replace("[[bitcoind]]", "[bitcoind]")).unwrap();

@@ -22,6 +22,12 @@ async fn p8_a_node_of_a27aec8_continues() {
     continues("a27aec8").await;
 }
 
+/// With a ledger, a gateway and the folders of `holdfast init`.
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_a_node_of_d57b3a5_continues() {
+    continues("d57b3a5").await;
+}
+
 async fn continues(commit: &str) {
     let scene = fixture::install(Programs::find().unwrap()).await;
     unpack(&scene, commit).await;
@@ -33,6 +39,10 @@ async fn continues(commit: &str) {
     scene.channels_usable(1).await.unwrap();
 
     answers_are_the_same(&scene, commit);
+    if !["88b5f24", "a27aec8"].contains(&commit) {
+        super::gateway::answers_are_the_same(&scene).await.unwrap();
+        super::init::renews_only_the_certificates(&scene).unwrap();
+    }
     payments_in_flight_end_and_new_ones_flow(&scene, commit).await;
     // The ledger has opened its accounts. The last steps stop the node.
     scene.ledger_is_equal().await.unwrap();
@@ -81,7 +91,7 @@ fn answers_are_the_same(scene: &Scene, commit: &str) {
 }
 
 /// Today's answer may have more keys. Without `values`, it must only have the same keys, types and exit code.
-fn compare(path: &str, then: &Value, now: &Value, values: bool, found: &mut Vec<String>) {
+pub fn compare(path: &str, then: &Value, now: &Value, values: bool, found: &mut Vec<String>) {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
             for (key, then) in then {

@@ -4,7 +4,7 @@ use std::{cell::RefCell, fs};
 
 use bitcoin::{Address, Amount, consensus::encode::serialize_hex};
 use holdfast_local::{Probe, process::Launch, programs::Programs};
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_softhsm_tests::{PROMPT, Scene, rest::text};
 use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
@@ -16,13 +16,16 @@ use crate::upgrades::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run};
 async fn write_the_fixture_of_a_release() {
     let programs = crate::upgrades::release();
     let commit = programs.file_name().unwrap().to_str().unwrap();
+    assert!(!fixture::file(commit, "tar.gz").exists(), "{commit} has a fixture, which must stay as it is");
     let scene = fixture::install(Programs::in_folder(&programs)).await;
     scene.create_keys().await.unwrap();
     scene.signer().start().await.unwrap();
     scene.replicas()[0].start().await.unwrap();
-    let writer = Writer { scene: &scene, is_first: commit == "88b5f24", keyed: RefCell::default() };
+    let writer = Writer { scene: &scene, keyed: RefCell::default() };
     writer.open_a_channel().await;
     writer.pay_and_be_paid().await;
+    super::gateway::record(&scene).await.unwrap();
+    super::init::record(&scene).unwrap();
     writer.leave_payments_in_flight().await;
 
     let here = |file: &str| scene.folder().join(file);
@@ -52,8 +55,6 @@ async fn write_the_fixture_of_a_release() {
 
 struct Writer<'a> {
     scene: &'a Scene,
-    /// Release 88b5f24 spells commands differently, and only its payments take idempotency keys.
-    is_first: bool,
     /// The commands that were run with an idempotency key.
     keyed: RefCell<Vec<String>>,
 }
@@ -62,7 +63,7 @@ impl Writer<'_> {
     async fn open_a_channel(&self) {
         let (scene, alice) = (self.scene, self.scene.alice());
         self.until("info", |info| info["block_height"] != 0).await;
-        let ours = self.create("address");
+        let ours = self.once("address");
         let ours = text(&ours["address"]).parse::<Address<_>>().unwrap().assume_checked();
         let coin = Amount::from_sat(5_000_000);
         let theirs = alice.new_address().await.unwrap();
@@ -70,23 +71,20 @@ impl Writer<'_> {
         self.mine().await;
 
         fixture::connect_alice(scene, text(&ok(scene, "info")["node_id"]));
-        self.until(self.spelt("peers", "peer list"), |list| list["peers"][0]["connected"] == true).await;
-        self.create(&format!("{} {} 2000000sat", self.spelt("open", "channel open"), alice.node_id()));
+        self.until("peer list", |list| list["peers"][0]["connected"] == true).await;
+        self.once(&format!("channel open {} 2000000sat", alice.node_id()));
         self.mine().await;
-        let usable = self.spelt("is_usable", "usable");
-        self.until(self.spelt("channels", "channel list"), |list| list["channels"][0][usable] == true).await;
+        self.until("channel list", |list| list["channels"][0]["usable"] == true).await;
 
         let sent = self.once(&format!("wallet send {theirs} 50000sat --label rent"));
-        if !self.is_first {
-            self.once(&format!("wallet bump {} --fee-rate 20", text(&sent["txid"])));
-        }
+        self.once(&format!("wallet bump {} --fee-rate 20", text(&sent["txid"])));
         self.mine().await;
     }
 
     async fn pay_and_be_paid(&self) {
         let (scene, alice) = (self.scene, self.scene.alice());
         self.once(&format!("pay {} --label tea", alice.invoice(150_000_000, "tea").await.unwrap()));
-        self.once(&format!("{} {} 2000sat", self.spelt("keysend", "payment keysend"), alice.node_id()));
+        self.once(&format!("payment keysend {} 2000sat", alice.node_id()));
         let nothing = Bolt11InvoiceDescription::Direct(Description::empty());
         let any = alice.node().bolt11_payment().receive_variable_amount(&nothing, 3600).unwrap();
         assert_eq!(self.once(&format!("pay {any} --amount 3000000sat"))["status"], "failed");
@@ -97,8 +95,8 @@ impl Writer<'_> {
         alice.node().bolt12_payment().request_refund_payment(&text(&refund["refund"]).parse().unwrap()).unwrap();
         self.until("payments", |list| list["payments"][0]["status"] == "succeeded").await;
 
-        self.create("offer create 6000sat coffee");
-        let invoice = self.create(&format!("{} 5000sat milk", self.spelt("invoice", "invoice create")));
+        self.once("offer create 6000sat coffee");
+        let invoice = self.once("invoice create 5000sat milk");
         scene.settle(alice, text(&invoice["invoice"])).await.unwrap();
     }
 
@@ -109,10 +107,9 @@ impl Writer<'_> {
         let holds = async || Ok(Probe::when(alice.holds(OUTBOUND.into()), (), || "no HTLC".into()));
         scene.wait_for("alice to hold our payment", PROMPT, holds).await.unwrap();
 
-        let create = self.spelt("invoice", "invoice create");
-        let ours = ok(scene, &format!("{create} {HELD_MSAT}msat --hash {}", PaymentHash::from(INBOUND)));
+        let ours = ok(scene, &format!("invoice create {HELD_MSAT}msat --hash {}", PaymentHash::from(INBOUND)));
         alice.pay(text(&ours["invoice"])).await.unwrap();
-        self.until("payments", |list| list["payments"][0]["status"] == self.spelt("accepted", "held")).await;
+        self.until("payments", |list| list["payments"][0]["status"] == "held").await;
     }
 
     /// Each command with its answer, and whether today's must have the same values, or only the same keys.
@@ -133,54 +130,43 @@ impl Writer<'_> {
                 "wallet descriptors",
                 "channel-backup export",
                 "watch --from oldest --count 20",
-                self.spelt("channels", "channel list"),
+                "channel list",
                 &verify,
             ]
             .map(str::to_owned),
         );
-        let show = self.spelt("payments", "payment show");
-        values.extend(payments.iter().map(|payment| format!("{show} {}", text(&payment["payment_id"]))));
+        values.extend(payments.iter().map(|payment| format!("payment show {}", text(&payment["payment_id"]))));
 
         let mut keys = vec![
             format!("decode {}", text(&payments[0]["invoice"])),
             format!("decode {}", text(&ok(scene, "offer list")["offers"][0]["offer"])),
-            format!("{} {alice} 5000sat", self.spelt("find-route", "graph route")),
-            format!("{show} {}", "0".repeat(64)),
+            format!("graph route {alice} 5000sat"),
+            format!("payment show {}", "0".repeat(64)),
         ];
         let both = ["info", "balance", "wallet rescan 100", "pki show $HERE/pki/ca.pem", "channel-backup status"];
         keys.extend(both.map(str::to_owned));
         keys.push("channel-backup export --out $HERE/again.json".into());
-        if self.is_first {
-            values.push(format!("payments --limit 2 --before {}", payments[2]["sequence"]));
-            values.extend(["offer list --before 1", "offer list --before 9", "forwards --before 9"].map(str::to_owned));
-            keys.extend(["peers", "leader", "describe-graph"].map(str::to_owned));
-        } else {
-            values.push("invoice list".into());
-            keys.extend(
-                [
-                    "peer list",
-                    "leader show",
-                    "graph show",
-                    "forward list",
-                    "front list",
-                    "signer status",
-                    "signer limits show",
-                    "order sign push 5sat",
-                    "holdfast-signer status --signer $SIGNER",
-                    "holdfast-signer list --config $HERE/signer-1/signer.toml",
-                    "holdfast-signer check --config $HERE/signer-1/signer.toml",
-                    "holdfast-signer journal tail --config $HERE/signer-1/signer.toml",
-                ]
-                .map(str::to_owned),
-            );
-        }
+        values.push("invoice list".into());
+        keys.extend(
+            [
+                "peer list",
+                "leader show",
+                "graph show",
+                "forward list",
+                "front list",
+                "ledger check",
+                "signer status",
+                "signer limits show",
+                "order sign push 5sat",
+                "holdfast-signer status --signer $SIGNER",
+                "holdfast-signer list --config $HERE/signer-1/signer.toml",
+                "holdfast-signer check --config $HERE/signer-1/signer.toml",
+                "holdfast-signer journal tail --config $HERE/signer-1/signer.toml",
+            ]
+            .map(str::to_owned),
+        );
         let all = values.iter().map(|line| (line, "values")).chain(keys.iter().map(|line| (line, "keys")));
         all.map(|(line, same)| json!({ "command": line, "same": same, "answer": run(scene, line) })).collect()
-    }
-
-    /// Runs a command that is not a payment, with an idempotency key if the release has one for it.
-    fn create(&self, line: &str) -> Value {
-        if self.is_first { ok(self.scene, line) } else { self.once(line) }
     }
 
     /// Runs a command with an idempotency key of its own.
@@ -210,12 +196,4 @@ impl Writer<'_> {
         };
         self.scene.wait_for(line, PROMPT * 2, look).await.unwrap();
     }
-
-    fn spelt(&self, first: &'static str, later: &'static str) -> &'static str {
-        if self.is_first { first } else { later }
-    }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("{value} is not text"))
 }

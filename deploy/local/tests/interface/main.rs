@@ -18,10 +18,16 @@ const NEEDS: &str = ": needs ";
 #[test]
 fn the_interface_only_grows() {
     let today = listing(&root());
-    let released = fs::read_to_string(root().join("deploy/local/tests/interface/a27aec8.txt")).unwrap();
+    let kinds = ["proto", "crate", "command", "variable", "exit", "setting", "metric", "view"];
+    still_has(&today, "a27aec8", &kinds);
+    still_has(&today, "d57b3a5", &[&kinds[..], &["route GET /v1", "route GET /holdfast"]].concat());
+}
+
+fn still_has(today: &BTreeSet<String>, commit: &str, kinds: &[&str]) {
+    let released = fs::read_to_string(root().join(format!("deploy/local/tests/interface/{commit}.txt"))).unwrap();
     let released: BTreeSet<_> = released.lines().collect();
     let has = |start: &str| released.iter().any(|line| line.starts_with(start));
-    for kind in ["proto", "crate", "command", "variable", "exit", "setting", "metric", "view"] {
+    for kind in kinds {
         assert!(has(kind), "the listing has no {kind}");
     }
     let gone = released.iter().copied().filter(|line| !line.contains(NEEDS) && !today.contains(*line));
@@ -40,6 +46,7 @@ fn the_interface_only_grows() {
 fn write_the_listing_of_a_release() {
     let release = PathBuf::from(env::var_os("HOLDFAST_RELEASE").expect("HOLDFAST_RELEASE is set"));
     let file = root().join("deploy/local/tests/interface").join(release.file_name().unwrap()).with_extension("txt");
+    assert!(!file.exists(), "{} must stay as it is", file.display());
     fs::write(file, listing(&release).into_iter().map(|line| line + "\n").collect::<String>()).unwrap();
 }
 
@@ -56,12 +63,19 @@ fn listing(root: &Path) -> BTreeSet<String> {
     for folder in ["proto", "proto/orders", "signer/client"] {
         all.extend(crates::listing(&root.join(folder)));
     }
-    for program in ["holdfast", "holdfast-front", "holdfast-node", "holdfast-signer"] {
+    for program in ["holdfast", "holdfast-front", "holdfast-gateway", "holdfast-node", "holdfast-signer"] {
         all.extend(commands(program, &read(&format!("docs/reference/cli/{program}.md"))));
     }
     for (program, folder) in [("node", "node/config"), ("front", "node/front"), ("signer", "signer")] {
         all.extend(settings(program, &read(&format!("{folder}/src/config.toml"))));
     }
+    all.extend(settings("gateway", &read("node/gateway/src/config.toml")));
+    all.extend(settings("init", &read("node/cli/src/commands/init/example.toml")));
+    for package in ["chain", "invoices", "ln", "router", "ver", "wallet"] {
+        all.extend(statements(&read(&format!("node/gateway/proto/{package}rpc.proto"))));
+    }
+    all.extend(own_routes(&read("docs/reference/openapi.json")));
+    all.extend(lnd_routes(&read("node/gateway/src/lnd/mod.rs")));
     let exits = read("proto/ops/src/exit.rs");
     let exits = exits.lines().filter_map(|line| line.trim().strip_suffix(',').filter(|code| code.contains(" = ")));
     all.extend(exits.map(|code| format!("exit {code}")));
@@ -74,9 +88,19 @@ fn listing(root: &Path) -> BTreeSet<String> {
 fn statements(proto: &str) -> Vec<String> {
     let code: Vec<_> = proto.lines().flat_map(|line| line.split("//").take(1)).collect();
     let (mut blocks, mut found) = (Vec::new(), Vec::new());
-    for piece in code.join(" ").split_inclusive(['{', '}', ';']) {
+    // A route has braces between its quotes.
+    let mut is_quoted = false;
+    let ends = |c: char| {
+        is_quoted ^= c == '"';
+        c == ';' || !is_quoted && "{}".contains(c)
+    };
+    for piece in code.join(" ").split_inclusive(ends) {
         let words: Vec<_> = piece.trim_end_matches(['{', '}', ';']).split_whitespace().collect();
         match (piece.chars().last(), &words[..]) {
+            (Some('{'), ["rpc", call, ..]) => {
+                found.push(format!("proto {}: {}", blocks.join("."), words.join(" ")));
+                blocks.push((*call).to_owned());
+            }
             (Some('{'), [.., name]) | (Some(';'), ["package", name]) => blocks.push((*name).to_owned()),
             (Some('}'), _) => drop(blocks.pop()),
             (_, [] | ["syntax" | "import" | "reserved", ..]) => {}
@@ -85,6 +109,32 @@ fn statements(proto: &str) -> Vec<String> {
                 let words: Vec<_> = words.into_iter().take_while(|word| !word.starts_with('[')).collect();
                 found.push(format!("proto {}: {}", blocks.join("."), words.join(" ")));
             }
+        }
+    }
+    found
+}
+
+/// Every route of our own REST API, with its call and the role that a token needs.
+fn own_routes(openapi: &str) -> Vec<String> {
+    let (openapi, mut found) = (openapi.parse::<serde_json::Value>().unwrap(), Vec::new());
+    for (path, methods) in openapi["paths"].as_object().unwrap() {
+        for (method, operation) in methods.as_object().unwrap() {
+            let [call, about] = ["operationId", "description"].map(|key| operation[key].as_str().unwrap());
+            let role = about.split_once("Needs the role `").and_then(|(_, rest)| rest.split('`').next()).unwrap();
+            found.push(format!("route {} {path}: {call} for {role}", method.to_uppercase()));
+        }
+    }
+    found
+}
+
+/// The same for LND's API, from the rows `Role Call handler "route"...;` of the gateway's table.
+fn lnd_routes(source: &str) -> Vec<String> {
+    let table = source.split_once("\ncalls! {").and_then(|(_, rest)| rest.split_once("\n}")).expect("the table").0;
+    let mut found = Vec::new();
+    for row in table.split(';').filter_map(|row| row.rsplit("{\n").next()) {
+        if let [role, call, ..] = row.split_whitespace().collect::<Vec<_>>()[..] {
+            let routes = row.split('"').skip(1).step_by(2);
+            found.extend(routes.map(|route| format!("route {route}: {call} for {}", role.to_lowercase())));
         }
     }
     found
