@@ -1,6 +1,10 @@
 # make demo   payments that survive kill -9 of the leader and of a signer; KEEP=1 leaves everything running
 # make build  all programs, into target/debug
-# make test   all tests
+# make check  format, clippy, and the unit tests of the crates that differ from SINCE=HEAD
+# make test   all tests that CI runs, or those with ONLY=text in their name
+# make test-extended  all that CI leaves out, with a table of the results; ONLY=names chooses some
+# make advisories  look up the dependencies in the RustSec database
+# make ldk-test  LDK's own tests, with our signer
 # make adversary  random thefts against the signer for MINUTES=60, from SEED=1 on, on THREADS=n; RUNS=n limits the seeds
 # make crashes  random crashes of the leader for SEEDS=1000
 # make upgrade-test FROM=commit  upgrade that release under load, and roll it back; PROGRAMS=folder if it is built already
@@ -8,19 +12,19 @@
 # make histories  random payments, closes and takeovers, judged by bitcoind and the peers; MINUTES=60, SEED=n
 # make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses
 # make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n; writes a timeline
-# make interop  channels and payments with the LND, Core Lightning and Eclair that you have installed; ONLY=lnd, cln or eclair
+# make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair
 # make gateway-test  LNbits and ln-service through KILLS=20 kills of the leader, and Schemathesis against the REST API
 # make fuzz   coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
 # make release  packages, archives, images, checksums and SBOMs of this commit, into target/release-files
 # make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root
-# make lint   format, clippy, shellcheck, dependencies, alert rules
+# make lint   format, clippy, shellcheck, ruff, mypy, dependencies, alert rules
 # make bench  measure everything on an otherwise idle machine; JSON=file saves the results, ONLY=part measures one part
 # make man    man pages and shell completions of all programs, into target/man and target/completions
 # make system install the Debian packages that all targets need
 
 CARGO ?= cargo
 SCRIPTS := deploy/local/scripts
-NEXTEST := $(shell command -v cargo-nextest)
+DEPLOYMENTS := $(CARGO) test --workspace --test deployments --
 BUILT := $(or $(CARGO_TARGET_DIR),target)
 
 # Before Linux 6.7, the signer cannot confine its connections, and refuses to start unless it is told to go on.
@@ -64,51 +68,58 @@ demo: system-demo
 	@$(MAKE) --jobs=2 --no-print-directory bitcoind build
 	@$(BUILT)/debug/holdfast-demo $(if $(KEEP),--keep)
 
-# Builds programs and tests together, because the tests run the programs in the same folder.
-test: system-test bitcoind moto p11-kit patroni
-	$(CARGO) build --workspace --all-targets
-ifdef NEXTEST
-	$(CARGO) nextest run --workspace
-	$(CARGO) test --workspace --doc
-else
-	$(CARGO) test --workspace --no-fail-fast
-endif
+test: system-test bitcoind moto p11-kit patroni build
+	$(SCRIPTS)/test.sh --workspace --tests -- $(ONLY)
+	$(if $(ONLY),,$(CARGO) test --quiet --workspace --doc)
+
+.PHONY: check clippy test-extended advisories ldk-test
+check: clippy system-test
+	$(SCRIPTS)/check.sh '$(or $(SINCE),HEAD)'
+
+test-extended:
+	@MAKE='$(MAKE)' $(SCRIPTS)/test-extended.sh '$(ONLY)'
+
+advisories: system-lint
+	$(SCRIPTS)/cargo-deny.sh advisories
+
+ldk-test: system-build
+	cd signer/client/ldk-tests && $(CARGO) test --locked
 
 # Prints each history in which the thief wins.
 adversary: system-build bitcoind
 	HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_RUNS=$(or $(RUNS),1000000000) HOLDFAST_MINUTES=$(or $(MINUTES),60) \
 		HOLDFAST_THREADS=$(or $(THREADS),$$(nproc)) \
-		$(CARGO) test --package holdfast-signer --test thefts -- --show-output --test-threads 1 adversary::a_
+		$(CARGO) test --workspace --test signer -- --show-output --test-threads 1 thefts::adversary::a_
 
 fuzz: system-fuzz
 	$(SCRIPTS)/fuzz.sh '$(or $(MINUTES),10)' '$(ONLY)'
 
 crashes: system-build
-	HOLDFAST_CRASH_SEEDS=$(or $(SEEDS),1000) $(CARGO) test --package holdfast-lightning --test crash p2_no_crash_closes
+	HOLDFAST_CRASH_SEEDS=$(or $(SEEDS),1000) $(CARGO) test --workspace --test crash p2_no_crash_closes
 
 .PHONY: upgrade-test release-fixtures
 OLD_PROGRAMS = $(if $(PROGRAMS),echo '$(abspath $(PROGRAMS))',$(SCRIPTS)/release.sh programs '$(FROM)')
 
 upgrade-test: bitcoind build
 	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old \
-		$(CARGO) test --workspace --test upgrades -- --ignored --nocapture rolling
+		$(DEPLOYMENTS) --ignored --nocapture upgrades::rolling
 
 release-fixtures: bitcoind
-	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old $(CARGO) test --workspace --test upgrades -- --ignored write
+	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old $(DEPLOYMENTS) --ignored upgrades::write
 	old=$$($(SCRIPTS)/release.sh sources '$(FROM)') && HOLDFAST_RELEASE=$$old \
 		$(CARGO) test --workspace --test interface -- --ignored
 
 # Starts no new history after the time is up. A failure prints its seed.
 histories: system-test bitcoind build
 	HOLDFAST_SEED=$(or $(SEED),2) HOLDFAST_ROUNDS=10 HOLDFAST_SECONDS=$$((60 * $(or $(MINUTES),60))) \
-		$(CARGO) test --package holdfast-softhsm-tests --test money_on_chain -- --nocapture random::
+		$(DEPLOYMENTS) --nocapture money_on_chain::random::
 
 chaos: system-test bitcoind patroni build
 	HOLDFAST_CHAOS_SEED=$(or $(SEED),2) HOLDFAST_CHAOS_MINUTES=$(or $(MINUTES),60) \
-		$(CARGO) test --workspace --test chaos -- --nocapture
+		$(DEPLOYMENTS) --nocapture chaos::
 
 database-test: system-test bitcoind patroni build
-	$(CARGO) test --package holdfast-softhsm-tests --test database -- --include-ignored --nocapture --test-threads 1
+	$(DEPLOYMENTS) --include-ignored --nocapture --test-threads 1 database:: --skip ::database:: --skip _database::
 
 .PHONY: release package-test helm-test aws-test
 release: system-build
@@ -125,16 +136,15 @@ aws-test: bitcoind moto build
 
 .PHONY: gateway-test
 gateway-test: system-test bitcoind build
-	HOLDFAST_KILLS=$(or $(KILLS),20) $(CARGO) test --workspace --test gateways -- --include-ignored --nocapture clients:: schema::
+	HOLDFAST_KILLS=$(or $(KILLS),20) $(DEPLOYMENTS) --include-ignored --nocapture gateways::clients:: gateways::schema::
 
 .PHONY: interop
-# The tests of a missing peer say so and pass. The test `installed` fails if all peers are missing.
 interop: bitcoind build
-	$(CARGO) test --package holdfast-softhsm-tests --test interop -- --ignored --nocapture --test-threads 1 \
-		--skip comparison:: $(if $(ONLY),installed $(ONLY)::)
+	$(if $(filter-out lnd cln eclair,$(ONLY)),$(error ONLY must be lnd, cln or eclair))
+	$(CARGO) test --workspace --test interop -- --ignored --nocapture --test-threads 1 --skip comparison:: $(ONLY)
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
-# signatures, custody, aged, gateway or others. The last three run only if you name them. `others` needs LND or Eclair.
+# signatures, custody, aged, gateway or others. The last three run only if you name them. `others` needs LND and Eclair.
 bench: system-bench bitcoind moto
 ifeq ($(filter signatures custody gateway others,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins
@@ -149,20 +159,25 @@ ifeq ($(or $(ONLY),custody),custody)
 endif
 ifeq ($(ONLY),gateway)
 	$(CARGO) build --release --workspace --bins
-	@$(CARGO) test --quiet --release --workspace --test gateways -- --ignored --nocapture figures::
+	@$(CARGO) test --quiet --release --workspace --test deployments -- --ignored --nocapture gateways::figures::
 endif
 ifeq ($(ONLY),others)
 	$(CARGO) build --release --workspace --bins
 	@$(CARGO) test --quiet --release --workspace --test interop -- --ignored --nocapture --test-threads 1 comparison::
 endif
 
-lint: system-lint
+clippy: system-build
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --locked -- --deny warnings
+	$(CARGO) clippy --workspace --all-targets --test interop --locked -- --deny warnings
+
+lint: system-lint clippy
+	$(SCRIPTS)/features.sh
+	$(CARGO) tree --quiet --locked --depth 0 --manifest-path signer/client/ldk-tests/Cargo.toml
+	$(SCRIPTS)/lint-python.sh
 	$(SCRIPTS)/cargo-deny.sh
-	shellcheck $(filter-out %/python.sh,$(wildcard $(SCRIPTS)/*.sh deploy/pkcs11/*/*.sh deploy/postgres/*.sh)) deploy/postgres/holdfast-postgres node/cli/src/commands/init/install.sh
+	shellcheck $(filter-out %/python.sh,$(wildcard $(SCRIPTS)/*.sh deploy/pkcs11/*/*.sh deploy/postgres/*.sh)) deploy/postgres/holdfast-postgres node/cli/src/commands/init/*.sh
 	shellcheck $(wildcard $(patsubst %,deploy/%/*.sh,aws aws/* helm/check images release release/test) deploy/release/debian/p*)
-	@if command -v promtool >/dev/null; then cd deploy/monitoring && promtool check rules alerts.yml && promtool test rules *_test.yml; fi
+	cd deploy/monitoring && promtool check rules alerts.yml && promtool test rules *_test.yml
 	@echo 'checking that ring, a second cryptography library, is only in the tests'
 	@! $(CARGO) tree --quiet --locked --package holdfast-node --package holdfast-cli --package holdfast-signer --edges normal --invert ring 2>/dev/null | grep .
 

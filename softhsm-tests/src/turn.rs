@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 
 /// A test's share of the machine.
 ///
-/// Most tests wait much of the time, so `cargo test` may run one for each core. A test with a tight deadline, or one
+/// Most tests wait much of the time, so several run at once. A test with a tight deadline, or one
 /// that floods the machine, needs it [alone](Self::alone). The lock is a file, so that it also holds between checkouts.
 #[derive(Debug)]
 pub struct Turn {
@@ -24,6 +24,8 @@ impl Turn {
 
     /// Blocks until no other test is running, and keeps new ones from starting.
     pub fn alone(&self) -> Result<()> {
+        let is_listed = std::env::var_os("NEXTEST_TEST_GROUP").is_none_or(|group| group == "alone");
+        anyhow::ensure!(is_listed, "add this test to the group `alone` in .config/nextest.toml");
         // Two tests that kept their shares would wait for each other.
         self.lock.unlock().and_then(|()| self.lock.lock()).context("waiting for the other tests to end")
     }

@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
-# Runs cargo-deny: the installed one, or one that this script builds once and keeps in the user's cache directory.
+# Runs cargo-deny: the installed one, or one that this script downloads or builds once, into the user's cache directory.
 #
-# It does not check advisories. That needs the RustSec database, a git repository, which some build machines cannot reach. If
-# yours can, also run `cargo deny check advisories`.
+# Its arguments name the checks. The default leaves out advisories: they need the RustSec database, a git repository, which
+# some build machines cannot reach.
 set -euo pipefail
 
-readonly VERSION=0.20.2
+readonly VERSION=0.19.0
+readonly PACKAGE=cargo-deny-$VERSION-hb17b654_0:2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8
 
 if command -v cargo-deny >/dev/null; then
   deny=cargo-deny
+elif root=$("$(dirname "$0")/conda.sh" "$PACKAGE"); then
+  deny=$root/bin/cargo-deny
 else
   root=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast/cargo-deny-$VERSION
   deny=$root/bin/cargo-deny
@@ -18,4 +21,5 @@ else
     cargo install cargo-deny --version "=$VERSION" --locked --debug --quiet --root "$root" >&2
   fi
 fi
-exec "$deny" --locked check licenses bans sources
+[ $# -gt 0 ] || set -- licenses bans sources
+exec "$deny" --locked check "$@"

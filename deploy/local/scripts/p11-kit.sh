@@ -3,7 +3,6 @@
 # Debian's if that is new enough. Otherwise it downloads conda-forge's once, into the user's cache directory.
 set -euo pipefail
 
-readonly CHANNEL=https://conda.anaconda.org/conda-forge/linux-64
 readonly PACKAGES=(
   p11-kit-0.26.5-h8d769aa_2:16bcb050de08f5423b0e898dea9eb08a66ff93c1b347233137ffc17b2ec7e66c
   libffi-3.7.0-h81df57d_1:c8c7583ef063bc3c430f1d48298e5ad24f796a35c22ed5b14183325825a61106
@@ -15,20 +14,5 @@ if [ -x /usr/libexec/p11-kit/p11-kit-server ] && dpkg --compare-versions "$versi
   exit 0
 fi
 
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast/${PACKAGES[0]%%:*}
-mkdir -p "$cache"
-exec 9>"$cache/lock"
-flock 9
-if [ ! -e "$cache/complete" ]; then
-  [ "$(uname -m)" = x86_64 ] || { echo "the tests need Debian's p11-kit 0.25 or newer on this machine" >&2; exit 69; }
-  echo "p11-kit: downloading it once; it is kept in $cache" >&2
-  for package in "${PACKAGES[@]}"; do
-    name=${package%%:*}
-    curl --fail --silent --show-error --location --retry 3 --output "$cache/$name.conda" "$CHANNEL/$name.conda"
-    echo "${package##*:}  $cache/$name.conda" | sha256sum --check --quiet >&2
-    unzip -p "$cache/$name.conda" "pkg-$name.tar.zst" | tar --extract --zstd --directory "$cache"
-    rm "$cache/$name.conda"
-  done
-  touch "$cache/complete"
-fi
+cache=$("$(dirname "$0")/conda.sh" "${PACKAGES[@]}") || { echo "the tests need p11-kit 0.25 or newer" >&2; exit 69; }
 printf '%s\n' "$cache/libexec/p11-kit" "$cache/lib/pkcs11/p11-kit-client.so"

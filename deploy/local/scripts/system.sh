@@ -32,6 +32,10 @@ to_lint() {
   need shellcheck 'checks the shell scripts' shellcheck
   need prometheus 'checks metrics, alerts and dashboards' prometheus promtool
   python3 -c 'import ensurepip' 2>/dev/null || missing python3-venv 'installs ruff and mypy'
+  local fetch='fetches cargo-deny, cargo-nextest and p11-kit'
+  need curl "$fetch" curl
+  need unzip "$fetch" unzip
+  need zstd "$fetch" zstd
 }
 
 to_fuzz() {
@@ -76,10 +80,6 @@ to_test() {
   need npm 'installs ln-service, a client of the gateway' npm node
   need strace 'shows what the confinement denies' strace
   need p11-kit 'serves a token from another process' p11-kit
-  local fetch='fetches a newer p11-kit'
-  need curl "$fetch" curl
-  need unzip "$fetch" unzip
-  need zstd "$fetch" zstd
   need iproute2 'gives each part a network that a test can cut' ip
   need libfaketime "shifts one program's clock" '/usr/lib/*/faketime/libfaketimeMT.so.1'
   need chromium 'shows the status page' chromium

@@ -37,7 +37,8 @@ pub async fn wait_for<T>(
     deadline: Duration,
     mut probe: impl AsyncFnMut() -> Result<Probe<T>>,
 ) -> Result<T> {
-    let end = Instant::now() + deadline;
+    let began = Instant::now();
+    let end = began + deadline;
     let mut seen = "nothing".to_owned();
     loop {
         match timeout(end.saturating_duration_since(Instant::now()), probe()).await {
@@ -51,7 +52,8 @@ pub async fn wait_for<T>(
         if Instant::now() >= end {
             return Err(late(what, deadline, &seen));
         }
-        sleep(Duration::from_millis(20)).await;
+        // Each look costs the programs some work, so a long wait looks less often.
+        sleep((began.elapsed() / 10).clamp(Duration::from_millis(20), Duration::from_millis(200))).await;
     }
 }
 

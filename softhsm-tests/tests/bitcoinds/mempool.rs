@@ -41,7 +41,6 @@ async fn deposits_are_seen_among_130_000_transactions() {
         txid
     };
 
-    scene.alone().unwrap();
     replica.stop().unwrap();
     replica.use_bitcoinds(&proxy.table(scene.bitcoind())).unwrap();
     let early = deposit().await;
