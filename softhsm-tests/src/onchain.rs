@@ -1,18 +1,14 @@
 //! HTLCs that stay in flight, transactions in the mempool, and a ledger of who spent which output.
 
-use std::{
-    collections::{HashMap, HashSet},
-    fs,
-    path::Path,
-};
+use std::collections::{HashMap, HashSet};
 
 use anyhow::{Context, Result, ensure};
-use bitcoin::{OutPoint, Transaction, TxOut, Txid, hashes::Hash};
+use bitcoin::{OutPoint, Transaction, TxOut, Txid};
 use holdfast_local::{Bitcoind, Counterparty, Deployment, Probe, operator::Client};
 use holdfast_proto::node::v1;
 use ldk_node::lightning_types::payment::{PaymentHash, PaymentPreimage};
 
-use crate::{PROMPT, Scene};
+use crate::{PROMPT, Scene, secret};
 
 /// A payment that its receiver neither claims nor fails until the test says so.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +21,7 @@ pub struct Held {
 impl Scene {
     /// `from` pays `to`, which holds the payment.
     pub async fn hold(&self, from: &Counterparty, to: &Counterparty, amount_sat: u64) -> Result<Held> {
-        let held = Held::new(amount_sat)?;
+        let held = Held::new(amount_sat);
         let invoice = to.hold_invoice(amount_sat * 1000, held.hash).await?;
         from.pay(&invoice).await?;
         self.held_by(to, held).await
@@ -33,7 +29,7 @@ impl Scene {
 
     /// We pay `to`, which holds the payment.
     pub async fn hold_ours(&self, to: &Counterparty, amount_sat: u64) -> Result<Held> {
-        let held = Held::new(amount_sat)?;
+        let held = Held::new(amount_sat);
         let invoice = to.hold_invoice(amount_sat * 1000, held.hash).await?;
         let (_, mut client) = self.leader().await?;
         let request = v1::PayInvoiceRequest { wait: Some(Default::default()), ..self.ordered(&invoice).await? };
@@ -43,10 +39,24 @@ impl Scene {
 
     /// The same with the `holdfast` command, which signs an order.
     pub async fn hold_ordered(&self, to: &Counterparty, amount_sat: u64) -> Result<Held> {
-        let held = Held::new(amount_sat)?;
+        let held = Held::new(amount_sat);
         // It exits with an error, because the payment is still pending.
         self.cli(&["pay", &to.hold_invoice(amount_sat * 1000, held.hash).await?, "--wait", "1s"]);
         self.held_by(to, held).await
+    }
+
+    /// We forward a payment. `to` claims it, but `from` halts before we can claim it there.
+    pub async fn half_settled(&self, from: &Counterparty, to: &Counterparty, amount_sat: u64) -> Result<Held> {
+        let held = self.hold(from, to, amount_sat).await?;
+        self.in_flight(1).await?;
+        from.halt().await?;
+        to.claim(held.preimage, held.amount_sat * 1000).await?;
+        let settled = async || {
+            let pending = self.channel_with(to).await?.pending_htlc_count;
+            Ok(Probe::when(pending == 0, (), || format!("{pending} payments in flight")))
+        };
+        self.wait_for("the receiver's part of the payment to settle", PROMPT, settled).await?;
+        Ok(held)
     }
 
     async fn held_by(&self, to: &Counterparty, held: Held) -> Result<Held> {
@@ -140,15 +150,21 @@ impl Scene {
         };
         self.wait_for("our coins to be in the wallet", PROMPT * 3, swept).await
     }
+
+    /// The same until a channel's balance has moved to the wallet, for at most `fees_sat`.
+    pub async fn mine_until_recovered(&self, step: u32, before: &v1::GetBalanceResponse, fees_sat: i64) -> Result<()> {
+        let total = |balance: &v1::GetBalanceResponse| balance.onchain_confirmed_sat + balance.lightning_sat;
+        let enough = |now: &v1::GetBalanceResponse| {
+            now.lightning_sat < before.lightning_sat && total(now) + fees_sat >= total(before)
+        };
+        self.mine_until_swept(step, enough).await
+    }
 }
 
 impl Held {
-    fn new(amount_sat: u64) -> Result<Self> {
-        let mut preimage = [0; 32];
-        getrandom::fill(&mut preimage)?;
-        let preimage = PaymentPreimage(preimage);
-        let hash = bitcoin::hashes::sha256::Hash::hash(&preimage.0).to_byte_array();
-        Ok(Self { preimage, hash: PaymentHash(hash), amount_sat })
+    fn new(amount_sat: u64) -> Self {
+        let (preimage, hash) = secret();
+        Self { preimage: PaymentPreimage(preimage), hash: PaymentHash(hash), amount_sat }
     }
 }
 
@@ -161,21 +177,6 @@ pub async fn mempool(bitcoind: &Bitcoind) -> Result<Vec<Transaction>> {
         }
     }
     Ok(all)
-}
-
-/// Copies a halted peer's state, so that it can cheat later.
-pub fn copy_folder(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_folder(&entry.path(), &target)?;
-        } else {
-            fs::copy(entry.path(), target)?;
-        }
-    }
-    Ok(())
 }
 
 /// The output of `amount_sat`.

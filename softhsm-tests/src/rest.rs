@@ -124,6 +124,16 @@ impl Lines {
     }
 }
 
+/// The next invoice in this state.
+pub async fn until_state(stream: &mut Lines, state: &str) -> Result<Value> {
+    loop {
+        let invoice = stream.result().await?;
+        if invoice["state"] == state {
+            return Ok(invoice);
+        }
+    }
+}
+
 /// Panics if it is none. JSON has large numbers in quotes.
 #[track_caller]
 pub fn number(value: &Value) -> i64 {

@@ -17,16 +17,13 @@ use holdfast_signer::{
         spending::Books,
     },
 };
-use zeroize::Zeroizing;
+
+use super::asks::key;
 
 /// Set for the process that is going to be killed.
 const STORE: &str = "HOLDFAST_TEST_CRASH_STORE";
 const WRITERS: u8 = 4;
 const CHANNELS_EACH: u8 = 3;
-
-fn key() -> Zeroizing<[u8; 32]> {
-    Zeroizing::new([7; 32])
-}
 
 fn open(path: &Path) -> Guard {
     Guard::open(Arc::new(EmbeddedStore::open(path).unwrap()), &key(), Bytes([2; 33]), "regtest").unwrap()

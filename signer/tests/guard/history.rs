@@ -117,6 +117,7 @@ pub fn explain<M: Model>(first: M, calls: &[Call<M::Ask, M::Answer>]) -> Result<
 mod tests {
     use super::*;
     use crate::guard::asks::{Answer, Ask, World, broadcast, opened, release, sign};
+    use crate::guard::rollback::refused;
 
     /// A history in which each call has its own time span. `None`: no answer.
     fn history(calls: Vec<(Ask, u64, u64, Option<Answer>)>) -> Result<(), String> {
@@ -131,10 +132,6 @@ mod tests {
     }
 
     const DONE: Option<Answer> = Some(Answer::Done);
-
-    fn refused(rule: &str) -> Option<Answer> {
-        Some(Answer::Refused(rule.into()))
-    }
 
     fn look(state: impl FnOnce(&mut World)) -> Option<Answer> {
         let mut world = World::new();

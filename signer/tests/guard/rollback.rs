@@ -40,7 +40,7 @@ impl Backup {
     }
 }
 
-fn refused(rule: &str) -> Option<Answer> {
+pub fn refused(rule: &str) -> Option<Answer> {
     Some(Answer::Refused(rule.into()))
 }
 

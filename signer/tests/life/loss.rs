@@ -6,11 +6,7 @@ use crate::support::{Site, stderr, stdout};
 
 fn copy(from: &Path, to: &Path) {
     let _ = fs::remove_dir_all(to);
-    fs::create_dir(to).unwrap();
-    for file in fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        fs::copy(file.path(), to.join(file.file_name())).unwrap();
-    }
+    super::look::copy(from, to);
 }
 
 #[test]

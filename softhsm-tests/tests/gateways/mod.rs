@@ -13,16 +13,9 @@ mod webhooks;
 
 use std::{path::Path, process::Command};
 
-use bitcoin::hashes::{Hash, sha256};
+use holdfast_softhsm_tests::secret;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-
-/// A new preimage and its hash.
-fn secret() -> ([u8; 32], [u8; 32]) {
-    let mut preimage = [0; 32];
-    getrandom::fill(&mut preimage).unwrap();
-    (preimage, sha256::Hash::hash(&preimage).to_byte_array())
-}
 
 /// Runs a script that installs something once, and returns the folder that it prints.
 fn installed(script: &str, name: &str) -> String {

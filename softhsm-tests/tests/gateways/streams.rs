@@ -3,19 +3,9 @@
 use anyhow::{Context, Result};
 use holdfast_softhsm_tests::{
     Scene,
-    rest::{Lines, Rest, number, text},
+    rest::{Lines, Rest, number, text, until_state},
 };
 use serde_json::{Value, json};
-
-/// The next invoice that is settled.
-async fn settled(invoices: &mut Lines) -> Result<Value> {
-    loop {
-        let invoice = invoices.result().await?;
-        if invoice["state"] == "SETTLED" {
-            return Ok(invoice);
-        }
-    }
-}
 
 /// The next payment that has succeeded, and its event's cursor.
 async fn succeeded(events: &mut Lines) -> Result<(i64, String)> {
@@ -44,7 +34,7 @@ pub async fn miss_nothing(scene: &Scene) -> Result<()> {
     let mut events = rest.open("GET /holdfast/v1/events?topics=EVENT_TOPIC_PAYMENT", Value::Null).await?;
     scene.take_over().await?;
     pay(&third).await?;
-    let (last, (amount_msat, cursor)) = (settled(&mut invoices).await?, succeeded(&mut events).await?);
+    let (last, (amount_msat, cursor)) = (until_state(&mut invoices, "SETTLED").await?, succeeded(&mut events).await?);
     assert_eq!((&last["r_hash"], amount_msat), (&third["r_hash"], 1_003_000));
 
     gateway.process().kill()?;
@@ -55,7 +45,7 @@ pub async fn miss_nothing(scene: &Scene) -> Result<()> {
     let mut invoices = rest.open(&route, Value::Null).await?;
     let mut events = Lines::of(rest.request("GET /holdfast/v1/events")?.header("last-event-id", cursor)).await?;
     for sat in [1002, 1001] {
-        assert_eq!(number(&settled(&mut invoices).await?["amt_paid_sat"]), sat);
+        assert_eq!(number(&until_state(&mut invoices, "SETTLED").await?["amt_paid_sat"]), sat);
         assert_eq!(succeeded(&mut events).await?.0, sat * 1000);
     }
 

@@ -8,7 +8,8 @@ use holdfast_local::{Counterparty, Probe, market::Market};
 use holdfast_proto::node::v1::{self, PaymentStatus};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
-    onchain::{ANCHOR_SAT, copy_folder, outpoint},
+    cluster::copy,
+    onchain::{ANCHOR_SAT, outpoint},
 };
 
 use super::{CUSTOMER, builder, deposit, fund};
@@ -148,7 +149,7 @@ async fn old_state_of(scene: &Scene, peer: &Counterparty) -> Result<Transaction>
     let (funding, us) = (outpoint(&scene.channel_with(peer).await?.funding_outpoint)?, scene.node_id().await?);
     let old = scene.folder().join("old-state");
     peer.halt().await?;
-    copy_folder(peer.storage(), &old)?;
+    copy(peer.storage(), &old)?;
     peer.resume().await?;
     scene.channels_usable(13).await?;
     for _ in 0..2 {
@@ -157,7 +158,7 @@ async fn old_state_of(scene: &Scene, peer: &Counterparty) -> Result<Transaction>
     scene.stop_replicas()?;
     peer.halt().await?;
     std::fs::remove_dir_all(peer.storage())?;
-    copy_folder(&old, peer.storage())?;
+    copy(&old, peer.storage())?;
     peer.resume().await?;
     peer.close_channel(peer.channels()[0].user_channel_id, us, true).await?;
     let breach = scene.unconfirmed_spender("the breach", funding).await?;

@@ -8,7 +8,8 @@ use holdfast_local::{Counterparty, Deployment, Outcome, Probe};
 use holdfast_proto::node::v1::LedgerEntryKind as Kind;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
-    onchain::{ANCHOR_SAT, Held, Ledger, copy_folder, outpoint, output_of},
+    cluster::copy,
+    onchain::{ANCHOR_SAT, Held, Ledger, outpoint, output_of},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,7 +54,7 @@ async fn punished(anchors: bool, meanwhile: Meanwhile) {
 
     let old = scene.folder().join("bob-of-old");
     bob.halt().await.unwrap();
-    copy_folder(bob.storage(), &old).unwrap();
+    copy(bob.storage(), &old).unwrap();
     bob.resume().await.unwrap();
     scene.channels_usable(2).await.unwrap();
     for (held, payer, payee) in [(from_bob, bob, alice), (to_bob, alice, bob)] {
@@ -69,7 +70,7 @@ async fn punished(anchors: bool, meanwhile: Meanwhile) {
     scene.stop_replicas().unwrap();
     bob.halt().await.unwrap();
     fs::remove_dir_all(bob.storage()).unwrap();
-    copy_folder(&old, bob.storage()).unwrap();
+    copy(&old, bob.storage()).unwrap();
     bob.resume().await.unwrap();
     bob.close_channel(bob.channels()[0].user_channel_id, node_id, true).await.unwrap();
     let breach = scene.unconfirmed_spender("the breach", funding).await.unwrap();

@@ -77,11 +77,7 @@ async fn swept(scene: &Scene, before: &v1::GetBalanceResponse) {
     scene.unconfirmed_transaction("the commitment").await.unwrap();
     scene.mine(6).await.unwrap();
     scene.mine(TO_SELF_DELAY).await.unwrap();
-    let total = |balance: &v1::GetBalanceResponse| balance.onchain_confirmed_sat + balance.lightning_sat;
-    let enough = |balance: &v1::GetBalanceResponse| {
-        total(balance) + FEES_SAT >= total(before) && balance.lightning_sat < before.lightning_sat
-    };
-    scene.mine_until_swept(1, enough).await.unwrap();
+    scene.mine_until_recovered(1, before, FEES_SAT).await.unwrap();
     // The ledger books the cost of a close when all its transactions have six confirmations.
     scene.mine(6).await.unwrap();
     let entries = scene.entries().await.unwrap();

@@ -2,12 +2,14 @@
 
 use anyhow::Result;
 use bitcoin::{Amount, OutPoint, Transaction};
-use holdfast_local::{Client, Counterparty, Deployment, Probe};
+use holdfast_local::{Counterparty, Deployment, Probe};
 use holdfast_proto::node::v1::{self, LedgerEntryKind as Kind, PaymentStatus};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     onchain::{ANCHOR_SAT, Ledger, mempool, outpoint, output_of},
 };
+
+use crate::payments::hold_invoices::status;
 
 const SIX: u32 = 6;
 
@@ -144,13 +146,7 @@ async fn receive_from_offline(scene: &Scene, alice: &Counterparty) {
     };
     let invoice = client.create_invoice(request).await.unwrap().into_inner();
     alice.pay(&invoice.invoice).await.unwrap();
-    let held = async || {
-        let request = v1::GetPaymentRequest { payment_id: invoice.payment_hash.clone(), ..Default::default() };
-        let ask = async |mut client: Client| client.get_payment(request.clone()).await;
-        let payment = scene.operator().ask("the payment", PROMPT, ask).await?;
-        Ok(Probe::when(payment.status() == PaymentStatus::Held, (), || format!("{payment:?}")))
-    };
-    scene.wait_for("the payment to be held", PROMPT, held).await.unwrap();
+    status(scene, &invoice, PaymentStatus::Held).await.unwrap();
     alice.halt().await.unwrap();
     let request = v1::SettleInvoiceRequest { payment_hash: invoice.payment_hash.clone(), ..Default::default() };
     let payment = client.settle_invoice(request).await.unwrap().into_inner();

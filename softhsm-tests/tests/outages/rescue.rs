@@ -20,15 +20,7 @@ async fn p6_the_signer_brings_everything_home_without_replicas() {
     let since = scene.bitcoind().height().await.unwrap();
 
     // We forward a payment. Bob has got it from us, and alice is gone before we can get it from her.
-    let held = scene.hold(alice, bob, 21_000).await.unwrap();
-    scene.in_flight(1).await.unwrap();
-    alice.halt().await.unwrap();
-    bob.claim(held.preimage, held.amount_sat * 1000).await.unwrap();
-    let settled = async || {
-        let pending = scene.channel_with(bob).await?.pending_htlc_count;
-        Ok(Probe::when(pending == 0, (), || format!("{pending} payments in flight")))
-    };
-    scene.wait_for("bob's part of the payment to settle", PROMPT, settled).await.unwrap();
+    let held = scene.half_settled(alice, bob, 21_000).await.unwrap();
     scene.stop_replicas().unwrap();
     scene.postgres().lose_database().await.unwrap();
     scene.signer().stop().unwrap();

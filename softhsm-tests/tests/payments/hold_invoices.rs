@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use bitcoin::hashes::{Hash, sha256};
 use holdfast_local::{Client, Counterparty, Outcome, Probe};
 use holdfast_proto::node::v1::{self, PaymentStatus};
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_softhsm_tests::{PROMPT, Scene, secret};
 use ldk_node::lightning_types::payment::PaymentHash;
 
 const AMOUNT_MSAT: i64 = 3_000_000;
@@ -18,9 +17,8 @@ async fn p7_a_held_payment_survives_a_takeover_and_never_closes_a_channel() {
     let before = scene.balances().await.unwrap();
 
     // Three hold invoices: with a hash of our own, with one from the node, and one that nobody pays.
-    let mut preimage = [0; 32];
-    getrandom::fill(&mut preimage).unwrap();
-    let hash = sha256::Hash::hash(&preimage).to_string();
+    let (preimage, hash) = secret();
+    let hash = hex::encode(hash);
     let settled = hold(&scene, &hash).await;
     assert_eq!(settled.payment_hash, hash);
     let guarded = hold(&scene, "").await;
@@ -108,7 +106,7 @@ async fn ask_settle(scene: &Scene, request: v1::SettleInvoiceRequest) -> Result<
     scene.operator().ask("settling", Duration::from_secs(60), ask).await
 }
 
-async fn status(scene: &Scene, invoice: &v1::Invoice, status: PaymentStatus) -> Result<v1::Payment> {
+pub async fn status(scene: &Scene, invoice: &v1::Invoice, status: PaymentStatus) -> Result<v1::Payment> {
     let look = async || {
         let ask = async |mut client: Client| {
             client

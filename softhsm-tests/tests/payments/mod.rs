@@ -5,7 +5,7 @@ mod budgets;
 mod closed;
 mod directions;
 mod finality;
-mod hold_invoices;
+pub mod hold_invoices;
 mod input;
 mod offers;
 mod once;

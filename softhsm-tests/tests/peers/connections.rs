@@ -43,9 +43,9 @@ async fn backup(scene: &Scene) -> Result<Vec<v1::ChannelBackupEntry>> {
     Ok(scene.operator().ask("the channels' backup", PROMPT, ask).await?.channels)
 }
 
-async fn peer(scene: &Scene, of: &Counterparty) -> Result<Option<v1::Peer>> {
+pub async fn peer(scene: &Scene, of: &Counterparty, deadline: Duration) -> Result<Option<v1::Peer>> {
     let ask = async |mut client: Client| client.list_peers(v1::ListPeersRequest::default()).await;
-    let peers = scene.operator().ask("our peers", PROMPT, ask).await?.peers;
+    let peers = scene.operator().ask("our peers", deadline, ask).await?.peers;
     Ok(peers.into_iter().find(|peer| peer.node_id == of.node_id().to_string()))
 }
 
@@ -162,7 +162,7 @@ async fn the_node_reconnects_to_its_peers_and_backs_up_its_list_of_channels() {
     scene.take_over().await.unwrap();
     scene.connected_peer(carol.node_id()).await.unwrap();
     scene.connected_peer(alice.node_id()).await.unwrap();
-    assert!(peer(&scene, carol).await.unwrap().unwrap().persistent);
+    assert!(peer(&scene, carol, PROMPT).await.unwrap().unwrap().persistent);
     assert_eq!(backup(&scene).await.unwrap(), std::slice::from_ref(entry), "a takeover must not change the backup");
 
     // The next leader does not reconnect to a peer that an operator has disconnected.
@@ -170,7 +170,7 @@ async fn the_node_reconnects_to_its_peers_and_backs_up_its_list_of_channels() {
     client.disconnect_peer(v1::DisconnectPeerRequest { node_id: carol.node_id().to_string() }).await.unwrap();
     scene.take_over().await.unwrap();
     scene.connected_peer(alice.node_id()).await.unwrap();
-    let gone = peer(&scene, carol).await.unwrap();
+    let gone = peer(&scene, carol, PROMPT).await.unwrap();
     assert!(gone.as_ref().is_none_or(|peer| !peer.persistent), "{gone:?}");
 }
 

@@ -30,6 +30,8 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
+use super::connections::peer;
+
 const NAMES: [&str; 4] = ["alice", "bob", "carol", "dave"];
 const CAPACITY_SAT: u64 = 2_000_000;
 const SMALL_MSAT: u64 = 5_000_000;
@@ -174,15 +176,9 @@ fn port(address: &str) -> u16 {
     address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("host:port")
 }
 
-async fn peer(scene: &Scene, of: &Counterparty) -> Result<Option<v1::Peer>> {
-    let ask = async |mut client: Client| client.list_peers(v1::ListPeersRequest::default()).await;
-    let peers = scene.operator().ask("our peers", THROUGH_TOR, ask).await?.peers;
-    Ok(peers.into_iter().find(|peer| peer.node_id == of.node_id().to_string()))
-}
-
 async fn connected(scene: &Scene, of: &Counterparty) -> Result<v1::Peer> {
     let look = async || {
-        let peer = peer(scene, of).await?;
+        let peer = peer(scene, of, THROUGH_TOR).await?;
         Ok(match peer {
             Some(peer) if peer.connected => Probe::Ready(peer),
             other => Probe::Waiting(format!("{other:?}")),
@@ -230,7 +226,7 @@ async fn connects_to_us(scene: &Scene, stage: &Stage, bob: &Counterparty) -> Res
     let node_id = scene.node_id().await?;
     let came = async || {
         bob.connect(node_id, stage.to_us.address()).await?;
-        let peer = peer(scene, bob).await?;
+        let peer = peer(scene, bob, THROUGH_TOR).await?;
         Ok(Probe::when(peer.as_ref().is_some_and(|peer| peer.connected && peer.inbound), (), || format!("{peer:?}")))
     };
     scene.wait_for("bob to come through our onion service", THROUGH_TOR, came).await

@@ -115,9 +115,5 @@ async fn comes_home(scene: &Scene, channel: &v1::Channel, before: &v1::GetBalanc
     const FEES_SAT: i64 = 20_000;
     let funding = outpoint(&channel.funding_outpoint).unwrap();
     scene.unconfirmed_spender("the closing transaction", funding).await.unwrap();
-    let total = |balance: &v1::GetBalanceResponse| balance.onchain_confirmed_sat + balance.lightning_sat;
-    let home = |now: &v1::GetBalanceResponse| {
-        now.lightning_sat < before.lightning_sat && total(now) + FEES_SAT >= total(before)
-    };
-    scene.mine_until_swept(2, home).await.unwrap();
+    scene.mine_until_recovered(2, before, FEES_SAT).await.unwrap();
 }

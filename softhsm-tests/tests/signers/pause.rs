@@ -112,9 +112,5 @@ async fn comes_home(scene: &Scene, before: &v1::GetBalanceResponse) -> Result<()
     scene.unconfirmed_transaction("our commitment").await?;
     scene.mine(6).await?;
     scene.mine(TO_SELF_DELAY).await?;
-    let total = |balance: &v1::GetBalanceResponse| balance.onchain_confirmed_sat + balance.lightning_sat;
-    let home = |now: &v1::GetBalanceResponse| {
-        now.lightning_sat < before.lightning_sat && total(now) + FEES_SAT >= total(before)
-    };
-    scene.mine_until_swept(1, home).await
+    scene.mine_until_recovered(1, before, FEES_SAT).await
 }

@@ -1,13 +1,14 @@
 //! All replicas are dead, and no operator reacts. The signers defend the channels by themselves, and a leader that comes
 //! back finds its books right, to the satoshi.
 
-use std::{fs, path::Path, process::Command};
+use std::fs;
 
 use bitcoin::{Address, Amount, OutPoint, Transaction};
 use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Signer, market::Market, web};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
+    cluster::copy,
     onchain::{ANCHOR_SAT, Ledger, outpoint, output_of},
 };
 
@@ -25,7 +26,7 @@ async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
     scene.open_channel_from(carol, 1_000_000).await.unwrap();
     let old = scene.folder().join("carol-of-old");
     carol.halt().await.unwrap();
-    copy(carol.storage(), &old);
+    copy(carol.storage(), &old).unwrap();
     carol.resume().await.unwrap();
     scene.channels_usable(3).await.unwrap();
     scene.receive(carol, 90_000_000).await.unwrap();
@@ -40,7 +41,7 @@ async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
 
     carol.halt().await.unwrap();
     fs::remove_dir_all(carol.storage()).unwrap();
-    copy(&old, carol.storage());
+    copy(&old, carol.storage()).unwrap();
     carol.resume().await.unwrap();
     carol.close_channel(carol.channels()[0].user_channel_id, node_id, true).await.unwrap();
     let breach = scene.unconfirmed_spender("the breach", to_carol).await.unwrap();
@@ -83,15 +84,7 @@ async fn a_signer_claims_a_forward_before_it_expires() {
     start_watchtowers(&scene).await;
     let scene = scene.open_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
-    let held = scene.hold(alice, bob, 150_000).await.unwrap();
-    scene.in_flight(1).await.unwrap();
-    alice.halt().await.unwrap();
-    bob.claim(held.preimage, held.amount_sat * 1000).await.unwrap();
-    let settled = async || {
-        let pending = scene.channel_with(bob).await?.pending_htlc_count;
-        Ok(Probe::when(pending == 0, (), || format!("{pending} payments in flight")))
-    };
-    scene.wait_for("bob's part of the payment to settle", PROMPT, settled).await.unwrap();
+    let held = scene.half_settled(alice, bob, 150_000).await.unwrap();
     let left = scene.signer().metric("deadline_blocks").await.unwrap().unwrap() as u32;
     let expiry = scene.signer().metric("chain_height").await.unwrap().unwrap() as u32 + left;
     let (to_alice, books) = (funding(&scene, alice).await, Books::open(&scene).await);
@@ -243,8 +236,4 @@ async fn confirm_spender(scene: &Scene, what: &str, output: OutPoint) -> Transac
     scene.bitcoind().mine(1).await.unwrap();
     assert!(!scene.bitcoind().is_unspent(output).await.unwrap());
     spender
-}
-
-fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }

@@ -1,14 +1,11 @@
 //! Deposits, their events, and what the next leader loads.
 
 use bitcoin::{BlockHash, OutPoint, hashes::Hash};
-use holdfast_model::{Batch, Deposit, DepositStanding, Effect, Store};
+use holdfast_model::{Deposit, DepositStanding, Effect, Store};
 use holdfast_store::postgres::PgReader;
 
+use crate::events::batch;
 use crate::server::{Server, open};
-
-fn batch(effects: impl IntoIterator<Item = Effect>) -> Batch {
-    Batch { effects: effects.into_iter().collect(), ..Batch::default() }
-}
 
 fn deposit(vout: u32, standing: DepositStanding, height: Option<u32>, confirmations: u32) -> Deposit {
     Deposit {

@@ -12,7 +12,7 @@ use crate::store::payment;
 const IN: Direction = Direction::Inbound;
 const OUT: Direction = Direction::Outbound;
 
-fn batch(effects: impl IntoIterator<Item = Effect>) -> Batch {
+pub fn batch(effects: impl IntoIterator<Item = Effect>) -> Batch {
     Batch { effects: effects.into_iter().collect(), ..Batch::default() }
 }
 

@@ -6,7 +6,10 @@ use base64::{
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE},
 };
 use bitcoin::hashes::{Hash, sha256};
-use holdfast_softhsm_tests::rest::{Lines, Rest, text};
+use holdfast_softhsm_tests::{
+    rest::{Rest, text, until_state},
+    secret,
+};
 use serde_json::{Value, json};
 
 use crate::stage::Stage;
@@ -35,23 +38,8 @@ pub async fn all(stage: &Stage, node: &Rest, other: &Rest) -> Result<Vec<Answer>
     Ok(asker.answers)
 }
 
-fn secret() -> ([u8; 32], [u8; 32]) {
-    let mut preimage = [0; 32];
-    getrandom::fill(&mut preimage).unwrap();
-    (preimage, sha256::Hash::hash(&preimage).to_byte_array())
-}
-
 fn payment(invoice: &Value) -> Value {
     json!({ "payment_request": invoice["payment_request"], "timeout_seconds": 30, "no_inflight_updates": true })
-}
-
-async fn until_state(stream: &mut Lines, state: &str) -> Result<Value> {
-    loop {
-        let invoice = stream.result().await?;
-        if invoice["state"] == state {
-            return Ok(invoice);
-        }
-    }
 }
 
 impl Asker<'_> {
