@@ -14,6 +14,7 @@ use crate::{
     config::Limits,
     feed::Feed,
     metrics::Metrics,
+    sending::Sending,
     token::{Token, TokenKey},
 };
 
@@ -25,6 +26,7 @@ pub struct Gateway {
     pub feed: Feed,
     pub access: Access,
     pub metrics: Metrics,
+    pub sending: Sending,
     /// Cancelled when the gateway begins to shut down.
     pub stopping: CancellationToken,
     pub polled_info: Polled<v1::GetInfoResponse>,
@@ -38,6 +40,7 @@ impl Gateway {
             feed: Feed::new(replicas, patience),
             access: Access::new(key, limits, patience),
             metrics: Metrics::default(),
+            sending: Sending::default(),
             stopping: CancellationToken::new(),
             polled_info: Polled(Mutex::default()),
             polled_channels: Polled(Mutex::default()),

@@ -17,6 +17,7 @@ mod lnd;
 mod methods;
 mod metrics;
 mod native;
+mod sending;
 mod serve;
 mod spending;
 mod table;

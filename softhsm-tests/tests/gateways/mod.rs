@@ -9,6 +9,7 @@ mod hijacked;
 mod node_calls;
 mod schema;
 mod streams;
+mod tracking;
 mod webhooks;
 
 use std::{path::Path, process::Command};

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -50,7 +51,7 @@ enum Request {
 
 pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: Answers) -> Result<(), Status> {
     let tells_progress = !request.no_inflight_updates;
-    let mut order = Order::of(&call, request).await?;
+    let (mut order, _sending) = Order::of(&call, request).await?;
     let reservation = match &mut order.request {
         Request::Invoice(request) => call.authorise_invoice(request).await,
         Request::Keysend(request) => call.authorise_keysend(request).await,
@@ -85,7 +86,7 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
 }
 
 impl Order {
-    async fn of(call: &Call, request: routerrpc::SendPaymentRequest) -> Result<Self, Status> {
+    async fn of(call: &Call, request: routerrpc::SendPaymentRequest) -> Result<(Self, Arc<()>), Status> {
         let routerrpc::SendPaymentRequest {
             payment_request,
             dest,
@@ -131,7 +132,7 @@ impl Order {
             allow_internal: allow_self_payment,
             custom_records: records(dest_custom_records),
             route: Some(v1::RouteLimits {
-                first_channel_ids: first_channels(call, &outgoing_chan_ids).await?,
+                first_channel_ids: Vec::new(),
                 last_node_id: hex::encode(last_hop_pubkey),
                 max_parts: (max_parts > 0).then(|| count(max_parts.min(255))),
                 max_cltv_delta: (cltv_limit != 0).then_some(cltv_limit),
@@ -140,7 +141,7 @@ impl Order {
         };
         let wrong = |why: &str| Err(Status::invalid_argument(why));
         let final_cltv_delta = (final_cltv_delta != 0).then_some(final_cltv_delta);
-        let order = if payment_request.is_empty() {
+        let mut order = if payment_request.is_empty() {
             let Some(amount_msat) = given_msat else { return wrong("amount must be specified") };
             common.max_fee_msat = Some(fee_limit(call, amount_msat, fee_limit_msat));
             let details = v1::InvoiceDetails {
@@ -169,10 +170,15 @@ impl Order {
             ])?;
             Self::of_invoice(call, v1::PayInvoiceRequest { invoice: payment_request, ..common }, fee_limit_msat)?
         };
+        // Before the first wait for a leader.
+        let sending = call.gateway.sending.add(&order.hash);
+        let (Request::Invoice(v1::PayInvoiceRequest { route, .. })
+        | Request::Keysend(v1::SendKeysendRequest { route, .. })) = &mut order.request;
+        route.get_or_insert_default().first_channel_ids = first_channels(call, &outgoing_chan_ids).await?;
         if !allow_self_payment && order.payee == hex::encode(call.gateway.node.node_id().await?) {
             return wrong("self-payments not allowed");
         }
-        Ok(order)
+        Ok((order, sending))
     }
 
     fn of_invoice(call: &Call, mut request: v1::PayInvoiceRequest, fee_limit_msat: i64) -> Result<Self, Status> {
