@@ -43,14 +43,29 @@ manifest=$(cd "$work/fetch" && cargo metadata --format-version 1 --quiet |
 source=$(dirname "$manifest")/bitcoin
 
 echo "bitcoind: building it once, which takes about 3 minutes on two cores; it is kept in $cache" >&2
-# This bitcoind only serves regtest on the loopback interface, so it needs no wallet, no optimisation and no hardening.
+# This bitcoind only serves regtest on the loopback interface, so it needs no wallet, little optimisation and no hardening.
 # Compiling sixteen files as one (a "unity build") takes a quarter of the time. chainstate.cpp is compiled alone, because its
 # `CacheSizes` conflicts with that of other files. The linker must drop unused functions, because bitcoin-cli would otherwise
 # need libraries that it is not linked with.
 cat >"$work/unity.cmake" <<'CMAKE'
 cmake_language(DEFER CALL set_source_files_properties "${CMAKE_SOURCE_DIR}/src/node/chainstate.cpp"
   TARGET_DIRECTORY bitcoin_node PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
+cmake_language(DEFER CALL target_compile_options univalue PRIVATE -O1)
+cmake_language(DEFER CALL target_compile_options bitcoin_crypto PRIVATE -O1)
+cmake_language(DEFER CALL target_link_options bitcoind PRIVATE "${CMAKE_BINARY_DIR}/../templates.o")
 CMAKE
+# The tests' calls spend their time in those two libraries, and in building each call's help text. The linker takes the first
+# copy of a template, so one small optimised file serves all others. If a compiler refuses that file, bitcoind is only slower.
+templates() { c++ -std=c++20 -O1 -w -fPIE -I "$source/src" -I "$source/src/univalue/include" -x c++ -c -o "$work/templates.o" -; }
+templates <<'CPP' || templates </dev/null
+#include <rpc/util.h>
+#define LIST(T) template std::vector<T>::vector(const std::vector<T>&); \
+  template std::vector<T>::vector(std::initializer_list<T>, const std::allocator<T>&); template std::vector<T>::~vector();
+template class std::basic_string<char>;
+template std::string::basic_string(const char*, const std::allocator<char>&);
+template class std::vector<unsigned char>;
+LIST(RPCArg) LIST(RPCResult) LIST(UniValue) LIST(std::string)
+CPP
 cmake -S "$source" -B "$work/out" -G Ninja -DCMAKE_BUILD_TYPE=None \
   -DCMAKE_UNITY_BUILD=ON -DCMAKE_UNITY_BUILD_BATCH_SIZE=16 -DCMAKE_PROJECT_BitcoinCore_INCLUDE="$work/unity.cmake" \
   -DCMAKE_C_FLAGS=-O1 -DCMAKE_CXX_FLAGS='-O0 -ffunction-sections' -DCMAKE_EXE_LINKER_FLAGS=-Wl,--gc-sections \
