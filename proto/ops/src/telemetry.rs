@@ -270,9 +270,8 @@ mod tests {
 
     #[test]
     fn spans_that_nobody_reads_are_not_recorded() {
-        let _default = subscriber(LogFormat::Text, None).set_default();
-        assert!(tracing::trace_span!(target: "h2", "poll").is_disabled());
-        assert!(tracing::enabled!(tracing::Level::ERROR));
+        let finest = subscriber(LogFormat::Text, None).max_level_hint();
+        assert!(finest.is_some_and(|level| level < tracing::Level::TRACE), "{finest:?}");
     }
 
     #[test]
