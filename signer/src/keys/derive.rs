@@ -108,7 +108,12 @@ impl NodeKeys {
 
     /// Whether a script belongs to the wallet, or is one of the two above.
     pub fn owns(&self, script: &Script) -> bool {
-        *script == *self.destination_script || *script == *self.shutdown_script || self.wallet.owns(script)
+        self.owns_first(script) || self.wallet.owns(script)
+    }
+
+    /// Like [`Self::owns`], but only with the wallet's first few addresses, and so always fast.
+    pub fn owns_first(&self, script: &Script) -> bool {
+        *script == *self.destination_script || *script == *self.shutdown_script || self.wallet.owns_first(script)
     }
 
     /// The key of an output to one of the two scripts above.

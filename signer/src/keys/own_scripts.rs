@@ -1,7 +1,7 @@
 //! Recognises the wallet's scripts without their derivation paths.
 
 use std::{
-    collections::HashSet,
+    collections::HashMap,
     sync::{Mutex, PoisonError},
 };
 
@@ -17,6 +17,9 @@ use super::secp::secp;
 /// wallet finds them all.
 pub(super) const WINDOW: u32 = 50_000;
 
+/// How many of them a withdrawal may pay without naming their keys.
+pub(super) const FIRST: u32 = 20;
+
 /// The addresses of both branches of a BIP 84 account, derived as far as needed so far.
 pub(super) struct OwnScripts {
     branches: Vec<Xpub>,
@@ -25,7 +28,7 @@ pub(super) struct OwnScripts {
 
 #[derive(Default)]
 struct Known {
-    hashes: HashSet<WPubkeyHash>,
+    indexes: HashMap<WPubkeyHash, u32>,
     /// The first index that is not derived yet.
     next: u32,
 }
@@ -36,22 +39,24 @@ impl OwnScripts {
         Self { branches: [0, 1].into_iter().filter_map(branch).collect(), known: Mutex::default() }
     }
 
-    /// Whether a script is P2WPKH of a key of the account. The first foreign script derives all of them, which takes a
-    /// second or two.
-    pub(super) fn contains(&self, script: &Script) -> bool {
+    /// Whether a script is P2WPKH of a key whose index is below `end`. The first foreign script derives all of those.
+    pub(super) fn contains(&self, script: &Script, end: u32) -> bool {
         if !script.is_p2wpkh() {
             return false;
         }
         let Ok(wanted) = WPubkeyHash::from_slice(&script.as_bytes()[2..]) else { return false };
         // A poisoned lock is safe to use: each step inserts the hashes before it raises the index.
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        while !known.hashes.contains(&wanted) && known.next < WINDOW {
+        while !known.indexes.contains_key(&wanted) && known.next < end {
             let child = ChildNumber::Normal { index: known.next };
             // An index has no key with a probability of 2^-127.
             let keys = self.branches.iter().filter_map(|branch| branch.ckd_pub(secp(), child).ok());
-            known.hashes.extend(keys.map(|key| CompressedPublicKey(key.public_key).wpubkey_hash()));
+            known
+                .indexes
+                .extend(keys.map(|key| (CompressedPublicKey(key.public_key).wpubkey_hash(), u32::from(child))));
             known.next += 1;
         }
-        known.hashes.contains(&wanted)
+        // The answer must not depend on what earlier calls have derived (P5).
+        known.indexes.get(&wanted).is_some_and(|index| *index < end)
     }
 }

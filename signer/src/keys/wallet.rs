@@ -12,7 +12,7 @@ use bitcoin::{
 use holdfast_proto::error::Error;
 
 use super::{
-    own_scripts::{OwnScripts, WINDOW},
+    own_scripts::{FIRST, OwnScripts, WINDOW},
     secp::secp,
     secret::{ExtendedSecret, LockedExtended, Secret},
     sign::{p2wpkh, sign},
@@ -51,9 +51,14 @@ impl Wallet {
         })
     }
 
-    /// Whether a script belongs to one of the wallet's first 50,000 addresses.
+    /// Whether a script belongs to one of the wallet's first 50,000 addresses. The first foreign one takes seconds.
     pub fn owns(&self, script: &Script) -> bool {
-        self.own.contains(script)
+        self.own.contains(script, WINDOW)
+    }
+
+    /// Whether a script belongs to one of the first few addresses.
+    pub(super) fn owns_first(&self, script: &Script) -> bool {
+        self.own.contains(script, FIRST)
     }
 
     /// Like [`Self::owns`], but always fast. `None` if the script is not that of the address that a PSBT names.

@@ -26,11 +26,15 @@ impl SignerCore {
         outputs::check_claim(self.network, transaction, |output| self.is_home(output))
     }
 
-    /// Whether an output is worth nothing, or pays the node itself or one of `rules.destinations`. Asks the wallet
-    /// last, because its first search takes a second or two.
+    /// Whether an output is worth nothing, or pays the node itself or one of `rules.destinations`.
     fn is_home(&self, output: &TxOut) -> bool {
+        self.is_home_with(output, |script| self.keys.owns(script))
+    }
+
+    /// Calls `is_own` last, because a search of the wallet can take seconds.
+    fn is_home_with(&self, output: &TxOut, is_own: impl FnOnce(&Script) -> bool) -> bool {
         let script = &output.script_pubkey;
-        output.value == Amount::ZERO || self.rules.is_destination(script) || self.keys.owns(script)
+        output.value == Amount::ZERO || self.rules.is_destination(script) || is_own(script)
     }
 }
 
@@ -83,17 +87,20 @@ impl<'a> WalletSpend<'a> {
             Some(_) => spent_output(psbt, index, &format!("psbt.inputs[{index}]")).map(Coin::Proven),
             None => Ok(Coin::Unproven),
         };
-        let wallet = signer.keys.wallet();
+        let coins: Vec<Coin> = (0..psbt.inputs.len()).map(coin).collect::<Result<_, Error>>()?;
+        // LDK's claims do not name the key of their change, and pay no strangers. All other transactions name it, and a
+        // search for their payees would derive every address.
+        let (keys, is_claim) = (&signer.keys, coins.contains(&Coin::Unproven));
         let is_home = transaction.output.iter().zip(&psbt.outputs).map(|(output, described)| {
-            match wallet.owns_named(&output.script_pubkey, &described.bip32_derivation) {
-                Some(is_own) => is_own || signer.rules.is_destination(&output.script_pubkey),
-                None => signer.is_home(output),
-            }
+            signer.is_home_with(output, |script| {
+                let search = || if is_claim { keys.owns(script) } else { keys.owns_first(script) };
+                keys.wallet().owns_named(script, &described.bip32_derivation).unwrap_or_else(search)
+            })
         });
         Ok(Self {
             signer,
             total: total.ok_or_else(|| Error::misuse("psbt", "its outputs exceed 21 million bitcoin"))?,
-            coins: (0..psbt.inputs.len()).map(coin).collect::<Result<_, Error>>()?,
+            coins,
             is_home: is_home.collect(),
             transaction,
         })

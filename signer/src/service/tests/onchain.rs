@@ -72,6 +72,19 @@ fn order(side: &Side, to: &ScriptBuf, value: u64) {
 }
 
 #[test]
+fn a_withdrawal_names_its_change_so_that_no_payee_is_searched_for() {
+    let side = Side::new(1);
+    side.allow(0);
+    let (key, source, script) = address(&side.core.keys.wallet().change_descriptor(), 100);
+    let mut psbt = spend(&side, &[], &[1], vec![output(&script, COIN - 1_000)]);
+    // A signer that has derived this address must answer like one that has not.
+    assert!(side.core.keys.owns(&script));
+    assert_eq!(refused(sign(&side, &psbt)), "onchain-outputs");
+    psbt.outputs[0].bip32_derivation.insert(key, source);
+    sign(&side, &psbt).unwrap();
+}
+
+#[test]
 fn the_wallet_pays_strangers_only_what_an_operator_ordered() {
     let side = Side::new(1);
     side.allow(0);
