@@ -3,12 +3,12 @@
 //! Each function builds what its signature commits to from the channel's parameters, and the whole transaction if
 //! possible. The [`rules`](crate::rules) have decided beforehand that the signature is allowed.
 
-use std::sync::Arc;
+use std::{cell::LazyCell, sync::Arc};
 
 use bitcoin::{
     Amount, ScriptBuf, Transaction, TxOut, Txid,
-    hashes::{Hash, sha256d},
-    secp256k1::{Message, PublicKey, ecdsa::Signature},
+    hashes::{Hash, sha256, sha256d},
+    secp256k1::{Message, PublicKey, Scalar, ecdsa::Signature},
 };
 use holdfast_proto::{error::Error, lightning::CommitmentNumber};
 use lightning::{
@@ -93,8 +93,7 @@ impl ChannelKeys {
     /// Whether these public keys are this channel's, with either form of the payment key.
     pub fn owns(&self, public: &ChannelPublicKeys, splice_parent: Option<Txid>) -> bool {
         let ours = self.public_keys(splice_parent);
-        let older = ChannelPublicKeys { payment_point: self.base().payment_v1.public_key(), ..ours.clone() };
-        *public == ours || *public == older
+        *public == ours || *public == ChannelPublicKeys { payment_point: self.base().payment_v1.public_key(), ..ours }
     }
 
     /// Both forms of the payment key, the newer first.
@@ -108,7 +107,10 @@ impl ChannelKeys {
     }
 
     fn htlc_key(&self, point: &PublicKey) -> Secret {
-        Secret::new(derive_private_key(secp(), point, self.base().htlc.expose()))
+        // BOLT 3. LDK's function would compute the basepoint again.
+        let tweak = sha256::Hash::hash(&[point.serialize(), self.public.htlc_basepoint.0.serialize()].concat());
+        let tweak = Scalar::from_be_bytes(tweak.to_byte_array()).expect("a hash is a scalar");
+        Secret::new(self.base().htlc.expose().add_tweak(&tweak).expect("the tweak is not the key's inverse"))
     }
 
     fn funding(&self, splice_parent: Option<Txid>) -> Secret {
@@ -141,8 +143,8 @@ impl ChannelKeys {
         commitment: &CommitmentTransaction,
     ) -> Result<CommitmentSignatures, Error> {
         let trusted = commitment.trust();
-        let key = self.htlc_key(&commitment.per_commitment_point());
-        let public = key.public_key();
+        let key = LazyCell::new(|| self.htlc_key(&commitment.per_commitment_point()));
+        let public = trusted.keys().countersignatory_htlc_key.to_public_key();
         let htlcs = commitment
             .nondust_htlcs()
             .iter()
@@ -199,9 +201,10 @@ impl ChannelKeys {
         input: usize,
     ) -> Result<Signature, Error> {
         let key = self.funding(parameters.splice_parent_funding_txid);
-        let script = make_funding_redeemscript(&key.public_key(), &counterparty(parameters)?.pubkeys.funding_pubkey);
+        let public = self.public_keys(parameters.splice_parent_funding_txid).funding_pubkey;
+        let script = make_funding_redeemscript(&public, &counterparty(parameters)?.pubkeys.funding_pubkey);
         let value = Amount::from_sat(parameters.channel_value_satoshis);
-        sign_p2wsh(transaction, input, &script, value, &key)
+        sign(&p2wsh_sighash(transaction, input, &script, value)?, &key, &public)
     }
 
     /// Checks that the transaction claims an HTLC of ours as BOLT 3 prescribes. With zero-fee anchors, it may have more
