@@ -13,7 +13,7 @@ use lightning::{
     chain::{
         ChannelMonitorUpdateStatus,
         chainmonitor::Persist,
-        channelmonitor::{ChannelMonitor, ChannelMonitorUpdate},
+        channelmonitor::{Balance, ChannelMonitor, ChannelMonitorUpdate},
     },
     ln::types::ChannelId,
     sign::ecdsa::EcdsaChannelSigner,
@@ -29,6 +29,25 @@ pub struct BufferedPersister {
     updates_kept: u32,
     /// The stored state of each monitor.
     stored: Mutex<HashMap<ChannelId, Stored>>,
+    turns: Mutex<HashMap<ChannelId, Turn>>,
+}
+
+/// A monitor's last full write for the sake of a block.
+struct Turn {
+    height: u32,
+    /// Of the newest write of any kind. LDK also asks for a full write if an update has failed.
+    update_id: u64,
+}
+
+impl Turn {
+    /// With fewer than 15 monitors, LDK asks once in this many blocks.
+    const OFTEN: u32 = 5;
+
+    /// Whether a write would add only blocks, and LDK's next request comes soon enough for those.
+    fn covers(&self, now: &Self) -> bool {
+        self.update_id == now.update_id
+            && (self.height + 1..=self.height + BufferedPersister::BLOCKS - Self::OFTEN).contains(&now.height)
+    }
 }
 
 /// A monitor in the store: its last full encoding, and the updates on top of it.
@@ -46,7 +65,7 @@ impl BufferedPersister {
     /// grow with the channel. Reading this many bytes takes about as long as applying one update.
     const BYTES_PER_UPDATE: usize = 4096;
 
-    /// LDK writes each monitor in full once in this many blocks.
+    /// Each monitor is written in full once in this many blocks.
     const BLOCKS: u32 = 50;
 
     /// Registers a monitor that was stored at block `height`, and has been brought to the tip. If it has missed its turn
@@ -64,7 +83,7 @@ impl BufferedPersister {
     }
 
     pub fn with_updates_kept(queue: Arc<CommitQueue>, updates_kept: u32) -> Self {
-        Self { queue, updates_kept, stored: Mutex::default() }
+        Self { queue, updates_kept, stored: Mutex::default(), turns: Mutex::default() }
     }
 
     fn push(&self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) -> ChannelMonitorUpdateStatus {
@@ -89,6 +108,20 @@ impl BufferedPersister {
         MonitorWrite::Full { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), bytes }
     }
 
+    /// Whether to grant LDK's request for a full write. Payments wait for it, and the next leader replays the blocks that
+    /// a monitor lacks.
+    fn takes_turn<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) -> bool {
+        let now = Turn { height: monitor.current_best_block().height, update_id: monitor.get_latest_update_id() };
+        let is_unspent = |balance: &Balance| matches!(balance, Balance::ClaimableOnChannelClose { .. });
+        let is_open = !monitor.has_pending_claims() && monitor.get_claimable_balances().iter().any(is_unspent);
+        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_open && turns.get(&monitor.channel_id()).is_some_and(|last| last.covers(&now)) {
+            return false;
+        }
+        turns.insert(monitor.channel_id(), now);
+        true
+    }
+
     /// Whether to write the monitor in full instead of its next update.
     fn is_whole_due(&self, Stored { whole_bytes, updates }: Stored) -> bool {
         updates > self.updates_kept && updates as usize > whole_bytes / Self::BYTES_PER_UPDATE
@@ -109,10 +142,16 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
     ) -> ChannelMonitorUpdateStatus {
         let Some(update) = update else {
             // LDK does not wait for an acknowledgement of these.
-            return self.push(self.whole(monitor), None, vec![]);
+            return match self.takes_turn(monitor) {
+                true => self.push(self.whole(monitor), None, vec![]),
+                false => ChannelMonitorUpdateStatus::InProgress,
+            };
         };
         self.queue.pending().updated = true;
         let channel_id = monitor.channel_id();
+        if let Some(turn) = self.turns.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&channel_id) {
+            turn.update_id = update.update_id;
+        }
         let stored = {
             let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
             let stored = stored.entry(channel_id).or_default();
@@ -160,6 +199,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             MonitorName::V2Channel(channel_id) => channel_id,
         };
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
+        self.turns.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
         for write in self.queue.close_records().forget(channel_id) {
             self.queue.kv(write);
         }
@@ -175,6 +215,15 @@ mod tests {
     fn kept(whole_bytes: usize) -> u32 {
         let persister = BufferedPersister::new(Arc::default());
         (1..).find(|&updates| persister.is_whole_due(Stored { whole_bytes, updates })).unwrap()
+    }
+
+    #[test]
+    fn a_full_write_is_left_out_only_if_it_would_add_a_few_blocks() {
+        let covers = |height, update_id| Turn { height: 100, update_id: 7 }.covers(&Turn { height, update_id });
+        assert!(covers(105, 7) && covers(145, 7));
+        assert!(!covers(150, 7), "standbys keep only so many blocks");
+        assert!(!covers(100, 7), "the stored block was replaced");
+        assert!(!covers(105, 8), "an update has failed, and is stored nowhere else");
     }
 
     #[test]
