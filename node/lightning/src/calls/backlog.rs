@@ -14,18 +14,21 @@ const PLACES: usize = 2000;
 const AT_WORK: usize = 8;
 
 pub struct Backlog {
+    pub payments: Lane,
+    /// Anybody who visits a shop can cause invoices, so payments do not queue behind them.
+    pub invoices: Lane,
+    at_signer: Semaphore,
+}
+
+pub struct Lane {
+    of: &'static str,
     places: Arc<Semaphore>,
     at_work: Arc<Semaphore>,
-    at_signer: Semaphore,
 }
 
 impl Default for Backlog {
     fn default() -> Self {
-        Self {
-            places: Arc::new(Semaphore::new(PLACES)),
-            at_work: Arc::new(Semaphore::new(AT_WORK)),
-            at_signer: Semaphore::new(AT_WORK),
-        }
+        Self { payments: Lane::new("payments"), invoices: Lane::new("invoices"), at_signer: Semaphore::new(AT_WORK) }
     }
 }
 
@@ -40,9 +43,15 @@ impl Backlog {
     pub async fn turn_at_signer(&self) -> Option<SemaphorePermit<'_>> {
         self.at_signer.acquire().await.ok()
     }
+}
+
+impl Lane {
+    fn new(of: &'static str) -> Self {
+        Self { of, places: Arc::new(Semaphore::new(PLACES)), at_work: Arc::new(Semaphore::new(AT_WORK)) }
+    }
 
     pub fn enter(&self) -> Result<Place, Error> {
-        let full = |_| Error::unavailable(format!("the node is busy: {PLACES} payments and invoices wait to begin"));
+        let full = |_| Error::unavailable(format!("the node is busy: {PLACES} {} wait to begin", self.of));
         Ok(Place { _place: self.places.clone().try_acquire_owned().map_err(full)?, at_work: self.at_work.clone() })
     }
 }
@@ -71,7 +80,7 @@ mod tests {
 
     #[test]
     fn few_requests_work_more_wait_and_the_rest_is_refused() {
-        let (backlog, begun) = (Backlog::default(), Cell::new(0));
+        let (Backlog { invoices: backlog, payments, .. }, begun) = (Backlog::default(), Cell::new(0));
         let work = async || {
             begun.set(begun.get() + 1);
             pending::<()>().await;
@@ -81,6 +90,7 @@ mod tests {
         assert!(requests.iter_mut().all(|request| request.now_or_never().is_none()));
         assert!(matches!(backlog.enter(), Err(Error::Unavailable { .. })));
         assert_eq!(begun.get(), AT_WORK);
+        assert!(payments.enter().unwrap().run(async {}).now_or_never().is_some(), "a payment waits for invoices");
 
         drop(requests.remove(0));
         assert!(requests.iter_mut().all(|request| request.now_or_never().is_none()));

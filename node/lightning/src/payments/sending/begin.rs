@@ -123,7 +123,7 @@ impl Payments {
     /// Accepts a payment, and answers when it ends or the wait times out. The payment continues if the caller goes away.
     /// If the payment already exists, a call without a key joins it, and a call with a new key fails.
     pub async fn send(self: &Arc<Self>, outgoing: Outgoing, start: Start) -> Result<v1::Payment, Error> {
-        let (place, request) = (Arc::new(self.backlog.enter()?), Request::of(&outgoing));
+        let (place, request) = (Arc::new(self.backlog.payments.enter()?), Request::of(&outgoing));
         let (this, id) = (self.clone(), outgoing.row.payment_id);
         let turn = self.beginning.take(&hex::encode(id)).await;
         let begun = self.calls.once(outgoing.key.clone(), move |asked| async move {
