@@ -7,6 +7,9 @@ use serde::Serialize;
 
 use crate::process::Process;
 
+/// `USER_HZ`, which is 100 on all current Linux platforms.
+const TICKS_PER_SECOND: f64 = 100.0;
+
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Used {
     pub resident_bytes: u64,
@@ -19,6 +22,18 @@ impl Used {
     pub fn by(process: &Process) -> Result<Self> {
         let pid = process.pid().with_context(|| format!("{} is not running", process.name()))?;
         Self::by_pid(&pid.to_string())
+    }
+
+    /// The processor time of a process and its children, such as Postgres' backends, also of those that have ended.
+    pub fn cpu_seconds_with_children(process: &Process) -> Result<f64> {
+        let pid = process.pid().with_context(|| format!("{} is not running", process.name()))?.to_string();
+        let ticks = fs::read_dir("/proc")?.filter_map(|entry| {
+            let stat = fs::read_to_string(entry.ok()?.path().join("stat")).ok()?;
+            let fields: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').collect();
+            let is_family = stat.split(' ').next()? == pid || *fields.get(1)? == pid;
+            fields.get(11..15).filter(|_| is_family)?.iter().map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()
+        });
+        Ok(ticks.sum::<f64>() / TICKS_PER_SECOND)
     }
 
     /// The peers run in this process.
@@ -37,8 +52,6 @@ impl Used {
     }
 
     fn read(status: &str, stat: &str) -> Option<Self> {
-        // USER_HZ, which is 100 on all current Linux platforms.
-        const TICKS_PER_SECOND: f64 = 100.0;
         let bytes = |name: &str| {
             Some(
                 status.lines().find_map(|l| l.strip_prefix(name))?.trim().split(' ').next()?.parse::<u64>().ok()?
