@@ -3,7 +3,7 @@
 use std::{collections::HashSet, ops::Range};
 
 use bitcoin::BlockHash;
-use lightning::ln::types::ChannelId;
+use lightning::ln::{chan_utils::HTLCOutputInCommitment, types::ChannelId};
 
 use crate::scanner::{Field, Field::*, Scanner};
 
@@ -36,6 +36,9 @@ pub struct EncodedChannel {
     pub share_msat: u64,
     /// `None` if we have sent `channel_ready`, or if the funding was never confirmed.
     pub early_confirmation: Option<Confirmation>,
+    /// The HTLCs that the peer's newest commitment settles, as it lists them. `None` if it removes no HTLC, or once the
+    /// peer has revoked the one before.
+    pub settled: Option<Vec<HTLCOutputInCommitment>>,
     state: u32,
     state_at: usize,
 }
@@ -48,6 +51,29 @@ impl EncodedChannel {
         // The capacity, the newest update, a key, our destination and two commitment numbers.
         rest.skip(&[Bytes(8 + 8 + 33), Script, Bytes(8 + 8)])?;
         let share_msat = rest.read()?;
+        let mut settled: Option<Vec<_>> = None;
+        for offered in [true, false] {
+            for _ in 0..rest.read::<u64>()? {
+                let (_id, amount_msat, cltv_expiry) = rest.read::<(u64, u64, u32)>()?;
+                let (payment_hash, transaction_output_index) = (rest.read()?, None);
+                let htlc = HTLCOutputInCommitment {
+                    offered,
+                    amount_msat,
+                    cltv_expiry,
+                    payment_hash,
+                    transaction_output_index,
+                };
+                // An outbound HTLC has a source.
+                if !offered {
+                    rest.skip(&[Enum])?;
+                }
+                if let [REMOVED, outcome, ..] = *rest.0 {
+                    let is_settled = outcome == if offered { PREIMAGE } else { NO_FAILURE };
+                    settled.get_or_insert_default().extend(is_settled.then_some(htlc));
+                }
+                rest.skip(if offered { INBOUND_STATE } else { OUTBOUND_STATE })?;
+            }
+        }
         rest.skip(PENDING)?;
         let (block, start) = (rest.read::<Option<BlockHash>>()?, rest.since(manager).len());
         let (height, short_id) = rest.read::<(u32, Option<u64>)>()?;
@@ -55,7 +81,7 @@ impl EncodedChannel {
         rest.skip(PARAMETERS)?;
         let early = block.zip(short_id).filter(|_| state & (READY | SENT_READY) == 0);
         let early_confirmation = early.map(|(block, short_id)| Confirmation { block, height, short_id, fields });
-        Some(Self { id, share_msat, early_confirmation, state, state_at })
+        Some(Self { id, share_msat, early_confirmation, settled, state, state_at })
     }
 
     /// Whether either side has sent `shutdown`.
@@ -90,17 +116,20 @@ const SENT_READY: u32 = 1 << 5;
 const READY: u32 = 1 << 6;
 const SHUTDOWN: u32 = 1 << 10 | 1 << 11;
 
-/// Id, amount, expiry and hash.
-const HTLC: Field = Bytes(8 + 8 + 4 + 32);
+/// The state `LocalRemoved` of an inbound HTLC, or `AwaitingRemovedRemoteRevoke` of an outbound one.
+const REMOVED: u8 = 4;
+// The byte after it, if the HTLC was settled.
+const PREIMAGE: u8 = 2;
+const NO_FAILURE: u8 = 0;
+
+const INBOUND_STATE: &[Field] = &[OneOf(&[(1, &[Enum]), (2, &[Enum]), (3, &[]), (REMOVED, &[REMOVAL])])];
+const OUTBOUND_STATE: &[Field] = &[OneOf(&[(0, &[ONION]), (1, &[]), (3, &[Optional]), (REMOVED, &[Optional])])];
 const ONION: Field = Bytes(1 + 33 + 1300 + 32);
 /// A failure, a malformed onion or a preimage.
-const REMOVAL: Field = OneOf(&[(0, &[ByteVec]), (1, &[Bytes(32 + 2)]), (2, &[Bytes(32)])]);
+const REMOVAL: Field = OneOf(&[(0, &[ByteVec]), (1, &[Bytes(32 + 2)]), (PREIMAGE, &[Bytes(32)])]);
 
 #[rustfmt::skip]
 const PENDING: &[Field] = &[
-    // Inbound HTLCs with their states, and outbound ones with their sources and states.
-    List(&[HTLC, OneOf(&[(1, &[Enum]), (2, &[Enum]), (3, &[]), (4, &[REMOVAL])])]),
-    List(&[HTLC, Enum, OneOf(&[(0, &[ONION]), (1, &[]), (3, &[Optional]), (4, &[Optional])])]),
     // The holding cell: new HTLCs, claims and failures.
     List(&[OneOf(&[(0, &[Bytes(8 + 4 + 32), Enum, ONION]), (1, &[Bytes(32 + 8)]), (2, &[Bytes(8), ByteVec])])]),
     // Four flags, and the forwards and failures that wait for the monitor.

@@ -125,6 +125,7 @@ impl CommitmentFields {
             feerate_sat_per_kw: self.feerate_sat_per_kw,
             htlcs: self.htlcs.iter().map(htlc_to_wire).collect(),
             trimmed: vec![],
+            outcomes: None,
         }
     }
 

@@ -136,6 +136,7 @@ fn hostile_commitment() -> impl Strategy<Value = v1::Commitment> {
         |(number, per_commitment_point, to_broadcaster_sat, to_countersignatory_sat, feerate_sat_per_kw, htlcs)| {
             v1::Commitment {
                 trimmed: vec![],
+                outcomes: None,
                 number,
                 per_commitment_point,
                 to_broadcaster_sat,

@@ -237,6 +237,7 @@ fn commitment(peer: &Peer, of: &v1::ChannelRef, number: u64, htlcs: u64) -> v1::
         feerate_sat_per_kw: FEERATE_SAT_PER_KW,
         htlcs: theirs.chain(ours).collect(),
         trimmed: vec![],
+        outcomes: None,
     }
 }
 

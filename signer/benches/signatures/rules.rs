@@ -249,6 +249,7 @@ impl Channel {
             feerate_sat_per_kw: FEERATE_SAT_PER_KW,
             htlcs,
             trimmed: vec![],
+            outcomes: None,
         }
     }
 }

@@ -198,7 +198,10 @@ impl ChannelSigner for RemoteChannelSigner {
         let request = v1::ValidateHolderCommitmentRequest {
             term: self.bound().session.term,
             channel: Some(self.channel(funding)),
-            commitment: Some(commitment(call, holder_tx)?),
+            commitment: Some(v1::Commitment {
+                outcomes: self.bound().steps.outcomes(funding),
+                ..commitment(call, holder_tx)?
+            }),
             counterparty_signature: holder_tx.counterparty_sig.serialize_compact().to_vec(),
             counterparty_htlc_signatures: holder_tx
                 .counterparty_htlc_sigs
@@ -265,12 +268,13 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
     ) -> Result<(Signature, Vec<Signature>), ()> {
         let call = "sign_counterparty_commitment";
         let htlcs = commitment_tx.nondust_htlcs().len();
+        let details = self.bound().steps.details(commitment_tx);
         let request = v1::SignCounterpartyCommitmentRequest {
             term: self.bound().session.term,
             channel: Some(self.registered(channel_parameters)?),
             commitment: Some(v1::Commitment {
-                // LDK has listed them in a monitor update.
-                trimmed: self.bound().steps.trimmed(commitment_tx),
+                trimmed: details.trimmed,
+                outcomes: details.outcomes,
                 ..commitment(call, commitment_tx)?
             }),
             inbound_htlc_preimages: preimages(inbound_htlc_preimages),

@@ -10,9 +10,11 @@
 //! payment leave through one channel only if it knows that the payment came in through another.
 //!
 //! - [`trimmed`]: the HTLCs that LDK does not show its signer; [`stored`]: what the next leader needs;
+//! - [`outcomes`]: which HTLCs were settled;
 //! - [`forwards`]: asks before an HTLC is forwarded; [`refusals`]: channels that cannot continue.
 
 mod forwards;
+mod outcomes;
 mod refusals;
 mod stored;
 mod trimmed;
@@ -31,7 +33,10 @@ use holdfast_proto::{
 };
 use lightning::{
     chain::transaction::OutPoint,
-    ln::chan_utils::{CommitmentTransaction, HTLCOutputInCommitment},
+    ln::{
+        chan_utils::{CommitmentTransaction, HTLCOutputInCommitment},
+        types::ChannelId,
+    },
     types::payment::PaymentPreimage,
 };
 
@@ -86,8 +91,17 @@ struct State {
     held: BTreeSet<KeysId>,
     /// Channels with a commitment of ours that the signer does not accept. The one before must not be revoked.
     unaccepted: BTreeSet<KeysId>,
-    /// By funding output: a commitment of the counterparty that LDK will have signed, and its HTLCs without an output.
-    unsigned: BTreeMap<OutPoint, (Txid, Vec<v1::Htlc>)>,
+    /// By funding output: a commitment of the counterparty that LDK will have signed.
+    unsigned: BTreeMap<OutPoint, (Txid, Details)>,
+    /// For each commitment of ours that LDK is validating right now.
+    outcomes: BTreeMap<ChannelId, v1::Outcomes>,
+}
+
+/// What LDK does not tell its signer about a commitment.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct Details {
+    pub(crate) trimmed: Vec<v1::Htlc>,
+    pub(crate) outcomes: Option<v1::Outcomes>,
 }
 
 type KeysId = [u8; 32];
@@ -228,7 +242,11 @@ impl Steps {
             Ask::Signatures(_) => Call::SignCounterpartyCommitment(v1::SignCounterpartyCommitmentRequest {
                 term,
                 channel: Some(ChannelRef { keys_id: channel, funding }.to_wire()),
-                commitment: Some(v1::Commitment { trimmed, ..CommitmentFields::from_ldk(&commitment).ok()?.to_wire() }),
+                commitment: Some(v1::Commitment {
+                    trimmed,
+                    outcomes: self.details(&new.transaction).outcomes,
+                    ..CommitmentFields::from_ldk(&commitment).ok()?.to_wire()
+                }),
                 inbound_htlc_preimages: new.claimed.iter().map(|preimage| preimage.0.to_vec()).collect(),
                 // The signer has them from our own commitment.
                 outbound_htlc_preimages: vec![],

@@ -146,6 +146,8 @@ impl Edit {
                 terms.htlcs.remove(terms.htlcs.iter().position(|other| *other == htlc)?);
                 terms.ours_sat += if htlc.outgoing == matches!(self, Self::Fail(_)) { htlc.sat } else { 0 };
                 terms.proven.extend(matches!(self, Self::Settle(_, true)).then_some(htlc.payment));
+                // Like the node, it names a claim of ours only once, with the preimage.
+                terms.settled.extend(matches!(self, Self::Settle(_, shows) if shows || htlc.outgoing).then_some(htlc));
             }
             Self::Give(sat) => terms.ours_sat = terms.ours_sat.checked_sub(sat)?,
             Self::Feerate(feerate) => terms.feerate = feerate,
@@ -548,7 +550,7 @@ impl Dice for Adversary {
 
 fn commit(world: &mut World, of: usize, side: Side, edits: &[Edit], revokes: bool) -> Result<(), Error> {
     let channel = &world.channels[of].channel;
-    let terms = Terms { proven: vec![], ..channel.terms[side as usize].clone() };
+    let terms = Terms { proven: vec![], settled: vec![], ..channel.terms[side as usize].clone() };
     let value_sat = channel.ours.channel_value_satoshis;
     let terms = edits.iter().try_fold(terms, |terms, edit| edit.apply(terms, value_sat));
     let terms = terms.ok_or_else(|| Error::misuse("edit", "does not fit"))?;

@@ -424,6 +424,23 @@ fn one_commitment_settles_an_htlc_and_adds_an_equal_one() {
     [payee, payer, payer].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
 }
 
+/// Not a theft. Preimages and balances are the same whichever way round the parts end.
+#[test]
+fn parts_of_two_payments_end_both_ways_in_one_commitment() {
+    let [fails, claimed] = [Terms::fails, Terms::claimed];
+    for [first, second] in [[fails, claimed], [claimed, fails]] {
+        let mut world = World::new(Some(0));
+        let [one, other, payee] = [(); 3].map(|()| world.channel(BTC, BTC));
+        for (payer, payment) in [(one, 1), (other, 2)] {
+            world.agree(payer, |terms| terms.incoming(payment, 10_000).incoming(payment, 90_000)).unwrap();
+            world.agree(payee, |terms| terms.outgoing(payment, 10_000).outgoing(payment, 90_000)).unwrap();
+        }
+        world.agree(payee, |terms| first(second(second(first(terms, 1), 1), 2), 2)).unwrap();
+        world.agree(one, |terms| second(first(terms, 1), 1)).unwrap();
+        world.agree(other, |terms| first(second(terms, 2), 2)).unwrap();
+    }
+}
+
 /// Not a theft. A stranger sends many HTLCs with the hash of a forward that has settled.
 #[test]
 fn many_htlcs_fail_although_their_preimage_is_known() {

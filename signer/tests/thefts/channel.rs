@@ -55,6 +55,8 @@ pub struct Terms {
     pub feerate: u32,
     /// Payments whose preimages the request contains.
     pub proven: Vec<u8>,
+    /// The HTLCs that the request calls settled.
+    pub settled: Vec<Htlc>,
     pub flaw: Option<Flaw>,
 }
 
@@ -120,6 +122,7 @@ impl Terms {
     pub fn taken(mut self, payment: u8) -> Self {
         let htlc = self.remove(payment);
         self.ours_sat += if htlc.outgoing { 0 } else { htlc.sat };
+        self.settled.push(htlc);
         self
     }
 
@@ -213,7 +216,7 @@ impl Channel {
     }
 
     pub fn next(&self, side: Side, change: impl FnOnce(Terms) -> Terms) -> (u64, Terms) {
-        let terms = Terms { proven: vec![], flaw: None, ..self.terms[side as usize].clone() };
+        let terms = Terms { proven: vec![], settled: vec![], flaw: None, ..self.terms[side as usize].clone() };
         (self.newest[side as usize] + 1, change(terms))
     }
 
@@ -286,6 +289,7 @@ impl Channel {
             feerate_sat_per_kw: terms.feerate,
             htlcs: listed.into_iter().map(htlc).collect(),
             trimmed: trimmed.into_iter().map(htlc).collect(),
+            outcomes: Some(v1::Outcomes { settled: terms.settled.iter().map(htlc).collect() }),
         }
     }
 }

@@ -48,7 +48,7 @@ use lightning::{
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use tracing::{Instrument, Span};
 
-use super::{encode::encode, queue::CommitQueue, trace};
+use super::{encode::encode, queue::CommitQueue, trace, upcoming::tell_outcomes};
 
 #[cfg(doc)]
 use holdfast_signer_client::RemoteKeys;
@@ -168,6 +168,9 @@ impl<M: Machine> Committer<M> {
             if recorded.insert(txid) {
                 batch.effects.push(Effect::Broadcast { txid, raw: consensus::serialize(tx) });
             }
+        }
+        if let (Some(signer), Some(manager)) = (self.queue.signer(), &batch.manager) {
+            tell_outcomes(signer, &taken.asks, manager);
         }
         if !batch.is_empty() {
             batch.kv.extend(self.changed_facts(&taken.asks));

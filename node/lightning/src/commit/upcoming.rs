@@ -3,8 +3,13 @@
 //! The steps of an update are private to LDK, so this reads them from its encoding. They also list the HTLCs that are
 //! too small for an output, which LDK does not report to its signer.
 
-use holdfast_encoding::update::{our_commitments, preimages, their_trimmed};
-use holdfast_signer_client::{Ask, NewCommitment};
+use std::cell::LazyCell;
+
+use holdfast_encoding::{
+    EncodedManager,
+    update::{our_commitments, preimages, their_trimmed},
+};
+use holdfast_signer_client::{Ask, NewCommitment, Steps};
 use lightning::{
     chain::channelmonitor::{ChannelMonitor, ChannelMonitorUpdate},
     sign::ecdsa::EcdsaChannelSigner,
@@ -30,4 +35,11 @@ pub fn asks<S: EcdsaChannelSigner>(
         Ask::Signatures(NewCommitment { transaction, trimmed: trimmed.unwrap_or_default(), claimed: claimed.clone() })
     });
     ours.chain(theirs).collect()
+}
+
+/// Tells the signer's client which HTLCs the peer's new commitments settle. Only the encoded `manager` separates those
+/// from claims that wait for the next commitment.
+pub fn tell_outcomes(signer: &Steps, asks: &[Ask], manager: &[u8]) {
+    let channels = LazyCell::new(|| EncodedManager::parse(manager).map_or(vec![], |manager| manager.channels));
+    signer.expect_settled(asks, |id| channels.iter().find(|channel| channel.id == id)?.settled.clone());
 }

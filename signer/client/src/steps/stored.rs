@@ -8,7 +8,7 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use super::{Stage, State, keys_id};
+use super::{Details, Stage, State, keys_id};
 
 /// Earlier versions store and read an `AdvanceRequest` with nothing but steps, and skip the other fields.
 #[derive(Message)]
@@ -30,15 +30,18 @@ struct Unsigned {
     txid: Vec<u8>,
     #[prost(message, repeated, tag = "3")]
     trimmed: Vec<v1::Htlc>,
+    #[prost(message, optional, tag = "4")]
+    outcomes: Option<v1::Outcomes>,
 }
 
 impl State {
     pub(super) fn encode(&self) -> Vec<u8> {
         let unlisted = (0..).zip(&self.facts).filter(|(_, fact)| fact.stage == Stage::Unlisted);
-        let unsigned = self.unsigned.iter().map(|(funding, (txid, trimmed))| Unsigned {
+        let unsigned = self.unsigned.iter().map(|(funding, (txid, details))| Unsigned {
             funding: Some(outpoint_to_wire(funding)),
             txid: txid.to_byte_array().to_vec(),
-            trimmed: trimmed.clone(),
+            trimmed: details.trimmed.clone(),
+            outcomes: details.outcomes.clone(),
         });
         let stored = Stored {
             facts: self.facts.iter().map(|fact| v1::Step { call: Some(fact.call.clone()) }).collect(),
@@ -56,9 +59,9 @@ impl State {
             let channel = *parse::required("channel", &keys_id(call))?;
             self.add(channel, call.clone(), if unlisted.contains(&position) { Stage::Unlisted } else { Stage::Ready });
         }
-        for Unsigned { funding, txid, trimmed } in unsigned {
+        for Unsigned { funding, txid, trimmed, outcomes } in unsigned {
             let funding = parse::outpoint("funding", parse::required("funding", &funding)?)?;
-            self.unsigned.insert(funding, (parse::txid("txid", &txid)?, trimmed));
+            self.unsigned.insert(funding, (parse::txid("txid", &txid)?, Details { trimmed, outcomes }));
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use holdfast_proto::{
 };
 use lightning::{chain::transaction::OutPoint, ln::chan_utils::CommitmentTransaction};
 
-use super::{Ask, KeysId, NewCommitment, Stage, State, Steps};
+use super::{Ask, Details, KeysId, NewCommitment, Stage, State, Steps};
 
 impl Steps {
     /// Takes note of a monitor update. Call it as soon as LDK passes the update on: from then on, a force-close needs
@@ -16,7 +16,10 @@ impl Steps {
         for ask in asks {
             match ask {
                 Ask::Revocation(new) => state.list(new),
-                Ask::Signatures(new) => state.expect_signing(new),
+                Ask::Signatures(new) => {
+                    let trimmed = new.trimmed.iter().map(htlc_to_wire).collect();
+                    state.expect_signing(&new.transaction, |details| details.trimmed = trimmed);
+                }
             }
         }
     }
@@ -32,11 +35,11 @@ impl Steps {
         state.unaccepted.remove(&channel);
     }
 
-    /// The HTLCs without an output of the counterparty's commitment. The signer needs them only the first time.
-    pub(crate) fn trimmed(&self, commitment: &CommitmentTransaction) -> Vec<v1::Htlc> {
+    /// The details of the counterparty's commitment. The signer needs them only the first time.
+    pub(crate) fn details(&self, commitment: &CommitmentTransaction) -> Details {
         let state = self.lock();
         let unsigned = funding_of(commitment).and_then(|funding| state.unsigned.get(&funding));
-        unsigned.filter(|(txid, _)| *txid == commitment.trust().txid()).map_or(vec![], |(_, htlcs)| htlcs.clone())
+        unsigned.filter(|(txid, _)| *txid == commitment.trust().txid()).map(|(_, of)| of.clone()).unwrap_or_default()
     }
 
     /// Notes that the signer has signed the counterparty's commitment.
@@ -63,7 +66,8 @@ impl State {
         for fact in self.facts.iter_mut().filter(|fact| fact.stage != Stage::Rejected) {
             if let Call::ValidateHolderCommitment(request) = &mut fact.call
                 && let Some(commitment) = &mut request.commitment
-                && *commitment == listed
+                && commitment.per_commitment_point == listed.per_commitment_point
+                && *commitment == (v1::Commitment { outcomes: commitment.outcomes.clone(), ..listed.clone() })
             {
                 commitment.trimmed = new.trimmed.iter().map(htlc_to_wire).collect();
                 fact.stage = Stage::Ready;
@@ -71,13 +75,14 @@ impl State {
         }
     }
 
-    fn expect_signing(&mut self, new: &NewCommitment) {
-        let Some(funding) = funding_of(&new.transaction) else { return };
-        let htlcs: Vec<_> = new.trimmed.iter().map(htlc_to_wire).collect();
-        match htlcs.is_empty() {
-            true => self.unsigned.remove(&funding),
-            false => self.unsigned.insert(funding, (new.transaction.trust().txid(), htlcs)),
-        };
+    pub(super) fn expect_signing(&mut self, commitment: &CommitmentTransaction, add: impl FnOnce(&mut Details)) {
+        let (Some(funding), txid) = (funding_of(commitment), commitment.trust().txid()) else { return };
+        let known = self.unsigned.remove(&funding).filter(|(of, _)| *of == txid);
+        let mut details = known.map(|(_, details)| details).unwrap_or_default();
+        add(&mut details);
+        if details != Details::default() {
+            self.unsigned.insert(funding, (txid, details));
+        }
     }
 }
 

@@ -95,7 +95,7 @@ fn store() -> Arc<EmbeddedStore> {
     let record = |draft: &mut Draft<'_>| {
         let mut channel = draft.channel(&ID).clone();
         let htlc = |outgoing| Listed { hash: Bytes([1; 32]), outgoing, expiry: 500, amount_msat: 1_000 };
-        let money = Money { balance_msat: 1_000, htlcs: vec![htlc(true), htlc(false)], preimages: vec![] };
+        let money = Money { balance_msat: 1_000, htlcs: vec![htlc(true), htlc(false)], ..Money::default() };
         channel.ledger.commit(Place::Commitment(Side::Holder, 0), &money);
         draft.set_channel(ID, channel);
         let order = Order { left_msat: 1, until_ms: u64::MAX, kind: orders::Kind::Ordered };

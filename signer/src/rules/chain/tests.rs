@@ -146,7 +146,7 @@ impl World {
     fn commit(&mut self, funding: &Transaction, htlcs: &[Listed]) -> Transaction {
         let values: Vec<u64> = htlcs.iter().map(|htlc| htlc.amount_msat / 1000).filter(|sat| *sat >= 1000).collect();
         let commitment = transaction(spend(funding, 0), &values);
-        let money = Money { balance_msat: 1_000_000_000, htlcs: htlcs.to_vec(), preimages: vec![] };
+        let money = Money { balance_msat: 1_000_000_000, htlcs: htlcs.to_vec(), ..Money::default() };
         let known = Commitment { content: Bytes([0; 32]), txid: id(&commitment) };
         self.channel.fundings[0].counterparty.insert(0, known);
         self.channel.ledger.commit(Place::Commitment(Side::Counterparty, 0), &money);
@@ -325,7 +325,7 @@ fn a_commitment_on_the_chain_decides_what_is_pending() {
     let funding = world.open(true);
     let commitment = world.commit(&funding, &[htlc(true, 20_000, 1), htlc(true, 30_000, 2), htlc(true, 500, 3)]);
     // Only our own commitment has the fourth.
-    let money = Money { balance_msat: 1_000_000_000, htlcs: vec![htlc(true, 40_000, 4)], preimages: vec![] };
+    let money = Money { balance_msat: 1_000_000_000, htlcs: vec![htlc(true, 40_000, 4)], ..Money::default() };
     world.channel.ledger.commit(Place::Commitment(Side::Holder, 1), &money);
     let on_chain = Place::Commitment(Side::Counterparty, 0);
     world.mine(std::slice::from_ref(&commitment));

@@ -31,6 +31,15 @@ pub struct Money {
     pub htlcs: Vec<Listed>,
     /// The hash and the preimage of payments that were claimed since the commitment before.
     pub preimages: Vec<(Digest, Digest)>,
+    /// The HTLCs that were settled since then, if the request says so.
+    pub settled: Option<Vec<Listed>>,
+}
+
+impl Listed {
+    pub fn of(side: Side, htlc: &HTLCOutputInCommitment) -> Self {
+        let (hash, outgoing) = (Bytes(htlc.payment_hash.0), htlc.offered == (side == Side::Holder));
+        Self { hash, outgoing, expiry: htlc.cltv_expiry, amount_msat: htlc.amount_msat }
+    }
 }
 
 /// Balances below the dust limit have no output. LDK accepts limits up to 546 satoshi.
@@ -94,19 +103,12 @@ impl Money {
         let dust_msat = (rest_msat - costs_msat).saturating_sub(ROUNDING_MSAT).min(DUST_SAT * 1000);
         let paid_to_us_msat = if ours_sat == 0 { dust_msat } else { ours_msat };
         let balance_msat = paid_to_us_msat + if we_fund { costs_msat } else { 0 };
-        let listed = |htlc: &HTLCOutputInCommitment| Listed {
-            hash: Bytes(htlc.payment_hash.0),
-            outgoing: htlc.offered == (side == Side::Holder),
-            expiry: htlc.cltv_expiry,
-            amount_msat: htlc.amount_msat,
-        };
         let proof =
             |preimage: &PaymentPreimage| (Bytes(sha256::Hash::hash(&preimage.0).to_byte_array()), Bytes(preimage.0));
-        Ok(Self { balance_msat, htlcs: all().map(listed).collect(), preimages: preimages.iter().map(proof).collect() })
+        let htlcs = all().map(|htlc| Listed::of(side, htlc)).collect();
+        Ok(Self { balance_msat, htlcs, preimages: preimages.iter().map(proof).collect(), settled: None })
     }
-}
 
-impl Money {
     /// What a penalty brings if the peer publishes this commitment of its own after it has revoked it. `None` if that is
     /// the whole channel, except for fees that honest peers cause too.
     pub fn penalty_msat(

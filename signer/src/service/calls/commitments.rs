@@ -21,7 +21,7 @@ use crate::{
         RulesConfig,
         bound::Bound,
         channel::{Bytes, ChannelState, Commitment, Countersigned, Early, Endorsement, Step, Verdict, decide, relay},
-        ledger::{Fees, Money, Side},
+        ledger::{Fees, Listed, Money, Side},
         pass::{Pass, Passes},
         spending::Books,
     },
@@ -49,6 +49,7 @@ impl<'a> Call<'a> {
         let commitment = fields.build(&parameters.as_counterparty_broadcastable(), secp())?;
         let passes = |pass: &Pass| signer.has_pass(pass);
         let money = Money::of(&signer.rules, &passes, Side::Counterparty, &parameters, &fields, &trimmed, &preimages)?;
+        let money = Money { settled: settled(Side::Counterparty, &request.commitment)?, ..money };
         let step = Step::SignCounterparty {
             funding: recorded_outpoint(&of.funding),
             number: fields.number.get(),
@@ -166,6 +167,7 @@ struct Shown {
     signatures: CommitmentSignatures,
     trimmed: Vec<HTLCOutputInCommitment>,
     preimages: Vec<PaymentPreimage>,
+    settled: Option<Vec<Listed>>,
 }
 
 impl Shown {
@@ -181,6 +183,7 @@ impl Shown {
                 htlcs: parse::signatures("counterparty_htlc_signatures", &request.counterparty_htlc_signatures)?,
             },
             trimmed: trimmed(&request.commitment)?,
+            settled: settled(Side::Holder, &request.commitment)?,
             preimages: parse::preimages("outbound_htlc_preimages", &request.outbound_htlc_preimages)?,
         })
     }
@@ -200,7 +203,7 @@ impl Shown {
         Ok(Countersigned {
             number: self.fields.number.get(),
             endorsement: Endorsement::new(&self.fields, signatures, &money),
-            money,
+            money: Money { settled: self.settled.clone(), ..money },
             lost_claims_msat: Fees::of(parameters, &self.fields).lost_claims_sat(limits).saturating_mul(1000),
             valid: verify_holder_commitment(parameters, &commitment, &self.signatures)?,
             commitment: record(&commitment)?,
@@ -223,12 +226,20 @@ pub(super) fn early_commitment(
 
 /// The HTLCs that are too small for an output.
 fn trimmed(commitment: &Option<v1::Commitment>) -> Result<Vec<HTLCOutputInCommitment>, Error> {
-    let trimmed = commitment.as_ref().map_or(&[][..], |commitment| &commitment.trimmed);
-    if trimmed.len() > MAX_HTLCS {
-        return Err(Error::misuse("commitment.trimmed", format!("has more than {MAX_HTLCS} entries")));
+    htlcs("commitment.trimmed", commitment.as_ref().map_or(&[][..], |commitment| &commitment.trimmed))
+}
+
+fn settled(side: Side, commitment: &Option<v1::Commitment>) -> Result<Option<Vec<Listed>>, Error> {
+    let Some(outcomes) = commitment.as_ref().and_then(|of| of.outcomes.as_ref()) else { return Ok(None) };
+    let settled = htlcs("commitment.outcomes.settled", &outcomes.settled)?;
+    Ok(Some(settled.iter().map(|htlc| Listed::of(side, htlc)).collect()))
+}
+
+fn htlcs(field: &str, wire: &[v1::Htlc]) -> Result<Vec<HTLCOutputInCommitment>, Error> {
+    if wire.len() > MAX_HTLCS {
+        return Err(Error::misuse(field, format!("has more than {MAX_HTLCS} entries")));
     }
-    let htlc = |(i, htlc)| htlc_to_ldk(&format!("commitment.trimmed[{i}]"), htlc);
-    trimmed.iter().enumerate().map(htlc).collect()
+    wire.iter().enumerate().map(|(i, htlc)| htlc_to_ldk(&format!("{field}[{i}]"), htlc)).collect()
 }
 
 /// Our commitments must have our own points.

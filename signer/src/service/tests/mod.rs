@@ -175,6 +175,7 @@ impl Side {
         let pending: u64 = htlcs.iter().map(|htlc| htlc.amount_msat / 1000).sum();
         v1::Commitment {
             trimmed: vec![],
+            outcomes: None,
             number,
             per_commitment_point: self.point(number),
             to_broadcaster_sat: mine_sat,

@@ -4,8 +4,9 @@
 //! otherwise turn a cooperative close into a force-close ([`close_again`], [`finished_closes`], [`deferred_shutdowns`],
 //! [`close_fees`], [`fee_changes`]), trust a peer too early ([`owed_revocations`]), close a channel over its [`dust`], or
 //! never announce it ([`early_signatures`]). Incoming HTLCs are marked, so that they wait for the signer's consent
-//! ([`parking`]). A burst of [`policies`] is signed in the background.
+//! ([`parking`]). A burst of [`policies`] is signed in the background. The signer learns of a peer's [`claims`].
 
+mod claims;
 mod close_again;
 pub mod close_fees;
 mod deferred_shutdowns;
@@ -38,6 +39,7 @@ use lightning::{
 };
 
 use self::{
+    claims::Claims,
     close_again::CloseAgain,
     close_fees::LimitFees,
     deferred_shutdowns::DeferredShutdowns,
@@ -81,6 +83,7 @@ pub struct MessageGate<CM: Deref> {
     revocations: Mutex<OwedRevocations>,
     signatures: Mutex<EarlySignatures>,
     fee_changes: Mutex<FeeChanges>,
+    claims: Mutex<Claims>,
     close_again: CloseAgain,
     finished_closes: FinishedCloses,
     /// The channels of connected peers: all channels of a peer that has resumed one, and each channel that became
@@ -115,6 +118,7 @@ where
             revocations: Mutex::default(),
             signatures: Mutex::default(),
             fee_changes: Mutex::default(),
+            claims: Mutex::default(),
             close_again: CloseAgain::default(),
             finished_closes: FinishedCloses::default(),
             live: Mutex::default(),
@@ -162,6 +166,15 @@ where
         for (peer, msg) in due {
             self.show_shutdown(peer, &msg);
         }
+    }
+
+    fn show_commitment(&self, peer: PublicKey, msg: &msgs::CommitmentSigned) {
+        let (address, handle) = ((peer, msg.channel_id), || self.manager.handle_commitment_signed(peer, msg));
+        let ids = self.claims().take(&address);
+        let is_live = self.live().contains(&address);
+        let Some(signer) = self.queue.signer().filter(|_| is_live) else { return handle() };
+        let claimed = if ids.is_empty() { vec![] } else { self.manager.offered(&peer, &msg.channel_id, &ids) };
+        signer.with_claimed(msg.channel_id, &claimed, handle);
     }
 
     fn show_shutdown(&self, peer: PublicKey, msg: &msgs::Shutdown) {
@@ -249,6 +262,11 @@ where
         self.signatures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn claims(&self) -> MutexGuard<'_, Claims> {
+        // Each change is a single call.
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn fee_changes(&self) -> MutexGuard<'_, FeeChanges> {
         // Each of its methods is a single insert or remove for a channel.
         self.fee_changes.lock().unwrap_or_else(PoisonError::into_inner)
@@ -301,6 +319,7 @@ where
         self.revocations().disconnected(&their_node_id);
         self.signatures().disconnected(&their_node_id);
         self.fee_changes().disconnected(&their_node_id);
+        self.claims().disconnected(&their_node_id);
         self.dust.iter().for_each(|dust| dust.disconnected(&their_node_id));
         self.policies.iter().for_each(|policies| policies.disconnected(&their_node_id));
         self.close_again.disconnected(&their_node_id);
@@ -484,6 +503,13 @@ where
         self.fresh().push(MessageSendEvent::HandleError { node_id: their_node_id, action });
     }
 
+    fn handle_update_fulfill_htlc(&self, their_node_id: PublicKey, msg: msgs::UpdateFulfillHTLC) {
+        if self.live().contains(&(their_node_id, msg.channel_id)) {
+            self.claims().add((their_node_id, msg.channel_id), msg.htlc_id);
+        }
+        self.manager.handle_update_fulfill_htlc(their_node_id, msg);
+    }
+
     fn handle_update_fee(&self, their_node_id: PublicKey, msg: &msgs::UpdateFee) {
         // Only for channels that exist: otherwise a peer could fill our memory.
         if self.live().contains(&(their_node_id, msg.channel_id)) {
@@ -498,10 +524,10 @@ where
         match self.dust.as_ref().and_then(|dust| Some((dust, dust.take_proposed(their_node_id, msg.channel_id)?))) {
             Some((dust, feerate)) => self.hooks.without_adding(&mut || {
                 dust.raise(&their_node_id, &msg.channel_id, feerate);
-                self.manager.handle_commitment_signed(their_node_id, msg);
+                self.show_commitment(their_node_id, msg);
                 dust.restore(&their_node_id);
             }),
-            None => self.manager.handle_commitment_signed(their_node_id, msg),
+            None => self.show_commitment(their_node_id, msg),
         }
         self.shutdowns().signed(their_node_id, msg.channel_id);
         self.hooks.committed_by(their_node_id);
@@ -547,7 +573,6 @@ where
         handle_tx_init_rbf(&msgs::TxInitRbf),
         handle_tx_ack_rbf(&msgs::TxAckRbf),
         handle_tx_abort(&msgs::TxAbort),
-        handle_update_fulfill_htlc(msgs::UpdateFulfillHTLC),
         handle_update_fail_htlc(&msgs::UpdateFailHTLC),
         handle_update_fail_malformed_htlc(&msgs::UpdateFailMalformedHTLC),
         handle_channel_update(&msgs::ChannelUpdate),

@@ -48,6 +48,15 @@ impl ChannelView for Manager {
         self.unacknowledged.load(Ordering::SeqCst)
     }
 
+    fn offered(
+        &self,
+        _: &PublicKey,
+        _: &ChannelId,
+        _: &BTreeSet<u64>,
+    ) -> Vec<lightning::ln::chan_utils::HTLCOutputInCommitment> {
+        vec![]
+    }
+
     fn height(&self) -> u32 {
         self.height.load(Ordering::SeqCst)
     }

@@ -1,9 +1,12 @@
 //! The part of the channel manager that the gate uses.
 
+use std::collections::BTreeSet;
+
 use bitcoin::secp256k1::PublicKey;
 use lightning::{
     events::{Event, EventsProvider, ReplayEvent},
     ln::{
+        chan_utils::HTLCOutputInCommitment,
         channel_state::{ChannelDetails, ChannelShutdownState, OutboundHTLCStateDetails},
         channelmanager::AChannelManager,
         types::ChannelId,
@@ -20,6 +23,8 @@ pub trait ChannelView {
     fn is_idle(&self, peer: &PublicKey, channel: &ChannelId) -> bool;
     /// Whether the peer has yet to acknowledge (`revoke_and_ack`) an HTLC that we added.
     fn unacknowledged_adds(&self, peer: &PublicKey, channel: &ChannelId) -> bool;
+    /// Our HTLCs with these ids, as our commitment lists them.
+    fn offered(&self, peer: &PublicKey, channel: &ChannelId, ids: &BTreeSet<u64>) -> Vec<HTLCOutputInCommitment>;
     fn height(&self) -> u32;
     /// Completes the monitor updates that are durable by now, without sending anything.
     fn complete_updates(&self);
@@ -63,6 +68,20 @@ impl<CM: AChannelManager> ChannelView for CM {
         let adding = Some(OutboundHTLCStateDetails::AwaitingRemoteRevokeToAdd);
         details(self, peer, channel)
             .is_some_and(|details| details.pending_outbound_htlcs.iter().any(|htlc| htlc.state == adding))
+    }
+
+    fn offered(&self, peer: &PublicKey, channel: &ChannelId, ids: &BTreeSet<u64>) -> Vec<HTLCOutputInCommitment> {
+        let htlcs = details(self, peer, channel).into_iter().flat_map(|details| details.pending_outbound_htlcs);
+        htlcs
+            .filter(|htlc| htlc.htlc_id.is_some_and(|id| ids.contains(&id)))
+            .map(|htlc| HTLCOutputInCommitment {
+                offered: true,
+                amount_msat: htlc.amount_msat,
+                cltv_expiry: htlc.cltv_expiry,
+                payment_hash: htlc.payment_hash,
+                transaction_output_index: None,
+            })
+            .collect()
     }
 
     fn height(&self) -> u32 {

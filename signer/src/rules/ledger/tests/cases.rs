@@ -9,7 +9,7 @@ use crate::rules::{Refusal, Rule, RulesConfig, pass::Pass};
 const THEIRS: Side = Side::Counterparty;
 
 fn money(balance_msat: u64, htlcs: &[Listed]) -> Money {
-    Money { balance_msat, htlcs: htlcs.to_vec(), preimages: vec![] }
+    Money { balance_msat, htlcs: htlcs.to_vec(), ..Money::default() }
 }
 
 /// A channel whose commitments all say the same.

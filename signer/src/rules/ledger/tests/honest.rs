@@ -29,10 +29,6 @@ struct World {
     forwarded: u64,
     /// Payments that were pending when the signer was upgraded. It has not seen all of their HTLCs.
     older: BTreeSet<Digest>,
-    steps: u64,
-    /// How often an HTLC was taken for another one. Balances are rounded to a satoshi, so two that differ by less cannot be told
-    /// apart if one is claimed and one fails at the same moment, and the preimages of both are known. The allowance pays then.
-    mistakes: u64,
     /// The latest steps, for a failure.
     history: VecDeque<String>,
 }
@@ -122,14 +118,11 @@ impl World {
             payment: (0, 0),
             forwarded: 0,
             older: BTreeSet::new(),
-            steps: 0,
-            mistakes: 0,
             history: VecDeque::new(),
         }
     }
 
     fn step(&mut self) {
-        self.steps += 1;
         let of = self.dice.roll(self.channels.len() as u64) as usize;
         match self.dice.roll(20) {
             0..=1 => self.peer_offers(of),
@@ -181,9 +174,9 @@ impl World {
         self.node.orders.insert(hash, ordered_msat);
     }
 
-    /// Often too small for an output.
+    /// Often too small for an output, and often too close to others for the balance to tell them apart.
     fn amount(&mut self) -> u64 {
-        let most = if self.dice.roll(2) == 0 { 700_000 } else { 50_000_000 };
+        let most = *self.dice.pick(&[1, 1_000, 700_000, 50_000_000, 50_000_000]);
         3_000 + self.dice.roll(most)
     }
 
@@ -328,13 +321,12 @@ impl World {
         let (cost, after) = self.node.judge_with(of, self.is_complete(of), change);
         let is_older = |payment: Option<&Digest>| payment.is_some_and(|hash| self.older.contains(hash));
         let costs = cost.parts.iter().any(|(_, payment, _)| !is_older(payment.as_ref()));
-        let returns = cost.returned_msat > 0 && self.older.is_empty() && self.mistakes == 0;
+        let returns = cost.returned_msat > 0 && self.older.is_empty();
         let ordered_msat = |hash: &Digest| self.node.orders.get(hash).copied().unwrap_or(0);
-        let exceeds = self.mistakes == 0
-            && cost.paid.iter().any(|Paid { hash, msat, .. }| *msat > ordered_msat(hash) && !is_older(Some(hash)));
-        self.mistakes += u64::from(costs);
+        let exceeds =
+            cost.paid.iter().any(|Paid { hash, msat, .. }| *msat > ordered_msat(hash) && !is_older(Some(hash)));
         assert!(
-            self.mistakes <= self.steps / 1_000_000 && !returns && !exceeds,
+            !costs && !returns && !exceeds,
             "HOLDFAST_SEED={}: {cost:?}\n{:#?}\nbefore: {:#?}\nafter: {after:#?}",
             self.seed,
             self.history,
@@ -423,13 +415,17 @@ impl Channel {
         let feerate = next_feerate.map_or(self.feerate, |(feerate, _)| feerate);
 
         let (mut ours_msat, mut theirs_msat) = (self.ours_msat, VALUE_SAT * 1000 - self.ours_msat);
-        let (mut pending, mut preimages) = (vec![], vec![]);
+        let (mut pending, mut preimages, mut settled) = (vec![], vec![], vec![]);
         for Htlc { listed, preimage, offer, end, .. } in self.htlcs.values() {
             let Listed { hash, outgoing, expiry, amount_msat } = *listed;
             let is_over = end.is_some_and(|(_, stage)| has(!outgoing, stage));
             let is_claimed = end.is_some_and(|(claimed, _)| claimed);
             if is_claimed && (outgoing || is_theirs && is_over) {
                 preimages.push(*preimage);
+            }
+            let is_new = |(_, stage): (bool, Stage)| if outgoing && is_theirs { stage == 2 } else { stage < 2 };
+            if is_claimed && is_over && end.is_some_and(is_new) {
+                settled.push(*listed);
             }
             if !has(outgoing, *offer) || is_over && !is_claimed {
                 continue;
@@ -474,7 +470,9 @@ impl Channel {
             feerate_sat_per_kw: feerate,
             htlcs,
         };
-        Money::of(&RulesConfig::default(), &|_| false, side, &self.parameters, &fields, &trimmed, &preimages).unwrap()
+        let money =
+            Money::of(&RulesConfig::default(), &|_| false, side, &self.parameters, &fields, &trimmed, &preimages);
+        Money { settled: Some(settled), ..money.unwrap() }
     }
 }
 

@@ -13,7 +13,7 @@
 //! | `worth`: in no transaction that can be broadcast | `min` becomes `max` | `search::forward` |
 //! | `worth_at`: open payments do not change it | do not subtract what came in | `honest` |
 //! | `worth_at`: what came in cannot be taken back | at least 0 | `search::forward` |
-//! | `resolve`: the peer gets a payment only for its preimage | do not ask for it | `search::forward` |
+//! | `infer`: the peer gets a payment only for its preimage | do not ask for it | `search::forward` |
 //! | `charge_payment`: what leaves has come in | never charge | `search::forward` |
 //! | `charge_payment`: or an operator has ordered it | without `max(ordered)` | `honest` |
 //! | `give_back`: what comes back was paid before | without `min(*charged)` | `cases::the_allowance_..` |

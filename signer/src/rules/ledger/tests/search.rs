@@ -29,7 +29,7 @@ fn channel(ours: u64, theirs: u64, htlcs: &[Listed], sides: &'static [Side]) -> 
     for choice in 0..1 << htlcs.len() {
         let chosen: Vec<_> = (0..htlcs.len()).filter(|i| choice >> i & 1 == 1).map(|i| htlcs[i]).collect();
         for balance in (0..=ours + theirs).take_while(|balance| balance + chosen.len() as u64 <= ours + theirs) {
-            let money = Money { balance_msat: balance * UNIT, htlcs: chosen.clone(), preimages: vec![] };
+            let money = Money { balance_msat: balance * UNIT, htlcs: chosen.clone(), ..Money::default() };
             if !contents.contains(&money) {
                 contents.push(money);
             }

@@ -107,6 +107,8 @@ impl World {
         }
         let known = (0..2).filter(|_| dice.roll(3) == 0).map(hash);
         money.preimages = known.map(|hash| (hash, hash)).collect();
+        let before = self.live[of][side as usize].iter().flat_map(|money| &money.htlcs);
+        money.settled = (dice.roll(3) > 0).then(|| before.filter(|_| dice.roll(2) == 0).copied().collect());
         money
     }
 }
