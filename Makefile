@@ -2,6 +2,7 @@
 # make build  all programs, into target/debug
 # make check  format, clippy, and the unit tests of the crates that differ from SINCE=HEAD
 # make test   all tests that CI runs, or those with ONLY=text in their name
+# make test-long  the slow variants that `make test` leaves out
 # make test-extended  all that CI leaves out, with a table of the results; ONLY=names chooses some
 # make advisories  look up the dependencies in the RustSec database
 # make ldk-test  LDK's own tests, with our signer
@@ -73,9 +74,17 @@ demo: system-demo
 	@$(MAKE) --jobs=2 --no-print-directory bitcoind build
 	@$(BUILT)/debug/holdfast-demo $(if $(KEEP),--keep)
 
-test: system-test bitcoind moto p11-kit patroni build
-	$(SCRIPTS)/test.sh --workspace --tests -- $(ONLY)
+LONG_TESTS = $(shell grep '^\w' $(SCRIPTS)/long-tests.txt)
+
+# The set-up runs beside the build.
+test: system-test
+	@$(MAKE) --jobs=2 --no-print-directory build moto p11-kit patroni bitcoind
+	$(SCRIPTS)/test.sh --workspace --tests -- $(or $(ONLY),$(LONG_TESTS:%=--skip %))
 	$(if $(ONLY),,$(CARGO) test --quiet --workspace --doc)
+
+.PHONY: test-long
+test-long:
+	@$(MAKE) --no-print-directory test ONLY='$(LONG_TESTS)'
 
 .PHONY: check clippy test-extended advisories ldk-test
 check: clippy system-test

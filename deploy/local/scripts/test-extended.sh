@@ -9,6 +9,7 @@ cd "$(dirname "$0")/../../.."
 # Each has a name, and the arguments of make.
 readonly CHECKS=(
   'advisories advisories'
+  'long test-long'
   'ldk ldk-test'
   'interop-lnd interop ONLY=lnd'
   'interop-cln interop ONLY=cln'

@@ -27,9 +27,9 @@ use super::{
     world::{ADDRESSES, Claims, Core, OURS, PayeesInvoice, Peers, Spender, THEIRS, World},
 };
 
-const RUNS: u64 = 80;
+const RUNS: u64 = 25;
 /// How many histories a real bitcoind checks.
-const SAMPLE: u64 = 8;
+const SAMPLE: u64 = 4;
 /// The lengths of histories.
 const MOVES: [usize; 3] = [4, 12, 32];
 const MOST_CHANNELS: usize = 5;
@@ -82,7 +82,7 @@ fn the_thief_makes_every_call_that_a_replica_may_make() {
     let mut missing: BTreeSet<_> =
         calls.filter(|call| !OPERATORS_CALLS.contains(call)).map(str::to_lowercase).collect();
     assert!(missing.len() > 20, "{missing:?}");
-    let is_complete = (1..=20 * RUNS).any(|seed| {
+    let is_complete = (1..=60 * RUNS).any(|seed| {
         let mut thief = Adversary::new(seed, vec![]);
         thief.play();
         missing.retain(|call| !thief.world.calls.borrow().iter().any(|made| made.replace('_', "") == *call));

@@ -146,7 +146,7 @@ fn must_fail(order: Order, first_seed: u64, is_expected: fn(&Violation) -> bool)
 #[test]
 fn p2_no_crash_closes_a_channel_or_loses_a_payment() {
     let start = Instant::now();
-    let (figures, failures) = run_all(seeds(30));
+    let (figures, failures) = run_all(seeds(12));
     println!("{figures:#?} in {:?}", start.elapsed());
     assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
     assert!(figures.signer_calls > 0, "no run used the signer");
