@@ -105,7 +105,7 @@ rotate_everything() {
   echo "$(($(wc -l </root/rounds) * 2)) payments during the rotations, and none failed"
   expect_unit holdfast-node MainPID "$replica"
   cat /etc/holdfast/node/ca.pem >>/root/last-year/cli/ca.pem
-  refused error holdfast --config /root/last-year/cli.toml info
+  refused 'refused our certificate' holdfast --config /root/last-year/cli.toml info
   wait_for 'the reason' journalctl --unit holdfast-node --grep 'issued by another authority'
 }
 

@@ -8,8 +8,8 @@ use std::{
 };
 
 use hyper_util::rt::TokioIo;
-use rustls::{CertificateError, OtherError, pki_types::ServerName};
-use tokio::{net::TcpStream, time};
+use rustls::{AlertDescription, CertificateError, OtherError, pki_types::ServerName};
+use tokio::{io::AsyncBufReadExt, net::TcpStream, time};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint};
 
@@ -31,9 +31,6 @@ pub async fn connect(
 }
 
 /// Like [`connect`], but the error says whose certificate is wrong.
-///
-/// In TLS 1.3, a server refuses *our* certificate after the client has finished its handshake. So the refusal may only
-/// arrive with the first call: see [`ConnectError::in_chain`].
 pub async fn reach(
     endpoint: &str,
     credentials: &Credentials,
@@ -100,10 +97,6 @@ impl ConnectError {
             if let Some(found) = error.downcast_ref::<Self>() {
                 return Some(found.clone());
             }
-            // On a connection in use, the alert came through h2, which keeps only its text.
-            if let Some(alert) = error.downcast_ref::<io::Error>().and_then(alert_in) {
-                return Some(Self { endpoint: "connection lost".to_owned(), why: explain_alert(&alert) });
-            }
             next = error.source();
         }
         None
@@ -117,7 +110,7 @@ pub(super) fn explain(error: &io::Error) -> ConnectFailure {
     };
     match tls {
         rustls::Error::InvalidCertificate(problem) => ConnectFailure::TheirCertificate(explain_certificate(problem)),
-        rustls::Error::AlertReceived(alert) => explain_alert(&format!("{alert:?}")),
+        rustls::Error::AlertReceived(alert) => explain_alert(*alert),
         rustls::Error::NoCertificatesPresented => {
             ConnectFailure::TheirCertificate("no certificate was presented".into())
         }
@@ -140,22 +133,23 @@ pub(super) fn explain_certificate(problem: &CertificateError) -> String {
     }
 }
 
-fn alert_in(error: &io::Error) -> Option<String> {
-    error.to_string().strip_prefix("received fatal alert: ").map(str::to_owned)
-}
-
-/// Explains an alert, given rustls's name for it. Servers use alerts to report what is wrong with our certificate.
-fn explain_alert(alert: &str) -> ConnectFailure {
+/// Servers use alerts to report what is wrong with our certificate.
+fn explain_alert(alert: AlertDescription) -> ConnectFailure {
     match alert {
         // With a bad signature, the issuer has the name of the right authority but another key.
-        "UnknownCA" | "DecryptError" => ConnectFailure::OurCertificate("it was issued by another authority".into()),
-        "CertificateExpired" => ConnectFailure::OurCertificate("it has expired, or is not valid yet".into()),
-        "CertificateRevoked" => ConnectFailure::OurCertificate("it is revoked".into()),
-        "CertificateRequired" => ConnectFailure::OurCertificate("none was presented".into()),
-        "CertificateUnknown" | "BadCertificate" | "UnsupportedCertificate" | "AccessDenied" => {
-            ConnectFailure::OurCertificate(format!("{alert}; its log says why"))
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+            ConnectFailure::OurCertificate("it was issued by another authority".into())
         }
-        other => ConnectFailure::Handshake(format!("the other side sent {other}")),
+        AlertDescription::CertificateExpired => {
+            ConnectFailure::OurCertificate("it has expired, or is not valid yet".into())
+        }
+        AlertDescription::CertificateRevoked => ConnectFailure::OurCertificate("it is revoked".into()),
+        AlertDescription::CertificateRequired => ConnectFailure::OurCertificate("none was presented".into()),
+        AlertDescription::CertificateUnknown
+        | AlertDescription::BadCertificate
+        | AlertDescription::UnsupportedCertificate
+        | AlertDescription::AccessDenied => ConnectFailure::OurCertificate(format!("{alert:?}; its log says why")),
+        other => ConnectFailure::Handshake(format!("the other side sent {other:?}")),
     }
 }
 
@@ -181,7 +175,12 @@ impl Connector {
         let opened = time::timeout(self.deadline, async {
             let tcp = TcpStream::connect(&*self.endpoint).await?;
             tcp.set_nodelay(true)?;
-            TlsConnector::from(self.credentials.client_config(self.expect)).connect(unused_name(), tcp).await
+            let connector = TlsConnector::from(self.credentials.client_config(self.expect));
+            let mut stream = connector.connect(unused_name(), tcp).await?;
+            // In TLS 1.3, the server judges our certificate after our handshake has ended. So we wait for its HTTP/2
+            // settings or its alert: if we wrote first, a broken pipe could hide the alert.
+            stream.fill_buf().await?;
+            Ok::<_, io::Error>(stream)
         });
         let why = match opened.await {
             Ok(Ok(stream)) => return Ok(TokioIo::new(stream)),

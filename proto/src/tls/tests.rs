@@ -95,7 +95,8 @@ async fn a_revoked_certificate_is_refused_by_both_sides_without_a_restart() {
         pki::revoke(folder.path(), std::slice::from_ref(&issued.certificate)).unwrap();
     }
     assert!(call(&thief, &client).await.unwrap_err().contains("the certificate is revoked"));
-    assert!(call(&signer, &intruder).await.is_err() && call(&signer, &client).await.is_ok());
+    assert!(call(&signer, &intruder).await.unwrap_err().contains("our certificate: it is revoked"));
+    assert!(call(&signer, &client).await.is_ok());
     assert!(load(&stolen, &ca).unwrap_err().to_string().contains("revokes it"));
     // Into a folder that has the old ca.pem.
     pki::issue(folder.path(), Role::Signer, "new", &folder.path().join("stolen"), pki::LEAF_LIFETIME).unwrap();
@@ -164,15 +165,10 @@ async fn a_refused_client_learns_that_its_certificate_is_wrong() {
     let (ca, stranger) = (Ca::new("d"), Ca::new("d"));
     let server = Echo::start(ca.leaf(&["spiffe://d/signer/s"])).await;
     let client = stranger.with_roots_of(&ca, "spiffe://d/replica/a");
-    // The refusal may arrive while connecting or with the first call.
-    let error = match reach(&server.endpoint, &client, Role::Signer, PATIENCE).await {
-        Err(error) => error,
-        Ok(channel) => {
-            let status = caller_as_seen(channel).await.unwrap_err();
-            ConnectError::in_chain(&status).unwrap_or_else(|| panic!("{status:?}"))
-        }
-    };
+    let error = reach(&server.endpoint, &client, Role::Signer, PATIENCE).await.unwrap_err();
     assert_eq!(error.why, ConnectFailure::OurCertificate("it was issued by another authority".into()));
+    let status = caller_as_seen(connect_lazy(&server.endpoint, &client, Role::Signer)).await.unwrap_err();
+    assert_eq!(ConnectError::in_chain(&status), Some(error), "{status:?}");
 }
 
 /// Our own code would not load these clients' certificates, so only this tests that the server refuses them.
