@@ -232,9 +232,35 @@ groups:
           description: >-
             All later events wait behind it. The gateways' logs have the receiver's answer. Mend the receiver before the node deletes
             the events, after keep_days in [events].
+      - alert: HoldfastReceiptOverdue
+        expr: holdfast_gateway_receipts_overdue{job="holdfast-gateway"} > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: Gateway {{ $labels.instance }} holds back {{ $value }} payments that have no receipt yet
+          description: Your shop sees them as unpaid. A peer is away, the loss bound is exceeded, or a replica withholds the receipts.
+      - alert: HoldfastReceiptMissing
+        # The last two lines find a payment from before the first scrape.
+        expr: >-
+          increase(holdfast_gateway_receipts_missing_total{job="holdfast-gateway"}[30m]) > 0
+          or holdfast_gateway_receipts_missing_total{job="holdfast-gateway"} > 0
+          unless holdfast_gateway_receipts_missing_total{job="holdfast-gateway"} offset 30m
+        labels: {severity: page}
+        annotations:
+          summary: A replica has reported a payment to {{ $labels.instance }} that the signers do not confirm
+          description: >-
+            The gateway's log names it. Unless docs/how-to/receiving.md lists its kind, the replica may be hijacked: pause signing.
 
   - name: holdfast-money
     rules:
+      - alert: HoldfastExportStale
+        # Also if no export has ever succeeded.
+        expr: up{job="holdfast-export"} unless time() - holdfast_export_timestamp_seconds < 600
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: The monitor does not save the list of channels
+          description: A recovery could miss the newest channels. On the monitor, read `journalctl --unit holdfast-export`.
       - alert: HoldfastPaymentRefused
         # The last two lines find a refusal from before the first scrape, when there is no older value to compare with.
         expr: >-

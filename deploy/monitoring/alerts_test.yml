@@ -380,3 +380,19 @@ tests:
           - {labels: '{alertname="HoldfastFrontTurnsPeersAway",instance="full"}', value: 1}
           - {labels: '{alertname="HoldfastCertificateExpires",instance="old"}', value: 1}
           - {labels: '{alertname="HoldfastCertificateExpiresSoon",instance="old"}', value: 1}
+
+  - name: an export that has stopped or never worked, but not one that has failed twice
+    interval: 5m
+    input_series:
+      - {series: 'up{job="holdfast-export",instance="never"}', values: '0x6'}
+      - {series: 'up{job="holdfast-export",instance="stopped"}', values: '1x6'}
+      - {series: 'holdfast_export_timestamp_seconds{job="holdfast-export",instance="stopped"}', values: '0x6'}
+      - {series: 'holdfast_export_timestamp_seconds{job="holdfast",instance="stopped"}', values: '0+300x6'}
+      - {series: 'up{job="holdfast-export",instance="twice"}', values: '1x6'}
+      - {series: 'holdfast_export_timestamp_seconds{job="holdfast-export",instance="twice"}', values: '0+300x4 1200x1'}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="HoldfastExportStale",alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{instance="never"}', value: 1}
+          - {labels: '{instance="stopped"}', value: 1}

@@ -52,3 +52,19 @@ tests:
           - {labels: '{alertname="HoldfastWebhookBehind",webhook="stuck"}', value: 1}
           - {labels: '{alertname="HoldfastCertificateExpires",instance="g"}', value: 1}
           - {labels: '{alertname="HoldfastCertificateExpiresSoon",instance="g"}', value: 1}
+
+  - name: receipts that stay overdue or never come, but not one that is late for minutes
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_gateway_receipts_overdue{job="holdfast-gateway",instance="stuck"}', values: '0x25 1x14'}
+      - {series: 'holdfast_gateway_receipts_overdue{job="holdfast-gateway",instance="late"}', values: '0x35 1x4'}
+      - {series: 'holdfast_gateway_receipts_missing_total{job="holdfast-gateway",instance="now"}', values: '0x35 1x4'}
+      - {series: 'holdfast_gateway_receipts_missing_total{job="holdfast-gateway",instance="new"}', values: '_x36 1x4'}
+      - {series: 'holdfast_gateway_receipts_missing_total{job="holdfast-gateway",instance="long ago"}', values: '1x40'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertname=~".*Receipt.*",alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="HoldfastReceiptOverdue",instance="stuck"}', value: 1}
+          - {labels: '{alertname="HoldfastReceiptMissing",instance="now"}', value: 1}
+          - {labels: '{alertname="HoldfastReceiptMissing",instance="new"}', value: 1}

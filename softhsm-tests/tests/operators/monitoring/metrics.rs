@@ -23,6 +23,7 @@ pub async fn every_name_is_documented_and_every_documented_name_is_served(
     let (replica, rest) = page.split_once("\n## Signer\n").context("no part for the signer")?;
     let (signer, front) = rest.split_once("\n## Front\n").context("no part for the front")?;
     let (front, of_gateway) = front.split_once("\n## Gateway\n").context("no part for the gateway")?;
+    let (of_gateway, _) = of_gateway.split_once("\n## Monitor\n").context("no part for the monitor")?;
     let (leader, _) = scene.leader().await?;
     for (documented, served) in [
         (documented(replica), served(&get(&leader.health(), "/metrics").await?)),

@@ -160,6 +160,11 @@ impl Description {
             }
             jobs.push(job);
         }
+        jobs.push(json!({
+            "job_name": "holdfast-export",
+            "metrics_path": "/user/export.txt",
+            "static_configs": [{ "targets": ["127.0.0.1:9742"] }],
+        }));
         let settings = json!({
             "global": { "scrape_interval": "10s", "evaluation_interval": "10s" },
             "rule_files": ["/usr/share/holdfast/monitoring/alerts.yml"],
