@@ -22,6 +22,7 @@
 # make packages  Debian packages, archives and checksums of this commit, into target/release-files
 # make release  the same, with images and SBOMs
 # make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root
+# make layout-test  install `holdfast init --example` with a container for each machine, and ask the doctor; as root
 # make year-test FROM=commit  install that release from packages, upgrade, rotate everything, lose the machine, retire; as root
 # make lint   format, clippy, shellcheck, ruff, mypy, dependencies, alert rules
 # make bench  measure everything on an otherwise idle machine; JSON=file saves the results, ONLY=part measures one part
@@ -146,7 +147,7 @@ chaos: system-test bitcoind patroni build
 database-test: system-test bitcoind patroni build
 	$(DEPLOYMENTS) --include-ignored --nocapture --test-threads 1 database:: --skip ::database:: --skip _database::
 
-.PHONY: packages release package-test year-test helm-test aws-test
+.PHONY: packages release package-test layout-test year-test helm-test aws-test
 packages: system-build
 	deploy/release/release.sh --packages
 
@@ -155,6 +156,9 @@ release: system-build
 
 package-test: bitcoind build
 	deploy/release/test-packages.sh $(BUILT)/debug
+
+layout-test: bitcoind build
+	deploy/release/test-layout.sh $(BUILT)/debug
 
 year-test: bitcoind build
 	old=$$($(OLD_PROGRAMS)) && deploy/release/test-packages.sh $(BUILT)/debug "$$old"

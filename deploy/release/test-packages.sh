@@ -9,14 +9,7 @@ here=$(dirname "$(readlink -f "$0")")
 . "$here/test/container.sh"
 
 [[ $# -eq 1 || $# -eq 2 ]] || die 64 "pass the folder of the five programs: test-packages.sh target/debug"
-[ "$EUID" -eq 0 ] || die 77 "this test starts a container: run it as root"
-
-tools=(mmdebstrap systemd-container dpkg-dev procps)
-if [ "$(dpkg-query --show --showformat '${db:Status-Status}\n' "${tools[@]}" 2>&1 | sort -u)" != installed ]; then
-  echo "installing the Debian packages ${tools[*]}" >&2
-  apt-get update --quiet >&2
-  DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends "${tools[@]}" >&2
-fi
+need_containers
 
 # Not /tmp, which may be too small or mounted with nodev.
 work=$(mktemp -d /var/tmp/holdfast-packages.XXXXXX)
@@ -31,5 +24,6 @@ bitcoind=$("$repository/deploy/local/scripts/bitcoind.sh")
 create_machine postgresql,man-db,procps,curl,jq,sudo,softhsm2,prometheus
 mv "$work/test" "$machine/opt/test"
 install -m 755 "$bitcoind" "$machine/usr/local/bin/bitcoind"
+# shellcheck disable=SC2119
 boot_machine
 if [ $# -eq 1 ]; then inside /opt/test/scenario.sh; else inside /opt/test/year.sh; fi

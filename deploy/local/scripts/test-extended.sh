@@ -19,6 +19,7 @@ readonly CHECKS=(
   'recoveries recoveries'
   'clients gateway-test'
   'packages package-test'
+  "layout layout-test"
   "year year-test FROM=$FROM"
   'chart helm-test'
   'stack aws-test'

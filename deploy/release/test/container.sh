@@ -3,6 +3,16 @@
 # and a scratch folder in $work.
 # shellcheck disable=SC2154
 
+need_containers() {
+  [ "$EUID" -eq 0 ] || die 77 "this test starts a container: run it as root"
+  local tools=(mmdebstrap systemd-container dpkg-dev procps iproute2 python3-venv)
+  if [ "$(dpkg-query --show --showformat '${db:Status-Status}\n' "${tools[@]}" 2>&1 | sort -u)" != installed ]; then
+    echo "installing the Debian packages ${tools[*]}" >&2
+    apt-get update --quiet >&2
+    DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends "${tools[@]}" >&2
+  fi
+}
+
 create_machine() { # create_machine <Debian packages, separated by commas>
   local suite cache
   # The programs need the C library of the release that built them.
@@ -22,15 +32,16 @@ create_machine() { # create_machine <Debian packages, separated by commas>
   echo '127.0.0.1 localhost holdfast-test' >"$machine/etc/hosts"
 }
 
-boot_machine() {
-  local options=(--quiet --boot --directory "$machine" --machine "holdfast-test-$$" --register=no --private-network
+boot_machine() { # boot_machine [<options of systemd-nspawn>]...
+  local name=holdfast-test-$$-${machine##*/}
+  local options=(--quiet --boot --directory "$machine" --machine "$name" --register=no --private-network "$@"
     --console=passive --link-journal=no --resolv-conf=off --timezone=off
     # What a real machine allows, and the signer needs: locked memory, and calls that nspawn's filter may not know.
     --rlimit=RLIMIT_MEMLOCK=64M --system-call-filter='@memlock landlock_create_ruleset landlock_add_rule landlock_restrict_self')
   if [ ! -d /run/systemd/system ]; then
     # Without a systemd that creates a control group for the container, we create one below ours.
     unified=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET) || die 69 "the test needs cgroup v2: mount it"
-    cgroup=$(sed -n 's/^0:://p' /proc/self/cgroup)/holdfast-test-$$
+    cgroup=$(sed -n 's/^0:://p' /proc/self/cgroup)/$name
     mkdir "$unified$cgroup"
     options+=(--keep-unit)
   fi

@@ -5,7 +5,7 @@ start_bitcoind() {
   install -d -m 700 /srv/bitcoind
   head -c 16 /dev/urandom | md5sum | cut -c1-32 | install -m 600 /dev/stdin /root/bitcoind.password
   printf 'rpcuser=holdfast\nrpcpassword=%s\n' "$(</root/bitcoind.password)" >/srv/bitcoind/bitcoin.conf
-  systemd-run --quiet --unit bitcoind bitcoind -regtest -datadir=/srv/bitcoind -listen=0
+  systemd-run --quiet --unit bitcoind bitcoind -regtest -datadir=/srv/bitcoind -listenonion=0 -natpmp=0
   wait_for bitcoind mine 1
 }
 
@@ -39,7 +39,7 @@ bitcoind = { url = "127.0.0.1:18443", user = "holdfast", password_file = "/root/
 api.listen = "127.0.0.1:19736"
 health.listen = "127.0.0.1:19737"
 END
-  if [ "$1" = alone ]; then echo 'peers.listen = "127.0.0.1:19735"' >>node.toml; else start_front; fi
+  if [ "$1" = alone ]; then echo 'peers.listen = "0.0.0.0:19735"' >>node.toml; else start_front; fi
   cat >cli.toml <<END
 endpoints = ["127.0.0.1:19736"]
 certificate = "operator-shop.pem"

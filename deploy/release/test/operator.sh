@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# What both scenarios do as the node's operator. Needs common.sh and neighbours.sh.
+# What the scenarios do as the node's operator. Needs common.sh and neighbours.sh.
 
-readonly GATEWAY=https://localhost:9740
+GATEWAY=https://localhost:9740
 
 run_steps() {
   [ "$HOSTNAME" = holdfast-test ] || die 64 "this would change your machine: run test-packages.sh"
@@ -38,17 +38,18 @@ page() { # page <name> <heading> [<number of the block> [<sed script>]]
   as_operator "$(sed -e s/signet/regtest/ -e "${4:-}" <<<"$block")"
 }
 
-fill_wallets() {
+# shellcheck disable=SC2120
+fill_wallets() { # fill_wallets [<address of the watchtower's reserve>]
   mine 1 "$(us address)"
   mine 1 "$(shop address)"
-  mine 1 "$(signer reserve address)"
+  mine 1 "${1:-$(signer reserve address)}"
   mine 100
   wait_for 'our coins' holds '.onchain_spendable_sat > 0' us balance
   wait_for "the shop's coins" holds '.onchain_spendable_sat > 0' shop balance
 }
 
-open_channel() { # open_channel <opener> <peer> <the peer's port>
-  quietly "$1" channel open "$("$2" info --json | jq -r .node_id)@127.0.0.1:$3" 1000000sat
+open_channel() { # open_channel <opener> <peer> <the peer's port> [<its address>]
+  quietly "$1" channel open "$("$2" info --json | jq -r .node_id)@${4:-127.0.0.1}:$3" 1000000sat
   confirm
   await_channel
 }
@@ -88,12 +89,13 @@ is_settled() { gateway "/v1/invoice/$1" | jq --exit-status .settled; }
 
 prometheus_says() { curl --silent --fail "http://127.0.0.1:9742/api/v1/$1" | jq --exit-status ".data | $2"; }
 
-monitor_watches() {
-  wait_for 'three targets' prometheus_says targets '[.activeTargets[].health] == ["up", "up", "up"]'
+monitor_watches() { # monitor_watches [<number of targets>]
   quietly prometheus_says rules 'any(.groups[].rules[]; .name == "HoldfastDeadlineNear")'
   expect_unit holdfast-export.timer ActiveState active
   systemctl start holdfast-export
   quietly jq --exit-status '.channels | length == 1' /var/lib/holdfast-monitor/channels.json
+  wait_for 'all targets' prometheus_says targets "[.activeTargets[].health] == [range(${1:-4}) | \"up\"]"
+  wait_for "the export's time" prometheus_says 'query?query=time()-holdfast_export_timestamp_seconds' '.result[0].value[1] | tonumber < 300'
 }
 
 refused() { # refused <words of the error> <command>...

@@ -15,8 +15,8 @@ readonly PACKAGES=(holdfast holdfast-postgres "${SERVICES[@]}")
 
 main() {
   run_steps prepare_machine install_starts_nothing packages_are_complete five_commands_to_a_paid_shop monitor_watches \
-    defaults_are_safe pay_after_kill adopt_a_signer_set_up_by_hand upgrade_restarts upgrade_leaves_stopped_service \
-    remove_stops purge_keeps_secrets reinstall_continues
+    failed_export_is_noticed defaults_are_safe pay_after_kill adopt_a_signer_set_up_by_hand upgrade_restarts upgrade_leaves_stopped_service \
+    remove_stops purge_keeps_secrets reinstall_continues new_node_in_softhsm
 }
 
 install_starts_nothing() {
@@ -47,6 +47,17 @@ five_commands_to_a_paid_shop() {
   open_channel shop us 9735
   get_paid 90000
   wait_for 'the Alertmanager' prometheus_says alertmanagers '.activeAlertmanagers | length == 1'
+}
+
+failed_export_is_noticed() {
+  local state=/var/lib/holdfast-monitor stale='any(.alerts[]; .labels.alertname == "HoldfastExportStale")'
+  wait_for 'no alert' prometheus_says alerts "$stale | not"
+  # The last export is an hour old, and the next cannot write its file.
+  rm $state/channels.new && mkdir $state/channels.new
+  sed -i "s/ .*/ $((EPOCHSECONDS - 3600))/" $state/served/export.txt
+  refused failed systemctl start holdfast-export
+  wait_for 'the alert' prometheus_says alerts "$stale"
+  rmdir $state/channels.new
 }
 
 defaults_are_safe() {
@@ -144,6 +155,23 @@ reinstall_continues() {
   systemctl start "${SERVICES[@]}"
   pay
   gateway_answers
+}
+
+new_node_in_softhsm() {
+  local description=/home/operator/holdfast-setup/machines.toml
+  systemctl stop holdfast-{gateway,node,signer}
+  env --chdir=/ runuser -u postgres -- dropdb --force holdfast
+  rm -rf /etc/holdfast/{,.}{signer,node,gateway,monitor,pins}* /var/lib/holdfast-signer /etc/systemd/system/holdfast-*.d \
+    /home/operator/{holdfast-setup,.config/holdfast}
+  page custody/pkcs11 SoftHSM
+  page install 'On one machine' 1 '/^holdfast init\|--gateway/!d'
+  sed -i '1i machine_files = ["/etc/holdfast/pin"]' $description
+  sed -n '/^\[custody\]/,/^pin_file/{s/^\[/[signer./; p}' /opt/test/how-to/custody/pkcs11.md >>$description
+  page install 'Change a setting'
+  signer check | grep -i token
+  fill_wallets
+  open_channel us shop 19735
+  pay
 }
 
 main
