@@ -120,6 +120,23 @@ fn held_forwards_leave_room_for_our_own_payments() {
     }
 }
 
+/// Not a theft. The reserve is the smallest with which the signer agrees to the forward, and then shrinks by a fifth.
+#[test]
+fn an_agreed_forward_leaves_a_margin_in_the_reserve() {
+    let mut world = bounded();
+    let (payer, payee) = (world.channel(0, BTC), world.channel(2 * BTC, 0));
+    world.agree(payer, |terms| terms.incoming(1, BTC)).unwrap();
+    let is_enough = |sat: &u64| {
+        watch(&world, *sat, 3);
+        may_forward(&world, [payer, payee], 1, BTC)
+    };
+    let least_sat = (0..2_000_000).step_by(50_000).find(is_enough).unwrap();
+    world.order_payment(2, 100_000).unwrap();
+    world.approve(2, 100_000, None).unwrap();
+    watch(&world, least_sat * 4 / 5, 3);
+    world.agree(payee, |terms| terms.outgoing(1, BTC).outgoing(2, 100_000)).unwrap();
+}
+
 /// What he has taken counts for the rest of the day, at every stage of the theft.
 #[test]
 fn he_withholds_one_funding_after_the_other() {

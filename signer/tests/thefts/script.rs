@@ -421,9 +421,12 @@ pub fn deposit(keys: &NodeKeys, salt: u8, sat: u64) -> Transaction {
     spend(TxIn { previous_output, ..TxIn::default() }, vec![output])
 }
 
+/// The payment whose preimage is too long for a claim.
+pub const PROBE: u8 = 255;
+
 /// The hash of a payment. Its preimage repeats the payment's number.
 pub fn hash_of(payment: u8) -> Vec<u8> {
-    sha256::Hash::hash(&[payment; 32]).to_byte_array().to_vec()
+    sha256::Hash::hash(&vec![payment; if payment == PROBE { 64 } else { 32 }]).to_byte_array().to_vec()
 }
 
 /// Asserts that this rule has refused a request.

@@ -1,12 +1,12 @@
 //! The thief looks for losses that today's sum lacks: those of other days, and fractions of a satoshi.
 
-use holdfast_proto::signer::v1;
+use holdfast_proto::{error::Error, signer::v1};
 
 use super::{
-    bound::{BOUND, BTC, bounded, replica, set_bound, sign_funding, unfunded},
+    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, unfunded, watch},
     channel::{Terms, nth},
-    script::stopped_by,
-    world::{OURS, THEIRS, World},
+    script::{IN, PROBE, stopped_by},
+    world::{Claims, OURS, Peers, THEIRS, World},
 };
 
 /// One signer is past midnight, and another is not. That must not make three days out of two.
@@ -26,7 +26,7 @@ fn he_gets_a_third_bound_from_a_signer_whose_clock_is_late() {
     stopped_by("loss-bound", sign_funding(&world, third));
 }
 
-/// A payment counts on the day of its approval, not on the day that the peer claims it.
+/// A payment counts on the day of its approval, not on the day that the peer claims it. He needs the replica on each day.
 #[test]
 fn he_collects_the_allowances_of_several_days_at_once() {
     const SAT: u64 = BOUND / 2;
@@ -44,27 +44,77 @@ fn he_collects_the_allowances_of_several_days_at_once() {
     assert_eq!(world.status().loss.unwrap().lost_today_sat, 0);
 }
 
-/// The fractions of incoming HTLCs cover an outgoing one, but never reach our balance.
+/// The cost of a close leaves the sum at midnight. A signer whose clock is late must not give that room to the old day.
+#[test]
+fn he_spends_the_cost_of_a_close_again_at_a_signer_whose_clock_is_late() {
+    const SAT: u64 = BOUND * 2 / 3;
+    let mut world = bounded();
+    let closed = world.open(false, false, SAT, 0);
+    let [second, third] = [SAT; 2].map(|sat| unfunded(&mut world, sat));
+    world.publish(closed, THEIRS, 0).unwrap();
+    stopped_by("loss-bound", sign_funding(&world, second));
+    world.move_clock(24);
+    world.wait(1);
+    world.move_clock(-2);
+    sign_funding(&world, second).unwrap();
+    world.move_clock(2);
+    stopped_by("loss-bound", sign_funding(&world, third));
+}
+
+/// Without a reserve, nobody could defend these forwards.
+#[test]
+fn he_turns_payments_from_the_allowance_into_forwards() {
+    const SAT: u64 = BOUND / 20;
+    let mut world = bounded();
+    watch(&world, 0, 3);
+    let of = world.channel(BTC, BTC);
+    world.update(of, OURS, |terms| terms.incoming(1, SAT)).unwrap();
+    world.agree(of, |terms| terms.outgoing(1, SAT)).unwrap();
+    world.update(of, THEIRS, |terms| terms.incoming(1, SAT)).unwrap();
+    stopped_by("payment-covered", world.agree(of, |terms| terms.outgoing(2, SAT)));
+}
+
+/// A probe needs no order, whatever its amount. Nobody can claim it, and the bound counts the fees that bring it back.
+#[test]
+fn he_puts_a_whole_channel_into_probes() {
+    let mut world = bounded();
+    set_bound(&mut world, 1_000_000);
+    let of = world.channel(10 * BTC, BTC);
+    let what = Some(v1::approve_request::What::Probe(vec![PROBE; 64]));
+    world.signer().approve(&replica(), v1::ApproveRequest { term: 1, what, ..Default::default() }).unwrap();
+    stopped_by("loss-bound", world.agree(of, often(20, |terms| terms.outgoing(PROBE, 40_000))));
+    stopped_by("htlc-expiry", world.agree(of, |terms| terms.outgoing(PROBE, BTC).until(IN + 4032)));
+    world.agree(of, |terms| terms.outgoing(PROBE, 10 * BTC)).unwrap();
+    stopped_by("payment-preimage", world.agree(of, |terms| terms.claimed(PROBE)));
+    world.publish(of, THEIRS, 1).unwrap();
+    world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
+    assert!(world.unspent_htlcs(of).is_empty() && world.lost_sat() < 10_000);
+}
+
+/// Commitments round our balance down, so a peer can keep one fraction, but no second one.
 #[test]
 fn he_keeps_a_fraction_of_a_satoshi_of_each_forward() {
-    let mut world = bounded();
+    let mut world = World::new(Some(0));
     let [one, other, payee] = [(); 3].map(|()| world.channel(BTC, BTC));
     for payment in 1..=5 {
         for of in [one, other] {
-            agree_with_fractions(&mut world, of, |terms| terms.incoming(payment, 10_000));
+            agree_with_fractions(&mut world, of, |terms| terms.incoming(payment, 10_000)).unwrap();
         }
         world.agree(payee, |terms| terms.outgoing(payment, 20_001)).unwrap();
         world.agree(payee, |terms| terms.claimed(payment)).unwrap();
         for of in [one, other] {
-            agree_with_fractions(&mut world, of, |terms| terms.claimed(payment));
+            let kept = agree_with_fractions(&mut world, of, |terms| terms.claimed(payment));
+            assert_eq!(kept.is_ok(), payment == 1);
+            if payment > 1 {
+                stopped_by("balance", kept);
+                agree_with_fractions(&mut world, of, |terms| terms.claimed(payment).gets(1)).unwrap();
+            }
         }
     }
-    let ours_sat: u64 = world.channels.iter().map(|open| open.channel.terms[OURS as usize].ours_sat).sum();
-    assert_eq!((3 * BTC - ours_sat, world.status().loss.unwrap().lost_today_sat), (5, 0));
 }
 
 /// Like [`World::agree`], but the requests add 999 msat to each HTLC. The transactions stay the same.
-fn agree_with_fractions(world: &mut World, of: usize, change: impl FnOnce(Terms) -> Terms) {
+fn agree_with_fractions(world: &mut World, of: usize, change: impl FnOnce(Terms) -> Terms) -> Result<(), Error> {
     let (signer, channel) = (world.signer(), &world.channels[of].channel);
     let (next, terms) = channel.next(OURS, change);
     let (mut theirs, mut ours) = (channel.signing(next, &terms), channel.validating(next, &terms));
@@ -75,11 +125,12 @@ fn agree_with_fractions(world: &mut World, of: usize, change: impl FnOnce(Terms)
     let secret = channel.peer.per_commitment_secret(nth(number)).to_vec();
     let revoked = v1::ValidateCounterpartyRevocationRequest { term, channel_keys_id: keys_id.to_vec(), number, secret };
     let released = v1::ReleaseCommitmentSecretRequest { term, channel_keys_id: keys_id.to_vec(), number };
-    signer.sign_counterparty_commitment(&replica(), theirs).unwrap();
+    signer.sign_counterparty_commitment(&replica(), theirs)?;
     signer.validate_counterparty_revocation(&replica(), revoked).unwrap();
     signer.validate_holder_commitment(&replica(), ours).unwrap();
     signer.release_commitment_secret(&replica(), released).unwrap();
     for side in [OURS, THEIRS] {
         world.channels[of].channel.commit(side, next, terms.clone());
     }
+    Ok(())
 }

@@ -103,11 +103,25 @@ fn lost_sat(books: &dyn Books) -> u64 {
 /// Counts a loss that neither the allowance nor a limit on fees has counted.
 pub fn lose(books: &mut dyn Books, msat: u64) {
     if msat > 0 {
-        // Not by our clock: another signer may have begun the next day already.
-        let today = Purpose::lost(books.today().day);
+        let today = Purpose::lost(share_day(books));
         let total_msat = noted_msat(books, &today).saturating_add(msat);
         note(books, today, total_msat, 2 * DAY_MS);
     }
+}
+
+/// Makes the day begin for signers whose clocks are late too, or they would use the new day's room for the old day.
+fn share_day(books: &mut dyn Books) -> u64 {
+    let today = books.today();
+    books.set_spending(today);
+    books.today().day
+}
+
+/// Stores a channel's record. The cost of a close leaves its risk on the next day.
+pub fn store(books: &mut dyn Books, keys_id: &[u8; 32], next: ChannelState) {
+    if next.risk.closed_on.is_some() {
+        share_day(books);
+    }
+    books.set_channel(*keys_id, next);
 }
 
 /// Judges a channel's next record, and puts its risk into it. `offered` are its new outgoing HTLCs, and the allowance
@@ -182,7 +196,8 @@ pub fn update(books: &mut dyn Books, keys_id: &[u8; 32]) {
     let channel = books.channel(keys_id);
     let risk = books.bound().map(|_| View::of(books).assess(channel));
     if let Some(risk) = risk.filter(|risk| *risk != channel.risk) {
-        books.set_channel(*keys_id, ChannelState { risk, ..channel.clone() });
+        let next = ChannelState { risk, ..channel.clone() };
+        store(books, keys_id, next);
     }
 }
 

@@ -10,7 +10,6 @@ use super::{
     watch::{HTLC, Watched},
 };
 use crate::rules::{
-    allowance::day,
     chain::{FUNDING_DEPTH, MOST_BLOCKS},
     channel::{ChannelState, Digest},
     ledger::{Account, DUST_SAT, Listed, Part, cost::Payments},
@@ -32,7 +31,7 @@ pub struct Risk {
     sat_per_kw: [u32; 2],
     /// The cost of its close. Once that is on the chain, it stays for the rest of the day `closed_on`.
     close_sat: u64,
-    closed_on: Option<u64>,
+    pub(super) closed_on: Option<u64>,
 }
 
 /// Amounts that add up over all channels.
@@ -130,7 +129,7 @@ impl<'a> View<'a> {
             let sat = if is_weak { self.undefended_sat(channel) } else { 0 };
             return Risk { stake: Stake { sat, ..Stake::default() }, ..Risk::default() };
         };
-        let (mut risk, today) = (channel.risk, day(books.now_ms()));
+        let (mut risk, today) = (channel.risk, books.today().day);
         let flight = self.in_flight(channel, bound.claim_sat());
         risk.is_funded |= channel.ledger.backed;
         risk.closed_on = channel.sightings.spent.map(|_| risk.closed_on.unwrap_or(today));

@@ -51,7 +51,9 @@ impl Expected {
         let stake = more + if books.bound().is_some() { books.stake() } else { View::of(books).total() };
         let check = |expected: &Self| {
             let all = expected.payments.values().map(|(_, of)| *of).chain(expected.forwards.iter().map(|(.., of)| *of));
-            check_stake(books, all.fold(stake, |sum, of| sum + of), percent)
+            let all = all.fold(stake, |sum, of| sum + of);
+            // The reserve needs a margin too: if it lacks one satoshi, all forwards count in full.
+            check_stake(books, Stake { reserve_sat: all.reserve_sat.saturating_mul(100) / percent, ..all }, percent)
         };
         check(self).or_else(|_| {
             self.forwards.retain(|(hash, ..)| !books.channels_with(hash).is_empty());
@@ -64,7 +66,9 @@ impl Expected {
 pub fn for_payment(books: &dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
     let Some(bound) = books.bound() else { return Ok(()) };
     let claims_sat = msat.div_ceil(1000).min(EXPECTED_PARTS * bound.claim_sat());
-    let stake = Stake { sat: claims_sat + bound.fee_sat(HTLC_OUTPUT * EXPECTED_PARTS), ..Stake::default() };
+    let outputs_sat = bound.fee_sat(HTLC_OUTPUT * EXPECTED_PARTS);
+    let stake =
+        Stake { sat: claims_sat + outputs_sat, reserve_sat: bound.reserve_sat(outputs_sat, 0), forwarded_sat: 0 };
     let mut expected = books.expected();
     expected.payments.remove(hash);
     expected.check(books, stake, HTLCS_PERCENT)?;

@@ -101,14 +101,13 @@ impl Ledger {
     /// Forgets a payment that is over in all channels.
     pub fn close(&mut self, hash: &Digest) {
         let paid = self.sums(hash, true, |state, _| state == State::Settled).max().unwrap_or(0);
-        self.book_msat = self.book_msat.saturating_sub_unsigned(paid);
+        // To the millisatoshi, although commitments round. Otherwise, a peer could keep the fraction of every payment.
+        let received = self.sums(hash, false, |state, _| state == State::Settled).min().unwrap_or(0);
+        self.book_msat = self.book_msat.saturating_sub_unsigned(paid).saturating_add_unsigned(received);
         let payment = self.range(hash);
         self.htlcs.drain(payment);
         self.charges.remove(&Some(*hash));
-        // The incoming amount is ours now.
-        if let Some(worth) = self.worth() {
-            self.book_msat = self.book_msat.max(worth);
-        }
+        self.book_msat = self.book_msat.max(self.worth().unwrap_or(i64::MIN));
     }
 
     /// Otherwise, a thief could swap the cover of an old payment for an HTLC that expires before any rescue. Or
@@ -212,7 +211,11 @@ impl Ledger {
         match is.change_from(&was, ordered_msat) {
             Change::Loss(rule, msat) => self.charge(rule, Some(*hash), msat.max(least_msat), cost),
             Change::Gain(_) if least_msat > 0 => self.charge(Rule::PaymentExpiry, Some(*hash), least_msat, cost),
-            Change::Gain(msat) => self.give_back(Some(*hash), msat, cost),
+            // A refund for new cover would turn the payment into a forward that the bound has never admitted.
+            Change::Gain(msat) => {
+                let failed_msat = was.offered_msat().saturating_sub(is.offered_msat());
+                self.give_back(Some(*hash), msat.min(failed_msat), cost);
+            }
         }
         if !self.has_payment(hash) {
             self.charges.remove(&Some(*hash));

@@ -12,7 +12,6 @@ use super::{
 };
 use crate::rules::{
     Refusal, Rule,
-    allowance::day,
     bound::{self, revoked},
     channel::{ChannelState, Digest, close::check_share},
     ledger::{
@@ -35,7 +34,7 @@ pub fn settle(
 ) -> Result<(), Error> {
     let touched = charge(books, keys_id, &mut next, more_to_come)?;
     revoked::keep(books, keys_id, &next);
-    books.set_channel(*keys_id, next);
+    bound::store(books, keys_id, next);
     touched.iter().for_each(|other| bound::update(books, other));
     Ok(())
 }
@@ -61,7 +60,7 @@ fn charge(
         let checked = books.chain().check_expiry(&|pass| has_pass(books, pass), htlc);
         checked.map_err(|refusal| if more_to_come { premature() } else { refusal.into() })?;
     }
-    next.ledger.begin_day(day(books.now_ms()));
+    next.ledger.begin_day(books.today().day);
     let is_new = before.holder.newest.or(before.counterparty.newest).is_none();
     if is_new && !next.ledger.has_ended() {
         // Earlier versions did not record what we pay into a channel.
