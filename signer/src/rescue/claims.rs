@@ -223,20 +223,14 @@ impl Search<'_> {
         if endorsement.is_none() && !outputs.is_empty() {
             self.found.lost.push("the signer lacks the peer's signatures on the payments in our commitment".into());
         }
-        // Two outputs can differ in nothing but the expiry. They are sorted by that.
         let place = Place::Commitment(Side::Holder, number.get());
         let mut payments = self.payments(Side::Holder, &channel.state.ledger.pending(place), keys);
-        payments.sort_by_key(|payment| payment.htlc.cltv_expiry);
         for ((vout, output), signature) in outputs.into_iter().zip(signatures) {
             let outpoint = OutPoint { txid: self.txid, vout };
-            // The ledger has forgotten its HTLC, so this output must not take the place of an equal one.
-            if !self.unspent.contains_key(&outpoint) && channel.state.sightings.has_forgotten(place, vout) {
+            let Some(Payment { htlc, script, .. }) = self.take(&mut payments, place, outpoint, output) else {
                 continue;
-            }
-            let Some(at) = payments.iter().position(|payment| payment.output == *output) else { continue };
-            let Payment { htlc, script, .. } = payments.remove(at);
-            let signature = Signature::from_compact(&signature.0).ok().filter(|_| self.unspent.contains_key(&outpoint));
-            let Some(signature) = signature else { continue };
+            };
+            let Ok(signature) = Signature::from_compact(&signature.0) else { continue };
             let (preimage, from, what) = match (htlc.offered, self.preimage(&htlc)) {
                 (true, _) => (None, htlc.cltv_expiry + 1, returned(&htlc)),
                 (false, Some(preimage)) => (Some(PaymentPreimage(preimage)), 0, received(&htlc)),
@@ -274,8 +268,15 @@ impl Search<'_> {
         if let Some(secret) = secret {
             return self.revoked(number, secret, &keys);
         }
-        for Payment { htlc, script, output } in self.all_payments(&keys) {
-            let Some(outpoint) = self.closing_output(&output) else { continue };
+        let place = Place::Commitment(Side::Counterparty, number);
+        let mut payments = self.payments(Side::Counterparty, &channel.state.ledger.pending(place), &keys);
+        // The ledger may lack this commitment.
+        payments.extend(self.all_payments(&keys));
+        for (vout, output) in (0..).zip(&self.closing.transaction.output) {
+            let outpoint = OutPoint { txid: self.txid, vout };
+            let Some(Payment { htlc, script, output }) = self.take(&mut payments, place, outpoint, output) else {
+                continue;
+            };
             // An HTLC that the peer has offered is incoming.
             let (proof, lock_time, what) = match (htlc.offered, self.preimage(&htlc)) {
                 (false, _) => (vec![], htlc.cltv_expiry, returned(&htlc)),
@@ -285,7 +286,6 @@ impl Search<'_> {
                     continue;
                 }
             };
-            self.unspent.remove(&outpoint);
             self.found.claims.push(Claim {
                 outpoint,
                 output,
@@ -400,10 +400,16 @@ impl Search<'_> {
         listed.iter().map(payment).collect()
     }
 
-    /// An unspent output of the closing transaction.
-    fn closing_output(&self, wanted: &TxOut) -> Option<OutPoint> {
-        let found = self.unspent.iter().find(|(outpoint, (output, _))| outpoint.txid == self.txid && output == wanted);
-        found.map(|(outpoint, _)| *outpoint)
+    /// Removes the HTLC of the next output, and returns it if that is unspent. Two outputs can differ in nothing but the
+    /// expiry. Both the transaction and the ledger sort them by that (BOLT 3).
+    fn take(&self, payments: &mut Vec<Payment>, place: Place, outpoint: OutPoint, output: &TxOut) -> Option<Payment> {
+        let is_unspent = self.unspent.contains_key(&outpoint);
+        // The ledger has forgotten its HTLC, so this output must not take the place of an equal one.
+        if !is_unspent && self.channel.state.sightings.has_forgotten(place, outpoint.vout) {
+            return None;
+        }
+        let at = payments.iter().position(|payment| payment.output == *output)?;
+        Some(payments.remove(at)).filter(|_| is_unspent)
     }
 
     fn is_anchor(&self, output: &TxOut) -> bool {

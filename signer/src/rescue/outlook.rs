@@ -147,29 +147,22 @@ impl Outlook {
         let (mut strays, height) = (BTreeMap::<([u8; 32], Listed), usize>::new(), self.height);
         self.tasks.retain(|task| {
             let Work::Claim(claim) = &task.work else { return true };
-            let (htlc, is_ours) = match &claim.key {
-                Key::OurHtlc(ours) if !ours.htlc.offered => (&ours.htlc, true),
-                Key::TheirHtlc { htlc, .. } if htlc.offered => (htlc, false),
+            let htlc = match &claim.key {
+                Key::OurHtlc(ours) if !ours.htlc.offered => &ours.htlc,
+                Key::TheirHtlc { htlc, .. } if htlc.offered => htlc,
                 _ => return true,
             };
             let (hash, state) = (Bytes(htlc.payment_hash.0), &task.channel.state);
             let live = state.live(Bytes(claim.outpoint.txid.to_byte_array()));
             let Some((_, place)) = live.filter(|_| payments.forwarded.contains(&hash)) else { return true };
-            // An output does not show the millisatoshi. In the peer's commitment, it does not show the expiry either.
-            let round = |of: Listed| Listed {
-                amount_msat: of.amount_msat / 1000 * 1000,
-                expiry: if is_ours { of.expiry } else { 0 },
-                ..of
-            };
+            // An output does not show the millisatoshi.
+            let round = |of: Listed| Listed { amount_msat: of.amount_msat / 1000 * 1000, ..of };
             let listed =
                 round(Listed { hash, outgoing: false, expiry: htlc.cltv_expiry, amount_msat: htlc.amount_msat });
             let left = strays.entry((task.channel.id, listed)).or_insert_with(|| {
                 let is_equal = |other: &Listed| round(*other) == listed;
                 let cover = counted_parts(state, height).flat_map(|part| part.incoming).filter(is_equal).count();
-                let equal: Vec<_> = state.ledger.pending(place).into_iter().filter(is_equal).collect();
-                // If the peer can take a stray back first, the output that is left may be the cover.
-                let is_unsure = cover > 0 && equal.iter().any(|other| other.expiry != htlc.cltv_expiry);
-                if is_unsure { 0 } else { equal.len().saturating_sub(cover) }
+                state.ledger.pending(place).into_iter().filter(is_equal).count().saturating_sub(cover)
             });
             let is_cover = *left == 0;
             *left = left.saturating_sub(1);

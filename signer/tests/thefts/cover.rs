@@ -89,20 +89,42 @@ fn he_covers_a_forward_with_small_htlcs_that_were_claimed_on_the_chain() {
     stopped_by("loss-bound", forward());
 }
 
-/// An exception in SECURITY.md. The outputs look alike, so the watchtower claims them all.
-#[test]
-fn he_has_the_watchtower_claim_htlcs_that_look_like_the_cover() {
-    let mut world = bounded();
-    set_bound(&mut world, 800_000);
+/// A settled forward of 50,000 satoshi whose incoming HTLC is pending, and little room in the bound. Returns its channel.
+fn owed(world: &mut World) -> usize {
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
     world.agree(payer, |terms| terms.incoming(1, 50_000)).unwrap();
     world.agree(payee, |terms| terms.outgoing(1, 50_000)).unwrap();
     world.agree(payee, |terms| terms.claimed(1)).unwrap();
-    let before_sat = world.status().loss.unwrap().at_risk_sat;
-    world.agree(payer, often(10, |terms| terms.incoming(1, 50_000).until(IN - 1))).unwrap();
-    assert!(world.status().loss.unwrap().at_risk_sat < before_sat + 50_000);
-    world.publish(payer, THEIRS, 2).unwrap();
-    assert_eq!(claims(&mut world, [50_000]), [11]);
+    set_bound(world, 700_000);
+    payer
+}
+
+#[test]
+fn he_replaces_the_cover_with_small_strays_that_he_claims_on_the_chain() {
+    let mut world = bounded();
+    let (payer, third) = (owed(&mut world), world.channel(0, BTC));
+    world.agree(third, often(10, |terms| terms.incoming(1, 5_000))).unwrap();
+    world.publish(third, THEIRS, 1).unwrap();
+    for htlc in &world.unspent_htlcs(third) {
+        world.spend_htlc(third, htlc, Spender::Node).unwrap();
+    }
+    world.ignore_alarms(6);
+    stopped_by("payment-covered", world.agree(payer, |terms| terms.fails(1)));
+}
+
+/// Only their order tells the outputs apart.
+#[test]
+fn he_has_the_watchtower_claim_htlcs_that_look_like_the_cover() {
+    let mut world = bounded();
+    let payer = owed(&mut world);
+    for expiry in [IN + 1, IN - 1] {
+        world.agree(payer, often(5, |terms| terms.incoming(1, 50_000).until(expiry))).unwrap();
+    }
+    world.publish(payer, THEIRS, 3).unwrap();
+    let cover = world.unspent_htlcs(payer).into_iter().find(|htlc| htlc.cltv_expiry == IN).unwrap();
+    assert_eq!(claims(&mut world, [50_000]), [1]);
+    let (_, first) = world.defended().next().unwrap();
+    assert_eq!(Some(first.input[0].previous_output.vout), cover.transaction_output_index);
 }
 
 /// An exception in SECURITY.md. At the defended rate, it costs 6,800 satoshi to spend each coin.

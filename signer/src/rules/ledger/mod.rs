@@ -170,7 +170,10 @@ impl Ledger {
     pub fn resolve_on_chain(&mut self, place: Place, over: &Listed, claimed: bool) {
         let place = place.index();
         let is_it = |htlc: &&mut Htlc| htlc.listed == *over && htlc.state(place) == State::Pending;
-        let Some(htlc) = self.htlcs.iter_mut().find(is_it) else { return };
+        // Strays come last. The bound has not counted their fees, so even a claim does not make them cover.
+        let mut equal = self.htlcs.iter_mut().filter(is_it);
+        let Some(htlc) = (if claimed { equal.next() } else { equal.next_back() }) else { return };
+        let claimed = claimed && htlc.states & STRAY == 0;
         htlc.set(place, if claimed { State::Settled } else { State::Absent });
         // The transaction's worth must stay the same.
         if let (true, Some(balance)) = (over.outgoing != claimed, &mut self.balances[place]) {
