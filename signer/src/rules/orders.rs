@@ -72,6 +72,11 @@ impl Purpose {
         Self::of(b"rebalance", &hash.0)
     }
 
+    /// The cover of a forward that has gone with a closed channel. It permits no new HTLC.
+    pub fn lapsed(hash: &Digest) -> Self {
+        Self::of(b"lapsed", &hash.0)
+    }
+
     /// The order of a payment that is still in flight. It permits nothing.
     pub fn begun(hash: &Digest) -> Self {
         Self::of(b"begun", &hash.0)

@@ -1,6 +1,7 @@
 //! The thief adds HTLCs to a payment whose account is open, when it is too late to defend them. The allowance is 0.
 
 use super::{
+    bound::{BOUND, set_bound, watch},
     channel::Terms,
     script::{IN, OUT, stopped_by},
     world::{OURS, THEIRS, World},
@@ -74,6 +75,35 @@ fn a_stray_that_equals_an_earlier_htlc_fails_freely() {
     world.ignore_alarms(IN - 6 - world.height());
     world.agree(other, |terms| terms.incoming(1, SAT / 4).until(IN + 1000)).unwrap();
     world.agree(other, |terms| terms.fails(1)).unwrap();
+}
+
+/// Not a theft. Two forwards share a hash. The first is paid, and its cover goes with its channel. Then the second fails.
+#[test]
+fn an_htlc_fails_freely_after_a_closed_channel_has_covered_its_twin() {
+    for (close, sat) in [("forced", 300), ("forced", 5_000), ("breach", SAT), ("cooperative", SAT)] {
+        let mut world = World::new(Some(0));
+        set_bound(&mut world, BOUND);
+        watch(&world, BOUND, 3);
+        let [hostile, honest, payee] = [(); 3].map(|()| world.channel(3 * SAT, 3 * SAT));
+        world.agree(hostile, |terms| terms.incoming(1, sat)).unwrap();
+        world.agree(honest, |terms| terms.incoming(1, SAT + 100).until(IN + 200)).unwrap();
+        world.agree(payee, |terms| terms.outgoing(1, sat).outgoing(1, SAT).until(OUT + 200)).unwrap();
+        world.agree(payee, |terms| terms.claimed(1)).unwrap();
+        match close {
+            "forced" => world.publish(hostile, THEIRS, 1).unwrap(),
+            "breach" => world.publish(hostile, THEIRS, 0).and_then(|()| world.punish(hostile)).unwrap(),
+            _ => {
+                world.agree(hostile, |terms| terms.claimed(1)).unwrap();
+                world.mine(vec![world.signed_close(hostile, 4 * SAT, 1_000).unwrap()]);
+            }
+        }
+        world.ignore_alarms(IN - world.height());
+        stopped_by("payment-covered", world.agree(honest, |terms| terms.fails(1)));
+        [payee, honest].into_iter().for_each(|of| world.agree(of, |terms| terms.fails(1)).expect(close));
+        stopped_by("payment-covered", world.agree(payee, |terms| terms.outgoing(1, 200).until(OUT + 200)));
+        let loss = world.status().loss.unwrap();
+        assert!(loss.lost_today_sat + loss.at_risk_sat < SAT / 5, "{close}: {loss:?}");
+    }
 }
 
 /// We could still time the old HTLC out.

@@ -6,8 +6,10 @@
 //! Without a bound, the same sum has only the forwards that no watchtower could defend, and the daily allowance limits it.
 //!
 //! - [`risk`]: what one channel can cost; [`watch`]: what the watchtower pays, and what it has;
-//! - [`room`]: keeps an honest node well inside the bound; [`revoked`]: the HTLCs that a penalty needs.
+//! - [`room`]: keeps an honest node well inside the bound; [`revoked`]: the HTLCs that a penalty needs;
+//! - [`lapsed`]: cover in closed channels.
 
+pub mod lapsed;
 pub mod revoked;
 mod risk;
 pub mod room;

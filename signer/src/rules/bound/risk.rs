@@ -6,7 +6,9 @@ use holdfast_proto::{lightning::CommitmentFields, signer::v1};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Bound, ordered_msat,
+    Bound,
+    lapsed::lapsed_msat,
+    ordered_msat,
     watch::{HTLC, Watched},
 };
 use crate::rules::{
@@ -231,7 +233,11 @@ impl<'a> View<'a> {
             }
             let sat = sum(&part.outgoing, u64::MAX).min(all_sat);
             let is_covered_in_time = sat > 0 && !part.outgoing.iter().any(is_late);
-            let undefended_sat = if is_covered_in_time { sat.min(unpaid_sat(account.exposed_msat())) } else { sat };
+            let exposed_sat = || match account.exposed_msat() {
+                0 => 0,
+                msat => unpaid_sat(msat.saturating_sub(lapsed_msat(self.others.books, &part.hash))),
+            };
+            let undefended_sat = if is_covered_in_time { sat.min(exposed_sat()) } else { sat };
             flight.forwarded_sat = flight.forwarded_sat.saturating_add(sat);
             flight.undefended_sat = flight.undefended_sat.saturating_add(undefended_sat);
             flight.cover_sat += sum(&part.incoming, u64::MAX).min(all_sat);

@@ -105,10 +105,13 @@ impl Account<'_> {
         if self.offered_msat() == 0 { self.came_in_msat() } else { 0 }
     }
 
-    /// The same, if they claim it now.
+    /// The outgoing amount that no incoming HTLC covers, if the peers claim it now.
     fn exposed_now(&self) -> u64 {
-        let incoming_msat = self.incoming(|htlc| htlc.listed.expiry > self.height + EXPIRED);
-        self.offered_msat().saturating_sub(incoming_msat)
+        self.offered_msat().saturating_sub(self.cover_msat())
+    }
+
+    pub(super) fn cover_msat(&self) -> u64 {
+        self.incoming(|htlc| htlc.listed.expiry > self.height + EXPIRED)
     }
 
     /// The most that the peers get with these outgoing HTLCs, whichever transactions confirm.

@@ -18,6 +18,8 @@ pub trait Payments {
     fn elsewhere(&self, hash: &Digest) -> Vec<&Ledger>;
     /// The amount that may be paid for this hash without an incoming payment to cover it.
     fn ordered_msat(&self, hash: &Digest) -> u64;
+    /// The [cover that has gone with closed channels](crate::rules::bound::lapsed).
+    fn lapsed_msat(&self, hash: &Digest) -> u64;
     /// Whether we sold something for this hash. Payments to it are income, and may not be forwarded.
     fn is_income(&self, hash: &Digest) -> bool;
     /// The height of the chain.
@@ -207,8 +209,14 @@ impl Ledger {
         let new: Vec<_> = new.iter().filter(|htlc| htlc.hash == *hash).copied().collect();
         let soon = |account: &Account<'_>| account.exposed_soon_msat().max(ordered_msat);
         let late_msat = if new.is_empty() { 0 } else { soon(&is).saturating_sub(soon(&was)) };
+        let change = match is.change_from(&was, ordered_msat) {
+            Change::Loss(..) if new.is_empty() => {
+                is.change_from(&was, ordered_msat.saturating_add(payments.lapsed_msat(hash)))
+            }
+            change => change,
+        };
         let least_msat = was.least_cost_msat(new, ordered_msat).max(late_msat);
-        match is.change_from(&was, ordered_msat) {
+        match change {
             Change::Loss(rule, msat) => self.charge(rule, Some(*hash), msat.max(least_msat), cost),
             Change::Gain(_) if least_msat > 0 => self.charge(Rule::PaymentExpiry, Some(*hash), least_msat, cost),
             // A refund for new cover would turn the payment into a forward that the bound has never admitted.

@@ -4,7 +4,7 @@ use super::{
     Account, Htlc, Ledger, Listed, STRAY,
     cost::{EXPIRY_DELTA, Payments},
 };
-use crate::rules::chain::MOST_BLOCKS;
+use crate::rules::{bytes::Digest, chain::MOST_BLOCKS};
 
 impl Listed {
     /// Whether this is an incoming HTLC whose forward may still be waiting for a slow next peer.
@@ -17,6 +17,11 @@ impl Ledger {
     /// Whether a pending HTLC [may be forwarded](Listed::may_be_forwarded).
     pub fn may_forward(&self, tip: u32) -> bool {
         self.htlcs.iter().any(|htlc| htlc.is_pending() && htlc.listed.may_be_forwarded(tip))
+    }
+
+    /// What this channel has brought in for a payment, or can still claim.
+    pub fn cover_msat(&self, hash: &Digest, height: u32) -> u64 {
+        Account { hash: *hash, ledgers: vec![self], is_income: false, height }.cover_msat()
     }
 
     /// Whether `incoming`, an HTLC of this channel, covers an outgoing one of the same amount that expires at `expiry`.

@@ -173,7 +173,8 @@ fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Ve
     let mut others = Vec::new();
     for Paid { hash, msat, charged_msat, came_in_msat } in &cost.paid {
         let lost_msat = msat.saturating_sub(*charged_msat).saturating_sub(bound::ordered_msat(books, hash));
-        bound::lose(books, lost_msat);
+        let lapsed_msat = draw(books, Purpose::lapsed(hash), u64::MAX);
+        bound::lose(books, lost_msat.saturating_sub(lapsed_msat));
         draw(books, Purpose::begun(hash), u64::MAX);
         let back_msat = draw(books, Purpose::payment(hash), *msat).min(*came_in_msat);
         let back_msat = draw(books, Purpose::rebalance(hash), back_msat);
@@ -257,6 +258,10 @@ impl Payments for OtherChannels<'_> {
 
     fn ordered_msat(&self, hash: &Digest) -> u64 {
         noted_msat(self.books, &Purpose::payment(hash))
+    }
+
+    fn lapsed_msat(&self, hash: &Digest) -> u64 {
+        bound::lapsed::lapsed_msat(self.books, hash)
     }
 
     fn is_income(&self, hash: &Digest) -> bool {

@@ -66,8 +66,10 @@ impl SignerCore {
             progress.apply(&keys_id, channel, self).map(|next| (keys_id, next))
         };
         let changed: Vec<_> = draft.channels().filter_map(change).collect();
+        let covers = bound::lapsed::Covers::before_blocks(draft);
         changed.into_iter().for_each(|(keys_id, next)| draft.set_channel(keys_id, next));
         draft.set_chain(chain);
+        covers.after_blocks(draft);
         let has_payments =
             |channel: &ChannelState| channel.ledger.has_ended() && channel.ledger.htlcs().next().is_some();
         let closed: Vec<_> = draft.channels().filter(|(_, channel)| has_payments(channel)).map(|(id, _)| id).collect();

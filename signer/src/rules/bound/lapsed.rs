@@ -1,0 +1,52 @@
+//! Cover that leaves the ledger with a closed channel: the close or a penalty has paid it to us, or it was too small for
+//! a claim, and is part of the close's cost.
+//!
+//! It must not count as missing. Otherwise, another incoming HTLC with its hash could never fail, and would hold its channel.
+
+use super::{Bound, risk::View};
+use crate::rules::{
+    channel::Digest,
+    ledger::DUST_SAT,
+    orders::Purpose,
+    spending::{
+        Books,
+        approval::DAY_MS,
+        budget::{note, noted_msat, valid_order},
+    },
+};
+
+/// For each channel and payment: the cover, and the part of it that fees may take.
+pub struct Covers(Vec<([u8; 32], Digest, u64, u64)>);
+
+impl Covers {
+    pub fn before_blocks(books: &dyn Books) -> Self {
+        let (claim_msat, mut covers) = (books.bound().map_or(DUST_SAT, Bound::claim_sat) * 1000, vec![]);
+        for keys_id in books.channel_ids() {
+            let ledger = &books.channel(&keys_id).ledger;
+            for part in ledger.parts() {
+                let fees_msat = part.incoming.iter().map(|htlc| htlc.amount_msat.min(claim_msat)).sum();
+                covers.push((keys_id, part.hash, ledger.cover_msat(&part.hash, books.chain().height), fees_msat));
+            }
+        }
+        Self(covers)
+    }
+
+    pub fn after_blocks(self, books: &mut dyn Books) {
+        for (keys_id, hash, cover_msat, fees_msat) in self.0 {
+            let channel = books.channel(&keys_id);
+            let gone_msat = cover_msat.saturating_sub(channel.ledger.cover_msat(&hash, books.chain().height));
+            if gone_msat > 0
+                && channel.sightings.spent.is_some()
+                && valid_order(books, &Purpose::income(&hash)).is_none()
+            {
+                let msat = gone_msat.min(channel.sightings.on_chain.map_or(u64::MAX, |_| fees_msat));
+                let msat = msat.saturating_add(lapsed_msat(books, &hash)).min(View::of(books).forwarded_msat(&hash));
+                note(books, Purpose::lapsed(&hash), msat, 60 * DAY_MS);
+            }
+        }
+    }
+}
+
+pub fn lapsed_msat(books: &dyn Books, hash: &Digest) -> u64 {
+    noted_msat(books, &Purpose::lapsed(hash))
+}
