@@ -21,7 +21,7 @@ use crate::{
     guard::{Detail, Draft, Entry, Subject},
     memory::on_clean_stack,
     rules::{
-        Refusal,
+        Refusal, Rule,
         channel::{ChannelState, Step, Verdict, decide},
         node::NodeState,
         spending::{Books, settle::settle},
@@ -39,8 +39,8 @@ pub(super) struct Call<'a> {
     pub(super) is_done: Option<IsDone<'a>>,
 }
 
-/// Tells whether the records show that the node has long had its answer to a request.
-pub(super) type IsDone<'a> = Box<dyn Fn(&Draft<'_>) -> bool + 'a>;
+/// The rule that refuses a request once it was carried out, and whether the records agree that it was.
+pub(super) type IsDone<'a> = (Rule, Box<dyn Fn(&Draft<'_>) -> bool + 'a>);
 
 /// A parsed request. Nothing is decided yet.
 pub(super) struct Parsed<'a, T> {
@@ -138,17 +138,29 @@ impl SignerCore {
         let mut call = Call::new(self, caller);
         // Secret keys are only derived in here.
         let result = on_clean_stack(|| call.run(method, term, parse));
-        let error = result.as_ref().err().filter(|error| !self.came_second(call.is_done.as_ref(), error));
+        let error = result
+            .as_ref()
+            .err()
+            .filter(|error| !self.came_second(call.is_done.as_ref(), error, caller, &call.subject));
         self.report(method, caller, call.subject, started.elapsed(), error);
         result
     }
 
     /// A replica asks another signer if the first is slow. By the time the slow one decides, the channel or the payment may
-    /// have moved on. It still refuses, but that is no sign of an attack, and reaches neither the journal nor the alerts.
-    pub(super) fn came_second(&self, is_done: Option<&IsDone<'_>>, error: &Error) -> bool {
-        let is_late = matches!(error, Error::Refused { .. }) && is_done.is_some_and(|is_done| self.guard.look(is_done));
+    /// have moved on. It still refuses, but that is no sign of an attack: the journal notes it, and no alert fires.
+    pub(super) fn came_second(
+        &self,
+        is_done: Option<&IsDone<'_>>,
+        error: &Error,
+        caller: &Identity,
+        subject: &Subject,
+    ) -> bool {
+        let (Error::Refused { rule, .. }, Some((expected, is_done))) = (error, is_done) else { return false };
+        let is_late = rule == expected.name() && self.guard.look(is_done);
         if is_late {
             tracing::info!(%error, "a request came again after it was carried out");
+            let (caller, call) = (caller.to_string(), "drop-late-request".into());
+            self.guard.enter(Entry { caller, call, subject: subject.clone(), refusal: None });
         }
         is_late
     }

@@ -496,6 +496,15 @@ fn a_refusal_that_came_second_pages_nobody() {
     let steps = calls.map(|call| v1::Step { call: Some(call) }).into();
     signer.advance(&replica(), v1::AdvanceRequest { term: 1, steps, ..Default::default() }).unwrap();
     assert_eq!(world.status().refusals.values().sum::<u64>(), 0);
-    signer.sign_counterparty_commitment(&replica(), open.channel.signing(9, terms(2))).unwrap_err();
-    assert_eq!(world.status().refusals.values().sum::<u64>(), 1);
+
+    // None of these can have been answered before.
+    let mut other_point = open.channel.signing(2, terms(0));
+    other_point.commitment.as_mut().unwrap().number = 0;
+    for request in [open.channel.signing(9, terms(2)), open.channel.signing(1, terms(2)), other_point] {
+        signer.sign_counterparty_commitment(&replica(), request).unwrap_err();
+    }
+    let mut forged = open.channel.validating(1, terms(1));
+    forged.commitment.as_mut().unwrap().to_broadcaster_sat -= 1;
+    signer.validate_holder_commitment(&replica(), forged).unwrap_err();
+    assert_eq!(world.status().refusals.values().sum::<u64>(), 4);
 }

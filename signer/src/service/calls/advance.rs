@@ -65,7 +65,7 @@ impl<'a> Call<'a> {
                 let answer = answered.unwrap_or_else(|error| {
                     // The later steps of its channel fail with the same error.
                     if late.contains(&(part.subject.channel, error.clone()))
-                        || signer.came_second(part.is_done.as_ref(), &error)
+                        || signer.came_second(part.is_done.as_ref(), &error, caller, &part.subject)
                     {
                         late.push((part.subject.channel, error.clone()));
                     } else {

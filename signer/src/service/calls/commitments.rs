@@ -16,9 +16,10 @@ use lightning::{
 use prost::Message;
 
 use crate::{
+    guard::Draft,
     keys::{ChannelKeys, CommitmentSignatures, Secret, secp, verify_holder_commitment},
     rules::{
-        RulesConfig,
+        Rule, RulesConfig,
         bound::Bound,
         channel::{Bytes, ChannelState, Commitment, Countersigned, Early, Endorsement, Step, Verdict, decide, relay},
         ledger::{Fees, Listed, Money, Side},
@@ -50,16 +51,26 @@ impl<'a> Call<'a> {
         let passes = |pass: &Pass| signer.has_pass(pass);
         let money = Money::of(&signer.rules, &passes, Side::Counterparty, &parameters, &fields, &trimmed, &preimages)?;
         let money = Money { settled: settled(Side::Counterparty, &request.commitment)?, ..money };
+        let (funding, recorded, point) =
+            (recorded_outpoint(&of.funding), record(&commitment)?, fields.per_commitment_point);
         let step = Step::SignCounterparty {
-            funding: recorded_outpoint(&of.funding),
+            funding,
             number: fields.number.get(),
-            point: recorded_point(&fields.per_commitment_point),
-            commitment: record(&commitment)?,
+            point: recorded_point(&point),
+            commitment: recorded,
             penalty_msat: money.penalty_msat(&signer.rules, &parameters, &fields),
             money,
         };
         let (keys_id, number) = (of.keys_id, fields.number.get());
-        self.is_done = Some(Box::new(move |draft| draft.channel(&keys_id).counterparty.revoked >= Some(number)));
+        // The guard has the secret of every revoked commitment, but the content of the last one only.
+        let is_revoked = move |draft: &Draft<'_>| {
+            let state = draft.channel(&keys_id);
+            let secret = state.counterparty.secrets.get(number).and_then(|of| parse::secret_key("secret", &of).ok());
+            let signed = state.funding(funding).and_then(|funding| funding.counterparty.get(&number));
+            secret.is_some_and(|secret| Secret::new(secret).public_key() == point)
+                && signed.is_none_or(|of| *of == recorded)
+        };
+        self.is_done = Some((Rule::CommitmentNumber, Box::new(is_revoked)));
         let rules = move |state: &ChannelState| {
             let mut verdict = decide(&signer.rules, state, &step)?;
             if let (Verdict::Next(next), Some(bound)) = (&mut verdict, Bound::of(&signer.rules)) {
@@ -86,8 +97,10 @@ impl<'a> Call<'a> {
         let shown = Shown::parse(&request)?;
         let (keys_id, number) = (of.keys_id, shown.fields.number.get());
         self.subject.number = Some(number);
-        self.is_done = Some(Box::new(move |draft| draft.channel(&keys_id).holder.revoked >= Some(number)));
         let funding = recorded_outpoint(&of.funding);
+        // For a registered funding output, this rule comes after the check of the peer's signatures.
+        let is_verified = move |draft: &Draft<'_>| draft.channel(&keys_id).funding(funding).is_some();
+        self.is_done = Some((Rule::HolderRevoked, Box::new(is_verified)));
         let answer = || Ok(v1::ValidateHolderCommitmentResponse {});
 
         let channel = signer.channel(&of.keys_id);

@@ -43,10 +43,12 @@ impl<'a> Call<'a> {
         let leaving = what.map(|what| Leaving::parse(what, &invoice)).transpose()?;
         let approval = order.as_ref().map(SignedOrder::approval).or_else(|| leaving.as_ref()?.approval());
         self.subject.detail = approval.map_or(Detail::None, Detail::Approval);
-        if let Some(Leaving::Payment { hash, .. }) = &leaving {
+        if let Some(Leaving::Payment { hash, msat, .. }) = &leaving
+            && order.as_ref().is_none_or(|order| *msat <= order.msat)
+        {
             let payment = Purpose::payment(hash);
-            self.is_done =
-                Some(Box::new(move |draft| draft.order(&payment).is_some_and(|paid| paid.kind == Kind::Income)));
+            let is_paid = move |draft: &Draft<'_>| draft.order(&payment).is_some_and(|paid| paid.kind == Kind::Income);
+            self.is_done = Some((Rule::PaymentCovered, Box::new(is_paid)));
         }
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             if let Some(order) = &order {
