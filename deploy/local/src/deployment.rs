@@ -91,6 +91,7 @@ struct Settings {
     logs: PathBuf,
     node_tables: &'static str,
     default_allowance: bool,
+    bounded: bool,
     progress: fn(&str),
 }
 
@@ -338,6 +339,7 @@ impl Deployment {
                     token: &self.token,
                     guard: &guard,
                     distance: *distance,
+                    bounded: self.settings.bounded,
                 };
                 Signer::new(&blueprint, host()?)
             })

@@ -65,25 +65,28 @@ pub(crate) struct Blueprint<'a> {
     pub guard: &'a [&'a Postgres],
     /// The round-trip time to the replicas.
     pub distance: Option<Duration>,
+    pub bounded: bool,
 }
 
 impl Signer {
     /// Prepares a host in `<folder>/<name>`, which has no keys yet.
     pub(crate) fn new(blueprint: &Blueprint<'_>, host: Host) -> Result<Self> {
-        let Blueprint { name, folder, logs, programs, authority, custody, token, guard, distance } = *blueprint;
+        let Blueprint { name, folder, logs, programs, authority, custody, token, guard, distance, bounded } =
+            *blueprint;
         let home = folder.join(name);
         let (configuration, data) = (home.join("signer.toml"), home.join("data"));
         let (endpoint, health) = (host.port()?, host.port()?);
         let identity = home.join(format!("signer-{name}"));
         let content = format!(
             "network = \"regtest\"\ndata_dir = {}\nlisten = \"{}\"\nhealth_listen = \"{}\"\n\
-             [tls]\ncertificate = {}\nkey = {}\nca = {}\n{}{}",
+             [tls]\ncertificate = {}\nkey = {}\nca = {}\n{}{}{}",
             quoted(&data),
             endpoint.address(),
             health.address(),
             quoted(&identity.with_extension("pem")),
             quoted(&identity.with_extension("key")),
             quoted(&home.join("ca.pem")),
+            if bounded { "[rules]\nmax_daily_loss_sat = 25000000\n" } else { "" },
             custody_table(custody, token, &home),
             guard_table(guard),
         );

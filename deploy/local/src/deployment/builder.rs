@@ -40,6 +40,7 @@ pub struct Builder {
     folder: Option<PathBuf>,
     node_tables: &'static str,
     default_allowance: bool,
+    bounded: bool,
     progress: fn(&str),
 }
 
@@ -64,6 +65,7 @@ impl Default for Builder {
             folder: None,
             node_tables: "",
             default_allowance: false,
+            bounded: false,
             progress: |_| (),
         }
     }
@@ -167,6 +169,12 @@ impl Builder {
         self
     }
 
+    /// Gives the signers the `max_daily_loss_sat` that `holdfast init` writes.
+    pub fn bounded(mut self) -> Self {
+        self.bounded = true;
+        self
+    }
+
     /// Calls `progress` with a description of each step.
     pub fn progress(mut self, progress: fn(&str)) -> Self {
         self.progress = progress;
@@ -265,6 +273,7 @@ impl Builder {
                 logs,
                 node_tables,
                 default_allowance,
+                bounded: self.bounded,
                 progress,
             },
             folder,
