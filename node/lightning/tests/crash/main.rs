@@ -16,6 +16,7 @@ mod log;
 mod net;
 mod node;
 mod ours;
+mod outcomes;
 mod pair;
 mod reader;
 mod rng;

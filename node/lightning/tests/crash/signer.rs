@@ -39,6 +39,7 @@ use lightning_invoice::{Currency, InvoiceBuilder};
 use crate::{
     chain::{Chain, Source},
     check::Violation,
+    outcomes::Outcomes,
     rng::aside,
 };
 
@@ -64,10 +65,26 @@ pub struct Heard {
     pub trimmed: Mutex<usize>,
     /// Commitments whose requests did not list all HTLCs.
     pub incomplete: Mutex<Vec<v1::Commitment>>,
+    outcomes: Mutex<BTreeMap<Vec<u8>, Outcomes>>,
 }
 
 impl Heard {
+    fn check_outcomes(&self, channel: &Option<v1::ChannelRef>, commitment: &Option<v1::Commitment>, is_ours: bool) {
+        let (keys_id, new) = (&channel.as_ref().unwrap().channel_keys_id, commitment.as_ref().unwrap());
+        let we_fund = self.parameters.lock().unwrap()[keys_id].is_outbound_from_holder;
+        let mut outcomes = self.outcomes.lock().unwrap();
+        let of = outcomes.entry(keys_id.clone()).or_default();
+        let is_right = if is_ours { of.ours(new) } else { of.theirs(new, we_fund) };
+        if !is_right {
+            let error = Error::misuse("outcomes", format!("are wrong (our commitment: {is_ours}): {new:?}"));
+            self.refusals.lock().unwrap().push(Violation::Refused("advance", error));
+        }
+    }
+
     fn asked(&self, request: &dyn Any) {
+        if let Some(v1::SignCounterpartyCommitmentRequest { channel, commitment, .. }) = request.downcast_ref() {
+            self.check_outcomes(channel, commitment, false);
+        }
         if let Some(v1::RegisterFundingRequest { channel: Some(channel), parameters: Some(parameters), .. }) =
             request.downcast_ref()
         {
@@ -80,6 +97,7 @@ impl Heard {
                 Some(Call::SignCounterpartyCommitment(request)) => (&request.channel, &request.commitment),
                 _ => continue,
             };
+            self.check_outcomes(channel, commitment, matches!(step.call, Some(Call::ValidateHolderCommitment(_))));
             let (keys_id, commitment) = (&channel.as_ref().unwrap().channel_keys_id, commitment.as_ref().unwrap());
             *self.trimmed.lock().unwrap() += commitment.trimmed.len();
             // Each balance is rounded down to a satoshi.
