@@ -11,7 +11,7 @@ use crate::rules::{
     spending::{
         Books,
         approval::DAY_MS,
-        budget::{note, noted_msat, valid_order},
+        budget::{draw, note, noted_msat, valid_order},
     },
 };
 
@@ -34,12 +34,15 @@ impl Covers {
     pub fn after_blocks(self, books: &mut dyn Books) {
         for (keys_id, hash, cover_msat, fees_msat) in self.0 {
             let channel = books.channel(&keys_id);
-            let gone_msat = cover_msat.saturating_sub(channel.ledger.cover_msat(&hash, books.chain().height));
-            if gone_msat > 0
-                && channel.sightings.spent.is_some()
+            let left_msat = channel.ledger.cover_msat(&hash, books.chain().height);
+            if left_msat > cover_msat {
+                // A late claim must not make it count twice.
+                draw(books, Purpose::lapsed(&hash), left_msat - cover_msat);
+            } else if left_msat < cover_msat
+                && channel.ledger.has_ended()
                 && valid_order(books, &Purpose::income(&hash)).is_none()
             {
-                let msat = gone_msat.min(channel.sightings.on_chain.map_or(u64::MAX, |_| fees_msat));
+                let msat = (cover_msat - left_msat).min(channel.sightings.on_chain.map_or(u64::MAX, |_| fees_msat));
                 let msat = msat.saturating_add(lapsed_msat(books, &hash)).min(View::of(books).forwarded_msat(&hash));
                 note(books, Purpose::lapsed(&hash), msat, 60 * DAY_MS);
             }
