@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     const NODE: &str = "holdfast/node/v1/node.proto";
     const FILES: [&str; 3] = ["holdfast/signer/v1/signer.proto", "holdfast/signer/v1/error.proto", NODE];
     // These messages contain secrets. src/redact.rs implements `Debug` for them.
-    const SECRET: [&str; 24] = [
+    const SECRET: &[&str] = &[
         "holdfast.signer.v1.GetReplicaSecretsResponse",
         "holdfast.signer.v1.EcdhRequest",
         "holdfast.signer.v1.EcdhResponse",
@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "holdfast.node.v1.FindRouteRequest",
         "holdfast.node.v1.Payment",
         "holdfast.node.v1.SettleInvoiceRequest",
+        "holdfast.node.v1.RevealPreimageResponse",
         "holdfast.node.v1.CreateRefundResponse",
         "holdfast.node.v1.ClaimRefundRequest",
         "holdfast.node.v1.DecodeRequest",
@@ -62,7 +63,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
     config.enum_attribute(".holdfast.node.v1.SubmitRequest.call", "#[allow(clippy::large_enum_variant)]");
-    tonic_prost_build::configure().skip_debug(SECRET).compile_fds_with_config(descriptors.clone(), config)?;
+    tonic_prost_build::configure()
+        .skip_debug(SECRET.iter().copied())
+        .compile_fds_with_config(descriptors.clone(), config)?;
     tonic_prost_build::configure()
         .skip_debug(["holdfast.front.v1.Session", "holdfast.front.v1.Messages"])
         .codec_path("crate::front::SmallBuffers")

@@ -24,6 +24,7 @@ pub mod receipts;
 mod redact;
 pub mod roles;
 pub mod scid;
+pub mod scope;
 pub mod signers;
 pub mod tls;
 mod wipe;

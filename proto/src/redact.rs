@@ -52,7 +52,7 @@ redacted! {
     node::InvoiceDetails { node_id, payment_hash, final_cltv_delta, route_hints, multi_part; payment_secret, metadata }
     node::CreateInvoiceRequest {
         amount_msat, description, expiry, label, hold, payment_hash, final_cltv_delta, metadata, idempotency_key,
-        description_hash; preimage
+        description_hash, route_hints, only_given_hints; preimage
     }
     node::PayInvoiceRequest {
         amount_msat, max_fee_msat, wait, retry_for, label, idempotency_key, allow_internal, route, details;
@@ -69,6 +69,7 @@ redacted! {
     node::FindRouteRequest { node_id, amount_msat, max_fee_msat, max_hops, max_cltv_delta, max_parts; invoice }
     node::SettleInvoiceRequest { payment_hash; preimage }
     node::CreateRefundResponse { payment; refund }
+    node::RevealPreimageResponse { ; preimage }
     node::ClaimRefundRequest { label, wait, idempotency_key; refund }
     node::DecodeRequest { ; text }
     node::Payment {

@@ -87,6 +87,9 @@ pub trait Backend: Send + Sync + 'static {
     /// From the database.
     async fn revoked_tokens(&self) -> Result<v1::ListRevokedTokensResponse, Error>;
 
+    /// From the database.
+    async fn filter_owned(&self, request: v1::FilterOwnedRequest) -> Result<v1::FilterOwnedResponse, Error>;
+
     /// What each operator may do.
     fn operators(&self) -> Arc<Operators>;
 

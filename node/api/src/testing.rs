@@ -90,6 +90,10 @@ impl Backend for Fake {
         self.leads.then_some(Htlcs { inbound: 1, inbound_msat: 1_000, ..Htlcs::default() })
     }
 
+    async fn filter_owned(&self, request: v1::FilterOwnedRequest) -> Result<v1::FilterOwnedResponse, Error> {
+        Ok(v1::FilterOwnedResponse { ids: request.ids })
+    }
+
     async fn revoked_tokens(&self) -> Result<v1::ListRevokedTokensResponse, Error> {
         Ok(v1::ListRevokedTokensResponse::default())
     }

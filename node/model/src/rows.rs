@@ -96,6 +96,7 @@ pub struct PaymentFilter {
     pub kind: Option<PaymentKind>,
     pub status: Option<PaymentStatus>,
     pub label: Option<String>,
+    pub scope: Option<holdfast_proto::scope::Scope>,
     /// Created at or after this time.
     pub since_ms: Option<u64>,
     /// Created before this time.

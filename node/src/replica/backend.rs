@@ -24,9 +24,10 @@ use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentOrder, Paymen
 use holdfast_proto::{
     error::Error,
     node::{
-        Word, duration, signed, timestamp,
+        Word, count, duration, signed, timestamp,
         v1::{self, list_payments_request::Start},
     },
+    scope::Scope,
 };
 
 use super::{Replica, Role};
@@ -95,6 +96,10 @@ impl Backend for Replica {
                 info.leading = true;
                 info.term = signed(term);
                 node.describe(&mut info);
+                let newer = self.bitcoind.status().height.filter(|height| count(*height) > info.block_height);
+                let behind = newer.map(|height| format!("the node has yet to process block {height}"));
+                info.chain_trouble = self.chain_trouble().or(behind).unwrap_or_default();
+                info.min_fee_rate_sat_per_kw = count(self.fees.floor());
             }
             None => {
                 let node_id = *self.node_id.lock().unwrap_or_else(PoisonError::into_inner);
@@ -136,6 +141,13 @@ impl Backend for Replica {
     async fn revoked_tokens(&self) -> Result<v1::ListRevokedTokensResponse, Error> {
         let list = gateways::revoked_tokens(&*self.reader).await?;
         Ok(v1::ListRevokedTokensResponse { now: self.node().map(|node| node.gateways.now()), ..list })
+    }
+
+    async fn filter_owned(&self, request: v1::FilterOwnedRequest) -> Result<v1::FilterOwnedResponse, Error> {
+        let scope: Scope = request.scope.parse()?;
+        let ids = request.ids.iter().map(|id| hash("ids", id)).collect::<Result<Vec<_>, _>>()?;
+        let owned = self.reader.owned(&scope, request.kind(), &ids).await?;
+        Ok(v1::FilterOwnedResponse { ids: owned.iter().map(hex::encode).collect() })
     }
 
     fn operators(&self) -> Arc<Operators> {
@@ -188,6 +200,7 @@ impl Backend for Replica {
             kind: None,
             status: status(request.status)?,
             label: Some(request.label).filter(|label| !label.is_empty()),
+            scope: scope(&request.scope)?,
             since_ms: time("since", request.since)?,
             until_ms: time("until", request.until)?,
         };
@@ -212,6 +225,7 @@ impl Backend for Replica {
             kind: Some(PaymentKind::Bolt11),
             status: None,
             label: Some(request.label).filter(|label| !label.is_empty()),
+            scope: scope(&request.scope)?,
             since_ms: time("since", request.since)?,
             until_ms: time("until", request.until)?,
         };
@@ -265,6 +279,10 @@ impl Replica {
     async fn expired_through_s(&self, direction: Option<Direction>) -> Result<u64, Error> {
         Ok(if direction == Some(Direction::Outbound) { 0 } else { expired_through_s(&*self.reader).await? })
     }
+}
+
+fn scope(name: &str) -> Result<Option<Scope>, Error> {
+    (!name.is_empty()).then(|| name.parse()).transpose()
 }
 
 /// None if it is not specified.

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use holdfast_api::{LeaderCalls, NodeOps};
 use holdfast_lightning::LightningNode;
 use holdfast_model::LazyList;
-use holdfast_proto::{error::Error, node::v1};
+use holdfast_proto::{error::Error, node::v1, scope::Scope};
 use tokio::task::block_in_place;
 
 use super::receipts::Receipts;
@@ -25,7 +25,11 @@ impl ApiCalls {
 #[async_trait]
 impl LeaderCalls for ApiCalls {
     async fn new_address(&self, request: v1::NewAddressRequest) -> Result<v1::WalletAddress, Error> {
+        let scope = Scope::of_key(&request.idempotency_key);
         let address = self.recorded(self.0.onchain.new_address(request)).await?;
+        if let Some(scope) = scope {
+            self.0.gateways.assign_address(&scope, &address.address).await?;
+        }
         self.0.restore().witnessed().await;
         Ok(address)
     }
@@ -112,6 +116,18 @@ impl LeaderCalls for ApiCalls {
 
     async fn set_channel_policy(&self, request: v1::SetChannelPolicyRequest) -> Result<v1::Channel, Error> {
         self.0.channels.set_policy(request).await
+    }
+
+    async fn restrict_channel(&self, request: v1::RestrictChannelRequest) -> Result<v1::Channel, Error> {
+        self.0.channels.restrict(request).await
+    }
+
+    async fn get_sweeps(&self, _: v1::GetSweepsRequest) -> Result<v1::GetSweepsResponse, Error> {
+        Ok(block_in_place(|| self.0.sweeps()))
+    }
+
+    async fn reveal_preimage(&self, request: v1::RevealPreimageRequest) -> Result<v1::RevealPreimageResponse, Error> {
+        self.0.payments.reveal_preimage(request).await
     }
 
     async fn sign_message(&self, request: v1::SignMessageRequest) -> Result<v1::SignMessageResponse, Error> {

@@ -95,7 +95,8 @@ impl Command {
             Self::Create(create) => create.run(cluster).await,
             Self::List { page: Page { limit, page_token }, label, since, until } => {
                 let (since, until) = (since.map(|when| when.0), until.map(|when| when.0));
-                let request = v1::ListInvoicesRequest { page_size: limit, page_token, label, since, until };
+                let request =
+                    v1::ListInvoicesRequest { scope: String::new(), page_size: limit, page_token, label, since, until };
                 let list = cluster.on_any(async |mut c| c.list_invoices(request.clone()).await).await?;
                 let columns =
                     ["payment_hash", "create_time", "state", "amount_msat", "received_msat", "description", "label"];
@@ -154,6 +155,7 @@ impl Create {
             idempotency_key: key.to_string(),
             description_hash: self.description_hash.map(|hash| hash.0).unwrap_or_default(),
             preimage: self.preimage.map(read_preimage).transpose()?.unwrap_or_default(),
+            ..Default::default()
         };
         let call = async |mut c: Client| c.create_invoice(request.clone()).await;
         let created = cluster.on_leader(Call::Quick(Some(&key)), call).await?;

@@ -383,6 +383,7 @@ impl Probe {
 impl List {
     async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         let request = v1::ListPaymentsRequest {
+            scope: String::new(),
             page_size: self.page.limit,
             page_token: self.page.page_token,
             direction: self.direction.unwrap_or_default().into(),

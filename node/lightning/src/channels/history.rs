@@ -16,6 +16,7 @@ use crate::commit::kv::BufferedKv;
 
 /// By funding output.
 const NAMESPACE: &str = "channel-history";
+const ANCHOR_SAT: u64 = 330;
 
 pub struct History {
     kv: Arc<BufferedKv>,
@@ -35,6 +36,9 @@ struct Record {
     local_msat: u64,
     closing_txid: String,
     closing_height: Option<u32>,
+    has_anchors: Option<bool>,
+    closed_by_us: Option<bool>,
+    closing_fee_sat: u64,
 }
 
 impl History {
@@ -50,6 +54,7 @@ impl History {
                 let record = record.get_or_insert_default();
                 record.capacity_sat = channel.channel_value_satoshis;
                 record.short_id = channel.short_channel_id;
+                record.has_anchors = channel.channel_type.as_ref().map(|it| it.requires_anchors_zero_fee_htlc_tx());
                 (record.initiator, record.announced) = (channel.is_outbound, channel.is_announced);
             });
         }
@@ -59,6 +64,11 @@ impl History {
         self.change(funding, |record| {
             let record = record.get_or_insert_default();
             (record.kind, record.local_msat) = (kind(reason).into(), local_msat.unwrap_or(0));
+            record.closed_by_us = match reason {
+                ClosureReason::LocallyInitiatedCooperativeClosure => Some(true),
+                ClosureReason::CounterpartyInitiatedCooperativeClosure => Some(false),
+                _ => None,
+            };
         });
     }
 
@@ -71,12 +81,19 @@ impl History {
                 return;
             };
             (record.closing_txid, record.closing_height) = (tx.compute_txid().to_string(), height);
+            let paid = tx.output.iter().map(|output| output.value.to_sat()).filter(|sat| *sat != ANCHOR_SAT);
+            record.closing_fee_sat = record.capacity_sat.saturating_sub(paid.sum());
         });
     }
 
     /// Adds what is known to the message of a closed channel.
     pub fn complete(&self, channel: v1::Channel) -> v1::Channel {
         let Some(record) = self.get(&channel.funding_outpoint) else { return channel };
+        let channel_type = match record.has_anchors {
+            Some(true) => v1::ChannelType::Anchors,
+            Some(false) => v1::ChannelType::StaticRemoteKey,
+            None => v1::ChannelType::Unspecified,
+        };
         v1::Channel {
             capacity_sat: signed(record.capacity_sat),
             short_channel_id: record.short_id.map(scid::format).unwrap_or_default(),
@@ -84,6 +101,10 @@ impl History {
             announced: record.announced,
             close_kind: record.kind,
             local_msat: signed(record.local_msat),
+            remote_msat: signed((record.capacity_sat * 1000).saturating_sub(record.local_msat)),
+            channel_type: channel_type.into(),
+            closed_by_us: record.closed_by_us,
+            closing_fee_sat: signed(record.closing_fee_sat),
             closing_txid: record.closing_txid,
             closing_height: record.closing_height.map(count),
             ..channel

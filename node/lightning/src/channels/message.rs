@@ -6,15 +6,16 @@ use holdfast_proto::{
     node::{count, signed, timestamp, v1},
 };
 use lightning::{
+    chain::channelmonitor::Balance,
     ln::channel_state::{ChannelDetails, ChannelShutdownState},
     types::payment::PaymentHash,
 };
 
-use crate::gossip::scid;
+use crate::{gossip::scid, peers::restriction::Restriction};
 
 /// `closes_again` is set if the channel was closing at the last takeover. LDK shows it as open until its peer is back.
 /// `lost` is set if it closes because the signer has lost its record.
-pub fn of(channel: &ChannelDetails, closes_again: bool, lost: bool) -> v1::Channel {
+pub fn of(channel: &ChannelDetails, restriction: Restriction, closes_again: bool, lost: bool) -> v1::Channel {
     let shuts_down = !matches!(channel.channel_shutdown_state, None | Some(ChannelShutdownState::NotShuttingDown));
     let closing = shuts_down || closes_again;
     let anchors = channel.channel_type.as_ref().is_some_and(|kind| kind.requires_anchors_zero_fee_htlc_tx());
@@ -26,6 +27,7 @@ pub fn of(channel: &ChannelDetails, closes_again: bool, lost: bool) -> v1::Chann
     let channel_type = if anchors { v1::ChannelType::Anchors } else { v1::ChannelType::StaticRemoteKey };
     let (pending_htlcs, peer) = (pending_htlcs(channel), &channel.counterparty);
     let [local_msat, remote_msat] = sides_msat(channel, &pending_htlcs, anchors).map(signed);
+    let [min_forward_msat, max_forward_msat] = forward_limits_msat(channel, restriction).map(signed);
     v1::Channel {
         channel_id: channel.channel_id.to_string(),
         user_channel_id: format!("{:032x}", channel.user_channel_id),
@@ -60,22 +62,53 @@ pub fn of(channel: &ChannelDetails, closes_again: bool, lost: bool) -> v1::Chann
             close_delay_blocks: 0,
         }),
         htlcs: pending_htlcs,
+        min_forward_msat,
+        max_forward_msat,
+        disabled: restriction.disabled,
+        confirmations: count(channel.confirmations.unwrap_or(0)),
+        required_confirmations: count(channel.confirmations_required.unwrap_or(0)),
         fee_rate_sat_per_kw: count(channel.feerate_sat_per_1000_weight.unwrap_or(0)),
         ..Default::default()
     }
 }
 
+/// The smallest and the largest HTLC in its policy. LDK offers at most 90 % of the capacity.
+pub fn forward_limits_msat(channel: &ChannelDetails, restriction: Restriction) -> [u64; 2] {
+    let peer = &channel.counterparty;
+    let usual_max = peer.outbound_htlc_maximum_msat.unwrap_or(0).min(channel.channel_value_satoshis * 900);
+    [restriction.min_msat.or(peer.outbound_htlc_minimum_msat).unwrap_or(0), restriction.max_msat.unwrap_or(usual_max)]
+}
+
 fn pending_htlcs(channel: &ChannelDetails) -> Vec<v1::PendingHtlc> {
-    let htlc = |inbound, amount_msat, hash: PaymentHash, expiry: u32| v1::PendingHtlc {
-        inbound,
-        amount_msat: signed(amount_msat),
-        payment_hash: hash.to_string(),
-        expiry_height: count(expiry),
-    };
-    let inbound =
-        channel.pending_inbound_htlcs.iter().map(|h| htlc(true, h.amount_msat, h.payment_hash, h.cltv_expiry));
-    let outbound = channel.pending_outbound_htlcs.iter();
-    inbound.chain(outbound.map(|h| htlc(false, h.amount_msat, h.payment_hash, h.cltv_expiry))).collect()
+    let inbound = channel.pending_inbound_htlcs.iter().map(|h| v1::PendingHtlc {
+        dust: h.is_dust,
+        id: Some(signed(h.htlc_id)),
+        ..htlc(true, h.amount_msat, h.payment_hash, h.cltv_expiry)
+    });
+    let outbound = channel.pending_outbound_htlcs.iter().map(|h| v1::PendingHtlc {
+        dust: h.is_dust,
+        id: h.htlc_id.map(signed),
+        ..htlc(false, h.amount_msat, h.payment_hash, h.cltv_expiry)
+    });
+    inbound.chain(outbound).collect()
+}
+
+fn htlc(inbound: bool, amount_msat: u64, hash: PaymentHash, expiry: u32) -> v1::PendingHtlc {
+    let (amount_msat, expiry_height) = (signed(amount_msat), count(expiry));
+    v1::PendingHtlc { inbound, amount_msat, payment_hash: hash.to_string(), expiry_height, ..Default::default() }
+}
+
+fn htlc_on_chain(balance: &Balance) -> Option<v1::PendingHtlc> {
+    match *balance {
+        Balance::ContentiousClaimable { amount_satoshis, payment_hash, timeout_height: expiry, .. }
+        | Balance::MaybePreimageClaimableHTLC { amount_satoshis, payment_hash, expiry_height: expiry } => {
+            Some(htlc(true, amount_satoshis * 1000, payment_hash, expiry))
+        }
+        Balance::MaybeTimeoutClaimableHTLC { amount_satoshis, payment_hash, claimable_height, .. } => {
+            Some(htlc(false, amount_satoshis * 1000, payment_hash, claimable_height))
+        }
+        _ => None,
+    }
 }
 
 /// Our balance and the peer's. LDK shows each only as far as it exceeds its reserve and the funder's anchors, but one of
@@ -102,9 +135,16 @@ pub fn with_refusal(channel: v1::Channel, refusal: Option<Error>) -> v1::Channel
     v1::Channel { usable: false, refusal: format!("{refusal}; {remedy}"), ..channel }
 }
 
-/// A closed channel, with the details that its row has.
-pub fn of_closed(row: ChannelRow) -> v1::Channel {
+/// A closed channel, with the details that its row has, and what is `left` in its monitor.
+pub fn of_closed(row: ChannelRow, left: &[Balance]) -> v1::Channel {
+    let maturity = |balance: &Balance| match balance {
+        Balance::ClaimableAwaitingConfirmations { confirmation_height, .. } => Some(count(*confirmation_height)),
+        _ => None,
+    };
     v1::Channel {
+        closing_sat: signed(left.iter().map(Balance::claimable_amount_satoshis).sum()),
+        maturity_height: left.iter().filter_map(maturity).max(),
+        htlcs: left.iter().filter_map(htlc_on_chain).collect(),
         channel_id: hex::encode(row.channel_id),
         user_channel_id: format!("{:032x}", row.user_channel_id),
         counterparty: row.counterparty.map(hex::encode).unwrap_or_default(),

@@ -27,16 +27,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use bitcoin::Network;
 use holdfast_chain::FeeEstimates;
 use holdfast_model::{ChannelRow, ChannelState};
-use holdfast_proto::{
-    error::Error,
-    node::{signed, v1},
-};
+use holdfast_proto::{error::Error, node::v1};
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::{Wallet, WalletError};
-use lightning::{
-    chain::channelmonitor::Balance,
-    ln::{channel_state::ChannelDetails, types::ChannelId},
-};
+use lightning::ln::{channel_state::ChannelDetails, types::ChannelId};
 use tokio::sync::Notify;
 
 use self::{
@@ -49,7 +43,7 @@ use self::{
 use super::{
     calls::{Calls, outcomes::Outcomes, parse},
     ldk::{ChainMonitor, ChannelManager},
-    peers::dialer::Dialer,
+    peers::{dialer::Dialer, restriction::Restriction},
     restore::{Doubt, Forgotten, Restore},
 };
 
@@ -103,8 +97,7 @@ impl Channels {
 
     fn closed_message(&self, row: ChannelRow) -> v1::Channel {
         let left = self.monitors.get_monitor(ChannelId(row.channel_id)).map(|monitor| self.unfunded.left_in(&monitor));
-        let closing_sat = signed(left.iter().flatten().map(Balance::claimable_amount_satoshis).sum());
-        self.history.complete(v1::Channel { closing_sat, ..message::of_closed(row) })
+        self.history.complete(message::of_closed(row, &left.unwrap_or_default()))
     }
 
     /// Finds a channel that has not closed.
@@ -143,7 +136,9 @@ impl Channels {
 
     fn message(&self, channel: &ChannelDetails) -> v1::Channel {
         let id = &channel.channel_id;
-        let known = message::of(channel, self.calls.queue().close_records().has_begun(id), self.lost.contains(id));
+        let restriction = channel.short_channel_id.map(|id| Restriction::of(&self.prices.kv, id)).unwrap_or_default();
+        let known =
+            message::of(channel, restriction, self.calls.queue().close_records().has_begun(id), self.lost.contains(id));
         let refusal = channel.funding_txo.and_then(|funding| self.keys.refusal(&funding));
         self.unless_in_doubt(id, message::with_refusal(known, refusal))
     }

@@ -8,8 +8,8 @@ use std::ops::RangeInclusive;
 use holdfast_proto::{error::Error, node::v1};
 use lightning::{ln::channelmanager::MIN_CLTV_EXPIRY_DELTA, util::config::ChannelConfigUpdate};
 
-use super::{Channels, open::misuse};
-use crate::calls::limits;
+use super::{Channels, message::forward_limits_msat, open::misuse};
+use crate::{calls::limits, peers::restriction::Restriction};
 
 /// In parts per million. A fee above the payment itself must be a mistake.
 const MAX_FEE_PPM: u32 = 1_000_000;
@@ -29,6 +29,51 @@ impl Channels {
         })?;
         self.calls.committed().await?;
         Ok(self.message(&self.find(&request.channel_id)?))
+    }
+
+    pub async fn restrict(&self, request: v1::RestrictChannelRequest) -> Result<v1::Channel, Error> {
+        tokio::task::block_in_place(|| self.calls.queue().with_state(|| self.restrict_now(&request)))?;
+        self.calls.committed().await?;
+        Ok(self.message(&self.find(&request.channel_id)?))
+    }
+
+    fn restrict_now(&self, request: &v1::RestrictChannelRequest) -> Result<(), Error> {
+        self.calls.must_run()?;
+        let channel = self.find(&request.channel_id)?;
+        let unconfirmed = || Error::misuse("channel_id", "has no short id yet: wait until its funding confirms");
+        let (short_id, peer) = (channel.short_channel_id.ok_or_else(unconfirmed)?, &channel.counterparty);
+        let least = peer.outbound_htlc_minimum_msat.unwrap_or(0);
+        let most = peer.outbound_htlc_maximum_msat.unwrap_or(0);
+        let amount = |field: &str, msat: Option<i64>| {
+            let wrong = || Error::misuse(field, format!("must be {least} to {most}, as agreed with the peer"));
+            let allowed = |msat: i64| u64::try_from(msat).ok().filter(|msat| (least..=most).contains(msat));
+            msat.map(|msat| allowed(msat).ok_or_else(wrong)).transpose()
+        };
+        let before = Restriction::of(&self.prices.kv, short_id);
+        let after = Restriction {
+            min_msat: amount("min_forward_msat", request.min_forward_msat)?.or(before.min_msat),
+            max_msat: amount("max_forward_msat", request.max_forward_msat)?.or(before.max_msat),
+            disabled: request.disabled.unwrap_or(before.disabled),
+        };
+        let [min_msat, max_msat] = forward_limits_msat(&channel, after);
+        if max_msat < min_msat.max(1) {
+            return Err(Error::misuse(
+                "max_forward_msat",
+                format!("must be at least {}, is {max_msat}", min_msat.max(1)),
+            ));
+        }
+        if after == before {
+            return Ok(());
+        }
+        after.store(&self.prices.kv, short_id)?;
+        // LDK announces a policy only if it has changed. It honours the first of these for a while, so that one is stricter.
+        let delta = channel.config.unwrap_or_default().cltv_expiry_delta;
+        for delta in [delta.saturating_add(1), delta] {
+            let update = ChannelConfigUpdate { cltv_expiry_delta: Some(delta), ..Default::default() };
+            let updated = self.manager.update_partial_channel_config(&peer.node_id, &[channel.channel_id], &update);
+            updated.map_err(|error| misuse("channel_id", error))?;
+        }
+        Ok(())
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! Uses `commit` and `calls`.
 
+mod addresses;
 mod admission;
 mod budget;
 mod cursor;

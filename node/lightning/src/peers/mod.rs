@@ -7,6 +7,7 @@ pub mod fronts;
 pub mod gate;
 pub mod handlers;
 pub mod onion_limiter;
+pub mod restriction;
 pub mod short_ids;
 pub mod storage;
 

@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 
+use bitcoin::Amount;
 use holdfast_proto::node::{count, signed, v1};
 use lightning::{
-    chain::channelmonitor::Balance,
+    chain::{channelmonitor::Balance, transaction::OutPoint},
     ln::types::ChannelId,
     sign::SpendableOutputDescriptor,
     util::sweep::{OutputSpendStatus, TrackedSpendableOutput},
@@ -78,13 +79,25 @@ impl LightningNode {
         }
     }
 
+    pub fn sweeps(&self) -> v1::GetSweepsResponse {
+        let sweep = |output: &TrackedSpendableOutput| {
+            let txid = match &output.status {
+                OutputSpendStatus::PendingInitialBroadcast { .. } => String::new(),
+                OutputSpendStatus::PendingFirstConfirmation { latest_spending_tx: tx, .. } => {
+                    tx.compute_txid().to_string()
+                }
+                OutputSpendStatus::PendingThresholdConfirmations { .. } => return None,
+            };
+            let (outpoint, value) = coin(output);
+            let outpoint = outpoint.into_bitcoin_outpoint().to_string();
+            Some(v1::Sweep { outpoint, amount_sat: signed(value.to_sat()), txid })
+        };
+        v1::GetSweepsResponse { sweeps: self.sweeper.tracked_spendable_outputs().iter().filter_map(sweep).collect() }
+    }
+
     /// The value of an output of a closed channel, or 0 once the wallet counts it.
     fn unswept_sat(&self, output: &TrackedSpendableOutput) -> u64 {
-        let (outpoint, value) = match &output.descriptor {
-            SpendableOutputDescriptor::StaticOutput { outpoint, output, .. } => (outpoint, output.value),
-            SpendableOutputDescriptor::DelayedPaymentOutput(output) => (&output.outpoint, output.output.value),
-            SpendableOutputDescriptor::StaticPaymentOutput(output) => (&output.outpoint, output.output.value),
-        };
+        let (outpoint, value) = coin(output);
         // Once bitcoind has the sweep, the wallet counts what the sweep pays.
         let is_counted = match output.status {
             OutputSpendStatus::PendingInitialBroadcast { .. } => false,
@@ -94,6 +107,14 @@ impl LightningNode {
             OutputSpendStatus::PendingThresholdConfirmations { .. } => true,
         };
         if is_counted { 0 } else { value.to_sat() }
+    }
+}
+
+fn coin(output: &TrackedSpendableOutput) -> (&OutPoint, Amount) {
+    match &output.descriptor {
+        SpendableOutputDescriptor::StaticOutput { outpoint, output, .. } => (outpoint, output.value),
+        SpendableOutputDescriptor::DelayedPaymentOutput(output) => (&output.outpoint, output.output.value),
+        SpendableOutputDescriptor::StaticPaymentOutput(output) => (&output.outpoint, output.output.value),
     }
 }
 

@@ -25,6 +25,7 @@ pub(crate) mod purpose;
 mod read;
 mod receipts;
 mod rows;
+mod scopes;
 mod servers;
 mod versions;
 

@@ -84,6 +84,7 @@ fn conditions(filter: &PaymentFilter) -> String {
     all.extend(filter.direction.map(|direction| format!("direction = '{}'", direction_name(direction))));
     all.extend(filter.kind.map(|kind| format!("kind = '{}'", kind_name(kind))));
     all.extend(filter.status.map(|status| format!("status = '{}'", status_name(status))));
+    all.extend(filter.scope.as_ref().map(|scope| super::scopes::owns_payment(scope, filter.direction)));
     all.push(if filter.label.is_some() { "label = $3" } else { "$3::text IS NULL" }.to_owned());
     all.join(" AND ")
 }

@@ -3,10 +3,11 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_proto::{error::Error, node::v1, scid};
 use lightning::ln::channel_state::ChannelDetails;
 use lightning_invoice::{RouteHint, RouteHintHop, RoutingFees};
 
-use crate::{gossip::graph, ldk::Router};
+use crate::{calls::parse, gossip::graph, ldk::Router};
 
 /// More would make the invoice too long for a QR code.
 const MAX_HINTS: usize = 3;
@@ -29,6 +30,19 @@ pub fn route_hints(
         }
     }
     choose(candidates, amount_msat)
+}
+
+pub fn parse_hop(hop: &v1::HintHop) -> Result<RouteHintHop, Error> {
+    let wrong = |why: &str| Error::misuse("route_hints", why);
+    let fee = |fee: i64| u32::try_from(fee).map_err(|_| wrong("a fee must be 0 to 4294967295"));
+    Ok(RouteHintHop {
+        src_node_id: parse::node_id(&hop.node_id)?,
+        short_channel_id: scid::parse(&hop.short_channel_id).ok_or_else(|| wrong("a channel must be BLOCKxTXxOUT"))?,
+        fees: RoutingFees { base_msat: fee(hop.base_fee_msat)?, proportional_millionths: fee(hop.fee_ppm)? },
+        cltv_expiry_delta: hop.cltv_delta.try_into().map_err(|_| wrong("cltv_delta must be 0 to 65535"))?,
+        htlc_minimum_msat: None,
+        htlc_maximum_msat: None,
+    })
 }
 
 /// The hint that leads through this channel, if it is ready.

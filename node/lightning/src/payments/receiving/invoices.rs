@@ -10,11 +10,14 @@ use lightning::{
     sign::NodeSigner,
     types::payment::{PaymentHash, PaymentPreimage},
 };
-use lightning_invoice::{Bolt11Invoice, CreationError};
+use lightning_invoice::{Bolt11Invoice, CreationError, RouteHint};
 use tokio::task::block_in_place;
 use zeroize::Zeroizing;
 
-use super::{hints::route_hints, holds::MARGIN_BLOCKS};
+use super::{
+    hints::{parse_hop, route_hints},
+    holds::MARGIN_BLOCKS,
+};
 use crate::{
     calls::{
         self,
@@ -36,6 +39,8 @@ const MAX_DELTA: u16 = 1008;
 /// Payers are asked for this many more blocks than we need, because blocks may be found while they pay.
 const BLOCKS_ON_THE_WAY: u16 = 3;
 const MAX_METADATA_BYTES: usize = 512;
+/// In all given hints together. More could exceed the length that payers parse.
+const MAX_HINT_HOPS: usize = 20;
 
 impl Payments {
     pub async fn create_invoice(self: &Arc<Self>, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
@@ -98,6 +103,7 @@ impl Payments {
             ));
         }
         let delta = final_delta(request.final_cltv_delta, holds)?;
+        let mut hints = given_hints(&request.route_hints)?;
         let registered = match given_hash {
             Some(hash) => {
                 self.manager.create_inbound_payment_for_hash(hash, amount_msat, expiry, delta).map(|s| (hash, s))
@@ -107,6 +113,14 @@ impl Payments {
         let (payment_hash, payment_secret) =
             registered.map_err(|()| Error::misuse("amount_msat", "exceeds 21 million bitcoin"))?;
         let sign = || {
+            if !request.only_given_hints {
+                hints.extend(route_hints(
+                    &self.manager.list_channels(),
+                    amount_msat,
+                    &self.router,
+                    self.keys.node_id(),
+                ));
+            }
             self.sign(Draft {
                 network: self.network,
                 payee: self.manager.get_our_node_id(),
@@ -119,7 +133,7 @@ impl Payments {
                 expiry: Duration::from_secs(expiry.into()),
                 final_cltv_delta: delta.map_or(MIN_FINAL_CLTV_EXPIRY_DELTA, |delta| delta + BLOCKS_ON_THE_WAY),
                 metadata: metadata.clone(),
-                hints: route_hints(&self.manager.list_channels(), amount_msat, &self.router, self.keys.node_id()),
+                hints,
             })
         };
         let invoice = place.block(|| match given_hash {
@@ -184,6 +198,21 @@ impl Payments {
         (PaymentHash::from(preimage).0 == row.payment_id).then_some(preimage)
     }
 
+    pub async fn reveal_preimage(
+        &self,
+        request: v1::RevealPreimageRequest,
+    ) -> Result<v1::RevealPreimageResponse, Error> {
+        let hash = parse::hash("payment_hash", &request.payment_hash)?;
+        let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
+        let row = row.filter(|row| row.status == PaymentStatus::Pending && !self.holds.contains(&hash));
+        let derived = |row: &PaymentRow| {
+            let invoice: Bolt11Invoice = row.invoice.as_ref()?.parse().ok()?;
+            self.manager.get_payment_preimage(PaymentHash(hash), *invoice.payment_secret()).ok()
+        };
+        let preimage = row.and_then(|row| self.chosen_preimage(&row).or_else(|| derived(&row)));
+        Ok(v1::RevealPreimageResponse { preimage: preimage.map(|it| hex::encode(it.0)).unwrap_or_default() })
+    }
+
     async fn must_be_unused(&self, payment_hash: [u8; 32]) -> Result<(), Error> {
         match self.calls.reader().payment_in(payment_hash, Direction::Inbound).await? {
             Some(_) => Err(exists(payment_hash)),
@@ -215,6 +244,15 @@ impl Payments {
 fn key(request: &v1::CreateInvoiceRequest) -> Result<Option<Key>, Error> {
     let invoice = v1::CreateInvoiceRequest { label: String::new(), idempotency_key: String::new(), ..request.clone() };
     Key::parse(&request.idempotency_key, &[b"invoice", &invoice.encode_to_vec()])
+}
+
+fn given_hints(hints: &[v1::RouteHint]) -> Result<Vec<RouteHint>, Error> {
+    let lengths = || hints.iter().map(|hint| hint.hops.len());
+    if lengths().any(|hops| !(1..=12).contains(&hops)) || lengths().sum::<usize>() > MAX_HINT_HOPS {
+        let why = format!("must have 1 to 12 hops each, and at most {MAX_HINT_HOPS} in all");
+        return Err(Error::misuse("route_hints", why));
+    }
+    hints.iter().map(|hint| hint.hops.iter().map(parse_hop).collect::<Result<_, _>>().map(RouteHint)).collect()
 }
 
 fn optional_hash(field: &str, hex: &str) -> Result<Option<[u8; 32]>, Error> {

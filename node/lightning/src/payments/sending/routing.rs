@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 
 use bitcoin::secp256k1::PublicKey;
-use holdfast_proto::{error::Error, node::v1, scid};
+use holdfast_proto::{error::Error, node::v1};
 use holdfast_routing::{DEFAULT_MAX_PARTS, MAX_CLTV_DELTA};
 use lightning::{
     ln::{channel_state::ChannelDetails, channelmanager::RecipientOnionFields, types::ChannelId},
     routing::router::{Payee, PaymentParameters},
 };
-use lightning_invoice::{RouteHint, RouteHintHop, RoutingFees};
+use lightning_invoice::RouteHint;
 
 use crate::{
     calls::{limits, parse},
@@ -106,23 +106,10 @@ pub fn to_node(
 ) -> Result<PaymentParameters, Error> {
     let delta =
         final_cltv_delta.map(|delta| limits::within("final_cltv_delta", delta, 1..=MAX_CLTV_DELTA)).transpose()?;
-    let hint = |hint: &v1::RouteHint| hint.hops.iter().map(hop).collect::<Result<_, _>>().map(RouteHint);
+    let hint = |hint: &v1::RouteHint| hint.hops.iter().map(hints::parse_hop).collect::<Result<_, _>>().map(RouteHint);
     let params = PaymentParameters::for_keysend(payee, delta.unwrap_or(FINAL_CLTV_DELTA), multi_part);
     let params = params.with_route_hints(hints.iter().map(hint).collect::<Result<_, _>>()?);
     params.map_err(|()| Error::Internal("LDK takes no hints for a payee in the clear".into()))
-}
-
-fn hop(hop: &v1::HintHop) -> Result<RouteHintHop, Error> {
-    let wrong = |why: &str| Error::misuse("route_hints", why);
-    let fee = |fee: i64| u32::try_from(fee).map_err(|_| wrong("a fee must be 0 to 4294967295"));
-    Ok(RouteHintHop {
-        src_node_id: parse::node_id(&hop.node_id)?,
-        short_channel_id: scid::parse(&hop.short_channel_id).ok_or_else(|| wrong("a channel must be BLOCKxTXxOUT"))?,
-        fees: RoutingFees { base_msat: fee(hop.base_fee_msat)?, proportional_millionths: fee(hop.fee_ppm)? },
-        cltv_expiry_delta: hop.cltv_delta.try_into().map_err(|_| wrong("cltv_delta must be 0 to 65535"))?,
-        htlc_minimum_msat: None,
-        htlc_maximum_msat: None,
-    })
 }
 
 pub fn with_records(

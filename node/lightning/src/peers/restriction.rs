@@ -1,0 +1,43 @@
+//! An operator's limits on what a channel offers to forward. LDK has no such settings, so the gate puts them into each
+//! policy before it is signed.
+//!
+//! They are only announced. LDK could refuse an HTLC only as `unknown_next_peer`, and payers would drop the channel.
+
+use holdfast_proto::error::Error;
+use lightning::ln::msgs::UnsignedChannelUpdate;
+use serde::{Deserialize, Serialize};
+
+use crate::commit::kv::BufferedKv;
+
+/// By short channel id.
+const NAMESPACE: &str = "channel-restrictions";
+/// In `channel_flags` (BOLT 7).
+const DISABLED: u8 = 2;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restriction {
+    pub min_msat: Option<u64>,
+    pub max_msat: Option<u64>,
+    pub disabled: bool,
+}
+
+impl Restriction {
+    pub fn of(kv: &BufferedKv, short_id: u64) -> Self {
+        let record = kv.get(NAMESPACE, &short_id.to_string());
+        record.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    }
+
+    pub fn store(self, kv: &BufferedKv, short_id: u64) -> Result<(), Error> {
+        let record = serde_json::to_vec(&self).map_err(|error| Error::Internal(error.to_string()))?;
+        kv.put(NAMESPACE, &short_id.to_string(), record);
+        Ok(())
+    }
+
+    pub fn apply(self, policy: &mut UnsignedChannelUpdate) {
+        policy.htlc_minimum_msat = self.min_msat.unwrap_or(policy.htlc_minimum_msat);
+        policy.htlc_maximum_msat = self.max_msat.unwrap_or(policy.htlc_maximum_msat);
+        if self.disabled {
+            policy.channel_flags |= DISABLED;
+        }
+    }
+}
