@@ -10,15 +10,21 @@ use tokio::sync::watch;
 /// The speeds of two monotonic clocks differ by at most one part in this many.
 const DRIFT: i64 = 1000;
 
-/// The newest reading, and when it arrived.
+/// The best reading, and when it arrived.
 #[derive(Default)]
 pub struct LeaderClock(watch::Sender<Option<(Moment, Instant)>>);
 
 impl LeaderClock {
     pub fn set(&self, reading: Option<Moment>) {
-        if let Some(reading) = reading {
-            self.0.send_replace(Some((reading, Instant::now())));
-        }
+        let Some(reading) = reading else { return };
+        self.0.send_modify(|best| {
+            let now = Instant::now();
+            // A slow answer must not turn the clock back to before a roll call.
+            let known = best.and_then(|(best, read)| convert(now, best, read));
+            if !known.is_some_and(|known| known.term == reading.term && known.elapsed_us > reading.elapsed_us) {
+                *best = Some((reading, now));
+            }
+        });
     }
 
     /// A moment that is not later than `at`, and not earlier than the `known` one.

@@ -16,6 +16,7 @@ use crate::{
     feed::Feed,
     metrics::Metrics,
     receiving::Receiving,
+    submit::{Ticket, Tickets},
     token::{Token, TokenKey},
 };
 
@@ -30,6 +31,7 @@ pub struct Gateway {
     pub access: Access,
     pub metrics: Metrics,
     pub clock: LeaderClock,
+    pub tickets: Tickets,
     /// Cancelled when the gateway begins to shut down.
     pub stopping: CancellationToken,
     pub polled_info: Polled<v1::GetInfoResponse>,
@@ -51,6 +53,7 @@ impl Gateway {
             access: Access::new(key, limits, patience),
             metrics: Metrics::default(),
             clock: LeaderClock::default(),
+            tickets: Tickets::default(),
             stopping: CancellationToken::new(),
             polled_info: Polled(Mutex::default()),
             polled_channels: Polled(Mutex::default()),
@@ -82,6 +85,7 @@ pub struct Call {
     pub patience: Patience,
     /// When the gateway took it in, by its own clock and by the leader's.
     pub arrival: (std::time::Instant, v1::Moment),
+    pub ticket: Arc<Ticket>,
 }
 
 /// Calls a method of the leader, through takeovers.

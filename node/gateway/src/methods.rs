@@ -88,6 +88,7 @@ pub struct Admitted {
 
 impl Method {
     pub async fn admit(&'static self, gateway: &Arc<Gateway>, headers: &HeaderMap) -> Result<Admitted, Status> {
+        let ticket = gateway.tickets.issue(self.descriptor.name());
         let now = Instant::now();
         let arrival = (now, gateway.clock.before(now, Default::default()));
         let admitted = gateway.access.admit(headers, self.role).await;
@@ -99,7 +100,7 @@ impl Method {
         } else {
             Patience::Limited
         };
-        let call = Call { gateway: gateway.clone(), token: Arc::new(token), patience, arrival };
+        let call = Call { gateway: gateway.clone(), token: Arc::new(token), patience, arrival, ticket };
         Ok(Admitted { method: self, call, open })
     }
 

@@ -146,6 +146,10 @@ impl LeaderCalls for ApiCalls {
         self.0.fence(request).await
     }
 
+    async fn answer_roll_call(&self, request: v1::AnswerRollCallRequest) -> Result<v1::AnswerRollCallResponse, Error> {
+        self.0.gateways.answer_roll_call(request).await
+    }
+
     async fn reserve_budget(&self, request: v1::ReserveBudgetRequest) -> Result<v1::ReserveBudgetResponse, Error> {
         self.0.gateways.reserve(request).await
     }

@@ -16,12 +16,13 @@ use holdfast_softhsm_tests::{PROMPT, Scene, rest::Rest};
 use serde_json::{Value, json};
 use tokio::{task::JoinHandle, time::sleep};
 
-use super::tracking::{self, hash, track};
+use super::{
+    inquiries::{self, Inquiry},
+    tracking::{self, hash},
+};
 
 const AMOUNT_MSAT: u64 = 1_000_000;
 const BUDGET_MSAT: u64 = 1_000_000_000;
-/// How long the client waits for a withdrawal before it looks for it.
-const PATIENCE: Duration = Duration::from_millis(1100);
 
 /// Begins before the calls, except for a takeover.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -73,6 +74,8 @@ async fn p2_a_client_that_refunds_what_is_failed_or_unknown_loses_nothing() -> R
     let left_msat = BUDGET_MSAT - AMOUNT_MSAT * run.paid.len() as u64;
     tracking::budget_is(&scene, &Rest::of(&gateways[0])?.bearer(&run.tokens[0]), left_msat, first_day).await?;
 
+    inquiries::a_reader_stops_no_call(&scene, &gateways).await?;
+    inquiries::a_pushed_failure_is_final(&scene, &gateways[0]).await?;
     tracking::a_repetition_gets_the_first_outcome(&scene, &gateways).await?;
     tracking::a_refusal_is_a_failure_and_stops_no_later_call(&scene, &gateways).await
 }
@@ -151,11 +154,9 @@ impl Run<'_> {
                 _ => Ok(database.batch_execute("COMMIT").await?),
             }
         };
-        let listed = async {
-            sleep(PATIENCE).await;
-            withdrawals(&asked).await
-        };
-        let verdicts = try_join_all(invoices.iter().map(|invoice| is_paid(&asked, invoice)));
+        // One way for all, because the denial for one question would cover up for the others.
+        let (listed, inquiry) = (withdrawals(&asked), Inquiry::ALL[round as usize % Inquiry::ALL.len()]);
+        let verdicts = try_join_all(invoices.iter().map(|invoice| inquiry.is_paid(&asked, invoice)));
         let ((), listed, verdicts) = scene.explain(tokio::try_join!(heal, listed, verdicts))?;
         self.withdrawn.extend(listed.into_iter().filter(|listed| *listed == label));
         for (invoice, is_paid) in invoices.into_iter().zip(verdicts) {
@@ -192,16 +193,6 @@ impl Run<'_> {
         );
         scene.mine(1).await
     }
-}
-
-async fn is_paid(rest: &Rest, invoice: &str) -> Result<bool> {
-    let verdict = async || {
-        let (status, answer) = rest.call(&track(invoice), Value::Null).await?;
-        let is_paid = answer["result"]["status"] == "SUCCEEDED";
-        let is_final = is_paid || status == 404 || answer["result"]["status"] == "FAILED";
-        Ok(Probe::when(is_final, is_paid, || answer.to_string()))
-    };
-    wait_for("the end of a payment", 3 * PROMPT, verdict).await
 }
 
 /// Their labels, in order.

@@ -7,6 +7,7 @@ mod figures;
 mod grpc;
 mod hijacked;
 mod history;
+mod inquiries;
 mod node_calls;
 mod receipts;
 mod restores;

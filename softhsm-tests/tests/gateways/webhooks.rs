@@ -61,7 +61,7 @@ impl Receiver {
     }
 }
 
-struct Https(TcpListener, TlsAcceptor);
+pub struct Https(pub TcpListener, pub TlsAcceptor);
 
 impl Listener for Https {
     type Io = TlsStream<TcpStream>;

@@ -57,6 +57,9 @@ impl Run {
             let health = config.health.map(|health| listen("health", health.listen)).transpose()?;
             let mut health = pin!(OptionFuture::from(health.map(|listener| serve_health(listener, gateway.clone()))));
             tokio::spawn(collect_receipts(gateway.clone()));
+            for withdrawals in [false, true] {
+                tokio::spawn(gateway.clone().answer_roll_calls(withdrawals));
+            }
             let following = gateway.clone();
             tokio::spawn(async move {
                 tokio::join!(

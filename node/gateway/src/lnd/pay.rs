@@ -17,7 +17,7 @@ use super::{
     convert::{self, chan_id},
     errors::refuse,
     invoices,
-    payments::{find, payment},
+    payments::{find, outcome, payment},
     proto::{lnrpc, routerrpc},
 };
 use crate::{
@@ -41,6 +41,7 @@ struct Order {
     request: Request,
     hash: String,
     payee: String,
+    has_expired: bool,
 }
 
 enum Request {
@@ -50,7 +51,17 @@ enum Request {
 
 pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: Answers) -> Result<(), Status> {
     let tells_progress = !request.no_inflight_updates;
-    let mut order = Order::of(&call, request).await?;
+    let hash = match invoices::parse(&request.payment_request) {
+        Ok(invoice) => Some(invoice.payment_hash().to_string()),
+        Err(_) => convert::hash("payment_hash", &request.payment_hash).ok(),
+    };
+    let mut order = match (Order::of(&call, request).await, hash) {
+        // The request may have been valid when the client first sent it.
+        (Err(status), Some(hash)) if is_certain(&status) => {
+            return Err(duplicate(outcome(&call, hash).await?).unwrap_or(status));
+        }
+        (order, _) => order?,
+    };
     let msat = match &mut order.request {
         Request::Invoice(request) => call.authorise_invoice(request).await,
         Request::Keysend(request) => call.authorise_keysend(request).await,
@@ -74,7 +85,10 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
             return Err(order.earlier(&call).await?.unwrap_or(Status::already_exists(IN_FLIGHT)));
         }
         // A client that asks again must not conclude that its first call was refused.
-        Err(status) if is_certain(&status) => return Err(order.earlier(&call).await?.unwrap_or(status)),
+        Err(status) if is_certain(&status) => {
+            let status = if order.has_expired { Status::invalid_argument("invoice expired") } else { status };
+            return Err(order.earlier(&call).await?.unwrap_or(status));
+        }
         Err(status) => return Err(status),
     }
     Ok(())
@@ -176,9 +190,8 @@ impl Order {
 
     fn of_invoice(call: &Call, mut request: v1::PayInvoiceRequest, fee_limit_msat: i64) -> Result<Self, Status> {
         let (invoice, wrong) = (invoices::parse(&request.invoice)?, |why: &str| Err(Status::invalid_argument(why)));
-        if invoice.would_expire(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()) {
-            return wrong("invoice expired");
-        }
+        // The leader refuses it, so that tracking shows a failure.
+        let has_expired = invoice.would_expire(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
         let amount_msat = match (invoice.amount_milli_satoshis().map(signed), request.amount_msat) {
             (Some(msat), None) | (None, Some(msat)) => msat,
             (None, None) => return wrong("amount must be specified when paying a zero amount invoice"),
@@ -186,7 +199,7 @@ impl Order {
         };
         request.max_fee_msat = Some(fee_limit(call, amount_msat, fee_limit_msat));
         let (hash, payee) = (invoice.payment_hash().to_string(), invoice.get_payee_pub_key().to_string());
-        Ok(Self { request: Request::Invoice(request), hash, payee })
+        Ok(Self { request: Request::Invoice(request), hash, payee, has_expired })
     }
 
     fn without_invoice(
@@ -200,6 +213,7 @@ impl Order {
                 request: Request::Invoice(v1::PayInvoiceRequest { details: Some(details), ..common }),
                 hash,
                 payee,
+                has_expired: false,
             });
         };
         if sha256::Hash::hash(&preimage).to_string() != hash {
@@ -217,17 +231,11 @@ impl Order {
             final_cltv_delta: details.final_cltv_delta,
             ..Default::default()
         };
-        Ok(Self { request: Request::Keysend(request), hash, payee })
+        Ok(Self { request: Request::Keysend(request), hash, payee, has_expired: false })
     }
 
-    /// LND's error for a hash that another call has paid, or is paying.
     async fn earlier(&self, call: &Call) -> Result<Option<Status>, Status> {
-        let earlier = find(call, self.hash.clone(), v1::PaymentDirection::Outbound).await?;
-        Ok(match earlier.map(|payment| payment.status()) {
-            Some(PaymentStatus::Succeeded) => Some(Status::already_exists("invoice is already paid")),
-            Some(PaymentStatus::Pending) => Some(Status::already_exists(IN_FLIGHT)),
-            _ => None,
-        })
+        find(call, self.hash.clone(), v1::PaymentDirection::Outbound).await.map(duplicate)
     }
 
     /// Begins the payment, or asks for its outcome: the key is always the same.
@@ -238,6 +246,15 @@ impl Order {
             Request::Keysend(request) => Spend::SendKeysend(v1::SendKeysendRequest { wait, ..request.clone() }),
         };
         call.submit_payment(spend, msat).await
+    }
+}
+
+/// LND's error for a hash that another call has paid, or is paying.
+pub fn duplicate(earlier: Option<v1::Payment>) -> Option<Status> {
+    match earlier?.status() {
+        PaymentStatus::Succeeded => Some(Status::already_exists("invoice is already paid")),
+        PaymentStatus::Pending => Some(Status::already_exists(IN_FLIGHT)),
+        _ => None,
     }
 }
 

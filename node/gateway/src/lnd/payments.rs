@@ -17,11 +17,20 @@ use crate::{
     feed::{Entry, Subscription},
     gateway::{Call, ask},
     methods::Answers,
+    submit::Failures,
 };
 
 pub async fn find(call: &Call, payment_id: String, direction: PaymentDirection) -> Result<Option<v1::Payment>, Status> {
     let request = v1::GetPaymentRequest { payment_id, direction: direction.into(), ..Default::default() };
     match ask!(call.quickly(), get_payment, request).await {
+        Err(status) if status.code() == Code::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// An outbound payment. If it has failed or is unknown, no earlier call can pay it any more.
+pub async fn outcome(call: &Call, payment_id: String) -> Result<Option<v1::Payment>, Status> {
+    match call.payment(v1::GetPaymentRequest { payment_id, direction: Outbound.into(), ..Default::default() }).await {
         Err(status) if status.code() == Code::NotFound => Ok(None),
         found => found.map(Some),
     }
@@ -53,12 +62,7 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
     let hash = convert::hash("payment_hash", &request.payment_hash)?;
     let (mut events, mut wants_pending) = (call.gateway.feed.subscribe().await?, !request.no_inflight_updates);
     loop {
-        let asked =
-            v1::GetPaymentRequest { payment_id: hash.clone(), direction: Outbound.into(), ..Default::default() };
-        let now = match call.payment(asked).await {
-            Err(status) if status.code() == Code::NotFound => return Err(Status::not_found("payment isn't initiated")),
-            now => now?,
-        };
+        let now = outcome(&call, hash.clone()).await?.ok_or_else(|| Status::not_found("payment isn't initiated"))?;
         let is_final = now.status() != PaymentStatus::Pending;
         if is_final || std::mem::take(&mut wants_pending) {
             answers.send(&payment(&now, None)).await;
@@ -73,6 +77,7 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
 pub async fn track_all(call: Call, request: routerrpc::TrackPaymentsRequest, answers: Answers) -> Result<(), Status> {
     let mut events = call.gateway.feed.subscribe().await?;
     loop {
+        let mut failures = Failures::new(&call.gateway);
         for entry in events.next().await? {
             let Some(then) = about(&entry, Outbound) else { continue };
             let is_wanted = match then.status() {
@@ -80,7 +85,7 @@ pub async fn track_all(call: Call, request: routerrpc::TrackPaymentsRequest, ans
                 // One that failed at once has two events.
                 _ => entry.event.kind() != v1::EventKind::PaymentCreated,
             };
-            if is_wanted {
+            if is_wanted && failures.retry_of(then).await.is_none() {
                 let v1::Payment { invoice, parts, .. } = whole(&call, &entry).await?.clone();
                 answers.send(&payment(&v1::Payment { invoice, parts, ..then.clone() }, None)).await;
             }
@@ -89,6 +94,9 @@ pub async fn track_all(call: Call, request: routerrpc::TrackPaymentsRequest, ans
 }
 
 pub async fn list(call: Call, request: lnrpc::ListPaymentsRequest) -> Result<lnrpc::ListPaymentsResponse, Status> {
+    if request.include_incomplete {
+        call.fence_payments().await?;
+    }
     let page = Page {
         direction: Outbound,
         statuses: if request.include_incomplete { &[PaymentStatus::Unspecified] } else { &[PaymentStatus::Succeeded] },

@@ -22,7 +22,7 @@ use crate::{
     methods::{Answers, Api, Handler, Method, streaming, unary},
     receiving::Confirmed,
     spending::RateFrom,
-    submit::Spend,
+    submit::{Failures, Spend},
 };
 
 pub const PREFIX: &str = "/holdfast/";
@@ -56,6 +56,7 @@ fn handler(descriptor: &MethodDescriptor, role: OperatorRole) -> Option<Handler>
         "WatchEvents" => streaming(watch_events),
         "Handover" => unary(handover),
         "GetPayment" => unary(|call, request| async move { call.payment(request).await }),
+        "ListPayments" => unary(list_payments),
         "ListTransactions" => unary(list_transactions),
         "PayInvoice" => unary(pay_invoice),
         "PayOffer" => unary(pay_offer),
@@ -105,8 +106,10 @@ async fn watch_events(call: Call, request: v1::WatchEventsRequest, answers: Answ
         if told != Some(events.cursor()) {
             answers.send(&v1::WatchEventsResponse { cursor: events.cursor(), event: None }).await;
         }
+        let mut failures = Failures::new(&call.gateway);
         for entry in events.next().await? {
-            if request.topics.is_empty() || request.topics.contains(&entry.event.topic) {
+            let is_wanted = request.topics.is_empty() || request.topics.contains(&entry.event.topic);
+            if is_wanted && !failures.is_outdated(&entry.event).await {
                 let cursor = *told.insert(events.cursor().min(entry.event.sequence));
                 answers.send(&v1::WatchEventsResponse { cursor, event: Some(entry.event.clone()) }).await;
             }
@@ -142,6 +145,14 @@ async fn create_refund(call: Call, mut request: v1::CreateRefundRequest) -> Resu
     let msat = call.authorise_refund(&mut request).await?;
     let payment = call.submit_payment(Spend::CreateRefund(request), msat).await?;
     Ok(v1::CreateRefundResponse { refund: payment.refund.clone(), payment: Some(payment) })
+}
+
+async fn list_payments(call: Call, request: v1::ListPaymentsRequest) -> Result<v1::ListPaymentsResponse, Status> {
+    // A list of successes lacks pending payments too, so it denies nothing.
+    if request.direction() != v1::PaymentDirection::Inbound && request.status() != v1::PaymentStatus::Succeeded {
+        call.fence_payments().await?;
+    }
+    ask!(call, list_payments, request).await
 }
 
 async fn list_transactions(
@@ -193,7 +204,16 @@ mod tests {
         missing.sort_unstable();
         assert_eq!(
             missing,
-            ["Fence", "HoldCursor", "ListRevokedTokens", "ReserveBudget", "RevokeToken", "SettleBudget", "Submit"]
+            [
+                "AnswerRollCall",
+                "Fence",
+                "HoldCursor",
+                "ListRevokedTokens",
+                "ReserveBudget",
+                "RevokeToken",
+                "SettleBudget",
+                "Submit"
+            ]
         );
     }
 }

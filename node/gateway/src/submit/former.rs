@@ -3,7 +3,7 @@
 use holdfast_client::v1::{self, PaymentStatus};
 use tonic::Status;
 
-use super::{Spend, no_outcome, refused};
+use super::{Spend, key_of, no_outcome, refused};
 use crate::gateway::{Call, ask, is_certain, new_key};
 
 pub async fn submit(call: &Call, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Status> {
@@ -14,12 +14,7 @@ pub async fn submit(call: &Call, request: v1::SubmitRequest) -> Result<v1::Submi
     let Some(v1::TokenCharge { token_id, daily_limit_msat, amount_msat }) = request.charge else {
         return carry_out(call, spend).await;
     };
-    let (Spend::PayInvoice(v1::PayInvoiceRequest { idempotency_key, .. })
-    | Spend::PayOffer(v1::PayOfferRequest { idempotency_key, .. })
-    | Spend::SendKeysend(v1::SendKeysendRequest { idempotency_key, .. })
-    | Spend::CreateRefund(v1::CreateRefundRequest { idempotency_key, .. })
-    | Spend::SendCoins(v1::SendCoinsRequest { idempotency_key, .. })) = spend.clone();
-    let reservation = new_key()?;
+    let (idempotency_key, reservation) = (key_of(&spend).to_owned(), new_key()?);
     let reserve = v1::ReserveBudgetRequest { token_id, daily_limit_msat, reservation, amount_msat, idempotency_key };
     let reserved = call.gateway.node.call(&reserve, |mut client, q| async move { client.reserve_budget(q).await });
     reserved.await.map_err(|failure| failure.status())?;

@@ -3,27 +3,28 @@
 //! Before a client hears either, the leader commits a denial. Each call says when it arrived here, and the leader refuses
 //! one that is older than a denial. So it does not matter where a call waits, or for how long.
 
+mod failures;
 mod former;
+mod roll_call;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
 pub use holdfast_client::v1::submit_request::Call as Spend;
 use holdfast_client::{
-    Answer, Client, Error,
+    Answer, Client, Error, Patience,
     v1::{self, PaymentDirection, PaymentStatus, fence_request::Subject},
 };
 use holdfast_proto::node::{self, LATE, signed};
 use tonic::{Code, Response, Status};
 
-use crate::gateway::{Call, ask, status_of};
+pub use self::{
+    failures::Failures,
+    roll_call::{Ticket, Tickets},
+};
+use crate::gateway::{Call, Gateway, ask, status_of};
 
 /// Each answer has a new reading of the leader's clock, which may prove that a call came after the denial.
 const READINGS: usize = 8;
-/// A list of transactions stops no younger withdrawal whose client still waits, because many clients poll that list.
-const GRACE: Duration = Duration::from_secs(1);
 
 impl Call {
     /// Submits a call that has its key and its orders, and may cost `msat`. Submit it again to follow it.
@@ -51,7 +52,13 @@ impl Call {
             daily_limit_msat: signed(limit_msat),
             amount_msat: signed(msat),
         });
-        self.until_decided(v1::SubmitRequest { call: Some(call), charge, refusal, arrived: None, sent: None }).await
+        if !matches!(call, Spend::SendCoins(_)) {
+            self.ticket.key.get_or_init(|| key_of(&call).to_owned());
+        }
+        let request = v1::SubmitRequest { call: Some(call), charge, refusal, ..Default::default() };
+        let answer = self.until_decided(request).await;
+        self.ticket.close();
+        answer
     }
 
     pub async fn submit_payment(&self, call: Spend, msat: u64) -> Result<v1::Payment, Status> {
@@ -67,11 +74,12 @@ impl Call {
             }
             arrived = clock.before(arrival, arrived);
             let submit = |mut client: Client| {
-                let sent = Some(clock.before(Instant::now().min(arrival + GRACE), arrived));
-                let request = v1::SubmitRequest { arrived: Some(arrived), sent, ..request.clone() };
+                let request = v1::SubmitRequest { arrived: Some(arrived), ..request.clone() };
                 async move { client.submit(request).await }
             };
-            let Some(answer) = self.if_served(submit).await? else { return former::submit(self, request).await };
+            let Some(answer) = self.gateway.if_served(self.patience, submit).await? else {
+                return former::submit(self, request).await;
+            };
             clock.set(answer.now);
             match answer.refusal {
                 None => return Ok(answer),
@@ -92,33 +100,35 @@ impl Call {
         if !is_unpaid {
             return found;
         }
-        let subject = match request.idempotency_key.is_empty() {
-            true => Subject::PaymentId(request.payment_id),
-            false => Subject::IdempotencyKey(request.idempotency_key),
-        };
-        let is_news = |now: &v1::Payment| found.is_err() || now.status() != PaymentStatus::Failed;
-        let newer =
-            self.fence(subject).await?.filter(|now| now.direction() == PaymentDirection::Outbound).filter(is_news);
-        newer.map_or(found, Ok)
+        self.fence_payments().await?;
+        ask!(self.quickly(), get_payment, request).await
+    }
+
+    /// Call it before you read what may show a payment as failed, or lack it. This call must not pay afterwards.
+    pub async fn fence_payments(&self) -> Result<(), Status> {
+        self.ticket.close();
+        self.gateway.fence(Subject::Payments(true)).await
     }
 
     /// Call it before a client gets the list of transactions, in which it may look for a withdrawal that it gave up.
     pub async fn fence_withdrawals(&self) -> Result<(), Status> {
-        self.fence(Subject::Withdrawals(true)).await.map(drop)
+        self.gateway.fence(Subject::Withdrawals(true)).await
     }
+}
 
-    async fn fence(&self, subject: Subject) -> Result<Option<v1::Payment>, Status> {
+impl Gateway {
+    async fn fence(&self, subject: Subject) -> Result<(), Status> {
         let fence = |mut client: Client| {
             let request = v1::FenceRequest { subject: Some(subject.clone()) };
             async move { client.fence(request).await }
         };
         // No error may read as an answer.
-        let answer = self.quickly().if_served(fence).await;
-        Ok(answer.map_err(|status| node::status(Error::unavailable(status.message())))?.and_then(|it| it.payment))
+        let answer = self.if_served(Patience::Limited, fence).await;
+        answer.map(drop).map_err(|status| node::status(Error::unavailable(status.message())))
     }
 
     /// `None` if the leader is of release d57b3a5, and lacks the call.
-    async fn if_served<A, F>(&self, call: impl Fn(Client) -> F) -> Result<Option<A>, Status>
+    async fn if_served<A, F>(&self, patience: Patience, call: impl Fn(Client) -> F) -> Result<Option<A>, Status>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
@@ -131,12 +141,21 @@ impl Call {
                 }
             }
         };
-        self.gateway.node.on_leader(self.patience, work).await.map_err(status_of)
+        self.node.on_leader(patience, work).await.map_err(status_of)
     }
 }
 
 pub fn no_outcome() -> Status {
     Status::internal("the leader has answered without an outcome: look the payment up")
+}
+
+fn key_of(spend: &Spend) -> &str {
+    let (Spend::PayInvoice(v1::PayInvoiceRequest { idempotency_key, .. })
+    | Spend::PayOffer(v1::PayOfferRequest { idempotency_key, .. })
+    | Spend::SendKeysend(v1::SendKeysendRequest { idempotency_key, .. })
+    | Spend::CreateRefund(v1::CreateRefundRequest { idempotency_key, .. })
+    | Spend::SendCoins(v1::SendCoinsRequest { idempotency_key, .. })) = spend;
+    idempotency_key
 }
 
 fn refused(refusal: v1::SubmitRefusal) -> Status {

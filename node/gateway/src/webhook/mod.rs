@@ -23,6 +23,7 @@ use crate::{
     config::WebhookConfig,
     gateway::{Gateway, new_key},
     receiving::Confirmed,
+    submit::Failures,
 };
 
 const RENEW: Duration = Duration::from_secs(3);
@@ -114,9 +115,10 @@ impl Webhook {
         delivered: &watch::Sender<Option<i64>>,
     ) -> Result<Infallible, Status> {
         loop {
+            let mut failures = Failures::new(gateway);
             for entry in events.next().await? {
                 if self.topics.is_empty() || self.topics.contains(&entry.event.topic()) {
-                    self.until_accepted(gateway, &entry.event).await;
+                    self.until_accepted(gateway, &entry.event, &mut failures).await;
                 }
                 delivered.send_replace(Some(events.cursor().min(entry.event.sequence)));
             }
@@ -124,9 +126,11 @@ impl Webhook {
         }
     }
 
-    async fn until_accepted(&self, gateway: &Gateway, event: &v1::Event) {
+    async fn until_accepted(&self, gateway: &Gateway, event: &v1::Event, failures: &mut Failures<'_>) {
         let mut pause = FIRST_RETRY;
-        while let Err(error) = self.sender.send(event).await {
+        while !failures.is_outdated(event).await
+            && let Err(error) = self.sender.send(event).await
+        {
             tracing::warn!(webhook = self.name, event = event.sequence, error, "a webhook has not accepted an event");
             let committed = event.commit_time.and_then(|time| SystemTime::try_from(time).ok());
             let age = committed.and_then(|time| time.elapsed().ok()).unwrap_or_default();

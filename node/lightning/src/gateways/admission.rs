@@ -6,7 +6,7 @@ use holdfast_proto::{
 };
 
 use super::{
-    Gateways,
+    Gateways, Spending,
     budget::Budget,
     denials::{Moment, Subject},
     name,
@@ -17,7 +17,6 @@ use crate::{calls::limits, clock::unix_now};
 pub struct Submission {
     pub key: String,
     arrived: Moment,
-    sent: Moment,
     charge: Option<Charge>,
     refusal: Option<Error>,
 }
@@ -44,7 +43,6 @@ impl Submission {
         Ok(Self {
             key: key.to_owned(),
             arrived: request.arrived.unwrap_or_default().into(),
-            sent: request.sent.unwrap_or_default().into(),
             charge: request.charge.as_ref().map(charge).transpose()?,
             refusal: request.refusal.clone().map(|refusal| Error::refused(refusal.rule, refusal.reason)),
         })
@@ -79,9 +77,9 @@ impl Gateways {
         if let Some(refusal) = &call.refusal {
             return Err(refusal.clone());
         }
-        let mut subjects = payment_id.map(Subject::Payment).into_iter().chain([Subject::Key(&call.key)]);
-        let is_unlisted = payment_id.is_none() && self.denials.any_since(Subject::Withdrawals, call.sent);
-        if is_unlisted || subjects.any(|subject| self.denials.any_since(subject, call.arrived)) {
+        let all = Subject::All(if payment_id.is_some() { Spending::Payments } else { Spending::Withdrawals });
+        let mut subjects = payment_id.map(Subject::Payment).into_iter().chain([Subject::Key(&call.key), all]);
+        if subjects.any(|subject| self.denials.any_since(subject, call.arrived)) {
             return Err(Error::refused(LATE, "a client may have heard since that this is not paid"));
         }
         let Some(Charge { token, limit_msat, msat }) = &call.charge else { return Ok(()) };

@@ -9,6 +9,7 @@ use std::{
 
 use holdfast_proto::node::v1;
 
+use super::Spending;
 use crate::{calls::idempotency::fingerprint, commit::kv::BufferedKv};
 
 const NAMESPACE: &str = "denials";
@@ -30,8 +31,7 @@ impl From<v1::Moment> for Moment {
 pub enum Subject<'a> {
     Payment([u8; 32]),
     Key(&'a str),
-    /// LND's clients can name no withdrawal. They look for it in the list of transactions.
-    Withdrawals,
+    All(Spending),
 }
 
 impl Subject<'_> {
@@ -39,7 +39,8 @@ impl Subject<'_> {
         match self {
             Self::Payment(id) => format!("payment-{}", hex::encode(id)),
             Self::Key(key) => format!("key-{}", hex::encode(fingerprint(&[key.as_bytes()]))),
-            Self::Withdrawals => "withdrawals".into(),
+            Self::All(Spending::Payments) => "payments".into(),
+            Self::All(Spending::Withdrawals) => "withdrawals".into(),
         }
     }
 }

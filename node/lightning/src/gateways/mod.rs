@@ -8,24 +8,25 @@ mod admission;
 mod budget;
 mod cursor;
 mod denials;
+mod fence;
 mod withdrawals;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Instant,
 };
 
 use holdfast_model::{PaymentStatus, Reader};
 use holdfast_proto::{error::Error, node::v1};
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::sync::RwLock;
 
 pub use self::{
     admission::{Submission, is_denial},
     denials::Subject,
+    fence::Spending,
 };
-use self::{budget::Budget, cursor::Cursor, denials::Denials};
+use self::{budget::Budget, cursor::Cursor, denials::Denials, fence::Fence};
 use crate::{
     calls::{Calls, idempotency::Turns, limits},
     clock::unix_now,
@@ -43,8 +44,10 @@ pub struct Gateways {
     began: Instant,
     denials: Denials,
     withdrawal_keys: Turns,
-    /// Each withdrawal reads it from its admission to its commit.
-    withdrawing: RwLock<()>,
+    /// By [`Spending`].
+    fences: [Fence; 2],
+    /// Each withdrawal keeps one alive from its admission to its commit.
+    withdrawing: Mutex<Vec<Weak<()>>>,
     /// When the holder of each cursor called last. Locked while any record changes.
     renewed: Mutex<HashMap<String, Instant>>,
 }
@@ -57,7 +60,8 @@ impl Gateways {
             kv,
             term,
             withdrawal_keys: Turns::default(),
-            withdrawing: RwLock::default(),
+            fences: Default::default(),
+            withdrawing: Mutex::default(),
             began: Instant::now(),
             renewed: Mutex::default(),
         }

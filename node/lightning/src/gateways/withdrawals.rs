@@ -1,6 +1,9 @@
 //! Admits the withdrawals of gateways. One commit has a withdrawal's transaction and key, so it needs no record before.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
 
 use holdfast_proto::{error::Error, node::v1};
 
@@ -15,7 +18,8 @@ impl Gateways {
     ) -> Result<v1::SendCoinsResponse, Error> {
         let (this, key) = (self.clone(), call.key.clone());
         let whole = async move {
-            let _unlisted = this.withdrawing.read().await;
+            let unlisted = Arc::new(());
+            this.withdrawing().push(Arc::downgrade(&unlisted));
             let (is_new, name) = (this.release_unused(call.token(), &call.key).await?, reservation(&call.key));
             this.make_room(&call).await?;
             let admitted = if is_new { this.admit(&call, None, &name) } else { Ok(()) };
@@ -38,10 +42,19 @@ impl Gateways {
         self.withdrawal_keys.see_through(Some(&key), whole).await
     }
 
-    /// Afterwards, each withdrawal that a gateway has sent so far is in the wallet, or never will be.
-    pub async fn fence_withdrawals(&self) {
-        self.deny(Subject::Withdrawals);
-        drop(self.withdrawing.write().await);
+    /// Waits for the withdrawals that have begun, and holds up no new one.
+    pub(super) async fn withdrawals_ended(&self) {
+        let begun = self.withdrawing().clone();
+        while begun.iter().any(|it| it.strong_count() > 0) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    fn withdrawing(&self) -> MutexGuard<'_, Vec<Weak<()>>> {
+        // Each change is a single step.
+        let mut all = self.withdrawing.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|it| it.strong_count() > 0);
+        all
     }
 
     /// Releases what earlier leaders have reserved for withdrawals that they did not commit.

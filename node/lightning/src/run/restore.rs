@@ -6,7 +6,10 @@ use lightning::ln::channelmanager::RecentPaymentDetails;
 use tokio::task::block_in_place;
 
 use super::LightningNode;
-use crate::restore::Restore;
+use crate::{
+    gateways::{Spending, Subject},
+    restore::Restore,
+};
 
 impl LightningNode {
     pub fn restore(&self) -> &Restore {
@@ -51,6 +54,9 @@ impl LightningNode {
         }
         self.calls.queue().effect(Effect::CommitsLost);
         self.payments.accepted.expire_all();
+        // Denials were lost too.
+        self.gateways.deny(Subject::All(Spending::Payments));
+        self.gateways.deny(Subject::All(Spending::Withdrawals));
         for payment in self.manager.list_recent_payments() {
             // The refund may have been claimed since, and would be paid again.
             if let RecentPaymentDetails::AwaitingInvoice { payment_id } = payment {

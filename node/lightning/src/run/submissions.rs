@@ -2,13 +2,13 @@
 
 use holdfast_proto::{
     error::Error,
-    node::v1::{self, fence_request, submit_request::Call},
+    node::v1::{self, fence_request::Subject, submit_request::Call},
 };
 
 use super::LightningNode;
 use crate::{
     calls::parse,
-    gateways::{Subject, Submission},
+    gateways::{Spending, Submission},
     payments::records::payment_message,
 };
 
@@ -53,30 +53,16 @@ impl LightningNode {
 
     pub async fn fence(&self, request: v1::FenceRequest) -> Result<v1::FenceResponse, Error> {
         self.calls.must_run()?;
-        let row = match request.subject.ok_or_else(|| Error::misuse("subject", "is missing"))? {
-            fence_request::Subject::PaymentId(id) => {
-                let id = parse::hash("payment_id", &id)?;
-                self.deny_payment(Subject::Payment(id)).await?;
-                self.payments.outbound_row(id).await?
-            }
-            fence_request::Subject::IdempotencyKey(key) => {
-                self.deny_payment(Subject::Key(&key)).await?;
-                self.calls.reader().attempt(&key).await?
-            }
-            fence_request::Subject::Withdrawals(_) => {
-                self.gateways.fence_withdrawals().await;
-                self.calls.committed().await?;
-                None
-            }
+        // Commits that the database has lost may have paid.
+        self.restore().admit()?;
+        let subject = request.subject.ok_or_else(|| Error::misuse("subject", "is missing"))?;
+        let is_on_chain = matches!(subject, Subject::Withdrawals(_));
+        self.gateways.fence(if is_on_chain { Spending::Withdrawals } else { Spending::Payments }).await?;
+        let row = match subject {
+            Subject::PaymentId(id) => self.payments.outbound_row(parse::hash("payment_id", &id)?).await?,
+            Subject::IdempotencyKey(key) => self.calls.reader().attempt(&key).await?,
+            Subject::Payments(_) | Subject::Withdrawals(_) => None,
         };
         Ok(v1::FenceResponse { payment: row.map(payment_message) })
-    }
-
-    /// A payment is admitted and recorded between two commits. So it sees the denial, or the denial's commit has it.
-    async fn deny_payment(&self, subject: Subject<'_>) -> Result<(), Error> {
-        // Commits that the database has lost may have paid it.
-        self.restore().admit()?;
-        self.gateways.deny(subject);
-        self.calls.committed().await
     }
 }

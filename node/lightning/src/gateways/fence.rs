@@ -1,0 +1,144 @@
+//! Makes all that a gateway reads next final: no call that any gateway took in before can still begin to pay.
+//!
+//! 1. The leader calls the roll. Each gateway answers when the leader has decided on the calls that it had then.
+//! 2. The leader denies all calls from before the roll call, and commits that.
+//!
+//! Safety needs only the second step. Thanks to the first, readers wait for payers, and stop only the calls of a
+//! gateway that has fallen silent.
+
+use std::{collections::HashMap, time::Duration};
+
+use holdfast_proto::{error::Error, node::v1};
+use tokio::{
+    sync::{Mutex, watch},
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::{Gateways, Subject, denials::Moment, name};
+
+/// How long a gateway's call waits for the next roll call.
+const HOLD: Duration = Duration::from_secs(1);
+const SILENCE: Duration = Duration::from_secs(5);
+/// When one gateway has found a new leader, the others have this long to follow.
+const GATHERING: Duration = Duration::from_secs(2);
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Between two fences. Within these bounds, readers cause commits for a tenth of the time.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Each has its own fence, so that a withdrawal that waits for a signer holds up no list of payments.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Spending {
+    Payments,
+    Withdrawals,
+}
+
+#[derive(Default)]
+pub(super) struct Fence {
+    roll: watch::Sender<Roll>,
+    /// The last fence that is durable, and when the next may begin. All readers that wait for it share one.
+    last: Mutex<(Moment, Option<Instant>)>,
+}
+
+impl Gateways {
+    pub async fn fence(&self, spending: Spending) -> Result<(), Error> {
+        let (fence, asked) = (&self.fences[spending as usize], Moment::from(self.now()));
+        let whole = async {
+            let mut last = fence.last.lock().await;
+            if last.0 > asked {
+                return Ok(());
+            }
+            sleep_until(last.1.unwrap_or_else(Instant::now)).await;
+            // In case the reader hangs up.
+            last.1 = Some(Instant::now() + LONGEST_PAUSE);
+            let at = self.now().into();
+            fence.call_roll(at).await;
+            self.denials.add(Subject::All(spending), at);
+            if spending == Spending::Withdrawals {
+                self.withdrawals_ended().await;
+            }
+            // A payment is admitted and recorded between two commits. So it sees the denial, or this commit has it.
+            let began = Instant::now();
+            self.calls.committed().await?;
+            *last = (at, Some(Instant::now() + (9 * began.elapsed()).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)));
+            Ok(())
+        };
+        timeout(PATIENCE, whole).await.map_err(|_| Error::unavailable("the outcome of calls that are on their way"))?
+    }
+
+    pub async fn answer_roll_call(
+        &self,
+        request: v1::AnswerRollCallRequest,
+    ) -> Result<v1::AnswerRollCallResponse, Error> {
+        self.calls.must_run()?;
+        let spending = if request.withdrawals { Spending::Withdrawals } else { Spending::Payments };
+        let (gateway, cleared) = (name("gateway", &request.gateway)?, request.cleared.unwrap_or_default().into());
+        let Moment(term, elapsed_us) = self.fences[spending as usize].answer(gateway, cleared).await;
+        Ok(v1::AnswerRollCallResponse { called: Some(v1::Moment { term, elapsed_us }), now: Some(self.now()) })
+    }
+}
+
+impl Fence {
+    async fn call_roll(&self, at: Moment) {
+        self.roll.send_modify(|roll| {
+            roll.opened.get_or_insert_with(Instant::now);
+            roll.called = at;
+        });
+        let mut roll = self.roll.subscribe();
+        while !roll.borrow_and_update().is_complete(Instant::now()) {
+            let _ = timeout(SHORTEST_PAUSE, roll.changed()).await;
+        }
+    }
+
+    /// Returns the newest roll call.
+    async fn answer(&self, gateway: &str, cleared: Moment) -> Moment {
+        self.roll.send_modify(|roll| roll.note(gateway, cleared, Instant::now()));
+        let mut roll = self.roll.subscribe();
+        let _ = timeout(HOLD, roll.wait_for(|roll| roll.called != cleared)).await;
+        self.roll.borrow().called
+    }
+}
+
+#[derive(Default)]
+struct Roll {
+    /// When the first gateway came.
+    opened: Option<Instant>,
+    called: Moment,
+    /// When each has answered last, and for which roll call.
+    gateways: HashMap<String, (Instant, Moment)>,
+}
+
+impl Roll {
+    fn note(&mut self, gateway: &str, cleared: Moment, now: Instant) {
+        // The silence of all gateways may be this leader's own stall.
+        if self.gateways.values().all(|(seen, _)| now - *seen >= SILENCE) {
+            self.opened = Some(now);
+        }
+        self.gateways.retain(|_, (seen, _)| now - *seen < SILENCE);
+        self.gateways.insert(gateway.to_owned(), (now, cleared));
+    }
+
+    fn is_complete(&self, now: Instant) -> bool {
+        self.opened.is_some_and(|opened| now - opened >= GATHERING)
+            && self.gateways.values().all(|(seen, cleared)| *cleared == self.called || now - *seen >= SILENCE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_roll_call_waits_for_a_gateway_for_as_long_as_it_answers() {
+        let (start, called) = (Instant::now(), Moment(2, 7));
+        let (at, mut roll) = (|seconds| start + Duration::from_secs(seconds), Roll { called, ..Roll::default() });
+        roll.note("quick", called, at(0));
+        assert_eq!([1, 2].map(|seconds| roll.is_complete(at(seconds))), [false, true]);
+        for seconds in 1..=60 {
+            roll.note("busy", Moment(1, 9), at(seconds));
+        }
+        assert_eq!([64, 65].map(|seconds| roll.is_complete(at(seconds))), [false, true]);
+        roll.note("busy", called, at(61));
+        assert!(roll.is_complete(at(61)));
+    }
+}
