@@ -16,7 +16,9 @@ use bitcoin::{
     bech32::{NoChecksum, primitives::decode::CheckedHrpstring},
 };
 use holdfast_input::value::{is_blank, pasted};
-use lightning_invoice::{Bolt11Invoice, Bolt11ParseError, ParseOrSemanticError};
+use lightning_invoice::{
+    Bolt11Invoice, Bolt11ParseError, Bolt11SemanticError, ParseOrSemanticError, SignedRawBolt11Invoice,
+};
 
 pub use self::{
     blinded::blinded_paths,
@@ -53,6 +55,17 @@ impl FromStr for Payee {
     }
 }
 
+/// Explains a valid invoice whose features rule out a payment.
+fn unsupported(invoice: &str) -> String {
+    const AMP_REQUIRED: usize = 30;
+    let invoice = invoice.parse::<SignedRawBolt11Invoice>().ok();
+    let flags = invoice.as_ref().and_then(|it| it.raw_invoice().features()?.le_flags().get(AMP_REQUIRED / 8));
+    match flags.is_some_and(|flags| flags & (1 << (AMP_REQUIRED % 8)) != 0) {
+        true => "is an AMP invoice, which Holdfast cannot pay: ask the payee for one without `--amp`".into(),
+        false => "has features that Holdfast does not support: ask the payee for a plain invoice".into(),
+    }
+}
+
 impl Payee {
     /// The BOLT 11 invoice, with its text. If it has [`blinded_paths`], its secret and its payee's key mean nothing, and
     /// only the text may be passed on.
@@ -63,6 +76,7 @@ impl Payee {
             Err(ParseOrSemanticError::ParseError(Bolt11ParseError::Bech32Error(_))) => {
                 Err("is not a BOLT 11 invoice: it is incomplete or has a typing mistake, so copy it again".into())
             }
+            Err(ParseOrSemanticError::SemanticError(Bolt11SemanticError::InvalidFeatures)) => Err(unsupported(text)),
             Err(error) => Err(format!("is not a BOLT 11 invoice: {error}")),
         }
     }

@@ -153,3 +153,19 @@ fn each_mistake_is_named() {
     assert!(parse(&invoice[..100]).bolt11().unwrap_err().contains("incomplete"));
     assert!(parse(&address).bolt11().unwrap_err().contains("holdfast wallet send"));
 }
+
+#[test]
+fn an_invoice_with_an_unsupported_feature_says_what_to_ask_for() {
+    use lightning_invoice::{RawTaggedField, TaggedField};
+    use lightning_types::features::Bolt11InvoiceFeatures;
+
+    for (flags, says) in [(vec![0, 0x41, 0, 0x40], "without `--amp`"), (vec![0, 0x41, 0, 0, 1], "a plain invoice")] {
+        let (mut raw, ..) = invoice().parse::<SignedRawBolt11Invoice>().unwrap().into_parts();
+        raw.data.tagged_fields.retain(|it| !matches!(it, RawTaggedField::KnownSemantics(TaggedField::Features(_))));
+        raw.data.tagged_fields.push(TaggedField::Features(Bolt11InvoiceFeatures::from_le_bytes(flags)).into());
+        let key = SecretKey::from_slice(&[7; 32]).unwrap();
+        let signed = raw.sign(|digest| Ok::<_, ()>(Secp256k1::new().sign_ecdsa_recoverable(digest, &key))).unwrap();
+        let why = parse(&signed.to_string()).bolt11().unwrap_err();
+        assert!(why.contains(says), "{why}");
+    }
+}
