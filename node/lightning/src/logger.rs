@@ -80,7 +80,12 @@ pub fn take_last_error() -> Option<String> {
 }
 
 /// Prefixes of LDK's errors that need no action from an operator.
-const HARMLESS: [&str; 2] = [
+const HARMLESS: [&str; 6] = [
+    // The node decides whether a payment goes on, and logs its end.
+    "Failed to find route for payment ",
+    "Failed to find a route on retry",
+    "Failed to find first-hop ",
+    "Failed to send along path ",
     // LDK ignored a peer's message, and told the peer if it can do something about it. The channel continues.
     "Got non-closing error: ",
     // We refused a peer's channel. The node itself logs that, with the reason.

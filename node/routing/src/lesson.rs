@@ -1,4 +1,5 @@
-//! Says what each failure teaches. A node can only discredit itself and its own channels.
+//! Says what each failure teaches. A node can only discredit itself and its own channels, and a payee cannot discredit
+//! others with its hints.
 
 use lightning::routing::{gossip::RoutingFees, router::Path};
 
@@ -19,8 +20,8 @@ pub enum Lesson {
     Channel { may_return: bool },
     /// The node forwards nothing.
     Node { may_return: bool },
-    /// The payee says that the hop before it has changed the HTLC.
-    Tampered,
+    /// The channel has failed, but the payee may have caused that. Other payments learn nothing.
+    Doubtful,
 }
 
 impl Lesson {
@@ -29,7 +30,7 @@ impl Lesson {
             return match failure.code {
                 failure::TEMPORARY_NODE_FAILURE => Self::Node { may_return: true },
                 code if code == failure::MPP_TIMEOUT || code & failure::PERMANENT != 0 => Self::Arrived,
-                _ => Self::Tampered,
+                _ => Self::Doubtful,
             };
         };
         // A blinded path gives one code for every reason.
@@ -60,9 +61,8 @@ impl Lesson {
             }
             failure::PERMANENT_CHANNEL_FAILURE
             | failure::REQUIRED_CHANNEL_FEATURE_MISSING
-            | failure::AMOUNT_BELOW_MINIMUM
-            | failure::EXPIRY_TOO_FAR => Self::Channel { may_return: false },
-            code if code & failure::BAD_ONION != 0 => Self::Channel { may_return: false },
+            | failure::AMOUNT_BELOW_MINIMUM => Self::Channel { may_return: false },
+            code if code == failure::EXPIRY_TOO_FAR || code & failure::BAD_ONION != 0 => Self::Doubtful,
             code => Self::Node { may_return: code == failure::TEMPORARY_NODE_FAILURE },
         }
     }

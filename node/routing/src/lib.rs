@@ -1,7 +1,8 @@
 //! Chooses the routes of payments, and learns from their failures. Uses no other crate of ours, and does no IO.
 //!
-//! LDK keeps the graph, builds the onions, and asks the [`Pathfinder`] for a route whenever a part has failed. The search
-//! is our own, because LDK's can neither limit a channel to an amount nor take a policy for one payment.
+//! LDK keeps the graph and builds the onions. The node asks the [`Pathfinder`] for a payment's next [`Step`] whenever an
+//! HTLC has failed. The search is our own, because LDK's can neither limit a channel to an amount nor take a policy for
+//! one payment.
 //!
 //! A payment runs in rounds. A failure in the current round rules a channel out. An earlier one only makes it less
 //! likely, so nothing that the node remembers can keep it from trying the only way to a payee.
@@ -12,15 +13,19 @@ mod map;
 mod memory;
 mod obstacle;
 mod pathfinder;
+mod payment;
 mod plan;
+mod rehearsal;
 mod search;
 mod view;
 
 pub use self::{
     memory::Memory,
     obstacle::Obstacle,
-    pathfinder::{Pathfinder, Report},
-    view::Query,
+    pathfinder::{Pathfinder, Report, Step},
+    payment::Time,
+    rehearsal::public_part,
+    view::{Query, Wishes},
 };
 
 /// BOLT 4's limit for the blocks of a whole route.

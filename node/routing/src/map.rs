@@ -113,6 +113,11 @@ impl Map {
         }
     }
 
+    /// Whether the link, which leads to this node, is public.
+    pub fn has(&self, link: &Link, to: PublicKey) -> bool {
+        self.numbers.get(&NodeId::from(to)).is_some_and(|to| self.incoming[*to].iter().any(|edge| edge.link == *link))
+    }
+
     fn of(graph: &ReadOnlyNetworkGraph<'_>) -> Self {
         let usable = graph.nodes().unordered_iter().filter(|(_, node)| {
             !node.announcement_info.as_ref().is_some_and(|info| info.features().requires_unknown_bits())

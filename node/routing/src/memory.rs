@@ -88,6 +88,12 @@ impl Memory {
         postcard::to_allocvec(self).unwrap_or_default()
     }
 
+    /// Forgets all observations of channels and nodes.
+    pub fn reset(&mut self) {
+        self.links.clear();
+        self.nodes.clear();
+    }
+
     /// The frequent payee whose turn it is to be probed, and the amount that it usually gets.
     pub fn next_to_probe(&mut self, now_s: u64) -> Option<(PublicKey, u64)> {
         let mut frequent: Vec<_> = self.payees.iter_mut().filter(|(_, payee)| payee.payments > 1).collect();
@@ -149,14 +155,19 @@ impl Memory {
         if channel.carried_msat >= amount_msat {
             channel.carried_msat = 0;
         }
-        self.strike(link.from, 0.2, now_s);
     }
 
     pub(crate) fn channel_failed(&mut self, link: Link, may_return: bool, now_s: u64) {
         let seen = self.see(now_s);
         Outage::note(&mut self.channel(link, now_s).outage, may_return, seen);
+    }
+
+    /// Counts the failure of a public channel against its nodes.
+    pub(crate) fn blame(&mut self, link: Link, is_outage: bool, now_s: u64) {
         self.strike(link.from, 0.2, now_s);
-        self.strike(link.to, 2.0, now_s);
+        if is_outage {
+            self.strike(link.to, 2.0, now_s);
+        }
     }
 
     pub(crate) fn node_failed(&mut self, node: Tag, may_return: bool, now_s: u64) {

@@ -21,6 +21,9 @@ pub enum Obstacle {
     HopLimit {
         hops: usize,
     },
+    OnionSize {
+        hops: usize,
+    },
     PartLimit {
         parts: usize,
     },
@@ -49,7 +52,12 @@ impl fmt::Display for Obstacle {
                 "the route may lock the funds for {blocks} blocks: raise that limit, or ask the payee for a shorter \
                  final expiry"
             ),
-            Self::HopLimit { hops } => write!(f, "the route needs {hops} hops: allow more, or send fewer records"),
+            Self::HopLimit { hops } => write!(f, "the route needs {hops} hops: allow more"),
+            Self::OnionSize { hops } => write!(
+                f,
+                "the onion has no room for the {hops} hops of the route: send shorter custom records, or ask the payee \
+                 for less metadata or shorter blinded paths"
+            ),
             Self::PartLimit { parts } => write!(f, "the route needs {parts} parts: allow more, and pay an invoice"),
             Self::Avoided => write!(f, "`routing.avoid_nodes` lists the payee, or a node on every route to it"),
             Self::Offline { .. } => write!(f, "the payee or a node on the way to it is offline: try again later"),

@@ -21,18 +21,22 @@ impl<'a> Search<'a> {
     /// tries weigh only fees, and only length.
     pub fn plan(self) -> Option<Vec<Part<'a>>> {
         let short = Self { risk_price_msat: self.amount_msat as f64, length_weight: 100.0, ..self };
-        let parts = self.split(false).or_else(|| self.cheapest());
+        let afresh = Self { proven: &[], ..self };
+        let parts = self.split(false).or_else(|| self.proven.first().and_then(|_| afresh.split(false)));
+        let parts = parts.or_else(|| afresh.cheapest());
         if parts.as_ref().is_some_and(|parts| parts.len() == 1) {
             return parts;
         }
         // A good first part may have left only bad paths for the others.
-        let whole = Self { max_parts: 1, ..if parts.is_some() { self } else { short } }.split(false);
+        let whole = Self { max_parts: 1, proven: &[], ..if parts.is_some() { self } else { short } }.split(false);
         let cost = |parts: &[Part<'_>]| parts.iter().map(|part| self.cost(part.way, part.amount_msat)).sum::<f64>();
         whole.into_iter().chain(parts).min_by(|one, other| cost(one).total_cmp(&cost(other)))
     }
 
     /// Explains why there is no plan, by lifting one limit after the other.
-    pub fn obstacle(self, may_split: bool) -> Obstacle {
+    pub fn obstacle(mut self, may_split: bool) -> Obstacle {
+        self.proven = &[];
+        self.hurry();
         let balance = Obstacle::Balance { sendable_msat: self.view.sendable_msat };
         if self.view.sendable_msat < self.amount_msat {
             return balance;
@@ -70,7 +74,11 @@ impl<'a> Search<'a> {
                 Obstacle::Liquidity,
             ),
         ];
-        others.into_iter().find(|(search, _)| search.split(false).is_some()).map_or(Obstacle::Unreachable, |it| it.1)
+        match others.into_iter().find(|(search, _)| search.split(false).is_some()) {
+            Some((_, obstacle)) => obstacle,
+            None if self.is_exhausted() => Obstacle::Liquidity,
+            None => Obstacle::Unreachable,
+        }
     }
 
     fn cheapest(self) -> Option<Vec<Part<'a>>> {
@@ -83,15 +91,21 @@ impl<'a> Search<'a> {
             return None;
         }
         let (mut parts, mut planned, mut left_msat) = (Vec::new(), Planned::default(), self.amount_msat);
-        let mut size_msat = left_msat;
+        let (mut size_msat, mut proven) = (left_msat, self.proven.iter());
         while left_msat > 0 {
-            let part = self.next_part(left_msat, size_msat, &planned, is_thorough)?;
+            let kept = proven.find_map(|path| {
+                let amount_msat = path.final_value_msat();
+                (amount_msat == left_msat || (amount_msat < left_msat && self.max_parts > 1)).then_some(())?;
+                self.part(&self.view.edges(path)?, amount_msat, &planned)
+            });
+            let is_new = kept.is_none();
+            let part = kept.or_else(|| self.next_part(left_msat, size_msat, &planned, is_thorough))?;
             for leg in &part.legs {
                 let cost_msat = if matches!(leg.edge.kind, Kind::Ours { .. }) { self.view.htlc_cost_msat } else { 0 };
                 *planned.entry(leg.edge.link).or_default() += leg.amount_msat + cost_msat;
             }
             left_msat -= part.amount_msat;
-            size_msat = left_msat.min(2 * part.amount_msat);
+            size_msat = if is_new { left_msat.min(2 * part.amount_msat) } else { left_msat };
             self.max_fee_msat -= part.fee_msat;
             self.max_parts -= 1;
             parts.push(part);
@@ -127,7 +141,7 @@ impl<'a> Search<'a> {
             let edges = self.path(size_msat, planned);
             match edges.and_then(|edges| self.fill(&edges, size_msat, left_msat, planned)) {
                 Some(part) if best.as_ref().is_none_or(|best| part.cost_per_msat < best.cost_per_msat) => {
-                    if !is_thorough && part.way.risk < LOW_RISK {
+                    if (!is_thorough && part.way.risk < LOW_RISK) || self.effort() > 0.6 {
                         return Some(part);
                     }
                     best = Some(part);

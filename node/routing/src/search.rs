@@ -3,17 +3,18 @@
 //! The cost of a path is its fee, plus a price for the risk that it fails: the negative logarithm of its probability.
 
 use std::{
+    cell::Cell,
     cmp::Reverse,
     collections::{BTreeSet, BinaryHeap},
 };
 
-use lightning::routing::gossip::NodeId;
+use lightning::routing::{gossip::NodeId, router::Path};
 
 use crate::{
     FastMap,
     map::{Edge, Kind, Link, Policy, tag},
     memory::{Memory, Moment},
-    view::{Leg, View},
+    view::{Leg, View, Wishes},
 };
 
 /// Any hop may be offline or slow.
@@ -22,6 +23,10 @@ const HOP_RISK: f64 = 0.1;
 const BLOCK_RISK: f64 = 0.0001;
 /// A payment is raised to at most this multiple to meet a channel's minimum. The difference counts as a fee.
 const MAX_RAISE: u64 = 3;
+/// Limits the time of a plan, during which the node commits nothing. A unit is one look at an edge.
+const MAX_WORK: u64 = 2_000_000;
+const CROSSING_WORK: u64 = 6;
+const NODE_WORK: u64 = 15;
 
 /// Everything that decides about a route.
 #[derive(Clone, Copy)]
@@ -33,6 +38,12 @@ pub struct Search<'a> {
     pub in_flight: &'a FastMap<Link, u64>,
     /// The policies that hops have reported to this payment, the newest last.
     pub policies: &'a FastMap<Link, Vec<Policy>>,
+    pub wishes: Option<&'a Wishes>,
+    pub barred: &'a [Link],
+    /// The parts that a plan begins with, as far as they still fit.
+    pub proven: &'a [Path],
+    /// The work that all copies of this search have done.
+    pub work: &'a Cell<u64>,
     pub avoided: Option<&'a BTreeSet<NodeId>>,
     pub amount_msat: u64,
     pub max_fee_msat: u64,
@@ -72,6 +83,11 @@ impl<'a> Search<'a> {
     /// The edges of the best path, from ours on.
     pub fn path(&self, part_msat: u64, planned: &Planned) -> Option<Vec<&'a Edge>> {
         let view = self.view;
+        if self.is_exhausted() || (!self.ignores_balance && view.peers.values().all(|most_msat| *most_msat < part_msat))
+        {
+            return None;
+        }
+        self.spend(view.node_count() as u64 / 32);
         let mut costs = vec![f64::INFINITY; view.node_count()];
         // Each way that was the best one for a while, with its first edge and the way that continues it.
         let mut ways: Vec<(Way, Option<(&'a Edge, usize)>)> = vec![(self.arrival(part_msat), None)];
@@ -79,19 +95,32 @@ impl<'a> Search<'a> {
         let mut queue = BinaryHeap::from([Reverse((0_u64, 0_usize))]);
         costs[view.payee] = 0.0;
         let hop_cost = HOP_RISK * self.length_weight * self.risk_price_msat;
-        while let Some(Reverse((bits, at))) = queue.pop() {
+        // A node that is no peer needs one more hop. In a hurry, the search also assumes that this hop is dear, and so
+        // accepts a worse path.
+        let haste = 1.0 + (5.0 * self.effort() - 1.0).max(0.0).powi(2);
+        let rank = |node: usize, cost: f64| match node {
+            _ if node == view.payer => cost,
+            _ if view.peers.contains_key(&node) => cost + hop_cost,
+            _ => (cost + 2.0 * hop_cost) * haste,
+        };
+        while let Some(Reverse((_, at))) = queue.pop() {
+            self.spend(NODE_WORK);
             let (way, first) = ways[at];
             let node = first.map_or(view.payee, |(edge, _)| edge.from);
             if node == view.payer {
                 let steps = std::iter::successors(first, |(_, next)| ways[*next].1);
                 return Some(steps.map(|(edge, _)| edge).collect());
             }
-            if bits > costs[node].to_bits() {
+            if self.is_exhausted() {
+                return None;
+            }
+            if self.cost(way, part_msat) > costs[node] {
                 continue;
             }
             let Some(way) = self.enter(node, way) else { continue };
             let least = self.cost(way, part_msat) + hop_cost;
             for edge in view.edges_into(node, way.amount_msat) {
+                self.spend(1);
                 let to_beat = costs[edge.from].min(costs[view.payer]);
                 if least + edge.policy.fee_msat(way.amount_msat).unwrap_or(u64::MAX) as f64 >= to_beat {
                     continue;
@@ -100,7 +129,7 @@ impl<'a> Search<'a> {
                 let cost = self.cost(longer, part_msat);
                 if cost < to_beat {
                     costs[edge.from] = cost;
-                    queue.push(Reverse((cost.to_bits(), ways.len())));
+                    queue.push(Reverse((rank(edge.from, cost).to_bits(), ways.len())));
                     ways.push((longer, Some((edge, at))));
                 }
             }
@@ -120,6 +149,31 @@ impl<'a> Search<'a> {
         Some(Part { legs, amount_msat, fee_msat: way.amount_msat - amount_msat, way, cost_per_msat })
     }
 
+    /// The share of the allowed work that is done.
+    pub fn effort(&self) -> f64 {
+        self.work.get() as f64 / MAX_WORK as f64
+    }
+
+    pub fn is_exhausted(&self) -> bool {
+        self.work.get() >= MAX_WORK
+    }
+
+    /// Allows half of the work again, for searches that need not find the best path.
+    pub fn hurry(&self) {
+        self.work.set(MAX_WORK / 2);
+    }
+
+    fn spend(&self, work: u64) {
+        self.work.set(self.work.get() + work);
+    }
+
+    /// The probability that the channels and nodes of a part carry it.
+    pub fn chance(&self, part: &Part<'a>) -> f64 {
+        let edges: Vec<_> = part.legs.iter().map(|leg| leg.edge).collect();
+        let alone = Self { length_weight: 0.0, ..*self }.part(&edges, part.amount_msat, &Planned::default());
+        alone.map_or(0.0, |part| (-part.way.risk).exp())
+    }
+
     fn arrival(&self, amount_msat: u64) -> Way {
         Way { amount_msat, blocks: self.view.final_cltv_delta, ..Way::default() }
     }
@@ -137,6 +191,7 @@ impl<'a> Search<'a> {
     }
 
     fn cross(&self, edge: &'a Edge, way: Way, part_msat: u64, planned: &Planned) -> Option<(Way, Leg<'a>)> {
+        self.spend(CROSSING_WORK);
         let policy = self.policies.get(&edge.link).and_then(|all| all.last()).unwrap_or(&edge.policy);
         let amount_msat = way.amount_msat.max(policy.min_msat);
         // LDK would book a raise for the payee as part of the amount, and allow a retry the whole fee limit on top.
@@ -151,6 +206,8 @@ impl<'a> Search<'a> {
             || longer.amount_msat - part_msat > self.max_fee_msat
             || longer.blocks > self.max_blocks
             || longer.hops + u8::from(edge.from != self.view.payer) > self.max_hops
+            || self.wishes.is_some_and(|wishes| !wishes.allow(edge, self.view))
+            || self.barred.contains(&edge.link)
         {
             return None;
         }

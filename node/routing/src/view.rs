@@ -1,5 +1,7 @@
 //! The network as one payment sees it: the public map, our own channels, and the payee's hints or blinded paths.
 
+use std::collections::BTreeSet;
+
 use lightning::{
     blinded_path::{Direction, IntroductionNode, payment::BlindedPaymentPath},
     ln::channel_state::ChannelDetails,
@@ -78,6 +80,26 @@ impl Query<'_> {
     }
 }
 
+/// Further conditions for a quote.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Wishes {
+    pub ignored_nodes: BTreeSet<NodeId>,
+    /// No channel leads from the first node to the second.
+    pub ignored_pairs: BTreeSet<(NodeId, NodeId)>,
+    /// The node before the payee.
+    pub last_hop: Option<NodeId>,
+    pub ignores_memory: bool,
+}
+
+impl Wishes {
+    pub(crate) fn allow(&self, edge: &Edge, view: &View<'_>) -> bool {
+        let (from, to) = (view.id(edge.from), view.id(edge.to));
+        (edge.from == view.payer || !self.ignored_nodes.contains(&from))
+            && !self.ignored_pairs.contains(&(from, to))
+            && (edge.to != view.payee || self.last_hop.is_none_or(|last| last == from))
+    }
+}
+
 /// An edge of a route, the amount that it carries, and the blocks that its first node keeps.
 pub struct Leg<'a> {
     pub edge: &'a Edge,
@@ -95,6 +117,8 @@ pub struct View<'a> {
     pub payer: usize,
     /// Has a number of its own if it is blinded, or if we pay ourselves.
     pub payee: usize,
+    /// For each peer, the most that one channel of ours can send to it.
+    pub peers: FastMap<usize, u64>,
     pub final_cltv_delta: u32,
     pub sendable_msat: u64,
     /// What each further HTLC may take from the balance of a channel of ours, for the commitment's fee.
@@ -113,6 +137,7 @@ impl<'a> View<'a> {
             blinded: &[],
             payer: 0,
             payee: map.nodes.len(),
+            peers: FastMap::default(),
             final_cltv_delta: 0,
             sendable_msat: first_hops.iter().map(|it| it.next_outbound_htlc_limit_msat).sum(),
             // LDK leaves room for twice the rate.
@@ -193,6 +218,17 @@ impl<'a> View<'a> {
         Some(path)
     }
 
+    /// The reverse of [`Self::path`], for a payee in the clear. `None` if a channel is gone.
+    pub fn edges(&self, path: &Path) -> Option<Vec<&Edge>> {
+        let (mut edges, mut node) = (Vec::new(), self.payee);
+        for hop in path.hops.iter().rev() {
+            let edge = self.edges_into(node, 0).find(|edge| edge.link.channel == hop.short_channel_id)?;
+            edges.insert(0, edge);
+            node = edge.from;
+        }
+        (node == self.payer).then_some(edges)
+    }
+
     fn public_into(&self, node: usize) -> &[Edge] {
         self.map.incoming.get(node).map_or(&[], Vec::as_slice)
     }
@@ -200,6 +236,8 @@ impl<'a> View<'a> {
     fn add_ours(&mut self, channel: &ChannelDetails) {
         let Some(id) = channel.get_outbound_payment_scid() else { return };
         let (from, to) = (self.payer, self.number(channel.counterparty.node_id.into()));
+        let most_msat = self.peers.entry(to).or_default();
+        *most_msat = channel.next_outbound_htlc_limit_msat.max(*most_msat);
         let policy = Policy { min_msat: channel.next_outbound_htlc_minimum_msat, ..Policy::FREE };
         let (link, kind) = (self.link(id, from, to), Kind::Ours { is_public: channel.is_announced });
         self.add(Edge { link, from, to, kind, policy, capacity_msat: channel.next_outbound_htlc_limit_msat });

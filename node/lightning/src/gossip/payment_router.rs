@@ -1,5 +1,7 @@
 //! Connects LDK's channel manager to the [`Pathfinder`].
 //!
+//! LDK gets a route only during a call that the node makes [for that purpose](PaymentRouter::answer), and only one.
+//!
 //! To decrypt a failure, the pathfinder needs the session key of the onion. LDK draws one for each path right after it
 //! has got a route, on the same thread. So the router is also the manager's source of entropy, and notes those keys.
 
@@ -11,7 +13,7 @@ use std::{
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1, Signing, Verification};
 use holdfast_model::RoutingPolicy;
-use holdfast_routing::{Memory, Obstacle, Pathfinder, Query};
+use holdfast_routing::{Memory, Obstacle, Pathfinder, Query, Step, Time, Wishes};
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
     blinded_path::{
@@ -20,11 +22,14 @@ use lightning::{
     },
     ln::{channel_state::ChannelDetails, channelmanager::PaymentId, msgs::UpdateFailHTLC},
     routing::{
-        router::{DefaultRouter, InFlightHtlcs, Path, Payee, Route, RouteParameters, Router},
+        router::{DefaultRouter, InFlightHtlcs, Path, Payee, Route, RouteHop, RouteParameters, Router},
         scoring::FixedPenaltyScorer,
     },
     sign::EntropySource,
-    types::payment::PaymentHash,
+    types::{
+        features::{ChannelFeatures, NodeFeatures},
+        payment::PaymentHash,
+    },
     util::ser::{Readable, Writeable},
 };
 
@@ -33,6 +38,27 @@ use crate::{clock::unix_now, ldk::Graph, logger::TracingLogger};
 thread_local! {
     /// The HTLCs whose session keys LDK draws next.
     static LEAVING: RefCell<VecDeque<(PaymentId, PaymentHash, Path)>> = const { RefCell::new(VecDeque::new()) };
+    static REQUEST: RefCell<Option<Request>> = const { RefCell::new(None) };
+    static ANSWER: RefCell<Option<Step>> = const { RefCell::new(None) };
+    /// The last question of LDK that got no route for lack of a request.
+    static DECLINED: RefCell<Option<RouteParameters>> = const { RefCell::new(None) };
+}
+
+/// No channel has this short id, and LDK does not use it as an alias.
+const NO_CHANNEL: u64 = 0;
+
+/// Says how to answer LDK's next question for a route.
+pub struct Request {
+    /// The payment that the HTLCs count towards, whichever id LDK has for them.
+    pub id: PaymentId,
+    pub choice: Choice,
+    /// The amount that the payee shall wait for.
+    pub total_msat: u64,
+}
+
+pub enum Choice {
+    Search(Time),
+    Given(Vec<Path>),
 }
 
 pub struct PaymentRouter {
@@ -61,6 +87,51 @@ impl PaymentRouter {
         asked: &RouteParameters,
         channels: &[&ChannelDetails],
     ) -> Result<Route, Obstacle> {
+        match id {
+            Some(id) => self.ask(asked, channels, |pathfinder, query, seed| pathfinder.route(id, query, seed)),
+            None => self.quote(asked, channels, &Wishes::default()).map(|(route, _)| route),
+        }
+    }
+
+    /// The first route of a new payment, and the probability that it works.
+    pub fn quote(
+        &self,
+        asked: &RouteParameters,
+        channels: &[&ChannelDetails],
+        wishes: &Wishes,
+    ) -> Result<(Route, f64), Obstacle> {
+        self.ask(asked, channels, |pathfinder, query, seed| pathfinder.quote(query, wishes, seed))
+    }
+
+    /// Runs a call of LDK that sends a payment. LDK gets a route if the step that this returns is to send.
+    pub fn answer<R>(&self, request: Request, call: impl FnOnce() -> R) -> (R, Option<Step>) {
+        REQUEST.set(Some(request));
+        let result = call();
+        REQUEST.take();
+        LEAVING.take();
+        (result, ANSWER.take())
+    }
+
+    /// Runs a call of LDK that would send a payment, and returns the parameters for which it wanted a route.
+    pub fn decline<R>(&self, call: impl FnOnce() -> R) -> (R, Option<RouteParameters>) {
+        DECLINED.take();
+        (call(), DECLINED.take())
+    }
+
+    /// Runs a call that gives LDK these paths. Their failures count towards the payment `id`.
+    pub fn watch<R>(&self, id: PaymentId, hash: PaymentHash, paths: &[Path], call: impl FnOnce() -> R) -> R {
+        will_send(id, hash, paths);
+        let result = call();
+        LEAVING.take();
+        result
+    }
+
+    fn ask<R>(
+        &self,
+        asked: &RouteParameters,
+        channels: &[&ChannelDetails],
+        question: impl FnOnce(&mut Pathfinder, &Query<'_>, u64) -> R,
+    ) -> R {
         let (payer, mut params) = (self.keys.node_id(), asked.clone());
         if let Payee::Blinded { route_hints, .. } = &mut params.payment_params.payee {
             // A peer's path may begin with us. LDK opens our hop only for BOLT 12.
@@ -73,19 +144,10 @@ impl PaymentRouter {
         let random = self.keys.get_secure_random_bytes();
         let (seed, graph) = (u64::from_be_bytes(std::array::from_fn(|at| random[at])), self.graph.read_only());
         let query = Query { graph: &graph, payer, params: &params, channels, now_s: unix_now() };
-        let found = match id {
-            Some(id) => self.pathfinder().route(id, &query, seed),
-            None => self.pathfinder().quote(&query, seed),
-        };
-        found.map(|route| Route { route_params: Some(asked.clone()), ..route })
+        question(&mut self.pathfinder(), &query, seed)
     }
 
-    /// Call this right before you give LDK a route yourself. Its failures then count towards the payment `id`.
-    pub fn will_send(&self, id: PaymentId, hash: PaymentHash, route: &Route) {
-        LEAVING.set(route.paths.iter().map(|path| (id, hash, path.clone())).collect());
-    }
-
-    /// Learns from a failure before LDK asks for the next route. `channels` lists those with the message's sender.
+    /// Learns from a failure before LDK reports it. `channels` lists those with the message's sender.
     pub fn saw_failure(&self, message: &UpdateFailHTLC, channels: impl FnOnce() -> Vec<ChannelDetails>) {
         /// LDK shows the packet only in the encoded message, after the ids of channel and HTLC.
         const PACKET_AT: usize = 32 + 8;
@@ -115,16 +177,29 @@ impl Router for PaymentRouter {
 
     fn find_route_with_id(
         &self,
-        _: &PublicKey,
+        payer: &PublicKey,
         params: &RouteParameters,
         first_hops: Option<&[&ChannelDetails]>,
         _: InFlightHtlcs,
         hash: PaymentHash,
-        id: PaymentId,
+        _: PaymentId,
     ) -> Result<Route, &'static str> {
-        let route = self.route(Some(id), params, first_hops.unwrap_or_default()).map_err(|_| "no route")?;
-        self.will_send(id, hash, &route);
-        Ok(route)
+        let Some(Request { id, choice, total_msat }) = REQUEST.take() else {
+            DECLINED.set(Some(params.clone()));
+            return Err("the node makes its own attempts");
+        };
+        let step = match choice {
+            Choice::Given(paths) => Step::Send(paths),
+            Choice::Search(time) => self.ask(params, first_hops.unwrap_or_default(), |pathfinder, query, seed| {
+                pathfinder.step(id, query, time, seed)
+            }),
+        };
+        ANSWER.set(Some(step.clone()));
+        let Step::Send(mut paths) = step else { return Err("no route") };
+        will_send(id, hash, &paths);
+        let rest_msat = total_msat.saturating_sub(paths.iter().map(Path::final_value_msat).sum());
+        paths.extend((rest_msat > 0).then(|| filler(*payer, rest_msat)));
+        Ok(Route { paths, route_params: Some(params.clone()) })
     }
 
     fn create_blinded_payment_paths<T: Signing + Verification>(
@@ -148,10 +223,32 @@ impl EntropySource for PaymentRouter {
     fn get_secure_random_bytes(&self) -> [u8; 32] {
         let bytes = self.keys.get_secure_random_bytes();
         if let Some((id, hash, path)) = LEAVING.with_borrow_mut(VecDeque::pop_front) {
-            self.pathfinder().sent(id, hash, path, bytes.into());
+            self.pathfinder().sent(id, hash, path, Some(bytes.into()), unix_now());
         }
         bytes
     }
+}
+
+/// LDK tells the payee to wait for the sum of a route's paths. This one adds to the sum, and cannot leave the node.
+fn filler(pubkey: PublicKey, amount_msat: u64) -> Path {
+    let hop = RouteHop {
+        pubkey,
+        node_features: NodeFeatures::empty(),
+        short_channel_id: NO_CHANNEL,
+        channel_features: ChannelFeatures::empty(),
+        fee_msat: amount_msat,
+        cltv_expiry_delta: 0,
+        maybe_announced_channel: false,
+    };
+    Path { hops: vec![hop], blinded_tail: None }
+}
+
+pub fn is_filler(path: &Path) -> bool {
+    matches!(&path.hops[..], [hop] if hop.short_channel_id == NO_CHANNEL)
+}
+
+fn will_send(id: PaymentId, hash: PaymentHash, paths: &[Path]) {
+    LEAVING.set(paths.iter().map(|path| (id, hash, path.clone())).collect());
 }
 
 struct Peers<'a>(&'a [&'a ChannelDetails]);

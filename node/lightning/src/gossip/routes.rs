@@ -61,7 +61,7 @@ pub fn obstacle_message(obstacle: Obstacle) -> v1::Obstacle {
         Obstacle::Balance { .. } => v1::Obstacle::Balance,
         Obstacle::FeeLimit { .. } => v1::Obstacle::FeeLimit,
         Obstacle::ExpiryLimit { .. } => v1::Obstacle::ExpiryLimit,
-        Obstacle::HopLimit { .. } => v1::Obstacle::HopLimit,
+        Obstacle::HopLimit { .. } | Obstacle::OnionSize { .. } => v1::Obstacle::HopLimit,
         Obstacle::PartLimit { .. } => v1::Obstacle::PartLimit,
         Obstacle::Avoided => v1::Obstacle::Avoided,
         Obstacle::Offline { .. } => v1::Obstacle::Offline,

@@ -17,7 +17,7 @@ use lightning::{
     offers::invoice::Bolt12Invoice,
     sign::EntropySource,
     types::payment::PaymentHash,
-    util::ser::Writeable,
+    util::{errors::APIError, ser::Writeable},
 };
 
 use super::{
@@ -28,6 +28,7 @@ use super::{
     sending::{
         accepted::Accepted,
         ended::EndedPayments,
+        parts::owner,
         probe_results::{ProbeResults, is_probe},
     },
 };
@@ -35,6 +36,7 @@ use crate::{
     calls::outcomes::{Outcomes, inbound_id},
     clock::unix_now,
     commit::queue::CommitQueue,
+    gossip::payment_router::is_filler,
     ldk::{ChannelManager, Router},
     metrics::NodeMetrics,
 };
@@ -92,26 +94,36 @@ impl PaymentEvents {
                 self.pay_invoice_of_offer(payment_id, &invoice, context.as_ref());
             }
             Event::PaymentSent { payment_id, payment_hash, payment_preimage, amount_msat, fee_paid_msat, .. } => {
-                tracing::info!(%payment_hash, amount_msat, fee_msat = fee_paid_msat, "a payment succeeded");
-                self.metrics.sent(amount_msat);
-                let payment_id = payment_id.unwrap_or(PaymentId(payment_hash.0));
+                let ldk_id = payment_id.unwrap_or(PaymentId(payment_hash.0));
+                let payment_id = PaymentId(owner(ldk_id, Some(payment_hash)));
+                // LDK reports each of the payment's ids, with the fee of its own parts. The store keeps the first row.
+                let entry = self.accepted.get(&payment_id.0).filter(|entry| !entry.record.parts.is_empty());
+                let (sent_msat, fee_msat) = entry.map(|entry| entry.record.in_flight_msat()).unzip();
+                let (amount_msat, fee_msat) = (sent_msat.or(amount_msat), fee_msat.or(fee_paid_msat));
+                if ldk_id == payment_id {
+                    tracing::info!(%payment_hash, amount_msat, "a payment succeeded");
+                    self.metrics.sent(amount_msat);
+                }
                 self.accepted.end(PaymentChange {
                     amount_msat,
-                    fee_msat: fee_paid_msat,
+                    fee_msat,
                     preimage: Some(payment_preimage.0),
                     ..outbound(payment_id, Some(payment_hash), PaymentStatus::Succeeded)
                 });
             }
-            // The failure of its path was its result.
-            Event::PaymentFailed { payment_id, payment_hash: Some(hash), .. } if is_probe(&payment_id, &hash) => {}
+            Event::PaymentFailed { payment_id, payment_hash: Some(hash), .. } if is_probe(&payment_id, &hash) => {
+                self.accepted.probes_ended(payment_id);
+            }
             Event::PaymentFailed { payment_id, payment_hash, reason } => {
-                tracing::info!(%payment_id, ?reason, "LDK has stopped trying a payment");
+                tracing::debug!(%payment_id, ?reason, "an attempt has ended");
                 self.offers.answered(&payment_id.0);
                 let failure = records::payment_failure(reason, payment_hash.is_some());
-                self.accepted.round_failed(payment_id.0, payment_hash.map(|hash| hash.0), failure);
+                let id = owner(payment_id, payment_hash);
+                self.accepted.all_failed(id, payment_id, payment_hash.map(|hash| hash.0), failure);
             }
 
-            Event::PaymentPathSuccessful { payment_id, path, hold_times, .. } => {
+            Event::PaymentPathSuccessful { payment_id, payment_hash, path, hold_times } => {
+                let payment_id = PaymentId(owner(payment_id, payment_hash));
                 self.router.pathfinder().memory.settled(&path, unix_now());
                 let name = records::succeeded_part_id(payment_id.0, &path);
                 let ended = EndedPart {
@@ -124,6 +136,7 @@ impl PaymentEvents {
                 };
                 self.queue.effect(Effect::PaymentPart(records::outbound_part(name, ended)));
             }
+            Event::PaymentPathFailed { ref path, .. } if is_filler(path) => {}
             Event::PaymentPathFailed {
                 payment_id,
                 payment_hash,
@@ -135,18 +148,24 @@ impl PaymentEvents {
                 ..
             } => {
                 let report = match (&failure, short_channel_id) {
+                    (PathFailure::InitialSend { err: APIError::InvalidRoute { .. } }, _) => Report::TooLarge,
                     (PathFailure::InitialSend { .. }, _) => Report::NotSent,
                     _ if payment_failed_permanently => Report::Rejected,
                     (_, channel) => channel.map_or(Report::Unknown, Report::Channel),
                 };
                 let reported = self.router.pathfinder().failed(payment_hash, &path, report, unix_now());
-                // A probe always fails: at best, at the payee.
-                if let Some(id) = payment_id.filter(|id| is_probe(id, &payment_hash)) {
+                let ldk_id = payment_id.unwrap_or(PaymentId(payment_hash.0));
+                let mut payment_id = owner(ldk_id, Some(payment_hash));
+                // A probe always fails: at best, at the payee. Any other failure helps to explain its payment.
+                if is_probe(&ldk_id, &payment_hash) {
                     let result = if payment_failed_permanently { Ok(()) } else { Err(short_channel_id) };
-                    return self.probe_results.ended(&id.0, result);
+                    self.probe_results.ended(&ldk_id.0, result);
+                    let Some(probed) = self.accepted.probed_by(ldk_id).filter(|_| result.is_err()) else { return };
+                    payment_id = probed;
                 }
+                self.accepted.part_failed(payment_id, ldk_id, &path, payment_failed_permanently);
                 let ended = EndedPart {
-                    payment_id: payment_id.unwrap_or(PaymentId(payment_hash.0)).0,
+                    payment_id,
                     path: &path,
                     hold_times: &hold_times,
                     failure: Some(records::path_failure(&failure, payment_failed_permanently)),
@@ -193,20 +212,21 @@ impl PaymentEvents {
         }
     }
 
-    /// Pays the invoice that an offer's payee sent at our request, unless another invoice came first. If the payment
-    /// fails, LDK reports that with another event.
+    /// Pays the invoice that an offer's payee sent at our request, unless another invoice came first. If LDK refuses
+    /// the invoice, it reports that with another event.
     fn pay_invoice_of_offer(&self, payment_id: PaymentId, invoice: &Bolt12Invoice, context: Option<&OffersContext>) {
         let max_fee_msat = self.offers.answered(&payment_id.0);
         if let Err(error) = self.approve_invoice(invoice, max_fee_msat) {
             tracing::warn!(%payment_id, %error, "the signer refused to approve a BOLT 12 invoice");
             return self.manager.abandon_payment(payment_id);
         }
-        let sent = self.manager.send_payment_for_bolt12_invoice(invoice, context);
-        if let Err(error) = &sent {
-            tracing::info!(%payment_id, ?error, "did not pay a BOLT 12 invoice");
+        // LDK checks the invoice, and the driver pays it like any other.
+        let (sent, route) = self.router.decline(|| self.manager.send_payment_for_bolt12_invoice(invoice, context));
+        match route {
+            Some(route) => self.accepted.invoiced(payment_id.0, invoice.payment_hash().0, &route),
+            None => tracing::info!(%payment_id, ?sent, "did not pay a BOLT 12 invoice"),
         }
         if is_of_payment(&sent) {
-            self.accepted.invoiced(payment_id.0, invoice);
             self.queue.effect(Effect::Payment(PaymentChange {
                 payment_hash: Some(invoice.payment_hash().0),
                 invoice: Some(hex::encode(invoice.encode())),

@@ -25,6 +25,7 @@ use super::{
         begin::{Outgoing, Start},
         budget::Budget,
         job::Job,
+        parts::bolt12_id,
     },
 };
 use crate::{
@@ -143,7 +144,7 @@ impl Payments {
             (None, Some(given)) => given,
             (None, None) => return Err(Error::misuse("amount_msat", "is needed: the offer has no amount")),
         };
-        let payment_id = self.keys.get_secure_random_bytes();
+        let payment_id = bolt12_id(self.keys.get_secure_random_bytes());
         let payer_note = (!request.payer_note.is_empty()).then_some(request.payer_note);
         let budget = Budget::new(amount_msat, request.max_fee_msat, request.retry_for, DEFAULT_RETRY_FOR)?;
         // In capitals, or over several lines, it is still the same offer.

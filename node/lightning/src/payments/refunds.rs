@@ -5,11 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bitcoin::constants::ChainHash;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{error::Error, node::v1};
-use lightning::{
-    ln::channelmanager::{PaymentId, Retry},
-    offers::refund::Refund,
-    sign::EntropySource,
-};
+use lightning::{ln::channelmanager::PaymentId, offers::refund::Refund, sign::EntropySource};
 use tokio::task::block_in_place;
 
 use super::{
@@ -17,7 +13,8 @@ use super::{
     offers::not_begun,
     sending::{
         begin::{Outgoing, Start},
-        budget::{Budget, DEFAULT_RETRY_FOR},
+        budget::{Budget, DEFAULT_RETRY_FOR, NO_RETRY},
+        parts::bolt12_id,
     },
 };
 use crate::{
@@ -44,7 +41,7 @@ impl Payments {
         let expiry = limits::duration("expiry", request.expiry)?.unwrap_or(DEFAULT_EXPIRY);
         let expires = Duration::from_secs(unix_now()).saturating_add(expiry);
         let budget = Budget::new(amount_msat, request.max_fee_msat, request.retry_for, DEFAULT_RETRY_FOR)?;
-        let payment_id = self.keys.get_secure_random_bytes();
+        let payment_id = bolt12_id(self.keys.get_secure_random_bytes());
         let row = PaymentChange {
             amount_msat: Some(amount_msat),
             label: parse::label(request.label)?,
@@ -55,10 +52,10 @@ impl Payments {
         let outgoing = Outgoing::new(row, &request.idempotency_key, &asked, budget, Duration::ZERO)?;
         let create = move |this: &Self| {
             let id = PaymentId(payment_id);
-            let (retry, route): (Retry, _) = (budget.retry(), budget.route());
+            let route = budget.route();
             let router = this.message_router.for_offer();
             let builder =
-                this.manager.create_refund_builder_using_router(&router, amount_msat, expires, id, retry, route);
+                this.manager.create_refund_builder_using_router(&router, amount_msat, expires, id, NO_RETRY, route);
             let mut builder = builder.map_err(|e| not_begun("amount_msat", e))?;
             if let Some(path) = router.second_path() {
                 builder = builder.path(path);

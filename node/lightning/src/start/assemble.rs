@@ -317,6 +317,7 @@ impl LightningNode {
             ended: ended.clone(),
             metrics: metrics.clone(),
             entries: Mutex::default(),
+            woken: Default::default(),
         });
         accepted.inherit()?;
         if restore.behind().is_some() {

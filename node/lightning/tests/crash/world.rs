@@ -17,6 +17,7 @@ mod repeats;
 mod replays;
 mod retries;
 mod short_ids;
+mod splits;
 mod stakes;
 mod sweeps;
 mod trips;
@@ -88,6 +89,8 @@ pub struct World {
     pub payments: Vec<Payment>,
     /// A peer fails the next payment that it gets, as if it were busy.
     stumbles: bool,
+    /// The next HTLC reaches its peer with a damaged onion.
+    garbles: bool,
     pub channels: BTreeMap<[u8; 32], Channel>,
     /// The capacity and the push of each channel that was asked for, in msat, by its temporary id.
     asked: BTreeMap<[u8; 32], [u64; 2]>,
@@ -243,6 +246,7 @@ impl World {
             links: [link(), link()],
             payments: vec![],
             stumbles: false,
+            garbles: false,
             channels: BTreeMap::new(),
             asked: BTreeMap::new(),
             avoided: BTreeSet::new(),

@@ -1,6 +1,6 @@
 //! One fault at a time, between us, a hub and a payee.
 
-use holdfast_routing::{Obstacle, failure};
+use holdfast_routing::{Obstacle, Report, Step, Time, Wishes, failure};
 use lightning::{
     blinded_path::{
         BlindedHop,
@@ -13,7 +13,7 @@ use lightning::{
 use crate::{
     judge,
     network::{Network, US},
-    payer::Payer,
+    payer::{HASH, ID, Payer},
     payment::{Outcome, pay},
 };
 
@@ -157,7 +157,7 @@ fn a_dead_end_fails_within_seconds_and_names_its_obstacle() {
     for sat in [2_000_000, 3_000_000] {
         assert_eq!(obstacle(&network, sat, &|_| {}), Some(Obstacle::Balance { sendable_msat: 2_000_000_000 }));
     }
-    assert_eq!(obstacle(&network, 5, &|it| it.max_path_length = 1), Some(Obstacle::HopLimit { hops: 2 }));
+    assert_eq!(obstacle(&network, 5, &|it| it.max_path_length = 1), Some(Obstacle::OnionSize { hops: 2 }));
     assert_eq!(obstacle(&network, 5, &|it| it.previously_failed_channels = vec![0]), Some(Obstacle::NoChannel));
     assert_eq!(obstacle(&with_detour(), 600_000, &|it| it.max_path_count = 1), Some(Obstacle::PartLimit { parts: 2 }));
     let without_hints = PaymentParameters::from_node_id(network.nodes[PAYEE].id, 40);
@@ -174,11 +174,83 @@ fn a_dead_end_fails_within_seconds_and_names_its_obstacle() {
 }
 
 #[test]
-fn a_payment_that_ldk_cannot_send_gets_only_a_few_routes() {
-    let network = public();
+fn a_split_payment_leaves_no_part_with_a_payee_who_cannot_get_the_rest() {
+    for is_public in [true, false] {
+        let mut network = with_detour();
+        network
+            .sides
+            .iter_mut()
+            .filter(|side| side.from == PAYEE || side.to == PAYEE)
+            .for_each(|side| side.is_public = is_public);
+        network.sides[LAST].balance_msat = 100_000_000;
+        let outcome = once(&network, 800_000, |_| {});
+        assert!(outcome.took < 10_000 && outcome.obstacle == Some(Obstacle::Liquidity), "{outcome:?}");
+        assert!(once(&network, 550_000, |_| {}).is_paid());
+    }
+}
+
+#[test]
+fn a_payment_goes_on_without_probes_that_a_hop_holds() {
+    let (network, seconds) = (with_detour(), std::time::Duration::from_secs);
     let mut payer = Payer::ours(&network, &[]);
-    let routes = (0..100).map_while(|_| payer.route(&network, network.invoice(PAYEE, 5), &[], 0)).count();
-    assert!((2..20).contains(&routes), "{routes}");
+    let steps = [0, 4, 5].map(|s| {
+        payer.step(&network, network.invoice(PAYEE, 800_000), &[], Time { age: seconds(s), left: seconds(60 - s) })
+    });
+    assert!(matches!(steps, [Step::Probe(_), Step::Wait(_), Step::Send(_)]), "{steps:?}");
+}
+
+#[test]
+fn a_path_that_ldk_cannot_send_is_not_tried_again() {
+    for (report, obstacle) in
+        [(Report::TooLarge, Obstacle::OnionSize { hops: 2 }), (Report::NotSent, Obstacle::NoChannel)]
+    {
+        let network = public();
+        let mut payer = Payer::ours(&network, &[]);
+        let step = |payer: &mut Payer| payer.step(&network, network.invoice(PAYEE, 5), &[], Time::default());
+        let Step::Send(paths) = step(&mut payer) else { panic!("no route") };
+        payer.pathfinder().unwrap().sent(ID, HASH, paths[0].clone(), Some([1; 32].into()), 0);
+        payer.pathfinder().unwrap().failed(HASH, &paths[0], report, 0);
+        assert!(matches!(step(&mut payer), Step::Stuck));
+        assert_eq!(payer.pathfinder().unwrap().finish(ID), Some(obstacle));
+    }
+}
+
+#[test]
+fn a_false_hint_discredits_no_node() {
+    for code in [failure::UNKNOWN_NEXT_PEER, failure::TEMPORARY_CHANNEL_FAILURE, failure::INVALID_ONION_PAYLOAD] {
+        let (mut network, liar) = (public(), OTHER);
+        let hint = network.open_private(HUB, liar, 500_000);
+        network.sides[hint].answer = Some(code.to_be_bytes().into());
+        let (mut payer, honest, lie) =
+            (Payer::ours(&network, &[]), network.invoice(PAYEE, 5), network.invoice(liar, 5));
+        let before = payer.quote(&network, &honest, &Wishes::default());
+        assert!(pay(&mut network, &mut payer, &lie).attempts > 0 && before.is_some());
+        assert_eq!(payer.quote(&network, &honest, &Wishes::default()), before, "{code:#x}");
+    }
+}
+
+#[test]
+fn a_quote_follows_the_wishes_of_its_caller() {
+    let mut network = with_detour();
+    network.sides[LAST].balance_msat = 0;
+    let mut payer = Payer::ours(&network, &[]);
+    send(&mut network, &mut payer, 20_000);
+    let id = |node: usize| network.nodes[node].id.into();
+    let quote = |payer: &mut Payer, wishes| {
+        let (route, chance) = payer.quote(&network, &network.invoice(PAYEE, 20_000), &wishes).unwrap();
+        (network.numbers[&route.paths[0].hops[0].pubkey], chance > 0.5)
+    };
+    for (wishes, expected) in [
+        (Wishes::default(), (OTHER, true)),
+        (Wishes { ignores_memory: true, ..Wishes::default() }, (HUB, true)),
+        (Wishes { last_hop: Some(id(HUB)), ..Wishes::default() }, (HUB, false)),
+        (Wishes { ignored_nodes: [id(OTHER)].into(), ..Wishes::default() }, (HUB, false)),
+        (Wishes { ignored_pairs: [(id(US), id(OTHER))].into(), ..Wishes::default() }, (HUB, false)),
+    ] {
+        assert_eq!(quote(&mut payer, wishes), expected);
+    }
+    payer.pathfinder().unwrap().memory.reset();
+    assert_eq!(quote(&mut payer, Wishes::default()), (HUB, true));
 }
 
 #[test]
@@ -187,7 +259,7 @@ fn a_minimum_raises_the_fee_but_never_the_amount() {
     network.open(PAYEE, OTHER, 500_000);
     network.sides[LAST].announced.min_msat = 12_000;
     let amount_and_fee = |payee| {
-        let route = Payer::ours(&network, &[]).route(&network, network.invoice(payee, 5), &[], 0)?;
+        let route = Payer::ours(&network, &[]).quote(&network, &network.invoice(payee, 5), &Wishes::default())?.0;
         Some((route.get_total_amount(), route.paths[0].fee_msat()))
     };
     assert_eq!([PAYEE, OTHER].map(amount_and_fee), [None, Some((5000, 8000))]);
@@ -238,7 +310,7 @@ fn a_blinded_path_gets_its_fee_and_the_expiry_that_it_demands_within_our_limit()
         let params =
             PaymentParameters::blinded(vec![BlindedPaymentPath::from_blinded_path_and_payinfo(id, id, hops, info)]);
         let params = RouteParameters::from_payment_params_and_value(params.with_max_total_cltv_expiry_delta(230), 1000);
-        let path = Payer::ours(&network, &[]).route(&network, params, &[], 0)?.paths.remove(0);
+        let path = Payer::ours(&network, &[]).quote(&network, &params, &Wishes::default())?.0.paths.remove(0);
         Some((path.hops[1].fee_msat, path.hops[1].cltv_expiry_delta, path.blinded_tail?.excess_final_cltv_expiry_delta))
     };
     assert_eq!([last_hop(1, 144), last_hop(2, 144), last_hop(1, 151)], [Some((0, 150, 150)), Some((7, 150, 6)), None]);

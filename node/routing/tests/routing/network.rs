@@ -83,6 +83,8 @@ pub struct Network {
     pub nodes: Vec<Node>,
     pub sides: Vec<Side>,
     pub numbers: HashMap<PublicKey, usize>,
+    /// Whether hops use any channel to the next node. LND counts on that.
+    pub swaps_channels: bool,
 }
 
 impl Network {
@@ -118,6 +120,11 @@ impl Network {
         let side = self.open(from, to, sat);
         self.sides[side..].iter_mut().for_each(|side| side.is_public = false);
         side
+    }
+
+    pub fn side(&self, channel: u64, from: usize) -> usize {
+        let first = 2 * channel as usize;
+        first + usize::from(self.sides[first].from != from)
     }
 
     pub fn graph(&self) -> Arc<Graph> {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use holdfast_routing::{Memory, Obstacle, Pathfinder, Query, Report};
+use holdfast_routing::{Memory, Obstacle, Pathfinder, Query, Report, Step, Time, Wishes};
 use lightning::{
     ln::channelmanager::PaymentId,
     routing::{
@@ -12,10 +12,15 @@ use lightning::{
     types::payment::PaymentHash,
 };
 
-use crate::network::{Graph, Network, Silent, US};
+use crate::{
+    lnd::Lnd,
+    network::{Graph, Network, Silent, US, encrypt},
+    payment::Htlc,
+};
 
 pub const ID: PaymentId = PaymentId([1; 32]);
 pub const HASH: PaymentHash = PaymentHash([1; 32]);
+pub const PROBE: PaymentHash = PaymentHash([2; 32]);
 
 pub struct Payer {
     graph: Arc<Graph>,
@@ -29,6 +34,7 @@ enum Router {
     Ours(Box<Pathfinder>),
     /// LDK's router and scorer with their defaults, used as release d57b3a5 does.
     Ldk(Box<ProbabilisticScorer<Arc<Graph>, &'static Silent>>),
+    Lnd(Box<Lnd>),
 }
 
 impl Payer {
@@ -44,6 +50,10 @@ impl Payer {
         Self { router: Router::Ldk(Box::new(scorer)), ..payer }
     }
 
+    pub fn lnd(program: &str, network: &Network) -> Self {
+        Self { router: Router::Lnd(Box::new(Lnd::start(program, network))), ..Self::ours(network, &[]) }
+    }
+
     pub fn pathfinder(&mut self) -> Option<&mut Pathfinder> {
         if let Router::Ours(pathfinder) = &mut self.router { Some(pathfinder) } else { None }
     }
@@ -53,19 +63,25 @@ impl Payer {
         self.router = Router::Ours(Box::new(Pathfinder::new(Memory::decode(stored).unwrap(), BTreeSet::new())));
     }
 
-    pub fn route(
-        &mut self,
-        network: &Network,
-        mut params: RouteParameters,
-        sent: &[&Path],
-        now_s: u64,
-    ) -> Option<Route> {
+    pub fn quote(&mut self, network: &Network, params: &RouteParameters, wishes: &Wishes) -> Option<(Route, f64)> {
+        let (graph, channels, payer, now_s) =
+            (self.graph.clone(), network.our_channels(), network.nodes[US].id, self.clock_s);
+        let query =
+            Query { graph: &graph.read_only(), payer, params, channels: &channels.iter().collect::<Vec<_>>(), now_s };
+        self.pathfinder()?.quote(&query, wishes, 0).ok()
+    }
+
+    pub fn step(&mut self, network: &Network, mut params: RouteParameters, sent: &[&Path], time: Time) -> Step {
+        let now_s = self.clock_s + time.age.as_secs();
         let (channels, payer) = (network.our_channels(), network.nodes[US].id);
         let channels: &[_] = &channels.iter().collect::<Vec<_>>();
         match &mut self.router {
             Router::Ours(pathfinder) => {
                 let graph = self.graph.read_only();
-                pathfinder.route(ID, &Query { graph: &graph, payer, params: &params, channels, now_s }, now_s).ok()
+                pathfinder.step(ID, &Query { graph: &graph, payer, params: &params, channels, now_s }, time, now_s)
+            }
+            Router::Lnd(lnd) => {
+                lnd.route(network, &params, sent.len(), now_s).map_or(Step::Stuck, |path| Step::Send(vec![path]))
             }
             Router::Ldk(scorer) => {
                 params.payment_params =
@@ -83,17 +99,21 @@ impl Payer {
                     &Default::default(),
                     &[0; 32],
                 )
-                .ok()
+                .map_or(Step::Stuck, |route| Step::Send(route.paths))
             }
         }
     }
 
-    /// `channel` and `is_permanent` are what LDK makes of the packet.
-    pub fn failed(&mut self, path: &Path, packet: &[u8], channel: Option<u64>, is_permanent: bool, now_s: u64) {
+    /// The last of the `nodes` has failed the HTLC.
+    pub fn failed(&mut self, htlc: &Htlc, nodes: &[usize], message: &[u8], now_s: u64) {
+        let (path, is_permanent) = (&htlc.path, message.first() == Some(&0x40));
+        let channel = path.hops.get(nodes.len()).map(|hop| hop.short_channel_id);
         match (&mut self.router, channel) {
+            (Router::Lnd(lnd), _) => lnd.failed(path, nodes.len(), message, now_s),
             (Router::Ours(pathfinder), _) => {
-                pathfinder.returned(HASH, packet, now_s);
-                let failure = pathfinder.failed(HASH, path, channel.map_or(Report::Unknown, Report::Channel), now_s);
+                pathfinder.returned(htlc.hash, &encrypt(nodes, htlc.ephemeral, message), now_s);
+                let at_payee = if is_permanent { Report::Rejected } else { Report::Unknown };
+                let failure = pathfinder.failed(htlc.hash, path, channel.map_or(at_payee, Report::Channel), now_s);
                 let blamed = failure.map(|it| path.hops.get(it.hop + 1).map(|hop| hop.short_channel_id));
                 assert!(blamed == Some(channel) || self.has_takeovers, "{failure:?} at {channel:?}");
             }
@@ -113,6 +133,10 @@ impl Payer {
                 settled.iter().for_each(|path| pathfinder.memory.settled(path, now_s));
                 pathfinder.prune(now_s);
                 pathfinder.finish(ID)
+            }
+            Router::Lnd(lnd) => {
+                lnd.finish(settled);
+                None
             }
             Router::Ldk(scorer) => {
                 settled.iter().for_each(|path| scorer.payment_path_successful(path, Duration::from_secs(now_s)));

@@ -13,23 +13,26 @@ use hex::FromHex;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
-    node::{Word, v1::FailureReason},
+    node::{Word, default_max_fee_msat, v1::FailureReason},
 };
 use lightning::{
     ln::channelmanager::{PaymentId, RecentPaymentDetails, RecipientOnionFields},
-    offers::invoice::Bolt12Invoice,
-    routing::router::{PaymentParameters, RouteParameters},
+    routing::router::{Path, RouteParameters},
+    types::payment::PaymentHash,
 };
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use super::{
-    budget::Budget,
+    budget::{Budget, DEFAULT_RETRY_FOR},
     ended::EndedPayments,
     job::{Job, Transfer},
+    parts::Part,
+    probe_results,
 };
 use crate::{
     calls::{backlog::Place, outcomes::Outcomes},
-    clock::since_epoch,
+    clock::{since_epoch, unix_now},
     commit::{kv::BufferedKv, queue::CommitQueue},
     gateways::{Gateways, Subject},
     ldk::{ChannelManager, Router},
@@ -41,6 +44,8 @@ const NAMESPACE: &str = "accepted-payments";
 const WITHOUT_REQUEST: &str = "put-off-payments";
 /// How long a payee has for its invoice if an outage has used up the payment's time.
 const LEAST_WAIT: Duration = Duration::from_secs(1);
+/// How long a payment waits for the last leader's probes, which hold a part of our balance.
+const PROBES_RETURN: Duration = Duration::from_secs(5);
 
 /// All that a leader needs to bring a payment to its end.
 #[derive(Clone, Serialize, Deserialize)]
@@ -54,9 +59,30 @@ pub struct Record {
     pub key: Option<String>,
     /// The token whose daily budget has a reservation for it.
     pub token: Option<String>,
+    #[serde(default)]
+    pub parts: Vec<Part>,
+    /// LDK's id for its probes. They all have one hash, so that they take no more of the signers' bound than a payment.
+    pub probe: Option<[u8; 32]>,
+    /// If it is set, no further part leaves, and the payment fails for this reason when the last one is back.
+    pub failure: Option<String>,
 }
 
 impl Record {
+    pub fn new(job: Job, stage: Stage, amount_msat: u64, budget: Budget) -> Self {
+        let (since, parts) = (since_epoch(), Vec::new());
+        Self { job, stage, amount_msat, budget, since, key: None, token: None, parts, probe: None, failure: None }
+    }
+
+    /// The amount and the fee of its parts.
+    pub fn in_flight_msat(&self) -> (u64, u64) {
+        let paths = || self.parts.iter().map(|part| &part.path);
+        (paths().map(Path::final_value_msat).sum(), paths().map(Path::fee_msat).sum())
+    }
+
+    pub fn verdict(&self) -> Option<FailureReason> {
+        self.failure.as_deref().map(|word| FailureReason::from_word(word).unwrap_or(FailureReason::Other))
+    }
+
     pub fn age(&self) -> Duration {
         since_epoch().saturating_sub(self.since)
     }
@@ -86,8 +112,8 @@ pub struct Entry {
     pub due: Option<Instant>,
     /// Whether it is from an earlier leader, and was not compared with its row yet.
     pub is_inherited: bool,
-    /// Whether LDK has just run out of routes.
-    pub is_stuck: bool,
+    /// The probes that wait for the signers' approval.
+    pub probes: Vec<Path>,
     /// The reason that it fails with when its time is up.
     pub failure: FailureReason,
     /// The commit that accepts it.
@@ -99,7 +125,7 @@ pub struct Entry {
 impl Entry {
     pub fn new(record: Record) -> Self {
         let failure = FailureReason::Timeout;
-        Self { record, due: None, is_inherited: false, is_stuck: false, failure, commit: 0, place: None }
+        Self { record, due: None, is_inherited: false, probes: Vec::new(), failure, commit: 0, place: None }
     }
 
     /// Notes that LDK has it. LDK would wait for an offer's invoice by a clock of its own.
@@ -125,6 +151,8 @@ pub struct Accepted {
     pub ended: Arc<EndedPayments>,
     pub metrics: NodeMetrics,
     pub entries: Mutex<HashMap<[u8; 32], Entry>>,
+    /// Tells the driver that an event has made a payment due.
+    pub woken: Notify,
 }
 
 impl Accepted {
@@ -135,8 +163,16 @@ impl Accepted {
             let record = self.kv.get(NAMESPACE, &name).and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
             let (id, record) = <[u8; 32]>::from_hex(&name).ok().zip(record).ok_or(RecordError(name))?;
             let mut entry = Entry { is_inherited: true, due: Some(Instant::now()), ..Entry::new(record) };
-            if in_ldk.contains(&id) {
+            entry.record.parts.retain(|part| in_ldk.contains(&part.ldk_id));
+            if let Job::Send(transfer) = &entry.record.job {
+                for Part { path, .. } in entry.record.parts.iter().cloned() {
+                    self.router.pathfinder().sent(PaymentId(id), PaymentHash(transfer.hash), path, None, unix_now());
+                }
+            }
+            if in_ldk.contains(&id) && entry.record.parts.is_empty() {
                 entry.handed_over();
+            } else if entry.record.probe.is_some_and(|probe| in_ldk.contains(&probe)) {
+                entry.due = Some(Instant::now() + PROBES_RETURN);
             }
             self.entries().insert(id, entry);
         }
@@ -155,7 +191,7 @@ impl Accepted {
 
     /// Requests no commit, so that a new record can share that of its first attempt.
     pub fn put(&self, id: [u8; 32], entry: Entry) {
-        // Cannot fail: a record has no map, and no type of it has an encoder of its own.
+        // Cannot fail: a record has no map, and its paths are written as text.
         let (name, bytes) = (hex::encode(id), serde_json::to_vec(&entry.record).expect("a record is valid JSON"));
         if self.kv.get(NAMESPACE, &name).as_ref() != Some(&bytes) {
             self.kv.stage(NAMESPACE, &name, bytes);
@@ -177,32 +213,75 @@ impl Accepted {
         self.manager.list_recent_payments().iter().any(|payment| id_of(payment) == *id)
     }
 
-    /// Later rounds pay this invoice of an offer or a refund, because the signers have approved only its hash.
-    pub fn invoiced(&self, id: [u8; 32], invoice: &Bolt12Invoice) {
-        let Some(mut entry) = self.get(&id) else { return };
-        let route = RouteParameters {
-            payment_params: PaymentParameters::from_bolt12_invoice(invoice),
-            final_value_msat: invoice.amount_msats(),
-            max_total_routing_fee_msat: Some(entry.record.budget.max_fee_msat),
+    /// Makes the invoice of an offer or a refund the payment's job. The signers have approved its hash.
+    pub fn invoiced(&self, id: [u8; 32], hash: [u8; 32], route: &RouteParameters) {
+        let job = Job::Send(Transfer::new(hash, &RecipientOnionFields::spontaneous_empty(), route));
+        let (stage, amount_msat) = (Stage::Approved, route.final_value_msat);
+        let entry = match self.get(&id) {
+            Some(entry) => {
+                Entry { record: Record { job, stage, amount_msat, since: since_epoch(), ..entry.record }, ..entry }
+            }
+            // Release d57b3a5 has asked for the invoice.
+            None => {
+                let max_fee_msat = route.max_total_routing_fee_msat.unwrap_or(default_max_fee_msat(amount_msat));
+                Entry::new(Record::new(job, stage, amount_msat, Budget { max_fee_msat, timeout: DEFAULT_RETRY_FOR }))
+            }
         };
-        let transfer = Transfer::new(invoice.payment_hash().0, &RecipientOnionFields::spontaneous_empty(), &route);
-        (entry.record.job, entry.record.since) = (Job::Send(transfer), since_epoch());
-        entry.handed_over();
-        self.put(id, entry);
+        self.wake(id, entry);
     }
 
-    /// LDK has given up. It also does so when an attempt fails after a takeover, because it does not store its deadline.
-    pub fn round_failed(&self, id: [u8; 32], hash: Option<[u8; 32]>, failure: FailureReason) {
-        let is_stuck = failure == FailureReason::NoRoute;
-        let may_pass = is_stuck || failure == FailureReason::Timeout;
-        match self.get(&id) {
-            // After a restart, LDK can report the failure of an earlier round again.
-            Some(entry) if entry.record.stage != Stage::Begun || self.is_in_ldk(&id) => {}
-            Some(entry) if may_pass && matches!(entry.record.job, Job::Send(_)) => {
-                self.put(id, Entry { due: Some(Instant::now()), is_stuck, failure, ..entry });
+    /// Notes the failure of an HTLC. After a restart, LDK can report one again that the record no longer has.
+    pub fn part_failed(&self, id: [u8; 32], ldk_id: PaymentId, path: &Path, is_rejected: bool) {
+        let Some(mut entry) = self.get(&id) else { return };
+        if let Some(at) = entry.record.parts.iter().position(|part| part.ldk_id == ldk_id.0 && part.path == *path) {
+            entry.record.parts.remove(at);
+            if is_rejected {
+                entry.record.failure = Some(FailureReason::Rejected.word());
             }
-            _ => self.fail(id, hash, failure),
+            self.wake(id, entry);
         }
+    }
+
+    /// LDK has no HTLC left under one of the payment's ids.
+    pub fn all_failed(&self, id: [u8; 32], ldk_id: PaymentId, hash: Option<[u8; 32]>, failure: FailureReason) {
+        let Some(mut entry) = self.get(&id) else {
+            if ldk_id.0 == id {
+                self.fail(id, hash, failure);
+            }
+            return;
+        };
+        let record = &mut entry.record;
+        // After a restart, LDK can report the failure of an earlier attempt again.
+        let is_known = ldk_id.0 == id || record.parts.iter().any(|part| part.ldk_id == ldk_id.0);
+        if !is_known || record.stage != Stage::Begun || self.is_in_ldk(&ldk_id.0) {
+            return;
+        }
+        record.parts.retain(|part| part.ldk_id != ldk_id.0);
+        if !matches!((&record.job, failure), (Job::Send(_), FailureReason::NoRoute | FailureReason::Timeout)) {
+            record.failure.get_or_insert_with(|| failure.word());
+        }
+        match record.verdict() {
+            Some(reason) if record.parts.is_empty() && ldk_id.0 == id => self.fail(id, hash, reason),
+            _ => self.wake(id, entry),
+        }
+    }
+
+    /// The payment whose parts a probe tries out.
+    pub fn probed_by(&self, probe: PaymentId) -> Option<[u8; 32]> {
+        self.entries().iter().find(|(_, entry)| entry.record.probe == Some(probe.0)).map(|(id, _)| *id)
+    }
+
+    pub fn probes_ended(&self, probe: PaymentId) {
+        if let Some(id) = self.probed_by(probe)
+            && let Some(entry) = self.get(&id)
+        {
+            self.wake(id, entry);
+        }
+    }
+
+    fn wake(&self, id: [u8; 32], entry: Entry) {
+        self.put(id, Entry { due: Some(Instant::now()), ..entry });
+        self.woken.notify_one();
     }
 
     /// Ends a payment of which LDK has no HTLC.
@@ -225,7 +304,10 @@ impl Accepted {
         let (id, mut hash) = (row.payment_id, row.payment_hash);
         let obstacle = self.router.pathfinder().finish(PaymentId(id)).filter(|_| row.status == PaymentStatus::Failed);
         row.obstacle = row.obstacle.take().or_else(|| serde_json::to_string(&obstacle?).ok());
-        if let Some(Record { job, amount_msat, budget, token, key, .. }) = self.forget(&id) {
+        if let Some(Record { job, amount_msat, budget, token, key, probe, .. }) = self.forget(&id) {
+            if let Some(probe) = probe {
+                self.ended.add(probe_results::payment_hash(&PaymentId(probe)).0);
+            }
             let cost_msat = match row.status {
                 PaymentStatus::Succeeded => amount_msat + row.fee_msat.unwrap_or(budget.max_fee_msat),
                 _ => 0,

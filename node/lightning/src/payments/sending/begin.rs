@@ -24,7 +24,6 @@ use crate::{
         idempotency::{Asked, Key},
         outcomes::{Outcomes, Watch},
     },
-    clock::since_epoch,
     gateways::{Subject, Submission, is_denial},
     payments::{Payments, records::payment_message},
 };
@@ -66,13 +65,9 @@ impl Outgoing {
 
     fn record(&self, job: Job, stage: Stage) -> Record {
         Record {
-            job,
-            stage,
-            amount_msat: self.row.amount_msat.unwrap_or(0),
-            budget: self.budget,
-            since: since_epoch(),
             key: self.key.as_ref().map(|key| key.key.clone()),
             token: self.submission.as_ref().and_then(Submission::token).map(str::to_owned),
+            ..Record::new(job, stage, self.row.amount_msat.unwrap_or(0), self.budget)
         }
     }
 }

@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::calls::limits;
 
-/// How long LDK tries other routes, unless the payer or the kind of payment says otherwise.
+/// How long a payment tries other routes, unless the payer or the kind of payment says otherwise.
 pub const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(15);
+/// LDK forgets its own retries in a takeover, so the [driver](super::drive) makes them all.
+pub const NO_RETRY: Retry = Retry::Attempts(0);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Budget {
@@ -31,10 +33,6 @@ impl Budget {
             max_fee_msat: max_fee_msat.unwrap_or_else(|| default_max_fee_msat(amount_msat)),
             timeout: limits::duration("retry_for", retry_for)?.unwrap_or(default_retry_for),
         })
-    }
-
-    pub fn retry(&self) -> Retry {
-        Retry::Timeout(self.timeout)
     }
 
     pub fn route(&self) -> RouteParametersConfig {

@@ -1,23 +1,29 @@
-//! Drives each [accepted](super::accepted) payment to its end: gets the signers' approval, and hands it to LDK for as many
-//! rounds as its time allows. The call that brings a payment takes the first step, and a loop takes all others.
+//! Drives each [accepted](super::accepted) payment to its end: gets the signers' approval, and replaces failed parts
+//! for as long as its time allows. The call that brings a payment takes the first step, and a loop takes all others.
 
 use std::time::{Duration, Instant};
 
 use holdfast_model::PaymentStatus;
 use holdfast_proto::{
     error::Error,
-    node::v1::FailureReason,
+    node::{Word, v1::FailureReason},
     signer::v1::{OfferPayment, Payment, approve_request::What},
 };
+use holdfast_routing::{Step, Time};
 use lightning::{
     ln::{channel_state::ChannelDetails, channelmanager::PaymentId},
+    sign::EntropySource,
     util::ser::Writeable,
 };
-use tokio::{task::block_in_place, time::sleep};
+use tokio::{
+    task::block_in_place,
+    time::{sleep, timeout},
+};
 
 use super::{
     accepted::{Entry, Record, Stage},
     job::{Job, NotSent, damaged, payable},
+    probe_results::secret,
 };
 use crate::payments::{Payments, forwarding::forwards::YOUTH};
 
@@ -51,7 +57,8 @@ impl Payments {
             let began = Instant::now();
             self.advance(began).await;
             // Payments that wait must leave time for those that move.
-            sleep(began.elapsed().clamp(LOOK, LONGEST_PAUSE)).await;
+            sleep(began.elapsed().min(LONGEST_PAUSE)).await;
+            let _ = timeout(LOOK, self.accepted.woken.notified()).await;
         }
     }
 
@@ -65,7 +72,10 @@ impl Payments {
                 }
                 continue;
             }
-            let approval = self.approve(&entry.record).await;
+            let approval = match entry.record.probe.filter(|_| !entry.probes.is_empty()) {
+                Some(probe) => self.calls.approve(&[], Some(What::Probe(secret(&PaymentId(probe)).to_vec()))).await,
+                None => self.approve(&entry.record).await,
+            };
             block_in_place(|| {
                 let peers = self.peers();
                 self.calls.queue().with_state(|| {
@@ -131,6 +141,7 @@ impl Payments {
     pub(super) fn step(&self, id: [u8; 32], approval: Result<(), Error>, peers: Peers) -> Result<(), Error> {
         let Some(mut entry) = self.accepted.get(&id) else { return Ok(()) };
         let next = match approval {
+            approval if !entry.probes.is_empty() => self.rehearse(PaymentId(id), &mut entry, approval.is_ok()),
             Ok(()) => self.try_round(PaymentId(id), &mut entry, peers),
             Err(error) => Next::Refuse(FailureReason::Refused, error),
         };
@@ -141,9 +152,11 @@ impl Payments {
                 self.calls.queue().wake();
             }
             // It can still succeed. LDK looks for a route before it checks for duplicates.
-            _ if self.accepted.is_in_ldk(&id) => {
+            Next::Fail(reason) | Next::Refuse(reason, _)
+                if !entry.record.parts.is_empty() || self.accepted.is_in_ldk(&id) =>
+            {
                 self.manager.abandon_payment(PaymentId(id));
-                (entry.record.stage, entry.record.since, entry.due) = (Stage::Begun, Duration::ZERO, None);
+                (entry.record.stage, entry.record.failure, entry.due) = (Stage::Begun, Some(reason.word()), None);
             }
             Next::Fail(reason) => {
                 self.accepted.fail(id, None, reason);
@@ -163,15 +176,22 @@ impl Payments {
         if !has_begun {
             entry.record.stage = Stage::Approved;
         }
-        let left = entry.record.time_left().min(OLDEST);
+        let age = entry.record.age();
+        let left = entry.record.budget.timeout.min(OLDEST).saturating_sub(age);
         if !self.may_act() {
             return Next::Wait(LOOK);
+        }
+        if let Some(reason) = entry.record.verdict() {
+            return Next::Fail(reason);
+        }
+        if !entry.record.parts.is_empty() && entry.record.in_flight_msat().0 >= entry.record.amount_msat {
+            return Next::InLdk;
         }
         if has_begun && matches!(entry.record.job, Job::RequestInvoice { .. }) {
             return Next::Fail(FailureReason::NoInvoice);
         }
         // An outage is a pause (P7), so each payment gets one round.
-        if (has_begun && left.is_zero()) || entry.record.age() >= OLDEST {
+        if (has_begun && left.is_zero()) || age >= OLDEST {
             return Next::Fail(entry.failure);
         }
         if let Err(paused) = self.calls.must_sign() {
@@ -182,30 +202,54 @@ impl Payments {
             };
         }
         if peers == Peers::Connecting {
-            entry.is_stuck = false;
             return Next::Wait(Duration::ZERO);
         }
-        if std::mem::take(&mut entry.is_stuck) {
-            return self.without_route(id, entry, peers);
-        }
-        match self.begin_round(id, &entry.record, left) {
-            Ok(()) => Next::InLdk,
-            Err(NotSent::NoRoute) => self.without_route(id, entry, peers),
+        let time = Time { age, left };
+        match self.attempt(id, &mut entry.record, time) {
+            Ok(None | Some(Step::Send(_))) => {
+                entry.failure = FailureReason::Timeout;
+                Next::InLdk
+            }
+            Ok(Some(Step::Probe(probes))) => {
+                entry.record.probe.get_or_insert_with(|| self.keys.get_secure_random_bytes());
+                entry.probes = probes;
+                Next::Wait(Duration::ZERO)
+            }
+            Ok(Some(Step::Wait(pause))) => {
+                entry.failure = FailureReason::NoRoute;
+                Next::Wait(pause)
+            }
+            Ok(Some(Step::Stuck)) | Err(NotSent::NoRoute) => self.without_route(entry, peers, time),
             Err(expired @ NotSent::Expired(_)) => Next::Refuse(FailureReason::InvoiceExpired, expired.into()),
             Err(NotSent::Invalid(error)) => Next::Refuse(FailureReason::Other, error),
         }
     }
 
-    /// Waits while a route may come. No peer must be able to hold a payment for ever.
-    fn without_route(&self, id: PaymentId, entry: &mut Entry, peers: Peers) -> Next {
-        entry.failure = FailureReason::NoRoute;
-        if let Some(pause) = self.router.pathfinder().pause(id, entry.record.time_left()) {
-            return Next::Wait(pause);
+    /// Sends the probes that the last step has asked for. If they cannot leave, the payment does without.
+    fn rehearse(&self, id: PaymentId, entry: &mut Entry, is_approved: bool) -> Next {
+        let paths = std::mem::take(&mut entry.probes);
+        let probe = entry.record.probe.filter(|_| is_approved && self.may_act() && self.calls.must_sign().is_ok());
+        if probe.is_some_and(|probe| self.send_probes(id, PaymentId(probe), paths).is_ok()) {
+            entry.place = None;
+            self.calls.queue().wake();
+            return Next::Wait(LONGEST_PAUSE);
         }
-        let (age, Record { budget, amount_msat, .. }) = (entry.record.age(), &entry.record);
+        self.router.pathfinder().skip_probes(id);
+        Next::Wait(Duration::ZERO)
+    }
+
+    /// Waits while a route may come. No peer must be able to hold a payment for ever.
+    fn without_route(&self, entry: &mut Entry, peers: Peers, time: Time) -> Next {
+        entry.failure = FailureReason::NoRoute;
+        let (age, Record { budget, amount_msat, job, .. }) = (time.age, &entry.record);
         let has_no_room = || self.manager.list_usable_channels().iter().any(|channel| is_full(channel, *amount_msat));
         if (peers == Peers::SomeMayCome && age < budget.timeout.max(YOUTH)) || (age < budget.timeout && has_no_room()) {
             return Next::Wait((age / 4).clamp(LOOK, LONGEST_PAUSE));
+        }
+        if time.is_patient() && !time.left.is_zero() && self.needs_absent_peer(job) {
+            // Other payments must not lack a place meanwhile.
+            entry.place = None;
+            return Next::Wait(LONGEST_PAUSE);
         }
         Next::Fail(FailureReason::NoRoute)
     }

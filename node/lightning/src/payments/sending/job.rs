@@ -3,18 +3,26 @@
 use std::time::Duration;
 
 use holdfast_proto::{Message, error::Error, node::v1};
+use holdfast_routing::{Step, Time};
 use lightning::{
     ln::channelmanager::{OptionalOfferPaymentParams, PaymentId, RecipientOnionFields, RetryableSendFailure},
     offers::offer::Offer,
     routing::router::RouteParameters,
+    sign::EntropySource,
     types::payment::{PaymentHash, PaymentPreimage},
     util::ser::{Readable, Writeable},
 };
 use serde::{Deserialize, Serialize};
 
-use super::{accepted::Record, budget::Budget, routing::RouteLimits};
+use super::{
+    accepted::Record,
+    budget::NO_RETRY,
+    parts::{Part, further_id},
+    routing::RouteLimits,
+};
 use crate::{
     clock::unix_now,
+    gossip::payment_router::{Choice, Request},
     payments::{Payments, offers::not_begun},
 };
 
@@ -93,16 +101,17 @@ impl Payments {
         }
     }
 
-    /// Hands the payment to LDK, which tries routes for at most `timeout`. Call it under the commit queue's mutex.
-    pub(super) fn begin_round(&self, id: PaymentId, record: &Record, timeout: Duration) -> Result<(), NotSent> {
-        let budget = Budget { timeout, ..record.budget };
-        match &record.job {
-            Job::Send(transfer) => self.transfer(id, transfer, budget),
+    /// Sends what the payment lacks, or returns the pathfinder's other advice. `None` if it is LDK's turn. Call it under the
+    /// commit queue's mutex.
+    pub(super) fn attempt(&self, id: PaymentId, record: &mut Record, time: Time) -> Result<Option<Step>, NotSent> {
+        let budget = record.budget;
+        match &record.job.clone() {
+            Job::Send(transfer) => self.transfer(id, record, transfer, time),
             Job::RequestInvoice { offer, payer_note } => {
                 let params = OptionalOfferPaymentParams {
                     payer_note: payer_note.clone(),
                     route_params_config: budget.route(),
-                    retry_strategy: budget.retry(),
+                    retry_strategy: NO_RETRY,
                 };
                 // Given even if the offer has an amount, so that LDK accepts no invoice for another one.
                 let asked = self.manager.pay_for_offer(&payable(offer)?, Some(record.amount_msat), id, params);
@@ -114,24 +123,79 @@ impl Payments {
                     error => error.into(),
                 })?;
                 self.offers.limit_fee(&id.0, budget.max_fee_msat);
-                Ok(())
+                Ok(None)
             }
             Job::AwaitInvoice => Err(Error::Internal("LDK has lost the payment".into()).into()),
         }
     }
 
-    fn transfer(&self, id: PaymentId, transfer: &Transfer, budget: Budget) -> Result<(), NotSent> {
-        let (onion, route, retry) = (read(&transfer.onion)?, self.route_of(transfer)?, budget.retry());
-        let sent = match transfer.preimage.map(PaymentPreimage) {
-            None => self.manager.send_payment(PaymentHash(transfer.hash), onion, id, route, retry),
-            preimage => self.manager.send_spontaneous_payment(preimage, onion, id, route, retry).map(drop),
+    /// Whether the payment would have a route if our absent peers came back.
+    pub(super) fn needs_absent_peer(&self, job: &Job) -> bool {
+        let channels = self.manager.list_channels();
+        let ready: Vec<_> = channels.iter().filter(|channel| channel.is_channel_ready).collect();
+        let absent: Vec<_> = ready.iter().filter(|it| !it.is_usable).map(|it| it.counterparty.node_id).collect();
+        let Job::Send(transfer) = job else { return !absent.is_empty() };
+        let route = || self.router.route(None, &self.route_of(transfer).ok()?, &ready).ok();
+        !absent.is_empty()
+            && route().is_some_and(|it| it.paths.iter().any(|path| absent.contains(&path.hops[0].pubkey)))
+    }
+
+    fn transfer(
+        &self,
+        id: PaymentId,
+        record: &mut Record,
+        transfer: &Transfer,
+        time: Time,
+    ) -> Result<Option<Step>, NotSent> {
+        let (mut route, (sent_msat, fee_msat)) = (self.route_of(transfer)?, record.in_flight_msat());
+        // A leader of release d57b3a5 may have sent HTLCs that the record lacks.
+        if sent_msat > 0 && self.offered_msat(transfer.hash) > sent_msat + fee_msat {
+            return Ok(Some(Step::Wait(Duration::from_secs(1))));
+        }
+        // Each complete set has a part with the payment's own id, so that release finds the outcome too.
+        let ldk_id = match record.parts.iter().any(|part| part.ldk_id == id.0) {
+            true => further_id(id.0, transfer.hash, self.keys.get_secure_random_bytes()),
+            false => Some(id),
         };
+        let Some(ldk_id) = ldk_id else { return Ok(None) };
+        let request = Request { id, choice: Choice::Search(time), total_msat: route.final_value_msat };
+        route.final_value_msat = route.final_value_msat.saturating_sub(sent_msat);
+        route.max_total_routing_fee_msat = Some(record.budget.max_fee_msat.saturating_sub(fee_msat));
+        self.send_parts(ldk_id, record, transfer, route, request)
+    }
+
+    fn offered_msat(&self, hash: [u8; 32]) -> u64 {
+        let htlcs = self.manager.list_channels().into_iter().flat_map(|channel| channel.pending_outbound_htlcs);
+        htlcs.filter(|htlc| htlc.payment_hash.0 == hash).map(|htlc| htlc.amount_msat).sum()
+    }
+
+    /// Notes the HTLCs that leave in the record. `None` if LDK still knows `ldk_id`, and has sent nothing.
+    pub(super) fn send_parts(
+        &self,
+        ldk_id: PaymentId,
+        record: &mut Record,
+        transfer: &Transfer,
+        route: RouteParameters,
+        request: Request,
+    ) -> Result<Option<Step>, NotSent> {
+        let onion = read(&transfer.onion)?;
+        let (sent, step) = self.router.answer(request, || match transfer.preimage.map(PaymentPreimage) {
+            None => self.manager.send_payment(PaymentHash(transfer.hash), onion, ldk_id, route, NO_RETRY),
+            preimage => self.manager.send_spontaneous_payment(preimage, onion, ldk_id, route, NO_RETRY).map(drop),
+        });
+        if let (Ok(()), Some(Step::Send(paths))) = (&sent, &step) {
+            record.parts.extend(paths.iter().map(|path| Part { ldk_id: ldk_id.0, path: path.clone() }));
+        }
         match sent {
-            Ok(()) | Err(RetryableSendFailure::DuplicatePayment) => Ok(()),
+            Ok(()) | Err(RetryableSendFailure::RouteNotFound) => Ok(step),
+            Err(RetryableSendFailure::DuplicatePayment) => Ok(None),
             Err(RetryableSendFailure::PaymentExpired) => Err(NotSent::Expired("invoice")),
-            Err(RetryableSendFailure::RouteNotFound) => Err(NotSent::NoRoute),
             Err(RetryableSendFailure::OnionPacketSizeExceeded) => {
-                Err(Error::misuse("invoice", "its metadata and the custom records do not fit into a payment").into())
+                let (field, why) = match transfer.preimage {
+                    Some(_) => ("custom_records", "do not fit into a payment: shorten them"),
+                    None => ("invoice", "its metadata, blinded paths and the custom records do not fit into a payment"),
+                };
+                Err(Error::misuse(field, why).into())
             }
         }
     }
@@ -161,7 +225,7 @@ pub(super) fn payable(offer: &str) -> Result<Offer, NotSent> {
     if offer.is_expired() { Err(NotSent::Expired("offer")) } else { Ok(offer) }
 }
 
-fn read<T: Readable>(text: &str) -> Result<T, Error> {
+pub(super) fn read<T: Readable>(text: &str) -> Result<T, Error> {
     hex::decode(text).ok().and_then(|bytes| T::read(&mut &bytes[..]).ok()).ok_or_else(damaged)
 }
 

@@ -10,6 +10,7 @@ mod drive;
 pub mod ended;
 mod internal;
 pub mod job;
+pub mod parts;
 mod pay;
 pub mod probe_results;
 mod probes;

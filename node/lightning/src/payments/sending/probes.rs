@@ -12,10 +12,12 @@ use holdfast_proto::{
     },
     signer::v1::approve_request::What,
 };
+use holdfast_routing::public_part;
 use lightning::{
-    ln::channelmanager::{PaymentId, RecentPaymentDetails, RecipientOnionFields},
+    ln::channelmanager::{PaymentId, RecentPaymentDetails, RecipientOnionFields, RetryableSendFailure},
     routing::router::{Path, PaymentParameters, Route, RouteParameters},
     sign::EntropySource,
+    types::payment::PaymentSecret,
 };
 use tokio::{task::block_in_place, time::Instant};
 
@@ -163,13 +165,23 @@ impl Payments {
         Ok(answer)
     }
 
+    /// Sends HTLCs with the hash of the probe `id`. The pathfinder counts them towards `series`.
+    pub(super) fn send_probes(
+        &self,
+        series: PaymentId,
+        id: PaymentId,
+        paths: Vec<Path>,
+    ) -> Result<(), RetryableSendFailure> {
+        let onion = RecipientOnionFields::secret_only(PaymentSecret(self.keys.get_secure_random_bytes()));
+        let (hash, route) = (payment_hash(&id), Route { paths, route_params: None });
+        self.router
+            .watch(series, hash, &route.paths, || self.manager.send_payment_with_route(route.clone(), hash, onion, id))
+    }
+
     /// Sends a probe. Returns a future of its result.
     fn begin_probe(&self, series: PaymentId, id: PaymentId, path: Path) -> impl Future<Output = ProbeResult> + use<> {
         let first = path.hops.first().map(|hop| hop.short_channel_id);
-        let route = Route { paths: vec![path], route_params: None };
-        let onion = RecipientOnionFields::spontaneous_empty();
-        self.router.will_send(series, payment_hash(&id), &route);
-        let waiting = match self.manager.send_payment_with_route(route, payment_hash(&id), onion, id) {
+        let waiting = match self.send_probes(series, id, vec![path]) {
             Ok(()) => Ok(self.probe_results.wait_for(id.0)),
             Err(error) => {
                 tracing::debug!(?error, "could not send a probe");
@@ -184,23 +196,6 @@ impl Payments {
             }
         }
     }
-}
-
-/// The part of a path that a probe can test. The peer behind a private channel could tell a probe from a payment, and a path
-/// that ends at our own peer only uses our channel, whose balance we know.
-fn public_part(mut path: Path) -> Option<Path> {
-    // Inside a blinded path, success and failure look the same.
-    if let Some(tail) = path.blinded_tail.take() {
-        path.hops.last_mut()?.fee_msat += tail.final_value_msat;
-    }
-    while path.hops.last().is_some_and(|hop| !hop.maybe_announced_channel) {
-        let value = path.final_value_msat();
-        path.hops.pop();
-        if let Some(last) = path.hops.last_mut() {
-            last.fee_msat += value;
-        }
-    }
-    (path.hops.len() >= 2).then_some(path)
 }
 
 fn hops(path: &Path) -> Vec<v1::PaymentHop> {

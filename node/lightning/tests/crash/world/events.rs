@@ -78,6 +78,9 @@ impl World {
             Event::PaymentSent { payment_hash, fee_paid_msat, .. } => {
                 self.tell(place, payment_hash, Outcome::Sent(fee_paid_msat));
             }
+            // Only some parts of a payment have failed, or its probes.
+            Event::PaymentFailed { payment_id, payment_hash: Some(hash), .. }
+                if place == OURS && payment_id.0 != hash.0 => {}
             Event::PaymentFailed { payment_id, .. } => {
                 self.tell(place, PaymentHash(payment_id.0), Outcome::Failed);
             }

@@ -71,7 +71,10 @@ impl World {
             .collect();
         let Some(&(link, to_ours)) = self.rng.pick(&waiting) else { return };
         let queue = if to_ours { &mut self.links[link].to_ours } else { &mut self.links[link].to_end };
-        let Some(message) = queue.pop_front() else { return };
+        let Some(mut message) = queue.pop_front() else { return };
+        if let Message::Sent(Incoming::Channel(ChannelMessage::UpdateAddHTLC(add))) = &mut message {
+            add.onion_routing_packet.hmac[0] ^= u8::from(std::mem::take(&mut self.garbles));
+        }
         self.log.note(|| format!("{} {} {message:?}", NAMES[ENDS[link]], if to_ours { "->" } else { "<-" }));
         match &message {
             Message::Disconnect => return self.disconnect(link),

@@ -38,7 +38,6 @@ fn p2_the_next_leaders_pay_a_retry_that_nobody_repeats() {
     world.quiesce();
     assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 1));
 
-    // LDK gives up at the first failure after a takeover.
     world.crash();
     world.stumbles = true;
     world.quiesce();
@@ -88,12 +87,12 @@ fn p2_a_call_that_is_older_than_a_denial_does_not_pay() {
     assert_eq!(world.htlcs(), 1);
 }
 
-fn hash() -> PaymentHash {
+pub(super) fn hash() -> PaymentHash {
     PREIMAGE.into()
 }
 
 impl World {
-    fn with_payee() -> Self {
+    pub(super) fn with_payee() -> Self {
         let mut world = Self::new(plan(2, Order::Right));
         world.payments.push(Payment {
             hash: hash(),
@@ -142,7 +141,7 @@ impl World {
     }
 
     /// A leader's first pass only adopts what it has inherited.
-    fn drive(&mut self) -> Option<PaymentStatus> {
+    pub(super) fn drive(&mut self) -> Option<PaymentStatus> {
         for _ in 0..2 {
             let payments = self.ours.node.payments.clone();
             self.call(async move { payments.advance(Instant::now() + Duration::from_secs(1)).await });
@@ -151,7 +150,7 @@ impl World {
     }
 
     /// The work blocks in a task, which the runtime of a life does not allow.
-    fn call<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> T {
+    pub(super) fn call<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> T {
         let call = self.around.bitcoind.runtime.spawn(work);
         while !call.is_finished() {
             self.commit_all();
@@ -161,11 +160,11 @@ impl World {
         self.ours.life().finish(call).unwrap()
     }
 
-    fn status(&self) -> Option<PaymentStatus> {
+    pub(super) fn status(&self) -> Option<PaymentStatus> {
         self.store.invoices.sent(hash().0).map(|row| row.status)
     }
 
-    fn htlcs(&self) -> usize {
+    pub(super) fn htlcs(&self) -> usize {
         self.ours.channels().iter().map(|channel| channel.pending_outbound_htlcs.len()).sum()
     }
 }

@@ -1,0 +1,123 @@
+//! What the pathfinder knows about one payment, and how long that payment waits for a route.
+
+use std::time::Duration;
+
+use lightning::{routing::router::Path, types::payment::PaymentHash};
+use zeroize::Zeroizing;
+
+use crate::{
+    FastMap, Obstacle,
+    failure::Failure,
+    map::{Link, Policy},
+    rehearsal::Rehearsal,
+};
+
+/// The price of risk for a first attempt.
+const RISK_PRICE_MSAT: f64 = 2000.0;
+const RISK_PRICE_SHARE: f64 = 0.0002;
+/// How often a payment returns to channels that had too little money or no free slot.
+const EXTRA_ROUNDS: u32 = 2;
+/// A payment that has failed for this long has met more than a busy moment.
+const BUSY_MOMENT: Duration = Duration::from_secs(6);
+const LONG_DEADLINE: Duration = Duration::from_secs(60);
+/// After this many failed HTLCs, a payment only burdens the network.
+pub const MAX_FAILURES: u32 = 250;
+
+/// A payment's place between its start and its deadline.
+#[derive(Clone, Copy, Default)]
+pub struct Time {
+    pub age: Duration,
+    pub left: Duration,
+}
+
+impl Time {
+    /// Whether the payer wants to wait even for a node that has been offline for long.
+    pub fn is_patient(self) -> bool {
+        self.age + self.left > LONG_DEADLINE
+    }
+}
+
+#[derive(Default)]
+pub struct Payment {
+    /// The serial number of the last failure before this round. `None` between rounds.
+    pub round: Option<u64>,
+    pub attempts: Vec<Attempt>,
+    pub rehearsal: Rehearsal,
+    /// No other payment uses them, or a hop could recognise the payer by a policy that only they know (BOLT 4).
+    pub policies: FastMap<Link, Vec<Policy>>,
+    /// Ruled out for this round, by failures that the payee may have caused.
+    pub barred: Vec<Link>,
+    /// Our own channels that took no HTLC in this round.
+    pub barred_first: Vec<u64>,
+    /// The length of the shortest path whose onion was too large.
+    pub too_many_hops: Option<u8>,
+    pub routes: u32,
+    pub failures: u32,
+    /// Whether the payee has given up waiting for the missing parts.
+    pub was_incomplete: bool,
+    pub obstacle: Option<Obstacle>,
+    pub used_s: u64,
+    time: Time,
+    pauses: u32,
+    /// The age at which the next round begins.
+    resumes: Option<Duration>,
+}
+
+pub struct Attempt {
+    pub hash: PaymentHash,
+    pub path: Path,
+    /// `None` if an earlier leader has sent it.
+    pub session_key: Option<Zeroizing<[u8; 32]>>,
+    pub failure: Option<Failure>,
+    pub is_probe: bool,
+}
+
+impl Payment {
+    /// The HTLCs that the payee could claim, until LDK reports their end.
+    pub fn parts(&self) -> impl Iterator<Item = &Path> {
+        self.attempts.iter().filter(|attempt| !attempt.is_probe).map(|attempt| &attempt.path)
+    }
+
+    /// Rises with each route, so a payment tries cheap routes before safe ones. A new leader knows only the age.
+    pub fn risk_price_msat(&self, amount_msat: u64) -> f64 {
+        let tries = f64::from(self.routes).max(self.time.age.as_secs_f64() / 2.0);
+        (1.0 + tries / 2.0).powi(2).min(50.0) * (RISK_PRICE_MSAT + RISK_PRICE_SHARE * amount_msat as f64)
+    }
+
+    pub fn advance(&mut self, time: Time) {
+        self.time = time;
+        if self.resumes.is_some_and(|resumes| resumes <= time.age) {
+            self.end_round();
+        }
+    }
+
+    /// After a search without a route: how long to wait for the next round. `None` at a dead end, or near the deadline.
+    pub fn pause(&mut self, obstacle: Obstacle) -> Option<Duration> {
+        let Time { age, left } = self.time;
+        let may_be_busy = self.resumes.is_some() || age < BUSY_MOMENT || self.time.is_patient();
+        let may_help = match obstacle {
+            _ if self.failures >= MAX_FAILURES => false,
+            // The payment cannot end before those are back.
+            _ if !self.attempts.is_empty() && (!self.was_incomplete || self.time.is_patient()) => true,
+            Obstacle::Offline { is_recent } => is_recent || self.time.is_patient(),
+            _ => self.failures > 0 && self.pauses < EXTRA_ROUNDS && may_be_busy,
+        };
+        let resumes = self.resumes.get_or_insert(age + Duration::from_secs((self.pauses + 1).isqrt().into()));
+        let pause = Some(resumes.saturating_sub(age)).filter(|pause| may_help && *pause < left);
+        if pause.is_none() {
+            self.end_round();
+        }
+        pause
+    }
+
+    fn end_round(&mut self) {
+        (self.round, self.resumes) = (None, None);
+        self.pauses += u32::from(self.failures > 0);
+        self.barred.clear();
+        self.barred_first.clear();
+        // Only a patient payer risks parts below a reported maximum.
+        if !self.time.is_patient() {
+            self.policies.retain(|_, known| known.iter().all(|it| it.max_msat == u64::MAX));
+        }
+    }
+}
