@@ -202,7 +202,7 @@ impl Listed for v1::ChannelRecovery {
 /// Newest first, with change addresses at the end.
 impl Listed for v1::WalletAddress {
     fn place(&self) -> String {
-        format!("{}-{:010}", u8::from(self.change), i32::MAX - self.index)
+        format!("{}-{:010}{}", u8::from(self.change), i32::MAX - self.index, if self.taproot { "t" } else { "" })
     }
 }
 

@@ -9,6 +9,7 @@ use std::{
 
 use bitcoin::{
     Network,
+    bip32::ChildNumber,
     hashes::{Hash, sha256},
     secp256k1::{Message, PublicKey, Secp256k1, VerifyOnly, ecdsa::Signature},
 };
@@ -42,10 +43,13 @@ impl Pins {
         let read = || {
             let file: File = config::load_with(path, &[]).map_err(|error| error.to_string())?;
             let descriptors = file.descriptors.iter().map(|text| parse(path, "descriptors", text));
+            let mut descriptors = descriptors.collect::<Result<Vec<_>, String>>()?;
+            let taproot: Vec<_> = descriptors.iter().filter_map(with_taproot).collect();
+            descriptors.extend(taproot);
             Ok(Self {
                 node_id: parse(path, "node_id", &file.node_id)?,
                 network: parse(path, "network", &file.network)?,
-                descriptors: descriptors.collect::<Result<_, String>>()?,
+                descriptors,
                 secp: Secp256k1::verification_only(),
             })
         };
@@ -120,7 +124,7 @@ impl Pins {
     fn wallet(&self, wallet: &v1::GetDescriptorsResponse) -> Result<(), Mismatch> {
         let is_pinned = |text: &String| text.is_empty() || text.parse().is_ok_and(|it| self.descriptors.contains(&it));
         Mismatch::unless(
-            [&wallet.receive, &wallet.change].into_iter().all(is_pinned),
+            [&wallet.receive, &wallet.receive_taproot, &wallet.change].into_iter().all(is_pinned),
             "a descriptor that is not pinned",
         )
     }
@@ -159,6 +163,15 @@ impl Pins {
         Mismatch::unless(invoice.payment_hash().to_string() == payment_hash, "an invoice with another hash")?;
         Ok(invoice)
     }
+}
+
+/// The taproot addresses of the receive keys. The wallet does not watch those of the change keys.
+fn with_taproot(pinned: &Descriptor<DescriptorPublicKey>) -> Option<Descriptor<DescriptorPublicKey>> {
+    let Descriptor::Wpkh(only) = pinned else { return None };
+    let path: Vec<ChildNumber> = only.as_inner().full_derivation_path()?.into();
+    Descriptor::new_tr(only.as_inner().clone(), None)
+        .ok()
+        .filter(|_| path.last() == Some(&ChildNumber::Normal { index: 0 }))
 }
 
 fn offer(given: &v1::Offer) -> Result<(), Mismatch> {

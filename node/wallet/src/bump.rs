@@ -1,10 +1,13 @@
 //! Raises the fees of stuck transactions.
 
-use bdk_wallet::{KeychainKind, chain::ChainPosition, coin_selection::LargestFirstCoinSelection};
+use bdk_wallet::{chain::ChainPosition, error::CreateTxError};
 use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxOut, Txid, Weight};
 
 use crate::{
-    reserve::{Purse, Reserve},
+    reserve::{Purse, Reserve, Usable, sum},
+    scripts::Form,
+    selection::{DUST, Draft, input_fee, input_weight, too_little},
+    spend::{assemble, build, not_held},
     unconfirmed::{Unconfirmed, parents},
     wallet::{Inner, Wallet, WalletError},
 };
@@ -26,8 +29,8 @@ impl Bump {
     }
 }
 
-/// The weight of a transaction with one P2WPKH input and one P2WPKH output.
-const CHILD: Weight = Weight::from_wu(42 + 272 + 124);
+/// The weight of a transaction with one P2WPKH output, without its input.
+const CHILD: Weight = Weight::from_wu(42 + 124);
 
 impl Wallet {
     /// Builds a transaction that raises the fee rate of a stuck one and its unconfirmed ancestors to `feerate`: a replacement
@@ -70,7 +73,7 @@ impl Wallet {
             Some(ChainPosition::Unconfirmed { last_seen, .. }) => last_seen.unwrap_or(0),
             _ => return,
         };
-        inner.wallet.apply_evicted_txs([(txid, seen + 1)]);
+        inner.wallet.evict(txid, seen + 1);
         self.record(&mut inner);
     }
 }
@@ -101,23 +104,34 @@ fn replacement(
     let shortfall = Unconfirmed::of(&inner.wallet).below(parents(stuck), feerate).shortfall(feerate);
     let for_ancestors = (shortfall.to_sat().saturating_mul(1000)).div_ceil(stuck.weight().to_wu());
     let feerate = FeeRate::from_sat_per_kwu(feerate.to_sat_per_kwu().saturating_add(for_ancestors));
+    let coin = |outpoint| Some(Usable::new(outpoint, inner.wallet.scripts().txout(outpoint)?.1));
+    let coins: Option<Vec<Usable>> = stuck.input.iter().map(|input| coin(input.previous_output)).collect();
+    let Some((mut coins, paid)) = coins.zip(inner.wallet.tx_graph().calculate_fee(stuck).ok()) else {
+        return Err(refuse("spends coins that are not the wallet's".into()));
+    };
+    let required = (paid / stuck.weight()).to_sat_per_kwu() + FeeRate::BROADCAST_MIN.to_sat_per_kwu();
+    if feerate.to_sat_per_kwu() < required {
+        return Err(CreateTxError::FeeRateTooLow { required: FeeRate::from_sat_per_kwu(required) }.into());
+    }
     // Of two outputs of the wallet, the smaller one is the reserve.
     let change = stuck.output.iter().filter(|output| is_change(inner, output)).max_by_key(|output| output.value);
     let pays_fee = drains.or(change.map(|output| &output.script_pubkey));
     let others = stuck.output.iter().filter(|output| Some(&output.script_pubkey) != pays_fee);
-    let held: Vec<OutPoint> = purse.held().iter().map(|coin| coin.outpoint).collect();
-    let coins = inner.wallet.list_unspent().map(|coin| coin.outpoint);
-    let unspendable = coins.filter(|coin| !purse.has(coin) || held.contains(coin)).collect();
-    let rest_to = pays_fee.cloned().unwrap_or_else(|| inner.own_script());
-    let builder = inner.wallet.build_fee_bump(txid).map_err(|error| refuse(error.to_string()))?;
-    let mut builder = builder.coin_selection(LargestFirstCoinSelection);
-    builder.unspendable(unspendable).fee_rate(feerate).nlocktime(stuck.lock_time);
-    builder.set_recipients(others.map(|output| (output.script_pubkey.clone(), output.value)).collect());
-    builder.drain_to(rest_to);
-    if drains.is_some() {
-        builder.manually_selected_only();
+    let payments: Vec<TxOut> = others.cloned().collect();
+    let draft = Draft { payments: &payments, rest_to: pays_fee, ..Draft::new(feerate) };
+    // Before Bitcoin Core 31, a replacement may add no unconfirmed coin. We add none that would lose half of its value.
+    let mut further = if drains.is_some() { Vec::new() } else { not_held(purse) };
+    further.retain(|coin| coin.is_confirmed() && coin.value / 2 > input_fee(feerate));
+    let plan = loop {
+        match (draft.with(coins.clone()), further.pop()) {
+            (Err(WalletError::Build(CreateTxError::CoinSelection(_))), Some(largest)) => coins.push(largest),
+            (plan, _) => break plan?,
+        }
+    };
+    if let Some(payee) = drains.filter(|_| plan.rest.is_none()) {
+        return Err(too_little(sum(&coins) + payee.minimal_non_dust(), sum(&coins)));
     }
-    Ok(builder.finish()?)
+    build(inner, &plan, stuck.lock_time.to_consensus_u32())
 }
 
 fn child(inner: &mut Inner, stuck: &Transaction, feerate: FeeRate) -> Result<Psbt, WalletError> {
@@ -132,17 +146,15 @@ fn child(inner: &mut Inner, stuck: &Transaction, feerate: FeeRate) -> Result<Psb
     if shortfall == Amount::ZERO {
         return Err(refuse("already pays that much"));
     }
-    let to = inner.own_script();
-    let mut builder = inner.wallet.build_tx();
-    builder
-        .add_utxo(own.outpoint)
-        .map_err(|error| WalletError::Bump(txid, error.to_string()))?
-        .manually_selected_only()
-        .drain_to(to)
-        .fee_absolute(shortfall + feerate * CHILD);
-    Ok(builder.finish()?)
+    let fee = shortfall + feerate * (CHILD + input_weight(Form::of(&own.txout)));
+    if own.txout.value < fee + DUST {
+        return Err(too_little(fee + DUST, own.txout.value));
+    }
+    let output = TxOut { value: own.txout.value - fee, script_pubkey: inner.own_script() };
+    let height = inner.wallet.latest_checkpoint().height();
+    assemble(inner, &[own.outpoint], vec![output], height)
 }
 
 fn is_change(inner: &Inner, output: &TxOut) -> bool {
-    matches!(inner.wallet.derivation_of_spk(output.script_pubkey.clone()), Some((KeychainKind::Internal, _)))
+    inner.wallet.is_change(&output.script_pubkey)
 }

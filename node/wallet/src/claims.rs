@@ -2,16 +2,18 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bdk_wallet::{KeychainKind, LocalOutput};
-use bitcoin::{Amount, FeeRate, OutPoint, Psbt, Transaction, TxOut, WPubkeyHash, hashes::Hash};
+use bdk_wallet::LocalOutput;
+use bitcoin::{Amount, FeeRate, OutPoint, Psbt, Transaction, TxOut};
 use lightning::{chain::ClaimId, events::bump_transaction::Utxo};
 
 use crate::{
     deposits::spends,
     reservations::Bid,
+    scripts::Form,
+    selection::input_weight,
     spend::assemble,
     unconfirmed::{Ancestors, Unconfirmed},
-    wallet::{Inner, Wallet, WalletError},
+    wallet::{Wallet, WalletError},
 };
 
 /// A coin that may pay the fee of a claim.
@@ -31,22 +33,20 @@ impl Wallet {
     pub fn claim_coins(&self) -> Vec<ClaimCoin> {
         let inner = self.lock();
         let unconfirmed = Unconfirmed::of(&inner.wallet);
-        let describe = |coin: &LocalOutput| {
-            Some(ClaimCoin {
-                utxo: p2wpkh_utxo(coin.outpoint, &coin.txout)?,
-                holder: inner.reservations.holder(&coin.outpoint),
-                parent: unconfirmed.get(coin.outpoint.txid).cloned(),
-                ancestors: unconfirmed.below([coin.outpoint.txid], FeeRate::MAX),
-            })
+        let describe = |coin: &LocalOutput| ClaimCoin {
+            utxo: utxo(coin),
+            holder: inner.reservations.holder(&coin.outpoint),
+            parent: unconfirmed.get(coin.outpoint.txid).cloned(),
+            ancestors: unconfirmed.below([coin.outpoint.txid], FeeRate::MAX),
         };
-        inner.wallet.list_unspent().filter(|coin| may_pay(&inner, coin)).filter_map(describe).collect()
+        inner.wallet.list_unspent().filter(|coin| inner.may_pay(coin)).map(describe).collect()
     }
 
     /// Reserves coins for a claim until one of the outputs that it `needs` is spent for good. Returns false if one of the
     /// coins was promised to something else meanwhile.
     pub fn reserve_for(&self, claim: ClaimId, needs: &BTreeSet<OutPoint>, coins: &[OutPoint]) -> bool {
         let mut inner = self.lock();
-        let is_free = |coin: &OutPoint| inner.wallet.get_utxo(*coin).is_some_and(|coin| may_pay(&inner, &coin));
+        let is_free = |coin: &OutPoint| inner.wallet.get_utxo(*coin).is_some_and(|coin| inner.may_pay(coin));
         let free = coins.iter().all(is_free);
         if free {
             inner.reservations.reserve(self.kv(), claim, needs, coins);
@@ -57,10 +57,13 @@ impl Wallet {
     /// Builds a transaction that replaces a claim's, and pays these of its coins back to the wallet.
     pub fn build_recall(&self, coins: &[OutPoint], fee: Amount) -> Result<Psbt, WalletError> {
         let mut inner = self.lock();
-        let total: Amount = coins.iter().filter_map(|coin| Some(inner.wallet.get_utxo(*coin)?.txout.value)).sum();
+        let value = |coin: &OutPoint| {
+            inner.wallet.get_utxo(*coin).map(|found| found.txout.value).ok_or(WalletError::Coin(*coin, "is spent"))
+        };
+        let total = coins.iter().map(value).sum::<Result<Amount, _>>()?;
         let output = TxOut { value: total.checked_sub(fee).unwrap_or_default(), script_pubkey: inner.own_script() };
         let height = inner.wallet.latest_checkpoint().height();
-        assemble(&mut inner, coins, &[output], fee, height)
+        assemble(&mut inner, coins, vec![output], height)
     }
 
     /// Records such a transaction once it is signed. Any claim may use its output.
@@ -90,17 +93,8 @@ impl Wallet {
     }
 }
 
-fn may_pay(inner: &Inner, coin: &LocalOutput) -> bool {
-    (coin.chain_position.is_confirmed() || coin.keychain == KeychainKind::Internal)
-        && inner.is_mature(coin)
-        && !inner.wallet.is_outpoint_locked(coin.outpoint)
-}
-
-fn p2wpkh_utxo(outpoint: OutPoint, output: &TxOut) -> Option<Utxo> {
-    let script = &output.script_pubkey;
-    if !script.is_p2wpkh() {
-        return None;
-    }
-    let hash = WPubkeyHash::from_slice(&script.as_bytes()[2..]).ok()?;
-    Some(Utxo::new_v0_p2wpkh(outpoint, output.value, &hash))
+fn utxo(coin: &LocalOutput) -> Utxo {
+    // LDK adds the outpoint and the sequence itself.
+    let satisfaction_weight = input_weight(Form::of(&coin.txout)).to_wu() - 160;
+    Utxo { outpoint: coin.outpoint, output: coin.txout.clone(), satisfaction_weight }
 }

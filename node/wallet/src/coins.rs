@@ -1,14 +1,17 @@
 //! The operators' view of the wallet: coins, addresses and descriptors. Also rescans old blocks.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use bdk_wallet::{
-    KeychainKind, Update,
+    KeychainKind,
     chain::{BlockId, ChainPosition, ConfirmationBlockTime, TxUpdate},
 };
 use bitcoin::{Address, Amount, Block, OutPoint, Transaction, Txid};
 
-use crate::wallet::{Wallet, WalletError};
+use crate::{
+    scripts::{Form, KEYCHAINS, Place},
+    wallet::{Inner, Wallet, WalletError},
+};
 
 /// An unspent output.
 #[derive(Clone, Debug)]
@@ -27,6 +30,7 @@ pub struct Coin {
 #[derive(Clone, Debug)]
 pub struct GivenAddress {
     pub index: u32,
+    pub form: Form,
     pub is_change: bool,
     /// The sum of all payments to it, unconfirmed ones included.
     pub received: Amount,
@@ -61,7 +65,7 @@ impl Wallet {
     pub fn sent(&self, txid: Txid) -> Option<(Transaction, Amount)> {
         let inner = self.lock();
         let tx = inner.wallet.tx_graph().get_tx(txid)?;
-        let fee = inner.wallet.calculate_fee(&tx).ok()?;
+        let fee = inner.wallet.tx_graph().calculate_fee(&tx).ok()?;
         Some((tx.as_ref().clone(), fee))
     }
 
@@ -69,49 +73,43 @@ impl Wallet {
     pub fn addresses(&self, change: bool) -> Vec<GivenAddress> {
         let inner = self.lock();
         let mut all = Vec::new();
-        for keychain in [KeychainKind::External, KeychainKind::Internal].into_iter().take(if change { 2 } else { 1 }) {
-            let Some(last) = inner.wallet.derivation_index(keychain) else { continue };
-            let is_change = keychain == KeychainKind::Internal;
-            let unused = |index| GivenAddress { index, is_change, received: Amount::ZERO, is_used: false };
-            let mut given: Vec<_> = (0..=last).map(unused).collect();
-            for output in inner.wallet.list_output().filter(|output| output.keychain == keychain) {
-                if let Some(paid) = given.get_mut(output.derivation_index as usize) {
-                    (paid.received, paid.is_used) = (paid.received + output.txout.value, true);
-                }
+        for keychain in KEYCHAINS.into_iter().take(if change { 2 } else { 1 }) {
+            let keys = received(&inner, keychain, 0..inner.wallet.scripts().next_index(keychain));
+            for [p2wpkh, taproot] in keys.into_iter().rev() {
+                // A restored database may not know the form, and anybody who has seen a key can pay to its other one.
+                let is_taproot = taproot.is_used || !taproot.is_change && inner.taproot.given.contains(&taproot.index);
+                all.extend((p2wpkh.is_used || !is_taproot).then_some(p2wpkh));
+                all.extend(is_taproot.then_some(taproot));
             }
-            all.extend(given.into_iter().rev());
         }
         all
     }
 
     pub fn address_of(&self, given: &GivenAddress) -> Address {
-        let wallet = &self.lock().wallet;
         let keychain = if given.is_change { KeychainKind::Internal } else { KeychainKind::External };
-        let script = wallet.spk_index().spk_at_index(keychain, given.index);
-        let known = script.and_then(|script| Address::from_script(&script, wallet.network()).ok());
-        known.unwrap_or_else(|| wallet.peek_address(keychain, given.index).address)
+        self.lock().wallet.address(Place { keychain, index: given.index, form: given.form })
     }
 
     /// The receive address with this index.
-    pub fn given(&self, index: u32) -> GivenAddress {
-        let inner = self.lock();
-        let place = (KeychainKind::External, index);
-        let outputs = inner.wallet.list_output().filter(|output| (output.keychain, output.derivation_index) == place);
-        let received: Vec<Amount> = outputs.map(|output| output.txout.value).collect();
-        GivenAddress { index, is_change: false, is_used: !received.is_empty(), received: received.into_iter().sum() }
+    pub fn given(&self, index: u32, form: Form) -> GivenAddress {
+        received(&self.lock(), KeychainKind::External, index..index + 1)[0][form as usize].clone()
     }
 
     /// The watch-only descriptors with their checksums: for receiving, and for change.
     pub fn descriptors(&self) -> [String; 2] {
         let inner = self.lock();
-        [KeychainKind::External, KeychainKind::Internal]
-            .map(|keychain| inner.wallet.public_descriptor(keychain).to_string())
+        KEYCHAINS.map(|keychain| inner.wallet.scripts().branch(keychain).descriptor.to_string())
+    }
+
+    /// The same for the taproot addresses, which have the keys and indexes of the other receive addresses.
+    pub fn taproot_descriptor(&self) -> String {
+        self.lock().wallet.scripts().branch(KeychainKind::External).taproot.to_string()
     }
 
     /// The next index of each descriptor.
     pub fn next_indexes(&self) -> [u32; 2] {
         let inner = self.lock();
-        [KeychainKind::External, KeychainKind::Internal].map(|keychain| inner.wallet.next_derivation_index(keychain))
+        KEYCHAINS.map(|keychain| inner.wallet.scripts().next_index(keychain))
     }
 
     /// Searches a block of the wallet's chain for its transactions, and returns those that it had missed.
@@ -126,8 +124,8 @@ impl Wallet {
         if tip.get(height).is_some_and(|known| known.hash() != id.hash) {
             return Err(WalletError::Reorganised(height));
         }
-        for (keychain, index) in paid_ahead {
-            inner.wallet.reveal_to(keychain, index);
+        for Place { keychain, index, .. } in paid_ahead {
+            inner.wallet.scripts_mut().reveal_to(keychain, index);
         }
         let mut fresh = Vec::new();
         let mut update = TxUpdate::<ConfirmationBlockTime>::default();
@@ -139,23 +137,21 @@ impl Wallet {
             let txid = tx.compute_txid();
             let mut ours = false;
             for (vout, output) in (0..).zip(&tx.output) {
-                if inner.wallet.is_mine(output.script_pubkey.clone()) {
+                if inner.wallet.is_mine(&output.script_pubkey) {
                     made.insert(OutPoint { txid, vout });
                     ours = true;
                 }
             }
             let spends =
-                |outpoint: &OutPoint| made.contains(outpoint) || inner.wallet.spk_index().txout(*outpoint).is_some();
+                |outpoint: &OutPoint| made.contains(outpoint) || inner.wallet.scripts().txout(*outpoint).is_some();
             ours |= tx.input.iter().any(|input| spends(&input.previous_output));
             if ours {
                 if inner.wallet.get_tx(txid).is_some_and(|known| known.chain_position.is_confirmed()) {
                     let outputs = made.range(OutPoint { txid, vout: 0 }..=OutPoint { txid, vout: u32::MAX });
                     let (old, new): (Vec<OutPoint>, Vec<OutPoint>) =
-                        outputs.copied().partition(|output| inner.wallet.spk_index().txout(*output).is_some());
+                        outputs.copied().partition(|output| inner.wallet.scripts().txout(*output).is_some());
                     reported.extend(old);
-                    if !new.is_empty() && !tx.is_coinbase() {
-                        // An update skips the outputs of a known transaction, and this call does not. It stays confirmed.
-                        inner.wallet.apply_unconfirmed_txs([(tx.clone(), 0)]);
+                    if !new.is_empty() {
                         fresh.push(txid);
                     }
                 } else {
@@ -166,8 +162,7 @@ impl Wallet {
             }
         }
         if !update.txs.is_empty() {
-            let update = Update { chain: Some(tip.insert(id)), tx_update: update, ..Default::default() };
-            inner.wallet.apply_update(update)?;
+            inner.wallet.apply_update(tip.insert(id), update)?;
             self.record(&mut inner);
             let tip = inner.wallet.latest_checkpoint().height();
             self.deposited(&mut inner, |deposits, address| {
@@ -175,8 +170,24 @@ impl Wallet {
                 found.into_iter().filter(|deposit| !reported.contains(&deposit.outpoint)).collect()
             });
         }
+        inner.taproot.scanned(self.kv(), id);
         Ok(fresh)
     }
+}
+
+/// Both addresses of each of these keys, with what they have received.
+fn received(inner: &Inner, keychain: KeychainKind, indexes: Range<u32>) -> Vec<[GivenAddress; 2]> {
+    let (scripts, is_change) = (inner.wallet.scripts(), keychain == KeychainKind::Internal);
+    let unused = |index, form| GivenAddress { index, form, is_change, received: Amount::ZERO, is_used: false };
+    let mut all: Vec<_> =
+        indexes.clone().map(|index| [unused(index, Form::P2wpkh), unused(index, Form::Taproot)]).collect();
+    let outputs = scripts.outputs(keychain, indexes.clone());
+    let outputs = outputs.filter(|(_, outpoint)| inner.wallet.view().positions.contains_key(&outpoint.txid));
+    for (place, output) in outputs.filter_map(|(_, outpoint)| scripts.txout(outpoint)) {
+        let paid = &mut all[(place.index - indexes.start) as usize][place.form as usize];
+        (paid.received, paid.is_used) = (paid.received + output.value, true);
+    }
+    all
 }
 
 #[cfg(test)]

@@ -5,10 +5,9 @@ use std::{
     iter,
 };
 
-use bdk_wallet::KeychainKind;
 use bitcoin::{ScriptBuf, Transaction, Txid};
 
-use crate::wallet::Wallet;
+use crate::{graph::Graph, wallet::Wallet};
 
 /// What became of a transaction that lost one of its coins, or whose ancestor did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,20 +26,18 @@ impl Wallet {
     }
 }
 
-pub(crate) fn double_spent(wallet: &bdk_wallet::Wallet) -> HashMap<Txid, DoubleSpent> {
+pub(crate) fn double_spent(wallet: &Graph) -> HashMap<Txid, DoubleSpent> {
     let (graph, tip) = (wallet.tx_graph(), wallet.latest_checkpoint());
     let mut all: HashMap<Txid, DoubleSpent> = HashMap::new();
-    for winner in graph.full_txs() {
-        let spenders = winner.tx.input.iter().flat_map(|input| graph.outspends(input.previous_output));
-        let rivals: BTreeSet<Txid> = spenders.copied().filter(|txid| *txid != winner.txid).collect();
-        if rivals.is_empty() {
-            continue;
-        }
-        let mut blocks = winner.anchors.iter().map(|anchor| anchor.block_id);
-        let Some(block) = blocks.find(|block| tip.get(block.height).is_some_and(|at| at.hash() == block.hash)) else {
-            continue;
-        };
-        let confirmations = tip.height() + 1 - block.height;
+    let spenders = |tx: &Transaction| -> BTreeSet<Txid> {
+        tx.input.iter().flat_map(|input| graph.outspends(input.previous_output)).copied().collect()
+    };
+    let losers = wallet.view().lost.iter().filter_map(|txid| graph.get_tx(*txid));
+    let contenders: BTreeSet<Txid> = losers.flat_map(|tx| spenders(&tx)).collect();
+    for winner in contenders.into_iter().filter_map(|txid| graph.get_tx_node(txid)) {
+        let Some(height) = wallet.view().height(&winner.txid) else { continue };
+        let rivals = spenders(&winner.tx).into_iter().filter(|txid| *txid != winner.txid);
+        let confirmations = tip.height() + 1 - height;
         for rival in rivals {
             for txid in iter::once(rival).chain(graph.walk_descendants(rival, |_, txid| Some(txid))) {
                 let paid = graph.get_tx(txid).map(|tx| payees(wallet, &tx)).unwrap_or_default();
@@ -56,8 +53,6 @@ pub(crate) fn double_spent(wallet: &bdk_wallet::Wallet) -> HashMap<Txid, DoubleS
     all
 }
 
-fn payees(wallet: &bdk_wallet::Wallet, tx: &Transaction) -> BTreeSet<ScriptBuf> {
-    let is_change =
-        |script: &ScriptBuf| matches!(wallet.derivation_of_spk(script.clone()), Some((KeychainKind::Internal, _)));
-    tx.output.iter().map(|output| output.script_pubkey.clone()).filter(|script| !is_change(script)).collect()
+fn payees(wallet: &Graph, tx: &Transaction) -> BTreeSet<ScriptBuf> {
+    tx.output.iter().map(|output| output.script_pubkey.clone()).filter(|script| !wallet.is_change(script)).collect()
 }

@@ -1,11 +1,11 @@
 //! The wallet's transactions, for the ledger and for operators.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use bdk_wallet::{KeychainKind, chain::ChainPosition};
 use bitcoin::{BlockHash, OutPoint, Transaction, Txid};
 
-use crate::{view::Viewed, wallet::Wallet};
+use crate::{graph::Graph, scripts::Scripts, wallet::Wallet};
 
 /// The wallet as if no unconfirmed transaction existed.
 #[derive(Clone)]
@@ -14,25 +14,32 @@ pub struct History {
     pub transactions: Vec<Mined>,
     /// The value of the coins that no block has spent.
     pub coins_sat: u64,
+    pub version: HistoryVersion,
 }
 
-impl History {
-    pub(crate) fn of(wallet: &Viewed) -> Self {
-        let mined = wallet.transactions().filter_map(|(txid, tx, position)| {
-            let ChainPosition::Confirmed { anchor, .. } = position else { return None };
-            let (txid, block) = (*txid, anchor.block_id);
-            let change_sat = wallet.movement(txid, tx.clone()).change_sat();
-            Some(Mined { height: block.height, block: block.hash, txid, change_sat })
-        });
-        let mut transactions: Vec<Mined> = mined.collect();
-        transactions.sort_by_key(|mined| (mined.height, mined.txid));
+/// The mined transactions, and the order in which the wallet has found them.
+#[derive(Default)]
+pub(crate) struct MinedLog {
+    all: HashMap<Txid, Mined>,
+    /// How often one of them has changed or gone, and those that came since.
+    rewrites: u64,
+    added: Vec<Txid>,
+}
 
-        let is_mined = |txid: &Txid| wallet.get_tx(*txid).is_some_and(|known| known.chain_position.is_confirmed());
-        let coins = wallet.list_output().filter(|coin| {
-            let is_gone = coin.is_spent && wallet.tx_graph().outspends(coin.outpoint).iter().any(is_mined);
-            coin.chain_position.is_confirmed() && !is_gone
-        });
-        Self { transactions, coins_sat: coins.map(|coin| coin.txout.value.to_sat()).sum() }
+impl MinedLog {
+    pub(crate) fn insert(&mut self, mined: Mined) {
+        if self.all.get(&mined.txid) != Some(&mined) {
+            self.remove(&mined.txid);
+            self.all.insert(mined.txid, mined);
+            self.added.push(mined.txid);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, txid: &Txid) {
+        if self.all.remove(txid).is_some() {
+            self.rewrites += 1;
+            self.added.clear();
+        }
     }
 }
 
@@ -49,8 +56,8 @@ pub struct Mined {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryVersion {
     tip: BlockHash,
-    anchors: usize,
-    outputs: usize,
+    rewrites: u64,
+    added: usize,
 }
 
 /// A transaction, and the wallet's part in it.
@@ -73,6 +80,14 @@ pub struct Listed {
 }
 
 impl Movement {
+    pub(crate) fn of(scripts: &Scripts, txid: Txid, tx: Arc<Transaction>) -> Self {
+        let spent_sat =
+            tx.input.iter().map(|input| Some(scripts.txout(input.previous_output)?.1.value.to_sat())).collect();
+        let keychain = |(vout, _)| scripts.txout(OutPoint { txid, vout }).map(|(place, _)| place.keychain);
+        let paid = (0..).zip(&tx.output).map(keychain).collect();
+        Self { tx, spent_sat, paid }
+    }
+
     pub fn received_sat(&self) -> u64 {
         let ours = self.tx.output.iter().zip(&self.paid).filter(|(_, keychain)| keychain.is_some());
         ours.map(|(output, _)| output.value.to_sat()).sum()
@@ -86,22 +101,26 @@ impl Movement {
 
 impl Wallet {
     pub fn history_version(&self) -> HistoryVersion {
-        let wallet = &self.lock().wallet;
-        HistoryVersion {
-            tip: wallet.latest_checkpoint().hash(),
-            anchors: wallet.tx_graph().all_anchors().values().map(|blocks| blocks.len()).sum(),
-            outputs: wallet.spk_index().outpoints().len(),
-        }
+        version(&self.lock().wallet)
     }
 
     pub fn history(&self) -> History {
-        self.lock().wallet.history().clone()
+        let wallet = &self.lock().wallet;
+        history(wallet, wallet.view().mined.all.values().copied().collect())
+    }
+
+    /// With only the transactions that were added since. `None` if one has changed or gone.
+    pub fn history_since(&self, seen: HistoryVersion) -> Option<History> {
+        let wallet = &self.lock().wallet;
+        let log = &wallet.view().mined;
+        let added = log.added.get(seen.added..).filter(|_| log.rewrites == seen.rewrites)?;
+        Some(history(wallet, added.iter().filter_map(|txid| log.all.get(txid)).copied().collect()))
     }
 
     /// The unconfirmed transactions, and those in blocks from this height on.
     pub fn transactions(&self, from_height: u32) -> Vec<Listed> {
         let inner = self.lock();
-        let listed = inner.wallet.transactions().filter_map(|(txid, tx, position)| {
+        let listed = inner.wallet.view().relevant.iter().filter_map(|(txid, (tx, position))| {
             let (block, time_s) = match *position {
                 ChainPosition::Confirmed { anchor, .. } if anchor.block_id.height < from_height => return None,
                 ChainPosition::Confirmed { anchor, .. } => (Some(anchor.block_id.into()), anchor.confirmation_time),
@@ -114,12 +133,12 @@ impl Wallet {
 
     /// It takes most of the time, so a list asks only for the page that it shows.
     pub fn movement_of(&self, listed: &Listed) -> Movement {
-        self.lock().wallet.movement(listed.txid, listed.tx.clone())
+        Movement::of(self.lock().wallet.scripts(), listed.txid, listed.tx.clone())
     }
 
     pub fn movement(&self, txid: Txid) -> Option<Movement> {
         let inner = self.lock();
-        Some(inner.wallet.movement(txid, inner.wallet.tx_graph().get_tx(txid)?))
+        Some(Movement::of(inner.wallet.scripts(), txid, inner.wallet.tx_graph().get_tx(txid)?))
     }
 
     /// The wallet's transactions that spend an output, even those that were replaced.
@@ -128,14 +147,14 @@ impl Wallet {
     }
 }
 
-impl Viewed {
-    fn movement(&self, txid: Txid, tx: Arc<Transaction>) -> Movement {
-        let coin = |outpoint| self.spk_index().txout(outpoint);
-        let spent_sat = tx.input.iter().map(|input| Some(coin(input.previous_output)?.1.value.to_sat())).collect();
-        let keychain = |(vout, _)| coin(OutPoint { txid, vout }).map(|((keychain, _), _)| keychain);
-        let paid = (0..).zip(&tx.output).map(keychain).collect();
-        Movement { tx, spent_sat, paid }
-    }
+fn version(wallet: &Graph) -> HistoryVersion {
+    let log = &wallet.view().mined;
+    HistoryVersion { tip: wallet.latest_checkpoint().hash(), rewrites: log.rewrites, added: log.added.len() }
+}
+
+fn history(wallet: &Graph, mut transactions: Vec<Mined>) -> History {
+    transactions.sort_unstable_by_key(|mined| (mined.height, mined.txid));
+    History { transactions, coins_sat: wallet.view().mined_coins_sat, version: version(wallet) }
 }
 
 #[cfg(test)]
@@ -154,7 +173,7 @@ mod tests {
         let mut spend = pay(wallet.own_script(), 20_000, 2);
         spend.input[0].previous_output = OutPoint { txid: deposit.compute_txid(), vout: 0 };
         let look = || {
-            let History { transactions, coins_sat } = wallet.history();
+            let History { transactions, coins_sat, .. } = wallet.history();
             (transactions.iter().map(|mined| mined.change_sat).collect::<Vec<_>>(), coins_sat)
         };
 
@@ -163,8 +182,9 @@ mod tests {
         assert_eq!(look(), (vec![50_000], 50_000));
         wallet.block_connected(&block(first.block_hash(), 2, vec![spend]), 2);
         assert_eq!(look(), (vec![50_000, -30_000], 20_000));
-        assert_ne!(wallet.history_version(), version);
+        assert_eq!(wallet.history_since(version).unwrap().transactions, wallet.history().transactions[1..]);
         wallet.block_connected(&block(first.block_hash(), 3, vec![]), 2);
+        assert!(wallet.history_since(version).is_none());
         assert_eq!(look(), (vec![50_000], 50_000));
     }
 }

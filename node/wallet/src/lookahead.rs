@@ -1,73 +1,56 @@
 //! The addresses that a rescan looks for, far beyond those that the wallet knows it has given out.
 
-use std::{collections::HashMap, ops::Range, thread};
+use std::collections::HashMap;
 
-use bdk_wallet::{
-    KeychainKind,
-    descriptor::ExtendedDescriptor,
-    miniscript::{Descriptor, DescriptorPublicKey},
+use bdk_wallet::KeychainKind;
+use bitcoin::{Block, ScriptBuf};
+
+use crate::{
+    scripts::{Form, Place},
+    wallet::{SIGNERS_WINDOW, Wallet},
 };
-use bitcoin::{Block, ScriptBuf, bip32::ChildNumber, secp256k1::SECP256K1};
-
-use crate::wallet::{SIGNERS_WINDOW, Wallet};
 
 /// How many addresses in a row may be given out without a payment to any of them.
 pub const MAX_UNPAID: u32 = 10_000;
 
-pub(crate) const KEYCHAINS: [KeychainKind; 2] = [KeychainKind::External, KeychainKind::Internal];
+const SERIES: [(KeychainKind, Form); 3] = [
+    (KeychainKind::External, Form::P2wpkh),
+    (KeychainKind::External, Form::Taproot),
+    (KeychainKind::Internal, Form::P2wpkh),
+];
 
 #[derive(Default)]
 pub(crate) struct Lookahead {
-    scripts: HashMap<ScriptBuf, (KeychainKind, u32)>,
-    /// How many of each keychain.
-    derived: [u32; 2],
+    scripts: HashMap<ScriptBuf, Place>,
+    /// How many of each of the [`SERIES`].
+    derived: [u32; 3],
 }
 
 impl Wallet {
     /// Derives all addresses that can hold our coins: those that the signers let a replica pay to, and [`MAX_UNPAID`] after the
     /// last known one. The first call takes seconds. Call it before each [`Wallet::scan`].
     pub fn look_ahead(&self) {
-        self.derive(|next| next.saturating_add(MAX_UNPAID).max(SIGNERS_WINDOW));
+        self.derive(MAX_UNPAID, SIGNERS_WINDOW);
     }
 
-    pub(crate) fn derive(&self, end: impl Fn(u32) -> u32) {
+    pub(crate) fn derive(&self, gap: u32, window: u32) {
         let mut known = self.lookahead.lock().unwrap_or_else(|e| e.into_inner());
-        for (at, (keychain, next)) in KEYCHAINS.into_iter().zip(self.next_indexes()).enumerate() {
-            let descriptor = self.lock().wallet.public_descriptor(keychain).clone();
-            for (index, script) in scripts(&descriptor, known.derived[at]..end(next)) {
-                known.scripts.insert(script, (keychain, index));
-                known.derived[at] = index + 1;
-            }
+        for (at, (keychain, form)) in SERIES.into_iter().enumerate() {
+            let branch = self.lock().wallet.scripts().branch(keychain).clone();
+            // The signers count no taproot address as ours.
+            let (first, least) = (known.derived[at], if form == Form::Taproot { 0 } else { window });
+            let end = self.next_indexes()[keychain as usize].saturating_add(gap).max(least).max(first);
+            known.scripts.extend(branch.derive(first..end, &[form]));
+            known.derived[at] = end;
         }
     }
 
     /// The addresses among those that the block pays to.
-    pub(crate) fn paid_ahead(&self, block: &Block) -> Vec<(KeychainKind, u32)> {
+    pub(crate) fn paid_ahead(&self, block: &Block) -> Vec<Place> {
         let known = self.lookahead.lock().unwrap_or_else(|e| e.into_inner());
         let outputs = block.txdata.iter().flat_map(|tx| &tx.output);
         outputs.filter_map(|output| known.scripts.get(&output.script_pubkey).copied()).collect()
     }
-}
-
-/// Derives the scripts of these addresses in order, on all cores. Empty unless the descriptor has the signer's form.
-pub(crate) fn scripts(descriptor: &ExtendedDescriptor, indexes: Range<u32>) -> Vec<(u32, ScriptBuf)> {
-    let Descriptor::Wpkh(only) = descriptor else { return Vec::new() };
-    let DescriptorPublicKey::XPub(key) = only.as_inner() else { return Vec::new() };
-    // The descriptor would derive this parent key again for each address.
-    let Ok(branch) = key.xkey.derive_pub(SECP256K1, &key.derivation_path) else { return Vec::new() };
-    let script = move |index| {
-        let key = branch.ckd_pub(SECP256K1, ChildNumber::Normal { index }).ok()?;
-        Some((index, ScriptBuf::new_p2wpkh(&key.to_pub().wpubkey_hash())))
-    };
-    let share = indexes.len().div_ceil(thread::available_parallelism().map_or(1, usize::from)).max(1000);
-    let derive = |first| {
-        thread::spawn({
-            let indexes = (first..indexes.end).take(share);
-            move || indexes.filter_map(script).collect::<Vec<_>>()
-        })
-    };
-    let shares: Vec<_> = indexes.clone().step_by(share).map(derive).collect();
-    shares.into_iter().flat_map(|share| share.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
 }
 
 #[cfg(test)]
@@ -83,11 +66,11 @@ mod tests {
     #[test]
     fn one_rescan_finds_coins_behind_any_gap_and_gives_their_addresses_out_no_more() {
         let lost = open(&Arc::new(Memory::default()));
-        let script = |keychain, index| lost.lock().wallet.peek_address(keychain, index).script_pubkey();
-        let paid = [(KEYCHAINS[0], 600), (KEYCHAINS[0], 40), (KEYCHAINS[1], 300), (KEYCHAINS[0], 20)];
+        let script = |(keychain, form), index| lost.lock().wallet.scripts().script(Place { keychain, index, form });
+        let paid = [(SERIES[0], 600), (SERIES[0], 40), (SERIES[2], 300), (SERIES[1], 1200)];
         let mut previous = genesis_block(Network::Regtest).block_hash();
-        let blocks = (1..).zip(paid).map(|(height, (keychain, index))| {
-            let next = block(previous, height, vec![pay(script(keychain, index), 1000, height)]);
+        let blocks = (1..).zip(paid).map(|(height, (series, index))| {
+            let next = block(previous, height, vec![pay(script(series, index), 1000, height)]);
             previous = next.block_hash();
             (height, next)
         });
@@ -96,9 +79,9 @@ mod tests {
         let kv = Arc::new(Memory::default());
         let restored = Wallet::open(RECEIVE, CHANGE, Network::Regtest, &HashMap::new(), birthday, kv.clone()).unwrap();
         for (height, block) in &blocks {
-            restored.derive(|next| next + 700);
+            restored.derive(700, 0);
             assert_eq!(restored.scan(block, *height).unwrap().len(), 1);
         }
-        assert_eq!((open(&kv).balance().confirmed_sat, open(&kv).next_indexes()), (4000, [601, 301]));
+        assert_eq!((open(&kv).balance().confirmed_sat, open(&kv).next_indexes()), (4000, [1201, 301]));
     }
 }

@@ -18,7 +18,7 @@ impl Wallet {
     /// Whether a transaction pays to the wallet, or spends one of its coins.
     pub fn is_affected_by(&self, tx: &Transaction) -> bool {
         let inner = self.lock();
-        tx.output.iter().any(|output| inner.wallet.is_mine(output.script_pubkey.clone()))
+        tx.output.iter().any(|output| inner.wallet.is_mine(&output.script_pubkey))
             || tx.input.iter().any(|input| is_ours(&inner, input))
     }
 
@@ -60,7 +60,7 @@ impl Wallet {
 }
 
 fn is_ours(inner: &Inner, input: &TxIn) -> bool {
-    inner.wallet.spk_index().txout(input.previous_output).is_some()
+    inner.wallet.scripts().txout(input.previous_output).is_some()
 }
 
 /// Stores the inputs of the `changed` deposits that are unconfirmed, and removes those of the others.

@@ -14,7 +14,7 @@ impl Wallet {
             let wallet = &self.lock().wallet;
             for node in wallet.unconfirmed().map(|known| known.tx_node) {
                 let is_ours =
-                    || node.tx.input.iter().all(|input| wallet.spk_index().txout(input.previous_output).is_some());
+                    || node.tx.input.iter().all(|input| wallet.scripts().txout(input.previous_output).is_some());
                 if must_be_relayed(node.tx.weight(), node.tx.input.len()).is_err() && is_ours() {
                     hopeless.insert(node.txid);
                     hopeless.extend(wallet.tx_graph().walk_descendants(node.txid, |_, txid| Some(txid)));

@@ -67,8 +67,6 @@ impl Records {
 
     /// Writes the records that a change affects.
     pub fn write(&mut self, kv: &Kv, mut change: ChangeSet) {
-        // All scripts would be in one record, which is written for each new address.
-        change.indexer.spk_cache.clear();
         if let Some((mut whole, keys)) = self.old.take() {
             keys.iter().for_each(|key| remove(kv, key));
             whole.merge(change);
@@ -152,7 +150,7 @@ fn remove(kv: &Kv, key: &str) {
     infallible(kv.remove(NAMESPACE, "", key, false));
 }
 
-fn infallible(result: Result<(), lightning::io::Error>) {
+pub(crate) fn infallible(result: Result<(), lightning::io::Error>) {
     if let Err(error) = result {
         tracing::error!(%error, "the commit buffer refused a wallet record");
     }

@@ -63,6 +63,10 @@ impl Reservations {
         self.0.values().any(|claim| claim.coins.contains(coin))
     }
 
+    pub fn coins(&self) -> BTreeSet<OutPoint> {
+        self.0.values().flat_map(|claim| &claim.coins).copied().collect()
+    }
+
     /// The claim for which the coin is reserved.
     pub fn holder(&self, coin: &OutPoint) -> Option<ClaimId> {
         self.0.iter().find(|(_, claim)| claim.coins.contains(coin)).map(|(id, _)| *id)

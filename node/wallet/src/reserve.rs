@@ -1,10 +1,11 @@
 //! Decides which coins a withdrawal may take, and which stay for the fees of claims.
 
-use std::{cell::OnceCell, collections::HashSet};
+use std::collections::BTreeSet;
 
-use bitcoin::{Amount, OutPoint};
+use bdk_wallet::LocalOutput;
+use bitcoin::{Amount, OutPoint, TxOut};
 
-use crate::wallet::WalletError;
+use crate::{scripts::Form, wallet::WalletError};
 
 /// Freeing less than this from the reserve's coins is not worth a transaction.
 const SURPLUS: Amount = Amount::from_sat(10_000);
@@ -24,11 +25,16 @@ pub struct Reserve {
 pub(crate) struct Usable {
     pub outpoint: OutPoint,
     pub value: Amount,
+    pub form: Form,
     /// The number of unconfirmed transactions that it is connected with; 0 if it is confirmed.
     pub cluster: usize,
 }
 
 impl Usable {
+    pub(crate) fn new(outpoint: OutPoint, output: &TxOut) -> Self {
+        Self { outpoint, value: output.value, form: Form::of(output), cluster: 0 }
+    }
+
     pub(crate) fn is_confirmed(&self) -> bool {
         self.cluster == 0
     }
@@ -36,26 +42,27 @@ impl Usable {
 
 /// The coins that the wallet may spend, and the reserve that they must cover.
 pub(crate) struct Purse {
+    /// Sorted by value and outpoint.
     pub coins: Vec<Usable>,
     pub reserve: Reserve,
-    outpoints: OnceCell<HashSet<OutPoint>>,
+    /// Our own coins that it may spend once they are confirmed, such as the change of a replacement.
+    pub awaited: Vec<Usable>,
 }
 
 impl Purse {
     /// `lent` is the value of the coins that pay for claims already. It counts towards the reserve.
-    pub(crate) fn new(mut coins: Vec<Usable>, reserve: Reserve, lent: Amount) -> Self {
-        coins.sort_unstable_by_key(|coin| (coin.value, coin.outpoint));
+    pub(crate) fn new(coins: Vec<Usable>, reserve: Reserve, lent: Amount) -> Self {
         let rest = |amount: Amount| amount.checked_sub(lent).unwrap_or(Amount::ZERO);
         let reserve = Reserve { total: rest(reserve.total), confirmed: rest(reserve.confirmed), ..reserve };
-        Self { outpoints: OnceCell::new(), coins, reserve }
+        Self { coins, reserve, awaited: Vec::new() }
     }
 
     pub(crate) fn value(&self) -> Amount {
         sum(&self.coins)
     }
 
-    pub(crate) fn has(&self, coin: &OutPoint) -> bool {
-        self.outpoints.get_or_init(|| self.coins.iter().map(|coin| coin.outpoint).collect()).contains(coin)
+    pub(crate) fn has(&self, coin: &LocalOutput) -> bool {
+        self.coins.binary_search_by_key(&(coin.txout.value, coin.outpoint), |coin| (coin.value, coin.outpoint)).is_ok()
     }
 
     /// Smallest first.
@@ -69,13 +76,13 @@ impl Purse {
     }
 
     /// The coins that selection leaves alone: the held ones, and those that will replace them when they confirm.
-    pub(crate) fn set_aside(&self) -> HashSet<OutPoint> {
-        let handy = self.counted().filter(|coin| self.is_handy(coin.value)).collect();
+    pub(crate) fn set_aside(&self) -> BTreeSet<OutPoint> {
+        let handy = self.handy().collect();
         self.held().iter().chain(&cover(handy, self.reserve.total)).map(|coin| coin.outpoint).collect()
     }
 
     /// Refuses a transaction that takes these coins and gives `returned` back, unless the reserve stays.
-    pub(crate) fn keeps(&self, taken: &HashSet<OutPoint>, returned: Amount) -> Result<(), WalletError> {
+    pub(crate) fn keeps(&self, taken: &BTreeSet<OutPoint>, returned: Amount) -> Result<(), WalletError> {
         let is_left = |coin: &Usable| !taken.contains(&coin.outpoint);
         let left = self.coins.iter().filter(|coin| is_left(coin)).map(|coin| coin.value).sum::<Amount>() + returned;
         // A wallet below its reserve may still make a transaction that takes nothing more out of it.
@@ -95,9 +102,9 @@ impl Purse {
 
     /// The part of a transaction's change that becomes a coin of its own, so that a later withdrawal can leave the reserve
     /// behind without leaving much more.
-    pub(crate) fn to_separate(&self, taken: &HashSet<OutPoint>, change: Amount) -> Option<Amount> {
-        let stays = |coin: &Usable| self.is_handy(coin.value) && !taken.contains(&coin.outpoint);
-        let missing = self.reserve.total.checked_sub(self.counted().filter(stays).map(|coin| coin.value).sum())?;
+    pub(crate) fn to_separate(&self, taken: &BTreeSet<OutPoint>, change: Amount) -> Option<Amount> {
+        let stays = |coin: &Usable| !taken.contains(&coin.outpoint);
+        let missing = self.reserve.total.checked_sub(self.handy().filter(stays).map(|coin| coin.value).sum())?;
         (missing > Amount::ZERO && !self.is_handy(change)).then(|| missing.max(self.reserve.least_coin))
     }
 
@@ -115,8 +122,12 @@ impl Purse {
         value <= self.reserve.total * 2
     }
 
+    fn handy(&self) -> impl Iterator<Item = Usable> {
+        self.counted().take_while(|coin| self.is_handy(coin.value))
+    }
+
     fn counted(&self) -> impl Iterator<Item = Usable> {
-        self.coins.iter().copied().filter(|coin| coin.value >= self.reserve.least_coin)
+        self.coins[self.coins.partition_point(|coin| coin.value < self.reserve.least_coin)..].iter().copied()
     }
 }
 

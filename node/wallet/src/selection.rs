@@ -1,8 +1,8 @@
 //! Chooses coins by waste, and works out fee and change. Plain functions over plain data, so a quote equals its payment.
 //!
 //! Waste is what a choice costs beyond spending the same coins on a usual day: dearer inputs, and either the change or the
-//! surplus that goes to miners. `bdk_coin_select` computes it. Its own search copies all coins at each step. Ours all weigh
-//! the same, so a few passes over the sorted coins find the choices worth comparing.
+//! surplus that goes to miners. `bdk_coin_select` computes it. Its own search copies all coins at each step. Ours weigh
+//! about the same, so a few passes over the sorted coins find the choices worth comparing.
 
 use bdk_coin_select::{Candidate, ChangePolicy, CoinSelector, DrainWeights, Target, TargetFee, TargetOutputs};
 use bdk_wallet::{coin_selection::InsufficientFunds, error::CreateTxError};
@@ -10,14 +10,15 @@ use bitcoin::{Amount, FeeRate, ScriptBuf, TxOut, Weight, policy::MAX_STANDARD_TX
 
 use crate::{
     reserve::{Usable, sum},
+    scripts::Form,
     wallet::WalletError,
 };
 
-/// An input of the wallet, its witness alone, and an output (P2WPKH).
+/// An input of the wallet, a lighter one with taproot, and an output.
 const INPUT: Weight = Weight::from_wu(272);
-pub(crate) const WITNESS: Weight = Weight::from_wu(108);
+const TAPROOT_INPUT: Weight = Weight::from_wu(230);
 const OUTPUT: Weight = Weight::from_wu(124);
-const DUST: Amount = Amount::from_sat(294);
+pub(crate) const DUST: Amount = Amount::from_sat(294);
 /// The rate of a usual day, as Bitcoin Core assumes it.
 const LONG_TERM: FeeRate = FeeRate::from_sat_per_vb_u32(10);
 /// Change of this size is still worth spending in a spike.
@@ -92,7 +93,8 @@ impl<'a> Draft<'a> {
         };
         let weights = DrainWeights { output_weight: weight.to_wu(), spend_weight: INPUT.to_wu(), n_outputs: 1 };
         let (target, available) = (self.target(), sum(&coins));
-        let inputs = [inputs(coins.len(), available)];
+        let weight = coins.iter().map(|coin| input_weight(coin.form).to_wu()).sum();
+        let inputs = [Candidate { weight, ..inputs(coins.len(), available) }];
         let selector = selected(&inputs);
         let drain = selector.drain(target, ChangePolicy::min_value(weights, least.to_sat().saturating_sub(1)));
         let needed = match self.payments.is_empty() {
@@ -100,7 +102,7 @@ impl<'a> Draft<'a> {
             false => available + Amount::from_sat(selector.missing(target)),
         };
         if needed > available {
-            return Err(CreateTxError::CoinSelection(InsufficientFunds { needed, available }).into());
+            return Err(too_little(needed, available));
         }
         must_be_relayed(Weight::from_wu(selector.weight(target.outputs, drain.weights)), coins.len())?;
         Ok(Plan {
@@ -122,7 +124,18 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// What it costs to spend a coin.
+pub(crate) fn too_little(needed: Amount, available: Amount) -> WalletError {
+    CreateTxError::CoinSelection(InsufficientFunds { needed, available }).into()
+}
+
+pub(crate) fn input_weight(form: Form) -> Weight {
+    match form {
+        Form::P2wpkh => INPUT,
+        Form::Taproot => TAPROOT_INPUT,
+    }
+}
+
+/// The most that it costs to spend a coin.
 pub(crate) fn input_fee(feerate: FeeRate) -> Amount {
     feerate.fee_wu(INPUT).unwrap_or(Amount::MAX_MONEY)
 }

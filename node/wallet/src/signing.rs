@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use bdk_wallet::SignOptions;
-use bitcoin::{OutPoint, Psbt, Transaction};
+use bitcoin::{Psbt, Transaction, Witness};
 use holdfast_proto::error::Error;
 use holdfast_signer_client::RemoteKeys;
 
-use crate::wallet::{Wallet, WalletError};
+use crate::{
+    graph::Graph,
+    wallet::{Wallet, WalletError},
+};
 
 /// The wallet chooses coins, and the signer signs.
 pub struct SigningWallet {
@@ -23,44 +25,44 @@ impl SigningWallet {
     /// Lets the signer sign the wallet's inputs of a transaction. Blocks while the signer is down. An error means that it
     /// refuses.
     pub fn sign(&self, mut psbt: Psbt) -> Result<Transaction, Error> {
-        let internal = |error: WalletError| Error::Internal(error.to_string());
-        self.wallet.describe_inputs(&mut psbt).map_err(internal)?;
+        describe(&self.wallet.lock().wallet, &mut psbt);
         let signed = self.keys.sign_wallet_psbt(&psbt)?;
-        self.wallet.extract(signed).map_err(internal)
+        extract(&self.wallet.lock().wallet, signed).map_err(|error| Error::Internal(error.to_string()))
     }
 }
 
-impl Wallet {
-    /// Adds the values and key paths of the wallet's inputs to a PSBT.
-    fn describe_inputs(&self, psbt: &mut Psbt) -> Result<(), WalletError> {
-        let inner = self.lock();
-        for (input, described) in psbt.unsigned_tx.input.iter().zip(&mut psbt.inputs) {
-            if let Some(coin) = inner.wallet.get_utxo(input.previous_output) {
-                // Includes the spent transaction, so that the signer can check the value.
-                *described = inner.wallet.get_psbt_input(coin, None, false)?;
+/// Names the keys of the wallet's inputs and outputs, where the PSBT lacks them.
+pub(crate) fn describe(wallet: &Graph, psbt: &mut Psbt) {
+    let scripts = wallet.scripts();
+    for (input, described) in psbt.unsigned_tx.input.iter().zip(&mut psbt.inputs) {
+        let coin = input.previous_output;
+        if let Some((place, output)) = scripts.txout(coin) {
+            described.witness_utxo = Some(output.clone());
+            // So that the signer can check the value.
+            described.non_witness_utxo = wallet.tx_graph().get_tx(coin.txid).map(Arc::unwrap_or_clone);
+            if described.bip32_derivation.is_empty() {
+                described.bip32_derivation.extend([scripts.branch(place.keychain).derivation(place.index)]);
             }
         }
-        Ok(())
     }
+    for (output, described) in psbt.unsigned_tx.output.iter().zip(&mut psbt.outputs) {
+        let place = scripts.place(&output.script_pubkey).filter(|_| described.bip32_derivation.is_empty());
+        described.bip32_derivation.extend(place.map(|place| scripts.branch(place.keychain).derivation(place.index)));
+    }
+}
 
-    /// Extracts the transaction from a PSBT. All of the wallet's inputs must be signed; others may be empty.
-    fn extract(&self, mut psbt: Psbt) -> Result<Transaction, WalletError> {
-        let mine: Vec<bool> = {
-            let inner = self.lock();
-            let unsigned = |e: &dyn std::fmt::Display| WalletError::Unsigned(e.to_string());
-            #[allow(deprecated)] // Its successor reports unsigned inputs one by one, as the check below does.
-            inner.wallet.finalize_psbt(&mut psbt, SignOptions::default()).map_err(|e| unsigned(&e))?;
-            // Also looks at spent coins: a replacement spends those of the transaction that it replaces.
-            let ours = |outpoint: OutPoint| {
-                let spent = inner.wallet.tx_graph().get_txout(outpoint);
-                spent.is_some_and(|output| inner.wallet.is_mine(output.script_pubkey.clone()))
-            };
-            psbt.unsigned_tx.input.iter().map(|input| ours(input.previous_output)).collect()
-        };
-        let tx = psbt.extract_tx_unchecked_fee_rate();
-        match tx.input.iter().zip(mine).find(|(input, mine)| *mine && input.witness.is_empty()) {
-            Some((input, _)) => Err(WalletError::Unsigned(format!("no signature for {}", input.previous_output))),
-            None => Ok(tx),
+/// Extracts the transaction from a PSBT. All of the wallet's inputs must be signed; others may be empty.
+fn extract(wallet: &Graph, mut psbt: Psbt) -> Result<Transaction, WalletError> {
+    for (input, signed) in psbt.unsigned_tx.input.iter().zip(&mut psbt.inputs) {
+        if wallet.scripts().txout(input.previous_output).is_some() {
+            signed.final_script_witness = Some(match (&signed.tap_key_sig, signed.partial_sigs.first_key_value()) {
+                (Some(signature), _) => Witness::p2tr_key_spend(signature),
+                (None, Some((key, signature))) => Witness::p2wpkh(signature, &key.inner),
+                (None, None) => {
+                    return Err(WalletError::Unsigned(format!("no signature for {}", input.previous_output)));
+                }
+            });
         }
     }
+    Ok(psbt.extract_tx_unchecked_fee_rate())
 }

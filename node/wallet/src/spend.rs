@@ -1,17 +1,19 @@
 //! Builds payments, which may use chosen coins or send everything.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
-use bdk_wallet::{KeychainKind, coin_selection::LargestFirstCoinSelection};
+use bdk_wallet::{KeychainKind, error::CreateTxError};
 use bitcoin::{
-    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxOut, Weight,
+    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut,
     absolute::LockTime,
-    key::rand::{SeedableRng, rngs::StdRng},
+    key::rand::{SeedableRng, rngs::StdRng, seq::SliceRandom},
+    transaction::Version,
 };
 
 use crate::{
     reserve::{Purse, Reserve, Usable, sum},
-    selection::{Draft, Plan, WITNESS, input_fee, must_be_relayed},
+    selection::{Draft, Plan, input_fee},
+    signing::describe,
     wallet::{Inner, Wallet, WalletError},
 };
 
@@ -55,6 +57,8 @@ const RELAYED_CLUSTER: usize = 23;
 const EXTRA_COINS: usize = 3;
 /// And up to this many more, rather than wait a block for the division of the coins that hold the reserve.
 const COINS_FOR_A_BLOCK: usize = 20;
+/// But it waits for any block if the further coins cost more than this part of its amount.
+const WASTED_PART: u64 = 100;
 
 impl Wallet {
     /// Like [`Wallet::build_spend`], with any coins.
@@ -88,7 +92,7 @@ impl Wallet {
         let inner = self.lock();
         let (purse, payments) = (inner.purse(spend.reserve), spend.pays.payments());
         let Plan { draft, coins, rest, fee, .. } = plan(&inner, &purse, spend, &payments)?;
-        let change = rest.filter(|_| draft.rest_to.is_none_or(|script| inner.wallet.is_mine(script.clone())));
+        let change = rest.filter(|_| draft.rest_to.is_none_or(|script| inner.wallet.is_mine(script)));
         let own: Amount = change.into_iter().chain(draft.kept).sum();
         purse.keeps(&outpoints(&coins), own + returned(&inner, &payments)).map(|()| fee)
     }
@@ -117,18 +121,15 @@ impl Wallet {
         self.promise(&mut inner, &Purse::new(purse.coins, Reserve::default(), Amount::ZERO), psbt).map(Some)
     }
 
-    /// Promises the coins to a transaction, if nodes would relay it and it leaves the reserve.
+    /// Promises the coins to a transaction, if it leaves the reserve.
     pub(crate) fn promise(&self, inner: &mut Inner, purse: &Purse, psbt: Psbt) -> Result<Psbt, WalletError> {
         let tx = &psbt.unsigned_tx;
-        // The marker of SegWit weighs 2.
-        let signed = tx.weight() + Weight::from_wu(2) + WITNESS * tx.input.len() as u64;
-        let kept =
-            must_be_relayed(signed, tx.input.len()).and_then(|()| purse.keeps(&spent(tx), returned(inner, &tx.output)));
+        let mut coins = spent(tx);
+        let kept = purse.keeps(&coins, returned(inner, &tx.output));
+        // A replacement also has the inputs of the original, which are spent already.
+        coins.retain(|coin| inner.wallet.get_utxo(*coin).is_some_and(|coin| purse.has(coin)));
         match kept {
-            // A replacement also has the inputs of the original, which are spent already.
-            Ok(()) => spent(tx).into_iter().filter(|coin| purse.has(coin)).for_each(|coin| {
-                inner.wallet.lock_outpoint(coin);
-            }),
+            Ok(()) => coins.into_iter().for_each(|coin| inner.wallet.lock_outpoint(coin)),
             Err(_) => inner.free_addresses(tx),
         }
         self.record(inner);
@@ -137,13 +138,13 @@ impl Wallet {
 
     /// The fee of a transaction whose inputs the wallet knows.
     pub fn fee(&self, tx: &Transaction) -> Option<Amount> {
-        self.lock().wallet.calculate_fee(tx).ok()
+        self.lock().wallet.tx_graph().calculate_fee(tx).ok()
     }
 }
 
 fn plan<'a>(inner: &Inner, purse: &Purse, spend: &'a Spend, payments: &'a [TxOut]) -> Result<Plan<'a>, WalletError> {
     check_coins(inner, purse, &spend.coins)?;
-    let named: HashSet<&OutPoint> = spend.coins.iter().collect();
+    let named: BTreeSet<&OutPoint> = spend.coins.iter().collect();
     let named = (!named.is_empty()).then(|| purse.those(|coin| named.contains(&coin.outpoint)));
     let draft = Draft { payments, ..Draft::new(spend.feerate) };
     match &spend.pays {
@@ -153,12 +154,13 @@ fn plan<'a>(inner: &Inner, purse: &Purse, spend: &'a Spend, payments: &'a [TxOut
 }
 
 fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), WalletError> {
-    if let Some(coin) = coins.iter().find(|coin| !purse.has(coin)) {
+    if let Some(coin) = coins.iter().find(|coin| !inner.wallet.get_utxo(**coin).is_some_and(|coin| purse.has(coin))) {
         let why = match inner.wallet.get_utxo(*coin) {
             None => "is not in the wallet, or is spent",
             Some(_) if inner.wallet.is_outpoint_locked(*coin) => "is promised to a transaction that is not sent yet",
             Some(_) if inner.reservations.has(coin) => "pays for a channel's close",
-            Some(found) if !inner.is_mature(&found) => "is a block reward and matures only after a hundred blocks",
+            Some(found) if !inner.is_mature(found) => "is a block reward and matures only after a hundred blocks",
+            Some(found) if !inner.can_sign(found) => "is a taproot coin, which needs all signers upgraded",
             Some(found) if found.keychain == KeychainKind::External => {
                 "is not confirmed, and its sender may take it back"
             }
@@ -193,11 +195,28 @@ fn select<'a>(purse: &Purse, draft: Draft<'a>) -> Result<Plan<'a>, WalletError> 
             draft.choose(&free).or_else(|_| draft.choose(&not_held(purse))).or_else(|_| draft.choose(&purse.coins))
         }
     }?;
-    if plan.coins.len() <= COINS_FOR_A_BLOCK || !purse.holds_too_much() {
-        return Ok(plan);
+    if plan.coins.len() > EXTRA_COINS + 1 { unless_waiting_pays(purse, plan, free) } else { Ok(plan) }
+}
+
+/// Compares a plan that takes many coins with those that the next block would allow.
+fn unless_waiting_pays<'a>(purse: &Purse, plan: Plan<'a>, mut free: Vec<Usable>) -> Result<Plan<'a>, WalletError> {
+    let amount: Amount = plan.draft.payments.iter().map(|payment| payment.value).sum();
+    let saves = |later: &Plan<'_>, coins: usize| later.coins.len() + coins < plan.coins.len();
+    let pays = |later: &Plan<'_>| saves(later, EXTRA_COINS) && later.fee + amount / WASTED_PART < plan.fee;
+    if purse.holds_too_much()
+        && let Ok(with_held) = plan.draft.choose(&purse.those(Usable::is_confirmed))
+        && (pays(&with_held) || saves(&with_held, COINS_FOR_A_BLOCK))
+    {
+        return Ok(with_held);
     }
-    let with_held = draft.choose(&purse.those(Usable::is_confirmed)).ok();
-    Ok(with_held.filter(|best| best.coins.len() + COINS_FOR_A_BLOCK < plan.coins.len()).unwrap_or(plan))
+    if !purse.awaited.is_empty() {
+        free.extend(&purse.awaited);
+        free.sort_by_key(|coin| coin.value);
+        if plan.draft.choose(&free).is_ok_and(|later| pays(&later)) {
+            return Err(WalletError::Wasteful { coins: plan.coins.len(), fee: plan.fee });
+        }
+    }
+    Ok(plan)
 }
 
 fn drain<'a>(purse: &Purse, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Result<Plan<'a>, WalletError> {
@@ -220,7 +239,7 @@ fn all_but_the_reserve(purse: &Purse, feerate: FeeRate) -> Result<Vec<Usable>, W
     Ok(coins)
 }
 
-fn not_held(purse: &Purse) -> Vec<Usable> {
+pub(crate) fn not_held(purse: &Purse) -> Vec<Usable> {
     let held = outpoints(&purse.held());
     purse.those(|coin| !held.contains(&coin.outpoint))
 }
@@ -232,49 +251,52 @@ pub(crate) fn build(inner: &mut Inner, plan: &Plan<'_>, height: u32) -> Result<P
         let output = |value| TxOut { value, script_pubkey: to.cloned().unwrap_or_else(|| inner.take_own_script()) };
         outputs.extend(value.map(output));
     }
-    assemble(inner, &Vec::from_iter(plan.coins.iter().map(|coin| coin.outpoint)), &outputs, plan.fee, height)
+    assemble(inner, &Vec::from_iter(plan.coins.iter().map(|coin| coin.outpoint)), outputs, height)
 }
 
-/// Has BDK make the PSBT. The coins must add up to the outputs and the fee.
+/// Makes a PSBT, with inputs and outputs in random order. What the outputs leave of the coins is its fee.
 pub(crate) fn assemble(
     inner: &mut Inner,
     coins: &[OutPoint],
-    outputs: &[TxOut],
-    fee: Amount,
+    output: Vec<TxOut>,
     height: u32,
 ) -> Result<Psbt, WalletError> {
-    let mut builder = inner.wallet.build_tx().coin_selection(LargestFirstCoinSelection);
-    // Cannot fail: they come from the wallet, under its lock.
-    let _ = builder.add_utxos(coins);
-    builder
-        .manually_selected_only()
-        .set_recipients(outputs.iter().map(|output| (output.script_pubkey.clone(), output.value)).collect())
-        .fee_absolute(fee)
-        // Discourages miners from rewriting the last blocks for their fees.
-        .nlocktime(LockTime::from_height(height).unwrap_or(LockTime::ZERO));
-    let built = builder.finish_with_aux_rand(&mut shuffler());
-    if built.is_err() {
-        outputs.iter().for_each(|output| inner.free_address(&output.script_pubkey));
+    let input = |coin: &OutPoint| TxIn {
+        previous_output: *coin,
+        sequence: Sequence::ENABLE_RBF_NO_LOCKTIME,
+        ..TxIn::default()
+    };
+    // Discourages miners from rewriting the last blocks for their fees.
+    let lock_time = LockTime::from_height(height).unwrap_or(LockTime::ZERO);
+    let mut tx = Transaction { version: Version::TWO, lock_time, input: coins.iter().map(input).collect(), output };
+    if let Some(index) = tx.output.iter().position(|output| output.value < output.script_pubkey.minimal_non_dust()) {
+        inner.free_addresses(&tx);
+        return Err(CreateTxError::OutputBelowDustLimit(index).into());
     }
-    Ok(built?)
+    let mut random = shuffler();
+    tx.input.shuffle(&mut random);
+    tx.output.shuffle(&mut random);
+    let mut psbt = Psbt::from_unsigned_tx(tx).map_err(CreateTxError::Psbt)?;
+    describe(&inner.wallet, &mut psbt);
+    Ok(psbt)
 }
 
-/// For BDK's order of inputs and outputs. Its own generator is one that the crash harness cannot seed.
+/// The crash harness cannot seed the thread's generator.
 fn shuffler() -> StdRng {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_or_else(|_| StdRng::from_entropy(), |()| StdRng::from_seed(seed))
 }
 
-fn spent(tx: &Transaction) -> HashSet<OutPoint> {
+fn spent(tx: &Transaction) -> BTreeSet<OutPoint> {
     tx.input.iter().map(|input| input.previous_output).collect()
 }
 
-fn outpoints(coins: &[Usable]) -> HashSet<OutPoint> {
+fn outpoints(coins: &[Usable]) -> BTreeSet<OutPoint> {
     coins.iter().map(|coin| coin.outpoint).collect()
 }
 
 fn returned(inner: &Inner, outputs: &[TxOut]) -> Amount {
-    let own = outputs.iter().filter(|output| inner.wallet.is_mine(output.script_pubkey.clone()));
+    let own = outputs.iter().filter(|output| inner.wallet.is_mine(&output.script_pubkey));
     own.map(|output| output.value).sum()
 }
 

@@ -7,10 +7,10 @@ use std::{
 
 use bitcoin::{Amount, FeeRate, Transaction, Txid, Weight};
 
-use crate::view::Viewed;
+use crate::graph::Graph;
 
 pub(crate) struct Unconfirmed<'a> {
-    wallet: &'a bdk_wallet::Wallet,
+    wallet: &'a Graph,
     transactions: BTreeMap<Txid, Arc<Transaction>>,
 }
 
@@ -31,7 +31,7 @@ impl Ancestors {
 }
 
 impl<'a> Unconfirmed<'a> {
-    pub(crate) fn of(wallet: &'a Viewed) -> Self {
+    pub(crate) fn of(wallet: &'a Graph) -> Self {
         Self { wallet, transactions: wallet.unconfirmed().map(|tx| (tx.tx_node.txid, tx.tx_node.tx)).collect() }
     }
 
@@ -44,7 +44,7 @@ impl<'a> Unconfirmed<'a> {
 
     /// The same for broadcasts. A child that pays for its parent comes with it, because a full mempool takes neither alone.
     pub(crate) fn packages(&self) -> Vec<Vec<Transaction>> {
-        let rate = |tx: &Transaction| self.wallet.calculate_fee_rate(tx).unwrap_or(FeeRate::ZERO);
+        let rate = |tx: &Transaction| self.fee(tx) / tx.weight();
         let package = |tx: Transaction| {
             let cheaper = parents(&tx).filter_map(|txid| self.get(txid)).find(|parent| rate(parent) < rate(&tx));
             cheaper.map(|parent| Transaction::clone(parent)).into_iter().chain([tx]).collect()
@@ -61,7 +61,7 @@ impl<'a> Unconfirmed<'a> {
     pub(crate) fn is_firm(&self, txid: Txid) -> bool {
         let graph = self.wallet.tx_graph();
         let is_ours = |input: &bitcoin::TxIn| {
-            graph.get_txout(input.previous_output).is_some_and(|spent| self.wallet.is_mine(spent.script_pubkey.clone()))
+            graph.get_txout(input.previous_output).is_some_and(|spent| self.wallet.is_mine(&spent.script_pubkey))
         };
         let is_firm = |tx: &Transaction| tx.input.iter().all(is_ours) && graph.direct_conflicts(tx).next().is_none();
         self.with_ancestors([txid]).iter().all(|txid| is_firm(&self.transactions[txid]))
@@ -77,12 +77,16 @@ impl<'a> Unconfirmed<'a> {
     pub(crate) fn below(&self, parents: impl IntoIterator<Item = Txid>, rate: FeeRate) -> Ancestors {
         let mut all = Ancestors::NONE;
         for tx in self.with_ancestors(parents).iter().map(|txid| &self.transactions[txid]) {
-            let one = Ancestors { weight: tx.weight(), fee: self.wallet.calculate_fee(tx).unwrap_or(Amount::ZERO) };
+            let one = Ancestors { weight: tx.weight(), fee: self.fee(tx) };
             if one.shortfall(rate) > Amount::ZERO {
                 all = Ancestors { weight: all.weight + one.weight, fee: all.fee + one.fee };
             }
         }
         all
+    }
+
+    fn fee(&self, tx: &Transaction) -> Amount {
+        self.wallet.tx_graph().calculate_fee(tx).unwrap_or(Amount::ZERO)
     }
 
     fn with_ancestors(&self, from: impl IntoIterator<Item = Txid>) -> BTreeSet<Txid> {

@@ -1,219 +1,204 @@
-//! Remembers which transactions count and which coins are unspent. BDK would walk the wallet's whole history again for each
-//! question, even about a single coin.
+//! Remembers which transactions count and which coins are unspent. Payments wait while the wallet takes in a block, so a
+//! change costs only as much as the transactions that it can affect. BDK decides among those.
 
 use std::{
-    cell::OnceCell,
-    collections::{BTreeMap, HashMap},
-    ops::{Deref, DerefMut},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    convert::Infallible,
     sync::Arc,
 };
 
 use bdk_wallet::{
-    AddressInfo, ChangeSet, KeychainKind, LocalOutput, WalletTx,
+    LocalOutput,
     chain::{
-        BlockId, CanonicalizationParams, ChainPosition, ConfirmationBlockTime, Indexer, local_chain::CannotConnectError,
+        BlockId, CanonicalizationParams, ChainOracle, ChainPosition, ConfirmationBlockTime, IndexedTxGraph, TxGraph,
+        TxUpdate, local_chain, tx_graph,
     },
 };
-use bitcoin::{Block, OutPoint, Transaction, Txid};
+use bitcoin::{Amount, BlockHash, OutPoint, Transaction, Txid};
 
 use crate::{
-    conflicts::{DoubleSpent, double_spent},
-    history::History,
+    history::{Mined, MinedLog, Movement},
+    scripts::Scripts,
+    unconfirmed::parents,
 };
 
-/// BDK's wallet, with quicker versions of its methods that walk the history.
-pub(crate) struct Viewed {
-    wallet: bdk_wallet::Wallet,
-    view: OnceCell<View>,
-}
-
+pub(crate) type Indexed = IndexedTxGraph<ConfirmationBlockTime, Scripts>;
 type Position = ChainPosition<ConfirmationBlockTime>;
 
-struct View {
+#[derive(Default)]
+pub(crate) struct View {
     /// The transactions that are in the best chain, or may still get there.
-    positions: HashMap<Txid, Position>,
-    /// Those of them that concern the wallet, and of these the unconfirmed ones.
-    relevant: Vec<(Txid, Arc<Transaction>, Position)>,
-    unconfirmed: Vec<Txid>,
-    /// In BDK's order: by keychain and address.
-    outputs: Vec<LocalOutput>,
-    unspent: BTreeMap<OutPoint, usize>,
-    double_spent: OnceCell<HashMap<Txid, DoubleSpent>>,
-    history: OnceCell<History>,
+    pub positions: HashMap<Txid, Position>,
+    /// All others.
+    pub lost: BTreeSet<Txid>,
+    /// Those with a position that concern the wallet, and of these the unconfirmed and the mined ones.
+    pub relevant: BTreeMap<Txid, (Arc<Transaction>, Position)>,
+    pub unconfirmed: BTreeSet<Txid>,
+    pub mined: MinedLog,
+    /// The block rewards.
+    pub rewards: BTreeSet<Txid>,
+    pub unspent: BTreeMap<(Amount, OutPoint), LocalOutput>,
+    /// The coins that a block has created and none has spent, and their value.
+    mined_coins: HashSet<OutPoint>,
+    pub mined_coins_sat: u64,
+    blocks: Blocks,
+    /// The transactions at each height, in any fork.
+    anchored: HashMap<u32, Vec<Txid>>,
 }
 
 impl View {
-    fn of(wallet: &bdk_wallet::Wallet) -> Self {
-        let (graph, chain, index) = (wallet.tx_graph(), wallet.local_chain(), wallet.spk_index());
-        let (mut positions, mut relevant, mut unconfirmed) = (HashMap::new(), Vec::new(), Vec::new());
-        for known in graph.list_canonical_txs(chain, chain.tip().block_id(), CanonicalizationParams::default()) {
-            let txid = known.tx_node.txid;
-            if index.is_tx_relevant(&known.tx_node.tx) {
-                relevant.push((txid, known.tx_node.tx, known.chain_position));
-                unconfirmed.extend(known.chain_position.is_unconfirmed().then_some(txid));
+    pub(crate) fn of(indexed: &Indexed, blocks: &local_chain::ChangeSet) -> Self {
+        let mut view = Self::default();
+        view.blocks.apply(blocks);
+        for (txid, anchors) in indexed.graph().all_anchors() {
+            anchors.iter().for_each(|anchor| view.anchored.entry(anchor.block_id.height).or_default().push(*txid));
+        }
+        view.decide(indexed, indexed.graph());
+        view
+    }
+
+    /// Call it after each change. `touched` are the transactions that may be new, or may have new outputs of the wallet.
+    pub(crate) fn follow(
+        &mut self,
+        indexed: &Indexed,
+        blocks: &local_chain::ChangeSet,
+        found: &tx_graph::ChangeSet<ConfirmationBlockTime>,
+        mut touched: Vec<Txid>,
+    ) {
+        self.blocks.apply(blocks);
+        touched.extend(blocks.blocks.keys().filter_map(|height| self.anchored.get(height)).flatten());
+        touched.extend(found.first_seen.keys().chain(found.last_seen.keys()).chain(found.last_evicted.keys()));
+        for (anchor, txid) in &found.anchors {
+            self.anchored.entry(anchor.block_id.height).or_default().push(*txid);
+            touched.push(*txid);
+        }
+        let affected = self.affected(indexed.graph(), touched);
+        self.decide(indexed, &affected);
+    }
+
+    /// The height of the block of the best chain in which the wallet has seen a transaction.
+    pub(crate) fn height(&self, txid: &Txid) -> Option<u32> {
+        match self.positions.get(txid)? {
+            ChainPosition::Confirmed { anchor, transitively: None } => Some(anchor.block_id.height),
+            _ => None,
+        }
+    }
+
+    /// These transactions with their parents, children and rivals, and so on. The search ends at those in blocks, because
+    /// no other transaction can change their position.
+    fn affected(&self, graph: &TxGraph<ConfirmationBlockTime>, mut ahead: Vec<Txid>) -> TxGraph<ConfirmationBlockTime> {
+        let mut all: HashSet<Txid> = ahead.iter().copied().collect();
+        while let Some(txid) = ahead.pop() {
+            let Some(tx) = graph.get_tx(txid) else { continue };
+            let children = graph.tx_spends(txid).flat_map(|(_, spenders)| spenders).copied();
+            let rivals = tx.input.iter().flat_map(|input| graph.outspends(input.previous_output)).copied();
+            let is_open = |txid: &Txid| self.height(txid).is_none();
+            let near = parents(&tx).filter(is_open).chain(children).chain(rivals);
+            ahead.extend(near.filter(|txid| all.insert(*txid) && is_open(txid)));
+        }
+        let mut update = TxUpdate::<ConfirmationBlockTime>::default();
+        for node in all.into_iter().filter_map(|txid| graph.get_tx_node(txid)) {
+            let txid = node.txid;
+            update.anchors.extend(node.anchors.iter().map(|anchor| (*anchor, txid)));
+            update.seen_ats.extend([node.first_seen, node.last_seen].into_iter().flatten().map(|at| (txid, at)));
+            update.evicted_ats.extend(graph.get_last_evicted(txid).map(|at| (txid, at)));
+            update.txs.push(node.tx);
+        }
+        let mut part = TxGraph::default();
+        let _ = part.apply_update(update);
+        part
+    }
+
+    /// Works out the positions of a part of the transactions, and all that follows from them.
+    fn decide(&mut self, indexed: &Indexed, part: &TxGraph<ConfirmationBlockTime>) {
+        for node in part.full_txs() {
+            self.positions.remove(&node.txid);
+        }
+        let Ok(tip) = self.blocks.get_chain_tip();
+        let canonical = part.list_canonical_txs(&self.blocks, tip, CanonicalizationParams::default());
+        self.positions.extend(canonical.map(|known| (known.tx_node.txid, known.chain_position)));
+        for node in part.full_txs() {
+            let movement = Movement::of(&indexed.index, node.txid, node.tx);
+            let spent = movement.tx.input.iter().zip(&movement.spent_sat).filter(|(_, sat)| sat.is_some());
+            let made = (0..).zip(&movement.paid).filter(|(_, keychain)| keychain.is_some());
+            let made = made.map(|(vout, _)| OutPoint::new(node.txid, vout));
+            let coins: Vec<OutPoint> = spent.map(|(input, _)| input.previous_output).chain(made).collect();
+            coins.iter().for_each(|coin| self.note_coin(indexed, *coin));
+            include(&mut self.lost, node.txid, !self.positions.contains_key(&node.txid));
+            if !coins.is_empty() {
+                self.note_transaction(node.txid, movement);
             }
-            positions.insert(txid, known.chain_position);
         }
-        let output = |&((keychain, derivation_index), outpoint): &((KeychainKind, u32), OutPoint)| {
-            Some(LocalOutput {
-                chain_position: *positions.get(&outpoint.txid)?,
-                txout: graph.get_txout(outpoint)?.clone(),
-                is_spent: graph.outspends(outpoint).iter().any(|spender| positions.contains_key(spender)),
-                outpoint,
-                keychain,
-                derivation_index,
-            })
+    }
+
+    fn note_transaction(&mut self, txid: Txid, movement: Movement) {
+        let position = self.positions.get(&txid).copied();
+        include(&mut self.unconfirmed, txid, position.is_some_and(|position| position.is_unconfirmed()));
+        include(&mut self.rewards, txid, movement.tx.is_coinbase());
+        if let Some(ChainPosition::Confirmed { anchor, .. }) = position {
+            let BlockId { height, hash: block } = anchor.block_id;
+            self.mined.insert(Mined { height, block, txid, change_sat: movement.change_sat() });
+        } else {
+            self.mined.remove(&txid);
+        }
+        match position {
+            Some(position) => self.relevant.insert(txid, (movement.tx, position)),
+            None => self.relevant.remove(&txid),
         };
-        let outputs: Vec<LocalOutput> = index.outpoints().iter().filter_map(output).collect();
-        let unspent = outputs.iter().enumerate().filter(|(_, output)| !output.is_spent);
-        let unspent = unspent.map(|(place, output)| (output.outpoint, place)).collect();
-        Self {
-            positions,
-            relevant,
-            unconfirmed,
-            outputs,
-            unspent,
-            double_spent: OnceCell::new(),
-            history: OnceCell::new(),
+    }
+
+    fn note_coin(&mut self, indexed: &Indexed, outpoint: OutPoint) {
+        let Some((place, txout)) = indexed.index.txout(outpoint) else { return };
+        let made = self.positions.get(&outpoint.txid);
+        let spent = indexed.graph().outspends(outpoint).iter().find_map(|spender| self.positions.get(spender));
+        if let (Some(&chain_position), None) = (made, spent) {
+            let (keychain, derivation_index, txout) = (place.keychain, place.index, txout.clone());
+            let coin = LocalOutput { outpoint, txout, keychain, is_spent: false, derivation_index, chain_position };
+            self.unspent.insert((coin.txout.value, outpoint), coin);
+        } else {
+            self.unspent.remove(&(txout.value, outpoint));
+        }
+        if self.mined_coins.remove(&outpoint) {
+            self.mined_coins_sat -= txout.value.to_sat();
+        }
+        if made.is_some_and(Position::is_confirmed) && !spent.is_some_and(Position::is_confirmed) {
+            self.mined_coins.insert(outpoint);
+            self.mined_coins_sat += txout.value.to_sat();
         }
     }
 }
 
-impl Viewed {
-    pub(crate) fn new(wallet: bdk_wallet::Wallet) -> Self {
-        Self { wallet, view: OnceCell::new() }
-    }
-
-    /// Walks the history now, so that the next question need not.
-    pub(crate) fn prepare(&self) {
-        self.history();
-        self.double_spent();
-    }
-
-    pub(crate) fn history(&self) -> &History {
-        self.view().history.get_or_init(|| History::of(self))
-    }
-
-    pub(crate) fn get_tx(&self, txid: Txid) -> Option<WalletTx<'_>> {
-        let chain_position = *self.view().positions.get(&txid)?;
-        Some(WalletTx { chain_position, tx_node: self.wallet.tx_graph().get_tx_node(txid)? })
-    }
-
-    pub(crate) fn transactions(&self) -> impl Iterator<Item = &(Txid, Arc<Transaction>, Position)> {
-        self.view().relevant.iter()
-    }
-
-    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = WalletTx<'_>> {
-        self.view().unconfirmed.iter().filter_map(|txid| self.get_tx(*txid))
-    }
-
-    pub(crate) fn list_output(&self) -> impl Iterator<Item = &LocalOutput> {
-        self.view().outputs.iter()
-    }
-
-    pub(crate) fn list_unspent(&self) -> impl Iterator<Item = &LocalOutput> {
-        self.list_output().filter(|output| !output.is_spent)
-    }
-
-    pub(crate) fn get_utxo(&self, outpoint: OutPoint) -> Option<LocalOutput> {
-        let view = self.view();
-        view.unspent.get(&outpoint).map(|place| view.outputs[*place].clone())
-    }
-
-    pub(crate) fn double_spent(&self) -> &HashMap<Txid, DoubleSpent> {
-        self.view().double_spent.get_or_init(|| double_spent(&self.wallet))
-    }
-
-    fn view(&self) -> &View {
-        self.view.get_or_init(|| View::of(&self.wallet))
+fn include(set: &mut BTreeSet<Txid>, txid: Txid, is_member: bool) {
+    if is_member {
+        set.insert(txid);
+    } else {
+        set.remove(&txid);
     }
 }
 
-/// The frequent changes that touch no transaction, and so keep the view.
-impl Viewed {
-    pub(crate) fn take_staged(&mut self) -> Option<ChangeSet> {
-        self.wallet.take_staged()
-    }
+/// The best chain. BDK's is a linked list, which it would walk for each transaction.
+#[derive(Default)]
+struct Blocks(BTreeMap<u32, BlockHash>);
 
-    pub(crate) fn reveal_next_address(&mut self, keychain: KeychainKind) -> AddressInfo {
-        self.wallet.reveal_next_address(keychain)
-    }
-
-    pub(crate) fn reveal_to(&mut self, keychain: KeychainKind, index: u32) {
-        self.wallet.reveal_addresses_to(keychain, index).for_each(drop);
-    }
-
-    pub(crate) fn next_unused_address(&mut self, keychain: KeychainKind) -> AddressInfo {
-        self.wallet.next_unused_address(keychain)
-    }
-
-    pub(crate) fn lock_outpoint(&mut self, outpoint: OutPoint) {
-        self.wallet.lock_outpoint(outpoint);
-    }
-
-    pub(crate) fn unlock_outpoint(&mut self, outpoint: OutPoint) {
-        self.wallet.unlock_outpoint(outpoint);
-    }
-
-    /// Keeps the view if the block only lengthens the chain. Payments wait while the view is built again.
-    pub(crate) fn apply_block(&mut self, block: &Block, height: u32) -> Result<(), CannotConnectError> {
-        let (view, id) = (self.view.take(), BlockId { height, hash: block.block_hash() });
-        let is_next = self.wallet.latest_checkpoint().hash() == block.header.prev_blockhash;
-        self.wallet.apply_block(block, height)?;
-        // BDK anchors each transaction that concerns the wallet, or conflicts with one that does.
-        let mut anchors = self.wallet.tx_graph().all_anchors().values().flatten();
-        if let Some(mut view) = view.filter(|_| is_next && anchors.all(|anchor| anchor.block_id != id)) {
-            view.double_spent.get_mut().into_iter().flatten().for_each(|(_, lost)| lost.confirmations += 1);
-            self.view = view.into();
+impl Blocks {
+    fn apply(&mut self, change: &local_chain::ChangeSet) {
+        for (height, hash) in &change.blocks {
+            match hash {
+                Some(hash) => self.0.insert(*height, *hash),
+                None => self.0.remove(height),
+            };
         }
-        Ok(())
     }
 }
 
-impl Deref for Viewed {
-    type Target = bdk_wallet::Wallet;
+impl ChainOracle for Blocks {
+    type Error = Infallible;
 
-    fn deref(&self) -> &Self::Target {
-        &self.wallet
+    fn is_block_in_chain(&self, block: BlockId, _: BlockId) -> Result<Option<bool>, Infallible> {
+        Ok(self.0.get(&block.height).map(|hash| *hash == block.hash))
     }
-}
 
-/// Any other change drops the view.
-impl DerefMut for Viewed {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        self.view.take();
-        &mut self.wallet
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use lightning::chain::Listen;
-
-    use super::*;
-    use crate::tests::{Memory, block, open, pay};
-
-    #[test]
-    fn only_a_block_without_news_keeps_the_view() {
-        let wallet = open(&Arc::new(Memory::default()));
-        let keeps = |block: &Block, height| {
-            wallet.lock().wallet.prepare();
-            wallet.block_connected(block, height);
-            let viewed = &wallet.lock().wallet;
-            let is_kept = viewed.view.get().is_some_and(|view| view.history.get().is_some());
-            assert_eq!(*viewed.double_spent(), double_spent(viewed));
-            assert_eq!(viewed.view().positions, View::of(viewed).positions);
-            is_kept
-        };
-        let deposit = |salt| pay(wallet.new_address().script_pubkey(), 1000, salt);
-        wallet.saw_unconfirmed(&deposit(1));
-        let rival = block(wallet.best_block().block_hash, 1, vec![pay(Default::default(), 1000, 1)]);
-        let empty = block(rival.block_hash(), 2, vec![]);
-        let paying = block(empty.block_hash(), 3, vec![deposit(2)]);
-        assert_eq!([keeps(&rival, 1), keeps(&empty, 2), keeps(&paying, 3)], [false, true, false]);
-        assert_eq!(wallet.double_spent().len(), 1);
-        // The chain forks, and then returns to blocks that the wallet knows.
-        let fork = block(rival.block_hash(), 4, vec![]);
-        assert_eq!([keeps(&fork, 2), keeps(&empty, 2), keeps(&paying, 3)], [false; 3]);
+    fn get_chain_tip(&self) -> Result<BlockId, Infallible> {
+        Ok(self.0.last_key_value().map(|(&height, &hash)| BlockId { height, hash }).unwrap_or_default())
     }
 }

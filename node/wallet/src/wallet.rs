@@ -3,27 +3,30 @@
 use std::{
     cell::LazyCell,
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use bdk_wallet::{AddressInfo, KeychainKind, LocalOutput, Update, chain::BlockId};
+use bdk_wallet::{AddressInfo, ChangeSet, KeychainKind, LocalOutput, descriptor::IntoWalletDescriptor};
 use bitcoin::{
-    Address, Amount, Block, Network, OutPoint, Script, ScriptBuf, Transaction, TxOut, Txid,
-    constants::COINBASE_MATURITY,
+    Address, Amount, Block, Network, OutPoint, Script, ScriptBuf, Transaction, Txid,
+    constants::{COINBASE_MATURITY, genesis_block},
+    secp256k1::SECP256K1,
 };
 use holdfast_model::{Deposit, KvKey};
 use lightning::chain::{BestBlock, Listen};
 
 use crate::{
     deposits::{DepositTracker, spends},
+    graph::Graph,
     lookahead::Lookahead,
     mempool,
     records::{Kv, Records, RecordsError},
     reservations::{ReservationError, Reservations},
     reserve::{Purse, Reserve, Usable},
+    scripts::{Form, KEYCHAINS, Place},
+    taproot::Taproot,
     unconfirmed::Unconfirmed,
-    view::Viewed,
     warm::WarmWallet,
 };
 
@@ -33,6 +36,7 @@ pub struct Wallet {
     kv: Arc<Kv>,
     tell: Option<Box<TellDeposit>>,
     pub(crate) lookahead: Mutex<Lookahead>,
+    pub(crate) signs_taproot: Arc<AtomicBool>,
 }
 
 /// How many addresses of each keychain the signer knows without being told.
@@ -42,57 +46,71 @@ pub const SIGNERS_WINDOW: u32 = 50_000;
 pub type TellDeposit = dyn Fn(Deposit) + Send + Sync;
 
 pub(crate) struct Inner {
-    pub(crate) wallet: Viewed,
+    pub(crate) wallet: Graph,
     records: Records,
     pub(crate) reservations: Reservations,
     pub(crate) deposits: DepositTracker,
+    pub(crate) taproot: Taproot,
 }
 
 impl Inner {
     /// Whether the next block may spend the coin. A block reward matures after a hundred blocks.
     pub(crate) fn is_mature(&self, coin: &LocalOutput) -> bool {
-        let is_reward = || self.wallet.tx_graph().get_tx(coin.outpoint.txid).is_some_and(|tx| tx.is_coinbase());
-        let height = coin.chain_position.confirmation_height_upper_bound();
-        let next = self.wallet.latest_checkpoint().height() + 1;
-        height.is_some_and(|height| next >= height + COINBASE_MATURITY) || !is_reward()
+        let is_deep = |height| self.wallet.latest_checkpoint().height() + 1 >= height + COINBASE_MATURITY;
+        !self.wallet.view().rewards.contains(&coin.outpoint.txid)
+            || coin.chain_position.confirmation_height_upper_bound().is_some_and(is_deep)
     }
 
+    pub(crate) fn can_sign(&self, coin: &LocalOutput) -> bool {
+        self.taproot.is_signed() || Form::of(&coin.txout) == Form::P2wpkh
+    }
+
+    /// Whether a new transaction can spend the coin: it is confirmed or our own, and not promised.
+    pub(crate) fn may_pay(&self, coin: &LocalOutput) -> bool {
+        (coin.chain_position.is_confirmed() || coin.keychain == KeychainKind::Internal)
+            && self.is_mature(coin)
+            && self.can_sign(coin)
+            && !self.wallet.is_outpoint_locked(coin.outpoint)
+    }
+
+    /// The coins that a withdrawal may use: confirmed ones, and change that nobody else can keep from confirming.
     pub(crate) fn purse(&self, reserve: Reserve) -> Purse {
-        let (usable, lent) = self.usable();
-        Purse::new(usable, reserve, lent)
-    }
-
-    /// The coins that a withdrawal may use: confirmed ones, and change that nobody else can keep from confirming. Also the
-    /// value of those that pay for claims.
-    fn usable(&self) -> (Vec<Usable>, Amount) {
-        let unconfirmed = LazyCell::new(|| Unconfirmed::of(&self.wallet));
-        let (mut usable, mut lent) = (Vec::new(), Amount::ZERO);
+        let (unconfirmed, reserved) = (LazyCell::new(|| Unconfirmed::of(&self.wallet)), self.reservations.coins());
+        let (mut usable, mut awaited, mut lent) = (Vec::new(), Vec::new(), Amount::ZERO);
         for coin in self.wallet.list_unspent() {
-            let LocalOutput { outpoint, txout: TxOut { value, .. }, .. } = *coin;
-            if self.reservations.has(&outpoint) {
-                lent += value;
-            } else if !self.is_mature(coin) || self.wallet.is_outpoint_locked(outpoint) {
+            let (txid, plain) = (coin.outpoint.txid, Usable::new(coin.outpoint, &coin.txout));
+            if reserved.contains(&coin.outpoint) {
+                lent += plain.value;
+            } else if !self.may_pay(coin) {
                 continue;
             } else if coin.chain_position.is_confirmed() {
-                usable.push(Usable { outpoint, value, cluster: 0 });
-            } else if coin.keychain == KeychainKind::Internal && unconfirmed.is_firm(outpoint.txid) {
-                usable.push(Usable { outpoint, value, cluster: unconfirmed.cluster_size(outpoint.txid) });
+                usable.push(plain);
+            } else if unconfirmed.is_firm(txid) {
+                usable.push(Usable { cluster: unconfirmed.cluster_size(txid), ..plain });
+            } else {
+                awaited.push(plain);
             }
         }
-        (usable, lent)
+        Purse { awaited, ..Purse::new(usable, reserve, lent) }
+    }
+
+    pub(crate) fn new_address(&mut self, form: Form) -> AddressInfo {
+        let keychain = KeychainKind::External;
+        let index = self.wallet.scripts().next_index(keychain);
+        self.wallet.scripts_mut().reveal_to(keychain, index);
+        AddressInfo { index, keychain, address: self.wallet.address(Place { keychain, index, form }) }
     }
 
     /// The script of the next unused change address. After the last one that the signer knows, they repeat.
     pub(crate) fn own_script(&mut self) -> ScriptBuf {
-        let index = self.wallet.next_unused_address(KeychainKind::Internal).index;
-        self.wallet.peek_address(KeychainKind::Internal, index % SIGNERS_WINDOW).script_pubkey()
+        let place = self.wallet.scripts_mut().unused_change();
+        self.wallet.scripts().script(Place { index: place.index % SIGNERS_WINDOW, ..place })
     }
 
     /// Like [`Self::own_script`], but the next call returns another one.
     pub(crate) fn take_own_script(&mut self) -> ScriptBuf {
-        let script = self.own_script();
-        let index = self.wallet.next_unused_address(KeychainKind::Internal).index;
-        self.wallet.mark_used(KeychainKind::Internal, index);
+        let (script, place) = (self.own_script(), self.wallet.scripts_mut().unused_change());
+        self.wallet.scripts_mut().mark_used(place);
         script
     }
 
@@ -103,8 +121,8 @@ impl Inner {
     }
 
     pub(crate) fn free_address(&mut self, script: &ScriptBuf) {
-        if let Some((KeychainKind::Internal, index)) = self.wallet.derivation_of_spk(script.clone()) {
-            self.wallet.unmark_used(KeychainKind::Internal, index);
+        if let Some(place) = self.wallet.scripts().place(script) {
+            self.wallet.scripts_mut().unmark_used(place);
         }
     }
 }
@@ -153,6 +171,14 @@ pub enum WalletError {
          consolidate` first, or use a smaller amount"
     )]
     TooLarge { coins: usize },
+    #[error(
+        "it would spend {coins} small coins for a fee of {}sat, because a larger coin is not confirmed yet: try again after \
+         the next block, or choose the coins yourself",
+        .fee.to_sat()
+    )]
+    Wasteful { coins: usize, fee: Amount },
+    #[error("a signer is of an earlier release, and could not spend from a taproot address: upgrade all signers first")]
+    OldSigner,
     #[error("the chain was reorganised at height {0}: try again")]
     Reorganised(u32),
     #[error("coin {0} {1}")]
@@ -185,21 +211,25 @@ impl Wallet {
         birthday: BestBlock,
         kv: Arc<Kv>,
     ) -> Result<Self, WalletError> {
-        let (wallet, records) = match warm.of([receive, change], network)? {
+        let parse = |text: &str| text.into_wallet_descriptor(SECP256K1, network.into()).map(|(public, _)| public);
+        let descriptors = [parse(receive)?, parse(change)?];
+        let (wallet, records) = match warm.of(&descriptors, network)? {
             Some(stored) => stored,
             None => {
-                let mut wallet = bdk_wallet::Wallet::create(receive.to_owned(), change.to_owned())
-                    .network(network)
-                    .create_wallet_no_persist()?;
-                let tip = BlockId { height: birthday.height, hash: birthday.block_hash };
-                let checkpoint = wallet.latest_checkpoint().insert(tip);
-                wallet.apply_update(Update { chain: Some(checkpoint), ..Default::default() })?;
-                (Viewed::new(wallet), Records::default())
+                let [descriptor, change_descriptor] = descriptors.map(Some);
+                let mut new = ChangeSet { descriptor, change_descriptor, network: Some(network), ..Default::default() };
+                new.local_chain.blocks.insert(birthday.height, Some(birthday.block_hash));
+                new.local_chain.blocks.insert(0, Some(genesis_block(network).block_hash()));
+                let (wallet, mut records) = (Graph::load(new.clone(), None)?, Records::default());
+                records.write(&*kv, new);
+                (wallet, records)
             }
         };
         let (reservations, deposits) = (Reservations::load(loaded)?, DepositTracker::new(1));
-        let inner = Mutex::new(Inner { wallet, records, reservations, deposits });
-        let this = Self { inner, kv, tell: None, lookahead: Mutex::default() };
+        let signs_taproot = Arc::new(AtomicBool::new(false));
+        let taproot = Taproot::load(loaded, &wallet.latest_checkpoint(), signs_taproot.clone());
+        let inner = Mutex::new(Inner { wallet, records, reservations, deposits, taproot });
+        let this = Self { inner, kv, tell: None, lookahead: Mutex::default(), signs_taproot };
         this.record(&mut this.lock());
         Ok(this)
     }
@@ -227,7 +257,7 @@ impl Wallet {
     /// A new receive address.
     pub fn new_address(&self) -> AddressInfo {
         let mut inner = self.lock();
-        let address = inner.wallet.reveal_next_address(KeychainKind::External);
+        let address = inner.new_address(Form::P2wpkh);
         self.record(&mut inner);
         address
     }
@@ -236,10 +266,10 @@ impl Wallet {
     /// each takes time to derive.
     pub fn skip_to(&self, next_indexes: [u32; 2]) {
         let mut inner = self.lock();
-        for (keychain, next) in [KeychainKind::External, KeychainKind::Internal].into_iter().zip(next_indexes) {
-            let most = inner.wallet.next_derivation_index(keychain).saturating_add(SIGNERS_WINDOW);
+        for (keychain, next) in KEYCHAINS.into_iter().zip(next_indexes) {
+            let most = inner.wallet.scripts().next_index(keychain).saturating_add(SIGNERS_WINDOW);
             if let Some(last) = next.min(most).checked_sub(1) {
-                inner.wallet.reveal_to(keychain, last);
+                inner.wallet.scripts_mut().reveal_to(keychain, last);
             }
         }
         self.record(&mut inner);
@@ -248,8 +278,9 @@ impl Wallet {
     /// How many receive addresses were given out since the last one that received a payment.
     pub fn unpaid_in_a_row(&self) -> u32 {
         let inner = self.lock();
-        let used = inner.wallet.spk_index().last_used_index(KeychainKind::External).map_or(0, |last| last + 1);
-        inner.wallet.next_derivation_index(KeychainKind::External).saturating_sub(used)
+        let used = inner.wallet.scripts().outputs(KeychainKind::External, 0..u32::MAX).next_back();
+        let used = used.map_or(0, |(last, _)| last.index + 1);
+        inner.wallet.scripts().next_index(KeychainKind::External).saturating_sub(used)
     }
 
     /// A script of the wallet that the signer knows, for claims, sweeps and closed channels.
@@ -262,7 +293,7 @@ impl Wallet {
 
     pub fn balance(&self) -> Balance {
         let inner = self.lock();
-        let spendable_sat = inner.usable().0.iter().map(|coin| coin.value.to_sat()).sum();
+        let spendable_sat = inner.purse(Reserve::default()).value().to_sat();
         let mut balance = Balance { spendable_sat, ..Balance::default() };
         for coin in inner.wallet.list_unspent() {
             let is_confirmed = coin.chain_position.is_confirmed() && inner.is_mature(coin);
@@ -299,7 +330,7 @@ impl Wallet {
         if inner.reservations.sent(&*self.kv, tx) {
             return;
         }
-        inner.wallet.apply_unconfirmed_txs([(tx.clone(), now)]);
+        inner.wallet.apply_unconfirmed(tx, now);
         let known = inner.wallet.get_tx(tx.compute_txid()).map(|tx| tx.chain_position.is_unconfirmed());
         if known.is_some() {
             // The transaction itself spends its coins now, so they need no promise.
@@ -325,11 +356,15 @@ impl Wallet {
 
     /// Whether the signer knows the script as the wallet's.
     pub fn is_known_to_signer(&self, script: &ScriptBuf) -> bool {
-        self.lock().wallet.derivation_of_spk(script.clone()).is_some_and(|(_, index)| index < SIGNERS_WINDOW)
+        self.lock()
+            .wallet
+            .scripts()
+            .place(script)
+            .is_some_and(|at| at.form == Form::P2wpkh && at.index < SIGNERS_WINDOW)
     }
 
     pub fn is_mine(&self, script: &ScriptBuf) -> bool {
-        self.lock().wallet.is_mine(script.clone())
+        self.lock().wallet.is_mine(script)
     }
 
     pub fn transaction(&self, txid: Txid) -> Option<Transaction> {
@@ -372,8 +407,10 @@ impl Wallet {
         let Inner { wallet, deposits, .. } = inner;
         let address = |script: &Script| {
             // Change and the money of closed channels go to the other keychain.
-            match wallet.derivation_of_spk(script.to_owned()) {
-                Some((KeychainKind::External, _)) => Address::from_script(script, wallet.network()).ok(),
+            match wallet.scripts().place(script) {
+                Some(Place { keychain: KeychainKind::External, .. }) => {
+                    Address::from_script(script, wallet.network()).ok()
+                }
                 _ => None,
             }
             .map(|address| address.to_string())
@@ -394,13 +431,9 @@ impl Listen for Wallet {
     fn block_connected(&self, block: &Block, height: u32) {
         let mut inner = self.lock();
         if let Err(error) = inner.wallet.apply_block(block, height) {
-            // A reorganisation went below the block that the wallet started with, so connect to an older one.
-            let older = inner.wallet.latest_checkpoint().range(..height.saturating_sub(1)).next();
-            let connected = older.map(|older| inner.wallet.apply_block_connected_to(block, height, older.block_id()));
-            if !matches!(connected, Some(Ok(()))) {
-                tracing::error!(%error, height, ?connected, "the wallet cannot connect a block");
-            }
+            tracing::error!(%error, height, "the wallet cannot connect a block");
         }
+        inner.taproot.connected(&*self.kv, (height, block.block_hash()).into());
         let spent: Vec<_> =
             inner.wallet.list_locked_outpoints().filter(|coin| inner.wallet.get_utxo(*coin).is_none()).collect();
         for coin in spent {

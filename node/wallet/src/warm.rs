@@ -1,25 +1,23 @@
 //! Reads the stored wallet, and keeps a standby's copy of it current.
 
-use std::collections::BTreeMap;
-
 use bdk_wallet::{
-    ChangeSet, LoadError, LoadMismatch, Update,
+    ChangeSet, LoadError, LoadMismatch,
     chain::{BlockId, DescriptorExt, Merge, TxUpdate},
-    descriptor::{ExtendedDescriptor, IntoWalletDescriptor},
+    descriptor::ExtendedDescriptor,
 };
-use bitcoin::{Network, secp256k1::Secp256k1};
+use bitcoin::Network;
 use holdfast_model::KvKey;
 
 use crate::{
-    lookahead::{self, KEYCHAINS},
+    graph::Graph,
     records::{BLOCKS_KEPT, NAMESPACE, Records},
-    view::Viewed,
+    scripts::KEYCHAINS,
     wallet::WalletError,
 };
 
 /// The wallet as the database has it. It writes nothing.
 #[derive(Default)]
-pub struct WarmWallet(Option<(Viewed, Records)>);
+pub struct WarmWallet(Option<(Graph, Records)>);
 
 /// A record's value before and after a change.
 pub type Change<'a> = (&'a KvKey, Option<&'a [u8]>, Option<&'a [u8]>);
@@ -46,54 +44,31 @@ impl WarmWallet {
         if !continues {
             let before = self.0.take().map(|(wallet, _)| wallet);
             let Some((records, whole)) = Records::load(all)? else { return Ok(()) };
-            self.0 = Some((read(whole, before)?, records));
+            self.0 = Some((Graph::load(whole, before)?, records));
         }
-        self.0.iter().for_each(|(wallet, _)| wallet.prepare());
         Ok(())
     }
 
     /// `None` for a new node. Fails unless the wallet has these descriptors.
-    pub(crate) fn of(self, descriptors: [&str; 2], network: Network) -> Result<Option<(Viewed, Records)>, WalletError> {
+    pub(crate) fn of(
+        self,
+        descriptors: &[ExtendedDescriptor; 2],
+        network: Network,
+    ) -> Result<Option<(Graph, Records)>, WalletError> {
         let Some((wallet, _)) = &self.0 else { return Ok(None) };
         let mismatch = |mismatch| Err(Box::new(LoadError::Mismatch(mismatch)).into());
         if wallet.network() != network {
             return mismatch(LoadMismatch::Network { loaded: wallet.network(), expected: network });
         }
-        for (keychain, text) in KEYCHAINS.into_iter().zip(descriptors) {
-            let (expected, _) = text.into_wallet_descriptor(&Secp256k1::new(), network.into())?;
-            let loaded = wallet.spk_index().get_descriptor(keychain);
-            if loaded.map(DescriptorExt::descriptor_id) != Some(expected.descriptor_id()) {
-                let (loaded, expected) = (loaded.cloned().map(Box::new), Some(Box::new(expected)));
+        for (keychain, expected) in KEYCHAINS.into_iter().zip(descriptors) {
+            let loaded = wallet.scripts().branch(keychain);
+            if loaded.id != expected.descriptor_id() {
+                let [loaded, expected] = [&loaded.descriptor, expected].map(|it| Some(Box::new(it.clone())));
                 return mismatch(LoadMismatch::Descriptor { keychain, loaded, expected });
             }
         }
         Ok(self.0)
     }
-}
-
-/// Takes the scripts of the addresses from the wallet `before`, or derives them several times faster than BDK would.
-fn read(mut whole: ChangeSet, before: Option<Viewed>) -> Result<Viewed, WalletError> {
-    let known = |keychain, descriptor: &ExtendedDescriptor| {
-        let index = before.as_ref()?.spk_index();
-        (index.get_descriptor(keychain)? == descriptor).then(|| index.revealed_keychain_spks(keychain).collect())
-    };
-    for (keychain, descriptor) in KEYCHAINS.into_iter().zip([&whole.descriptor, &whole.change_descriptor]) {
-        let Some(descriptor) = descriptor else { continue };
-        let mut scripts: BTreeMap<_, _> = known(keychain, descriptor).unwrap_or_default();
-        let next = scripts.last_key_value().map_or(0, |(index, _)| index + 1);
-        let end = whole.indexer.last_revealed.get(&descriptor.descriptor_id()).map_or(0, |last| last + 1);
-        scripts.extend(lookahead::scripts(descriptor, next..end));
-        whole.indexer.spk_cache.insert(descriptor.descriptor_id(), scripts);
-    }
-    drop(before);
-    // BDK's load ignores when it first saw a transaction.
-    let mut times = ChangeSet::default();
-    times.tx_graph.first_seen = whole.tx_graph.first_seen.clone();
-    let wallet = bdk_wallet::Wallet::load().use_spk_cache(true).load_wallet_no_persist(whole).map_err(Box::new)?;
-    let mut wallet = wallet.map(Viewed::new).ok_or(WalletError::Empty)?;
-    // Only blocks can make it fail.
-    let _ = add(&mut wallet, times);
-    Ok(wallet)
 }
 
 /// What the changes add. `None` if they take away anything but a promise or a block below the kept ones.
@@ -118,13 +93,13 @@ fn additions<'a>(changes: impl Iterator<Item = Change<'a>>, tip: u32) -> Option<
 }
 
 /// After `None`, the wallet is half changed.
-fn add(wallet: &mut Viewed, new: ChangeSet) -> Option<()> {
+fn add(wallet: &mut Graph, new: ChangeSet) -> Option<()> {
     // Names every field, so that this does not compile if a new version of the library adds one.
     let ChangeSet { descriptor: _, change_descriptor: _, network: _, local_chain, tx_graph, indexer, locked_outpoints } =
         new;
     for keychain in KEYCHAINS {
-        if let Some(last) = indexer.last_revealed.get(&wallet.public_descriptor(keychain).descriptor_id()) {
-            wallet.reveal_to(keychain, *last);
+        if let Some(last) = indexer.last_revealed.get(&wallet.scripts().branch(keychain).id) {
+            wallet.scripts_mut().reveal_to(keychain, *last);
         }
     }
     for (coin, is_locked) in locked_outpoints.outpoints {
@@ -143,7 +118,7 @@ fn add(wallet: &mut Viewed, new: ChangeSet) -> Option<()> {
         tx_update.anchors = tx_graph.anchors;
         tx_update.seen_ats.extend(tx_graph.first_seen.into_iter().chain(tx_graph.last_seen));
         tx_update.evicted_ats.extend(tx_graph.last_evicted);
-        wallet.apply_update(Update { chain: Some(chain), tx_update, ..Update::default() }).ok()?;
+        wallet.apply_update(chain, tx_update).ok()?;
     }
     // The database has all of it already.
     wallet.take_staged();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bitcoin::hashes::{Hash, sha256};
 pub use holdfast_proto::signer::v1::Order;
-use holdfast_proto::{Message, orders};
+use holdfast_proto::{Message, node::v1::ConsolidateCoinsRequest, orders};
 
 use crate::{Credentials, Error, What, push};
 
@@ -12,6 +12,11 @@ use crate::{Credentials, Error, What, push};
 /// enough for six coins. The signers' daily limits pay for the rest of a larger one.
 const TRANSACTION_VB: f64 = 500.0;
 const FURTHER_PAYEE_VB: f64 = 43.0;
+const COIN_VB: f64 = 68.0;
+/// A transaction with one output, without its inputs.
+const FRAME_VB: f64 = 44.0;
+/// The API's default for `max_coins`.
+const CONSOLIDATED_COINS: i32 = 500;
 
 /// Like [`crate::sign`], for the orders of this module.
 pub fn sign(operator: &Credentials, node_id: &[u8], lifetime: Duration, terms: Order) -> Result<Vec<u8>, Error> {
@@ -37,6 +42,16 @@ pub fn open(capacity_sat: u64, push_msat: u64, sat_per_vb: Option<f64>) -> Order
 pub fn fee(sat_per_vb: f64) -> Order {
     // Signers refuse an order that pays nobody.
     with_fee(push(0), fee_sat(Some(sat_per_vb), 0))
+}
+
+/// The order for a consolidation's fee. `None` unless the request has a fee limit or a fee rate.
+pub fn consolidation(request: &ConsolidateCoinsRequest) -> Option<Order> {
+    let coins = request.max_coins.unwrap_or(CONSOLIDATED_COINS);
+    let rate = request.fee_rate_sat_per_vb.filter(|rate| rate.is_finite());
+    let at_rate_sat = rate.map(|rate| (rate * (FRAME_VB + COIN_VB * f64::from(coins))).ceil() as u64);
+    let limit_sat = request.max_fee_sat.map(|sat| sat.try_into().unwrap_or(0));
+    let sat = at_rate_sat.into_iter().chain(limit_sat).min()?;
+    Some(once(&request.idempotency_key, with_fee(push(0), sat)))
 }
 
 /// The order for a withdrawal's first payee, with the fee limit or else the fee rate that you have chosen.

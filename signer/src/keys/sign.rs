@@ -2,7 +2,8 @@
 
 use bitcoin::{
     Amount, CompressedPublicKey, EcdsaSighashType, Script, ScriptBuf, Transaction,
-    secp256k1::{Message, PublicKey, ecdsa::Signature},
+    key::TapTweak,
+    secp256k1::{Keypair, Message, PublicKey, ecdsa::Signature, schnorr},
     sighash::SighashCache,
 };
 use holdfast_proto::error::Error;
@@ -13,10 +14,22 @@ use super::{secp::secp, secret::Secret};
 /// signature could reveal the key.
 pub(super) fn sign(message: &Message, key: &Secret, public: &PublicKey) -> Result<Signature, Error> {
     let signature = secp().sign_ecdsa_low_r(message, key.expose());
-    secp()
-        .verify_ecdsa(message, &signature, public)
-        .map_err(|_| Error::Internal("a fresh signature does not verify: faulty hardware?".into()))?;
+    secp().verify_ecdsa(message, &signature, public).map_err(|_| faulty())?;
     Ok(signature)
+}
+
+/// The same for a taproot output without scripts. It uses no randomness, so that every signer gives one answer (P5).
+pub(super) fn sign_key_path(message: &Message, key: &Secret) -> Result<schnorr::Signature, Error> {
+    let mut pair = Keypair::from_secret_key(secp(), key.expose());
+    pair = pair.tap_tweak(secp(), None).into();
+    let (signature, (public, _)) = (secp().sign_schnorr_no_aux_rand(message, &pair), pair.x_only_public_key());
+    pair.non_secure_erase();
+    secp().verify_schnorr(&signature, message, &public).map_err(|_| faulty())?;
+    Ok(signature)
+}
+
+fn faulty() -> Error {
+    Error::Internal("a fresh signature does not verify: faulty hardware?".into())
 }
 
 /// The script of an output that `key` alone can spend.

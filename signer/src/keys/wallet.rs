@@ -1,13 +1,15 @@
-//! The on-chain wallet: BIP 84, account 0. The replica watches it through an xpub.
+//! The on-chain wallet: BIP 84, account 0. The replica watches it through an xpub. Each receive key also has a taproot
+//! address without scripts.
 
-use std::collections::BTreeMap;
+use std::{cell::OnceCell, collections::BTreeMap};
 
 use bitcoin::{
-    EcdsaSighashType, Network, NetworkKind, Psbt, Script, ScriptBuf, TxOut,
+    EcdsaSighashType, Network, NetworkKind, Psbt, Script, ScriptBuf, TapSighashType, TxOut,
     bip32::{ChildNumber, DerivationPath, Fingerprint, KeySource, Xpub},
     ecdsa,
     secp256k1::{Message, PublicKey},
-    sighash::SighashCache,
+    sighash::{Prevouts, SighashCache},
+    taproot,
 };
 use holdfast_proto::error::Error;
 
@@ -15,7 +17,7 @@ use super::{
     own_scripts::{FIRST, OwnScripts, WINDOW},
     secp::secp,
     secret::{ExtendedSecret, LockedExtended, Secret},
-    sign::{p2wpkh, sign},
+    sign::{p2wpkh, sign, sign_key_path},
 };
 use crate::memory::MemoryError;
 
@@ -73,6 +75,11 @@ impl Wallet {
         self.branch(0)
     }
 
+    /// Watch-only descriptor of the receive keys' taproot addresses.
+    pub fn taproot_descriptor(&self) -> String {
+        self.branch(0).replacen("wpkh", "tr", 1)
+    }
+
     /// Watch-only descriptor of change.
     pub fn change_descriptor(&self) -> String {
         self.branch(1)
@@ -108,23 +115,32 @@ impl Wallet {
     pub fn sign(&self, psbt: &mut Psbt) -> Result<usize, Error> {
         let transaction = psbt.unsigned_tx.clone();
         let mut sighashes = SighashCache::new(&transaction);
-        let mut added = 0;
+        let (mut added, all_spent) = (0, OnceCell::new());
         for index in 0..psbt.inputs.len() {
             let field = format!("psbt.inputs[{index}]");
             let Some(key) = self.key_of(&psbt.inputs[index]) else { continue };
             let public = key.public_key();
             let output = spent_output(psbt, index, &field)?;
-            if output.script_pubkey != p2wpkh(&public) {
-                return Err(Error::misuse(field, "the output spent is not the P2WPKH of its derivation"));
-            }
             if psbt.inputs[index].sighash_type.is_some_and(|kind| kind != EcdsaSighashType::All.into()) {
                 return Err(Error::misuse(field, "only SIGHASH_ALL is signed"));
             }
-            let sighash = sighashes
-                .p2wpkh_signature_hash(index, &output.script_pubkey, output.value, EcdsaSighashType::All)
-                .map_err(|error| Error::misuse(field, error.to_string()))?;
-            let signature = sign(&Message::from(sighash), &key, &public)?;
-            psbt.inputs[index].partial_sigs.insert(public.into(), ecdsa::Signature::sighash_all(signature));
+            if output.script_pubkey == p2wpkh(&public) {
+                let sighash = sighashes
+                    .p2wpkh_signature_hash(index, &output.script_pubkey, output.value, EcdsaSighashType::All)
+                    .map_err(|error| Error::misuse(field, error.to_string()))?;
+                let signature = sign(&Message::from(sighash), &key, &public)?;
+                psbt.inputs[index].partial_sigs.insert(public.into(), ecdsa::Signature::sighash_all(signature));
+            } else if output.script_pubkey == ScriptBuf::new_p2tr(secp(), public.into(), None) {
+                let spent = all_spent.get_or_init(|| spent_outputs(psbt)).as_ref().map_err(Error::clone)?;
+                let sighash_type = TapSighashType::Default;
+                let sighash = sighashes
+                    .taproot_key_spend_signature_hash(index, &Prevouts::All(spent.as_slice()), sighash_type)
+                    .map_err(|error| Error::misuse(field, error.to_string()))?;
+                let signature = sign_key_path(&Message::from(sighash), &key)?;
+                psbt.inputs[index].tap_key_sig = Some(taproot::Signature { signature, sighash_type });
+            } else {
+                return Err(Error::misuse(field, "the output spent is not an address of its derivation"));
+            }
             added += 1;
         }
         Ok(added)
@@ -134,7 +150,8 @@ impl Wallet {
     fn key_of(&self, input: &bitcoin::psbt::Input) -> Option<Secret> {
         let (public, [branch, address]) = self.path(&input.bip32_derivation)?;
         let key = self.account.open().child(branch).child(address).secret();
-        (key.public_key() == *public).then_some(key)
+        // A taproot descriptor tells only the x coordinate.
+        (key.public_key().x_only_public_key().0 == public.x_only_public_key().0).then_some(key)
     }
 
     /// The first key with our origin, and its path from the account's. Ours have one key each, and hostile inputs may
@@ -152,6 +169,11 @@ impl Wallet {
             }
         })
     }
+}
+
+/// A taproot signature commits to the outputs that all inputs spend.
+fn spent_outputs(psbt: &Psbt) -> Result<Vec<TxOut>, Error> {
+    (0..psbt.inputs.len()).map(|index| spent_output(psbt, index, &format!("psbt.inputs[{index}]"))).collect()
 }
 
 /// The output that the input spends. A PSBT contains it in one of two forms. If it contains both, they must agree.

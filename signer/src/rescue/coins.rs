@@ -61,13 +61,15 @@ pub struct Funded {
     /// Including the parent's.
     pub fee: Amount,
     pub weight: Weight,
+    /// What the other inputs spend. A taproot signature commits to that.
+    spent: Vec<TxOut>,
     coins: Vec<Coin>,
 }
 
 /// A transaction that pays its own fee.
 impl From<Transaction> for Funded {
     fn from(transaction: Transaction) -> Self {
-        Self { fee: Amount::ZERO, weight: transaction.weight(), transaction, coins: vec![] }
+        Self { fee: Amount::ZERO, weight: transaction.weight(), transaction, spent: vec![], coins: vec![] }
     }
 }
 
@@ -107,7 +109,8 @@ impl<'a> Purse<'a> {
     /// Searches all unspent outputs for coins of the wallet and of the reserve, which can take minutes.
     pub fn search(rescue: &'a Rescue<'a>, rivals: &HashMap<OutPoint, Rival>) -> Result<Self, Error> {
         let (wallet, reserve) = (rescue.keys.wallet(), rescue.keys.reserve());
-        let descriptors = [wallet.descriptor(), wallet.change_descriptor(), reserve.descriptor()];
+        let descriptors =
+            [wallet.descriptor(), wallet.taproot_descriptor(), wallet.change_descriptor(), reserve.descriptor()];
         let found = rescue.bitcoind.scan(&descriptors, ADDRESSES)?;
         let outputs = rescue.bitcoind.unspent(&found.iter().map(|found| found.outpoint).collect::<Vec<_>>())?;
         let coins = found.iter().zip(outputs).filter_map(|(found, output)| Coin::new(rescue.keys, found, output?));
@@ -121,11 +124,11 @@ impl<'a> Purse<'a> {
     }
 
     /// Adds coins and change, so that the transaction pays the bid, or as much of it as the coins allow. The other
-    /// inputs are worth `spent`, and need witnesses of the right size. Returns `None` if there is no coin.
+    /// inputs spend `spent`, and need witnesses of the right size. Returns `None` if there is no coin.
     pub fn fund(
         &self,
         mut transaction: Transaction,
-        spent: Amount,
+        spent: Vec<TxOut>,
         parent: Option<Parent>,
         bid: &Bid,
     ) -> Option<Funded> {
@@ -138,7 +141,8 @@ impl<'a> Purse<'a> {
             let due = bid.fee(weight + parent.weight).checked_sub(parent.fee).unwrap_or(Amount::ZERO);
             due.min(most).max(fee(FeeRate::BROADCAST_MIN, weight))
         };
-        let mut total = spent.checked_sub(transaction.output.iter().map(|output| output.value).sum())?;
+        let value = |outputs: &[TxOut]| outputs.iter().map(|output| output.value).sum::<Amount>();
+        let mut total = value(&spent).checked_sub(value(&transaction.output))?;
         let (first_change, change) =
             (transaction.output.len(), TxOut { value: Amount::ZERO, script_pubkey: self.change.clone() });
         transaction.output.push(change.clone());
@@ -148,7 +152,7 @@ impl<'a> Purse<'a> {
                 break;
             }
             total += coin.output.value;
-            transaction.input.push(input(coin.outpoint));
+            transaction.input.push(coin.input());
             coins.push((*coin).clone());
         }
         let spare = total
@@ -167,7 +171,7 @@ impl<'a> Purse<'a> {
         let each = (total - due(&transaction).min(spare)) / parts as u64;
         transaction.output[first_change..].iter_mut().for_each(|output| output.value = each);
         let (fee, weight) = (total - each * parts as u64 + parent.fee, transaction.weight() + parent.weight);
-        Some(Funded { transaction, fee, weight, coins })
+        Some(Funded { transaction, fee, weight, spent, coins })
     }
 
     /// The best coin first: those of the transaction to replace, then free ones, then those that we may win from a
@@ -186,12 +190,15 @@ impl<'a> Purse<'a> {
     }
 
     /// Signs the inputs of the purse.
-    pub fn sign(&self, Funded { transaction, coins, .. }: &mut Funded) -> Result<(), Error> {
+    pub fn sign(&self, Funded { transaction, spent, coins, .. }: &mut Funded) -> Result<(), Error> {
         let internal = |error: &dyn std::fmt::Display| Error::Internal(format!("paying a fee: {error}"));
         let mut unsigned = transaction.clone();
         unsigned.input.iter_mut().for_each(|input| input.witness.clear());
         let mut psbt = Psbt::from_unsigned_tx(unsigned).map_err(|error| internal(&error))?;
         let first = transaction.input.len() - coins.len();
+        for (input, output) in psbt.inputs.iter_mut().zip(&*spent) {
+            input.witness_utxo = Some(output.clone());
+        }
         for (input, coin) in psbt.inputs[first..].iter_mut().zip(&*coins) {
             input.witness_utxo = Some(coin.output.clone());
             input.bip32_derivation.extend(coin.key.clone());
@@ -200,13 +207,11 @@ impl<'a> Purse<'a> {
         for (index, coin) in (first..).zip(&*coins) {
             transaction.input[index].witness = match &coin.key {
                 None => self.rescue.keys.reserve().sign(&psbt.unsigned_tx, index, coin.output.value)?,
-                Some((key, _)) => {
-                    let signature = psbt.inputs[index].partial_sigs.get(&bitcoin::PublicKey::new(*key));
-                    Witness::p2wpkh(
-                        signature.ok_or_else(|| internal(&"the wallet has not signed for its own coin"))?,
-                        key,
-                    )
-                }
+                Some(_) => match (&psbt.inputs[index].tap_key_sig, psbt.inputs[index].partial_sigs.first_key_value()) {
+                    (Some(signature), _) => Witness::p2tr_key_spend(signature),
+                    (None, Some((key, signature))) => Witness::p2wpkh(signature, &key.inner),
+                    (None, None) => return Err(internal(&"the wallet has not signed for its own coin")),
+                },
             };
         }
         Ok(())
@@ -231,13 +236,22 @@ impl Coin {
         let key = match *output.script_pubkey == *keys.reserve().script() {
             true => None,
             false => {
-                // wpkh([fingerprint/path]key)#checksum
-                let (source, key) = found.descriptor.strip_prefix("wpkh([")?.split_once(']')?;
+                // wpkh([fingerprint/path]key)#checksum, or the same with `tr` and the key's x coordinate
+                let (source, key) = found.descriptor.split_once("([")?.1.split_once(']')?;
+                let key = key.split(')').next()?;
+                let key: PublicKey = key.parse().or_else(|_| format!("02{key}").parse()).ok()?;
                 let (fingerprint, path) = source.split_once('/')?;
-                Some((key.split(')').next()?.parse().ok()?, (fingerprint.parse().ok()?, path.parse().ok()?)))
+                Some((key, (fingerprint.parse().ok()?, path.parse().ok()?)))
             }
         };
         Some(Self { outpoint: found.outpoint, output, key, spender: None })
+    }
+
+    fn input(&self) -> TxIn {
+        match self.output.script_pubkey.is_p2tr() {
+            true => TxIn { witness: Witness::from_slice(&[[0_u8; 64]]), ..input(self.outpoint) },
+            false => input(self.outpoint),
+        }
     }
 }
 

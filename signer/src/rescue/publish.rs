@@ -1,7 +1,7 @@
 //! Builds each kind of transaction, lets the rules decide, signs it, and sends it.
 
 use bitcoin::{
-    Amount, OutPoint, Sequence, Transaction, TxIn, Weight, Witness,
+    Amount, OutPoint, Sequence, Transaction, TxIn, TxOut, Weight, Witness,
     absolute::LockTime,
     ecdsa,
     hashes::Hash,
@@ -89,6 +89,7 @@ impl Publisher<'_> {
     /// A transaction that spends our anchor, so that coins pay for the commitment. Returns `None` if there are none.
     fn child(&self, channel: &Channel, newest: &HalfSigned, anchor: OutPoint, bid: &Bid) -> Option<Funded> {
         let script = get_keyed_anchor_redeemscript(&channel.parameters.holder_pubkeys.funding_pubkey);
+        let spent = vec![TxOut { value: ANCHOR, script_pubkey: script.to_p2wsh() }];
         let child = Transaction {
             version: Version::TWO,
             lock_time: LockTime::ZERO,
@@ -105,7 +106,7 @@ impl Publisher<'_> {
             fee: channel.fee_of(newest.unsigned()),
             has_payments: !newest.commitment.nondust_htlcs().is_empty(),
         };
-        self.purse.fund(child, ANCHOR, Some(parent), bid)
+        self.purse.fund(child, spent, Some(parent), bid)
     }
 
     /// Claims payments in our commitment, with the transactions that the peer has signed. They pay to ourselves, after
@@ -126,7 +127,7 @@ impl Publisher<'_> {
         let mut funded = match channel.has_anchors() {
             false => Funded::from(transaction),
             true => {
-                let spent = claims.iter().map(|claim| claim.output.value).sum();
+                let spent = claims.iter().map(|claim| claim.output.clone()).collect();
                 let Some(funded) = self.purse.fund(transaction, spent, None, bid) else {
                     return Ok(Outcome::Stuck(format!("not published: {} to pay the fee", self.purse.lack())));
                 };

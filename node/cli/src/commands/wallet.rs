@@ -136,6 +136,9 @@ pub enum Command {
 
 #[derive(Debug, clap::Args)]
 pub struct NewAddress {
+    /// Create a taproot address (bc1p...)
+    #[arg(long)]
+    taproot: bool,
     #[command(flatten)]
     once: Once,
 }
@@ -237,12 +240,14 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
         }
         Command::Consolidate { fee_rate, max_coins, max_fee, once } => {
             let key = once.key()?;
-            let request = v1::ConsolidateCoinsRequest {
+            let mut request = v1::ConsolidateCoinsRequest {
                 fee_rate_sat_per_vb: fee_rate.map(|rate| rate.0),
                 max_coins,
                 max_fee_sat: max_fee.map(|fee| fee.msat / 1000),
                 idempotency_key: key.to_string(),
+                order: vec![],
             };
+            request.order = orders::sign_terms(cluster, terms::consolidation(&request), LIFETIME).await?;
             let call = async |mut c: Client| c.consolidate_coins(request.clone()).await;
             let merged = cluster.on_leader(Call::Patient(Some(&key)), call).await?;
             let json = shown::json(&merged);
@@ -273,7 +278,10 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
         Command::Descriptors => {
             let call = async |mut c: Client| c.get_descriptors(v1::GetDescriptorsRequest {}).await;
             let descriptors = shown::json(&cluster.on_leader(Call::Quick(None), call).await?);
-            let text = fields(&descriptors, &["receive", "next_receive_index", "change", "next_change_index"]);
+            let text = fields(
+                &descriptors,
+                &["receive", "receive_taproot", "next_receive_index", "change", "next_change_index"],
+            );
             Ok(Output::ok(descriptors, text))
         }
         Command::Rescan { from_height } => rescan(cluster, from_height).await,
@@ -283,9 +291,12 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
 impl NewAddress {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         let key = self.once.key()?;
-        let request = v1::NewAddressRequest { idempotency_key: key.to_string() };
+        let request = v1::NewAddressRequest { idempotency_key: key.to_string(), taproot: self.taproot };
         let call = async |mut c: Client| c.new_address(request.clone()).await;
         let new = cluster.on_leader(Call::Quick(Some(&key)), call).await?;
+        if new.taproot != self.taproot {
+            return Err(Failure::new(Exit::Data, "the leader has no taproot addresses: upgrade the replicas"));
+        }
         Ok(Output::ok(shown::json(&new), new.address))
     }
 }

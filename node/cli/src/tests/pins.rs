@@ -84,6 +84,25 @@ async fn only_the_pinned_nodes_invoices_addresses_and_keys_are_printed() {
 }
 
 #[tokio::test]
+async fn a_taproot_address_must_have_a_pinned_receive_key() {
+    let pins = pins().replace("/*)'", &format!("/0/*)', 'wpkh({}/1/*)'", public(OURS)));
+    for (owner, branch, expected) in
+        [(OURS, 0, Exit::Ok), (OURS, 1, Exit::NoPermission), (THIEFS, 0, Exit::NoPermission)]
+    {
+        let (secp, path) = (Secp256k1::new(), [branch, 5].map(|index| ChildNumber::Normal { index }));
+        let key = public(owner).derive_pub(&secp, &path).unwrap().to_x_only_pub();
+        let address = Address::p2tr(&secp, key, None, Network::Regtest).to_string();
+        let receive_taproot = format!("tr({}/{branch}/*)", public(owner));
+        let fake = Fake::leading()
+            .answers("get_descriptors", &v1::GetDescriptorsResponse { receive_taproot, ..Default::default() })
+            .answers("new_address", &v1::WalletAddress { address, index: 5, taproot: true, ..Default::default() });
+        for line in ["wallet descriptors", "address --taproot"] {
+            assert_eq!(exit(&pins, line, fake.clone()).await, expected, "{line}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_new_invoice_or_offer_must_be_the_requested_one() {
     let other = "ab".repeat(32);
     for (flags, fallback) in [

@@ -51,15 +51,17 @@ pub async fn balance(call: Call, request: lnrpc::WalletBalanceRequest) -> Result
 
 pub async fn new_address(call: Call, request: lnrpc::NewAddressRequest) -> Result<lnrpc::NewAddressResponse, Status> {
     only_account(&request.account)?;
-    let kind = AddressType::try_from(request.r#type);
-    if !matches!(kind, Ok(AddressType::WitnessPubkeyHash | AddressType::UnusedWitnessPubkeyHash)) {
-        return Err(Status::invalid_argument(
-            "Holdfast's wallet has only addresses of the type WITNESS_PUBKEY_HASH (p2wkh)",
-        ));
-    }
+    let taproot = match AddressType::try_from(request.r#type) {
+        Ok(AddressType::WitnessPubkeyHash | AddressType::UnusedWitnessPubkeyHash) => false,
+        Ok(AddressType::TaprootPubkey | AddressType::UnusedTaprootPubkey) => true,
+        _ => return Err(Status::invalid_argument("type must be WITNESS_PUBKEY_HASH (p2wkh) or TAPROOT_PUBKEY (p2tr)")),
+    };
     // Even for an unused one: the last address may have been given to a customer.
-    let address = ask!(call, new_address, v1::NewAddressRequest { idempotency_key: new_key()? }).await?.address;
-    Ok(lnrpc::NewAddressResponse { address })
+    let new = ask!(call, new_address, v1::NewAddressRequest { idempotency_key: new_key()?, taproot }).await?;
+    if new.taproot != taproot {
+        return Err(Status::unimplemented("the leader has no taproot addresses: upgrade the replicas"));
+    }
+    Ok(lnrpc::NewAddressResponse { address: new.address })
 }
 
 pub async fn send_coins(call: Call, request: lnrpc::SendCoinsRequest) -> Result<lnrpc::SendCoinsResponse, Status> {
@@ -156,9 +158,11 @@ async fn coins(call: &Call, least: i32, most: i32) -> Result<Vec<lnrpc::Utxo>, S
     let tip = call.info().await?.block_height;
     let coins = coins.into_iter().filter(|coin| !coin.reserved).map(|coin| {
         let address = coin.address.parse::<Address<NetworkUnchecked>>();
+        let script = address.map(|it| it.assume_checked().script_pubkey()).unwrap_or_default();
+        let kind = if script.is_p2tr() { AddressType::TaprootPubkey } else { AddressType::WitnessPubkeyHash };
         lnrpc::Utxo {
-            address_type: AddressType::WitnessPubkeyHash.into(),
-            pk_script: address.map(|it| it.assume_checked().script_pubkey().to_hex_string()).unwrap_or_default(),
+            address_type: kind.into(),
+            pk_script: script.to_hex_string(),
             address: coin.address,
             amount_sat: coin.amount_sat,
             outpoint: Some(outpoint(&coin.outpoint)),

@@ -182,6 +182,9 @@ async fn consolidate(
     if request.idempotency_key.is_empty() {
         request.idempotency_key = new_key()?;
     }
+    if let Some(terms) = terms::consolidation(&request) {
+        call.sign_terms(terms, &mut request.order).await?;
+    }
     ask!(call, consolidate_coins, request).await
 }
 

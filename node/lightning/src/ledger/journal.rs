@@ -95,11 +95,31 @@ impl Journal {
 
     /// Returns the entries that the wallet's history lacks, and records them as booked.
     pub fn follow(&mut self, wallet: &Wallet, channels: impl FnOnce() -> ChannelOutputs) -> Vec<LedgerEntry> {
-        let version = wallet.history_version();
-        let History { transactions, coins_sat } = wallet.history();
-        let (old, new): (Vec<Mined>, Vec<Mined>) =
-            transactions.into_iter().partition(|mined| mined.height <= self.opening.through_height);
         let mut all = Vec::new();
+        // Payments wait meanwhile, so a usual block must not cost a walk through the whole history.
+        let added = self.seen.and_then(|(version, _)| wallet.history_since(version));
+        let added =
+            added.filter(|added| added.transactions.iter().all(|mined| mined.height > self.opening.through_height));
+        let History { transactions: new, coins_sat, version } =
+            added.unwrap_or_else(|| self.correct(wallet.history(), &mut all));
+
+        let missing: Vec<&Mined> = new.iter().filter(|mined| !self.has(&mined.txid)).collect();
+        let channels = LazyCell::new(channels);
+        for mined in missing.iter().take(AT_ONCE) {
+            let Some(movement) = wallet.movement(mined.txid) else { continue };
+            let booked = Booked::new(mined, entries(&movement, &channels));
+            write(&self.kv, TRANSACTIONS, &mined.txid.to_string(), &booked);
+            all.extend(booked.entries());
+            self.booked.insert(mined.txid, booked);
+        }
+        self.seen = (missing.len() <= AT_ONCE).then_some((version, coins_sat));
+        all
+    }
+
+    /// Corrects the opening balance, and reverses what has changed or gone. Returns the history after the opening.
+    fn correct(&mut self, history: History, all: &mut Vec<LedgerEntry>) -> History {
+        let (old, new): (Vec<Mined>, Vec<Mined>) =
+            history.transactions.into_iter().partition(|mined| mined.height <= self.opening.through_height);
 
         let old_sat: i64 = old.iter().map(|mined| mined.change_sat).sum();
         if let Some(entry) = gain(EntryKind::Opening, &Account::Wallet, (old_sat - self.opening.sat) * 1000, "") {
@@ -115,18 +135,7 @@ impl Journal {
             self.kv.delete(TRANSACTIONS, &txid.to_string());
             all.extend(booked.entries().map(LedgerEntry::reversed));
         }
-
-        let missing: Vec<&Mined> = new.iter().filter(|mined| !self.has(&mined.txid)).collect();
-        let channels = LazyCell::new(channels);
-        for mined in missing.iter().take(AT_ONCE) {
-            let Some(movement) = wallet.movement(mined.txid) else { continue };
-            let booked = Booked::new(mined, entries(&movement, &channels));
-            write(&self.kv, TRANSACTIONS, &mined.txid.to_string(), &booked);
-            all.extend(booked.entries());
-            self.booked.insert(mined.txid, booked);
-        }
-        self.seen = (missing.len() <= AT_ONCE).then_some((version, coins_sat));
-        all
+        History { transactions: new, ..history }
     }
 }
 

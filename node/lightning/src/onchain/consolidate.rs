@@ -50,7 +50,10 @@ impl Onchain {
                     let sent = this.wallet.sent(txid).ok_or_else(|| internal(format!("the wallet lacks {txid}")))?;
                     Ok(answer(&sent.0, sent.1))
                 }
-                Asked::Now(key) => Ok(this.merge(wanted, request.max_fee_sat, key).await?.unwrap_or_default()),
+                Asked::Now(key) => {
+                    this.calls.show_optional_order(&request.order).await?;
+                    Ok(this.merge(wanted, request.max_fee_sat, key).await?.unwrap_or_default())
+                }
             }
         });
         merged.await

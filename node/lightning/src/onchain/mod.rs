@@ -12,20 +12,20 @@ mod fate;
 pub mod labels;
 mod publish;
 mod quote;
+mod rescan;
 mod send;
 mod transactions;
 
 use std::{cmp::Reverse, str::FromStr, sync::Arc};
 
 use bitcoin::{Network, OutPoint, Txid};
-use holdfast_chain::{Bitcoind, FeeEstimates, explain};
+use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_model::LazyList;
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
 };
-use holdfast_wallet::{GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
-use lightning_block_sync::{BlockData, BlockSource};
+use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
 use tokio::task::block_in_place;
 
 use self::{errors::wallet_error, labels::Kind};
@@ -33,13 +33,11 @@ use super::{
     calls::{
         Calls,
         idempotency::{Asked, Key},
-        limits, parse,
+        parse,
     },
     channels::Channels,
     commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv},
 };
-
-const BLOCKS_A_CALL: u32 = 144;
 
 /// The operators' calls for the on-chain wallet.
 pub struct Onchain {
@@ -59,36 +57,40 @@ pub struct Onchain {
 impl Onchain {
     pub async fn new_address(self: &Arc<Self>, request: v1::NewAddressRequest) -> Result<v1::WalletAddress, Error> {
         self.calls.must_run()?;
-        let key = Key::parse(&request.idempotency_key, &[b"address"])?;
+        let (form, what) = if request.taproot { (Form::Taproot, b"taproot") } else { (Form::P2wpkh, b"address") };
+        let key = Key::parse(&request.idempotency_key, &[what])?;
         let this = self.clone();
         let made = self.calls.once(key, move |asked| async move {
             let index = match asked {
                 Asked::Before(index) => u32::from_be_bytes([index[0], index[1], index[2], index[3]]),
-                Asked::Now(key) => this.reveal_address(key).await?,
+                Asked::Now(key) => this.reveal_address(form, key).await?,
             };
-            Ok(this.address(&this.wallet.given(index)))
+            Ok(this.address(&this.wallet.given(index, form)))
         });
         made.await
     }
 
     /// Returns the index of a new receive address once it is durable.
-    async fn reveal_address(&self, key: Option<Key>) -> Result<u32, Error> {
+    async fn reveal_address(&self, form: Form, key: Option<Key>) -> Result<u32, Error> {
         // Every replica derives all addresses that were given out, and a restored wallet searches them in order.
         if self.wallet.unpaid_in_a_row() >= MAX_UNPAID {
             let why = format!("the last {MAX_UNPAID} addresses were never paid to: reuse one of them (ListAddresses)");
             return Err(Error::refused("address-gap", why));
         }
         let index = block_in_place(|| {
-            self.calls.queue().with_state(|| {
-                let index = self.wallet.new_address().index;
+            self.calls.queue().with_state(|| -> Result<u32, Error> {
+                let index = match form {
+                    Form::P2wpkh => self.wallet.new_address().index,
+                    Form::Taproot => self.wallet.new_taproot_address().map_err(wallet_error)?.index,
+                };
                 if let Some(key) = key {
                     let mut name = [0; 32];
                     name[..4].copy_from_slice(&index.to_be_bytes());
                     self.calls.queue().effect(key.stands_for(name));
                 }
-                index
+                Ok(index)
             })
-        });
+        })?;
         self.calls.committed().await?;
         Ok(index)
     }
@@ -106,6 +108,7 @@ impl Onchain {
             address,
             index: count(given.index),
             change: given.is_change,
+            taproot: given.form == Form::Taproot,
             used: given.is_used,
             received_sat: signed(given.received.to_sat()),
         }
@@ -164,38 +167,16 @@ impl Onchain {
         let [next_receive, next_change] = self.wallet.next_indexes();
         v1::GetDescriptorsResponse {
             receive,
+            receive_taproot: self.wallet.taproot_descriptor(),
             change,
             next_receive_index: count(next_receive),
             next_change_index: count(next_change),
         }
     }
 
-    /// Searches old blocks for coins of the wallet, a limited number in each call.
-    pub async fn rescan(&self, request: v1::RescanWalletRequest) -> Result<v1::RescanWalletResponse, Error> {
-        self.calls.must_run()?;
-        let tip_height = self.wallet.best_block().height;
-        let from_height = limits::height("from_height", request.from_height)?;
-        if from_height > tip_height {
-            let why = format!("must be at most {tip_height}, the newest block that the node has, is {from_height}");
-            return Err(Error::misuse("from_height", why));
-        }
-        let blocks = match limits::height("block_count", request.block_count)? {
-            0 => BLOCKS_A_CALL,
-            blocks => blocks.min(BLOCKS_A_CALL),
-        };
-        let end = from_height.saturating_add(blocks).min(tip_height + 1);
-        let mut txids = Vec::new();
-        for height in from_height..end {
-            let away = |why: String| Error::unavailable(format!("block {height} from bitcoind: {why}"));
-            let hash = self.bitcoind.block_hash(height).await.map_err(|error| away(error.to_string()))?;
-            let block = self.bitcoind.get_block(&hash).await.map_err(|error| away(explain(error).to_string()))?;
-            let BlockData::FullBlock(block) = block else { return Err(away("it returned only the header".into())) };
-            block_in_place(|| self.wallet.look_ahead());
-            let scanned = block_in_place(|| self.calls.queue().with_state(|| self.wallet.scan(&block, height)));
-            txids.extend(scanned.map_err(wallet_error)?.iter().map(Txid::to_string));
-        }
-        self.calls.committed().await?;
-        Ok(v1::RescanWalletResponse { next_height: count(end), tip_height: count(tip_height), txids })
+    /// Says whether all signers can spend taproot coins.
+    pub fn set_signs_taproot(&self, all_do: bool) {
+        self.wallet.set_signs_taproot(all_do);
     }
 }
 

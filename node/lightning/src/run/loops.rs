@@ -80,6 +80,7 @@ impl Background {
         tasks.spawn(tick_claims(node.clone(), events));
         tasks.spawn(node.onchain.clone().divide_on_request());
         tasks.spawn(node.onchain.clone().consolidate_when_cheap());
+        tasks.spawn(node.onchain.clone().scan_overlooked());
         tasks.spawn(conflicts::watch(node.clone()));
         tasks.spawn(repeat_deferred(node.clone()));
         if let Some((source, outbound)) = rapid_sync {

@@ -38,6 +38,7 @@ pub fn open_wallet(
     let info = keys.info();
     let descriptors = [&info.wallet_descriptor, &info.wallet_change_descriptor].map(String::as_str);
     let wallet = Wallet::take_over(options.warm, descriptors, *network, records, tip, kv.clone())?;
+    wallet.set_signs_taproot(info.signs_taproot);
     let record = labels::deposit_recorder(queue, kv);
     Ok(Arc::new(wallet.with_deposits(options.deposit_confirmations, options.deposits, record)))
 }

@@ -10,7 +10,12 @@ use proptest::{collection::vec, prelude::ProptestConfig, prop_assert, prop_oneof
 use super::*;
 
 fn coin(vout: u32, sat: u64) -> Usable {
-    Usable { outpoint: OutPoint { txid: Txid::all_zeros(), vout }, value: Amount::from_sat(sat), cluster: 0 }
+    Usable {
+        outpoint: OutPoint { txid: Txid::all_zeros(), vout },
+        value: Amount::from_sat(sat),
+        form: Form::P2wpkh,
+        cluster: 0,
+    }
 }
 
 fn coins(values: &[u64]) -> Vec<Usable> {

@@ -1,6 +1,7 @@
 //! Which coins payments and fee bumps take, and which they leave.
 
 mod many_coins;
+mod taproot;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -68,7 +69,7 @@ fn paid(psbt: &Psbt) -> u64 {
 fn chosen_coins_and_no_others_are_spent() {
     let (wallet, coins) = funded(&[COIN; 3]);
     let psbt = wallet.build_spend(&spend(amount(10_000), &coins[1..2], 0)).unwrap();
-    assert_eq!(spent(&psbt.unsigned_tx), HashSet::from([coins[1]]));
+    assert_eq!(spent(&psbt.unsigned_tx), BTreeSet::from([coins[1]]));
     // The first coin is promised now, and the second does not exist.
     for coin in [coins[1], OutPoint { vout: 7, ..coins[0] }] {
         let refused = wallet.build_spend(&spend(amount(10_000), &[coin], 0)).unwrap_err();
@@ -88,7 +89,7 @@ fn no_spend_takes_the_reserve() {
     assert_eq!(wallet.balance().spendable_sat, 2 * COIN + 20_000, "a refused spend promises no coins");
 
     let psbt = wallet.build_spend(&spend(Pays::Everything(stranger()), &[], 20_000)).unwrap();
-    assert_eq!(spent(&psbt.unsigned_tx), HashSet::from([coins[0], coins[1]]));
+    assert_eq!(spent(&psbt.unsigned_tx), BTreeSet::from([coins[0], coins[1]]));
     assert_eq!(paid(&psbt) + psbt.fee().unwrap().to_sat(), 2 * COIN);
     wallet.release(&psbt.unsigned_tx);
     let refused = wallet.build_spend(&spend(Pays::Everything(stranger()), &[], 3 * COIN)).unwrap_err();
@@ -135,7 +136,7 @@ fn coins_that_cost_their_value_in_a_spike_are_no_reserve() {
 #[test]
 fn confirmed_coins_come_first_and_then_short_chains() {
     let (wallet, _) = funded(&[LARGE]);
-    let long: HashSet<_> = (0..30).map(|_| send(&wallet, 10_000, 0).unwrap().compute_txid()).collect();
+    let long: BTreeSet<_> = (0..30).map(|_| send(&wallet, 10_000, 0).unwrap().compute_txid()).collect();
     mine(&wallet, vec![pay(wallet.new_address().script_pubkey(), 10 * COIN, 77)]);
     for _ in 0..10 {
         let tx = send(&wallet, 10_000, 0).unwrap();
@@ -244,7 +245,7 @@ fn a_child_pays_for_a_stuck_transaction_of_others() {
     wallet.saw_unconfirmed(&close);
     let bump = wallet.build_bump(close.compute_txid(), rate(20), Reserve::default(), false, None).unwrap();
     let Bump::Child(child) = bump else { panic!("{bump:?}") };
-    assert_eq!(spent(&child.unsigned_tx), HashSet::from([OutPoint { txid: close.compute_txid(), vout: 0 }]));
+    assert_eq!(spent(&child.unsigned_tx), BTreeSet::from([OutPoint { txid: close.compute_txid(), vout: 0 }]));
     let needed = rate(20) * (close.weight() + child.unsigned_tx.weight());
     assert!((needed..needed * 2).contains(&child.fee().unwrap()), "{} for {needed}", child.fee().unwrap());
     let child = sent(&wallet, &child);

@@ -54,6 +54,21 @@ fn inputs_of_the_descriptors_are_signed_and_others_left_alone() {
     }
 }
 
+#[test]
+fn p5_a_taproot_coin_always_gets_the_same_signature_and_needs_all_values() {
+    let (ours, other) = (ours([1; 32]), super::ours([2; 32]));
+    let key = address(&ours.wallet().descriptor(), 11).0;
+    let sign = |scripts, has_values: bool| {
+        let mut psbt = psbt(&[&ours.wallet().descriptor(), &other.wallet().descriptor()]);
+        psbt.inputs[0].witness_utxo.as_mut().unwrap().script_pubkey = ScriptBuf::new_p2tr(secp(), key.into(), scripts);
+        psbt.inputs[1].witness_utxo.take_if(|_| !has_values);
+        ours.wallet().sign(&mut psbt).map(|_| psbt.inputs[0].tap_key_sig.unwrap())
+    };
+    assert_eq!(sign(None, true).unwrap(), sign(None, true).unwrap());
+    assert!(sign(None, false).is_err());
+    assert!(sign(Some(bitcoin::TapNodeHash::from_byte_array([1; 32])), true).is_err());
+}
+
 /// Each would cost a derivation, and a request may contain a hundred thousand of them.
 #[test]
 fn only_one_derivation_of_an_input_is_followed() {

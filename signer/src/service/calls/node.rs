@@ -59,6 +59,7 @@ impl<'a> Call<'a> {
                 newest_term,
                 wallet_descriptor: signer.keys.wallet().descriptor(),
                 wallet_change_descriptor: signer.keys.wallet().change_descriptor(),
+                signs_taproot: true,
                 destination_script: signer.keys.destination_script().into_bytes(),
                 shutdown_script: signer.keys.shutdown_script().into_bytes(),
                 version: env!("CARGO_PKG_VERSION").into(),

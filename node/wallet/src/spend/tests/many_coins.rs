@@ -1,12 +1,15 @@
 //! Wallets with many small deposits.
 
-use std::{sync::mpsc, time::Instant};
+use std::{
+    collections::HashSet,
+    sync::mpsc,
+    time::{Duration, Instant},
+};
 
-use bitcoin::TxIn;
 use holdfast_model::Deposit;
 
 use super::*;
-use crate::Consolidation;
+use crate::{Consolidation, Form};
 
 /// All on one address, because deriving one for each takes longer than the test.
 fn crowded(kv: &Arc<Memory>, values: impl IntoIterator<Item = u64>) -> Wallet {
@@ -49,6 +52,36 @@ fn a_bump_that_needs_more_money_adds_one_coin() {
 }
 
 #[test]
+fn a_payment_waits_for_the_change_of_a_replacement_only_if_other_coins_cost_much() {
+    for (small, waits) in [(1500, true), (COIN, false)] {
+        let wallet = crowded(&Arc::default(), [small; 60].into_iter().chain([LARGE]));
+        let original = send(&wallet, 100 * COIN, 0).unwrap().compute_txid();
+        let bump = wallet.build_bump(original, rate(10), Reserve::default(), true, None).unwrap();
+        wallet.replaced(original);
+        let bump = sent(&wallet, bump.psbt());
+        match send(&wallet, small * 19 / 2, 0) {
+            Err(WalletError::Wasteful { coins: 11, .. }) if waits => {}
+            Ok(tx) if !waits => assert_eq!(tx.input.len(), 10),
+            other => panic!("{other:?}"),
+        }
+        mine(&wallet, vec![bump]);
+        assert_eq!(send(&wallet, small * 19 / 2, 0).unwrap().input.len(), 1);
+    }
+}
+
+#[test]
+fn a_bump_never_gives_the_whole_of_a_payment_to_miners() {
+    let (wallet, _) = funded(&[COIN + 2000]);
+    let reserve = Reserve { confirmed: Amount::ZERO, ..kept(COIN) };
+    let all = wallet.build_spend(&Spend { reserve, ..spend(Pays::Everything(stranger()), &[], 0) }).unwrap();
+    let txid = sent(&wallet, &all).compute_txid();
+    let bump = |sat_per_vb| wallet.build_bump(txid, rate(sat_per_vb), reserve, true, Some(&stranger()));
+    assert_eq!(paid(bump(10).unwrap().psbt()), 590);
+    assert!(matches!(bump(15), Err(WalletError::Build(CreateTxError::CoinSelection(_)))));
+    assert!(matches!(bump(2), Err(WalletError::Build(CreateTxError::FeeRateTooLow { .. }))));
+}
+
+#[test]
 fn a_transaction_that_is_too_large_is_refused_until_coins_are_merged() {
     let wallet = crowded(&Arc::default(), [3000; 1650]);
     for pays in [amount(4_400_000), Pays::Everything(stranger())] {
@@ -84,7 +117,7 @@ fn a_consolidation_leaves_the_reserve_the_largest_coins_and_dust() {
     };
     assert!(merge(4).is_none());
     let tx = sent(&wallet, &merge(2).unwrap());
-    assert_eq!(spent(&tx), HashSet::from([coins[1], coins[2], coins[4]]));
+    assert_eq!(spent(&tx), BTreeSet::from([coins[1], coins[2], coins[4]]));
     assert_eq!((tx.output.len(), wallet.balance().pending_sat), (1, 311_000 - 5 * 246));
     assert!(merge(2).is_none());
 }
@@ -95,7 +128,7 @@ fn a_rescan_reports_only_the_deposits_that_were_missed() {
     let tell = move |deposit: Deposit| tell.send(deposit.amount_sat).unwrap();
     let wallet = open(&Arc::default()).with_deposits(1, vec![], Box::new(tell));
     let mut deposits = pay(wallet.new_address().script_pubkey(), 1000, 1);
-    let unwatched = wallet.lock().wallet.peek_address(KeychainKind::External, 100).script_pubkey();
+    let unwatched = wallet.address_of(&wallet.given(100, Form::P2wpkh)).script_pubkey();
     deposits.output.push(TxOut { script_pubkey: unwatched, value: Amount::from_sat(2000) });
     let old = block(wallet.best_block().block_hash, 1, vec![deposits]);
     wallet.block_connected(&old, 1);
@@ -110,19 +143,32 @@ fn a_rescan_reports_only_the_deposits_that_were_missed() {
 
 #[test]
 #[ignore = "a measurement: `make bench-coins`"]
-fn the_time_of_a_quote_from_twenty_thousand_coins() {
+fn the_times_of_a_wallet_with_twenty_thousand_coins() {
     let wallet = crowded(&Arc::default(), (0..20_000u64).map(|number| 1000 + number * 7_654_321 % 5_000_000));
-    (0..100).for_each(|_| mine(&wallet, vec![]));
-    let time = |number: u64| {
-        let began = Instant::now();
-        wallet.quote(&spend(amount(number * 312_345), &[], 329_400)).unwrap();
-        began.elapsed()
-    };
-    let mut times: Vec<_> = (1..=21).map(time).collect();
-    let first = times[0];
-    times.sort();
-    println!(
-        "a quote takes {:.0?} (median), at best {:.0?}, and {first:.0?} after a new transaction",
-        times[10], times[0]
-    );
+    (0..Deposit::WATCHED_BLOCKS).for_each(|_| mine(&wallet, vec![]));
+    let mut times: [Vec<Duration>; 3] = Default::default();
+    for number in 1..=21 {
+        let mut time = |step: usize, work: &dyn Fn()| {
+            let began = Instant::now();
+            work();
+            times[step].push(began.elapsed());
+        };
+        let (sat, seen) = (u64::from(number) * 312_345, wallet.history_version());
+        let mut block = wallet.unconfirmed();
+        block.push(pay(wallet.new_address().script_pubkey(), sat, 20_000 + number));
+        // With all that the leader asks the wallet while payments wait.
+        time(0, &|| {
+            mine(&wallet, block.clone());
+            assert_eq!(wallet.history_since(seen).unwrap().transactions.len(), block.len());
+            assert!(wallet.unconfirmed_packages().is_empty() && wallet.double_spent().is_empty());
+        });
+        time(1, &|| assert!(wallet.quote(&spend(amount(sat), &[], 329_400)).is_ok()));
+        time(2, &|| assert!(send(&wallet, sat, 329_400).is_ok()));
+    }
+    for (what, mut times) in
+        ["a block with a deposit", "the first quote after it", "a withdrawal"].into_iter().zip(times)
+    {
+        times.sort();
+        println!("{what}: {:.1?} (median), from {:.1?} to {:.1?}", times[10], times[0], times[20]);
+    }
 }

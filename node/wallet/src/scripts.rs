@@ -1,0 +1,245 @@
+//! The wallet's addresses, and the outputs that pay to them.
+//!
+//! Each receive key has two addresses, P2WPKH and taproot, of which the wallet gives out one. It watches both, so one
+//! index and one pinned key serve them, and a restored database need not know which was given out.
+
+use std::{mem, ops::Range, thread};
+
+use bdk_wallet::{
+    KeychainKind,
+    chain::{DescriptorExt, DescriptorId, Indexer, keychain_txout, spk_txout::SpkTxOutIndex},
+    descriptor::{DescriptorError, ExtendedDescriptor},
+    miniscript::{Descriptor, DescriptorPublicKey},
+};
+use bitcoin::{
+    CompressedPublicKey, OutPoint, Script, ScriptBuf, Transaction, TxOut, Txid,
+    bip32::{ChildNumber, KeySource, Xpub},
+    hashes::Hash,
+    secp256k1::{PublicKey, SECP256K1},
+};
+
+pub(crate) const KEYCHAINS: [KeychainKind; 2] = [KeychainKind::External, KeychainKind::Internal];
+
+/// How many keys the wallet watches beyond those that it has given out.
+const AHEAD: u32 = 25;
+
+pub(crate) struct Scripts {
+    branches: [Branch; 2],
+    /// How many keys of each keychain are given out.
+    next: [u32; 2],
+    watched: SpkTxOutIndex<Place>,
+    staged: keychain_txout::ChangeSet,
+}
+
+impl Scripts {
+    /// Takes the scripts that were derived `before`, if it has the same keys.
+    pub(crate) fn new(branches: [Branch; 2], stored: &keychain_txout::ChangeSet, before: Option<&Self>) -> Self {
+        let next = branches.each_ref().map(|branch| stored.last_revealed.get(&branch.id).map_or(0, |last| last + 1));
+        let mut watched = SpkTxOutIndex::default();
+        for (branch, next) in branches.iter().zip(next) {
+            let (keychain, mut derived) = (branch.keychain, 0);
+            if let Some(before) = before.filter(|before| before.branch(keychain).id == branch.id) {
+                derived = next.min(before.next_index(keychain)) + AHEAD;
+                for (place, script) in before.watched.all_spks().range(places(keychain, 0..derived)) {
+                    watched.insert_spk(*place, script.clone());
+                }
+            }
+            branch.watch(derived..next + AHEAD, &mut watched);
+        }
+        Self { branches, next, watched, staged: keychain_txout::ChangeSet::default() }
+    }
+
+    pub(crate) fn branch(&self, keychain: KeychainKind) -> &Branch {
+        &self.branches[keychain as usize]
+    }
+
+    pub(crate) fn next_index(&self, keychain: KeychainKind) -> u32 {
+        self.next[keychain as usize]
+    }
+
+    /// Counts the keys up to this one as given out.
+    pub(crate) fn reveal_to(&mut self, keychain: KeychainKind, last: u32) {
+        let (branch, next) = (&self.branches[keychain as usize], &mut self.next[keychain as usize]);
+        if last >= *next {
+            branch.watch(*next + AHEAD..last + 1 + AHEAD, &mut self.watched);
+            *next = last + 1;
+            self.staged.last_revealed.insert(branch.id, last);
+        }
+    }
+
+    /// The first change address that is neither paid to nor marked.
+    pub(crate) fn unused_change(&mut self) -> Place {
+        let all = places(KeychainKind::Internal, 0..self.next_index(KeychainKind::Internal));
+        let place = self.watched.unused_spks(all.clone()).next().map_or(all.end, |(place, _)| *place);
+        self.reveal_to(place.keychain, place.index);
+        place
+    }
+
+    pub(crate) fn mark_used(&mut self, place: Place) {
+        self.watched.mark_used(&place);
+    }
+
+    pub(crate) fn unmark_used(&mut self, place: Place) {
+        self.watched.unmark_used(&place);
+    }
+
+    pub(crate) fn script(&self, place: Place) -> ScriptBuf {
+        let derive = || place.form.script(self.branch(place.keychain).key(place.index));
+        self.watched.spk_at_index(&place).unwrap_or_else(derive)
+    }
+
+    pub(crate) fn place(&self, script: &Script) -> Option<Place> {
+        self.watched.index_of_spk(script.to_owned()).copied()
+    }
+
+    /// An output that pays to the wallet, even if it is spent or its transaction was replaced.
+    pub(crate) fn txout(&self, outpoint: OutPoint) -> Option<(&Place, &TxOut)> {
+        self.watched.txout(outpoint)
+    }
+
+    /// All such outputs of these keys, in their order.
+    pub(crate) fn outputs(
+        &self,
+        keychain: KeychainKind,
+        indexes: Range<u32>,
+    ) -> impl DoubleEndedIterator<Item = (&Place, OutPoint)> {
+        // BDK's own `outputs_in_range` includes the end of a range.
+        let (Range { start, end }, least) = (places(keychain, indexes), OutPoint::new(Txid::all_zeros(), 0));
+        self.watched.outpoints().range((start, least)..(end, least)).map(|(place, outpoint)| (place, *outpoint))
+    }
+
+    pub(crate) fn take_staged(&mut self) -> keychain_txout::ChangeSet {
+        mem::take(&mut self.staged)
+    }
+}
+
+impl Indexer for Scripts {
+    /// Changes go through [`Self::take_staged`] instead.
+    type ChangeSet = ();
+
+    fn index_txout(&mut self, outpoint: OutPoint, txout: &TxOut) {
+        if let Some(place) = self.watched.scan_txout(outpoint, txout).copied() {
+            self.reveal_to(place.keychain, place.index);
+        }
+    }
+
+    fn index_tx(&mut self, tx: &Transaction) {
+        let txid = tx.compute_txid();
+        (0..).zip(&tx.output).for_each(|(vout, txout)| self.index_txout(OutPoint { txid, vout }, txout));
+    }
+
+    fn apply_changeset(&mut self, (): ()) {}
+
+    fn initial_changeset(&self) {}
+
+    fn is_tx_relevant(&self, tx: &Transaction) -> bool {
+        self.watched.is_relevant(tx)
+    }
+}
+
+/// Names one address of the wallet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    pub keychain: KeychainKind,
+    pub index: u32,
+    pub form: Form,
+}
+
+fn places(keychain: KeychainKind, indexes: Range<u32>) -> Range<Place> {
+    let first = |index| Place { keychain, index, form: Form::P2wpkh };
+    first(indexes.start)..first(indexes.end)
+}
+
+/// The type of an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Form {
+    P2wpkh,
+    /// Without scripts. Only for deposits.
+    Taproot,
+}
+
+impl Form {
+    pub(crate) fn of(coin: &TxOut) -> Self {
+        if coin.script_pubkey.is_p2tr() { Self::Taproot } else { Self::P2wpkh }
+    }
+
+    fn script(self, key: PublicKey) -> ScriptBuf {
+        match self {
+            Self::P2wpkh => ScriptBuf::new_p2wpkh(&CompressedPublicKey(key).wpubkey_hash()),
+            Self::Taproot => ScriptBuf::new_p2tr(SECP256K1, key.into(), None),
+        }
+    }
+}
+
+/// The keys of one keychain.
+#[derive(Clone)]
+pub(crate) struct Branch {
+    pub descriptor: ExtendedDescriptor,
+    /// The same keys as taproot addresses.
+    pub taproot: ExtendedDescriptor,
+    pub id: DescriptorId,
+    keychain: KeychainKind,
+    /// The descriptor would derive this key again for each address.
+    parent: Xpub,
+    source: KeySource,
+}
+
+impl Branch {
+    /// Fails unless the descriptor has the signer's form.
+    pub(crate) fn new(keychain: KeychainKind, descriptor: &ExtendedDescriptor) -> Result<Self, DescriptorError> {
+        let parse = || {
+            let Descriptor::Wpkh(only) = descriptor else { return None };
+            let key @ DescriptorPublicKey::XPub(account) = only.as_inner() else { return None };
+            Some(Self {
+                descriptor: descriptor.clone(),
+                taproot: Descriptor::new_tr(key.clone(), None).ok()?,
+                id: descriptor.descriptor_id(),
+                keychain,
+                parent: account.xkey.derive_pub(SECP256K1, &account.derivation_path).ok()?,
+                source: (key.master_fingerprint(), key.full_derivation_path()?),
+            })
+        };
+        parse().ok_or(DescriptorError::InvalidHdKeyPath)
+    }
+
+    /// A key as a PSBT names it.
+    pub(crate) fn derivation(&self, index: u32) -> (PublicKey, KeySource) {
+        (self.key(index), (self.source.0, self.source.1.child(ChildNumber::Normal { index })))
+    }
+
+    /// Derives many scripts on all cores.
+    pub(crate) fn derive(&self, indexes: Range<u32>, forms: &[Form]) -> Vec<(ScriptBuf, Place)> {
+        const LEAST_SHARE: usize = 1000;
+        let keychain = self.keychain;
+        let scripts = move |index| {
+            let key = self.key(index);
+            forms.iter().map(move |&form| (form.script(key), Place { keychain, index, form }))
+        };
+        if indexes.len() <= LEAST_SHARE {
+            return indexes.flat_map(scripts).collect();
+        }
+        let share = indexes.len().div_ceil(thread::available_parallelism().map_or(1, usize::from)).max(LEAST_SHARE);
+        let end = indexes.end;
+        thread::scope(|scope| {
+            let derive = |first: u32| scope.spawn(move || Vec::from_iter((first..end).take(share).flat_map(scripts)));
+            let shares: Vec<_> = indexes.step_by(share).map(derive).collect();
+            let joined = shares.into_iter().map(thread::ScopedJoinHandle::join);
+            joined.flat_map(|share| share.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+        })
+    }
+
+    fn watch(&self, indexes: Range<u32>, watched: &mut SpkTxOutIndex<Place>) {
+        let forms: &[Form] = match self.keychain {
+            KeychainKind::External => &[Form::P2wpkh, Form::Taproot],
+            KeychainKind::Internal => &[Form::P2wpkh],
+        };
+        for (script, place) in self.derive(indexes, forms) {
+            watched.insert_spk(place, script);
+        }
+    }
+
+    fn key(&self, index: u32) -> PublicKey {
+        // An index has no key with a probability of 2^-127.
+        self.parent.ckd_pub(SECP256K1, ChildNumber::Normal { index }).expect("a normal child exists").public_key
+    }
+}

@@ -1,0 +1,55 @@
+//! Deposits to taproot addresses.
+
+use bdk_wallet::descriptor::ExtendedDescriptor;
+
+use super::*;
+use crate::Form;
+
+#[test]
+fn taproot_coins_pay_for_their_own_size_once_the_signers_can_spend_them() {
+    let kv = Arc::default();
+    let wallet = open(&kv);
+    assert!(matches!(wallet.new_taproot_address(), Err(WalletError::OldSigner)));
+    wallet.set_signs_taproot(true);
+    wallet.new_address();
+    let [paid, _] = [(); 2].map(|()| wallet.new_taproot_address().unwrap().script_pubkey());
+    let descriptor: ExtendedDescriptor = wallet.taproot_descriptor().parse().unwrap();
+    assert_eq!(descriptor.at_derivation_index(1).unwrap().script_pubkey(), paid);
+    mine(&wallet, vec![pay(paid, COIN, 1)]);
+
+    let next = open(&kv);
+    let listed = Vec::from_iter(next.addresses(false).iter().map(|given| (given.form, given.received.to_sat())));
+    assert_eq!(listed, [(Form::Taproot, 0), (Form::Taproot, COIN), (Form::P2wpkh, 0)]);
+    let usable = || (next.balance().confirmed_sat, next.balance().spendable_sat, next.claim_coins().len());
+    assert_eq!((usable(), next.unpaid_in_a_row()), ((COIN, 0, 0), 1));
+    next.set_signs_taproot(true);
+    assert_eq!(usable(), (COIN, COIN, 1));
+    assert_eq!(next.quote(&spend(amount(10_000), &[], 0)).unwrap().to_sat(), 2 * 130);
+}
+
+#[test]
+fn blocks_that_only_an_earlier_release_has_seen_are_searched_again() {
+    // That release continues the chain, or first follows a reorganisation.
+    for first in [2, 1] {
+        let kv = Arc::default();
+        let wallet = open(&kv);
+        wallet.set_signs_taproot(true);
+        let deposit = pay(wallet.new_taproot_address().unwrap().script_pubkey(), COIN, 1);
+        let genesis = wallet.best_block();
+        mine(&wallet, vec![]);
+        assert_eq!(open(&kv).overlooked_height(), None);
+        let missed = block(if first == 1 { genesis } else { wallet.best_block() }.block_hash, 7, vec![deposit]);
+        {
+            let mut inner = wallet.lock();
+            inner.wallet.apply_block(&bitcoin::Block { header: missed.header, txdata: vec![] }, first).unwrap();
+            wallet.record(&mut inner);
+        }
+        let newer = block(missed.block_hash(), 8, vec![]);
+        open(&kv).block_connected(&newer, first + 1);
+        for (height, block) in (first..).zip([missed, newer]) {
+            assert_eq!(open(&kv).overlooked_height(), Some(height));
+            open(&kv).scan(&block, height).unwrap();
+        }
+        assert_eq!((open(&kv).overlooked_height(), open(&kv).balance().confirmed_sat), (None, COIN));
+    }
+}

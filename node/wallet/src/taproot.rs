@@ -1,0 +1,102 @@
+//! What taproot addresses need beside their scripts: a note of those that were given out, and care for earlier releases.
+//! Their signers cannot spend such coins, and their leaders overlook them in blocks.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use bdk_wallet::{
+    AddressInfo,
+    chain::{BlockId, CheckPoint},
+};
+use holdfast_model::{Deposit, KvKey};
+
+use crate::{
+    records::{Kv, infallible},
+    scripts::Form,
+    wallet::{Wallet, WalletError},
+};
+
+/// Has an empty record for each address, by index, and the record [`SEARCHED`].
+const NAMESPACE: &str = "taproot";
+const SEARCHED: &str = "searched";
+
+impl Wallet {
+    /// A new receive address, if the signers can spend from it.
+    pub fn new_taproot_address(&self) -> Result<AddressInfo, WalletError> {
+        let mut inner = self.lock();
+        if !inner.taproot.is_signed() {
+            return Err(WalletError::OldSigner);
+        }
+        let (address, tip) = (inner.new_address(Form::Taproot), inner.wallet.latest_checkpoint());
+        inner.taproot.given.insert(address.index);
+        infallible(self.kv().write(NAMESPACE, "", &address.index.to_string(), Vec::new()));
+        if inner.taproot.searched.is_none() {
+            inner.taproot.store(self.kv(), tip.block_id());
+        }
+        self.record(&mut inner);
+        Ok(address)
+    }
+
+    /// Says whether all signers can spend taproot coins. Until they can, the wallet leaves those alone. Does not block.
+    pub fn set_signs_taproot(&self, all_do: bool) {
+        self.signs_taproot.store(all_do, Ordering::Relaxed);
+    }
+
+    /// The first block that only a leader of an earlier release has seen. [`Wallet::scan`] it, and ask again.
+    pub fn overlooked_height(&self) -> Option<u32> {
+        let inner = self.lock();
+        let next = inner.taproot.searched? + 1;
+        (next <= inner.wallet.latest_checkpoint().height()).then_some(next)
+    }
+}
+
+pub(crate) struct Taproot {
+    /// The indexes of the receive keys that were given out in this form.
+    pub given: BTreeSet<u32>,
+    /// The height up to which all blocks were searched for them. `None` before the first address.
+    searched: Option<u32>,
+    is_signed: Arc<AtomicBool>,
+}
+
+impl Taproot {
+    pub(crate) fn load(loaded: &HashMap<KvKey, Vec<u8>>, tip: &CheckPoint, is_signed: Arc<AtomicBool>) -> Self {
+        let records: Vec<_> = loaded.iter().filter(|(key, _)| key.primary == NAMESPACE).collect();
+        let searched = records.iter().find(|(key, _)| key.key == SEARCHED).map(|(_, bytes)| {
+            // Searching too many blocks only takes time.
+            let block: BlockId = serde_json::from_slice(bytes).unwrap_or_default();
+            match tip.get(block.height).is_some_and(|known| known.hash() == block.hash) {
+                true => block.height,
+                false => block.height.saturating_sub(Deposit::WATCHED_BLOCKS),
+            }
+        });
+        Self { given: records.iter().filter_map(|(key, _)| key.key.parse().ok()).collect(), searched, is_signed }
+    }
+
+    pub(crate) fn is_signed(&self) -> bool {
+        self.is_signed.load(Ordering::Relaxed)
+    }
+
+    /// Notes the new tip, unless an overlooked block comes before it.
+    pub(crate) fn connected(&mut self, kv: &Kv, block: BlockId) {
+        if self.searched.is_some_and(|searched| block.height <= searched + 1) {
+            self.store(kv, block);
+        }
+    }
+
+    pub(crate) fn scanned(&mut self, kv: &Kv, block: BlockId) {
+        if self.searched.is_some_and(|searched| block.height == searched + 1) {
+            self.store(kv, block);
+        }
+    }
+
+    fn store(&mut self, kv: &Kv, block: BlockId) {
+        self.searched = Some(block.height);
+        // Cannot fail: a number and a string.
+        infallible(kv.write(NAMESPACE, "", SEARCHED, serde_json::to_vec(&block).expect("block ids encode")));
+    }
+}
