@@ -155,7 +155,8 @@ rules! {
         OnchainOutputs = "onchain-outputs",
         /// A wallet transaction with an input that is not segwit, or whose value is not proven.
         OnchainInputs = "onchain-inputs",
-        /// An excessive fee, and too many fees in one day.
+        /// An excessive fee, and too many fees in one day. With a loss bound, splitting coins also counts with the fee for
+        /// spending the additional ones.
         OnchainFee = "onchain-fee",
         /// A cooperative close that pays your balance to somebody else.
         CloseDestination = "close-destination",

@@ -10,6 +10,8 @@ pub struct Spend {
     pub inputs: Vec<Coin>,
     /// The sum of all outputs.
     pub outputs: Amount,
+    /// The outputs that stay ours, and so will cost a fee again.
+    pub kept: Vec<Amount>,
     /// Without witnesses.
     pub weight: Weight,
 }
@@ -29,6 +31,8 @@ pub enum Coin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fee {
     pub amount: Amount,
+    /// How much more it will cost to spend our coins after this transaction than before.
+    pub later: Amount,
     /// The limit for this one transaction.
     highest: Amount,
 }
@@ -36,7 +40,7 @@ pub struct Fee {
 impl Fee {
     /// A fee whose rate has no limit.
     pub fn new(limits: &RulesConfig, amount: Amount) -> Self {
-        Self { amount, highest: Amount::from_sat(limits.onchain_max_fee_sat) }
+        Self { amount, later: Amount::ZERO, highest: Amount::from_sat(limits.onchain_max_fee_sat) }
     }
 
     pub fn check(&self) -> Result<(), Refusal> {
@@ -60,6 +64,15 @@ pub enum Urgency {
 
 /// The weight of a P2WPKH witness: the number of elements, and two elements with their lengths.
 const WITNESS: Weight = Weight::from_wu(109);
+
+/// The size of an input that spends a coin of the wallet.
+const INPUT_VB: u64 = 68;
+
+/// What these coins lose when they are spent at the defended fee rate. It counts only with a bound.
+pub fn cost_of_spending(limits: &RulesConfig, coins: impl Iterator<Item = Amount>) -> Amount {
+    let each_sat = limits.max_daily_loss_sat.map_or(0, |_| INPUT_VB * u64::from(limits.defended_fee_rate_sat_per_vb));
+    coins.map(|value| value.min(Amount::from_sat(each_sat))).sum()
+}
 
 /// Checks the inputs, and returns the fee. Its rate is limited, unless the transaction also pays for a commitment.
 pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Fee, Refusal> {
@@ -85,6 +98,10 @@ pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Fee, Refusal> 
         return Rule::OnchainInputs.refuse("the outputs exceed the inputs");
     };
     let mut fee = Fee::new(limits, fee);
+    let coins =
+        spend.inputs.iter().filter_map(|coin| if let Coin::Proven(output) = coin { Some(output.value) } else { None });
+    let (before, after) = (cost_of_spending(limits, coins), cost_of_spending(limits, spend.kept.iter().copied()));
+    fee.later = after.checked_sub(before).unwrap_or(Amount::ZERO);
     if !spend.inputs.iter().any(|coin| matches!(coin, Coin::OfCommitment(_))) {
         let weight = spend.weight + WITNESS * spend.inputs.len() as u64;
         // A virtual byte is four weight units.
@@ -111,7 +128,7 @@ mod tests {
 
     fn spend(inputs: Vec<Coin>, outputs: u64) -> Spend {
         // One input and one output: 110 virtual bytes with the witness.
-        Spend { inputs, outputs: Amount::from_sat(outputs), weight: Weight::from_wu(331) }
+        Spend { inputs, outputs: Amount::from_sat(outputs), kept: vec![], weight: Weight::from_wu(331) }
     }
 
     fn refused(spend: &Spend) -> Option<Rule> {

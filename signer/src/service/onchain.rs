@@ -120,7 +120,9 @@ impl<'a> WalletSpend<'a> {
             draft.check_sound()?;
         }
         let (limits, weight) = (&self.signer.rules, self.transaction.weight());
-        let fee = check_spend(limits, &Spend { inputs, outputs: self.total, weight })?;
+        let kept = self.transaction.output.iter().zip(&self.is_home).filter(|(_, is_home)| **is_home);
+        let kept = kept.map(|(output, _)| output.value).collect();
+        let fee = check_spend(limits, &Spend { inputs, outputs: self.total, kept, weight })?;
         let urgency = commitment.as_ref().map_or(Urgency::CanWait, |own| own.urgency);
         fees::charge(draft, limits, &self.transaction, fee, urgency)?;
 

@@ -127,13 +127,26 @@ fn he_has_the_watchtower_claim_htlcs_that_look_like_the_cover() {
     assert_eq!(Some(first.input[0].previous_output.vout), cover.transaction_output_index);
 }
 
-/// An exception in SECURITY.md. At the defended rate, it costs 6,800 satoshi to spend each coin.
+/// At the defended rate, it costs 6,800 satoshi to spend a coin, so these are worth nothing.
 #[test]
 fn he_splits_the_wallet_into_small_coins() {
     let world = bounded();
-    let coin = TxOut { value: Amount::from_sat(6_000), script_pubkey: world.keys.destination_script() };
-    for id in [1, 2] {
-        world.signed_spend(&deposit(&world.keys, id, 18_100_000), vec![coin.clone(); 3_000]).unwrap();
+    let split = |id, count: usize| {
+        let coin = TxOut { value: Amount::from_sat(6_000), script_pubkey: world.keys.destination_script() };
+        world.signed_spend(&deposit(&world.keys, id, count as u64 * 6_000 + 10_000), vec![coin; count])
+    };
+    stopped_by("onchain-fee", split(1, 3_000));
+    // Only one transaction can spend the deposit.
+    for _ in 0..2 {
+        split(2, 100).unwrap();
+        assert_eq!(world.status().loss.unwrap().lost_today_sat, 10_000 + 100 * 6_000 - 6_800);
     }
-    assert_eq!(world.status().loss.unwrap().lost_today_sat, 200_000);
+}
+
+#[test]
+fn he_sweeps_a_closed_channel_into_small_coins() {
+    let world = bounded();
+    stopped_by("onchain-fee", world.sweep_in_parts(3_000, 6_000));
+    world.sweep_in_parts(1, 18_000_000).unwrap();
+    assert_eq!(world.status().loss.unwrap().lost_today_sat, 0);
 }

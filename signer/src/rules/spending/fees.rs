@@ -1,5 +1,5 @@
 //! `onchain-fee`: limits each day's transaction fees. Without that, a thief could move the coins from one address of
-//! ours to the next until nothing is left.
+//! ours to the next until nothing is left, or split them until none is worth spending.
 
 use bitcoin::{Amount, OutPoint, Transaction};
 
@@ -11,7 +11,7 @@ use crate::rules::{
     Refusal, Rule, RulesConfig, bound,
     orders::Purpose,
     pass::Pass,
-    wallet::{Fee, Urgency},
+    wallet::{Fee, Urgency, cost_of_spending},
 };
 
 /// How long the signer remembers the declared input values of a sweep or a claim.
@@ -48,7 +48,7 @@ fn charge_to(
     // Only one transaction can spend a coin, so a replacement costs only its additional fee. A pass counts as charged.
     let coins: Vec<_> = transaction.input.iter().map(|input| Purpose::fee(&input.previous_output, urgency)).collect();
     let charged_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
-    let more_msat = msat(fee.amount).saturating_sub(charged_msat);
+    let more_msat = msat(fee.amount).saturating_add(msat(fee.later)).saturating_sub(charged_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
     // The node soon bumps the fee of a transaction with a deadline, and there may be no time for a second pass.
     let room_msat = if urgency == Urgency::Deadline { (msat(fee.amount) / 2).max(LEAST_ROOM_MSAT) } else { 0 };
@@ -98,8 +98,10 @@ pub fn charge_claim(
         Err(_) => values.iter().map(|(_, value)| msat(*value)).fold(0, u64::saturating_add),
     };
     let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
+    let mut fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
+    // Every claim needs one output.
+    fee.later = cost_of_spending(limits, transaction.output.iter().skip(1).map(|output| output.value));
     // The peer may claim any of the inputs first. Then the replacement has only the others.
-    let fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
     charge_to(books, limits, transaction, transaction.input.len(), fee, urgency)
 }
 
