@@ -9,6 +9,7 @@ mod gateway;
 mod gossip;
 mod htlcs;
 mod kills;
+mod new_channels;
 mod onchain;
 mod payments;
 mod peer;

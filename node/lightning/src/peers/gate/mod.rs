@@ -62,7 +62,7 @@ use crate::commit::{
 /// The largest backup that LDK keeps for a peer.
 const MAX_PEER_STORAGE: usize = 1024;
 /// The confirmations that a channel of ours needs at least, unless its peer takes it with none.
-const LEAST_DEPTH: u32 = 3;
+const LEAST_DEPTH: u32 = lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
 /// The channel manager, for the hub.
 pub struct MessageGate<CM: Deref> {

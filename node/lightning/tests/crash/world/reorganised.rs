@@ -13,18 +13,20 @@ impl World {
 }
 
 #[test]
-fn our_channel_survives_the_loss_of_its_first_block_although_the_peer_wants_only_one() {
+fn our_channel_survives_the_loss_of_its_first_five_blocks_although_the_peer_wants_only_one() {
     let mut worlds = (1..).map(|seed| World::new(plan(seed, Order::Right)));
     let mut world = worlds.find(|world| world.handshake.minimum_depth == 1).unwrap();
     world.open(0, true);
     world.quiesce();
-    // Only our node sees the block, because an LDK peer would close the channel itself.
-    world.chain.lock().unwrap().mine();
+    // Only our node sees the blocks, because an LDK peer would close the channel itself.
+    for _ in 0..5 {
+        world.chain.lock().unwrap().mine();
+    }
     world.sync_ours();
-    assert!(world.channels_of(OURS).iter().any(|channel| channel.confirmations == Some(1)));
-    world.chain.lock().unwrap().reorganise(1, || false);
+    assert!(world.channels_of(OURS).iter().any(|channel| channel.confirmations == Some(5)));
+    world.chain.lock().unwrap().reorganise(5, || false);
     world.sync_ours();
-    world.mine_and_rest(3);
+    world.mine_and_rest(6);
     assert_eq!(world.channels_of(OURS).iter().filter(|channel| channel.is_usable).count(), 5);
 }
 
