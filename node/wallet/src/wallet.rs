@@ -56,7 +56,7 @@ pub(crate) struct Inner {
 impl Inner {
     /// Whether the next block may spend the coin. A block reward matures after a hundred blocks.
     pub(crate) fn is_mature(&self, coin: &LocalOutput) -> bool {
-        let is_deep = |height| self.wallet.latest_checkpoint().height() + 1 >= height + COINBASE_MATURITY;
+        let is_deep = |height: u32| self.wallet.latest_checkpoint().height() + 1 >= height + COINBASE_MATURITY;
         !self.wallet.view().rewards.contains(&coin.outpoint.txid)
             || coin.chain_position.confirmation_height_upper_bound().is_some_and(is_deep)
     }

@@ -32,6 +32,7 @@ async fn a_gateway_reports_paid_only_with_the_signers_receipt() -> Result<()> {
     let scene = Scene::with_channels().await?;
     let (gateway, hooks) = start(&scene).await?;
     let rest = Rest::with_role(&gateway, "admin", &[])?;
+    assert!(text(&rest.get("/v1/newaddress?type=TAPROOT_PUBKEY").await?["address"]).starts_with("bcrt1p"));
     for path in [
         "/v1/getinfo",
         "/v1/newaddress",

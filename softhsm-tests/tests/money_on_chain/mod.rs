@@ -11,4 +11,5 @@ pub mod many_coins;
 mod random;
 mod reorganisations;
 mod send_once;
+pub mod taproot;
 mod wallet;

@@ -4,18 +4,24 @@
 use std::cell::Cell;
 
 use anyhow::Result;
-use bitcoin::Transaction;
+use bitcoin::{Amount, Transaction};
 use holdfast_local::Probe;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     onchain::{ANCHOR_SAT, Ledger, outpoint, output_of},
 };
 
+use crate::money_on_chain::taproot::taproot_address;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_the_signer_brings_everything_home_without_replicas() {
     let scene = Scene::with_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
     let (with_alice, with_bob) = (scene.channel_with(alice).await.unwrap(), scene.channel_with(bob).await.unwrap());
+    // The largest coin pays the first fee.
+    let taproot =
+        scene.bitcoind().pay(&[(taproot_address(&scene).unwrap(), Amount::from_sat(6_000_000))]).await.unwrap();
+    scene.mine(1).await.unwrap();
     let before = scene.balance().await.unwrap();
     let since = scene.bitcoind().height().await.unwrap();
 
@@ -46,12 +52,13 @@ async fn p6_the_signer_brings_everything_home_without_replicas() {
     scene.signer().start().await.unwrap();
     scene.start_replicas().await.unwrap();
     scene.ok(&["wallet", "rescan", "0"]);
-    let deposits = "SELECT amount_sat FROM holdfast_public.deposits";
+    let deposits = "SELECT amount_sat FROM holdfast_public.deposits ORDER BY 1";
     let deposits = scene.postgres().client().await.unwrap().query(deposits, &[]).await.unwrap();
     let deposits: Vec<i64> = deposits.iter().map(|row| row.get(0)).collect();
-    assert_eq!(deposits, [5_000_000; 2], "rescued money is no deposit");
+    assert_eq!(deposits, [5_000_000, 5_000_000, 6_000_000], "rescued money is no deposit");
     let after = scene.balance().await.unwrap();
     let coins = scene.utxos().await.unwrap();
+    assert!(coins.iter().all(|coin| !coin.outpoint.starts_with(&taproot.to_string())), "{coins:?}");
     let ledger = Ledger::read(&scene, &[&closes_alice, &closes_bob], &[], &coins, since).await.unwrap();
     // Larger by our fee of 1 sat.
     let (_, ours) = ledger.spender(output_of(&closes_alice, held.amount_sat + 1)).unwrap();

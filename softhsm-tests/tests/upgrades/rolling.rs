@@ -6,7 +6,7 @@ use bitcoin::Amount;
 use holdfast_local::{Deployment, Outcome, Probe, programs::Programs};
 use holdfast_softhsm_tests::{PROMPT, Scene, Stream};
 
-use crate::money_on_chain::many_coins::deposit_many;
+use crate::money_on_chain::{many_coins::deposit_many, taproot::taproot_address};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the programs of a release: `make upgrade-test`"]
@@ -88,6 +88,37 @@ async fn an_upgrade_frees_the_coins_of_a_funding_that_is_too_large() {
     scene.wait_for("all coins to be free", PROMPT, is_free).await.unwrap();
     scene.ok(&["wallet", "consolidate", "--max-coins", "200"]);
     scene.unconfirmed_transaction("a spend of those coins").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of a release: `make upgrade-test`"]
+async fn a_taproot_deposit_during_a_rollback_is_found_after_it() {
+    let (old, new) = (Programs::in_folder(&crate::upgrades::release()), Programs::find().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let installed = Programs::in_folder(folder.path());
+    install(&new.signer, &installed.signer);
+    install_node(&new, &installed);
+    let builder = Deployment::builder().replicas(1).counterparties(&[]).durable(false);
+    let scene = Scene::install(builder, installed.clone()).await.unwrap();
+    crate::upgrades::configure_as_released(&scene);
+    scene.create_keys().await.unwrap();
+    scene.start_holdfast().await.unwrap();
+    let address = taproot_address(&scene).unwrap();
+    for (sat, next) in [(100_000, &old), (200_000, &new)] {
+        scene.bitcoind().pay(&[(address.clone(), Amount::from_sat(sat))]).await.unwrap();
+        scene.mine(6).await.unwrap();
+        // Its answer waits for a commit.
+        scene.ok(&["address"]);
+        install_node(next, &installed);
+        scene.restart_replicas().await.unwrap();
+    }
+    let are_reported = async || {
+        let rows = scene.postgres().client().await?.query("SELECT FROM holdfast_public.deposits", &[]).await?.len();
+        let seen = (rows, scene.balance().await?.onchain_spendable_sat, scene.entries().await?.balance_msat("wallet"));
+        Ok(Probe::when(seen == (2, 300_000, 300_000_000), (), || format!("{seen:?}")))
+    };
+    scene.wait_for("both deposits", PROMPT, are_reported).await.unwrap();
+    assert_eq!(scene.ok(&["wallet", "consolidate"])["coin_count"], 2);
 }
 
 fn install_node(programs: &Programs, installed: &Programs) {

@@ -10,7 +10,7 @@ use tokio::task::block_in_place;
 
 use crate::{peer::Kind, stage::Stage};
 
-const LISTS: [&str; 17] = [
+const LISTS: [&str; 18] = [
     "state",
     "version",
     "walletbalance",
@@ -27,6 +27,7 @@ const LISTS: [&str; 17] = [
     "fwdinghistory",
     "getnetworkinfo",
     "newaddress p2wkh",
+    "newaddress p2tr",
     "updatechanpolicy --base_fee_msat 500 --fee_rate_ppm 20 --time_lock_delta 80",
 ];
 

@@ -1,6 +1,6 @@
 //! The steps that open and close channels.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use holdfast_local::{Counterparty, Probe};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::PROMPT;
@@ -60,8 +60,7 @@ impl History<'_> {
             self.close(peer).await?;
         }
         scene.mine(6).await?;
-        let unexplained_msat = scene.ledger_is_equal().await?.unexplained_close_msat;
-        ensure!(unexplained_msat == 0 || !self.judge.given_up.is_empty(), "closes differ by {unexplained_msat} msat");
+        self.judge.explains_the_closes().await?;
         scene.mine_until_swept(30, |_| true).await?;
         scene.mine(6).await?;
         scene.take_over().await?;

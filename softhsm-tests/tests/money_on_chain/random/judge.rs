@@ -30,6 +30,8 @@ pub struct Judge<'a> {
     /// The accounts of the channels that a restore has closed, our last share according to the peer, and the cost of
     /// the commitment.
     pub given_up: Vec<(String, i64, i64)>,
+    /// For each of them, by how many millisatoshi our share had moved since the backup, and the height of the restore.
+    pub unbooked: Vec<(i64, u32)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -46,7 +48,9 @@ impl<'a> Judge<'a> {
         Ok(Self {
             scene,
             before: scene.entries().await?,
-            descriptors: json!([{ "desc": ours["receive"], "range": 300 }, { "desc": ours["change"], "range": 300 }]),
+            descriptors: Value::from_iter(
+                ["receive", "receive_taproot", "change"].map(|key| json!({ "desc": ours[key], "range": 300 })),
+            ),
             totals: Lightning::default(),
             forwarded_msat: 0,
             forgotten: Lightning { sent_msat: payments_msat.iter().sum(), ..Lightning::default() },
@@ -55,6 +59,7 @@ impl<'a> Judge<'a> {
             deposits: vec![],
             closes: 0,
             given_up: vec![],
+            unbooked: vec![],
         })
     }
 
@@ -77,6 +82,22 @@ impl<'a> Judge<'a> {
             Ok(Probe::when(is == must, must, || format!("the wallet has {is} msat, must have {must}")))
         };
         self.scene.wait_for("the ledger to agree with bitcoind", PROMPT, agrees).await
+    }
+
+    /// The node must report what restores have lost, for a day and unless it is dust, and no other difference in a close.
+    pub async fn explains_the_closes(&self) -> Result<()> {
+        let reported_msat = self.scene.ledger_is_equal().await?.unexplained_close_msat;
+        let (height, mut least_msat, mut most_msat) = (self.scene.bitcoind().height().await?, 0, 0);
+        // A commitment rounds our share to satoshi.
+        let reported = |msat: i64| if msat > 546_000 { msat } else { 0 };
+        for (msat, restored) in &self.unbooked {
+            least_msat += if height < restored + 144 { reported(msat - 1000) } else { 0 };
+            most_msat += reported(msat + 1000);
+        }
+        let expected = least_msat..=most_msat;
+        println!("closes differ by {reported_msat} msat");
+        ensure!(expected.contains(&reported_msat), "closes must differ by {expected:?} msat");
+        Ok(())
     }
 
     /// Once all channels are closed and swept, the wallet has all the money, and only dust is lost.

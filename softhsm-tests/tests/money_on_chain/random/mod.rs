@@ -95,11 +95,7 @@ fn the_ledger_agrees_with_bitcoind_and_the_peers_after_every_step_of_a_random_hi
 
 async fn run(seed: u64, rounds: u64) {
     let scene = Scene::with_channels().await.unwrap();
-    if seed % 3 == 1 {
-        // So many large coins that one is free, whatever waits for a block. No withdrawal needs the small ones.
-        deposit_many(&scene, 12, 5_000_000).await.unwrap();
-        deposit_many(&scene, 60, 1500).await.unwrap();
-    }
+    deposit_many(&scene, 60, 1500).await.unwrap();
     let since = scene.bitcoind().height().await.unwrap();
     let judge = Judge::new(&scene).await.unwrap();
     let rng = fastrand::Rng::with_seed(seed);

@@ -14,7 +14,7 @@ impl History<'_> {
     /// Restores a backup that lacks a few steps. Then the operator puts back the newest copy, or accepts the loss.
     pub async fn restore(&mut self) -> Result<()> {
         let scene = self.scene;
-        let at_backup = self.judge.lightning();
+        let (at_backup, old_shares) = (self.judge.lightning(), shares_msat(scene));
         scene.stop_replicas()?;
         let old = scene.postgres().back_up().await?;
         scene.start_replicas().await?;
@@ -26,7 +26,7 @@ impl History<'_> {
         }
         // Its answer waits until the signer knows that the backup is old.
         self.take(Step::Withdraw).await?;
-        self.new_address()?;
+        self.new_address(true)?;
         let (channels, shares) = (scene.channels().await?, shares_msat(scene));
 
         scene.stop_replicas()?;
@@ -55,6 +55,8 @@ impl History<'_> {
                 let account = format!("channel:{}", channel.channel_id);
                 let (_, share_msat) = shares.iter().find(|(of, _)| *of == account).context("the channel's share")?;
                 let cost_msat = self.commitment_cost_msat(&channel).await?;
+                let (_, old_msat) = old_shares.iter().find(|(of, _)| *of == account).context("the old share")?;
+                self.judge.unbooked.push(((share_msat - old_msat).abs(), scene.bitcoind().height().await?));
                 self.judge.given_up.push((account, *share_msat, cost_msat));
                 self.closed(peer).await?;
                 without_channel.push(peer);

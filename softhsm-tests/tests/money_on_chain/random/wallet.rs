@@ -11,7 +11,8 @@ use crate::money_on_chain::double_spends::{senders_address, spend};
 
 impl History<'_> {
     pub async fn deposit(&mut self, sat: u64) -> Result<()> {
-        let txid = self.scene.bitcoind().pay(&[(self.new_address()?, Amount::from_sat(sat))]).await?;
+        let txid =
+            self.scene.bitcoind().pay(&[(self.new_address(sat.is_multiple_of(2))?, Amount::from_sat(sat))]).await?;
         self.judge.deposits.push((txid, sat));
         Ok(())
     }
@@ -19,7 +20,7 @@ impl History<'_> {
     /// The sender replaces a deposit that the node has seen, in the mempool or in a block. They pay less, or nothing.
     pub async fn replace_deposit(&mut self, sat: u64) -> Result<()> {
         const FEE_SAT: u64 = 5000;
-        let (scene, bitcoind, ours) = (self.scene, self.scene.bitcoind(), self.new_address()?);
+        let (scene, bitcoind, ours) = (self.scene, self.scene.bitcoind(), self.new_address(sat.is_multiple_of(2))?);
         let publish = async |tx: &Transaction| bitcoind.rpc("sendrawtransaction", &[json!(serialize_hex(tx))]).await;
         let source = bitcoind.pay(&[(senders_address(), Amount::from_sat(sat))]).await?;
         let coin = (output_of(&bitcoind.unconfirmed(source).await?, sat), sat);
@@ -63,8 +64,8 @@ impl History<'_> {
         }
     }
 
-    pub fn new_address(&self) -> Result<Address> {
-        let answer = self.scene.ok(&["address"]);
+    pub fn new_address(&self, taproot: bool) -> Result<Address> {
+        let answer = if taproot { self.scene.ok(&["address", "--taproot"]) } else { self.scene.ok(&["address"]) };
         Ok(answer["address"].as_str().context("an address")?.parse::<Address<_>>()?.assume_checked())
     }
 }
