@@ -24,6 +24,12 @@ async fn opens_chosen_fees_and_messages_come_with_orders() {
         let send: v1::SendCoinsRequest = asks(&format!("wallet send {ADDRESS} 5000sat {flags}"), "send_coins").await;
         assert_eq!(terms(&send.order).onchain_fee_sat, fee_sat);
     }
+    for (flags, fee_sat) in [("--fee-rate 2", 68_088), ("--fee-rate 2 --max-coins 10", 1448), ("--max-fee 700sat", 700)]
+    {
+        let merge: v1::ConsolidateCoinsRequest =
+            asks(&format!("wallet consolidate {flags}"), "consolidate_coins").await;
+        assert_eq!(terms(&merge.order).onchain_fee_sat, fee_sat);
+    }
     let sign: v1::SignMessageRequest = asks("sign-message abc", "sign_message").await;
     assert!(hex::encode(terms(&sign.order).message_hash).starts_with("ba7816bf8f01cfea"));
 }
