@@ -29,13 +29,14 @@ const HTLCS: [Htlc; 2] = [
 const PAYER: [Move; 3] =
     [Move::Market(10), Move::Open { funder: Funder::Peer(BTC), anchors: true }, Move::In(0, Act::Confirm(3))];
 const PAYEE: Move = Move::Open { funder: Funder::Customer(BTC), anchors: true };
-const SMALLEST: Small<'static> = Small { start: &[PAYEE], reaches: &[Reach::Both], moments: &[IN - 6], others: &[] };
+const SMALLEST: Small<'static> =
+    Small { start: &[PAYEE], reaches: [&[Reach::Both]; 2], moments: &[IN - 6], others: &[] };
 
 struct Small<'a> {
     /// The moves before the search. They open the outgoing channel.
     start: &'a [Move],
     /// Each side of each channel can add the payment's HTLC once, and end it in any way.
-    reaches: &'a [Reach],
+    reaches: [&'a [Reach]; 2],
     /// The heights at which the thief acts, besides the first.
     moments: &'a [u32],
     /// Further moves, which he can make in every state.
@@ -56,19 +57,21 @@ fn a_forward_is_safe_at_every_moment() {
 #[test]
 #[ignore = "takes minutes: `make adversary`"]
 fn a_forward_is_safe_whichever_side_lags() {
-    Small {
-        reaches: &[Reach::One(OURS), Reach::Unrevoked(THEIRS)],
-        others: &[0, 1].map(|of| Move::In(of, Act::Revoke(THEIRS))),
-        ..SMALLEST
+    // One channel at a time, because their states multiply.
+    for of in [0, 1] {
+        let mut reaches = SMALLEST.reaches;
+        reaches[of] = &[Reach::One(OURS), Reach::Unrevoked(THEIRS)];
+        Small { reaches, others: &[Move::In(of, Act::Revoke(THEIRS))], ..SMALLEST }.search();
     }
-    .search();
 }
 
 #[test]
 #[ignore = "takes minutes: `make adversary`"]
 fn a_forward_is_safe_whichever_commitment_confirms() {
     let closes = [Act::Publish(OURS, 0), Act::Publish(THEIRS, 0), Act::Publish(THEIRS, 1)];
-    Small { others: [0, 1].map(|of| closes.map(|close| Move::In(of, close))).as_flattened(), ..SMALLEST }.search();
+    for of in [0, 1] {
+        Small { others: &closes.map(|close| Move::In(of, close)), ..SMALLEST }.search();
+    }
 }
 
 #[test]
@@ -130,7 +133,7 @@ impl Small<'_> {
         let mut moves: Vec<_> = self.others.iter().copied().filter(is_open).collect();
         moves.extend(self.moments.iter().find(|moment| **moment > world.height()).map(|moment| Move::Until(*moment)));
         for (of, htlc) in HTLCS.into_iter().enumerate() {
-            for reach in self.reaches {
+            for reach in self.reaches[of] {
                 let side = match reach {
                     Reach::Both => THEIRS,
                     Reach::One(side) | Reach::Unrevoked(side) => *side,
