@@ -6,7 +6,7 @@
 //! - [`error`]: why a call failed, and what to do;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
 //! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay;
-//! - [`receipts`]: the signers' word that a payment has arrived.
+//! - [`receipts`]: the signers' word that a payment has arrived; [`fundings`]: that another wallet may fund channels.
 
 // Before the modules, because they use its macros.
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
@@ -14,6 +14,7 @@ include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 pub mod encoded;
 pub mod error;
 pub mod front;
+pub mod fundings;
 pub mod identity;
 #[cfg(feature = "lightning")]
 pub mod lightning;

@@ -4,8 +4,8 @@ use clap::{Parser, Subcommand};
 
 use crate::{
     commands::{
-        channel, channel_backup, database, doctor, forward, front, graph, invoice, leader, manual::ManualCommand,
-        offer, order, payment, peer, pki, refund, signer, wallet, watch,
+        channel, channel_backup, database, doctor, forward, front, funding, graph, invoice, leader,
+        manual::ManualCommand, offer, order, payment, peer, pki, refund, signer, wallet, watch,
     },
     settings::Connection,
 };
@@ -48,6 +48,9 @@ pub enum Command {
     /// Open, close and list channels, and set their fees
     #[command(subcommand)]
     Channel(channel::Command),
+    /// Open several channels at once, or from a cold wallet
+    #[command(subcommand)]
+    Funding(funding::Command),
     /// Back up the list of channels, and recover funds with it
     #[command(subcommand)]
     ChannelBackup(channel_backup::Command),

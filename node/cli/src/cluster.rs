@@ -122,6 +122,10 @@ impl Cluster {
         self.info.get_or_try_init(|| self.on_leader(Call::Quick(None), call)).await
     }
 
+    pub fn pins(&self) -> Option<&Pins> {
+        self.settings.pins.as_ref()
+    }
+
     /// Runs a check, if pins are configured.
     pub fn with_pins(&self, check: impl FnOnce(&Pins) -> Result<(), Mismatch>) -> Result<(), Failure> {
         let checked = self.settings.pins.as_ref().map_or(Ok(()), check);

@@ -102,6 +102,7 @@ async fn run(args: Args) -> Result<Output, Failure> {
         Command::Address(new) => new.run(&cluster()?).await,
         Command::Payments(list) => payment::Command::List(list).run(&cluster()?).await,
         Command::Channel(command) => command.run(&cluster()?).await,
+        Command::Funding(command) => command.run(&cluster()?).await,
         Command::ChannelBackup(command) => command.run(&cluster()?).await,
         Command::Database(command) => command.run(&cluster()?).await,
         Command::Forward(command) => command.run(&cluster()?).await,

@@ -28,8 +28,10 @@
 //! ```
 
 mod failure;
+pub mod fundings;
 mod node;
 mod pins;
+mod psbt;
 mod replicas;
 mod watch;
 
@@ -40,6 +42,7 @@ pub use self::{
     failure::{Cause, Failure, Problem},
     node::{Node, Patience},
     pins::{Mismatch, Pins},
+    psbt::WalletFile,
     replicas::{Answer, Client, Replicas, Seen},
     watch::{Step, Watch},
 };

@@ -60,6 +60,10 @@ impl Pins {
         self.node_id
     }
 
+    pub fn network(&self) -> Network {
+        self.network
+    }
+
     /// Checks any answer of the API. Those pass that name nothing to pay to.
     pub fn check(&self, answer: &dyn Any) -> Result<(), Mismatch> {
         fn on<T: 'static>(answer: &dyn Any, check: impl Fn(&T) -> Result<(), Mismatch>) -> Result<(), Mismatch> {

@@ -23,6 +23,9 @@ pub struct WalletConfig {
     /// The wallet merges small coins by itself while fees are at most this.
     #[serde(deserialize_with = "consolidation_rate")]
     pub consolidate_up_to_sat_per_vb: Option<u32>,
+    /// The most that the wallet keeps besides the reserve. The rest goes to the signers' cold descriptor.
+    #[serde(deserialize_with = "ceiling")]
+    pub ceiling_sat: Option<u64>,
 }
 
 impl WalletConfig {
@@ -43,6 +46,7 @@ impl Default for WalletConfig {
             reserve_per_channel_sat: None,
             deposit_confirmations: 6,
             consolidate_up_to_sat_per_vb: None,
+            ceiling_sat: None,
         }
     }
 }
@@ -53,6 +57,14 @@ fn fee_rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error>
 
 fn consolidation_rate<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
     within("consolidate_up_to_sat_per_vb", 1..=20, deserializer).map(Some)
+}
+
+/// What stays must pay the transfer's fee.
+fn ceiling<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    match u64::deserialize(deserializer)? {
+        sat @ 100_000.. => Ok(Some(sat)),
+        other => Err(D::Error::custom(format!("ceiling_sat must be at least 100000, is {other}"))),
+    }
 }
 
 /// BOLT 2 allows 483 in each direction.

@@ -13,6 +13,7 @@ mod clock;
 mod commands;
 mod config;
 mod feed;
+mod funding;
 mod gateway;
 mod health;
 mod lnd;

@@ -62,6 +62,33 @@ impl LeaderCalls for ApiCalls {
         self.recorded(self.0.channels.open(request)).await
     }
 
+    async fn open_channels(&self, request: v1::OpenChannelsRequest) -> Result<v1::Funding, Error> {
+        self.recorded(self.0.channels.open_many(request)).await
+    }
+
+    async fn propose_funding(&self, request: v1::ProposeFundingRequest) -> Result<v1::Funding, Error> {
+        self.recorded(self.0.channels.propose_funding(request)).await
+    }
+
+    async fn publish_funding(&self, request: v1::PublishFundingRequest) -> Result<v1::Funding, Error> {
+        self.recorded(self.0.channels.publish_funding(request)).await
+    }
+
+    async fn cancel_funding(&self, request: v1::CancelFundingRequest) -> Result<v1::Funding, Error> {
+        self.recorded(self.0.channels.cancel_funding(request)).await
+    }
+
+    async fn get_funding(&self, request: v1::GetFundingRequest) -> Result<v1::Funding, Error> {
+        self.0.channels.get_funding(request).await
+    }
+
+    async fn get_pending_fundings(
+        &self,
+        _: v1::GetPendingFundingsRequest,
+    ) -> Result<v1::GetPendingFundingsResponse, Error> {
+        self.0.channels.pending_fundings().await
+    }
+
     async fn close_channel(&self, request: v1::CloseChannelRequest) -> Result<v1::Channel, Error> {
         self.0.channels.close(request).await
     }

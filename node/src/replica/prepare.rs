@@ -100,6 +100,7 @@ impl Replica {
             acceptance: self.config.channels.clone(),
             reserve: self.config.wallet.reserve(),
             consolidation_sat_per_vb: self.config.wallet.consolidate_up_to_sat_per_vb,
+            ceiling_sat: self.config.wallet.ceiling_sat,
             leave_backup: self.config.peers.leave_backup,
             reader: Arc::new(PgReader::of_primary(self.config.postgres.clone())),
             peers,

@@ -261,6 +261,26 @@ impl RemoteKeys {
         self.attempt("sign_receipts", |signer| signer.sign_receipts(request.clone()))
     }
 
+    /// Returns the signers' confirmation that another wallet may fund these outputs, or cancels it. Blocks.
+    pub fn confirm_funding(
+        &self,
+        funding_id: [u8; 16],
+        transaction: &bitcoin::Transaction,
+        outputs: Vec<u32>,
+        cancel: bool,
+    ) -> Result<Vec<u8>, Error> {
+        // The peers' signatures may still wait here.
+        self.0.steps.tell_all();
+        let (funding_id, transaction) = (funding_id.to_vec(), bitcoin::consensus::serialize(transaction));
+        let request = v1::ConfirmFundingRequest { term: self.0.session.term, funding_id, transaction, outputs, cancel };
+        Ok(self.attempt("confirm_funding", |signer| signer.confirm_funding(request.clone()))?.signature)
+    }
+
+    /// Like [`Self::close_destinations`], for the descriptor of a cold wallet. Empty if there is none.
+    pub fn cold_descriptor(&self) -> Result<String, Error> {
+        Ok(self.attempt("get_node_info", |signer| signer.get_node_info(v1::GetNodeInfoRequest {}))?.cold_descriptor)
+    }
+
     /// Like LDK's `sign_message`, with an operator's order for it. Blocks.
     pub fn message_signature(&self, message: Vec<u8>, order: Option<v1::SignedOrder>) -> Result<String, Error> {
         let request = v1::SignMessageRequest { term: self.0.session.term, message, order };

@@ -12,6 +12,11 @@ macro_rules! method {
             Err(Error::Internal("this transport does not implement `sign_receipts`".into()))
         }
     };
+    (confirm_funding($request:ident) -> $response:ident) => {
+        fn confirm_funding(&self, _request: v1::$request) -> Result<v1::$response, Error> {
+            Err(Error::Internal("this transport does not implement `confirm_funding`".into()))
+        }
+    };
     ($call:ident($request:ident) -> $response:ident) => {
         fn $call(&self, request: v1::$request) -> Result<v1::$response, Error>;
     };

@@ -3,6 +3,8 @@
 use bitcoin::{Address, Network, Script, ScriptBuf, address::NetworkUnchecked};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
+use super::cold::ColdWallet;
+
 /// The `[rules]` of the signer's configuration. Each limit is optional; an unknown name is an error.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -38,6 +40,8 @@ pub struct RulesConfig {
     /// `close-destination`, `onchain-outputs`: addresses that money may go to, besides the node's own.
     #[serde(deserialize_with = "addresses")]
     pub destinations: Vec<Address<NetworkUnchecked>>,
+    /// The same for the first addresses of a wallet.
+    pub cold_descriptor: Option<ColdWallet>,
     /// `invoice`: the longest time for which an invoice may be valid.
     pub invoice_max_expiry_secs: u64,
 }
@@ -71,6 +75,7 @@ impl Default for RulesConfig {
             onchain_daily_deadline_fee_sat: 10_000_000,
             daily_funding_sat: 1_000_000_000,
             destinations: Vec::new(),
+            cold_descriptor: None,
             invoice_max_expiry_secs: 365 * 24 * 3600,
         }
     }
@@ -79,6 +84,9 @@ impl Default for RulesConfig {
 impl RulesConfig {
     /// Fails with the first destination that belongs to another network.
     pub fn check_network(&self, network: Network) -> Result<(), String> {
+        if self.cold_descriptor.as_ref().is_some_and(|cold| !cold.is_on(network)) {
+            return Err(format!("rules.cold_descriptor: its keys are not for {network}"));
+        }
         match self.destinations.iter().find(|address| !address.is_valid_for_network(network)) {
             Some(address) => {
                 Err(format!("rules.destinations: {} is not an address of {network}", address.assume_checked_ref()))
@@ -94,6 +102,7 @@ impl RulesConfig {
 
     pub fn is_destination(&self, script: &Script) -> bool {
         self.destination_scripts().any(|destination| *destination == *script)
+            || self.cold_descriptor.as_ref().is_some_and(|cold| cold.has(script))
     }
 }
 

@@ -18,6 +18,7 @@ pub mod bound;
 mod bytes;
 pub mod chain;
 pub mod channel;
+pub mod cold;
 pub mod guard_behind;
 pub mod identity;
 pub mod invoice;
@@ -94,7 +95,7 @@ rules! {
         ChannelType = "channel-type",
         /// A delay that gives you too little time to punish a cheating peer, or locks your money for too long.
         ContestDelay = "contest-delay",
-        /// Splices, unless you allow them. Holdfast's own node does not splice.
+        /// Splices, unless you allow them. Confirming an output of a PSBT that is no new channel of yours.
         FundingScript = "funding-script",
         /// Moving too much of the wallet into new channels in one day.
         FundingMax = "funding-max",

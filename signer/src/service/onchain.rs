@@ -134,7 +134,7 @@ impl<'a> WalletSpend<'a> {
         outputs::check_payees(draft, leaving.len())?;
         let mut payments: BTreeMap<&Script, u64> = BTreeMap::new();
         for index in leaving {
-            if let Some(keys_id) = self.funded_channel(draft, index)? {
+            if let Some(keys_id) = funded_channel(draft, &self.transaction, index)? {
                 outputs::fund_channel(draft, limits, &self.transaction, index, &keys_id)?;
             } else {
                 let TxOut { value, script_pubkey } = &self.transaction.output[index];
@@ -192,20 +192,24 @@ impl<'a> WalletSpend<'a> {
         let output = self.transaction.output.get(index).filter(|_| self.spends(commitment, index))?;
         (commitment.second_level.as_ref() == Some(&output.script_pubkey)).then_some(output.value)
     }
+}
 
-    /// The channel that an output funds, if we open it and the peer has signed our first commitment. Then we can get
-    /// the money back.
-    fn funded_channel(&self, draft: &Draft<'_>, index: usize) -> Result<Option<[u8; 32]>, Error> {
-        let Ok(vout) = u16::try_from(index) else { return Ok(None) };
-        let outpoint = FundingOutpoint { txid: Bytes(self.transaction.compute_txid().to_byte_array()), vout };
-        for (keys_id, channel) in draft.channels().filter(|(_, channel)| !channel.lost) {
-            let countersigned = channel.funding(outpoint).filter(|funding| !funding.holder.is_empty());
-            let Some(funding) = countersigned else { continue };
-            let parameters = recorded_parameters(funding)?;
-            if parameters.is_outbound_from_holder && funding_output(&parameters)? == self.transaction.output[index] {
-                return Ok(Some(keys_id));
-            }
+/// The channel that an output funds, if we open it and the peer has signed our first commitment. Then we can get
+/// the money back.
+pub(super) fn funded_channel(
+    draft: &Draft<'_>,
+    transaction: &Transaction,
+    index: usize,
+) -> Result<Option<[u8; 32]>, Error> {
+    let Ok(vout) = u16::try_from(index) else { return Ok(None) };
+    let outpoint = FundingOutpoint { txid: Bytes(transaction.compute_txid().to_byte_array()), vout };
+    for (keys_id, channel) in draft.channels().filter(|(_, channel)| !channel.lost) {
+        let countersigned = channel.funding(outpoint).filter(|funding| !funding.holder.is_empty());
+        let Some(funding) = countersigned else { continue };
+        let parameters = recorded_parameters(funding)?;
+        if parameters.is_outbound_from_holder && funding_output(&parameters)? == transaction.output[index] {
+            return Ok(Some(keys_id));
         }
-        Ok(None)
     }
+    Ok(None)
 }

@@ -111,6 +111,7 @@ calls! {
     // The wallet.
     Lead     Logged  sign_spendable_outputs(SignSpendableOutputsRequest) -> SignSpendableOutputsResponse;
     Lead     Logged  sign_wallet_psbt(SignWalletPsbtRequest) -> SignWalletPsbtResponse { large: true };
+    Token    Logged  confirm_funding(ConfirmFundingRequest) -> SignatureResponse { stoppable: true };
 
     // Operators.
     Look     Quiet   get_status(GetStatusRequest) -> GetStatusResponse;

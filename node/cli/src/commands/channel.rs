@@ -86,7 +86,7 @@ pub struct Close {
     /// Do not ask for confirmation
     #[arg(short, long, requires = "force")]
     yes: bool,
-    /// Pay the node's balance to this address, which the signer must allow [default: the wallet]
+    /// Pay the node's balance to this address, which the signer must allow, or `cold` for its cold descriptor [default: the wallet]
     #[arg(long, value_name = "ADDRESS")]
     to: Option<String>,
     /// Fee rate to propose for the closing transaction
@@ -186,7 +186,8 @@ impl Open {
         let key = self.once.key()?;
         let capacity_sat = self.capacity.whole_sat();
         let (push_msat, rate) = (self.push.msat.unsigned_abs(), self.fee_rate.map(|rate| rate.0));
-        let open = capacity_sat.map(|sat| terms::open(sat.unsigned_abs(), push_msat, rate));
+        let open =
+            capacity_sat.map(|sat| terms::once(&key.to_string(), terms::open(sat.unsigned_abs(), push_msat, rate)));
         let request = v1::OpenChannelRequest {
             node_id: self.peer.node_id.0,
             address: self.peer.address.map(|address| address.to_string()).unwrap_or_default(),

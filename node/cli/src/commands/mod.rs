@@ -6,6 +6,7 @@ pub mod database;
 pub mod doctor;
 pub mod forward;
 pub mod front;
+pub mod funding;
 pub mod graph;
 pub mod init;
 pub mod invoice;

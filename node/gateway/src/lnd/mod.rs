@@ -7,6 +7,7 @@ mod channels;
 mod convert;
 mod errors;
 mod forwards;
+mod fundings;
 mod graph;
 mod invoices;
 mod lists;
@@ -71,6 +72,8 @@ calls! {
         Read    SubscribeChannelEvents streaming(channels::subscribe) "GET /v1/channels/subscribe";
         Admin   OpenChannelSync unary(opening::open_sync) "POST /v1/channels";
         Admin   OpenChannel streaming(opening::open) "POST /v1/channels/stream";
+        Admin   BatchOpenChannel unary(fundings::batch) "POST /v1/channels/batch";
+        Admin   FundingStateStep unary(fundings::step) "POST /v1/funding/step";
         Admin   CloseChannel streaming(opening::close)
                     "DELETE /v1/channels/{channel_point.funding_txid_str}/{channel_point.output_index}";
 

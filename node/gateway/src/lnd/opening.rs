@@ -11,8 +11,10 @@ use super::{
     channels::{is_open, is_waiting, pending_update},
     convert::{self, channel_point, channel_point_text, fee_rate, txid_bytes},
     errors::refuse,
+    fundings,
     proto::lnrpc::{
-        self, CommitmentType, close_status_update::Update as Closing, open_status_update::Update as Opening,
+        self, CommitmentType, close_status_update::Update as Closing, funding_shim::Shim,
+        open_status_update::Update as Opening,
     },
 };
 use crate::{
@@ -21,16 +23,25 @@ use crate::{
     spending::RateFrom,
 };
 
-/// While a close is negotiated.
-const SOON: Duration = Duration::from_millis(250);
+/// While peers negotiate.
+pub const SOON: Duration = Duration::from_millis(250);
 
 pub async fn open_sync(call: Call, request: lnrpc::OpenChannelRequest) -> Result<lnrpc::ChannelPoint, Status> {
     Ok(channel_point(&fund(&call, request).await?.funding_outpoint))
 }
 
-pub async fn open(call: Call, request: lnrpc::OpenChannelRequest, answers: Answers) -> Result<(), Status> {
-    let mut channel = fund(&call, request).await?;
-    let (funding, pending_chan_id) = (channel.funding_outpoint.clone(), convert::bytes(&channel.channel_id));
+pub async fn open(call: Call, mut request: lnrpc::OpenChannelRequest, answers: Answers) -> Result<(), Status> {
+    let (pending_chan_id, mut channel) = match request.funding_shim.take().and_then(|shim| shim.shim) {
+        Some(Shim::PsbtShim(shim)) => {
+            (shim.pending_chan_id.clone(), fundings::with_psbt(&call, request, shim, &answers).await?)
+        }
+        other => {
+            refuse(&[("chan_point_shim", other.is_some())])?;
+            let channel = fund(&call, request).await?;
+            (convert::bytes(&channel.channel_id), channel)
+        }
+    };
+    let funding = channel.funding_outpoint.clone();
     let status = |update| lnrpc::OpenStatusUpdate { pending_chan_id: pending_chan_id.clone(), update: Some(update) };
     answers.send(&status(Opening::ChanPending(pending_update(&funding)))).await;
     while channel.state() == ChannelState::Pending {
@@ -47,15 +58,35 @@ pub async fn open(call: Call, request: lnrpc::OpenChannelRequest, answers: Answe
 
 /// Returns once the channel has its funding transaction.
 async fn fund(call: &Call, request: lnrpc::OpenChannelRequest) -> Result<v1::Channel, Status> {
+    let lnrpc::OpenChannelRequest { sat_per_vbyte, sat_per_byte, target_conf, .. } = request;
+    let (mut request, fees) = parse(request)?;
+    request.fee_rate_sat_per_vb = fee_rate(call, sat_per_vbyte, sat_per_byte, target_conf).await?;
+    call.authorise_channel(&mut request, RateFrom::of_target(target_conf)).await?;
+    let channel = loop {
+        let channel = ask!(call, open_channel, request.clone()).await?;
+        match (channel.funding_outpoint.is_empty(), channel.state()) {
+            (false, _) => break channel,
+            (true, ChannelState::Closed) => return Err(Status::aborted(channel.close_reason)),
+            (true, _) => sleep(POLL).await,
+        }
+    };
+    set_fees(call, &channel, fees).await?;
+    Ok(channel)
+}
+
+/// The channel without its transaction's fee rate, and its fees for forwarding.
+pub fn parse(
+    request: lnrpc::OpenChannelRequest,
+) -> Result<(v1::OpenChannelRequest, v1::SetChannelPolicyRequest), Status> {
     let lnrpc::OpenChannelRequest {
         node_pubkey,
         node_pubkey_string,
         local_funding_amount,
         push_sat,
         private,
-        sat_per_vbyte,
-        sat_per_byte,
-        target_conf,
+        sat_per_vbyte: _,
+        sat_per_byte: _,
+        target_conf: _,
         min_htlc_msat,
         remote_max_htlcs,
         remote_max_value_in_flight_msat,
@@ -84,9 +115,10 @@ async fn fund(call: &Call, request: lnrpc::OpenChannelRequest) -> Result<v1::Cha
         ("max_local_csv", max_local_csv != 0),
         ("min_confs above 1", min_confs > 1),
         ("close_address", !close_address.is_empty()),
-        ("funding_shim", funding_shim.is_some()),
+        ("funding_shim without a stream", funding_shim.is_some()),
         ("zero_conf", zero_conf),
-        ("scid_alias", scid_alias),
+        // Private channels always have an alias.
+        ("scid_alias with a public channel", scid_alias && !private),
         ("remote_chan_reserve_sat", remote_chan_reserve_sat != 0),
         ("fund_max", fund_max),
         ("outpoints", !outpoints.is_empty()),
@@ -101,41 +133,30 @@ async fn fund(call: &Call, request: lnrpc::OpenChannelRequest) -> Result<v1::Cha
         ("a fee_rate above 1000000", use_fee_rate && fee_ppm > 1_000_000),
         ("a base_fee above 2147483647", use_base_fee && i32::try_from(base_fee).is_err()),
     ])?;
-    let mut request = v1::OpenChannelRequest {
+    let request = v1::OpenChannelRequest {
         node_id: if node_pubkey.is_empty() { node_pubkey_string } else { hex::encode(node_pubkey) },
         capacity_sat: local_funding_amount,
         push_msat: convert::msat(push_sat, 0)?.unwrap_or(0),
         announce: !private,
-        fee_rate_sat_per_vb: fee_rate(call, sat_per_vbyte, sat_per_byte, target_conf).await?,
         min_htlc_msat: (min_htlc_msat != 0).then_some(min_htlc_msat),
         max_htlcs: (remote_max_htlcs != 0).then(|| count(remote_max_htlcs)),
         max_in_flight_percent: (remote_max_value_in_flight_msat != 0)
             .then(|| count(remote_max_value_in_flight_msat / percent_msat)),
         ..Default::default()
     };
-    call.authorise_channel(&mut request, RateFrom::of_target(target_conf)).await?;
-    let channel = loop {
-        let channel = ask!(call, open_channel, request.clone()).await?;
-        match (channel.funding_outpoint.is_empty(), channel.state()) {
-            (false, _) => break channel,
-            (true, ChannelState::Closed) => return Err(Status::aborted(channel.close_reason)),
-            (true, _) => sleep(POLL).await,
-        }
-    };
-    if use_base_fee || use_fee_rate {
-        let (base_fee_msat, fee_ppm) = (use_base_fee.then(|| count(base_fee)), use_fee_rate.then(|| count(fee_ppm)));
-        let policy = v1::SetChannelPolicyRequest {
-            channel_id: channel.channel_id.clone(),
-            base_fee_msat,
-            fee_ppm,
-            cltv_delta: None,
-        };
+    let (base_fee_msat, fee_ppm) = (use_base_fee.then(|| count(base_fee)), use_fee_rate.then(|| count(fee_ppm)));
+    Ok((request, v1::SetChannelPolicyRequest { base_fee_msat, fee_ppm, ..Default::default() }))
+}
+
+pub async fn set_fees(call: &Call, channel: &v1::Channel, fees: v1::SetChannelPolicyRequest) -> Result<(), Status> {
+    if fees.base_fee_msat.or(fees.fee_ppm).is_some() {
+        let policy = v1::SetChannelPolicyRequest { channel_id: channel.channel_id.clone(), ..fees };
         let unset = |status: Status| {
             format!("channel {} is funded, but its fees are not set: {}", channel.funding_outpoint, status.message())
         };
         ask!(call, set_channel_policy, policy).await.map_err(|status| Status::unknown(unset(status)))?;
     }
-    Ok(channel)
+    Ok(())
 }
 
 pub async fn close(call: Call, request: lnrpc::CloseChannelRequest, answers: Answers) -> Result<(), Status> {
@@ -183,8 +204,12 @@ pub async fn close(call: Call, request: lnrpc::CloseChannelRequest, answers: Ans
     Ok(())
 }
 
-async fn later(call: &Call, channel: v1::Channel, pause: Duration) -> Result<v1::Channel, Status> {
-    let waited = call.gateway.stopping.run_until_cancelled(sleep(pause)).await;
-    waited.ok_or_else(|| Status::unavailable("this gateway is shutting down; the node goes on with the channel"))?;
+pub async fn pause(call: &Call, time: Duration) -> Result<(), Status> {
+    let waited = call.gateway.stopping.run_until_cancelled(sleep(time)).await;
+    waited.ok_or_else(|| Status::unavailable("this gateway is shutting down; the node goes on with the channel"))
+}
+
+async fn later(call: &Call, channel: v1::Channel, time: Duration) -> Result<v1::Channel, Status> {
+    pause(call, time).await?;
     ask!(call, get_channel, v1::GetChannelRequest { channel_id: channel.channel_id, ..Default::default() }).await
 }

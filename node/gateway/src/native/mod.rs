@@ -18,6 +18,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
 use tonic::Status;
 
 use crate::{
+    funding,
     gateway::{Call, ask, misuse, new_key},
     methods::{Answers, Api, Handler, Method, streaming, unary},
     receiving::Confirmed,
@@ -66,6 +67,12 @@ fn handler(descriptor: &MethodDescriptor, role: OperatorRole) -> Option<Handler>
         "BumpTransaction" => unary(bump),
         "ConsolidateCoins" => unary(consolidate),
         "OpenChannel" => unary(open_channel),
+        "OpenChannels" => unary(|call, request| async move { funding::open(&call, request, RateFrom::Client).await }),
+        "GetFunding" => unary(|call, request: v1::GetFundingRequest| async move {
+            funding::get(&call, funding::parse_id(&request.funding_id)?).await
+        }),
+        "ProposeFunding" => unary(funding::propose),
+        "PublishFunding" => unary(funding::publish),
         "CloseChannel" => unary(|call, request| async move { call.close_channel(request, RateFrom::Client).await }),
         "SignMessage" => unary(|call, request| async move { call.sign_message(request).await }),
         // Any other call with this role would spend past the token's budget. A probe cannot be claimed.

@@ -207,7 +207,7 @@ fn same_hash(asked: &str, sent: &str) -> Result<(), Status> {
     Mismatch::unless(pasted(asked).eq_ignore_ascii_case(sent), "another payment than the requested one").map_err(refuse)
 }
 
-fn refuse(mismatch: Mismatch) -> Status {
+pub fn refuse(mismatch: Mismatch) -> Status {
     tracing::error!(%mismatch, "refused an answer");
     node::status(Error::refused("pins", mismatch.to_string()))
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bitcoin::{Address, Transaction};
+use bitcoin::{Address, Script, Transaction};
 use holdfast_chain::MAX_FEE_RATE;
 use holdfast_model::{KvKey, KvWrite};
 use holdfast_proto::{error::Error, node::v1};
@@ -23,6 +23,8 @@ use crate::calls::parse;
 /// The signer's rule for the destination of a cooperative close. The node checks it first, because a close that has begun
 /// cannot change its destination.
 const CLOSE_DESTINATION: &str = "close-destination";
+/// In place of an address: the next one of the cold wallet.
+const COLD: &str = "cold";
 /// The namespace of destinations that operators named, by channel id.
 const DESTINATIONS: &str = "close-destinations";
 /// How long a cooperative close waits for a moment at which its channel is at rest, and how often it looks.
@@ -32,20 +34,25 @@ const AGAIN: Duration = Duration::from_millis(5);
 impl Channels {
     pub async fn close(&self, request: v1::CloseChannelRequest) -> Result<v1::Channel, Error> {
         self.calls.must_run()?;
-        let wanted = CloseRequest::parse(&request, |address| parse::address(address, self.network))?;
+        let is_cold = request.address == COLD;
+        let cold = is_cold.then(|| block_in_place(|| self.cold.unused())).transpose()?;
+        let wanted = CloseRequest::parse(&request, |address| match &cold {
+            Some(cold) => Ok(cold.address.clone()),
+            None => parse::address(address, self.network),
+        })?;
         let channel = match self.find(&request.channel_id) {
             Ok(channel) => channel,
             // A repeated call may come after the close.
             Err(Error::NotFound(_)) => {
                 let closed = self.by_id(&parse::hash("channel_id", &request.channel_id)?).await?;
-                return self.closed_before(closed, wanted.address.as_ref()).await;
+                return self.closed_before(closed, wanted.address.as_ref(), is_cold).await;
             }
             Err(error) => return Err(error),
         };
         // After a takeover, LDK shows a closing channel as open until its peer is back.
         let known = self.message(&channel);
         if known.state() == v1::ChannelState::Closing && !wanted.force {
-            return self.closed_before(known, wanted.address.as_ref()).await;
+            return self.closed_before(known, wanted.address.as_ref(), is_cold).await;
         }
         if self.restore.doubt(&channel.channel_id).is_some() {
             self.restore.admit()?;
@@ -100,6 +107,7 @@ impl Channels {
             if let Some(destination) = &destination {
                 self.calls.queue().kv(destination.clone());
             }
+            cold.iter().for_each(|address| self.cold.used(address));
             Ok::<_, Error>(true)
         };
         let asked = Instant::now();
@@ -134,13 +142,22 @@ impl Channels {
 
     /// The answer for a channel that was closing or closed when the call came. The close cannot change its destination, so
     /// this fails if the operator names one that an earlier call has not named.
-    async fn closed_before(&self, channel: v1::Channel, address: Option<&Address>) -> Result<v1::Channel, Error> {
+    async fn closed_before(
+        &self,
+        channel: v1::Channel,
+        address: Option<&Address>,
+        is_cold: bool,
+    ) -> Result<v1::Channel, Error> {
         let Some(address) = address else { return Ok(channel) };
         // Commits the destination that an earlier call named.
         self.calls.committed().await?;
         let named = self.calls.reader().records(DESTINATIONS).await?;
-        let script = address.script_pubkey();
-        match named.iter().any(|(id, named)| *id == channel.channel_id && *named == script.as_bytes()) {
+        let is_same = match named.iter().find(|(id, _)| *id == channel.channel_id) {
+            Some((_, script)) if is_cold => block_in_place(|| self.cold.has(Script::from_bytes(script)))?,
+            Some((_, script)) => address.matches_script_pubkey(Script::from_bytes(script)),
+            None => false,
+        };
+        match is_same {
             true => Ok(channel),
             false => Err(Error::AlreadyExists(format!(
                 "channel {} is closed or closing already, and does not pay to {address}",
@@ -154,10 +171,10 @@ impl Channels {
         let script = address.script_pubkey();
         if !self.wallet.is_known_to_signer(&script) {
             let allowed = block_in_place(|| self.keys.close_destinations())?;
-            if !allowed.contains(&script) {
+            if !allowed.contains(&script) && !block_in_place(|| self.cold.has(&script))? {
                 let why = format!(
-                    "{address} is neither among the wallet's first {SIGNERS_WINDOW} addresses nor in the signer's \
-                     rules.destinations"
+                    "{address} is neither among the wallet's first {SIGNERS_WINDOW} P2WPKH addresses nor in the \
+                     signer's rules.destinations or rules.cold_descriptor"
                 );
                 return Err(Error::refused(CLOSE_DESTINATION, why));
             }

@@ -5,14 +5,13 @@ use std::{
     time::Instant,
 };
 
-use bitcoin::{Amount, OutPoint, ScriptBuf, TxOut, secp256k1::PublicKey};
+use bitcoin::secp256k1::PublicKey;
 use holdfast_chain::FeeEstimates;
 use holdfast_model::Effect;
 use holdfast_signer_client::RemoteKeys;
-use holdfast_wallet::{SigningWallet, Wallet};
+use holdfast_wallet::Wallet;
 use lightning::{
-    chain::chaininterface::BroadcasterInterface,
-    events::{Event, FundingInfo, InboundChannelFunds},
+    events::{Event, InboundChannelFunds},
     ln::types::ChannelId,
     sign::SpendableOutputDescriptor,
     util::config::{ChannelConfigOverrides, ChannelHandshakeConfigUpdate},
@@ -22,7 +21,7 @@ use super::{
     acceptance::{Acceptance, ChannelRequest, Confirmations, Holdings, Refusal, check_bound, decide},
     backup::ChannelBackups,
     fee_bumper::FeeBumper,
-    fundings::{self, Fundings},
+    fundings::Fundings,
     open_limiter::OpenLimiter,
     prices::Prices,
     reserve::{Exposure, ReservePolicy},
@@ -30,8 +29,7 @@ use super::{
     user_id,
 };
 use crate::{
-    calls::outcomes::Outcomes,
-    commit::{broadcaster::BufferedBroadcaster, queue::CommitQueue},
+    commit::queue::CommitQueue,
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     metrics::NodeMetrics,
     payments::forwarding::onward::SIGNERS_DEPTH,
@@ -44,16 +42,13 @@ pub struct ChannelEvents {
     pub manager: Arc<ChannelManager>,
     pub monitors: Arc<ChainMonitor>,
     pub queue: Arc<CommitQueue>,
-    pub broadcaster: Arc<BufferedBroadcaster>,
     pub keys: Arc<RemoteKeys>,
     pub wallet: Arc<Wallet>,
-    pub signing_wallet: Arc<SigningWallet>,
     pub prices: Arc<Prices>,
     pub fundings: Arc<Fundings>,
     pub fees: Arc<FeeEstimates>,
     pub fee_bumper: FeeBumper,
     pub sweeper: Arc<Sweeper>,
-    pub outcomes: Arc<Outcomes>,
     pub unfunded: Arc<Unfunded>,
     pub history: Arc<super::history::History>,
     pub restore: Arc<Restore>,
@@ -66,40 +61,17 @@ pub struct ChannelEvents {
     pub metrics: NodeMetrics,
 }
 
-/// A channel that we open, and whose peer waits for the funding transaction's outpoint.
-struct ToFund {
-    temporary: ChannelId,
-    peer: PublicKey,
-    user_channel_id: u128,
-    capacity: Amount,
-    script: ScriptBuf,
-}
-
 impl ChannelEvents {
     pub fn handle(&self, event: Event) {
         match event {
-            Event::FundingGenerationReady {
-                temporary_channel_id: temporary,
-                counterparty_node_id: peer,
-                channel_value_satoshis,
-                output_script: script,
-                user_channel_id,
-            } => {
-                let capacity = Amount::from_sat(channel_value_satoshis);
-                self.fund(ToFund { temporary, peer, user_channel_id, capacity, script });
+            Event::FundingGenerationReady { temporary_channel_id, output_script, user_channel_id, .. } => {
+                self.fundings.accepted(user_channel_id, temporary_channel_id, output_script, self.exposure().reserve());
             }
-            Event::FundingTxBroadcastSafe {
-                channel_id, user_channel_id, counterparty_node_id, funding_txo, ..
-            } => self.send_funding(channel_id, counterparty_node_id, user_channel_id, funding_txo),
-            Event::DiscardFunding { funding_info, .. } => {
-                let outpoint = match funding_info {
-                    FundingInfo::Tx { transaction } => OutPoint { txid: transaction.compute_txid(), vout: 0 },
-                    FundingInfo::OutPoint { outpoint } => outpoint.into_bitcoin_outpoint(),
-                };
-                if let Some(user_channel_id) = self.fundings.channel_of(outpoint) {
-                    self.release_funding(user_channel_id);
-                }
+            Event::FundingTxBroadcastSafe { channel_id, user_channel_id, .. } => {
+                self.fundings.held(user_channel_id, channel_id);
             }
+            // `ChannelClosed` comes with it.
+            Event::DiscardFunding { .. } => {}
 
             Event::OpenChannelRequest {
                 temporary_channel_id,
@@ -130,11 +102,10 @@ impl ChannelEvents {
                     funding: funding_txo,
                 });
                 let channels = self.manager.list_channels_with_counterparty(&counterparty_node_id);
-                let is_ours = || self.wallet.knows(funding_txo.txid) || self.fundings.channel_of(funding_txo).is_some();
                 match channels.iter().find(|channel| channel.channel_id == channel_id) {
                     Some(channel) => self.unfunded.opened(channel),
-                    // It has closed since this event, so its peer may never fund it.
-                    None if !is_ours() => self.unfunded.abandoned(&channel_id),
+                    // It has closed since this event, so it may never be funded.
+                    None if !self.wallet.knows(funding_txo.txid) => self.unfunded.abandoned(&channel_id),
                     None => {}
                 }
                 self.prices.level(&counterparty_node_id);
@@ -180,72 +151,12 @@ impl ChannelEvents {
                 {
                     self.dialer.has_no_channel(&peer);
                 }
-                // If its funding transaction was not sent yet, it never will be.
-                self.release_funding(user_channel_id);
-                self.outcomes.notify(&user_id::to_name(user_channel_id), &self.queue);
+                self.fundings.closed(user_channel_id, channel_id, &reason.to_string());
             }
 
             Event::SpendableOutputs { outputs, channel_id } => self.sweep(outputs, channel_id),
             Event::BumpTransaction(bump) => self.fee_bumper.handle(bump),
             other => tracing::error!(?other, "ignored an event that does not concern channels"),
-        }
-    }
-
-    /// Builds the funding transaction and gives LDK its outpoint. It is signed when [`Self::send_funding`] sends it.
-    fn fund(&self, ToFund { temporary, peer, user_channel_id, capacity, script }: ToFund) {
-        let (output, chosen) =
-            (TxOut { script_pubkey: script.clone(), value: capacity }, self.fundings.feerate(user_channel_id));
-        let built = fundings::build(&self.wallet, &self.fees, output, chosen, self.exposure().reserve());
-        let psbt = match built {
-            Ok(psbt) => psbt,
-            Err(error) => {
-                tracing::warn!(%error, channel = %temporary, "cannot fund a channel");
-                return self.abandon(temporary, peer, "the channel cannot be funded");
-            }
-        };
-        let tx = &psbt.unsigned_tx;
-        let outpoint = tx.output.iter().position(|output| output.script_pubkey == script).and_then(|at| {
-            let index = at.try_into().ok()?;
-            Some(lightning::chain::transaction::OutPoint { txid: tx.compute_txid(), index })
-        });
-        let given =
-            outpoint.map(|funding| self.manager.unsafe_manual_funding_transaction_generated(temporary, peer, funding));
-        match given {
-            Some(Ok(())) => self.fundings.insert(user_channel_id, psbt),
-            other => {
-                tracing::warn!(channel = %temporary, ?other, "a channel closed before it was funded");
-                self.wallet.release(&psbt.unsigned_tx);
-            }
-        }
-    }
-
-    /// The peer has signed our first commitment, so the funding transaction may be signed and sent.
-    fn send_funding(&self, channel: ChannelId, peer: PublicKey, user_channel_id: u128, funding: OutPoint) {
-        let Some(psbt) = self.fundings.remove(user_channel_id) else {
-            tracing::error!(%channel, "the funding transaction of a channel is missing");
-            return self.abandon(channel, peer, "the funding transaction is lost");
-        };
-        let unsigned = psbt.unsigned_tx.clone();
-        match self.signing_wallet.sign(psbt) {
-            Ok(tx) => {
-                self.wallet.saw_unconfirmed(&tx);
-                self.broadcaster.broadcast_transactions(&[&tx]);
-                // In the same commit as the transaction, so that a repeated request finds the channel.
-                self.queue.effect(Effect::ChannelPending {
-                    channel_id: channel.0,
-                    user_channel_id,
-                    counterparty: peer.serialize(),
-                    funding,
-                });
-                self.outcomes.notify(&user_id::to_name(user_channel_id), &self.queue);
-            }
-            Err(error) => {
-                tracing::error!(%error, %channel, "the signer refuses to fund a channel");
-                self.wallet.release(&unsigned);
-                self.fundings.set_refusal(user_channel_id, error);
-                self.unfunded.abandoned(&channel);
-                self.abandon(channel, peer, "the channel cannot be funded");
-            }
         }
     }
 
@@ -332,15 +243,6 @@ impl ChannelEvents {
         if self.sweeper.track_spendable_outputs(outside, channel_id, false, None).is_err() {
             tracing::error!("the sweeper refused the outputs of a closed channel");
         }
-    }
-
-    /// Releases the coins of a funding transaction that will never be sent, so that its channel's balance does not count.
-    pub fn release_funding(&self, user_channel_id: u128) {
-        let Some(psbt) = self.fundings.remove(user_channel_id) else { return };
-        self.wallet.release(&psbt.unsigned_tx);
-        let txid = psbt.unsigned_tx.compute_txid();
-        let funds = |id: &ChannelId| self.monitors.get_monitor(*id).is_ok_and(|m| m.get_funding_txo().txid == txid);
-        self.monitors.list_monitors().into_iter().filter(funds).for_each(|id| self.unfunded.abandoned(&id));
     }
 
     /// Closes a channel whose funding transaction was not sent.

@@ -6,6 +6,7 @@
 pub mod acceptance;
 pub mod backup;
 mod close;
+pub mod cold;
 pub mod events;
 pub mod fee_bumper;
 pub mod fundings;
@@ -60,6 +61,9 @@ pub struct Channels {
     pub(crate) outcomes: Arc<Outcomes>,
     pub(crate) prices: Arc<prices::Prices>,
     pub(crate) fundings: Arc<Fundings>,
+    pub(crate) cold: cold::ColdWallet,
+    /// What the wallet may hold besides the reserve.
+    pub(crate) ceiling_sat: Option<u64>,
     pub(crate) avoided: std::collections::BTreeSet<bitcoin::secp256k1::PublicKey>,
     pub(crate) unfunded: Arc<Unfunded>,
     pub(crate) history: Arc<History>,

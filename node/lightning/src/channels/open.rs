@@ -1,9 +1,7 @@
 //! Opens channels for operators.
 //!
-//! Opening a channel takes three commits: the request itself, the funding transaction that is offered to the peer, and
-//! the peer's agreement, which releases that transaction. After a crash before the third, LDK has forgotten the
-//! channel. Its funding transaction was never signed, so the next leader may start over when it gets the same request
-//! with the same key.
+//! A [funding](super::fundings) that failed before anybody could sign it has cost nothing. So a leader starts over when it
+//! gets the same request with the same key.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,6 +10,7 @@ use holdfast_model::{Effect, Opening};
 use holdfast_proto::{
     Message,
     error::Error,
+    fundings::{FundingId, MOST_CHANNELS},
     node::v1,
     signer::v1::{Push, approve_request::What},
 };
@@ -19,7 +18,12 @@ use holdfast_wallet::WalletError;
 use lightning::util::{config::ChannelHandshakeConfig, errors::APIError};
 use tokio::{task::block_in_place, time::Instant};
 
-use super::{Channels, fundings, reserve::RESERVE_UNCONFIRMED, user_id};
+use super::{
+    Channels,
+    fundings::{Funding, NewChannel, Source},
+    reserve::RESERVE_UNCONFIRMED,
+    user_id,
+};
 use crate::{
     calls::{
         idempotency::{Asked, Key},
@@ -39,48 +43,131 @@ const AGREED_WITHIN: Duration = Duration::from_secs(30);
 
 impl Channels {
     pub async fn open(self: &Arc<Self>, request: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
-        self.calls.must_run()?;
-        let peer = parse::node_id(&request.node_id)?;
-        must_be_another(&self.manager, &peer)?;
-        let amounts = Amounts::parse(&request)?;
-        let key = key(&request, &peer)?;
-        let this = self.clone();
-        let begun =
-            self.calls.once(key, move |asked| async move { this.begin_opening(request, amounts, peer, asked).await });
-        let channel = begun.await?;
-        self.agreed(channel).await
+        let key = key(&request, &parse::node_id(&request.node_id)?)?;
+        let fee_rate_sat_per_vb = request.fee_rate_sat_per_vb;
+        let alone = v1::OpenChannelsRequest { channels: vec![request], fee_rate_sat_per_vb, ..Default::default() };
+        let id = self.begin_once(alone, key).await?;
+        // An earlier release has left only the channel's row.
+        if self.published_outpoint(id).await?.is_none() {
+            self.negotiated(id).await?;
+        }
+        self.opened(id, self.published_outpoint(id).await?.unwrap_or_default()).await
     }
 
-    /// Returns the channel's user id once the request is durable.
-    async fn begin_opening(
-        &self,
-        request: v1::OpenChannelRequest,
-        amounts: Amounts,
-        peer: PublicKey,
-        asked: Asked,
-    ) -> Result<u128, Error> {
-        let (channel, key, is_repeated) = match asked {
-            Asked::Before(name) => {
-                let channel = user_id::from_name(name);
-                if !self.came_to_nothing(channel).await? {
-                    return Ok(channel);
-                }
-                (channel, None, true)
-            }
-            Asked::Now(key) => (user_id::new(&*self.keys), key, false),
+    pub async fn open_many(self: &Arc<Self>, request: v1::OpenChannelsRequest) -> Result<v1::Funding, Error> {
+        if !(1..=MOST_CHANNELS).contains(&request.channels.len()) {
+            return Err(Error::misuse("channels", format!("must be 1 to {MOST_CHANNELS}")));
+        }
+        if request.channels.iter().any(|one| one.fee_rate_sat_per_vb.is_some() || !one.idempotency_key.is_empty()) {
+            return Err(Error::misuse("channels", "share the fee rate and the idempotency key: set those beside them"));
+        }
+        if request.external && request.fee_rate_sat_per_vb.is_some() {
+            return Err(Error::misuse("fee_rate_sat_per_vb", "must be absent: the other wallet chooses the fee"));
+        }
+        let channels = request.channels.iter().map(|one| Ok(covered(one, &parse::node_id(&one.node_id)?)));
+        let channels = channels.collect::<Result<_, Error>>()?;
+        let asked = v1::OpenChannelsRequest { channels, external: request.external, ..Default::default() };
+        let key = Key::parse(&request.idempotency_key, &[b"open many", &asked.encode_to_vec()])?;
+        let id = self.begin_once(request, key).await?;
+        Ok(self.negotiated(id).await?.message(self.network))
+    }
+
+    async fn begin_once(self: &Arc<Self>, request: v1::OpenChannelsRequest, key: Option<Key>) -> Result<u128, Error> {
+        self.calls.must_run()?;
+        let this = self.clone();
+        self.calls.once(key, move |asked| async move { this.begin_opening(request, asked).await }).await
+    }
+
+    /// Returns the funding's id once the request is durable.
+    async fn begin_opening(&self, request: v1::OpenChannelsRequest, asked: Asked) -> Result<u128, Error> {
+        let (id, key, is_repeated) = match asked {
+            Asked::Before(name) => (user_id::from_name(name), None, true),
+            Asked::Now(key) => (self.new_id(&request)?, key, false),
         };
+        if is_repeated && !self.came_to_nothing(id).await? {
+            return Ok(id);
+        }
+        let mut channels = Vec::new();
+        for wanted in &request.channels {
+            let user_id = if channels.is_empty() { id } else { user_id::new(&*self.keys) };
+            channels.push(self.new_channel(wanted, user_id)?);
+        }
         self.calls.must_sign()?;
-        let feerate = parse::fee_rate_or("fee_rate_sat_per_vb", request.fee_rate_sat_per_vb, self.fees.usual())?;
-        let feerate = sat_per_kw(feerate);
-        self.check_funds(amounts.capacity_sat, request.fee_rate_sat_per_vb.map(|_| feerate))?;
+        let rate = request.fee_rate_sat_per_vb.map(|rate| parse::fee_rate("fee_rate_sat_per_vb", rate)).transpose()?;
+        let source =
+            if request.external { Source::External } else { Source::Wallet { sat_per_kw: rate.map(sat_per_kw) } };
+        self.check_funds(&channels, source)?;
+        let mut peers = Vec::new();
+        for (channel, wanted) in channels.iter().zip(&request.channels) {
+            self.reach(channel.peer, &wanted.address, is_repeated).await?;
+            peers.push((channel.peer, wanted.address.clone()));
+        }
+        // Shows every order even after a refusal, so that approvers see all of them at once.
+        let (mut pushed_msat, mut approved) = (0u64, Ok::<_, Error>(()));
+        for (channel, wanted) in channels.iter().zip(&request.channels) {
+            pushed_msat = pushed_msat.saturating_add(channel.push_msat);
+            let shown = match channel.push_msat {
+                0 => self.calls.show_optional_order(&wanted.order).await,
+                _ => self.calls.approve(&wanted.order, Some(What::Push(Push { amount_msat: pushed_msat }))).await,
+            };
+            approved = approved.and(shown);
+        }
+        approved?;
+        block_in_place(|| {
+            self.calls.queue().with_state(|| {
+                self.calls.must_run()?;
+                let is_taken = || self.manager.list_channels().iter().any(|channel| channel.user_channel_id == id);
+                if !is_repeated && (self.fundings.get(id).is_some() || is_taken()) {
+                    return Err(Error::misuse("funding_id", "was used for another request"));
+                }
+                self.fundings.begin(id, source, channels).map_err(|error| blame(misuse("node_id", error)))?;
+                if let Some(key) = key {
+                    self.calls.queue().effect(key.stands_for(user_id::to_name(id)));
+                }
+                for (peer, address) in peers.iter().filter(|(_, address)| !address.is_empty()).cloned() {
+                    self.calls.queue().effect(Effect::PeerAdded { node_id: peer.serialize(), address });
+                }
+                Ok::<_, Error>(())
+            })
+        })?;
+        for (peer, address) in peers {
+            if address.is_empty() {
+                self.dialer.has_channel(peer);
+            } else {
+                self.dialer.add(peer, &address);
+            }
+        }
+        self.calls.committed().await?;
+        Ok(id)
+    }
+
+    fn new_id(&self, request: &v1::OpenChannelsRequest) -> Result<u128, Error> {
+        let id = match request.funding_id.as_str() {
+            "" => FundingId::of_key(&user_id::new(&*self.keys).to_string(), request.channels.len()),
+            text => text.parse().map_err(|why: String| Error::misuse("funding_id", why))?,
+        };
+        match id.channels() == request.channels.len() {
+            true => Ok(u128::from_be_bytes(id.0)),
+            false => Err(Error::misuse("funding_id", "its last byte must be the number of channels")),
+        }
+    }
+
+    fn new_channel(&self, request: &v1::OpenChannelRequest, user_id: u128) -> Result<NewChannel, Error> {
+        let peer = parse::node_id(&request.node_id)?;
+        must_be_another(&self.manager, &peer)?;
+        let Amounts { capacity_sat, push_msat } = Amounts::parse(request)?;
         if self.avoided.contains(&peer) {
             return Err(Error::misuse("node_id", "is in `routing.avoid_nodes`: choose another peer"));
         }
         let mut config = self.manager.get_current_config();
         config.channel_handshake_config.announce_for_forwarding = request.announce;
-        set_limits(&mut config.channel_handshake_config, &request, amounts.capacity_sat)?;
-        if !request.address.is_empty() {
-            self.dialer.connect(peer, &request.address).await?;
+        set_limits(&mut config.channel_handshake_config, request, capacity_sat)?;
+        Ok(NewChannel { peer, user_id, capacity_sat, push_msat, config })
+    }
+
+    async fn reach(&self, peer: PublicKey, address: &str, is_repeated: bool) -> Result<(), Error> {
+        if !address.is_empty() {
+            self.dialer.connect(peer, address).await?;
         } else if !self.dialer.hub().introduce(&peer).await {
             // After a takeover, peers may still be reconnecting.
             if is_repeated || self.dialer.is_hopeful(&peer) {
@@ -88,66 +175,27 @@ impl Channels {
             }
             return Err(Error::misuse("address", "is needed: the peer is not connected"));
         }
-        if amounts.push_msat > 0 {
-            let push = Push { amount_msat: amounts.push_msat };
-            self.calls.approve(&request.order, Some(What::Push(push))).await?;
-        } else {
-            self.calls.show_optional_order(&request.order).await?;
-        }
-        block_in_place(|| {
-            self.calls.queue().with_state(|| {
-                self.calls.must_run()?;
-                self.manager
-                    .create_channel(peer, amounts.capacity_sat, amounts.push_msat, channel, None, Some(config))
-                    .map_err(|error| blame(misuse("node_id", error)))?;
-                if request.fee_rate_sat_per_vb.is_some() {
-                    self.fundings.set_feerate(channel, feerate);
-                }
-                if let Some(key) = key {
-                    self.calls.queue().effect(key.stands_for(user_id::to_name(channel)));
-                }
-                if !request.address.is_empty() {
-                    let address = request.address.clone();
-                    self.calls.queue().effect(Effect::PeerAdded { node_id: peer.serialize(), address });
-                }
-                Ok::<_, Error>(())
-            })
-        })?;
-        if request.address.is_empty() {
-            self.dialer.has_channel(peer);
-        } else {
-            self.dialer.add(peer, &request.address);
-        }
-        self.calls.committed().await?;
-        Ok(channel)
+        Ok(())
     }
 
-    /// Waits until the funding transaction is released. If that takes too long, returns the channel as it is.
-    async fn agreed(&self, channel: u128) -> Result<v1::Channel, Error> {
+    /// Waits until all peers have answered, and that is durable. If that takes too long, returns the funding as it is.
+    pub(super) async fn negotiated(&self, id: u128) -> Result<Funding, Error> {
         let until = Instant::now() + AGREED_WITHIN;
         loop {
-            let over = self.outcomes.watch(user_id::to_name(channel));
-            let is_negotiated = self.is_negotiated(channel);
-            // Makes everything before the watch durable, so that the row shows it.
+            let changed = self.outcomes.watch(user_id::to_name(id));
+            let funding = self.funding(id)?;
             self.calls.committed().await?;
-            match self.calls.reader().opening(channel).await? {
-                Some(Opening::Funded { funding_outpoint }) => {
-                    return self.opened(channel, funding_outpoint).await;
-                }
-                // If the channel is still being negotiated, the row is about an earlier attempt.
-                Some(Opening::Ended { reason }) if !is_negotiated => {
-                    // A handover ends negotiations, and the next leader may begin again.
-                    self.calls.must_run()?;
-                    let ended = blame(Error::misuse("node_id", format!("the channel was not opened: {reason}")));
-                    return Err(self.fundings.take_refusal(channel).unwrap_or(ended));
-                }
-                _ => {}
+            if funding.has_failed() {
+                // A handover ends negotiations, and the next leader may begin again.
+                self.calls.must_run()?;
+                let ended = Error::misuse("node_id", format!("the channel was not opened: {}", funding.failure));
+                return Err(self.fundings.take_refusal(id).unwrap_or_else(|| blame(ended)));
             }
             let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return self.opened(channel, String::new()).await;
+            if left.is_zero() || !funding.waits_for_peers() {
+                return Ok(funding);
             }
-            Outcomes::wait(over, left).await;
+            Outcomes::wait(changed, left).await;
         }
     }
 
@@ -164,37 +212,39 @@ impl Channels {
         Ok(v1::Channel { funding_outpoint, ..known })
     }
 
-    /// Whether LDK has the channel, or its funding transaction waits for the peer's agreement.
-    fn is_negotiated(&self, channel: u128) -> bool {
-        let known = || {
-            self.fundings.channels().contains(&channel)
-                || self.manager.list_channels().iter().any(|known| known.user_channel_id == channel)
+    /// Whether an earlier attempt ended without a signed transaction, so that it is safe to open other channels instead.
+    async fn came_to_nothing(&self, id: u128) -> Result<bool, Error> {
+        let has_ended = self.fundings.get(id).is_none_or(|funding| funding.has_failed() && !funding.may_be_signed());
+        Ok(has_ended && self.published_outpoint(id).await?.is_none())
+    }
+
+    async fn published_outpoint(&self, channel: u128) -> Result<Option<String>, Error> {
+        Ok(match self.calls.reader().opening(channel).await? {
+            Some(Opening::Funded { funding_outpoint }) => Some(funding_outpoint),
+            _ => None,
+        })
+    }
+
+    /// Checks that the wallet could do its part, so that the peers are not asked in vain.
+    fn check_funds(&self, channels: &[NewChannel], source: Source) -> Result<(), Error> {
+        let capacities = || channels.iter().map(|channel| channel.capacity_sat);
+        let capacity_sat: u64 = capacities().sum();
+        limits::sat("capacity_sat", capacity_sat.cast_signed())?;
+        let reserve = capacities().fold(self.exposure(), |exposure, sat| exposure.with_new(sat)).reserve();
+        let Source::Wallet { sat_per_kw } = source else {
+            let missing = reserve.total.to_sat().saturating_sub(self.wallet.balance().spendable_sat);
+            let why = format!("needs a reserve for closes in the node's own wallet: deposit {missing}sat first");
+            return if missing == 0 { Ok(()) } else { Err(Error::misuse("capacity_sat", why)) };
         };
-        block_in_place(|| self.calls.queue().with_state(known))
-    }
-
-    /// Whether an earlier attempt ended without a funding transaction, so that it is safe to open another channel
-    /// instead.
-    ///
-    /// A funding transaction stays in `fundings` until the commit that releases it. That commit also writes the channel's
-    /// row, so one of the two always knows about it.
-    async fn came_to_nothing(&self, channel: u128) -> Result<bool, Error> {
-        if self.is_negotiated(channel) {
-            return Ok(false);
-        }
-        self.calls.committed().await?;
-        Ok(!matches!(self.calls.reader().opening(channel).await?, Some(Opening::Funded { .. })))
-    }
-
-    /// Checks that the wallet could fund the channel, so that the peer is not asked in vain.
-    fn check_funds(&self, capacity_sat: u64, chosen: Option<u32>) -> Result<(), Error> {
-        let reserve = self.exposure().with_new(capacity_sat).reserve();
-        let output = TxOut { script_pubkey: ScriptBuf::new().to_p2wsh(), value: Amount::from_sat(capacity_sat) };
-        let Err(refusal) = fundings::check(&self.wallet, &self.fees, &output, chosen, reserve) else { return Ok(()) };
+        let output = |sat| TxOut { script_pubkey: ScriptBuf::new().to_p2wsh(), value: Amount::from_sat(sat) };
+        let Err(refusal) = self.fundings.check(capacities().map(output).collect(), sat_per_kw, reserve) else {
+            return Ok(());
+        };
         self.divide_after(&refusal);
         Err(match refusal {
             WalletError::ReserveUnconfirmed { .. } => Error::refused(RESERVE_UNCONFIRMED, refusal.to_string()),
             WalletError::TooLarge { .. } => Error::misuse("capacity_sat", refusal.to_string()),
+            WalletError::Wasteful { .. } => Error::refused("change-unconfirmed", refusal.to_string()),
             _ => {
                 let (reserve, spendable) = (reserve.total.to_sat(), self.wallet.balance().spendable_sat);
                 let why = format!(
@@ -207,17 +257,20 @@ impl Channels {
     }
 }
 
-/// An idempotency key covers the channel, but not the peer's address, the fee rate or the order.
 fn key(request: &v1::OpenChannelRequest, peer: &PublicKey) -> Result<Option<Key>, Error> {
-    let channel = v1::OpenChannelRequest {
+    Key::parse(&request.idempotency_key, &[b"open", &covered(request, peer).encode_to_vec()])
+}
+
+/// An idempotency key covers the channel, but not the peer's address, the fee rate or the order.
+fn covered(request: &v1::OpenChannelRequest, peer: &PublicKey) -> v1::OpenChannelRequest {
+    v1::OpenChannelRequest {
         node_id: peer.to_string(),
         address: String::new(),
         fee_rate_sat_per_vb: None,
         idempotency_key: String::new(),
         order: vec![],
         ..request.clone()
-    };
-    Key::parse(&request.idempotency_key, &[b"open", &channel.encode_to_vec()])
+    }
 }
 
 pub fn sat_per_kw(rate: FeeRate) -> u32 {

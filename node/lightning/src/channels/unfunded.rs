@@ -90,6 +90,13 @@ impl Unfunded {
         self.closed(channel);
     }
 
+    /// A block has the funding transaction of an abandoned channel after all.
+    pub fn funded(&self, channel: &ChannelId) {
+        if self.lock().remove(channel).is_some() {
+            self.queue.kv(KvWrite::Remove { key: key(UNFUNDED, channel) });
+        }
+    }
+
     /// Forgets closed channels whose monitor is archived. `monitors` lists the others.
     pub fn keep(&self, monitors: &[ChannelId]) {
         let mut channels = self.lock();

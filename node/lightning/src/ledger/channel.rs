@@ -32,6 +32,8 @@ pub struct ChannelBook {
     /// The capacity, if we funded the channel and so pay for its close.
     our_funding_sat: Option<u64>,
     is_funded: bool,
+    /// If another wallet of ours funds it, what is booked of that.
+    external_sat: Option<u64>,
     /// What the peer gave us at the start; negative if we gave it.
     push_msat: i64,
     /// Our money in HTLCs that the newest commitment leaves to the miners.
@@ -60,12 +62,21 @@ impl ChannelBook {
     }
 
     /// Opens the account of a channel that has made no payment yet.
-    pub fn begin(&mut self, channel: &ChannelDetails) -> Option<LedgerEntry> {
+    pub fn begin(&mut self, channel: &ChannelDetails, is_external: bool) -> Option<LedgerEntry> {
         if std::mem::replace(&mut self.is_opened, true) {
             return None;
         }
+        self.external_sat = is_external.then_some(0);
         self.push_msat = push_msat(channel);
         gain(EntryKind::Push, &Account::Channel(channel.channel_id.0), self.push_msat, channel.channel_id)
+    }
+
+    /// Books another wallet's funding while a block has it. The journal sees only our own wallet's transactions.
+    pub fn follow_funding(&mut self, id: ChannelId) -> Option<LedgerEntry> {
+        let sat = self.our_funding_sat.filter(|_| self.is_funded || self.closing.is_some()).unwrap_or(0);
+        let more_sat = sat.cast_signed() - std::mem::replace(self.external_sat.as_mut()?, sat).cast_signed();
+        let entry = gain(EntryKind::Funding, &Account::Channel(id.0), more_sat * 1000, self.funding)?;
+        Some(LedgerEntry { reversal: more_sat < 0, ..entry })
     }
 
     pub fn note_open(&mut self, channel: &ChannelDetails) {
@@ -281,6 +292,17 @@ mod tests {
             assert_eq!([book.check_close(100), book.check_close(200)], [unexplained, None], "{cost_msat}");
             assert_eq!([243, 244].map(|height| book.unexplained_msat(height)), [unexplained.map_or(0, i64::abs), 0]);
         }
+    }
+
+    #[test]
+    fn another_wallets_funding_is_booked_while_a_block_has_it() {
+        let mut book = ChannelBook { our_funding_sat: Some(7), external_sat: Some(0), ..Default::default() };
+        let booked = [false, true, true, false].map(|is_funded| {
+            book.is_funded = is_funded;
+            let entry = book.follow_funding(ChannelId([1; 32]))?;
+            Some((entry.change_msat(&Account::Outside), entry.reversal))
+        });
+        assert_eq!(booked, [None, Some((-7000, false)), None, Some((7000, true))]);
     }
 
     #[test]

@@ -117,10 +117,10 @@ impl Ledger {
     }
 
     /// Opens the account of a new channel. Call it under the commit queue's mutex.
-    pub fn channel_pending(&self, id: ChannelId) {
+    pub fn channel_pending(&self, id: ChannelId, is_external: bool) {
         self.note_channels();
         if let Some(channel) = self.parts.manager.list_channels().iter().find(|channel| channel.channel_id == id) {
-            self.change(&mut self.books(), id, |book| self.book(book.begin(channel)));
+            self.change(&mut self.books(), id, |book| self.book(book.begin(channel, is_external)));
         }
     }
 
@@ -207,6 +207,7 @@ impl Ledger {
         let Some(book) = books.channels.get_mut(&id) else { return };
         let before = book.clone();
         change(book);
+        self.book(book.follow_funding(id));
         if *book != before {
             write(&self.parts.kv, CHANNELS, &hex::encode(id.0), book);
         }

@@ -4,6 +4,7 @@
 //! Uses `commit`, `calls`, the chain and the wallet, and `channels` for the reserve that closes need.
 
 mod bump;
+mod ceiling;
 mod consolidate;
 pub mod deposits;
 mod divide;

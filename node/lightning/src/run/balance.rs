@@ -30,7 +30,8 @@ impl LightningNode {
         let channels = self.manager.list_channels();
         let open: HashSet<ChannelId> = channels.iter().map(|channel| channel.channel_id).collect();
         let (mut lightning_sat, mut of_open, mut of_closed) = (0u64, Vec::new(), Vec::new());
-        for id in self.monitors.list_monitors() {
+        let unpaid = self.channels.fundings.unpaid_channels();
+        for id in self.monitors.list_monitors().into_iter().filter(|id| !unpaid.contains(id)) {
             let Ok(monitor) = self.monitors.get_monitor(id) else { continue };
             // The wallet counts the coins of a funding that cannot confirm, and our share of a stale channel is unknown.
             if lost.contains_key(&monitor.get_funding_txo().txid) || self.restore().has_moved_on(&id) {

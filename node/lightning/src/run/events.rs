@@ -26,8 +26,9 @@ pub struct Events {
 impl EventHandler for Events {
     fn handle_event(&self, event: Event) -> Result<(), ReplayEvent> {
         match event {
-            Event::ChannelPending { channel_id, counterparty_node_id, .. } => {
-                self.ledger.channel_pending(channel_id);
+            Event::ChannelPending { channel_id, user_channel_id, counterparty_node_id, .. } => {
+                self.ledger
+                    .channel_pending(channel_id, self.channels.fundings.is_external(user_channel_id, channel_id));
                 let with_peer = self.payments.manager.list_channels_with_counterparty(&counterparty_node_id);
                 self.channels.history.saw_open(&with_peer);
             }

@@ -23,6 +23,7 @@ impl LightningNode {
                 queue.with_state(|| {
                     revocations::acknowledge(queue, &*self.monitors);
                     self.manager.process_pending_events(events);
+                    self.channels.fundings.resume();
                 });
             });
             if !queue.take_updated() || !queue.acknowledged().await {

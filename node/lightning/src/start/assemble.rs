@@ -27,8 +27,10 @@ use crate::{
         Channels,
         acceptance::Acceptance,
         backup::{ChannelBackups, returned::ReturnedBackups},
+        cold::ColdWallet,
         events::ChannelEvents,
         fee_bumper::{Claims, FeeBumper},
+        fundings::{FundingParts, Fundings},
         history::History,
         prices::Prices,
         recovery::keeper::{Recoveries, RecoveryParts},
@@ -88,6 +90,7 @@ pub struct NodeParts {
     pub reserve: ReservePolicy,
     /// The wallet merges small coins by itself while fees are at most this.
     pub consolidation_sat_per_vb: Option<u32>,
+    pub ceiling_sat: Option<u64>,
     /// Whether peers get our encrypted backup.
     pub leave_backup: bool,
     /// Reads from the primary, which knows every commit.
@@ -265,16 +268,28 @@ impl LightningNode {
         let probe_results = Arc::new(ProbeResults::default());
         let ended = Arc::new(EndedPayments::default());
         let claims = Arc::new(Claims::default());
+        let fundings = Arc::new(Fundings::load(FundingParts {
+            network,
+            kv: kv.clone(),
+            queue: queue.clone(),
+            manager: manager.clone(),
+            wallet: wallet.clone(),
+            fees: fees.clone(),
+            bitcoind: bitcoind.clone(),
+            broadcaster: broadcaster.clone(),
+            unfunded: unfunded.clone(),
+            outcomes: outcomes.clone(),
+            monitors: chain_monitor.clone(),
+            signing_wallet: memory.signing_wallet.clone(),
+        })?);
         let channel_events = ChannelEvents {
             prices: prices.clone(),
             manager: manager.clone(),
             monitors: chain_monitor.clone(),
             queue: queue.clone(),
-            broadcaster: broadcaster.clone(),
             keys: keys.clone(),
             wallet: wallet.clone(),
-            signing_wallet: memory.signing_wallet.clone(),
-            fundings: memory.fundings.clone(),
+            fundings: fundings.clone(),
             fees: fees.clone(),
             fee_bumper: FeeBumper {
                 broadcaster: broadcaster.clone(),
@@ -288,7 +303,6 @@ impl LightningNode {
                 claims: claims.clone(),
             },
             sweeper: sweeper.clone(),
-            outcomes: outcomes.clone(),
             unfunded: unfunded.clone(),
             history: history.clone(),
             restore: restore.clone(),
@@ -300,12 +314,7 @@ impl LightningNode {
             open_limiter: Mutex::default(),
             metrics: metrics.clone(),
         };
-        // The last leader's channels that were not funded yet are gone, so their coins are free again.
-        let alive: Vec<u128> = open.iter().map(|channel| channel.user_channel_id).collect();
-        for gone in memory.fundings.channels().into_iter().filter(|id| !alive.contains(id)) {
-            channel_events.release_funding(gone);
-        }
-        wallet.release_all_but(&memory.fundings.coins());
+        wallet.release_all_but(&fundings.coins());
         let gateways = Arc::new(Gateways::new(calls.clone(), kv.clone(), parts.term));
         let accepted = Arc::new(Accepted {
             router: routing.router.clone(),
@@ -372,7 +381,9 @@ impl LightningNode {
             fees: fees.clone(),
             dialer: dialer.clone(),
             outcomes: outcomes.clone(),
-            fundings: memory.fundings,
+            fundings,
+            cold: ColdWallet { network, keys: keys.clone(), kv: kv.clone() },
+            ceiling_sat: parts.ceiling_sat,
             avoided: routing.router.policy.avoid_nodes.clone(),
             unfunded,
             history,

@@ -8,7 +8,7 @@ use lightning::{chain::BestBlock, util::ser::ReadableArgs};
 
 use super::{error::StartError, shared::Shared};
 use crate::{
-    channels::{fundings::Fundings, spends::ChannelSpends},
+    channels::spends::ChannelSpends,
     gossip::{
         cache::{GossipCache, Saver},
         payment_router::PaymentRouter,
@@ -46,7 +46,6 @@ pub fn open_wallet(
 /// State that operators and payments rely on, but LDK forgets.
 pub struct Memory {
     pub signing_wallet: Arc<SigningWallet>,
-    pub fundings: Arc<Fundings>,
     pub spends: Arc<ChannelSpends>,
     pub holds: Arc<Holds>,
     pub offers: Arc<KnownOffers>,
@@ -57,7 +56,6 @@ impl Memory {
         let Shared { keys, kv, .. } = shared;
         Ok(Self {
             signing_wallet: Arc::new(SigningWallet::new(wallet.clone(), keys.clone())),
-            fundings: Arc::new(Fundings::load(records, kv.clone())?),
             spends: Arc::new(ChannelSpends::load(records, kv.clone())?),
             holds: Arc::new(Holds::load(records, kv.clone())?),
             offers: Arc::new(KnownOffers::load(records, kv.clone())?),

@@ -35,7 +35,9 @@ impl Call {
                 _ => Needs::Records,
             },
             patience: match name {
-                "ecdh" | "sign_gossip" | "sign_invoice" | "sign_message" | "sign_receipts" => TOKEN_PATIENCE,
+                "ecdh" | "sign_gossip" | "sign_invoice" | "sign_message" | "sign_receipts" | "confirm_funding" => {
+                    TOKEN_PATIENCE
+                }
                 _ => PATIENCE,
             },
         }

@@ -17,6 +17,7 @@ use crate::rules::{
     ledger::{Account, DUST_SAT, Listed, Part, cost::Payments},
     spending::{
         Books,
+        external::is_cancelled,
         settle::{ANY, OtherChannels},
     },
 };
@@ -134,7 +135,8 @@ impl<'a> View<'a> {
         let (mut risk, today) = (channel.risk, books.today().day);
         let flight = self.in_flight(channel, bound.claim_sat());
         risk.is_funded |= channel.ledger.backed;
-        risk.closed_on = channel.sightings.spent.map(|_| risk.closed_on.unwrap_or(today));
+        let has_ended = channel.sightings.spent.is_some() || is_cancelled(channel);
+        risk.closed_on = has_ended.then_some(risk.closed_on.unwrap_or(today));
         let close_sat = || {
             let parameters = parameters(channel);
             if !has_anchors(&parameters) {

@@ -8,6 +8,7 @@
 pub mod approval;
 mod books;
 pub mod budget;
+pub mod external;
 pub mod fees;
 pub mod forward;
 pub mod outputs;

@@ -6,6 +6,7 @@ mod chain;
 mod channel;
 mod close;
 mod commitments;
+mod funding;
 mod gossip;
 mod node;
 mod orders;

@@ -64,6 +64,7 @@ impl<'a> Call<'a> {
                 shutdown_script: signer.keys.shutdown_script().into_bytes(),
                 version: env!("CARGO_PKG_VERSION").into(),
                 close_destinations: signer.rules.destination_scripts().map(ScriptBuf::into_bytes).collect(),
+                cold_descriptor: signer.rules.cold_descriptor.as_ref().map(ToString::to_string).unwrap_or_default(),
                 not_ready_reason: signer.not_ready().unwrap_or_default(),
                 leader_batch: leader.as_ref().map(|leader| leader.batch),
                 leader: leader.map(|leader| leader.name).unwrap_or_default(),

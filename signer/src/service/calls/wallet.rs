@@ -69,7 +69,7 @@ impl<'a> Call<'a> {
 }
 
 /// Each signature reads the whole transaction, and a new leader waits meanwhile.
-fn check_weight(field: &str, transaction: &Transaction) -> Result<(), Error> {
+pub(super) fn check_weight(field: &str, transaction: &Transaction) -> Result<(), Error> {
     match transaction.weight().to_wu() > u64::from(MAX_STANDARD_TX_WEIGHT) {
         true => Err(Error::misuse(field, "exceeds the standard weight limit")),
         false => Ok(()),

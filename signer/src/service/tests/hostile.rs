@@ -206,7 +206,10 @@ fn of_the_wallet(side: &Side) -> Vec<Valid> {
         outputs: vec![v1::SpendableOutput { kind: Some(Kind::Static(coin)) }],
         transaction: claim(side, txid),
     };
+    let (funding_id, transaction) = (vec![1; 16], claim(side, txid));
+    let cancel = v1::ConfirmFundingRequest { term: 1, funding_id, transaction, outputs: vec![0], cancel: true };
     vec![
+        valid(side, "confirm_funding", &cancel),
         valid(side, "sign_wallet_psbt", &v1::SignWalletPsbtRequest { term: 1, psbt }),
         valid(side, "sign_spendable_outputs", &sweep),
     ]

@@ -250,10 +250,11 @@ impl World {
             ask!(self, sign_gossip, v1::SignGossipRequest { term, message: gossip }).is_ok(),
             ask!(self, sign_channel_announcement, announcement).is_ok(),
             ask!(self, sign_splice_input, splice).is_ok(),
+            ask!(self, confirm_funding, v1::ConfirmFundingRequest { term, ..Default::default() }).is_ok(),
             ask!(self, sign_holder_anchor, anchor).is_ok(),
             ask!(self, sign_spendable_outputs, sweep).is_ok(),
             ask!(self, release_commitment_secret, revocation).is_ok(),
         ];
-        assert_eq!(agreed, [false; 6]);
+        assert_eq!(agreed, [false; 7]);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_lightning::channels::fundings::{NewChannel, Source};
 use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::signer::v1::{Payment as Paid, Push, order::What};
 use lightning::{
@@ -37,8 +38,9 @@ impl World {
             let mut config = ours.manager.get_current_config();
             config.channel_handshake_config.announce_for_forwarding = self.handshake.announce_for_forwarding;
             ours.keys.order(What::Push(Push { amount_msat: push_msat }));
-            ours.queue
-                .with_state(|| ours.manager.create_channel(peer.id, capacity, push_msat, user_id, None, Some(config)))
+            let channel = NewChannel { peer: peer.id, user_id, capacity_sat: capacity, push_msat, config };
+            let (fundings, source) = (&ours.chain.events.channels.fundings, Source::Wallet { sat_per_kw: None });
+            ours.queue.with_state(|| fundings.begin(user_id, source, vec![channel])).map(|ids| ids[0])
         } else {
             peer.manager.create_channel(ours.id, capacity, push_msat, user_id, None, None)
         };

@@ -41,7 +41,7 @@ is_as_safe() { # is_as_safe <program.table.key> <old value> <new value>
     signer.operators | signer.approvers) [ -z "$2" ] || { [ -n "$3" ] && is_subset "$3" "$2"; } ;;
     node.channels.allowed_peers) [ -z "$(items "$2")" ] || { [ -n "$(items "$3")" ] && is_subset "$3" "$2"; } ;;
     signer.rules.destinations | node.channels.zero_conf_peers | signer.confinement.*_p*s) is_subset "$3" "$2" ;;
-    signer.daily_orders_sat.* | signer.rules.max_daily_loss_sat) [ -z "$2" ] || is_at_most "$3" "$2" ;;
+    signer.daily_orders_sat.* | signer.rules.max_daily_loss_sat | node.wallet.ceiling_sat) [ -z "$2" ] || is_at_most "$3" "$2" ;;
     signer.rules.daily_funding_sat | signer.rules.dust_exposure_sat) is_at_most "$3" "$2" ;;
     signer.rules.defended_* | node.wallet.reserve_* | node.wallet.deposit_confirmations) is_at_most "$2" "$3" ;;
     signer.confinement.require) [ "$3" != false ] ;;

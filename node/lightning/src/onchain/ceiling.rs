@@ -1,0 +1,80 @@
+//! Sends the coins above `wallet.ceiling_sat` to the cold wallet.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use bitcoin::{Amount, FeeRate};
+use holdfast_proto::error::Error;
+use holdfast_wallet::{Pays, Spend, WalletError};
+use tokio::{task::block_in_place, time::sleep};
+
+use super::{
+    Onchain,
+    errors::wallet_error,
+    labels::{self, Kind},
+    publish::{Publishing, ReservedCoins},
+};
+
+/// How often to look for a new block.
+const LOOK: Duration = Duration::from_secs(1);
+/// A transfer waits while its fee would take more of it.
+const MOST_FEE_PERCENT: u64 = 1;
+
+impl Onchain {
+    /// Runs until dropped.
+    pub async fn keep_ceiling(self: Arc<Self>) {
+        let Some(ceiling_sat) = self.channels.ceiling_sat else { return pending().await };
+        let mut seen = None;
+        loop {
+            sleep(LOOK).await;
+            let height = block_in_place(|| self.wallet.best_block().height);
+            let may_spend = self.calls.must_run().and(self.calls.must_sign()).and(self.channels.restore.admit());
+            let is_calm = may_spend.is_ok() && !self.channels.claims.are_urgent();
+            if is_calm
+                && seen.replace(height) != Some(height)
+                && let Err(error) = self.send_excess(ceiling_sat, height).await
+            {
+                tracing::warn!(%error, "cannot send the coins above wallet.ceiling_sat to the cold wallet");
+            }
+        }
+    }
+
+    async fn send_excess(&self, ceiling_sat: u64, height: u32) -> Result<(), Error> {
+        let (balance, reserve) = block_in_place(|| (self.wallet.balance(), self.channels.exposure().reserve()));
+        let free_sat = balance.spendable_sat.saturating_sub(reserve.total.to_sat());
+        if free_sat <= ceiling_sat {
+            return Ok(());
+        }
+        // Leaves room, so that the next small deposit needs no transfer of its own.
+        let mut amount_sat = free_sat - ceiling_sat / 10 * 9;
+        let to = block_in_place(|| self.channels.cold.unused())?;
+        let feerate = FeeRate::from_sat_per_kwu(self.fees.usual().into());
+        let spend = loop {
+            let pays = Pays::Amount(to.address.script_pubkey(), Amount::from_sat(amount_sat));
+            let spend = Spend { pays, coins: vec![], feerate, reserve, height };
+            match block_in_place(|| self.wallet.quote(&spend)) {
+                Ok(fee) if fee.to_sat() <= amount_sat / 100 * MOST_FEE_PERCENT => break spend,
+                Err(refusal @ WalletError::ReserveUnconfirmed { .. }) => {
+                    self.channels.divide_after(&refusal);
+                    return Ok(());
+                }
+                // The large coins may be worth moving, though the small ones are too dear or too many.
+                _ if amount_sat > ceiling_sat / 5 => amount_sat /= 2,
+                Ok(fee) => {
+                    tracing::info!(free_sat, %fee, "the coins above wallet.ceiling_sat wait for lower fees");
+                    return Ok(());
+                }
+                Err(refusal) => return Err(wallet_error(refusal)),
+            }
+        };
+        let psbt = block_in_place(|| self.wallet.build_spend(&spend)).map_err(wallet_error)?;
+        let coins = ReservedCoins::new(&self.wallet, psbt);
+        let tx = self.sign(&coins, None).await?;
+        self.calls.must_run()?;
+        let txid = tx.compute_txid();
+        labels::set(&*self.kv, Kind::Transaction, &txid.to_string(), labels::check("cold storage")?)?;
+        self.channels.cold.used(&to);
+        self.publish(coins, &tx, Publishing::default(), None).await?;
+        tracing::info!(%txid, amount_sat, address = %to.address, "sent coins to the cold wallet");
+        Ok(())
+    }
+}
