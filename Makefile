@@ -13,6 +13,7 @@
 # make histories  random payments, closes and takeovers, judged by bitcoind and the peers; MINUTES=60, SEED=n
 # make recoveries  each combination of a lost database, guard, token and channel list, judged by bitcoind; ONLY=3,5
 # make older-core-test  the on-chain tests with the replacement rules of Bitcoin Core before 31; builds that bitcoind once
+# make cold-test  channels from and to an Electrum wallet, also one that is funded after its cancellation
 # make bench-coins  the fees of 1,000 withdrawals from 20,000 coins, and the time of a quote
 # make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses
 # make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n; writes a timeline
@@ -128,6 +129,10 @@ release-fixtures: bitcoind
 histories: system-test bitcoind build
 	HOLDFAST_SEED=$(or $(SEED),2) HOLDFAST_ROUNDS=10 HOLDFAST_SECONDS=$$((60 * $(or $(MINUTES),60))) \
 		$(DEPLOYMENTS) --nocapture money_on_chain::random::
+
+.PHONY: cold-test
+cold-test: system-test bitcoind build
+	$(DEPLOYMENTS) --include-ignored money_on_chain::cold::
 
 .PHONY: recoveries
 recoveries: system-test bitcoind build

@@ -78,6 +78,7 @@ to_test() {
   need openssl "issues the certificates of Postgres' machines" openssl
   need python3-venv 'installs Patroni, which runs Postgres' '/usr/lib/python3*/ensurepip/__init__.py'
   need npm 'installs ln-service, a client of the gateway' npm node
+  need python3-electrum 'a cold wallet that funds channels' /usr/lib/python3/dist-packages/electrum/__init__.py
   need strace 'shows what the confinement denies' strace
   need p11-kit 'serves a token from another process' p11-kit
   need iproute2 'gives each part a network that a test can cut' ip

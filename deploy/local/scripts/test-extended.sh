@@ -27,6 +27,7 @@ readonly CHECKS=(
   'chaos chaos'
   'adversary adversary'
   'histories histories'
+  'cold cold-test'
   'older-core older-core-test'
   'fuzz fuzz'
 )

@@ -3,6 +3,7 @@
 mod answers;
 mod doctor;
 mod events;
+mod fundings;
 mod input;
 mod pins;
 mod recover;

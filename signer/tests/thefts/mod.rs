@@ -24,6 +24,7 @@ mod bound;
 mod chain;
 mod channel;
 mod closes;
+mod cold;
 mod cover;
 mod drains;
 mod exceptions;

@@ -3,6 +3,7 @@
 
 mod breach;
 mod closes;
+mod cold;
 mod deposits;
 mod double_spends;
 mod htlcs_in_flight;

@@ -10,10 +10,10 @@ use lightning_invoice::{Currency, Fallback, InvoiceBuilder, PaymentSecret};
 
 use super::*;
 
-const OURS: u8 = 1;
-const THIEFS: u8 = 2;
+pub const OURS: u8 = 1;
+pub const THIEFS: u8 = 2;
 
-fn secret(owner: u8) -> Xpriv {
+pub fn secret(owner: u8) -> Xpriv {
     Xpriv::new_master(Network::Regtest, &[owner; 32]).unwrap()
 }
 
@@ -21,7 +21,7 @@ fn public(owner: u8) -> Xpub {
     Xpub::from_priv(&Secp256k1::new(), &secret(owner))
 }
 
-fn pins() -> String {
+pub fn pins() -> String {
     format!(
         "node_id = '{}'\nnetwork = 'regtest'\ndescriptors = ['wpkh({}/*)']\n",
         public(OURS).public_key,
@@ -45,7 +45,7 @@ fn invoice(owner: u8, sat: u32, fallback: Option<Fallback>) -> v1::Invoice {
     v1::Invoice { invoice, payment_hash, amount_msat: Some(msat.into()), ..Default::default() }
 }
 
-async fn exit(pins: &str, line: &str, fake: Fake) -> Exit {
+pub async fn exit(pins: &str, line: &str, fake: Fake) -> Exit {
     let trust = Trust::new();
     let (endpoint, _stop) = trust.start(fake).await;
     let config = trust.settings(&[&endpoint]);

@@ -1,0 +1,70 @@
+//! The thief wants the signers' word that a cold wallet may pay an output, from which we could not get the money back.
+
+use bitcoin::{Amount, consensus::serialize};
+use holdfast_proto::{error::Error, fundings::FundingId, signer::v1};
+
+use super::{
+    bound::{BTC, bounded, replica, unfunded},
+    script::stopped_by,
+    world::World,
+};
+
+fn ask(world: &World, of: usize, alter: impl FnOnce(&mut v1::ConfirmFundingRequest)) -> Result<Vec<u8>, Error> {
+    let (funding_id, transaction) =
+        (FundingId::of_key("a", 1).0.to_vec(), serialize(&world.channels[of].channel.funding));
+    let mut request = v1::ConfirmFundingRequest { term: 1, funding_id, transaction, outputs: vec![0], cancel: false };
+    alter(&mut request);
+    world.signer().confirm_funding(&replica(), request).map(|answer| answer.signature)
+}
+
+#[test]
+fn he_has_a_cold_wallet_pay_without_a_commitment_of_ours() {
+    let mut world = bounded();
+    let theirs = world.register(world.next_channel(false, true, 0, 1_000_000)).unwrap();
+    world.agree(theirs, |terms| terms).unwrap();
+    stopped_by("funding-script", ask(&world, theirs, |_| ()));
+    let of = world.register(world.next_channel(true, true, 1_000_000, 0)).unwrap();
+    stopped_by("funding-script", ask(&world, of, |_| ()));
+    world.agree(of, |terms| terms).unwrap();
+    let mut other = world.channels[of].channel.funding.clone();
+    other.output[0].value += Amount::ONE_SAT;
+    stopped_by("funding-script", ask(&world, of, |request| request.transaction = serialize(&other)));
+    assert_eq!(ask(&world, of, |_| ()).unwrap().len(), 64);
+    world.agree(of, |terms| terms.feerate(1000)).unwrap();
+    stopped_by("funding-script", ask(&world, of, |_| ()));
+}
+
+#[test]
+fn he_shows_one_real_channel_for_two_addresses() {
+    let mut world = bounded();
+    let of = unfunded(&mut world, 1_000_000);
+    for outputs in [vec![0], vec![0, 0], vec![0, 7]] {
+        let id = FundingId::of_key("a", 2).0.to_vec();
+        let asked = ask(&world, of, |request| (request.funding_id, request.outputs) = (id, outputs));
+        assert!(matches!(asked, Err(Error::Misuse { .. })), "{asked:?}");
+    }
+    let first = ask(&world, of, |_| ()).unwrap();
+    world.restart();
+    stopped_by("funding-script", ask(&world, of, |request| request.funding_id = FundingId::of_key("b", 1).0.to_vec()));
+    assert_eq!(ask(&world, of, |_| ()).unwrap(), first);
+}
+
+#[test]
+fn a_cold_wallets_channel_counts_until_the_day_after_it_is_cancelled() {
+    let mut world = bounded();
+    let at_risk_sat = |world: &World| world.status().loss.unwrap().at_risk_sat;
+    let of = unfunded(&mut world, BTC);
+    stopped_by("loss-bound", ask(&world, of, |_| ()));
+    world.order_channel(BTC).unwrap();
+    ask(&world, of, |_| ()).unwrap();
+    let counted_sat = at_risk_sat(&world);
+    assert!(counted_sat > 0 && ask(&world, of, |request| request.cancel = true).unwrap().is_empty());
+    stopped_by("funding-script", ask(&world, of, |_| ()));
+    assert!(world.agree(of, |terms| terms.feerate(5000)).is_err());
+    assert_eq!(at_risk_sat(&world), counted_sat);
+    world.move_clock(24);
+    world.wait(1);
+    assert_eq!(at_risk_sat(&world), 0);
+    world.fund(of);
+    assert_eq!(at_risk_sat(&world), counted_sat);
+}
