@@ -134,7 +134,7 @@ impl LightningNode {
         let gate = MessageGate::with_hooks(manager.clone(), queue.clone(), Box::new(hooks));
         let gate = gate.with_close_fees(CloseFees::new(manager.clone(), fees.clone()));
         let gate = gate.with_dust_limits(DustLimits::new(manager.clone(), fees.clone()));
-        let policies = Arc::new(Policies::new(manager.clone(), keys.clone()));
+        let policies = Arc::new(Policies::new(manager.clone(), keys.clone(), kv.clone()));
         let gate = gate.with_policies(policies.clone());
         let gate = gate.on_funding({
             let (manager, unfunded) = (manager.clone(), unfunded.clone());

@@ -7,7 +7,7 @@
 //! channel only by aliases, drops that policy, and can then put no route hint into its invoices. BOLT 7 allows either name.
 
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque},
     mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -22,7 +22,11 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{commit::policy_signatures, ldk::ChannelManager};
+use crate::{
+    commit::{kv::BufferedKv, policy_signatures},
+    ldk::ChannelManager,
+    peers::restriction::Restriction,
+};
 
 /// This many policies may leave at once in each [`PERIOD`].
 const FEW: usize = 8;
@@ -31,18 +35,23 @@ const PERIOD: Duration = Duration::from_secs(2);
 pub struct Policies {
     manager: Arc<ChannelManager>,
     keys: Arc<RemoteKeys>,
+    kv: Arc<BufferedKv>,
     queue: Mutex<Queue>,
     due: Notify,
 }
 
 impl Policies {
-    pub fn new(manager: Arc<ChannelManager>, keys: Arc<RemoteKeys>) -> Self {
-        Self { manager, keys, queue: Mutex::default(), due: Notify::new() }
+    pub fn new(manager: Arc<ChannelManager>, keys: Arc<RemoteKeys>, kv: Arc<BufferedKv>) -> Self {
+        Self { manager, keys, kv, queue: Mutex::default(), due: Notify::new() }
     }
 
     /// Takes the policies that must wait out of messages that are about to leave, and asks the signer for all others. Adds
     /// those that have waited.
     pub(super) fn sort(&self, events: &mut Vec<MessageSendEvent>) {
+        drop_outdated(events);
+        for policy in events.iter_mut().filter_map(policy_signatures::unsigned) {
+            Restriction::of(&self.kv, policy.contents.short_channel_id).apply(&mut policy.contents);
+        }
         let mut queue = self.queue();
         let signed = mem::take(&mut queue.signed);
         queue.take_in(events, Instant::now());
@@ -134,6 +143,18 @@ impl Queue {
             self.signed.extend(signed);
         }
     }
+}
+
+/// Other nodes relay only a few policies of a channel, so only the newest is broadcast.
+fn drop_outdated(events: &mut Vec<MessageSendEvent>) {
+    let stamp = |event: &MessageSendEvent| match event {
+        MessageSendEvent::BroadcastChannelUpdate { msg } => {
+            Some((msg.contents.short_channel_id, msg.contents.timestamp))
+        }
+        _ => None,
+    };
+    let last: HashMap<u64, u32> = events.iter().filter_map(stamp).collect();
+    events.retain(|event| stamp(event).is_none_or(|(id, time)| last.get(&id) <= Some(&time)));
 }
 
 fn repeat(events: &mut Vec<MessageSendEvent>, alias_of: impl Fn(&PublicKey, u64) -> Option<u64>) {
