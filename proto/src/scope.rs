@@ -19,6 +19,7 @@ impl Scope {
             OwnedKind::Spend => "spend",
             OwnedKind::Offer => "offer",
             OwnedKind::Address => "address",
+            OwnedKind::Transaction => "transaction",
             OwnedKind::Unspecified => "other",
         };
         format!("scope:{self}:{kind}:")

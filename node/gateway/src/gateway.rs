@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use holdfast_client::{Answer, Error, Failure, Node, Patience, Replicas, v1};
 use holdfast_proto::{Message, encoded::Raw, for_each_node_call, node};
 use hyper::{body::Bytes, http::uri::PathAndQuery};
@@ -15,7 +16,9 @@ use crate::{
     config::Limits,
     feed::Feed,
     metrics::Metrics,
+    pace::Pace,
     receiving::Receiving,
+    scope::Scoped,
     submit::{Ticket, Tickets},
     token::{Token, TokenKey},
 };
@@ -34,8 +37,11 @@ pub struct Gateway {
     pub tickets: Tickets,
     /// Cancelled when the gateway begins to shut down.
     pub stopping: CancellationToken,
-    pub polled_info: Polled<v1::GetInfoResponse>,
-    pub polled_channels: Polled<Vec<v1::Channel>>,
+    pace: Pace,
+    polled_info: Polled<v1::GetInfoResponse>,
+    polled_channels: Polled<Vec<v1::Channel>>,
+    polled_peers: Polled<Vec<v1::Peer>>,
+    polled_ledger: Polled<v1::CheckLedgerResponse>,
 }
 
 impl Gateway {
@@ -55,20 +61,24 @@ impl Gateway {
             clock: LeaderClock::default(),
             tickets: Tickets::default(),
             stopping: CancellationToken::new(),
-            polled_info: Polled(Mutex::default()),
-            polled_channels: Polled(Mutex::default()),
+            pace: Pace::default(),
+            polled_info: Polled::default(),
+            polled_channels: Polled::default(),
+            polled_peers: Polled::default(),
+            polled_ledger: Polled::default(),
         }
     }
 }
 
 /// An answer that all streams share, so that their number does not burden the leader.
-pub struct Polled<T>(Mutex<Option<(Instant, Arc<T>)>>);
+#[derive(Default)]
+struct Polled<T>(Mutex<Option<(Instant, Arc<T>)>>);
 
 impl<T> Polled<T> {
-    pub async fn get(&self, ask: impl Future<Output = Result<T, Status>>) -> Result<Arc<T>, Status> {
+    async fn get(&self, fresh: Duration, ask: impl Future<Output = Result<T, Status>>) -> Result<Arc<T>, Status> {
         let mut known = self.0.lock().await;
         match &*known {
-            Some((at, answer)) if at.elapsed() < POLL / 2 => Ok(answer.clone()),
+            Some((at, answer)) if at.elapsed() < fresh => Ok(answer.clone()),
             _ => {
                 let answer = Arc::new(ask.await?);
                 Ok(known.insert((Instant::now(), answer)).1.clone())
@@ -134,6 +144,7 @@ pub(crate) use {ask, ask_all};
 impl Call {
     /// See [`Node::on_leader`]. [`is_certain`] tells whether an error means that nothing was done.
     pub async fn on_leader(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
+        let request = self.scope_request(method, request)?;
         match &self.gateway.receiving {
             Some(receiving) => receiving.ask(self, method, request).await,
             None => self.unchecked(method, request).await,
@@ -142,6 +153,23 @@ impl Call {
 
     /// The same, without [`Receiving`]'s checks. Pass nothing of the answer to a client.
     pub async fn unchecked(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
+        match &self.token.scope {
+            // Boxed, because every handler's future would otherwise have room for it.
+            Some(scope) => Scoped { call: self, scope }.ask(method, request).boxed().await,
+            None => self.unscoped(method, request).await,
+        }
+    }
+
+    /// The same, whatever the token's scope.
+    pub async fn unscoped(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
+        let Some(turn) = self.gateway.pace.turn(&self.token, method).await? else {
+            return self.unpaced(method, request).await;
+        };
+        let (call, method) = (self.clone(), method.to_owned());
+        turn.see_through(async move { call.unpaced(&method, request).await }).await
+    }
+
+    async fn unpaced(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
         let path = PathAndQuery::try_from(format!("/{}/{method}", v1::node_server::SERVICE_NAME));
         let path = path.map_err(|error| Status::internal(error.to_string()))?;
         let work = |leader: Arc<Answer>| {
@@ -161,7 +189,12 @@ impl Call {
     }
 
     pub async fn info(&self) -> Result<v1::GetInfoResponse, Status> {
-        let info = self.gateway.node.info().await.map_err(|failure| failure.status())?;
+        let gateway = self.gateway.clone();
+        let ask = async move { gateway.node.info().await.map_err(|failure| failure.status()) };
+        let info = match self.gateway.pace.turn(&self.token, "GetInfo").await? {
+            Some(turn) => turn.see_through(ask).await?,
+            None => ask.await?,
+        };
         self.gateway.receiving.iter().try_for_each(|receiving| receiving.check(&info))?;
         Ok(info)
     }
@@ -170,6 +203,38 @@ impl Call {
     pub async fn channels(&self, closed: bool) -> Result<Vec<v1::Channel>, Status> {
         ask_all!(self.quickly(), list_channels, channels, v1::ListChannelsRequest { closed, ..Default::default() })
             .await
+    }
+}
+
+/// Answers that all clients share.
+impl Call {
+    pub async fn polled_info(&self) -> Result<Arc<v1::GetInfoResponse>, Status> {
+        self.gateway.polled_info.get(POLL / 2, self.for_all().info()).await
+    }
+
+    pub async fn polled_channels(&self) -> Result<Arc<Vec<v1::Channel>>, Status> {
+        self.gateway.polled_channels.get(POLL / 2, self.for_all().channels(false)).await
+    }
+
+    pub async fn polled_peers(&self) -> Result<Arc<Vec<v1::Peer>>, Status> {
+        let peers = ask_all!(self.for_all(), list_peers, peers, v1::ListPeersRequest::default());
+        self.gateway.polled_peers.get(POLL / 2, peers).await
+    }
+
+    /// Each check encodes all channels, so readers cause no more of them than the leader makes by itself.
+    pub async fn polled_ledger(&self) -> Result<Arc<v1::CheckLedgerResponse>, Status> {
+        let call = self.for_all();
+        // In a task, or a client that hangs up would leave no result for the next one.
+        let check = tokio::spawn(async move {
+            let check = ask!(call, check_ledger, v1::CheckLedgerRequest {});
+            call.gateway.polled_ledger.get(10 * POLL, check).await
+        });
+        check.await.map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    /// One token's pace must not hold up the others.
+    fn for_all(&self) -> Self {
+        Self { token: Arc::new(Token::nobody()), ..self.quickly() }
     }
 }
 

@@ -42,6 +42,25 @@ pub type Handler = Box<dyn Fn(Call, Bytes, Answers) -> BoxFuture<'static, Result
 pub struct Answers(mpsc::Sender<Result<Bytes, Status>>);
 
 impl Answers {
+    /// Runs a handler of a stream to its end, and returns its last answer.
+    pub async fn last<A: Message + Default, F>(handle: impl FnOnce(Self) -> F) -> Result<A, Status>
+    where
+        F: Future<Output = Result<(), Status>>,
+    {
+        let (sender, mut receiver) = mpsc::channel(1);
+        let read = async {
+            let mut last = None;
+            while let Some(answer) = receiver.recv().await {
+                last = Some(answer);
+            }
+            last
+        };
+        let (ended, last): (_, Option<Result<Bytes, Status>>) = tokio::join!(handle(Self(sender)), read);
+        ended?;
+        let last = last.transpose()?.and_then(|last| A::decode(last).ok());
+        last.ok_or_else(|| Status::internal("the call has ended without an answer"))
+    }
+
     /// Waits while the client does not read. If it has gone, the handler is about to be dropped.
     pub async fn send(&self, answer: &impl Message) {
         self.send_encoded(answer.encode_to_vec().into()).await;
@@ -105,7 +124,7 @@ impl Method {
     }
 
     /// A stream that only reports, and that its client can open again at another gateway.
-    fn is_subscription(&self) -> bool {
+    pub fn is_subscription(&self) -> bool {
         self.descriptor.is_server_streaming() && self.role < OperatorRole::Spend
     }
 }

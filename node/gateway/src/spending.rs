@@ -7,7 +7,7 @@ use bitcoin::hashes::{Hash, sha256};
 use holdfast_client::{
     Error,
     orders::{self, Bill, What, payee::Payee, terms},
-    v1,
+    v1::{self, OwnedKind},
 };
 use holdfast_proto::node::{self, default_max_fee_msat, signed};
 use tonic::Status;
@@ -52,7 +52,7 @@ impl Call {
     pub async fn authorise_keysend(&self, request: &mut v1::SendKeysendRequest) -> Result<u64, Status> {
         if request.preimage.is_empty() {
             // A repetition must order the same hash.
-            give_key(&mut request.idempotency_key)?;
+            self.give_key(OwnedKind::Spend, &mut request.idempotency_key)?;
             let asked = format!("{:?} {} {:?}", request.node_id, request.amount_msat, request.idempotency_key);
             request.preimage = self.gateway.access.key.preimage(&asked);
         }
@@ -68,14 +68,22 @@ impl Call {
         let amount_msat = amount("amount_msat", request.amount_msat)?;
         let fee_msat =
             request.max_fee_msat.map_or(Ok(default_max_fee_msat(amount_msat)), |fee| amount("max_fee_msat", fee));
-        give_key(&mut request.idempotency_key)?;
+        self.give_key(OwnedKind::Spend, &mut request.idempotency_key)?;
         Ok(amount_msat.saturating_add(fee_msat?))
     }
 
     async fn authorise(&self, (what, msat): (What, u64), key: &mut String, order: &mut Vec<u8>) -> Result<u64, Status> {
-        give_key(key)?;
+        self.give_key(OwnedKind::Spend, key)?;
         self.sign(what, key, order).await?;
         Ok(msat)
+    }
+
+    fn give_key(&self, kind: OwnedKind, key: &mut String) -> Result<(), Status> {
+        if key.is_empty() {
+            *key = new_key()?;
+        }
+        self.scope_key(kind, key);
+        Ok(())
     }
 
     /// An order counts only once a replica shows it to a signer, and it leaves the gateway only with its request.
@@ -116,7 +124,7 @@ impl Call {
         mut request: v1::SendCoinsRequest,
         from: RateFrom,
     ) -> Result<v1::SendCoinsResponse, Status> {
-        give_key(&mut request.idempotency_key)?;
+        self.give_key(OwnedKind::Transaction, &mut request.idempotency_key)?;
         let payee: Payee = request.address.parse().map_err(|why: String| misuse("address", why))?;
         let given_sat = request.amount_sat.map(|sat| amount("amount_sat", sat)).transpose()?;
         let first_sat = match payee.amount_sat_or(given_sat).map_err(|why| misuse("address", why))? {
@@ -203,13 +211,6 @@ impl Call {
     pub fn must_be_unlimited(&self, what: &str) -> Result<(), Status> {
         if self.token.is_limited() { Err(refused(format!("a token with a limit cannot {what}"))) } else { Ok(()) }
     }
-}
-
-fn give_key(key: &mut String) -> Result<(), Status> {
-    if key.is_empty() {
-        *key = new_key()?;
-    }
-    Ok(())
 }
 
 /// The order, and the most that it can cost.

@@ -11,7 +11,7 @@ use holdfast_client::{Node, v1};
 use holdfast_input::value;
 use holdfast_net::HostPort;
 use holdfast_ops::exit::Exit;
-use holdfast_proto::roles::OperatorRole;
+use holdfast_proto::{roles::OperatorRole, scope::Scope};
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
@@ -58,6 +58,9 @@ pub struct New {
     /// The most that it may spend in a day, at all gateways together
     #[arg(long, value_name = "AMOUNT", value_parser = value::msat)]
     max_daily: Option<u64>,
+    /// Keep it to the invoices, payments, addresses and idempotency keys of the tokens with this scope
+    #[arg(long, value_name = "NAME")]
+    scope: Option<Scope>,
     /// Print what this client needs, instead of the bare token
     #[arg(long = "for", value_name = "CLIENT")]
     client: Option<Client>,
@@ -114,6 +117,9 @@ impl New {
                 "limits need --role spend: lower roles spend nothing, and no budget counts what admin costs",
             ));
         }
+        if self.scope.is_some() && self.role == OperatorRole::Admin {
+            return Err(usage("--scope needs a lower role: an admin acts for the whole node"));
+        }
         let expires =
             |left: Duration| OffsetDateTime::now_utc().checked_add(left.try_into().ok()?)?.replace_nanosecond(0).ok();
         let expires = self.expiry.map(|left| expires(left).ok_or_else(|| usage("--expiry is too long: leave it out")));
@@ -125,6 +131,7 @@ impl New {
             expires: expires.transpose()?,
             payment_limit_msat: self.max_payment,
             daily_limit_msat: self.max_daily,
+            scope: self.scope.clone(),
         };
         let text = TokenKey::load(&api.token_key).and_then(|key| key.issue(&token)).map_err(wrong_config)?;
         let printed = self.for_client(&api, &text)?;

@@ -22,10 +22,16 @@ use crate::{
     methods::Answers,
 };
 
+const ANCHORS_SAT: i64 = 2 * 330;
+
 /// Whether LND would list it. A closing channel stays in that list until its closing transaction exists.
 pub fn is_open(channel: &v1::Channel) -> bool {
     channel.state() != ChannelState::Pending && !channel.short_channel_id.is_empty()
         || channel.state() == ChannelState::Ready
+}
+
+pub fn is_opening(channel: &v1::Channel) -> bool {
+    !is_open(channel) && !channel.funding_outpoint.is_empty()
 }
 
 /// Whether a closed channel waits for its closing transaction to confirm.
@@ -35,22 +41,50 @@ pub fn is_waiting(channel: &v1::Channel) -> bool {
 }
 
 pub async fn balance(call: Call, _: lnrpc::ChannelBalanceRequest) -> Result<lnrpc::ChannelBalanceResponse, Status> {
-    let (open, pending): (Vec<_>, Vec<_>) = call.channels(false).await?.into_iter().partition(is_open);
+    let (open, mut pending): (Vec<_>, Vec<_>) = call.channels(false).await?.into_iter().partition(is_open);
+    pending.retain(is_opening);
     let sum = |channels: &[v1::Channel], msat: fn(&v1::Channel) -> i64| {
         let msat: u64 = channels.iter().map(|channel| unsigned::<u64>(msat(channel))).sum();
         lnrpc::Amount { sat: msat / 1000, msat }
     };
-    let (local, pending_local) = (sum(&open, |it| it.local_msat), sum(&pending, |it| it.local_msat));
+    let (local, pending_local) = (sum(&open, local_msat), sum(&pending, local_msat));
     Ok(lnrpc::ChannelBalanceResponse {
         balance: unsigned(local.sat),
         pending_open_balance: unsigned(pending_local.sat),
         local_balance: Some(local),
-        remote_balance: Some(sum(&open, |it| it.remote_msat)),
+        remote_balance: Some(sum(&open, remote_msat)),
         unsettled_local_balance: Some(sum(&open, |it| in_flight_msat(it, true))),
         unsettled_remote_balance: Some(sum(&open, |it| in_flight_msat(it, false))),
         pending_open_local_balance: Some(pending_local),
-        pending_open_remote_balance: Some(sum(&pending, |it| it.remote_msat)),
+        pending_open_remote_balance: Some(sum(&pending, remote_msat)),
     })
+}
+
+/// LND's balances are those of the commitment's outputs, so the funder's lacks the fee and the anchors.
+fn local_msat(channel: &v1::Channel) -> i64 {
+    (channel.local_msat - if channel.initiator { funders_cost_sat(channel) * 1000 } else { 0 }).max(0)
+}
+
+fn remote_msat(channel: &v1::Channel) -> i64 {
+    (channel.remote_msat - if channel.initiator { 0 } else { funders_cost_sat(channel) * 1000 }).max(0)
+}
+
+fn funders_cost_sat(channel: &v1::Channel) -> i64 {
+    match (channel.state(), channel.channel_type()) {
+        (ChannelState::Closed, _) => channel.closing_fee_sat,
+        (_, v1::ChannelType::Anchors) => commit_fee(channel) + ANCHORS_SAT,
+        _ => commit_fee(channel),
+    }
+}
+
+fn commit_fee(channel: &v1::Channel) -> i64 {
+    commit_weight(channel) * i64::from(channel.fee_rate_sat_per_kw) / 1000
+}
+
+/// As BOLT 3 counts it for the fee.
+fn commit_weight(channel: &v1::Channel) -> i64 {
+    let base = if channel.channel_type() == v1::ChannelType::Anchors { 1124 } else { 724 };
+    base + channel.htlcs.iter().filter(|htlc| !htlc.dust).map(|_| 172).sum::<i64>()
 }
 
 fn in_flight_msat(channel: &v1::Channel, inbound: bool) -> i64 {
@@ -70,11 +104,19 @@ pub async fn list(call: Call, request: lnrpc::ListChannelsRequest) -> Result<lnr
 }
 
 pub async fn pending(call: Call, _: lnrpc::PendingChannelsRequest) -> Result<lnrpc::PendingChannelsResponse, Status> {
-    let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
+    let (info, open, closed) = tokio::try_join!(call.info(), call.channels(false), call.channels(true))?;
+    let tip = info.block_height;
     let mut answer = lnrpc::PendingChannelsResponse::default();
-    for opening in open.iter().filter(|channel| !is_open(channel) && !channel.funding_outpoint.is_empty()) {
-        let (channel, fee_per_kw) = (Some(pending_channel(opening)), opening.fee_rate_sat_per_kw.into());
-        answer.pending_open_channels.push(PendingOpenChannel { channel, fee_per_kw, ..Default::default() });
+    for opening in open.iter().filter(|channel| is_opening(channel)) {
+        answer.pending_open_channels.push(PendingOpenChannel {
+            channel: Some(pending_channel(opening)),
+            fee_per_kw: opening.fee_rate_sat_per_kw.into(),
+            commit_fee: commit_fee(opening),
+            commit_weight: commit_weight(opening),
+            confirmations_until_active: unsigned(opening.required_confirmations - opening.confirmations),
+            confirmation_height: if opening.confirmations > 0 { unsigned(tip + 1 - opening.confirmations) } else { 0 },
+            ..Default::default()
+        });
     }
     for closing in &closed {
         let (channel, closing_txid, limbo_balance) =
@@ -88,7 +130,19 @@ pub async fn pending(call: Call, _: lnrpc::PendingChannelsRequest) -> Result<lnr
             });
         } else if limbo_balance > 0 && closing.close_kind() != CloseKind::Cooperative {
             let closing_txid = or_zeros(&closing_txid);
+            let htlc = |htlc: &v1::PendingHtlc| lnrpc::PendingHtlc {
+                incoming: htlc.inbound,
+                amount: htlc.amount_msat / 1000,
+                // The node does not tell the output, and clients fail without the form of one.
+                outpoint: format!("{}:0", or_zeros("")),
+                maturity_height: unsigned(htlc.expiry_height),
+                blocks_til_maturity: htlc.expiry_height - tip,
+                stage: 1,
+            };
             answer.pending_force_closing_channels.push(ForceClosedChannel {
+                maturity_height: unsigned(closing.maturity_height.unwrap_or(0)),
+                blocks_til_maturity: closing.maturity_height.map_or(0, |height| height - tip),
+                pending_htlcs: closing.htlcs.iter().map(htlc).collect(),
                 channel,
                 closing_txid,
                 limbo_balance,
@@ -132,7 +186,7 @@ pub async fn subscribe(call: Call, _: lnrpc::ChannelEventSubscription, answers: 
         call.channels(true).await?.into_iter().filter(is_waiting).map(|it| it.channel_id).collect();
     loop {
         sleep(POLL).await;
-        let now = by_point(&call.gateway.polled_channels.get(call.channels(false)).await?);
+        let now = by_point(&call.polled_channels().await?);
         for (point, is) in &now {
             let was = known.remove(point);
             if was.is_none() {
@@ -179,6 +233,7 @@ fn channel(channel: &v1::Channel) -> lnrpc::Channel {
         amount: htlc.amount_msat / 1000,
         hash_lock: bytes(&htlc.payment_hash),
         expiration_height: unsigned(htlc.expiry_height),
+        htlc_index: unsigned(htlc.id.unwrap_or(0)),
         ..Default::default()
     };
     lnrpc::Channel {
@@ -187,9 +242,11 @@ fn channel(channel: &v1::Channel) -> lnrpc::Channel {
         channel_point: channel.funding_outpoint.clone(),
         chan_id: chan_id(&channel.short_channel_id),
         capacity: channel.capacity_sat,
-        local_balance: channel.local_msat / 1000,
-        remote_balance: channel.remote_msat / 1000,
+        local_balance: local_msat(channel) / 1000,
+        remote_balance: remote_msat(channel) / 1000,
         fee_per_kw: channel.fee_rate_sat_per_kw.into(),
+        commit_fee: commit_fee(channel),
+        commit_weight: commit_weight(channel),
         unsettled_balance: (in_flight_msat(channel, true) + in_flight_msat(channel, false)) / 1000,
         pending_htlcs: channel.htlcs.iter().map(htlc).collect(),
         csv_delay: unsigned(local.close_delay_blocks),
@@ -211,8 +268,8 @@ fn pending_channel(channel: &v1::Channel) -> PendingChannel {
         remote_node_pub: channel.counterparty.clone(),
         channel_point: channel.funding_outpoint.clone(),
         capacity: channel.capacity_sat,
-        local_balance: channel.local_msat / 1000,
-        remote_balance: channel.remote_msat / 1000,
+        local_balance: local_msat(channel) / 1000,
+        remote_balance: remote_msat(channel) / 1000,
         local_chan_reserve_sat: channel.local_limits.map_or(0, |limits| limits.reserve_sat),
         remote_chan_reserve_sat: channel.remote_limits.map_or(0, |limits| limits.reserve_sat),
         initiator: opener(channel).into(),
@@ -224,14 +281,14 @@ fn pending_channel(channel: &v1::Channel) -> PendingChannel {
 
 fn summary(channel: &v1::Channel, info: &v1::GetInfoResponse) -> lnrpc::ChannelCloseSummary {
     let (close_type, closer) = match channel.close_kind() {
-        CloseKind::Cooperative => (ClosureType::CooperativeClose, Initiator::Unknown),
+        CloseKind::Cooperative => (ClosureType::CooperativeClose, initiator(channel.closed_by_us)),
         CloseKind::ForcedByUs => (ClosureType::LocalForceClose, Initiator::Local),
         CloseKind::ForcedByPeer => (ClosureType::RemoteForceClose, Initiator::Remote),
         CloseKind::Unfunded => (ClosureType::FundingCanceled, Initiator::Unknown),
         CloseKind::Unspecified => (ClosureType::Abandoned, Initiator::Unknown),
     };
     let network = info.network().word().parse::<Network>();
-    let locked_sat = if close_type == ClosureType::CooperativeClose { 0 } else { channel.closing_sat };
+    let locked_sat = if close_type == ClosureType::LocalForceClose { local_msat(channel) / 1000 } else { 0 };
     lnrpc::ChannelCloseSummary {
         channel_point: channel.funding_outpoint.clone(),
         chan_id: chan_id(&channel.short_channel_id),
@@ -240,7 +297,7 @@ fn summary(channel: &v1::Channel, info: &v1::GetInfoResponse) -> lnrpc::ChannelC
         remote_pubkey: channel.counterparty.clone(),
         capacity: channel.capacity_sat,
         close_height: unsigned(channel.closing_height.unwrap_or(0)),
-        settled_balance: channel.local_msat / 1000,
+        settled_balance: local_msat(channel) / 1000,
         time_locked_balance: locked_sat,
         close_type: close_type.into(),
         open_initiator: opener(channel).into(),
@@ -250,10 +307,14 @@ fn summary(channel: &v1::Channel, info: &v1::GetInfoResponse) -> lnrpc::ChannelC
 }
 
 fn opener(channel: &v1::Channel) -> Initiator {
-    match (channel.capacity_sat, channel.initiator) {
-        (0, _) => Initiator::Unknown,
-        (_, true) => Initiator::Local,
-        (_, false) => Initiator::Remote,
+    initiator((channel.capacity_sat > 0).then_some(channel.initiator))
+}
+
+fn initiator(is_us: Option<bool>) -> Initiator {
+    match is_us {
+        None => Initiator::Unknown,
+        Some(true) => Initiator::Local,
+        Some(false) => Initiator::Remote,
     }
 }
 

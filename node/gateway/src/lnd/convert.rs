@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use holdfast_client::v1;
-use holdfast_proto::scid;
+use holdfast_proto::{node::count, scid};
 use prost_types::Timestamp;
 use tonic::Status;
 
@@ -62,7 +62,7 @@ pub fn txid_bytes(txid: &str) -> Vec<u8> {
     bytes(txid).into_iter().rev().collect()
 }
 
-fn txid_text(bytes: &[u8]) -> String {
+pub fn txid_text(bytes: &[u8]) -> String {
     hex::encode(bytes.iter().rev().copied().collect::<Vec<_>>())
 }
 
@@ -89,6 +89,17 @@ pub fn channel_point_text(point: Option<&lnrpc::ChannelPoint>) -> Result<String,
         None => return Err(Status::invalid_argument("the channel point is missing")),
     };
     Ok(format!("{txid}:{}", point.map_or(0, |point| point.output_index)))
+}
+
+pub fn hint(hint: lnrpc::RouteHint) -> v1::RouteHint {
+    let hop = |hop: lnrpc::HopHint| v1::HintHop {
+        node_id: hop.node_id,
+        short_channel_id: scid::format(hop.chan_id),
+        base_fee_msat: hop.fee_base_msat.into(),
+        fee_ppm: hop.fee_proportional_millionths.into(),
+        cltv_delta: count(hop.cltv_expiry_delta),
+    };
+    v1::RouteHint { hops: hint.hop_hints.into_iter().map(hop).collect() }
 }
 
 /// The rate that a request names, or else the estimate for its target. `None` if it has neither.

@@ -3,15 +3,13 @@
 use std::{collections::HashMap, time::SystemTime};
 
 use holdfast_client::v1::{self, event::Subject};
-use holdfast_proto::node::count;
 use tonic::Status;
 
 use super::{
     channels::is_open,
-    convert::{chan_id, channel_point_text, nanoseconds, outpoint, seconds, timestamp, unsigned},
-    errors::refuse,
+    convert::{chan_id, nanoseconds, seconds, timestamp, unsigned},
     proto::{
-        lnrpc::{self, policy_update_request::Scope},
+        lnrpc,
         routerrpc::{self, htlc_event},
     },
 };
@@ -23,54 +21,6 @@ use crate::{
 const DAY_S: u64 = 24 * 3600;
 /// LND counts from the oldest forward, and the node lists from the newest, so the gateway reads the whole period.
 const MOST_IN_PERIOD: usize = 200_000;
-
-pub async fn set_policy(
-    call: Call,
-    request: lnrpc::PolicyUpdateRequest,
-) -> Result<lnrpc::PolicyUpdateResponse, Status> {
-    let lnrpc::PolicyUpdateRequest {
-        scope,
-        base_fee_msat,
-        fee_rate,
-        fee_rate_ppm,
-        time_lock_delta,
-        max_htlc_msat,
-        min_htlc_msat_specified,
-        inbound_fee,
-        min_htlc_msat: _,
-        create_missing_edge: _,
-    } = request;
-    refuse(&[
-        ("max_htlc_msat", max_htlc_msat != 0),
-        ("min_htlc_msat", min_htlc_msat_specified),
-        ("inbound_fee", inbound_fee.is_some_and(|fee| fee != lnrpc::InboundFee::default())),
-        ("both fee_rate and fee_rate_ppm", fee_rate != 0.0 && fee_rate_ppm != 0),
-        ("a fee_rate outside 0 to 1", !(0.0..=1.0).contains(&fee_rate)),
-        ("a base_fee_msat above 2147483647", i32::try_from(base_fee_msat).is_err()),
-    ])?;
-    let only = match &scope {
-        Some(Scope::Global(true)) => None,
-        Some(Scope::ChanPoint(point)) => Some(channel_point_text(Some(point))?),
-        _ => return Err(Status::invalid_argument("give global or a chan_point")),
-    };
-    let mut channels = call.channels(false).await?;
-    channels.retain(|channel| only.as_ref().map_or(is_open(channel), |only| *only == channel.funding_outpoint));
-    if let Some(only) = only.filter(|_| channels.is_empty()) {
-        let (reason, update_error) = (lnrpc::UpdateFailure::NotFound.into(), "not found".into());
-        let failed_updates = vec![lnrpc::FailedUpdate { outpoint: Some(outpoint(&only)), reason, update_error }];
-        return Ok(lnrpc::PolicyUpdateResponse { failed_updates });
-    }
-    for channel in channels {
-        let request = v1::SetChannelPolicyRequest {
-            channel_id: channel.channel_id,
-            base_fee_msat: Some(count(base_fee_msat)),
-            fee_ppm: Some(count(fee_rate_ppm).max((fee_rate * 1e6).round() as i32)),
-            cltv_delta: Some(count(time_lock_delta)),
-        };
-        ask!(call.quickly(), set_channel_policy, request).await?;
-    }
-    Ok(lnrpc::PolicyUpdateResponse::default())
-}
 
 pub async fn fee_report(call: Call, _: lnrpc::FeeReportRequest) -> Result<lnrpc::FeeReportResponse, Status> {
     let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();

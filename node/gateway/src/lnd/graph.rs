@@ -82,25 +82,19 @@ pub async fn channel(call: Call, request: lnrpc::ChanInfoRequest) -> Result<lnrp
             graph => graph?.channels.pop(),
         };
     let Some(ours) = ours else { return public.map(edge).ok_or_else(|| Status::not_found("edge not found")) };
-    let public = match public {
-        Some(public) => public,
-        None => private(&ours, hex::encode(call.gateway.node.node_id().await?)),
-    };
+    let node_id = hex::encode(call.gateway.node.node_id().await?);
+    let mut public = public.unwrap_or_else(|| private(&ours, node_id.clone()));
+    let announced = if public.node_1 == node_id { &mut public.policy_1 } else { &mut public.policy_2 };
+    // Fee managers send back what they read here, so it must not lag. A short absence of the peer disables nothing.
+    let own = super::policy::own(&ours);
+    let enabled = own.enabled && (ours.usable || announced.is_some_and(|it| it.enabled));
+    *announced = Some(v1::GraphPolicy { enabled, update_time: announced.and_then(|it| it.update_time), ..own });
     Ok(lnrpc::ChannelEdge { chan_point: ours.funding_outpoint, capacity: ours.capacity_sat, ..edge(public) })
 }
 
 /// A channel of ours that is not in the graph, with our policy.
 fn private(channel: &v1::Channel, node_id: String) -> v1::GraphChannel {
-    let limits = channel.local_limits.unwrap_or_default();
-    let policy = v1::GraphPolicy {
-        enabled: channel.usable,
-        base_fee_msat: channel.base_fee_msat,
-        fee_ppm: channel.fee_ppm,
-        cltv_delta: channel.cltv_delta,
-        min_htlc_msat: limits.min_htlc_msat,
-        max_htlc_msat: limits.max_htlc_msat,
-        update_time: None,
-    };
+    let policy = v1::GraphPolicy { enabled: channel.usable && !channel.disabled, ..super::policy::own(channel) };
     let mut ends = [(node_id, Some(policy)), (channel.counterparty.clone(), None)];
     ends.sort_by(|a, b| a.0.cmp(&b.0));
     let [(node_1, policy_1), (node_2, policy_2)] = ends;

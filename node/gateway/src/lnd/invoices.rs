@@ -7,7 +7,10 @@ use holdfast_client::{
     orders::payee::Payee,
     v1::{self, PaymentDirection::Inbound, PaymentStatus, list_payments_request::Start},
 };
-use holdfast_proto::node::{count, signed};
+use holdfast_proto::{
+    node::{count, signed},
+    roles::OperatorRole,
+};
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -46,14 +49,14 @@ pub async fn add(call: Call, request: lnrpc::Invoice) -> Result<lnrpc::AddInvoic
     let lnrpc::Invoice { memo, r_preimage, value, value_msat, description_hash, expiry, cltv_expiry, .. } = request;
     refuse(&[
         ("fallback_addr", !request.fallback_addr.is_empty()),
-        ("route_hints", !request.route_hints.is_empty()),
         ("is_amp", request.is_amp),
         ("is_blinded", request.is_blinded || request.blinded_path_config.is_some()),
     ])?;
     let preimage = if r_preimage.is_empty() { String::new() } else { convert::hash("r_preimage", &r_preimage)? };
     let terms =
         Terms { memo, amount_msat: convert::msat(value, value_msat)?, description_hash, expiry_s: expiry, cltv_expiry };
-    create(&call, terms, v1::CreateInvoiceRequest { preimage, ..Default::default() }).await
+    create(&call, terms, v1::CreateInvoiceRequest { preimage, ..with_hints(request.route_hints, request.private) })
+        .await
 }
 
 pub async fn add_hold(
@@ -70,15 +73,24 @@ pub async fn add_hold(
         fallback_addr,
         cltv_expiry,
         route_hints,
-        private: _,
+        private,
     } = request;
-    refuse(&[("fallback_addr", !fallback_addr.is_empty()), ("route_hints", !route_hints.is_empty())])?;
+    refuse(&[("fallback_addr", !fallback_addr.is_empty())])?;
     let terms =
         Terms { memo, amount_msat: convert::msat(value, value_msat)?, description_hash, expiry_s: expiry, cltv_expiry };
-    let hold =
-        v1::CreateInvoiceRequest { payment_hash: convert::hash("hash", &hash)?, hold: true, ..Default::default() };
+    let hold = v1::CreateInvoiceRequest {
+        payment_hash: convert::hash("hash", &hash)?,
+        hold: true,
+        ..with_hints(route_hints, private)
+    };
     let lnrpc::AddInvoiceResponse { payment_request, add_index, payment_addr, .. } = create(&call, terms, hold).await?;
     Ok(invoicesrpc::AddHoldInvoiceResp { payment_request, add_index, payment_addr })
+}
+
+fn with_hints(hints: Vec<lnrpc::RouteHint>, private: bool) -> v1::CreateInvoiceRequest {
+    let only_given_hints = !hints.is_empty() && !private;
+    let route_hints = hints.into_iter().map(convert::hint).collect();
+    v1::CreateInvoiceRequest { route_hints, only_given_hints, ..Default::default() }
 }
 
 async fn create(
@@ -158,14 +170,31 @@ pub async fn lookup(call: Call, request: lnrpc::PaymentHash) -> Result<lnrpc::In
         "" => request.r_hash,
         text => hex::decode(text).map_err(|_| Status::invalid_argument("r_hash_str must be hex"))?,
     };
-    Ok(invoice(&get(&call, &hash).await?))
+    with_preimage(&call, &hash).await
 }
 
 pub async fn lookup_v2(call: Call, request: invoicesrpc::LookupInvoiceMsg) -> Result<lnrpc::Invoice, Status> {
     match request.invoice_ref {
-        Some(InvoiceRef::PaymentHash(hash)) => Ok(invoice(&get(&call, &hash).await?)),
+        Some(InvoiceRef::PaymentHash(hash)) => with_preimage(&call, &hash).await,
         _ => Err(Status::invalid_argument("Holdfast finds an invoice only by its payment_hash")),
     }
+}
+
+/// With an open invoice's preimage, a node on the route could take the payment. So a `read` token does not get it.
+async fn with_preimage(call: &Call, hash: &[u8]) -> Result<lnrpc::Invoice, Status> {
+    let mut invoice = invoice(&get(call, hash).await?);
+    if invoice.state() == InvoiceState::Open && call.token.role >= OperatorRole::Invoice {
+        let preimage =
+            match ask!(call, reveal_preimage, v1::RevealPreimageRequest { payment_hash: hex::encode(hash) }).await {
+                // The leader is of release d57b3a5, or this gateway may only read.
+                Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => vec![],
+                revealed => bytes(&revealed?.preimage),
+            };
+        if sha256::Hash::hash(&preimage)[..] == *hash {
+            invoice.r_preimage = preimage;
+        }
+    }
+    Ok(invoice)
 }
 
 async fn get(call: &Call, hash: &[u8]) -> Result<v1::Payment, Status> {
@@ -210,7 +239,7 @@ pub async fn subscribe(call: Call, request: lnrpc::InvoiceSubscription, answers:
     }
     let mut owed = events.awaited_hashes();
     loop {
-        for entry in events.next().await? {
+        for entry in call.visible(events.next().await?).await? {
             let is_added = entry.event.kind() == v1::EventKind::PaymentCreated;
             if about(&entry, Inbound).is_none() || !is_added && entry.event.kind() != v1::EventKind::PaymentSucceeded {
                 continue;

@@ -3,6 +3,7 @@
 //! A handler that moves money takes its request apart field by field, so that none can be overlooked. It honours each field
 //! that changes where money goes or what it costs, or refuses it.
 
+mod backups;
 mod channels;
 mod convert;
 mod errors;
@@ -14,9 +15,12 @@ mod lists;
 mod node;
 mod opening;
 mod pay;
+mod pay_sync;
 mod payments;
+mod policy;
 pub mod proto;
 mod wallet;
+mod wallet_kit;
 
 use std::sync::LazyLock;
 
@@ -52,6 +56,8 @@ calls! {
     "lnrpc.Lightning" {
         Read    GetInfo unary(node::info) "GET /v1/getinfo";
         Admin   SignMessage unary(node::sign_message) "POST /v1/signmessage";
+        Read    VerifyMessage unary(node::verify_message) "POST /v1/verifymessage";
+        Read    SubscribePeerEvents streaming(node::subscribe_peers) "GET /v1/peers/subscribe";
         Read    ListPeers unary(node::peers) "GET /v1/peers";
         Admin   ConnectPeer unary(node::connect) "POST /v1/peers";
         Admin   DisconnectPeer unary(node::disconnect) "DELETE /v1/peers/{pub_key}";
@@ -77,7 +83,14 @@ calls! {
         Admin   CloseChannel streaming(opening::close)
                     "DELETE /v1/channels/{channel_point.funding_txid_str}/{channel_point.output_index}";
 
-        Admin   UpdateChannelPolicy unary(forwards::set_policy) "POST /v1/chanpolicy";
+        Read    ExportAllChannelBackups unary(backups::all) "GET /v1/channels/backup";
+        Read    ExportChannelBackup unary(backups::one)
+                    "GET /v1/channels/backup/{chan_point.funding_txid_str}/{chan_point.output_index}";
+        Read    SubscribeChannelBackups streaming(backups::subscribe) "GET /v1/channels/backup/subscribe";
+        Read    VerifyChanBackup unary(backups::verify) "POST /v1/channels/backup/verify";
+        Admin   RestoreChannelBackups unary(backups::restore) "POST /v1/channels/backup/restore";
+
+        Admin   UpdateChannelPolicy unary(policy::set) "POST /v1/chanpolicy";
         Read    FeeReport unary(forwards::fee_report) "GET /v1/fees";
         Read    ForwardingHistory unary(forwards::history) "POST /v1/switch";
 
@@ -86,6 +99,7 @@ calls! {
         Read    ListInvoices unary(invoices::list) "GET /v1/invoices";
         Read    SubscribeInvoices streaming(invoices::subscribe) "GET /v1/invoices/subscribe";
         Read    DecodePayReq unary(invoices::decode) "GET /v1/payreq/{pay_req}";
+        Spend   SendPaymentSync unary(pay_sync::send) "POST /v1/channels/transactions";
         Read    ListPayments unary(payments::list) "GET /v1/payments";
 
         Read    GetNodeInfo unary(graph::node) "GET /v1/graph/node/{pub_key}";
@@ -100,6 +114,7 @@ calls! {
         Read    SubscribeSingleInvoice streaming(invoices::subscribe_single) "GET /v2/invoices/subscribe/{r_hash}";
     }
     "routerrpc.Router" {
+        Admin   UpdateChanStatus unary(policy::set_status) "POST /v2/router/updatechanstatus";
         Spend   SendPaymentV2 streaming(pay::send) "POST /v2/router/send";
         Read    TrackPaymentV2 streaming(payments::track) "GET /v2/router/track/{payment_hash}";
         Read    TrackPayments streaming(payments::track_all) "GET /v2/router/payments";
@@ -107,6 +122,12 @@ calls! {
     }
     "walletrpc.WalletKit" {
         Read    ListUnspent unary(wallet::unspent_v2) "POST /v2/wallet/utxos";
+        Read    ListLeases unary(wallet_kit::leases) "POST /v2/wallet/utxos/leases";
+        Read    ListAccounts unary(wallet_kit::accounts) "GET /v2/wallet/accounts";
+        Read    PendingSweeps unary(wallet_kit::sweeps) "GET /v2/wallet/sweeps/pending";
+        Read    EstimateFee unary(wallet_kit::estimate_fee) "GET /v2/wallet/estimatefee/{conf_target}";
+        Invoice LabelTransaction unary(wallet_kit::label) "POST /v2/wallet/tx/label";
+        Spend   BumpFee unary(wallet_kit::bump) "POST /v2/wallet/bumpfee";
     }
     "verrpc.Versioner" {
         Read    GetVersion unary(node::version) "GET /v2/versioner/version";

@@ -1,13 +1,22 @@
 //! The node itself, its peers, and new blocks.
 
+use std::collections::BTreeSet;
+
 use holdfast_client::v1;
+use lightning::util::message_signing::recover_pk;
 use tokio::time::sleep;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{
+    channels::{is_open, is_opening},
     convert::{features, seconds, txid_bytes, unsigned},
     errors::refuse,
-    proto::{chainrpc, lnrpc, verrpc},
+    graph,
+    proto::{
+        chainrpc,
+        lnrpc::{self, peer_event::EventType},
+        verrpc,
+    },
 };
 use crate::{
     gateway::{Call, POLL, ask, ask_all},
@@ -21,14 +30,24 @@ fn lnd_version() -> String {
     format!("0.{MINOR}.0-beta")
 }
 
-/// There is no wallet to unlock, and a call waits through a takeover.
-pub async fn state(_: Call, _: lnrpc::GetStateRequest) -> Result<lnrpc::GetStateResponse, Status> {
-    Ok(lnrpc::GetStateResponse { state: lnrpc::WalletState::ServerActive.into() })
+pub async fn state(call: Call, _: lnrpc::GetStateRequest) -> Result<lnrpc::GetStateResponse, Status> {
+    Ok(lnrpc::GetStateResponse { state: wallet_state(&call).into() })
 }
 
-pub async fn subscribe_state(_: Call, _: lnrpc::SubscribeStateRequest, answers: Answers) -> Result<(), Status> {
-    answers.send(&lnrpc::SubscribeStateResponse { state: lnrpc::WalletState::ServerActive.into() }).await;
-    std::future::pending().await
+pub async fn subscribe_state(call: Call, _: lnrpc::SubscribeStateRequest, answers: Answers) -> Result<(), Status> {
+    let mut told = None;
+    loop {
+        let state = wallet_state(&call);
+        if told.replace(state) != Some(state) {
+            answers.send(&lnrpc::SubscribeStateResponse { state: state.into() }).await;
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// There is no wallet to unlock, and a call waits through a takeover.
+fn wallet_state(call: &Call) -> lnrpc::WalletState {
+    if call.gateway.access.has_node() { lnrpc::WalletState::ServerActive } else { lnrpc::WalletState::WaitingToStart }
 }
 
 /// Without the tag `signrpc`, programs that need raw signatures refuse to start.
@@ -54,16 +73,15 @@ pub async fn info(call: Call, _: lnrpc::GetInfoRequest) -> Result<lnrpc::GetInfo
     };
     Ok(lnrpc::GetInfoResponse {
         version: format!("{} commit=holdfast-{}", lnd_version(), info.version),
-        num_pending_channels: count(|channel| channel.state() == v1::ChannelState::Pending),
-        num_active_channels: count(|channel| super::channels::is_open(channel) && channel.usable),
-        num_inactive_channels: count(|channel| super::channels::is_open(channel) && !channel.usable),
+        num_pending_channels: count(is_opening),
+        num_active_channels: count(|channel| is_open(channel) && channel.usable),
+        num_inactive_channels: count(|channel| is_open(channel) && !channel.usable),
         num_peers: unsigned(info.peer_count),
         block_height: unsigned(info.block_height),
         best_header_timestamp: seconds(info.block_time),
-        // A replica leads only once it has reached the chain's tip.
-        synced_to_chain: true,
-        synced_to_graph: true,
-        wallet_synced: true,
+        synced_to_chain: info.chain_trouble.is_empty(),
+        wallet_synced: info.chain_trouble.is_empty(),
+        synced_to_graph: info.peer_count > 0,
         testnet: info.network() == v1::Network::Testnet4,
         chains: vec![lnrpc::Chain { chain: "bitcoin".into(), network: network.into() }],
         uris: info.addresses.iter().map(|address| format!("{}@{address}", info.node_id)).collect(),
@@ -84,6 +102,37 @@ pub async fn sign_message(
     refuse(&[("single_hash", single_hash)])?;
     let signed = call.sign_message(v1::SignMessageRequest { message, order: vec![] }).await?;
     Ok(lnrpc::SignMessageResponse { signature: signed.signature })
+}
+
+/// Any signature yields some key. So, as with LND, it is valid only if the graph has that node.
+pub async fn verify_message(
+    call: Call,
+    request: lnrpc::VerifyMessageRequest,
+) -> Result<lnrpc::VerifyMessageResponse, Status> {
+    let Ok(key) = recover_pk(&request.msg, &request.signature) else { return Ok(Default::default()) };
+    let valid = match graph::node(call, lnrpc::NodeInfoRequest { pub_key: key.to_string(), ..Default::default() }).await
+    {
+        Err(status) if status.code() == Code::NotFound => false,
+        known => known.map(|_| true)?,
+    };
+    Ok(lnrpc::VerifyMessageResponse { valid, pubkey: key.to_string() })
+}
+
+pub async fn subscribe_peers(call: Call, _: lnrpc::PeerEventSubscription, answers: Answers) -> Result<(), Status> {
+    let mut known = online(&call).await?;
+    loop {
+        sleep(POLL).await;
+        let now = online(&call).await?;
+        for pub_key in &now ^ &known {
+            let kind = if now.contains(&pub_key) { EventType::PeerOnline } else { EventType::PeerOffline };
+            answers.send(&lnrpc::PeerEvent { pub_key, r#type: kind.into() }).await;
+        }
+        known = now;
+    }
+}
+
+async fn online(call: &Call) -> Result<BTreeSet<String>, Status> {
+    Ok(call.polled_peers().await?.iter().filter(|peer| peer.connected).map(|peer| peer.node_id.clone()).collect())
 }
 
 pub async fn peers(call: Call, _: lnrpc::ListPeersRequest) -> Result<lnrpc::ListPeersResponse, Status> {
@@ -118,7 +167,7 @@ pub async fn disconnect(
 pub async fn blocks(call: Call, request: chainrpc::BlockEpoch, answers: Answers) -> Result<(), Status> {
     let mut told = request.hash;
     loop {
-        let info = call.gateway.polled_info.get(call.info()).await?;
+        let info = call.polled_info().await?;
         let hash = txid_bytes(&info.block_hash);
         if hash != told {
             told.clone_from(&hash);

@@ -217,7 +217,7 @@ pub async fn subscribe(call: Call, _: lnrpc::GetTransactionsRequest, answers: An
     let mut looks = 0;
     loop {
         let news = timeout(POLL, events.next()).await.unwrap_or(Ok(vec![]))?;
-        let now = call.gateway.polled_info.get(call.info()).await?;
+        let now = call.polled_info().await?;
         let is_of_wallet = |topic| matches!(topic, v1::EventTopic::Onchain | v1::EventTopic::Deposit);
         if now.block_hash != tip.block_hash || news.iter().any(|entry| is_of_wallet(entry.event.topic())) {
             // The wallet has a funding or a sweep only when bitcoind has accepted it, a moment after its event.

@@ -4,7 +4,10 @@
 
 pub mod openapi;
 
-use std::{convert::identity, sync::LazyLock};
+use std::{
+    convert::identity,
+    sync::{Arc, LazyLock},
+};
 
 use futures::FutureExt;
 use holdfast_client::{orders::terms, v1};
@@ -55,6 +58,7 @@ fn handler(descriptor: &MethodDescriptor, role: OperatorRole) -> Option<Handler>
     Some(match descriptor.name() {
         "GetInfo" => unary(|call, _: v1::GetInfoRequest| async move { call.info().await }),
         "WatchEvents" => streaming(watch_events),
+        "CheckLedger" => unary(check_ledger),
         "Handover" => unary(handover),
         "GetPayment" => unary(|call, request| async move { call.payment(request).await }),
         "ListPayments" => unary(list_payments),
@@ -114,13 +118,20 @@ async fn watch_events(call: Call, request: v1::WatchEventsRequest, answers: Answ
             answers.send(&v1::WatchEventsResponse { cursor: events.cursor(), event: None }).await;
         }
         let mut failures = Failures::new(&call.gateway);
-        for entry in events.next().await? {
+        for entry in call.visible(events.next().await?).await? {
             let is_wanted = request.topics.is_empty() || request.topics.contains(&entry.event.topic);
             if is_wanted && !failures.is_outdated(&entry.event).await {
                 let cursor = *told.insert(events.cursor().min(entry.event.sequence));
                 answers.send(&v1::WatchEventsResponse { cursor, event: Some(entry.event.clone()) }).await;
             }
         }
+    }
+}
+
+async fn check_ledger(call: Call, request: v1::CheckLedgerRequest) -> Result<v1::CheckLedgerResponse, Status> {
+    match call.token.role == OperatorRole::Read && call.token.scope.is_none() {
+        true => call.polled_ledger().await.map(Arc::unwrap_or_clone),
+        false => ask!(call, check_ledger, request).await,
     }
 }
 
@@ -217,9 +228,11 @@ mod tests {
             [
                 "AnswerRollCall",
                 "Fence",
+                "FilterOwned",
                 "HoldCursor",
                 "ListRevokedTokens",
                 "ReserveBudget",
+                "RevealPreimage",
                 "RevokeToken",
                 "SettleBudget",
                 "Submit"

@@ -212,10 +212,10 @@ pub fn refuse(mismatch: Mismatch) -> Status {
     node::status(Error::refused("pins", mismatch.to_string()))
 }
 
-fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn encode(message: &impl Message) -> Bytes {
+pub fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }

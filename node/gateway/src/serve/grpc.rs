@@ -1,9 +1,11 @@
 //! Answers gRPC requests.
 
-use std::{collections::HashMap, future::ready, sync::LazyLock};
+use std::{collections::HashMap, future::ready, sync::LazyLock, time::Duration};
 
 use axum::body::Body;
+use futures::{StreamExt, stream};
 use holdfast_proto::encoded::Raw;
+use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::{
     Request, Response,
     body::{Bytes, Incoming},
@@ -16,6 +18,9 @@ use crate::{
     methods::{LARGEST_REQUEST, Method},
     table,
 };
+
+/// Some clients wait for the head of a subscription before they cause its first message.
+const HEAD_WITHIN: Duration = Duration::from_millis(200);
 
 static BY_PATH: LazyLock<HashMap<String, &Method>> = LazyLock::new(|| {
     let path =
@@ -37,7 +42,26 @@ pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response
     // On the wire, a single answer is a stream with one message. This returns as soon as the request is read.
     let mut grpc = Grpc::new(Raw).max_decoding_message_size(LARGEST_REQUEST);
     match timeout(READ_WITHIN, grpc.server_streaming(run, request)).await {
-        Ok(response) => response.map(Body::new),
+        Ok(response) => with_first_frame(method, response).await,
         Err(_) => Status::invalid_argument("the request did not arrive within ten seconds").into_http(),
     }
+}
+
+/// Holds the head back, so that an early error is a single frame, as with LND. Clients then get it from the call itself,
+/// and not from its stream.
+async fn with_first_frame(method: &Method, response: Response<tonic::body::Body>) -> Response<Body> {
+    let (mut head, mut body) = response.into_parts();
+    let may_stay_silent =
+        method.is_subscription() && !["TrackPaymentV2", "WatchEvents"].contains(&method.descriptor.name());
+    let first = timeout(if may_stay_silent { HEAD_WITHIN } else { Duration::MAX }, body.frame()).await;
+    let body = match first {
+        Ok(Some(Ok(frame))) if frame.is_trailers() => {
+            head.headers.extend(frame.into_trailers().unwrap_or_default());
+            Body::empty()
+        }
+        Ok(Some(frame)) => Body::new(StreamBody::new(stream::iter([frame]).chain(BodyStream::new(body)))),
+        Ok(None) => Body::empty(),
+        Err(_) => Body::new(body),
+    };
+    Response::from_parts(head, body)
 }

@@ -1,10 +1,11 @@
-//! The port for clients: TLS, and then gRPC or REST, by the request's content type.
+//! The port for clients: TLS, and then gRPC, REST or a WebSocket, by the request's headers.
 
 pub mod certificate;
 mod grpc;
 pub mod json;
 mod rest;
 mod unique;
+mod websocket;
 
 use std::{
     convert::Infallible,
@@ -26,6 +27,7 @@ use hyper_util::{
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     net::{TcpListener, TcpStream},
+    sync::Mutex,
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -80,7 +82,8 @@ async fn connection(gateway: Arc<Gateway>, tcp: TcpStream, acceptor: TlsAcceptor
         Ok(Err(error)) => return tracing::debug!(%error, "a handshake failed"),
         Err(_) => return,
     };
-    let client = Arc::new(Connection { gateway: gateway.clone(), has_token: AtomicBool::new(false) });
+    let client =
+        Arc::new(Connection { gateway: gateway.clone(), has_token: AtomicBool::new(false), session: Mutex::default() });
     let service = service_fn(|request| {
         let client = client.clone();
         async move { Ok::<_, Infallible>(client.answer(request).await) }
@@ -89,7 +92,7 @@ async fn connection(gateway: Arc<Gateway>, tcp: TcpStream, acceptor: TlsAcceptor
     // The timeout also ends idle connections, and clients keep theirs for up to a few minutes.
     http.http1().timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(600)).max_buf_size(64 << 10);
     http.http2().timer(TokioTimer::new()).max_concurrent_streams(4096).max_send_buf_size(32 << 10);
-    let mut serving = pin!(http.serve_connection(TokioIo::new(tls), service));
+    let mut serving = pin!(http.serve_connection_with_upgrades(TokioIo::new(tls), service));
     let is_stranger = async {
         sleep(STRANGERS_TIME).await;
         if client.has_token.load(Ordering::Relaxed) {
@@ -97,7 +100,7 @@ async fn connection(gateway: Arc<Gateway>, tcp: TcpStream, acceptor: TlsAcceptor
         }
     };
     tokio::select! {
-        _ = &mut serving => return,
+        _ = &mut serving => return client.run_session().await,
         () = is_stranger => {}
         () = gateway.stopping.cancelled() => {}
     }
@@ -111,13 +114,24 @@ async fn connection(gateway: Arc<Gateway>, tcp: TcpStream, acceptor: TlsAcceptor
 struct Connection {
     gateway: Arc<Gateway>,
     has_token: AtomicBool,
+    /// Set once it has become a WebSocket.
+    session: Mutex<Option<websocket::Session>>,
 }
 
 impl Connection {
     async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+        if websocket::is_wanted(request.headers()) {
+            return websocket::answer(self, request).await;
+        }
         let is_grpc =
             request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if is_grpc { grpc::answer(self, request).await } else { rest::answer(self, request).await }
+    }
+
+    async fn run_session(&self) {
+        let Some(session) = self.session.lock().await.take() else { return };
+        let longest = if self.has_token.load(Ordering::Relaxed) { Duration::MAX } else { STRANGERS_TIME };
+        let _ = timeout(longest, session.run()).await;
     }
 
     async fn admit(&self, method: &'static Method, headers: &HeaderMap) -> Result<Admitted, Status> {

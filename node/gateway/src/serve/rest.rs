@@ -3,17 +3,14 @@
 use std::{collections::BTreeMap, convert::Infallible, sync::LazyLock, time::Duration};
 
 use axum::body::Body;
-use futures::{
-    StreamExt,
-    stream::{self, BoxStream},
-};
+use futures::{StreamExt, stream};
 use holdfast_client::{Error, v1};
 use holdfast_proto::roles::OperatorRole;
-use http_body_util::{BodyExt, Limited};
+use http_body_util::BodyExt;
 use hyper::{
     Request, Response, StatusCode,
     body::{Bytes, Incoming},
-    header::{ALLOW, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE},
+    header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE},
     http::request::Parts,
 };
 use percent_encoding::percent_decode_str;
@@ -32,6 +29,7 @@ use crate::{
 
 /// Proxies end a connection that is silent for long.
 const HEARTBEAT: Duration = Duration::from_secs(15);
+const DISCARD_WITHIN: Duration = Duration::from_secs(2);
 
 /// By HTTP method.
 static ROUTES: LazyLock<BTreeMap<&str, matchit::Router<&Method>>> = LazyLock::new(|| {
@@ -46,12 +44,20 @@ static ROUTES: LazyLock<BTreeMap<&str, matchit::Router<&Method>>> = LazyLock::ne
 });
 
 pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response<Body> {
-    let (head, body) = request.into_parts();
-    let Some(found) = ROUTES.get(head.method.as_str()).and_then(|router| router.at(head.uri.path()).ok()) else {
-        return unknown(&head);
+    let (head, mut body) = request.into_parts();
+    let Some((method, parameters)) = route(head.method.as_str(), head.uri.path()) else {
+        return after_body(body, unknown(&head)).await;
     };
-    let method = *found.value;
-    let mut answers = match begin(client, method, (&head, body), &found.params).await {
+    let admitted = match client.admit(method, &head.headers).await {
+        Ok(admitted) => admitted,
+        Err(status) => return after_body(body, failure(method, &status)).await,
+    };
+    let mut whole = Vec::new();
+    if !read(&mut body, READ_WITHIN, Some(&mut whole)).await {
+        let status = misuse("body", "must be at most 1 MiB, and arrive within ten seconds");
+        return after_body(body, failure(method, &status)).await;
+    }
+    let mut answers = match parse(method, &head, &parameters, &whole).map(|request| admitted.run(request)) {
         Ok(answers) => answers,
         Err(status) => return failure(method, &status),
     };
@@ -84,16 +90,38 @@ pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response
     }
 }
 
-async fn begin(
-    client: &Connection,
-    method: &'static Method,
-    (head, body): (&Parts, Incoming),
-    parameters: &matchit::Params<'_, '_>,
-) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-    let admitted = client.admit(method, &head.headers).await?;
-    let body = timeout(READ_WITHIN, Limited::new(body, LARGEST_REQUEST).collect()).await.ok().and_then(Result::ok);
-    let body = body.ok_or_else(|| misuse("body", "must be at most 1 MiB, and arrive within ten seconds"))?.to_bytes();
-    let mut request = json::Request::new(method.descriptor.input(), &body, method.api == Api::Holdfast)?;
+/// The call, and the fields that its path names.
+pub fn route(verb: &str, path: &str) -> Option<(&'static Method, Vec<(String, String)>)> {
+    let found = ROUTES.get(verb)?.at(path).ok()?;
+    let field =
+        |(name, text): (&str, &str)| (name.to_owned(), percent_decode_str(text).decode_utf8_lossy().into_owned());
+    Some((*found.value, found.params.iter().map(field).collect()))
+}
+
+/// Discards the body of a refused request. Otherwise an HTTP/1 connection ends, under the client's next request.
+async fn after_body(mut body: Incoming, mut response: Response<Body>) -> Response<Body> {
+    if !read(&mut body, DISCARD_WITHIN, None).await {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+/// Returns whether the body has ended within the time, and within the size of a request.
+async fn read(body: &mut Incoming, within: Duration, mut into: Option<&mut Vec<u8>>) -> bool {
+    let mut left = LARGEST_REQUEST;
+    let whole = async {
+        while let Some(frame) = body.frame().await {
+            let data = frame.ok()?.into_data().unwrap_or_default();
+            left = left.checked_sub(data.len())?;
+            into.iter_mut().for_each(|into| into.extend_from_slice(&data));
+        }
+        Some(())
+    };
+    timeout(within, whole).await == Ok(Some(()))
+}
+
+pub fn parse(method: &Method, head: &Parts, parameters: &[(String, String)], body: &[u8]) -> Result<Bytes, Status> {
+    let mut request = json::Request::new(method.descriptor.input(), body, method.api == Api::Holdfast)?;
     // A misspelt amount or limit must not cost money. For the other calls, we declare only some of LND's fields.
     if method.role >= OperatorRole::Invoice {
         request.refuse_unknown_fields();
@@ -101,8 +129,8 @@ async fn begin(
     for (name, text) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
         request.set(&name, &text)?;
     }
-    for (name, text) in parameters.iter() {
-        request.set(name, &percent_decode_str(text).decode_utf8_lossy())?;
+    for (name, text) in parameters {
+        request.set(name, text)?;
     }
     if method.api == Api::Holdfast {
         let header = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
@@ -115,11 +143,11 @@ async fn begin(
             request.set("from_oldest", "false")?;
         }
     }
-    Ok(admitted.run(request.encode()?))
+    request.encode()
 }
 
 /// BTCPay Server fails on any other line, even an empty one.
-fn line(method: &Method, answer: Result<Bytes, Status>) -> Result<Vec<u8>, Infallible> {
+pub fn line(method: &Method, answer: Result<Bytes, Status>) -> Result<Vec<u8>, Infallible> {
     let mut text = br#"{"result":"#.to_vec();
     match answer.and_then(|answer| json::write(method.descriptor.output(), answer, &mut text)) {
         Ok(()) => text.extend(b"}\n"),
@@ -138,7 +166,7 @@ fn event(method: &Method, answer: Result<Bytes, Status>) -> Vec<u8> {
     written.unwrap_or_else(|status| format!("event: error\ndata: {}\n\n", error(Api::Holdfast, &status)).into())
 }
 
-fn unknown(head: &Parts) -> Response<Body> {
+pub fn unknown(head: &Parts) -> Response<Body> {
     let path = head.uri.path();
     let call = format!("{} {path}", head.method);
     if !path.starts_with(PREFIX) {
@@ -156,10 +184,12 @@ fn unknown(head: &Parts) -> Response<Body> {
 
 pub fn unimplemented(call: &str) -> Status {
     let call: String = call.chars().take(200).collect();
-    Status::unimplemented(format!("Holdfast's gateway does not serve {call}"))
+    // lndmon exits after any other error.
+    let why = if call.starts_with("/wtclientrpc.") { ": watchtower client not active" } else { "" };
+    Status::unimplemented(format!("Holdfast's gateway does not serve {call}{why}"))
 }
 
-fn failure(method: &Method, status: &Status) -> Response<Body> {
+pub fn failure(method: &Method, status: &Status) -> Response<Body> {
     error_response(status, method.api, method.api == Api::Lnd && method.descriptor.is_server_streaming())
 }
 

@@ -7,7 +7,7 @@ pub mod revoked;
 use std::path::Path;
 
 use aws_lc_rs::hmac;
-use holdfast_proto::{roles::OperatorRole, tls::read_private};
+use holdfast_proto::{roles::OperatorRole, scope::Scope, tls::read_private};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use zeroize::Zeroizing;
 
@@ -18,6 +18,7 @@ const ROLE: &str = "role";
 const EXPIRY: &str = "time-before";
 const PAYMENT_LIMIT: &str = "payment-limit-msat";
 const DAILY_LIMIT: &str = "daily-limit-msat";
+const SCOPE: &str = "scope";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
@@ -28,6 +29,8 @@ pub struct Token {
     /// The most that one call may spend, with its fees.
     pub payment_limit_msat: Option<u64>,
     pub daily_limit_msat: Option<u64>,
+    /// Without one, it acts for the whole node.
+    pub scope: Option<Scope>,
 }
 
 impl Token {
@@ -39,6 +42,7 @@ impl Token {
             expires: None,
             payment_limit_msat: None,
             daily_limit_msat: None,
+            scope: None,
         }
     }
 
@@ -60,10 +64,13 @@ impl Token {
             (EXPIRY, time) => lower(&mut self.expires, OffsetDateTime::parse(time, &Rfc3339).ok()?),
             (PAYMENT_LIMIT, msat) => lower(&mut self.payment_limit_msat, msat.parse().ok()?),
             (DAILY_LIMIT, msat) => lower(&mut self.daily_limit_msat, msat.parse().ok()?),
+            (SCOPE, name) if self.scope.as_ref().is_none_or(|scope| scope.to_string() == name) => {
+                self.scope = Some(name.parse().ok()?)
+            }
             _ => return None,
         }
-        // Opening and closing channels costs money that no budget counts.
-        if self.is_limited() {
+        // Opening and closing channels costs money that no budget counts, and concerns all scopes.
+        if self.is_limited() || self.scope.is_some() {
             self.role = self.role.min(OperatorRole::Spend);
         }
         Some(())
@@ -94,6 +101,7 @@ impl TokenKey {
             (EXPIRY, expires),
             (PAYMENT_LIMIT, token.payment_limit_msat.map(|msat| msat.to_string())),
             (DAILY_LIMIT, token.daily_limit_msat.map(|msat| msat.to_string())),
+            (SCOPE, token.scope.as_ref().map(Scope::to_string)),
         ];
         let caveats: Vec<_> =
             caveats.into_iter().filter_map(|(name, value)| Some(format!("{name} {}", value?))).collect();
@@ -151,6 +159,7 @@ mod tests {
             expires,
             payment_limit_msat: Some(5),
             daily_limit_msat: Some(9),
+            scope: "shop".parse().ok(),
         }
     }
 
@@ -188,7 +197,7 @@ mod tests {
         }
         assert_eq!(with("role read").unwrap().role, OperatorRole::Read);
         assert!(with("time-before 2020-01-01T00:00:00.123456789Z").unwrap().has_expired());
-        assert!(with("ipaddr 10.0.0.1").is_err() && with("role root").is_err());
+        assert!(with("ipaddr 10.0.0.1").is_err() && with("role root").is_err() && with("scope mint").is_err());
         let admin = key(1).issue(&Token { role: OperatorRole::Admin, ..Token::nobody() }).unwrap();
         assert_eq!(key(1).verify(narrowed(&admin, "daily-limit-msat 1").as_bytes()).unwrap().role, OperatorRole::Spend);
     }

@@ -1,0 +1,125 @@
+//! Sets what the node's channels charge, and offer to forward.
+
+use holdfast_client::v1;
+use holdfast_proto::node::{count, signed};
+use tonic::{Code, Status};
+
+use super::{
+    channels::is_open,
+    convert::{channel_point_text, outpoint},
+    errors::refuse,
+    proto::{
+        lnrpc::{self, UpdateFailure, policy_update_request::Scope},
+        routerrpc::{self, ChanStatusAction},
+    },
+};
+use crate::gateway::{Call, ask};
+
+pub async fn set(call: Call, request: lnrpc::PolicyUpdateRequest) -> Result<lnrpc::PolicyUpdateResponse, Status> {
+    let lnrpc::PolicyUpdateRequest {
+        scope,
+        base_fee_msat,
+        fee_rate,
+        fee_rate_ppm,
+        time_lock_delta,
+        max_htlc_msat,
+        min_htlc_msat_specified,
+        inbound_fee,
+        min_htlc_msat,
+        create_missing_edge: _,
+    } = request;
+    refuse(&[
+        ("inbound_fee", inbound_fee.is_some_and(|fee| fee != lnrpc::InboundFee::default())),
+        ("both fee_rate and fee_rate_ppm", fee_rate != 0.0 && fee_rate_ppm != 0),
+        ("a fee_rate outside 0 to 1", !(0.0..=1.0).contains(&fee_rate)),
+        ("a base_fee_msat above 2147483647", i32::try_from(base_fee_msat).is_err()),
+        ("a fee_rate_ppm above 1000000", fee_rate_ppm > 1_000_000),
+        ("a time_lock_delta outside 48 to 2016", !(48..=2016).contains(&time_lock_delta)),
+    ])?;
+    let only = match &scope {
+        Some(Scope::Global(true)) => None,
+        Some(Scope::ChanPoint(point)) => Some(channel_point_text(Some(point))?),
+        _ => return Err(Status::invalid_argument("give global or a chan_point")),
+    };
+    let mut channels = call.channels(false).await?;
+    channels.retain(|channel| only.as_ref().map_or(is_open(channel), |only| *only == channel.funding_outpoint));
+    let failure = |point: &str, reason: UpdateFailure, why: &str| lnrpc::FailedUpdate {
+        outpoint: Some(outpoint(point)),
+        reason: reason.into(),
+        update_error: why.into(),
+    };
+    let unknown = only.filter(|_| channels.is_empty());
+    let mut failed_updates = Vec::from_iter(unknown.map(|point| failure(&point, UpdateFailure::NotFound, "not found")));
+    for channel in channels {
+        let now = own(&channel);
+        let limits = v1::RestrictChannelRequest {
+            channel_id: channel.channel_id.clone(),
+            min_forward_msat: Some(signed(min_htlc_msat))
+                .filter(|msat| min_htlc_msat_specified && *msat != now.min_htlc_msat),
+            max_forward_msat: Some(signed(max_htlc_msat)).filter(|msat| ![0, now.max_htlc_msat].contains(msat)),
+            disabled: None,
+        };
+        let fees = v1::SetChannelPolicyRequest {
+            channel_id: channel.channel_id,
+            base_fee_msat: Some(count(base_fee_msat)),
+            fee_ppm: Some(count(fee_rate_ppm).max((fee_rate * 1e6).round() as i32)),
+            cltv_delta: Some(count(time_lock_delta)),
+        };
+        let Err(status) = change(&call.quickly(), limits, fees).await else { continue };
+        let reason = match status.code() {
+            Code::InvalidArgument => UpdateFailure::InvalidParameter,
+            Code::NotFound => UpdateFailure::NotFound,
+            _ => return Err(status),
+        };
+        failed_updates.push(failure(&channel.funding_outpoint, reason, status.message()));
+    }
+    Ok(lnrpc::PolicyUpdateResponse { failed_updates })
+}
+
+/// The fees come last, because the node honours only the policy before the newest for a while.
+async fn change(
+    call: &Call,
+    limits: v1::RestrictChannelRequest,
+    fees: v1::SetChannelPolicyRequest,
+) -> Result<(), Status> {
+    if limits.min_forward_msat.or(limits.max_forward_msat).is_some() {
+        ask!(call, restrict_channel, limits).await?;
+    }
+    ask!(call, set_channel_policy, fees).await.map(drop)
+}
+
+pub async fn set_status(
+    call: Call,
+    request: routerrpc::UpdateChanStatusRequest,
+) -> Result<routerrpc::UpdateChanStatusResponse, Status> {
+    let action = ChanStatusAction::try_from(request.action)
+        .map_err(|_| Status::invalid_argument("action must be ENABLE, DISABLE or AUTO"))?;
+    let point = channel_point_text(request.chan_point.as_ref())?;
+    let channel = call.channels(false).await?.into_iter().find(|channel| channel.funding_outpoint == point);
+    let request = v1::RestrictChannelRequest {
+        channel_id: channel.ok_or_else(|| Status::not_found("edge not found"))?.channel_id,
+        disabled: Some(action == ChanStatusAction::Disable),
+        ..Default::default()
+    };
+    ask!(call.quickly(), restrict_channel, request).await?;
+    Ok(routerrpc::UpdateChanStatusResponse {})
+}
+
+/// The policy of one of our channels. The graph gets it only later, or never.
+pub fn own(channel: &v1::Channel) -> v1::GraphPolicy {
+    let agreed = channel.local_limits.unwrap_or_default();
+    let (min_htlc_msat, max_htlc_msat) = match channel.max_forward_msat {
+        // A leader of release d57b3a5 does not tell, and announces these.
+        0 => (agreed.min_htlc_msat, agreed.max_htlc_msat.min(channel.capacity_sat.saturating_mul(900))),
+        max_msat => (channel.min_forward_msat, max_msat),
+    };
+    v1::GraphPolicy {
+        enabled: !channel.disabled,
+        base_fee_msat: channel.base_fee_msat,
+        fee_ppm: channel.fee_ppm,
+        cltv_delta: channel.cltv_delta,
+        min_htlc_msat,
+        max_htlc_msat,
+        update_time: None,
+    }
+}

@@ -1,0 +1,96 @@
+//! Limits how much of the leader's time a `read` token takes. Most reads hold a lock that payments need.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use holdfast_proto::roles::OperatorRole;
+use tokio::{
+    sync::{self, OwnedMutexGuard},
+    time::{Instant, sleep, timeout},
+};
+use tonic::Status;
+
+use crate::token::Token;
+
+/// A token's calls may run for one part in this many of the time.
+const SHARE: u32 = 10;
+/// A token that was idle for this long may use its share of that time at once.
+const SAVED: Duration = Duration::from_secs(20);
+/// A longer call has most likely waited for a leader.
+const LONGEST: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(30);
+/// These find rows by their keys, and streams make them for each event.
+const CHEAP: [&str; 3] = ["GetPayment", "GetInvoice", "FilterOwned"];
+
+/// By token id: when it will have paid for its calls so far. Only the key makes ids, so strangers cannot fill it.
+#[derive(Default)]
+pub struct Pace(Mutex<HashMap<String, Arc<sync::Mutex<Instant>>>>);
+
+impl Pace {
+    /// Waits until the token may make this call. `None` if it needs no turn.
+    pub async fn turn(&self, token: &Token, method: &str) -> Result<Option<Turn>, Status> {
+        if token.role != OperatorRole::Read || CHEAP.contains(&method) {
+            return Ok(None);
+        }
+        let busy = |_| Status::resource_exhausted("this token's calls keep the node busy: make fewer at a time");
+        let paid = timeout(PATIENCE, self.of(&token.id).lock_owned()).await.map_err(busy)?;
+        if let Some(debt) = paid.checked_duration_since(Instant::now() + SAVED) {
+            sleep(debt).await;
+        }
+        Ok(Some(Turn { paid, began: Instant::now() }))
+    }
+
+    fn of(&self, id: &str) -> Arc<sync::Mutex<Instant>> {
+        // Each change is a single insert.
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.entry(id.to_owned()).or_insert_with(|| Arc::new(Instant::now().into())).clone()
+    }
+}
+
+pub struct Turn {
+    paid: OwnedMutexGuard<Instant>,
+    began: Instant,
+}
+
+impl Turn {
+    /// The leader does not stop when a client hangs up, so the call keeps its turn until it is answered.
+    pub async fn see_through<T: Send + 'static>(
+        self,
+        call: impl Future<Output = Result<T, Status>> + Send + 'static,
+    ) -> Result<T, Status> {
+        let Self { mut paid, began } = self;
+        let counted = tokio::spawn(async move {
+            let answer = call.await;
+            *paid = began.max(*paid) + began.elapsed().min(LONGEST) * SHARE;
+            answer
+        });
+        counted.await.map_err(|error| Status::internal(error.to_string()))?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_gets_a_tenth_of_the_time_even_if_it_hangs_up() {
+        let (pace, began) = (Pace::default(), Instant::now());
+        let token = |id: &str, role| Token { id: id.into(), role, ..Token::nobody() };
+        for _ in 0..121 {
+            let turn = pace.turn(&token("a", OperatorRole::Read), "ListChannels").await.unwrap().unwrap();
+            let call = turn.see_through(async {
+                sleep(Duration::from_millis(100)).await;
+                Ok(())
+            });
+            assert!(timeout(Duration::from_millis(1), call).await.is_err());
+        }
+        let took = began.elapsed();
+        assert!((100..103).contains(&took.as_secs()), "{took:?}");
+        assert!(pace.turn(&token("b", OperatorRole::Read), "ListChannels").await.unwrap().is_some());
+        assert!(pace.turn(&token("a", OperatorRole::Spend), "ListChannels").await.unwrap().is_none());
+        assert_eq!(began.elapsed(), took);
+    }
+}

@@ -1,0 +1,253 @@
+//! Keeps a token with a scope to what that scope has created. Both APIs ask the node through here.
+//!
+//! A call that this file does not name is refused, so a new one cannot leak another client's data.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
+
+use bitcoin::{
+    Txid,
+    hashes::{Hash, sha256},
+};
+use holdfast_client::v1::{self, OwnedKind, PaymentDirection, event::Subject};
+use holdfast_input::value::pasted;
+use holdfast_proto::scope::Scope;
+use hyper::body::Bytes;
+use prost_reflect::{DynamicMessage, Value};
+use tonic::{Code, Status};
+
+use crate::{
+    feed::Entry,
+    gateway::{Call, misuse},
+    native::CONTRACT,
+    receiving::{decode, encode},
+};
+
+/// These concern the money and the channels that all scopes share, or only create something.
+const OPEN: &[&str] = &[
+    "GetInfo",
+    "GetLeader",
+    "GetBalance",
+    "ListUtxos",
+    "ListTransactions",
+    "QuoteFee",
+    "GetSweeps",
+    "ListPeers",
+    "GetChannel",
+    "ListChannels",
+    "ListForwards",
+    "DescribeGraph",
+    "FindRoute",
+    "Probe",
+    "Decode",
+    "CreateInvoice",
+    "CreateOffer",
+    "ClaimRefund",
+    "PayInvoice",
+    "PayOffer",
+    "SendKeysend",
+    "CreateRefund",
+    "SendCoins",
+    "SettleBudget",
+];
+const LONGEST_KEY: usize = 256;
+/// The node checks this many ids in one call.
+const AT_ONCE: usize = 1000;
+
+/// Something that can belong to a scope, with its id in hex.
+type Thing = (OwnedKind, String);
+
+impl Call {
+    /// Puts the token's scope before an idempotency key, unless it is there already.
+    pub fn scope_key(&self, kind: OwnedKind, key: &mut String) {
+        let Some(prefix) = self.token.scope.as_ref().map(|scope| scope.prefix(kind)) else { return };
+        if key.is_empty() || key.starts_with(&prefix) {
+            return;
+        }
+        *key = match prefix.len() + key.len() <= LONGEST_KEY {
+            true => format!("{prefix}{key}"),
+            false => format!("{prefix}{}", sha256::Hash::hash(key.as_bytes())),
+        };
+    }
+
+    /// The same for the key in a request. Calls that spend get theirs earlier, with their order.
+    pub fn scope_request(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
+        let kind = match method {
+            _ if self.token.scope.is_none() => return Ok(request),
+            "CreateInvoice" | "ClaimRefund" => OwnedKind::Invoice,
+            "CreateOffer" => OwnedKind::Offer,
+            "NewAddress" => OwnedKind::Address,
+            "GetPayment" => OwnedKind::Spend,
+            "BumpTransaction" => OwnedKind::Transaction,
+            _ => return Ok(request),
+        };
+        let descriptor = CONTRACT.get_message_by_name(&format!("holdfast.node.v1.{method}Request"));
+        let request = descriptor.and_then(|descriptor| DynamicMessage::decode(descriptor, request).ok());
+        let mut request = request.ok_or_else(|| Status::internal(format!("cannot read a request of {method}")))?;
+        if let Some(Value::String(key)) = request.get_field_by_name_mut("idempotency_key") {
+            self.scope_key(kind, key);
+        }
+        Ok(encode(&request))
+    }
+
+    /// Drops the events of other clients.
+    pub async fn visible(&self, mut entries: Vec<Arc<Entry>>) -> Result<Vec<Arc<Entry>>, Status> {
+        let Some(scope) = &self.token.scope else { return Ok(entries) };
+        let subject = |entry: &Arc<Entry>| match &entry.event.subject {
+            Some(Subject::Payment(it)) => Some(payment(it)),
+            Some(Subject::Deposit(it)) => Some(address(&it.address)),
+            Some(Subject::Channel(_) | Subject::Forward(_) | Subject::Transaction(_) | Subject::Leader(_)) => None,
+            _ => Some((OwnedKind::Unspecified, "0".repeat(64))),
+        };
+        Scoped { call: self, scope }.retain(&mut entries, subject).await?;
+        Ok(entries)
+    }
+}
+
+pub struct Scoped<'a> {
+    pub call: &'a Call,
+    pub scope: &'a Scope,
+}
+
+impl Scoped<'_> {
+    pub async fn ask(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
+        macro_rules! list {
+            ($request:expr, $answer:ident.$items:ident, $thing:expr) => {{
+                let mut list: v1::$answer = decode(self.call.unscoped(method, $request).await?)?;
+                self.retain(&mut list.$items, $thing).await?;
+                Ok(encode(&list))
+            }};
+        }
+        let scope = self.scope.to_string();
+        match method {
+            "GetPayment" => self.payment(decode(request)?).await.map(|it| encode(&it)),
+            // The filter in the request only saves work: an older leader ignores it.
+            "ListPayments" => {
+                let request = encode(&v1::ListPaymentsRequest { scope, ..decode(request)? });
+                list!(request, ListPaymentsResponse.payments, |it| Some(payment(it)))
+            }
+            "ListInvoices" => {
+                let request = encode(&v1::ListInvoicesRequest { scope, ..decode(request)? });
+                list!(request, ListInvoicesResponse.invoices, |it| Some((OwnedKind::Invoice, it.payment_hash.clone())))
+            }
+            "ListOffers" => {
+                list!(request, ListOffersResponse.offers, |it| Some((OwnedKind::Offer, it.offer_id.clone())))
+            }
+            "ListAddresses" => list!(request, ListAddressesResponse.addresses, |it| Some(address(&it.address))),
+            "ListLabels" => list!(request, ListLabelsResponse.labels, |it| Some(on_chain(&it.reference))),
+            "GetReceipts" => {
+                let payment_hashes =
+                    self.owned(OwnedKind::Invoice, decode::<v1::GetReceiptsRequest>(request)?.payment_hashes).await?;
+                self.call.unscoped(method, encode(&v1::GetReceiptsRequest { payment_hashes })).await
+            }
+            "NewAddress" => {
+                let new: v1::WalletAddress = decode(self.call.unscoped(method, request).await?)?;
+                // An older leader records no owner, and the client would never hear of its deposit.
+                let unowned = || Status::unavailable("the leader has changed: repeat the call");
+                self.owns(address(&new.address)).await?.then(|| encode(&new)).ok_or_else(unowned)
+            }
+            _ => {
+                if !OPEN.contains(&method) && !self.owns(subject(method, request.clone())?).await? {
+                    return Err(self.unknown());
+                }
+                self.call.unscoped(method, request).await
+            }
+        }
+    }
+
+    async fn payment(&self, mut request: v1::GetPaymentRequest) -> Result<v1::Payment, Status> {
+        let found: v1::Payment = decode(self.call.unscoped("GetPayment", encode(&request)).await?)?;
+        if self.owns(payment(&found)).await? {
+            return Ok(found);
+        }
+        if found.direction() != PaymentDirection::Outbound {
+            return Err(self.unknown());
+        }
+        // Not NOT_FOUND, after which a client refunds: it may have sent this payment before its token had a scope.
+        if request.direction() == PaymentDirection::Outbound
+            || !self.owns((OwnedKind::Invoice, found.payment_id)).await?
+        {
+            return Err(Status::permission_denied(format!("this payment was sent outside the scope {}", self.scope)));
+        }
+        request.set_direction(PaymentDirection::Inbound);
+        decode(self.call.unscoped("GetPayment", encode(&request)).await?)
+    }
+
+    /// Keeps the items that are the scope's, and those that are nobody's.
+    async fn retain<T>(&self, items: &mut Vec<T>, thing: fn(&T) -> Option<Thing>) -> Result<(), Status> {
+        let things: Vec<Thing> = items.iter().filter_map(thing).collect();
+        let kinds: BTreeSet<OwnedKind> = things.iter().map(|it| it.0).collect();
+        let mut owned = HashSet::new();
+        for kind in kinds {
+            let ids: Vec<String> = things.iter().filter(|it| it.0 == kind).map(|it| it.1.clone()).collect();
+            for ids in ids.chunks(AT_ONCE) {
+                owned.extend(self.owned(kind, ids.to_vec()).await?.into_iter().map(|id| (kind, id)));
+            }
+        }
+        items.retain(|item| thing(item).is_none_or(|thing| owned.contains(&thing)));
+        Ok(())
+    }
+
+    async fn owns(&self, (kind, id): Thing) -> Result<bool, Status> {
+        Ok(!self.owned(kind, vec![id]).await?.is_empty())
+    }
+
+    async fn owned(&self, kind: OwnedKind, ids: Vec<String>) -> Result<Vec<String>, Status> {
+        let request = v1::FilterOwnedRequest { scope: self.scope.to_string(), kind: kind.into(), ids };
+        match self.call.quickly().unscoped("FilterOwned", encode(&request)).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                Err(Status::unavailable("the leader's release knows no scopes: upgrade the replicas"))
+            }
+            answer => Ok(decode::<v1::FilterOwnedResponse>(answer?)?.ids),
+        }
+    }
+
+    fn unknown(&self) -> Status {
+        Status::not_found(format!("nothing in the scope {} has this id", self.scope))
+    }
+}
+
+/// The thing that a call reads or changes.
+fn subject(method: &str, request: Bytes) -> Result<Thing, Status> {
+    Ok(match method {
+        "GetInvoice" => (OwnedKind::Invoice, decode::<v1::GetInvoiceRequest>(request)?.payment_hash),
+        "CancelInvoice" => (OwnedKind::Invoice, decode::<v1::CancelInvoiceRequest>(request)?.payment_hash),
+        "RevealPreimage" => (OwnedKind::Invoice, decode::<v1::RevealPreimageRequest>(request)?.payment_hash),
+        "SettleInvoice" => match decode::<v1::SettleInvoiceRequest>(request)? {
+            // The node refuses a preimage of another hash.
+            settle if !settle.payment_hash.is_empty() => (OwnedKind::Invoice, settle.payment_hash),
+            settle => {
+                let preimage = hex::decode(pasted(&settle.preimage)).map_err(|_| misuse("preimage", "must be hex"))?;
+                (OwnedKind::Invoice, sha256::Hash::hash(&preimage).to_string())
+            }
+        },
+        "GetOffer" => (OwnedKind::Offer, decode::<v1::GetOfferRequest>(request)?.offer_id),
+        "DisableOffer" => (OwnedKind::Offer, decode::<v1::DisableOfferRequest>(request)?.offer_id),
+        "SetLabel" => on_chain(&decode::<v1::SetLabelRequest>(request)?.reference),
+        "BumpTransaction" => on_chain(&decode::<v1::BumpTransactionRequest>(request)?.txid),
+        _ => {
+            return Err(Status::permission_denied(format!(
+                "{method} concerns all clients: use a token without a scope"
+            )));
+        }
+    })
+}
+
+fn payment(payment: &v1::Payment) -> Thing {
+    let kind = if payment.direction() == PaymentDirection::Outbound { OwnedKind::Spend } else { OwnedKind::Invoice };
+    (kind, payment.payment_id.clone())
+}
+
+fn address(text: &str) -> Thing {
+    (OwnedKind::Address, sha256::Hash::hash(text.as_bytes()).to_string())
+}
+
+/// A transaction or an address.
+fn on_chain(reference: &str) -> Thing {
+    match reference.parse::<Txid>() {
+        Ok(txid) => (OwnedKind::Transaction, hex::encode(txid.to_byte_array())),
+        Err(_) => address(reference),
+    }
+}
