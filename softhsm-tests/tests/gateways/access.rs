@@ -9,6 +9,10 @@ use holdfast_softhsm_tests::{
     rest::{Lines, Rest, text},
 };
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 use tonic::Code;
 
 use crate::gateways::{REPOSITORY, grpc};
@@ -22,6 +26,7 @@ async fn a_token_opens_only_the_calls_of_its_role_and_only_while_it_is_valid() -
     let other = scene.start_gateway("gateway-2", "[limits]\ncalls_per_second = 20\nopen_calls = 2\n").await?;
     every_call_with_every_role(&gateway).await?;
     unknown_calls_are_named(&gateway).await?;
+    a_refusal_keeps_the_connection(&gateway).await?;
     a_changed_token_is_refused(&gateway).await?;
     an_end_reaches_all_gateways_and_their_streams(&scene, &gateway, &other).await?;
     limits_hold(&other).await
@@ -113,6 +118,22 @@ async fn unknown_calls_are_named(gateway: &Gateway) -> Result<()> {
     }
     let (status, error) = Rest::of(gateway)?.bearer(&token).call("POST /v1/macaroon", json!({})).await?;
     assert!(status == 501 && text(&error["message"]).contains("POST /v1/macaroon"), "{status} {error}");
+    Ok(())
+}
+
+/// Each body is too large to arrive with its head.
+async fn a_refusal_keeps_the_connection(gateway: &Gateway) -> Result<()> {
+    let tcp = TcpStream::connect(gateway.address()).await?;
+    let mut stream = grpc::tls(gateway, "http/1.1")?.connect("localhost".try_into()?, tcp).await?;
+    for path in ["/v1/invoices", "/v1/macaroon"] {
+        let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 500000\r\n\r\n");
+        stream.write_all((head + &" ".repeat(500_000)).as_bytes()).await?;
+    }
+    stream.write_all(b"GET /v1/state HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await?;
+    stream.flush().await?;
+    let mut answers = String::new();
+    stream.read_to_string(&mut answers).await?;
+    assert_eq!(answers.split("HTTP/1.1 ").skip(1).map(|it| &it[..3]).collect::<Vec<_>>(), ["401", "501", "200"]);
     Ok(())
 }
 

@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use holdfast_local::Gateway;
-use http_body_util::{BodyExt, Full};
-use hyper::{Request, body::Bytes};
+use http_body_util::Full;
+use hyper::{
+    Request,
+    body::{Body as _, Bytes},
+};
 use hyper_util::rt::TokioIo;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -20,13 +23,17 @@ use tonic::{
 };
 use tower::ServiceExt;
 
-pub async fn connect(gateway: &Gateway) -> Result<Channel> {
+pub fn tls(gateway: &Gateway, protocol: &str) -> Result<TlsConnector> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(gateway.certificate())?)?;
     let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     let mut tls = tls.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
-    tls.alpn_protocols = vec![b"h2".into()];
-    let (tls, address) = (TlsConnector::from(Arc::new(tls)), gateway.address());
+    tls.alpn_protocols = vec![protocol.into()];
+    Ok(TlsConnector::from(Arc::new(tls)))
+}
+
+pub async fn connect(gateway: &Gateway) -> Result<Channel> {
+    let (tls, address) = (tls(gateway, "h2")?, gateway.address());
     let connector = tower::service_fn(move |_| {
         let (tls, address) = (tls.clone(), address.clone());
         async move {
@@ -44,6 +51,6 @@ pub async fn call_with_garbage(channel: &Channel, path: &str, token: Option<&str
     let request = token.into_iter().fold(request, |request, token| request.header("macaroon", token));
     let request = request.body(Body::new(Full::new(Bytes::from_static(&[0, 0, 0, 0, 1, 0xff]))))?;
     let (head, body) = channel.clone().oneshot(request).await?.into_parts();
-    let trailers = body.collect().await?.trailers().cloned();
-    Status::from_header_map(&trailers.unwrap_or(head.headers)).context("the answer has no status")
+    ensure!(body.is_end_stream(), "{path}: an early error must be a single frame");
+    Status::from_header_map(&head.headers).context("the answer has no status")
 }

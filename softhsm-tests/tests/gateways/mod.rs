@@ -12,7 +12,9 @@ mod node_calls;
 mod receipts;
 mod restores;
 mod schema;
+mod scopes;
 mod streams;
+mod tools;
 mod tracking;
 mod webhooks;
 

@@ -1,8 +1,10 @@
 //! Unmodified software for LND works while the leader is killed. `HOLDFAST_KILLS` says how often.
 
+mod charge_lnd;
 mod ln_service;
 mod lnbits;
 mod nutshell;
+mod rtl;
 
 use std::{
     collections::BTreeSet,

@@ -9,15 +9,14 @@ const EQUAL: &str = "chain network state settled memo value value_msat amt_paid 
     description_hash expiry num_satoshis num_msat value_sat fee_msat fee_sat status failure_reason capacity active \
     total_amt_msat amt_to_forward_msat is_keysend synced_to_chain commitment_type";
 /// The gateway does not know these, and leaves them empty.
-const UNKNOWN: &str = "commit_fee commit_weight lifetime uptime num_updates dust_limit_sat max_accepted_htlcs \
+const UNKNOWN: &str = "lifetime uptime num_updates dust_limit_sat max_accepted_htlcs \
     remote_constraints.csv_delay total_satoshis_received total_satoshis_sent attempt_id hops.chan_capacity hops.chan_id \
-    hops.expiry total_time_lock htlcs.chan_id htlc_index confirmations_until_active funding_expiry_blocks bytes_recv \
+    hops.expiry total_time_lock htlcs.chan_id htlc_index funding_expiry_blocks bytes_recv \
     bytes_sent ping_time flap_count last_flap_ns sat_recv sat_sent";
 /// These depend on the node's settings, on its part in the channel, or on chance.
 const OWN: &str = "uris initiator inbound output_index fee_per_mil fee_rate address_type";
 /// Further differences, by answer.
-const DIFFERENT: [(&str, &str); 7] = [
-    ("open invoice", "r_preimage"),
+const DIFFERENT: &[(&str, &str)] = &[
     ("settled in the stream", "htlcs"),
     ("settled invoice", "htlcs"),
     ("invoices", "htlcs"),
@@ -61,7 +60,15 @@ fn walk(answer: &str, path: &str, ours: &Value, lnds: &Value, found: &mut Vec<St
             }
         }
         (Value::Array(ours), Value::Array(lnds)) if !ours.is_empty() && !lnds.is_empty() => {
-            walk(answer, path, &ours[0], &lnds[0], found);
+            // The two nodes have other coins and peers, so each entry must be like one of LND's.
+            for ours in ours {
+                let against = |lnds| {
+                    let mut found = Vec::new();
+                    walk(answer, path, ours, lnds, &mut found);
+                    found
+                };
+                found.extend(lnds.iter().map(against).min_by_key(Vec::len).unwrap_or_default());
+            }
         }
         _ if is_in(EQUAL) && ours != lnds || form(ours) != form(lnds) => {
             found.push(format!("{answer}: {path} is {ours}, but LND's is {lnds}"));

@@ -3,6 +3,7 @@
 mod compare;
 mod lncli;
 mod requests;
+mod states;
 
 use std::fs;
 
@@ -22,8 +23,7 @@ async fn lnd_and_the_gateway_answer_alike() -> Result<()> {
     let stage = Stage::start(Kind::Lnd, &["alice"]).await?;
     let gateway = stage.start_gateway("gateway", "").await?;
     let ours = Rest::of(&gateway)?.with_header("grpc-metadata-macaroon", gateway.token("admin", &[])?);
-    let settings = fs::read_to_string(stage.peer.daemon().home.join("lnd.conf"))?;
-    let lnd = Rest::plain(settings.lines().find_map(|line| line.strip_prefix("restlisten=")).context("no REST")?)?;
+    let lnd = Rest::plain(&setting(&stage, "restlisten=")?)?;
     stage.open_as(Side::Theirs, v1::OpenChannelRequest { announce: true, ..Default::default() }).await?;
     let half = stage.invoice(1_000_000_000, "half of the channel").await?;
     stage.until("LND to pay", async || stage.peer.pay(&half.invoice), |outcome| outcome.is_success()).await?;
@@ -35,4 +35,9 @@ async fn lnd_and_the_gateway_answer_alike() -> Result<()> {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     println!("  {} answers are alike", ourselves.len());
     Ok(())
+}
+
+fn setting(stage: &Stage, start: &str) -> Result<String> {
+    let settings = fs::read_to_string(stage.peer.daemon().home.join("lnd.conf"))?;
+    Ok(settings.lines().find_map(|line| line.strip_prefix(start)).with_context(|| format!("no {start}"))?.to_owned())
 }

@@ -161,6 +161,12 @@ impl Asker<'_> {
         self.get("peers", "/v1/peers").await?;
         self.get("fees", "/v1/fees").await?;
         self.get("coins", "/v1/utxos?min_confs=1&max_confs=1000").await?;
-        self.ask("signature", "POST /v1/signmessage", json!({ "msg": "aGk=" })).await.map(drop)
+        self.get("backup", "/v1/channels/backup").await?;
+        self.ask("signature", "POST /v1/signmessage", json!({ "msg": "aGk=" })).await?;
+        let signature = self.other.ok("POST /v1/signmessage", json!({ "msg": "aGk=" })).await?["signature"].take();
+        for (to, msg) in [("signed message", "aGk="), ("other message", "aG8=")] {
+            self.ask(to, "POST /v1/verifymessage", json!({ "msg": msg, "signature": signature })).await?;
+        }
+        Ok(())
     }
 }
