@@ -18,7 +18,7 @@
 # make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses
 # make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n; writes a timeline
 # make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair
-# make gateway-test  LNbits, ln-service and Nutshell through KILLS=20 takeovers, ROUNDS=40 of refunds, and Schemathesis
+# make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, and Schemathesis; you install charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
 # make fuzz   coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
 # make packages  Debian packages, archives and checksums of this commit, into target/release-files
 # make release  the same, with images and SBOMs

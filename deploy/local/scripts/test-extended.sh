@@ -39,7 +39,12 @@ obstacle() {
     interop-cln) peer lightningd HOLDFAST_LIGHTNINGD ;;
     interop-eclair) peer eclair-node.sh HOLDFAST_ECLAIR ;;
     chaos | packages | chart | stack) [ "$(id -u)" -eq 0 ] || echo 'needs root' ;;
-    clients) [[ $(python3 --version 2>&1) == 'Python 3.1'[012].* ]] || echo 'LNbits needs Python 3.10, 3.11 or 3.12' ;;
+    clients) {
+      [[ $(python3 --version 2>&1) == 'Python 3.1'[012].* ]] || echo 'LNbits needs Python 3.10, 3.11 or 3.12'
+      peer charge-lnd HOLDFAST_CHARGE_LND
+      peer chromium HOLDFAST_CHROMIUM
+      [ -n "${HOLDFAST_RTL:-}" ] || echo "needs Ride The Lightning's rtl.js in HOLDFAST_RTL"
+    } | sed -n 1p ;;
     upgrades) [ -n "${PROGRAMS:-}" ] || git cat-file -e "$FROM" 2>/dev/null || echo "needs the commit $FROM, or PROGRAMS" ;;
     year) { obstacle packages; obstacle upgrades; } | sed -n 1p ;;
   esac
