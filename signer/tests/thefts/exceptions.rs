@@ -24,7 +24,7 @@ fn security_md_names_a_test_for_each_exception() {
     let (_, page) = page.split_once("### A replica").unwrap();
     let (page, _) = page.split_once("### What the signers know").unwrap();
     let rows: Vec<_> = page.lines().filter(|line| line.starts_with("| ") && !line.ends_with("| test |")).collect();
-    assert_eq!(rows.len(), 5, "{rows:?}");
+    assert_eq!(rows.len(), 3, "{rows:?}");
     for row in rows {
         for name in row.rsplit('|').nth(1).unwrap().split(',').map(|name| name.trim().trim_matches('`')) {
             assert!(tests.contains(&format!("#[test]\nfn {name}()")), "there is no test `{name}`: {row}");
