@@ -30,6 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "holdfast.node.v1.PayOfferRequest",
         "holdfast.node.v1.SendKeysendRequest",
         "holdfast.node.v1.ProbeRequest",
+        "holdfast.node.v1.SendToRouteRequest",
         "holdfast.node.v1.FindRouteRequest",
         "holdfast.node.v1.Payment",
         "holdfast.node.v1.SettleInvoiceRequest",
@@ -116,7 +117,7 @@ fn macros(signer: &[MethodDescriptor], node: &[MethodDescriptor]) -> String {
 fn is_passed_on(call: &MethodDescriptor) -> bool {
     option(call, "any_replica") != Some(Value::Bool(true))
         && call.input().get_field_by_name("page_token").is_none()
-        && !["Handover", "FindRoute"].contains(&call.name())
+        && !["Handover", "FindRoute", "PlanRoute"].contains(&call.name())
 }
 
 /// Turns `SignInvoice` into `sign_invoice`.

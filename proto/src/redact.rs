@@ -65,6 +65,9 @@ redacted! {
         node_id, amount_msat, max_fee_msat, wait, retry_for, label, idempotency_key, route, route_hints, final_cltv_delta;
         order, preimage, custom_records
     }
+    node::SendToRouteRequest {
+        payment_hash, route, total_msat, wait, idempotency_key; payment_secret, preimage, custom_records, metadata, order
+    }
     node::ProbeRequest { node_id, amount_msat, max_fee_msat, retry_for; invoice }
     node::FindRouteRequest { node_id, amount_msat, max_fee_msat, max_hops, max_cltv_delta, max_parts; invoice }
     node::SettleInvoiceRequest { payment_hash; preimage }

@@ -29,6 +29,7 @@ pub trait NodeOps: LeaderCalls + 'static {
     async fn list_closed_channels(&self) -> Result<Vec<v1::Channel>, Error>;
     async fn describe_graph(&self, request: v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error>;
     async fn find_route(&self, request: v1::FindRouteRequest) -> Result<v1::FindRouteResponse, Error>;
+    async fn plan_route(&self, request: v1::PlanRouteRequest) -> Result<v1::PlanRouteResponse, Error>;
     /// Sorted by channel id.
     async fn channel_recoveries(&self) -> Result<Vec<v1::ChannelRecovery>, Error>;
 }

@@ -87,8 +87,8 @@ struct Service {
     replica: String,
     /// Limits the number of open streams.
     watchers: Places,
-    /// Held while a call searches the graph. Only one may do so at a time, because gossip and scoring stop meanwhile.
-    searches: Mutex<()>,
+    /// When the next call may search the graph. Held while one does.
+    searches: Mutex<Option<Instant>>,
     /// Changes when streams must end.
     stopping: watch::Receiver<()>,
 }
@@ -144,6 +144,15 @@ impl Service {
             Ok(_) => format!("replica {us} stands by, and no replica leads"),
             Err(why) => format!("replica {us} stands by, and cannot tell who leads: {why}"),
         }))
+    }
+
+    /// Gossip and payments wait while a call searches the graph, so all such calls together get a quarter of the time.
+    async fn search<T>(&self, search: impl Future<Output = T>) -> T {
+        let mut next = self.searches.lock().await;
+        tokio::time::sleep_until(next.unwrap_or_else(Instant::now).into()).await;
+        let (began, found) = (Instant::now(), search.await);
+        *next = Some(began + 4 * began.elapsed());
+        found
     }
 
     async fn handover(&self, request: v1::HandoverRequest) -> Result<v1::HandoverResponse, Error> {
@@ -316,15 +325,11 @@ handlers! {
     describe_graph DescribeGraphRequest -> DescribeGraphResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let node = s.node().await?;
-        let _turn = s.searches.lock().await;
-        let graph = node.describe_graph(q).await?;
+        let graph = s.search(node.describe_graph(q)).await?;
         Ok(v1::DescribeGraphResponse { next_page_token: query.token(&graph.next_page_token), ..graph })
     };
-    find_route FindRouteRequest -> FindRouteResponse |s, q| {
-        let node = s.node().await?;
-        let _turn = s.searches.lock().await;
-        node.find_route(q).await
-    };
+    find_route FindRouteRequest -> FindRouteResponse |s, q| s.search(s.node().await?.find_route(q)).await;
+    plan_route PlanRouteRequest -> PlanRouteResponse |s, q| s.search(s.node().await?.plan_route(q)).await;
     decode DecodeRequest -> DecodeResponse |s, q| s.backend.decode(q);
 
     filter_owned FilterOwnedRequest -> FilterOwnedResponse |s, q| s.backend.filter_owned(q).await;

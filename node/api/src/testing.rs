@@ -285,6 +285,10 @@ impl NodeOps for FakeNode {
         Ok(Default::default())
     }
 
+    async fn plan_route(&self, _: v1::PlanRouteRequest) -> Result<v1::PlanRouteResponse, Error> {
+        Ok(Default::default())
+    }
+
     async fn find_route(&self, _: v1::FindRouteRequest) -> Result<v1::FindRouteResponse, Error> {
         Ok(Default::default())
     }

@@ -19,7 +19,7 @@ use crate::{
     pace::Pace,
     receiving::Receiving,
     scope::Scoped,
-    submit::{Ticket, Tickets},
+    submit::{OpenParts, Ticket, Tickets},
     token::{Token, TokenKey},
 };
 
@@ -35,6 +35,7 @@ pub struct Gateway {
     pub metrics: Metrics,
     pub clock: LeaderClock,
     pub tickets: Tickets,
+    pub open_parts: OpenParts,
     /// Cancelled when the gateway begins to shut down.
     pub stopping: CancellationToken,
     pace: Pace,
@@ -60,6 +61,7 @@ impl Gateway {
             metrics: Metrics::default(),
             clock: LeaderClock::default(),
             tickets: Tickets::default(),
+            open_parts: OpenParts::default(),
             stopping: CancellationToken::new(),
             pace: Pace::default(),
             polled_info: Polled::default(),

@@ -9,7 +9,7 @@ use hyper::{HeaderMap, body::Bytes};
 use prost::Message;
 use prost_reflect::MethodDescriptor;
 use tokio::{
-    sync::{OwnedSemaphorePermit, mpsc},
+    sync::{OwnedSemaphorePermit, SemaphorePermit, mpsc},
     task::JoinSet,
 };
 use tonic::{Code, Status};
@@ -103,6 +103,7 @@ pub struct Admitted {
     method: &'static Method,
     call: Call,
     open: OwnedSemaphorePermit,
+    turn: Option<SemaphorePermit<'static>>,
 }
 
 impl Method {
@@ -120,7 +121,7 @@ impl Method {
             Patience::Limited
         };
         let call = Call { gateway: gateway.clone(), token: Arc::new(token), patience, arrival, ticket };
-        Ok(Admitted { method: self, call, open })
+        Ok(Admitted { method: self, call, open, turn: self.turn().await? })
     }
 
     /// A stream that only reports, and that its client can open again at another gateway.
@@ -135,7 +136,7 @@ impl Admitted {
     ///
     /// The handler has a task of its own. Otherwise, a client that stops reading would freeze it with a lock in its hand.
     pub fn run(self, request: Bytes) -> BoxStream<'static, Result<Bytes, Status>> {
-        let Self { method, call, open } = self;
+        let Self { method, call, open, turn } = self;
         let (sender, mut receiver) = mpsc::channel(1);
         let mut task = JoinSet::new();
         task.spawn(async move {
@@ -163,7 +164,7 @@ impl Admitted {
             }
         });
         let answers = futures::stream::poll_fn(move |context| {
-            let _aborted_with_the_stream = &task;
+            let _end_with_the_stream = (&task, &turn);
             receiver.poll_recv(context)
         });
         answers.boxed()

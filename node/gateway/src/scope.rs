@@ -40,6 +40,7 @@ const OPEN: &[&str] = &[
     "ListForwards",
     "DescribeGraph",
     "FindRoute",
+    "PlanRoute",
     "Probe",
     "Decode",
     "CreateInvoice",

@@ -3,6 +3,8 @@
 //! An order covers only what the client has asked for, as the gateway itself parses it. Nothing that a replica says
 //! decides who is paid.
 
+use std::sync::Arc;
+
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_client::{
     Error,
@@ -14,7 +16,7 @@ use tonic::Status;
 
 use crate::{
     gateway::{Call, ask, ask_all, is_certain, misuse, new_key},
-    submit::{Spend, no_outcome},
+    submit::{OpenPart, Spend, no_outcome},
 };
 
 /// Each function completes a request with its key and its order, and returns the most that it can cost, in msat.
@@ -61,6 +63,17 @@ impl Call {
             hash.ok().and_then(|hash| Bill::parse(&hash)).ok_or_else(|| misuse("preimage", "must be 64 hex digits"))?;
         let what = order_for(bill, Some(request.amount_msat), request.max_fee_msat)?;
         self.authorise(what, &mut request.idempotency_key, &mut request.order).await
+    }
+
+    /// Keep the result until the part has ended.
+    pub async fn authorise_part(&self, request: &mut v1::SendToRouteRequest) -> Result<Arc<OpenPart>, Status> {
+        let bill = Bill::parse(&request.payment_hash).ok_or_else(|| misuse("payment_hash", "must be 64 hex digits"))?;
+        let first = request.route.as_ref().and_then(|route| route.hops.first());
+        let msat = amount("route", first.map_or(0, |hop| hop.amount_msat))?;
+        let part = self.gateway.open_parts.add(&request.payment_hash, &self.token, msat);
+        let what = order_for(bill, Some(signed(part.of_all_msat)), Some(0))?;
+        self.authorise(what, &mut request.idempotency_key, &mut request.order).await?;
+        Ok(part)
     }
 
     /// Only the replica knows the refund, so the gateway signs no order. The signers' daily allowance pays.

@@ -8,7 +8,7 @@ use holdfast_proto::error::Error;
 use crate::{
     batch::Direction,
     ledger::LedgerBalances,
-    rows::{ChannelRow, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, OfferRow, Opening, PaymentRow},
+    rows::{ChannelRow, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, OfferRow, Opening, PartRow, PaymentRow},
 };
 
 /// Reads committed rows.
@@ -37,6 +37,9 @@ pub trait Reader: Send + Sync {
 
     /// The outbound payment that was ordered under this key, as that attempt left it.
     async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError>;
+
+    /// A part that has ended.
+    async fn part(&self, part_id: [u8; 32]) -> Result<Option<PartRow>, ReadError>;
 
     /// One of our own offers.
     async fn offer(&self, offer_id: [u8; 32]) -> Result<Option<OfferRow>, ReadError>;

@@ -137,6 +137,11 @@ impl LeaderCalls for ApiCalls {
         self.recorded(self.0.payments.claim_refund(request)).await
     }
 
+    async fn reset_routing(&self, _: v1::ResetRoutingRequest) -> Result<v1::ResetRoutingResponse, Error> {
+        block_in_place(|| self.0.payments.reset_routing());
+        Ok(v1::ResetRoutingResponse {})
+    }
+
     async fn probe(&self, request: v1::ProbeRequest) -> Result<v1::ProbeResponse, Error> {
         self.0.payments.probe(request).await
     }
@@ -264,6 +269,10 @@ impl NodeOps for ApiCalls {
 
     async fn describe_graph(&self, request: v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error> {
         block_in_place(|| self.0.describe_graph(&request))
+    }
+
+    async fn plan_route(&self, request: v1::PlanRouteRequest) -> Result<v1::PlanRouteResponse, Error> {
+        block_in_place(|| self.0.payments.plan_route(&request))
     }
 
     async fn find_route(&self, request: v1::FindRouteRequest) -> Result<v1::FindRouteResponse, Error> {

@@ -1,14 +1,52 @@
 //! The public network.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use holdfast_client::v1;
 use holdfast_proto::scid;
+use prost::Message;
 use tonic::{Code, Status};
 
 use super::{
-    convert::{chan_id, seconds, unsigned},
+    convert::{chan_id, features, seconds, unsigned},
+    errors::refuse,
     proto::lnrpc,
 };
-use crate::gateway::{Call, ask};
+use crate::{
+    gateway::{Call, ask},
+    methods::Answers,
+};
+
+/// Encodes page by page, because the whole graph is many times larger as a message. Protobuf joins the lists.
+pub async fn describe(call: Call, request: lnrpc::ChannelGraphRequest, answers: Answers) -> Result<(), Status> {
+    refuse(&[("include_auth_proof", request.include_auth_proof)])?;
+    let us = hex::encode(call.gateway.node.node_id().await?);
+    let ours = call.channels(false).await?.into_iter().map(|it| (chan_id(&it.short_channel_id), it));
+    let mut ours: BTreeMap<_, _> =
+        ours.filter(|(id, channel)| *id != 0 && (channel.announced || request.include_unannounced)).collect();
+    let mut unlisted: BTreeSet<_> = ours.values().map(|it| it.counterparty.clone()).chain([us.clone()]).collect();
+    let (mut asked, mut encoded) = (v1::DescribeGraphRequest { page_size: 1000, ..Default::default() }, Vec::new());
+    loop {
+        let page = ask!(call, describe_graph, asked.clone()).await?;
+        page.nodes.iter().for_each(|node| _ = unlisted.remove(&node.node_id));
+        let edges = page.channels.into_iter().map(|public| match ours.remove(&chan_id(&public.short_channel_id)) {
+            Some(own) => own_edge(own, Some(public), &us),
+            None => edge(public),
+        });
+        let nodes = page.nodes.into_iter().map(vertex).collect();
+        encoded.extend(lnrpc::ChannelGraph { nodes, edges: edges.collect() }.encode_to_vec());
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        asked.page_token = page.next_page_token;
+    }
+    let nodes = unlisted.into_iter().map(|node_id| vertex(v1::GraphNode { node_id, ..Default::default() })).collect();
+    let edges = ours.into_values().filter(|_| request.include_unannounced);
+    let edges = edges.map(|own| own_edge(own, None, &us)).collect();
+    encoded.extend(lnrpc::ChannelGraph { nodes, edges }.encode_to_vec());
+    answers.send_encoded(encoded.into()).await;
+    Ok(())
+}
 
 pub async fn network(call: Call, _: lnrpc::NetworkInfoRequest) -> Result<lnrpc::NetworkInfo, Status> {
     let graph = ask!(call, describe_graph, v1::DescribeGraphRequest { page_size: 1, ..Default::default() }).await?;
@@ -43,27 +81,31 @@ pub async fn node(call: Call, request: lnrpc::NodeInfoRequest) -> Result<lnrpc::
         Some(node) => node,
         None => unannounced(&call, node_id).await?.ok_or_else(|| Status::not_found("unable to find node"))?,
     };
-    let addresses = node.addresses.into_iter().map(|addr| lnrpc::NodeAddress { network: "tcp".into(), addr });
     Ok(lnrpc::NodeInfo {
-        node: Some(lnrpc::LightningNode {
-            last_update: unsigned(seconds(node.update_time)),
-            pub_key: node.node_id,
-            alias: node.alias,
-            addresses: addresses.collect(),
-            color: if node.color.is_empty() { "#000000".into() } else { node.color },
-            ..Default::default()
-        }),
+        node: Some(vertex(node)),
         num_channels: unsigned(channels.len()),
         total_capacity: channels.iter().map(|channel| channel.capacity).sum(),
         channels: if request.include_channels { channels } else { vec![] },
     })
 }
 
+fn vertex(node: v1::GraphNode) -> lnrpc::LightningNode {
+    let addresses = node.addresses.into_iter().map(|addr| lnrpc::NodeAddress { network: "tcp".into(), addr });
+    lnrpc::LightningNode {
+        last_update: unsigned(seconds(node.update_time)),
+        pub_key: node.node_id,
+        alias: node.alias,
+        addresses: addresses.collect(),
+        color: if node.color.is_empty() { "#000000".into() } else { node.color },
+        features: features(node.feature_bits.into_iter().map(i32::unsigned_abs)),
+    }
+}
+
 /// LND's graph also has the node itself, and the peers of its private channels.
 async fn unannounced(call: &Call, node_id: String) -> Result<Option<v1::GraphNode>, Status> {
-    let v1::GetInfoResponse { node_id: ours, alias, color, addresses, .. } = call.info().await?;
+    let v1::GetInfoResponse { node_id: ours, alias, color, addresses, feature_bits, .. } = call.info().await?;
     if node_id == ours {
-        return Ok(Some(v1::GraphNode { node_id, alias, color, addresses, ..Default::default() }));
+        return Ok(Some(v1::GraphNode { node_id, alias, color, addresses, feature_bits, ..Default::default() }));
     }
     let is_peer = call.channels(false).await?.iter().any(|channel| channel.counterparty == node_id);
     Ok(is_peer.then(|| v1::GraphNode { node_id, ..Default::default() }))
@@ -82,14 +124,17 @@ pub async fn channel(call: Call, request: lnrpc::ChanInfoRequest) -> Result<lnrp
             graph => graph?.channels.pop(),
         };
     let Some(ours) = ours else { return public.map(edge).ok_or_else(|| Status::not_found("edge not found")) };
-    let node_id = hex::encode(call.gateway.node.node_id().await?);
-    let mut public = public.unwrap_or_else(|| private(&ours, node_id.clone()));
+    Ok(own_edge(ours, public, &hex::encode(call.gateway.node.node_id().await?)))
+}
+
+fn own_edge(ours: v1::Channel, public: Option<v1::GraphChannel>, node_id: &str) -> lnrpc::ChannelEdge {
+    let mut public = public.unwrap_or_else(|| private(&ours, node_id.to_owned()));
     let announced = if public.node_1 == node_id { &mut public.policy_1 } else { &mut public.policy_2 };
     // Fee managers send back what they read here, so it must not lag. A short absence of the peer disables nothing.
     let own = super::policy::own(&ours);
     let enabled = own.enabled && (ours.usable || announced.is_some_and(|it| it.enabled));
     *announced = Some(v1::GraphPolicy { enabled, update_time: announced.and_then(|it| it.update_time), ..own });
-    Ok(lnrpc::ChannelEdge { chan_point: ours.funding_outpoint, capacity: ours.capacity_sat, ..edge(public) })
+    lnrpc::ChannelEdge { chan_point: ours.funding_outpoint, capacity: ours.capacity_sat, ..edge(public) }
 }
 
 /// A channel of ours that is not in the graph, with our policy.

@@ -3,6 +3,7 @@
 //! A handler that moves money takes its request apart field by field, so that none can be overlooked. It honours each field
 //! that changes where money goes or what it costs, or refuses it.
 
+mod attempts;
 mod backups;
 mod channels;
 mod convert;
@@ -19,6 +20,8 @@ mod pay_sync;
 mod payments;
 mod policy;
 pub mod proto;
+mod routes;
+mod send_to_route;
 mod wallet;
 mod wallet_kit;
 
@@ -102,6 +105,9 @@ calls! {
         Spend   SendPaymentSync unary(pay_sync::send) "POST /v1/channels/transactions";
         Read    ListPayments unary(payments::list) "GET /v1/payments";
 
+        Read    DescribeGraph streaming(graph::describe) "GET /v1/graph";
+        Read    QueryRoutes unary(routes::query)
+                    "GET /v1/graph/routes/{pub_key}/{amt}" "POST /v1/graph/routes/{pub_key}/{amt}";
         Read    GetNodeInfo unary(graph::node) "GET /v1/graph/node/{pub_key}";
         Read    GetChanInfo unary(graph::channel) "GET /v1/graph/edge/{chan_id}";
         Read    GetNetworkInfo unary(graph::network) "GET /v1/graph/info";
@@ -116,6 +122,10 @@ calls! {
     "routerrpc.Router" {
         Admin   UpdateChanStatus unary(policy::set_status) "POST /v2/router/updatechanstatus";
         Spend   SendPaymentV2 streaming(pay::send) "POST /v2/router/send";
+        Spend   SendToRouteV2 unary(send_to_route::send) "POST /v2/router/route/send";
+        Read    BuildRoute unary(routes::build) "POST /v2/router/route";
+        Read    EstimateRouteFee unary(routes::estimate) "POST /v2/router/route/estimatefee";
+        Admin   ResetMissionControl unary(routes::reset) "POST /v2/router/mc/reset";
         Read    TrackPaymentV2 streaming(payments::track) "GET /v2/router/track/{payment_hash}";
         Read    TrackPayments streaming(payments::track_all) "GET /v2/router/payments";
         Read    SubscribeHtlcEvents streaming(forwards::subscribe) "GET /v2/router/htlcevents";

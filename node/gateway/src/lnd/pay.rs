@@ -7,32 +7,30 @@ use std::{
 
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_client::v1::{self, PaymentStatus};
-use holdfast_proto::{
-    node::{count, duration, signed},
-    scid,
-};
+use holdfast_proto::node::{count, duration, signed};
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{
-    convert::{self, chan_id},
+    convert::{self, chan_id, hint},
     errors::refuse,
     invoices,
     payments::{find, outcome, payment},
     proto::{lnrpc, routerrpc},
 };
 use crate::{
-    gateway::{Call, is_certain},
+    gateway::{Call, POLL, is_certain},
     methods::Answers,
     submit::Spend,
 };
 
 /// The custom record with a keysend's preimage.
-const KEYSEND: u64 = 5_482_373_484;
-const IN_FLIGHT: &str = "payment is in transition";
+pub const KEYSEND: u64 = 5_482_373_484;
+pub const IN_FLIGHT: &str = "payment is in transition";
 const DEFAULT_TIMEOUT_S: i32 = 60;
 /// Most payments end within this time, and then need no second call for their outcome.
 const FIRST_WAIT: Duration = Duration::from_millis(300);
-const WAIT: Duration = Duration::from_secs(60);
+pub const WAIT: Duration = Duration::from_secs(60);
 /// The fee limit of a smaller payment is not lowered further.
 const LEAST_CAP_MSAT: i64 = 50_000;
 
@@ -80,7 +78,14 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
         outcome = order.place(&call, msat, WAIT).await.map_err(lost);
     }
     match outcome {
-        Ok(ended) => answers.send(&payment(&ended, Some(&order.payee))).await,
+        Ok(mut ended) => {
+            // A payment that a peer got at once is spared the query. The outcome must not depend on it.
+            if ended.fee_msat != Some(0) {
+                let whole = timeout(POLL, find(&call, order.hash.clone(), v1::PaymentDirection::Outbound)).await;
+                ended.parts = whole.ok().and_then(Result::ok).flatten().map(|it| it.parts).unwrap_or_default();
+            }
+            answers.send(&payment(&ended, Some(&order.payee))).await;
+        }
         Err(status) if status.code() == Code::AlreadyExists => {
             return Err(order.earlier(&call).await?.unwrap_or(Status::already_exists(IN_FLIGHT)));
         }
@@ -265,7 +270,7 @@ fn fee_limit(call: &Call, amount_msat: i64, asked_msat: i64) -> i64 {
     asked_msat.min(amount_msat.max(LEAST_CAP_MSAT)).min(room_msat)
 }
 
-async fn first_channels(call: &Call, chan_ids: &[u64]) -> Result<Vec<String>, Status> {
+pub async fn first_channels(call: &Call, chan_ids: &[u64]) -> Result<Vec<String>, Status> {
     let channels = if chan_ids.is_empty() { vec![] } else { call.channels(false).await? };
     let id = |wanted: &u64| {
         let found = channels.iter().find(|channel| *wanted != 0 && chan_id(&channel.short_channel_id) == *wanted);
@@ -275,17 +280,6 @@ async fn first_channels(call: &Call, chan_ids: &[u64]) -> Result<Vec<String>, St
     chan_ids.iter().map(id).collect()
 }
 
-fn records(records: HashMap<u64, Vec<u8>>) -> HashMap<String, String> {
+pub fn records(records: HashMap<u64, Vec<u8>>) -> HashMap<String, String> {
     records.into_iter().map(|(kind, value)| (kind.to_string(), hex::encode(value))).collect()
-}
-
-fn hint(hint: lnrpc::RouteHint) -> v1::RouteHint {
-    let hop = |hop: lnrpc::HopHint| v1::HintHop {
-        node_id: hop.node_id,
-        short_channel_id: scid::format(hop.chan_id),
-        base_fee_msat: hop.fee_base_msat.into(),
-        fee_ppm: hop.fee_proportional_millionths.into(),
-        cltv_delta: count(hop.cltv_expiry_delta),
-    };
-    v1::RouteHint { hops: hint.hop_hints.into_iter().map(hop).collect() }
 }

@@ -2,14 +2,14 @@
 
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_client::v1::{self, PaymentDirection, PaymentDirection::Outbound, PaymentStatus, event::Subject};
-use lightning_invoice::Bolt11Invoice;
 use tonic::{Code, Status};
 
 use super::{
-    convert::{self, bytes, chan_id, nanoseconds, seconds, unsigned},
+    attempts::attempts,
+    convert::{self, nanoseconds, seconds, unsigned},
     lists::{LONGEST, Page, ends},
     proto::{
-        lnrpc::{self, PaymentFailureReason, htlc_attempt::HtlcStatus},
+        lnrpc::{self, PaymentFailureReason},
         routerrpc,
     },
 };
@@ -78,7 +78,7 @@ pub async fn track_all(call: Call, request: routerrpc::TrackPaymentsRequest, ans
     let mut events = call.gateway.feed.subscribe().await?;
     loop {
         let mut failures = Failures::new(&call.gateway);
-        for entry in events.next().await? {
+        for entry in call.visible(events.next().await?).await? {
             let Some(then) = about(&entry, Outbound) else { continue };
             let is_wanted = match then.status() {
                 PaymentStatus::Pending => !request.no_inflight_updates,
@@ -110,8 +110,8 @@ pub async fn list(call: Call, request: lnrpc::ListPaymentsRequest) -> Result<lnr
     let with_route = |listed: v1::Payment| {
         let call = call.clone();
         async move {
-            let has_route = listed.status() == PaymentStatus::Succeeded && !request.omit_hops;
-            let found = if has_route { find(&call, listed.payment_id.clone(), Outbound).await? } else { None };
+            let has_parts = listed.status() != PaymentStatus::Pending && !request.omit_hops;
+            let found = if has_parts { find(&call, listed.payment_id.clone(), Outbound).await? } else { None };
             Ok::<_, Status>(payment(&found.unwrap_or(listed), None))
         }
     };
@@ -152,58 +152,7 @@ pub fn payment(payment: &v1::Payment, payee: Option<&str>) -> lnrpc::Payment {
         creation_time_ns: nanoseconds(payment.create_time),
         status: status.into(),
         failure_reason: failure_reason.into(),
-        htlcs: if status == Failed { vec![] } else { attempts(payment, payee) },
+        htlcs: attempts(payment, payee),
         payment_index: unsigned(payment.sequence),
-    }
-}
-
-/// The node records a route only when its HTLC has gone, which is after the payment has succeeded. Until then, one
-/// attempt with a single hop has the sums: clients compute the fee from the attempts, and fail without any.
-fn attempts(payment: &v1::Payment, payee: Option<&str>) -> Vec<lnrpc::HtlcAttempt> {
-    let is_over = payment.status() == PaymentStatus::Succeeded;
-    let mut parts: Vec<_> = payment.parts.iter().filter(|part| part.succeeded && is_over).cloned().collect();
-    if parts.iter().map(|part| part.amount_msat).sum::<i64>() < payment.amount_msat.unwrap_or(0) {
-        let of_invoice = || Some(payment.invoice.parse::<Bolt11Invoice>().ok()?.get_payee_pub_key().to_string());
-        let node_id = payee.map(String::from).or_else(of_invoice).unwrap_or_else(|| "0".repeat(66));
-        let (amount_msat, fee_msat) = (payment.amount_msat.unwrap_or(0), payment.fee_msat.unwrap_or(0));
-        let hops = vec![v1::PaymentHop { node_id, fee_msat, ..Default::default() }];
-        parts =
-            vec![v1::PaymentPart { hops, amount_msat, fee_msat, end_time: payment.update_time, ..Default::default() }];
-    }
-    let attempt = |(attempt_id, part): (u64, v1::PaymentPart)| lnrpc::HtlcAttempt {
-        attempt_id,
-        status: if is_over { HtlcStatus::Succeeded } else { HtlcStatus::InFlight }.into(),
-        attempt_time_ns: nanoseconds(payment.create_time),
-        resolve_time_ns: if is_over { nanoseconds(part.end_time) } else { 0 },
-        preimage: bytes(&payment.preimage),
-        route: Some(route(part)),
-    };
-    (0..).zip(parts).map(attempt).collect()
-}
-
-fn route(part: v1::PaymentPart) -> lnrpc::Route {
-    let total_amt_msat = part.amount_msat.saturating_add(part.fee_msat);
-    let mut left_msat = total_amt_msat;
-    let hop = |hop: v1::PaymentHop| {
-        left_msat = left_msat.saturating_sub(hop.fee_msat);
-        lnrpc::Hop {
-            chan_id: chan_id(&hop.short_channel_id),
-            amt_to_forward: left_msat / 1000,
-            amt_to_forward_msat: left_msat,
-            fee: hop.fee_msat / 1000,
-            fee_msat: hop.fee_msat,
-            pub_key: hop.node_id,
-            tlv_payload: true,
-            ..Default::default()
-        }
-    };
-    lnrpc::Route {
-        hops: part.hops.into_iter().map(hop).collect(),
-        total_amt: total_amt_msat / 1000,
-        total_amt_msat,
-        first_hop_amount_msat: total_amt_msat,
-        total_fees: part.fee_msat / 1000,
-        total_fees_msat: part.fee_msat,
-        ..Default::default()
     }
 }

@@ -1,6 +1,7 @@
 //! The port for clients: TLS, and then gRPC, REST or a WebSocket, by the request's headers.
 
 pub mod certificate;
+mod graph;
 mod grpc;
 pub mod json;
 mod rest;

@@ -67,6 +67,16 @@ pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response
         Some(Err(status)) => return failure(method, &status),
         None => return failure(method, &Status::internal("the call has ended without an answer")),
     };
+    if method.is_graph() {
+        let chunks = stream::iter(super::graph::pieces(method, first)).chunks(64).then(move |pieces| {
+            let _holds_the_turn = &answers;
+            async {
+                tokio::task::yield_now().await;
+                pieces.into_iter().collect::<Result<Vec<_>, _>>().map(|pieces| pieces.concat())
+            }
+        });
+        return response(StatusCode::OK, JSON, Body::from_stream(chunks));
+    }
     if !method.descriptor.is_server_streaming() {
         let mut text = Vec::new();
         return match json::write(method.descriptor.output(), first, &mut text) {

@@ -43,7 +43,8 @@ pub async fn answer(client: &Connection, mut request: Request<Incoming>) -> Resp
     let verb =
         form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).find(|(name, _)| name == "method");
     head.method = verb.and_then(|(_, verb)| verb.to_ascii_uppercase().parse().ok()).unwrap_or_default();
-    let found = rest::route(head.method.as_str(), head.uri.path()).filter(|(method, _)| method.api == Api::Lnd);
+    let found = rest::route(head.method.as_str(), head.uri.path())
+        .filter(|(method, _)| method.api == Api::Lnd && !method.is_graph());
     let Some((method, parameters)) = found else { return rest::unknown(&head) };
 
     let mut headers = HeaderMap::new();

@@ -37,6 +37,7 @@ async fn carry_out(call: &Call, spend: Spend) -> Result<v1::SubmitResponse, Stat
         Spend::PayOffer(request) => answer.payment = Some(ask!(call, pay_offer, request).await?),
         Spend::SendKeysend(request) => answer.payment = Some(ask!(call, send_keysend, request).await?),
         Spend::CreateRefund(request) => answer.payment = ask!(call, create_refund, request).await?.payment,
+        Spend::SendToRoute(_) => return Err(Status::failed_precondition("the leader takes no routes: upgrade it")),
         Spend::SendCoins(request) => answer.withdrawal = Some(ask!(call, send_coins, request).await?),
     }
     Ok(answer)

@@ -5,6 +5,7 @@
 
 mod failures;
 mod former;
+mod parts;
 mod roll_call;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use tonic::{Code, Response, Status};
 
 pub use self::{
     failures::Failures,
+    parts::{OpenPart, OpenParts},
     roll_call::{Ticket, Tickets},
 };
 use crate::gateway::{Call, Gateway, ask, status_of};
@@ -28,9 +30,15 @@ const READINGS: usize = 8;
 
 impl Call {
     /// Submits a call that has its key and its orders, and may cost `msat`. Submit it again to follow it.
-    pub async fn submit(&self, mut call: Spend, msat: u64) -> Result<v1::SubmitResponse, Status> {
-        let refusal = self.token.payment_limit_msat.filter(|limit_msat| msat > *limit_msat).map(|limit_msat| {
-            let reason = format!("this may cost {msat}msat with its fee limit, and the token allows {limit_msat}msat");
+    pub async fn submit(&self, call: Spend, msat: u64) -> Result<v1::SubmitResponse, Status> {
+        self.submit_part(call, msat, msat).await
+    }
+
+    /// The same for a part of a payment that may cost `all_msat`.
+    pub async fn submit_part(&self, mut call: Spend, msat: u64, all_msat: u64) -> Result<v1::SubmitResponse, Status> {
+        let refusal = self.token.payment_limit_msat.filter(|limit_msat| all_msat > *limit_msat).map(|limit_msat| {
+            let reason =
+                format!("this may cost {all_msat}msat with its fee limit, and the token allows {limit_msat}msat");
             v1::SubmitRefusal { rule: "token-limit".into(), reason }
         });
         if let Some(refusal) = &refusal {
@@ -39,6 +47,7 @@ impl Call {
                 Spend::PayInvoice(request) => request.order.clear(),
                 Spend::PayOffer(request) => request.order.clear(),
                 Spend::SendKeysend(request) => request.order.clear(),
+                Spend::SendToRoute(request) => request.order.clear(),
                 Spend::SendCoins(request) => {
                     request.order.clear();
                     request.more_payouts.iter_mut().for_each(|payout| payout.order.clear());
@@ -153,6 +162,7 @@ fn key_of(spend: &Spend) -> &str {
     let (Spend::PayInvoice(v1::PayInvoiceRequest { idempotency_key, .. })
     | Spend::PayOffer(v1::PayOfferRequest { idempotency_key, .. })
     | Spend::SendKeysend(v1::SendKeysendRequest { idempotency_key, .. })
+    | Spend::SendToRoute(v1::SendToRouteRequest { idempotency_key, .. })
     | Spend::CreateRefund(v1::CreateRefundRequest { idempotency_key, .. })
     | Spend::SendCoins(v1::SendCoinsRequest { idempotency_key, .. })) = spend;
     idempotency_key

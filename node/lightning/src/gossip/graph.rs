@@ -18,6 +18,7 @@ const LARGEST_PAGE: usize = 1000;
 /// How many addresses of a node are used. An announcement has room for thousands, and the dialer tries each for
 /// seconds.
 const MAX_ADDRESSES: usize = 8;
+const MAX_FEATURES: usize = 64;
 
 /// Where a page ends. Nodes come first, by id; then channels, by short channel id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +122,7 @@ fn node(id: &NodeId, info: &NodeInfo) -> v1::GraphNode {
         color: announced.map(|node| format!("#{}", hex::encode(node.rgb()))).unwrap_or_default(),
         addresses: announced.map(addresses).unwrap_or_default(),
         channel_count: count(info.channels.len()),
+        feature_bits: announced.map(feature_bits).unwrap_or_default(),
         update_time: announced.map(|node| timestamp(u64::from(node.last_update()) * 1000)),
     }
 }
@@ -134,6 +136,15 @@ pub fn addresses_of(graph: &Graph, node_id: &PublicKey) -> Vec<String> {
 
 fn addresses(node: &NodeAnnouncementInfo) -> Vec<String> {
     node.addresses().iter().take(MAX_ADDRESSES).map(ToString::to_string).collect()
+}
+
+fn feature_bits(node: &NodeAnnouncementInfo) -> Vec<i32> {
+    let bytes = (0..).zip(node.features().le_flags()).filter(|(_, byte)| **byte != 0);
+    let bits = |(at, byte): (i32, &u8)| {
+        let byte = *byte;
+        (0..8).filter(move |bit: &i32| (byte >> *bit) & 1 == 1).map(move |bit| 8 * at + bit)
+    };
+    bytes.flat_map(bits).take(MAX_FEATURES).collect()
 }
 
 fn channel(scid: u64, info: &ChannelInfo) -> v1::GraphChannel {

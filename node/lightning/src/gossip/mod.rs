@@ -12,5 +12,6 @@ pub mod message_router;
 pub mod payment_router;
 pub mod rapid_sync;
 pub mod routes;
+mod setbacks;
 
 pub use holdfast_proto::scid;

@@ -33,6 +33,7 @@ use lightning::{
     util::ser::{Readable, Writeable},
 };
 
+use super::setbacks::Setbacks;
 use crate::{clock::unix_now, ldk::Graph, logger::TracingLogger};
 
 thread_local! {
@@ -64,6 +65,7 @@ pub enum Choice {
 pub struct PaymentRouter {
     pub(crate) graph: Arc<Graph>,
     pub(crate) policy: RoutingPolicy,
+    pub(crate) setbacks: Setbacks,
     keys: Arc<RemoteKeys>,
     pathfinder: Mutex<Pathfinder>,
 }
@@ -71,7 +73,13 @@ pub struct PaymentRouter {
 impl PaymentRouter {
     pub fn new(graph: Arc<Graph>, memory: Memory, policy: RoutingPolicy, keys: Arc<RemoteKeys>) -> Self {
         let avoided = policy.avoid_nodes.iter().map(|node| (*node).into()).collect();
-        Self { graph, policy, keys, pathfinder: Mutex::new(Pathfinder::new(memory, avoided)) }
+        Self {
+            graph,
+            policy,
+            setbacks: Setbacks::default(),
+            keys,
+            pathfinder: Mutex::new(Pathfinder::new(memory, avoided)),
+        }
     }
 
     /// Do not call LDK while you hold it.

@@ -98,9 +98,10 @@ impl PaymentEvents {
                 let payment_id = PaymentId(owner(ldk_id, Some(payment_hash)));
                 // LDK reports each of the payment's ids, with the fee of its own parts. The store keeps the first row.
                 let entry = self.accepted.get(&payment_id.0).filter(|entry| !entry.record.parts.is_empty());
+                let is_share = entry.as_ref().is_some_and(|entry| entry.record.has_share(&ldk_id.0));
                 let (sent_msat, fee_msat) = entry.map(|entry| entry.record.in_flight_msat()).unzip();
                 let (amount_msat, fee_msat) = (sent_msat.or(amount_msat), fee_msat.or(fee_paid_msat));
-                if ldk_id == payment_id {
+                if ldk_id == payment_id || is_share {
                     tracing::info!(%payment_hash, amount_msat, "a payment succeeded");
                     self.metrics.sent(amount_msat);
                 }
@@ -163,6 +164,12 @@ impl PaymentEvents {
                     let Some(probed) = self.accepted.probed_by(ldk_id).filter(|_| result.is_err()) else { return };
                     payment_id = probed;
                 }
+                let is_share = self.accepted.get(&payment_id).is_some_and(|entry| entry.record.has_share(&ldk_id.0));
+                if is_share && !payment_failed_permanently && matches!(failure, PathFailure::OnPath { .. }) {
+                    let blamed =
+                        path.hops.iter().skip(1).position(|hop| Some(hop.short_channel_id) == short_channel_id);
+                    self.router.setbacks.add(&path, reported.map(|it| it.hop).or(blamed).unwrap_or(0));
+                }
                 self.accepted.part_failed(payment_id, ldk_id, &path, payment_failed_permanently);
                 let ended = EndedPart {
                     payment_id,
@@ -172,7 +179,8 @@ impl PaymentEvents {
                     failed_channel: short_channel_id,
                     reported,
                 };
-                self.queue.effect(Effect::PaymentPart(records::outbound_part(self.new_name(), ended)));
+                let name = if is_share { ldk_id.0 } else { self.new_name() };
+                self.queue.effect(Effect::PaymentPart(records::outbound_part(name, ended)));
             }
 
             Event::PaymentForwarded {

@@ -42,6 +42,10 @@ impl LightningNode {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
                 answer.payment = self.payments.create_refund(call, Some(submission)).await?.payment;
             }
+            Call::SendToRoute(call) => {
+                let submission = Submission::parse(&request, &call.idempotency_key)?;
+                answer = self.payments.send_to_route(call, submission).await?;
+            }
             Call::SendCoins(call) => {
                 let (submission, onchain) = (Submission::parse(&request, &call.idempotency_key)?, self.onchain.clone());
                 let send = async move { onchain.send(call).await };

@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use holdfast_model::{
     Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, NotCached,
-    OfferRow, Opening, PaymentChange, PaymentRow, ReadError, Reader,
+    OfferRow, Opening, PartRow, PaymentChange, PaymentRow, ReadError, Reader,
 };
 
 #[derive(Default)]
@@ -92,6 +92,10 @@ impl Reader for Invoices {
     /// Knows only the newest attempt.
     async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError> {
         Ok(self.payment_key(key).await?.and_then(|key| self.sent(key.payment_id)))
+    }
+
+    async fn part(&self, _: [u8; 32]) -> Result<Option<PartRow>, ReadError> {
+        unserved()
     }
 
     async fn offer(&self, _: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use async_trait::async_trait;
 use holdfast_model::{
     ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, OfferRow, Opening,
-    PaymentRow, ReadError, Reader,
+    PartRow, PaymentRow, ReadError, Reader,
 };
 
 use super::read::PgReader;
@@ -42,6 +42,10 @@ impl Reader for PgReader {
 
     async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError> {
         PgReader::attempt(self, key).await
+    }
+
+    async fn part(&self, part_id: [u8; 32]) -> Result<Option<PartRow>, ReadError> {
+        PgReader::part(self, part_id).await
     }
 
     async fn offer(&self, offer_id: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {

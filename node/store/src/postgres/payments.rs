@@ -54,6 +54,10 @@ impl PgReader {
         self.rows(&sql, &[&&payment_id[..], &direction_name(direction)], part).await
     }
 
+    pub async fn part(&self, part_id: [u8; 32]) -> Result<Option<PartRow>, ReadError> {
+        Ok(self.rows(&format!("{PART} WHERE part_id = $1"), &[&&part_id[..]], part).await?.pop())
+    }
+
     pub async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
         let sql = "SELECT request, payment_id FROM holdfast.payment_keys WHERE key = $1";
         let decode = |row: &Row| Ok(KeyRow { request: array(row.try_get(0)?)?, payment_id: array(row.try_get(1)?)? });

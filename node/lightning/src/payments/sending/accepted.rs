@@ -302,6 +302,7 @@ impl Accepted {
     /// Writes the final row of a payment. One that an earlier release has begun has no record.
     pub fn end(&self, mut row: PaymentChange) {
         let (id, mut hash) = (row.payment_id, row.payment_hash);
+        self.end_shares(id, row.status);
         let obstacle = self.router.pathfinder().finish(PaymentId(id)).filter(|_| row.status == PaymentStatus::Failed);
         row.obstacle = row.obstacle.take().or_else(|| serde_json::to_string(&obstacle?).ok());
         if let Some(Record { job, amount_msat, budget, token, key, probe, .. }) = self.forget(&id) {

@@ -32,7 +32,7 @@ use crate::{
 pub struct Outgoing {
     pub row: PaymentChange,
     pub key: Option<Key>,
-    submission: Option<Submission>,
+    pub(super) submission: Option<Submission>,
     budget: Budget,
     wait: Duration,
 }
@@ -239,7 +239,7 @@ impl Payments {
     }
 
     /// Makes the refusal of a gateway's call final. Clients keep their users' money frozen until tracking shows a failure.
-    fn turn_away(&self, outgoing: &Outgoing, error: &Error) {
+    pub(super) fn turn_away(&self, outgoing: &Outgoing, error: &Error) {
         if let Some(key) = &outgoing.key {
             self.accepted.gateways.deny(Subject::Key(&key.key));
         }
@@ -295,7 +295,7 @@ impl Payments {
     }
 }
 
-fn ordered_before(payment_id: [u8; 32]) -> Error {
+pub(super) fn ordered_before(payment_id: [u8; 32]) -> Error {
     let id = hex::encode(payment_id);
     Error::AlreadyExists(format!(
         "payment {id} pays this invoice already, and was not ordered with this idempotency key: nothing more is paid"

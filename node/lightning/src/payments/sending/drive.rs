@@ -27,10 +27,10 @@ use super::{
 };
 use crate::payments::{Payments, forwarding::forwards::YOUTH};
 
-const LOOK: Duration = Duration::from_millis(25);
+pub(super) const LOOK: Duration = Duration::from_millis(25);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// No round begins later, because the signers keep an approval only for a day.
-const OLDEST: Duration = Duration::from_secs(12 * 3600);
+pub(super) const OLDEST: Duration = Duration::from_secs(12 * 3600);
 
 /// Our peers, after a takeover or the loss of a front.
 #[derive(Clone, Copy, PartialEq)]
@@ -72,6 +72,10 @@ impl Payments {
                 }
                 continue;
             }
+            if matches!(entry.record.job, Job::Routed(_)) {
+                self.advance_routed(id).await;
+                continue;
+            }
             let approval = match entry.record.probe.filter(|_| !entry.probes.is_empty()) {
                 Some(probe) => self.calls.approve(&[], Some(What::Probe(secret(&PaymentId(probe)).to_vec()))).await,
                 None => self.approve(&entry.record).await,
@@ -95,6 +99,9 @@ impl Payments {
             Some(key) => self.calls.reader().attempt(key).await?,
             None => self.outbound_row(id).await?,
         };
+        if let Some(paid) = self.paid_meanwhile(id, record).await? {
+            block_in_place(|| self.calls.queue().with_state(|| self.accepted.end(paid)));
+        }
         let is_open = row.is_some_and(|row| row.status == PaymentStatus::Pending);
         block_in_place(|| {
             self.calls.queue().with_state(|| match self.accepted.get(&id).filter(|entry| entry.is_inherited) {
@@ -119,7 +126,7 @@ impl Payments {
             Job::RequestInvoice { offer, .. } => {
                 What::Offer(OfferPayment { offer: payable(offer)?.encode(), amount_msat, max_fee_msat: None })
             }
-            Job::AwaitInvoice => return Ok(()),
+            Job::AwaitInvoice | Job::Routed(_) => return Ok(()),
         };
         let order = hex::decode(order).map_err(|_| damaged())?;
         let _turn = self.backlog.turn_at_signer().await;
@@ -255,7 +262,7 @@ impl Payments {
     }
 
     /// During a handover, payments are left to the next leader. If the database has lost commits, they may be paid.
-    fn may_act(&self) -> bool {
+    pub(super) fn may_act(&self) -> bool {
         self.calls.must_run().is_ok() && self.restore.behind().is_none()
     }
 }

@@ -18,6 +18,7 @@ use super::{
     accepted::Record,
     budget::NO_RETRY,
     parts::{Part, further_id},
+    routed::Share,
     routing::RouteLimits,
 };
 use crate::{
@@ -37,6 +38,8 @@ pub enum Job {
     },
     /// The same for a refund, whose payee comes by itself.
     AwaitInvoice,
+    /// The payer chooses the routes.
+    Routed(Vec<Share>),
 }
 
 /// The texts are hex.
@@ -97,7 +100,7 @@ impl Payments {
         match job {
             Job::Send(transfer) => self.route_of(transfer).map(drop),
             Job::RequestInvoice { offer, .. } => payable(offer).map(drop),
-            Job::AwaitInvoice => Ok(()),
+            Job::AwaitInvoice | Job::Routed(_) => Ok(()),
         }
     }
 
@@ -125,7 +128,7 @@ impl Payments {
                 self.offers.limit_fee(&id.0, budget.max_fee_msat);
                 Ok(None)
             }
-            Job::AwaitInvoice => Err(Error::Internal("LDK has lost the payment".into()).into()),
+            Job::AwaitInvoice | Job::Routed(_) => Err(Error::Internal("LDK has lost the payment".into()).into()),
         }
     }
 
