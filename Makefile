@@ -176,7 +176,7 @@ aws-test: bitcoind moto build
 
 .PHONY: gateway-test
 gateway-test: system-test bitcoind build
-	HOLDFAST_KILLS=$(or $(KILLS),20) $(DEPLOYMENTS) --include-ignored --nocapture gateways::clients:: gateways::schema::
+	HOLDFAST_KILLS=$(or $(KILLS),20) $(DEPLOYMENTS) --include-ignored --nocapture gateways::clients:: gateways::schema:: gateways::whole_graph::
 	HOLDFAST_ROUNDS=$(or $(ROUNDS),40) $(DEPLOYMENTS) --nocapture gateways::history::
 
 .PHONY: interop

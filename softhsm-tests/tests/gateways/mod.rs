@@ -11,12 +11,14 @@ mod inquiries;
 mod node_calls;
 mod receipts;
 mod restores;
+mod routes;
 mod schema;
 mod scopes;
 mod streams;
 mod tools;
 mod tracking;
 mod webhooks;
+mod whole_graph;
 
 use std::{path::Path, process::Command};
 

@@ -28,6 +28,7 @@ async fn invoices_routes_withdrawals_and_histories_are_as_asked() -> Result<()> 
     an_invoice_has_the_callers_preimage_and_description_hash(&scene).await?;
     records_travel_both_ways(&scene, &rest).await?;
     a_payment_leaves_through_its_first_channel(&scene, &rest).await?;
+    super::routes::clients_choose_their_routes(&scene, &gateway).await?;
     one_transaction_pays_many(&scene, &rest).await?;
     the_export_adds_up(&scene).await?;
     a_closed_channel_is_listed(&scene, &rest).await?;

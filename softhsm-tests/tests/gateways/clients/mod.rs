@@ -1,5 +1,6 @@
 //! Unmodified software for LND works while the leader is killed. `HOLDFAST_KILLS` says how often.
 
+mod bos;
 mod charge_lnd;
 mod ln_service;
 mod lnbits;

@@ -20,7 +20,7 @@ use holdfast_softhsm_tests::{
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
 
-use crate::gateways::{installed, tracking::hash};
+use crate::gateways::{installed, routes, tracking::hash};
 
 const COIN_SAT: usize = 1024;
 
@@ -33,7 +33,7 @@ async fn nutshell_neither_loses_nor_freezes_a_coin() -> Result<()> {
     let (home, port) = (scene.folder().join("nutshell"), Port::lease()?);
     fs::create_dir(&home)?;
     let settings = format!(
-        "CASHU_DIR=.\nMINT_LISTEN_PORT={}\nMINT_PRIVATE_KEY={}\nMINT_RATE_LIMIT=false\n\
+        "CASHU_DIR=.\nMINT_LISTEN_PORT={}\nMINT_PRIVATE_KEY={}\nMINT_RATE_LIMIT=false\nMINT_LND_ENABLE_MPP=true\n\
          MINT_BACKEND_BOLT11_SAT=LndRestWallet\nMINT_LND_REST_ENDPOINT=https://{}\nMINT_LND_REST_CERT={}\n\
          MINT_LND_REST_MACAROON={}\n",
         port.number(),
@@ -48,7 +48,8 @@ async fn nutshell_neither_loses_nor_freezes_a_coin() -> Result<()> {
     process.start()?;
     process.ready(Duration::from_secs(120), async || rest.get("/v1/info").await.map(|_| Probe::Ready(()))).await?;
     let mint = Mint { scene: &scene, rest };
-    let coins = mint.buy(kills.max(1)).await?;
+    let mut coins = mint.buy(kills.max(1) + 1).await?;
+    let shared = coins.remove(0);
 
     assert!(!mint.melt(&coins[0], &alice.invoice(900_000, "more than the token allows").await?).await?);
     let held = PaymentHash(secret().1);
@@ -71,6 +72,17 @@ async fn nutshell_neither_loses_nor_freezes_a_coin() -> Result<()> {
         scene.in_flight(0).await?;
         assert_eq!((is_spent, alice.received_msat(hash(&invoice))), (true, vec![500_000]), "melt {number}");
     }
+
+    // The mint pays a part of an invoice that is beyond its token's limit. Another payer adds the rest after a takeover.
+    let (invoice, other) = (alice.invoice(2_000_000, "shared").await?, Rest::with_role(&gateway, "spend", &[])?);
+    assert!(!mint.melt_part(&shared, &invoice, Some(900_000)).await?);
+    let (is_spent, rest) = tokio::try_join!(mint.melt_part(&shared, &invoice, Some(600_000)), async {
+        routes::one_has_left(&scene).await?;
+        scene.take_over().await?;
+        other.ok(routes::SEND, routes::part(&other, &[alice], &invoice, 1_400_000).await?).await
+    })?;
+    scene.in_flight(0).await?;
+    assert_eq!((is_spent, alice.received_msat(hash(&invoice))), (true, vec![2_000_000]), "{rest}");
     Ok(())
 }
 
@@ -98,7 +110,13 @@ impl Mint<'_> {
 
     /// Returns whether the coin is spent in the end.
     async fn melt(&self, coin: &Value, invoice: &str) -> Result<bool> {
-        let quote = self.rest.ok("POST /v1/melt/quote/bolt11", json!({ "unit": "sat", "request": invoice })).await?;
+        self.melt_part(coin, invoice, None).await
+    }
+
+    async fn melt_part(&self, coin: &Value, invoice: &str, msat: Option<u64>) -> Result<bool> {
+        let options = msat.map(|msat| json!({ "mpp": { "amount": msat } }));
+        let request = json!({ "unit": "sat", "request": invoice, "options": options });
+        let quote = self.rest.ok("POST /v1/melt/quote/bolt11", request).await?;
         let answer =
             self.rest.call("POST /v1/melt/bolt11", json!({ "quote": quote["quote"], "inputs": [coin] })).await?;
         let has_ended = async || {
@@ -109,7 +127,10 @@ impl Mint<'_> {
             Ok(Probe::when(state != "PENDING", state == "SPENT", || format!("pending after {answer:?}")))
         };
         let is_spent = self.scene.wait_for("the end of a melt", PROMPT, has_ended).await?;
-        assert!(self.scene.payments().await?.iter().any(|it| it.invoice == invoice), "not sent: {answer:?}");
+        assert!(
+            self.scene.payments().await?.iter().any(|it| it.payment_hash == hash(invoice).to_string()),
+            "not sent: {answer:?}"
+        );
         Ok(is_spent)
     }
 }

@@ -115,7 +115,8 @@ fn encode(nodes: &[NodeId], channels: u32, height: u32) -> Result<Vec<u8>> {
     for (id, node) in graph.nodes().unordered_iter() {
         let (mut node, salt) = (node.clone(), bytes.len());
         let contents = UnsignedNodeAnnouncement {
-            features: NodeFeatures::empty(),
+            // Fifteen optional ones.
+            features: NodeFeatures::from_le_bytes(vec![0xa2, 0xa2, 0x8a, 0x0a, 0, 0xa0, 0x88]),
             timestamp,
             node_id: *id,
             rgb: [0; 3],

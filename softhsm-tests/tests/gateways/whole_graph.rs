@@ -1,0 +1,71 @@
+//! `DescribeGraph` for a graph of the main network's size.
+
+#[allow(dead_code)]
+#[path = "../../../deploy/local/src/bin/holdfast-bench/aged/graph.rs"]
+mod generated;
+
+use std::{cell::Cell, time::Instant};
+
+use anyhow::Result;
+use futures::future::try_join_all;
+use holdfast_local::used::Used;
+use holdfast_proto::encoded::Raw;
+use holdfast_softhsm_tests::{Scene, rest::Rest};
+use hyper::body::Bytes;
+use serde_json::json;
+use tonic::{Request, client::Grpc};
+
+const NODES: u32 = 17_500;
+const CHANNELS: u32 = 51_000;
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes a minute: make gateway-test"]
+async fn six_readers_leave_the_gateway_small_and_payments_moving() -> Result<()> {
+    let scene = Scene::with_channels().await?;
+    scene.stop_replicas()?;
+    generated::store(&scene, NODES, CHANNELS).await?;
+    scene.replicas()[0].start().await?;
+    scene.channels_usable(2).await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let (token, payer) = (gateway.token("read", &[])?, Rest::with_role(&gateway, "spend", &[])?);
+
+    let read = async |is_grpc: bool| {
+        let answer: Bytes = if is_grpc {
+            let mut grpc = Grpc::new(super::grpc::connect(&gateway).await?).max_decoding_message_size(usize::MAX);
+            let mut request = Request::new(Bytes::new());
+            request.metadata_mut().insert("macaroon", token.parse()?);
+            grpc.ready().await?;
+            grpc.unary(request, "/lnrpc.Lightning/DescribeGraph".parse()?, Raw).await?.into_inner()
+        } else {
+            Rest::of(&gateway)?.bearer(&token).request("GET /v1/graph")?.send().await?.bytes().await?
+        };
+        anyhow::Ok(answer)
+    };
+    let pay_while = async |goes_on: &dyn Fn(usize) -> bool| {
+        let mut times = Vec::new();
+        while goes_on(times.len()) {
+            let request = json!({ "payment_request": scene.alice().invoice(1000, "").await? });
+            let began = Instant::now();
+            assert_eq!(payer.ok("POST /v2/router/send", request).await?["result"]["status"], "SUCCEEDED");
+            times.push(began.elapsed());
+            tokio::time::sleep(2 * began.elapsed()).await;
+        }
+        times.sort();
+        anyhow::Ok([times[times.len() / 2], times[times.len() - 1]])
+    };
+    let (alone, began, is_read) = (pay_while(&|paid: usize| paid < 15).await?, Instant::now(), Cell::new(false));
+    let readers =
+        async { try_join_all([true, true, true, true, false, false].map(&read)).await.inspect(|_| is_read.set(true)) };
+    let (answers, beside) = tokio::try_join!(readers, async { pay_while(&|_: usize| !is_read.get()).await })?;
+
+    let (took, peak_mb) = (began.elapsed(), Used::by(gateway.process())?.peak_bytes / 1_000_000);
+    let sizes_mb: Vec<_> = answers.iter().map(|answer| answer.len() / 1_000_000).collect();
+    println!("{sizes_mb:?} MB in {took:.1?}, with {peak_mb} MB at most");
+    println!("a payment's median and longest time: alone {alone:.0?}, beside them {beside:.0?}");
+    for answer in answers {
+        // The end of each channel's funding output.
+        assert!(memchr::memmem::find_iter(&answer, b"00000000:0").count() >= CHANNELS as usize);
+    }
+    assert!(peak_mb < 300 && beside[1] < took / 6);
+    Ok(())
+}
