@@ -61,6 +61,7 @@ pub async fn send(call: Call, request: routerrpc::SendToRouteRequest) -> Result<
             (None, _) => return Err(no_outcome()),
         };
         let (status, resolve_time_ns) = (status.into(), nanoseconds(ended));
+        let route = route.map(|route| lnrpc::Route { first_hop_amount_msat: route.total_amt_msat, ..route });
         return Ok(lnrpc::HtlcAttempt {
             attempt_id: 0,
             status,

@@ -5,13 +5,14 @@ use serde_json::Value;
 use super::requests::Answer;
 
 /// These are the same at both, because the requests are. Other fields must only be both set, or both empty.
-const EQUAL: &str = "chain network state settled memo value value_msat amt_paid amt_paid_sat amt_paid_msat amt_msat \
+const EQUAL: &str = "failure.code failure_source_index \
+    chain network state settled memo value value_msat amt_paid amt_paid_sat amt_paid_msat amt_msat \
     description_hash expiry num_satoshis num_msat value_sat fee_msat fee_sat status failure_reason capacity active \
     total_amt_msat amt_to_forward_msat is_keysend synced_to_chain commitment_type";
 /// The gateway does not know these, and leaves them empty.
 const UNKNOWN: &str = "lifetime uptime num_updates dust_limit_sat max_accepted_htlcs \
     remote_constraints.csv_delay total_satoshis_received total_satoshis_sent attempt_id hops.chan_capacity hops.chan_id \
-    hops.expiry total_time_lock htlcs.chan_id htlc_index funding_expiry_blocks bytes_recv \
+    hops.expiry hops.mpp_record total_time_lock htlcs.chan_id htlc_index funding_expiry_blocks bytes_recv \
     bytes_sent ping_time flap_count last_flap_ns sat_recv sat_sent";
 /// These depend on the node's settings, on its part in the channel, or on chance.
 const OWN: &str = "uris initiator inbound output_index fee_per_mil fee_rate address_type";
@@ -20,7 +21,6 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("settled in the stream", "htlcs"),
     ("settled invoice", "htlcs"),
     ("invoices", "htlcs"),
-    ("refused payment", "htlcs"),
     ("payment without a route", "failure_reason"),
     ("cancelled invoice", "amt_paid amt_paid_sat amt_paid_msat"),
 ];

@@ -3,6 +3,7 @@
 mod compare;
 mod lncli;
 mod requests;
+mod routes;
 mod states;
 
 use std::fs;
