@@ -5,7 +5,7 @@
 //! - [`encoded`]: gRPC with messages that stay encoded;
 //! - [`error`]: why a call failed, and what to do;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
-//! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay;
+//! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay; [`quorum`]: approvers' votes on them;
 //! - [`receipts`]: the signers' word that a payment has arrived; [`fundings`]: that another wallet may fund channels.
 
 // Before the modules, because they use its macros.
@@ -21,6 +21,7 @@ pub mod lightning;
 pub mod node;
 pub mod orders;
 pub mod pki;
+pub mod quorum;
 pub mod receipts;
 mod redact;
 pub mod roles;

@@ -12,6 +12,7 @@ use rustls::pki_types::CertificateDer;
 use crate::{
     error::Error,
     identity::{Identity, Role},
+    quorum::{Ballot, digest},
     signer::v1::{Order, SignedOrder, order::What},
     tls::Credentials,
 };
@@ -44,7 +45,8 @@ pub fn sign_terms(
     let signed = operator.sign(&message(&order));
     let (certificates, signature) = signed.map_err(|error| Error::Internal(format!("signing an order: {error}")))?;
     let certificates = certificates.iter().map(|certificate| certificate.to_vec()).collect();
-    Ok(SignedOrder { order, certificates, signature })
+    let vote = operator.approval_key().map(|key| Ballot::Author.sign(key, &[digest(&order)])).transpose();
+    Ok(SignedOrder { order, certificates, signature, vote: vote.map_err(|why| Error::misuse("approval_key", why))? })
 }
 
 /// Returns the order and the operator who has signed it, or why it is not valid. Does not check the order's content.
@@ -69,7 +71,9 @@ const KEYED: &[u8] = b"idempotency key\0";
 /// The bytes by which signers recognise an order that they have counted.
 pub fn identity(signed: &SignedOrder) -> Vec<u8> {
     match Order::decode(signed.order.as_slice()) {
-        Ok(order) if order.id.starts_with(KEYED) => Order { expires: 0, ..order }.encode_to_vec(),
+        Ok(order) if order.id.starts_with(KEYED) => {
+            Order { expires: 0, invoice: String::new(), ..order }.encode_to_vec()
+        }
         _ => signed.order.clone(),
     }
 }

@@ -33,6 +33,12 @@ pub fn plain(what: What) -> Order {
     with_fee(what, 0)
 }
 
+/// An order to pay `payee`. If that is a BOLT 11 invoice, the order carries it for its approvers.
+pub fn payment(what: What, payee: &str) -> Order {
+    let invoice = payee.parse::<crate::payee::Payee>().ok().and_then(|payee| payee.invoice);
+    Order { invoice: invoice.unwrap_or_default(), ..plain(what) }
+}
+
 /// An order to open a channel.
 pub fn open(capacity_sat: u64, push_msat: u64, sat_per_vb: Option<f64>) -> Order {
     Order { funding_sat: capacity_sat, ..with_fee(push(push_msat), fee_sat(sat_per_vb, 0)) }

@@ -7,6 +7,7 @@ use std::{
     time::SystemTime,
 };
 
+use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
 use rustls::{
     ClientConfig, Error, ServerConfig,
     client::{ResolvesClientCert, Resumption},
@@ -23,14 +24,17 @@ use super::{
     loaded::{ALPN, Loaded, Pem},
     verify,
 };
-use crate::identity::{Identity, Role};
+use crate::{
+    identity::{Identity, Role},
+    quorum::ApprovalKey,
+};
 
 /// A certificate, its key and the trusted authority, checked against each other. Cheap to clone.
 ///
 /// If a file is replaced, the next connection uses the new one. A certificate of another identity, or one that would
 /// have been refused at start, is ignored.
 #[derive(Clone)]
-pub struct Credentials(Arc<Held>);
+pub struct Credentials(Arc<Held>, Option<Arc<dyn ApprovalKey>>);
 
 struct Held {
     identity: Identity,
@@ -51,7 +55,7 @@ impl Credentials {
     }
 
     fn holding(identity: Identity, loaded: Loaded, files: Option<Files>) -> Self {
-        Self(Arc::new(Held { identity, current: RwLock::new(Arc::new(loaded)), files: files.map(Mutex::new) }))
+        Self(Arc::new(Held { identity, current: RwLock::new(Arc::new(loaded)), files: files.map(Mutex::new) }), None)
     }
 
     /// Like [`load`](Self::load), from PEM in memory.
@@ -63,6 +67,22 @@ impl Credentials {
         };
         let (identity, loaded) = Loaded::new(&pem, Path::new("<certificate>"), Path::new("<key>"), Path::new("<ca>"))?;
         Ok(Self::holding(identity, loaded, None))
+    }
+
+    /// Approves each order that these credentials sign with this key.
+    pub fn with_approval_key(self, key: Option<Arc<dyn ApprovalKey>>) -> Self {
+        Self(self.0, key)
+    }
+
+    pub fn approval_key(&self) -> Option<&dyn ApprovalKey> {
+        self.1.as_deref()
+    }
+
+    /// A secret that depends only on `purpose` and on the certificate's key.
+    pub fn derive(&self, purpose: &str) -> Zeroizing<[u8; 32]> {
+        let mut engine = HmacEngine::<sha256::Hash>::new(self.current().key_hash.as_slice());
+        engine.input(purpose.as_bytes());
+        Zeroizing::new(Hmac::from_engine(engine).to_byte_array())
     }
 
     /// The identity in our own certificate.

@@ -2,6 +2,7 @@
 
 use std::{path::Path, sync::Arc, time::SystemTime};
 
+use bitcoin::hashes::{Hash, sha256};
 use rustls::{
     CertificateError, ClientConfig, ConfigBuilder, InconsistentKeys, RootCertStore, ServerConfig, WantsVerifier,
     crypto::CryptoProvider,
@@ -26,6 +27,7 @@ pub(super) struct Pem {
 pub(super) struct Loaded {
     pub(super) expires: SystemTime,
     pub(super) own: Arc<SingleCertAndKey>,
+    pub(super) key_hash: Zeroizing<[u8; 32]>,
     pub(super) clients: Arc<verify::ClientsOfDomain>,
     pub(super) roots: Arc<RootCertStore>,
     pub(super) revoked: Arc<Revoked>,
@@ -72,6 +74,7 @@ impl Loaded {
 
         let private = PrivateKeyDer::from_pem_slice(&pem.key)
             .map_err(|_| TlsError::Pem { file: key.to_owned(), wants: "private key" })?;
+        let key_hash = Zeroizing::new(sha256::Hash::hash(private.secret_der()).to_byte_array());
         let own = CertifiedKey::from_der(chain, private, &provider).map_err(|e| match e {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 TlsError::KeyMismatch { key: key.to_owned(), certificate: certificate.to_owned() }
@@ -95,7 +98,10 @@ impl Loaded {
         server.send_tls13_tickets = 0;
 
         let expires = expires.unwrap_or(SystemTime::UNIX_EPOCH);
-        Ok((identity, Self { expires, own, clients, roots, revoked, provider, client, server: Arc::new(server) }))
+        Ok((
+            identity,
+            Self { expires, own, key_hash, clients, roots, revoked, provider, client, server: Arc::new(server) },
+        ))
     }
 }
 

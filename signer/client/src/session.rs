@@ -222,7 +222,9 @@ impl Session {
             }
         });
         self.metrics.answered(call, started.elapsed());
-        if let Err(Error::Refused { rule, .. }) = &result {
+        if let Err(Error::Refused { rule, .. }) = &result
+            && rule != holdfast_proto::quorum::PENDING
+        {
             self.metrics.refused(call, rule);
         }
         result

@@ -7,14 +7,14 @@ pub type Answer<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
 /// Calls that came after the trait's release have a default, so that existing transports still compile.
 macro_rules! method {
-    (sign_receipts($request:ident) -> $response:ident) => {
-        fn sign_receipts(&self, _request: v1::$request) -> Result<v1::$response, Error> {
-            Err(Error::Internal("this transport does not implement `sign_receipts`".into()))
-        }
-    };
-    (confirm_funding($request:ident) -> $response:ident) => {
-        fn confirm_funding(&self, _request: v1::$request) -> Result<v1::$response, Error> {
-            Err(Error::Internal("this transport does not implement `confirm_funding`".into()))
+    (sign_receipts $($rest:tt)*) => { method!(@later sign_receipts $($rest)*); };
+    (confirm_funding $($rest:tt)*) => { method!(@later confirm_funding $($rest)*); };
+    (get_policy $($rest:tt)*) => { method!(@later get_policy $($rest)*); };
+    (set_policy $($rest:tt)*) => { method!(@later set_policy $($rest)*); };
+    (cast_vote $($rest:tt)*) => { method!(@later cast_vote $($rest)*); };
+    (@later $call:ident($request:ident) -> $response:ident) => {
+        fn $call(&self, _request: v1::$request) -> Result<v1::$response, Error> {
+            Err(Error::Internal(format!("this transport does not implement `{}`", stringify!($call))))
         }
     };
     ($call:ident($request:ident) -> $response:ident) => {

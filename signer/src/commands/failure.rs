@@ -99,6 +99,7 @@ impl From<StartError> for Failure {
         match error {
             StartError::Custody(error) => error.into(),
             StartError::Guard(error) => error.into(),
+            StartError::BeyondPolicy(why) => Self::new(Exit::Config, why),
         }
     }
 }

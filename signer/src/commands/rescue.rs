@@ -12,7 +12,7 @@ use holdfast_signer::{
     keys::NodeKeys,
     memory::on_clean_stack,
     rescue::{Chain, Outlook, Rescue, Scope, estimate, highest_feerate, strays::Strays, wallet_address},
-    rules::channel::Bytes,
+    rules::{channel::Bytes, quorum::pinned::PinnedRules},
 };
 
 use super::{
@@ -192,6 +192,9 @@ fn open(config: &SignerConfig, args: &Args, node_id: &PublicKey) -> Result<(Node
     let guard_key = keys.guard_records_key();
     let store = guard::open(config, &guard_key, node_id)?;
     let guard = Guard::open(store, &guard_key, Bytes(node_id.serialize()), &config.network.to_string())?;
+    if let Some(policy) = &guard.node().policy {
+        policy.rules.admit(&PinnedRules::of(&config.rules)).map_err(|why| Failure::new(Exit::Config, why))?;
+    }
     guard.show_mark(&mark::read(&config.data_dir)?)?;
     if let Some(why) = guard.impairment() {
         eprintln!("holdfast-signer: {why}. So no channel is closed, because the state might be revoked");

@@ -45,7 +45,7 @@ pub struct Entry {
 
 impl Entry {
     /// For commands that change the guard themselves. They need no certificate, because they open the keys.
-    pub(super) fn of_command(call: &str) -> Self {
+    pub(crate) fn of_command(call: &str) -> Self {
         Self { caller: "holdfast-signer guard".into(), call: call.into(), subject: Subject::default(), refusal: None }
     }
 }

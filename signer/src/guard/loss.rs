@@ -43,6 +43,8 @@ pub fn accept_loss(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>, seen: &[u8
                 Arc::make_mut(&mut orders).use_up();
                 others.push(Record::Orders(bucket, orders));
             }
+            // Their rejections may be among the lost commits.
+            (Name::Waiting(page), _) => others.push(Record::Waiting(page, Arc::default())),
             (_, Ok((record, _))) => others.push(record),
             // The record itself is damaged.
             (Name::Channel(keys_id), Err(_)) => drop(channels.insert(keys_id, ChannelState::default())),

@@ -24,6 +24,7 @@ use crate::rules::{
     ledger::{Ledger, held_msat},
     node::NodeState,
     orders::{Order, Orders, Purpose},
+    quorum::Page,
     spending::Books,
 };
 
@@ -35,6 +36,7 @@ pub(super) struct Records {
     /// The channels that have HTLCs of a payment.
     payments: HashMap<Digest, BTreeSet<[u8; 32]>>,
     orders: BTreeMap<u16, Arc<Orders>>,
+    waiting: BTreeMap<u16, Arc<Page>>,
     spending: Arc<Spending>,
     chain: Arc<ChainView>,
     /// Without the empty ones.
@@ -52,6 +54,7 @@ pub(super) enum Record {
     Node(Arc<NodeState>),
     Channel([u8; 32], Arc<ChannelState>),
     Orders(u16, Arc<Orders>),
+    Waiting(u16, Arc<Page>),
     Spending(Arc<Spending>),
     Chain(Arc<ChainView>),
     Revoked([u8; 32], u64, Arc<Revoked>),
@@ -63,6 +66,7 @@ impl Record {
             Self::Node(_) => Name::Node,
             Self::Channel(keys_id, _) => Name::Channel(*keys_id),
             Self::Orders(bucket, _) => Name::Orders(*bucket),
+            Self::Waiting(number, _) => Name::Waiting(*number),
             Self::Spending(_) => Name::Spending,
             Self::Chain(_) => Name::Chain,
             Self::Revoked(keys_id, page, _) => Name::Revoked(*keys_id, *page),
@@ -85,6 +89,7 @@ impl Record {
             Self::Node(node) => sealer.seal(kind, number, &**node),
             Self::Channel(_, channel) => sealer.seal(kind, number, &**channel),
             Self::Orders(_, orders) => sealer.seal(kind, number, &**orders),
+            Self::Waiting(_, page) => sealer.seal(kind, number, &**page),
             Self::Spending(spending) => sealer.seal(kind, number, &**spending),
             Self::Chain(chain) => sealer.seal(kind, number, &**chain),
             Self::Revoked(.., revoked) => sealer.seal(kind, number, &**revoked),
@@ -109,6 +114,9 @@ impl Record {
             Name::Orders(bucket) => {
                 content(sealer, &name, sealed).map(|(orders, mac)| (Self::Orders(bucket, orders), mac))?
             }
+            Name::Waiting(number) => {
+                content(sealer, &name, sealed).map(|(page, mac)| (Self::Waiting(number, page), mac))?
+            }
             Name::Spending => content(sealer, &name, sealed).map(|(spending, mac)| (Self::Spending(spending), mac))?,
             Name::Chain => content(sealer, &name, sealed).map(|(chain, mac)| (Self::Chain(chain), mac))?,
             Name::Revoked(keys_id, page) => {
@@ -130,6 +138,7 @@ impl Records {
             channels: HashMap::new(),
             payments: HashMap::new(),
             orders: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             spending: Arc::default(),
             chain: Arc::default(),
             revoked: BTreeMap::new(),
@@ -152,6 +161,7 @@ impl Records {
             Name::Node => Record::Node(Arc::clone(&self.node)),
             Name::Channel(keys_id) => Record::Channel(*keys_id, Arc::clone(self.channels.get(keys_id)?)),
             Name::Orders(bucket) => Record::Orders(*bucket, Arc::clone(self.orders.get(bucket)?)),
+            Name::Waiting(number) => Record::Waiting(*number, Arc::clone(self.waiting.get(number)?)),
             Name::Spending => Record::Spending(Arc::clone(&self.spending)),
             Name::Chain => Record::Chain(Arc::clone(&self.chain)),
             Name::Revoked(keys_id, page) => {
@@ -171,6 +181,9 @@ impl Records {
             }
             Record::Orders(bucket, orders) => {
                 self.orders.insert(bucket, orders).map(|before| Record::Orders(bucket, before))
+            }
+            Record::Waiting(number, page) => {
+                self.waiting.insert(number, page).map(|before| Record::Waiting(number, before))
             }
             Record::Spending(spending) => Some(Record::Spending(mem::replace(&mut self.spending, spending))),
             Record::Chain(chain) => Some(Record::Chain(mem::replace(&mut self.chain, chain))),
@@ -193,6 +206,7 @@ impl Records {
                 self.channels.remove(&keys_id);
             }
             Before::None(Name::Orders(bucket)) => drop(self.orders.remove(&bucket)),
+            Before::None(Name::Waiting(number)) => drop(self.waiting.remove(&number)),
             // These always exist.
             Before::None(Name::Node | Name::Spending | Name::Chain | Name::Revoked(..)) => {}
         }
@@ -348,6 +362,17 @@ impl Books for Draft<'_> {
             None => drop(orders.0.remove(&purpose)),
         }
         self.set(Record::Orders(purpose.bucket(), Arc::new(orders)));
+    }
+
+    fn waiting(&self, page: u16) -> Option<&Page> {
+        match self.changed.get(&Name::Waiting(page)) {
+            Some(Record::Waiting(_, page)) => Some(page),
+            _ => self.records.waiting.get(&page).map(|page| &**page),
+        }
+    }
+
+    fn set_waiting(&mut self, number: u16, page: Page) {
+        self.set(Record::Waiting(number, Arc::new(page)));
     }
 
     fn today(&self) -> Spending {

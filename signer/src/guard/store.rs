@@ -61,6 +61,8 @@ pub enum Name {
     Chain,
     /// One page of the HTLCs in a channel's revoked commitments. Only a node with a bound has these.
     Revoked([u8; 32], u64),
+    /// One page of the orders that wait for approval. Only a node with a policy has these.
+    Waiting(u16),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,6 +89,7 @@ impl Name {
             Self::Node => b"node".to_vec(),
             Self::Channel(keys_id) => [b"channel/".as_slice(), keys_id].concat(),
             Self::Orders(bucket) => [b"orders/".as_slice(), &bucket.to_be_bytes()].concat(),
+            Self::Waiting(page) => [b"waiting/".as_slice(), &page.to_be_bytes()].concat(),
             Self::Spending => b"spending".to_vec(),
             Self::Chain => b"chain".to_vec(),
             Self::Revoked(keys_id, page) => [b"revoked/".as_slice(), keys_id, &page.to_be_bytes()].concat(),
@@ -96,6 +99,7 @@ impl Name {
     pub fn from_key(key: &[u8]) -> Result<Self, StoreError> {
         let channel = || key.strip_prefix(b"channel/")?.try_into().ok().map(Self::Channel);
         let orders = || Some(Self::Orders(u16::from_be_bytes(key.strip_prefix(b"orders/")?.try_into().ok()?)));
+        let waiting = || Some(Self::Waiting(u16::from_be_bytes(key.strip_prefix(b"waiting/")?.try_into().ok()?)));
         let revoked = || {
             let (keys_id, page) = key.strip_prefix(b"revoked/")?.split_first_chunk()?;
             Some(Self::Revoked(*keys_id, u64::from_be_bytes(page.try_into().ok()?)))
@@ -104,7 +108,7 @@ impl Name {
             b"node" => Some(Self::Node),
             b"spending" => Some(Self::Spending),
             b"chain" => Some(Self::Chain),
-            _ => channel().or_else(orders).or_else(revoked),
+            _ => channel().or_else(orders).or_else(revoked).or_else(waiting),
         }
         .ok_or_else(|| StoreError::Damaged(format!("{}: is not the name of a record", hex::encode(key))))
     }
@@ -116,6 +120,7 @@ impl fmt::Display for Name {
             Self::Node => f.write_str("node"),
             Self::Channel(keys_id) => write!(f, "channel/{}", hex::encode(keys_id)),
             Self::Orders(bucket) => write!(f, "orders/{bucket}"),
+            Self::Waiting(page) => write!(f, "waiting/{page}"),
             Self::Spending => f.write_str("spending"),
             Self::Chain => f.write_str("chain"),
             Self::Revoked(keys_id, page) => write!(f, "revoked/{}/{page}", hex::encode(keys_id)),

@@ -9,6 +9,7 @@
 //! - [`invoice`], [`wallet`]: signatures outside channels;
 //! - [`limits`]: the limits that operators set; [`pass`]: how they let one request exceed them;
 //! - [`receipts`]: which payments are ours for good; [`revocation`]: what becomes of a revoked operator's orders;
+//! - [`quorum`]: how many approvers an order needs;
 //! - [`progress`]: how far the replicas' database has come.
 //!
 //! A rule either refuses or permits. No setting turns a refusal into a warning.
@@ -30,6 +31,7 @@ pub mod orders;
 mod page;
 pub mod pass;
 pub mod progress;
+pub mod quorum;
 pub mod receipts;
 pub mod revocation;
 pub mod sightings;
@@ -167,6 +169,10 @@ rules! {
         /// An order that has expired, is for another node, or is not signed by an operator who may sign orders. Paying
         /// an order for an offer to an invoice that has expired. With a loss bound, signing a message without an order.
         Order = "order",
+        /// An order, or a call that loosens a limit, while it waits for its approvers or for the policy's delay.
+        ApprovalPending = "approval-pending",
+        /// An order that an approver has rejected or that has waited too long, and a vote by a key that the policy lacks.
+        Quorum = "quorum",
         /// An invoice for another node or network, one that is valid for too long, or one whose hash was paid
         /// with less.
         Invoice = "invoice",

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use holdfast_proto::identity::Identity;
 use serde::{Deserialize, Serialize};
 
-use super::{Refusal, Rule, allowance::Limits, channel::Point, term::TermState};
+use super::{Refusal, Rule, allowance::Limits, channel::Point, quorum::policy::Policy, term::TermState};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeState {
@@ -18,6 +18,9 @@ pub struct NodeState {
     pub place: Whereabouts,
     #[serde(deserialize_with = "super::or_default")]
     pub limits: Limits,
+    /// Earlier versions refuse a record with bytes after its end, so they work only while there is no policy.
+    #[serde(deserialize_with = "super::or_default", skip_serializing_if = "Option::is_none")]
+    pub policy: Option<Policy>,
 }
 
 /// A pause of all signing, except to recover our own funds.
@@ -39,7 +42,16 @@ pub enum Whereabouts {
 impl NodeState {
     pub fn new(node_id: Point, network: String) -> Self {
         let (term, revoked) = (TermState::default(), BTreeSet::new());
-        Self { node_id, network, term, pause: None, revoked, place: Whereabouts::Here, limits: Limits::default() }
+        Self {
+            node_id,
+            network,
+            term,
+            pause: None,
+            revoked,
+            place: Whereabouts::Here,
+            limits: Limits::default(),
+            policy: None,
+        }
     }
 
     /// Why this copy of the guard must not be used, if it must not.

@@ -180,6 +180,21 @@ impl Purpose {
         share
     }
 
+    /// The sum of the orders that a tier of the policy has admitted on one day.
+    pub fn tier(index: u64, day: u64) -> Self {
+        Self::of(b"tier", &serialize(&(index, day)))
+    }
+
+    /// Notes that this order has begun to wait for approval.
+    pub fn has_waited(&self) -> Self {
+        Self::of(b"has-waited", &self.0.0)
+    }
+
+    /// Notes that this payout was ordered with this amount, and is not paid yet.
+    pub fn with_amount(&self, msat: u64) -> Self {
+        self.share_of(&format!("amount {msat}"))
+    }
+
     /// The order itself, so that nobody can replay it.
     pub fn order(order: &[u8]) -> Self {
         Self::of(b"order", order)

@@ -14,6 +14,8 @@ pub(super) struct Method {
     /// An operator's pause stops it, and so does a guard that has lost records. The others recover our own funds, or
     /// commit the node to nothing.
     pub(super) stoppable: bool,
+    /// An approver's signature authorises it, so the caller need not be among the configured `operators`.
+    pub(super) signed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +43,7 @@ pub(super) enum Log {
 
 impl Method {
     pub(super) const fn new(name: &'static str, kind: Kind, log: Log) -> Self {
-        Self { name, kind, log, large: false, stoppable: false }
+        Self { name, kind, log, large: false, stoppable: false, signed: false }
     }
 
     /// No call is open to fronts. With ECDH alone, a compromised front could speak to peers as the node.

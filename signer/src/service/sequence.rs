@@ -10,12 +10,14 @@ use holdfast_proto::{
     error::Error,
     identity::Identity,
     lightning::{ChannelRef, CommitmentNumber, parse},
+    quorum::is_pending,
     signer::v1,
 };
 
 use super::{
     method::{Log, Method},
     signer::SignerCore,
+    table::method_of,
 };
 use crate::{
     guard::{Detail, Draft, Entry, Subject},
@@ -37,7 +39,11 @@ pub(super) struct Call<'a> {
     /// The change to record if the rules refuse the request.
     pub(super) if_refused: Option<SeveralRules<'a>>,
     pub(super) is_done: Option<IsDone<'a>>,
+    pub(super) gate: Option<Gate<'a>>,
 }
+
+/// Comes before the decision. If it returns an answer, the call waits for approval, and only the gate's changes are kept.
+type Gate<'a> = Box<dyn Fn(&mut Draft<'_>) -> Result<Option<Refusal>, Error> + 'a>;
 
 /// The rule that refuses a request once it was carried out, and whether the records agree that it was.
 pub(super) type IsDone<'a> = (Rule, Box<dyn Fn(&Draft<'_>) -> bool + 'a>);
@@ -141,6 +147,7 @@ impl SignerCore {
         let error = result
             .as_ref()
             .err()
+            .filter(|error| !is_pending(error))
             .filter(|error| !self.came_second(call.is_done.as_ref(), error, caller, &call.subject));
         self.report(method, caller, call.subject, started.elapsed(), error);
         result
@@ -168,7 +175,7 @@ impl SignerCore {
 
 impl<'a> Call<'a> {
     pub(super) fn new(signer: &'a SignerCore, caller: &'a Identity) -> Self {
-        Self { signer, caller, subject: Subject::default(), if_refused: None, is_done: None }
+        Self { signer, caller, subject: Subject::default(), if_refused: None, is_done: None, gate: None }
     }
 
     fn run<T>(
@@ -187,19 +194,37 @@ impl<'a> Call<'a> {
             let entry = (method.log == Log::Logged).then(|| self.entry(method.name));
             let decided = guard.decide(|draft| {
                 let started = Instant::now();
-                let verdict = check(draft, caller, method, term).and_then(|()| decision.apply(draft, false));
+                let verdict = check(draft, caller, method, term).and_then(|()| self.decide(draft, method, &decision));
                 self.signer.metrics.decided(started.elapsed());
-                verdict?;
-                entry.iter().for_each(|entry| draft.enter(entry.clone()));
-                Ok(())
+                let pending = verdict?;
+                entry.iter().filter(|_| pending.is_none()).for_each(|entry| draft.enter(entry.clone()));
+                Ok(pending)
             });
             if let (Err(Error::Refused { .. }), Some(record)) = (&decided, &self.if_refused) {
                 // If this fails, the caller still needs to hear of the refusal.
                 let _ = guard.decide(|draft| check(draft, caller, method, term).and_then(|()| record(draft)));
             }
-            decided?;
+            if let Some(pending) = decided? {
+                return Err(pending.into());
+            }
         }
         answer()
+    }
+
+    fn decide(
+        &self,
+        draft: &mut Draft<'_>,
+        method: &Method,
+        decision: &Decision<'_>,
+    ) -> Result<Option<Refusal>, Error> {
+        // The caller asks another signer then. A pause must work at any.
+        if method.name != method_of::set_pause.name {
+            self.signer.check_rules(draft.node()).map_err(Error::unavailable)?;
+        }
+        match self.gate.as_ref().map_or(Ok(None), |gate| gate(draft))? {
+            None => decision.apply(draft, false).map(|()| None),
+            pending => Ok(pending),
+        }
     }
 
     /// The journal's entry, if the call is permitted.

@@ -30,6 +30,7 @@ use crate::{
         channel::Bytes,
         identity::{authorise, authorise_operator},
         pass::Pass,
+        quorum::pinned::PinnedRules,
         spending::{
             Books,
             budget::{Allowance, has_pass},
@@ -43,6 +44,8 @@ pub struct SignerCore {
     pub(super) identity: Arc<dyn NodeIdentity>,
     pub(super) network: Network,
     pub(super) rules: RulesConfig,
+    /// The same, to compare with a policy.
+    pub(super) pinned: PinnedRules,
     pub(super) keys: NodeKeys,
     pub(super) guard: Guard,
     pub(super) metrics: Metrics,
@@ -69,6 +72,8 @@ pub enum StartError {
     Custody(#[from] CustodyError),
     #[error(transparent)]
     Guard(#[from] StoreError),
+    #[error("{0}")]
+    BeyondPolicy(String),
 }
 
 impl SignerCore {
@@ -82,6 +87,10 @@ impl SignerCore {
         let keys = NodeKeys::new(custody.unseal()?, network)?;
         let node_id = Bytes(custody.identity().public_key().serialize());
         let guard = Guard::open(guard, &keys.guard_records_key(), node_id, &network.to_string())?;
+        let pinned = PinnedRules::of(&rules);
+        if let Some(policy) = &guard.node().policy {
+            policy.rules.admit(&pinned).map_err(StartError::BeyondPolicy)?;
+        }
         // A guard that has lost records cannot be written, and permits no payment either.
         if let Some(Err(Error::Unavailable { what, .. })) = Bound::of(&rules).map(|bound| guard.set_bound(bound)) {
             return Err(StoreError::Unavailable(what).into());
@@ -91,6 +100,7 @@ impl SignerCore {
             custody,
             network,
             rules,
+            pinned,
             keys,
             metrics: Metrics::new(guard.metrics()),
             guard,
@@ -187,7 +197,7 @@ impl SignerCore {
                 CustodyError::Wrong(why) => format!("custody refused: {why}"),
             })
         };
-        self.readiness.set(guard.and_then(|()| custody()));
+        self.readiness.set(guard.and_then(|()| self.check_rules(&self.guard.node())).and_then(|()| custody()));
     }
 
     /// Why the signer is not ready, if it is not.
@@ -221,7 +231,7 @@ impl SignerCore {
     /// Applies the rule `identity`, and reports a refusal.
     pub(super) fn authorise(&self, caller: &Identity, method: &'static Method) -> Result<(), Error> {
         let mut allowed = authorise(caller, method.name, method.open_to());
-        if method.kind == Kind::Operate {
+        if method.kind == Kind::Operate && !method.signed {
             allowed = allowed.and_then(|()| authorise_operator(caller, method.name, self.operators.as_deref()));
         }
         let refused = match allowed.and_then(|()| self.guard.node().admit(caller)) {

@@ -120,6 +120,9 @@ calls! {
     Operate  Logged  set_revoked(SetRevokedRequest) -> SetRevokedResponse;
     Operate  Logged  set_limits(SetLimitsRequest) -> SetLimitsResponse;
     Operate  Logged  allow(AllowRequest) -> AllowResponse;
+    Look     Quiet   get_policy(GetPolicyRequest) -> GetPolicyResponse;
+    Operate  Logged  set_policy(SetPolicyRequest) -> SetPolicyResponse;
+    Operate  Logged  cast_vote(CastVoteRequest) -> CastVoteResponse { signed: true };
 }
 
 #[cfg(test)]
@@ -133,8 +136,8 @@ mod tests {
     fn each_call_is_open_to_the_roles_that_need_it() {
         for method in METHODS {
             let expected: &[Role] = match method.name {
-                "get-node-info" | "get-status" | "get-channel-state" => &[Role::Replica, Role::Operator],
-                "set-pause" | "set-revoked" | "set-limits" | "allow" => &[Role::Operator],
+                "get-node-info" | "get-status" | "get-channel-state" | "get-policy" => &[Role::Replica, Role::Operator],
+                "set-pause" | "set-revoked" | "set-limits" | "allow" | "set-policy" | "cast-vote" => &[Role::Operator],
                 _ => &[Role::Replica],
             };
             assert_eq!(method.open_to(), expected, "{}", method.name);

@@ -14,7 +14,7 @@ mod full;
 mod history;
 mod orders;
 mod processes;
-mod random;
+pub mod random;
 mod rollback;
 pub mod shared;
 mod suite;

@@ -11,6 +11,7 @@
 mod exhaustive;
 mod game;
 mod honest;
+mod insider;
 mod judge;
 mod random;
 mod seeds;
@@ -33,7 +34,8 @@ const SAMPLE: u64 = 4;
 /// The lengths of histories.
 const MOVES: [usize; 3] = [4, 12, 32];
 const MOST_CHANNELS: usize = 5;
-const OPERATORS_CALLS: [&str; 4] = ["SetPause", "SetRevoked", "SetLimits", "Allow"];
+const OPERATORS_CALLS: [&str; 7] =
+    ["GetPolicy", "SetPolicy", "CastVote", "SetPause", "SetRevoked", "SetLimits", "Allow"];
 
 #[test]
 fn a_thief_gets_the_allowance_and_what_was_ordered() {

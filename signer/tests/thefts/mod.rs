@@ -16,6 +16,7 @@
 //! - [`repeats`]: late HTLCs for a payment that the signer knows already;
 //! - [`bound`]: what the signers could not get back alone; [`cover`]: HTLCs that the bound has not counted;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi;
+//! - [`quorum`]: getting round the approval policy;
 //! - [`exceptions`]: those that succeed, and how far.
 
 mod adversary;
@@ -32,6 +33,7 @@ mod forwards;
 mod orders;
 mod passes;
 mod payments;
+mod quorum;
 mod receipts;
 mod repeats;
 mod schemes;

@@ -383,8 +383,15 @@ pub fn core(store: Arc<dyn GuardStore>) -> SignerCore {
 }
 
 pub fn core_with(store: Arc<dyn GuardStore>, rules: RulesConfig) -> SignerCore {
+    try_core_with(store, rules).unwrap()
+}
+
+pub fn try_core_with(
+    store: Arc<dyn GuardStore>,
+    rules: RulesConfig,
+) -> Result<SignerCore, holdfast_signer::service::StartError> {
     let identity = Arc::new(SeedIdentity::new(&Zeroizing::new(SEED)).unwrap());
-    SignerCore::new(Arc::new(Known(identity)), Network::Regtest, store, rules).unwrap()
+    SignerCore::new(Arc::new(Known(identity)), Network::Regtest, store, rules)
 }
 
 /// Custody with a seed that the test knows.

@@ -1,6 +1,7 @@
 //! `holdfast-signer guard`: commands for the record of what was signed, one file each.
 
 mod accept_loss;
+mod drop_policy;
 mod relocate;
 mod reset_chain;
 mod schema;
@@ -27,6 +28,8 @@ pub enum Command {
     AcceptLoss(accept_loss::Args),
     /// Replace the blocks that the signers know with those of a bitcoind
     ResetChain(reset_chain::Args),
+    /// Remove the approval policy, after too many approvers' keys were lost
+    DropPolicy(drop_policy::Args),
 }
 
 pub fn run(command: &Command) -> Result<(), Failure> {
@@ -34,6 +37,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
         Command::Schema(args) => schema::run(args),
         Command::Move(args) => relocate::run(args),
         Command::AcceptLoss(args) => accept_loss::run(args),
+        Command::DropPolicy(args) => drop_policy::run(args),
         Command::ResetChain(args) => reset_chain::run(args),
     }
 }

@@ -43,7 +43,18 @@ pub fn verify(
     Ok((by, order))
 }
 
+pub fn check_expiry(books: &dyn Books, expires_ms: u64) -> Result<(), Refusal> {
+    if expires_ms <= books.now_ms() {
+        return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
+    }
+    if expires_ms > books.now_ms() + DAY_MS + SKEW_MS {
+        return Rule::Order.refuse("it expires more than a day ahead");
+    }
+    Ok(())
+}
+
 /// An order that an operator of this node has signed.
+#[derive(Clone)]
 pub struct SignedOrder {
     pub by: Identity,
     /// Identifies the order. While it is recorded, a replay adds nothing.
@@ -53,6 +64,7 @@ pub struct SignedOrder {
     pub name: String,
     /// The hash, if it orders a payment.
     pub payment: Option<Digest>,
+    pub is_payout: bool,
     pub msat: u64,
     /// The part of the amount that may go to fees, if it orders a payment to an offer.
     pub fee_limit_msat: Option<u64>,
@@ -65,6 +77,32 @@ pub struct SignedOrder {
 }
 
 impl SignedOrder {
+    pub fn check_author(&self, books: &dyn Books) -> Result<(), Refusal> {
+        books.node().admit(&self.by).or_else(|revoked| Rule::Order.refuse(revoked.why))
+    }
+
+    /// All that it takes out of the bound's reach. A fee limit applies to the other orders for its offer too.
+    pub fn cost_msat(&self) -> u64 {
+        let paid_msat = self.msat.max(self.fee_limit_msat.unwrap_or(0));
+        paid_msat.saturating_add(self.onchain_fee_msat).saturating_add(self.funding_sat.saturating_mul(1000))
+    }
+
+    /// Whether it repeats an order that is unused and has time left.
+    pub fn adds_nothing(&self, books: &dyn Books) -> bool {
+        let covers = |known: Order| {
+            known.kind == Kind::Ordered && known.left_msat >= self.msat && known.until_ms > books.now_ms() + DAY_MS / 2
+        };
+        self.may_be_repeated(books)
+            && valid_order(books, &self.purpose).is_some_and(covers)
+            && self.funding_sat == 0
+            && self.onchain_fee_msat <= noted_msat(books, &Purpose::ordered_fees())
+    }
+
+    /// A payment is known by its hash, and a payout by its address and amount.
+    fn may_be_repeated(&self, books: &dyn Books) -> bool {
+        self.payment.is_some() || noted_msat(books, &self.purpose.with_amount(self.msat)) > 0
+    }
+
     /// An order counts in full, because a hijacked replica could use it after its payment has failed.
     fn charge_its_operator(&self, books: &mut dyn Books) -> Result<(), Refusal> {
         let Some(limit_sat) = self.daily_limit_sat else { return Ok(()) };
@@ -84,18 +122,10 @@ impl SignedOrder {
 
     pub fn record(&self, books: &mut dyn Books) -> Result<(), Refusal> {
         let Self { by, itself, purpose, payment, msat, fee_limit_msat, expires_ms, .. } = self;
-        if books.node().revoked.contains(&by.to_string()) {
-            return Rule::Order.refuse(format!("the certificate of {by} was revoked"));
-        }
         if valid_order(books, itself).is_some() {
             return Ok(());
         }
-        if *expires_ms <= books.now_ms() {
-            return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
-        }
-        if *expires_ms > books.now_ms() + DAY_MS + SKEW_MS {
-            return Rule::Order.refuse("it expires more than a day ahead");
-        }
+        check_expiry(books, *expires_ms)?;
         self.charge_its_operator(books)?;
         let until_ms = expires_ms + DAY_MS;
         books.set_order(*itself, Some(Order { left_msat: 0, until_ms, kind: Kind::Ordered }));
@@ -105,8 +135,8 @@ impl SignedOrder {
         // The replica knows the preimages of our invoices, and could keep the money. So the allowance has to lend it.
         let own = payment.filter(|hash| valid_order(books, &Purpose::income(hash)).is_some());
         let raised = own.map_or(*purpose, |hash| Purpose::rebalance(&hash));
-        // The replica may call a payment failed, so that it is ordered again. One preimage must not take both orders.
-        match payment.and_then(|_| valid_order(books, &raised)) {
+        // The replica may call a payment failed, so that it is ordered again. Its payee must not get both orders.
+        match valid_order(books, &raised).filter(|_| self.may_be_repeated(books)) {
             Some(Order { kind: Kind::Income, .. }) => {}
             Some(Order { kind: Kind::Ordered, left_msat, .. }) => {
                 add(books, raised, msat.saturating_sub(left_msat), until_ms)
@@ -116,6 +146,10 @@ impl SignedOrder {
             _ => add(books, raised, *msat, until_ms),
         }
         attribute(books, raised, &by.to_string(), *msat);
+        if self.is_payout {
+            books
+                .set_order(purpose.with_amount(*msat), Some(Order { left_msat: *msat, until_ms, kind: Kind::Ordered }));
+        }
         let funding = (Purpose::open(self.funding_sat), self.funding_sat.saturating_mul(1000));
         // Most transactions pay less than was ordered. If orders added up, a replica could later burn all that is left.
         let fee_msat = self.onchain_fee_msat.saturating_sub(noted_msat(books, &Purpose::ordered_fees()));

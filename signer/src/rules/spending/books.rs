@@ -15,6 +15,7 @@ use crate::rules::{
     ledger::Ledger,
     node::NodeState,
     orders::{Order, Purpose},
+    quorum::Page,
 };
 
 /// The guard's records during one decision.
@@ -34,6 +35,9 @@ pub trait Books {
     fn order(&self, purpose: &Purpose) -> Option<&Order>;
     /// Adds, changes or removes an order. Also removes those that have expired.
     fn set_order(&mut self, purpose: Purpose, order: Option<Order>);
+    /// One page of the orders that wait for approval.
+    fn waiting(&self, page: u16) -> Option<&Page>;
+    fn set_waiting(&mut self, number: u16, page: Page);
     /// The amounts charged to today's limits.
     fn today(&self) -> Spending;
     fn set_spending(&mut self, spending: Spending);

@@ -81,6 +81,7 @@ pub fn pay(
 
     let payout = Purpose::payout(script);
     let ordered_msat = draw(books, payout, more_msat);
+    draw(books, payout.with_amount(more_msat), more_msat);
     take_allowance(books, more_msat - ordered_msat).or_else(|shortfall| {
         let why = format!("the payment to {} {shortfall}", payee(script, network));
         Pass { purpose: payout, msat: more_msat }.refuse(Rule::OnchainOutputs, why)

@@ -10,5 +10,6 @@ mod funding;
 mod gossip;
 mod node;
 mod orders;
+mod quorum;
 mod status;
 mod wallet;

@@ -9,6 +9,7 @@ use bitcoin::{
 };
 use holdfast_proto::{
     error::Error,
+    identity::Identity,
     lightning::parse,
     receipts::{SIGNED_AT_ONCE, digest},
     signer::v1,
@@ -23,7 +24,7 @@ use crate::{
         channel::Bytes,
         invoice::{check_invoice, expires_ms},
         node::NodeState,
-        progress,
+        progress, quorum,
         receipts::{self, Arrival},
         spending::{
             Books,
@@ -76,6 +77,7 @@ impl<'a> Call<'a> {
                 accepted_losses: signer.guard.accepted_losses(),
                 revoked: node.revoked.iter().cloned().collect(),
                 setup: signer.setup(),
+                waiting_orders: signer.guard.look(|draft| quorum::request_ids(draft)),
                 loss: Some(signer.loss()),
             })
         })
@@ -127,6 +129,7 @@ impl<'a> Call<'a> {
                     Ok(())
                 })?;
             }
+            signer.end_delays();
             let progress = Some(signer.guard.look(|draft| progress::recorded(draft)));
             Ok(v1::KeepTermResponse { mark: signer.guard.mark()?, progress })
         })
@@ -181,7 +184,9 @@ impl<'a> Call<'a> {
         engine.input(MESSAGE_PREFIX);
         engine.input(&request.message);
         let digest = sha256d::Hash::from_engine(engine).to_byte_array();
-        signer.check_message_order(&request)?;
+        if let Some((by, signed)) = signer.check_message_order(&request)?.zip(request.order) {
+            self.approve_message(&signed, &by)?;
+        }
         Decision::None.then(move || {
             let (recovery_id, signature) = signer.sign_as_node(&digest)?.serialize_compact();
             // As in Bitcoin's signed messages: 27, the recovery id (0 to 3), and 4 for a compressed key.
@@ -226,9 +231,9 @@ impl<'a> Call<'a> {
 
 impl SignerCore {
     /// Services take a signed message for the owner's consent. Nodes without a bound may have clients that sign no order.
-    fn check_message_order(&self, request: &v1::SignMessageRequest) -> Result<(), Refusal> {
+    fn check_message_order(&self, request: &v1::SignMessageRequest) -> Result<Option<Identity>, Refusal> {
         if self.rules.max_daily_loss_sat.is_none() {
-            return Ok(());
+            return Ok(None);
         }
         let Some(signed) = &request.order else {
             return Rule::Order.refuse("a message needs an order: make one with `holdfast order sign message`");
@@ -241,7 +246,8 @@ impl SignerCore {
         if order.expires.saturating_mul(1000) <= self.guard.look(|draft| draft.now_ms()) {
             return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
         }
-        self.guard.node().admit(&by).or_else(|revoked| Rule::Order.refuse(revoked.why))
+        self.guard.node().admit(&by).or_else(|revoked| Rule::Order.refuse(revoked.why))?;
+        Ok(Some(by))
     }
 
     pub(super) fn sign_as_node(&self, digest: &[u8; 32]) -> Result<RecoverableSignature, Error> {

@@ -8,7 +8,7 @@ use holdfast_proto::{
     error::Error,
     lightning::parse,
     orders::identity,
-    signer::v1::{self, approve_request::What, order::What as Ordered},
+    signer::v1::{self, approve_request::What, change::What as Change, order::What as Ordered},
 };
 use lightning::offers::{invoice::Bolt12Invoice, offer::Offer, refund::Refund};
 
@@ -25,7 +25,7 @@ use crate::{
         spending::{
             Books,
             approval::{DAY_MS, Leaving, OfferInvoice, SignedOrder, give_back, verify},
-            budget::give_pass,
+            budget::{allowance_msat, give_pass, valid_order},
             outputs::payee,
         },
     },
@@ -38,8 +38,11 @@ use crate::{
 impl<'a> Call<'a> {
     /// Records an order. Then makes sure that the spending is covered: by orders, or else by the daily allowance.
     pub fn approve(&mut self, request: v1::ApproveRequest) -> Result<Parsed<'a, v1::ApproveResponse>, Error> {
-        let v1::ApproveRequest { order, what, invoice, .. } = request;
-        let order = order.map(|signed| self.signer.signed_order(&signed)).transpose()?;
+        let v1::ApproveRequest { order: signed, what, invoice, .. } = request;
+        let order = signed.as_ref().map(|signed| self.signer.signed_order(signed)).transpose()?;
+        if let Some((signed, order)) = signed.zip(order.clone()) {
+            self.record_order(&signed, order)?;
+        }
         let leaving = what.map(|what| Leaving::parse(what, &invoice)).transpose()?;
         let approval = order.as_ref().map(SignedOrder::approval).or_else(|| leaving.as_ref()?.approval());
         self.subject.detail = approval.map_or(Detail::None, Detail::Approval);
@@ -51,9 +54,6 @@ impl<'a> Call<'a> {
             self.is_done = Some((Rule::PaymentCovered, Box::new(is_paid)));
         }
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
-            if let Some(order) = &order {
-                order.record(draft)?;
-            }
             if let Some(leaving) = &leaving {
                 leaving.approve(draft).or_else(|Refusal { rule, why }| match &order {
                     Some(order) if rule != Rule::LossBound => {
@@ -84,12 +84,13 @@ impl<'a> Call<'a> {
         let approval =
             Approval { purpose: format!("pass {purpose}"), amount_msat, ordered_by: Some(self.caller.to_string()) };
         self.subject.detail = Detail::Approval(approval);
+        // A smaller amount would prolong the pass, so one person can only withdraw it.
+        self.needs_quorum(Change::Pass(request), move |draft| {
+            amount_msat > 0 || valid_order(draft, &purpose).is_none_or(|known| known.kind != Kind::Pass)
+        })?;
         let by = self.caller.to_string();
         let record = move |draft: &mut Draft<'_>| -> Result<(), Error> {
-            give_pass(draft, &Pass { purpose, msat: amount_msat }, DAY_MS);
-            if draft.order(&purpose).is_some_and(|given| given.kind == Kind::Pass) {
-                attribute(draft, purpose, &by, amount_msat);
-            }
+            record_pass(draft, purpose, amount_msat, &by);
             Ok(())
         };
         Decision::Several(Box::new(record)).then(|| Ok(v1::AllowResponse {}))
@@ -97,8 +98,19 @@ impl<'a> Call<'a> {
 
     pub fn set_limits(&mut self, request: v1::SetLimitsRequest) -> Result<Parsed<'a, v1::SetLimitsResponse>, Error> {
         let limits = Limits { daily_allowance_sat: request.daily_allowance_sat };
+        self.needs_quorum(Change::Limits(request), move |draft| match request.daily_allowance_sat {
+            Some(sat) => sat > allowance_msat(draft) / 1000,
+            None => draft.node().limits.daily_allowance_sat.is_some(),
+        })?;
         let change = move |node: &NodeState| Ok(NodeState { limits: limits.clone(), ..node.clone() });
         Decision::node(change).then(|| Ok(v1::SetLimitsResponse {}))
+    }
+}
+
+pub(super) fn record_pass(draft: &mut Draft<'_>, purpose: Purpose, msat: u64, by: &str) {
+    give_pass(draft, &Pass { purpose, msat }, DAY_MS);
+    if draft.order(&purpose).is_some_and(|given| given.kind == Kind::Pass) {
+        attribute(draft, purpose, by, msat);
     }
 }
 
@@ -111,6 +123,7 @@ impl SignerCore {
             Some(Ordered::Offer(payment)) => Some(payment.max_fee_msat.unwrap_or(payment.amount_msat)),
             _ => None,
         };
+        let is_payout = matches!(order.what, Some(Ordered::Payout(_)));
         let (purpose, name, payment, msat) = match order.what {
             Some(Ordered::Payment(payment)) => {
                 let hash = Bytes(parse::array("order.payment.payment_hash", &payment.payment_hash)?);
@@ -146,6 +159,7 @@ impl SignerCore {
             purpose,
             name,
             payment,
+            is_payout,
             msat,
             fee_limit_msat,
             expires_ms,

@@ -4,7 +4,7 @@ use holdfast_proto::{
     error::Error,
     identity::{Identity, IdentityError, Role},
     lightning::{CommitmentFields, CommitmentNumber},
-    signer::v1,
+    signer::v1::{self, change::What as Change},
 };
 use prost::Message;
 
@@ -16,6 +16,7 @@ use crate::{
         Refusal,
         channel::Funding,
         node::{NodeState, Pause},
+        quorum::{self, CHANGES, Class},
         revocation,
         spending::{Books, budget::Allowance},
     },
@@ -73,7 +74,13 @@ impl<'a> Call<'a> {
             let pause = pause.as_ref().map(|pause| node.pause.as_ref().unwrap_or(pause).clone());
             Ok(NodeState { pause, ..node.clone() })
         };
-        Decision::node(change).then(|| Ok(v1::SetPauseResponse {}))
+        self.needs_quorum(Change::Resume(true), move |draft| !request.paused && draft.node().pause.is_some())?;
+        // Votes to end an earlier pause must not end this one.
+        let forget_votes = |draft: &mut Draft<'_>| -> Result<(), Refusal> {
+            quorum::edit(draft, CHANGES, |page| page.retain(|_, order| order.class != Class::Resume));
+            Ok(())
+        };
+        Decision::node(change).and(forget_votes).then(|| Ok(v1::SetPauseResponse {}))
     }
 
     pub fn set_revoked(&mut self, request: v1::SetRevokedRequest) -> Result<Parsed<'a, v1::SetRevokedResponse>, Error> {
@@ -98,6 +105,10 @@ impl<'a> Call<'a> {
             Ok(())
         };
         let identity = identity.to_string();
+        let name = identity.clone();
+        self.needs_quorum(Change::Readmit(name.clone()), move |draft| {
+            !request.revoked && draft.node().revoked.contains(&name)
+        })?;
         let change = move |node: &NodeState| {
             let mut node = node.clone();
             match request.revoked {

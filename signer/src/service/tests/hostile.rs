@@ -42,7 +42,7 @@ use super::{
 use crate::{
     hostile::edit,
     keys::funding_output,
-    rules::{chain::ChainView, channel::ChannelState, node::NodeState, spending::Books},
+    rules::{chain::ChainView, channel::ChannelState, node::NodeState, quorum, spending::Books},
 };
 
 #[test]
@@ -86,7 +86,7 @@ macro_rules! any_call {
 
         /// Makes a call with an encoded request. `None` if nobody can read it.
         fn make(core: &SignerCore, call: &str, request: &[u8]) -> Option<Result<(), Error>> {
-            let caller = caller(if call.starts_with("set_") || call == "allow" { Role::Operator } else { Role::Replica });
+            let caller = caller(if call.starts_with("set_") || ["allow", "cast_vote"].contains(&call) { Role::Operator } else { Role::Replica });
             $(if call == stringify!($call) {
                 return Some(core.$call(&caller, v1::$request::decode(request).ok()?).map(drop));
             })*
@@ -108,6 +108,7 @@ struct Records {
     node: NodeState,
     channels: BTreeMap<[u8; 32], ChannelState>,
     chain: ChainView,
+    changes: quorum::Page,
 }
 
 impl Records {
@@ -116,6 +117,7 @@ impl Records {
             node: draft.node().clone(),
             channels: draft.channels().map(|(keys_id, channel)| (keys_id, channel.clone())).collect(),
             chain: draft.chain().clone(),
+            changes: draft.waiting(quorum::CHANGES).cloned().unwrap_or_default(),
         })
     }
 
@@ -127,6 +129,7 @@ impl Records {
             }
             draft.set_node(self.node.clone());
             draft.set_chain(self.chain.clone());
+            draft.set_waiting(quorum::CHANGES, self.changes.clone());
             Ok(())
         };
         core.guard.decide(restore).unwrap();
@@ -146,12 +149,15 @@ fn corpus() -> (SignerCore, Vec<Valid>) {
     let mut pair = Pair::open(TYPES[1]);
     let operator = Operator::of(&mut pair.opener);
     pair.opener.core.rules.splices = true;
+    let bounded = crate::rules::RulesConfig { max_daily_loss_sat: Some(1), ..Default::default() };
+    pair.opener.core.pinned = quorum::pinned::PinnedRules::of(&bounded);
     pair.round(1, 900_000, &[]);
     let requests = [
         of_a_new_channel(),
         of_the_node(&pair.opener),
         of_the_wallet(&pair.opener),
         of_operators(&pair.opener, &operator),
+        of_approvers(&pair.opener),
         of_a_channel(&pair),
         of_payments(&pair),
     ];
@@ -233,6 +239,32 @@ fn of_operators(side: &Side, operator: &Operator) -> Vec<Valid> {
         valid(side, "set_revoked", &v1::SetRevokedRequest { identity, revoked: true }),
         valid(side, "set_limits", &v1::SetLimitsRequest { daily_allowance_sat: Some(1) }),
     ]
+}
+
+fn of_approvers(side: &Side) -> Vec<Valid> {
+    use holdfast_proto::quorum::{ApprovalKey, Ballot, FileKey};
+
+    let key = FileKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap();
+    let one = Some(v1::Quorum { approvals: 1, of: vec!["a".into()], delay_s: 0 });
+    let policy = Some(v1::Policy {
+        approvers: [("a".into(), key.public_key().unwrap())].into(),
+        tiers: vec![v1::Tier { quorum: one.clone(), max_sat: 1, daily_sat: 1 }],
+        quorum: one,
+        lifetime_s: 24 * 3600,
+        rules: [("max_daily_loss_sat".into(), "2".into())].into(),
+    });
+    let (before, set, operator) = (Records::of(&side.core), v1::SetPolicyRequest { policy }, caller(Role::Operator));
+    side.core.set_policy(&operator, set.clone()).unwrap();
+    side.core.allow(&operator, v1::AllowRequest { id: vec![4; 32], amount_sat: 1 }).unwrap_err();
+    let digest = Records::of(&side.core).changes.into_values().next().unwrap().digest;
+    let vote = Ballot::Approve.sign(&key, &[digest]).ok();
+    let requests = vec![
+        valid(side, "set_policy", &set),
+        valid(side, "get_policy", &v1::GetPolicyRequest {}),
+        valid(side, "cast_vote", &v1::CastVoteRequest { digests: vec![digest.to_vec()], reject: false, vote }),
+    ];
+    before.restore(&side.core);
+    requests
 }
 
 fn of_a_channel(pair: &Pair) -> Vec<Valid> {

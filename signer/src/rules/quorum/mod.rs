@@ -1,0 +1,205 @@
+//! `quorum`, `approval-pending`: under a [`policy`], an order counts only with its approvers' votes.
+//!
+//! Until then it waits in the guard, where no replica can hide it from an approver who would reject it. Each order
+//! begins to wait at most once, so no vote counts twice. [`pinned`] keeps the signers' own limits within the policy.
+
+pub mod pinned;
+pub mod policy;
+
+use std::collections::BTreeMap;
+
+use holdfast_proto::quorum::request_id;
+use serde::{Deserialize, Serialize};
+
+use self::policy::{Policy, Quorum};
+use super::{
+    Refusal, Rule,
+    orders::Purpose,
+    spending::{
+        Books,
+        approval::DAY_MS,
+        budget::{note, noted_msat, valid_order},
+    },
+};
+
+/// The page of the orders that loosen a limit. It has its own room, so that waiting payments cannot crowd them out.
+pub const CHANGES: u16 = 256;
+/// The most orders and bytes that may wait. Together they fit into one answer of gRPC's usual size.
+const ROOM_FOR_SPENDS: (usize, usize) = (4096, 2 << 20);
+const ROOM_FOR_CHANGES: (usize, usize) = (256, 256 << 10);
+
+/// One record of waiting orders, by their identities.
+pub type Page = BTreeMap<Purpose, Waiting>;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Waiting {
+    /// The encoded order, and its digest, which approvers sign.
+    pub order: Vec<u8>,
+    pub digest: [u8; 32],
+    /// The hash of its id, which all orders of one request share.
+    pub request: [u8; 32],
+    /// The hash of all but its id and expiry.
+    pub terms: [u8; 32],
+    pub class: Class,
+    /// The most that it can cost.
+    pub msat: u64,
+    /// For the journal: its purpose, and its author's certificate.
+    pub name: String,
+    pub by: String,
+    pub since_ms: u64,
+    pub until_ms: u64,
+    /// When each key has approved.
+    pub votes: BTreeMap<Vec<u8>, u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Class {
+    /// A Lightning payment, whose order the leader shows until it is decided. A tier is enough.
+    Payment,
+    /// Any other spending. Its caller may come back with an equal order under a new id. A tier is enough.
+    Spend,
+    /// Needs the quorum. Passes can be urgent, so the delay is that of a tier, if one has room.
+    Pass,
+    /// Needs the quorum, but no delay: HTLCs expire during a pause.
+    Resume,
+    Change,
+}
+
+/// When an order takes effect, and the tier whose daily total pays for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Release {
+    pub at_ms: u64,
+    tier: Option<usize>,
+}
+
+impl Waiting {
+    pub fn page(&self) -> u16 {
+        if matches!(self.class, Class::Payment | Class::Spend) { self.terms[0].into() } else { CHANGES }
+    }
+
+    /// The votes of the keys that are still in the policy, by name.
+    pub fn approvers<'a>(&self, policy: &'a Policy) -> BTreeMap<&'a str, u64> {
+        self.votes.iter().filter_map(|(key, at_ms)| Some((policy.name_of(key)?, *at_ms))).collect()
+    }
+
+    /// `None` while it lacks votes.
+    pub fn release(&self, books: &dyn Books, policy: &Policy) -> Option<Release> {
+        let votes = self.approvers(policy);
+        let by = |quorum: &Quorum, tier| {
+            let met_ms = quorum.met_ms(&votes, self.since_ms)?;
+            // The signer that took the vote may have a faster clock.
+            let is_delayed = quorum.delay_s > 0 && self.class != Class::Resume;
+            let at_ms = if is_delayed { met_ms + quorum.delay_s * 1000 } else { 0 };
+            Some(Release { at_ms: at_ms.max(books.now_ms()), tier })
+        };
+        let full = by(&policy.quorum, None);
+        let has_tiers = self.page() != CHANGES || (self.class == Class::Pass && full.is_some());
+        let tiers = policy.tiers.iter().enumerate().filter(|(index, tier)| {
+            let total_msat = noted_msat(books, &day_total(books, *index)).saturating_add(self.msat);
+            has_tiers && self.msat.div_ceil(1000) <= tier.max_sat && total_msat.div_ceil(1000) <= tier.daily_sat
+        });
+        tiers.filter_map(|(index, tier)| by(&tier.quorum, Some(index))).chain(full).min()
+    }
+
+    pub fn due(&self, books: &dyn Books, policy: &Policy) -> Option<Release> {
+        self.release(books, policy).filter(|release| release.at_ms <= books.now_ms())
+    }
+}
+
+pub enum Outcome {
+    /// With the votes that it had.
+    Approved(Box<Waiting>),
+    Waits,
+}
+
+/// Decides about an order that is shown for the first time.
+pub fn begin(books: &mut dyn Books, policy: &Policy, id: Purpose, order: &Waiting) -> Result<Outcome, Refusal> {
+    let (since_ms, lifetime_ms) = (books.now_ms(), policy.lifetime_s * 1000);
+    let keys = order.votes.keys().filter(|key| policy.name_of(key).is_some());
+    let votes = keys.map(|key| (key.clone(), since_ms)).collect();
+    let order = Waiting { since_ms, until_ms: since_ms + lifetime_ms, votes, ..order.clone() };
+
+    let is_twin = |it: &Waiting| order.class == Class::Spend && it.terms == order.terms;
+    let twins = on_page(books, order.page()).filter(|(_, it)| is_twin(it));
+    let due = twins.chain([(&id, &order)]).find_map(|(id, it)| Some((*id, it.due(books, policy)?, it.clone())));
+    if let Some((id, release, approved)) = due {
+        take(books, &id, &approved, release);
+        return Ok(Outcome::Approved(Box::new(approved)));
+    }
+    let is_change = order.page() == CHANGES;
+    let (most, most_bytes) = if is_change { ROOM_FOR_CHANGES } else { ROOM_FOR_SPENDS };
+    let sizes: Vec<_> =
+        all(books).filter(|(_, it)| (it.page() == CHANGES) == is_change).map(|(_, it)| it.order.len()).collect();
+    if sizes.len() >= most || sizes.iter().sum::<usize>() + order.order.len() > most_bytes {
+        return Rule::Quorum.refuse("too many orders wait: approve or reject those in `holdfast order list`");
+    }
+    // Outlasts the order's own expiry, which is at most a day ahead.
+    note(books, id.has_waited(), 0, lifetime_ms + 2 * DAY_MS);
+    edit(books, order.page(), |page| drop(page.insert(id, order.clone())));
+    Ok(Outcome::Waits)
+}
+
+/// Decides about an order that has begun to wait. `None` if it never has.
+pub fn resume(books: &mut dyn Books, policy: &Policy, id: Purpose, page: u16) -> Result<Option<Outcome>, Refusal> {
+    let Some(order) = on_page(books, page).find(|(known, _)| **known == id).map(|(_, order)| order.clone()) else {
+        return match valid_order(books, &id.has_waited()) {
+            None => Ok(None),
+            Some(_) => Rule::Quorum.refuse(
+                "the order was rejected, has expired, or has paid an equal request: the signers' journal says which. \
+                 Another attempt needs a new idempotency key",
+            ),
+        };
+    };
+    let Some(release) = order.due(books, policy) else { return Ok(Some(Outcome::Waits)) };
+    take(books, &id, &order, release);
+    Ok(Some(Outcome::Approved(Box::new(order))))
+}
+
+/// Ends an order's wait, and charges its tier.
+pub fn take(books: &mut dyn Books, id: &Purpose, order: &Waiting, release: Release) {
+    edit(books, order.page(), |page| drop(page.remove(id)));
+    if let Some(tier) = release.tier {
+        // Makes the day begin for signers whose clocks are late too.
+        books.set_spending(books.today());
+        let total = day_total(books, tier);
+        let total_msat = noted_msat(books, &total).saturating_add(order.msat);
+        note(books, total, total_msat, 3 * DAY_MS);
+    }
+}
+
+fn day_total(books: &dyn Books, tier: usize) -> Purpose {
+    Purpose::tier(tier as u64, books.today().day)
+}
+
+/// The answer to a request whose order waits.
+pub fn pending(books: &dyn Books, order: &Waiting) -> Refusal {
+    let id = request_id(all(books).filter(|(_, it)| it.request == order.request).map(|(_, it)| it.digest).collect());
+    Refusal {
+        rule: Rule::ApprovalPending,
+        why: format!("the order waits: approvers run `holdfast order approve {id}`"),
+    }
+}
+
+/// The ids of all requests that wait.
+pub fn request_ids(books: &dyn Books) -> Vec<String> {
+    let mut requests = BTreeMap::<_, Vec<_>>::new();
+    all(books).for_each(|(_, order)| requests.entry(order.request).or_default().push(order.digest));
+    requests.into_values().map(request_id).collect()
+}
+
+pub fn all(books: &dyn Books) -> impl Iterator<Item = (&Purpose, &Waiting)> {
+    (0..=CHANGES).flat_map(move |page| on_page(books, page))
+}
+
+pub fn on_page(books: &dyn Books, page: u16) -> impl Iterator<Item = (&Purpose, &Waiting)> {
+    books.waiting(page).into_iter().flatten().filter(move |(_, order)| order.until_ms > books.now_ms())
+}
+
+/// Changes a page, and drops its expired orders. Writes no needless record, because earlier versions cannot read one.
+pub fn edit(books: &mut dyn Books, number: u16, change: impl FnOnce(&mut Page)) {
+    let mut page: Page = on_page(books, number).map(|(id, order)| (*id, order.clone())).collect();
+    change(&mut page);
+    if books.waiting(number).map_or(!page.is_empty(), |before| *before != page) {
+        books.set_waiting(number, page);
+    }
+}
