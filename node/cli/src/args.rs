@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use crate::{
     commands::{
         channel, channel_backup, database, doctor, forward, front, funding, graph, invoice, leader,
-        manual::ManualCommand, offer, order, payment, peer, pki, refund, signer, wallet, watch,
+        manual::ManualCommand, offer, order, payment, peer, pki, policy, refund, signer, wallet, watch,
     },
     settings::Connection,
 };
@@ -78,7 +78,7 @@ pub enum Command {
     /// Create, list and disable BOLT 12 offers
     #[command(subcommand)]
     Offer(offer::Command),
-    /// Sign orders for programs that call the API
+    /// Approve orders that wait, or sign orders for programs that call the API
     #[command(subcommand)]
     Order(order::Command),
     /// Send, probe and list payments
@@ -87,6 +87,9 @@ pub enum Command {
     /// Connect, disconnect and list peers
     #[command(subcommand)]
     Peer(peer::Command),
+    /// Show or set how many people must approve an order
+    #[command(subcommand)]
+    Policy(policy::Command),
     /// Create and claim BOLT 12 refunds
     #[command(subcommand)]
     Refund(refund::Command),

@@ -4,17 +4,17 @@ use std::{
     io::{self, Write},
     pin::pin,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 pub use holdfast_client::{Answer, Client, Seen};
 use holdfast_client::{Cause, Mismatch, Node, Patience, Pins, Problem};
 use holdfast_ops::exit::Exit;
-use holdfast_proto::{node::v1, tls::Credentials};
+use holdfast_proto::{error::Error, node::v1, quorum::PENDING, tls::Credentials};
 use tokio::{sync::OnceCell, time::sleep};
 use tonic::{Response, Status};
 
-use crate::{failure::Failure, idempotency::Key, lookup::Lookups, settings::Settings};
+use crate::{failure::Failure, idempotency::Key, lookup::Lookups, settings::Settings, shown::printable};
 
 #[derive(Debug)]
 pub struct Cluster {
@@ -41,6 +41,9 @@ impl<'a> Call<'a> {
     }
 }
 
+/// The answer to a call whose order waits for approval.
+struct Pending(String);
+
 impl Cluster {
     pub fn new(settings: Settings, interactive: bool) -> Self {
         Self { settings, info: OnceCell::new(), interactive }
@@ -61,19 +64,48 @@ impl Cluster {
     }
 
     /// Makes `call` on the leader. Until the timeout, looks for a leader, and for the next one if the answer is lost.
+    /// A patient call also waits for its order's approvers.
     pub async fn on_leader<A: 'static>(
         &self,
         kind: Call<'_>,
         call: impl AsyncFn(Client) -> Result<Response<A>, Status>,
     ) -> Result<A, Failure> {
-        let call = &call;
+        let (node, mut told) = (Node::new(self.settings.replicas(), self.settings.patience), !self.interactive);
+        loop {
+            let began = Instant::now();
+            match self.attempt(&node, kind, &call).await? {
+                Ok(answer) => return Ok(answer),
+                Err(Pending(why)) if !std::mem::replace(&mut told, true) => {
+                    // If this cannot be written, there is nowhere left to report it.
+                    let _ = writeln!(
+                        io::stderr(),
+                        "{}\nif you stop now, repeat the command after the approval",
+                        printable(&why)
+                    );
+                }
+                Err(_) => {}
+            }
+            // Each attempt shows the signers all orders of a batch again.
+            sleep((4 * began.elapsed()).clamp(Duration::from_secs(1), Duration::from_secs(10))).await;
+        }
+    }
+
+    async fn attempt<A: 'static>(
+        &self,
+        node: &Node,
+        kind: Call<'_>,
+        call: &impl AsyncFn(Client) -> Result<Response<A>, Status>,
+    ) -> Result<Result<A, Pending>, Failure> {
         let work = |leader: Arc<Answer>| async move {
             match self.wait_for(kind, &leader.endpoint, call(leader.client())).await {
-                Ok(answer) => answer.map(|answer| self.checked(answer)),
+                Ok(Ok(answer)) => Ok(self.checked(answer).map(Ok)),
+                Ok(Err(status)) => match (kind, Error::from(status.clone())) {
+                    (Call::Patient(_), Error::Refused { rule, why }) if rule == PENDING => Ok(Ok(Err(Pending(why)))),
+                    _ => Err(status),
+                },
                 Err(given_up) => Ok(Err(given_up)),
             }
         };
-        let node = Node::new(self.settings.replicas(), self.settings.patience);
         node.on_leader(Patience::Limited, work).await.unwrap_or_else(|failed| {
             let failure = explain(&failed.cause);
             let Some(key) = kind.key().filter(|_| failed.may_be_done) else { return Err(failure) };

@@ -13,7 +13,7 @@ use holdfast_proto::node;
 use crate::failure::Failure;
 
 /// The option of every command that must not be carried out twice.
-#[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct Once {
     /// Idempotency key: a command that you repeat with the same key is carried out only once [default: a new key]
     #[arg(long, value_name = "KEY")]

@@ -3,6 +3,7 @@
 //! It finds the leader among the configured replicas, makes a call or two, prints the answer, and exits with a code
 //! that tells scripts what to do next ([`Exit`]). `commands` mirrors the command line, one file for each group.
 
+mod approval_key;
 mod args;
 mod cluster;
 mod commands;
@@ -116,7 +117,8 @@ async fn run(args: Args) -> Result<Output, Failure> {
         Command::Peer(command) => command.run(&cluster()?).await,
         Command::Refund(command) => command.run(&cluster()?).await,
         Command::Signer(args) => signer::run(connection, args, !json).await,
-        Command::Order(command) => command.run(&cluster()?).await,
+        Command::Order(command) => command.run(connection, !json).await,
+        Command::Policy(command) => command.run(connection).await,
         Command::Wallet(command) => wallet::run(&cluster()?, command).await,
         Command::Watch(args) => {
             let settings = Settings::load(connection)?;

@@ -32,7 +32,10 @@ pub async fn sign_terms(
     let info = cluster.info().await?;
     let failed = |why: String| Failure::new(Exit::Software, format!("cannot sign an order: {why}"));
     let node_id = hex::decode(&info.node_id).map_err(|error| failed(format!("the node's id: {error}")))?;
-    terms::sign(cluster.credentials(), &node_id, lifetime, order).map_err(|e| failed(e.to_string()))
+    terms::sign(cluster.credentials(), &node_id, lifetime, order).map_err(|error| match error {
+        holdfast_orders::Error::Misuse { field, why } => Failure::new(Exit::Config, format!("{field}: {why}")),
+        error => failed(error.to_string()),
+    })
 }
 
 /// Fails if this is not an address of the node's network. An order names only the script, so nobody would notice later.

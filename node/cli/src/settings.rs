@@ -4,6 +4,7 @@
 use std::{
     env,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,7 +15,12 @@ use holdfast_ops::exit::Exit;
 use holdfast_proto::{identity::Role, tls::Credentials};
 use serde::Deserialize;
 
-use crate::{failure::Failure, lookup::Lookups, values::duration};
+use crate::{
+    approval_key::{OwnKey, Token},
+    failure::Failure,
+    lookup::Lookups,
+    values::duration,
+};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
@@ -31,6 +37,9 @@ pub struct Connection {
     /// The CA's certificate [env: HOLDFAST_CA]
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
+    /// Your approval key, if the signers have a policy
+    #[arg(long, global = true, value_name = "FILE")]
+    pub approval_key: Option<PathBuf>,
     /// File with these settings [env: HOLDFAST_CONFIG] [default: ~/.config/holdfast/cli.toml, if it exists]
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -46,6 +55,7 @@ pub struct Settings {
     /// Empty if only the replicas know them.
     pub signers: Vec<HostPort>,
     pub credentials: Credentials,
+    pub approval_key: Option<Arc<OwnKey>>,
     /// How long to look for a leader, and to wait for answers that the command may give up on.
     pub patience: Duration,
     pub lookups: Lookups,
@@ -110,8 +120,11 @@ impl Settings {
             return Err(Failure::new(Exit::NoPermission, message)
                 .hint("`holdfast pki issue --dir DIR operator NAME` creates an operator's certificate"));
         }
+        let approval_key = args.approval_key.or(file.approval_key).map(OwnKey::File);
+        let approval_key = approval_key.or(file.approval_token.map(OwnKey::Token)).map(Arc::new);
+        let credentials = credentials.with_approval_key(approval_key.clone().map(|key| key as _));
         let patience = args.timeout.unwrap_or(DEFAULT_PATIENCE);
-        Ok(Self { endpoints, signers, credentials, patience, lookups: file.lookup, pins })
+        Ok(Self { endpoints, signers, credentials, approval_key, patience, lookups: file.lookup, pins })
     }
 }
 
@@ -127,6 +140,8 @@ struct File {
     key: Option<PathBuf>,
     ca: Option<PathBuf>,
     pins: Option<PathBuf>,
+    approval_key: Option<PathBuf>,
+    approval_token: Option<Token>,
     #[serde(default)]
     lookup: Lookups,
 }
@@ -150,7 +165,7 @@ impl Config for File {
 
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let mut paths = Vec::new();
-        for path in [&mut self.certificate, &mut self.key, &mut self.ca] {
+        for path in [&mut self.certificate, &mut self.key, &mut self.ca, &mut self.approval_key] {
             // An empty value counts as unset, as an empty variable does.
             path.take_if(|path| path.as_os_str().is_empty());
             paths.extend(path);
@@ -158,6 +173,10 @@ impl Config for File {
         // An empty one stays an error, because without this key the command would trust every public CA.
         paths.extend(&mut self.lookup.ca_file);
         paths.extend(&mut self.pins);
+        if let Some(token) = &mut self.approval_token {
+            paths.push(&mut token.module);
+            paths.extend(&mut token.pin_file);
+        }
         paths
     }
 }

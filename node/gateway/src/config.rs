@@ -24,6 +24,7 @@ pub const COMMENTED_DEFAULT: &str = include_str!("config.toml");
 #[serde(deny_unknown_fields)]
 pub struct GatewayConfig {
     pub pins: Option<PathBuf>,
+    pub approval_key: Option<PathBuf>,
     #[serde(default)]
     pub receipts: bool,
     pub tls: TlsConfig,
@@ -44,6 +45,7 @@ impl Config for GatewayConfig {
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         let mut paths = self.tls.paths_mut();
         paths.extend(&mut self.pins);
+        paths.extend(&mut self.approval_key);
         paths.extend([&mut self.api.certificate, &mut self.api.key, &mut self.api.token_key]);
         for webhook in self.webhooks.values_mut() {
             paths.push(&mut webhook.secret_file);
@@ -150,7 +152,7 @@ impl TryFrom<String> for Topic {
     type Error = String;
 
     fn try_from(word: String) -> Result<Self, String> {
-        let unknown = || format!("`{word}` must be payment, channel, forward, onchain, deposit or leader");
+        let unknown = || format!("`{word}` must be payment, channel, forward, onchain, deposit, order or leader");
         EventTopic::from_word(&word).map(Self).ok_or_else(unknown)
     }
 }

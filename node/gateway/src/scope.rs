@@ -99,7 +99,13 @@ impl Call {
         let subject = |entry: &Arc<Entry>| match &entry.event.subject {
             Some(Subject::Payment(it)) => Some(payment(it)),
             Some(Subject::Deposit(it)) => Some(address(&it.address)),
-            Some(Subject::Channel(_) | Subject::Forward(_) | Subject::Transaction(_) | Subject::Leader(_)) => None,
+            Some(
+                Subject::Channel(_)
+                | Subject::Forward(_)
+                | Subject::Transaction(_)
+                | Subject::Leader(_)
+                | Subject::Order(_),
+            ) => None,
             _ => Some((OwnedKind::Unspecified, "0".repeat(64))),
         };
         Scoped { call: self, scope }.retain(&mut entries, subject).await?;

@@ -37,8 +37,10 @@ impl Call {
         if bill.amount_msat.zip(request.amount_msat).is_some_and(|(asked, given)| signed(asked) != given) {
             return Err(misuse("amount_msat", "differs from the invoice's"));
         }
-        let what = order_for(bill, request.amount_msat, request.max_fee_msat)?;
-        self.authorise(what, &mut request.idempotency_key, &mut request.order).await
+        let (what, msat) = order_for(bill, request.amount_msat, request.max_fee_msat)?;
+        self.give_key(OwnedKind::Spend, &mut request.idempotency_key)?;
+        self.sign_terms(terms::once(&request.idempotency_key, terms::payment(what, &text)), &mut request.order).await?;
+        Ok(msat)
     }
 
     pub async fn authorise_offer(&self, request: &mut v1::PayOfferRequest) -> Result<u64, Status> {

@@ -83,6 +83,7 @@ fn message(row: EventRow) -> v1::Event {
         "onchain" => (EventTopic::Onchain, Some(Subject::Transaction(transaction(&subject)))),
         "deposit" => (EventTopic::Deposit, Some(Subject::Deposit(deposit(&subject)))),
         "leader" => (EventTopic::Leader, Some(Subject::Leader(leader(&subject)))),
+        "order" => (EventTopic::Order, Some(Subject::Order(v1::OrderEvent { order_id: subject.text("order_id") }))),
         // Written by a newer release. Operators still need its cursor.
         _ => (EventTopic::Unspecified, None),
     };

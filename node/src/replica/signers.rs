@@ -55,6 +55,11 @@ impl Replica {
                     node.onchain.set_signs_taproot(all_do);
                 }
                 node.set_paused(paused_by);
+                if infos.iter().any(Option::is_some) {
+                    node.set_waiting_orders(
+                        infos.iter().flatten().flat_map(|info| info.waiting_orders.clone()).collect(),
+                    );
+                }
             }
             sleep(PACE).await;
         }

@@ -10,6 +10,7 @@ mod input;
 mod offers;
 mod once;
 mod orders;
+mod quorum;
 mod reach;
 mod refusals;
 mod routes;

@@ -19,6 +19,7 @@ pub mod order;
 pub mod payment;
 pub mod peer;
 pub mod pki;
+pub mod policy;
 pub mod recover;
 pub mod refund;
 pub mod signer;

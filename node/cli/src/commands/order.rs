@@ -1,20 +1,31 @@
-//! `holdfast order sign`, for programs that call the API themselves.
+//! `holdfast order`: signs orders for programs that call the API themselves, and decides about those that wait.
+
+mod waiting;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_ops::exit::Exit;
+use holdfast_proto::quorum::Ballot;
 use serde_json::json;
 
+use super::signer::Addresses;
 use crate::{
     cluster::Cluster,
     failure::Failure,
     lookup::{self, wrong_payee},
     orders::{Bill, LIFETIME, check_network, payment, payout, push, sign_terms, terms},
     output::Output,
+    settings::{Connection, Settings},
     values::{Amount, FeeRate},
 };
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
+    /// Show the orders that wait for approval
+    List(Addresses),
+    /// Approve an order with your approval key
+    Approve(waiting::Vote),
+    /// Reject an order. One approver is enough
+    Reject(waiting::Vote),
     /// Sign an order that lets another program pay more than the daily allowance
     #[command(subcommand)]
     Sign(Sign),
@@ -71,30 +82,42 @@ pub enum Sign {
 }
 
 impl Command {
-    pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
+    pub async fn run(self, connection: Connection, interactive: bool) -> Result<Output, Failure> {
+        match self {
+            Self::List(signers) => waiting::list(signers, connection).await,
+            Self::Approve(vote) => vote.cast(Ballot::Approve, connection).await,
+            Self::Reject(vote) => vote.cast(Ballot::Reject, connection).await,
+            Self::Sign(sign) => sign.run(&Cluster::new(Settings::load(connection)?, interactive)).await,
+        }
+    }
+}
+
+impl Sign {
+    async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         let bad = |why: &str| Failure::new(Exit::Data, why);
-        let Self::Sign(wanted) = self;
-        let what = match wanted {
-            Sign::Payment { text, amount, max_fee } => {
+        let what = match self {
+            Self::Payment { text, amount, max_fee } => {
                 let bill = Bill::parse(&text);
                 let bill = bill.ok_or_else(|| bad("this is not an invoice, offer, refund or payment hash"))?;
-                payment(bill, amount, max_fee).ok_or_else(|| bad("the payment has no amount: pass --amount"))?
+                let what =
+                    payment(bill, amount, max_fee).ok_or_else(|| bad("the payment has no amount: pass --amount"))?;
+                return signed(cluster, terms::payment(what, &text)).await;
             }
-            Sign::Payout { address, amount } => {
+            Self::Payout { address, amount } => {
                 let amount_sat = amount.whole_sat().ok_or_else(|| bad("the amount must be in whole satoshi"))?;
                 let payee = lookup::parse(&address)?;
                 payee.amount_sat_or(Some(amount_sat.unsigned_abs())).map_err(wrong_payee)?;
                 check_network(cluster, &payee.onchain().map_err(wrong_payee)?).await?;
                 payout(&address, amount_sat.unsigned_abs()).ok_or_else(|| bad("this is not a valid address"))?
             }
-            Sign::Push { amount } => push(amount.msat.unsigned_abs()),
-            Sign::Open { capacity, push, fee_rate } => {
+            Self::Push { amount } => push(amount.msat.unsigned_abs()),
+            Self::Open { capacity, push, fee_rate } => {
                 let sat = capacity.whole_sat().ok_or_else(|| bad("the capacity must be in whole satoshi"))?;
                 let open = terms::open(sat.unsigned_abs(), push.msat.unsigned_abs(), fee_rate.map(|rate| rate.0));
                 return signed(cluster, open).await;
             }
-            Sign::Fee { fee_rate } => return signed(cluster, terms::fee(fee_rate.0)).await,
-            Sign::Message { message } => return signed(cluster, terms::message(message.as_bytes())).await,
+            Self::Fee { fee_rate } => return signed(cluster, terms::fee(fee_rate.0)).await,
+            Self::Message { message } => return signed(cluster, terms::message(message.as_bytes())).await,
         };
         signed(cluster, terms::Order { what: Some(what), ..Default::default() }).await
     }

@@ -175,10 +175,9 @@ impl Command {
             Self::Keysend { node_id, amount, limits } => {
                 let Limits { budget: Budget { max_fee, retry_for, label, once }, route, wait } = limits;
                 let (key, wait) = (once.key()?, Wait::of(wait));
-                // Chosen here, because an order names its hash.
-                let mut preimage = [0; 32];
-                getrandom::fill(&mut preimage)
-                    .map_err(|error| Failure::new(Exit::Software, format!("cannot generate a preimage: {error}")))?;
+                // Chosen here, because an order names its hash. A repetition must order the same one.
+                let salt = if key.to_string().is_empty() { Once::default().key()? } else { key.clone() };
+                let preimage = *cluster.credentials().derive(&format!("keysend {} {} {salt}", node_id.0, amount.msat));
                 let bill = Bill::parse(&sha256::Hash::hash(&preimage).to_string());
                 let order = bill.and_then(|bill| orders::payment(bill, Some(amount), max_fee));
                 let request = v1::SendKeysendRequest {
@@ -276,7 +275,8 @@ impl Send {
         let (amount_msat, max_fee_msat) = (self.amount.map(|a| a.msat), max_fee.map(|fee| fee.msat));
         let (retry_for, idempotency_key) = (retry_for.map(node::duration), key.to_string());
         let order = bill.and_then(|bill| orders::payment(bill, self.amount, max_fee));
-        let order = orders::sign(cluster, order, &key, LIFETIME).await?;
+        let order = order.map(|what| orders::terms::once(&idempotency_key, orders::terms::payment(what, text)));
+        let order = orders::sign_terms(cluster, order, LIFETIME).await?;
         let payment = if offer.is_some() {
             if route.is_given() {
                 return Err(Failure::new(

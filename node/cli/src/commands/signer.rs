@@ -7,6 +7,7 @@ use holdfast_proto::{
     node::v1::GetInfoRequest,
     signer::v1::{AllowRequest, GetStatusRequest, GetStatusResponse, SetLimitsRequest, SetPauseRequest},
     signers::{DailyAllowance, Signers, pass_amount, pass_id},
+    tls::Credentials,
 };
 use serde_json::{Value, json};
 
@@ -20,12 +21,18 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
+    #[command(flatten)]
+    signers: Addresses,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Addresses {
     /// Address of a signer; may be repeated [env: HOLDFAST_SIGNERS, separated by commas] [default: those that the
     /// replicas use]
     #[arg(long = "signer", global = true, value_name = "HOST:PORT")]
     signers: Vec<HostPort>,
-    #[command(subcommand)]
-    command: Command,
 }
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
@@ -64,19 +71,25 @@ pub enum LimitsCommand {
     },
 }
 
+impl Addresses {
+    pub async fn find(self, connection: Connection, interactive: bool) -> Result<(Signers, Credentials), Failure> {
+        let settings = Settings::load_for_signers(connection, self.signers)?;
+        let credentials = settings.credentials.clone();
+        let mut endpoints: Vec<_> = settings.signers.iter().map(ToString::to_string).collect();
+        if endpoints.is_empty() {
+            let cluster = Cluster::new(settings, interactive);
+            endpoints = cluster.on_any(async |mut c| c.get_info(GetInfoRequest {}).await).await?.signers;
+        }
+        if endpoints.is_empty() {
+            return Err(Failure::new(Exit::Usage, "the replicas do not report the signers' addresses")
+                .hint("pass --signer HOST:PORT, or set HOLDFAST_SIGNERS"));
+        }
+        Ok((Signers::new(endpoints, credentials.clone()), credentials))
+    }
+}
+
 pub async fn run(connection: Connection, args: Args, interactive: bool) -> Result<Output, Failure> {
-    let settings = Settings::load_for_signers(connection, args.signers)?;
-    let credentials = settings.credentials.clone();
-    let mut endpoints: Vec<_> = settings.signers.iter().map(ToString::to_string).collect();
-    if endpoints.is_empty() {
-        let cluster = Cluster::new(settings, interactive);
-        endpoints = cluster.on_any(async |mut c| c.get_info(GetInfoRequest {}).await).await?.signers;
-    }
-    if endpoints.is_empty() {
-        return Err(Failure::new(Exit::Usage, "the replicas do not report the signers' addresses")
-            .hint("pass --signer HOST:PORT, or set HOLDFAST_SIGNERS"));
-    }
-    let signers = Signers::new(endpoints, credentials);
+    let (signers, _) = args.signers.find(connection, interactive).await?;
     match args.command {
         Command::Status => Ok(status(&signers.statuses().await)),
         Command::Pause => set_pause(&signers, true).await,
@@ -167,8 +180,9 @@ fn signer(endpoint: &str, answer: &Result<GetStatusResponse, Error>) -> Value {
     }
 }
 
-fn failure(error: Error) -> Failure {
+pub fn failure(error: Error) -> Failure {
     match error {
+        Error::Misuse { field, why } => Failure::new(Exit::Data, format!("{field}: {why}")),
         Error::Refused { rule, why } => Failure::new(Exit::NoPermission, format!("refused by rule {rule}: {why}")),
         Error::Unavailable { what, .. } => Failure::new(Exit::Unavailable, what)
             .hint("a signer must be reachable from this machine: see `listen` in signer.toml"),

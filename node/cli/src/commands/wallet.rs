@@ -230,7 +230,8 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
         }
         Command::Bump { txid: Hex32(txid), fee_rate: FeeRate(fee_rate_sat_per_vb), once } => {
             let key = once.key()?;
-            let order = orders::sign_terms(cluster, Some(terms::fee(fee_rate_sat_per_vb)), LIFETIME).await?;
+            let fee = terms::once(&key.to_string(), terms::fee(fee_rate_sat_per_vb));
+            let order = orders::sign_terms(cluster, Some(fee), LIFETIME).await?;
             let request =
                 v1::BumpTransactionRequest { order, txid, fee_rate_sat_per_vb, idempotency_key: key.to_string() };
             let call = async |mut c: Client| c.bump_transaction(request.clone()).await;

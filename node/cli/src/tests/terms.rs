@@ -48,3 +48,26 @@ async fn sending_everything_orders_only_what_the_wallet_has() {
     let (_, request) = asked.take::<v1::SendCoinsRequest>();
     assert_eq!((request.amount_sat, terms(&request.order).what), (None, orders::payout(ADDRESS, 7000)));
 }
+
+#[tokio::test]
+async fn a_command_that_is_repeated_with_its_key_signs_the_same_order() {
+    let (trust, fake) = (Trust::new(), Fake::leading());
+    let asked = fake.asked.clone();
+    let (endpoint, _stop) = trust.start(fake).await;
+    let commands: [(String, &dyn Fn() -> Vec<u8>); 3] = [
+        (format!("payment keysend {NODE} 5sat"), &|| asked.take::<v1::SendKeysendRequest>().1.order),
+        (format!("channel open {NODE} 900000sat"), &|| asked.take::<v1::OpenChannelRequest>().1.order),
+        (format!("wallet bump {} --fee-rate 20", "ab".repeat(32)), &|| {
+            asked.take::<v1::BumpTransactionRequest>().1.order
+        }),
+    ];
+    for (command, order) in commands {
+        let mut signed = vec![];
+        for key in ["a", "a", "b"] {
+            let line: Vec<_> = command.split(' ').chain(["--idempotency-key", key]).collect();
+            drop(operate(&trust, &[&endpoint], &line).await);
+            signed.push(holdfast_proto::orders::identity(&SignedOrder::decode(&order()[..]).unwrap()));
+        }
+        assert!(signed[0] == signed[1] && signed[1] != signed[2], "{command}");
+    }
+}

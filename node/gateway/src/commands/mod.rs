@@ -4,12 +4,12 @@ pub mod init;
 pub mod run;
 pub mod token;
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use holdfast_client::{Credentials, Replicas};
 use holdfast_input::config::{self, Config, ConfigError};
 use holdfast_ops::exit::Exit;
-use holdfast_proto::identity::Role;
+use holdfast_proto::{identity::Role, quorum::FileKey};
 use tokio::runtime::Runtime;
 
 use crate::config::GatewayConfig;
@@ -43,6 +43,9 @@ fn replicas(config: &GatewayConfig) -> Result<Replicas, Failure> {
             format!("tls.certificate is for {identity}, but a gateway needs one with the role operator"),
         ));
     }
+    let key = config.approval_key.as_deref().map(FileKey::load).transpose();
+    let key = key.map_err(|why| (Exit::Config, format!("approval_key: {why}")))?;
+    let credentials = credentials.with_approval_key(key.map(|key| Arc::new(key) as _));
     Ok(Replicas { endpoints: config.replicas.endpoints.clone(), credentials })
 }
 

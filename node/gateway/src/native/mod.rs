@@ -188,7 +188,8 @@ async fn bump(call: Call, mut request: v1::BumpTransactionRequest) -> Result<v1:
     if request.idempotency_key.is_empty() {
         request.idempotency_key = new_key()?;
     }
-    call.sign_terms(terms::fee(request.fee_rate_sat_per_vb), &mut request.order).await?;
+    call.sign_terms(terms::once(&request.idempotency_key, terms::fee(request.fee_rate_sat_per_vb)), &mut request.order)
+        .await?;
     ask!(call, bump_transaction, request).await
 }
 

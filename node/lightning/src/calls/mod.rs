@@ -18,10 +18,14 @@ use holdfast_model::Reader;
 use holdfast_proto::{
     Message,
     error::Error,
+    quorum::{self, is_pending},
     signer::v1::{SignedOrder, approve_request::What},
 };
 use holdfast_signer_client::RemoteKeys;
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::{
+    sync::{Mutex, MutexGuard, watch},
+    task::spawn_blocking,
+};
 
 use self::idempotency::{Asked, Key, Turns};
 use crate::commit::queue::CommitQueue;
@@ -32,6 +36,7 @@ pub struct Calls {
     reader: Arc<dyn Reader>,
     keys: Arc<RemoteKeys>,
     turns: Turns,
+    paying_out: Mutex<()>,
     handing_over: AtomicBool,
     /// The operator who has paused signing.
     paused_by: watch::Sender<Option<String>>,
@@ -41,7 +46,7 @@ impl Calls {
     /// `reader` must read from the primary, because a standby may lag behind.
     pub fn new(queue: Arc<CommitQueue>, reader: Arc<dyn Reader>, keys: Arc<RemoteKeys>) -> Self {
         let (turns, paused_by) = (Turns::default(), watch::Sender::default());
-        Self { queue, reader, keys, turns, handing_over: false.into(), paused_by }
+        Self { queue, reader, keys, turns, paying_out: Mutex::default(), handing_over: false.into(), paused_by }
     }
 
     pub fn queue(&self) -> &Arc<CommitQueue> {
@@ -100,12 +105,25 @@ impl Calls {
     /// fees, within the signers' daily limits.
     pub async fn show_optional_order(&self, order: &[u8]) -> Result<(), Error> {
         match self.show_order(order).await {
-            Err(error @ Error::Refused { .. }) => {
-                tracing::info!(%error, "continuing without the request's order");
+            Err(Error::Refused { rule, why }) if ![quorum::PENDING, quorum::REFUSED].contains(&rule.as_str()) => {
+                tracing::info!(rule, why, "continuing without the request's order");
                 Ok(())
             }
             shown => shown,
         }
+    }
+
+    /// Shows the orders of a withdrawal, all of them even if some wait for approval. Equal orders do not add up, so keep
+    /// the result until the transaction is signed.
+    pub async fn show_payouts(&self, orders: &[&Vec<u8>]) -> Result<MutexGuard<'_, ()>, Error> {
+        let (turn, mut shown) = (self.paying_out.lock().await, Ok(()));
+        for order in orders {
+            match self.show_order(order).await {
+                Err(error) if is_pending(&error) => shown = Err(error),
+                decided => decided?,
+            }
+        }
+        shown.map(|()| turn)
     }
 
     /// Waits until everything done so far is durable.

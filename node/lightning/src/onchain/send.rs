@@ -74,10 +74,10 @@ impl Onchain {
             ));
         }
         // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
-        for order in request.more_payouts.iter().map(|payout| &payout.order).chain([&request.order]) {
-            self.calls.show_order(order).await?;
-        }
+        let orders: Vec<_> = request.more_payouts.iter().map(|payout| &payout.order).chain([&request.order]).collect();
+        let turn = self.calls.show_payouts(&orders).await?;
         let tx = self.sign(&coins, None).await?;
+        drop(turn);
         // A handover may have begun meanwhile.
         self.calls.must_run()?;
         labels::set(&*self.kv, Kind::Transaction, &tx.compute_txid().to_string(), labels::check(&request.label)?)?;

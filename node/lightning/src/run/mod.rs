@@ -63,6 +63,7 @@ pub struct LightningNode {
 
 /// The key of the signers' newest mark.
 const MARK: (&str, &str) = ("signer", "mark");
+const WAITING_ORDERS: &str = "waiting-orders";
 
 impl LightningNode {
     pub fn node_id(&self) -> PublicKey {
@@ -113,6 +114,15 @@ impl LightningNode {
     /// Tells the node which operator has paused signing, if somebody has.
     pub fn set_paused(&self, by: Option<String>) {
         self.calls.set_paused(by);
+    }
+
+    /// Stores which orders wait at the signers. The store makes an event of each change.
+    pub fn set_waiting_orders(&self, mut ids: std::collections::BTreeSet<String>) {
+        let kv = &self.onchain.kv;
+        for ended in kv.names(WAITING_ORDERS).into_iter().filter(|known| !ids.remove(known)) {
+            kv.delete(WAITING_ORDERS, &ended);
+        }
+        ids.iter().for_each(|new| kv.put(WAITING_ORDERS, new, vec![]));
     }
 
     /// Stores the newest mark of the signers' guard with the next commit, for the next leader.

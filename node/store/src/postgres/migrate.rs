@@ -45,6 +45,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (21, "other_payees", include_str!("../../migrations/0021_other_payees.sql")),
     (22, "durable_payments", include_str!("../../migrations/0022_durable_payments.sql")),
     (23, "receipts", include_str!("../../migrations/0023_receipts.sql")),
+    (24, "order_events", include_str!("../../migrations/0024_order_events.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.

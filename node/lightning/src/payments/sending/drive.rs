@@ -7,6 +7,7 @@ use holdfast_model::PaymentStatus;
 use holdfast_proto::{
     error::Error,
     node::{Word, v1::FailureReason},
+    quorum::is_pending,
     signer::v1::{OfferPayment, Payment, approve_request::What},
 };
 use holdfast_routing::{Step, Time};
@@ -150,6 +151,7 @@ impl Payments {
         let next = match approval {
             approval if !entry.probes.is_empty() => self.rehearse(PaymentId(id), &mut entry, approval.is_ok()),
             Ok(()) => self.try_round(PaymentId(id), &mut entry, peers),
+            Err(error) if is_pending(&error) => self.await_approvers(&mut entry),
             Err(error) => Next::Refuse(FailureReason::Refused, error),
         };
         match next {
@@ -176,6 +178,18 @@ impl Payments {
         }
         self.accepted.put(id, entry);
         Ok(())
+    }
+
+    /// The signers end the wait. The payment's own time begins afterwards.
+    fn await_approvers(&self, entry: &mut Entry) -> Next {
+        if let Err(expired @ NotSent::Expired(_)) = self.check(&entry.record.job) {
+            return Next::Refuse(FailureReason::InvoiceExpired, expired.into());
+        }
+        if entry.record.age() < OLDEST {
+            entry.record.since = crate::clock::since_epoch();
+        }
+        entry.place = None;
+        Next::Wait(LONGEST_PAUSE)
     }
 
     fn try_round(&self, id: PaymentId, entry: &mut Entry, peers: Peers) -> Next {
