@@ -25,9 +25,9 @@ set_source_date() {
 cargo_package() { if [ "$1" = holdfast ]; then echo holdfast-cli; else echo "$1"; fi; } # cargo_package <program>
 
 wait_for() { # wait_for <what> <command>...
-  local what=$1 deadline=$((SECONDS + 120)) said; shift
+  local what=$1 deadline=$((SECONDS + ${PATIENCE:-120})) said; shift
   until said=$("$@" 2>&1); do
-    ((SECONDS < deadline)) || die 1 "waited two minutes for $what: $said"
+    ((SECONDS < deadline)) || die 1 "waited ${PATIENCE:-120} seconds for $what: $said"
     sleep 0.5
   done
 }

@@ -143,7 +143,8 @@ lose_a_signer() {
 
 an_alert_arrives() {
   on shop.example systemctl stop holdfast-gateway
-  wait_for 'the alert' alertmanager_has HoldfastNoGateway
+  # The rule itself waits for two minutes.
+  PATIENCE=240 wait_for 'the alert' alertmanager_has HoldfastNoGateway
 }
 
 alertmanager_has() { on desk amtool --alertmanager.url=http://127.0.0.1:9093 alert query "$1" | grep "$1"; }

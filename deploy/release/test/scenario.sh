@@ -15,8 +15,8 @@ readonly PACKAGES=(holdfast holdfast-postgres "${SERVICES[@]}")
 
 main() {
   run_steps prepare_machine install_starts_nothing packages_are_complete five_commands_to_a_paid_shop monitor_watches \
-    failed_export_is_noticed defaults_are_safe pay_after_kill adopt_a_signer_set_up_by_hand upgrade_restarts upgrade_leaves_stopped_service \
-    remove_stops purge_keeps_secrets reinstall_continues new_node_in_softhsm
+    failed_export_is_noticed alerts_stay_on defaults_are_safe pay_after_kill adopt_a_signer_set_up_by_hand upgrade_restarts \
+    upgrade_leaves_stopped_service remove_stops purge_keeps_secrets reinstall_continues new_node_in_softhsm
 }
 
 install_starts_nothing() {
@@ -58,6 +58,12 @@ failed_export_is_noticed() {
   refused failed systemctl start holdfast-export
   wait_for 'the alert' prometheus_says alerts "$stale"
   rmdir $state/channels.new
+}
+
+alerts_stay_on() {
+  refused '9093" -> unset' as_operator "sed -i.old '/^alertmanagers/d' holdfast-setup/machines.toml" 'holdfast init' \
+    'sudo holdfast-setup/localhost/install.sh'
+  as_operator 'mv holdfast-setup/machines.toml{.old,}' 'holdfast init'
 }
 
 defaults_are_safe() {

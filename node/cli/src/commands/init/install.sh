@@ -99,6 +99,7 @@ review_service() { # review_service <program>
   fi
   review_program "$1" /etc/holdfast
   [ "$1" != signer ] || review_signer
+  [ "$1" != monitor ] || review_alerts
   while read -r cookie; do
     need_cookie "holdfast-$1" "$(absolute "$cookie")"
   done < <(setting "$(effective "$1")" 'bitcoind[.0-9]*cookie_file')
@@ -172,11 +173,17 @@ install_postgres() {
   cp install/rotations /etc/holdfast-postgres/.rotations
   [ -e creates-guard ] || return 0
   echo "waiting for the guard's database, which needs its other two machines too"
-  until holdfast-postgres sql --command '' 2>/dev/null; do
-    ((SECONDS < 1800)) || die "the guard's database has no primary: see 'holdfast-postgres status', and run this again"
+  until has_synchronous_standby 2>/dev/null; do
+    ((SECONDS < 1800)) || die "the guard's database lacks a primary or a standby: see 'holdfast-postgres status', and run this again"
     sleep 2
   done
   holdfast-signer guard schema | holdfast-postgres sql --quiet
+}
+
+# A new primary takes commits before it has one, but the signers would refuse it.
+has_synchronous_standby() {
+  [ "$(holdfast-postgres sql --quiet --tuples-only --no-align --command 'SET ROLE NONE' \
+    --command "SELECT count(*) > 0 FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')")" = t ]
 }
 
 install_node() {
@@ -191,6 +198,15 @@ END
   fi
   start node
 }
+
+review_alerts() {
+  local file=monitor/prometheus.yml before after
+  [ -e /etc/holdfast/$file ] && is_ours /etc/holdfast/$file || return 0
+  before=$(alertmanagers /etc/holdfast/$file) after=$(alertmanagers $file)
+  is_subset "$before" "$after" || weaker+=("alertmanagers: $before -> ${after:-unset}")
+}
+
+alertmanagers() { tr -d ' \n' <"$1" | sed -n 's/.*"alertmanagers":[^}]*"targets":\[\([^}]*\)\]}.*/\1/p'; }
 
 install_monitor() {
   if [ ! -x /usr/bin/prometheus ]; then
