@@ -58,6 +58,7 @@ impl Command {
             Self::Set { file, signers } => {
                 let request = v1::SetPolicyRequest { policy: Some(File::load(&file)?) };
                 let (signers, _) = signers.find(connection, false).await?;
+                must_have_bounds(&signers).await?;
                 signers.on_any(request, async |mut c, request| c.set_policy(request).await).await.map_err(failure)?;
                 signers
             }
@@ -66,6 +67,17 @@ impl Command {
         let text = policy.as_ref().map_or_else(|| "there is no approval policy".to_owned(), File::text);
         Ok(Output::ok(json!({ "policy": policy }), text))
     }
+}
+
+/// An older signer has no bound. If it is running, it takes a policy for damage, and then counts no fees.
+async fn must_have_bounds(signers: &Signers) -> Result<(), Failure> {
+    for (endpoint, status) in signers.statuses().await {
+        if status.is_ok_and(|status| status.loss.is_none_or(|loss| loss.bound_sat.is_none())) {
+            return Err(Failure::new(Exit::Config, format!("signer {endpoint} has no loss bound"))
+                .hint("upgrade every signer, and set rules.max_daily_loss_sat: docs/how-to/limits.md"));
+        }
+    }
+    Ok(())
 }
 
 pub async fn get(signers: &Signers) -> Result<v1::GetPolicyResponse, Failure> {
