@@ -62,7 +62,8 @@ const WASTED_PART: u64 = 100;
 
 impl Wallet {
     /// Like [`Wallet::build_spend`], with any coins.
-    pub fn build_payment(
+    #[cfg(test)]
+    pub(crate) fn build_payment(
         &self,
         script: ScriptBuf,
         amount: Amount,
@@ -72,19 +73,6 @@ impl Wallet {
     ) -> Result<Psbt, WalletError> {
         let feerate = FeeRate::from_sat_per_kwu(feerate_sat_per_kw.into());
         self.build_spend(&Spend { pays: Pays::Amount(script, amount), coins: vec![], feerate, reserve, height })
-    }
-
-    /// Fails as [`Wallet::build_payment`] would, but promises no coins, not even for a moment.
-    pub fn check_payment(
-        &self,
-        payment: TxOut,
-        feerate_sat_per_kw: u32,
-        height: u32,
-        reserve: Reserve,
-    ) -> Result<(), WalletError> {
-        let feerate = FeeRate::from_sat_per_kwu(feerate_sat_per_kw.into());
-        let pays = Pays::Several(vec![payment]);
-        self.quote(&Spend { pays, coins: vec![], feerate, reserve, height }).map(drop)
     }
 
     /// The fee that [`Wallet::build_spend`] would pay. Promises no coins, not even for a moment.

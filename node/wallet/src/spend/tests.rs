@@ -199,9 +199,7 @@ fn a_spend_that_lost_its_coin_is_told_from_one_that_was_replaced() {
 #[test]
 fn a_checked_payment_takes_no_coins_and_no_addresses() {
     let (wallet, _) = funded(&[COIN]);
-    let check = |sat, reserve| {
-        wallet.check_payment(TxOut { script_pubkey: stranger(), value: Amount::from_sat(sat) }, 500, 1, kept(reserve))
-    };
+    let check = |sat, reserve| wallet.quote(&spend(amount(sat), &[], reserve));
     for _ in 0..3 {
         check(COIN / 2, 0).unwrap();
     }
