@@ -107,10 +107,10 @@ impl Command {
                 Ok(show(&cluster.on_leader(Call::Patient(None), call).await?, "channel_id"))
             }
             Self::Show { funding_id } => {
- let funding = get(cluster, funding_id).await?;
- cluster.with_pins(|_| fundings::check_outputs(funding_id, &funding))?;
- Ok(show(&funding, "channel_id"))
-}
+                let funding = get(cluster, funding_id).await?;
+                cluster.with_pins(|_| fundings::check_outputs(funding_id, &funding))?;
+                Ok(show(&funding, "channel_id"))
+            }
             Self::List => {
                 let call = async |mut c: Client| c.get_pending_fundings(v1::GetPendingFundingsRequest {}).await;
                 let all = shown::all(&cluster.on_leader(Call::Quick(None), call).await?.fundings);

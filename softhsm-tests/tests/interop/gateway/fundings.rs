@@ -27,7 +27,10 @@ async fn lnd_gets_channels_from_a_psbt_and_from_a_batch() -> Result<()> {
     let (gateway, macaroon) = (stage.start_gateway("gateway", "").await?, stage.folder().join("admin.macaroon"));
     gateway.stop()?;
     fs::write(stage.folder().join("pins.toml"), stage.signer().run(&["pins"])?)?;
-    fs::write(gateway.configuration(), format!("pins = 'pins.toml'\n{}", fs::read_to_string(gateway.configuration())?))?;
+    fs::write(
+        gateway.configuration(),
+        format!("pins = 'pins.toml'\n{}", fs::read_to_string(gateway.configuration())?),
+    )?;
     gateway.start().await?;
     fs::write(&macaroon, hex::decode(gateway.token("admin", &[])?)?)?;
     let lncli = |line: String| {
@@ -56,8 +59,9 @@ async fn lnd_gets_channels_from_a_psbt_and_from_a_batch() -> Result<()> {
     stage.until("the PSBT's channel", &usable, |count| *count == 1).await?;
     stage.send(1_000_000).await?;
 
-    let channels = [stage.peer_id.clone(), stage.alice().node_id().to_string()]
-        .map(|peer| json!({ "node_pubkey": peer, "local_funding_amount": CAPACITY_SAT, "push_sat": 1000, "private": true }));
+    let channels = [stage.peer_id.clone(), stage.alice().node_id().to_string()].map(
+        |peer| json!({ "node_pubkey": peer, "local_funding_amount": CAPACITY_SAT, "push_sat": 1000, "private": true }),
+    );
     let batch = lncli(format!("batchopenchannel --sat_per_vbyte 3 {}", json!(channels)))?;
     ensure!(block_in_place(|| batch.wait_with_output())?.status.success());
     stage.until("the batch", async || stage.bitcoind().mempool().await, |txids| txids.len() == 1).await?;

@@ -1,8 +1,10 @@
-//! Two channels in one transaction, with a crash or a lost peer at every step.
+//! Two channels in one transaction, with a crash or a lost peer in between.
 
+use holdfast_hub::{ChannelMessage, Incoming};
 use holdfast_lightning::channels::fundings::{NewChannel, Source, Stage};
 
 use super::{OURS, World};
+use crate::net::Message;
 
 const CAPACITY_SAT: u64 = 100_000;
 
@@ -13,18 +15,18 @@ fn a_batch_is_funded_wholly_or_not_at_all() {
         let mut world = World::with_anchors(true);
         let spendable_sat = |world: &World| world.ours.chain.wallet.balance().spendable_sat;
         let (channels, before_sat, mut was_half_held) = (world.channels_of(OURS).len(), spendable_sat(&world), false);
-        for steps in 4..40 {
-            let id = begin(&mut world, steps);
+        // In the first attempts, the second peer never signs.
+        for (attempt, steps) in (1..).zip([3, 20].into_iter().chain(7..40)) {
+            let id = begin(&mut world, attempt);
             let funding = |world: &World| world.ours.chain.events.channels.fundings.get(id).unwrap();
             for _ in 0..steps {
                 world.commit_all();
                 world.fetch_our_messages();
-                // The second peer is the slower one.
-                let (slow, fast) = (&world.links[1].to_ours, &world.links[0]);
-                let waits = !slow.is_empty() && !(fast.to_ours.is_empty() && fast.to_end.is_empty());
-                let late = waits.then(|| std::mem::take(&mut world.links[1].to_ours));
+                world.links[1].to_ours.retain(|message| {
+                    attempt > 2
+                        || !matches!(message, Message::Sent(Incoming::Channel(ChannelMessage::FundingSigned(_))))
+                });
                 world.deliver_one();
-                world.links[1].to_ours.extend(late.into_iter().flatten());
                 for _ in 0..2 {
                     world.our_events();
                     world.commit_all();
@@ -36,6 +38,7 @@ fn a_batch_is_funded_wholly_or_not_at_all() {
             let ended = funding(&world);
             let is_sent = ended.txid.is_some_and(|txid| world.chain.lock().unwrap().knows(&txid));
             if is_sent {
+                assert!(attempt > 2, "sent without a commitment");
                 break;
             }
             let left = (ended.stage, world.channels_of(OURS).len(), spendable_sat(&world));
