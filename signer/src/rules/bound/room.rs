@@ -23,8 +23,8 @@ const FORWARDS_PERCENT: u64 = 70;
 const EXPECTED_PARTS: u64 = 2;
 /// The market may rise to this before the commitment comes.
 const MARKET_PERCENT: u64 = 125;
-/// How long the node may take to find a route, and how long an HTLC may wait for a slow peer.
-const PAYMENT_MS: u64 = 10_000;
+/// How long an HTLC may wait for a slow peer. Less for a payment, because a leader that dies never reports its end.
+const PAYMENT_MS: u64 = 300 * 1000;
 const FORWARD_MS: u64 = 3600 * 1000;
 
 /// Room for HTLCs that this signer has agreed to, and that no commitment has yet. It permits nothing, so it is not stored.
