@@ -20,6 +20,7 @@ mod search;
 mod view;
 
 pub use self::{
+    map::Map,
     memory::Memory,
     obstacle::Obstacle,
     pathfinder::{Pathfinder, Report, Step},

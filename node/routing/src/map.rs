@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::FastMap;
 
-/// The main network's copy serves for ten seconds, a small network's for a moment.
-const LIFE_PER_CHANNEL: Duration = Duration::from_micros(200);
+/// The main network's copy serves for half a minute, a small network's for a moment.
+const LIFE_PER_CHANNEL: Duration = Duration::from_micros(600);
 
 /// Eight bytes of a node's id.
 pub type Tag = u64;
@@ -99,26 +99,24 @@ pub struct Edge {
 
 #[derive(Default)]
 pub struct Map {
-    pub nodes: Vec<NodeId>,
-    pub numbers: FastMap<NodeId, usize>,
+    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) numbers: FastMap<NodeId, usize>,
     /// The edges into each node, the largest first.
-    pub incoming: Vec<Vec<Edge>>,
+    pub(crate) incoming: Vec<Vec<Edge>>,
     expires: Option<Instant>,
 }
 
 impl Map {
-    pub fn refresh(&mut self, graph: &ReadOnlyNetworkGraph<'_>) {
-        if self.expires.is_none_or(|expires| expires <= Instant::now()) {
-            *self = Self::of(graph);
-        }
+    pub fn expires_within(&self, time: Duration) -> bool {
+        self.expires.is_none_or(|expires| expires <= Instant::now() + time)
     }
 
     /// Whether the link, which leads to this node, is public.
-    pub fn has(&self, link: &Link, to: PublicKey) -> bool {
+    pub(crate) fn has(&self, link: &Link, to: PublicKey) -> bool {
         self.numbers.get(&NodeId::from(to)).is_some_and(|to| self.incoming[*to].iter().any(|edge| edge.link == *link))
     }
 
-    fn of(graph: &ReadOnlyNetworkGraph<'_>) -> Self {
+    pub fn of(graph: &ReadOnlyNetworkGraph<'_>) -> Self {
         let usable = graph.nodes().unordered_iter().filter(|(_, node)| {
             !node.announcement_info.as_ref().is_some_and(|info| info.features().requires_unknown_bits())
         });

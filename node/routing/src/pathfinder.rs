@@ -1,6 +1,6 @@
 //! Follows each payment through its attempts: plans them, learns from their ends, and says whether waiting may help.
 
-use std::{cell::Cell, collections::BTreeSet, time::Duration};
+use std::{cell::Cell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use lightning::{
     ln::channelmanager::PaymentId,
@@ -30,7 +30,8 @@ const IDLE_S: u64 = 3600;
 pub struct Pathfinder {
     pub memory: Memory,
     avoided: BTreeSet<NodeId>,
-    map: Map,
+    /// A search that finds it expired makes a new one, which takes as long as many searches.
+    pub map: Arc<Map>,
     payments: FastMap<PaymentId, Payment>,
     in_flight: FastMap<Link, u64>,
 }
@@ -59,7 +60,7 @@ pub enum Step {
 
 impl Pathfinder {
     pub fn new(memory: Memory, avoided: BTreeSet<NodeId>) -> Self {
-        Self { memory, avoided, map: Map::default(), payments: FastMap::default(), in_flight: FastMap::default() }
+        Self { memory, avoided, map: Arc::default(), payments: FastMap::default(), in_flight: FastMap::default() }
     }
 
     /// The route that a new payment would try first, and the probability that it works.
@@ -100,6 +101,11 @@ impl Pathfinder {
         payment.routes += u32::from(found.is_ok());
         self.payments.insert(id, payment);
         found
+    }
+
+    /// The reason why the payment's last search found no route.
+    pub fn obstacle(&self, id: PaymentId) -> Option<Obstacle> {
+        self.payments.get(&id)?.obstacle
     }
 
     /// Lets a payment go on without the probes that it has asked for.
@@ -148,7 +154,9 @@ impl Pathfinder {
     pub fn failed(&mut self, hash: PaymentHash, path: &Path, report: Report, now_s: u64) -> Option<Failure> {
         let last = path.hops.len().checked_sub(1)?;
         let found = self.payments.iter_mut().find_map(|(id, payment)| {
-            let at = payment.attempts.iter().position(|it| it.hash == hash && it.path == *path)?;
+            // Two probes can be equal.
+            let equal = payment.attempts.iter().enumerate().filter(|(_, it)| it.hash == hash && it.path == *path);
+            let (at, _) = equal.min_by_key(|(_, it)| it.failure.is_none())?;
             payment.rehearsal.ended(path, matches!(report, Report::Rejected));
             Some((*id, payment.attempts.remove(at)))
         });
@@ -223,7 +231,9 @@ impl Pathfinder {
             Some(channel) => View::new(&no_map, query, &[channel]),
             None if first_hops.is_empty() => return Err(Obstacle::NoChannel),
             None => {
-                self.map.refresh(query.graph);
+                if self.map.expires_within(Duration::ZERO) {
+                    self.map = Arc::new(Map::of(query.graph));
+                }
                 View::new(&self.map, query, &first_hops)
             }
         };
@@ -284,6 +294,7 @@ impl Pathfinder {
         let payment = id.and_then(|id| self.payments.get_mut(&id)).unwrap_or(&mut unknown);
         for (link, amount_msat) in &links[..failure.hop] {
             memory.carried(*link, *amount_msat, now_s);
+            payment.reached(link.to);
         }
         let node = tag(path.hops[failure.hop].pubkey);
         let link = links.get(failure.hop).or(links.last());
@@ -298,7 +309,12 @@ impl Pathfinder {
         payment.failures += u32::from(!payment.rehearsal.awaits(path) || !matches!(lesson, Lesson::Arrived));
         match (&lesson, link) {
             (Lesson::TooMuch, Some((link, _))) if is_public => memory.blame(*link, false, now_s),
-            (Lesson::Channel { .. }, Some((link, _))) if is_public => memory.blame(*link, true, now_s),
+            (Lesson::Channel { .. }, Some((link, _))) if is_public => {
+                memory.blame(*link, true, now_s);
+                if failure.code == failure::UNKNOWN_NEXT_PEER && payment.is_confirmed_offline(*link) {
+                    memory.node_failed(link.to, true, now_s);
+                }
+            }
             // The payee's provider may know the channel only for the invoice's hash.
             (Lesson::Channel { .. }, _) => payment.rehearsal.distrust(),
             _ => {}
@@ -315,9 +331,9 @@ impl Pathfinder {
             (Lesson::Node { may_return }, _) => memory.node_failed(node, may_return, now_s),
             (_, None) => memory.node_failed(node, false, now_s),
             (Lesson::TooMuch, Some((link, amount_msat))) => {
-                // Nearly the same amount is not worth another attempt.
-                let all_msat = amount_msat + self.in_flight.get(link).unwrap_or(&0);
-                memory.refused(*link, all_msat - all_msat / 100, now_s);
+                // A probe that is back already may have been in the channel at that moment.
+                let others_msat = self.in_flight.get(link).unwrap_or(&0) + payment.rehearsal.proven_msat(link);
+                memory.refused(*link, payment.too_much_msat(amount_msat + others_msat), now_s);
             }
             (Lesson::Channel { may_return }, Some((link, _))) => memory.channel_failed(*link, may_return, now_s),
             (Lesson::Doubtful, Some((link, _))) => payment.barred.push(*link),

@@ -8,18 +8,23 @@ use zeroize::Zeroizing;
 use crate::{
     FastMap, Obstacle,
     failure::Failure,
-    map::{Link, Policy},
+    map::{Link, Policy, Tag},
     rehearsal::Rehearsal,
 };
 
 /// The price of risk for a first attempt.
 const RISK_PRICE_MSAT: f64 = 2000.0;
-const RISK_PRICE_SHARE: f64 = 0.0002;
+const RISK_PRICE_SHARE: f64 = 0.00005;
 /// How often a payment returns to channels that had too little money or no free slot.
 const EXTRA_ROUNDS: u32 = 2;
 /// A payment that has failed for this long has met more than a busy moment.
 const BUSY_MOMENT: Duration = Duration::from_secs(6);
 const LONG_DEADLINE: Duration = Duration::from_secs(60);
+/// So many peers of a node must report it offline.
+const WITNESSES: usize = 3;
+/// After this many failures, each further one widens the margin below a refused amount.
+const EXACT_FAILURES: u32 = 40;
+const MARGIN_PER_FAILURE: f64 = 0.005;
 /// After this many failed HTLCs, a payment only burdens the network.
 pub const MAX_FAILURES: u32 = 250;
 
@@ -58,6 +63,8 @@ pub struct Payment {
     pub obstacle: Option<Obstacle>,
     pub used_s: u64,
     time: Time,
+    /// The public channels whose far end was reported offline, and has not been reached since.
+    silent: Vec<Link>,
     pauses: u32,
     /// The age at which the next round begins.
     resumes: Option<Duration>,
@@ -81,7 +88,25 @@ impl Payment {
     /// Rises with each route, so a payment tries cheap routes before safe ones. A new leader knows only the age.
     pub fn risk_price_msat(&self, amount_msat: u64) -> f64 {
         let tries = f64::from(self.routes).max(self.time.age.as_secs_f64() / 2.0);
-        (1.0 + tries / 2.0).powi(2).min(50.0) * (RISK_PRICE_MSAT + RISK_PRICE_SHARE * amount_msat as f64)
+        (1.0 + tries).powi(2).min(200.0) * (RISK_PRICE_MSAT + RISK_PRICE_SHARE * amount_msat as f64)
+    }
+
+    /// Notes that the far end of a channel is offline. Returns whether enough of its peers say so to spare the others.
+    pub fn is_confirmed_offline(&mut self, link: Link) -> bool {
+        self.silent.retain(|other| (other.from, other.to) != (link.from, link.to));
+        self.silent.push(link);
+        self.silent.iter().filter(|other| other.to == link.to).count() >= WITNESSES
+    }
+
+    pub fn reached(&mut self, node: Tag) {
+        self.silent.retain(|link| link.to != node);
+    }
+
+    /// The least amount that a channel counts as refusing. Nearly the same amount is not worth another attempt, and ever
+    /// less so, or a dead end would take minutes.
+    pub fn too_much_msat(&self, refused_msat: u64) -> u64 {
+        let margin = (0.01 + f64::from(self.failures.saturating_sub(EXACT_FAILURES)) * MARGIN_PER_FAILURE).min(0.5);
+        refused_msat - (refused_msat as f64 * margin) as u64
     }
 
     pub fn advance(&mut self, time: Time) {

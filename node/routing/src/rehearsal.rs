@@ -19,7 +19,7 @@ pub struct Rehearsal {
     /// Each probe that has not ended, with its part.
     open: Vec<(Path, Path)>,
     /// The age of the payment when those left.
-    since: Duration,
+    since: Option<Duration>,
     is_given_up: bool,
 }
 
@@ -29,7 +29,9 @@ impl Rehearsal {
         let mut proven = std::mem::take(&mut self.proven);
         // Inside a blinded path, success and failure look the same.
         let Payee::Clear { node_id, route_hints, .. } = &query.params.payment_params.payee else { return Vec::new() };
-        if parts.len() < 2 || *node_id == query.payer || self.is_given_up || spare(time).is_zero() {
+        // Once probes have failed, real parts at the last moment would most likely get stuck.
+        let is_late = self.since.is_none() && time.left < PATIENCE;
+        if parts.len() < 2 || *node_id == query.payer || self.is_given_up || is_late {
             return Vec::new();
         }
         // A provider may open the payee's only channel on demand, for the invoice's hash alone.
@@ -52,8 +54,13 @@ impl Rehearsal {
                 None => self.proven.push(part.clone()),
             }
         }
-        self.since = time.age;
+        self.since = Some(time.age);
         self.open.iter().map(|(probe, _)| probe.clone()).collect()
+    }
+
+    /// The amount that the proven parts put on a link.
+    pub fn proven_msat(&self, link: &Link) -> u64 {
+        self.proven.iter().flat_map(Link::along).filter(|(other, _)| other == link).map(|(_, msat)| msat).sum()
     }
 
     pub fn awaits(&self, probe: &Path) -> bool {
@@ -70,7 +77,7 @@ impl Rehearsal {
     /// How much longer to wait for the probes.
     pub fn wait(&mut self, time: Time) -> Option<Duration> {
         self.open.first()?;
-        let wait = (self.since + PATIENCE).saturating_sub(time.age).min(time.left);
+        let wait = (self.since? + PATIENCE).saturating_sub(time.age).min(time.left);
         if wait.is_zero() {
             self.give_up();
             return None;
@@ -88,11 +95,6 @@ impl Rehearsal {
         self.distrust();
         self.open.clear();
     }
-}
-
-/// The last third of a payment's time is for real parts.
-fn spare(time: Time) -> Duration {
-    time.left.saturating_sub((time.age / 2).max(PATIENCE))
 }
 
 /// The part of a path that a probe can test. The peer behind a private channel could tell a probe from a payment, and a path

@@ -43,6 +43,7 @@ async fn we_get_through_where_lnd_does() -> Result<()> {
         stage.step("a blinded invoice", star.blinded()).await,
         stage.step("a payee that restarts", star.restart()).await,
         stage.step("a stranger's channel", star.stranger()).await,
+        stage.step("our own peer is away", star.peer_away()).await,
     ];
     let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     ensure!(errors.is_empty(), "{errors:?}");
@@ -120,6 +121,23 @@ impl Star {
         let blinded =
             async || invoice(&*stage.peer, json!({"value": 2000, "is_blinded": true, "blinded_path_config": hops}));
         self.we_pay(&stage.until("a blinded invoice", blinded, |_| true).await?).await.map(drop)
+    }
+
+    async fn peer_away(&self) -> Result<()> {
+        let (stage, invoice) = (&self.stage, self.stage.peer.invoice(5_000_000)?);
+        stage.peer.daemon().stop()?;
+        let status = async |retry_for: Option<Duration>| -> Result<v1::PaymentStatus> {
+            let (retry_for, wait) = (retry_for.map(duration), Some(duration(Duration::from_secs(3))));
+            let request = v1::PayInvoiceRequest { retry_for, wait, ..stage.ordered(&invoice).await? };
+            Ok(stage.api().await?.pay_invoice(request).await?.into_inner().status())
+        };
+        status(None).await?;
+        ensure!(stage.ended(&hash(&invoice)?).await?.status() == v1::PaymentStatus::Failed);
+        ensure!(status(Some(Duration::from_secs(600))).await? == v1::PaymentStatus::Pending);
+        stage.start_peer().await?;
+        let payment = stage.ended(&hash(&invoice)?).await?;
+        ensure!(payment.status() == v1::PaymentStatus::Succeeded, "{payment:?}");
+        Ok(())
     }
 
     async fn both_pay(&self, request: Value) -> Result<()> {

@@ -9,11 +9,12 @@ use std::{
     cell::RefCell,
     collections::VecDeque,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1, Signing, Verification};
 use holdfast_model::RoutingPolicy;
-use holdfast_routing::{Memory, Obstacle, Pathfinder, Query, Step, Time, Wishes};
+use holdfast_routing::{Map, Memory, Obstacle, Pathfinder, Query, Step, Time, Wishes};
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
     blinded_path::{
@@ -86,6 +87,14 @@ impl PaymentRouter {
     pub fn pathfinder(&self) -> MutexGuard<'_, Pathfinder> {
         // It holds only estimates, so a half-finished update does no harm.
         self.pathfinder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Copies the graph if the last copy expires `within` this time, so that no payment does that under the commit mutex.
+    pub fn renew_map(&self, within: Duration) {
+        if self.pathfinder().map.expires_within(within) {
+            let map = Arc::new(Map::of(&self.graph.read_only()));
+            self.pathfinder().map = map;
+        }
     }
 
     /// The next route of a payment, or without an id, the first route of a new one. `channels` are our usable ones.

@@ -219,6 +219,7 @@ async fn keep_gossip(router: Arc<Router>, mut saver: Saver) {
             next_prune = Instant::now() + PRUNE;
             block_in_place(|| router.graph.remove_stale_channels_and_tracking());
         }
+        block_in_place(|| router.renew_map(2 * tick.period()));
         block_in_place(|| router.pathfinder().prune(unix_now()));
         saver.save(&router.graph, || router.pathfinder().memory.encode()).await;
     }

@@ -76,6 +76,7 @@ fn compare(graph: &Network, names: &str, is_lopsided: bool, sat: u64, count: u64
             is_away(payee) || network.nodes[payee].incoming.iter().all(|at| is_away(network.sides[*at].from));
         for (name, payer, trials) in &mut payers {
             network.swaps_channels = *name == "lnd";
+            payer.renew_map();
             let trial = Trial { outcome: pay(network, payer, &invoice), is_possible, is_offline };
             if is_possible && !trial.is_paid() && payer.pathfinder().is_some() {
                 let Outcome { attempts, took, obstacle, .. } = trial.outcome;

@@ -86,6 +86,21 @@ fn a_payee_that_stays_away_fails_later_payments_at_once() {
 }
 
 #[test]
+fn a_node_that_is_offline_is_not_tried_through_each_of_its_peers() {
+    let mut network = Network::default();
+    for peer in OTHER..OTHER + 20 {
+        network.open(US, peer, 500_000);
+        network.open(peer, PAYEE, 500_000);
+    }
+    network.nodes[PAYEE].away = 0..u64::MAX;
+    let mut payer = Payer::ours(&network, &[]);
+    send(&mut network, &mut payer, 20_000);
+    assert_eq!(send(&mut network, &mut payer, 20_000).attempts, 3);
+    network.nodes[PAYEE].away = 0..0;
+    assert!(send(&mut network, &mut payer, 20_000).is_paid());
+}
+
+#[test]
 fn every_failure_is_routed_around_and_none_outlasts_its_cause() {
     for code in (0..16_u16).flat_map(|flags| (0..26).map(move |number| flags << 12 | number)) {
         if code > 1 && failure::name(code).starts_with("0x") {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use holdfast_routing::{Memory, Obstacle, Pathfinder, Query, Report, Step, Time, Wishes};
+use holdfast_routing::{Map, Memory, Obstacle, Pathfinder, Query, Report, Step, Time, Wishes};
 use lightning::{
     ln::channelmanager::PaymentId,
     routing::{
@@ -58,9 +58,20 @@ impl Payer {
         if let Router::Ours(pathfinder) = &mut self.router { Some(pathfinder) } else { None }
     }
 
-    /// Keeps only the stored memory.
+    /// The node does this in the background.
+    pub fn renew_map(&mut self) {
+        if let Router::Ours(pathfinder) = &mut self.router
+            && pathfinder.map.expires_within(Duration::from_secs(10))
+        {
+            pathfinder.map = Arc::new(Map::of(&self.graph.read_only()));
+        }
+    }
+
+    /// Keeps only the stored memory, and the graph.
     pub fn take_over(&mut self, stored: &[u8]) {
-        self.router = Router::Ours(Box::new(Pathfinder::new(Memory::decode(stored).unwrap(), BTreeSet::new())));
+        let pathfinder = self.pathfinder().unwrap();
+        let last = std::mem::replace(pathfinder, Pathfinder::new(Memory::decode(stored).unwrap(), BTreeSet::new()));
+        pathfinder.map = last.map;
     }
 
     pub fn quote(&mut self, network: &Network, params: &RouteParameters, wishes: &Wishes) -> Option<(Route, f64)> {

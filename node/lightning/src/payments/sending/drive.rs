@@ -237,7 +237,8 @@ impl Payments {
                 Next::Wait(Duration::ZERO)
             }
             Ok(Some(Step::Wait(pause))) => {
-                entry.failure = FailureReason::NoRoute;
+                let has_no_route = self.router.pathfinder().obstacle(id).is_some();
+                entry.failure = if has_no_route { FailureReason::NoRoute } else { FailureReason::Timeout };
                 Next::Wait(pause)
             }
             Ok(Some(Step::Stuck)) | Err(NotSent::NoRoute) => self.without_route(entry, peers, time),
@@ -251,7 +252,7 @@ impl Payments {
         let paths = std::mem::take(&mut entry.probes);
         let probe = entry.record.probe.filter(|_| is_approved && self.may_act() && self.calls.must_sign().is_ok());
         if probe.is_some_and(|probe| self.send_probes(id, PaymentId(probe), paths).is_ok()) {
-            entry.place = None;
+            entry.handed_over();
             self.calls.queue().wake();
             return Next::Wait(LONGEST_PAUSE);
         }
