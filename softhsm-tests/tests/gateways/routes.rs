@@ -34,6 +34,7 @@ async fn failures_name_their_hop_and_are_remembered(scene: &Scene, rest: &Rest) 
     let probe = json!({ "payment_hash": BASE64_STANDARD.encode(secret().1), "route": found["routes"][0] });
     let arrived = json!({ "code": "INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS", "failure_source_index": 2 });
     assert_eq!(rest.ok(SEND, probe).await?["failure"], arrived);
+    let probed = rest.ok(&query, detour.clone()).await?;
     let (mut stingy, refused) = (request.clone(), json!({ "code": "FEE_INSUFFICIENT", "failure_source_index": 1 }));
     stingy["route"]["total_amt_msat"] = 7_000_000.into();
     assert_eq!(rest.ok(SEND, stingy).await?["failure"], refused);
@@ -43,7 +44,7 @@ async fn failures_name_their_hop_and_are_remembered(scene: &Scene, rest: &Rest) 
     assert_eq!(rest.call(&query, detour.clone()).await?.1["message"], "unable to find a path to destination");
     rest.ok("POST /v2/router/mc/reset", json!({})).await?;
     let forgotten = rest.ok(&query, detour).await?;
-    assert!(forgotten["success_prob"].as_f64() < found["success_prob"].as_f64(), "{forgotten} after {found}");
+    assert!(forgotten["success_prob"].as_f64() < probed["success_prob"].as_f64(), "{forgotten} after {probed}");
     for (field, value) in
         [("/total_amt_msat", 1), ("/total_time_lock", 1), ("/total_time_lock", 9999), ("/hops/0/chan_id", 0)]
     {
