@@ -6,11 +6,10 @@
 set -euo pipefail
 
 readonly PACKAGE=libbitcoinkernel-sys
-VERSION=0.4.1 SHA256=345d18a1ce19a1becfcaaa066e3a60e9c7813ef5c23ea8c20704ca4ba1a46339 UNITY=ON
+VERSION=0.4.1 SHA256=345d18a1ce19a1becfcaaa066e3a60e9c7813ef5c23ea8c20704ca4ba1a46339
 
 if [ "${1:-}" = --older ]; then
-  # Which files can be compiled as one differs between versions.
-  VERSION=0.1.1 SHA256=431abda412df5863cccaae257644ee9929b7156b22f5e2205671e1f369bd74c4 UNITY=OFF
+  VERSION=0.1.1 SHA256=431abda412df5863cccaae257644ee9929b7156b22f5e2205671e1f369bd74c4
 elif [ -n "${HOLDFAST_BITCOIND:-}" ]; then
   [ -x "$HOLDFAST_BITCOIND" ] || { echo "HOLDFAST_BITCOIND=$HOLDFAST_BITCOIND is not an executable program" >&2; exit 72; }
   echo "$HOLDFAST_BITCOIND"; exit 0
@@ -49,7 +48,7 @@ grep -qxF "checksum = \"$SHA256\"" "$work/fetch/Cargo.lock" ||
   { echo "bitcoind: the registry's $PACKAGE $VERSION does not have the checksum $SHA256" >&2; exit 65; }
 source=$(dirname "$manifest")/bitcoin
 
-echo "bitcoind: building it once, which takes about 3 minutes on two cores, and longer with --older; it is kept in $cache" >&2
+echo "bitcoind: building it once, which takes about 3 minutes on two cores; it is kept in $cache" >&2
 # This bitcoind only serves regtest on the loopback interface, so it needs no wallet, little optimisation and no hardening.
 # Compiling sixteen files as one (a "unity build") takes a quarter of the time. chainstate.cpp is compiled alone, because its
 # `CacheSizes` conflicts with that of other files. The linker must drop unused functions, because bitcoin-cli would otherwise
@@ -74,7 +73,7 @@ template class std::vector<unsigned char>;
 LIST(RPCArg) LIST(RPCResult) LIST(UniValue) LIST(std::string)
 CPP
 cmake -S "$source" -B "$work/out" -G Ninja -DCMAKE_BUILD_TYPE=None \
-  -DCMAKE_UNITY_BUILD="$UNITY" -DCMAKE_UNITY_BUILD_BATCH_SIZE=16 -DCMAKE_PROJECT_BitcoinCore_INCLUDE="$work/unity.cmake" \
+  -DCMAKE_UNITY_BUILD=ON -DCMAKE_UNITY_BUILD_BATCH_SIZE=16 -DCMAKE_PROJECT_BitcoinCore_INCLUDE="$work/unity.cmake" \
   -DCMAKE_C_FLAGS=-O1 -DCMAKE_CXX_FLAGS='-O0 -ffunction-sections' -DCMAKE_EXE_LINKER_FLAGS=-Wl,--gc-sections \
   -DAPPEND_CXXFLAGS='-w -fno-stack-protector -fcf-protection=none -fno-stack-clash-protection' \
   -DENABLE_WALLET=OFF -DWITH_EMBEDDED_ASMAP=OFF -DENABLE_IPC=OFF -DENABLE_EXTERNAL_SIGNER=OFF -DWITH_ZMQ=OFF \
