@@ -72,24 +72,31 @@ impl Purse {
 
     /// The confirmed coins that stay for claims, smallest first.
     pub(crate) fn held(&self) -> Vec<Usable> {
-        cover(self.counted().filter(Usable::is_confirmed).collect(), self.reserve.confirmed)
+        cover(self.counted(), Usable::is_confirmed, self.reserve.confirmed)
     }
 
     /// The coins that selection leaves alone: the held ones, and those that will replace them when they confirm.
     pub(crate) fn set_aside(&self) -> BTreeSet<OutPoint> {
-        let handy = self.handy().collect();
-        self.held().iter().chain(&cover(handy, self.reserve.total)).map(|coin| coin.outpoint).collect()
+        self.held().iter().chain(&cover(self.handy(), |_| true, self.reserve.total)).map(|coin| coin.outpoint).collect()
     }
 
     /// Refuses a transaction that takes these coins and gives `returned` back, unless the reserve stays.
     pub(crate) fn keeps(&self, taken: &BTreeSet<OutPoint>, returned: Amount) -> Result<(), WalletError> {
         let is_left = |coin: &Usable| !taken.contains(&coin.outpoint);
+        // The largest coins usually settle it, which saves a large wallet several passes.
+        let (enough, mut found) = (self.reserve.total.max(self.reserve.confirmed), Amount::ZERO);
+        for coin in self.counted().iter().rev().filter(|coin| coin.is_confirmed() && is_left(coin)) {
+            found += coin.value;
+            if found >= enough {
+                return Ok(());
+            }
+        }
         let left = self.coins.iter().filter(|coin| is_left(coin)).map(|coin| coin.value).sum::<Amount>() + returned;
         // A wallet below its reserve may still make a transaction that takes nothing more out of it.
         if left < self.reserve.total.min(self.value()) {
             return Err(WalletError::Reserve { left, reserve: self.reserve.total });
         }
-        let confirmed: Vec<Usable> = self.counted().filter(Usable::is_confirmed).collect();
+        let confirmed: Vec<Usable> = self.counted().iter().copied().filter(Usable::is_confirmed).collect();
         let confirmed_left: Amount = confirmed.iter().filter(|coin| is_left(coin)).map(|coin| coin.value).sum();
         if confirmed_left >= self.reserve.confirmed.min(sum(&confirmed)) {
             return Ok(());
@@ -104,7 +111,8 @@ impl Purse {
     /// behind without leaving much more.
     pub(crate) fn to_separate(&self, taken: &BTreeSet<OutPoint>, change: Amount) -> Option<Amount> {
         let stays = |coin: &Usable| !taken.contains(&coin.outpoint);
-        let missing = self.reserve.total.checked_sub(self.handy().filter(stays).map(|coin| coin.value).sum())?;
+        let missing =
+            self.reserve.total.checked_sub(self.handy().iter().copied().filter(stays).map(|coin| coin.value).sum())?;
         (missing > Amount::ZERO && !self.is_handy(change)).then(|| missing.max(self.reserve.least_coin))
     }
 
@@ -122,19 +130,20 @@ impl Purse {
         value <= self.reserve.total * 2
     }
 
-    fn handy(&self) -> impl Iterator<Item = Usable> {
-        self.counted().take_while(|coin| self.is_handy(coin.value))
+    fn handy(&self) -> &[Usable] {
+        let counted = self.counted();
+        &counted[..counted.partition_point(|coin| self.is_handy(coin.value))]
     }
 
-    fn counted(&self) -> impl Iterator<Item = Usable> {
-        self.coins[self.coins.partition_point(|coin| coin.value < self.reserve.least_coin)..].iter().copied()
+    fn counted(&self) -> &[Usable] {
+        &self.coins[self.coins.partition_point(|coin| coin.value < self.reserve.least_coin)..]
     }
 }
 
 /// Chooses coins that cover `amount` with a small surplus, or all if they do not cover it. `coins` are sorted by value.
-fn cover(coins: Vec<Usable>, amount: Amount) -> Vec<Usable> {
+fn cover(coins: &[Usable], may_take: impl Fn(&Usable) -> bool, amount: Amount) -> Vec<Usable> {
     let (mut small, mut total) = (Vec::new(), Amount::ZERO);
-    for coin in &coins {
+    for coin in coins.iter().filter(|coin| may_take(coin)) {
         if total >= amount {
             break;
         }
@@ -146,7 +155,7 @@ fn cover(coins: Vec<Usable>, amount: Amount) -> Vec<Usable> {
         total -= if is_needed { Amount::ZERO } else { coin.value };
         is_needed
     });
-    match coins.into_iter().find(|coin| coin.value >= amount) {
+    match coins[coins.partition_point(|coin| coin.value < amount)..].iter().copied().find(may_take) {
         Some(single) if single.value <= total => vec![single],
         _ => small,
     }

@@ -172,18 +172,18 @@ fn pay<'a>(purse: &Purse, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Resul
 /// [`Purse::keeps`] decides about that.
 fn select<'a>(purse: &Purse, draft: Draft<'a>) -> Result<Plan<'a>, WalletError> {
     let set_aside = purse.set_aside();
-    let free = purse.those(|coin| !set_aside.contains(&coin.outpoint));
-    let within = |longest| draft.choose(&Vec::from_iter(free.iter().copied().filter(|coin| coin.cluster <= longest)));
+    let free = |longest: usize| purse.those(|coin| coin.cluster <= longest && !set_aside.contains(&coin.outpoint));
+    let within = |longest| draft.choose(&free(longest));
     let plan = match within(RELAYED_CLUSTER) {
         Ok(best) if best.coins.iter().all(Usable::is_confirmed) => Ok(best),
         Ok(best) => {
             Ok(within(0).ok().filter(|plan| plan.coins.len() <= best.coins.len() + EXTRA_COINS).unwrap_or(best))
         }
         Err(_) => {
-            draft.choose(&free).or_else(|_| draft.choose(&not_held(purse))).or_else(|_| draft.choose(&purse.coins))
+            within(usize::MAX).or_else(|_| draft.choose(&not_held(purse))).or_else(|_| draft.choose(&purse.coins))
         }
     }?;
-    if plan.coins.len() > EXTRA_COINS + 1 { unless_waiting_pays(purse, plan, free) } else { Ok(plan) }
+    if plan.coins.len() > EXTRA_COINS + 1 { unless_waiting_pays(purse, plan, free(usize::MAX)) } else { Ok(plan) }
 }
 
 /// Compares a plan that takes many coins with those that the next block would allow.

@@ -148,8 +148,8 @@ pub enum WalletError {
     Load(#[from] Box<bdk_wallet::LoadError>),
     #[error("the wallet in the database is empty")]
     Empty,
-    #[error("cannot start the wallet at the tip of the chain: {0}")]
-    Birthday(#[from] bdk_wallet::chain::local_chain::CannotConnectError),
+    #[error("cannot add the block to the wallet's chain: {0}")]
+    Chain(#[from] bdk_wallet::chain::local_chain::CannotConnectError),
     #[error("cannot build the transaction: {0}")]
     Build(#[from] bdk_wallet::error::CreateTxError),
     #[error("the transaction is not fully signed: {0}")]
