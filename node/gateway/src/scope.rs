@@ -172,14 +172,17 @@ impl Scoped<'_> {
         if found.direction() != PaymentDirection::Outbound {
             return Err(self.unknown());
         }
-        // Not NOT_FOUND, after which a client refunds: it may have sent this payment before its token had a scope.
-        if request.direction() == PaymentDirection::Outbound
-            || !self.owns((OwnedKind::Invoice, found.payment_id)).await?
+        if request.direction() != PaymentDirection::Outbound
+            && self.owns((OwnedKind::Invoice, found.payment_id.clone())).await?
         {
-            return Err(Status::permission_denied(format!("this payment was sent outside the scope {}", self.scope)));
+            request.set_direction(PaymentDirection::Inbound);
+            return decode(self.call.unscoped("GetPayment", encode(&request)).await?);
         }
-        request.set_direction(PaymentDirection::Inbound);
-        decode(self.call.unscoped("GetPayment", encode(&request)).await?)
+        // A client refunds after NOT_FOUND, and it may have sent this payment before its token had a scope.
+        Err(match found.status() {
+            v1::PaymentStatus::Failed => self.unknown(),
+            _ => Status::permission_denied(format!("this payment was sent outside the scope {}", self.scope)),
+        })
     }
 
     /// Keeps the items that are the scope's, and those that are nobody's.

@@ -64,6 +64,13 @@ pub async fn clients_are_kept_apart(scene: &Scene, gateway: &Gateway) -> Result<
         assert_eq!(lists.each_ref().map(|list| list[items].as_array().unwrap().len()), lengths, "{path}: {lists:?}");
     }
 
+    let invoice = scene.alice().invoice(9000, "more than the token allows").await?;
+    let limited = Rest::with_role(gateway, "spend", &["--scope", "shop", "--max-payment", "1sat"])?;
+    assert_eq!(limited.call("POST /v2/router/send", json!({ "payment_request": invoice })).await?.0, 403);
+    let path = format!("/holdfast/v1/payment?payment_id={}", super::tracking::hash(&invoice));
+    assert_eq!(shop.get(&path).await?["status"], "PAYMENT_STATUS_FAILED");
+    assert_eq!(mint.call(&format!("GET {path}"), Value::Null).await?.0, 404);
+
     for address in &addresses[1..3] {
         let address = address.parse::<Address<_>>()?.require_network(Network::Regtest)?;
         scene.bitcoind().pay(&[(address, Amount::from_sat(30_000))]).await?;

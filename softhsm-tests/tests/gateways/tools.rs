@@ -60,7 +60,7 @@ async fn a_policy_reaches_the_peer_and_outlives_the_leader(scene: &Scene, rest: 
     let point = json!({ "funding_txid_str": txid, "output_index": index });
     let set = async |ppm: u32, max_msat: i64| {
         let request = json!({ "chan_point": point, "fee_rate_ppm": ppm, "time_lock_delta": 80, "max_htlc_msat": max_msat, "inbound_fee": {} });
-        anyhow::Ok(rest.ok("POST /v1/chanpolicy", request).await?["failed_updates"][0]["reason"].take())
+        anyhow::Ok(rest.ok("POST /v1/chanpolicy", request).await?["failed_updates"][0]["reason"].clone())
     };
     assert_eq!(set(11, channel.max_forward_msat).await?, Value::Null);
     assert_eq!(set(12, i64::MAX).await?, "UPDATE_FAILURE_INVALID_PARAMETER");

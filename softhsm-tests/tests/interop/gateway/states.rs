@@ -158,7 +158,7 @@ impl Both<'_> {
             self.agree("a channel has closed").await?;
         }
         let closing = self.pending("pending_force_closing_channels").await?;
-        let sweeps = async || Ok(self.ours.get("/v2/wallet/sweeps/pending").await?["pending_sweeps"][0].take());
+        let sweeps = async || Ok(self.ours.get("/v2/wallet/sweeps/pending").await?["pending_sweeps"][0].clone());
         self.stage.mine(u32::try_from(number(&closing["blocks_til_maturity"]) - 1)?).await?;
         ensure!(sweeps().await?.is_null());
         self.stage.mine(1).await?;
@@ -168,7 +168,7 @@ impl Both<'_> {
     }
 
     async fn pending(&self, list: &str) -> Result<Value> {
-        let first = async || Ok(self.ours.get("/v1/channels/pending").await?[list][0].take());
+        let first = async || Ok(self.ours.get("/v1/channels/pending").await?[list][0].clone());
         self.stage.until(list, first, Value::is_object).await
     }
 

@@ -9,8 +9,9 @@ use holdfast_proto::{
         Word,
         v1::{self, FailureReason},
     },
+    scope::Scope,
 };
-use lightning::types::payment::PaymentSecret;
+use lightning::{sign::EntropySource, types::payment::PaymentSecret};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
@@ -170,6 +171,7 @@ impl Payments {
                 if let (Err(_), Some(key)) = (&stepped, record.key) {
                     self.accepted.gateways.deny(Subject::Key(&key));
                     queue.effect(Effect::KeyReleased { key });
+                    self.keep_in_scope(outgoing);
                 }
                 // Under the mutex, or the commit may have begun, and this would request another one.
                 (stepped.map(|()| Some(over)), self.calls.committed())
@@ -248,6 +250,17 @@ impl Payments {
         let reason = if matches!(error, Error::Refused { .. }) { FailureReason::Refused } else { FailureReason::Other };
         let (status, failure, obstacle) = (PaymentStatus::Failed, Some(reason.word()), stored_refusal(error));
         self.calls.queue().effect(Effect::Payment(PaymentChange { status, failure, obstacle, ..outgoing.row.clone() }));
+        self.keep_in_scope(outgoing);
+    }
+
+    /// A refusal leaves the caller's key unused, so another one records whose failed payment this is. It is random, because
+    /// a key that a client has taken would fail the commit.
+    fn keep_in_scope(&self, outgoing: &Outgoing) {
+        let Some(key) = &outgoing.key else { return };
+        let Some(scope) = Scope::of_key(&key.key) else { return };
+        let random = hex::encode(self.keys.get_secure_random_bytes());
+        let key = Key { key: format!("{}refused:{random}", scope.prefix(v1::OwnedKind::Spend)), ..key.clone() };
+        self.calls.queue().effect(key.stands_for(outgoing.row.payment_id));
     }
 
     /// Waits until the row of this payment shows the calls that have reached the node.
