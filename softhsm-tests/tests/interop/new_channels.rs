@@ -23,7 +23,10 @@ async fn p7_a_new_channel_with_lnd_survives_an_early_close_and_reorganisations()
     stage.step("the channel is usable", stage.carries(0)).await?;
     stage.step("we pay", stage.send(100_000_000)).await?;
     stage.carries(0).await?;
-    stage.step("the peer pays", stage.receive(10_000_000)).await?;
+    // LND calls a channel active a moment before its router knows it.
+    stage
+        .step("the peer pays", stage.until("a first payment", async || stage.receive(10_000_000).await, |_| true))
+        .await?;
     stage.carries(0).await?;
 
     stage.ok(&close);

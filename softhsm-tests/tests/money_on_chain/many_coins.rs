@@ -30,7 +30,7 @@ async fn p2_small_coins_fund_a_channel_once_they_are_merged() {
     let merged = scene.ok(&merge);
     let tx = scene.unconfirmed_transaction("the consolidation").await.unwrap();
     assert_eq!((tx.input.len(), tx.output[0].value.to_sat()), (100, 300_000 - 13_684));
-    let unordered = scene.signer().metric("holdfast_signer_fees_today_sat").await.unwrap();
+    let unordered = scene.signer().metric("fees_today_sat").await.unwrap();
     assert_eq!(unordered, Some(0.0), "the order pays the fee");
     scene.mine(1).await.unwrap();
 
