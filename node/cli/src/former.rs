@@ -112,6 +112,11 @@ impl Line {
                 line.words.remove(next);
                 Some(["leader", "show"])
             }
+            ("policy", next)
+                if next.as_ref().is_none_or(|(_, word)| ["key", "show", "set", "help"].contains(&word.as_str())) =>
+            {
+                None
+            }
             ("payments", Some((_, hash))) if is_hex(&hash, 64) => Some(["payment", "show"]),
             (typed, _) => MOVED.iter().find(|(former, _)| *former == typed).map(|(_, today)| *today),
         };
