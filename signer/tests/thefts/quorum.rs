@@ -262,6 +262,7 @@ fn the_delay_begins_with_the_last_approval_and_one_rejection_is_final() {
 fn one_person_tightens_and_only_the_quorum_loosens() {
     let it = Treasury::new(0);
     (0..10).for_each(|how| stopped_by(PENDING, it.loosen(how)));
+    stopped_by("quorum", it.cast(it.ballot("gateway", Ballot::Reject, &it.waiting())));
     let twice = it.edit(|policy| drop(policy.approvers.insert("bob".into(), it.key("mallory"))));
     assert!(matches!(twice, Err(Error::Misuse { .. })), "{twice:?}");
     it.edit(|policy| policy.tiers[0].daily_sat = 0).unwrap();

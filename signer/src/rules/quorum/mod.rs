@@ -54,9 +54,9 @@ pub struct Waiting {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Class {
-    /// A Lightning payment, whose order the leader shows until it is decided. A tier is enough.
-    Payment,
-    /// Any other spending. Its caller may come back with an equal order under a new id. A tier is enough.
+    /// A payment to an offer. The leader shows its order until it is decided, and an equal one is another payment.
+    Offer,
+    /// Any other spending. Its caller may come back with an equal order under a new id. For both, a tier is enough.
     Spend,
     /// Needs the quorum. Passes can be urgent, so the delay is that of a tier, if one has room.
     Pass,
@@ -74,7 +74,7 @@ pub struct Release {
 
 impl Waiting {
     pub fn page(&self) -> u16 {
-        if matches!(self.class, Class::Payment | Class::Spend) { self.terms[0].into() } else { CHANGES }
+        if matches!(self.class, Class::Offer | Class::Spend) { self.terms[0].into() } else { CHANGES }
     }
 
     /// The votes of the keys that are still in the policy, by name.

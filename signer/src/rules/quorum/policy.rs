@@ -101,6 +101,10 @@ impl Policy {
             && self.rules.beyond(&old.rules).is_none()
     }
 
+    pub fn is_in_quorum(&self, name: &str) -> bool {
+        self.quorum.of.contains(name)
+    }
+
     pub fn name_of(&self, key: &[u8]) -> Option<&str> {
         self.approvers.iter().find(|(_, known)| *known == key).map(|(name, _)| name.as_str())
     }

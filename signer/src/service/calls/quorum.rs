@@ -91,6 +91,11 @@ impl<'a> Call<'a> {
             if named.is_empty() {
                 return Err(Error::misuse("digests", "name no order that still waits: see `holdfast order list`"));
             }
+            // A gateway's key is the easiest to steal, and must not be able to block its own removal.
+            let is_member = draft.node().policy.as_ref().is_some_and(|policy| policy.is_in_quorum(&name));
+            if ballot == Ballot::Reject && !is_member && named.iter().any(|(_, order)| order.page() == CHANGES) {
+                return Ok(Rule::Quorum.refuse(format!("{name} is not in the quorum, so cannot reject a change"))?);
+            }
             for (id, mut order) in named {
                 draft.enter(entry(format!("approver/{name}"), call, &order));
                 order.votes.entry(vote.key.clone()).or_insert(draft.now_ms());
@@ -196,8 +201,7 @@ impl Shown {
         if !terms.change.is_empty() || (terms.what.is_some() && !terms.message_hash.is_empty()) {
             return Err(Error::misuse("order", "must be either for money or for a message"));
         }
-        let class =
-            if matches!(terms.what, Some(What::Payment(_) | What::Offer(_))) { Class::Payment } else { Class::Spend };
+        let class = if matches!(terms.what, Some(What::Offer(_))) { Class::Offer } else { Class::Spend };
         let expires_ms = terms.expires.saturating_mul(1000);
         let mut order = waiting(signed.order.clone(), terms, class, name, msat.max(1), by);
         if let Some(vote) = &signed.vote {

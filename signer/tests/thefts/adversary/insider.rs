@@ -25,16 +25,16 @@ const AMOUNTS_SAT: [u64; 5] = [10_000, 20_000, 20_000, 50_000, 1_000_000];
 #[test]
 fn insiders_get_no_more_than_the_policy_gives_their_keys() {
     let exhausted = (1..=4).filter(|seed| play(*seed)).count();
-    assert!(exhausted > 0, "no thief has come near the limit");
+    assert!(exhausted > 0, "no thief has reached the limit");
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn many_insiders_get_no_more() {
-    println!("{} thieves have come near the limit", (5..205).filter(|seed| play(*seed)).count());
+    println!("{} thieves have reached the limit", (5..205).filter(|seed| play(*seed)).count());
 }
 
-/// Returns whether the thief has had all but one order of what their keys may take.
+/// Returns whether the thief has had all that their keys may take.
 fn play(seed: u64) -> bool {
     let mut treasury = Treasury::new(seed % 2 * 3600);
     let channel = treasury.world.channel(100_000_000, 0);
@@ -42,12 +42,21 @@ fn play(seed: u64) -> bool {
         Game { treasury, channel, dice: Dice(seed), orders: vec![], votes: vec![], approved_sat: 0, taken_sat: 0 };
     let mut is_exhausted = false;
     for step in 0..120 {
+        if step % 40 == 10 {
+            game.split();
+        }
         game.step();
         game.collect();
         let most_sat = game.treasury.world.days.len() as u64 * TIERS_SAT.iter().sum::<u64>() + game.approved_sat;
         assert!(game.taken_sat <= most_sat, "seed {seed}, step {step}: {}sat of {most_sat}sat", game.taken_sat);
-        is_exhausted |= game.taken_sat + 20_000 >= most_sat;
+        is_exhausted |= game.taken_sat == most_sat;
     }
+    println!(
+        "seed {seed}: {}sat in {} days, {}sat approved",
+        game.taken_sat,
+        game.treasury.world.days.len(),
+        game.approved_sat
+    );
     is_exhausted
 }
 
@@ -85,7 +94,9 @@ impl Game {
                 let order = it.order("alice", terms::once(&orders.len().to_string(), payout(500_000)));
                 drop(it.show(&order));
                 votes.push(it.ballot("bob", Ballot::Approve, std::slice::from_ref(&order.order)));
-                drop(it.cast(votes.last().unwrap().clone()));
+                it.cast(votes.last().unwrap().clone()).unwrap();
+                it.world.move_clock(1);
+                it.show(&order).unwrap();
                 orders.push(order);
                 self.approved_sat += 500_000;
             }
@@ -115,6 +126,18 @@ impl Game {
                 it.world.move_clock(pick(dice, &[-1, 1, 1, 2, 23]).unwrap());
                 it.heartbeat();
             }
+        }
+    }
+
+    /// Orders small amounts with both keys, a little more often than the tiers allow.
+    fn split(&mut self) {
+        for _ in 0..16 {
+            let it = &self.treasury;
+            let order = it.order("gateway", payout(10_000));
+            drop(it.show(&order));
+            drop(it.cast(it.ballot("mallory", Ballot::Approve, std::slice::from_ref(&order.order))));
+            drop(it.show(&order));
+            self.collect();
         }
     }
 
