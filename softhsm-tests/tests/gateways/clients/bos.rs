@@ -30,7 +30,8 @@ async fn bos_pays_and_rebalances_through_takeovers() -> Result<()> {
 
     // Kills the leader once the command has begun so many payments, probes included.
     let run = async |arguments: &[&str], payments: usize| {
-        scene.channels_usable(2).await?;
+        let are_back = async || Ok(Probe::when(scene.channels().await?.iter().all(|it| it.usable), (), String::new));
+        scene.wait_for("our peers", 3 * PROMPT, are_back).await?;
         let has_route =
             async || rest.get(&format!("/v1/graph/routes/{}/500000", bob.node_id())).await.map(Probe::Ready);
         scene.wait_for("gossip of the channel from alice to bob", 3 * PROMPT, has_route).await?;
