@@ -17,6 +17,7 @@ mod payment;
 mod plan;
 mod rehearsal;
 mod search;
+mod stored;
 mod view;
 
 pub use self::{

@@ -53,12 +53,20 @@ impl Link {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
+    #[serde(with = "Fees")]
     pub fees: RoutingFees,
     pub cltv_delta: u16,
     pub min_msat: u64,
     pub max_msat: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "RoutingFees")]
+struct Fees {
+    base_msat: u32,
+    proportional_millionths: u32,
 }
 
 impl Policy {

@@ -1,6 +1,6 @@
 //! Remembers how payments and probes have fared, and estimates from that whether a channel can carry an amount.
 
-use std::{cmp::Reverse, hash::Hash};
+use std::{cmp::Reverse, collections::BTreeSet, hash::Hash};
 
 use lightning::routing::router::Path;
 use secp256k1::PublicKey;
@@ -29,6 +29,13 @@ pub struct Memory {
     payees: FastMap<Vec<u8>, Payee>,
     /// Counts the failures. Unlike the clock, it says for certain which of them belong to a round.
     pub(crate) serial: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Excerpt {
+    links: Vec<(Link, Channel)>,
+    nodes: Vec<(Tag, Node)>,
+    serial: u64,
 }
 
 /// The point of view of one search.
@@ -120,6 +127,31 @@ impl Memory {
             let payee = self.payees.entry(hop.pubkey.serialize().into()).or_default();
             (payee.payments, payee.paid_s) = (payee.payments + 1, now_s);
             payee.amount_msat = path.final_value_msat().max(payee.amount_msat / 4 * 3);
+        }
+    }
+
+    /// All that is known about these channels and their nodes.
+    pub(crate) fn excerpt(&self, links: &[Link]) -> Excerpt {
+        let nodes: BTreeSet<_> = links.iter().flat_map(|link| [link.from, link.to]).collect();
+        Excerpt {
+            links: links.iter().filter_map(|link| Some((*link, *self.links.get(link)?))).collect(),
+            nodes: nodes.into_iter().filter_map(|node| Some((node, *self.nodes.get(&node)?))).collect(),
+            serial: self.serial,
+        }
+    }
+
+    /// Keeps the newer one of two observations.
+    pub(crate) fn merge(&mut self, excerpt: Excerpt) {
+        self.serial = self.serial.max(excerpt.serial);
+        for (link, channel) in excerpt.links {
+            if self.links.get(&link).is_none_or(|known| known.used_s <= channel.used_s) {
+                self.links.insert(link, channel);
+            }
+        }
+        for (tag, node) in excerpt.nodes {
+            if self.nodes.get(&tag).is_none_or(|known| known.used_s <= node.used_s) {
+                self.nodes.insert(tag, node);
+            }
         }
     }
 

@@ -17,8 +17,8 @@ use crate::{
     failure::{self, Failure},
     lesson::Lesson,
     map::{Link, Map, tag},
-    memory::{Memory, Moment},
-    payment::{Attempt, MAX_FAILURES, Payment, Time},
+    memory::{Excerpt, Memory, Moment},
+    payment::{Attempt, MAX_FAILURES, Payment, Time, VERSION},
     search::Search,
     view::{Query, View, Wishes},
 };
@@ -103,6 +103,32 @@ impl Pathfinder {
         found
     }
 
+    /// What the next leader needs to go on with a payment. It has what the payment has taught, because the stored memory
+    /// is seconds behind. Empty while the payment has met no trouble.
+    pub fn progress(&self, id: PaymentId) -> Vec<u8> {
+        let Some(payment) = self.payments.get(&id).filter(|it| it.failures > 0 || it.rehearsal.has_begun) else {
+            return Vec::new();
+        };
+        let probe = payment.attempts.iter().find(|it| it.is_probe).map(|it| it.hash.0);
+        postcard::to_allocvec(&(VERSION, payment, self.memory.excerpt(&payment.tried), probe)).unwrap_or_default()
+    }
+
+    /// Takes over a payment with these parts in flight. If its progress does not parse, it learns anew.
+    pub fn resume(&mut self, id: PaymentId, progress: &[u8], hash: PaymentHash, parts: Vec<Path>, now_s: u64) {
+        let mut htlcs: Vec<_> = parts.into_iter().map(|path| (hash, path)).collect();
+        let stored = postcard::from_bytes::<(u8, Payment, Excerpt, Option<[u8; 32]>)>(progress);
+        if let Ok((VERSION, mut payment, excerpt, probe)) = stored {
+            match probe.map(PaymentHash) {
+                Some(hash) => htlcs.extend(payment.rehearsal.open.iter().map(|path| (hash, path.clone()))),
+                None => payment.rehearsal.forget_probes(),
+            }
+            payment.used_s = now_s;
+            self.memory.merge(excerpt);
+            self.payments.insert(id, payment);
+        }
+        htlcs.into_iter().for_each(|(hash, path)| self.sent(id, hash, path, None, now_s));
+    }
+
     /// The reason why the payment's last search found no route.
     pub fn obstacle(&self, id: PaymentId) -> Option<Obstacle> {
         self.payments.get(&id)?.obstacle
@@ -149,8 +175,8 @@ impl Pathfinder {
         }
     }
 
-    /// Ends an attempt, and returns its failure if that was decrypted. Otherwise it learns from the report: the HTLC was
-    /// an earlier leader's, has failed on the chain, or a hop has garbled the packet.
+    /// Ends an attempt, and returns its failure if that was decrypted. Otherwise it learns from the report: the HTLC has
+    /// failed on the chain, or a hop has garbled the packet.
     pub fn failed(&mut self, hash: PaymentHash, path: &Path, report: Report, now_s: u64) -> Option<Failure> {
         let last = path.hops.len().checked_sub(1)?;
         let found = self.payments.iter_mut().find_map(|(id, payment)| {
@@ -169,12 +195,12 @@ impl Pathfinder {
         let is_inherited = found.is_none_or(|(_, attempt)| attempt.session_key.is_none());
         let (hop, code) = match report {
             Report::Rejected => (last, failure::INCORRECT_OR_UNKNOWN_PAYMENT_DETAILS),
+            // A guess could rule out the only way. The next attempt gets the reason.
+            _ if is_inherited => return None,
             Report::Channel(channel) if channel != first => {
                 let hop = path.hops.iter().skip(1).position(|hop| hop.short_channel_id == channel)?;
                 (hop, failure::TEMPORARY_CHANNEL_FAILURE)
             }
-            // Most likely the payee has given up on the other parts, or our peer has missed the HTLC in the takeover.
-            _ if is_inherited => return None,
             Report::NotSent | Report::Channel(_) => {
                 self.payments.get_mut(&id?)?.barred_first.push(first);
                 return None;
@@ -295,6 +321,11 @@ impl Pathfinder {
         for (link, amount_msat) in &links[..failure.hop] {
             memory.carried(*link, *amount_msat, now_s);
             payment.reached(link.to);
+        }
+        for (link, _) in links.iter().take(failure.hop + 1) {
+            if !payment.tried.contains(link) {
+                payment.tried.push(*link);
+            }
         }
         let node = tag(path.hops[failure.hop].pubkey);
         let link = links.get(failure.hop).or(links.last());

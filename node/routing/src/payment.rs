@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lightning::{routing::router::Path, types::payment::PaymentHash};
+use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -12,6 +13,8 @@ use crate::{
     rehearsal::Rehearsal,
 };
 
+/// Of the stored form of a [`Payment`].
+pub const VERSION: u8 = 1;
 /// The price of risk for a first attempt.
 const RISK_PRICE_MSAT: f64 = 2000.0;
 const RISK_PRICE_SHARE: f64 = 0.00005;
@@ -42,10 +45,12 @@ impl Time {
     }
 }
 
-#[derive(Default)]
+/// If you change the stored fields, raise [`VERSION`].
+#[derive(Default, Serialize, Deserialize)]
 pub struct Payment {
     /// The serial number of the last failure before this round. `None` between rounds.
     pub round: Option<u64>,
+    #[serde(skip)]
     pub attempts: Vec<Attempt>,
     pub rehearsal: Rehearsal,
     /// No other payment uses them, or a hop could recognise the payer by a policy that only they know (BOLT 4).
@@ -53,15 +58,21 @@ pub struct Payment {
     /// Ruled out for this round, by failures that the payee may have caused.
     pub barred: Vec<Link>,
     /// Our own channels that took no HTLC in this round.
+    #[serde(skip)]
     pub barred_first: Vec<u64>,
     /// The length of the shortest path whose onion was too large.
     pub too_many_hops: Option<u8>,
+    /// The channels that it has learnt about.
+    pub tried: Vec<Link>,
     pub routes: u32,
     pub failures: u32,
     /// Whether the payee has given up waiting for the missing parts.
     pub was_incomplete: bool,
+    #[serde(skip)]
     pub obstacle: Option<Obstacle>,
+    #[serde(skip)]
     pub used_s: u64,
+    #[serde(skip)]
     time: Time,
     /// The public channels whose far end was reported offline, and has not been reached since.
     silent: Vec<Link>,
@@ -85,7 +96,7 @@ impl Payment {
         self.attempts.iter().filter(|attempt| !attempt.is_probe).map(|attempt| &attempt.path)
     }
 
-    /// Rises with each route, so a payment tries cheap routes before safe ones. A new leader knows only the age.
+    /// Rises with each route, so a payment tries cheap routes before safe ones. Slow hops raise it too.
     pub fn risk_price_msat(&self, amount_msat: u64) -> f64 {
         let tries = f64::from(self.routes).max(self.time.age.as_secs_f64() / 2.0);
         (1.0 + tries).powi(2).min(200.0) * (RISK_PRICE_MSAT + RISK_PRICE_SHARE * amount_msat as f64)

@@ -6,20 +6,28 @@
 use std::time::Duration;
 
 use lightning::routing::router::{Path, Payee};
+use serde::{Deserialize, Serialize};
 
 use crate::{Query, Time, map::Link};
 
 /// If a hop holds a probe for longer, the payment goes on without it.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Rehearsal {
     /// The parts whose probes have arrived.
+    #[serde(with = "crate::stored")]
     pub proven: Vec<Path>,
-    /// Each probe that has not ended, with its part.
-    open: Vec<(Path, Path)>,
-    /// The age of the payment when those left.
+    /// The probes that have not ended.
+    #[serde(with = "crate::stored")]
+    pub open: Vec<Path>,
+    /// The part of each of those.
+    #[serde(with = "crate::stored")]
+    unproven: Vec<Path>,
+    /// The age of the payment when this leader began to wait for them.
+    #[serde(skip)]
     since: Option<Duration>,
+    pub has_begun: bool,
     is_given_up: bool,
 }
 
@@ -30,7 +38,7 @@ impl Rehearsal {
         // Inside a blinded path, success and failure look the same.
         let Payee::Clear { node_id, route_hints, .. } = &query.params.payment_params.payee else { return Vec::new() };
         // Once probes have failed, real parts at the last moment would most likely get stuck.
-        let is_late = self.since.is_none() && time.left < PATIENCE;
+        let is_late = !self.has_begun && time.left < PATIENCE;
         if parts.len() < 2 || *node_id == query.payer || self.is_given_up || is_late {
             return Vec::new();
         }
@@ -50,12 +58,15 @@ impl Rehearsal {
         for part in parts {
             // Parts that share a channel must fit into it together.
             match probe(part).filter(|_| links(part).iter().any(|link| doubtful.contains(link))) {
-                Some(probe) => self.open.push((probe, part.clone())),
+                Some(probe) => {
+                    self.open.push(probe);
+                    self.unproven.push(part.clone());
+                }
                 None => self.proven.push(part.clone()),
             }
         }
-        self.since = Some(time.age);
-        self.open.iter().map(|(probe, _)| probe.clone()).collect()
+        (self.since, self.has_begun) = (Some(time.age), true);
+        self.open.clone()
     }
 
     /// The amount that the proven parts put on a link.
@@ -64,12 +75,13 @@ impl Rehearsal {
     }
 
     pub fn awaits(&self, probe: &Path) -> bool {
-        self.open.iter().any(|(other, _)| other == probe)
+        self.open.contains(probe)
     }
 
     pub fn ended(&mut self, probe: &Path, has_arrived: bool) {
-        if let Some(at) = self.open.iter().position(|(other, _)| other == probe) {
-            let (_, part) = self.open.remove(at);
+        if let Some(at) = self.open.iter().position(|other| other == probe) {
+            self.open.remove(at);
+            let part = self.unproven.remove(at);
             self.proven.extend(has_arrived.then_some(part));
         }
     }
@@ -77,7 +89,7 @@ impl Rehearsal {
     /// How much longer to wait for the probes.
     pub fn wait(&mut self, time: Time) -> Option<Duration> {
         self.open.first()?;
-        let wait = (self.since? + PATIENCE).saturating_sub(time.age).min(time.left);
+        let wait = (*self.since.get_or_insert(time.age) + PATIENCE).saturating_sub(time.age).min(time.left);
         if wait.is_zero() {
             self.give_up();
             return None;
@@ -93,7 +105,12 @@ impl Rehearsal {
     /// Does not wait for the open ones either.
     pub fn give_up(&mut self) {
         self.distrust();
+        self.forget_probes();
+    }
+
+    pub fn forget_probes(&mut self) {
         self.open.clear();
+        self.unproven.clear();
     }
 }
 

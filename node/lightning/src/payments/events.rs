@@ -112,9 +112,8 @@ impl PaymentEvents {
                     ..outbound(payment_id, Some(payment_hash), PaymentStatus::Succeeded)
                 });
             }
-            Event::PaymentFailed { payment_id, payment_hash: Some(hash), .. } if is_probe(&payment_id, &hash) => {
-                self.accepted.probes_ended(payment_id);
-            }
+            // The failures of its paths were its result.
+            Event::PaymentFailed { payment_id, payment_hash: Some(hash), .. } if is_probe(&payment_id, &hash) => {}
             Event::PaymentFailed { payment_id, payment_hash, reason } => {
                 tracing::debug!(%payment_id, ?reason, "an attempt has ended");
                 self.offers.answered(&payment_id.0);
@@ -161,7 +160,7 @@ impl PaymentEvents {
                 if is_probe(&ldk_id, &payment_hash) {
                     let result = if payment_failed_permanently { Ok(()) } else { Err(short_channel_id) };
                     self.probe_results.ended(&ldk_id.0, result);
-                    let Some(probed) = self.accepted.probed_by(ldk_id).filter(|_| result.is_err()) else { return };
+                    let Some(probed) = self.accepted.probe_ended(ldk_id).filter(|_| result.is_err()) else { return };
                     payment_id = probed;
                 }
                 let is_share = self.accepted.get(&payment_id).is_some_and(|entry| entry.record.has_share(&ldk_id.0));

@@ -215,6 +215,22 @@ fn a_payment_goes_on_without_probes_that_a_hop_holds() {
 }
 
 #[test]
+fn the_next_leader_goes_on_with_what_a_payment_has_learnt() {
+    let network = with_detour();
+    let [mut first, mut next] = [(); 2].map(|()| Payer::ours(&network, &[]));
+    let route = |payer: &mut Payer| match payer.step(&network, network.invoice(PAYEE, 5), &[], Time::default()) {
+        Step::Send(mut paths) => paths.remove(0),
+        step => panic!("{step:?}"),
+    };
+    let (path, now_s, pathfinder) = (route(&mut first), first.clock_s, first.pathfinder().unwrap());
+    pathfinder.sent(ID, HASH, path.clone(), Some([1; 32].into()), now_s);
+    assert!(pathfinder.progress(ID).is_empty());
+    pathfinder.failed(HASH, &path, Report::Channel(path.hops[1].short_channel_id), now_s);
+    next.pathfinder().unwrap().resume(ID, &pathfinder.progress(ID), HASH, vec![], now_s);
+    assert_ne!(route(&mut next).hops[0].pubkey, path.hops[0].pubkey);
+}
+
+#[test]
 fn a_path_that_ldk_cannot_send_is_not_tried_again() {
     for (report, obstacle) in
         [(Report::TooLarge, Obstacle::OnionSize { hops: 2 }), (Report::NotSent, Obstacle::NoChannel)]

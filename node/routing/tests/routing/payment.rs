@@ -112,13 +112,11 @@ pub fn pay(network: &mut Network, payer: &mut Payer, invoice: &RouteParameters) 
         now = next;
         if let Some(stored) = &mut stored {
             if now >= takeover {
+                let (progress, now_s) = (payer.pathfinder().unwrap().progress(ID), payer.clock_s);
                 payer.take_over(stored);
-                for htlc in htlcs.iter().filter(|htlc| htlc.hash == HASH) {
-                    let now_s = payer.clock_s;
-                    payer.pathfinder().unwrap().sent(ID, HASH, htlc.path.clone(), None, now_s);
-                }
-                let probes = htlcs.iter().filter(|htlc| htlc.hash == PROBE).map(|htlc| htlc.returns);
-                (leads_from, takeover) = (probes.fold(takeover + TAKEOVER, u64::max), takeover + TAKEOVERS);
+                let parts = htlcs.iter().filter(|htlc| htlc.hash == HASH).map(|htlc| htlc.path.clone()).collect();
+                payer.pathfinder().unwrap().resume(ID, &progress, HASH, parts, now_s);
+                (leads_from, takeover) = (takeover + TAKEOVER, takeover + TAKEOVERS);
                 due = Some(leads_from);
             } else if now + 5000 < takeover {
                 *stored = payer.pathfinder().unwrap().memory.encode();

@@ -44,8 +44,6 @@ const NAMESPACE: &str = "accepted-payments";
 const WITHOUT_REQUEST: &str = "put-off-payments";
 /// How long a payee has for its invoice if an outage has used up the payment's time.
 const LEAST_WAIT: Duration = Duration::from_secs(1);
-/// How long a payment waits for the last leader's probes, which hold a part of our balance.
-const PROBES_RETURN: Duration = Duration::from_secs(5);
 
 /// All that a leader needs to bring a payment to its end.
 #[derive(Clone, Serialize, Deserialize)]
@@ -65,12 +63,27 @@ pub struct Record {
     pub probe: Option<[u8; 32]>,
     /// If it is set, no further part leaves, and the payment fails for this reason when the last one is back.
     pub failure: Option<String>,
+    /// What the pathfinder knows about it, in hex.
+    #[serde(default)]
+    pub progress: String,
 }
 
 impl Record {
     pub fn new(job: Job, stage: Stage, amount_msat: u64, budget: Budget) -> Self {
-        let (since, parts) = (since_epoch(), Vec::new());
-        Self { job, stage, amount_msat, budget, since, key: None, token: None, parts, probe: None, failure: None }
+        let (since, parts, progress) = (since_epoch(), Vec::new(), String::new());
+        Self {
+            job,
+            stage,
+            amount_msat,
+            budget,
+            since,
+            key: None,
+            token: None,
+            parts,
+            probe: None,
+            failure: None,
+            progress,
+        }
     }
 
     /// The amount and the fee of its parts.
@@ -165,14 +178,13 @@ impl Accepted {
             let mut entry = Entry { is_inherited: true, due: Some(Instant::now()), ..Entry::new(record) };
             entry.record.parts.retain(|part| in_ldk.contains(&part.ldk_id));
             if let Job::Send(transfer) = &entry.record.job {
-                for Part { path, .. } in entry.record.parts.iter().cloned() {
-                    self.router.pathfinder().sent(PaymentId(id), PaymentHash(transfer.hash), path, None, unix_now());
-                }
+                let paths = entry.record.parts.iter().map(|part| part.path.clone()).collect();
+                let (progress, hash) =
+                    (hex::decode(&entry.record.progress).unwrap_or_default(), PaymentHash(transfer.hash));
+                self.router.pathfinder().resume(PaymentId(id), &progress, hash, paths, unix_now());
             }
             if in_ldk.contains(&id) && entry.record.parts.is_empty() {
                 entry.handed_over();
-            } else if entry.record.probe.is_some_and(|probe| in_ldk.contains(&probe)) {
-                entry.due = Some(Instant::now() + PROBES_RETURN);
             }
             self.entries().insert(id, entry);
         }
@@ -190,7 +202,8 @@ impl Accepted {
     }
 
     /// Requests no commit, so that a new record can share that of its first attempt.
-    pub fn put(&self, id: [u8; 32], entry: Entry) {
+    pub fn put(&self, id: [u8; 32], mut entry: Entry) {
+        entry.record.progress = hex::encode(self.router.pathfinder().progress(PaymentId(id)));
         // Cannot fail: a record has no map, and its paths are written as text.
         let (name, bytes) = (hex::encode(id), serde_json::to_vec(&entry.record).expect("a record is valid JSON"));
         if self.kv.get(NAMESPACE, &name).as_ref() != Some(&bytes) {
@@ -266,17 +279,11 @@ impl Accepted {
         }
     }
 
-    /// The payment whose parts a probe tries out.
-    pub fn probed_by(&self, probe: PaymentId) -> Option<[u8; 32]> {
-        self.entries().iter().find(|(_, entry)| entry.record.probe == Some(probe.0)).map(|(id, _)| *id)
-    }
-
-    pub fn probes_ended(&self, probe: PaymentId) {
-        if let Some(id) = self.probed_by(probe)
-            && let Some(entry) = self.get(&id)
-        {
-            self.wake(id, entry);
-        }
+    /// Returns the payment whose part the probe has tried out, if any.
+    pub fn probe_ended(&self, probe: PaymentId) -> Option<[u8; 32]> {
+        let id = self.entries().iter().find(|(_, entry)| entry.record.probe == Some(probe.0)).map(|(id, _)| *id)?;
+        self.wake(id, self.get(&id)?);
+        Some(id)
     }
 
     fn wake(&self, id: [u8; 32], entry: Entry) {
