@@ -72,6 +72,11 @@ template std::string::basic_string(const char*, const std::allocator<char>&);
 template class std::vector<unsigned char>;
 LIST(RPCArg) LIST(RPCResult) LIST(UniValue) LIST(std::string)
 CPP
+if [ ! -e "$source/src/ipc/exception.h" ]; then
+  # The older package lacks this header. Without IPC, nothing throws its exception.
+  mkdir -p "$work/out/src/ipc"
+  printf '#include <exception>\nnamespace ipc { struct Exception : std::exception {}; }\n' >"$work/out/src/ipc/exception.h"
+fi
 cmake -S "$source" -B "$work/out" -G Ninja -DCMAKE_BUILD_TYPE=None \
   -DCMAKE_UNITY_BUILD=ON -DCMAKE_UNITY_BUILD_BATCH_SIZE=16 -DCMAKE_PROJECT_BitcoinCore_INCLUDE="$work/unity.cmake" \
   -DCMAKE_C_FLAGS=-O1 -DCMAKE_CXX_FLAGS='-O0 -ffunction-sections' -DCMAKE_EXE_LINKER_FLAGS=-Wl,--gc-sections \
