@@ -1,7 +1,9 @@
 //! A channel of ours with an LND that would use it at one confirmation.
 
 use anyhow::{Context, Result, ensure};
+use bitcoin::{Address, Network, Script};
 use holdfast_proto::node::v1;
+use serde_json::json;
 
 use crate::{
     peer::Kind,
@@ -12,38 +14,61 @@ use crate::{
 #[ignore = "needs LND: run `make interop`"]
 async fn p7_a_new_channel_with_lnd_survives_an_early_close_and_reorganisations() -> Result<()> {
     let stage = &Stage::start(Kind::Lnd, &[]).await?;
-    let channel = stage.step("we open", open(stage)).await?;
-    let close = ["channel", "close", &channel.channel_id];
-    for blocks in [1, 3, 5] {
-        let refused = stage.fails(&close);
-        ensure!(refused.contains("not ready yet"), "{refused}");
-        stage.step(&format!("{blocks} blocks are replaced"), reorganise(stage, blocks)).await?;
-    }
-    stage.mine(6).await?;
-    stage.step("the channel is usable", stage.carries(0)).await?;
-    stage.step("we pay", stage.send(100_000_000)).await?;
-    stage.carries(0).await?;
-    // LND calls a channel active a moment before its router knows it.
-    stage
-        .step("the peer pays", stage.until("a first payment", async || stage.receive(10_000_000).await, |_| true))
-        .await?;
-    stage.carries(0).await?;
-
-    stage.ok(&close);
-    let closing = stage.unconfirmed_spender("the close", funding(&channel)).await?;
-    ensure!(closing.output.len() == 2, "the channel was force-closed: {closing:?}");
-    stage.mine(6).await?;
-    stage.until("our channel to close", async || stage.channels().await, Vec::is_empty).await.map(drop)
-}
-
-async fn open(stage: &Stage) -> Result<v1::Channel> {
     stage.peer.daemon().stop()?;
     stage.peer.daemon().configure("[Bitcoin]\nbitcoin.defaultchanconfs=1")?;
     stage.start_peer().await?;
+    stage.step("the funding keeps its place", keeps_its_place(stage)).await?;
+    stage.step("the funding moves", moves(stage)).await
+}
+
+async fn keeps_its_place(stage: &Stage) -> Result<()> {
+    let (channel, bitcoind) = (open(stage).await?, stage.bitcoind());
+    stage.mine(3).await?;
+    let first = bitcoind.rpc("getblockhash", &[json!(bitcoind.height().await? - 2)]).await?;
+    bitcoind.rpc("invalidateblock", &[first]).await?;
+    let miner = Address::p2wsh(Script::new(), Network::Regtest).to_string();
+    bitcoind.rpc("generateblock", &[json!(miner), json!([funding(&channel).txid.to_string()])]).await?;
+    confirm_and_pay(stage).await?;
+    // LND calls a channel active a moment before its router knows it.
+    stage.until("the peer's payment", async || stage.receive(10_000_000).await, |_| true).await?;
+    close(stage, &channel).await
+}
+
+/// LND keeps the first short channel id, finds no funding there, and so routes nothing of its own into this channel.
+async fn moves(stage: &Stage) -> Result<()> {
+    let channel = open(stage).await?;
+    for blocks in [1, 3, 5] {
+        reorganise(stage, blocks).await?;
+    }
+    confirm_and_pay(stage).await?;
+    close(stage, &channel).await
+}
+
+/// Also tries to close the channel before its funding confirms.
+async fn open(stage: &Stage) -> Result<v1::Channel> {
     stage.connect().await?;
     stage.ok(&["channel", "open", &stage.peer_id, "1000000sat"]);
     stage.unconfirmed_transaction("the funding").await?;
-    stage.channels().await?.pop().context("no new channel")
+    let channel = stage.channels().await?.pop().context("no new channel")?;
+    let refused = stage.fails(&["channel", "close", &channel.channel_id]);
+    ensure!(refused.contains("not ready yet"), "{refused}");
+    Ok(channel)
+}
+
+async fn confirm_and_pay(stage: &Stage) -> Result<()> {
+    stage.mine(6).await?;
+    stage.carries(0).await?;
+    stage.send(100_000_000).await?;
+    stage.carries(0).await.map(drop)
+}
+
+async fn close(stage: &Stage, channel: &v1::Channel) -> Result<()> {
+    stage.carries(0).await?;
+    stage.ok(&["channel", "close", &channel.channel_id]);
+    let closing = stage.unconfirmed_spender("the close", funding(channel)).await?;
+    ensure!(closing.output.len() == 2, "the channel was force-closed: {closing:?}");
+    stage.mine(6).await?;
+    stage.until("our channel to close", async || stage.channels().await, Vec::is_empty).await.map(drop)
 }
 
 /// The funding confirms, and returns to the mempool.
