@@ -22,7 +22,9 @@ use crate::{
     methods::Answers,
 };
 
-const ANCHORS_SAT: i64 = 2 * 330;
+const ANCHOR_SAT: i64 = 330;
+/// Our commitments have no smaller output for a balance.
+const DUST_SAT: i64 = 354;
 
 /// Whether LND would list it. A closing channel stays in that list until its closing transaction exists.
 pub fn is_open(channel: &v1::Channel) -> bool {
@@ -38,6 +40,11 @@ pub fn is_opening(channel: &v1::Channel) -> bool {
 pub fn is_waiting(channel: &v1::Channel) -> bool {
     let was_funded = !matches!(channel.close_kind(), CloseKind::Unspecified | CloseKind::Unfunded);
     was_funded && channel.closing_height.is_none() && (!channel.short_channel_id.is_empty() || channel.closing_sat > 0)
+}
+
+/// LND lists a force-closed channel as pending, and not as closed, while it has money of ours.
+fn is_in_limbo(channel: &v1::Channel) -> bool {
+    channel.closing_sat > 0 && channel.close_kind() != CloseKind::Cooperative
 }
 
 pub async fn balance(call: Call, _: lnrpc::ChannelBalanceRequest) -> Result<lnrpc::ChannelBalanceResponse, Status> {
@@ -72,13 +79,25 @@ fn remote_msat(channel: &v1::Channel) -> i64 {
 fn funders_cost_sat(channel: &v1::Channel) -> i64 {
     match (channel.state(), channel.channel_type()) {
         (ChannelState::Closed, _) => channel.closing_fee_sat,
-        (_, v1::ChannelType::Anchors) => commit_fee(channel) + ANCHORS_SAT,
+        (_, v1::ChannelType::Anchors) => commit_fee(channel) + 2 * ANCHOR_SAT,
         _ => commit_fee(channel),
     }
 }
 
 fn commit_fee(channel: &v1::Channel) -> i64 {
     commit_weight(channel) * i64::from(channel.fee_rate_sat_per_kw) / 1000
+}
+
+/// What miners get besides the fee: dust, fractions of a satoshi, and the anchor of a side that has no output.
+fn trimmed_sat(channel: &v1::Channel) -> i64 {
+    let needs_no_anchor = channel.channel_type() == v1::ChannelType::Anchors && channel.htlcs.iter().all(|it| it.dust);
+    let sides = [local_msat(channel), remote_msat(channel)].map(|msat| match msat / 1000 < DUST_SAT {
+        true if needs_no_anchor => msat + ANCHOR_SAT * 1000,
+        true => msat,
+        false => msat % 1000,
+    });
+    let htlcs = channel.htlcs.iter().map(|it| if it.dust { it.amount_msat } else { it.amount_msat % 1000 });
+    htlcs.chain(sides).sum::<i64>() / 1000
 }
 
 /// As BOLT 3 counts it for the fee.
@@ -128,7 +147,7 @@ pub async fn pending(call: Call, _: lnrpc::PendingChannelsRequest) -> Result<lnr
                 limbo_balance,
                 ..Default::default()
             });
-        } else if limbo_balance > 0 && closing.close_kind() != CloseKind::Cooperative {
+        } else if is_in_limbo(closing) {
             let closing_txid = or_zeros(&closing_txid);
             let htlc = |htlc: &v1::PendingHtlc| lnrpc::PendingHtlc {
                 incoming: htlc.inbound,
@@ -165,7 +184,9 @@ pub async fn closed(
     // In the order of `ClosureType`.
     let wanted = [cooperative, local_force, remote_force, breach, funding_canceled, abandoned];
     let (info, closed) = tokio::try_join!(call.info(), call.channels(true))?;
-    let closed = closed.iter().filter(|channel| !channel.funding_outpoint.is_empty() && !is_waiting(channel));
+    let closed = closed
+        .iter()
+        .filter(|channel| !channel.funding_outpoint.is_empty() && !is_waiting(channel) && !is_in_limbo(channel));
     let mut channels: Vec<_> = closed.map(|channel| summary(channel, &info)).collect();
     channels.retain(|channel| !wanted.contains(&true) || wanted[channel.close_type() as usize]);
     channels.sort_by_key(|channel| channel.close_height);
@@ -245,7 +266,7 @@ fn channel(channel: &v1::Channel) -> lnrpc::Channel {
         local_balance: local_msat(channel) / 1000,
         remote_balance: remote_msat(channel) / 1000,
         fee_per_kw: channel.fee_rate_sat_per_kw.into(),
-        commit_fee: commit_fee(channel),
+        commit_fee: commit_fee(channel) + trimmed_sat(channel),
         commit_weight: commit_weight(channel),
         unsettled_balance: (in_flight_msat(channel, true) + in_flight_msat(channel, false)) / 1000,
         pending_htlcs: channel.htlcs.iter().map(htlc).collect(),

@@ -54,7 +54,7 @@ async fn charge_lnd_sets_fees_through_takeovers() -> Result<()> {
     scene.channels_usable(2).await?;
     for (policy, is_enabled) in [
         ("strategy = disable", false),
-        ("strategy = onchain_fee\nonchain_fee_btc = 0.01\nchan.max_htlcs_in = 1000\nchan.activity_period = 1d", true),
+        ("strategy = onchain_fee\nonchain_fee_btc = 0.01\nchan.max_htlcs_in = 1000\nchan.activity_period = 60", true),
     ] {
         assert_ne!(block_in_place(|| with(policy)?.run())?, "");
         announced(&scene, &to_alice, |it| it.enabled == is_enabled).await?;

@@ -1,12 +1,13 @@
 //! Both ends of a channel describe the same thing. So in every state, each entry of our lists must be the mirror image of
 //! LND's, to the satoshi.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{cell::Cell, collections::BTreeMap, fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use holdfast_local::process::Launch;
+use holdfast_local::{Probe, process::Launch, wait::wait_for};
 use holdfast_softhsm_tests::{
+    PROMPT,
     rest::{Rest, number, text},
     secret,
 };
@@ -59,6 +60,7 @@ async fn lnd_and_the_gateway_agree_in_bad_states() -> Result<()> {
     let gateway = stage.start_gateway("gateway", "").await?;
     let token = gateway.token("admin", &[])?;
     let both = Both {
+        differ: Cell::new(false),
         stage: &stage,
         ours: Rest::of(&gateway)?.bearer(&token),
         lnd: Rest::plain(&setting(&stage, "restlisten=")?)?,
@@ -73,6 +75,7 @@ async fn lnd_and_the_gateway_agree_in_bad_states() -> Result<()> {
     stage.bitcoind().stop()?;
     ensure!(both.lnd.call("GET /v1/getinfo", Value::Null).await?.1["synced_to_chain"] != true);
     stage.until("the outage", async || both.ours.get("/v1/getinfo").await, |it| it["synced_to_chain"] == false).await?;
+    ensure!(!both.differ.get(), "the views differ, as printed above");
     stage.bitcoind().start().await
 }
 
@@ -96,6 +99,7 @@ struct Both<'a> {
     stage: &'a Stage,
     ours: Rest,
     lnd: Rest,
+    differ: Cell<bool>,
 }
 
 impl Both<'_> {
@@ -103,10 +107,10 @@ impl Both<'_> {
         self.stage.open(Side::Theirs).await?;
         let request = json!({ "node_pubkey_string": self.stage.peer_id, "local_funding_amount": 900_000, "push_sat": 50_000, "private": true });
         self.ours.ok("POST /v1/channels", request).await?;
-        self.agree("a channel opens").await?;
+        self.agree("a channel opens").await;
         self.confirm(6).await?;
         self.stage.carries(0).await?;
-        self.agree("both are open").await?;
+        self.agree("both are open").await;
 
         let (preimage, hash) = secret();
         let invoice = self
@@ -115,11 +119,12 @@ impl Both<'_> {
             .await?;
         let paying = self.stage.peer_pays(text(&invoice["payment_request"]));
         self.stage.held(&hex::encode(hash)).await?;
-        self.agree("a payment is held").await?;
+        self.agree("a payment is held").await;
         self.ours.ok("POST /v2/invoices/settle", json!({ "preimage": BASE64_STANDARD.encode(preimage) })).await?;
         paying.succeeds().await?;
         self.stage.carries(0).await?;
-        self.agree("it is settled").await
+        self.agree("it is settled").await;
+        Ok(())
     }
 
     async fn lose_the_peer(&self) -> Result<()> {
@@ -131,14 +136,15 @@ impl Both<'_> {
         self.stage
             .until("LND to be alone", async || self.lnd.get("/v1/getinfo").await, |it| it["num_peers"] == 0)
             .await?;
-        self.agree("they are apart").await?;
+        self.agree("they are apart").await;
         for front in self.stage.fronts() {
             front.start().await?;
         }
         let (mut events, online) = (events.await??, json!({ "pub_key": self.stage.peer_id, "type": "PEER_ONLINE" }));
         while events.result().await? != online {}
         self.stage.carries(0).await?;
-        self.agree("they are together again").await
+        self.agree("they are together again").await;
+        Ok(())
     }
 
     async fn close(&self) -> Result<()> {
@@ -155,15 +161,25 @@ impl Both<'_> {
             ensure!(tx.output.iter().any(|output| output.value.to_sat() == sat.unsigned_abs()), "{waiting} {tx:?}");
             ensure!(number(&waiting["limbo_balance"]) == sat, "{waiting}");
             self.confirm(6).await?;
-            self.agree("a channel has closed").await?;
+            // After a force-close, each end is done when it has its own money.
+            if !force {
+                self.agree("a channel has closed").await;
+            }
         }
         let closing = self.pending("pending_force_closing_channels").await?;
+        let closed = async || anyhow::Ok(self.ours.get("/v1/channels/closed").await?["channels"][1].clone());
+        ensure!(closed().await?.is_null(), "a channel is both pending and closed");
         let sweeps = async || Ok(self.ours.get("/v2/wallet/sweeps/pending").await?["pending_sweeps"][0].clone());
         self.stage.mine(u32::try_from(number(&closing["blocks_til_maturity"]) - 1)?).await?;
         ensure!(sweeps().await?.is_null());
         self.stage.mine(1).await?;
         let sweep = self.stage.until("the sweep", sweeps, Value::is_object).await?;
         ensure!(number(&sweep["amount_sat"]) == number(&closing["limbo_balance"]), "{sweep} {closing}");
+        let closed = closed().await?;
+        ensure!(
+            closed["close_type"] == "LOCAL_FORCE_CLOSE" && closed["settled_balance"] == closing["limbo_balance"],
+            "{closed}"
+        );
         Ok(())
     }
 
@@ -177,13 +193,17 @@ impl Both<'_> {
         self.stage.mine(blocks).await
     }
 
-    async fn agree(&self, when: &str) -> Result<()> {
+    /// Prints a difference and goes on, so that one run shows all.
+    async fn agree(&self, when: &str) {
         let differences = async || {
             let (mut ours, mut lnds) = (view(&self.ours, str::to_owned).await?, view(&self.lnd, mirror).await?);
             ours.retain(|field, value| lnds.get(field) != Some(&*value) || lnds.remove(field).is_none());
-            Ok([ours, lnds])
+            Ok(Probe::when(ours.is_empty() && lnds.is_empty(), (), || format!("{ours:?}, but LND: {lnds:?}")))
         };
-        self.stage.until(when, differences, |sides| sides.iter().all(BTreeMap::is_empty)).await.map(drop)
+        if let Err(error) = wait_for(when, PROMPT, differences).await {
+            println!("  {error:#}");
+            self.differ.set(true);
+        }
     }
 }
 
