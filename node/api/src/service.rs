@@ -146,7 +146,7 @@ impl Service {
         }))
     }
 
-    /// Gossip and payments wait while a call searches the graph, so all such calls together get a quarter of the time.
+    /// Payments wait while a call searches for a route, so all such calls together get a quarter of the time.
     async fn search<T>(&self, search: impl Future<Output = T>) -> T {
         let mut next = self.searches.lock().await;
         tokio::time::sleep_until(next.unwrap_or_else(Instant::now).into()).await;
@@ -325,7 +325,9 @@ handlers! {
     describe_graph DescribeGraphRequest -> DescribeGraphResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let node = s.node().await?;
-        let graph = s.search(node.describe_graph(q)).await?;
+        // Holds up gossip, but no payment.
+        let _turn = s.searches.lock().await;
+        let graph = node.describe_graph(q).await?;
         Ok(v1::DescribeGraphResponse { next_page_token: query.token(&graph.next_page_token), ..graph })
     };
     find_route FindRouteRequest -> FindRouteResponse |s, q| s.search(s.node().await?.find_route(q)).await;

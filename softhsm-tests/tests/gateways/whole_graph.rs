@@ -46,6 +46,7 @@ async fn four_readers_leave_the_gateway_small_and_payments_moving() -> Result<()
                 .bytes()
                 .await?
         };
+        println!("read {} MB; the gateway: {:?}", answer.len() / 1_000_000, Used::by(gateway.process())?);
         anyhow::Ok(answer)
     };
     // On a slow machine, a reader's turn may not come within the gateway's patience.
@@ -63,7 +64,7 @@ async fn four_readers_leave_the_gateway_small_and_payments_moving() -> Result<()
             let began = Instant::now();
             assert_eq!(payer.ok("POST /v2/router/send", request).await?["result"]["status"], "SUCCEEDED");
             times.push(began.elapsed());
-            tokio::time::sleep(2 * began.elapsed()).await;
+            tokio::time::sleep(5 * began.elapsed()).await;
         }
         times.sort();
         anyhow::Ok([times[times.len() / 2], times[times.len() - 1]])
@@ -73,8 +74,7 @@ async fn four_readers_leave_the_gateway_small_and_payments_moving() -> Result<()
     let (answers, beside) = tokio::try_join!(readers, async { pay_while(&|_: usize| !is_read.get()).await })?;
 
     let (took, peak_mb) = (began.elapsed(), Used::by(gateway.process())?.peak_bytes / 1_000_000);
-    let sizes_mb: Vec<_> = answers.iter().map(|answer| answer.len() / 1_000_000).collect();
-    println!("{sizes_mb:?} MB in {took:.1?}, with {peak_mb} MB at most");
+    println!("all in {took:.1?}, with {peak_mb} MB at most");
     println!("a payment's median and longest time: alone {alone:.0?}, beside them {beside:.0?}");
     for answer in answers {
         // The end of each channel's funding output.

@@ -67,6 +67,7 @@ pub fn describe(
     let left = (room + 1).saturating_sub(node_ids.len());
     let scids = match only.and_then(|id| graph.node(&id)) {
         Some(node) => smallest(node.channels.iter().copied().filter(later), left),
+        None if left == 0 => Vec::new(),
         None => smallest(graph.channels().unordered_keys().copied().filter(later), left),
     };
 

@@ -55,14 +55,15 @@ async fn probe(node: &Rest, peer: &str) -> Result<Vec<Answer>> {
         anyhow::Ok(Answer { to: route.into(), status, body })
     };
     let (key, unknown) = (BASE64_STANDARD.encode(hex::decode(peer)?), BASE64_STANDARD.encode(secret().1));
-    let built =
-        ask("POST /v2/router/route", json!({ "amt_msat": 5_000_000, "hop_pubkeys": [key], "payment_addr": unknown }))
-            .await?;
+    let built = ask("POST /v2/router/route", json!({ "amt_msat": 5_000_000, "hop_pubkeys": [key] })).await?;
+    // LND adds this record only for a node whose announcement it has.
+    let mut route = built.body["route"].clone();
+    route["hops"][0]["mpp_record"] = json!({ "payment_addr": unknown, "total_amt_msat": 5_000_000 });
     Ok(vec![
         ask(&format!("GET /v1/graph/routes/{peer}/5000"), Value::Null).await?,
         ask(&format!("POST /v1/graph/routes/{peer}/5000"), json!({ "last_hop_pubkey": key })).await?,
         ask("POST /v2/router/route/estimatefee", json!({ "dest": key, "amt_sat": 5000 })).await?,
-        ask(SEND, json!({ "payment_hash": unknown, "route": built.body["route"] })).await?,
+        ask(SEND, json!({ "payment_hash": unknown, "route": route })).await?,
         built,
     ])
 }

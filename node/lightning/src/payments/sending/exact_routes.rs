@@ -145,7 +145,7 @@ impl Payments {
 
     /// Names our channels as their list does, and not by their aliases.
     fn exact_route(&self, legs: &[Leg], channels: &[ChannelDetails]) -> v1::ExactRoute {
-        let (next_height, us) = (self.manager.current_best_block().height + 1, self.manager.get_our_node_id());
+        let (height, us) = (self.manager.current_best_block().height, self.manager.get_our_node_id());
         let graph = self.router.graph.read_only();
         let hop = |(index, leg): (usize, &Leg)| {
             let ours = channels.iter().find(|it| match index {
@@ -161,7 +161,7 @@ impl Payments {
                 node_id: leg.to.to_string(),
                 short_channel_id: scid::format(ours.and_then(|it| it.short_channel_id).unwrap_or(leg.channel)),
                 amount_msat: signed(leg.msat),
-                expiry_height: count(next_height + leg.blocks),
+                expiry_height: count(height + leg.blocks),
                 capacity_sat: capacity_sat.or_else(|| graph.channel(leg.channel)?.capacity_sats).map(signed),
             }
         };
