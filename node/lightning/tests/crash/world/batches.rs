@@ -15,15 +15,15 @@ fn a_batch_is_funded_wholly_or_not_at_all() {
         let mut world = World::with_anchors(true);
         let spendable_sat = |world: &World| world.ours.chain.wallet.balance().spendable_sat;
         let (channels, before_sat, mut was_half_held) = (world.channels_of(OURS).len(), spendable_sat(&world), false);
-        // In the first attempts, the second peer never signs.
-        for (attempt, steps) in (1..).zip([3, 20].into_iter().chain(7..40)) {
+        // In the first attempt, the second peer never signs. Later, one that has not accepted yet may come back and sign.
+        for (attempt, steps) in (1..).zip([20, 3].into_iter().chain(7..40)) {
             let id = begin(&mut world, attempt);
             let funding = |world: &World| world.ours.chain.events.channels.fundings.get(id).unwrap();
             for _ in 0..steps {
                 world.commit_all();
                 world.fetch_our_messages();
                 world.links[1].to_ours.retain(|message| {
-                    attempt > 2
+                    attempt > 1
                         || !matches!(message, Message::Sent(Incoming::Channel(ChannelMessage::FundingSigned(_))))
                 });
                 world.deliver_one();
@@ -38,7 +38,9 @@ fn a_batch_is_funded_wholly_or_not_at_all() {
             let ended = funding(&world);
             let is_sent = ended.txid.is_some_and(|txid| world.chain.lock().unwrap().knows(&txid));
             if is_sent {
-                assert!(attempt > 2, "sent without a commitment");
+                let has_monitor =
+                    |at: usize| world.ours.monitors.get_monitor(ended.channel_id(&ended.channels[at])).is_ok();
+                assert!(attempt > 1 && has_monitor(0) && has_monitor(1), "sent without a commitment");
                 break;
             }
             let left = (ended.stage, world.channels_of(OURS).len(), spendable_sat(&world));
