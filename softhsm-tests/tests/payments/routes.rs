@@ -67,7 +67,13 @@ async fn routes_are_quoted_explained_probed_and_avoided() -> Result<()> {
         v1::OpenChannelRequest { node_id: alice.node_id().to_string(), capacity_sat: 100_000, ..Default::default() };
     let refusal = scene.leader().await?.1.open_channel(open).await.unwrap_err();
     assert!(refusal.message().contains("routing.avoid_nodes"), "{refusal}");
-    Ok(())
+    let address = scene.leader().await?.0.peer_address();
+    alice.open_channel(scene.node_id().await?, &address, 500_000, false).await?;
+    let refused = async || {
+        let closed = alice.closed();
+        Ok(Probe::when(closed.iter().any(|why| why.contains("known peers only")), (), || format!("{closed:?}")))
+    };
+    scene.wait_for("the refusal of alice's channel", PROMPT, refused).await
 }
 
 async fn configure(scene: &Scene, lines: &str) -> Result<()> {
