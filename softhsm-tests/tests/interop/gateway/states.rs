@@ -8,10 +8,11 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_local::{Probe, process::Launch, wait::wait_for};
 use holdfast_softhsm_tests::{
     PROMPT,
-    rest::{Rest, number, text},
+    rest::{Lines, Rest, number, text},
     secret,
 };
 use serde_json::{Value, json};
+use tokio::task::JoinHandle;
 
 use super::setting;
 use crate::{
@@ -65,10 +66,13 @@ async fn lnd_and_the_gateway_agree_in_bad_states() -> Result<()> {
         ours: Rest::of(&gateway)?.bearer(&token),
         lnd: Rest::plain(&setting(&stage, "restlisten=")?)?,
     };
+    // The head of the answer comes only with the first event.
+    let ours = both.ours.clone();
+    let events = tokio::spawn(async move { ours.open("GET /v1/peers/subscribe", Value::Null).await });
     early_error(&stage, &gateway.address(), &gateway.certificate(), &token)?;
     early_error(&stage, &setting(&stage, "rpclisten=")?, &stage.peer.daemon().home.join("tls.cert"), "")?;
     stage.step("channels open", both.open()).await?;
-    stage.step("the peer is away", both.lose_the_peer()).await?;
+    stage.step("the peer is away", both.lose_the_peer(events)).await?;
     stage.step("channels close", both.close()).await?;
 
     // LND's call fails, and ours says so in the field that clients check.
@@ -127,9 +131,7 @@ impl Both<'_> {
         Ok(())
     }
 
-    async fn lose_the_peer(&self) -> Result<()> {
-        let ours = self.ours.clone();
-        let events = tokio::spawn(async move { ours.open("GET /v1/peers/subscribe", Value::Null).await });
+    async fn lose_the_peer(&self, events: JoinHandle<Result<Lines>>) -> Result<()> {
         for front in self.stage.fronts() {
             front.process().kill()?;
         }
@@ -137,11 +139,12 @@ impl Both<'_> {
             .until("LND to be alone", async || self.lnd.get("/v1/getinfo").await, |it| it["num_peers"] == 0)
             .await?;
         self.agree("they are apart").await;
+        let (mut events, event) = (events.await??, |kind: &str| json!({ "pub_key": self.stage.peer_id, "type": kind }));
+        while events.result().await? != event("PEER_OFFLINE") {}
         for front in self.stage.fronts() {
             front.start().await?;
         }
-        let (mut events, online) = (events.await??, json!({ "pub_key": self.stage.peer_id, "type": "PEER_ONLINE" }));
-        while events.result().await? != online {}
+        while events.result().await? != event("PEER_ONLINE") {}
         self.stage.carries(0).await?;
         self.agree("they are together again").await;
         Ok(())
