@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The commands that have moved.
-const MOVED: [(&str, [&str; 2]); 15] = [
+const MOVED: [(&str, [&str; 2]); 14] = [
     ("cancel", ["invoice", "cancel"]),
     ("channels", ["channel", "list"]),
     ("close", ["channel", "close"]),
@@ -32,7 +32,6 @@ const MOVED: [(&str, [&str; 2]); 15] = [
     ("keysend", ["payment", "keysend"]),
     ("open", ["channel", "open"]),
     ("peers", ["peer", "list"]),
-    ("policy", ["channel", "set-policy"]),
     ("probe", ["payment", "probe"]),
     ("settle", ["invoice", "settle"]),
 ];
@@ -112,10 +111,8 @@ impl Line {
                 line.words.remove(next);
                 Some(["leader", "show"])
             }
-            ("policy", next)
-                if next.as_ref().is_none_or(|(_, word)| ["key", "show", "set", "help"].contains(&word.as_str())) =>
-            {
-                None
+            ("policy", Some((_, next))) if !["key", "show", "set", "help"].contains(&next.as_str()) => {
+                Some(["channel", "set-policy"])
             }
             ("payments", Some((_, hash))) if is_hex(&hash, 64) => Some(["payment", "show"]),
             (typed, _) => MOVED.iter().find(|(former, _)| *former == typed).map(|(_, today)| *today),
