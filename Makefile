@@ -204,11 +204,7 @@ ifeq ($(ONLY),gateway)
 	@$(CARGO) test --quiet --release --workspace --test deployments -- --ignored --nocapture gateways::figures::
 endif
 ifeq ($(ONLY),routing)
-ifneq ($(findstring lnd,$(PAYERS)),)
-	mkdir -p $(BUILT) && cp -rT node/routing/tests/lnd $(BUILT)/lnd-router && go -C $(BUILT)/lnd-router build -mod=mod
-endif
 	@HOLDFAST_GRAPH='$(if $(GRAPH),$(shell realpath -m -- '$(GRAPH)'))' HOLDFAST_SEED='$(SEED)' HOLDFAST_PAYMENTS='$(PAYMENTS)' \
-		HOLDFAST_LND_ROUTER='$(abspath $(BUILT))/lnd-router/lnd-router' \
 		HOLDFAST_PAYERS='$(PAYERS)' $(CARGO) test --quiet --workspace --test routing -- --ignored --nocapture
 endif
 ifneq ($(filter light others,$(ONLY)),)
