@@ -68,8 +68,9 @@ p11-kit: system-test
 patroni: system-test
 	@$(SCRIPTS)/patroni.sh >/dev/null
 
+# Cargo uses all cores, whatever `--jobs` says.
 build: system-build
-	$(CARGO) build --workspace --bins
+	MAKEFLAGS= $(CARGO) build --workspace --bins
 
 # Builds bitcoind at the same time as Holdfast, with lower priority.
 demo: system-demo
