@@ -71,6 +71,7 @@ fn read_each<'de, D: serde::Deserializer<'de>>(from: D) -> Result<BTreeMap<u8, C
     Ok(records.into_iter().map(|(id, bytes)| (id, postcard::from_bytes(&bytes).unwrap())).collect())
 }
 
+#[expect(clippy::large_enum_variant, reason = "a history has few changes")]
 enum Change {
     Nothing,
     Node(NodeState),

@@ -78,7 +78,6 @@ struct Bill {
 }
 
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a history has few calls")]
 enum Call {
     Create(v1::CreateInvoiceRequest),
     Pay(v1::PayInvoiceRequest),
