@@ -30,7 +30,7 @@ use super::{
 
 const RUNS: u64 = 25;
 /// How many histories a real bitcoind checks.
-const SAMPLE: u64 = 4;
+const SAMPLE: u64 = 8;
 /// The lengths of histories.
 const MOVES: [usize; 3] = [4, 12, 32];
 const MOST_CHANNELS: usize = 5;
