@@ -24,6 +24,14 @@ use super::{
     promises::{Promises, commitment, countersigned, outpoint, parameters, point_of, secret},
 };
 
+fn write_node<S: serde::Serializer>(node: &NodeState, to: S) -> Result<S::Ok, S::Error> {
+    postcard::to_allocvec(node).unwrap().serialize(to)
+}
+
+fn read_node<'de, D: serde::Deserializer<'de>>(from: D) -> Result<NodeState, D::Error> {
+    Ok(postcard::from_bytes(&Vec::<u8>::deserialize(from)?).unwrap())
+}
+
 #[expect(clippy::large_enum_variant, reason = "a test has a few hundred of them")]
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ask {
@@ -56,6 +64,7 @@ pub enum Answer {
 /// What all signers of a node know together.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct World {
+    #[serde(serialize_with = "write_node", deserialize_with = "read_node")]
     pub node: NodeState,
     #[serde(serialize_with = "write_each", deserialize_with = "read_each")]
     pub channels: BTreeMap<u8, ChannelState>,

@@ -20,7 +20,10 @@ struct Moment {
 /// The commit that accepts the command, with its idempotency key.
 const ACCEPTED: Moment = Moment { table: "payment_keys", row: "true" };
 const SETTLED: Moment = Moment { table: "payments", row: "NEW.direction = 'outbound' AND NEW.status = 'succeeded'" };
-const FUNDING_OFFERED: Moment = Moment { table: "kv", row: "NEW.primary_namespace = 'funding'" };
+const FUNDING_OFFERED: Moment = Moment {
+    table: "kv",
+    row: r#"NEW.primary_namespace = 'fundings' AND position('"txid":"'::bytea IN NEW.value) > 0"#,
+};
 const FUNDING_SENT: Moment = Moment { table: "onchain_broadcasts", row: "true" };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
