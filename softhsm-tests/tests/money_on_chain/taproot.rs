@@ -36,10 +36,8 @@ async fn p2_taproot_coins_pay_withdrawals_bumps_fundings_and_claims() -> Result<
     scene.mine(6).await?;
     scene.channels_usable(1).await?;
 
-    let channel = scene.channel_with(alice).await?;
     scene.hold_ours(alice, 90_000).await?;
-    scene.force_close(&channel).await?;
-    let commitment = scene.unconfirmed_spender("our commitment", channel.funding_outpoint.parse()?).await?;
+    let commitment = scene.publish_commitment(alice).await?;
     let (htlc, since) = (output_of(&commitment, 90_000), bitcoind.height().await?);
     let is_claimed = async || {
         scene.mine(12).await?;
