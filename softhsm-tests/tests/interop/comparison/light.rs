@@ -44,7 +44,7 @@ struct Sums {
 #[ignore = "a benchmark: run `make bench ONLY=light`"]
 async fn beside_lnd() -> Result<()> {
     Kind::Lnd.program()?;
-    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[])).await?;
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).bounded()).await?;
     let hub = Kind::Lnd.create(&scene, "hub").await?;
     hub.daemon().configure(TUNED)?;
     let stage = Stage::with(Kind::Lnd, scene, hub).await?;
