@@ -4,7 +4,7 @@ use bitcoin::{Amount, consensus::serialize};
 use holdfast_proto::{error::Error, fundings::FundingId, signer::v1};
 
 use super::{
-    bound::{BTC, bounded, replica, unfunded},
+    bound::{BTC, bounded, replica, sign_funding, unfunded},
     script::stopped_by,
     world::World,
 };
@@ -47,6 +47,18 @@ fn he_shows_one_real_channel_for_two_addresses() {
     world.restart();
     stopped_by("funding-script", ask(&world, of, |request| request.funding_id = FundingId::of_key("b", 1).0.to_vec()));
     assert_eq!(ask(&world, of, |_| ()).unwrap(), first);
+}
+
+/// Without anchors, all of it could stay frozen.
+#[test]
+fn he_has_a_close_signed_first_so_that_the_channel_seems_cancelled() {
+    let mut world = bounded();
+    let of = world.register(world.next_channel(true, false, BTC, 0)).unwrap();
+    world.agree(of, |terms| terms).unwrap();
+    world.order_channel(BTC).unwrap();
+    stopped_by("loss-bound", sign_funding(&world, of));
+    world.signed_close(of, BTC - 1_000, 1_000).unwrap();
+    stopped_by("funding-script", sign_funding(&world, of));
 }
 
 #[test]

@@ -106,6 +106,25 @@ fn an_htlc_fails_freely_after_a_closed_channel_has_covered_its_twin() {
     }
 }
 
+/// Each HTLC that expires in the closed channel excuses only the fee of its own claim.
+#[test]
+fn he_lets_the_cover_in_a_closed_channel_expire_block_by_block() {
+    const PARTS: u32 = 20;
+    let mut world = World::new(Some(0));
+    set_bound(&mut world, BOUND);
+    watch(&world, BOUND, 3);
+    let [closed, payer, payee] = [(); 3].map(|()| world.channel(3 * SAT, 3 * SAT));
+    let part = |terms: Terms, later| terms.incoming(1, SAT / u64::from(PARTS)).until(IN + later);
+    world.agree(closed, |terms| (0..PARTS).fold(terms, part)).unwrap();
+    world.agree(payer, |terms| terms.incoming(1, SAT).until(IN + 200)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, SAT).until(OUT + 200)).unwrap();
+    world.publish(closed, THEIRS, 1).unwrap();
+    while world.height() < IN + PARTS {
+        world.ignore_alarms(1);
+    }
+    stopped_by("payment-covered", world.agree(payer, |terms| terms.fails(1)));
+}
+
 /// We could still time the old HTLC out.
 #[test]
 fn he_renews_a_forward_that_has_lost_its_cover() {

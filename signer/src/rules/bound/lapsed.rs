@@ -6,7 +6,7 @@
 use super::{Bound, risk::View};
 use crate::rules::{
     channel::Digest,
-    ledger::DUST_SAT,
+    ledger::{DUST_SAT, Part, cost::EXPIRED},
     orders::Purpose,
     spending::{
         Books,
@@ -20,11 +20,11 @@ pub struct Covers(Vec<([u8; 32], Digest, u64, u64)>);
 
 impl Covers {
     pub fn before_blocks(books: &dyn Books) -> Self {
-        let (claim_msat, mut covers) = (books.bound().map_or(DUST_SAT, Bound::claim_sat) * 1000, vec![]);
+        let mut covers = vec![];
         for keys_id in books.channel_ids() {
             let ledger = &books.channel(&keys_id).ledger;
             for part in ledger.parts() {
-                let fees_msat = part.incoming.iter().map(|htlc| htlc.amount_msat.min(claim_msat)).sum();
+                let fees_msat = claims_msat(books, &part);
                 covers.push((keys_id, part.hash, ledger.cover_msat(&part.hash, books.chain().height), fees_msat));
             }
         }
@@ -42,12 +42,22 @@ impl Covers {
                 && channel.ledger.has_ended()
                 && valid_order(books, &Purpose::income(&hash)).is_none()
             {
+                // Only the HTLCs that have gone in these blocks, so that each counts once.
+                let part = channel.ledger.parts().find(|part| part.hash == hash);
+                let fees_msat = fees_msat.saturating_sub(part.map_or(0, |part| claims_msat(books, &part)));
                 let msat = (cover_msat - left_msat).min(channel.sightings.on_chain.map_or(u64::MAX, |_| fees_msat));
                 let msat = msat.saturating_add(lapsed_msat(books, &hash)).min(View::of(books).forwarded_msat(&hash));
                 note(books, Purpose::lapsed(&hash), msat, 60 * DAY_MS);
             }
         }
     }
+}
+
+/// What fees may take of the incoming HTLCs that can still be claimed.
+fn claims_msat(books: &dyn Books, part: &Part) -> u64 {
+    let claim_msat = books.bound().map_or(DUST_SAT, Bound::claim_sat) * 1000;
+    let claimable = part.incoming.iter().filter(|htlc| htlc.expiry > books.chain().height + EXPIRED);
+    claimable.map(|htlc| htlc.amount_msat.min(claim_msat)).sum()
 }
 
 pub fn lapsed_msat(books: &dyn Books, hash: &Digest) -> u64 {

@@ -48,6 +48,10 @@ pub fn fund_channel(
     if noted_msat(books, &funded) >= pass.msat {
         return Ok(());
     }
+    // The bound would take it for cancelled, and not count it.
+    if books.channel(keys_id).close_signed {
+        return Rule::FundingScript.refuse(format!("the channel of output {index} was closed already"));
+    }
     if !use_pass(books, &pass) {
         let (mut today, limit) = (books.today(), limits.daily_funding_sat);
         today.funded_msat = today.funded_msat.saturating_add(pass.msat);
