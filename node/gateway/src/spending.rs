@@ -67,15 +67,18 @@ impl Call {
         self.authorise(what, &mut request.idempotency_key, &mut request.order).await
     }
 
-    /// Keep the result until the part has ended.
-    pub async fn authorise_part(&self, request: &mut v1::SendToRouteRequest) -> Result<Arc<OpenPart>, Status> {
+    /// Keep the result until the part has ended. `None` if open parts leave no room for it.
+    pub async fn authorise_part(&self, request: &mut v1::SendToRouteRequest) -> Result<Option<Arc<OpenPart>>, Status> {
         let bill = Bill::parse(&request.payment_hash).ok_or_else(|| misuse("payment_hash", "must be 64 hex digits"))?;
-        let first = request.route.as_ref().and_then(|route| route.hops.first());
-        let msat = amount("route", first.map_or(0, |hop| hop.amount_msat))?;
-        let part = self.gateway.open_parts.add(&request.payment_hash, &self.token, msat);
+        let hops = request.route.as_ref().map_or(&[][..], |route| &route.hops);
+        let msat_at = |hop: Option<&v1::ExactHop>| amount("route", hop.map_or(0, |hop| hop.amount_msat));
+        let (msat, delivered_msat) = (msat_at(hops.first())?, msat_at(hops.last())?);
+        let total_msat = u64::try_from(request.total_msat).unwrap_or(0);
+        let part = self.gateway.open_parts.add(&request.payment_hash, &self.token, msat, delivered_msat, total_msat);
+        let Some(part) = part else { return Ok(None) };
         let what = order_for(bill, Some(signed(part.of_all_msat)), Some(0))?;
         self.authorise(what, &mut request.idempotency_key, &mut request.order).await?;
-        Ok(part)
+        Ok(Some(part))
     }
 
     /// Only the replica knows the refund, so the gateway signs no order. The signers' daily allowance pays.

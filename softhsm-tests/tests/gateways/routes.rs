@@ -76,6 +76,10 @@ async fn parts_add_up_through_a_takeover(scene: &Scene, gateway: &Gateway) -> Re
         one_has_left(scene).await?;
         assert_eq!(small.call(SEND, third.clone()).await?.0, 403);
         assert_eq!(rest.call(SEND, whole).await?.1["message"], "payment is in transition");
+        let mut foreign = third.clone();
+        foreign["route"]["hops"][1]["mpp_record"]["payment_addr"] = BASE64_STANDARD.encode([7; 32]).into();
+        let scoped = Rest::with_role(gateway, "spend", &["--scope", "other"])?;
+        assert_eq!([rest.call(SEND, foreign).await?.0, scoped.call(SEND, third.clone()).await?.0], [409; 2]);
         assert_eq!(rest.ok(SEND, stingy).await?["status"], "FAILED");
         assert_eq!(rest.open(&track(&invoice), Value::Null).await?.result().await?["status"], "IN_FLIGHT");
         scene.take_over().await?;
@@ -86,6 +90,9 @@ async fn parts_add_up_through_a_takeover(scene: &Scene, gateway: &Gateway) -> Re
     scene.wait_for("bob to be paid once", PROMPT, is_paid).await?;
     let (paid, fee_msat) = (rest.ok(&track(&invoice), Value::Null).await?, number(&third["route"]["total_fees_msat"]));
     assert_eq!(["value_msat", "fee_msat"].map(|sum| number(&paid["result"][sum])), [9_000_000, 3 * fee_msat]);
+    let booked = "SELECT amount_msat FROM holdfast_public.payment_attempts WHERE payment_id = $1";
+    let booked = scene.postgres().client().await?.query(booked, &[&hash(&invoice).to_string()]).await?;
+    assert_eq!(booked.iter().map(|row| row.get(0)).collect::<Vec<i64>>(), [9_000_000]);
     tracking::budget_is(scene, &rest, 4_000_000 - 2 * fee_msat.unsigned_abs(), day).await
 }
 

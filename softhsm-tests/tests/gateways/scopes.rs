@@ -71,6 +71,11 @@ pub async fn clients_are_kept_apart(scene: &Scene, gateway: &Gateway) -> Result<
     assert_eq!(shop.get(&path).await?["status"], "PAYMENT_STATUS_FAILED");
     assert_eq!(mint.call(&format!("GET {path}"), Value::Null).await?.0, 404);
 
+    // The client has paid before it had a scope, and must not hear that nothing was begun.
+    let request = json!({ "payment_request": scene.alice().invoice(9000, "paid before").await? });
+    whole.ok("POST /v2/router/send", request.clone()).await?;
+    assert_eq!(mint.call("POST /v2/router/send", request).await?.0, 409);
+
     for address in &addresses[1..3] {
         let address = address.parse::<Address<_>>()?.require_network(Network::Regtest)?;
         scene.bitcoind().pay(&[(address, Amount::from_sat(30_000))]).await?;

@@ -56,7 +56,7 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
     let mut order = match (Order::of(&call, request).await, hash) {
         // The request may have been valid when the client first sent it.
         (Err(status), Some(hash)) if is_certain(&status) => {
-            return Err(duplicate(outcome(&call, hash).await?).unwrap_or(status));
+            return Err(duplicate(outcome(&call, hash).await).unwrap_or(status));
         }
         (order, _) => order?,
     };
@@ -87,12 +87,12 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
             answers.send(&payment(&ended, Some(&order.payee))).await;
         }
         Err(status) if status.code() == Code::AlreadyExists => {
-            return Err(order.earlier(&call).await?.unwrap_or(Status::already_exists(IN_FLIGHT)));
+            return Err(order.earlier(&call).await.unwrap_or(Status::already_exists(IN_FLIGHT)));
         }
         // A client that asks again must not conclude that its first call was refused.
         Err(status) if is_certain(&status) => {
             let status = if order.has_expired { Status::invalid_argument("invoice expired") } else { status };
-            return Err(order.earlier(&call).await?.unwrap_or(status));
+            return Err(order.earlier(&call).await.unwrap_or(status));
         }
         Err(status) => return Err(status),
     }
@@ -239,8 +239,8 @@ impl Order {
         Ok(Self { request: Request::Keysend(request), hash, payee, has_expired: false })
     }
 
-    async fn earlier(&self, call: &Call) -> Result<Option<Status>, Status> {
-        find(call, self.hash.clone(), v1::PaymentDirection::Outbound).await.map(duplicate)
+    async fn earlier(&self, call: &Call) -> Option<Status> {
+        duplicate(find(call, self.hash.clone(), v1::PaymentDirection::Outbound).await)
     }
 
     /// Begins the payment, or asks for its outcome: the key is always the same.
@@ -255,8 +255,16 @@ impl Order {
 }
 
 /// LND's error for a hash that another call has paid, or is paying.
-pub fn duplicate(earlier: Option<v1::Payment>) -> Option<Status> {
-    match earlier?.status() {
+pub fn duplicate(earlier: Result<Option<v1::Payment>, Status>) -> Option<Status> {
+    let earlier = match earlier {
+        Ok(earlier) => earlier?,
+        // It was sent outside the token's scope. This code would say that nothing was begun.
+        Err(status) if status.code() == Code::PermissionDenied => {
+            return Some(Status::already_exists(status.message()));
+        }
+        Err(status) => return Some(status),
+    };
+    match earlier.status() {
         PaymentStatus::Succeeded => Some(Status::already_exists("invoice is already paid")),
         PaymentStatus::Pending => Some(Status::already_exists(IN_FLIGHT)),
         _ => None,

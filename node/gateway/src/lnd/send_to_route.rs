@@ -31,11 +31,11 @@ pub async fn send(call: Call, request: routerrpc::SendToRouteRequest) -> Result<
     refuse(&[("first_hop_custom_records", !first_hop_custom_records.is_empty())])?;
     let attempt_time_ns = nanoseconds(Some(SystemTime::now().into()));
     let mut request = part(convert::hash("payment_hash", &payment_hash)?, route.clone().unwrap_or_default())?;
-    let open = call.authorise_part(&mut request).await?;
+    let open = call.authorise_part(&mut request).await?.ok_or_else(|| Status::already_exists(IN_FLIGHT))?;
     let submit = || call.submit_part(Spend::SendToRoute(request.clone()), open.msat, open.of_token_msat);
     let mut answer = match submit().await {
         Err(status) if status.code() == Code::AlreadyExists => {
-            let earlier = find(&call, request.payment_hash.clone(), v1::PaymentDirection::Outbound).await?;
+            let earlier = find(&call, request.payment_hash.clone(), v1::PaymentDirection::Outbound).await;
             return Err(duplicate(earlier).unwrap_or(Status::already_exists(IN_FLIGHT)));
         }
         answer => answer?,

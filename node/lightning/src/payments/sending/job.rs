@@ -65,6 +65,10 @@ impl Transfer {
         Self { limits: hex::encode(limits.unwrap_or_default().encode_to_vec()), is_circle, ..self }
     }
 
+    pub fn payment_secret(&self) -> Option<[u8; 32]> {
+        Some(read::<RecipientOnionFields>(&self.onion).ok()?.payment_secret?.0)
+    }
+
     pub fn with_preimage(self, preimage: PaymentPreimage) -> Self {
         Self { preimage: Some(preimage.0), ..self }
     }

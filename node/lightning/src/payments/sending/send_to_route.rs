@@ -6,7 +6,7 @@ use std::{
 };
 
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
-use holdfast_proto::{Message, error::Error, node::v1, scid};
+use holdfast_proto::{Message, error::Error, node::v1, scid, scope::Scope};
 use holdfast_routing::MAX_CLTV_DELTA;
 use lightning::{
     ln::channelmanager::RecipientOnionFields,
@@ -125,7 +125,10 @@ impl Payments {
         let (id, queue, record) = (outgoing.row.payment_id, self.calls.queue(), &entry.record);
         let open: Vec<_> = record.shares().iter().filter(|it| !record.has_failed(it)).chain([&share]).collect();
         let amount_msat = open.iter().map(|it| it.part.path.final_value_msat()).sum::<u64>();
-        let target = |it: &Share| (it.total_msat, it.part.path.hops.last().map(|hop| hop.pubkey));
+        let target = |it: &Share| {
+            let payee = it.part.path.hops.last().map(|hop| hop.pubkey);
+            (it.total_msat, payee, it.transfer.payment_secret(), Scope::of_key(&it.key))
+        };
         let fits = open.len() <= MOST_SHARES
             && (open.len() == 1 || amount_msat <= share.total_msat)
             && open.iter().all(|it| target(it) == target(&share));
