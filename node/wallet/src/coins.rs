@@ -150,7 +150,12 @@ impl Wallet {
                     let outputs = made.range(OutPoint { txid, vout: 0 }..=OutPoint { txid, vout: u32::MAX });
                     let (old, new): (Vec<OutPoint>, Vec<OutPoint>) =
                         outputs.copied().partition(|output| inner.wallet.scripts().txout(*output).is_some());
-                    reported.extend(old);
+                    // An earlier release may have stored the transaction for the sake of another output.
+                    let was_seen = |output: &OutPoint| {
+                        !(inner.taproot.has_overlooked(height)
+                            && tx.output[output.vout as usize].script_pubkey.is_p2tr())
+                    };
+                    reported.extend(old.into_iter().filter(was_seen));
                     if !new.is_empty() {
                         fresh.push(txid);
                     }

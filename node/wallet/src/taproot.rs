@@ -81,6 +81,10 @@ impl Taproot {
         self.is_signed.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn has_overlooked(&self, height: u32) -> bool {
+        self.searched.is_some_and(|searched| searched < height)
+    }
+
     /// Notes the new tip, unless an overlooked block comes before it.
     pub(crate) fn connected(&mut self, kv: &Kv, block: BlockId) {
         if self.searched.is_some_and(|searched| block.height <= searched + 1) {

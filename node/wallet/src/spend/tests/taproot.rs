@@ -53,3 +53,25 @@ fn blocks_that_only_an_earlier_release_has_seen_are_searched_again() {
         assert_eq!((open(&kv).overlooked_height(), open(&kv).balance().confirmed_sat), (None, COIN));
     }
 }
+
+#[test]
+fn an_overlooked_deposit_is_reported_although_an_earlier_release_stored_its_transaction() {
+    let kv = Arc::default();
+    let wallet = open(&kv);
+    wallet.set_signs_taproot(true);
+    let mut both = pay(wallet.new_address().script_pubkey(), COIN, 1);
+    both.output.extend(pay(wallet.new_taproot_address().unwrap().script_pubkey(), 2 * COIN, 2).output);
+    let missed = block(wallet.best_block().block_hash, 7, vec![both]);
+    {
+        let mut inner = wallet.lock();
+        inner.wallet.apply_block(&missed, 1).unwrap();
+        wallet.record(&mut inner);
+    }
+    // Mined and confirmed, and only once.
+    for expected in [vec![2 * COIN; 2], vec![]] {
+        let (tell, told) = std::sync::mpsc::channel();
+        let next = open(&kv).with_deposits(1, vec![], Box::new(move |deposit| tell.send(deposit.amount_sat).unwrap()));
+        next.scan(&missed, 1).unwrap();
+        assert_eq!(Vec::from_iter(told.try_iter()), expected);
+    }
+}
