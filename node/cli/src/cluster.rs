@@ -76,12 +76,9 @@ impl Cluster {
             match self.attempt(&node, kind, &call).await? {
                 Ok(answer) => return Ok(answer),
                 Err(Pending(why)) if !std::mem::replace(&mut told, true) => {
+                    let advice = kind.key().map_or_else(|| "repeat the command after the approval".into(), repeat);
                     // If this cannot be written, there is nowhere left to report it.
-                    let _ = writeln!(
-                        io::stderr(),
-                        "{}\nif you stop now, repeat the command after the approval",
-                        printable(&why)
-                    );
+                    let _ = writeln!(io::stderr(), "{}\nif you stop now, {advice}", printable(&why));
                 }
                 Err(_) => {}
             }
