@@ -371,6 +371,7 @@ async fn send(
         order,
         more_payouts,
         max_fee_sat: how.max_fee.map(|fee| fee.msat / 1000),
+        send_when_approved: true,
     };
     let call = async |mut c: Client| c.send_coins(request.clone()).await;
     let sent = shown::json(&cluster.on_leader(Call::Patient(Some(&key)), call).await?);
