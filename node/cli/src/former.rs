@@ -111,7 +111,7 @@ impl Line {
                 line.words.remove(next);
                 Some(["leader", "show"])
             }
-            ("policy", Some((_, next))) if !["key", "show", "set", "help"].contains(&next.as_str()) => {
+            ("policy", Some((_, next))) if !["key", "show", "set", "remove", "help"].contains(&next.as_str()) => {
                 Some(["channel", "set-policy"])
             }
             ("payments", Some((_, hash))) if is_hex(&hash, 64) => Some(["payment", "show"]),

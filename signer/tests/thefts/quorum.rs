@@ -45,6 +45,10 @@ pub fn pass(purpose: Purpose, amount_sat: u64) -> v1::AllowRequest {
     v1::AllowRequest { id: pass_id(&purpose.to_string()).unwrap().to_vec(), amount_sat }
 }
 
+fn setting(policy: v1::Policy) -> v1::SetPolicyRequest {
+    v1::SetPolicyRequest { policy: Some(policy), remove: String::new() }
+}
+
 impl Treasury {
     /// Two of three people may do anything after `delay_s`. The daily allowance is empty.
     pub fn new(delay_s: u64) -> Self {
@@ -82,7 +86,12 @@ impl Treasury {
     pub fn edit(&self, change: impl FnOnce(&mut v1::Policy)) -> Result<(), Error> {
         let mut policy = self.state().policy.unwrap_or_default();
         change(&mut policy);
-        self.world.signer().set_policy(&operator("alice"), v1::SetPolicyRequest { policy: Some(policy) }).map(drop)
+        self.world.signer().set_policy(&operator("alice"), setting(policy)).map(drop)
+    }
+
+    pub fn remove(&self, name: &str) -> Result<(), Error> {
+        let request = v1::SetPolicyRequest { policy: None, remove: name.into() };
+        self.world.signer().set_policy(&operator("alice"), request).map(drop)
     }
 
     /// Changes that each give the thief more.
@@ -294,6 +303,39 @@ fn one_person_tightens_and_only_the_quorum_loosens() {
 }
 
 #[test]
+fn he_blocks_his_own_removal() {
+    let mut it = Treasury::new(3600);
+    (1..=256).for_each(|sat| stopped_by(PENDING, it.set_allowance(Some(sat))));
+    stopped_by("quorum", it.loosen(2));
+    let clutter = it.waiting();
+    for name in ["mallory", "gateway", "mallory"] {
+        stopped_by(PENDING, it.remove(name));
+    }
+    let removals: Vec<_> = it.waiting().into_iter().filter(|order| !clutter.contains(order)).collect();
+    assert_eq!(removals.len(), 2);
+    let order = it.order("mallory", payout(BTC));
+    stopped_by(PENDING, it.show(&order));
+    for name in ["alice", "bob"] {
+        it.cast(it.ballot(name, Ballot::Approve, &removals)).unwrap();
+        stopped_by("quorum", it.cast(it.ballot("mallory", Ballot::Reject, &removals)));
+        it.edit(|policy| policy.tiers[1].daily_sat -= 1).unwrap();
+        it.pause(true).unwrap();
+        assert_eq!(it.state().policy.unwrap().approvers.len(), 4);
+        it.world.move_clock(1);
+        it.heartbeat();
+    }
+    let policy = it.state().policy.unwrap();
+    assert_eq!(policy.quorum.unwrap().of, ["alice", "bob"]);
+    assert_eq!(Vec::from_iter(policy.tiers.iter().map(|tier| tier.daily_sat)), [0, TIERS_SAT[1] - 2]);
+    assert!(it.state().waiting.iter().all(|order| order.approved_by.is_empty()), "his vote still counts");
+    stopped_by("quorum", it.cast(it.ballot("mallory", Ballot::Reject, &clutter)));
+    it.edit(|_| ()).unwrap();
+    for name in ["bob", "nobody"] {
+        assert!(matches!(it.remove(name), Err(Error::Misuse { .. })), "{name}");
+    }
+}
+
+#[test]
 fn he_changes_the_configuration_of_a_signer() {
     let mut it = Treasury::new(0);
     assert!(!it.configure(add_destination));
@@ -311,7 +353,7 @@ fn he_changes_the_configuration_of_a_signer() {
     assert!(matches!(it.edit(|own| own.clone_from(&policy)), Err(Error::Misuse { .. })));
     let other =
         try_core_with(Arc::clone(&it.world.store), RulesConfig { destinations: vec![], ..it.world.rules.clone() });
-    other.unwrap().set_policy(&operator("alice"), v1::SetPolicyRequest { policy: Some(policy) }).unwrap();
+    other.unwrap().set_policy(&operator("alice"), setting(policy)).unwrap();
     let refused = it.withdraw(BTC);
     assert!(matches!(refused, Err(Error::Unavailable { .. })), "{refused:?}");
 }

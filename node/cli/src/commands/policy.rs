@@ -41,6 +41,13 @@ pub enum Command {
         #[command(flatten)]
         signers: Addresses,
     },
+    /// Take an approver out of the policy. This waits for the quorum, and nobody can reject it
+    Remove {
+        /// The name in `holdfast policy show`
+        name: String,
+        #[command(flatten)]
+        signers: Addresses,
+    },
 }
 
 impl Command {
@@ -56,9 +63,15 @@ impl Command {
             }
             Self::Show(signers) => signers.find(connection, false).await?.0,
             Self::Set { file, signers } => {
-                let request = v1::SetPolicyRequest { policy: Some(File::load(&file)?) };
+                let request = v1::SetPolicyRequest { policy: Some(File::load(&file)?), remove: String::new() };
                 let (signers, _) = signers.find(connection, false).await?;
                 must_have_bounds(&signers).await?;
+                signers.on_any(request, async |mut c, request| c.set_policy(request).await).await.map_err(failure)?;
+                signers
+            }
+            Self::Remove { name, signers } => {
+                let request = v1::SetPolicyRequest { policy: None, remove: name };
+                let (signers, _) = signers.find(connection, false).await?;
                 signers.on_any(request, async |mut c, request| c.set_policy(request).await).await.map_err(failure)?;
                 signers
             }

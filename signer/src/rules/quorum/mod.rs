@@ -63,6 +63,9 @@ pub enum Class {
     /// Needs the quorum, but no delay: HTLCs expire during a pause.
     Resume,
     Change,
+    /// Of an approver, who must not be able to block it. So nobody can reject it, and it always has room: at most one
+    /// waits for each name.
+    Removal,
 }
 
 /// When an order takes effect, and the tier whose daily total pays for it.
@@ -130,7 +133,8 @@ pub fn begin(books: &mut dyn Books, policy: &Policy, id: Purpose, order: &Waitin
     let (most, most_bytes) = if is_change { ROOM_FOR_CHANGES } else { ROOM_FOR_SPENDS };
     let sizes: Vec<_> =
         all(books).filter(|(_, it)| (it.page() == CHANGES) == is_change).map(|(_, it)| it.order.len()).collect();
-    if sizes.len() >= most || sizes.iter().sum::<usize>() + order.order.len() > most_bytes {
+    let is_full = sizes.len() >= most || sizes.iter().sum::<usize>() + order.order.len() > most_bytes;
+    if is_full && order.class != Class::Removal {
         return Rule::Quorum.refuse("too many orders wait: approve or reject those in `holdfast order list`");
     }
     // Outlasts the order's own expiry, which is at most a day ahead.

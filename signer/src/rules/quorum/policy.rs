@@ -101,6 +101,23 @@ impl Policy {
             && self.rules.beyond(&old.rules).is_none()
     }
 
+    /// This policy with one approver fewer. A tier that needed them keeps its place, and admits nothing.
+    pub fn without(&self, name: &str) -> Result<Self, String> {
+        let mut next = self.clone();
+        next.approvers.remove(name).ok_or("is not among the approvers: see `holdfast policy show`")?;
+        next.quorum.of.remove(name);
+        if next.quorum.approvals as usize > next.quorum.of.len() {
+            return Err(format!("the quorum cannot meet without {name}: change it with `holdfast policy set`"));
+        }
+        for tier in &mut next.tiers {
+            tier.quorum.of.remove(name);
+            if tier.quorum.approvals as usize > tier.quorum.of.len() {
+                *tier = Tier { quorum: next.quorum.clone(), max_sat: 0, daily_sat: 0 };
+            }
+        }
+        Ok(next)
+    }
+
     pub fn is_in_quorum(&self, name: &str) -> bool {
         self.quorum.of.contains(name)
     }

@@ -56,6 +56,14 @@ impl<'a> Call<'a> {
 
     pub fn set_policy(&mut self, request: v1::SetPolicyRequest) -> Result<Parsed<'a, v1::SetPolicyResponse>, Error> {
         self.signer.guard.catch_up()?;
+        if !request.remove.is_empty() {
+            if request.policy.is_some() {
+                return Err(Error::misuse("remove", "cannot come with a policy: make two calls"));
+            }
+            without(&self.signer.guard.node(), &request.remove)?;
+            self.needs_quorum(Change::Remove(request.remove), |_| true)?;
+            return Decision::node(|_| Err(no_policy())).then(|| Ok(v1::SetPolicyResponse {}));
+        }
         let policy =
             self.signer.parse_policy(&self.signer.guard.node(), parse::required("policy", &request.policy)?)?;
         let next = policy.clone();
@@ -91,7 +99,10 @@ impl<'a> Call<'a> {
             if named.is_empty() {
                 return Err(Error::misuse("digests", "name no order that still waits: see `holdfast order list`"));
             }
-            // A gateway's key is the easiest to steal, and must not be able to block its own removal.
+            if ballot == Ballot::Reject && named.iter().any(|(_, order)| order.class == Class::Removal) {
+                return Ok(Rule::Quorum.refuse("nobody can reject a removal: without the quorum, it expires")?);
+            }
+            // A gateway's key is the easiest to steal.
             let is_member = draft.node().policy.as_ref().is_some_and(|policy| policy.is_in_quorum(&name));
             if ballot == Ballot::Reject && !is_member && named.iter().any(|(_, order)| order.page() == CHANGES) {
                 return Ok(Rule::Quorum.refuse(format!("{name} is not in the quorum, so cannot reject a change"))?);
@@ -124,6 +135,7 @@ impl<'a> Call<'a> {
             Change::Limits(limits) => (Class::Change, "daily allowance".into(), limits.daily_allowance_sat()),
             Change::Readmit(identity) => (Class::Change, format!("readmission of {identity}"), 0),
             Change::Policy(_) => (Class::Change, "policy".into(), 0),
+            Change::Remove(name) => (Class::Removal, format!("removal of {name}"), 0),
         };
         let node_id = self.signer.identity.public_key().serialize().to_vec();
         let order = v1::Order {
@@ -278,6 +290,10 @@ impl SignerCore {
                 replace_policy(draft, Some(self.parse_policy(&node, &policy)?));
                 return Ok(());
             }
+            Change::Remove(name) => {
+                replace_policy(draft, Some(without(&node, &name)?));
+                return Ok(());
+            }
         }
         draft.set_node(node);
         Ok(())
@@ -302,6 +318,14 @@ impl SignerCore {
             Ok(())
         })
     }
+}
+
+fn without(node: &NodeState, approver: &str) -> Result<Policy, Error> {
+    node.policy.as_ref().ok_or_else(no_policy)?.without(approver).map_err(|why| Error::misuse("remove", why))
+}
+
+fn no_policy() -> Error {
+    Error::misuse("remove", "there is no approval policy")
 }
 
 /// A policy that waits was written against the old one, and could undo this change unnoticed.

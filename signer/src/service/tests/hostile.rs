@@ -253,7 +253,8 @@ fn of_approvers(side: &Side) -> Vec<Valid> {
         lifetime_s: 24 * 3600,
         rules: [("max_daily_loss_sat".into(), "2".into())].into(),
     });
-    let (before, set, operator) = (Records::of(&side.core), v1::SetPolicyRequest { policy }, caller(Role::Operator));
+    let (before, set, operator) =
+        (Records::of(&side.core), v1::SetPolicyRequest { policy, remove: String::new() }, caller(Role::Operator));
     side.core.set_policy(&operator, set.clone()).unwrap();
     side.core.allow(&operator, v1::AllowRequest { id: vec![4; 32], amount_sat: 1 }).unwrap_err();
     let digest = Records::of(&side.core).changes.into_values().next().unwrap().digest;

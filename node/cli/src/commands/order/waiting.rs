@@ -211,6 +211,7 @@ fn items(order: &v1::Order, size: usize, network: Network) -> Vec<Item> {
         }
         Some(Change::Limits(limits)) => add("allowance", limits.daily_allowance_sat, "each day, without orders".into()),
         Some(Change::Readmit(identity)) => add("readmit", None, printable(&identity)),
+        Some(Change::Remove(name)) => add("remove", None, format!("the approver {}", printable(&name))),
         Some(Change::Policy(policy)) => add("policy", None, format!("\n{}", policy::File::from(policy).text())),
         None => {}
     }
