@@ -11,6 +11,7 @@ pub use holdfast_client::{Answer, Client, Seen};
 use holdfast_client::{Cause, Mismatch, Node, Patience, Pins, Problem};
 use holdfast_ops::exit::Exit;
 use holdfast_proto::{error::Error, node::v1, quorum::PENDING, tls::Credentials};
+use serde_json::json;
 use tokio::{sync::OnceCell, time::sleep};
 use tonic::{Response, Status};
 
@@ -70,15 +71,14 @@ impl Cluster {
         kind: Call<'_>,
         call: impl AsyncFn(Client) -> Result<Response<A>, Status>,
     ) -> Result<A, Failure> {
-        let (node, mut told) = (Node::new(self.settings.replicas(), self.settings.patience), !self.interactive);
+        let (node, mut told) = (Node::new(self.settings.replicas(), self.settings.patience), false);
         loop {
             let began = Instant::now();
             match self.attempt(&node, kind, &call).await? {
                 Ok(answer) => return Ok(answer),
                 Err(Pending(why)) if !std::mem::replace(&mut told, true) => {
-                    let advice = kind.key().map_or_else(|| "repeat the command after the approval".into(), repeat);
                     // If this cannot be written, there is nowhere left to report it.
-                    let _ = writeln!(io::stderr(), "{}\nif you stop now, {advice}", printable(&why));
+                    let _ = writeln!(io::stderr(), "{}", waiting(&why, kind.key(), self.interactive));
                 }
                 Err(_) => {}
             }
@@ -212,6 +212,16 @@ pub async fn pages<T>(page: impl AsyncFn(String) -> Result<(Vec<T>, String), Fai
 
 /// How long to wait for an answer before telling the user.
 const TELL_AFTER: Duration = Duration::from_secs(2);
+
+/// The notice that an order waits. For programs, it is one line of JSON.
+fn waiting(why: &str, key: Option<&Key>, interactive: bool) -> String {
+    let advice = key.map_or_else(|| "repeat the command after the approval".into(), repeat);
+    let (message, hint) = (printable(why), format!("stopping this command cancels nothing: {advice}"));
+    if interactive {
+        return format!("{message}\n{hint}");
+    }
+    json!({ "waiting": { "message": message, "hint": hint, "idempotency_key": key.map(Key::to_string) } }).to_string()
+}
 
 fn repeat(key: &Key) -> String {
     format!("repeat the command with `--idempotency-key {key}` to learn the outcome; nothing is done twice")
