@@ -142,6 +142,9 @@ impl Call {
         mut request: v1::SendCoinsRequest,
         from: RateFrom,
     ) -> Result<v1::SendCoinsResponse, Status> {
+        if request.send_when_approved && request.idempotency_key.is_empty() {
+            return Err(misuse("idempotency_key", "is needed with send_when_approved".to_owned()));
+        }
         self.give_key(OwnedKind::Transaction, &mut request.idempotency_key)?;
         let payee: Payee = request.address.parse().map_err(|why: String| misuse("address", why))?;
         let given_sat = request.amount_sat.map(|sat| amount("amount_sat", sat)).transpose()?;

@@ -8,6 +8,7 @@ pub mod idempotency;
 pub mod limits;
 pub mod outcomes;
 pub mod parse;
+pub mod waiting;
 
 use std::sync::{
     Arc,
@@ -18,7 +19,7 @@ use holdfast_model::Reader;
 use holdfast_proto::{
     Message,
     error::Error,
-    quorum::{self, is_pending},
+    quorum,
     signer::v1::{SignedOrder, approve_request::What},
 };
 use holdfast_signer_client::RemoteKeys;
@@ -113,17 +114,9 @@ impl Calls {
         }
     }
 
-    /// Shows the orders of a withdrawal, all of them even if some wait for approval. Equal orders do not add up, so keep
-    /// the result until the transaction is signed.
-    pub async fn show_payouts(&self, orders: &[&Vec<u8>]) -> Result<MutexGuard<'_, ()>, Error> {
-        let (turn, mut shown) = (self.paying_out.lock().await, Ok(()));
-        for order in orders {
-            match self.show_order(order).await {
-                Err(error) if is_pending(&error) => shown = Err(error),
-                decided => decided?,
-            }
-        }
-        shown.map(|()| turn)
+    /// Equal orders of withdrawals do not add up, so keep this from showing them until the transaction is signed.
+    pub async fn turn_to_pay_out(&self) -> MutexGuard<'_, ()> {
+        self.paying_out.lock().await
     }
 
     /// Waits until everything done so far is durable.

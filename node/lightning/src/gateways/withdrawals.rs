@@ -1,13 +1,15 @@
-//! Admits the withdrawals of gateways. One commit has a withdrawal's transaction and key, so it needs no record before.
+//! Admits the withdrawals of gateways. One commit has a withdrawal's transaction and key, so it needs no record before,
+//! unless it waits for approval.
 
 use std::{
     sync::{Arc, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
-use holdfast_proto::{error::Error, node::v1};
+use holdfast_proto::{error::Error, node::v1, quorum::is_pending};
 
 use super::{BUDGETS, Gateways, Subject, Submission, is_denial};
+use crate::calls::waiting::WaitingWithdrawal;
 
 impl Gateways {
     /// Runs `send` if the call is admitted or repeated, even if the caller goes away.
@@ -28,7 +30,7 @@ impl Gateways {
                 Err(refusal) => Err(refusal),
             };
             match &sent {
-                Ok(sent) => this.charge(call.token(), &name, (sent.amount_sat + sent.fee_sat).unsigned_abs() * 1000),
+                Ok(sent) => this.charge(call.token(), &name, cost_msat(sent)),
                 Err(error) => {
                     if is_denial(error) {
                         this.deny(Subject::Key(&call.key));
@@ -40,6 +42,25 @@ impl Gateways {
             sent
         };
         self.withdrawal_keys.see_through(Some(&key), whole).await
+    }
+
+    /// Runs a step of a withdrawal that has waited for approval. If it ends, settles the reservation of its token.
+    pub async fn resume_withdrawal(
+        &self,
+        key: &str,
+        step: impl Future<Output = Result<v1::SendCoinsResponse, Error>>,
+    ) -> Result<(), Error> {
+        let _turn = self.withdrawal_keys.take(key).await;
+        let msat = match step.await {
+            Ok(sent) => cost_msat(&sent),
+            Err(error) if is_pending(&error) => return Ok(()),
+            Err(_) if self.is_unused(key).await? => 0,
+            Err(error) => return Err(error),
+        };
+        for token in self.kv.names(BUDGETS) {
+            self.charge(Some(&token), &reservation(key), msat);
+        }
+        Ok(())
     }
 
     /// Waits for the withdrawals that have begun, and holds up no new one.
@@ -73,14 +94,23 @@ impl Gateways {
         }
     }
 
-    /// Releases the key's reservation if nothing was sent under it, and returns whether that is so. Needs the key's turn.
+    /// Releases the key's reservation if it is unused, and returns whether that is so. Needs the key's turn.
     async fn release_unused(&self, token: Option<&str>, key: &str) -> Result<bool, Error> {
-        let is_unused = self.calls.reader().payment_key(key).await?.is_none();
+        let is_unused = self.is_unused(key).await?;
         if is_unused {
             self.charge(token, &reservation(key), 0);
         }
         Ok(is_unused)
     }
+
+    /// Whether nothing waits or was sent under this key.
+    async fn is_unused(&self, key: &str) -> Result<bool, Error> {
+        Ok(WaitingWithdrawal::get(&self.kv, key)?.is_none() && self.calls.reader().payment_key(key).await?.is_none())
+    }
+}
+
+fn cost_msat(sent: &v1::SendCoinsResponse) -> u64 {
+    (sent.amount_sat + sent.fee_sat).unsigned_abs() * 1000
 }
 
 fn reservation(key: &str) -> String {

@@ -3,6 +3,7 @@
 //!
 //! Uses `commit`, `calls`, the chain and the wallet, and `channels` for the reserve that closes need.
 
+mod approval;
 mod bump;
 mod ceiling;
 mod consolidate;

@@ -13,6 +13,7 @@ use lightning::chain::chaininterface::BroadcasterInterface;
 
 use super::{
     Onchain,
+    approval::order,
     errors::{internal, wallet_error},
     labels::{self, Kind},
     publish::{Publishing, ReservedCoins},
@@ -20,11 +21,28 @@ use super::{
 use crate::calls::{
     idempotency::{Asked, Key},
     limits, parse,
+    waiting::WaitingWithdrawal,
 };
 
 impl Onchain {
     pub async fn send(self: &Arc<Self>, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
         self.calls.must_run()?;
+        let (payees, key) = self.parse_send(&request)?;
+        let this = self.clone();
+        let sent = self.calls.once(key, move |asked| async move {
+            match (asked, WaitingWithdrawal::get(&this.kv, &request.idempotency_key)?) {
+                (Asked::Before(txid), _) => this.sent_before(Txid::from_byte_array(txid), &payees),
+                (Asked::Now(key), Some(waiting)) => this.follow(waiting, key).await,
+                (Asked::Now(key), None) => this.send_now(&request, payees, key, None).await,
+            }
+        });
+        sent.await
+    }
+
+    pub(super) fn parse_send(&self, request: &v1::SendCoinsRequest) -> Result<(Payees, Option<Key>), Error> {
+        if request.send_when_approved && request.idempotency_key.is_empty() {
+            return Err(Error::misuse("idempotency_key", "is needed with send_when_approved"));
+        }
         let payee = parse::payee("address", &request.address)?;
         let script = parse::address_of(&payee, self.network)?.script_pubkey();
         labels::check(&request.label)?;
@@ -39,33 +57,28 @@ impl Onchain {
             return Err(Error::misuse("more_payouts", "repeats the first address: add up its amounts"));
         }
         let key = key(&request.idempotency_key, amount_sat, &request.utxos, &script, &more)?;
-        let payees = Payees { first: script, amount_sat, more };
-        let this = self.clone();
-        let sent = self.calls.once(key, move |asked| async move {
-            match asked {
-                Asked::Before(txid) => this.sent_before(Txid::from_byte_array(txid), &payees),
-                Asked::Now(key) => this.send_now(request, payees, key).await,
-            }
-        });
-        sent.await
+        Ok((Payees { first: script, amount_sat, more }, key))
     }
 
     /// Returns once the transaction is durable.
-    async fn send_now(
+    pub(super) async fn send_now(
         &self,
-        request: v1::SendCoinsRequest,
-        payees: Payees,
+        request: &v1::SendCoinsRequest,
+        mut payees: Payees,
         key: Option<Key>,
+        waiting: Option<&WaitingWithdrawal>,
     ) -> Result<v1::SendCoinsResponse, Error> {
-        let spend = Spend {
-            pays: payees.pays(),
-            coins: coins(&request.utxos)?,
-            feerate: parse::fee_rate_or("fee_rate_sat_per_vb", request.fee_rate_sat_per_vb, self.fees.usual())?,
-            reserve: self.channels.exposure().reserve(),
-            height: self.channels.manager.current_best_block().height,
-        };
-        let built = self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
-        let coins = ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?);
+        let turn = self.calls.turn_to_pay_out().await;
+        if let Some(waiting) = waiting {
+            self.calls.show_order(order(request, waiting.awaited)).await?;
+            // "Everything" does not include later deposits, which nobody has approved.
+            if payees.amount_sat.is_none()
+                && payees.paid_sat(&self.choose_coins(request, &payees)?.psbt.unsigned_tx) > waiting.amount_sat
+            {
+                payees.amount_sat = Some(waiting.amount_sat);
+            }
+        }
+        let coins = self.choose_coins(request, &payees)?;
         let fee = coins.psbt.fee().map_err(internal)?;
         if let Some(most_sat) = request.max_fee_sat.filter(|most_sat| signed(fee.to_sat()) > *most_sat) {
             return Err(Error::misuse(
@@ -74,8 +87,7 @@ impl Onchain {
             ));
         }
         // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
-        let orders: Vec<_> = request.more_payouts.iter().map(|payout| &payout.order).chain([&request.order]).collect();
-        let turn = self.calls.show_payouts(&orders).await?;
+        self.show_orders(request, payees.paid_sat(&coins.psbt.unsigned_tx)).await?;
         let tx = self.sign(&coins, None).await?;
         drop(turn);
         // A handover may have begun meanwhile.
@@ -86,8 +98,20 @@ impl Onchain {
         Ok(answer(&tx, fee, &payees))
     }
 
+    fn choose_coins(&self, request: &v1::SendCoinsRequest, payees: &Payees) -> Result<ReservedCoins<'_>, Error> {
+        let spend = Spend {
+            pays: payees.pays(),
+            coins: coins(&request.utxos)?,
+            feerate: parse::fee_rate_or("fee_rate_sat_per_vb", request.fee_rate_sat_per_vb, self.fees.usual())?,
+            reserve: self.channels.exposure().reserve(),
+            height: self.channels.manager.current_best_block().height,
+        };
+        let built = self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
+        Ok(ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?))
+    }
+
     /// Answers a repeated request. Broadcasts the transaction again, in case it never reached the network.
-    fn sent_before(&self, first: Txid, payees: &Payees) -> Result<v1::SendCoinsResponse, Error> {
+    pub(super) fn sent_before(&self, first: Txid, payees: &Payees) -> Result<v1::SendCoinsResponse, Error> {
         let txid = self.paying(first)?;
         let (tx, fee) = self.wallet.sent(txid).ok_or_else(|| {
             Error::Internal(format!("{txid} was sent under this key, but the wallet does not have it"))
@@ -118,7 +142,7 @@ impl Onchain {
 }
 
 /// Whom a transaction pays.
-struct Payees {
+pub(super) struct Payees {
     first: ScriptBuf,
     /// `None`: the first one gets everything.
     amount_sat: Option<u64>,
@@ -130,6 +154,10 @@ impl Payees {
         let Some(sat) = self.amount_sat else { return Pays::Everything(self.first.clone()) };
         let first = TxOut { script_pubkey: self.first.clone(), value: Amount::from_sat(sat) };
         Pays::Several([first].into_iter().chain(self.more.clone()).collect())
+    }
+
+    fn paid_sat(&self, tx: &Transaction) -> u64 {
+        tx.output.iter().filter(|output| self.has(&output.script_pubkey)).map(|output| output.value.to_sat()).sum()
     }
 
     fn has(&self, script: &ScriptBuf) -> bool {
@@ -167,11 +195,10 @@ fn key(
 }
 
 fn answer(tx: &Transaction, fee: Amount, payees: &Payees) -> v1::SendCoinsResponse {
-    let paid = tx.output.iter().filter(|output| payees.has(&output.script_pubkey)).map(|output| output.value.to_sat());
     v1::SendCoinsResponse {
         txid: tx.compute_txid().to_string(),
         fee_sat: signed(fee.to_sat()),
-        amount_sat: signed(paid.sum()),
+        amount_sat: signed(payees.paid_sat(tx)),
         transaction: consensus::encode::serialize_hex(tx),
         ..Default::default()
     }

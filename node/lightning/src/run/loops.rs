@@ -21,6 +21,7 @@ use super::{
     events::Events,
 };
 use crate::{
+    calls::waiting::WaitingWithdrawal,
     channels::{backup::returned::ReturnedBackups, reserve::ReserveState},
     clock::unix_now,
     gossip::{announcement::Announcer, cache::Saver, closed, intake::Intake, rapid_sync},
@@ -74,6 +75,7 @@ impl Background {
         tasks.spawn(tick_onion_messages(node.clone(), onion_messenger));
         tasks.spawn(node.payments.clone().receive());
         tasks.spawn(finish_spending(node.clone()));
+        tasks.spawn(resume_withdrawals(node.clone()));
         tasks.spawn(node.payments.clone().cancel_overdue());
         tasks.spawn(node.payments.ended.clone().tell(node.keys.clone()));
         tasks.spawn(node.ledger.clone().keep_checking(events.clone()));
@@ -118,6 +120,28 @@ const LOOK: Duration = Duration::from_millis(100);
 /// Brings the payments of this leader and of earlier ones to their end.
 async fn finish_spending(node: Arc<LightningNode>) {
     tokio::join!(node.payments.drive(), node.gateways.release_lost_withdrawals());
+}
+
+/// Sends the withdrawals that wait, once they are approved.
+async fn resume_withdrawals(node: Arc<LightningNode>) {
+    loop {
+        let began = Instant::now();
+        for waiting in WaitingWithdrawal::all(&node.onchain.kv) {
+            if node.calls.must_run().and(node.restore().admit()).is_err() {
+                break;
+            }
+            let resumed = match waiting {
+                Ok(WaitingWithdrawal { request, .. }) => {
+                    node.gateways.resume_withdrawal(&request.idempotency_key, node.onchain.resume(&request)).await
+                }
+                Err(damaged) => Err(damaged),
+            };
+            if let Err(error) = resumed {
+                tracing::warn!(%error, "cannot continue a withdrawal that has waited for approval");
+            }
+        }
+        sleep((4 * began.elapsed()).clamp(Duration::from_secs(1), Duration::from_secs(10))).await;
+    }
 }
 
 /// Sends messages that a commit has released.

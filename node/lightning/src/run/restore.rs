@@ -7,6 +7,7 @@ use tokio::task::block_in_place;
 
 use super::LightningNode;
 use crate::{
+    calls::waiting::WaitingWithdrawal,
     gateways::{Spending, Subject},
     restore::Restore,
 };
@@ -54,6 +55,7 @@ impl LightningNode {
         }
         self.calls.queue().effect(Effect::CommitsLost);
         self.payments.accepted.expire_all();
+        WaitingWithdrawal::delete_all(&self.onchain.kv);
         // Denials were lost too.
         self.gateways.deny(Subject::All(Spending::Payments));
         self.gateways.deny(Subject::All(Spending::Withdrawals));
