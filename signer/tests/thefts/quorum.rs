@@ -52,10 +52,14 @@ fn setting(policy: v1::Policy) -> v1::SetPolicyRequest {
 impl Treasury {
     /// Two of three people may do anything after `delay_s`. The daily allowance is empty.
     pub fn new(delay_s: u64) -> Self {
+        Self::of(bounded(), delay_s)
+    }
+
+    pub fn of(world: World, delay_s: u64) -> Self {
         let key =
             |name| (name, FileKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap());
         let keys = PEOPLE.into_iter().chain(["gateway", "forged"]).map(key).collect();
-        let treasury = Self { world: bounded(), keys, coins: Cell::new(0) };
+        let treasury = Self { world, keys, coins: Cell::new(0) };
         let all = [&PEOPLE[..], &["gateway"]].concat();
         let quorum = |approvals, of: &[&str], delay_s| {
             Some(v1::Quorum { approvals, of: of.iter().map(ToString::to_string).collect(), delay_s })
@@ -150,7 +154,7 @@ impl Treasury {
     }
 
     /// These approvers approve all that waits.
-    fn approve(&self, names: &[&str]) {
+    pub fn approve(&self, names: &[&str]) {
         for name in names {
             self.cast(self.ballot(name, Ballot::Approve, &self.waiting())).unwrap();
         }
@@ -162,11 +166,14 @@ impl Treasury {
 
     /// Pays the thief from a new coin.
     pub fn withdraw(&self, sat: u64) -> Result<(), Error> {
-        let mut coin = deposit(&self.world.keys, 1, sat + 200);
+        self.spend(vec![TxOut { value: Amount::from_sat(sat), script_pubkey: stranger(9) }], 0)
+    }
+
+    pub fn spend(&self, outputs: Vec<TxOut>, fee_sat: u64) -> Result<(), Error> {
+        let sat: u64 = outputs.iter().map(|output| output.value.to_sat()).sum();
+        let mut coin = deposit(&self.world.keys, 1, sat + fee_sat);
         coin.input[0].previous_output.vout = self.coins.replace(self.coins.get() + 1) as u32;
-        self.world
-            .signed_spend(&coin, vec![TxOut { value: Amount::from_sat(sat), script_pubkey: stranger(9) }])
-            .map(drop)
+        self.world.signed_spend(&coin, outputs).map(drop)
     }
 
     /// Restarts the signer with another configuration, if it accepts that.
