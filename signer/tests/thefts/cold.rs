@@ -9,7 +9,7 @@ use super::{
     world::World,
 };
 
-fn ask(world: &World, of: usize, alter: impl FnOnce(&mut v1::ConfirmFundingRequest)) -> Result<Vec<u8>, Error> {
+pub fn ask(world: &World, of: usize, alter: impl FnOnce(&mut v1::ConfirmFundingRequest)) -> Result<Vec<u8>, Error> {
     let (funding_id, transaction) =
         (FundingId::of_key("a", 1).0.to_vec(), serialize(&world.channels[of].channel.funding));
     let mut request = v1::ConfirmFundingRequest { term: 1, funding_id, transaction, outputs: vec![0], cancel: false };

@@ -16,7 +16,7 @@
 //! - [`repeats`]: late HTLCs for a payment that the signer knows already;
 //! - [`bound`]: what the signers could not get back alone; [`cover`]: HTLCs that the bound has not counted;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi;
-//! - [`quorum`]: getting round the approval policy;
+//! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far.
 
 mod adversary;
@@ -40,6 +40,7 @@ mod schemes;
 mod script;
 mod signers;
 mod states;
+mod treasury;
 mod uncounted;
 mod upgrade;
 mod wallet;

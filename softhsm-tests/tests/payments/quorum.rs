@@ -1,9 +1,13 @@
 //! Two of three people approve large payments, one of them with a token. The gateway alone pays small ones.
 
-use std::fs;
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    time::Instant,
+};
 
-use anyhow::Result;
-use bitcoin::Amount;
+use anyhow::{Context, Result};
+use bitcoin::{Address, Amount, Network, ScriptBuf};
 use holdfast_local::{Deployment, Gateway, Probe};
 use holdfast_proto::node::v1::{self, EventKind};
 use holdfast_softhsm_tests::{
@@ -30,7 +34,7 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
 
     let addresses = [alice.new_address().await?.to_string(), alice.new_address().await?.to_string()];
     let [first, second] = addresses.each_ref().map(|address| format!("{address}=2000000sat"));
-    let mut withdrawal = scene.begin(&["wallet", "send-many", &first, &second])?;
+    let key = abandon(&scene, &["wallet", "send-many", &first, &second])?;
     let order = waiting(&scene, 4_000_000).await?;
     assert!(addresses.iter().all(|address| order["items"].to_string().contains(address)), "{order}");
     let (mut large, mut unwanted) = (pay(150_000).await?, pay(160_000).await?);
@@ -40,17 +44,36 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     let vote = |name, verb, order: &Value| run_as(&scene, name, &["order", verb, text(&order["id"]), "--yes"]);
     vote("ann", "approve", &order)?;
     vote("ann", "approve", &payment)?;
+    let limited = Rest::with_role(&gateway, "spend", &["--max-daily", "400000sat"])?;
+    let withdraw = async |key: &str, sat: u64, says: &str| {
+        let request =
+            json!({ "address": addresses[0], "amount_sat": sat, "idempotency_key": key, "send_when_approved": true });
+        let (_, answer) = limited.call("POST /holdfast/v1/wallet/transactions", request).await.unwrap();
+        assert!(answer.to_string().contains(says), "{key}: {answer}");
+    };
+    let day = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
+    let first_day = day();
+    withdraw("", 300_000, "is needed with send_when_approved").await;
+    withdraw("a", 300_000, "approval-pending").await;
 
     scene.take_over().await?;
     assert_eq!(waiting(&scene, 4_000_000).await?["approved_by"], json!(["ann"]));
-    assert!(withdrawal.try_wait()?.is_none());
+    withdraw("a", 1_000, "was used for another request").await;
+    // Budgets begin anew at midnight.
+    if day() == first_day {
+        withdraw("b", 200_000, "token-budget").await;
+    }
+    vote("ann", "reject", &waiting(&scene, 300_000).await?)?;
+    withdraw("a", 300_000, "was rejected").await;
+    withdraw("c", 350_000, "approval-pending").await;
     event(&scene, EventKind::OrderWaiting, &order).await?;
     vote("cem", "approve", &order)?;
     vote("ben", "approve", &payment)?;
     vote("ben", "reject", &waiting(&scene, 160_000).await?)?;
-    let sent = answer(withdrawal)?;
+    let txid = scene.unconfirmed_transaction("the withdrawal").await?.compute_txid();
+    let sent = scene.ok(&["wallet", "send-many", &first, &second, "--idempotency-key", &key]);
     assert_eq!(sent["amount_sat"], 4_000_000);
-    assert_eq!(sent["txid"], scene.unconfirmed_transaction("the withdrawal").await?.compute_txid().to_string());
+    assert_eq!(sent["txid"], txid.to_string());
     for (updates, end) in [(&mut small, "SUCCEEDED"), (&mut large, "SUCCEEDED"), (&mut unwanted, "FAILED")] {
         let mut update = updates.result().await?;
         while update["status"] == "IN_FLIGHT" {
@@ -60,12 +83,21 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     }
     event(&scene, EventKind::OrderEnded, &order).await?;
 
+    scene.mine(1).await?;
     scene.ok(&["signer", "pause"]);
+    approve(&scene, 350_000).await?;
+    withdraw("c", 350_000, "approval-pending").await;
     assert!(scene.fails(&["signer", "resume"]).contains("holdfast order approve"));
-    let resume = waiting(&scene, 0).await?;
-    vote("ann", "approve", &resume)?;
-    vote("ben", "approve", &resume)?;
-    assert_eq!(scene.ok(&["signer", "status"])["paused_by"], Value::Null);
+    approve(&scene, 0).await?;
+    let txid = scene.unconfirmed_transaction("the withdrawal after the pause").await?.compute_txid();
+    withdraw("c", 350_000, &txid.to_string()).await;
+    if day() == first_day {
+        withdraw("d", 50_000, "token-budget").await;
+    }
+
+    assert!(scene.fails(&["policy", "remove", "cem"]).contains("holdfast order approve"));
+    approve(&scene, 0).await?;
+    assert_eq!(scene.ok(&["policy", "show"])["policy"]["quorum"]["of"], json!(["ann", "ben"]));
 
     // The keys are lost.
     scene.signer().stop()?;
@@ -74,6 +106,85 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     assert!(["approvers/shop", "approvers/ann+cem", "drop-policy"].iter().all(|word| journal.contains(word)));
     scene.signer().start().await?;
     scene.ok(&["signer", "resume"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_treasury_opens_pays_a_thousand_payees_and_retires_under_a_policy() -> Result<()> {
+    let scene =
+        Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false).bounded()).await?;
+    let alice = scene.alice();
+    scene.fund_all(4, Amount::from_sat(5_000_000)).await?;
+    let _gateway = set_up(&scene).await?;
+    let open = scene.begin(&["channel", "open", &format!("{}@{}", alice.node_id(), alice.address()), "2000000sat"])?;
+    approve(&scene, 2_000_000).await?;
+    answer(open)?;
+    let funding = scene.unconfirmed_transaction("the funding").await?;
+    scene.mine(6).await?;
+    scene.channels_usable(1).await?;
+
+    let payee = |index: u64| Address::p2wsh(&ScriptBuf::from_bytes(index.to_be_bytes().into()), Network::Regtest);
+    let rows: Vec<_> = (0..1000).map(|index| format!("{},0.00005\n", payee(index))).collect();
+    let (file, began) = (scene.folder().join("payees.csv").display().to_string(), Instant::now());
+    fs::write(&file, format!("Address,Amount (BTC)\n{}", rows.concat()))?;
+    abandon(&scene, &["wallet", "send-many", "--csv", &file])?;
+    println!("the batch waits after {:?}", began.elapsed());
+    approve(&scene, 5_000_000).await?;
+    let is_taken = async || {
+        let orders = scene.ok(&["order", "list"])["orders"].take();
+        Ok(Probe::when(orders == json!([]), (), || "payees are left".to_owned()))
+    };
+    scene.wait_for("the leader to take the approvals", PROMPT * 8, is_taken).await?;
+    let batch = scene.unconfirmed_transaction("the batch").await?;
+    assert_eq!(batch.output.iter().filter(|output| output.value.to_sat() == 5_000).count(), 1000);
+    println!("it is sent after {:?}", began.elapsed());
+    scene.mine(1).await?;
+
+    // A deposit arrives while "everything" waits.
+    abandon(&scene, &["wallet", "send-all", &payee(0).to_string(), "--yes"])?;
+    let all_sat = scene.ok(&["order", "list"])["orders"][0]["total_sat"].as_u64().context("no order waits")?;
+    scene.fund_all(1, Amount::from_sat(3_000_000)).await?;
+    approve(&scene, all_sat).await?;
+    let outputs = scene.unconfirmed_transaction("everything").await?.output;
+    let paid = outputs.iter().find(|output| output.script_pubkey == payee(0).script_pubkey()).context("not paid")?;
+    assert!((all_sat - 20_000..=all_sat).contains(&paid.value.to_sat()), "{paid:?} of {all_sat}sat");
+    scene.mine(1).await?;
+
+    scene.stop_replicas()?;
+    let (signer, thief) = (scene.signer(), payee(1).to_string());
+    signer.stop()?;
+    let (login, url) = (scene.bitcoind().cookie_file().display().to_string(), scene.bitcoind().url());
+    let rescue = ["rescue", "--login-file", &login, "--bitcoind", &url, "--yes", "--to", &thief];
+    let honest = fs::read_to_string(signer.configuration())?;
+    fs::write(signer.configuration(), honest.replace("[rules]\n", &format!("[rules]\ndestinations = ['{thief}']\n")))?;
+    let refused = format!("{:?}", signer.run(&rescue));
+    assert!(refused.contains("allows more than the approval policy"), "{refused}");
+    fs::write(signer.configuration(), honest)?;
+    signer.run(&rescue[..6])?;
+    let vout = funding.output.iter().position(|output| output.script_pubkey.is_p2wsh()).context("no channel")?;
+    scene.unconfirmed_spender("the close", bitcoin::OutPoint::new(funding.compute_txid(), vout as u32)).await?;
+    Ok(())
+}
+
+/// Kills a command once it says that its order waits. Returns the idempotency key that it has named.
+fn abandon(scene: &Scene, arguments: &[&str]) -> Result<String> {
+    let (mut command, mut line) = (scene.begin(arguments)?, String::new());
+    let mut stderr = BufReader::new(command.stderr.take().context("no stderr")?);
+    tokio::task::block_in_place(|| stderr.read_line(&mut line))?;
+    command.kill()?;
+    command.wait()?;
+    line += &std::io::read_to_string(stderr)?;
+    let notice = serde_json::from_str::<Value>(&line)?["waiting"].take();
+    let key = notice["idempotency_key"].as_str().context(line)?;
+    assert!(text(&notice["hint"]).contains(&format!("`--idempotency-key {key}`")), "{notice}");
+    Ok(key.to_owned())
+}
+
+async fn approve(scene: &Scene, sat: u64) -> Result<()> {
+    let order = waiting(scene, sat).await?;
+    for name in ["ann", "ben"] {
+        run_as(scene, name, &["order", "approve", text(&order["id"]), "--yes"])?;
+    }
     Ok(())
 }
 

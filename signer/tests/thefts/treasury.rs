@@ -1,0 +1,130 @@
+//! An exchange's usual work under an approval policy: batches, channels, cold storage, several signers, and a rescue.
+
+use std::sync::Arc;
+
+use bitcoin::{
+    Amount, Network, ScriptBuf, TxOut, WScriptHash,
+    bip32::{ChildNumber, Xpriv, Xpub},
+    hashes::Hash,
+};
+use holdfast_orders::terms;
+use holdfast_proto::{
+    quorum::{Ballot, PENDING},
+    signer::v1::{self, order::What},
+};
+use holdfast_signer::rules::{RulesConfig, cold::ColdWallet};
+
+use super::{
+    bound::{BTC, bounded, sign_funding, unfunded},
+    channel::secp,
+    cold,
+    quorum::{Treasury, operator, payout},
+    script::{core_with, stopped_by},
+    world::Live,
+};
+use crate::guard_postgres::fresh::postgres;
+
+#[test]
+fn one_vote_approves_a_thousand_payees() {
+    let it = Treasury::new(0);
+    let script = |index: u32| ScriptBuf::new_p2wsh(&WScriptHash::hash(&index.to_be_bytes()));
+    let order = |index| {
+        let payout = v1::Payout { script_pubkey: script(index).into_bytes(), amount_sat: 5_000 };
+        it.order("alice", terms::once("batch", terms::plain(What::Payout(payout))))
+    };
+    let orders: Vec<_> = (0..1000).map(order).collect();
+    let output = |index| TxOut { value: Amount::from_sat(5_000), script_pubkey: script(index) };
+    let send = || it.spend((0..1000).map(output).collect(), 50_000);
+    orders.iter().for_each(|order| stopped_by(PENDING, it.show(order)));
+    stopped_by("onchain-outputs", send());
+    it.approve(&["bob"]);
+    orders.iter().for_each(|order| it.show(order).unwrap());
+    send().unwrap();
+    stopped_by("onchain-outputs", send());
+}
+
+#[test]
+fn a_channel_beyond_the_bound_needs_the_quorum_whichever_wallet_pays() {
+    for is_cold in [false, true] {
+        let mut it = Treasury::new(0);
+        let [first, second] = [BTC; 2].map(|sat| unfunded(&mut it.world, sat));
+        let fund = |of| if is_cold { cold::ask(&it.world, of, |_| ()).map(drop) } else { sign_funding(&it.world, of) };
+        let order = it.order("mallory", terms::open(BTC, 0, Some(5.0)));
+        stopped_by(PENDING, it.show(&order));
+        stopped_by("loss-bound", fund(first));
+        it.approve(&["alice"]);
+        it.show(&order).unwrap();
+        fund(first).unwrap();
+        it.show(&order).unwrap();
+        stopped_by("loss-bound", fund(second));
+    }
+}
+
+#[test]
+fn only_the_quorum_names_a_cold_wallet_which_then_needs_no_approval() {
+    let mut it = Treasury::new(0);
+    let key = Xpub::from_priv(secp(), &Xpriv::new_master(Network::Regtest, &[7; 32]).unwrap());
+    let descriptor = format!("wpkh({key}/<0;1>/*)");
+    let cold = ColdWallet::try_from(descriptor.clone()).unwrap();
+    let configure = |rules: &mut RulesConfig| rules.cold_descriptor = Some(cold.clone());
+    let key = key.derive_pub(secp(), &[0, 5].map(ChildNumber::from)).unwrap().to_pub();
+    let output = TxOut { value: Amount::ONE_BTC, script_pubkey: ScriptBuf::new_p2wpkh(&key.wpubkey_hash()) };
+
+    stopped_by(PENDING, it.edit(|policy| drop(policy.rules.insert("cold_descriptor".into(), descriptor))));
+    it.approve(&["mallory"]);
+    assert!(!it.configure(configure));
+    stopped_by("onchain-outputs", it.spend(vec![output.clone()], 200));
+    it.approve(&["bob"]);
+    assert!(it.configure(configure));
+    it.edit(|policy| policy.tiers.clear()).unwrap();
+    it.spend(vec![output], 200).unwrap();
+}
+
+#[test]
+fn signers_on_postgres_share_the_policy_and_its_votes() {
+    let (postgres, mut world) = (postgres(), bounded());
+    world.while_stopped(|world| world.store = Arc::new(postgres.store()));
+    let now_ms = world.now_ms();
+    let other = core_with(Arc::new(postgres.store()), world.rules.clone()).with_clock(move || now_ms);
+    let (mut it, bob) = (Treasury::of(world, 0), operator("bob"));
+    stopped_by(PENDING, other.set_limits(&bob, v1::SetLimitsRequest { daily_allowance_sat: Some(1) }));
+
+    let [paid, rejected] = [1, 2].map(|btc| it.order("mallory", payout(btc * BTC)));
+    for order in [&paid, &rejected] {
+        stopped_by(PENDING, it.show(order));
+    }
+    assert_eq!(other.get_policy(&bob, v1::GetPolicyRequest {}).unwrap().waiting.len(), 3);
+    other.cast_vote(&bob, it.ballot("bob", Ballot::Approve, &it.waiting())).unwrap();
+    it.world.restart();
+    other.cast_vote(&bob, it.ballot("alice", Ballot::Reject, std::slice::from_ref(&rejected.order))).unwrap();
+    stopped_by("quorum", it.show(&rejected));
+    it.show(&paid).unwrap();
+    it.withdraw(BTC).unwrap();
+    stopped_by("onchain-outputs", it.withdraw(1_000));
+}
+
+#[test]
+fn a_rescue_needs_no_approver_even_in_a_pause() {
+    let mut it = Treasury::new(3600);
+    it.world.channel(1_000_000, 0);
+    it.pause(true).unwrap();
+    let mut live = Live::new(it.world);
+    live.rescue();
+    let home = live.world.keys.wallet().first_change_script();
+    let mut outputs = live.world.mined.iter().flat_map(|(_, transaction)| &transaction.output);
+    assert!(outputs.any(|output| output.script_pubkey == home && output.value.to_sat() > 990_000), "{:#?}", live.log);
+}
+
+#[test]
+fn dropping_the_policy_approves_no_order_that_has_waited() {
+    let it = Treasury::new(0);
+    let [approved, waiting] = [1, 2].map(|btc| it.order("mallory", payout(btc * BTC)));
+    stopped_by(PENDING, it.show(&approved));
+    it.approve(&["bob"]);
+    it.show(&approved).unwrap();
+    stopped_by(PENDING, it.show(&waiting));
+    it.world.signer().drop_policy().unwrap();
+    it.pause(false).unwrap();
+    stopped_by("quorum", it.show(&waiting));
+    it.show(&approved).unwrap();
+}
