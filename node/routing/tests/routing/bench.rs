@@ -1,4 +1,6 @@
 //! Measures the share of the possible payments that get through.
+//!
+//! `HOLDFAST_SAT` runs one of the amounts alone, and `HOLDFAST_TRACE` prints each HTLC.
 
 use std::env;
 
@@ -35,11 +37,12 @@ fn nearly_all_possible_payments_get_through_a_generated_network() {
 #[test]
 #[ignore = "a benchmark: make bench ONLY=routing"]
 fn whole_network() {
-    let number = |name, default| setting(name).map_or(default, |it| it.parse().expect("SEED and PAYMENTS are numbers"));
+    let number =
+        |name, default| setting(name).map_or(default, |it| it.parse().expect("SEED, SAT and PAYMENTS are numbers"));
     let graph = setting("GRAPH").map_or_else(|| worlds::generate(5000), |path| worlds::read(&path));
     println!("\n{} nodes, {} channels\n{HEADER}", graph.nodes.len() - 1, graph.sides.len() / 2);
     let payers = setting("PAYERS").unwrap_or("holdfast,takeovers,ldk".into());
-    for sat in AMOUNTS_SAT {
+    for sat in AMOUNTS_SAT.into_iter().filter(|sat| number("SAT", *sat) == *sat) {
         for is_lopsided in [false, true] {
             compare(&graph, &payers, is_lopsided, sat, number("PAYMENTS", 300), number("SEED", 200));
         }
@@ -81,6 +84,14 @@ fn compare(graph: &Network, names: &str, is_lopsided: bool, sat: u64, count: u64
             if is_possible && !trial.is_paid() && payer.pathfinder().is_some() {
                 let Outcome { attempts, took, obstacle, .. } = trial.outcome;
                 eprintln!("  {name} missed node {payee} after {attempts} HTLCs and {took} ms: {obstacle:?}");
+            }
+            if setting("TRACE").is_some() {
+                let Outcome { took, obstacle, trace, .. } = &trial.outcome;
+                let paid = trial.is_paid();
+                eprintln!(
+                    "{name} to {payee}: possible {is_possible}, offline {is_offline}, paid {paid}, {took} ms, {obstacle:?}"
+                );
+                eprintln!("{}", trace.join("\n"));
             }
             payer.clock_s += 60;
             trials.push(trial);

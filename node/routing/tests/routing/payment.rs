@@ -38,6 +38,8 @@ pub struct Outcome {
     pub was_held: bool,
     /// Processor time.
     pub searches: Vec<Duration>,
+    /// A line for each HTLC, and for each search without a route.
+    pub trace: Vec<String>,
 }
 
 impl Outcome {
@@ -78,6 +80,8 @@ pub fn pay(network: &mut Network, payer: &mut Payer, invoice: &RouteParameters) 
             if !matches!(step, Step::Wait(_)) || htlcs.iter().all(|htlc| htlc.hash == HASH) {
                 outcome.searches.push(took);
             }
+            let obstacle = payer.pathfinder().and_then(|it| it.obstacle(ID));
+            outcome.trace.extend(obstacle.map(|obstacle| format!("  {now} ms: {obstacle:?}")));
             let (hash, paths, pause) = match step {
                 Step::Send(paths) => (HASH, paths, Duration::ZERO),
                 Step::Probe(paths) => (PROBE, paths, Duration::ZERO),
@@ -99,7 +103,9 @@ pub fn pay(network: &mut Network, payer: &mut Payer, invoice: &RouteParameters) 
                 }
                 let ephemeral = key.public_key(SECP256K1);
                 let htlc = Htlc { hash, path, ephemeral, locked: Vec::new(), failure: None, left: now, returns: now };
-                htlcs.push(htlc.send(network, &htlcs));
+                let htlc = htlc.send(network, &htlcs);
+                outcome.trace.push(htlc.describe(network));
+                htlcs.push(htlc);
             }
         }
         let arrived = htlcs.iter().filter(|htlc| htlc.failure.is_none()).map(|htlc| htlc.path.final_value_msat());
@@ -192,6 +198,14 @@ impl Htlc {
         }
         self.returns += 2 * HOP * self.locked.len() as u64 + if self.failure.is_some() { 0 } else { MPP_TIMEOUT };
         self
+    }
+
+    fn describe(&self, network: &Network) -> String {
+        let nodes: Vec<_> = self.path.hops.iter().map(|hop| network.numbers[&hop.pubkey]).collect();
+        let (reached, missed) = nodes.split_at(self.locked.len());
+        let (sat, fee_sat) = (self.path.final_value_msat() / 1000, self.path.fee_msat() / 1000);
+        let (kind, code) = (if self.hash == PROBE { "probe" } else { "part" }, self.failure.as_ref().map(|it| it[1]));
+        format!("  {} ms: {kind} of {sat} + {fee_sat} sat, {reached:?} {code:?} {missed:?}", self.left)
     }
 
     /// The amount of a probe that is in this side only at another time.
