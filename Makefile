@@ -186,10 +186,10 @@ interop: bitcoind build
 	$(CARGO) test --workspace --test interop -- --ignored --nocapture --test-threads 1 --skip comparison:: $(ONLY)
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
-# signatures, custody, aged, gateway, routing, light or others. The last five run only if you name them. `light` needs LND,
-# and `others` also Eclair.
+# signatures, custody, aged, gateway, routing, light, trace or others. The last six run only if you name them. `light` needs LND,
+# `trace` also tcpdump and root, and `others` also Eclair.
 bench: $(if $(filter routing,$(ONLY)),system-build,system-bench bitcoind moto)
-ifeq ($(filter signatures custody gateway routing light others,$(ONLY)),)
+ifeq ($(filter signatures custody gateway routing light trace others,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON)))
 endif
@@ -208,10 +208,10 @@ ifeq ($(ONLY),routing)
 	@HOLDFAST_GRAPH='$(if $(GRAPH),$(shell realpath -m -- '$(GRAPH)'))' HOLDFAST_SEED='$(SEED)' HOLDFAST_PAYMENTS='$(PAYMENTS)' \
 		HOLDFAST_PAYERS='$(PAYERS)' $(CARGO) test --quiet --workspace --test routing -- --ignored --nocapture
 endif
-ifneq ($(filter light others,$(ONLY)),)
+ifneq ($(filter light trace others,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins
 	@$(CARGO) test --quiet --release --workspace --test interop -- --ignored --nocapture --test-threads 1 \
-		comparison::$(filter light,$(ONLY))
+		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip trace::,comparison::$(ONLY))
 endif
 
 clippy: system-build

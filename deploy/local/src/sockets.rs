@@ -70,25 +70,42 @@ fn look(ports: &BTreeSet<u16>, allowed: &impl Fn() -> Vec<u32>, seen: &mut Seen)
     Ok(())
 }
 
+/// The local ports of a process's established connections.
+pub fn ports_of(pid: u32) -> Result<Vec<u16>> {
+    let sockets = sockets_of(&[pid])?;
+    Ok(established()?.into_iter().filter(|(.., inode)| sockets.contains(inode)).map(|(local, ..)| local).collect())
+}
+
 /// The port and the inode of each established connection to these ports.
 fn connections(ports: &BTreeSet<u16>) -> Result<BTreeSet<(u16, u64)>> {
+    let all = established()?.into_iter().map(|(_, remote, inode)| (remote, inode));
+    Ok(all.filter(|(remote, _)| ports.contains(remote)).collect())
+}
+
+/// The local port, the remote port and the inode of each.
+fn established() -> Result<Vec<(u16, u16, u64)>> {
     const ESTABLISHED: &str = "01";
     let table = fs::read_to_string("/proc/net/tcp")?;
     let rows = table.lines().skip(1).map(|row| {
         let words: Vec<&str> = row.split_whitespace().collect();
-        let [_, _, remote, state, _, _, _, _, _, inode, ..] = words[..] else { return Ok(None) };
-        let port = remote.split(':').nth(1).and_then(|port| u16::from_str_radix(port, 16).ok());
-        let port = port.with_context(|| format!("cannot parse this row of /proc/net/tcp: {row}"))?;
-        Ok((state == ESTABLISHED && ports.contains(&port)).then_some((port, inode.parse()?)))
+        let [_, local, remote, state, _, _, _, _, _, inode, ..] = words[..] else { return Ok(None) };
+        let port = |address: &str| address.split(':').nth(1).and_then(|port| u16::from_str_radix(port, 16).ok());
+        let (local, remote) =
+            port(local).zip(port(remote)).with_context(|| format!("cannot parse this row of /proc/net/tcp: {row}"))?;
+        Ok((state == ESTABLISHED).then_some((local, remote, inode.parse()?)))
     });
     rows.filter_map(Result::transpose).collect()
 }
 
 /// The inodes of all sockets of this process and of these others.
 fn owners(pids: &[u32]) -> Result<BTreeSet<u64>> {
+    sockets_of(&[pids, &[std::process::id()]].concat())
+}
+
+fn sockets_of(pids: &[u32]) -> Result<BTreeSet<u64>> {
     let folders = pids.iter().map(|pid| PathBuf::from(format!("/proc/{pid}/fd")));
     let mut sockets = BTreeSet::new();
-    for folder in folders.chain([PathBuf::from("/proc/self/fd")]) {
+    for folder in folders {
         // A process that has ended has no sockets.
         let Ok(entries) = fs::read_dir(&folder) else { continue };
         for link in entries.flatten().filter_map(|entry| fs::read_link(entry.path()).ok()) {

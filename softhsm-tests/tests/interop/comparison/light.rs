@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use holdfast_local::{Deployment, Gateway, process::Process, used::Used};
+use holdfast_local::{Custody, Deployment, Gateway, process::Process, used::Used};
 use holdfast_softhsm_tests::{Scene, rest::Rest};
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ use crate::{
 const TUNED: &str = "[Application Options]\ndebuglevel=info\nchannel-commit-interval=2ms\n\
     [db]\ndb.no-rev-log-amt-data=true\n";
 /// Payments in flight, and how many each of those lanes makes in a round.
-const LOADS: [(usize, usize); 2] = [(1, 30), (24, 8)];
+const LOADS: [(usize, usize); 2] = [(1, 20), (24, 6)];
 const ROUNDS: usize = 3;
 
 struct Node<'a> {
@@ -43,13 +43,7 @@ struct Sums {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: run `make bench ONLY=light`"]
 async fn beside_lnd() -> Result<()> {
-    Kind::Lnd.program()?;
-    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).bounded()).await?;
-    let hub = Kind::Lnd.create(&scene, "hub").await?;
-    hub.daemon().configure(TUNED)?;
-    let stage = Stage::with(Kind::Lnd, scene, hub).await?;
-    stage.open(Side::Theirs).await?;
-    let gateway = gateway(&stage).await?;
+    let (stage, gateway) = start().await?;
     let on_disk = lnd(&stage, "lnd", "").await?;
     let (postgres, password) = (stage.postgres(), database(&stage).await?);
     let settings = format!(
@@ -67,7 +61,7 @@ async fn beside_lnd() -> Result<()> {
     ];
     let hub = rest(&*stage.peer)?;
     for node in &nodes {
-        stage.until("half of the channel", async || pay(&hub, &node.rest, CAPACITY_SAT * 500).await, |_| true).await?;
+        fill(&stage, &node.rest).await?;
     }
 
     for load in LOADS {
@@ -86,6 +80,25 @@ async fn beside_lnd() -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Our node with a channel from the hub. The node key is in the signer's memory, as with every backend but PKCS#11.
+pub async fn start() -> Result<(Stage, Gateway)> {
+    Kind::Lnd.program()?;
+    let scene =
+        Scene::start(Deployment::builder().custody(Custody::File).replicas(1).counterparties(&[]).bounded()).await?;
+    let hub = Kind::Lnd.create(&scene, "hub").await?;
+    hub.daemon().configure(TUNED)?;
+    let stage = Stage::with(Kind::Lnd, scene, hub).await?;
+    stage.open(Side::Theirs).await?;
+    let gateway = gateway(&stage).await?;
+    Ok((stage, gateway))
+}
+
+/// Moves half of the hub's channel to this node.
+pub async fn fill(stage: &Stage, node: &Rest) -> Result<Duration> {
+    let hub = rest(&*stage.peer)?;
+    stage.until("half of the channel", async || pay(&hub, node, CAPACITY_SAT * 500).await, |_| true).await
 }
 
 impl Sums {
@@ -118,7 +131,7 @@ impl Sums {
 }
 
 /// The time from asking for the invoice until the payer reports success.
-async fn pay(from: &Rest, to: &Rest, amount_msat: u64) -> Result<Duration> {
+pub async fn pay(from: &Rest, to: &Rest, amount_msat: u64) -> Result<Duration> {
     let began = Instant::now();
     let invoice = to.ok("POST /v1/invoices", json!({ "value_msat": amount_msat })).await?;
     let request =
@@ -152,7 +165,7 @@ async fn lnd(stage: &Stage, name: &str, settings: &str) -> Result<Arc<dyn Peer>>
     Ok(lnd)
 }
 
-fn rest(lnd: &dyn Peer) -> Result<Rest> {
+pub fn rest(lnd: &dyn Peer) -> Result<Rest> {
     let settings = fs::read_to_string(lnd.daemon().home.join("lnd.conf"))?;
     Rest::plain(settings.lines().find_map(|line| line.strip_prefix("restlisten=")).context("LND has no REST port")?)
 }

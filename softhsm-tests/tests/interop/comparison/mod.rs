@@ -4,6 +4,7 @@
 mod light;
 mod node;
 mod throughput;
+mod trace;
 
 use std::time::{Duration, Instant};
 
