@@ -226,7 +226,13 @@ impl Shown {
     }
 
     fn admit(&self, draft: &mut Draft<'_>, adds_nothing: bool) -> Result<Admission, Refusal> {
-        let Some(policy) = draft.node().policy.clone() else { return Ok(Admission::Until(self.expires_ms)) };
+        let Some(policy) = draft.node().policy.clone() else {
+            // The leader still shows the orders that waited when the policy was dropped.
+            if valid_order(draft, &self.id.has_waited()).is_some() && valid_order(draft, &self.id).is_none() {
+                return Rule::Quorum.refuse("the order was never approved: repeat it with a new idempotency key");
+            }
+            return Ok(Admission::Until(self.expires_ms));
+        };
         if valid_order(draft, &self.id).is_some_and(|known| known.kind == Kind::Ordered) {
             return Ok(Admission::Needless);
         }
