@@ -315,7 +315,12 @@ fn he_blocks_his_own_removal() {
     (1..=256).for_each(|sat| stopped_by(PENDING, it.set_allowance(Some(sat))));
     stopped_by("quorum", it.loosen(2));
     let clutter = it.waiting();
-    for name in ["mallory", "gateway", "mallory"] {
+    let (signer, spare) = (it.world.signer(), operator("spare"));
+    stopped_by(PENDING, signer.set_policy(&spare, v1::SetPolicyRequest { policy: None, remove: "mallory".into() }));
+    signer
+        .set_revoked(&operator("mallory"), v1::SetRevokedRequest { identity: spare.to_string(), revoked: true })
+        .unwrap();
+    for name in ["gateway", "gateway"] {
         stopped_by(PENDING, it.remove(name));
     }
     let removals: Vec<_> = it.waiting().into_iter().filter(|order| !clutter.contains(order)).collect();

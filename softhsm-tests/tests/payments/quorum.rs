@@ -9,7 +9,11 @@ use std::{
 use anyhow::{Context, Result};
 use bitcoin::{Address, Amount, Network, ScriptBuf};
 use holdfast_local::{Deployment, Gateway, Probe};
-use holdfast_proto::node::v1::{self, EventKind};
+use holdfast_proto::{
+    identity::Role,
+    node::v1::{self, EventKind},
+    pki,
+};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     cli::answer,
@@ -67,7 +71,15 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     withdraw("a", 300_000, "was rejected").await;
     withdraw("c", 350_000, "approval-pending").await;
     event(&scene, EventKind::OrderWaiting, &order).await?;
-    vote("cem", "approve", &order)?;
+    // The approval key outlasts the certificate with which it was made.
+    let [authority, out] = ["pki-authority", "renewed"].map(|name| scene.folder().join(name));
+    let renewed = pki::issue(&authority, Role::Operator, "cem", &out, pki::LEAF_LIFETIME)?;
+    let [certificate, its_key] = [&renewed.certificate, &renewed.key].map(|path| path.display().to_string());
+    run_as(
+        &scene,
+        "cem",
+        &["order", "approve", text(&order["id"]), "--yes", "--cert", &certificate, "--key", &its_key],
+    )?;
     vote("ben", "approve", &payment)?;
     vote("ben", "reject", &waiting(&scene, 160_000).await?)?;
     let txid = scene.unconfirmed_transaction("the withdrawal").await?.compute_txid();
