@@ -91,7 +91,7 @@ struct Settings {
     logs: PathBuf,
     node_tables: &'static str,
     default_allowance: bool,
-    bounded: bool,
+    bound_sat: Option<u64>,
     progress: fn(&str),
 }
 
@@ -339,7 +339,7 @@ impl Deployment {
                     token: &self.token,
                     guard: &guard,
                     distance: *distance,
-                    bounded: self.settings.bounded,
+                    bound_sat: self.settings.bound_sat,
                 };
                 Signer::new(&blueprint, host()?)
             })

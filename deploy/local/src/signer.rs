@@ -65,13 +65,13 @@ pub(crate) struct Blueprint<'a> {
     pub guard: &'a [&'a Postgres],
     /// The round-trip time to the replicas.
     pub distance: Option<Duration>,
-    pub bounded: bool,
+    pub bound_sat: Option<u64>,
 }
 
 impl Signer {
     /// Prepares a host in `<folder>/<name>`, which has no keys yet.
     pub(crate) fn new(blueprint: &Blueprint<'_>, host: Host) -> Result<Self> {
-        let Blueprint { name, folder, logs, programs, authority, custody, token, guard, distance, bounded } =
+        let Blueprint { name, folder, logs, programs, authority, custody, token, guard, distance, bound_sat } =
             *blueprint;
         let home = folder.join(name);
         let (configuration, data) = (home.join("signer.toml"), home.join("data"));
@@ -86,7 +86,7 @@ impl Signer {
             quoted(&identity.with_extension("pem")),
             quoted(&identity.with_extension("key")),
             quoted(&home.join("ca.pem")),
-            if bounded { "[rules]\nmax_daily_loss_sat = 25000000\n" } else { "" },
+            bound_sat.map(|sat| format!("[rules]\nmax_daily_loss_sat = {sat}\n")).unwrap_or_default(),
             custody_table(custody, token, &home),
             guard_table(guard),
         );

@@ -40,7 +40,7 @@ pub struct Builder {
     folder: Option<PathBuf>,
     node_tables: &'static str,
     default_allowance: bool,
-    bounded: bool,
+    bound_sat: Option<u64>,
     progress: fn(&str),
 }
 
@@ -65,7 +65,7 @@ impl Default for Builder {
             folder: None,
             node_tables: "",
             default_allowance: false,
-            bounded: false,
+            bound_sat: None,
             progress: |_| (),
         }
     }
@@ -170,8 +170,12 @@ impl Builder {
     }
 
     /// Gives the signers the `max_daily_loss_sat` that `holdfast init` writes.
-    pub fn bounded(mut self) -> Self {
-        self.bounded = true;
+    pub fn bounded(self) -> Self {
+        self.bounded_by(25_000_000)
+    }
+
+    pub fn bounded_by(mut self, max_daily_loss_sat: u64) -> Self {
+        self.bound_sat = Some(max_daily_loss_sat);
         self
     }
 
@@ -273,7 +277,7 @@ impl Builder {
                 logs,
                 node_tables,
                 default_allowance,
-                bounded: self.bounded,
+                bound_sat: self.bound_sat,
                 progress,
             },
             folder,

@@ -44,6 +44,12 @@ struct Arguments {
     /// The sizes for the part `aged`, in percent of a node with 1,000 channels. The others are compared with the first
     #[arg(long, value_delimiter = ',', default_values_t = [0, 10, 50, 100], value_parser = clap::value_parser!(u32).range(..=100))]
     sizes: Vec<u32>,
+    /// The part `aged` makes at least this many payments beside the node's background work
+    #[arg(long, default_value_t = 1000)]
+    payments: usize,
+    /// The part `aged` watches memory under load for this many seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    load: u64,
     /// Where to keep the aged nodes for the next run
     #[arg(long, default_value = "target/aged")]
     cache: PathBuf,
@@ -136,7 +142,7 @@ async fn measure_all(arguments: &Arguments, report: &mut Report) -> Result<()> {
     }
     if arguments.only.contains(&Part::Aged) {
         for size in &arguments.sizes {
-            report.aged.push(aged::measure(aged::Size(*size), &arguments.cache, arguments.kills).await?);
+            report.aged.push(aged::measure(aged::Size(*size), arguments).await?);
         }
         aged::print(&report.aged);
         if let Some(file) = &arguments.plot {

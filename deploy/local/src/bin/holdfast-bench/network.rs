@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use bitcoin::{Amount, secp256k1::PublicKey};
 use futures::future::try_join_all;
 use holdfast_local::{Client, Counterparty, Deployment, Probe, used::Used, web};
-use holdfast_proto::node::v1;
+use holdfast_proto::{node::v1, pki::Issued, tls::Credentials};
 
 use crate::usage::Programs;
 
@@ -33,6 +33,8 @@ const SETTLE: Duration = Duration::from_secs(120);
 pub struct Network<'a> {
     pub deployment: &'a Deployment,
     pub ours: PublicKey,
+    /// Signs an order for each payment. Without it, the daily allowance must be lifted.
+    pub orders: Option<Credentials>,
     channels: usize,
 }
 
@@ -41,7 +43,7 @@ impl<'a> Network<'a> {
     /// ordinary node, if there is one.
     pub async fn set_up(deployment: &'a Deployment, most: usize) -> Result<Self> {
         let ours = deployment.node_id().await?;
-        let network = Self { deployment, ours, channels: 1 };
+        let network = Self { deployment, ours, orders: None, channels: 1 };
         network.fund(most).await?;
         network.introduce().await?;
         let (leader, _) = deployment.leader().await?;
@@ -59,7 +61,9 @@ impl<'a> Network<'a> {
 
     /// Continues with a saved deployment that has this many channels.
     pub async fn resume(deployment: &'a Deployment, channels: usize) -> Result<Self> {
-        let network = Self { deployment, ours: deployment.node_id().await?, channels };
+        let Issued { certificate, key, ca, .. } = deployment.operator().credentials();
+        let orders = Some(Credentials::load(certificate, key, ca)?);
+        let network = Self { deployment, ours: deployment.node_id().await?, orders, channels };
         network.introduce().await?;
         network.usable().await?;
         Ok(network)

@@ -5,9 +5,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
+use bitcoin::hashes::{Hash, sha256};
 use futures::future::try_join_all;
 use holdfast_local::{Client, Counterparty, Outcome, web};
+use holdfast_orders::{Bill, LIFETIME};
 use holdfast_proto::node::v1::{self, PaymentStatus};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde::Serialize;
@@ -164,7 +166,16 @@ impl<'a> Lane<'a> {
             (Direction::Sent, Measured::Ordinary) => keysend(self.network.baseline(), payer.node_id()).await,
             (Direction::Sent, Measured::Ours) => {
                 let node_id = payer.node_id().to_string();
-                let request = v1::SendKeysendRequest { node_id, amount_msat: AMOUNT_MSAT as i64, ..Default::default() };
+                let mut request =
+                    v1::SendKeysendRequest { node_id, amount_msat: AMOUNT_MSAT as i64, ..Default::default() };
+                if let Some(operator) = &self.network.orders {
+                    let mut preimage = [0; 32];
+                    getrandom::fill(&mut preimage).map_err(|error| anyhow!("randomness: {error}"))?;
+                    let bill = Bill::parse(&sha256::Hash::hash(&preimage).to_string());
+                    let what = bill.and_then(|bill| bill.order(Some(AMOUNT_MSAT), None)).context("an order")?;
+                    request.order = holdfast_orders::sign(operator, &self.network.ours.serialize(), LIFETIME, what)?;
+                    request.preimage = hex::encode(preimage);
+                }
                 let payment = client.send_keysend(request).await?.into_inner();
                 match payment.status() {
                     PaymentStatus::Succeeded => Ok(()),

@@ -1,23 +1,23 @@
 //! A node with a year behind it, in several sizes: its takeovers, its cost for a payment, its calls and its memory.
 
+mod background;
 mod blocks;
 mod calls;
 mod cost;
 mod graph;
 mod history;
+mod memory;
 pub mod plot;
 
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use holdfast_local::{Builder, Deployment, programs::Programs};
 use serde::Serialize;
 
-use self::{blocks::Miner, calls::Calls, cost::Cost};
+use self::{background::Beside, blocks::Miner, calls::Calls, cost::Cost};
 use crate::{
+    Arguments,
     network::{self, Network},
     report, say,
     takeover::{self, Takeovers},
@@ -27,7 +27,9 @@ use crate::{
 const PEERS: [&str; 10] =
     ["payer", "peer-2", "peer-3", "peer-4", "peer-5", "peer-6", "peer-7", "peer-8", "peer-9", "peer-10"];
 /// Raise it when the generator changes, so that older nodes in the cache are not used.
-const EDITION: u32 = 1;
+const EDITION: u32 = 2;
+/// Each channel takes a part of the signer's bound. The one that `holdfast init` writes holds about 40 of these.
+const BOUND_SAT: u64 = 1_000_000_000;
 /// As many as a new leader may have to replay.
 const FULL_BLOCKS: u32 = 50;
 /// The node watches a deposit for this many blocks.
@@ -56,12 +58,14 @@ pub struct Aged {
     pub takeovers: Takeovers,
     pub costs: Vec<Cost>,
     pub calls: Calls,
+    pub background: Vec<Beside>,
+    pub under_load: Vec<usage::Programs>,
     pub programs: usage::Programs,
 }
 
-/// Generates the node unless `cache` has it.
-pub async fn measure(size: Size, cache: &Path, kills: usize) -> Result<Aged> {
-    let saved = cache.join(format!("aged-{EDITION}-{}", size.0));
+/// Generates the node unless the cache has it.
+pub async fn measure(size: Size, arguments: &Arguments) -> Result<Aged> {
+    let saved = arguments.cache.join(format!("aged-{EDITION}-{}", size.0));
     if !Deployment::is_saved(&saved) {
         say(&format!("generating a node of {} % into {}", size.0, saved.display()));
         let deployment = builder(size).replicas(1).durable(false).start().await?;
@@ -70,13 +74,18 @@ pub async fn measure(size: Size, cache: &Path, kills: usize) -> Result<Aged> {
     }
     say(&format!("starting the node of {} %", size.0));
     let deployment = builder(size).saved(saved).install(Programs::find()?).await?;
-    let measured = start_and_measure(&deployment, size, kills).await;
+    let measured = start_and_measure(&deployment, size, arguments).await;
     deployment.explain(measured)
 }
 
 fn builder(size: Size) -> Builder {
     let peers = &PEERS[..size.channels().min(PEERS.len())];
-    Deployment::builder().counterparties(peers).in_memory(peers).without_gossip().node_tables(network::TABLES)
+    Deployment::builder()
+        .bounded_by(BOUND_SAT)
+        .counterparties(peers)
+        .in_memory(peers)
+        .without_gossip()
+        .node_tables(network::TABLES)
 }
 
 async fn generate(deployment: &Deployment, size: Size) -> Result<()> {
@@ -105,7 +114,7 @@ async fn generate(deployment: &Deployment, size: Size) -> Result<()> {
     history::add_payments(deployment, size.of(1_000_000), &channel).await
 }
 
-async fn start_and_measure(deployment: &Deployment, size: Size, kills: usize) -> Result<Aged> {
+async fn start_and_measure(deployment: &Deployment, size: Size, arguments: &Arguments) -> Result<Aged> {
     graph::store(deployment, size.of(15_000), size.of(50_000)).await?;
     for peer in deployment.counterparties() {
         peer.sync().await?;
@@ -113,14 +122,15 @@ async fn start_and_measure(deployment: &Deployment, size: Size, kills: usize) ->
     let began = Instant::now();
     deployment.start_holdfast().await?;
     let cold_start_ms = began.elapsed().as_secs_f64() * 1000.0;
-    deployment.lift_allowance().await?;
     let network = Network::resume(deployment, size.channels()).await?;
 
-    let takeovers = takeover::measure(&network, size.channels(), kills).await?;
+    let takeovers = takeover::measure(&network, size.channels(), arguments.kills).await?;
     report::print_takeover(&takeovers);
     network.at_rest().await?;
     let costs = cost::measure(&network, Duration::from_secs(4)).await?;
     let calls = calls::measure(&network, graph::far_node(size.of(15_000)).unwrap_or(network.payer().node_id())).await?;
+    let background = background::measure(&network, arguments.payments).await?;
+    let under_load = memory::measure(&network, Duration::from_secs(arguments.load)).await?;
     let programs = usage::Programs::look(deployment).await?;
     let client = deployment.postgres().client().await?;
     let database_bytes: i64 = client.query_one("SELECT pg_database_size(current_database())", &[]).await?.get(0);
@@ -128,7 +138,7 @@ async fn start_and_measure(deployment: &Deployment, size: Size, kills: usize) ->
     for (name, used) in [("leader", programs.leader), ("standby", programs.standby), ("signer", programs.signer)] {
         println!("{name}: {} MB, at most {} MB", used.megabytes(), used.peak_bytes / 1_000_000);
     }
-    Ok(Aged { percent: size, database_bytes, cold_start_ms, takeovers, costs, calls, programs })
+    Ok(Aged { percent: size, database_bytes, cold_start_ms, takeovers, costs, calls, background, under_load, programs })
 }
 
 /// Compares each size with the first.
