@@ -25,5 +25,5 @@ pub use ranges::{storable, to_bigint};
 pub use reader::{ReadError, Reader};
 pub use rows::*;
 pub use store::{
-    Caches, CommitError, Loaded, LoadedMonitor, MonitorVersion, NotCached, Shelf, Store, Version, Versions,
+    Caches, CommitError, Loaded, LoadedMonitor, MonitorVersion, NotCached, Shelf, Snapshot, Store, Version, Versions,
 };

@@ -10,6 +10,18 @@ use crate::batch::{Batch, Deposit, KvKey, MonitorKey};
 #[async_trait]
 pub trait Store: Send + Sync {
     async fn commit(&self, batch: &Batch) -> Result<(), CommitError>;
+
+    /// Begins to replace a monitor and its updates with a snapshot that is no newer than the last batch. Later batches
+    /// do not wait for it. The store may drop it.
+    async fn compact(&self, _snapshot: Snapshot) {}
+}
+
+/// A monitor's full encoding that only saves the next leader time: it adds nothing to the stored updates and the chain.
+#[derive(Debug)]
+pub struct Snapshot {
+    pub key: MonitorKey,
+    pub update_id: u64,
+    pub bytes: Vec<u8>,
 }
 
 /// Why a batch can never be committed. The store retries everything else: lost connections, serialisation failures,

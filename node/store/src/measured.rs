@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_model::{Batch, CommitError, Store};
+use holdfast_model::{Batch, CommitError, Snapshot, Store};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -44,6 +44,10 @@ impl<S: std::ops::Deref<Target: Store> + Send + Sync> Store for Measured<S> {
             self.times.seconds.observe(began.elapsed().as_secs_f64());
         }
         result
+    }
+
+    async fn compact(&self, snapshot: Snapshot) {
+        self.store.compact(snapshot).await;
     }
 }
 

@@ -1,8 +1,12 @@
 //! Bounds the payments and invoices that wait to begin, so that a node beyond its capacity refuses new ones at once.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Instant,
+};
 
 use holdfast_proto::error::Error;
+use lightning::ln::channel_state::ChannelDetails;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     task::block_in_place,
@@ -17,7 +21,21 @@ pub struct Backlog {
     pub payments: Lane,
     /// Anybody who visits a shop can cause invoices, so payments do not queue behind them.
     pub invoices: Lane,
+    pub channels: Listing,
     at_signer: Semaphore,
+}
+
+/// One list of the channels for all requests that wait. LDK takes milliseconds for a thousand, and locks them meanwhile.
+#[derive(Default)]
+pub struct Listing(Mutex<Option<(Instant, Arc<Vec<ChannelDetails>>)>>);
+
+impl Listing {
+    /// A list that was begun after `asked`.
+    pub fn since(&self, asked: Instant, list: impl FnOnce() -> Vec<ChannelDetails>) -> Arc<Vec<ChannelDetails>> {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|(begun, _)| *begun <= asked);
+        last.get_or_insert_with(|| (Instant::now(), Arc::new(list()))).1.clone()
+    }
 }
 
 pub struct Lane {
@@ -28,12 +46,18 @@ pub struct Lane {
 
 impl Default for Backlog {
     fn default() -> Self {
-        Self { payments: Lane::new("payments"), invoices: Lane::new("invoices"), at_signer: Semaphore::new(AT_WORK) }
+        Self {
+            payments: Lane::new("payments"),
+            invoices: Lane::new("invoices"),
+            channels: Listing::default(),
+            at_signer: Semaphore::new(AT_WORK),
+        }
     }
 }
 
 /// Drop it when the request is durable. A payment's caller then waits for the outcome at no cost.
 pub struct Place {
+    pub entered: Instant,
     _place: OwnedSemaphorePermit,
     at_work: Arc<Semaphore>,
 }
@@ -52,7 +76,11 @@ impl Lane {
 
     pub fn enter(&self) -> Result<Place, Error> {
         let full = |_| Error::unavailable(format!("the node is busy: {PLACES} {} wait to begin", self.of));
-        Ok(Place { _place: self.places.clone().try_acquire_owned().map_err(full)?, at_work: self.at_work.clone() })
+        Ok(Place {
+            entered: Instant::now(),
+            _place: self.places.clone().try_acquire_owned().map_err(full)?,
+            at_work: self.at_work.clone(),
+        })
     }
 }
 
@@ -77,6 +105,14 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn a_list_serves_only_the_requests_from_before_it() {
+        let (listing, early) = (Listing::default(), Instant::now() - std::time::Duration::from_millis(1));
+        let first = listing.since(early, Vec::new);
+        assert!(Arc::ptr_eq(&first, &listing.since(early, Vec::new)));
+        assert!(!Arc::ptr_eq(&first, &listing.since(Instant::now(), Vec::new)));
+    }
 
     #[test]
     fn few_requests_work_more_wait_and_the_rest_is_refused() {

@@ -33,7 +33,7 @@ use std::{
 };
 
 use bitcoin::{Transaction, Txid, consensus};
-use holdfast_model::{Batch, CommitError, Effect, KvKey, KvWrite, Store};
+use holdfast_model::{Batch, CommitError, Effect, KvKey, KvWrite, Snapshot, Store};
 use holdfast_signer_client::{Ask, Steps};
 use lightning::{
     chain::{
@@ -93,6 +93,8 @@ pub struct Taken {
     pub batch: Batch,
     packages: Vec<Vec<Transaction>>,
     messages_through: u64,
+    snapshots: Vec<Snapshot>,
+    changes: usize,
     pub updates: Updates,
 }
 
@@ -155,6 +157,7 @@ impl<M: Machine> Committer<M> {
         });
         self.encoding_seconds.inc_by(began.elapsed().as_secs_f64());
 
+        let changes = taken.changes();
         let mut batch = Batch { manager, monitors: taken.monitors, kv: taken.kv, effects: taken.effects };
         batch.kv.extend(taken.closes);
         if batch.manager.is_some() {
@@ -180,6 +183,8 @@ impl<M: Machine> Committer<M> {
             batch,
             packages: taken.packages,
             messages_through: taken.held,
+            snapshots: taken.snapshots,
+            changes,
             updates: Updates { commit: number, acks: taken.acks, asks: taken.asks, span },
         }
     }
@@ -248,8 +253,9 @@ impl<M: Machine + 'static> Committer<M> {
         loop {
             let _ = tokio::time::timeout(MAX_PAUSE, self.queue.woken()).await;
             let began = Instant::now();
-            let taken = self.take_and_encode();
-            let next = began + pace(&taken.batch, began.elapsed());
+            let mut taken = self.take_and_encode();
+            let snapshots = std::mem::take(&mut taken.snapshots);
+            let next = began + pace(taken.changes, began.elapsed());
             if !taken.batch.is_empty()
                 && let Err(error) = store.commit(&taken.batch).instrument(trace::write(&taken.updates.span)).await
             {
@@ -258,6 +264,9 @@ impl<M: Machine + 'static> Committer<M> {
             }
             // Fails only after a panic, which ends the process.
             let _ = durable.send(self.release(taken));
+            for snapshot in snapshots {
+                store.compact(snapshot).await;
+            }
             // Even a timer that is due waits for the next millisecond.
             if Instant::now() < next {
                 tokio::time::sleep_until(next.into()).await;
@@ -296,11 +305,10 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// The least time from the beginning of this commit to that of the next. LDK stands still while it encodes the manager. If
 /// many payments are in flight, that gets only a sixth of the time, and each commit carries more.
-fn pace(batch: &Batch, encoding: Duration) -> Duration {
+fn pace(changes: usize, encoding: Duration) -> Duration {
     const MANY_WRITES: usize = 6;
     const LONGEST: Duration = Duration::from_millis(150);
-    let is_busy = batch.monitors.len() + batch.effects.len() >= MANY_WRITES;
-    if is_busy { (6 * encoding).min(LONGEST) } else { Duration::ZERO }
+    if changes >= MANY_WRITES { (6 * encoding).min(LONGEST) } else { Duration::ZERO }
 }
 
 /// A [`Machine`] built from LDK's parts.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use holdfast_encoding::update::{has_claims, is_revocation};
-use holdfast_model::{MonitorKey, MonitorWrite};
+use holdfast_model::{MonitorKey, MonitorWrite, Snapshot};
 use holdfast_signer_client::Ask;
 use lightning::{
     chain::{
@@ -67,14 +67,18 @@ impl BufferedPersister {
 
     /// Each monitor is written in full once in this many blocks.
     const BLOCKS: u32 = 50;
+    /// Payments would notice a commit with this many bytes.
+    const LARGE: usize = 1 << 20;
 
     /// Registers a monitor that was stored at block `height`, and has been brought to the tip. If it has missed its turn
     /// while no leader ran, it is written now: standbys keep only so many blocks.
     pub(crate) fn loaded<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, stored: Stored, height: u32) {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), stored);
         self.note_funding(monitor);
+        let turn = Turn { height, update_id: monitor.get_latest_update_id() };
+        self.turns.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), turn);
         if monitor.current_best_block().height >= height + Self::BLOCKS {
-            self.push(self.whole(monitor), None, vec![]);
+            self.take_turn(monitor);
         }
     }
 
@@ -99,27 +103,50 @@ impl BufferedPersister {
     }
 
     fn whole<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) -> MonitorWrite {
-        let channel_id = monitor.channel_id();
-        self.note_funding(monitor);
-        let before = self.stored.lock().unwrap_or_else(PoisonError::into_inner).get(&channel_id).copied();
-        let bytes = encode(monitor, before.unwrap_or_default().whole_bytes);
-        let stored = Stored { whole_bytes: bytes.len(), updates: 0 };
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);
-        MonitorWrite::Full { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), bytes }
+        let Snapshot { key, update_id, bytes } = self.snapshot(monitor);
+        MonitorWrite::Full { key, update_id, bytes }
     }
 
-    /// Whether to grant LDK's request for a full write. Payments wait for it, and the next leader replays the blocks that
-    /// a monitor lacks.
-    fn takes_turn<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) -> bool {
+    fn snapshot<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) -> Snapshot {
+        let channel_id = monitor.channel_id();
+        self.note_funding(monitor);
+        let bytes = encode(monitor, self.whole_bytes(&channel_id));
+        let stored = Stored { whole_bytes: bytes.len(), updates: 0 };
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);
+        Snapshot { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), bytes }
+    }
+
+    fn whole_bytes(&self, channel_id: &ChannelId) -> usize {
+        let stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        stored.get(channel_id).map_or(0, |stored| stored.whole_bytes)
+    }
+
+    /// Writes the monitor in full after the next commit. All its updates must have been pushed.
+    fn compact<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) {
+        let snapshot = self.snapshot(monitor);
+        self.queue.pending().snapshots.push(snapshot);
+    }
+
+    /// Answers LDK's request for a full write. That is not urgent if it would add only blocks in which the channel stayed
+    /// open, because the next leader replays those.
+    fn take_turn<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) {
+        let channel_id = monitor.channel_id();
         let now = Turn { height: monitor.current_best_block().height, update_id: monitor.get_latest_update_id() };
         let is_unspent = |balance: &Balance| matches!(balance, Balance::ClaimableOnChannelClose { .. });
         let is_open = !monitor.has_pending_claims() && monitor.get_claimable_balances().iter().any(is_unspent);
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        if is_open && turns.get(&monitor.channel_id()).is_some_and(|last| last.covers(&now)) {
-            return false;
+        let last = turns.get(&channel_id).filter(|_| is_open);
+        if last.is_some_and(|last| last.covers(&now)) {
+            return;
         }
-        turns.insert(monitor.channel_id(), now);
-        true
+        let adds_only_blocks = last.is_some_and(|last| last.update_id == now.update_id);
+        turns.insert(channel_id, now);
+        drop(turns);
+        if adds_only_blocks && self.whole_bytes(&channel_id) >= Self::LARGE {
+            self.compact(monitor);
+        } else {
+            self.push(self.whole(monitor), None, vec![]);
+        }
     }
 
     /// Whether to write the monitor in full instead of its next update.
@@ -142,10 +169,8 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
     ) -> ChannelMonitorUpdateStatus {
         let Some(update) = update else {
             // LDK does not wait for an acknowledgement of these.
-            return match self.takes_turn(monitor) {
-                true => self.push(self.whole(monitor), None, vec![]),
-                false => ChannelMonitorUpdateStatus::InProgress,
-            };
+            self.take_turn(monitor);
+            return ChannelMonitorUpdateStatus::InProgress;
         };
         self.queue.pending().updated = true;
         let channel_id = monitor.channel_id();
@@ -167,27 +192,30 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             signer.expect(&asks);
         }
         let (is_revocation, has_claims) = (is_revocation(&bytes), has_claims(&bytes));
-        let write = if self.is_whole_due(stored) {
+        let (is_due, is_large) = (self.is_whole_due(stored), stored.whole_bytes >= Self::LARGE);
+        let write = if is_due && !is_large {
             self.whole(monitor)
         } else {
             MonitorWrite::Update { key: MonitorKey(channel_id.0), update_id: update.update_id, bytes }
         };
+        let ack = Some((channel_id, update.update_id));
         if is_revocation {
             // Nobody waits for a commit, so this requests none.
             let mut pending = self.queue.pending();
             pending.monitors.push(write);
             pending.revocations.push((channel_id, update.update_id));
-            return ChannelMonitorUpdateStatus::InProgress;
-        }
-        let ack = Some((channel_id, update.update_id));
-        if has_claims {
+        } else if has_claims {
             // LDK is about to report that a payment has succeeded. One commit should carry both.
             let mut pending = self.queue.pending();
             pending.add_monitor(write, ack, asks);
             pending.awaits_events = true;
-            return ChannelMonitorUpdateStatus::InProgress;
+        } else {
+            self.push(write, ack, asks);
         }
-        self.push(write, ack, asks)
+        if is_due && is_large {
+            self.compact(monitor);
+        }
+        ChannelMonitorUpdateStatus::InProgress
     }
 
     fn archive_persisted_channel(&self, name: MonitorName) {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bitcoin::Transaction;
-use holdfast_model::{Effect, KvKey, KvWrite, MonitorWrite, storable};
+use holdfast_model::{Effect, KvKey, KvWrite, MonitorWrite, Snapshot, storable};
 use holdfast_signer_client::{Ask, Steps};
 use lightning::ln::types::ChannelId;
 use tokio::sync::{Notify, watch};
@@ -39,6 +39,8 @@ pub struct CommitQueue {
 #[derive(Default)]
 pub(crate) struct Pending {
     pub monitors: Vec<MonitorWrite>,
+    /// They go to the store after the commit.
+    pub snapshots: Vec<Snapshot>,
     /// Monitor updates that LDK wants acknowledged once they are durable.
     pub acks: Vec<(ChannelId, u64)>,
     /// Updates that need not be durable before LDK continues.
@@ -51,6 +53,8 @@ pub(crate) struct Pending {
     pub awaits_events: bool,
     pub kv: Vec<KvWrite>,
     pub effects: Vec<Effect>,
+    /// How many of the effects depend on nothing in the channel manager.
+    stateless: usize,
     /// Transactions to broadcast. A package is one transaction, or a parent and the child that pays for it.
     pub packages: Vec<Vec<Transaction>>,
     /// Records of cooperative closes. They must be committed no later than LDK forgets the channel.
@@ -123,11 +127,23 @@ impl CommitQueue {
 
     /// Like [`Self::effect`], but requests no commit. The next one comes within a second.
     pub fn stage(&self, effect: Effect) {
+        self.add_effect(effect, false);
+    }
+
+    /// Like [`Self::effect`], for a row that depends on nothing in the channel manager, which is costly to encode.
+    pub(crate) fn stateless_effect(&self, effect: Effect) {
+        self.add_effect(effect, true);
+        self.wake();
+    }
+
+    fn add_effect(&self, effect: Effect, is_stateless: bool) {
         if let Err(why) = storable(&effect) {
             tracing::error!(why, "dropped a row that the database cannot hold");
             return;
         }
-        self.pending().effects.push(effect);
+        let mut pending = self.pending();
+        pending.effects.push(effect);
+        pending.stateless += usize::from(is_stateless);
     }
 
     pub fn kv(&self, write: KvWrite) {
@@ -280,9 +296,17 @@ impl Pending {
     /// Takes everything, and numbers the commit.
     pub fn take(&mut self) -> (u64, Pending) {
         self.taken += 1;
+        // A snapshot must not replace a full write that came after it.
+        for write in &self.monitors {
+            if let MonitorWrite::Full { key, .. } | MonitorWrite::Archive { key } = write {
+                self.snapshots.retain(|snapshot| snapshot.key != *key);
+            }
+        }
         let taken = Pending {
             updated: false,
             monitors: mem::take(&mut self.monitors),
+            snapshots: mem::take(&mut self.snapshots),
+            stateless: mem::take(&mut self.stateless),
             acks: mem::take(&mut self.acks),
             asks: mem::take(&mut self.asks),
             awaits_events: mem::take(&mut self.awaits_events),
@@ -302,7 +326,12 @@ impl Pending {
 
     /// Whether the batch must include the channel manager. Key-value records do not need it.
     pub fn needs_manager(&self) -> bool {
-        !(self.monitors.is_empty() && self.effects.is_empty() && self.packages.is_empty()) || self.held > self.released
+        self.changes() > 0 || !self.packages.is_empty() || !self.snapshots.is_empty() || self.held > self.released
+    }
+
+    /// The number of writes that come from LDK's work.
+    pub fn changes(&self) -> usize {
+        self.monitors.len() + self.effects.len() - self.stateless
     }
 }
 
@@ -323,6 +352,27 @@ mod tests {
         assert!(requests());
         queue.pending().take();
         assert!(!requests());
+    }
+
+    #[test]
+    fn only_stateless_rows_are_committed_without_the_manager() {
+        let queue = CommitQueue::default();
+        queue.stateless_effect(Effect::CommitsLost);
+        assert!(!queue.pending().take().1.needs_manager());
+        queue.effect(Effect::CommitsLost);
+        queue.stateless_effect(Effect::CommitsLost);
+        assert!(queue.pending().take().1.needs_manager());
+    }
+
+    #[test]
+    fn a_snapshot_needs_the_manager_and_yields_to_a_full_write() {
+        let [closed, open] = [1, 2].map(|byte| holdfast_model::MonitorKey([byte; 32]));
+        let snapshots = [closed, open].map(|key| Snapshot { key, update_id: 7, bytes: vec![] }).into();
+        let mut pending = Pending { snapshots, ..Pending::default() };
+        assert!(pending.needs_manager());
+        pending.monitors.push(MonitorWrite::Full { key: closed, update_id: 7, bytes: vec![] });
+        pending.monitors.push(MonitorWrite::Update { key: open, update_id: 8, bytes: vec![] });
+        assert_eq!(pending.take().1.snapshots.iter().map(|snapshot| snapshot.key).collect::<Vec<_>>(), [open]);
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! Commits each batch in one statement that checks the leader's term, and retries until it is durable.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{OnceLock, mpsc::Sender};
 
 use bitcoin::Network;
-use holdfast_model::{Batch, CommitError, Loaded, Store, Versions, to_bigint};
+use holdfast_model::{Batch, CommitError, Loaded, Snapshot, Store, Versions, to_bigint};
 use holdfast_postgres::{Deadline, Failure, Patience, PgConfig, Session, answered, committed};
 use tokio::{sync::Mutex, time::timeout};
 use tokio_postgres::types::{Json, ToSql};
@@ -13,6 +14,7 @@ use super::chunks::{self, Difference, Hashes, Tree};
 use super::migrate::{self, SchemaState};
 use super::purpose;
 use super::rows::Rows;
+use super::snapshots::{self, Replacement};
 use super::{StoreError, from_bigint, load};
 
 /// The node that the database belongs to.
@@ -29,6 +31,7 @@ pub struct PgStore {
     writer: Mutex<Writer>,
     newest_batch: AtomicU64,
     stats: StoreStats,
+    snapshots: OnceLock<Sender<Replacement>>,
 }
 
 /// Counts since the store was opened.
@@ -171,6 +174,7 @@ impl PgStore {
             writer: Mutex::new(writer),
             newest_batch: AtomicU64::new(from_bigint(sequence)),
             stats: StoreStats::default(),
+            snapshots: OnceLock::new(),
         }))
     }
 
@@ -307,6 +311,21 @@ impl Store for PgStore {
             writer.session = Some(session);
         }
         Ok(())
+    }
+
+    async fn compact(&self, snapshot: Snapshot) {
+        let mut writer = self.writer.lock().await;
+        let Some((session, _)) = &writer.session else { return };
+        let replacements = self.snapshots.get_or_init(|| snapshots::writer(self.config.clone(), self.term));
+        let found = committed(&self.config, Replacement::of(&session.client, writer.sequence, snapshot)).await;
+        match found {
+            // Fails only after a panic, which ends the process.
+            Ok(replacement) => _ = replacements.send(replacement),
+            Err(error) => {
+                writer.session = None;
+                snapshots::lost(&error);
+            }
+        }
     }
 }
 

@@ -27,6 +27,7 @@ mod receipts;
 mod rows;
 mod scopes;
 mod servers;
+mod snapshots;
 mod versions;
 
 pub use holdfast_postgres::{Copies, NewestTimeline, PgCertificate, PgConfig, PgServer, PgTls};

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use holdfast_model::{
     Batch, ChannelState, CommitError, Direction, Effect, ForwardFilter, KvKey, KvWrite, MonitorKey, MonitorWrite,
-    PaymentChange, PaymentFilter, PaymentKind, PaymentStatus, Store,
+    PaymentChange, PaymentFilter, PaymentKind, PaymentStatus, Snapshot, Store,
 };
 use holdfast_store::postgres::{NodeIdentity, PgCertificate, PgConfig, PgReader, PgServer, PgStore, PgTls, StoreError};
 use tokio::time::timeout;
@@ -66,6 +66,35 @@ async fn a_session_that_has_written_a_large_monitor_is_replaced_if_the_server_al
     admin.batch_execute("ALTER ROLE holdfast NOLOGIN").await.unwrap();
     assert_eq!(sessions_after(9 << 20).await, 2);
     assert_eq!(sessions_after(1).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_holds_up_no_batch_and_replaces_nothing_newer() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let (admin, blocker) = (server.admin().await, server.admin().await);
+    let keys @ [slow, overtaken, last] = [1, 2, 3].map(|byte| MonitorKey([byte; 32]));
+    let commit = async |monitors| {
+        let batch = Batch { manager: Some(vec![1]), monitors, ..Batch::default() };
+        timeout(Duration::from_secs(60), store.commit(&batch)).await.unwrap().unwrap();
+    };
+    let full = |key, update_id, byte| MonitorWrite::Full { key, update_id, bytes: vec![byte] };
+    let update = |key, update_id| MonitorWrite::Update { key, update_id, bytes: vec![] };
+    commit(keys.into_iter().flat_map(|key| [full(key, 0, b'a'), update(key, 1)]).collect()).await;
+
+    blocker.batch_execute("BEGIN; SELECT FROM holdfast.monitors ORDER BY channel_id LIMIT 1 FOR UPDATE").await.unwrap();
+    for key in keys {
+        store.compact(Snapshot { key, update_id: 1, bytes: vec![b's'] }).await;
+    }
+    until(&admin, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted").await;
+    commit(vec![update(slow, 2), full(overtaken, 1, b'b')]).await;
+    blocker.batch_execute("COMMIT").await.unwrap();
+
+    until(&admin, "SELECT count(*) = 1 FROM holdfast.monitor_updates").await;
+    let monitors = store.load().await.unwrap().monitors;
+    let mut stored: Vec<_> = monitors.iter().map(|it| (it.key, it.full[0], it.updates.len())).collect();
+    stored.sort();
+    assert_eq!(stored, [(slow, b's', 1), (overtaken, b'b', 0), (last, b's', 0)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -165,10 +165,6 @@ fn facts_are_stored_until_the_signer_knows_them() {
 
 #[test]
 fn only_a_full_commit_delays_the_next_one_and_not_for_long() {
-    let archive = |_| holdfast_model::MonitorWrite::Archive { key: holdfast_model::MonitorKey([0; 32]) };
-    let pace_ms = |writes, encoding_ms| {
-        let batch = Batch { monitors: (0..writes).map(archive).collect(), ..Batch::default() };
-        pace(&batch, Duration::from_millis(encoding_ms)).as_millis()
-    };
+    let pace_ms = |writes, encoding_ms| pace(writes, Duration::from_millis(encoding_ms)).as_millis();
     assert_eq!([pace_ms(2, 10), pace_ms(8, 10), pace_ms(8, 5000)], [0, 60, 150]);
 }

@@ -105,7 +105,10 @@ fn choose(mut candidates: Vec<Candidate>, amount_msat: Option<u64>) -> Vec<Route
     let (mut hints, mut peers) = (Vec::new(), BTreeSet::new());
     for channel in &candidates {
         let peer = channel.hop.src_node_id;
-        if hints.len() < MAX_HINTS && !channel.is_known && !peers.contains(&peer) && !is_replaced(channel) {
+        if hints.len() == MAX_HINTS {
+            break;
+        }
+        if !channel.is_known && !peers.contains(&peer) && !is_replaced(channel) {
             hints.push(RouteHint(vec![channel.hop.clone()]));
         }
         if is_ample(channel) {

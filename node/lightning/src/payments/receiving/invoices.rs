@@ -115,7 +115,7 @@ impl Payments {
         let sign = || {
             if !request.only_given_hints {
                 hints.extend(route_hints(
-                    &self.manager.list_channels(),
+                    &self.backlog.channels.since(place.entered, || self.manager.list_channels()),
                     amount_msat,
                     &self.router,
                     self.keys.node_id(),
@@ -162,7 +162,7 @@ impl Payments {
             self.expiry.created(&invoice);
             let row =
                 PaymentChange::of_hash(payment_hash, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
-            self.calls.queue().effect(Effect::Payment(PaymentChange {
+            self.calls.queue().stateless_effect(Effect::Payment(PaymentChange {
                 amount_msat,
                 invoice: Some(invoice.to_string()),
                 label,
@@ -171,7 +171,7 @@ impl Payments {
                 ..row
             }));
             if let Some(key) = key {
-                self.calls.queue().effect(key.stands_for(payment_hash));
+                self.calls.queue().stateless_effect(key.stands_for(payment_hash));
             }
             Ok(())
         };
