@@ -17,13 +17,15 @@ usage: prepare.sh --for node|guard --out FOLDER --archive PATH [OPTIONS] HOST HO
   --archive PATH           a folder on other hardware that all data machines have mounted, for backups and the log
   --archive-settings FILE  in place of --archive: pgBackRest's repo1-* settings, for example for S3
   --voter                  the third machine only votes, and holds no data
+  --authority-step 1|2|3   replace the certificate authority: trust a new one, issue with it, drop the old one. After each
+                           step, run setup.sh on one machine after another, and give the clients their postgres-ca.pem
   --ports A,B,C,D          of Postgres, Patroni, etcd's clients and etcd's peers [default: 5432,8008,2379,2380]
 END
 }
 
-purpose='' out='' archive='' settings='' data_machines=3 ports=5432,8008,2379,2380 hosts=()
+purpose='' out='' archive='' settings='' step='' data_machines=3 ports=5432,8008,2379,2380 hosts=()
 while [ $# -gt 0 ]; do
-  case $1 in --for | --out | --archive | --archive-settings | --ports)
+  case $1 in --for | --out | --archive | --archive-settings | --ports | --authority-step)
     [ $# -ge 2 ] || die 64 "$1 needs a value: see --help"
   esac
   case $1 in
@@ -32,6 +34,7 @@ while [ $# -gt 0 ]; do
     --archive) archive=${2%/}; shift ;;
     --archive-settings) settings=$2; shift ;;
     --ports) ports=$2; shift ;;
+    --authority-step) [[ $2 == [123] ]] || die 64 "--authority-step is '$2': pass 1, 2 or 3"; step=$2; shift ;;
     --voter) data_machines=2 ;;
     -h | --help) usage; exit ;;
     -*) die 64 "unknown option ${1%%=*}: see --help" ;;
@@ -112,21 +115,43 @@ certify() { # certify <key> <name> <days> <extensions> <signer's options>...
   } 3>&1 || die 70 "cannot issue the certificate of $name: $said"
 }
 
-ca=$out/authority
-[[ -s $ca/ca.key || ! -s $ca/ca.pem ]] || die 66 "$ca/ca.key is missing: put it back from your copy"
-once "$ca/ca.key" new_key
-once "$ca/ca.pem" certify "$ca/ca.key" "Holdfast $purpose database" 10950 'basicConstraints=critical,CA:true,pathlen:0
+new_authority() { # new_authority <its files, without the ending>
+  [[ -s $1.key || ! -s $1.pem ]] || die 66 "$1.key is missing: put it back from your copy"
+  once "$1.key" new_key
+  once "$1.pem" certify "$1.key" "Holdfast $purpose database $(openssl rand -hex 4)" 10950 'basicConstraints=critical,CA:true,pathlen:0
 keyUsage=critical,keyCertSign
-subjectKeyIdentifier=hash' -signkey "$ca/ca.key"
+subjectKeyIdentifier=hash' -signkey "$1.key"
+}
+
+# Each step can be repeated. ca.pem always issues.
+ca=$out/authority trusted=$out/clients/postgres-ca.pem
+new_authority "$ca/ca"
+case $step in
+  1) [ ! -e "$ca/previous.pem" ] || die 64 "the new authority already issues: pass --authority-step 3"
+     new_authority "$ca/next" ;;
+  2) [ ! -e "$ca/next.pem" ] || once "$ca/previous.pem" cat "$ca/ca.pem" ;;
+esac
+if [[ -e $ca/next.pem && -e $ca/previous.pem ]]; then
+  [ ! -e "$ca/next.key" ] || mv "$ca"/{next,ca}.key
+  mv "$ca"/{next,ca}.pem
+fi
+[ "$step" != 3 ] || rm -f "$ca/previous.pem"
+# By these checksums, setup.sh tells a later folder from an outdated one, and from another cluster's.
+remember() { grep -qsxF "$(sha256sum <"$trusted")" "$ca/ca.history" || sha256sum <"$trusted" >>"$ca/ca.history"; }
+[ ! -e "$trusted" ] || remember
+for file in "$ca"/{ca,next,previous}.pem; do [ ! -e "$file" ] || cat "$file"; done >"$trusted"
+remember
 once "$ca/archive.passphrase" new_secret
 once "$out/clients/postgres.password" new_secret
-cp "$ca/ca.pem" "$out/clients/postgres-ca.pem"
 
 for i in 0 1 2; do
   folder=$out/${names[i]}
   mkdir -p "$folder"
   printf '%s\nindex=%s\n' "$cluster" "$i" >"$folder/machine.conf"
-  cp "$ca/ca.pem" "$folder/"
+  # Patroni rereads the authorities only when its own certificate changes.
+  cmp -s "$trusted" "$folder/ca.pem" || rm -f "$folder/machine.key"
+  cp "$trusted" "$folder/ca.pem"
+  cp "$ca/ca.history" "$folder/"
   [ -s "$folder/machine.key" ] || rm -f "$folder/machine.pem"
   once "$folder/machine.key" new_key
   openssl x509 -in "$folder/machine.pem" -checkend $((365 * 86400)) &>/dev/null || rm -f "$folder/machine.pem"
@@ -159,5 +184,7 @@ list=$(printf '"%s", ' "${hosts[@]:0:data_machines}")
 } >"$out/clients/postgres.toml"
 
 for i in 0 1 2; do echo "copy $out/${names[i]} to ${hosts[i]}, and run there as root: setup.sh ${names[i]}"; done
+[ ! -e "$ca/next.pem" ] || echo "the old authority still issues: install all folders, and then pass --authority-step 2"
+[ ! -e "$ca/previous.pem" ] || echo "the old authority is still trusted: install all folders, and then pass --authority-step 3"
 echo "$out/clients has the settings for Holdfast"
 echo "keep $out secret, and away from these machines: you cannot read the archive without it"

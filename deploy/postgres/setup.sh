@@ -22,6 +22,8 @@ main() {
   read_machine
   [ -n "$root" ] || install_packages
   find_programs
+  # The mark outlasts a run that fails.
+  if [ -e "$etc/ca.pem" ] && ! cmp -s {"$given","$etc"}/ca.pem; then touch "$etc/new-authority"; fi
   put 644 root "$etc/ca.pem" <"$given/ca.pem"
   { cat "$given/machine.conf"; echo "bin=$bin"; } | put 644 root "$etc/machine.conf"
   if $has_data; then
@@ -75,8 +77,8 @@ read_machine() {
   name=${names[index]} host=${hosts[index]} has_data=false
   if ((index < data_machines)); then has_data=true; need_files archive.conf postgres.password; fi
   if [ -e "$etc/machine.conf" ]; then
-    if ! cmp -s "$given/ca.pem" "$etc/ca.pem" || ! grep -v '^bin=' "$etc/machine.conf" | cmp -s "$given/machine.conf"; then
-      die 78 "this machine was set up with another folder than $given: pass that one, see $etc/machine.conf;" \
+    if ! continues_authority || ! grep -v '^bin=' "$etc/machine.conf" | cmp -s "$given/machine.conf"; then
+      die 78 "this machine was set up with another folder than $given: pass that one or a later one, see $etc/machine.conf;" \
         "to start anew, stop its services, and delete $etc and all its data in $state"
     fi
   fi
@@ -90,6 +92,8 @@ read_machine() {
       die 78 "$given is for $host, which is no address of this machine: pass this machine's folder"
   fi
 }
+
+continues_authority() { cmp -s {"$given","$etc"}/ca.pem || grep -qsxF "$(sha256sum <"$etc/ca.pem")" "$given/ca.history"; }
 
 install_packages() {
   local missing=() package wanted=(etcd-server etcd-client)
@@ -396,12 +400,16 @@ END
   put_unit holdfast-etcd.service
 }
 
+ask_etcd() { # ask_etcd <endpoints> <command>...
+  ETCDCTL_API=3 etcdctl --command-timeout 3s --cacert "$etc/ca.pem" --cert "$etc/etcd/machine.pem" \
+    --key "$etc/etcd/machine.key" --endpoints "$@"
+}
+
 # etcd refuses a member that has lost its disk. If the others know this machine, it has to join as a new member.
 replace_member() {
   local others='' i members old
   for i in 0 1 2; do ((i == index)) || others+="https://${hosts[i]}:$etcd_port,"; done
-  local member=(env ETCDCTL_API=3 etcdctl --endpoints "${others%,}" --command-timeout 3s
-    --cacert "$etc/ca.pem" --cert "$etc/etcd/machine.pem" --key "$etc/etcd/machine.key" member)
+  local member=(ask_etcd "${others%,}" member)
   for i in 0 1 2; do
     # Spares a new cluster the timeout.
     ((i != index)) && timeout 3 bash -c ": </dev/tcp/${hosts[i]}/$etcd_port" 2>/dev/null && break
@@ -443,9 +451,36 @@ start_services() {
   local units=(holdfast-etcd.service)
   if $has_data; then units+=(holdfast-patroni.service holdfast-backup.timer); fi
   systemctl daemon-reload
-  # Patroni and Postgres reread their settings and certificates. etcd reads its certificate for each connection.
-  if $has_data && systemctl is-active --quiet holdfast-patroni.service; then systemctl reload holdfast-patroni.service; fi
+  if $has_data && systemctl is-active --quiet holdfast-patroni.service; then await patroni reload_patroni; fi
+  # etcd reads its certificate for each connection, but the authorities only at its start. It must vote again before the
+  # next machine's etcd stops.
+  if [ -e "$etc/new-authority" ]; then
+    systemctl restart holdfast-etcd.service
+    rm "$etc/new-authority"
+    await etcd ask_etcd "https://$host:$etcd_port" endpoint health
+  fi
   systemctl enable --now "${units[@]}"
+}
+
+# Patroni and Postgres reread their settings and certificates. If its settings have changed, Patroni needs a second signal.
+reload_patroni() {
+  local own=$etc/postgres/machine served
+  systemctl reload holdfast-patroni.service
+  served=$(timeout 3 openssl s_client -connect "$host:$patroni_port" -cert "$own.pem" -key "$own.key" </dev/null)
+  [[ $served == *"$(openssl x509 -in "$own.pem")"* ]]
+}
+
+# Only warns, because a service also waits for a majority of the machines.
+await() { # await <service> <command>...
+  local deadline=$((SECONDS + 30))
+  until "${@:2}" &>/dev/null; do
+    if ((SECONDS > deadline)); then
+      echo "warning: $1 is not ready. If the cluster is new, or you have skipped a step of a rotation, go on with the other" \
+        "machines; otherwise first see 'journalctl -u holdfast-$1'" >&2
+      return
+    fi
+    sleep 2
+  done
 }
 
 main "$@"

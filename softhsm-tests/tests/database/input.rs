@@ -53,6 +53,14 @@ fn setup_refuses_the_wrong_folder() {
     for other in ["node/db-1", "other/voter", "guard/voter"] {
         assert_refused(&setup(other), 78, "was set up with another folder");
     }
+    // A later authority is accepted, even after skipped steps. An earlier one is not.
+    fs::rename(path.join("node/voter"), path.join("outdated")).unwrap();
+    for step in 1..=3 {
+        let arguments = format!("--for node --voter --out node --archive /a --authority-step {step} {THREE}");
+        succeed(run("prepare.sh", path, &arguments)).unwrap();
+    }
+    succeed(setup("node/voter")).unwrap();
+    assert_refused(&setup("outdated"), 78, "was set up with another folder");
 }
 
 fn run(name: &str, folder: &Path, arguments: &str) -> Output {

@@ -30,6 +30,7 @@ pub enum Rotation {
     Authority,
     Passwords,
     Passphrase,
+    Gateway,
 }
 
 pub struct Authority<'a> {
@@ -83,6 +84,12 @@ impl<'a> Authority<'a> {
         } else if wants(Rotation::Passphrase) && signer.contains_key("custody") {
             return Err(Failure::new(Exit::Usage, "init has made no passphrase, because there is a [signer.custody]")
                 .hint("run `holdfast-signer change-secret` on each signer"));
+        } else if wants(Rotation::Gateway) && self.description.gateways.names().is_empty() {
+            return Err(Failure::new(
+                Exit::Usage,
+                "init has made no certificate for clients, because there are no `gateways`",
+            )
+            .hint("add them to the description, or leave out `--rotate gateway`"));
         }
         if wants(Rotation::Authority) {
             self.note("authority")?;
@@ -94,6 +101,14 @@ impl<'a> Authority<'a> {
             for (role, name) in self.description.identities() {
                 remove(&self.folder.join(format!("issued/{role}-{name}.key")))?;
             }
+            for purpose in ["node", "guard"] {
+                let machines = entries(&self.folder.join(format!("{purpose}-database")))?;
+                machines.iter().filter(|it| it.is_dir()).try_for_each(|it| remove(&it.join("machine.key")))?;
+            }
+        }
+        if wants(Rotation::Gateway) {
+            self.note("gateway")?;
+            remove(&self.folder.join("gateway/tls.cert"))?;
         }
         if wants(Rotation::Passwords) {
             self.note("passwords")?;
@@ -114,6 +129,15 @@ impl<'a> Authority<'a> {
     /// One line for each rotation so far. With them, `install.sh` recognises an outdated folder.
     pub fn rotations(&self) -> Result<Zeroizing<String>, Failure> {
         read_optional(&self.folder.join("rotations"))
+    }
+
+    /// The last of the three steps that was taken, if any. The databases' authorities follow it.
+    pub fn step(&self) -> Result<Option<&'static str>, Failure> {
+        Ok(match (self.has("next/ca.pem"), self.has("previous/ca.pem")) {
+            (true, _) => Some("1"),
+            (_, true) => Some("2"),
+            _ => self.rotations()?.lines().any(|line| line == "authority").then_some("3"),
+        })
     }
 
     /// What the operator still has to do about the authority.

@@ -207,6 +207,9 @@ impl<'a> Folders<'a> {
         let (script, made) = (scripts.join("prepare.sh"), self.authority.folder.join(format!("{purpose}-database")));
         let mut prepare = Command::new(&script);
         prepare.args(["--for", purpose, "--archive", &cluster.archive, "--out"]).arg(&made);
+        if let Some(step) = self.authority.step()? {
+            prepare.args(["--authority-step", step]);
+        }
         let ran =
             prepare.args(cluster.voter.then_some("--voter")).args(&cluster.machines).output().map_err(|error| {
                 Failure::new(Exit::NoInput, format!("cannot run {}: {error}", script.display()))

@@ -133,7 +133,7 @@ fingerprint() { # fingerprint <program>
     sed -n '/BEGIN X509 CRL/,/END X509 CRL/p' "/etc/holdfast/$1/ca.pem"
     local file
     for file in "$1"/*; do
-      [[ -e ${file%.*}.pem || $file == *postgres-password || $file == "$PASSPHRASE" ]] || cat "/etc/holdfast/$file"
+      [[ -e ${file%.*}.pem || $file =~ postgres-(password|ca)$ || $file == "$PASSPHRASE" ]] || cat "/etc/holdfast/$file"
     done
   } | sha256sum
 }
@@ -170,6 +170,7 @@ review_postgres() {
 
 install_postgres() {
   /usr/share/holdfast/postgres/setup.sh postgres
+  if has_option --restart; then systemctl try-restart 'holdfast-etcd*' 'holdfast-patroni*'; fi
   cp install/rotations /etc/holdfast-postgres/.rotations
   [ -e creates-guard ] || return 0
   echo "waiting for the guard's database, which needs its other two machines too"

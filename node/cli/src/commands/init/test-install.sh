@@ -132,6 +132,21 @@ a_rotation_restarts_nothing_and_is_never_undone() {
   refuses 'undo a rotation'
 }
 
+the_databases_authority_rotates_beside_a_kept_configuration() {
+  local trusted
+  echo 'BEGIN CERTIFICATE-----old-' >node/postgres-ca
+  echo '# mine' >>node.toml
+  echo '# new' >>/next/node.toml
+  for trusted in 'old new' 'new old' new; do
+    xargs printf 'BEGIN CERTIFICATE-----%s-\n' <<<"$trusted" >/next/node/postgres-ca
+    echo authority >>/next/install/rotations
+    : >/restarts
+    renews
+    cmp {/next/,}node/postgres-ca
+  done
+  [ ! -s /restarts ]
+}
+
 an_old_kernel_is_named_before_anything_is_installed() {
   cd / && rm -r /etc/holdfast
   echo 2 >/landlock
@@ -159,7 +174,7 @@ checks=(edits_stay edits_stay_without_a_record a_new_description_reaches_only_un
   an_authority_of_your_own_stays revocations_and_the_passphrase_are_never_lost a_certificate_of_your_own_stays)
 # These do not depend on the release that has set up the machine.
 [ ! -d /first/install ] || checks+=(nothing_is_weakened_unless_you_say_so a_rotation_restarts_nothing_and_is_never_undone
-  an_old_kernel_is_named_before_anything_is_installed)
+  an_old_kernel_is_named_before_anything_is_installed the_databases_authority_rotates_beside_a_kept_configuration)
 check='the first install'
 /first/install.sh &>/said
 [ "$(cat /first/signer/*.key)" != "$(cat /renewed/signer/*.key)" ]

@@ -87,13 +87,16 @@ fn each_machine_gets_only_its_own_secrets_and_a_second_run_keeps_them() {
         "signer-2.example/signer/guard-postgres-password",
         "signer-2.example/signer/custody-file-passphrase",
         "shop.example/gateway/operator-gateway.key",
+        "shop.example/gateway/tls.key",
+        "db-1.example/postgres/machine.key",
+        "guard-3.example/postgres/machine.pem",
     ];
     let before = secrets.map(|file| read(&folder, file));
     fs::write(folder.path().join("machines.toml"), EXAMPLE).unwrap();
-    run(&folder, "@/machines.toml --rotate passwords,passphrase,certificates").unwrap();
+    run(&folder, "@/machines.toml --rotate passwords,passphrase,certificates,gateway").unwrap();
     assert!(secrets.iter().zip(&before).all(|(file, before)| read(&folder, file) != *before));
     assert_eq!(read(&folder, secrets[0]), read(&folder, "db-2.example/postgres/postgres.password"));
-    assert_eq!(read(&folder, "authority/passphrase.3"), before[2]);
+    assert_eq!(read(&folder, "authority/passphrase.4"), before[2]);
 }
 
 #[test]
@@ -161,6 +164,36 @@ fn machines_one_step_apart_accept_each_other_while_the_authority_rotates() {
     assert!(steps.windows(2).all(|pair| accepts(&pair[0], &pair[1]) && accepts(&pair[1], &pair[0])));
     assert!(!accepts(&steps[3], &steps[0]));
     assert!(steps.iter().all(|step| !accepts(step, &stolen)));
+}
+
+#[test]
+fn the_databases_authority_takes_the_same_three_steps() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = "[database]\nmachines = ['a', 'b', 'c']\narchive = '/archive'";
+    init(&folder, &format!("{}\n{cluster}", ONE_MACHINE.replace("localhost", "node"))).unwrap();
+    let files = || ["a/postgres/ca.pem", "a/postgres/machine.pem"].map(|file| read(&folder, file));
+    let mut steps = vec![files()];
+    for _ in 0..3 {
+        run(&folder, "@/machines.toml --rotate authority").unwrap();
+        let step = files();
+        run(&folder, "@/machines.toml").unwrap();
+        assert!(files() == step && read(&folder, "node/node/postgres-ca") == step[0]);
+        steps.push(step);
+    }
+    let accepts = |one: usize, other: usize| {
+        fs::write(folder.path().join("ca"), &steps[one][0]).unwrap();
+        fs::write(folder.path().join("machine"), &steps[other][1]).unwrap();
+        let mut openssl = std::process::Command::new("openssl");
+        openssl
+            .current_dir(folder.path())
+            .args(["verify", "-CAfile", "ca", "machine"])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    assert!((0..3).all(|step| accepts(step, step + 1) && accepts(step + 1, step)));
+    assert!(!accepts(3, 0) && !accepts(3, 1));
 }
 
 #[test]

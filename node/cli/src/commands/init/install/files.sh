@@ -148,6 +148,10 @@ put_program() { # put_program <program> <folder> <configuration's mode> <other f
       has_all_of "$2/$ca" "$ca" || how=hold
       put "$how" "$2/$file" "${@:4}" <"$file"
       put "$how" "$2/${file%.key}.pem" "${@:4}" <"${file%.key}.pem"
+    elif [[ $file == *postgres-ca && -e $2/$file ]] && is_rotating authority "$2/$1"; then
+      # Also beside a kept configuration, which would otherwise lose its database at the next step.
+      if has_all_of "$file" "$2/$file"; then how=renew; else how=update; fi
+      put $how "$2/$file" "${@:4}" <"$file"
     elif [[ $file != *.pem ]]; then
       put $secret "$2/$file" "${@:4}" <"$file"
     fi
