@@ -19,6 +19,7 @@ use super::{
     chain::{self, Chain, Synced},
     conflicts,
     events::Events,
+    own_thread::on_own_thread,
 };
 use crate::{
     calls::waiting::WaitingWithdrawal,
@@ -65,9 +66,9 @@ impl Background {
         node.finish_updates(&*events).await;
         block_in_place(|| queue.with_state(|| node.channels.prices.level_all()));
         let mut tasks = JoinSet::new();
-        tasks.spawn(handle_events(node.clone(), events.clone(), onion_messenger.clone()));
+        tasks.spawn(on_own_thread("ldk-events", handle_events(node.clone(), events.clone(), onion_messenger.clone())));
         tasks.spawn(self.policies.run(process_messages.clone()));
-        tasks.spawn(send_messages(node.clone(), process_messages));
+        tasks.spawn(on_own_thread("ldk-messages", send_messages(node.clone(), process_messages)));
         tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
         tasks.spawn(closed::remove(synced.bitcoind.clone(), self.intake));
         tasks.spawn(chain::follow(chain, synced));

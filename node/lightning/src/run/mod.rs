@@ -8,6 +8,7 @@ pub mod chain;
 mod conflicts;
 pub mod events;
 pub mod loops;
+mod own_thread;
 mod passes;
 mod restore;
 pub mod signer_first;
