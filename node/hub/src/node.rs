@@ -27,6 +27,8 @@ pub trait Node: Send + Sync {
     fn connected(&self, peer: PublicKey, init: &Init, inbound: bool) -> bool;
     fn disconnected(&self, peer: PublicKey);
 
+    /// Sees each of the messages that have come together, before the first is received.
+    fn foresee(&self, _peer: PublicKey, _message: &ChannelMessage) {}
     fn receive(&self, peer: PublicKey, message: ChannelMessage);
     fn receive_onion(&self, peer: PublicKey, message: &OnionMessage);
 

@@ -8,6 +8,7 @@ use std::{
     collections::{HashMap, VecDeque},
     hash::Hash,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use crate::session::off_the_workers;
@@ -91,6 +92,13 @@ impl<K: Copy + Eq + Hash, V: Clone> Ahead<K, V> {
         })
     }
 
+    /// Whether the answer is here, or comes within `patience`.
+    pub(crate) fn arrives(&self, key: &K, patience: Duration) -> bool {
+        let is_asked = |state: &mut State<K, V>| matches!(state.slots.get(key), Some(Slot::Asked));
+        let waited = self.arrived.wait_timeout_while(self.lock(), patience, is_asked);
+        matches!(waited.unwrap_or_else(PoisonError::into_inner).0.slots.get(key), Some(Slot::Here(_)))
+    }
+
     fn lock(&self) -> MutexGuard<'_, State<K, V>> {
         // No change can panic halfway, so a poisoned lock still guards a valid state.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -150,12 +158,14 @@ mod tests {
         assert!(ahead.get(&1).is_none(), "never requested");
         let promise = ahead.promise(1).unwrap();
         assert!(ahead.promise(1).is_none());
+        assert!(!ahead.arrives(&1, Duration::ZERO));
         let waiting = std::thread::spawn({
             let ahead = ahead.clone();
             move || ahead.get(&1)
         });
         promise.keep(Some('a'));
         assert_eq!(waiting.join().unwrap(), Some('a'));
+        assert!(ahead.arrives(&1, Duration::ZERO));
     }
 
     #[test]

@@ -324,6 +324,11 @@ impl RemoteKeys {
         }
     }
 
+    /// Whether [`Self::prefetch_ecdh`] has brought this secret. Blocks for at most `patience`.
+    pub fn has_ecdh(&self, point: &PublicKey, patience: std::time::Duration) -> bool {
+        self.0.secrets_ahead.arrives(point, patience)
+    }
+
     /// Fetches the signature of a channel's policy. Does not block: [`Self::channel_update_signature`] waits for it.
     pub fn prefetch_channel_update(&self, update: &UnsignedChannelUpdate) {
         let Some(promise) = self.0.policies_ahead.promise(digest(update)) else { return };

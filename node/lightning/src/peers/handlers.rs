@@ -113,6 +113,14 @@ impl Node for Handlers {
         self.onion_limiter.forget(&peer);
     }
 
+    fn foresee(&self, peer: PublicKey, message: &ChannelMessage) {
+        if let ChannelMessage::UpdateAddHTLC(htlc) = message
+            && self.gate.is_live(peer, htlc.channel_id)
+        {
+            self.keys.prefetch_ecdh(htlc.onion_routing_packet.public_key);
+        }
+    }
+
     fn receive(&self, peer: PublicKey, message: ChannelMessage) {
         self.gate.message_received();
         if let ChannelMessage::ChannelUpdate(policy) = &message

@@ -69,6 +69,10 @@ impl GateHooks for Restored {
         self.resume.without_adding(resume);
     }
 
+    fn ends_here(&self, message: &UpdateAddHTLC) -> bool {
+        self.resume.ends_here(message)
+    }
+
     fn htlc_arrived(&self, message: &UpdateAddHTLC) {
         self.resume.htlc_arrived(message);
     }

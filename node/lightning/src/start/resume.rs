@@ -185,6 +185,10 @@ impl GateHooks for Resume {
         policy_signatures::complete(message, |update| self.keys.channel_update_signature(update));
     }
 
+    fn ends_here(&self, message: &UpdateAddHTLC) -> bool {
+        crate::peers::gate::parking::ends_here(message, &self.keys)
+    }
+
     fn htlc_arrived(&self, message: &UpdateAddHTLC) {
         if let Ok(point) = message.onion_routing_packet.public_key {
             self.keys.prefetch_ecdh([point]);

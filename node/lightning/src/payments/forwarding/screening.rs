@@ -1,7 +1,7 @@
 //! Asks the signer about each HTLC before it is forwarded, and fails those back that it would not sign for.
 //!
 //! LDK 0.2 has no hook for that. But it parks an HTLC whose sender asks it to hold it, after all of its own checks. So
-//! the gate marks every incoming HTLC that way, and this module releases or fails it. Parked HTLCs are part of the
+//! the gate marks each possible forward that way, and this module releases or fails it. Parked HTLCs are part of the
 //! committed manager, and LDK fails them itself before they expire.
 
 use std::{

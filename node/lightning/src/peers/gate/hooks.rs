@@ -48,6 +48,11 @@ pub trait GateHooks: Send + Sync {
     /// Called when a peer has sent an HTLC over its channel with us. LDK will open the HTLC's onion soon.
     fn htlc_arrived(&self, _message: &msgs::UpdateAddHTLC) {}
 
+    /// Whether it is certain that LDK will not forward an HTLC that has arrived.
+    fn ends_here(&self, _message: &msgs::UpdateAddHTLC) -> bool {
+        false
+    }
+
     /// Called before LDK handles a peer's `channel_ready` for a channel that exists.
     fn channel_ready(&self, _peer: PublicKey) {}
 

@@ -17,7 +17,7 @@ pub mod fee_rates;
 mod finished_closes;
 pub mod hooks;
 mod owed_revocations;
-mod parking;
+pub(crate) mod parking;
 pub mod policies;
 mod splicing;
 mod view;
@@ -149,6 +149,11 @@ where
     /// after a commit, and never if the channel closes first.
     pub fn on_funding(self, report: impl Fn(Address) + Send + Sync + 'static) -> Self {
         Self { on_funding: Box::new(report), ..self }
+    }
+
+    /// Whether the connected peer has this channel with us.
+    pub fn is_live(&self, peer: PublicKey, channel: ChannelId) -> bool {
+        self.live().contains(&(peer, channel))
     }
 
     fn records(&self) -> &CloseRecords {
@@ -488,7 +493,7 @@ where
         if self.live().contains(&(their_node_id, msg.channel_id)) {
             self.hooks.htlc_arrived(msg);
         }
-        let marked = self.parks.then(|| parking::mark(msg));
+        let marked = self.parks.then(|| parking::mark(msg, !self.hooks.ends_here(msg)));
         self.manager.handle_update_add_htlc(their_node_id, marked.as_ref().unwrap_or(msg));
     }
 
