@@ -127,6 +127,7 @@ impl Wallet {
         for Place { keychain, index, .. } in paid_ahead {
             inner.wallet.scripts_mut().reveal_to(keychain, index);
         }
+        let is_overlooked = self.note_taproot_deposits(&inner, block) && inner.taproot.has_overlooked(height);
         let mut fresh = Vec::new();
         let mut update = TxUpdate::<ConfirmationBlockTime>::default();
         let anchor = ConfirmationBlockTime { block_id: id, confirmation_time: u64::from(block.header.time) };
@@ -151,10 +152,8 @@ impl Wallet {
                     let (old, new): (Vec<OutPoint>, Vec<OutPoint>) =
                         outputs.copied().partition(|output| inner.wallet.scripts().txout(*output).is_some());
                     // An earlier release may have stored the transaction for the sake of another output.
-                    let was_seen = |output: &OutPoint| {
-                        !(inner.taproot.has_overlooked(height)
-                            && tx.output[output.vout as usize].script_pubkey.is_p2tr())
-                    };
+                    let was_seen =
+                        |output: &OutPoint| !(is_overlooked && tx.output[output.vout as usize].script_pubkey.is_p2tr());
                     reported.extend(old.into_iter().filter(was_seen));
                     if !new.is_empty() {
                         fresh.push(txid);

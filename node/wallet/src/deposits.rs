@@ -156,7 +156,8 @@ impl DepositTracker {
         for tx in &block.txdata {
             for (outpoint, new) in ours(tx, &address) {
                 let watched = self.watched.entry(outpoint).or_insert(new);
-                if watched.deposit.block != Some(at) {
+                // A release without taproot takes a taproot deposit's own transaction for a double spend.
+                if watched.deposit.block != Some(at) || watched.deposit.standing == DepositStanding::Gone {
                     changed.push(watched.stands(DepositStanding::Mined, Some(at), confirmations));
                 }
             }
@@ -264,6 +265,14 @@ mod tests {
             let inputs = |txid| known.iter().find(|(outpoint, _)| outpoint.txid == txid).unwrap().1.clone();
             self.deposits = DepositTracker::load(self.deposits.depth, committed, inputs);
         }
+    }
+
+    #[test]
+    fn a_deposit_returns_that_an_earlier_release_did_not_recognise_in_its_block() {
+        let (mut deposits, mined) = (DepositTracker::new(1), block(BlockHash::all_zeros(), 1, vec![deposit(1)]));
+        deposits.saw(&deposit(1), address);
+        assert_eq!(short(deposits.connected(&mined, 1, |_| None)), [(1, Gone, 0)]);
+        assert_eq!(short(deposits.scanned(&mined, 1, 1, address)), [(1, Mined, 1), (1, Confirmed, 1)]);
     }
 
     fn deposit(salt: u32) -> Transaction {

@@ -13,17 +13,20 @@ use bdk_wallet::{
     AddressInfo,
     chain::{BlockId, CheckPoint},
 };
+use bitcoin::{Block, TxOut};
 use holdfast_model::{Deposit, KvKey};
 
 use crate::{
     records::{Kv, infallible},
     scripts::Form,
-    wallet::{Wallet, WalletError},
+    wallet::{Inner, Wallet, WalletError},
 };
 
 /// Has an empty record for each address, by index, and the record [`SEARCHED`].
 const NAMESPACE: &str = "taproot";
 const SEARCHED: &str = "searched";
+/// Has an empty record for each block whose taproot deposits were reported, by hash.
+const REPORTED: &str = "taproot-blocks";
 
 impl Wallet {
     /// A new receive address, if the signers can spend from it.
@@ -52,6 +55,19 @@ impl Wallet {
         let inner = self.lock();
         let next = inner.taproot.searched? + 1;
         (next <= inner.wallet.latest_checkpoint().height()).then_some(next)
+    }
+
+    /// Notes that the block's taproot deposits are being reported, and returns whether that is the first time. The height
+    /// cannot tell: after a reorganisation, the search begins well before the fork.
+    pub(crate) fn note_taproot_deposits(&self, inner: &Inner, block: &Block) -> bool {
+        let is_ours = |output: &TxOut| output.script_pubkey.is_p2tr() && inner.wallet.is_mine(&output.script_pubkey);
+        let hash = block.block_hash().to_string();
+        let is_first =
+            block.txdata.iter().flat_map(|tx| &tx.output).any(is_ours) && self.kv().read(REPORTED, "", &hash).is_err();
+        if is_first {
+            infallible(self.kv().write(REPORTED, "", &hash, Vec::new()));
+        }
+        is_first
     }
 }
 

@@ -434,6 +434,7 @@ impl Listen for Wallet {
             tracing::error!(%error, height, "the wallet cannot connect a block");
         }
         inner.taproot.connected(&*self.kv, (height, block.block_hash()).into());
+        self.note_taproot_deposits(&inner, block);
         let spent: Vec<_> =
             inner.wallet.list_locked_outpoints().filter(|coin| inner.wallet.get_utxo(*coin).is_none()).collect();
         for coin in spent {

@@ -75,3 +75,23 @@ fn an_overlooked_deposit_is_reported_although_an_earlier_release_stored_its_tran
         assert_eq!(Vec::from_iter(told.try_iter()), expected);
     }
 }
+
+#[test]
+fn a_search_that_begins_before_a_fork_reports_no_deposit_again() {
+    let kv = Arc::default();
+    let wallet = open(&kv);
+    wallet.set_signs_taproot(true);
+    let deposit = pay(wallet.new_taproot_address().unwrap().script_pubkey(), COIN, 1);
+    let seen = block(wallet.best_block().block_hash, 7, vec![deposit]);
+    wallet.block_connected(&seen, 1);
+    mine(&wallet, vec![]);
+    {
+        let mut inner = wallet.lock();
+        inner.wallet.apply_block(&block(seen.block_hash(), 8, vec![]), 2).unwrap();
+        wallet.record(&mut inner);
+    }
+    let next = open(&kv).with_deposits(1, vec![], Box::new(|deposit| panic!("reported again: {deposit:?}")));
+    assert_eq!(next.overlooked_height(), Some(1));
+    next.scan(&seen, 1).unwrap();
+    assert_eq!(next.overlooked_height(), Some(2));
+}
