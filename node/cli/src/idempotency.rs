@@ -21,9 +21,17 @@ pub struct Once {
 }
 
 impl Once {
-    /// The key that was given, or a new one.
+    /// Like [`Self::key`], but refuses an empty key, which the commands of earlier releases take for none.
+    pub fn nonempty_key(self) -> Result<Key, Failure> {
+        if self.idempotency_key.as_deref() == Some("") {
+            return Err(Failure::new(Exit::Usage, "--idempotency-key is empty").hint("give a key, or omit the option"));
+        }
+        self.key()
+    }
+
+    /// The key that was given, or a new one. Never empty, because the node would carry out each repeated call.
     pub fn key(self) -> Result<Key, Failure> {
-        if let Some(key) = self.idempotency_key {
+        if let Some(key) = self.idempotency_key.filter(|key| !key.is_empty()) {
             return Ok(Key(key));
         }
         holdfast_client::new_key().map(Key).map_err(|error| Failure::new(Exit::Software, error.to_string()))
@@ -66,6 +74,7 @@ mod tests {
         let key = |given: Option<&str>| Once { idempotency_key: given.map(str::to_owned) }.key().unwrap().to_string();
         assert_eq!(key(Some("order-17")), "order-17");
         assert_eq!(key(None).len(), 32);
+        assert_eq!(key(Some("")).len(), 32);
         assert_ne!(key(None), key(None));
     }
 }

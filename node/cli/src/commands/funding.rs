@@ -126,7 +126,7 @@ impl Open {
         if self.psbt {
             pins(cluster)?;
         }
-        let (key, rate) = (self.once.key()?, self.fee_rate.map(|rate| rate.0));
+        let (key, rate) = (self.once.nonempty_key()?, self.fee_rate.map(|rate| rate.0));
         let id = FundingId::of_key(&key.to_string(), self.channels.len());
         let mut channels = Vec::new();
         for Wanted { peer, capacity_sat } in self.channels {
