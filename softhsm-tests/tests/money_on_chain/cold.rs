@@ -83,6 +83,49 @@ async fn a_cancelled_funding_that_the_cold_wallet_broadcasts_comes_back() -> Res
     Ok(())
 }
 
+/// After one block, the channels still wait. After six, the reorganisation closes them.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make cold-test"]
+async fn a_funding_that_is_double_spent_in_a_reorganisation_leaves_nothing_behind() -> Result<()> {
+    let (scene, mut cold) = start().await?;
+    let bitcoind = scene.bitcoind();
+    let lists = async |count: usize| {
+        let look = async || {
+            let listed = scene.ok(&["funding", "list"]);
+            Ok(Probe::when(listed["fundings"].as_array().map(Vec::len) == Some(count), (), || listed.to_string()))
+        };
+        scene.wait_for("the list of fundings", PROMPT, look).await
+    };
+    for depth in [1, 6] {
+        let (id, outputs) = open(&scene, SMALL_SAT);
+        let (psbt, own) = (cold.pay(&outputs, FEE_SAT)?, cold.ask("address", json!(11))?);
+        let rival = cold.pay(&json!([[own, 2 * SMALL_SAT]]), FEE_SAT)?;
+        scene.ok(&["funding", "verify", &id, &save(&scene, &psbt)?]);
+        scene.ok(&["funding", "publish", &id, &save(&scene, &cold.sign(&psbt)?)?]);
+        scene.unconfirmed_transaction("the funding").await?;
+        scene.mine(depth).await?;
+        lists(0).await?;
+        assert_eq!(scene.entries().await?.change_msat(LedgerEntryKind::Funding), 2 * SMALL_SAT * 1000);
+        scene.take_over().await?;
+
+        let first = bitcoind.rpc("getblockhash", &[json!(bitcoind.height().await? + 1 - depth)]).await?;
+        let rival = cold.sign(&rival)?;
+        bitcoind.rpc("invalidateblock", &[first]).await?;
+        bitcoind.rpc("generateblock", &[json!(own), json!([rival])]).await?;
+        cold.ask("add", json!(rival))?;
+        scene.mine(depth).await?;
+        if depth == 1 {
+            lists(1).await?;
+            scene.ok(&["funding", "cancel", &id]);
+        }
+        has_failed(&scene, &id).await?;
+        let (balance, entries) = (scene.balance().await?, scene.entries().await?);
+        assert_eq!((balance.lightning_sat, balance.closing_sat, scene.channels().await?), (0, 0, vec![]));
+        assert_eq!([LedgerEntryKind::Funding, LedgerEntryKind::Lost].map(|kind| entries.change_msat(kind)), [0, 0]);
+    }
+    Ok(())
+}
+
 async fn start() -> Result<(Scene, Electrum)> {
     let builder = Deployment::builder().replicas(2).counterparties(&["alice", "bob"]).durable(false);
     let scene = Scene::start(builder.bounded().node_tables("[wallet]\nceiling_sat = 10000000\n")).await?;
@@ -101,12 +144,17 @@ async fn start() -> Result<(Scene, Electrum)> {
 
 async fn a_takeover_before_the_psbt_ends_the_funding(scene: &Scene, cold: &mut Electrum) -> Result<()> {
     let (id, outputs) = open(scene, SMALL_SAT);
+    refuses(scene, &["open", &format!("{}=1btc", scene.alice().node_id()), "--idempotency-key", ""], "is empty");
     let half = save(scene, &cold.pay(&json!([outputs[0]]), FEE_SAT)?)?;
     refuses(scene, &["verify", &id, &half], "must pay exactly");
     let psbt = cold.pay(&outputs, FEE_SAT)?;
     refuses(scene, &["publish", &id, &save(scene, &cold.sign(&psbt)?)?], "not verified");
     scene.take_over().await?;
     refuses(scene, &["verify", &id, &save(scene, &psbt)?], "has failed");
+    let (next, more) = open(scene, SMALL_SAT);
+    let stale = cold.pay(&json!([more[0], more[1], outputs[0]]), FEE_SAT)?;
+    refuses(scene, &["verify", &next, &save(scene, &stale)?], &format!("pays to funding {id}"));
+    scene.ok(&["funding", "cancel", &next]);
     assert_eq!(scene.channels().await?, []);
     Ok(())
 }
@@ -117,11 +165,7 @@ async fn a_peer_that_gives_up_stops_the_signed_transaction(scene: &Scene, cold: 
     scene.ok(&["funding", "verify", &id, &save(scene, &psbt)?]);
     let bobs = scene.bob().channels().pop().context("bob has no channel")?;
     scene.bob().close_channel(bobs.user_channel_id, scene.node_id().await?, true).await?;
-    let has_failed = async || {
-        let funding = scene.ok(&["funding", "show", &id]);
-        Ok(Probe::when(funding["state"] == "failed", (), || funding.to_string()))
-    };
-    scene.wait_for("the funding to fail", PROMPT, has_failed).await?;
+    has_failed(scene, &id).await?;
     refuses(scene, &["publish", &id, &save(scene, &cold.sign(&psbt)?)?], "do not broadcast");
     scene.ok(&["funding", "cancel", &id]);
     assert_eq!(scene.channels().await?, []);
@@ -199,6 +243,14 @@ fn open(scene: &Scene, sat: i64) -> (String, Value) {
     let funding = scene.ok(&["funding", "open", "--psbt", &wanted(scene.alice()), &wanted(scene.bob())]);
     let outputs = [0usize, 1].map(|at| json!([funding["outputs"][at]["address"], sat]));
     (text(&funding["funding_id"]).to_owned(), json!(outputs))
+}
+
+async fn has_failed(scene: &Scene, id: &str) -> Result<()> {
+    let look = async || {
+        let funding = scene.ok(&["funding", "show", id]);
+        Ok(Probe::when(funding["state"] == "failed", (), || funding.to_string()))
+    };
+    scene.wait_for("the funding to fail", PROMPT, look).await
 }
 
 #[track_caller]

@@ -31,7 +31,7 @@ pub struct ChannelBook {
     pub is_opened: bool,
     /// The capacity, if we funded the channel and so pay for its close.
     our_funding_sat: Option<u64>,
-    is_funded: bool,
+    pub is_funded: bool,
     /// If another wallet of ours funds it, what is booked of that.
     external_sat: Option<u64>,
     /// What the peer gave us at the start; negative if we gave it.

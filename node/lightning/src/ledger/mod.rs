@@ -126,7 +126,7 @@ impl Ledger {
 
     /// Records what LDK forgets when a channel closes. Call it under the commit queue's mutex.
     pub fn note_channels(&self) {
-        let LedgerParts { manager, monitors, kv, .. } = &self.parts;
+        let LedgerParts { manager, monitors, kv, unfunded, .. } = &self.parts;
         let open: HashMap<_, _> = manager.list_channels().into_iter().map(|one| (one.channel_id, one)).collect();
         let mut books = self.books();
         for id in monitors.list_monitors() {
@@ -135,6 +135,7 @@ impl Ledger {
             books.channels.entry(id).or_insert_with(|| ChannelBook::new(funding.into_bitcoin_outpoint()));
             self.change(&mut books, id, |book| {
                 book.note_dust(&balances);
+                book.is_funded &= !unfunded.has_closed(&id);
                 let Some(channel) = open.get(&id) else { return };
                 book.note_open(channel);
                 for short_id in [channel.short_channel_id, channel.outbound_scid_alias].into_iter().flatten() {

@@ -9,14 +9,17 @@ use holdfast_proto::{
     fundings::{FundingId, Proposal, check_signatures},
     node::v1,
 };
-use lightning::chain::{chaininterface::BroadcasterInterface, channelmonitor::Balance};
+use lightning::chain::{BestBlock, chaininterface::BroadcasterInterface, channelmonitor::Balance};
+use lightning_block_sync::BlockSource;
 use tokio::{task::block_in_place, time::sleep};
 
-use super::{Funding, Source, Stage};
+use super::{Funding, NAMESPACE, Source, Stage};
 use crate::channels::Channels;
 
 /// Peers forget a channel after 2016 blocks (BOLT 2). The rest is for the transaction to confirm.
 const PUBLISHED_WITHIN_BLOCKS: u32 = 1008;
+/// For how long a reorganisation may still remove the transaction.
+const BURIED_BLOCKS: u32 = 288;
 /// How often to look for a new block.
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -125,8 +128,10 @@ impl Channels {
         loop {
             let tip = block_in_place(|| self.manager.current_best_block());
             if seen.replace(tip) != Some(tip) {
+                // The monitors get a block after the manager, under this mutex.
+                block_in_place(|| self.calls.queue().with_state(|| ()));
                 for funding in self.fundings.those(Funding::may_be_signed) {
-                    if let Err(error) = self.follow_funding(&funding).await {
+                    if let Err(error) = self.follow_funding(&funding, tip).await {
                         tracing::debug!(%error, funding = %funding.name(), "cannot follow a funding at this block");
                     }
                 }
@@ -135,8 +140,15 @@ impl Channels {
         }
     }
 
-    async fn follow_funding(&self, seen: &Funding) -> Result<(), Error> {
+    async fn follow_funding(&self, seen: &Funding, tip: BestBlock) -> Result<(), Error> {
         let is_mined = self.is_mined(seen).await.map_err(no_bitcoind)?;
+        if !is_mined && seen.stage == Stage::Done {
+            // A close in a block that the monitors have not seen looks the same. That block brings another look.
+            let best = self.fundings.parts.bitcoind.get_best_block().await;
+            if !best.is_ok_and(|(hash, _)| hash == tip.block_hash) {
+                return Ok(());
+            }
+        }
         let is_cancelled = !is_mined && seen.stage == Stage::Cancelling;
         if is_cancelled {
             self.calls.must_sign()?;
@@ -144,17 +156,19 @@ impl Channels {
             self.ask_signers(seen, true)?;
         }
         self.change_funding(seen.id, |funding| {
-            if is_mined {
+            if let Some(height) = funding.mined_at {
+                if !is_mined {
+                    self.fundings.unconfirm(funding);
+                } else if tip.height >= height + BURIED_BLOCKS {
+                    self.fundings.save(Funding { transaction: None, mined_at: None, ..funding });
+                }
+            } else if is_mined {
                 funding.channels.iter().for_each(|member| self.unfunded.funded(&funding.channel_id(member)));
                 self.claims.wake();
-                self.fundings.save(Funding {
-                    stage: Stage::Done,
-                    transaction: None,
-                    failure: String::new(),
-                    ..funding
-                });
+                let (stage, mined_at) = (Stage::Done, Some(tip.height));
+                self.fundings.save(Funding { stage, mined_at, failure: String::new(), ..funding });
             } else if is_cancelled {
-                self.fundings.save(Funding { stage: Stage::Failed, transaction: None, ..funding });
+                self.fundings.save(Funding { stage: Stage::Failed, ..funding });
             } else if let (Stage::Sent, Some(tx)) = (funding.stage, &funding.transaction) {
                 self.fundings.parts.broadcaster.broadcast_transactions(&[tx]);
             }
@@ -213,7 +227,8 @@ impl Channels {
             let mut scripts = funding.channels.iter().flat_map(|member| &member.script);
             scripts.any(|script| tx.output.iter().any(|output| output.script_pubkey == *script))
         };
-        self.fundings.those(|funding| is_unsafe(funding) && is_paid(funding)).first().map_or(Ok(()), |funding| {
+        let mut all = self.fundings.parts.kv.names(NAMESPACE).into_iter().filter_map(|name| self.fundings.read(&name));
+        all.find(|funding| is_unsafe(funding) && is_paid(funding)).map_or(Ok(()), |funding| {
             let why =
                 format!("pays to funding {}, which has failed or is not verified: do not broadcast it", funding.name());
             Err(Error::misuse(field, why))

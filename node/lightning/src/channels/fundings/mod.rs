@@ -41,7 +41,7 @@ const FORMER_NAMESPACE: &str = "funding";
 /// Make all changes under the commit queue's mutex, so that the records are committed with LDK's state.
 pub struct Fundings {
     parts: FundingParts,
-    /// All but those that are done. The key-value store has every one.
+    /// Those that can still change. The key-value store has every one.
     known: Mutex<BTreeMap<u128, Funding>>,
     /// Why the signer last refused a funding transaction. We tell the operator, but not the peer.
     refused: Mutex<Option<(u128, Error)>>,
@@ -81,7 +81,7 @@ impl Fundings {
         let kv = &this.parts.kv;
         for name in kv.names(NAMESPACE) {
             let funding = this.read(&name).ok_or(FundingError(name))?;
-            this.known().extend((funding.stage != Stage::Done).then_some((funding.id, funding)));
+            this.known().extend(funding.is_followed().then_some((funding.id, funding)));
         }
         for name in kv.names(FORMER_NAMESPACE) {
             let stored = u128::from_str_radix(&name, 16).ok().zip(kv.get(FORMER_NAMESPACE, &name));
@@ -185,11 +185,29 @@ impl Fundings {
 
     pub fn closed(&self, user_id: u128, channel: ChannelId, reason: &str) {
         let Some((funding, at)) = self.of(user_id, channel) else { return };
-        self.write_off(&channel);
+        if funding.stage != Stage::Done {
+            self.write_off(&channel);
+        }
         if funding.stage == Stage::Unsent {
             let peer = &funding.channels[at].peer;
             let why = if funding.channels.len() > 1 { format!("peer {peer}: {reason}") } else { reason.to_owned() };
             self.lose(funding, &why);
+        }
+    }
+
+    /// A reorganisation has removed another wallet's transaction, so the funding waits again.
+    fn unconfirm(&self, funding: Funding) {
+        let open = self.open_channels(&funding);
+        let ids = funding.channels.iter().map(|member| funding.channel_id(member));
+        ids.filter(|id| open.iter().all(|channel| channel.channel_id != *id)).for_each(|id| self.write_off(&id));
+        let is_signed = funding.transaction.iter().flat_map(|tx| &tx.input).any(|input| !input.witness.is_empty());
+        let funding = Funding { stage: if is_signed { Stage::Sent } else { Stage::Unsent }, mined_at: None, ..funding };
+        if open.is_empty() {
+            self.fail(funding, "a reorganisation removed its transaction, and its channels have closed");
+        } else if is_signed || open.len() == funding.channels.len() {
+            self.save(funding);
+        } else {
+            self.lose(funding, "a reorganisation removed its transaction, and a channel has closed");
         }
     }
 
@@ -263,7 +281,7 @@ impl Fundings {
         self.refused().take_if(|(funding, _)| *funding == id).map(|(_, refusal)| refusal)
     }
 
-    /// Whether another wallet has yet to fund this channel.
+    /// Whether another wallet funds this new channel.
     pub fn is_external(&self, user_id: u128, channel: ChannelId) -> bool {
         self.of(user_id, channel).is_some_and(|(funding, _)| funding.source == Source::External)
     }
@@ -313,9 +331,9 @@ impl Fundings {
         let bytes = serde_json::to_vec(&funding).expect("a funding encodes");
         self.parts.kv.put(NAMESPACE, &funding.name().to_string(), bytes);
         self.parts.outcomes.notify(&user_id::to_name(funding.id), &self.parts.queue);
-        match funding.stage {
-            Stage::Done => self.known().remove(&funding.id),
-            _ => self.known().insert(funding.id, funding),
+        match funding.is_followed() {
+            true => self.known().insert(funding.id, funding),
+            false => self.known().remove(&funding.id),
         };
     }
 

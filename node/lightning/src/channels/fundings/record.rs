@@ -21,8 +21,10 @@ pub struct Funding {
     pub txid: Option<Txid>,
     /// Our wallet's transaction, in hex, while its coins are promised.
     pub psbt: String,
-    /// Another wallet's transaction, until it confirms. It has witnesses once it is sent.
+    /// Another wallet's transaction, until it is buried. It has witnesses if we have sent it.
     pub transaction: Option<Transaction>,
+    /// The chain's height when we found that transaction in a block. Absent again once it is buried.
+    pub mined_at: Option<u32>,
     /// The signers' signature, in hex.
     pub confirmation: String,
     pub failure: String,
@@ -70,7 +72,19 @@ impl Funding {
     pub fn new(id: u128, source: Source, height: u32) -> Self {
         let [psbt, confirmation, failure] = <[String; 3]>::default();
         let (stage, channels) = (Stage::Unsent, vec![]);
-        Self { id, source, stage, channels, height, txid: None, psbt, transaction: None, confirmation, failure }
+        Self {
+            id,
+            source,
+            stage,
+            channels,
+            height,
+            txid: None,
+            psbt,
+            transaction: None,
+            mined_at: None,
+            confirmation,
+            failure,
+        }
     }
 
     /// Earlier releases stored a PSBT for each channel. Only its funding output is P2WSH.
@@ -137,6 +151,15 @@ impl Funding {
         self.source == Source::External && self.is_held()
     }
 
+    /// Whether it can still change. Another wallet can broadcast a cancelled transaction at any time.
+    pub fn is_followed(&self) -> bool {
+        match self.stage {
+            Stage::Done => self.mined_at.is_some(),
+            Stage::Failed => self.may_be_signed(),
+            _ => true,
+        }
+    }
+
     pub fn waits_for_peers(&self) -> bool {
         self.stage == Stage::Unsent && if self.txid.is_some() { !self.is_held() } else { self.outputs().is_none() }
     }
@@ -189,6 +212,16 @@ mod tests {
         let funding = |sat: &u64| TxOut { value: Amount::from_sat(*sat), script_pubkey: ScriptBuf::new().to_p2wsh() };
         let output = [TxOut::NULL].into_iter().chain(amounts_sat.iter().map(funding)).collect();
         Transaction { version: Version::TWO, lock_time: LockTime::ZERO, input: vec![TxIn::default()], output }
+    }
+
+    #[test]
+    fn a_failed_funding_is_followed_only_if_another_wallet_may_have_signed_it() {
+        let ours = Source::Wallet { sat_per_kw: None };
+        let followed = [(ours, true), (Source::External, false), (Source::External, true)].map(|(source, is_held)| {
+            let channels = vec![Member { is_held, ..Member::default() }];
+            Funding { stage: Stage::Failed, channels, ..Funding::new(1, source, 0) }.is_followed()
+        });
+        assert_eq!(followed, [false, false, true]);
     }
 
     #[test]
