@@ -22,7 +22,7 @@
 # make fuzz   coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
 # make packages  Debian packages, archives and checksums of this commit, into target/release-files
 # make release  the same, with images and SBOMs
-# make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root
+# make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the chart upgrades FROM=commit
 # make layout-test  install `holdfast init --example` with a container for each machine, and ask the doctor; as root
 # make year-test FROM=commit  install that release from packages, upgrade, rotate everything, lose the machine, retire; as root
 # make lint   format, clippy, shellcheck, ruff, mypy, dependencies, alert rules
@@ -116,6 +116,7 @@ crashes: system-build
 
 .PHONY: upgrade-test release-fixtures
 OLD_PROGRAMS = $(if $(PROGRAMS),echo '$(abspath $(PROGRAMS))',$(SCRIPTS)/release.sh programs '$(FROM)')
+OLD_SOURCES = $(SCRIPTS)/release.sh sources '$(FROM)'
 
 upgrade-test: bitcoind build
 	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old \
@@ -123,7 +124,7 @@ upgrade-test: bitcoind build
 
 release-fixtures: bitcoind
 	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old $(DEPLOYMENTS) --ignored upgrades::write
-	old=$$($(SCRIPTS)/release.sh sources '$(FROM)') && HOLDFAST_RELEASE=$$old \
+	old=$$($(OLD_SOURCES)) && HOLDFAST_RELEASE=$$old \
 		$(CARGO) test --workspace --test interface -- --ignored
 
 # Starts no new history after the time is up. A failure prints its seed.
@@ -167,10 +168,10 @@ layout-test: bitcoind build
 	deploy/release/test-layout.sh $(BUILT)/debug
 
 year-test: bitcoind build
-	old=$$($(OLD_PROGRAMS)) && deploy/release/test-packages.sh $(BUILT)/debug "$$old"
+	old=$$($(OLD_PROGRAMS)) && deploy/release/test-packages.sh $(BUILT)/debug "$$old" "$$($(OLD_SOURCES))"
 
 helm-test: bitcoind build
-	deploy/helm/check/run.sh $(BUILT)/debug
+	$(if $(FROM),old=$$($(OLD_PROGRAMS)) && OLD_PROGRAMS=$$old OLD_SOURCES=$$($(OLD_SOURCES))) deploy/helm/check/run.sh $(BUILT)/debug
 
 aws-test: bitcoind moto build
 	deploy/aws/check.sh $(BUILT)/debug

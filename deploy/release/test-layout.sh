@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # test-layout.sh PROGRAMS: installs `holdfast init --example` on regtest, with a container for each machine. Needs root.
 # The operator's computer, the desk, also has the miner, a peer, the Alertmanager, and the bridge that joins the containers.
-# That network has no way out, so the image already has the programs that install.sh would download.
 set -Eeuo pipefail
 shopt -s inherit_errexit
 here=$(dirname "$(readlink -f "$0")")
@@ -21,25 +20,19 @@ main() {
   trap clean_up EXIT
   local step
   for step in create_image boot_all start_neighbours install_the_example get_paid_and_pay doctor_finds_no_risk \
-    rotate_on_every_machine lose_a_signer an_alert_arrives; do
+    rotate_on_every_machine databases_accept_only_new_certificates new_connections_work lose_a_signer an_alert_arrives; do
     "$step"
     echo "ok: ${step//_/ }"
   done
 }
 
 create_image() {
-  local i patroni=/opt/holdfast-postgres/patroni
-  create_machine postgresql,procps,curl,jq,sudo,iproute2,prometheus,prometheus-alertmanager,etcd-server,etcd-client,pgbackrest,python3-venv
+  local i
+  create_machine
   "$here/debs.sh" "$programs" "$machine/opt/test" >/dev/null
-  cp "$here"/{common.sh,test/*.sh,../postgres/patroni.txt} "$machine/opt/test/"
+  cp "$here"/{common.sh,test/*.sh} "$machine/opt/test/"
   install -m 755 "$("$repository/deploy/local/scripts/bitcoind.sh")" "$machine/usr/local/bin/bitcoind"
-  /usr/bin/python3 -m venv "$work/pip"
-  "$work/pip/bin/pip" download --quiet --requirement "$machine/opt/test/patroni.txt" --dest "$machine/opt/test/wheels"
-  chroot "$machine" sh -ec "/usr/bin/python3 -m venv $patroni
-    $patroni/bin/pip install --quiet --no-index /opt/test/wheels/*
-    cp /opt/test/patroni.txt $patroni/installed.txt"
-  rm "$machine"/etc/systemd/system/{multi-user.target.wants/{postgresql,etcd,prometheus*}.service,timers.target.wants/*}
-  echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false"; quiet "2";' >"$machine/etc/apt/apt.conf.d/test"
+  rm "$machine"/etc/systemd/system/timers.target.wants/*
   for i in "${!HOSTS[@]}"; do echo "$NETWORK.$((i + 1)) ${HOSTS[i]}"; done >>"$machine/etc/hosts"
   echo "$NETWORK.1 alertmanager.example" >>"$machine/etc/hosts"
 }
@@ -68,6 +61,9 @@ boot_all() {
 start_neighbours() {
   local host
   on desk prepare_machine
+  on desk apt_get update
+  on desk systemctl --quiet mask prometheus-alertmanager.service
+  on desk apt_get install postgresql prometheus-alertmanager
   on desk systemd-run --quiet prometheus-alertmanager --cluster.listen-address=
   for host in {chain,chain-2,signer-1,signer-2}.example; do
     copy desk /srv/bitcoind/bitcoin.conf "$host" /srv
@@ -83,6 +79,7 @@ install_the_example() {
   on desk as_operator "holdfast init --example | sed '/^network/s/bitcoin/regtest/' >machines.toml" \
     "sed 's/^/holdfast:/' bitcoind.password >watchtower.login"
   install_everywhere ''
+  [ "$(on db-1.example busctl get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager RemoveIPC)" = 'b false' ]
 }
 
 # As docs/how-to/install.md says: in the order that init prints, with the commands that it names.
@@ -124,13 +121,42 @@ doctor_finds_no_risk() {
 }
 
 rotate_on_every_machine() {
-  local payer
-  while [ ! -e "$work/rotated" ]; do pay_both_ways; done &
+  local payer host also
+  for host in {db,guard}-1.example; do copy "$host" /etc/holdfast-postgres/etcd "$host" /srv/last-year; done
+  while [ ! -e "$work/rotated" ]; do pay_both_ways; echo >>"$work/rounds"; done &
   payer=$!
-  install_everywhere '--rotate certificates,passwords,passphrase'
+  for also in passwords passphrase certificates; do install_everywhere "--rotate authority,$also"; done
   touch "$work/rotated"
   wait $payer
-  # Only a start shows that the new secrets work.
+  echo "$(($(wc -l <"$work/rounds") * 2)) payments during the rotations, and none failed"
+}
+
+databases_accept_only_new_certificates() {
+  local server port
+  for server in {db,guard}-{1,2,3}.example; do
+    for port in 5432 8008 2379 2380; do
+      call_database "$server" $port /etc/holdfast-postgres >/dev/null
+      ! call_database "$server" $port /srv/last-year &>/dev/null || die 1 "$server:$port accepts the old authority"
+    done
+  done
+}
+
+call_database() { # call_database <server> <port> <folder on the cluster's first machine>
+  local client=${1%-*}-1.example own=$3/etcd/machine ca=/etc/holdfast-postgres/ca.pem
+  if [ "$2" = 5432 ]; then
+    on "$client" psql -c 'SELECT 1' "host=$1 user=postgres sslmode=verify-full sslrootcert=$ca sslcert=$own.pem sslkey=$own.key"
+  else
+    on "$client" curl --silent --show-error --cacert $ca --cert "$own.pem" --key "$own.key" "https://$1:$2/version"
+  fi
+}
+
+# Open connections have outlasted the rotation, so only new ones show that the new secrets work.
+new_connections_work() {
+  local host
+  for host in {db,guard}-1.example; do
+    on "$host" holdfast-postgres switchover | grep 'Successfully switched over'
+    pay_both_ways
+  done
   on signer-2.example systemctl restart holdfast-signer
   on desk us leader handover
   doctor_finds_no_risk

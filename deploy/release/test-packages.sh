@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# test-packages.sh PROGRAMS [RELEASE]: packs these programs, and runs a scenario on a clean Debian with systemd. Needs root.
-# test/scenario.sh follows the packages' life. With the programs of an earlier RELEASE, test/year.sh follows a node's instead.
+# test-packages.sh PROGRAMS [OLD_PROGRAMS OLD_SOURCES]: packs these programs, and runs them on a clean Debian. Needs root.
+# test/scenario.sh follows the packages' life. With an earlier release, test/year.sh follows a node's instead.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 # shellcheck source-path=SCRIPTDIR source=common.sh
@@ -8,20 +8,21 @@ here=$(dirname "$(readlink -f "$0")")
 # shellcheck source-path=SCRIPTDIR source=test/container.sh
 . "$here/test/container.sh"
 
-[[ $# -eq 1 || $# -eq 2 ]] || die 64 "pass the folder of the five programs: test-packages.sh target/debug"
+[[ $# -eq 1 || $# -eq 3 ]] || die 64 "pass the folder of the five programs: test-packages.sh target/debug"
 need_containers
 
 # Not /tmp, which may be too small or mounted with nodev.
 work=$(mktemp -d /var/tmp/holdfast-packages.XXXXXX)
 trap 'stop_machine; rm -rf --one-file-system "$work"' EXIT
 
-"$here/debs.sh" "${2:-$1}" "$work/test/old" >/dev/null
+set_source_date
+"${3:-$repository}/deploy/release/debs.sh" "${2:-$1}" "$work/test/old" >/dev/null
 "$here/debs.sh" --version "$(workspace_version)+next" "$1" "$work/test/new" >/dev/null
 cp "$here"/common.sh "$here"/test/*.sh "$work/test/"
 cp -r "$repository/docs/how-to" "$work/test/"
 bitcoind=$("$repository/deploy/local/scripts/bitcoind.sh")
 
-create_machine postgresql,man-db,procps,curl,jq,sudo,softhsm2,prometheus
+create_machine
 mv "$work/test" "$machine/opt/test"
 install -m 755 "$bitcoind" "$machine/usr/local/bin/bitcoind"
 # shellcheck disable=SC2119

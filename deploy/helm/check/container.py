@@ -12,13 +12,13 @@ from system import demand, run, spawn, write
 UID = 65532
 
 
-def unpack(archive: Path) -> None:
+def unpack(archive: Path, prefix: str) -> None:
     name, version = archive.name.removesuffix(".oci.tar").rsplit("-", 1)
-    layout = Path("layouts", name)
+    layout = Path("layouts", prefix + name)
     layout.mkdir(parents=True)
     run("tar", "--extract", "--file", archive, "--directory", layout)
-    run("umoci", "unpack", "--image", f"{layout}:{name}:{version}", f"images/{name}")
-    user = json.loads(Path(f"images/{name}/config.json").read_text())["process"]["user"]
+    run("umoci", "unpack", "--image", f"{layout}:{name}:{version}", f"images/{prefix}{name}")
+    user = json.loads(Path(f"images/{prefix}{name}/config.json").read_text())["process"]["user"]
     demand(user == {"uid": UID, "gid": UID}, f"{name} runs as {user}")
 
 

@@ -3,7 +3,8 @@
 # Kubernetes' control plane. Needs root. Everything runs in namespaces of its own, without a route to any other machine.
 #
 # Without the files CRD, the API server accepts any Certificate and any Cluster. Pass the definitions of cert-manager and
-# CloudNativePG to validate them. KEEP=1 keeps the logs of a run that passes.
+# CloudNativePG to validate them. KEEP=1 keeps the logs of a run that passes. With the folders OLD_PROGRAMS and
+# OLD_SOURCES, one node begins with that release's chart, values and images.
 set -euo pipefail
 umask 022
 
@@ -39,11 +40,19 @@ finish() {
 }
 trap finish EXIT
 chmod 0755 "$work"
-mkdir "$work/programs" "$work/images"
-for program in holdfast holdfast-node holdfast-front holdfast-gateway holdfast-signer; do
-  strip -o "$work/programs/$program" "$programs/$program"
-done
-BUILDER=buildah "$here/../../images/build.sh" "$work/programs" "$work/archives" >/dev/null
+mkdir "$work/images"
+build_images() { # build_images <programs> <prefix of the folders>
+  mkdir "$work/$2programs"
+  for program in holdfast holdfast-node holdfast-front holdfast-gateway holdfast-signer; do
+    strip -o "$work/$2programs/$program" "$1/$program"
+  done
+  BUILDER=buildah "$here/../../images/build.sh" "$work/$2programs" "$work/$2archives" >/dev/null
+}
+build_images "$programs" ''
+if [ -n "${OLD_PROGRAMS:-}" ]; then
+  cp -r "${OLD_SOURCES:?name the sources of OLD_PROGRAMS}/deploy/helm" "$work/old-helm"
+  build_images "$OLD_PROGRAMS" old-
+fi
 
 cd "$work"
 env --ignore-environment "PATH=$work/programs:$tools:/usr/sbin:/usr/bin" "HOME=$work" \

@@ -24,7 +24,11 @@ from network import INTERNET, LOAD_BALANCERS, Network
 from system import Failure, demand, log_of, run, until, write
 
 HELM = Path(__file__).resolve().parent.parent
-RELEASES = {"us": ["operators", "gateways"], "shop": ["secrets"]}
+RELEASES = "us", "shop"
+# If run.sh has provided an earlier release, "us" begins with it.
+OLD, FIRST_HELM = ("old-", Path("old-helm")) if Path("old-helm").exists() else ("", HELM)
+OUR_VALUES = [f"--values={FIRST_HELM}/examples/{it}.yaml" for it in ("operators", "gateways")]
+IMAGES = {"replicas": "holdfast-node", "fronts": "holdfast-front", "gateways": "holdfast-gateway"}
 GROUPS = {("us", "replica"): 3, ("us", "front"): 2, ("us", "gateway"): 2, ("shop", "replica"): 2, ("shop", "front"): 2}
 GATEWAYS = f"us-gateways.{NAMESPACE}.svc"
 
@@ -32,8 +36,8 @@ GATEWAYS = f"us-gateways.{NAMESPACE}.svc"
 class Scenario:
     def __init__(self, bitcoind: str, definitions: list[str]) -> None:
         Path("logs").mkdir()
-        for archive in Path("archives").iterdir():
-            unpack(archive)
+        for archive in Path().glob("*archives/*"):
+            unpack(archive, archive.parent.name.removesuffix("archives"))
         self.network = Network()
         control_plane.start()
         for file in definitions:
@@ -42,14 +46,9 @@ class Scenario:
             control_plane.define("cert-manager.io", "Certificate")
             control_plane.define("postgresql.cnpg.io", "Cluster")
         run("kubectl", "wait", "--for=condition=Established", "--all", "customresourcedefinitions")
-        for release, examples in RELEASES.items():
-            run(
-                "helm",
-                "install",
-                release,
-                HELM / "holdfast",
-                *[f"--values={HELM}/examples/{it}.yaml" for it in examples],
-            )
+        images = [f"--set={group}.image=registry.example/{OLD}{image}:1" for group, image in IMAGES.items()]
+        run("helm", "install", "us", FIRST_HELM / "holdfast", *OUR_VALUES, *images)
+        run("helm", "install", "shop", HELM / "holdfast", f"--values={HELM}/examples/secrets.yaml")
 
         self.bitcoind = services.Bitcoind(self.network, bitcoind)
         postgres = services.Postgres(self.network, items("clusters", "postgresql.cnpg.io/v1")[0])
@@ -58,7 +57,7 @@ class Scenario:
             put_secret(f"{role}-tls", services.issue(role, "shop"))
         for certificate in items("certificates", "cert-manager.io/v1"):
             services.fulfil(certificate)
-        self.signer = services.Signer(self.network, 1, guard=postgres)
+        self.signer = services.Signer(self.network, 1, guard=postgres, prefix=OLD)
         services.Signer(self.network, 2)
         for name, text in services.issue("operator", "till").items():
             write(f"till/{name}", text, UID)
@@ -137,6 +136,10 @@ class Scenario:
 
     def an_upgrade_replaces_every_pod_and_fails_no_payment_or_call(self) -> None:
         old = self.our_pods()
+        self.signer.stop()
+        self.signer.container.image = "holdfast-signer"
+        self.signer.start()
+        self.pay()
         changes = [
             "--set-literal",
             'replicas.config=alias = "upgraded"',
@@ -145,12 +148,16 @@ class Scenario:
             "--set-literal",
             "gateways.podAnnotations.upgraded=yes",
         ]
-        run("helm", "upgrade", "us", HELM / "holdfast", "--reuse-values", *changes)
+        placement = fixed_placement()
+        run("helm", "upgrade", "us", HELM / "holdfast", "--reuse-values", "--dry-run=server")
+        run("helm", "upgrade", "us", HELM / "holdfast", *OUR_VALUES, *changes)
+        demand(fixed_placement() == placement, f"the upgrade has changed {placement} to {fixed_placement()}")
         deadline, durations = time.monotonic() + 600, []
         while any(pod.is_alive() for pod in old):
             demand(time.monotonic() < deadline, "the upgrade does not finish")
             durations.append(self.pay())
             self.ask_gateway()
+        self.all_pods_become_ready()
         durations.append(self.pay())
         demand(self.cli("us", "info")["alias"] == "upgraded", "the leader has the old configuration")
         print(f"     {len(durations)} payments; the slowest took {max(durations):.1f} s")
@@ -265,6 +272,13 @@ def cli(host: str, endpoint: str, *args: str, code: int = 0) -> Any:
     return json.loads(Container("holdfast-node", host, command, read_only={"/tls": "till"}).run(code))
 
 
+def fixed_placement() -> tuple[Any, Any]:
+    """Another scheme would replace the load balancer, and a new demand could keep Postgres from its disks."""
+    peers = next(it["metadata"] for it in items("services") if it["metadata"]["name"] == "us-peers")
+    apart = items("clusters", "postgresql.cnpg.io/v1")[0]["spec"]["affinity"].get("additionalPodAntiAffinity", {})
+    return peers["annotations"], apart.get("requiredDuringSchedulingIgnoredDuringExecution")
+
+
 def evict(pod: Pod) -> int:
     eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
     return request("POST", f"{CORE}/pods/{pod.name}/eviction", eviction)[0]
@@ -286,10 +300,10 @@ def main() -> None:
         scenario.each_group_spreads_over_zones,
         scenario.a_payment_passes_through_the_load_balancer,
         scenario.the_gateways_answer_a_token_and_deliver_a_webhook,
+        scenario.an_upgrade_replaces_every_pod_and_fails_no_payment_or_call,
         scenario.the_gateways_serve_the_metrics_that_the_alerts_use,
         scenario.an_evicted_leader_hands_over_and_the_budget_protects_the_others,
         scenario.running_pods_use_renewed_certificates,
-        scenario.an_upgrade_replaces_every_pod_and_fails_no_payment_or_call,
         scenario.without_a_signer_replicas_stay_reachable_and_are_neither_restarted_nor_evicted,
         scenario.the_network_policies_allow_what_the_node_needs_and_no_more,
         scenario.an_operator_outside_finds_the_leader_through_forwarded_ports,

@@ -123,7 +123,7 @@ class Postgres:
 class Signer:
     """The signer's image, as its own user and with its default command, on a host outside the cluster."""
 
-    def __init__(self, network: Network, number: int, guard: Postgres | None = None) -> None:
+    def __init__(self, network: Network, number: int, guard: Postgres | None = None, prefix: str = "") -> None:
         self.name, self.address = f"signer-{number}", f"10.0.1.{number}"
         network.add_host(self.name, self.address)
         network.names[f"{self.name}.example"] = self.address
@@ -131,7 +131,7 @@ class Signer:
         # Like a named volume, the data folder starts as a copy of the image's.
         run("cp", "--archive", "images/holdfast-signer/rootfs/var/lib/holdfast-signer", f"{self.name}-data")
         self.container = Container(
-            "holdfast-signer",
+            f"{prefix}holdfast-signer",
             self.name,
             read_only={"/etc/holdfast": self.name},
             writable={"/var/lib/holdfast-signer": f"{self.name}-data"},

@@ -21,7 +21,7 @@ readonly CHECKS=(
   'packages package-test'
   "layout layout-test"
   "year year-test FROM=$FROM"
-  'chart helm-test'
+  "chart helm-test FROM=$FROM"
   'stack aws-test'
   'crashes crashes'
   'chaos chaos'
@@ -38,7 +38,7 @@ obstacle() {
     interop-lnd) peer lnd HOLDFAST_LND ;;
     interop-cln) peer lightningd HOLDFAST_LIGHTNINGD ;;
     interop-eclair) peer eclair-node.sh HOLDFAST_ECLAIR ;;
-    chaos | packages | chart | stack) [ "$(id -u)" -eq 0 ] || echo 'needs root' ;;
+    chaos | packages | layout | stack) [ "$(id -u)" -eq 0 ] || echo 'needs root' ;;
     clients) {
       [[ $(python3 --version 2>&1) == 'Python 3.1'[012].* ]] || echo 'LNbits needs Python 3.10, 3.11 or 3.12'
       peer charge-lnd HOLDFAST_CHARGE_LND
@@ -46,7 +46,7 @@ obstacle() {
       [ -n "${HOLDFAST_RTL:-}" ] || echo "needs Ride The Lightning's rtl.js in HOLDFAST_RTL"
     } | sed -n 1p ;;
     upgrades) [ -n "${PROGRAMS:-}" ] || git cat-file -e "$FROM" 2>/dev/null || echo "needs the commit $FROM, or PROGRAMS" ;;
-    year) { obstacle packages; obstacle upgrades; } | sed -n 1p ;;
+    year | chart) { obstacle packages; obstacle upgrades; } | sed -n 1p ;;
   esac
 }
 

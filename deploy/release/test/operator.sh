@@ -16,8 +16,6 @@ run_steps() {
 }
 
 prepare_machine() {
-  systemctl stop prometheus
-  echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false"; quiet "2";' >/etc/apt/apt.conf.d/test
   start_bitcoind
   useradd --create-home operator --no-user-group --shell /bin/bash
   echo 'operator ALL = (ALL) NOPASSWD: ALL' >/etc/sudoers.d/operator

@@ -16,7 +16,8 @@ readonly INIT='holdfast init --network regtest --bitcoind-user holdfast --bitcoi
 
 main() {
   run_steps prepare_machine install_the_release upgrade_and_renew describe_everything monitor_watches \
-    raise_no_cap_by_accident rotate_everything survive_an_expired_certificate answer_a_theft lose_the_machine retire
+    raise_no_cap_by_accident rotate_everything rotate_the_pinned_certificate survive_an_expired_certificate \
+    answer_a_theft lose_the_machine retire
 }
 
 # With a gateway and five protections that are set by hand, as that release's manual said.
@@ -123,6 +124,13 @@ END
   as_operator 'holdfast init' "$INSTALL --move-seed"
   rm /etc/holdfast/signer/custody-file-passphrase
   page install "Run a signer's command"
+}
+
+rotate_the_pinned_certificate() {
+  cp /etc/holdfast/gateway/tls.cert /root/last-year/
+  page operators 'Renew and rotate' 1 s/certificates/gateway/
+  refused 'curl: (60)' gateway /v1/getinfo --cacert /root/last-year/tls.cert
+  get_paid 100
 }
 
 survive_an_expired_certificate() {
