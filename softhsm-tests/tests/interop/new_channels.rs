@@ -17,8 +17,25 @@ async fn p7_a_new_channel_with_lnd_survives_an_early_close_and_reorganisations()
     stage.peer.daemon().stop()?;
     stage.peer.daemon().configure("[Bitcoin]\nbitcoin.defaultchanconfs=1")?;
     stage.start_peer().await?;
-    stage.step("the funding keeps its place", keeps_its_place(stage)).await?;
-    stage.step("the funding moves", moves(stage)).await
+    stage.step("the funding moves", moves(stage)).await?;
+    stage.step("the funding keeps its place", keeps_its_place(stage)).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs LND: run `make interop`"]
+async fn p7_a_pending_channel_with_lnd_outlasts_a_takeover_and_a_move() -> Result<()> {
+    let stage = &Stage::start(Kind::Lnd, &[]).await?;
+    stage.peer.daemon().stop()?;
+    stage.peer.daemon().configure("[Bitcoin]\nbitcoin.defaultchanconfs=3")?;
+    stage.start_peer().await?;
+    let channel = open(stage).await?;
+    stage.take_over().await?;
+    stage.connect().await?;
+    stage.mine(2).await?;
+    stage.bitcoind().reorganise(2).await?;
+    confirm_and_pay(stage).await?;
+    receive(stage, &channel).await?;
+    close(stage, &channel).await
 }
 
 async fn keeps_its_place(stage: &Stage) -> Result<()> {
@@ -29,18 +46,19 @@ async fn keeps_its_place(stage: &Stage) -> Result<()> {
     let miner = Address::p2wsh(Script::new(), Network::Regtest).to_string();
     bitcoind.rpc("generateblock", &[json!(miner), json!([funding(&channel).txid.to_string()])]).await?;
     confirm_and_pay(stage).await?;
-    // LND calls a channel active a moment before its router knows it.
-    stage.until("the peer's payment", async || stage.receive(10_000_000).await, |_| true).await?;
+    receive(stage, &channel).await?;
     close(stage, &channel).await
 }
 
 /// LND keeps the first short channel id, finds no funding there, and so routes nothing of its own into this channel.
+/// No message changes that id, and its router ignores hints for its own channels. So the operator must hear of it.
 async fn moves(stage: &Stage) -> Result<()> {
     let channel = open(stage).await?;
     for blocks in [1, 3, 5] {
         reorganise(stage, blocks).await?;
     }
     confirm_and_pay(stage).await?;
+    ensure!(is_called_one_way(stage, &channel).await?, "the doctor does not name the channel");
     close(stage, &channel).await
 }
 
@@ -60,6 +78,18 @@ async fn confirm_and_pay(stage: &Stage) -> Result<()> {
     stage.carries(0).await?;
     stage.send(100_000_000).await?;
     stage.carries(0).await.map(drop)
+}
+
+async fn receive(stage: &Stage, channel: &v1::Channel) -> Result<()> {
+    // LND calls a channel active a moment before its router knows it.
+    stage.until("the peer's payment", async || stage.receive(10_000_000).await, |_| true).await?;
+    ensure!(!is_called_one_way(stage, channel).await?, "the doctor blames a sound channel");
+    Ok(())
+}
+
+async fn is_called_one_way(stage: &Stage, channel: &v1::Channel) -> Result<bool> {
+    stage.mine(6).await?;
+    Ok(String::from_utf8(stage.cli(&["doctor"]).stdout)?.contains(&format!("no policy for {}", channel.channel_id)))
 }
 
 async fn close(stage: &Stage, channel: &v1::Channel) -> Result<()> {

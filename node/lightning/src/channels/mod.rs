@@ -48,6 +48,9 @@ use super::{
     restore::{Doubt, Forgotten, Restore},
 };
 
+/// Twice the confirmations at which a channel is ready.
+const POLICY_DUE_DEPTH: u32 = 12;
+
 /// The operators' calls for channels.
 pub struct Channels {
     pub(crate) calls: Arc<Calls>,
@@ -92,6 +95,13 @@ impl Channels {
         let mut channels: Vec<_> = self.manager.list_channels().iter().map(|c| self.message(c)).collect();
         channels.sort_by(|a, b| a.channel_id.cmp(&b.channel_id));
         channels
+    }
+
+    /// The usable channels whose peer has long had time to send its policy, and has not. Payers cannot use them.
+    pub fn without_policy(&self) -> Vec<String> {
+        let mut channels = self.manager.list_usable_channels();
+        channels.retain(|it| it.counterparty.forwarding_info.is_none() && it.confirmations >= Some(POLICY_DUE_DEPTH));
+        channels.iter().map(|channel| channel.channel_id.to_string()).collect()
     }
 
     pub async fn list_closed(&self) -> Result<Vec<v1::Channel>, Error> {

@@ -16,6 +16,7 @@ pub(super) struct Facts {
     pub difference_msat: i64,
     pub balance: Option<v1::GetBalanceResponse>,
     pub lost_channels: Option<usize>,
+    pub without_policy: Vec<String>,
 }
 
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
@@ -32,6 +33,11 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     if let Some(count @ 1..) = facts.lost_channels {
         all.push(
             LOST.found("channels", format!("still open, although the guard or the database has lost them: {count}")),
+        );
+    }
+    if !facts.without_policy.is_empty() {
+        all.push(
+            ONE_WAY.found("channels", format!("the peer has sent no policy for {}", facts.without_policy.join(", "))),
         );
     }
     let Some(balance) = &facts.balance else {
@@ -72,6 +78,12 @@ const LOST: Check = Check {
     risk: "they carry no payments, and your balances wait until their peers close them",
     remedy: "run `holdfast recover`: docs/how-to/recover.md",
 };
+const ONE_WAY: Check = Check {
+    name: "channels-one-way",
+    severity: Note,
+    risk: "you can pay over such a channel, but payers find no route through it",
+    remedy: "close it, and open another. LND causes this if a reorganisation moves a new channel",
+};
 const STANDBY: Check = Check {
     name: "replica-single",
     severity: Risk,
@@ -110,7 +122,8 @@ mod tests {
     #[test]
     fn each_fault_of_the_leader_has_its_finding() {
         type Break = fn(&mut Facts);
-        let rows: [(Break, &str); 9] = [
+        let rows: [(Break, &str); 10] = [
+            (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
             (|it| it.lost_channels = Some(1), "channels-lost"),
             (|it| it.commit_waits = Duration::from_secs(6), "postgres-commit"),
             (|it| it.has_standby = None, ""),
@@ -130,6 +143,7 @@ mod tests {
                 difference_msat: 0,
                 balance,
                 lost_channels: Some(0),
+                without_policy: vec![],
             };
             damage(&mut facts);
             assert_eq!(checks(&judge(&facts)), check);

@@ -102,12 +102,23 @@ impl Replica {
             Role::StandingBy => return None,
         };
         let (database_behind, difference_msat) = (node.restore().behind(), node.ledger.latest_check().difference_msat);
-        let money = move || (node.balance(), node.channels.lost_count() + node.recoveries.open_count());
+        let money = move || {
+            let lost = node.channels.lost_count() + node.recoveries.open_count();
+            (Some(node.balance()), Some(lost), node.channels.without_policy())
+        };
         let (money, has_standby) =
             tokio::join!(timeout(PATIENCE, spawn_blocking(money)), timeout(PATIENCE, self.has_standby()));
-        let ((balance, lost_channels), has_standby) =
-            (money.ok().and_then(Result::ok).unzip(), has_standby.ok().flatten());
-        Some(leader::Facts { has_standby, commit_waits, database_behind, difference_msat, balance, lost_channels })
+        let ((balance, lost_channels, without_policy), has_standby) =
+            (money.ok().and_then(Result::ok).unwrap_or_default(), has_standby.ok().flatten());
+        Some(leader::Facts {
+            has_standby,
+            commit_waits,
+            database_behind,
+            difference_msat,
+            balance,
+            lost_channels,
+            without_policy,
+        })
     }
 
     /// Whether another replica waits for the lead. `None` if Postgres cannot tell.
