@@ -56,8 +56,6 @@ async fn lnd_gets_channels_from_a_psbt_and_from_a_batch() -> Result<()> {
     writeln!(input, "{}", cold.sign(&psbt)?)?;
     ensure!(cold.see(&stage, after("funding_txid")?.parse()?).await? == 599_000 && open.wait()?.success());
     stage.mine(6).await?;
-    // LND resumes no pending channel, and LDK waits two minutes for that before it reconnects.
-    stage.take_over().await?;
     stage.until("the PSBT's channel", &usable, |count| *count == 1).await?;
     stage.send(1_000_000).await?;
 

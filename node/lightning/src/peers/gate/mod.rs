@@ -5,6 +5,7 @@
 //! [`close_fees`], [`fee_changes`]), trust a peer too early ([`owed_revocations`]), close a channel over its [`dust`], or
 //! never announce it ([`early_signatures`]). Incoming HTLCs are marked, so that they wait for the signer's consent
 //! ([`parking`]). A burst of [`policies`] is signed in the background. The signer learns of a peer's [`claims`].
+//! The gate resumes [`pending_channels`] itself if their peer does not.
 
 mod claims;
 mod close_again;
@@ -18,6 +19,7 @@ mod finished_closes;
 pub mod hooks;
 mod owed_revocations;
 pub(crate) mod parking;
+mod pending_channels;
 pub mod policies;
 mod splicing;
 mod view;
@@ -37,6 +39,7 @@ use lightning::{
     },
     types::features::{InitFeatures, NodeFeatures},
 };
+use tokio::time::Instant;
 
 use self::{
     claims::Claims,
@@ -49,6 +52,7 @@ use self::{
     finished_closes::FinishedCloses,
     hooks::{GateHooks, NoHooks},
     owed_revocations::OwedRevocations,
+    pending_channels::PendingChannels,
     policies::Policies,
     view::{ChannelView, ClosingState},
 };
@@ -84,6 +88,7 @@ pub struct MessageGate<CM: Deref> {
     signatures: Mutex<EarlySignatures>,
     fee_changes: Mutex<FeeChanges>,
     claims: Mutex<Claims>,
+    pending: Mutex<PendingChannels>,
     close_again: CloseAgain,
     finished_closes: FinishedCloses,
     /// The channels of connected peers: all channels of a peer that has resumed one, and each channel that became
@@ -119,6 +124,7 @@ where
             signatures: Mutex::default(),
             fee_changes: Mutex::default(),
             claims: Mutex::default(),
+            pending: Mutex::default(),
             close_again: CloseAgain::default(),
             finished_closes: FinishedCloses::default(),
             live: Mutex::default(),
@@ -171,6 +177,24 @@ where
         for (peer, msg) in due {
             self.show_shutdown(peer, &msg);
         }
+    }
+
+    /// Returns whether it has resumed any. The hooks must have seen all that LDK had to say at `now`.
+    fn resume_pending(&self, now: Instant) -> bool {
+        // Held throughout, so that no message reaches LDK after its connection has ended.
+        let mut pending = self.pending();
+        let due = pending.take_due(now, |(peer, channel)| {
+            let is_closing = self.records().has_begun(channel) || self.hooks.close_signed(channel);
+            !is_closing && !self.hooks.is_suspended(channel) && self.manager.pending_with(peer).contains(channel)
+        });
+        due.iter().for_each(|(peer, msg)| self.manager.handle_channel_reestablish(*peer, msg));
+        !due.is_empty()
+    }
+
+    fn disconnect(&self, (node_id, channel_id): Address, why: &str) {
+        let msg = msgs::WarningMessage { channel_id, data: why.to_owned() };
+        let action = ErrorAction::DisconnectPeerWithWarning { msg };
+        self.fresh().push(MessageSendEvent::HandleError { node_id, action });
     }
 
     fn show_commitment(&self, peer: PublicKey, msg: &msgs::CommitmentSigned) {
@@ -267,6 +291,11 @@ where
         self.signatures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn pending(&self) -> MutexGuard<'_, PendingChannels> {
+        // Each change is a single call.
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn claims(&self) -> MutexGuard<'_, Claims> {
         // Each change is a single call.
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
@@ -292,8 +321,11 @@ where
         let is_changing = |address @ (peer, channel): &Address| {
             self.manager.unacknowledged_adds(peer, channel) || self.fee_changes().is_unanswered(address)
         };
-        let mut held = self.held();
+        let (mut held, now) = (self.held(), Instant::now());
         self.take_from_manager();
+        if self.resume_pending(now) {
+            self.take_from_manager();
+        }
         let mut out: Vec<_> =
             mem::take(&mut *self.fresh()).into_iter().filter_map(|event| held.take_in(event, is_changing)).collect();
         out.extend(held.release(is_changing));
@@ -318,6 +350,7 @@ where
     }
 
     fn peer_disconnected(&self, their_node_id: PublicKey) {
+        self.pending().disconnected(&their_node_id);
         self.held().disconnected(&their_node_id);
         drop_messages_for(&their_node_id, &mut self.fresh());
         self.shutdowns().disconnected(&their_node_id);
@@ -351,7 +384,10 @@ where
     }
 
     fn peer_connected(&self, their_node_id: PublicKey, init: &msgs::Init, inbound: bool) -> Result<(), ()> {
-        self.manager.peer_connected(their_node_id, init, inbound)
+        self.manager.peer_connected(their_node_id, init, inbound)?;
+        let channels = self.manager.pending_with(&their_node_id);
+        self.pending().connected(their_node_id, channels);
+        Ok(())
     }
 }
 
@@ -418,6 +454,14 @@ where
         }
         if is_live() {
             self.shutdowns().resumed(their_node_id, channel);
+        }
+        let was_resumed = self.pending().answered(&(their_node_id, channel));
+        // LDK closes a channel that is resumed twice. That is right only if the peer does not know the channel.
+        if was_resumed && msg.next_local_commitment_number != 0 {
+            if (msg.next_local_commitment_number, msg.next_remote_commitment_number) != (1, 0) {
+                self.disconnect((their_node_id, channel), "channel_reestablish came too late");
+            }
+            return;
         }
         self.revocations().resumed(their_node_id, msg);
         if !self.records().has_begun(&channel) && !self.hooks.close_signed(&channel) {
@@ -486,6 +530,7 @@ where
             self.hooks.channel_ready(their_node_id);
         }
         self.manager.handle_channel_ready(their_node_id, msg);
+        self.pending().ready(&(their_node_id, msg.channel_id));
     }
 
     /// The hook asks the signer about the HTLC, so a peer must not reach it with channels that do not exist.
@@ -502,10 +547,7 @@ where
             return self.manager.handle_revoke_and_ack(their_node_id, msg);
         }
         tracing::warn!(peer = %their_node_id, channel = %msg.channel_id, "the peer revoked a state too early: disconnecting");
-        let why = "revoke_and_ack without a commitment_signed".to_owned();
-        let msg = msgs::WarningMessage { channel_id: msg.channel_id, data: why };
-        let action = ErrorAction::DisconnectPeerWithWarning { msg };
-        self.fresh().push(MessageSendEvent::HandleError { node_id: their_node_id, action });
+        self.disconnect((their_node_id, msg.channel_id), "revoke_and_ack without a commitment_signed");
     }
 
     fn handle_update_fulfill_htlc(&self, their_node_id: PublicKey, msg: msgs::UpdateFulfillHTLC) {

@@ -36,6 +36,10 @@ impl ChannelView for Manager {
         if *self.state.lock().unwrap() == ClosingState::Unknown { vec![] } else { vec![CHANNEL, OTHER] }
     }
 
+    fn pending_with(&self, _: &PublicKey) -> Vec<ChannelId> {
+        vec![PENDING]
+    }
+
     fn closing_state(&self, _: &PublicKey, _: &ChannelId) -> ClosingState {
         *self.state.lock().unwrap()
     }
@@ -186,6 +190,7 @@ struct Setup {
 }
 
 const CHANNEL: ChannelId = ChannelId([7; 32]);
+const PENDING: ChannelId = ChannelId([6; 32]);
 const OTHER: ChannelId = ChannelId([8; 32]);
 
 fn peer() -> PublicKey {
@@ -666,4 +671,43 @@ fn only_htlcs_of_the_senders_own_channels_reach_the_hook() {
         7,
         "LDK sees all of them"
     );
+}
+
+/// A second `channel_reestablish` would make LDK close the channel.
+#[tokio::test(start_paused = true)]
+async fn ldk_sees_a_pending_channel_resumed_once_on_each_connection() {
+    let setup = setup(ClosingState::Open);
+    let init = Init { features: InitFeatures::empty(), networks: None, remote_network_address: None };
+    let ready =
+        msgs::ChannelReady { channel_id: PENDING, next_per_commitment_point: peer(), short_channel_id_alias: None };
+    let answer = |number| {
+        let msg = msgs::ChannelReestablish { channel_id: PENDING, ..reestablish(number) };
+        setup.gate.handle_channel_reestablish(peer(), &msg);
+    };
+    // Each step, and whether it resumes the channel.
+    for steps in [
+        [("answer", 1), ("ready", 0), ("wait", 0)],
+        [("ready", 1), ("wait", 0), ("answer", 0)],
+        [("wait", 1), ("ready", 0), ("answer", 0)],
+        [("wait", 1), ("wait", 0), ("differ", 0)],
+        [("leave", 0), ("wait", 0), ("wait", 0)],
+    ] {
+        setup.gate.peer_connected(peer(), &init, true).unwrap();
+        for (step, expected) in steps {
+            match step {
+                "answer" => answer(1),
+                "differ" => answer(2),
+                "ready" => setup.gate.handle_channel_ready(peer(), &ready),
+                "leave" => setup.gate.peer_disconnected(peer()),
+                _ => tokio::time::advance(pending_channels::PATIENCE).await,
+            }
+            let mut out = setup.gate.get_and_clear_pending_msg_events();
+            setup.commit();
+            out.extend(setup.gate.get_and_clear_pending_msg_events());
+            assert_eq!(matches!(out[..], [MessageSendEvent::HandleError { .. }]), step == "differ");
+            let resumed = setup.heard().into_iter().filter(|name| *name == "handle_channel_reestablish");
+            assert_eq!(resumed.count(), expected, "{step} of {steps:?}");
+        }
+        setup.gate.peer_disconnected(peer());
+    }
 }

@@ -16,6 +16,8 @@ use lightning::{
 
 pub trait ChannelView {
     fn channels_with(&self, peer: &PublicKey) -> Vec<ChannelId>;
+    /// Those that have a funding transaction, and are neither ready nor closing.
+    fn pending_with(&self, peer: &PublicKey) -> Vec<ChannelId>;
     fn closing_state(&self, peer: &PublicKey, channel: &ChannelId) -> ClosingState;
     /// `None` until the channel is both confirmed and ready.
     fn short_id(&self, peer: &PublicKey, channel: &ChannelId) -> Option<u64>;
@@ -49,6 +51,13 @@ pub enum ClosingState {
 impl<CM: AChannelManager> ChannelView for CM {
     fn channels_with(&self, peer: &PublicKey) -> Vec<ChannelId> {
         let channels = self.get_cm().list_channels_with_counterparty(peer);
+        channels.into_iter().map(|details| details.channel_id).collect()
+    }
+
+    fn pending_with(&self, peer: &PublicKey) -> Vec<ChannelId> {
+        let mut channels = self.get_cm().list_channels_with_counterparty(peer);
+        channels
+            .retain(|it| it.funding_txo.is_some() && !it.is_channel_ready && closing_state(it) == ClosingState::Open);
         channels.into_iter().map(|details| details.channel_id).collect()
     }
 
