@@ -17,6 +17,7 @@ mod config;
 mod embedded;
 mod fingerprint;
 mod former;
+mod index;
 mod inspect;
 mod journal;
 mod loss;

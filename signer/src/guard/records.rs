@@ -10,6 +10,7 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
+    index::{Index, is_open},
     journal::Entry,
     seal::{Kind, Mac, Opened, Sealer},
     store::{Name, StoreError},
@@ -18,8 +19,8 @@ use crate::rules::{
     Refusal,
     allowance::Spending,
     bound::{Bound, Stake, revoked::Revoked, room::Expected},
-    chain::{ChainView, FUNDING_DEPTH},
-    channel::{ChannelState, Digest},
+    chain::ChainView,
+    channel::{ChannelState, Digest, FundingOutpoint},
     guard_behind,
     ledger::{Ledger, held_msat},
     node::NodeState,
@@ -33,16 +34,13 @@ use crate::rules::{
 pub(super) struct Records {
     pub(super) node: Arc<NodeState>,
     channels: HashMap<[u8; 32], Arc<ChannelState>>,
-    /// The channels that have HTLCs of a payment.
-    payments: HashMap<Digest, BTreeSet<[u8; 32]>>,
+    index: Index,
     orders: BTreeMap<u16, Arc<Orders>>,
     waiting: BTreeMap<u16, Arc<Page>>,
     spending: Arc<Spending>,
     chain: Arc<ChainView>,
     /// Without the empty ones.
     revoked: BTreeMap<([u8; 32], u64), Arc<Revoked>>,
-    /// The sum over `channels`.
-    stake: Stake,
     /// These two are the signer's own, and not stored.
     pub(super) bound: Option<Bound>,
     expected: RefCell<Expected>,
@@ -136,13 +134,12 @@ impl Records {
         Self {
             node: Arc::new(node),
             channels: HashMap::new(),
-            payments: HashMap::new(),
+            index: Index::default(),
             orders: BTreeMap::new(),
             waiting: BTreeMap::new(),
             spending: Arc::default(),
             chain: Arc::default(),
             revoked: BTreeMap::new(),
-            stake: Stake::default(),
             bound: None,
             expected: RefCell::default(),
         }
@@ -176,7 +173,7 @@ impl Records {
         let before = match record {
             Record::Node(node) => Some(Record::Node(mem::replace(&mut self.node, node))),
             Record::Channel(keys_id, channel) => {
-                self.index(keys_id, Some(&channel));
+                self.reindex(keys_id, &channel);
                 self.channels.insert(keys_id, channel).map(|before| Record::Channel(keys_id, before))
             }
             Record::Orders(bucket, orders) => {
@@ -186,7 +183,10 @@ impl Records {
                 self.waiting.insert(number, page).map(|before| Record::Waiting(number, before))
             }
             Record::Spending(spending) => Some(Record::Spending(mem::replace(&mut self.spending, spending))),
-            Record::Chain(chain) => Some(Record::Chain(mem::replace(&mut self.chain, chain))),
+            Record::Chain(chain) => {
+                self.index.sums.rebook(self.channels.values().map(|channel| &**channel), chain.height);
+                Some(Record::Chain(mem::replace(&mut self.chain, chain)))
+            }
             Record::Revoked(keys_id, page, revoked) => {
                 let before = match revoked.0.is_empty() {
                     true => self.revoked.remove(&(keys_id, page)),
@@ -202,7 +202,7 @@ impl Records {
         match before {
             Before::Record(record) => drop(self.set(record)),
             Before::None(Name::Channel(keys_id)) => {
-                self.index(keys_id, None);
+                self.reindex(keys_id, &UNKNOWN);
                 self.channels.remove(&keys_id);
             }
             Before::None(Name::Orders(bucket)) => drop(self.orders.remove(&bucket)),
@@ -217,27 +217,9 @@ impl Records {
         *self = Self { node: Arc::clone(&self.node), bound: self.bound, ..Self::new((*self.node).clone()) };
     }
 
-    fn stake_of(&self, keys_id: &[u8; 32]) -> Stake {
-        self.channels.get(keys_id).map(|channel| channel.risk.stake).unwrap_or_default()
-    }
-
-    /// Keeps `payments` and `stake` current when a channel's record changes.
-    fn index(&mut self, keys_id: [u8; 32], next: Option<&ChannelState>) {
-        self.stake = self.stake + next.map(|next| next.risk.stake).unwrap_or_default() - self.stake_of(&keys_id);
-        let hashes = |channel: &ChannelState| channel.ledger.hashes();
-        let before = self.channels.get(&keys_id).map(|channel| hashes(channel)).unwrap_or_default();
-        let after = next.map(hashes).unwrap_or_default();
-        for gone in before.difference(&after) {
-            if let Some(channels) = self.payments.get_mut(gone) {
-                channels.remove(&keys_id);
-                if channels.is_empty() {
-                    self.payments.remove(gone);
-                }
-            }
-        }
-        for new in after.difference(&before) {
-            self.payments.entry(*new).or_default().insert(keys_id);
-        }
+    fn reindex(&mut self, keys_id: [u8; 32], next: &ChannelState) {
+        let before = self.channels.get(&keys_id).map_or(&*UNKNOWN, |channel| &**channel);
+        self.index.replace(keys_id, before, next, self.chain.height);
     }
 }
 
@@ -251,6 +233,8 @@ pub(super) enum Before {
 pub struct Draft<'a> {
     records: &'a Records,
     changed: BTreeMap<Name, Record>,
+    /// What the changes add to the index of `records`, and the sums with them.
+    added: Index,
     entries: Vec<Entry>,
     impairment: Option<&'a str>,
     now_ms: u64,
@@ -260,7 +244,8 @@ static UNKNOWN: LazyLock<ChannelState> = LazyLock::new(ChannelState::default);
 
 impl<'a> Draft<'a> {
     pub(super) fn new(records: &'a Records, impairment: Option<&'a str>, now_ms: u64) -> Self {
-        Self { records, changed: BTreeMap::new(), entries: vec![], impairment, now_ms }
+        let added = Index { sums: records.index.sums, ..Index::default() };
+        Self { records, added, changed: BTreeMap::new(), entries: vec![], impairment, now_ms }
     }
 
     pub fn set_node(&mut self, node: NodeState) {
@@ -291,6 +276,9 @@ impl<'a> Draft<'a> {
     }
 
     pub fn set_chain(&mut self, chain: ChainView) {
+        let mut sums = self.added.sums;
+        sums.rebook(self.channels().map(|(_, channel)| channel), chain.height);
+        self.added.sums = sums;
         self.set(Record::Chain(Arc::new(chain)));
     }
 
@@ -332,17 +320,23 @@ impl Books for Draft<'_> {
     }
 
     fn set_channel(&mut self, keys_id: [u8; 32], channel: ChannelState) {
+        let mut added = mem::take(&mut self.added);
+        added.replace(keys_id, self.channel(&keys_id), &channel, self.chain().height);
+        self.added = added;
         self.set(Record::Channel(keys_id, Arc::new(channel)));
     }
 
     fn channels_with(&self, payment: &Digest) -> BTreeSet<[u8; 32]> {
-        let known = self.records.payments.get(payment).into_iter().flatten();
-        let changed = self.changed.keys().filter_map(|name| match name {
-            Name::Channel(keys_id) => Some(keys_id),
-            _ => None,
-        });
-        let has_payment = |keys_id: &&[u8; 32]| self.channel(keys_id).ledger.has_payment(payment);
-        known.chain(changed).filter(has_payment).copied().collect()
+        let all = self.records.index.payments.get(*payment).chain(self.added.payments.get(*payment));
+        all.filter(|keys_id| self.channel(keys_id).ledger.has_payment(payment)).collect()
+    }
+
+    fn channels_on(&self, funding: FundingOutpoint) -> BTreeSet<[u8; 32]> {
+        self.records.index.fundings.get(funding).chain(self.added.fundings.get(funding)).collect()
+    }
+
+    fn busy_channels(&self) -> Vec<[u8; 32]> {
+        self.records.index.busy.union(&self.added.busy).copied().collect()
     }
 
     fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger> {
@@ -394,12 +388,9 @@ impl Books for Draft<'_> {
     }
 
     fn held_msat(&self) -> u64 {
-        // A replica can call any channel ours, so one forged block must not be enough.
-        let tip = self.chain().height;
-        let is_open = |ChannelState { sightings, .. }: &ChannelState| {
-            sightings.spent.is_none() && sightings.funded.is_none_or(|height| height + FUNDING_DEPTH <= tip + 1)
-        };
-        held_msat(self.channels().map(|(_, channel)| (&channel.ledger, is_open(channel))))
+        let (tip, settling) = (self.chain().height, self.records.index.settling.union(&self.added.settling));
+        let channels = settling.map(|keys_id| self.channel(keys_id));
+        held_msat(self.added.sums.booked_msat, channels.map(|channel| (&channel.ledger, is_open(channel, tip))))
     }
 
     fn channel_ids(&self) -> Vec<[u8; 32]> {
@@ -411,10 +402,7 @@ impl Books for Draft<'_> {
     }
 
     fn stake(&self) -> Stake {
-        self.changed.values().fold(self.records.stake, |sum, record| match record {
-            Record::Channel(keys_id, channel) => sum + channel.risk.stake - self.records.stake_of(keys_id),
-            _ => sum,
-        })
+        self.added.sums.stake
     }
 
     fn expected(&self) -> RefMut<'_, Expected> {

@@ -133,8 +133,9 @@ impl<'a> WalletSpend<'a> {
         }
         outputs::check_payees(draft, leaving.len())?;
         let mut payments: BTreeMap<&Script, u64> = BTreeMap::new();
+        let txid = self.transaction.compute_txid();
         for index in leaving {
-            if let Some(keys_id) = funded_channel(draft, &self.transaction, index)? {
+            if let Some(keys_id) = funded_channel(draft, &self.transaction, txid, index)? {
                 outputs::fund_channel(draft, limits, &self.transaction, index, &keys_id)?;
             } else {
                 let TxOut { value, script_pubkey } = &self.transaction.output[index];
@@ -199,12 +200,14 @@ impl<'a> WalletSpend<'a> {
 pub(super) fn funded_channel(
     draft: &Draft<'_>,
     transaction: &Transaction,
+    txid: Txid,
     index: usize,
 ) -> Result<Option<[u8; 32]>, Error> {
     let Ok(vout) = u16::try_from(index) else { return Ok(None) };
-    let outpoint = FundingOutpoint { txid: Bytes(transaction.compute_txid().to_byte_array()), vout };
-    for (keys_id, channel) in draft.channels().filter(|(_, channel)| !channel.lost) {
-        let countersigned = channel.funding(outpoint).filter(|funding| !funding.holder.is_empty());
+    let outpoint = FundingOutpoint { txid: Bytes(txid.to_byte_array()), vout };
+    for keys_id in draft.channels_on(outpoint) {
+        let channel = draft.channel(&keys_id);
+        let countersigned = channel.funding(outpoint).filter(|funding| !channel.lost && !funding.holder.is_empty());
         let Some(funding) = countersigned else { continue };
         let parameters = recorded_parameters(funding)?;
         if parameters.is_outbound_from_holder && funding_output(&parameters)? == transaction.output[index] {

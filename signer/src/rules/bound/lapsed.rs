@@ -21,7 +21,7 @@ pub struct Covers(Vec<([u8; 32], Digest, u64, u64)>);
 impl Covers {
     pub fn before_blocks(books: &dyn Books) -> Self {
         let mut covers = vec![];
-        for keys_id in books.channel_ids() {
+        for keys_id in books.busy_channels() {
             let ledger = &books.channel(&keys_id).ledger;
             for part in ledger.parts() {
                 let fees_msat = claims_msat(books, &part);

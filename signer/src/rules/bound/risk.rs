@@ -190,7 +190,7 @@ impl<'a> View<'a> {
     /// The stake of all channels of a node without a bound. No record has it, so this takes long.
     pub(super) fn total(&self) -> Stake {
         let OtherChannels { books, keys_id } = self.others;
-        let others = books.channel_ids().into_iter().filter(|other| other != keys_id);
+        let others = books.busy_channels().into_iter().filter(|other| other != keys_id);
         let channels = others.map(|other| books.channel(&other)).chain([self.next]);
         Stake { sat: channels.map(|of| self.undefended_sat(of)).fold(0, u64::saturating_add), ..Stake::default() }
     }

@@ -252,7 +252,7 @@ impl Ledger {
     }
 
     /// Whether we can get our money without the peer: the channel exists, and we hold a commitment or it has closed.
-    fn is_enforceable(&self) -> bool {
+    pub fn is_enforceable(&self) -> bool {
         self.backed && (self.ended || self.has(Side::Holder, 0) || self.has(Side::Holder, 1))
     }
 
@@ -293,6 +293,10 @@ impl Ledger {
     /// The payments with an incoming HTLC that is settled in any transaction.
     pub fn claimed(&self) -> impl Iterator<Item = Digest> {
         self.htlcs.iter().filter(|htlc| !htlc.listed.outgoing && htlc.is_settled()).map(|htlc| htlc.listed.hash)
+    }
+
+    pub fn has_settled_htlcs(&self) -> bool {
+        self.htlcs.iter().any(Htlc::is_settled)
     }
 
     /// Whether a stray of this payment was settled since `before`. Equal HTLCs look alike, so this compares amounts.
@@ -390,18 +394,16 @@ fn most(htlcs: &[Htlc], counts: fn(State) -> bool) -> usize {
     (0..PLACES).map(|place| htlcs.iter().filter(|htlc| counts(htlc.state(place))).count()).max().unwrap_or(0)
 }
 
-/// Our balance in the open channels, as the base of the default allowance. Takes each ledger, and whether its channel is
-/// open. Money that came in and may still be forwarded is not ours: a peer could lend it to raise the allowance.
-pub fn held_msat<'a>(ledgers: impl Iterator<Item = (&'a Ledger, bool)>) -> u64 {
-    let (mut held_msat, mut lent_msat) = (0i128, BTreeMap::<Digest, i128>::new());
+/// Our balance in the open channels, as the base of the default allowance. Takes the sum of their books, and each ledger
+/// with settled HTLCs and whether its channel is open. Money that may still be forwarded is not ours: a peer could lend it.
+pub fn held_msat<'a>(booked_msat: i128, ledgers: impl Iterator<Item = (&'a Ledger, bool)>) -> u64 {
+    let (mut held_msat, mut lent_msat) = (booked_msat, BTreeMap::<Digest, i128>::new());
     for (ledger, is_open) in ledgers.filter(|(ledger, _)| ledger.is_enforceable()) {
-        let mut balance_msat = i128::from(ledger.book_msat);
         for Htlc { listed, .. } in ledger.htlcs.iter().filter(|htlc| htlc.is_settled()) {
             let gained_msat = i128::from(listed.amount_msat) * if listed.outgoing { -1 } else { 1 };
-            balance_msat += gained_msat;
+            held_msat += if is_open { gained_msat } else { 0 };
             *lent_msat.entry(listed.hash).or_default() += gained_msat;
         }
-        held_msat += if is_open { balance_msat } else { 0 };
     }
     let lent_msat: i128 = lent_msat.into_values().filter(|msat| *msat > 0).sum();
     u64::try_from((held_msat - lent_msat).max(0)).unwrap_or(u64::MAX)

@@ -11,7 +11,7 @@ use crate::rules::{
     allowance::Spending,
     bound::{Bound, Stake, revoked::Revoked, room::Expected},
     chain::ChainView,
-    channel::{ChannelState, Digest},
+    channel::{ChannelState, Digest, FundingOutpoint},
     ledger::Ledger,
     node::NodeState,
     orders::{Order, Purpose},
@@ -30,6 +30,10 @@ pub trait Books {
     fn set_channel(&mut self, keys_id: [u8; 32], channel: ChannelState);
     /// The channels that have HTLCs of a payment.
     fn channels_with(&self, payment: &Digest) -> BTreeSet<[u8; 32]>;
+    /// The channels that have registered a funding output.
+    fn channels_on(&self, funding: FundingOutpoint) -> BTreeSet<[u8; 32]>;
+    /// The channels that have HTLCs, or had some before this decision.
+    fn busy_channels(&self) -> Vec<[u8; 32]>;
     /// The ledgers of the channels that have HTLCs of a payment, except for one channel.
     fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger>;
     fn order(&self, purpose: &Purpose) -> Option<&Order>;

@@ -66,9 +66,7 @@ impl Forward {
                 });
             }
         }
-        let all = if onward.is_empty() { vec![] } else { books.channel_ids() };
-        let is_onward = |of: &&ChannelState| of.fundings.iter().any(|funding| onward.contains(&funding.outpoint));
-        let onward: Vec<_> = all.iter().map(|id| books.channel(id)).filter(is_onward).collect();
+        let onward: Vec<_> = onward.iter().flat_map(|of| books.channels_on(*of)).map(|id| books.channel(&id)).collect();
         room::for_forward(books, incoming, &channels, &onward)
     }
 }

@@ -100,7 +100,7 @@ impl<'a> Call<'a> {
         let (register, wire) = (Decision::channel(of.keys_id, rules), wire.clone());
         let register_one_end = move |draft: &mut Draft<'_>| {
             if draft.channel(&of.keys_id).funding(funding).is_none() {
-                check_other_end(draft.channels().map(|(_, other)| other), funding, &wire)?;
+                check_other_end(draft.channels_on(funding).iter().map(|other| draft.channel(other)), funding, &wire)?;
             }
             register.apply(draft, false)
         };

@@ -35,10 +35,11 @@ impl<'a> Call<'a> {
         if outputs.is_empty() || outputs.len() != id.channels() || outputs.len() != indexes.len() {
             return Err(Error::misuse("outputs", "must name one output of the transaction for each channel"));
         }
-        let digest = digest(signer.network, id, transaction.compute_txid(), &outputs);
+        let txid = transaction.compute_txid();
+        let digest = digest(signer.network, id, txid, &outputs);
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             for &index in &indexes {
-                match (funded_channel(draft, &transaction, index)?, cancel) {
+                match (funded_channel(draft, &transaction, txid, index)?, cancel) {
                     (Some(keys_id), false) => {
                         external::confirm(draft, &signer.rules, id, &transaction, index, &keys_id)?
                     }
