@@ -196,7 +196,7 @@ fn he_forwards_through_a_commitment_that_cannot_confirm() {
             if world.rules.max_daily_loss_sat.is_none() {
                 let weak = if is_incoming { payer } else { payee };
                 world.agree(weak, |terms| terms.feerate(1000)).unwrap();
-                assert!(may_forward(&world, [payer, payee], 1, 9 * BTC));
+                assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC), "the peer could lower the rate");
                 world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)).unwrap();
                 stopped_by(rule, world.agree(weak, |terms| terms.feerate(253)));
             }
@@ -395,6 +395,34 @@ fn payments_in_flight_end_and_peers_meet_no_refusal_beyond_the_bound() {
     world.close(payee, BTC - BOUND + 50 * 20_000, 10_000).unwrap();
 }
 
+/// Not a theft. The node has no bound, and the peer's channel no anchors.
+#[test]
+fn a_peer_lowers_its_rate_during_all_forwards_that_the_signer_has_agreed_to() {
+    let mut world = World::new(Some(1_000_000));
+    watch(&world, BTC, 3);
+    let (payer, payee) = (world.open(false, false, 0, BTC), world.channel(BTC, 0));
+    for payment in 1..=5 {
+        world.agree(payer, |terms| terms.feerate(2_500).incoming(payment, 300_000)).unwrap();
+        assert_eq!(may_forward(&world, [payer, payee], payment, 300_000), payment <= 2);
+        world.agree(payee, often((payment <= 2).into(), |terms| terms.outgoing(payment, 300_000))).unwrap();
+    }
+    world.agree(payer, |terms| terms.feerate(253)).unwrap();
+}
+
+/// Not a theft. The bound is used up.
+#[test]
+fn our_commitments_follow_a_market_above_the_defended_rate() {
+    let mut world = bounded();
+    let of = world.open(true, true, BTC, 0);
+    world.agree(of, |terms| terms.gives(100_000)).unwrap();
+    set_bound(&mut world, 100_000);
+    let full = || often(50, |terms| terms.incoming(1, 1_000).feerate(75_000));
+    stopped_by("loss-bound", world.agree(of, full()));
+    watch(&world, BTC, 300);
+    world.agree(of, full()).unwrap();
+    stopped_by("loss-bound", world.agree(of, |terms| terms.feerate(76_000)));
+}
+
 /// Not a theft. The next peer is slow, and the reserve is empty.
 #[test]
 fn the_signer_signs_all_forwards_that_it_has_agreed_to() {
@@ -405,6 +433,8 @@ fn the_signer_signs_all_forwards_that_it_has_agreed_to() {
     world.agree(payer, |terms| (1..=10).fold(terms, |terms, payment| terms.incoming(payment, SAT))).unwrap();
     let agreed: Vec<u8> = (1..=10).filter(|payment| may_forward(&world, [payer, payee], *payment, SAT)).collect();
     assert_eq!(agreed, [1, 2, 3]);
+    world.move_clock(48);
+    assert!(!may_forward(&world, [payer, payee], 4, SAT), "a slow peer keeps its room");
     world.agree(payee, |terms| agreed.iter().fold(terms, |terms, payment| terms.outgoing(*payment, SAT))).unwrap();
     [payee, payer].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
     assert!(may_forward(&world, [payer, payee], 4, SAT));

@@ -106,6 +106,24 @@ fn an_htlc_fails_freely_after_a_closed_channel_has_covered_its_twin() {
     }
 }
 
+/// Two forwards share a hash. Nobody times out the first, which is no theft only if that would cost more than it brings.
+#[test]
+fn an_htlc_fails_freely_after_its_twin_was_not_worth_a_timeout() {
+    for sat in [5_000, 50_000] {
+        let mut world = World::new(Some(0));
+        set_bound(&mut world, BOUND);
+        watch(&world, BOUND, 3);
+        let [payer, honest, closed] = [(); 3].map(|()| world.channel(3 * SAT, 3 * SAT));
+        world.agree(payer, |terms| terms.incoming(1, sat)).unwrap();
+        world.agree(honest, |terms| terms.incoming(1, SAT).until(IN + 200)).unwrap();
+        world.agree(closed, |terms| terms.outgoing(1, sat)).unwrap();
+        world.publish(closed, THEIRS, 1).unwrap();
+        world.ignore_alarms(IN - 3 - world.height());
+        world.agree(payer, |terms| terms.fails(1)).unwrap();
+        assert_eq!(world.agree(honest, |terms| terms.fails(1)).is_ok(), sat == 5_000);
+    }
+}
+
 /// Each HTLC that expires in the closed channel excuses only the fee of its own claim.
 #[test]
 fn he_lets_the_cover_in_a_closed_channel_expire_block_by_block() {

@@ -12,6 +12,7 @@ use crate::rules::{
         Books,
         approval::DAY_MS,
         budget::{draw, note, noted_msat, valid_order},
+        settle::ANY,
     },
 };
 
@@ -58,6 +59,12 @@ fn claims_msat(books: &dyn Books, part: &Part) -> u64 {
     let claim_msat = books.bound().map_or(DUST_SAT, Bound::claim_sat) * 1000;
     let claimable = part.incoming.iter().filter(|htlc| htlc.expiry > books.chain().height + EXPIRED);
     claimable.map(|htlc| htlc.amount_msat.min(claim_msat)).sum()
+}
+
+/// The same holds for the cover of outgoing HTLCs that nobody will time out. The cost of their close includes them.
+pub fn excused_msat(books: &dyn Books, hash: &Digest) -> u64 {
+    let (claim_msat, ledgers) = (books.bound().map_or(0, Bound::claim_sat) * 1000, books.ledgers_with(hash, &ANY));
+    ledgers.iter().map(|of| of.abandoned_msat(hash, claim_msat)).fold(lapsed_msat(books, hash), u64::saturating_add)
 }
 
 pub fn lapsed_msat(books: &dyn Books, hash: &Digest) -> u64 {

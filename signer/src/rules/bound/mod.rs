@@ -19,8 +19,8 @@ use std::collections::BTreeSet;
 
 use holdfast_proto::signer::v1;
 
-use self::risk::View;
 pub use self::risk::{Risk, Stake, counted_parts};
+use self::risk::{View, pays_too_little};
 use super::{
     Refusal, Rule, RulesConfig,
     channel::{ChannelState, Digest},
@@ -149,7 +149,7 @@ pub fn admit(
                 check_stake(books, touched.fold(books.stake() + stake + spent, |sum, of| sum - of.risk.stake), 100)
             }
             None if stake.sat == 0 || stake.sat <= touched.map(|of| was.assess(of).stake.sat).sum() => Ok(()),
-            None => check_stake(books, is.total() + spent, 100),
+            None => check_stake(books, is.total(pays_too_little) + spent, 100),
         };
         (risk, verdict)
     };

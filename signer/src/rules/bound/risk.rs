@@ -128,8 +128,8 @@ impl<'a> View<'a> {
     pub(super) fn assess(&self, channel: &ChannelState) -> Risk {
         let books = self.others.books;
         let Some(bound) = books.bound() else {
-            let is_weak = is_unconfirmed(books, channel) || pays_too_little(books, channel, 100);
-            let sat = if is_weak { self.undefended_sat(channel) } else { 0 };
+            let is_weak = is_unconfirmed(books, channel) || pays_too_little(books, channel);
+            let sat = if is_weak { self.undefended_sat(channel, pays_too_little) } else { 0 };
             return Risk { stake: Stake { sat, ..Stake::default() }, ..Risk::default() };
         };
         let (mut risk, today) = (channel.risk, books.today().day);
@@ -178,7 +178,10 @@ impl<'a> View<'a> {
         };
         let (parameters, counted_sat) = (parameters(next), self.assess(before).close_sat);
         let cover_sat = self.in_flight(before, 0).cover_sat;
-        let is_dearer = force_close_sat(bound, next, &parameters) > force_close_sat(bound, before, &parameters);
+        // Above the defended rate, any close costs the market's. Peers then demand a commitment that pays about as much.
+        let market = Watched::of(books).market.to_sat_per_kwu();
+        let now = Bound { sat_per_kw: bound.sat_per_kw.max(market), ..bound };
+        let is_dearer = force_close_sat(now, next, &parameters) > force_close_sat(now, before, &parameters);
         let lacks_penalty = cover_sat > 0 && breach_sat(before, &next.risk, cover_sat) > counted_sat;
         // Once it is settled, a stray covers a forward like any other HTLC.
         let adds_cover =
@@ -188,16 +191,19 @@ impl<'a> View<'a> {
     }
 
     /// The stake of all channels of a node without a bound. No record has it, so this takes long.
-    pub(super) fn total(&self) -> Stake {
+    pub(super) fn total(&self, is_cheap: IsCheap) -> Stake {
         let OtherChannels { books, keys_id } = self.others;
         let others = books.busy_channels().into_iter().filter(|other| other != keys_id);
         let channels = others.map(|other| books.channel(&other)).chain([self.next]);
-        Stake { sat: channels.map(|of| self.undefended_sat(of)).fold(0, u64::saturating_add), ..Stake::default() }
+        Stake {
+            sat: channels.map(|of| self.undefended_sat(of, is_cheap)).fold(0, u64::saturating_add),
+            ..Stake::default()
+        }
     }
 
-    fn undefended_sat(&self, channel: &ChannelState) -> u64 {
+    fn undefended_sat(&self, channel: &ChannelState, is_cheap: IsCheap) -> u64 {
         let flight = self.in_flight(channel, 0);
-        match flight.claims > 0 && pays_too_little(self.others.books, channel, 100) {
+        match flight.claims > 0 && is_cheap(self.others.books, channel) {
             true => flight.forwarded_sat.saturating_add(flight.cover_sat),
             false => flight.undefended_sat,
         }
@@ -278,9 +284,16 @@ pub(super) fn is_unconfirmed(books: &dyn Books, channel: &ChannelState) -> bool 
     }
 }
 
-/// Whether our commitment pays less than this share of the market's rate, and has no anchor to add the rest.
-pub(super) fn pays_too_little(books: &dyn Books, channel: &ChannelState, percent: u64) -> bool {
-    let least = Watched::of(books).market.to_sat_per_kwu().saturating_mul(percent) / 100;
+type IsCheap = fn(&dyn Books, &ChannelState) -> bool;
+
+/// Whether [`pays_too_little`] can become true during a forward: the funder may lower the rate at any time.
+pub(super) fn may_pay_too_little(books: &dyn Books, channel: &ChannelState) -> bool {
+    Watched::of(books).market.to_sat_per_kwu() > 0 && !has_anchors(&parameters(channel))
+}
+
+/// Whether our commitment pays less than the market's rate, and has no anchor to add the rest.
+pub(super) fn pays_too_little(books: &dyn Books, channel: &ChannelState) -> bool {
+    let least = Watched::of(books).market.to_sat_per_kwu();
     let newest = channel.endorsements.last_key_value();
     newest.is_some_and(|(_, ours)| u64::from(ours.feerate_sat_per_kw) < least) && !has_anchors(&parameters(channel))
 }

@@ -1,17 +1,17 @@
 //! Tells an honest node to stop before the bound would refuse a commitment, which LDK could not take back.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{
     Bound, Stake, check_stake, late_claims_msat,
-    risk::{View, breach_sat, is_unconfirmed, pays_too_little},
+    risk::{View, breach_sat, is_unconfirmed, may_pay_too_little},
     watch::HTLC_OUTPUT,
 };
 use crate::rules::{
     Refusal, Rule,
     channel::{ChannelState, Digest},
     ledger::Listed,
-    spending::Books,
+    spending::{Books, settle::ANY},
 };
 
 /// The node accepts channels up to this share of the bound.
@@ -21,44 +21,57 @@ const HTLCS_PERCENT: u64 = 75;
 /// Forwards stop earlier, because strangers can hold them for days, and must not block our own payments.
 const FORWARDS_PERCENT: u64 = 70;
 const EXPECTED_PARTS: u64 = 2;
-/// The market may rise to this before the commitment comes.
-const MARKET_PERCENT: u64 = 125;
-/// How long an HTLC may wait for a slow peer. Less for a payment, because a leader that dies never reports its end.
+/// How long a payment keeps its room. A leader that dies never reports its end.
 const PAYMENT_MS: u64 = 300 * 1000;
-const FORWARD_MS: u64 = 3600 * 1000;
+const SWEEP_MS: u64 = 10 * 1000;
 
 /// Room for HTLCs that this signer has agreed to, and that no commitment has yet. It permits nothing, so it is not stored.
 #[derive(Clone, Default)]
 pub struct Expected {
     payments: BTreeMap<Digest, (u64, Stake)>,
-    forwards: Vec<(Digest, u64, Stake)>,
+    /// The next peer can delay a forward for as long as its incoming HTLC lasts. Parts look alike, so the largest come
+    /// first, and stay longest.
+    forwards: BTreeMap<Digest, Vec<Stake>>,
+    /// The sum over both.
+    stake: Stake,
+    swept_ms: u64,
 }
 
 impl Expected {
     /// An HTLC of this payment is in a commitment now, or never will be.
     pub fn remove(&mut self, hash: &Digest) {
-        self.payments.remove(hash);
-        // It may be any of several parts, so the largest stay.
-        let parts = self.forwards.iter().enumerate().filter(|(_, (of, ..))| of == hash);
-        if let Some((index, _)) = parts.min_by_key(|(_, (.., stake))| stake.sat.saturating_add(stake.forwarded_sat)) {
-            self.forwards.swap_remove(index);
-        }
+        let payment = self.payments.remove(hash).unwrap_or_default().1;
+        let forward = self.forwards.get_mut(hash).and_then(Vec::pop);
+        self.stake = self.stake - payment - forward.unwrap_or_default();
     }
 
-    fn check(&mut self, books: &dyn Books, more: Stake, percent: u64) -> Result<(), Refusal> {
-        self.payments.retain(|_, (until_ms, _)| *until_ms > books.now_ms());
-        self.forwards.retain(|(_, until_ms, _)| *until_ms > books.now_ms());
-        let stake = more + if books.bound().is_some() { books.stake() } else { View::of(books).total() };
-        let check = |expected: &Self| {
-            let all = expected.payments.values().map(|(_, of)| *of).chain(expected.forwards.iter().map(|(.., of)| *of));
-            let all = all.fold(stake, |sum, of| sum + of);
+    /// Adds `more` to the sum if it fits.
+    fn add(&mut self, books: &dyn Books, more: Stake, percent: u64) -> Result<(), Refusal> {
+        let counted = books.bound().map_or_else(|| View::of(books).total(may_pay_too_little), |_| books.stake());
+        let check = |expected: Stake| {
+            let all = counted + expected + more;
             // The reserve needs a margin too: if it lacks one satoshi, all forwards count in full.
             check_stake(books, Stake { reserve_sat: all.reserve_sat.saturating_mul(100) / percent, ..all }, percent)
         };
-        check(self).or_else(|_| {
-            self.forwards.retain(|(hash, ..)| !books.channels_with(hash).is_empty());
-            check(self)
-        })
+        if self.swept_ms.abs_diff(books.now_ms()) > SWEEP_MS || check(self.stake).is_err() {
+            self.sweep(books);
+            check(self.stake)?;
+        }
+        self.stake = self.stake + more;
+        Ok(())
+    }
+
+    /// Frees the room of HTLCs that can no longer come.
+    fn sweep(&mut self, books: &dyn Books) {
+        self.swept_ms = books.now_ms();
+        self.payments.retain(|_, (until_ms, _)| *until_ms > books.now_ms());
+        self.forwards.retain(|hash, parts| {
+            let ledgers = books.ledgers_with(hash, &ANY);
+            parts.truncate(ledgers.iter().map(|ledger| ledger.forwardable(hash, books.chain().height)).sum());
+            !parts.is_empty()
+        });
+        let all = self.payments.values().map(|(_, stake)| stake).chain(self.forwards.values().flatten());
+        self.stake = all.fold(Stake::default(), |sum, stake| sum + *stake);
     }
 }
 
@@ -70,8 +83,9 @@ pub fn for_payment(books: &dyn Books, hash: &Digest, msat: u64) -> Result<(), Re
     let stake =
         Stake { sat: claims_sat + outputs_sat, reserve_sat: bound.reserve_sat(outputs_sat, 0), forwarded_sat: 0 };
     let mut expected = books.expected();
-    expected.payments.remove(hash);
-    expected.check(books, stake, HTLCS_PERCENT)?;
+    let (_, earlier) = expected.payments.remove(hash).unwrap_or_default();
+    expected.stake = expected.stake - earlier;
+    expected.add(books, stake, HTLCS_PERCENT)?;
     expected.payments.insert(*hash, (books.now_ms() + PAYMENT_MS, stake));
     Ok(())
 }
@@ -80,12 +94,12 @@ pub fn for_payment(books: &dyn Books, hash: &Digest, msat: u64) -> Result<(), Re
 /// count as its cover too. Returns whether they fit.
 pub(super) fn for_latecomers(books: &dyn Books, hash: &Digest, of: &ChannelState, htlcs: u64) -> bool {
     let mut expected = books.expected();
-    let parts = expected.forwards.iter().filter(|(other, ..)| other == hash);
-    let sat = parts.map(|(.., stake)| stake.forwarded_sat).fold(0, u64::saturating_add);
+    let parts = expected.forwards.get(hash).into_iter().flatten();
+    let sat = parts.map(|stake| stake.forwarded_sat).fold(0, u64::saturating_add);
     let Some(bound) = books.bound().filter(|_| sat > 0) else { return true };
     let more = cover(bound, of, htlcs, sat);
-    let fits = expected.check(books, more, HTLCS_PERCENT).is_ok();
-    if let Some((.., stake)) = expected.forwards.iter_mut().find(|(other, ..)| fits && other == hash) {
+    let fits = expected.add(books, more, HTLCS_PERCENT).is_ok();
+    if let Some(stake) = expected.forwards.get_mut(hash).and_then(|parts| parts.first_mut()).filter(|_| fits) {
         *stake = *stake + more;
     }
     fits
@@ -112,7 +126,7 @@ pub fn for_forward(
         return Rule::FundingSpent.refuse("an incoming HTLC of a closed channel has the same hash");
     }
     let sat = incoming.amount_msat.div_ceil(1000);
-    let is_cheap = |of: &ChannelState| books.bound().is_none() && pays_too_little(books, of, MARKET_PERCENT);
+    let is_cheap = |of: &ChannelState| books.bound().is_none() && may_pay_too_little(books, of);
     let leaves_weakly = onward.iter().any(|of| is_unconfirmed(books, of) || is_cheap(of));
     let weak = sources.iter().filter(|of| is_cheap(of)).count() as u64 + u64::from(leaves_weakly);
     let mut stake = Stake { sat: sat.saturating_mul(weak), ..Stake::default() };
@@ -127,8 +141,10 @@ pub fn for_forward(
     }
     if stake != Stake::default() {
         let mut expected = books.expected();
-        expected.check(books, stake, FORWARDS_PERCENT)?;
-        expected.forwards.push((incoming.hash, books.now_ms() + FORWARD_MS, stake));
+        expected.add(books, stake, FORWARDS_PERCENT)?;
+        let parts = expected.forwards.entry(incoming.hash).or_default();
+        parts.push(stake);
+        parts.sort_by_key(|stake| Reverse(stake.sat.saturating_add(stake.forwarded_sat)));
     }
     Ok(())
 }

@@ -19,6 +19,17 @@ impl Ledger {
         self.htlcs.iter().any(|htlc| htlc.is_pending() && htlc.listed.may_be_forwarded(tip))
     }
 
+    /// How many such HTLCs a payment has.
+    pub fn forwardable(&self, hash: &Digest, tip: u32) -> usize {
+        self.of(hash).iter().filter(|htlc| htlc.is_pending() && htlc.listed.may_be_forwarded(tip)).count()
+    }
+
+    /// The outgoing HTLCs of a payment that a close has left, and that are not worth a claim.
+    pub fn abandoned_msat(&self, hash: &Digest, claim_msat: u64) -> u64 {
+        let left = self.of(hash).iter().filter(|htlc| self.ended && htlc.listed.outgoing && htlc.is_pending());
+        left.map(|htlc| htlc.listed.amount_msat).filter(|msat| *msat <= claim_msat).sum()
+    }
+
     /// What this channel has brought in for a payment, or can still claim.
     pub fn cover_msat(&self, hash: &Digest, height: u32) -> u64 {
         Account { hash: *hash, ledgers: vec![self], is_income: false, height }.cover_msat()

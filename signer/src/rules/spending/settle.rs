@@ -261,7 +261,7 @@ impl Payments for OtherChannels<'_> {
     }
 
     fn lapsed_msat(&self, hash: &Digest) -> u64 {
-        bound::lapsed::lapsed_msat(self.books, hash)
+        bound::lapsed::excused_msat(self.books, hash)
     }
 
     fn is_income(&self, hash: &Digest) -> bool {
