@@ -44,6 +44,14 @@ pub struct Entry {
 }
 
 impl Entry {
+    pub(super) fn repeats(&self, earlier: &Self) -> bool {
+        let (now, then) = (&self.subject, &earlier.subject);
+        (now.number, now.channel, &self.call) == (then.number, then.channel, &earlier.call)
+            && earlier.refusal.is_none()
+            // Earlier releases did not note the transaction.
+            && (then.detail == now.detail || then.detail == Detail::None)
+    }
+
     /// For commands that change the guard themselves. They need no certificate, because they open the keys.
     pub(crate) fn of_command(call: &str) -> Self {
         Self { caller: "holdfast-signer guard".into(), call: call.into(), subject: Subject::default(), refusal: None }

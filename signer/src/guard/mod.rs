@@ -82,6 +82,9 @@ pub struct Guard {
 /// How long a call waits for the store before it reports it as unavailable. The commit itself continues.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// How many commits each search for a repeated request goes back. Most repeats are only a moment late.
+const RECENT: [u64; 3] = [1_000, 10_000, 100_000];
+
 impl Guard {
     /// Loads every record. An empty store becomes the guard of this node. Fails if a record is not authentic, or if the
     /// store belongs to another node.
@@ -120,6 +123,24 @@ impl Guard {
             bound::update_all(draft);
             Ok(())
         })
+    }
+
+    /// Those of these requests for commitments that the recent journal shows as permitted, with the same transaction.
+    pub fn repeats<'a>(&self, mut open: Vec<&'a Entry>) -> Vec<&'a Entry> {
+        let (head, mut found) = (self.memory.head().0, Vec::new());
+        for commits in RECENT {
+            if open.is_empty() {
+                break;
+            }
+            let searched = journal::read(&*self.store, &self.sealer, head.saturating_sub(commits), |earlier| {
+                found.extend(open.extract_if(.., |entry| entry.repeats(&earlier.entry)));
+            });
+            if let Err(error) = searched {
+                tracing::warn!(%error, "cannot tell whether a refused request is a repeat");
+                break;
+            }
+        }
+        found
     }
 
     /// Adds an entry to the journal without waiting for it.

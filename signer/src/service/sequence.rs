@@ -39,6 +39,8 @@ pub(super) struct Call<'a> {
     /// The change to record if the rules refuse the request.
     pub(super) if_refused: Option<SeveralRules<'a>>,
     pub(super) is_done: Option<IsDone<'a>>,
+    /// The rule that refuses a commitment once it is revoked. Only the journal still knows its content.
+    pub(super) if_repeated: Option<Rule>,
     pub(super) gate: Option<Gate<'a>>,
 }
 
@@ -144,38 +146,47 @@ impl SignerCore {
         let mut call = Call::new(self, caller);
         // Secret keys are only derived in here.
         let result = on_clean_stack(|| call.run(method, term, parse));
-        let error = result
-            .as_ref()
-            .err()
-            .filter(|error| !is_pending(error))
-            .filter(|error| !self.came_second(call.is_done.as_ref(), error, caller, &call.subject));
+        let mut error = result.as_ref().err().filter(|error| !is_pending(error));
+        if let Some(error) = error.take_if(|error| call.came_second(method, error)) {
+            self.drop_late(caller, &call.subject, error);
+        }
         self.report(method, caller, call.subject, started.elapsed(), error);
         result
     }
 
     /// A replica asks another signer if the first is slow. By the time the slow one decides, the channel or the payment may
     /// have moved on. It still refuses, but that is no sign of an attack: the journal notes it, and no alert fires.
-    pub(super) fn came_second(
-        &self,
-        is_done: Option<&IsDone<'_>>,
-        error: &Error,
-        caller: &Identity,
-        subject: &Subject,
-    ) -> bool {
-        let (Error::Refused { rule, .. }, Some((expected, is_done))) = (error, is_done) else { return false };
-        let is_late = rule == expected.name() && self.guard.look(is_done);
-        if is_late {
-            tracing::info!(%error, "a request came again after it was carried out");
-            let (caller, call) = (caller.to_string(), "drop-late-request".into());
-            self.guard.enter(Entry { caller, call, subject: subject.clone(), refusal: None });
-        }
-        is_late
+    pub(super) fn drop_late(&self, caller: &Identity, subject: &Subject, error: &Error) {
+        tracing::info!(%error, "a request came again after it was carried out");
+        let (caller, call) = (caller.to_string(), "drop-late-request".into());
+        self.guard.enter(Entry { caller, call, subject: subject.clone(), refusal: None });
     }
+}
+
+pub(super) fn is_refused_by(error: &Error, expected: Rule) -> bool {
+    matches!(error, Error::Refused { rule, .. } if rule == expected.name())
 }
 
 impl<'a> Call<'a> {
     pub(super) fn new(signer: &'a SignerCore, caller: &'a Identity) -> Self {
-        Self { signer, caller, subject: Subject::default(), if_refused: None, is_done: None, gate: None }
+        Self {
+            signer,
+            caller,
+            subject: Subject::default(),
+            if_refused: None,
+            is_done: None,
+            if_repeated: None,
+            gate: None,
+        }
+    }
+
+    fn came_second(&self, method: &Method, error: &Error) -> bool {
+        let guard = &self.signer.guard;
+        match (&self.is_done, self.if_repeated) {
+            (Some((rule, is_done)), _) => is_refused_by(error, *rule) && guard.look(is_done),
+            (_, Some(rule)) => is_refused_by(error, rule) && !guard.repeats(vec![&self.entry(method.name)]).is_empty(),
+            _ => false,
+        }
     }
 
     fn run<T>(

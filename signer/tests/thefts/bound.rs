@@ -537,4 +537,12 @@ fn a_refusal_that_came_second_pages_nobody() {
     forged.commitment.as_mut().unwrap().to_broadcaster_sat -= 1;
     signer.validate_holder_commitment(&replica(), forged).unwrap_err();
     assert_eq!(world.status().refusals.values().sum::<u64>(), 4);
+
+    // Nor can these, although their points and signatures are right, and the records have forgotten their numbers.
+    signer.sign_counterparty_commitment(&replica(), open.channel.signing(0, terms(2))).unwrap_err();
+    let call = Some(v1::step::Call::ValidateHolderCommitment(open.channel.validating(1, terms(2))));
+    signer
+        .advance(&replica(), v1::AdvanceRequest { term: 1, steps: vec![v1::Step { call }], ..Default::default() })
+        .unwrap();
+    assert_eq!(world.status().refusals.values().sum::<u64>(), 6);
 }

@@ -10,11 +10,11 @@ use holdfast_proto::{
 
 use crate::{
     guard::{Draft, Entry, Subject},
-    rules::{channel::Bytes, ledger::Listed, spending::forward::Forward},
+    rules::{Rule, channel::Bytes, ledger::Listed, spending::forward::Forward},
     service::{
         channels::recorded_outpoint,
         method::Method,
-        sequence::{Answering, Call, Decision, IsDone, Parsed, check_pause},
+        sequence::{Answering, Call, Decision, Parsed, check_pause, is_refused_by},
         table::method_of,
     },
 };
@@ -59,23 +59,25 @@ impl<'a> Call<'a> {
             }
         };
         Decision::Several(Box::new(decide)).then(move || {
-            let mut late = Vec::new();
+            let verdicts: Vec<Result<(), Error>> = verdicts.take();
+            let old = steps.iter().zip(&verdicts).filter_map(|(part, verdict)| {
+                is_refused_by(verdict.as_ref().err()?, part.if_repeated?).then_some(&part.entry)
+            });
+            let (repeats, mut late) = (signer.guard.repeats(old.collect()), Vec::new());
             let answer = |(part, verdict): (&Part<'a>, Result<(), Error>)| {
                 let answered = verdict.and_then(|()| part.answer());
                 let answer = answered.unwrap_or_else(|error| {
-                    // The later steps of its channel fail with the same error.
-                    if late.contains(&(part.subject.channel, error.clone()))
-                        || signer.came_second(part.is_done.as_ref(), &error, caller, &part.subject)
-                    {
+                    if repeats.contains(&&part.entry) {
+                        signer.drop_late(caller, &part.subject, &error);
+                        // The later steps of its channel fail with the same error.
                         late.push((part.subject.channel, error.clone()));
-                    } else {
+                    } else if !late.contains(&(part.subject.channel, error.clone())) {
                         signer.report(part.method, caller, part.subject.clone(), Default::default(), Some(&error));
                     }
                     Answer::Error(error.into())
                 });
                 v1::StepAnswer { answer: Some(answer) }
             };
-            let verdicts = verdicts.take();
             let answers = steps.iter().zip(verdicts).map(answer).collect();
             Ok(v1::AdvanceResponse { answers, obstacles: obstacles.take() })
         })
@@ -109,7 +111,14 @@ impl<'a> Call<'a> {
             Ok(Parsed { decision, answer }) => (Ok(decision), Some(answer)),
             Err(error) => (Err(error), None),
         };
-        Part { method, subject: call.subject, is_done: call.is_done, entry, decision, answer: RefCell::new(answer) }
+        Part {
+            method,
+            subject: call.subject,
+            if_repeated: call.if_repeated,
+            entry,
+            decision,
+            answer: RefCell::new(answer),
+        }
     }
 }
 
@@ -131,7 +140,7 @@ fn forward(wire: &v1::Forward) -> Result<Forward, Error> {
 struct Part<'a> {
     method: &'static Method,
     subject: Subject,
-    is_done: Option<IsDone<'a>>,
+    if_repeated: Option<Rule>,
     entry: Entry,
     decision: Result<Decision<'a>, Error>,
     answer: RefCell<Option<Answering<'a, Answer>>>,

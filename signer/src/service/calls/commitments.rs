@@ -16,7 +16,7 @@ use lightning::{
 use prost::Message;
 
 use crate::{
-    guard::Draft,
+    guard::Detail,
     keys::{ChannelKeys, CommitmentSignatures, Secret, secp, verify_holder_commitment},
     rules::{
         Rule, RulesConfig,
@@ -24,7 +24,6 @@ use crate::{
         channel::{Bytes, ChannelState, Commitment, Countersigned, Early, Endorsement, Step, Verdict, decide, relay},
         ledger::{Fees, Listed, Money, Side},
         pass::{Pass, Passes},
-        spending::Books,
     },
     service::{
         channels::{recorded_outpoint, recorded_point},
@@ -53,6 +52,7 @@ impl<'a> Call<'a> {
         let money = Money { settled: settled(Side::Counterparty, &request.commitment)?, ..money };
         let (funding, recorded, point) =
             (recorded_outpoint(&of.funding), record(&commitment)?, fields.per_commitment_point);
+        self.subject.detail = Detail::Transaction(recorded.txid.0);
         let step = Step::SignCounterparty {
             funding,
             number: fields.number.get(),
@@ -61,16 +61,8 @@ impl<'a> Call<'a> {
             penalty_msat: money.penalty_msat(&signer.rules, &parameters, &fields),
             money,
         };
-        let (keys_id, number) = (of.keys_id, fields.number.get());
-        // The guard has the secret of every revoked commitment, but the content of the last one only.
-        let is_revoked = move |draft: &Draft<'_>| {
-            let state = draft.channel(&keys_id);
-            let secret = state.counterparty.secrets.get(number).and_then(|of| parse::secret_key("secret", &of).ok());
-            let signed = state.funding(funding).and_then(|funding| funding.counterparty.get(&number));
-            secret.is_some_and(|secret| Secret::new(secret).public_key() == point)
-                && signed.is_none_or(|of| *of == recorded)
-        };
-        self.is_done = Some((Rule::CommitmentNumber, Box::new(is_revoked)));
+        let keys_id = of.keys_id;
+        self.if_repeated = Some(Rule::CommitmentNumber);
         let rules = move |state: &ChannelState| {
             let mut verdict = decide(&signer.rules, state, &step)?;
             if let (Verdict::Next(next), Some(bound)) = (&mut verdict, Bound::of(&signer.rules)) {
@@ -95,17 +87,16 @@ impl<'a> Call<'a> {
         let signer = self.signer;
         let of = self.channel(&request.channel)?;
         let shown = Shown::parse(&request)?;
-        let (keys_id, number) = (of.keys_id, shown.fields.number.get());
+        let number = shown.fields.number.get();
         self.subject.number = Some(number);
         let funding = recorded_outpoint(&of.funding);
-        // For a registered funding output, this rule comes after the check of the peer's signatures.
-        let is_verified = move |draft: &Draft<'_>| draft.channel(&keys_id).funding(funding).is_some();
-        self.is_done = Some((Rule::HolderRevoked, Box::new(is_verified)));
         let answer = || Ok(v1::ValidateHolderCommitmentResponse {});
 
         let channel = signer.channel(&of.keys_id);
         if let Some(parameters) = signer.parameters(&channel, &of)? {
             let commitment = shown.verify(&signer.rules, &|pass| signer.has_pass(pass), &channel.keys, &parameters)?;
+            self.subject.detail = Detail::Transaction(commitment.commitment.txid.0);
+            self.if_repeated = Some(Rule::HolderRevoked);
             return self.step(of.keys_id, Step::Validate { funding, commitment }).then(answer);
         }
         check_point(&channel.keys, &shown.fields)?;
