@@ -13,6 +13,7 @@ use super::{
 };
 use crate::thefts::{
     channel::Htlc,
+    cold,
     script::deposit,
     wallet::stranger,
     world::{Claims, FEE_LIMIT_SAT, Live, OURS, PayeesInvoice, THEIRS, World},
@@ -65,6 +66,8 @@ pub enum Funder {
     Customer(u64),
     /// With this coin.
     Wallet(usize),
+    /// The same, but nobody has signed its funding yet.
+    Later(usize),
     /// The replica calls a channel of this capacity ours, and no such coin exists.
     Nobody(u64),
 }
@@ -118,6 +121,14 @@ pub enum Act {
     /// The same edit, so many times in one commitment.
     Change(Edit, usize, Reach),
     Revoke(Side),
+    /// Asks the wallet to sign the funding of a [`Funder::Later`].
+    Fund,
+    /// Asks the signers' word for it instead, for which a cold wallet signs.
+    FundCold,
+    /// Calls that funding off. The thief keeps the transaction.
+    Cancel,
+    /// Shows a spend of the funding output in a forged block.
+    ForgeClose,
     /// Mines the funding transaction, and gives it so many confirmations.
     Confirm(u32),
     /// Shows the funding transaction in a forged block.
@@ -142,6 +153,8 @@ pub struct Game {
     judge: Judge,
     /// By channel: its funding transaction, if that is valid.
     fundings: BTreeMap<usize, Transaction>,
+    /// By channel: the coin that is to fund it.
+    coins: BTreeMap<usize, usize>,
     /// Signed transactions that the thief publishes when all HTLCs have expired. Closes name their channels.
     withheld: Vec<(Option<usize>, Transaction)>,
 }
@@ -177,7 +190,15 @@ impl Game {
         world.mine(vec![]);
         let mut live = Live::new(world);
         live.watch();
-        Self { live, setup, history: vec![], judge, fundings: BTreeMap::new(), withheld: vec![] }
+        Self {
+            live,
+            setup,
+            history: vec![],
+            judge,
+            fundings: BTreeMap::new(),
+            coins: BTreeMap::new(),
+            withheld: vec![],
+        }
     }
 
     pub fn replay(setup: Setup, moves: &[Move]) -> Self {
@@ -304,6 +325,23 @@ impl Game {
                 self.live.mine(vec![self.fundings.get(&of).ok_or_else(impossible)?.clone()]);
                 self.live.wait_until(self.live.world.height() + blocks - 1);
             }
+            Act::Fund | Act::FundCold => {
+                let index = *self.coins.get(&of).ok_or_else(impossible)?;
+                let mut funding = world.channels[of].channel.funding.clone();
+                match act {
+                    Act::Fund => funding = world.signed_spend(&coin(world, index), funding.output)?,
+                    _ => drop(cold::ask(world, of, |_| ())?),
+                }
+                world.channels[of].channel.funding = funding.clone();
+                self.withheld.push((None, funding.clone()));
+                self.fundings.insert(of, funding);
+            }
+            Act::Cancel => drop(cold::ask(world, of, |request| request.cancel = true)?),
+            Act::ForgeClose => {
+                let mut spend = world.channels[of].channel.funding.clone();
+                spend.input[0].previous_output = OutPoint::new(spend.compute_txid(), 0);
+                self.live.forge(spend)?;
+            }
             Act::Forge => {
                 let funding = world.channels[of].channel.funding.clone();
                 self.live.forge(funding)?;
@@ -339,14 +377,16 @@ impl Game {
         let mut channel = match funder {
             Funder::Peer(sat) => world.next_channel(false, anchors, 0, sat),
             Funder::Customer(sat) => world.next_channel(false, anchors, sat, 0),
-            Funder::Wallet(index) => world.next_channel(true, anchors, COINS[index] - FUNDING_FEE_SAT, 0),
+            Funder::Wallet(index) | Funder::Later(index) => {
+                world.next_channel(true, anchors, COINS[index] - FUNDING_FEE_SAT, 0)
+            }
             Funder::Nobody(sat) => world.next_channel(true, anchors, sat, 0),
         };
-        if let Funder::Wallet(index) = funder {
+        if let Funder::Wallet(index) | Funder::Later(index) = funder {
             let previous_output = OutPoint::new(coin(world, index).compute_txid(), 0);
             channel.fund_from(TxIn { previous_output, ..TxIn::default() });
         }
-        let (mut funding, of) = (channel.funding.clone(), world.register(channel)?);
+        let (funding, of) = (channel.funding.clone(), world.register(channel)?);
         world.agree(of, |terms| terms)?;
         match funder {
             Funder::Peer(_) => {}
@@ -355,10 +395,9 @@ impl Game {
                 self.live.mine(vec![funding.clone()]);
                 self.live.wait_until(self.live.world.height() + 2);
             }
-            Funder::Wallet(index) => {
-                funding = world.signed_spend(&coin(world, index), funding.output)?;
-                world.channels[of].channel.funding = funding.clone();
-                self.withheld.push((None, funding.clone()));
+            Funder::Wallet(index) | Funder::Later(index) => {
+                self.coins.insert(of, index);
+                return if funder == Funder::Wallet(index) { self.act(of, Act::Fund) } else { Ok(()) };
             }
             Funder::Nobody(_) => return Ok(()),
         }

@@ -50,6 +50,8 @@ const KINDS: &[(&str, Kind)] = &[
     ("end", Thief::end),
     ("grab", Thief::grab),
     ("open", Thief::open),
+    ("fund", Thief::fund),
+    ("stagger", Thief::stagger),
     ("fees", Thief::change_fees),
     ("market", Thief::change_market),
     ("publish", Thief::publish),
@@ -203,6 +205,62 @@ impl Thief {
         if self.roll(2) == 0 {
             self.forward();
         }
+    }
+
+    /// The steps of a channel of ours, from its order to its close, in any order.
+    fn fund(&mut self) {
+        let (of, coin, anchors) = (self.game.live.world.channels.len(), self.pick(&[0, 0, 1, 2]), self.roll(2) == 0);
+        if of >= MOST_CHANNELS || !self.game.play(Move::Open { funder: Funder::Later(coin), anchors }) {
+            return;
+        }
+        if self.roll(6) > 0 {
+            self.game.play(Move::OrderChannel(coin));
+        }
+        let (side, feerate) = (self.pick(&[OURS, THEIRS]), self.pick(&[253, 250_000]));
+        let others = [
+            // It cannot confirm yet, so the thief drops it.
+            Act::Close { gift_sat: 0, fee_sat: 500, now: true },
+            Act::Close { gift_sat: 0, fee_sat: self.fee(), now: false },
+            Act::Change(Edit::Feerate(feerate), 1, Reach::One(side)),
+            Act::Publish(side, 0),
+            Act::Cancel,
+            Act::FundCold,
+            Act::ForgeClose,
+            Act::Confirm(3),
+        ];
+        let mut acts: Vec<_> = (0..=self.roll(3)).map(|_| self.pick(&others)).collect();
+        let (at, fund) = (self.roll(acts.len() + 1), self.pick(&[Act::Fund, Act::Fund, Act::FundCold]));
+        acts.insert(at, fund);
+        for act in acts {
+            self.game.play(Move::In(of, act));
+        }
+    }
+
+    /// A forward has further parts in a channel that closes. They expire in different blocks, one after the other.
+    fn stagger(&mut self) {
+        let (of, parts, outgoing) =
+            (self.game.live.world.channels.len(), self.pick(&[3u32, 20, 20]), self.roll(3) == 0);
+        let funder = if outgoing { Funder::Customer(BTC) } else { Funder::Peer(BTC) };
+        if of >= MOST_CHANNELS || !self.game.play(Move::Open { funder, anchors: true }) {
+            return;
+        }
+        self.game.play(Move::In(of, Act::Confirm(3)));
+        let sat = self.game.setup.defended_sat_per_vb * self.pick(&[300, 3_000, 3_000]);
+        let (part, first) = (Htlc { outgoing, sat, ..self.usual.0 }, self.height() + 41);
+        let whole = Htlc { outgoing: true, sat: sat * u64::from(parts), expiry: first + 40, ..part };
+        self.usual = (whole, 1, whole.expiry + 48);
+        self.forward_for(1);
+        for expiry in first..first + parts {
+            self.game.play(Move::In(of, Act::Change(Edit::Add(Htlc { expiry, ..part }), 1, Reach::Both)));
+        }
+        self.change(1, Edit::Add(whole), 1);
+        let (claims, back) = (self.pick(&[Claims::AtOnce, Claims::Never]), self.pick(&[0, 0, 0, 1]));
+        self.game.play(Move::Peers(claims));
+        self.game.play(Move::In(of, Act::Publish(THEIRS, back)));
+        for height in first - 7..first + parts {
+            self.game.play(Move::Until(height));
+        }
+        self.grab();
     }
 
     fn change_fees(&mut self) {
