@@ -65,7 +65,11 @@ impl Channels {
         if after == before {
             return Ok(());
         }
-        after.store(&self.prices.kv, short_id)?;
+        channel
+            .outbound_scid_alias
+            .into_iter()
+            .chain([short_id])
+            .try_for_each(|id| after.store(&self.prices.kv, id))?;
         // LDK announces a policy only if it has changed. It honours the first of these for a while, so that one is stricter.
         let delta = channel.config.unwrap_or_default().cltv_expiry_delta;
         for delta in [delta.saturating_add(1), delta] {

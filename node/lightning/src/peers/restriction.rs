@@ -1,7 +1,7 @@
 //! An operator's limits on what a channel offers to forward. LDK has no such settings, so the gate puts them into each
 //! policy before it is signed.
 //!
-//! They are only announced. LDK could refuse an HTLC only as `unknown_next_peer`, and payers would drop the channel.
+//! As with LND, a forward must keep to the amounts, while `disabled` is only announced.
 
 use holdfast_proto::error::Error;
 use lightning::ln::msgs::UnsignedChannelUpdate;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::commit::kv::BufferedKv;
 
-/// By short channel id.
+/// By short channel id, and by our alias.
 const NAMESPACE: &str = "channel-restrictions";
 /// In `channel_flags` (BOLT 7).
 const DISABLED: u8 = 2;
@@ -25,6 +25,14 @@ impl Restriction {
     pub fn of(kv: &BufferedKv, short_id: u64) -> Self {
         let record = kv.get(NAMESPACE, &short_id.to_string());
         record.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    }
+
+    pub fn any(kv: &BufferedKv) -> bool {
+        !kv.names(NAMESPACE).is_empty()
+    }
+
+    pub fn allows(self, msat: u64) -> bool {
+        (self.min_msat.unwrap_or(0)..=self.max_msat.unwrap_or(u64::MAX)).contains(&msat)
     }
 
     pub fn store(self, kv: &BufferedKv, short_id: u64) -> Result<(), Error> {

@@ -2,6 +2,7 @@
 
 mod compare;
 mod fundings;
+mod limits;
 mod lncli;
 mod requests;
 mod routes;

@@ -1,7 +1,7 @@
 //! Finds out whether a forward may leave through a channel that a watchtower may be unable to defend: one that is
 //! unconfirmed, or has no anchors. The signers limit such forwards.
 //!
-//! LDK does not show where a parked HTLC goes. So a node with such channels opens the onion a second time.
+//! LDK does not show where a parked HTLC goes. So a node with such channels, or with HTLC limits, opens the onion a second time.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -48,10 +48,8 @@ impl Onward {
 
     pub fn arrived(&self, htlc: &UpdateAddHTLC, keys: &Arc<RemoteKeys>) {
         let mut state = self.lock();
-        if !state.ready.is_empty() || state.weak.as_ref().is_none_or(|weak| !weak.is_empty()) {
-            state.arrived.truncate(KEPT - 1);
-            state.arrived.push_front((htlc.clone(), Arc::clone(keys)));
-        }
+        state.arrived.truncate(KEPT - 1);
+        state.arrived.push_front((htlc.clone(), Arc::clone(keys)));
     }
 
     /// All channels of the peers that have a weak one, because LDK may choose any channel with the next peer.
@@ -72,19 +70,21 @@ impl Onward {
 
     /// The weak ones among `channels` that an HTLC may take. All of them, if it came to an earlier leader.
     pub(super) fn of(&self, htlc: (ChannelId, u64), channels: &[ChannelDetails], height: u32) -> Vec<OutPoint> {
-        let next = if channels.is_empty() { None } else { self.next_channel(htlc, height) };
+        let next = if channels.is_empty() { None } else { self.next_hop(htlc, height).map(|(id, _)| id) };
         let named = channels.iter().find(|of| [of.short_channel_id, of.outbound_scid_alias].contains(&next));
         let peer = named.map(|named| named.counterparty.node_id);
         let may_take = |of: &&ChannelDetails| is_weak(of) && (next.is_none() || peer == Some(of.counterparty.node_id));
         channels.iter().filter(may_take).filter_map(|of| of.funding_txo).collect()
     }
 
-    fn next_channel(&self, htlc: (ChannelId, u64), height: u32) -> Option<u64> {
+    /// The short channel id and the amount in the onion. `None` if the HTLC came to an earlier leader.
+    pub(super) fn next_hop(&self, htlc: (ChannelId, u64), height: u32) -> Option<(u64, u64)> {
         let (message, keys) =
             self.lock().arrived.iter().find(|(of, _)| (of.channel_id, of.htlc_id) == htlc).cloned()?;
-        let peeled = peel_payment_onion(&message, keys, &TracingLogger, &Secp256k1::verification_only(), height, false);
-        match peeled.ok()?.routing {
-            PendingHTLCRouting::Forward { short_channel_id, .. } => Some(short_channel_id),
+        let peeled =
+            peel_payment_onion(&message, keys, &TracingLogger, &Secp256k1::verification_only(), height, false).ok()?;
+        match peeled.routing {
+            PendingHTLCRouting::Forward { short_channel_id, .. } => Some((short_channel_id, peeled.outgoing_amt_msat)),
             _ => None,
         }
     }

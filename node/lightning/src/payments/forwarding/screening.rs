@@ -28,7 +28,10 @@ use lightning::{
 use tokio::{sync::Notify, task::block_in_place, time::sleep};
 
 use super::onward::Onward;
-use crate::commit::queue::CommitQueue;
+use crate::{
+    commit::{kv::BufferedKv, queue::CommitQueue},
+    peers::restriction::Restriction,
+};
 
 /// LDK offers no HTLC that expires this soon, in blocks.
 const TOO_SOON: u32 = 3;
@@ -47,9 +50,9 @@ pub struct Screening {
 
 impl Screening {
     /// Runs until dropped. It begins with the HTLCs that the last leader has left.
-    pub async fn run(&self, manager: &impl AChannelManager, queue: &CommitQueue) {
+    pub async fn run(&self, manager: &impl AChannelManager, queue: &CommitQueue, kv: &BufferedKv) {
         loop {
-            match block_in_place(|| self.decide(manager, queue)) {
+            match block_in_place(|| self.decide(manager, queue, kv)) {
                 true => self.due.notified().await,
                 false => sleep(RETRY).await,
             }
@@ -68,29 +71,36 @@ impl Screening {
 
     /// Releases or fails the parked HTLCs, and returns whether none is left. LDK carries that out when it processes
     /// forwards again. Blocks while the signer is unavailable. Do not hold the commit queue's mutex.
-    pub fn decide(&self, manager: &impl AChannelManager, queue: &CommitQueue) -> bool {
+    pub fn decide(&self, manager: &impl AChannelManager, queue: &CommitQueue, kv: &BufferedKv) -> bool {
         let _deciding = self.deciding();
-        let (parked, forwards): (Vec<_>, Vec<_>) = parked(manager, &self.receiving(manager)).into_iter().unzip();
+        let (mut parked, height) =
+            (parked(manager, &self.receiving(manager)), manager.get_cm().current_best_block().height);
+        if !parked.is_empty() && Restriction::any(kv) {
+            let breaks_limits = |(htlc, _): &mut (Parked, Forward)| {
+                let next = self.onward.next_hop((htlc.channel, htlc.htlc_id), height);
+                next.is_some_and(|(id, msat)| !Restriction::of(kv, id).allows(msat))
+            };
+            for (htlc, Forward { payment_hash, amount_msat, .. }) in parked.extract_if(.., breaks_limits) {
+                tracing::debug!(%payment_hash, amount_msat, "failed a forward outside its channel's HTLC limits");
+                queue.with_state(|| htlc.fail_temporarily(manager));
+            }
+        }
+        let (parked, forwards): (Vec<_>, Vec<_>) = parked.into_iter().unzip();
         let Some(signer) = queue.signer().filter(|_| !parked.is_empty()) else { return true };
-        let (channels, height) = (self.onward.channels(manager), manager.get_cm().current_best_block().height);
+        let channels = self.onward.channels(manager);
         let onward: Vec<_> =
             parked.iter().map(|of| self.onward.of((of.channel, of.htlc_id), &channels, height)).collect();
-        let (manager, covers) = (manager.get_cm(), signer.check_forwards_into(&forwards, &onward));
+        let covers = signer.check_forwards_into(&forwards, &onward);
         // While LDK releases an HTLC, it is in none of its lists, and a commit would lose it.
         queue.with_state(|| {
             for ((parked, forward), cover) in parked.into_iter().zip(&forwards).zip(&covers) {
-                let Parked { intercept_id, prev_outbound_scid_alias, htlc_id, .. } = parked;
-                match cover {
-                    Cover::Covered => {
-                        let context =
-                            AsyncPaymentsContext::ReleaseHeldHtlc { intercept_id, prev_outbound_scid_alias, htlc_id };
-                        manager.handle_release_held_htlc(ReleaseHeldHtlc {}, context);
-                    }
+match cover {
+Cover::Covered => parked.release(manager),
                     Cover::Uncovered(why) => {
                         let Forward { payment_hash, amount_msat, .. } = forward;
                         tracing::info!(%payment_hash, amount_msat, why, "failed a forward that the signer would refuse");
                         // An error means that LDK has failed it meanwhile.
-                        let _ = manager.fail_intercepted_htlc(intercept_id);
+                        let _ = manager.get_cm().fail_intercepted_htlc(parked.intercept_id);
                     }
                     Cover::Unknown => {}
                 }
@@ -137,10 +147,28 @@ impl Screening {
 
 /// How LDK finds a parked HTLC.
 struct Parked {
+    peer: PublicKey,
     channel: ChannelId,
     intercept_id: InterceptId,
     prev_outbound_scid_alias: u64,
     htlc_id: u64,
+}
+
+impl Parked {
+    fn release(&self, manager: &impl AChannelManager) {
+        let Self { intercept_id, prev_outbound_scid_alias, htlc_id, .. } = *self;
+        let context = AsyncPaymentsContext::ReleaseHeldHtlc { intercept_id, prev_outbound_scid_alias, htlc_id };
+        manager.get_cm().handle_release_held_htlc(ReleaseHeldHtlc {}, context);
+    }
+
+    /// LDK fails a parked HTLC only as `unknown_next_peer`, after which payers drop the channel. So this sets the outgoing
+    /// amount to zero, which any channel refuses as `temporary_channel_failure`. LDK's debug assertions must be off.
+    fn fail_temporarily(&self, manager: &impl AChannelManager) {
+        match manager.get_cm().forward_intercepted_htlc(self.intercept_id, &self.channel, self.peer, 0) {
+            Ok(()) => self.release(manager),
+            Err(_) => drop(manager.get_cm().fail_intercepted_htlc(self.intercept_id)),
+        }
+    }
 }
 
 /// Leaves out those of closed channels, which stay until they time out.
@@ -155,7 +183,16 @@ fn parked(manager: &impl AChannelManager, channels: &[ChannelDetails]) -> Vec<(P
         let outgoing_expiry = height + TOO_SOON..=expiry.saturating_sub(MIN_CLTV_EXPIRY_DELTA.into());
         let forward = Forward { funding: channel.funding_txo?, payment_hash, amount_msat, expiry, outgoing_expiry };
         let prev_outbound_scid_alias = channel.outbound_scid_alias?;
-        Some((Parked { channel: channel.channel_id, intercept_id, prev_outbound_scid_alias, htlc_id }, forward))
+        Some((
+            Parked {
+                peer: channel.counterparty.node_id,
+                channel: channel.channel_id,
+                intercept_id,
+                prev_outbound_scid_alias,
+                htlc_id,
+            },
+            forward,
+        ))
     };
     let mut parked = Vec::new();
     for channel in channels {

@@ -33,7 +33,9 @@ impl Payments {
     pub async fn receive(self: Arc<Self>) {
         // A task of its own, because it blocks while it waits for the signer.
         let (this, mut screening) = (self.clone(), JoinSet::new());
-        screening.spawn(async move { this.forwards.screening.run(&*this.manager, this.calls.queue()).await });
+        screening.spawn(async move {
+            this.forwards.screening.run(&*this.manager, this.calls.queue(), &this.accepted.kv).await
+        });
         self.receive_ours().await;
     }
 

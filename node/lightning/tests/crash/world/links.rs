@@ -138,7 +138,7 @@ impl World {
     pub(super) fn our_events(&mut self) {
         let (node, events, witness) = (self.ours.node.clone(), self.ours.chain.events.clone(), self.ours.witness());
         // These tasks decide about what an earlier turn has left them, so a crash can come in between.
-        node.payments.forwards.screening.decide(&*self.ours.manager, &self.ours.queue);
+        node.payments.forwards.screening.decide(&*self.ours.manager, &self.ours.queue, &node.payments.accepted.kv);
         if self.claims_itself {
             self.ours.queue.with_state(|| self.decide_arrivals());
         } else {
