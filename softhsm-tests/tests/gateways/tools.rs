@@ -23,7 +23,7 @@ async fn operators_tools_get_their_calls_and_scopes_keep_clients_apart() -> Resu
     let gateway = scene.start_gateway("gateway", "").await?;
     let (admin, reader) = (Rest::with_role(&gateway, "admin", &[])?, Rest::with_role(&gateway, "read", &[])?);
     messages_and_backups_are_verified(&admin).await?;
-    an_invoice_has_its_hints_and_its_preimage(&scene, &admin, &reader).await?;
+    an_invoice_has_its_hints_and_its_preimage(&scene, &gateway, &admin).await?;
     an_older_client_pays(&scene, &admin).await?;
     a_websocket_pays(&scene, &gateway).await?;
     scopes::clients_are_kept_apart(&scene, &gateway).await?;
@@ -96,7 +96,9 @@ async fn messages_and_backups_are_verified(rest: &Rest) -> Result<()> {
     Ok(())
 }
 
-async fn an_invoice_has_its_hints_and_its_preimage(scene: &Scene, rest: &Rest, reader: &Rest) -> Result<()> {
+async fn an_invoice_has_its_hints_and_its_preimage(scene: &Scene, gateway: &Gateway, admin: &Rest) -> Result<()> {
+    let scoped = |scope| Rest::with_role(gateway, "invoice", &["--preimages", "--scope", scope]);
+    let (rest, other) = (scoped("hub")?, scoped("other")?);
     let hop = json!({
         "node_id": scene.bob().node_id().to_string(), "chan_id": "596385002596073472", "fee_base_msat": 1,
         "fee_proportional_millionths": 2, "cltv_expiry_delta": 80
@@ -107,7 +109,8 @@ async fn an_invoice_has_its_hints_and_its_preimage(scene: &Scene, rest: &Rest, r
     let open = rest.get(&format!("/v1/invoice/{hash}")).await?;
     assert_eq!(open["route_hints"], hints);
     assert_eq!(sha256::Hash::hash(&BASE64_STANDARD.decode(text(&open["r_preimage"]))?).to_byte_array(), hash.0);
-    assert_eq!(reader.get(&format!("/v1/invoice/{hash}")).await?["r_preimage"], "");
+    assert_eq!(other.call(&format!("GET /v1/invoice/{hash}"), Value::Null).await?.0, 404);
+    assert_eq!(admin.get(&format!("/v1/invoice/{hash}")).await?["r_preimage"], "");
     let hold = rest.ok("POST /holdfast/v1/invoices", json!({ "hold": true })).await?;
     assert_eq!(rest.get(&format!("/v1/invoice/{}", text(&hold["payment_hash"]))).await?["r_preimage"], "");
     assert_eq!(

@@ -61,6 +61,9 @@ pub struct New {
     /// Keep it to the invoices, payments, addresses and idempotency keys of the tokens with this scope
     #[arg(long, value_name = "NAME")]
     scope: Option<Scope>,
+    /// Show it the preimages of open invoices, as Alby Hub needs. With one, a node on the route can take the payment
+    #[arg(long)]
+    preimages: bool,
     /// Print what this client needs, instead of the bare token
     #[arg(long = "for", value_name = "CLIENT")]
     client: Option<Client>,
@@ -120,13 +123,21 @@ impl New {
         if self.scope.is_some() && self.role == OperatorRole::Admin {
             return Err(usage("--scope needs a lower role: an admin acts for the whole node"));
         }
+        if self.preimages && self.role == OperatorRole::Read {
+            return Err(usage("--preimages needs --role invoice or higher"));
+        }
         let expires =
             |left: Duration| OffsetDateTime::now_utc().checked_add(left.try_into().ok()?)?.replace_nanosecond(0).ok();
         let expires = self.expiry.map(|left| expires(left).ok_or_else(|| usage("--expiry is too long: leave it out")));
         let api = self.file.load()?.api;
         let random = holdfast_client::new_key().map_err(|error| (Exit::Software, error.to_string()))?;
         let token = Token {
-            id: format!("{}-{}", self.name, &random[..RANDOM]),
+            id: format!(
+                "{}-{}{}",
+                self.name,
+                &random[..RANDOM],
+                if self.preimages { token::WITH_PREIMAGES } else { "" }
+            ),
             role: self.role,
             expires: expires.transpose()?,
             payment_limit_msat: self.max_payment,
@@ -178,7 +189,7 @@ impl New {
 fn id(text: &str) -> Result<String, String> {
     let is_random =
         |end: &str| end.len() == RANDOM && end.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    match text.rsplit_once('-') {
+    match text.strip_suffix(token::WITH_PREIMAGES).unwrap_or(text).rsplit_once('-') {
         Some((name, end)) if is_random(end) && token::name(name).is_ok() => Ok(text.to_owned()),
         _ => Err("must be the id that `token new` has printed, such as shop-3fa94c07d21e".into()),
     }

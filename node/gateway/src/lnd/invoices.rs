@@ -7,10 +7,7 @@ use holdfast_client::{
     orders::payee::Payee,
     v1::{self, PaymentDirection::Inbound, PaymentStatus, list_payments_request::Start},
 };
-use holdfast_proto::{
-    node::{count, signed},
-    roles::OperatorRole,
-};
+use holdfast_proto::node::{count, signed};
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -180,10 +177,9 @@ pub async fn lookup_v2(call: Call, request: invoicesrpc::LookupInvoiceMsg) -> Re
     }
 }
 
-/// With an open invoice's preimage, a node on the route could take the payment. So a `read` token does not get it.
 async fn with_preimage(call: &Call, hash: &[u8]) -> Result<lnrpc::Invoice, Status> {
     let mut invoice = invoice(&get(call, hash).await?);
-    if invoice.state() == InvoiceState::Open && call.token.role >= OperatorRole::Invoice {
+    if invoice.state() == InvoiceState::Open && call.token.sees_preimages() {
         let preimage =
             match ask!(call, reveal_preimage, v1::RevealPreimageRequest { payment_hash: hex::encode(hash) }).await {
                 // The leader is of release d57b3a5, or this gateway may only read.

@@ -19,6 +19,8 @@ const EXPIRY: &str = "time-before";
 const PAYMENT_LIMIT: &str = "payment-limit-msat";
 const DAILY_LIMIT: &str = "daily-limit-msat";
 const SCOPE: &str = "scope";
+/// Ends the id of a token that sees the preimages of open invoices. It is no caveat, because any holder can add those.
+pub const WITH_PREIMAGES: &str = "-preimages";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
@@ -44,6 +46,11 @@ impl Token {
             daily_limit_msat: None,
             scope: None,
         }
+    }
+
+    /// With an open invoice's preimage, a node on the route could take the payment.
+    pub fn sees_preimages(&self) -> bool {
+        self.role >= OperatorRole::Invoice && self.id.ends_with(WITH_PREIMAGES)
     }
 
     pub fn is_limited(&self) -> bool {
