@@ -69,7 +69,11 @@ pub async fn clients_are_kept_apart(scene: &Scene, gateway: &Gateway) -> Result<
     assert_eq!(limited.call("POST /v2/router/send", json!({ "payment_request": invoice })).await?.0, 403);
     let path = format!("/holdfast/v1/payment?payment_id={}", super::tracking::hash(&invoice));
     assert_eq!(shop.get(&path).await?["status"], "PAYMENT_STATUS_FAILED");
+    // The shop would otherwise see the mint's success as its own.
+    let retry = json!({ "payment_request": invoice });
+    assert_eq!(mint.call("POST /v2/router/send", retry.clone()).await?.0, 400);
     assert_eq!(mint.call(&format!("GET {path}"), Value::Null).await?.0, 404);
+    assert_eq!(successor.ok("POST /v2/router/send", retry).await?["result"]["status"], "SUCCEEDED");
 
     // The client has paid before it had a scope, and must not hear that nothing was begun.
     let request = json!({ "payment_request": scene.alice().invoice(9000, "paid before").await? });

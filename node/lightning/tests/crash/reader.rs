@@ -10,6 +10,7 @@ use holdfast_model::{
     Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, NotCached,
     OfferRow, Opening, PartRow, PaymentChange, PaymentRow, ReadError, Reader,
 };
+use holdfast_proto::scope::Scope;
 
 #[derive(Default)]
 pub struct Invoices {
@@ -92,6 +93,10 @@ impl Reader for Invoices {
     /// Knows only the newest attempt.
     async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError> {
         Ok(self.payment_key(key).await?.and_then(|key| self.sent(key.payment_id)))
+    }
+
+    async fn owns_spend(&self, _: &Scope, _: [u8; 32]) -> Result<bool, ReadError> {
+        unserved()
     }
 
     async fn part(&self, _: [u8; 32]) -> Result<Option<PartRow>, ReadError> {

@@ -7,6 +7,7 @@ use holdfast_model::{
     ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, OfferRow, Opening,
     PartRow, PaymentRow, ReadError, Reader,
 };
+use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
 use super::read::PgReader;
 
@@ -42,6 +43,10 @@ impl Reader for PgReader {
 
     async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError> {
         PgReader::attempt(self, key).await
+    }
+
+    async fn owns_spend(&self, scope: &Scope, payment_id: [u8; 32]) -> Result<bool, ReadError> {
+        Ok(!self.owned(scope, OwnedKind::Spend, &[payment_id]).await?.is_empty())
     }
 
     async fn part(&self, part_id: [u8; 32]) -> Result<Option<PartRow>, ReadError> {

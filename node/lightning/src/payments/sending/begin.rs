@@ -144,9 +144,13 @@ impl Payments {
     ) -> Result<Option<Watch>, Error> {
         let (id, queue) = (outgoing.row.payment_id, self.calls.queue());
         // In this order: a payment that succeeds loses its record, but has had a pending row before.
-        if self.accepted.get(&id).is_some()
-            || self.outbound_row(id).await?.is_some_and(|row| row.status != PaymentStatus::Failed)
-        {
+        let status = match self.accepted.get(&id).is_some() {
+            true => Some(PaymentStatus::Pending),
+            false => self.outbound_row(id).await?.map(|row| row.status),
+        };
+        if status == Some(PaymentStatus::Failed) {
+            self.must_own_failure(outgoing).await?;
+        } else if status.is_some() {
             // A new key is a new request, and its caller would book the payment a second time.
             return if outgoing.key.is_some() { Err(ordered_before(id)) } else { Ok(None) };
         }
@@ -180,6 +184,15 @@ impl Payments {
         let (over, committed) = stepped.await;
         committed.await?;
         over
+    }
+
+    /// All attempts share one row and its events, so a second scope would book the first one's outcomes, and the reverse.
+    pub(super) async fn must_own_failure(&self, outgoing: &Outgoing) -> Result<(), Error> {
+        let Some(scope) = outgoing.key.as_ref().and_then(|key| Scope::of_key(&key.key)) else { return Ok(()) };
+        if self.calls.reader().owns_spend(&scope, outgoing.row.payment_id).await? {
+            return Ok(());
+        }
+        Err(Error::misuse("invoice", format!("was tried outside the scope {scope}: ask the payee for a new one")))
     }
 
     /// Returns the payment's record if it needs a first step.

@@ -99,7 +99,9 @@ impl Payments {
             self.calls.committed().await?;
             status = self.outbound_row(id).await?.map(|row| row.status);
         }
-        if status.is_some_and(|status| status != PaymentStatus::Failed) {
+        if status == Some(PaymentStatus::Failed) {
+            self.must_own_failure(outgoing).await?;
+        } else if status.is_some() {
             return Err(ordered_before(id));
         }
         if let Some(submission) = &outgoing.submission {
@@ -127,10 +129,11 @@ impl Payments {
         let amount_msat = open.iter().map(|it| it.part.path.final_value_msat()).sum::<u64>();
         let target = |it: &Share| {
             let payee = it.part.path.hops.last().map(|hop| hop.pubkey);
-            (it.total_msat, payee, it.transfer.payment_secret(), Scope::of_key(&it.key))
+            (it.total_msat, payee, it.transfer.payment_secret())
         };
         let fits = open.len() <= MOST_SHARES
             && (open.len() == 1 || amount_msat <= share.total_msat)
+            && record.shares().iter().all(|it| Scope::of_key(&it.key) == Scope::of_key(&share.key))
             && open.iter().all(|it| target(it) == target(&share));
         let (Job::Routed(shares), true) = (&mut entry.record.job, fits) else { return Err(ordered_before(id)) };
         self.check_route(&share)?;
