@@ -42,9 +42,9 @@ pub fn is_waiting(channel: &v1::Channel) -> bool {
     was_funded && channel.closing_height.is_none() && (!channel.short_channel_id.is_empty() || channel.closing_sat > 0)
 }
 
-/// LND lists a force-closed channel as pending, and not as closed, while it has money of ours.
+/// LND lists a force-closed channel as pending, and not as closed, while it has an HTLC or money of ours.
 fn is_in_limbo(channel: &v1::Channel) -> bool {
-    channel.closing_sat > 0 && channel.close_kind() != CloseKind::Cooperative
+    (channel.closing_sat > 0 || !channel.htlcs.is_empty()) && channel.close_kind() != CloseKind::Cooperative
 }
 
 pub async fn balance(call: Call, _: lnrpc::ChannelBalanceRequest) -> Result<lnrpc::ChannelBalanceResponse, Status> {

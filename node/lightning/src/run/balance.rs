@@ -93,7 +93,13 @@ impl LightningNode {
             let outpoint = outpoint.into_bitcoin_outpoint().to_string();
             Some(v1::Sweep { outpoint, amount_sat: signed(value.to_sat()), txid })
         };
-        v1::GetSweepsResponse { sweeps: self.sweeper.tracked_spendable_outputs().iter().filter_map(sweep).collect() }
+        let claims = self.channels.claims.outputs().into_iter().map(|(outpoint, (value, txid))| v1::Sweep {
+            outpoint: outpoint.to_string(),
+            amount_sat: signed(value.to_sat()),
+            txid: txid.map(|txid| txid.to_string()).unwrap_or_default(),
+        });
+        let tracked = self.sweeper.tracked_spendable_outputs();
+        v1::GetSweepsResponse { sweeps: tracked.iter().filter_map(sweep).chain(claims).collect() }
     }
 
     /// The value of an output of a closed channel, or 0 once the wallet counts it.

@@ -8,7 +8,8 @@ use super::requests::Answer;
 const EQUAL: &str = "failure.code failure_source_index \
     chain network state settled memo value value_msat amt_paid amt_paid_sat amt_paid_msat amt_msat \
     description_hash expiry num_satoshis num_msat value_sat fee_msat fee_sat status failure_reason capacity active \
-    total_amt_msat amt_to_forward_msat is_keysend synced_to_chain commitment_type";
+    total_amt_msat amt_to_forward_msat is_keysend synced_to_chain commitment_type close_type close_initiator \
+    incoming stage pending_htlcs.amount";
 /// The gateway does not know these, and leaves them empty.
 const UNKNOWN: &str = "lifetime uptime num_updates dust_limit_sat max_accepted_htlcs \
     remote_constraints.csv_delay total_satoshis_received total_satoshis_sent attempt_id hops.chan_capacity hops.chan_id \

@@ -16,12 +16,12 @@ mod stakes;
 pub(super) mod weights;
 
 use std::{
-    cell::Cell,
-    collections::{BTreeSet, HashMap},
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use bitcoin::{Amount, OutPoint, Transaction};
+use bitcoin::{Amount, OutPoint, Transaction, Txid};
 use holdfast_chain::FeeEstimates;
 use holdfast_encoding::EncodedMonitor;
 use holdfast_signer_client::RemoteKeys;
@@ -70,8 +70,13 @@ pub struct Claims {
     events: Mutex<HashMap<ClaimId, BumpTransactionEvent>>,
     /// What the last round did for each.
     served: Mutex<HashMap<ClaimId, Served>>,
+    /// The channels' outputs that the last round has claimed, with or without coins.
+    outputs: Mutex<Claimed>,
     due: Notify,
 }
+
+/// Each output's value, and the transaction that claims it, if that is signed.
+pub type Claimed = BTreeMap<OutPoint, (Amount, Option<Txid>)>;
 
 #[derive(Clone, Default)]
 struct Served {
@@ -96,6 +101,10 @@ impl Claims {
         lock(&self.served).values().any(|served| served.deadline.is_some())
     }
 
+    pub fn outputs(&self) -> Claimed {
+        lock(&self.outputs).clone()
+    }
+
     /// How many claims bid less than they should, because the wallet lacks coins or the signer refuses the fee.
     pub fn underfunded(&self) -> usize {
         lock(&self.served).values().filter(|served| served.is_underfunded).count()
@@ -118,7 +127,9 @@ impl FeeBumper {
         // A request from the blocks that a takeover has replayed may be settled already. Its coins would never become free.
         monitors.process_pending_events(events);
         lock(&self.claims.events).clear();
-        let closing = self.repeat_claims(monitors);
+        let broadcaster = NoticesInputs { broadcaster: &self.broadcaster, inputs: RefCell::default() };
+        let closing = self.repeat_claims(monitors, &broadcaster);
+        let mut outputs = broadcaster.claimed(&self.spends);
         monitors.process_pending_events(events);
         let mut events = std::mem::take(&mut *lock(&self.claims.events));
         let served_by_ldk: BTreeSet<ChannelId> = events.values().map(|event| ids(event).1).collect();
@@ -158,17 +169,21 @@ impl FeeBumper {
         }
         for ((request, event), allotment) in requests.iter().zip(&bidding).zip(allotments) {
             let before = before.get(&request.id).cloned().unwrap_or_default();
-            served.insert(request.id, self.serve(request, event, allotment, &coins, before));
+            let now = self.serve(request, event, allotment, &coins, before);
+            let txid = now.signed.as_ref().and_then(|(_, package)| package.last()).map(Transaction::compute_txid);
+            outputs.extend(spent_by(event).into_iter().map(|(output, value)| (output, (value, txid))));
+            served.insert(request.id, now);
         }
         *lock(&self.claims.served) = served;
+        *lock(&self.claims.outputs) = outputs;
     }
 
     /// Makes LDK broadcast the claims that pay their own fees, and repeat its events for the others.
-    fn repeat_claims(&self, monitors: &ChainMonitor) -> HashMap<ChannelId, Closing> {
+    fn repeat_claims(&self, monitors: &ChainMonitor, broadcaster: &NoticesInputs<'_>) -> HashMap<ChannelId, Closing> {
         let repeat = |id| {
             let monitor = monitors.get_monitor(id).ok().filter(|monitor| monitor.has_pending_claims())?;
             let fees = NoticesUrgency { fees: &self.fees, is_urgent: Cell::new(false) };
-            monitor.rebroadcast_pending_claims(&*self.broadcaster, &fees, &self.logger);
+            monitor.rebroadcast_pending_claims(broadcaster, &fees, &self.logger);
             let balances = self.unfunded.left_in(&monitor);
             let on_close = balances.iter().filter(|balance| matches!(balance, Balance::ClaimableOnChannelClose { .. }));
             let has_htlcs = fees.is_urgent.get();
@@ -314,6 +329,45 @@ impl FeeEstimator for NoticesUrgency<'_> {
     }
 }
 
+/// LDK shows the claims that pay their own fees only by broadcasting them.
+struct NoticesInputs<'a> {
+    broadcaster: &'a BufferedBroadcaster,
+    inputs: RefCell<BTreeMap<OutPoint, Txid>>,
+}
+
+impl NoticesInputs<'_> {
+    /// Those that are unspent outputs of a confirmed commitment or HTLC transaction.
+    fn claimed(self, spends: &ChannelSpends) -> Claimed {
+        let mut inputs = self.inputs.into_inner();
+        let confirmed = if inputs.is_empty() { Vec::new() } else { spends.confirmed() };
+        for input in confirmed.iter().flat_map(|tx| &tx.input) {
+            inputs.remove(&input.previous_output);
+        }
+        let parents: HashMap<_, _> = confirmed.iter().map(|tx| (tx.compute_txid(), tx)).collect();
+        let value = |of: OutPoint| Some(parents.get(&of.txid)?.output.get(of.vout as usize)?.value);
+        inputs.into_iter().filter_map(|(output, txid)| Some((output, (value(output)?, Some(txid))))).collect()
+    }
+}
+
+impl BroadcasterInterface for NoticesInputs<'_> {
+    fn broadcast_transactions(&self, transactions: &[&Transaction]) {
+        for tx in transactions {
+            let txid = tx.compute_txid();
+            self.inputs.borrow_mut().extend(tx.input.iter().map(|input| (input.previous_output, txid)));
+        }
+        self.broadcaster.broadcast_transactions(transactions);
+    }
+}
+
+fn spent_by(event: &BumpTransactionEvent) -> Vec<(OutPoint, Amount)> {
+    match event {
+        BumpTransactionEvent::ChannelClose { anchor_descriptor: anchor, .. } => vec![(anchor.outpoint, anchor.value)],
+        BumpTransactionEvent::HTLCResolution { htlc_descriptors: htlcs, .. } => {
+            htlcs.iter().map(|it| (it.outpoint(), it.htlc.to_bitcoin_amount())).collect()
+        }
+    }
+}
+
 fn ids(event: &BumpTransactionEvent) -> (ClaimId, ChannelId) {
     match event {
         BumpTransactionEvent::ChannelClose { claim_id, channel_id, .. }
@@ -323,17 +377,17 @@ fn ids(event: &BumpTransactionEvent) -> (ClaimId, ChannelId) {
 
 /// The outputs that the claim spends, and its channel's funding output.
 fn needs(event: &BumpTransactionEvent) -> BTreeSet<OutPoint> {
-    let (spent, channel) = match event {
+    let channel = match event {
         BumpTransactionEvent::ChannelClose { anchor_descriptor: anchor, .. } => {
-            (vec![anchor.outpoint], Some(&anchor.channel_derivation_parameters))
+            Some(&anchor.channel_derivation_parameters)
         }
         BumpTransactionEvent::HTLCResolution { htlc_descriptors: htlcs, .. } => {
-            let channel = htlcs.first().map(|htlc| &htlc.channel_derivation_parameters);
-            (htlcs.iter().map(|htlc| htlc.outpoint()).collect(), channel)
+            htlcs.first().map(|htlc| &htlc.channel_derivation_parameters)
         }
     };
+    let spent = spent_by(event).into_iter().map(|(output, _)| output);
     let funding = channel.and_then(|channel| channel.transaction_parameters.funding_outpoint);
-    spent.into_iter().chain(funding.map(|funding| funding.into_bitcoin_outpoint())).collect()
+    spent.chain(funding.map(|funding| funding.into_bitcoin_outpoint())).collect()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
