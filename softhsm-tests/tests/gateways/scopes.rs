@@ -88,6 +88,8 @@ pub async fn clients_are_kept_apart(scene: &Scene, gateway: &Gateway) -> Result<
     let heard = until_deposit(&mut events).await?;
     assert!(heard.contains(&hashes[2]) && heard.contains(&addresses[2]), "{heard}");
     assert!(!heard.contains(&hashes[0]) && !heard.contains("INBOUND"), "{heard}");
+    let listed = mint.get("/v2/wallet/addresses").await?["account_with_addresses"][0]["addresses"].take();
+    assert_eq!(listed, json!([{ "address": addresses[2], "is_internal": false, "balance": "30000" }]));
     Ok(())
 }
 

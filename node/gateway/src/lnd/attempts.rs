@@ -11,12 +11,17 @@ use super::{
 /// The node records a route only when its HTLC has gone, which is after the payment has succeeded. Until then, one
 /// attempt with a single hop has the sums: clients compute the fee from the attempts, and fail without any.
 pub fn attempts(payment: &v1::Payment, payee: Option<&str>) -> Vec<lnrpc::HtlcAttempt> {
+    let invoice = payment.invoice.parse::<Bolt11Invoice>().ok();
+    let mpp_record = invoice.as_ref().map(|invoice| lnrpc::MppRecord {
+        payment_addr: invoice.payment_secret().0.to_vec(),
+        total_amt_msat: payment.amount_msat.unwrap_or(0),
+    });
     let is_over = payment.status() == PaymentStatus::Succeeded;
     let mut parts: Vec<_> = payment.parts.iter().filter(|part| part.succeeded && is_over).cloned().collect();
     if payment.status() != PaymentStatus::Failed
         && parts.iter().map(|part| part.amount_msat).sum::<i64>() < payment.amount_msat.unwrap_or(0)
     {
-        let of_invoice = || Some(payment.invoice.parse::<Bolt11Invoice>().ok()?.get_payee_pub_key().to_string());
+        let of_invoice = || Some(invoice.as_ref()?.get_payee_pub_key().to_string());
         let node_id = payee.map(String::from).or_else(of_invoice).unwrap_or_else(|| "0".repeat(66));
         let (amount_msat, fee_msat) = (payment.amount_msat.unwrap_or(0), payment.fee_msat.unwrap_or(0));
         let hops = vec![v1::PaymentHop { node_id, fee_msat, ..Default::default() }];
@@ -32,7 +37,7 @@ pub fn attempts(payment: &v1::Payment, payee: Option<&str>) -> Vec<lnrpc::HtlcAt
         resolve_time_ns: if status == HtlcStatus::InFlight { 0 } else { nanoseconds(part.end_time) },
         failure: (status == HtlcStatus::Failed).then(|| failure(&part)),
         preimage: if status == HtlcStatus::Succeeded { bytes(&payment.preimage) } else { vec![] },
-        route: Some(route(part)),
+        route: Some(route(part, mpp_record.clone())),
     };
     (0..).zip(failed.chain(parts.into_iter().map(|part| (status, part)))).map(attempt).collect()
 }
@@ -55,7 +60,7 @@ pub fn failure(part: &v1::PaymentPart) -> lnrpc::Failure {
     lnrpc::Failure { code: code.into(), failure_source_index: unsigned(source) }
 }
 
-fn route(part: v1::PaymentPart) -> lnrpc::Route {
+fn route(part: v1::PaymentPart, mpp_record: Option<lnrpc::MppRecord>) -> lnrpc::Route {
     let total_amt_msat = part.amount_msat.saturating_add(part.fee_msat);
     let mut left_msat = total_amt_msat;
     let hop = |hop: v1::PaymentHop| {
@@ -71,8 +76,12 @@ fn route(part: v1::PaymentPart) -> lnrpc::Route {
             ..Default::default()
         }
     };
+    let mut hops: Vec<_> = part.hops.into_iter().map(hop).collect();
+    if let Some(last) = hops.last_mut() {
+        last.mpp_record = mpp_record;
+    }
     lnrpc::Route {
-        hops: part.hops.into_iter().map(hop).collect(),
+        hops,
         total_amt: total_amt_msat / 1000,
         total_amt_msat,
         first_hop_amount_msat: total_amt_msat,

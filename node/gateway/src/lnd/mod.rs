@@ -134,6 +134,7 @@ calls! {
         Read    ListUnspent unary(wallet::unspent_v2) "POST /v2/wallet/utxos";
         Read    ListLeases unary(wallet_kit::leases) "POST /v2/wallet/utxos/leases";
         Read    ListAccounts unary(wallet_kit::accounts) "GET /v2/wallet/accounts";
+        Read    ListAddresses unary(wallet_kit::addresses) "GET /v2/wallet/addresses";
         Read    PendingSweeps unary(wallet_kit::sweeps) "GET /v2/wallet/sweeps/pending";
         Read    EstimateFee unary(wallet_kit::estimate_fee) "GET /v2/wallet/estimatefee/{conf_target}";
         Invoice LabelTransaction unary(wallet_kit::label) "POST /v2/wallet/tx/label";

@@ -1,5 +1,7 @@
 //! The wallet's fee rates, bumps, labels, accounts and sweeps.
 
+use std::collections::HashMap;
+
 use holdfast_client::{orders::terms, v1};
 use holdfast_proto::node::count;
 use tonic::Status;
@@ -110,6 +112,36 @@ pub async fn accounts(
         (request.name.is_empty() || request.name == it.name) && [0, it.address_type].contains(&request.address_type)
     };
     Ok(walletrpc::ListAccountsResponse { accounts: all.into_iter().flatten().filter(is_wanted).collect() })
+}
+
+pub async fn addresses(
+    call: Call,
+    request: walletrpc::ListAddressesRequest,
+) -> Result<walletrpc::ListAddressesResponse, Status> {
+    refuse(&[("account_name", !["", "default"].contains(&request.account_name.as_str()))])?;
+    let asked = v1::ListAddressesRequest { include_change: true, ..Default::default() };
+    let all: Vec<v1::WalletAddress> = ask_all!(call, list_addresses, addresses, asked).await?;
+    let coins: Vec<v1::Utxo> = ask_all!(call, list_utxos, utxos, v1::ListUtxosRequest::default()).await?;
+    let mut balances = HashMap::<String, i64>::new();
+    for coin in coins {
+        *balances.entry(coin.address).or_default() += coin.amount_sat;
+    }
+    let property = |it: &v1::WalletAddress| walletrpc::AddressProperty {
+        address: it.address.clone(),
+        is_internal: it.change,
+        balance: balances.get(&it.address).copied().unwrap_or(0),
+    };
+    let accounts =
+        [AddressType::WitnessPubkeyHash, AddressType::TaprootPubkey].map(|kind| walletrpc::AccountWithAddresses {
+            name: "default".into(),
+            address_type: kind.into(),
+            addresses: all
+                .iter()
+                .filter(|it| it.taproot == (kind == AddressType::TaprootPubkey))
+                .map(property)
+                .collect(),
+        });
+    Ok(walletrpc::ListAddressesResponse { account_with_addresses: accounts.into() })
 }
 
 /// Of a descriptor such as `wpkh([fingerprint/path]key/0/*)`.

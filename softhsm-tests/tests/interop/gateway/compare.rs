@@ -13,7 +13,7 @@ const EQUAL: &str = "failure.code failure_source_index \
 /// The gateway does not know these, and leaves them empty.
 const UNKNOWN: &str = "lifetime uptime num_updates dust_limit_sat max_accepted_htlcs \
     remote_constraints.csv_delay total_satoshis_received total_satoshis_sent attempt_id hops.chan_capacity hops.chan_id \
-    hops.expiry hops.mpp_record total_time_lock htlcs.chan_id htlc_index funding_expiry_blocks bytes_recv \
+    hops.expiry total_time_lock htlcs.chan_id htlc_index funding_expiry_blocks bytes_recv \
     bytes_sent ping_time flap_count last_flap_ns sat_recv sat_sent";
 /// These depend on the node's settings, on its part in the channel, or on chance.
 const OWN: &str = "uris initiator inbound output_index fee_per_mil fee_rate address_type";
