@@ -235,7 +235,7 @@ impl Call {
     }
 
     /// One token's pace must not hold up the others.
-    fn for_all(&self) -> Self {
+    pub fn for_all(&self) -> Self {
         Self { token: Arc::new(Token::nobody()), ..self.quickly() }
     }
 }

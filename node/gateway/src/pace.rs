@@ -22,31 +22,36 @@ const SAVED: Duration = Duration::from_secs(20);
 /// A longer call has most likely waited for a leader.
 const LONGEST: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(30);
-/// These find rows by their keys, and streams make them for each event.
+/// These find rows by their keys, and streams make them for each event. So they only wait for each other.
 const CHEAP: [&str; 3] = ["GetPayment", "GetInvoice", "FilterOwned"];
 
-/// By token id: when it will have paid for its calls so far. Only the key makes ids, so strangers cannot fill it.
+/// By token id and cheapness: when it will have paid for its calls so far. Strangers cannot make ids.
 #[derive(Default)]
-pub struct Pace(Mutex<HashMap<String, Arc<sync::Mutex<Instant>>>>);
+pub struct Pace(Mutex<HashMap<(String, bool), Paid>>);
+
+type Paid = Arc<sync::Mutex<Instant>>;
 
 impl Pace {
     /// Waits until the token may make this call. `None` if it needs no turn.
     pub async fn turn(&self, token: &Token, method: &str) -> Result<Option<Turn>, Status> {
-        if token.role != OperatorRole::Read || CHEAP.contains(&method) {
+        if token.role != OperatorRole::Read {
             return Ok(None);
         }
+        if CHEAP.contains(&method) {
+            return Ok(Some(Turn { paid: self.of(&token.id, true).lock_owned().await, began: Instant::now() }));
+        }
         let busy = |_| Status::resource_exhausted("this token's calls keep the node busy: make fewer at a time");
-        let paid = timeout(PATIENCE, self.of(&token.id).lock_owned()).await.map_err(busy)?;
+        let paid = timeout(PATIENCE, self.of(&token.id, false).lock_owned()).await.map_err(busy)?;
         if let Some(debt) = paid.checked_duration_since(Instant::now() + SAVED) {
             sleep(debt).await;
         }
         Ok(Some(Turn { paid, began: Instant::now() }))
     }
 
-    fn of(&self, id: &str) -> Arc<sync::Mutex<Instant>> {
+    fn of(&self, id: &str, is_cheap: bool) -> Paid {
         // Each change is a single insert.
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.entry(id.to_owned()).or_insert_with(|| Arc::new(Instant::now().into())).clone()
+        all.entry((id.to_owned(), is_cheap)).or_insert_with(|| Arc::new(Instant::now().into())).clone()
     }
 }
 

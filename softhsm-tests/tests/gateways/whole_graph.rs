@@ -1,4 +1,4 @@
-//! `DescribeGraph` for a graph of the main network's size.
+//! `DescribeGraph` for a graph of the main network's size, and other reads, beside payments.
 
 #[allow(dead_code)]
 #[path = "../../../deploy/local/src/bin/holdfast-bench/aged/graph.rs"]
@@ -49,14 +49,6 @@ async fn four_readers_leave_the_gateway_small_and_payments_moving() -> Result<()
         println!("read {} MB; the gateway: {:?}", answer.len() / 1_000_000, Used::by(gateway.process())?);
         anyhow::Ok(answer)
     };
-    // On a slow machine, a reader's turn may not come within the gateway's patience.
-    let read = async |is_grpc: bool| match read(is_grpc).await {
-        Err(error) => {
-            println!("asking again after {error}");
-            read(is_grpc).await
-        }
-        answer => answer,
-    };
     let pay_while = async |goes_on: &dyn Fn(usize) -> bool| {
         let mut times = Vec::new();
         while goes_on(times.len()) {
@@ -64,7 +56,7 @@ async fn four_readers_leave_the_gateway_small_and_payments_moving() -> Result<()
             let began = Instant::now();
             assert_eq!(payer.ok("POST /v2/router/send", request).await?["result"]["status"], "SUCCEEDED");
             times.push(began.elapsed());
-            tokio::time::sleep(5 * began.elapsed()).await;
+            tokio::time::sleep(began.elapsed()).await;
         }
         times.sort();
         anyhow::Ok([times[times.len() / 2], times[times.len() - 1]])
@@ -80,6 +72,31 @@ async fn four_readers_leave_the_gateway_small_and_payments_moving() -> Result<()
         // The end of each channel's funding output.
         assert!(memchr::memmem::find_iter(&answer, b"00000000:0").count() >= CHANNELS as usize);
     }
-    assert!(peak_mb < 300 && beside[1] < took / 4);
+
+    let (reader, calls) = (Rest::of(&gateway)?.bearer(&token), Cell::new(0));
+    let lookup = format!("/v1/invoice/{}", scene.invoice(1000, "").await?.payment_hash);
+    let paths = [
+        "/holdfast/v1/ledger/check",
+        "/holdfast/v1/graph?page_size=1000",
+        "/v1/channels",
+        "/v1/balance/blockchain",
+        &lookup,
+    ];
+    let flood = try_join_all(paths.iter().cycle().take(20).map(|path| repeat(&reader, path, &calls)));
+    let flooded = tokio::select! {
+        Err(error) = flood => return Err(error),
+        times = async { pay_while(&|paid: usize| paid < 30).await } => times?,
+    };
+    println!("beside {} other reads, 20 at a time: {flooded:.0?}", calls.get());
+    // All programs share this machine's cores.
+    assert!(peak_mb < 300 && beside[1] < took / 4 && beside[0].max(flooded[0]) < 3 * alone[0]);
     Ok(())
+}
+
+async fn repeat(reader: &Rest, path: &str, calls: &Cell<u32>) -> Result<()> {
+    loop {
+        let (status, answer) = reader.call(&format!("GET {path}"), json!(null)).await?;
+        anyhow::ensure!([200, 429].contains(&status), "{path}: {answer}");
+        calls.set(calls.get() + 1);
+    }
 }

@@ -1,10 +1,18 @@
 //! The public network.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use holdfast_client::v1;
 use holdfast_proto::scid;
 use prost::Message;
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
 use tonic::{Code, Status};
 
 use super::{
@@ -17,35 +25,80 @@ use crate::{
     methods::Answers,
 };
 
-/// Encodes page by page, because the whole graph is many times larger as a message. Protobuf joins the lists.
+/// The last reading of the graph, which all clients share. Their number then does not matter to the leader.
+static SHARED: Mutex<Option<Arc<Reading>>> = Mutex::const_new(None);
+/// A reading is kept this many times as long as it took, up to [`OLDEST`].
+const KEPT: u32 = 5;
+const OLDEST: Duration = Duration::from_secs(60);
+/// After a page, the leader rests as long as it has worked. A slower page has most likely waited for something else.
+const LONGEST_REST: Duration = Duration::from_millis(50);
+
 pub async fn describe(call: Call, request: lnrpc::ChannelGraphRequest, answers: Answers) -> Result<(), Status> {
     refuse(&[("include_auth_proof", request.include_auth_proof)])?;
     let us = hex::encode(call.gateway.node.node_id().await?);
-    let ours = call.channels(false).await?.into_iter().map(|it| (chan_id(&it.short_channel_id), it));
-    let mut ours: BTreeMap<_, _> =
-        ours.filter(|(id, channel)| *id != 0 && (channel.announced || request.include_unannounced)).collect();
-    let mut unlisted: BTreeSet<_> = ours.values().map(|it| it.counterparty.clone()).chain([us.clone()]).collect();
-    let (mut asked, mut encoded) = (v1::DescribeGraphRequest { page_size: 1000, ..Default::default() }, Vec::new());
-    loop {
-        let page = ask!(call, describe_graph, asked.clone()).await?;
-        page.nodes.iter().for_each(|node| _ = unlisted.remove(&node.node_id));
-        let edges = page.channels.into_iter().map(|public| match ours.remove(&chan_id(&public.short_channel_id)) {
-            Some(own) => own_edge(own, Some(public), &us),
-            None => edge(public),
-        });
-        let nodes = page.nodes.into_iter().map(vertex).collect();
-        encoded.extend(lnrpc::ChannelGraph { nodes, edges: edges.collect() }.encode_to_vec());
-        if page.next_page_token.is_empty() {
-            break;
+    // In a task, or a client that hangs up would leave nothing for the next one.
+    let reading = tokio::spawn(Reading::shared(call.for_all(), us.clone())).await;
+    let reading = reading.map_err(|error| Status::internal(error.to_string()))??;
+    let (mut announced, mut ends, mut edges) = (reading.ours.clone(), BTreeSet::from([us.clone()]), Vec::new());
+    for own in call.channels(false).await? {
+        let public = announced.remove(&own.short_channel_id);
+        if public.is_some() || request.include_unannounced && !own.short_channel_id.is_empty() {
+            ends.insert(own.counterparty.clone());
+            edges.push(own_edge(own, public, &us));
         }
-        asked.page_token = page.next_page_token;
     }
-    let nodes = unlisted.into_iter().map(|node_id| vertex(v1::GraphNode { node_id, ..Default::default() })).collect();
-    let edges = ours.into_values().filter(|_| request.include_unannounced);
-    let edges = edges.map(|own| own_edge(own, None, &us)).collect();
-    encoded.extend(lnrpc::ChannelGraph { nodes, edges }.encode_to_vec());
-    answers.send_encoded(encoded.into()).await;
+    edges.extend(announced.into_values().map(edge));
+    let unlisted = ends.into_iter().filter(|id| !reading.nodes.contains(id));
+    let nodes = unlisted.map(|node_id| vertex(v1::GraphNode { node_id, ..Default::default() })).collect();
+    let own = lnrpc::ChannelGraph { nodes, edges }.encode_to_vec();
+    let whole: Vec<&[u8]> = reading.pages.iter().chain([&own]).map(Vec::as_slice).collect();
+    answers.send_encoded(whole.concat().into()).await;
     Ok(())
+}
+
+struct Reading {
+    /// Without our channels. They are encoded, because a message is many times larger. Protobuf joins their lists.
+    pages: Vec<Vec<u8>>,
+    nodes: HashSet<String>,
+    /// By short channel id.
+    ours: BTreeMap<String, v1::GraphChannel>,
+    expires: Instant,
+}
+
+impl Reading {
+    async fn shared(call: Call, us: String) -> Result<Arc<Self>, Status> {
+        let mut shared = SHARED.lock().await;
+        let kept = shared.take().filter(|reading| Instant::now() < reading.expires);
+        let reading = match kept {
+            Some(reading) => reading,
+            None => Arc::new(Self::read(&call, &us).await?),
+        };
+        Ok(shared.insert(reading).clone())
+    }
+
+    async fn read(call: &Call, us: &str) -> Result<Self, Status> {
+        let (began, mut pages, mut nodes, mut ours) = (Instant::now(), Vec::new(), HashSet::new(), BTreeMap::new());
+        let mut request = v1::DescribeGraphRequest { page_size: 1000, ..Default::default() };
+        loop {
+            let asked = Instant::now();
+            let mut page = ask!(call, describe_graph, request.clone()).await?;
+            let rest = sleep(asked.elapsed().min(LONGEST_REST));
+            nodes.extend(page.nodes.iter().map(|node| node.node_id.clone()));
+            let own = page.channels.extract_if(.., |it| it.node_1 == us || it.node_2 == us);
+            ours.extend(own.map(|it| (it.short_channel_id.clone(), it)));
+            let edges = page.channels.into_iter().map(edge).collect();
+            pages.push(
+                lnrpc::ChannelGraph { nodes: page.nodes.into_iter().map(vertex).collect(), edges }.encode_to_vec(),
+            );
+            if page.next_page_token.is_empty() {
+                // A single page costs no more than other calls.
+                let kept = if pages.len() == 1 { Duration::ZERO } else { OLDEST.min(began.elapsed() * KEPT) };
+                return Ok(Self { pages, nodes, ours, expires: Instant::now() + kept });
+            }
+            request.page_token = page.next_page_token;
+            rest.await;
+        }
+    }
 }
 
 pub async fn network(call: Call, _: lnrpc::NetworkInfoRequest) -> Result<lnrpc::NetworkInfo, Status> {

@@ -59,7 +59,10 @@ async fn with_first_frame(method: &Method, response: Response<tonic::body::Body>
             head.headers.extend(frame.into_trailers().unwrap_or_default());
             Body::empty()
         }
-        Ok(Some(frame)) => Body::new(StreamBody::new(stream::iter([frame]).chain(BodyStream::new(body)))),
+        Ok(Some(frame)) => {
+            let body = Body::new(StreamBody::new(stream::iter([frame]).chain(BodyStream::new(body))));
+            if method.is_graph() { super::graph::with_deadline(body) } else { body }
+        }
         Ok(None) => Body::empty(),
         Err(_) => Body::new(body),
     };

@@ -75,7 +75,7 @@ pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response
                 pieces.into_iter().collect::<Result<Vec<_>, _>>().map(|pieces| pieces.concat())
             }
         });
-        return response(StatusCode::OK, JSON, Body::from_stream(chunks));
+        return response(StatusCode::OK, JSON, super::graph::with_deadline(Body::from_stream(chunks)));
     }
     if !method.descriptor.is_server_streaming() {
         let mut text = Vec::new();

@@ -50,13 +50,12 @@ pub fn describe(
         Err(_) => return Err(Error::misuse("page_size", "must not be negative")),
     };
 
-    let wanted = |id: &NodeId| only.is_none_or(|only| only == *id);
-    let node_ids = match after {
-        Cursor::Start => smallest(graph.nodes().unordered_keys().copied().filter(wanted), room + 1),
-        Cursor::Node(last) => {
-            smallest(graph.nodes().unordered_keys().copied().filter(wanted).filter(|id| *id > last), room + 1)
-        }
-        Cursor::Channel(_) => Vec::new(),
+    let all = || graph.nodes().unordered_keys();
+    let node_ids = match (after, only.as_ref()) {
+        (Cursor::Start, Some(only)) => vec![only],
+        (Cursor::Start, None) => smallest(all(), room + 1),
+        (Cursor::Node(last), None) => smallest(all().filter(|id| **id > last), room + 1),
+        _ => Vec::new(),
     };
     let from = match after {
         Cursor::Channel(last) => Some(last),
@@ -72,7 +71,7 @@ pub fn describe(
     };
 
     let more = node_ids.len() + scids.len() > room;
-    let nodes: Vec<_> = node_ids.into_iter().take(room).collect();
+    let nodes: Vec<_> = node_ids.into_iter().take(room).copied().collect();
     let channels: Vec<_> = scids.into_iter().take(room - nodes.len()).collect();
     let last = match (channels.last(), nodes.last()) {
         (Some(scid), _) => Cursor::Channel(*scid),
