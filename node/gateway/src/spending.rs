@@ -207,7 +207,10 @@ impl Call {
         let (capacity_sat, push_msat) =
             (amount("capacity_sat", request.capacity_sat)?, amount("push_msat", request.push_msat)?);
         self.sign_terms(
-            terms::open(capacity_sat, push_msat, from.ordered(request.fee_rate_sat_per_vb)),
+            terms::once(
+                &request.idempotency_key,
+                terms::open(capacity_sat, push_msat, from.ordered(request.fee_rate_sat_per_vb)),
+            ),
             &mut request.order,
         )
         .await

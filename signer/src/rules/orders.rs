@@ -195,6 +195,16 @@ impl Purpose {
         self.share_of(&format!("amount {msat}"))
     }
 
+    /// The sum that this payee has got while an idempotency key for them was remembered.
+    pub fn total(&self) -> Self {
+        self.share_of("total paid")
+    }
+
+    /// One more than [`Self::total`] when the first order with this id came. A loss of records leaves zero.
+    pub fn keyed(&self, id: &[u8]) -> Self {
+        Self::of(b"keyed", &[&self.0.0[..], id].concat())
+    }
+
     /// The order itself, so that nobody can replay it.
     pub fn order(order: &[u8]) -> Self {
         Self::of(b"order", order)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bitcoin::hashes::{Hash, sha256};
+use holdfast_orders::terms;
 use holdfast_proto::{
     Message,
     error::Error,
@@ -11,7 +12,10 @@ use holdfast_proto::{
     tls::Credentials,
 };
 
-use super::script::{Thief, hash_of, stopped_by};
+use super::{
+    quorum::{Treasury, payout},
+    script::{Thief, hash_of, stopped_by},
+};
 
 fn with_channel() -> (Thief, usize) {
     let mut thief = Thief::new(1_000);
@@ -116,6 +120,30 @@ fn he_collects_the_orders_of_a_repeated_request() {
     assert!(is_covered(50_000) && !is_covered(100_000));
     order("second", 600);
     assert!(is_covered(100_000));
+}
+
+#[test]
+fn he_spends_a_payout_and_has_it_repeated_with_another_fee_or_days_later() {
+    let mut it = Treasury::new(0);
+    let repeat = |it: &Treasury, key: &str, onchain_fee_sat| {
+        it.show(&it.order("gateway", terms::once(key, v1::Order { onchain_fee_sat, ..payout(5000) }))).unwrap();
+    };
+    // The wallet is empty for days, so the first order expires unused.
+    repeat(&it, "first", 0);
+    it.world.move_clock(72);
+    repeat(&it, "first", 0);
+    repeat(&it, "first", 100);
+    it.withdraw(3000).unwrap();
+    repeat(&it, "first", 200);
+    it.withdraw(2000).unwrap();
+    for days in [0, 3, 89] {
+        it.world.move_clock(24 * days);
+        it.world.restart();
+        repeat(&it, "first", 300);
+        stopped_by("onchain-outputs", it.withdraw(1000));
+    }
+    repeat(&it, "second", 0);
+    it.withdraw(5000).unwrap();
 }
 
 #[test]

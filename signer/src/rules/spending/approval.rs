@@ -6,6 +6,7 @@ use super::{
     books::Books,
     budget::{check_allowance, draw, note, noted_msat, take_allowance, valid_order},
     forward::check_own_payment,
+    repeats,
     settle::offered_msat,
 };
 use crate::rules::{
@@ -65,6 +66,8 @@ pub struct SignedOrder {
     /// The hash, if it orders a payment.
     pub payment: Option<Digest>,
     pub is_payout: bool,
+    /// Identifies its idempotency key, if it pays an address or an offer under one.
+    pub key: Option<Purpose>,
     pub msat: u64,
     /// The part of the amount that may go to fees, if it orders a payment to an offer.
     pub fee_limit_msat: Option<u64>,
@@ -103,12 +106,17 @@ impl SignedOrder {
         self.payment.is_some() || noted_msat(books, &self.purpose.with_amount(self.msat)) > 0
     }
 
+    /// The part of the amount that is certainly unpaid, if its key has had an order before.
+    fn owed_msat(&self, books: &dyn Books) -> Option<u64> {
+        Some(self.msat.saturating_sub(repeats::paid_msat(books, &self.purpose, &self.key?)?))
+    }
+
     /// An order counts in full, because a hijacked replica could use it after its payment has failed.
-    fn charge_its_operator(&self, books: &mut dyn Books) -> Result<(), Refusal> {
+    fn charge_its_operator(&self, books: &mut dyn Books, msat: u64) -> Result<(), Refusal> {
         let Some(limit_sat) = self.daily_limit_sat else { return Ok(()) };
         let today = Purpose::ordered_by(&self.by.name, day(books.now_ms()));
         let left_msat = limit_sat.saturating_mul(1000).saturating_sub(noted_msat(books, &today));
-        let msat = self.msat.saturating_add(self.onchain_fee_msat);
+        let msat = msat.saturating_add(self.onchain_fee_msat);
         if msat > left_msat {
             let (name, sat, left_sat) = (&self.by.name, msat.div_ceil(1000), left_msat / 1000);
             return Rule::Order.refuse(format!(
@@ -126,7 +134,13 @@ impl SignedOrder {
             return Ok(());
         }
         check_expiry(books, *expires_ms)?;
-        self.charge_its_operator(books)?;
+        let owed_msat = self.owed_msat(books);
+        let added_msat = owed_msat.map_or(*msat, |msat| msat.saturating_sub(noted_msat(books, purpose)));
+        self.charge_its_operator(books, added_msat)?;
+        if let Some(key) = self.key {
+            repeats::remember(books, purpose, key);
+        }
+        let msat = &owed_msat.unwrap_or(*msat);
         let until_ms = expires_ms + DAY_MS;
         books.set_order(*itself, Some(Order { left_msat: 0, until_ms, kind: Kind::Ordered }));
         if let Some(hash) = payment {
@@ -137,16 +151,16 @@ impl SignedOrder {
         let raised = own.map_or(*purpose, |hash| Purpose::rebalance(&hash));
         // The replica may call a payment failed, so that it is ordered again. Its payee must not get both orders.
         match valid_order(books, &raised).filter(|_| self.may_be_repeated(books)) {
+            // An order for nothing, such as an open without a push, must not prolong an earlier one.
+            _ if *msat == 0 => {}
             Some(Order { kind: Kind::Income, .. }) => {}
             Some(Order { kind: Kind::Ordered, left_msat, .. }) => {
                 add(books, raised, msat.saturating_sub(left_msat), until_ms)
             }
-            // An open or a bump that pushes nothing must not prolong an earlier order for a push.
-            _ if *msat == 0 => {}
-            _ => add(books, raised, *msat, until_ms),
+            _ => add(books, raised, added_msat, until_ms),
         }
         attribute(books, raised, &by.to_string(), *msat);
-        if self.is_payout {
+        if self.is_payout && *msat > 0 {
             books
                 .set_order(purpose.with_amount(*msat), Some(Order { left_msat: *msat, until_ms, kind: Kind::Ordered }));
         }
@@ -160,7 +174,8 @@ impl SignedOrder {
             }
         }
         if let Some(msat) = fee_limit_msat {
-            add(books, Purpose::fee_limit(purpose), *msat, until_ms);
+            let known_msat = owed_msat.map_or(0, |_| noted_msat(books, &Purpose::fee_limit(purpose)));
+            add(books, Purpose::fee_limit(purpose), msat.saturating_sub(known_msat), until_ms);
         }
         Ok(())
     }
@@ -210,6 +225,7 @@ impl OfferInvoice {
             return Rule::Order.refuse("the invoice for the offer has expired: pay again to request a new one");
         };
         books.set_order(self.offer, Some(Order { left_msat: order.left_msat - msat, ..order }));
+        repeats::count_payment(books, &self.offer, msat);
         draw(books, Purpose::fee_limit(&self.offer), msat.saturating_sub(own_msat));
         add(books, Purpose::payment(hash), msat, order.until_ms);
         attribute(books, Purpose::payment(hash), ANY_OPERATOR, msat);

@@ -12,6 +12,7 @@ pub mod external;
 pub mod fees;
 pub mod forward;
 pub mod outputs;
+mod repeats;
 pub mod settle;
 
 pub use self::books::Books;

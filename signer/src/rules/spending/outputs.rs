@@ -6,6 +6,7 @@ use bitcoin::{Address, Network, OutPoint, Script, Transaction, TxOut};
 use super::{
     books::Books,
     budget::{REPLACEABLE_MS, draw, note, noted_msat, take_allowance, use_pass, valid_order},
+    repeats,
 };
 use crate::rules::{Refusal, Rule, RulesConfig, bound, orders::Purpose, pass::Pass};
 
@@ -86,6 +87,7 @@ pub fn pay(
     let payout = Purpose::payout(script);
     let ordered_msat = draw(books, payout, more_msat);
     draw(books, payout.with_amount(more_msat), more_msat);
+    repeats::count_payment(books, &payout, more_msat);
     take_allowance(books, more_msat - ordered_msat).or_else(|shortfall| {
         let why = format!("the payment to {} {shortfall}", payee(script, network));
         Pass { purpose: payout, msat: more_msat }.refuse(Rule::OnchainOutputs, why)

@@ -148,6 +148,8 @@ impl SignerCore {
             None => return Err(Error::misuse("order.what", "is missing")),
         };
         let (itself, expires_ms) = (Purpose::order(&identity(signed)), order.expires.saturating_mul(1000));
+        // Only an order with an idempotency key is known by less than all its bytes.
+        let has_key = (is_payout || fee_limit_msat.is_some()) && identity(signed) != signed.order;
         let daily_limit_sat = self.daily_orders_sat.get(&by.name).copied();
         let [funding_sat, fee_sat] =
             self.rules.max_daily_loss_sat.map_or([0; 2], |_| [order.funding_sat, order.onchain_fee_sat]);
@@ -160,6 +162,7 @@ impl SignerCore {
             name,
             payment,
             is_payout,
+            key: has_key.then(|| purpose.keyed(&order.id)),
             msat,
             fee_limit_msat,
             expires_ms,

@@ -1,0 +1,30 @@
+//! An idempotency key pays an address or an offer once, whatever fee and expiry each repetition orders.
+//!
+//! A transaction does not name its order. So all that the payee has got since the key's first order counts against the key.
+
+use super::{
+    books::Books,
+    budget::{note, noted_msat, valid_order},
+};
+use crate::rules::orders::Purpose;
+
+/// Since the key's last order. Signers hold all notes in memory, so they cannot keep them for ever.
+const REMEMBERED_MS: u64 = 90 * 24 * 3600 * 1000;
+
+/// The most that the key may have paid. `None` if it is new.
+pub fn paid_msat(books: &dyn Books, payee: &Purpose, key: &Purpose) -> Option<u64> {
+    let before_msat = valid_order(books, key)?.left_msat.checked_sub(1);
+    Some(before_msat.and_then(|msat| noted_msat(books, &payee.total()).checked_sub(msat)).unwrap_or(u64::MAX))
+}
+
+pub fn remember(books: &mut dyn Books, payee: &Purpose, key: Purpose) {
+    let mark = valid_order(books, &key).map_or(noted_msat(books, &payee.total()).saturating_add(1), |it| it.left_msat);
+    note(books, key, mark, REMEMBERED_MS);
+    note(books, payee.total(), 0, REMEMBERED_MS);
+}
+
+pub fn count_payment(books: &mut dyn Books, payee: &Purpose, msat: u64) {
+    if let Some(total) = valid_order(books, &payee.total()) {
+        note(books, payee.total(), total.left_msat.saturating_add(msat), 0);
+    }
+}
