@@ -120,6 +120,7 @@ impl Method {
         } else {
             Patience::Limited
         };
+        ticket.await_body();
         let call = Call { gateway: gateway.clone(), token: Arc::new(token), patience, arrival, ticket };
         Ok(Admitted { method: self, call, open, turn: self.turn().await? })
     }
@@ -137,6 +138,7 @@ impl Admitted {
     /// The handler has a task of its own. Otherwise, a client that stops reading would freeze it with a lock in its hand.
     pub fn run(self, request: Bytes) -> BoxStream<'static, Result<Bytes, Status>> {
         let Self { method, call, open, turn } = self;
+        call.ticket.note_body();
         let (sender, mut receiver) = mpsc::channel(1);
         let mut task = JoinSet::new();
         task.spawn(async move {

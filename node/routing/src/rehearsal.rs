@@ -38,7 +38,7 @@ impl Rehearsal {
         // Inside a blinded path, success and failure look the same.
         let Payee::Clear { node_id, route_hints, .. } = &query.params.payment_params.payee else { return Vec::new() };
         // Once probes have failed, real parts at the last moment would most likely get stuck.
-        let is_late = !self.has_begun && time.left < PATIENCE;
+        let is_late = time.left.is_zero() || (!self.has_begun && time.left < PATIENCE);
         if parts.len() < 2 || *node_id == query.payer || self.is_given_up || is_late {
             return Vec::new();
         }

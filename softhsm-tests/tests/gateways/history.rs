@@ -75,6 +75,7 @@ async fn p2_a_client_that_refunds_what_is_failed_or_unknown_loses_nothing() -> R
     tracking::budget_is(&scene, &Rest::of(&gateways[0])?.bearer(&run.tokens[0]), left_msat, first_day).await?;
 
     inquiries::a_reader_stops_no_call(&scene, &gateways).await?;
+    inquiries::a_request_without_a_body_stalls_no_reader(&scene, &gateways[0]).await?;
     inquiries::a_pushed_failure_is_final(&scene, &gateways[0]).await?;
     tracking::a_repetition_gets_the_first_outcome(&scene, &gateways).await?;
     tracking::a_refusal_is_a_failure_and_stops_no_later_call(&scene, &gateways).await

@@ -14,6 +14,8 @@ use holdfast_softhsm_tests::{
     rest::{Rest, text},
     tls::self_signed,
 };
+use http_body_util::StreamBody;
+use hyper::body::{Bytes, Frame};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -109,7 +111,43 @@ pub async fn a_pushed_failure_is_final(scene: &Scene, taker: &Gateway) -> Result
     };
     let ((_, retried), ()) = tokio::try_join!(send(&delayed, 0), listen)?;
     assert!(retried.to_string().contains("rule denied"), "{retried}");
+
+    teller.process().freeze()?;
+    let invoice = alice.invoice(1000, "under two labels").await?;
+    for (label, blocks, status) in [("first", 1, "FAILED"), ("second", 1000, "SUCCEEDED")] {
+        let request = json!({ "invoice": invoice, "label": label, "route": { "max_cltv_delta": blocks } });
+        let payment = payer.ok("POST /holdfast/v1/payments/invoice", request).await?;
+        assert!(text(&payment["status"]).ends_with(status), "{payment}");
+    }
+    teller.process().thaw()?;
+    let first = async || {
+        let mut payments = hooked.lock().unwrap().clone().into_iter().map(|event| event["data"]["payment"].clone());
+        let first = payments.find(|it| it["label"] == "first" && text(&it["status"]).ends_with("FAILED"));
+        first.map(Probe::Ready).context("no failure")
+    };
+    let first = scene.wait_for("the first label's failure", PROMPT, first).await?.to_string();
+    assert!(!first.contains(&hash(&invoice).to_string()) && !first.contains(&invoice), "{first}");
     Ok(())
+}
+
+/// The body comes only after readers have their answers, and then it is too late.
+pub async fn a_request_without_a_body_stalls_no_reader(scene: &Scene, gateway: &Gateway) -> Result<()> {
+    let (rest, invoice) = (Rest::with_role(gateway, "spend", &[])?, scene.alice().invoice(1000, "slow").await?);
+    let (sender, frames) = futures::channel::mpsc::unbounded::<std::io::Result<Frame<Bytes>>>();
+    let request = rest.request("POST /v2/router/send")?.body(reqwest::Body::wrap(StreamBody::new(frames)));
+    let read = async {
+        // Several times, so that the request's head has arrived before the last.
+        for _ in 0..8 {
+            assert!(!Inquiry::Track.is_paid(&rest, &invoice).await?);
+        }
+        sender.unbounded_send(Ok(Frame::data(json!({ "payment_request": invoice }).to_string().into())))?;
+        sender.close_channel();
+        anyhow::Ok(())
+    };
+    let (answer, read) = tokio::join!(request.send(), read);
+    let answer = answer?.text().await?;
+    assert!(answer.contains("rule denied"), "{answer}");
+    read
 }
 
 /// The hash of a payment that has failed.

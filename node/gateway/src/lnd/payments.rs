@@ -1,6 +1,6 @@
 //! Shows and follows outbound payments.
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use holdfast_client::v1::{self, PaymentDirection, PaymentDirection::Outbound, PaymentStatus, event::Subject};
 use tonic::{Code, Status};
 
@@ -17,7 +17,7 @@ use crate::{
     feed::{Entry, Subscription},
     gateway::{Call, ask},
     methods::Answers,
-    submit::Failures,
+    submit::bursts,
 };
 
 pub async fn find(call: &Call, payment_id: String, direction: PaymentDirection) -> Result<Option<v1::Payment>, Status> {
@@ -77,17 +77,26 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
 pub async fn track_all(call: Call, request: routerrpc::TrackPaymentsRequest, answers: Answers) -> Result<(), Status> {
     let mut events = call.gateway.feed.subscribe().await?;
     loop {
-        let mut failures = Failures::new(&call.gateway);
-        for entry in call.visible(events.next().await?).await? {
-            let Some(then) = about(&entry, Outbound) else { continue };
-            let is_wanted = match then.status() {
-                PaymentStatus::Pending => !request.no_inflight_updates,
-                // One that failed at once has two events.
-                _ => entry.event.kind() != v1::EventKind::PaymentCreated,
-            };
-            if is_wanted && failures.retry_of(then).await.is_none() {
-                let v1::Payment { invoice, parts, .. } = whole(&call, &entry).await?.clone();
-                answers.send(&payment(&v1::Payment { invoice, parts, ..then.clone() }, None)).await;
+        let entries = call.visible(events.next().await?).await?;
+        for burst in bursts(&entries) {
+            let (mut updates, mut retries) = (Vec::new(), Vec::new());
+            for entry in burst {
+                let Some(then) = about(entry, Outbound) else { continue };
+                let is_wanted = match then.status() {
+                    PaymentStatus::Pending => !request.no_inflight_updates,
+                    // One that failed at once has two events.
+                    _ => entry.event.kind() != v1::EventKind::PaymentCreated,
+                };
+                if is_wanted {
+                    let v1::Payment { invoice, parts, .. } = whole(&call, entry).await?.clone();
+                    updates.push(payment(&v1::Payment { invoice, parts, ..then.clone() }, None));
+                    retries.push(call.gateway.retry_of(&entry.event));
+                }
+            }
+            for (retry, update) in join_all(retries).await.into_iter().zip(updates) {
+                if retry.is_none() {
+                    answers.send(&update).await;
+                }
             }
         }
     }

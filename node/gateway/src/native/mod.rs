@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use futures::FutureExt;
+use futures::{FutureExt, future::join_all};
 use holdfast_client::{orders::terms, v1};
 use holdfast_proto::{
     node::{FILE_DESCRIPTOR_SET, ROUTES},
@@ -26,7 +26,7 @@ use crate::{
     methods::{Answers, Api, Handler, Method, streaming, unary},
     receiving::Confirmed,
     spending::RateFrom,
-    submit::{Failures, Spend},
+    submit::{Spend, bursts},
 };
 
 pub const PREFIX: &str = "/holdfast/";
@@ -117,12 +117,14 @@ async fn watch_events(call: Call, request: v1::WatchEventsRequest, answers: Answ
         if told != Some(events.cursor()) {
             answers.send(&v1::WatchEventsResponse { cursor: events.cursor(), event: None }).await;
         }
-        let mut failures = Failures::new(&call.gateway);
-        for entry in call.visible(events.next().await?).await? {
-            let is_wanted = request.topics.is_empty() || request.topics.contains(&entry.event.topic);
-            if is_wanted && !failures.is_outdated(&entry.event).await {
-                let cursor = *told.insert(events.cursor().min(entry.event.sequence));
-                answers.send(&v1::WatchEventsResponse { cursor, event: Some(entry.event.clone()) }).await;
+        let mut entries = call.visible(events.next().await?).await?;
+        entries.retain(|entry| request.topics.is_empty() || request.topics.contains(&entry.event.topic));
+        for burst in bursts(&entries) {
+            let checked = join_all(burst.iter().map(|entry| call.gateway.still_true(&entry.event)));
+            let checked: Vec<_> = checked.await.into_iter().flatten().collect();
+            for event in checked {
+                let cursor = *told.insert(events.cursor().min(event.sequence));
+                answers.send(&v1::WatchEventsResponse { cursor, event: Some(event) }).await;
             }
         }
     }

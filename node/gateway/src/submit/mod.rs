@@ -19,7 +19,7 @@ use holdfast_proto::node::{self, LATE, signed};
 use tonic::{Code, Response, Status};
 
 pub use self::{
-    failures::Failures,
+    failures::bursts,
     parts::{OpenPart, OpenParts},
     roll_call::{Ticket, Tickets},
 };
@@ -116,24 +116,24 @@ impl Call {
     /// Call it before you read what may show a payment as failed, or lack it. This call must not pay afterwards.
     pub async fn fence_payments(&self) -> Result<(), Status> {
         self.ticket.close();
-        self.gateway.fence(Subject::Payments(true)).await
+        self.gateway.fence(Subject::Payments(true)).await.map(drop)
     }
 
     /// Call it before a client gets the list of transactions, in which it may look for a withdrawal that it gave up.
     pub async fn fence_withdrawals(&self) -> Result<(), Status> {
-        self.gateway.fence(Subject::Withdrawals(true)).await
+        self.gateway.fence(Subject::Withdrawals(true)).await.map(drop)
     }
 }
 
 impl Gateway {
-    async fn fence(&self, subject: Subject) -> Result<(), Status> {
+    async fn fence(&self, subject: Subject) -> Result<Option<v1::FenceResponse>, Status> {
         let fence = |mut client: Client| {
             let request = v1::FenceRequest { subject: Some(subject.clone()) };
             async move { client.fence(request).await }
         };
         // No error may read as an answer.
         let answer = self.if_served(Patience::Limited, fence).await;
-        answer.map(drop).map_err(|status| node::status(Error::unavailable(status.message())))
+        answer.map_err(|status| node::status(Error::unavailable(status.message())))
     }
 
     /// `None` if the leader is of release d57b3a5, and lacks the call.

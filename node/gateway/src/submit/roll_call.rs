@@ -5,7 +5,7 @@ use std::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use holdfast_client::v1;
@@ -15,6 +15,8 @@ use tonic::Status;
 use crate::gateway::{Gateway, POLL, new_key};
 
 const LOOK: Duration = Duration::from_millis(25);
+/// Readers wait this long for the body of a request. Their denial stops a slower one.
+const BODY_WITHIN: Duration = Duration::from_millis(500);
 
 /// The open calls that pay, and those that withdraw.
 #[derive(Default)]
@@ -25,10 +27,24 @@ pub struct Tickets([Mutex<Vec<Weak<Ticket>>>; 2]);
 pub struct Ticket {
     /// Of a payment that was submitted. Its answer comes long after the leader has accepted it.
     pub(super) key: OnceLock<String>,
+    body_due: OnceLock<Instant>,
+    has_body: AtomicBool,
     is_closed: AtomicBool,
 }
 
 impl Ticket {
+    pub fn await_body(&self) {
+        self.body_due.get_or_init(|| Instant::now() + BODY_WITHIN);
+    }
+
+    pub fn note_body(&self) {
+        self.has_body.store(true, Relaxed);
+    }
+
+    fn is_overdue(&self) -> bool {
+        !self.has_body.load(Relaxed) && self.body_due.get().is_some_and(|due| *due <= Instant::now())
+    }
+
     pub(super) fn close(&self) {
         self.is_closed.store(true, Relaxed);
     }
@@ -56,6 +72,10 @@ fn still_open(ticket: &Weak<Ticket>) -> Option<Arc<Ticket>> {
     ticket.upgrade().filter(|ticket| !ticket.is_closed.load(Relaxed))
 }
 
+fn still_awaited(ticket: &Weak<Ticket>) -> Option<Arc<Ticket>> {
+    still_open(ticket).filter(|ticket| !ticket.is_overdue())
+}
+
 impl Gateway {
     /// Runs until dropped. Fails only if the system has no random numbers.
     pub async fn answer_roll_calls(self: Arc<Self>, withdrawals: bool) -> Result<(), Status> {
@@ -79,10 +99,10 @@ impl Gateway {
     }
 
     async fn decided(&self, tickets: &[Weak<Ticket>]) {
-        while tickets.iter().any(|ticket| still_open(ticket).is_some()) {
+        while tickets.iter().any(|ticket| still_awaited(ticket).is_some()) {
             sleep(LOOK).await;
             for ticket in tickets {
-                let Some(ticket) = still_open(ticket) else { continue };
+                let Some(ticket) = still_awaited(ticket) else { continue };
                 let Some(idempotency_key) = ticket.key.get().cloned() else { break };
                 let request = v1::GetPaymentRequest { idempotency_key, ..Default::default() };
                 if self.node.call(&request, |mut client, q| async move { client.get_payment(q).await }).await.is_err() {

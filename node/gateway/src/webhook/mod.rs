@@ -23,7 +23,6 @@ use crate::{
     config::WebhookConfig,
     gateway::{Gateway, new_key},
     receiving::Confirmed,
-    submit::Failures,
 };
 
 const RENEW: Duration = Duration::from_secs(3);
@@ -115,10 +114,9 @@ impl Webhook {
         delivered: &watch::Sender<Option<i64>>,
     ) -> Result<Infallible, Status> {
         loop {
-            let mut failures = Failures::new(gateway);
             for entry in events.next().await? {
                 if self.topics.is_empty() || self.topics.contains(&entry.event.topic()) {
-                    self.until_accepted(gateway, &entry.event, &mut failures).await;
+                    self.until_accepted(gateway, &entry.event).await;
                 }
                 delivered.send_replace(Some(events.cursor().min(entry.event.sequence)));
             }
@@ -126,10 +124,10 @@ impl Webhook {
         }
     }
 
-    async fn until_accepted(&self, gateway: &Gateway, event: &v1::Event, failures: &mut Failures<'_>) {
+    async fn until_accepted(&self, gateway: &Gateway, event: &v1::Event) {
         let mut pause = FIRST_RETRY;
-        while !failures.is_outdated(event).await
-            && let Err(error) = self.sender.send(event).await
+        while let Some(event) = gateway.still_true(event).await
+            && let Err(error) = self.sender.send(&event).await
         {
             tracing::warn!(webhook = self.name, event = event.sequence, error, "a webhook has not accepted an event");
             let committed = event.commit_time.and_then(|time| SystemTime::try_from(time).ok());

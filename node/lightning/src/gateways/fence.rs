@@ -6,7 +6,11 @@
 //! Safety needs only the second step. Thanks to the first, readers wait for payers, and stop only the calls of a
 //! gateway that has fallen silent.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    time::Duration,
+};
 
 use holdfast_proto::{error::Error, node::v1};
 use tokio::{
@@ -25,6 +29,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Between two fences. Within these bounds, readers cause commits for a tenth of the time.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// A webhook needs a fence for each failure, and must keep up. So each failure lets this many fences skip the pause.
+const CREDIT_PER_FAILURE: u32 = 4;
+const MOST_CREDIT: u32 = 4000;
 
 /// Each has its own fence, so that a withdrawal that waits for a signer holds up no list of payments.
 #[derive(Clone, Copy, PartialEq)]
@@ -38,17 +45,34 @@ pub(super) struct Fence {
     roll: watch::Sender<Roll>,
     /// The last fence that is durable, and when the next may begin. All readers that wait for it share one.
     last: Mutex<(Moment, Option<Instant>)>,
+    credit: AtomicU32,
 }
 
 impl Gateways {
-    pub async fn fence(&self, spending: Spending) -> Result<(), Error> {
+    /// Stops the calls for a payment that has failed.
+    pub fn note_failure(&self, payment_id: [u8; 32]) {
+        self.deny(Subject::Payment(payment_id));
+        let credit = &self.fences[Spending::Payments as usize].credit;
+        credit.fetch_add(CREDIT_PER_FAILURE, Relaxed);
+        credit.fetch_min(MOST_CREDIT, Relaxed);
+    }
+
+    pub async fn fence(&self, spending: Spending, is_for_failure: bool) -> Result<(), Error> {
         let (fence, asked) = (&self.fences[spending as usize], Moment::from(self.now()));
         let whole = async {
-            let mut last = fence.last.lock().await;
-            if last.0 > asked {
-                return Ok(());
-            }
-            sleep_until(last.1.unwrap_or_else(Instant::now)).await;
+            let mut last = loop {
+                let last = fence.last.lock().await;
+                if last.0 > asked {
+                    return Ok(());
+                }
+                let Some(next) = last.1.filter(|next| *next > Instant::now()) else { break last };
+                if is_for_failure && fence.credit.load(Relaxed) > 0 {
+                    fence.credit.fetch_sub(1, Relaxed);
+                    break last;
+                }
+                drop(last);
+                sleep_until(next).await;
+            };
             // In case the reader hangs up.
             last.1 = Some(Instant::now() + LONGEST_PAUSE);
             let at = self.now().into();

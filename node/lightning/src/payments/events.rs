@@ -160,7 +160,10 @@ impl PaymentEvents {
                 if is_probe(&ldk_id, &payment_hash) {
                     let result = if payment_failed_permanently { Ok(()) } else { Err(short_channel_id) };
                     self.probe_results.ended(&ldk_id.0, result);
-                    let Some(probed) = self.accepted.probe_ended(ldk_id).filter(|_| result.is_err()) else { return };
+                    let Some(probed) = self.accepted.probe_ended(ldk_id, result.is_err()).filter(|_| result.is_err())
+                    else {
+                        return;
+                    };
                     payment_id = probed;
                 }
                 let is_share = self.accepted.get(&payment_id).is_some_and(|entry| entry.record.has_share(&ldk_id.0));

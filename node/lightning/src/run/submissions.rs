@@ -61,9 +61,17 @@ impl LightningNode {
         self.restore().admit()?;
         let subject = request.subject.ok_or_else(|| Error::misuse("subject", "is missing"))?;
         let is_on_chain = matches!(subject, Subject::Withdrawals(_));
-        self.gateways.fence(if is_on_chain { Spending::Withdrawals } else { Spending::Payments }).await?;
+        let spending = if is_on_chain { Spending::Withdrawals } else { Spending::Payments };
+        self.gateways.fence(spending, matches!(subject, Subject::PaymentId(_))).await?;
         let row = match subject {
-            Subject::PaymentId(id) => self.payments.outbound_row(parse::hash("payment_id", &id)?).await?,
+            Subject::PaymentId(id) => {
+                let id = parse::hash("payment_id", &id)?;
+                // A retry that came while the fence waited has missed its commit.
+                if self.payments.accepted.get(&id).is_some_and(|retry| retry.commit > self.calls.queue().commits()) {
+                    self.calls.committed().await?;
+                }
+                self.payments.outbound_row(id).await?
+            }
             Subject::IdempotencyKey(key) => self.calls.reader().attempt(&key).await?,
             Subject::Payments(_) | Subject::Withdrawals(_) => None,
         };

@@ -35,7 +35,7 @@ use holdfast_chain::FeeEstimates;
 use holdfast_signer::rules::RulesConfig;
 use lightning::{
     chain::BestBlock,
-    ln::{channel_state::ChannelDetails, msgs::MessageSendEvent, types::ChannelId},
+    ln::{channel_state::ChannelDetails, channelmanager::InterceptId, msgs::MessageSendEvent, types::ChannelId},
     sign::KeysManager,
     types::payment::{PaymentHash, PaymentPreimage},
     util::config::{ChannelHandshakeConfig, UserConfig},
@@ -92,6 +92,10 @@ pub struct World {
     stumbles: bool,
     /// The next HTLC reaches its peer with a damaged onion.
     garbles: bool,
+    /// The HTLCs that a peer holds instead of forwarding them.
+    intercepted: Vec<InterceptId>,
+    /// LDK's ids of our failed probes and further parts.
+    failed_ids: BTreeSet<[u8; 32]>,
     pub channels: BTreeMap<[u8; 32], Channel>,
     /// The capacity and the push of each channel that was asked for, in msat, by its temporary id.
     asked: BTreeMap<[u8; 32], [u64; 2]>,
@@ -248,6 +252,8 @@ impl World {
             payments: vec![],
             stumbles: false,
             garbles: false,
+            intercepted: vec![],
+            failed_ids: BTreeSet::new(),
             channels: BTreeMap::new(),
             asked: BTreeMap::new(),
             avoided: BTreeSet::new(),

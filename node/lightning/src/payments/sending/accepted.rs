@@ -34,7 +34,7 @@ use crate::{
     calls::{backlog::Place, outcomes::Outcomes},
     clock::{since_epoch, unix_now},
     commit::{kv::BufferedKv, queue::CommitQueue},
-    gateways::{Gateways, Subject},
+    gateways::Gateways,
     ldk::{ChannelManager, Router},
     metrics::NodeMetrics,
 };
@@ -113,7 +113,7 @@ pub enum Stage {
         order: String,
     },
     Approved,
-    /// LDK has had it at least once.
+    /// LDK has had it at least once, or a probe for it has failed.
     Begun,
 }
 
@@ -280,9 +280,13 @@ impl Accepted {
     }
 
     /// Returns the payment whose part the probe has tried out, if any.
-    pub fn probe_ended(&self, probe: PaymentId) -> Option<[u8; 32]> {
+    pub fn probe_ended(&self, probe: PaymentId, has_failed: bool) -> Option<[u8; 32]> {
         let id = self.entries().iter().find(|(_, entry)| entry.record.probe == Some(probe.0)).map(|(id, _)| *id)?;
-        self.wake(id, self.get(&id)?);
+        let mut entry = self.get(&id)?;
+        if has_failed {
+            entry.record.stage = Stage::Begun;
+        }
+        self.wake(id, entry);
         Some(id)
     }
 
@@ -299,7 +303,7 @@ impl Accepted {
     pub fn fail_with(&self, id: [u8; 32], hash: Option<[u8; 32]>, reason: FailureReason, error: Option<&Error>) {
         tracing::info!(payment_id = hex::encode(id), reason = reason.word(), "a payment failed");
         self.metrics.failed();
-        self.gateways.deny(Subject::Payment(id));
+        self.gateways.note_failure(id);
         // The store keeps the kind with which the payment began.
         let row = PaymentChange::new(id, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Failed);
         let obstacle = error.and_then(stored_refusal);

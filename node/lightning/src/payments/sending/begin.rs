@@ -259,7 +259,7 @@ impl Payments {
             self.accepted.gateways.deny(Subject::Key(&key.key));
         }
         let Some(hash) = outgoing.row.payment_hash else { return };
-        self.accepted.gateways.deny(Subject::Payment(hash));
+        self.accepted.gateways.note_failure(hash);
         let reason = if matches!(error, Error::Refused { .. }) { FailureReason::Refused } else { FailureReason::Other };
         let (status, failure, obstacle) = (PaymentStatus::Failed, Some(reason.word()), stored_refusal(error));
         self.calls.queue().effect(Effect::Payment(PaymentChange { status, failure, obstacle, ..outgoing.row.clone() }));

@@ -24,7 +24,7 @@ use tokio::{
 use super::{
     accepted::{Entry, Record, Stage},
     job::{Job, NotSent, damaged, payable},
-    probe_results::secret,
+    probe_results::{payment_hash, secret},
 };
 use crate::payments::{Payments, forwarding::forwards::YOUTH};
 
@@ -252,7 +252,7 @@ impl Payments {
         let paths = std::mem::take(&mut entry.probes);
         let probe = entry.record.probe.filter(|_| is_approved && self.may_act() && self.calls.must_sign().is_ok());
         if probe.is_some_and(|probe| self.send_probes(id, PaymentId(probe), paths).is_ok()) {
-            entry.handed_over();
+            entry.place = None;
             self.calls.queue().wake();
             return Next::Wait(LONGEST_PAUSE);
         }
@@ -267,6 +267,11 @@ impl Payments {
         let has_no_room = || self.manager.list_usable_channels().iter().any(|channel| is_full(channel, *amount_msat));
         if (peers == Peers::SomeMayCome && age < budget.timeout.max(YOUTH)) || (age < budget.timeout && has_no_room()) {
             return Next::Wait((age / 4).clamp(LOOK, LONGEST_PAUSE));
+        }
+        // Its probes may hold the money that its first attempt needs.
+        let probe = entry.record.probe.filter(|_| entry.record.stage != Stage::Begun);
+        if probe.is_some_and(|probe| self.offered_msat(payment_hash(&PaymentId(probe)).0) > 0) {
+            return Next::Wait(LONGEST_PAUSE);
         }
         if time.is_patient() && !time.left.is_zero() && self.needs_absent_peer(job) {
             // Other payments must not lack a place meanwhile.

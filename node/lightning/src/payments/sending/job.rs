@@ -171,7 +171,7 @@ impl Payments {
         self.send_parts(ldk_id, record, transfer, route, request)
     }
 
-    fn offered_msat(&self, hash: [u8; 32]) -> u64 {
+    pub(super) fn offered_msat(&self, hash: [u8; 32]) -> u64 {
         let htlcs = self.manager.list_channels().into_iter().flat_map(|channel| channel.pending_outbound_htlcs);
         htlcs.filter(|htlc| htlc.payment_hash.0 == hash).map(|htlc| htlc.amount_msat).sum()
     }

@@ -45,6 +45,7 @@ impl World {
     }
 
     pub(super) fn commit_facts(&mut self) {
+        self.check_partial_failures();
         for fact in std::mem::take(&mut self.taken) {
             match fact {
                 Fact::Order(id, order) => self.order(id, order),

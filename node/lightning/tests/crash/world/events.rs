@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bitcoin::{Amount, OutPoint};
+use holdfast_lightning::payments::sending::{parts::owner, probe_results::is_probe};
+use holdfast_model::PaymentStatus;
 use lightning::{
     events::{ClosureReason, Event},
     ln::{channelmanager::FailureCode, types::ChannelId},
@@ -30,6 +32,22 @@ impl World {
         }
         if payment.failed && payment.sent.is_some() {
             self.wrong(format!("payment {hash} failed and was sent"));
+        }
+    }
+
+    /// A failed probe or further part gets no row, and fails no payment that its payee can still claim.
+    pub(super) fn check_partial_failures(&mut self) {
+        if self.failed_ids.is_empty() {
+            return;
+        }
+        let rows = self.store.invoices.clone();
+        assert!(self.failed_ids.iter().all(|id| rows.sent(*id).is_none()), "a probe or a part has a row of its own");
+        let has_failed = |hash: &PaymentHash| rows.sent(hash.0).is_some_and(|row| row.status == PaymentStatus::Failed);
+        let failed: Vec<_> = self.payments.iter().map(|payment| payment.hash).filter(has_failed).collect();
+        for hash in failed {
+            let mut htlcs = self.ours.channels().into_iter().flat_map(|channel| channel.pending_outbound_htlcs);
+            assert!(htlcs.all(|htlc| htlc.payment_hash != hash), "payment {hash} has failed with an HTLC in flight");
+            self.ended(hash, Outcome::Failed);
         }
     }
 
@@ -80,7 +98,17 @@ impl World {
             }
             // Only some parts of a payment have failed, or its probes.
             Event::PaymentFailed { payment_id, payment_hash: Some(hash), .. }
-                if place == OURS && payment_id.0 != hash.0 => {}
+                if place == OURS && payment_id.0 != hash.0 =>
+            {
+                let owner = owner(payment_id, Some(hash));
+                if !is_probe(&payment_id, &hash) && self.store.invoices.sent(owner).is_none() {
+                    self.wrong(format!("{payment_id} has failed, and belongs to no payment"));
+                }
+                if is_probe(&payment_id, &hash) || owner != payment_id.0 {
+                    self.failed_ids.insert(payment_id.0);
+                }
+            }
+            Event::HTLCIntercepted { intercept_id, .. } if place != OURS => self.intercepted.push(intercept_id),
             Event::PaymentFailed { payment_id, .. } => {
                 self.tell(place, PaymentHash(payment_id.0), Outcome::Failed);
             }

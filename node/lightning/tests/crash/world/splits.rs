@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1};
-use holdfast_lightning::payments::sending::parts::bolt12_id;
+use holdfast_lightning::{gossip::scid, payments::sending::parts::bolt12_id};
 use holdfast_model::{
     Direction, Effect, PaymentChange, PaymentKind,
     PaymentStatus::{Failed, Pending, Succeeded},
@@ -16,6 +16,7 @@ use lightning::{
     blinded_path::payment::{
         BlindedPaymentPath, Bolt12RefundContext, PaymentConstraints, PaymentContext, UnauthenticatedReceiveTlvs,
     },
+    ln::channelmanager::PaymentId,
     offers::nonce::Nonce,
     routing::router::{PaymentParameters, RouteParameters},
     sign::NodeSigner,
@@ -27,7 +28,7 @@ use super::{World, retries::hash};
 #[test]
 fn p2_each_new_leader_replaces_a_part_and_the_payee_gets_the_amount_once() {
     let (mut world, amount_msat, secret) = World::with_split();
-    world.pay_details(world.peers[0].id, amount_msat, secret, vec![]);
+    world.pay_details(world.peers[0].id, amount_msat, secret, vec![], 0);
     for _ in 0..2 {
         world.lose_a_part_in_a_takeover();
     }
@@ -44,12 +45,14 @@ fn p2_each_new_leader_replaces_a_part_and_the_payee_gets_the_amount_once() {
 fn p2_a_rejection_ends_a_payment_whose_parts_two_leaders_have_sent() {
     let (mut world, amount_msat, secret) = World::with_split();
     world.payments[0].claim = false;
-    world.pay_details(world.peers[0].id, amount_msat, secret, vec![]);
+    world.pay_details(world.peers[0].id, amount_msat, secret, vec![], 0);
     world.lose_a_part_in_a_takeover();
     world.quiesce();
     world.crash();
     world.quiesce();
     assert_eq!((world.drive(), world.htlcs(), world.store.payments.len()), (Some(Failed), 0, 1));
+    world.finish();
+    assert!(!world.failed_ids.is_empty() && world.violations.is_empty(), "{:?}", world.violations);
 }
 
 #[test]
@@ -91,7 +94,7 @@ fn probes_go_ahead_of_the_parts_and_explain_a_failure() {
         let (node_id, short_channel_id) = (world.peers[0].id.to_string(), channel.to_owned());
         v1::RouteHint { hops: vec![v1::HintHop { node_id, short_channel_id, cltv_delta: 80, ..Default::default() }] }
     });
-    world.pay_details(PublicKey::from_slice(&[2; 33]).unwrap(), amount_msat, secret, hints.into());
+    world.pay_details(PublicKey::from_slice(&[2; 33]).unwrap(), amount_msat, secret, hints.into(), 0);
     world.drive();
     let htlcs: Vec<_> = world.ours.channels().into_iter().flat_map(|it| it.pending_outbound_htlcs).collect();
     assert!(htlcs.len() > 1 && htlcs.iter().all(|htlc| htlc.payment_hash != hash()), "{htlcs:?}");
@@ -101,7 +104,72 @@ fn probes_go_ahead_of_the_parts_and_explain_a_failure() {
     assert_eq!((world.status(), world.store.payments.len()), (Some(Pending), 1));
 }
 
+#[test]
+fn a_replacement_gets_only_the_fee_that_the_other_parts_have_left() {
+    let (mut world, amount_msat, secret) = World::with_split();
+    // The signer must not be the one who keeps the limit.
+    world.ours.keys.order(What::Payment(Ordered { payment_hash: hash().0.to_vec(), amount_msat: 2 * amount_msat }));
+    let hints = [100_000, 400_000, 500_001].map(|fee_msat| world.held_hint(fee_msat));
+    world.ours.node.payments.accepted.router.pathfinder().skip_probes(PaymentId(hash().0));
+    world.pay_details(PublicKey::from_slice(&[2; 33]).unwrap(), amount_msat, secret, hints.into(), 900_000);
+    world.quiesce();
+    let fee_msat = |world: &World| world.offered_msat().checked_sub(amount_msat);
+    assert_eq!((world.htlcs(), fee_msat(&world)), (2, Some(200_000)));
+    // Each failure bars a hint. Beside a part on the second, the third is one millisatoshi too dear.
+    for expected in [Some(500_000), Some(800_000), None] {
+        world.peers[0].manager.fail_intercepted_htlc(world.intercepted.remove(0)).unwrap();
+        world.settle_peer(0);
+        world.quiesce();
+        if expected.is_none() {
+            // The next leader knows the fees only from the record.
+            world.crash();
+            world.quiesce();
+        }
+        world.drive();
+        world.quiesce();
+        assert_eq!((world.status(), fee_msat(&world)), (Some(Pending), expected));
+    }
+}
+
+#[test]
+fn p7_probes_do_not_use_up_the_attempt_after_an_outage() {
+    let (mut world, amount_msat, secret) = World::with_split();
+    let hints = [0, 0].map(|fee_msat| world.held_hint(fee_msat));
+    world.disconnect(1);
+    world.pay_details(world.peers[1].id, amount_msat, secret, hints.into(), 0);
+    world.drive();
+    assert!(world.htlcs() > 1 && world.offered_msat() == 0, "only probes have left");
+    let accepted = world.ours.node.payments.accepted.clone();
+    world.ours.queue.with_state(move || {
+        let mut entry = accepted.get(&hash().0).unwrap();
+        entry.record.since -= entry.record.budget.timeout;
+        accepted.put(hash().0, entry);
+    });
+    world.ours.queue.wake();
+    world.commit_all();
+    world.crash();
+    world.quiesce();
+    assert_eq!((world.drive(), world.offered_msat()), (Some(Pending), amount_msat));
+}
+
 impl World {
+    /// The first peer holds the HTLCs that follow this hint.
+    fn held_hint(&self, base_fee_msat: i64) -> v1::RouteHint {
+        let peer = &self.peers[0];
+        let mut config = peer.manager.get_current_config();
+        config.accept_intercept_htlcs = true;
+        peer.manager.set_current_config(config);
+        let (node_id, short_channel_id) = (peer.id.to_string(), scid::format(peer.manager.get_intercept_scid()));
+        v1::RouteHint {
+            hops: vec![v1::HintHop { node_id, short_channel_id, base_fee_msat, fee_ppm: 0, cltv_delta: 80 }],
+        }
+    }
+
+    fn offered_msat(&self) -> u64 {
+        let htlcs = self.ours.channels().into_iter().flat_map(|channel| channel.pending_outbound_htlcs);
+        htlcs.filter(|htlc| htlc.payment_hash == hash()).map(|htlc| htlc.amount_msat).sum()
+    }
+
     /// The amount needs both channels with the payee. The signer allows no more than that.
     fn with_split() -> (Self, u64, PaymentSecret) {
         let mut world = Self::with_payee();
@@ -114,7 +182,14 @@ impl World {
         (world, amount_msat, secret.unwrap())
     }
 
-    fn pay_details(&mut self, payee: PublicKey, msat: u64, secret: PaymentSecret, route_hints: Vec<v1::RouteHint>) {
+    fn pay_details(
+        &mut self,
+        payee: PublicKey,
+        msat: u64,
+        secret: PaymentSecret,
+        route_hints: Vec<v1::RouteHint>,
+        max_fee_msat: u64,
+    ) {
         let details = v1::InvoiceDetails {
             node_id: payee.to_string(),
             payment_hash: hash().to_string(),
@@ -126,7 +201,7 @@ impl World {
         let request = v1::PayInvoiceRequest {
             details: Some(details),
             amount_msat: Some(signed(msat)),
-            max_fee_msat: Some(0),
+            max_fee_msat: Some(signed(max_fee_msat)),
             wait: Some(duration(Duration::from_millis(1))),
             retry_for: Some(duration(Duration::from_secs(600))),
             ..Default::default()
