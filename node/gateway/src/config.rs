@@ -124,6 +124,7 @@ pub struct WebhookConfig {
     pub secret_file: PathBuf,
     #[serde(default)]
     pub topics: Vec<Topic>,
+    pub scope: Option<String>,
     pub ca_file: Option<PathBuf>,
 }
 

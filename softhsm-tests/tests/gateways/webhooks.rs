@@ -21,8 +21,12 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
 use holdfast_local::{Gateway, Probe};
 use holdfast_proto::node::v1;
-use holdfast_softhsm_tests::{Scene, rest::number, tls::self_signed};
-use serde_json::Value;
+use holdfast_softhsm_tests::{
+    Scene,
+    rest::{Rest, number},
+    tls::self_signed,
+};
+use serde_json::{Value, json};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{Instant, timeout_at},
@@ -93,8 +97,9 @@ async fn serve(receiver: &Arc<Mutex<Receiver>>, ca_file: &Path) -> Result<String
     Ok(url)
 }
 
-fn delivers(gateway: &Gateway) -> bool {
-    fs::read_to_string(gateway.process().log()).is_ok_and(|log| log.contains("delivering events"))
+fn delivers(gateway: &Gateway, webhook: &str) -> bool {
+    fs::read_to_string(gateway.process().log())
+        .is_ok_and(|log| log.lines().any(|line| line.contains("delivering events") && line.contains(webhook)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,17 +112,22 @@ async fn webhooks_and_streams_miss_no_event() -> Result<()> {
     let table = format!(
         "[webhooks.shop]\nurl = '{url}'\nca_file = 'shop.pem'\nsecret_file = 'shop.secret'\ntopics = ['payment']\n"
     );
+    let mint = Arc::<Mutex<Receiver>>::default();
+    let url = serve(&mint, &scene.folder().join("mint.pem")).await?;
+    let scoped = format!(
+        "[webhooks.mint]\nurl = '{url}'\nca_file = 'mint.pem'\nsecret_file = 'shop.secret'\ntopics = ['payment']\nscope = 'mint'\n"
+    );
     let first = scene.start_gateway("gateway-1", &table).await?;
-    let has_begun = async || Ok(Probe::when(delivers(&first), (), || "its log does not say so".into()));
+    let has_begun = async || Ok(Probe::when(delivers(&first, "shop"), (), || "its log does not say so".into()));
     scene.wait_for("the first gateway to deliver", holdfast_softhsm_tests::PROMPT, has_begun).await?;
-    let second = scene.start_gateway("gateway-2", &table).await?;
+    let second = scene.start_gateway("gateway-2", &format!("{table}{scoped}")).await?;
     let request = v1::WatchEventsRequest { topics: vec![v1::EventTopic::Payment.into()], ..Default::default() };
     let after = scene.leader().await?.1.watch_events(request.clone()).await?.into_inner().message().await?;
 
     scene.receive(scene.bob(), 2_000_000).await?;
     scene.take_over().await?;
     scene.pay(&scene.alice().invoice(3_000_000, "after a takeover").await?).await?;
-    assert!(!delivers(&second), "two gateways deliver at once");
+    assert!(!delivers(&second, "shop"), "two gateways deliver at once");
     first.process().kill()?;
     // These payments are made while no gateway delivers.
     crate::gateways::streams::miss_nothing(&scene).await?;
@@ -148,5 +158,11 @@ async fn webhooks_and_streams_miss_no_event() -> Result<()> {
     assert_eq!(accepted[0]["type"], "payment.created");
     assert_eq!(receiver.lock().unwrap().complaints, [""; 0]);
     assert!(second.metric("webhook_deliveries_total").await? > 0.0);
+
+    let rest = Rest::with_role(&second, "invoice", &["--scope", "mint"])?;
+    let own = rest.ok("POST /holdfast/v1/invoices", json!({})).await?;
+    let heard = async || Ok(Probe::Ready(mint.lock().unwrap().accepted.first().cloned().context("no event")?));
+    let heard = scene.wait_for("the scope's first event", holdfast_softhsm_tests::PROMPT, heard).await?;
+    assert_eq!(heard["data"]["payment"]["payment_hash"], own["payment_hash"]);
     Ok(())
 }

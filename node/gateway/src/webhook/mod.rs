@@ -8,10 +8,11 @@ mod send;
 use std::{
     convert::Infallible,
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
-use holdfast_client::{Error, v1};
+use holdfast_client::{Error, Patience, v1};
+use holdfast_proto::scope::Scope;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -21,8 +22,9 @@ use tonic::Status;
 use self::send::Sender;
 use crate::{
     config::WebhookConfig,
-    gateway::{Gateway, new_key},
+    gateway::{Call, Gateway, new_key},
     receiving::Confirmed,
+    token::Token,
 };
 
 const RENEW: Duration = Duration::from_secs(3);
@@ -37,6 +39,7 @@ pub struct Webhook {
     name: String,
     /// All, if it is empty.
     topics: Vec<v1::EventTopic>,
+    scope: Option<Scope>,
     sender: Sender,
     holder: String,
 }
@@ -45,7 +48,15 @@ impl Webhook {
     pub fn new(name: &str, config: &WebhookConfig) -> Result<Self, String> {
         let sender = Sender::new(config).map_err(|why| format!("webhooks.{name}: {why}"))?;
         let holder = new_key().map_err(|status| status.message().to_owned())?;
-        Ok(Self { name: name.into(), topics: config.topics.iter().map(|topic| topic.0).collect(), sender, holder })
+        let scope = config.scope.as_deref().map(str::parse::<Scope>).transpose();
+        let scope = scope.map_err(|error| format!("webhooks.{name}: {error}"))?;
+        Ok(Self {
+            name: name.into(),
+            scope,
+            topics: config.topics.iter().map(|topic| topic.0).collect(),
+            sender,
+            holder,
+        })
     }
 
     /// Runs until the gateway stops.
@@ -68,7 +79,7 @@ impl Webhook {
     }
 
     /// Delivers for as long as this gateway holds the cursor.
-    async fn take_turn(&self, gateway: &Gateway, delivered: &watch::Sender<Option<i64>>) -> Result<(), Status> {
+    async fn take_turn(&self, gateway: &Arc<Gateway>, delivered: &watch::Sender<Option<i64>>) -> Result<(), Status> {
         let v1::HoldCursorResponse { held: true, cursor } = self.hold(gateway, None, false).await? else {
             return Ok(());
         };
@@ -109,12 +120,19 @@ impl Webhook {
 
     async fn deliver(
         &self,
-        gateway: &Gateway,
+        gateway: &Arc<Gateway>,
         mut events: Confirmed<'_>,
         delivered: &watch::Sender<Option<i64>>,
     ) -> Result<Infallible, Status> {
+        let call = Call {
+            gateway: gateway.clone(),
+            token: Arc::new(Token { scope: self.scope.clone(), ..Token::nobody() }),
+            patience: Patience::Limited,
+            arrival: (Instant::now(), v1::Moment::default()),
+            ticket: Arc::default(),
+        };
         loop {
-            for entry in events.next().await? {
+            for entry in call.visible(events.next().await?).await? {
                 if self.topics.is_empty() || self.topics.contains(&entry.event.topic()) {
                     self.until_accepted(gateway, &entry.event).await;
                 }
