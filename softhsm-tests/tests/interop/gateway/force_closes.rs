@@ -56,7 +56,7 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
     let pay = async || closer.open("POST /v2/router/send", request.clone()).await?.result().await;
     let state = async || {
         // LND finds no route in a channel's first moments, and refuses the call once the payment is in flight.
-        let paid = pay().await;
+        let paid = format!("{:?}", pay().await);
         Ok((peer.get(&format!("/v1/invoice/{}", hex::encode(hash))).await?["state"].take(), paid))
     };
     stage.until("the held payment", state, |it| it.0 == "ACCEPTED").await?;
