@@ -53,7 +53,7 @@ fn parse(text: &str) -> Result<Vec<v1::Payout>, String> {
     rows.iter().map(payout).collect()
 }
 
-/// The columns and the payees' rows, if the first row makes sense with this separator.
+/// The columns and the payees' rows, if the text makes sense with this separator.
 fn table(text: &str, separator: u8) -> Option<(Columns, Vec<StringRecord>)> {
     let reader =
         ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text.as_bytes());
@@ -66,7 +66,10 @@ fn table(text: &str, separator: u8) -> Option<(Columns, Vec<StringRecord>)> {
     if address(rows.first()?.get(0)?).is_some() {
         return Some((Columns { address: 0, amount: 1, unit: "", count: 2 }, rows));
     }
-    Some((Columns::of(&rows.remove(0))?, rows))
+    // A title may stand above the header, but no payee.
+    let above = rows.iter().take_while(|row| row.iter().all(|cell| address(cell).is_none()));
+    let (at, columns) = above.enumerate().find_map(|(at, row)| Some((at, Columns::of(row)?)))?;
+    Some((columns, rows.split_off(at + 1)))
 }
 
 struct Columns {
@@ -136,6 +139,7 @@ mod tests {
         for text in [
             "address,amount_sat\n@,250000",
             "@,0.0025 BTC\n",
+            "Payouts, May\n\nExported;today\naddress;amount_sat\n@;250000",
             "Name;Amount (BTC);Address\r\n\"M\u{fc}ller; J.\";0,0025; @ \r\n;;\r\n",
             "sep=;\r\"address\";\"amount\"\r\"@\";\"250000sat\"\r",
             "address\tamount_btc\tnote\n\n@\t0.00250000\t\"two\nlines\"\n",
@@ -158,6 +162,7 @@ mod tests {
             ("", "must begin with a header"),
             ("address,amount_sat,amount_btc\n@,1,1", "must begin with a header"),
             ("address,amount_sat\n", "has 0"),
+            ("May\n@,500\naddress,amount_sat\n@,600", "must begin with a header"),
             ("@,2500", "needs a unit"),
             ("address,amount_sat\n@,2,500", "line 2: must have 2 columns"),
             ("address;amount_sat\n@;2.000", "ambiguous"),
