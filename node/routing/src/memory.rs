@@ -16,6 +16,7 @@ const HALF_LIFE_S: f64 = 3600.0;
 const FORGET_AFTER_S: u64 = 7 * 24 * 3600;
 /// Two failures within this time belong to one outage.
 const SAME_OUTAGE_S: u64 = 300;
+const SAME_MOMENT_S: u64 = 5;
 /// Keeps the stored form below half a megabyte, so that the leader can store it often.
 const MAX_ENTRIES: usize = 5000;
 const MAX_PAYEES: usize = 500;
@@ -178,6 +179,26 @@ impl Memory {
         (channel.carried_msat, channel.carried_s) = (before_msat.max(amount_msat), now_s);
         channel.refused.take_if(|(msat, _)| *msat <= amount_msat);
         channel.outage = None;
+    }
+
+    pub(crate) fn carried_msat(&self, link: &Link) -> u64 {
+        self.links.get(link).map_or(0, |channel| channel.carried_msat)
+    }
+
+    /// Returns the serial number before a new round. A channel that has carried less at about the time of its refusal had a free slot, so
+    /// that refusal counts in the new round too.
+    pub(crate) fn begin_round(&mut self, measured: &[Link]) -> u64 {
+        let round = self.serial;
+        for link in measured {
+            if let Some(Channel { refused: Some((_, seen)), carried_msat: 1.., carried_s, .. }) =
+                self.links.get_mut(link)
+                && carried_s.abs_diff(seen.at_s) <= SAME_MOMENT_S
+            {
+                self.serial = round + 1;
+                seen.serial = self.serial;
+            }
+        }
+        round
     }
 
     pub(crate) fn refused(&mut self, link: Link, amount_msat: u64, now_s: u64) {

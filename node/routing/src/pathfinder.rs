@@ -264,7 +264,8 @@ impl Pathfinder {
             }
         };
         let sent = u8::try_from(payment.parts().count()).unwrap_or(u8::MAX);
-        let round = *payment.round.get_or_insert(self.memory.serial);
+        let round = payment.round.unwrap_or_else(|| self.memory.begin_round(payment.measured()));
+        payment.round = Some(round);
         let blank = wishes.filter(|it| it.ignores_memory).map(|_| Memory::default());
         let search = Search {
             view: &view,
@@ -364,7 +365,8 @@ impl Pathfinder {
             (Lesson::TooMuch, Some((link, amount_msat))) => {
                 // A probe that is back already may have been in the channel at that moment.
                 let others_msat = self.in_flight.get(link).unwrap_or(&0) + payment.rehearsal.proven_msat(link);
-                memory.refused(*link, payment.too_much_msat(amount_msat + others_msat), now_s);
+                let too_much_msat = payment.too_much_msat(memory.carried_msat(link), amount_msat + others_msat);
+                memory.refused(*link, too_much_msat, now_s);
             }
             (Lesson::Channel { may_return }, Some((link, _))) => memory.channel_failed(*link, may_return, now_s),
             (Lesson::Doubtful, Some((link, _))) => payment.barred.push(*link),

@@ -26,8 +26,8 @@ const LONG_DEADLINE: Duration = Duration::from_secs(60);
 /// So many peers of a node must report it offline.
 const WITNESSES: usize = 3;
 /// After this many failures, each further one widens the margin below a refused amount.
-const EXACT_FAILURES: u32 = 40;
-const MARGIN_PER_FAILURE: f64 = 0.005;
+const EXACT_FAILURES: u32 = 10;
+const MARGIN_PER_FAILURE: f64 = 0.02;
 /// After this many failed HTLCs, a payment only burdens the network.
 pub const MAX_FAILURES: u32 = 250;
 
@@ -114,10 +114,16 @@ impl Payment {
     }
 
     /// The least amount that a channel counts as refusing. Nearly the same amount is not worth another attempt, and ever
-    /// less so, or a dead end would take minutes.
-    pub fn too_much_msat(&self, refused_msat: u64) -> u64 {
-        let margin = (0.01 + f64::from(self.failures.saturating_sub(EXACT_FAILURES)) * MARGIN_PER_FAILURE).min(0.5);
-        refused_msat - (refused_msat as f64 * margin) as u64
+    /// less so, or a dead end would take minutes. In the end, the balance counts as halfway between the two amounts.
+    pub fn too_much_msat(&self, carried_msat: u64, refused_msat: u64) -> u64 {
+        let margin = (f64::from(self.failures.saturating_sub(EXACT_FAILURES)) * MARGIN_PER_FAILURE).min(0.5);
+        let unknown_msat = refused_msat.checked_sub(carried_msat).unwrap_or(refused_msat);
+        refused_msat - ((unknown_msat as f64 * margin) as u64).max(refused_msat / 100)
+    }
+
+    /// The channels whose balance a new round does not measure again, if they have carried a part of it.
+    pub fn measured(&self) -> &[Link] {
+        if self.time.is_patient() || !self.rehearsal.has_begun { &[] } else { &self.tried }
     }
 
     pub fn advance(&mut self, time: Time) {
@@ -135,6 +141,12 @@ impl Payment {
             _ if self.failures >= MAX_FAILURES => false,
             // The payment cannot end before those are back.
             _ if !self.attempts.is_empty() && (!self.was_incomplete || self.time.is_patient()) => true,
+            // The payee is online, and a long search has found too little. One more channel rarely changes that.
+            Obstacle::Offline { .. }
+                if !may_be_busy && !self.rehearsal.proven.is_empty() && self.failures > 3 * EXACT_FAILURES =>
+            {
+                false
+            }
             Obstacle::Offline { is_recent } => is_recent || self.time.is_patient(),
             _ => self.failures > 0 && self.pauses < EXTRA_ROUNDS && may_be_busy,
         };
