@@ -55,6 +55,12 @@ async fn failures_name_their_hop_and_are_remembered(scene: &Scene, rest: &Rest) 
     assert_eq!(rest.ok(SEND, request.clone()).await?["status"], "SUCCEEDED");
     assert_eq!(rest.call(SEND, request).await?.1["message"], "invoice is already paid");
 
+    let [preimage, payment_hash] = <[_; 2]>::from(secret()).map(|bytes| BASE64_STANDARD.encode(bytes));
+    let mut keysend = json!({ "payment_hash": payment_hash, "route": found["routes"][0] });
+    keysend["route"]["hops"][1]["custom_records"] = json!({ "5482373484": preimage });
+    let sent = rest.ok(SEND, keysend).await?;
+    assert_eq!(sent["preimage"], preimage, "{sent}");
+
     // Bob takes only 200,000 sat at once from us.
     let request = json!({ "payment_request": bob.invoice(230_000_000, "").await? });
     let estimate = rest.ok("POST /v2/router/route/estimatefee", request).await?;

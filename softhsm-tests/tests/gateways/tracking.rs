@@ -7,7 +7,10 @@ use holdfast_softhsm_tests::{
     PROMPT, Scene,
     rest::{Rest, text},
 };
-use ldk_node::{lightning_invoice::Bolt11Invoice, lightning_types::payment::PaymentHash};
+use ldk_node::{
+    lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescription, Description},
+    lightning_types::payment::PaymentHash,
+};
 use serde_json::{Value, json};
 
 const PAY: &str = "POST /holdfast/v1/payments/invoice";
@@ -50,6 +53,14 @@ pub async fn a_refusal_is_a_failure_and_stops_no_later_call(scene: &Scene, gatew
         assert!(refusal.to_string().contains("rule token-"), "{refusal}");
         assert_eq!(limited.ok(&track(&invoice), Value::Null).await?["result"]["status"], "FAILED");
         assert_eq!(unlimited.ok(PAY, request).await?["status"], "PAYMENT_STATUS_SUCCEEDED");
+    }
+    let description = Bolt11InvoiceDescription::Direct(Description::empty());
+    let expired = scene.alice().node().bolt11_payment().receive(1000, &description, 0)?.to_string();
+    let too_large = scene.alice().invoice(3_000_000_000, "more than the channel").await?;
+    for (invoice, says) in [(expired, "invoice expired"), (too_large, "FAILURE_REASON_INSUFFICIENT_BALANCE")] {
+        let (_, answer) = unlimited.call("POST /v2/router/send", json!({ "payment_request": invoice })).await?;
+        assert!(answer.to_string().contains(says), "{answer}");
+        assert_eq!(unlimited.ok(&track(&invoice), Value::Null).await?["result"]["status"], "FAILED");
     }
     Ok(())
 }

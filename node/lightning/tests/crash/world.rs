@@ -92,8 +92,8 @@ pub struct World {
     stumbles: bool,
     /// The next HTLC reaches its peer with a damaged onion.
     garbles: bool,
-    /// The HTLCs that a peer holds instead of forwarding them.
-    intercepted: Vec<InterceptId>,
+    /// The HTLCs that a peer holds instead of forwarding them, with their amounts.
+    intercepted: Vec<(InterceptId, u64)>,
     /// LDK's ids of our failed probes and further parts.
     failed_ids: BTreeSet<[u8; 32]>,
     pub channels: BTreeMap<[u8; 32], Channel>,

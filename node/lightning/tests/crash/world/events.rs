@@ -108,7 +108,9 @@ impl World {
                     self.failed_ids.insert(payment_id.0);
                 }
             }
-            Event::HTLCIntercepted { intercept_id, .. } if place != OURS => self.intercepted.push(intercept_id),
+            Event::HTLCIntercepted { intercept_id, inbound_amount_msat, .. } if place != OURS => {
+                self.intercepted.push((intercept_id, inbound_amount_msat));
+            }
             Event::PaymentFailed { payment_id, .. } => {
                 self.tell(place, PaymentHash(payment_id.0), Outcome::Failed);
             }

@@ -49,6 +49,24 @@ fn p2_the_next_leaders_pay_a_retry_that_nobody_repeats() {
 }
 
 #[test]
+fn p2_the_record_shares_the_commit_of_the_first_attempt() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    let (payments, request, commits) = (world.ours.node.payments.clone(), world.request("first"), world.store.commits);
+    let call = world.around.bitcoind.runtime.spawn(async move { payments.keysend(request, None).await });
+    let began = Instant::now();
+    while world.htlcs() == 0 {
+        assert!(began.elapsed() < Duration::from_secs(30), "the attempt waits for a commit of the record");
+        std::thread::yield_now();
+    }
+    while world.store.commits == commits {
+        world.commit_step();
+    }
+    assert!(world.status() == Some(Pending) && world.store.kv.keys().any(|key| key.primary == "accepted-payments"));
+    world.call(call).unwrap().unwrap();
+}
+
+#[test]
 fn p6_a_payment_that_waits_in_an_old_database_is_never_sent() {
     let mut world = World::with_payee();
     world.order_payment();

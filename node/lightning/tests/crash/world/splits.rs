@@ -109,15 +109,16 @@ fn a_replacement_gets_only_the_fee_that_the_other_parts_have_left() {
     let (mut world, amount_msat, secret) = World::with_split();
     // The signer must not be the one who keeps the limit.
     world.ours.keys.order(What::Payment(Ordered { payment_hash: hash().0.to_vec(), amount_msat: 2 * amount_msat }));
-    let hints = [100_000, 400_000, 500_001].map(|fee_msat| world.held_hint(fee_msat));
+    let hints = [100_000, 400_000, 800_001].map(|fee_msat| world.held_hint(fee_msat));
     world.ours.node.payments.accepted.router.pathfinder().skip_probes(PaymentId(hash().0));
     world.pay_details(PublicKey::from_slice(&[2; 33]).unwrap(), amount_msat, secret, hints.into(), 900_000);
     world.quiesce();
     let fee_msat = |world: &World| world.offered_msat().checked_sub(amount_msat);
     assert_eq!((world.htlcs(), fee_msat(&world)), (2, Some(200_000)));
-    // Each failure bars a hint. Beside a part on the second, the third is one millisatoshi too dear.
-    for expected in [Some(500_000), Some(800_000), None] {
-        world.peers[0].manager.fail_intercepted_htlc(world.intercepted.remove(0)).unwrap();
+    // Each failure bars a hint. Beside the larger part, the third is one millisatoshi too dear.
+    for expected in [Some(500_000), None] {
+        world.intercepted.sort_by_key(|(_, msat)| *msat);
+        world.peers[0].manager.fail_intercepted_htlc(world.intercepted.remove(0).0).unwrap();
         world.settle_peer(0);
         world.quiesce();
         if expected.is_none() {
@@ -137,7 +138,10 @@ fn p7_probes_do_not_use_up_the_attempt_after_an_outage() {
     let hints = [0, 0].map(|fee_msat| world.held_hint(fee_msat));
     world.disconnect(1);
     world.pay_details(world.peers[1].id, amount_msat, secret, hints.into(), 0);
-    world.drive();
+    // A new leader waits a moment for the absent peer.
+    while world.htlcs() == 0 {
+        assert_eq!(world.drive(), Some(Pending));
+    }
     assert!(world.htlcs() > 1 && world.offered_msat() == 0, "only probes have left");
     let accepted = world.ours.node.payments.accepted.clone();
     world.ours.queue.with_state(move || {
