@@ -489,7 +489,7 @@ impl SignerProvider for RemoteKeys {
 
     /// Random ids need no counter that survives restarts. The signer refuses an id that was used before.
     fn generate_channel_keys_id(&self, _inbound: bool, _user_channel_id: u128) -> [u8; 32] {
-        made_after_losses(self.get_secure_random_bytes(), self.0.info.accepted_losses)
+        made_after_losses(crate::slots::marked(self.get_secure_random_bytes()), self.0.info.accepted_losses)
     }
 
     /// Returns a handle. It calls the signer only when LDK uses it.

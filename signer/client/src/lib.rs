@@ -32,6 +32,7 @@ mod pending;
 mod points;
 mod session;
 mod signed;
+mod slots;
 mod steps;
 mod transport;
 mod wire;
@@ -42,6 +43,7 @@ pub use keys::{DestinationSource, Destinations, RemoteKeys, refused::AcceptedCom
 pub use metrics::Metrics;
 pub use pending::PendingKeys;
 pub use session::{ClientConfig, Fatal, Options, announce_term};
+pub use slots::with_peers_htlcs;
 pub use steps::{Ask, Cover, Forward, NewCommitment, Steps};
 pub use transport::{Answer, Transport};
 

@@ -10,7 +10,7 @@ use holdfast_proto::{
 use holdfast_signer::guard::Name;
 
 use super::{
-    channel::Terms,
+    channel::{Channel, Terms},
     script::{HEIGHT, IN, OUT, deposit, hash_of, stopped_by},
     world::{Claims, OURS, PayeesInvoice, Peers, Spender, THEIRS, World},
 };
@@ -407,6 +407,23 @@ fn a_peer_lowers_its_rate_during_all_forwards_that_the_signer_has_agreed_to() {
         world.agree(payee, often((payment <= 2).into(), |terms| terms.outgoing(payment, 300_000))).unwrap();
     }
     world.agree(payer, |terms| terms.feerate(253)).unwrap();
+}
+
+/// Not a theft. The operator has allowed the peer 80 HTLCs, and the bound is used up.
+#[test]
+fn a_peer_fills_all_slots_that_it_was_given() {
+    let (mut world, mut keys_id) = (bounded(), [1; 32]);
+    keys_id[16..24].copy_from_slice(b"htlcs=\0\x50");
+    let of = world.register(Channel::new(&world.keys, keys_id, true, true, BTC, 0)).unwrap();
+    world.agree(of, |terms| terms).unwrap();
+    world.order_channel(BTC).unwrap();
+    sign_funding(&world, of).unwrap();
+    world.fund(of);
+    world.agree(of, |terms| terms.gives(100_000)).unwrap();
+    set_bound(&mut world, 100_000);
+    assert_eq!(world.status().loss.unwrap().at_risk_sat, 285_100 + 30 * 4_300);
+    world.agree(of, often(80, |terms| terms.incoming(1, 100))).unwrap();
+    stopped_by("loss-bound", world.agree(of, |terms| terms.incoming(1, 100)));
 }
 
 /// Not a theft. The bound is used up.

@@ -234,7 +234,7 @@ pub fn ordered_msat(books: &dyn Books, hash: &Digest) -> u64 {
 pub fn fund(books: &mut dyn Books, keys_id: &[u8; 32], unordered_msat: u64) -> Result<(), Refusal> {
     if books.bound().is_some() {
         let mut channel = books.channel(keys_id).clone();
-        channel.risk.is_funded = true;
+        (channel.risk.is_funded, channel.risk.more_htlcs) = (true, watch::more_htlcs(keys_id));
         books.set_channel(*keys_id, channel);
         update(books, keys_id);
         lose(books, unordered_msat);

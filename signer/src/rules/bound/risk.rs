@@ -9,7 +9,7 @@ use super::{
     Bound,
     lapsed::lapsed_msat,
     ordered_msat,
-    watch::{HTLC, Watched},
+    watch::{HTLC, HTLC_OUTPUT, PEERS_HTLCS, Watched},
 };
 use crate::rules::{
     chain::{FUNDING_DEPTH, MOST_BLOCKS},
@@ -35,6 +35,9 @@ pub struct Risk {
     /// The cost of its close. Once that is on the chain, it stays for the rest of the day `closed_on`.
     close_sat: u64,
     pub(super) closed_on: Option<u64>,
+    /// The peer may offer so many HTLCs beyond [`PEERS_HTLCS`].
+    #[serde(deserialize_with = "crate::rules::or_default", skip_serializing_if = "Option::is_none")]
+    pub(super) more_htlcs: Option<u64>,
 }
 
 /// Amounts that add up over all channels.
@@ -51,6 +54,12 @@ pub struct Stake {
 impl Risk {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The reserve for those further HTLCs. It always counts, because the node does not say which channel a forward will take.
+    pub(super) fn idle_reserve_sat(&self, bound: Bound) -> u64 {
+        let htlcs = self.more_htlcs.filter(|_| self.close_sat > 0 && self.closed_on.is_none());
+        bound.reserve_sat(bound.fee_sat(HTLC_OUTPUT * htlcs.unwrap_or(0)), 0)
     }
 
     /// Notes a commitment that the peer can publish from now on, even after it has revoked it.
@@ -160,10 +169,12 @@ impl<'a> View<'a> {
             risk.closed_on = risk.closed_on.map(|day| day.max(today));
         }
         let (outgoing, incoming) = channel.ledger.most_pending();
+        let incoming = incoming.saturating_sub(risk.more_htlcs.unwrap_or(0));
         let unpaid_sat = if risk.closed_on.is_some() { 0 } else { bound.close_sat(outgoing, incoming, 0) };
         risk.stake = Stake {
             sat: risk.close_sat.saturating_add(flight.undefended_sat),
-            reserve_sat: if flight.claims > 0 { bound.reserve_sat(unpaid_sat, flight.claims) } else { 0 },
+            reserve_sat: risk.idle_reserve_sat(bound)
+                + if flight.claims > 0 { bound.reserve_sat(unpaid_sat, flight.claims) } else { 0 },
             forwarded_sat: flight.forwarded_sat - flight.undefended_sat,
         };
         risk
@@ -267,7 +278,9 @@ pub fn counted_parts(channel: &ChannelState, height: u32) -> impl Iterator<Item 
 fn force_close_sat(bound: Bound, channel: &ChannelState, parameters: &v1::ChannelParameters) -> u64 {
     let rates = channel.endorsements.values().map(|ours| ours.feerate_sat_per_kw).chain(channel.risk.sat_per_kw);
     let (outgoing, incoming) = channel.ledger.most_pending();
-    bound.close_sat(outgoing, incoming, rates.max().filter(|_| parameters.is_outbound_from_holder).unwrap_or(0))
+    let own_sat_per_kw = rates.max().filter(|_| parameters.is_outbound_from_holder).unwrap_or(0);
+    let full_sat = bound.close_sat(outgoing, PEERS_HTLCS + channel.risk.more_htlcs.unwrap_or(0), 0);
+    bound.close_sat(outgoing, incoming, own_sat_per_kw).max(full_sat)
 }
 
 /// How much more we own than the least penalty brings.

@@ -26,6 +26,12 @@ pub const PEERS_HTLCS: u64 = 50;
 /// A watchtower that has been silent for this long defends nothing.
 const SILENCE_MS: u64 = 6 * 3600 * 1000;
 
+/// How many more an operator has allowed, according to the keys id. A false number only takes room, or holds the channel.
+pub fn more_htlcs(keys_id: &[u8; 32]) -> Option<u64> {
+    let htlcs = u16::from_be_bytes(*keys_id[16..].strip_prefix(b"htlcs=")?.first_chunk()?);
+    u64::from(htlcs).checked_sub(PEERS_HTLCS)
+}
+
 impl Bound {
     pub(super) fn fee_sat(self, weight: Weight) -> u64 {
         self.sat_per_kw.saturating_mul(weight.to_vbytes_ceil()) / 250

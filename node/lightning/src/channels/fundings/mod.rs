@@ -19,6 +19,7 @@ use bitcoin::{Amount, FeeRate, Network, OutPoint, ScriptBuf, TxOut, secp256k1::P
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
+use holdfast_signer_client::with_peers_htlcs;
 use holdfast_wallet::{Pays, Reserve, SigningWallet, Spend, Wallet, WalletError};
 use lightning::{
     chain::{chaininterface::BroadcasterInterface, transaction},
@@ -109,7 +110,9 @@ impl Fundings {
         for NewChannel { peer, user_id, capacity_sat, push_msat, mut config } in channels {
             // A peer that asks for no confirmation would make its channel ready before the transaction exists.
             config.channel_handshake_limits.trust_own_funding_0conf &= !may_wait;
-            let created = manager.create_channel(peer, capacity_sat, push_msat, user_id, None, Some(config));
+            let created = with_peers_htlcs(config.channel_handshake_config.our_max_accepted_htlcs, || {
+                manager.create_channel(peer, capacity_sat, push_msat, user_id, None, Some(config))
+            });
             let (temporary_id, peer) = (created.inspect_err(|_| self.close_channels(&funding))?.0, peer.to_string());
             funding.channels.push(Member { user_id, temporary_id, peer, capacity_sat, ..Member::default() });
         }
