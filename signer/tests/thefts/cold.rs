@@ -1,12 +1,12 @@
 //! The thief wants the signers' word that a cold wallet may pay an output, from which we could not get the money back.
 
-use bitcoin::{Amount, consensus::serialize};
+use bitcoin::{Amount, OutPoint, consensus::serialize};
 use holdfast_proto::{error::Error, fundings::FundingId, signer::v1};
 
 use super::{
     bound::{BTC, bounded, replica, sign_funding, unfunded},
     script::stopped_by,
-    world::World,
+    world::{Live, World},
 };
 
 pub fn ask(world: &World, of: usize, alter: impl FnOnce(&mut v1::ConfirmFundingRequest)) -> Result<Vec<u8>, Error> {
@@ -59,6 +59,20 @@ fn he_has_a_close_signed_first_so_that_the_channel_seems_cancelled() {
     stopped_by("loss-bound", sign_funding(&world, of));
     world.signed_close(of, BTC - 1_000, 1_000).unwrap();
     stopped_by("funding-script", sign_funding(&world, of));
+}
+
+#[test]
+fn he_forges_a_block_that_closes_the_channel_before_its_funding() {
+    let mut world = bounded();
+    let of = world.register(world.next_channel(true, false, BTC, 0)).unwrap();
+    world.agree(of, |terms| terms).unwrap();
+    world.order_channel(BTC).unwrap();
+    let mut spend = world.channels[of].channel.funding.clone();
+    spend.input[0].previous_output = OutPoint::new(spend.compute_txid(), 0);
+    let mut live = Live::new(world);
+    live.forge(spend).unwrap();
+    stopped_by("funding-script", sign_funding(&live.world, of));
+    stopped_by("funding-script", ask(&live.world, of, |_| ()));
 }
 
 #[test]

@@ -49,8 +49,9 @@ pub fn fund_channel(
     if noted_msat(books, &funded) >= pass.msat {
         return Ok(());
     }
-    // The bound would take it for cancelled, and not count it.
-    if books.channel(keys_id).close_signed {
+    // The bound would take it for ended, and not count it.
+    let channel = books.channel(keys_id);
+    if channel.close_signed || channel.sightings.spent.is_some() {
         return Rule::FundingScript.refuse(format!("the channel of output {index} was closed already"));
     }
     if !use_pass(books, &pass) {
