@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     block::Block,
-    progress::{FUNDING_DEPTH, Progress, Scripts},
+    progress::{FINAL, FUNDING_DEPTH, Progress, Scripts},
     spends::Payees,
 };
 use super::{

@@ -106,6 +106,22 @@ fn an_htlc_fails_freely_after_a_closed_channel_has_covered_its_twin() {
     }
 }
 
+/// Not a theft. The penalty is still incomplete when the cover in the breached channel expires.
+#[test]
+fn an_htlc_fails_freely_while_a_penalty_covers_its_twin() {
+    let mut world = World::new(Some(0));
+    let [hostile, honest, payee] = [(); 3].map(|()| world.channel(3 * SAT, 3 * SAT));
+    world.agree(hostile, |terms| terms.incoming(1, SAT)).unwrap();
+    world.agree(honest, |terms| terms.incoming(1, SAT).until(IN + 200)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, SAT).outgoing(1, SAT).until(OUT + 200)).unwrap();
+    world.agree(payee, |terms| terms.claimed(1)).unwrap();
+    world.publish(hostile, THEIRS, 0).unwrap();
+    world.ignore_alarms(IN - world.height());
+    stopped_by("payment-covered", world.agree(honest, |terms| terms.fails(1)));
+    [payee, honest].into_iter().for_each(|of| world.agree(of, |terms| terms.fails(1)).unwrap());
+    stopped_by("payment-covered", world.agree(payee, |terms| terms.outgoing(1, 200).until(OUT + 200)));
+}
+
 /// Two forwards share a hash. Nobody times out the first, which is no theft only if that would cost more than it brings.
 #[test]
 fn an_htlc_fails_freely_after_its_twin_was_not_worth_a_timeout() {

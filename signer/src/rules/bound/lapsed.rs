@@ -5,14 +5,14 @@
 
 use super::{Bound, risk::View};
 use crate::rules::{
-    channel::Digest,
+    chain::FINAL,
+    channel::{ChannelState, Digest},
     ledger::{DUST_SAT, Part, cost::EXPIRED},
     orders::Purpose,
     spending::{
         Books,
         approval::DAY_MS,
         budget::{draw, note, noted_msat, valid_order},
-        settle::ANY,
     },
 };
 
@@ -23,10 +23,10 @@ impl Covers {
     pub fn before_blocks(books: &dyn Books) -> Self {
         let mut covers = vec![];
         for keys_id in books.busy_channels() {
-            let ledger = &books.channel(&keys_id).ledger;
-            for part in ledger.parts() {
+            let channel = books.channel(&keys_id);
+            for part in channel.ledger.parts() {
                 let fees_msat = claims_msat(books, &part);
-                covers.push((keys_id, part.hash, ledger.cover_msat(&part.hash, books.chain().height), fees_msat));
+                covers.push((keys_id, part.hash, brought_msat(books, channel, &part.hash), fees_msat));
             }
         }
         Self(covers)
@@ -61,10 +61,23 @@ fn claims_msat(books: &dyn Books, part: &Part) -> u64 {
     claimable.map(|htlc| htlc.amount_msat.min(claim_msat)).sum()
 }
 
-/// The same holds for the cover of outgoing HTLCs that nobody will time out. The cost of their close includes them.
+/// A channel's cover. It does not expire while a penalty is under way, because that takes the whole channel.
+fn brought_msat(books: &dyn Books, ChannelState { sightings, ledger, .. }: &ChannelState, hash: &Digest) -> u64 {
+    let tip = books.chain().height;
+    let is_final = sightings.spent.is_some_and(|(height, _)| height + FINAL <= tip + 1);
+    ledger.cover_msat(hash, if is_final && !ledger.has_ended() && sightings.unpunished().is_some() { 0 } else { tip })
+}
+
+/// The cover that a payment can do without: what has lapsed, what a penalty is about to bring, and that of outgoing HTLCs
+/// which nobody will time out. The cost of their close includes those.
 pub fn excused_msat(books: &dyn Books, hash: &Digest) -> u64 {
-    let (claim_msat, ledgers) = (books.bound().map_or(0, Bound::claim_sat) * 1000, books.ledgers_with(hash, &ANY));
-    ledgers.iter().map(|of| of.abandoned_msat(hash, claim_msat)).fold(lapsed_msat(books, hash), u64::saturating_add)
+    let claim_msat = books.bound().map_or(0, Bound::claim_sat) * 1000;
+    let of_close = |of: &ChannelState| {
+        let expired_msat = brought_msat(books, of, hash) - of.ledger.cover_msat(hash, books.chain().height);
+        expired_msat + of.ledger.abandoned_msat(hash, claim_msat)
+    };
+    let channels = books.channels_with(hash).into_iter().map(|keys_id| books.channel(&keys_id));
+    channels.map(of_close).fold(lapsed_msat(books, hash), u64::saturating_add)
 }
 
 pub fn lapsed_msat(books: &dyn Books, hash: &Digest) -> u64 {

@@ -16,7 +16,7 @@ use crate::rules::{
 /// for six blocks. A channel that we fund needs one, because nobody else can spend its coins.
 pub const FUNDING_DEPTH: u32 = 3;
 /// From this depth on, LDK considers a transaction final, and fails incoming HTLCs accordingly.
-const FINAL: u32 = 6;
+pub const FINAL: u32 = 6;
 /// In satoshi. Smaller outputs may cost more to claim than they are worth.
 const WORTH_CLAIMING: u64 = 1000;
 /// In satoshi. If the smaller outputs of a breach add up to this, they raise the alarm too.
