@@ -162,6 +162,9 @@ async fn a_treasury_opens_pays_a_thousand_payees_and_retires_under_a_policy() ->
     assert!((all_sat - 20_000..=all_sat).contains(&paid.value.to_sat()), "{paid:?} of {all_sat}sat");
     scene.mine(1).await?;
 
+    scene.ledger_is_equal().await?;
+    // No replica runs during a rescue.
+    scene.skip_last_ledger_check();
     scene.stop_replicas()?;
     let (signer, thief) = (scene.signer(), payee(1).to_string());
     signer.stop()?;
