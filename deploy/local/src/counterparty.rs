@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail};
 use bitcoin::{Address, Network, secp256k1::PublicKey};
 use ldk_node::{
-    Builder, ChannelDetails, Event, Node, UserChannelId,
+    Builder, ChannelDetails, Event, Node, NodeError, UserChannelId,
     config::Config,
     lightning::{ln::msgs::SocketAddress, routing::router::RouteParametersConfig},
     lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescription, Description},
@@ -174,7 +174,12 @@ impl Counterparty {
         if !self.is_running() {
             return Ok(());
         }
-        self.call("syncing", Node::sync_wallets).await
+        // It gives bitcoind five seconds, which is too little for a busy machine.
+        let is_late = |synced: &Result<(), NodeError>| *synced == Err(NodeError::FeerateEstimationUpdateTimeout);
+        let sync = move |node: &Node| {
+            (0..10).map(|_| node.sync_wallets()).find(|synced| !is_late(synced)).unwrap_or_else(|| node.sync_wallets())
+        };
+        self.call("syncing", sync).await
     }
 
     pub async fn connect(&self, node_id: PublicKey, address: &str) -> Result<()> {
@@ -320,7 +325,7 @@ impl Counterparty {
     async fn call<T, F>(&self, what: &'static str, call: F) -> Result<T>
     where
         T: Send + 'static,
-        F: FnOnce(&Node) -> Result<T, ldk_node::NodeError> + Send + 'static,
+        F: FnOnce(&Node) -> Result<T, NodeError> + Send + 'static,
     {
         let node = self.running().with_context(|| format!("{} is halted", self.name()))?;
         let answer = blocking(move || call(&node).map_err(|error| anyhow!("{error}"))).await;

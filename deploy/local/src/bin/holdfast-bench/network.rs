@@ -28,7 +28,7 @@ const NARROW_SAT: u64 = 200_000;
 const NARROW_COST_SAT: u64 = 250_000;
 /// Our node reserves at most a channel's capacity for closing it.
 const RESERVE_SAT: u64 = NARROW_SAT;
-const SETTLE: Duration = Duration::from_secs(120);
+const SETTLE: Duration = Duration::from_secs(300);
 
 pub struct Network<'a> {
     pub deployment: &'a Deployment,
