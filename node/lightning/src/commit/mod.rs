@@ -8,7 +8,7 @@ pub mod broadcaster;
 pub mod close_records;
 pub mod close_watch;
 pub mod committer;
-mod encode;
+pub(crate) mod encode;
 pub mod held_messages;
 pub mod kv;
 mod messages;

@@ -24,7 +24,6 @@ use holdfast_proto::{
 use lightning::{
     events::{EventHandler, EventsProvider},
     ln::types::ChannelId,
-    util::ser::Writeable,
 };
 use tokio::{
     sync::{Notify, watch},
@@ -36,7 +35,11 @@ use super::{
     Ledger, LedgerParts, gain,
     holdings::{Holding, shares},
 };
-use crate::{channels::recovery::record, clock::since_epoch, commit::revocations};
+use crate::{
+    channels::recovery::record,
+    clock::since_epoch,
+    commit::{encode::encode, revocations},
+};
 
 const EVERY: Duration = Duration::from_secs(10);
 /// The first check lets a takeover finish.
@@ -209,7 +212,7 @@ impl Ledger {
         };
         let before = block_in_place(look)?;
         let is_open = |id: &ChannelId| matches!(before.get(&Account::Channel(id.0)), Some(Holding::Open(_)));
-        let shares = block_in_place(|| shares(&manager.encode(), is_open));
+        let shares = block_in_place(|| shares(&encode(&**manager, 0), is_open));
         // Twice, because an event or an update of one channel may release an update of another.
         for _ in 0..2 {
             queue.acknowledged().await.then_some(())?;

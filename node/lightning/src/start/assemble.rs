@@ -238,6 +238,7 @@ impl LightningNode {
             keys: keys.clone(),
             kv: kv.clone(),
             keys_ids: ChannelBackups::keys_ids(&channel_keys),
+            last: Mutex::default(),
             storage: storage.clone(),
         });
         let returned_backups = ReturnedBackups {

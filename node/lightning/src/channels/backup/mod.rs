@@ -11,7 +11,7 @@ use std::{
 use bitcoin::{BlockHash, secp256k1::PublicKey};
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
 use lightning::{
-    chain::channelmonitor::ChannelMonitor,
+    chain::{channelmonitor::ChannelMonitor, transaction::OutPoint},
     ln::types::ChannelId,
     util::ser::{ReadableArgs, Writeable},
 };
@@ -43,6 +43,16 @@ pub struct ChannelBackups {
     pub keys_ids: Mutex<HashMap<ChannelId, [u8; 32]>>,
     /// Sends the entries to peers.
     pub storage: Arc<PeerStorage>,
+    pub last: Mutex<Option<Inputs>>,
+}
+
+/// All that can change an entry. Each block asks for a refresh, and payments wait for it.
+#[derive(PartialEq)]
+pub struct Inputs {
+    open: HashMap<ChannelId, (u64, PublicKey)>,
+    fundings: HashMap<ChannelId, (OutPoint, PublicKey)>,
+    addresses: HashMap<PublicKey, Vec<String>>,
+    returned: BTreeMap<ChannelId, BackupEntry>,
 }
 
 impl ChannelBackups {
@@ -52,20 +62,18 @@ impl ChannelBackups {
 
     /// Writes the entries that have changed. Call it under the commit queue's mutex.
     pub fn refresh(&self) {
-        let channels: HashMap<ChannelId, (u64, PublicKey)> = self
-            .manager
-            .list_channels()
-            .into_iter()
-            .map(|channel| (channel.channel_id, (channel.channel_value_satoshis, channel.counterparty.node_id)))
-            .collect();
+        let (now, mut last) = (self.inputs(), self.last.lock().unwrap_or_else(PoisonError::into_inner));
+        if last.as_ref() == Some(&now) {
+            return;
+        }
         let mut there = HashSet::new();
         let mut peers = BTreeSet::new();
         // Entries that peers returned are sent to peers again for as long as we keep them.
-        let mut entries = self.returned();
-        for channel_id in self.monitors.list_monitors() {
+        let mut entries = now.returned.clone();
+        for &channel_id in now.fundings.keys() {
             let name = hex::encode(channel_id.0);
             let old = self.stored(NAMESPACE, &name);
-            let open = channels.get(&channel_id);
+            let open = now.open.get(&channel_id);
             peers.extend(open.map(|(_, peer)| *peer));
             let entry = match (self.entry(channel_id, open.map(|(capacity_sat, _)| *capacity_sat), old.as_ref()), old) {
                 (Some(entry), Some(old)) if !old.differs_from(&entry) => Some(old),
@@ -83,6 +91,20 @@ impl ChannelBackups {
             self.kv.delete(NAMESPACE, &gone);
         }
         self.storage.changed(&entries, peers);
+        *last = Some(now);
+    }
+
+    fn inputs(&self) -> Inputs {
+        let open = self.manager.list_channels().into_iter();
+        let open = open.map(|it| (it.channel_id, (it.channel_value_satoshis, it.counterparty.node_id))).collect();
+        let monitors = self.monitors.list_monitors().into_iter().filter_map(|id| self.monitors.get_monitor(id).ok());
+        let fundings: HashMap<_, _> =
+            monitors.map(|it| (it.channel_id(), (it.get_funding_txo(), it.get_counterparty_node_id()))).collect();
+        let mut addresses = HashMap::new();
+        for (_, peer) in fundings.values() {
+            addresses.entry(*peer).or_insert_with(|| self.dialer.addresses(peer));
+        }
+        Inputs { open, fundings, addresses, returned: self.returned() }
     }
 
     /// Whether the database has the channel, and not all of its money is on chain.
