@@ -61,7 +61,6 @@ boot_all() {
 start_neighbours() {
   local host
   on desk prepare_machine
-  on desk apt_get update
   on desk systemctl --quiet mask prometheus-alertmanager.service
   on desk apt_get install postgresql prometheus-alertmanager
   on desk systemd-run --quiet prometheus-alertmanager --cluster.listen-address=

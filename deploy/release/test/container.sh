@@ -66,6 +66,7 @@ boot_machine() { # boot_machine [<options of systemd-nspawn>]...
   init=$(pgrep --parent "$nspawn" --exact systemd) ||
     die 69 "systemd-nspawn failed; it needs a machine that allows containers: $(<"$work/console")"
   wait_for 'the container to boot' inside systemctl is-active multi-user.target
+  inside apt-get update
 }
 
 has_started() { pgrep --parent "$nspawn" --exact systemd || ! kill -0 "$nspawn"; }
