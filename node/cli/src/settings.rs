@@ -5,6 +5,7 @@ use std::{
     env,
     path::{Path, PathBuf},
     sync::Arc,
+    thread,
     time::Duration,
 };
 
@@ -12,7 +13,10 @@ use holdfast_client::{Pins, Replicas};
 use holdfast_input::config::{self, Config, ConfigError};
 use holdfast_net::HostPort;
 use holdfast_ops::exit::Exit;
-use holdfast_proto::{identity::Role, tls::Credentials};
+use holdfast_proto::{
+    identity::Role,
+    tls::{Credentials, TlsError},
+};
 use serde::Deserialize;
 
 use crate::{
@@ -112,8 +116,8 @@ impl Settings {
             need(args.cert, "HOLDFAST_CERT", file.certificate, "no certificate", "--cert FILE", "certificate")?;
         let key = need(args.key, "HOLDFAST_KEY", file.key, "no key", "--key FILE", "key")?;
         let ca = need(args.ca, "HOLDFAST_CA", file.ca, "no CA certificate", "--ca FILE", "ca")?;
-        let credentials =
-            Credentials::load(&certificate, &key, &ca).map_err(|e| Failure::new(Exit::Config, e.to_string()))?;
+        let credentials = load_credentials(&certificate, &key, &ca, thread::sleep)
+            .map_err(|e| Failure::new(Exit::Config, e.to_string()))?;
         let identity = credentials.identity();
         if identity.role != Role::Operator {
             let message = format!("{} belongs to {identity}, which is not an operator", certificate.display());
@@ -126,6 +130,22 @@ impl Settings {
         let patience = args.timeout.unwrap_or(DEFAULT_PATIENCE);
         Ok(Self { endpoints, signers, credentials, approval_key, patience, lookups: file.lookup, pins })
     }
+}
+
+/// A renewal replaces the key and the certificate one after the other, which must not fail a command that starts in between.
+fn load_credentials(
+    certificate: &Path,
+    key: &Path,
+    ca: &Path,
+    wait: impl Fn(Duration),
+) -> Result<Credentials, TlsError> {
+    for _ in 0..30 {
+        match Credentials::load(certificate, key, ca) {
+            Err(TlsError::KeyMismatch { .. }) => wait(Duration::from_millis(100)),
+            loaded => return loaded,
+        }
+    }
+    Credentials::load(certificate, key, ca)
 }
 
 /// `cli.toml`. Relative paths start at its directory.
@@ -199,4 +219,22 @@ fn variable(name: &str) -> Option<PathBuf> {
 fn default_place() -> Option<PathBuf> {
     let config = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?;
     Some(config.join("holdfast").join("cli.toml"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::testing::Trust;
+
+    #[test]
+    fn a_command_waits_for_the_second_file_of_a_renewal() {
+        let trust = Trust::new();
+        trust.replica("old");
+        let [certificate, new, key, ca] = ["replica-old.pem", "operator-alice.pem", "operator-alice.key", "ca.pem"]
+            .map(|name| trust.path().join(name));
+        assert!(matches!(load_credentials(&certificate, &key, &ca, |_| ()), Err(TlsError::KeyMismatch { .. })));
+        assert!(load_credentials(&certificate, &key, &ca, |_| fs::rename(&new, &certificate).unwrap()).is_ok());
+    }
 }
