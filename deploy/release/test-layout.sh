@@ -29,6 +29,8 @@ main() {
 create_image() {
   local i
   create_machine
+  # Unpacking these on seven machines would take minutes.
+  DEBIAN_FRONTEND=noninteractive chroot "$machine" sh -ec 'apt-get update; apt-get install python3-venv libllvm14 locales' >/dev/null
   "$here/debs.sh" "$programs" "$machine/opt/test" >/dev/null
   cp "$here"/{common.sh,test/*.sh} "$machine/opt/test/"
   install -m 755 "$("$repository/deploy/local/scripts/bitcoind.sh")" "$machine/usr/local/bin/bitcoind"
@@ -91,6 +93,7 @@ install_everywhere() { # install_everywhere <options of init>
     copy desk "/home/operator/$folder" "$host" /srv
     if [ -z "$1" ]; then
       case $name in
+        db-[23].* | guard-*) copy db-1.example /opt/holdfast-postgres/patroni "$host" /opt/holdfast-postgres ;; # saves time
         signer-2.*) copy signer-1.example /var/lib/holdfast-signer/seed.sealed "$host" "$place" ;;
         shop.* | operator-*) copy signer-1.example /etc/holdfast/pins.toml "$host" "$place" ;;
       esac

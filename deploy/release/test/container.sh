@@ -39,6 +39,8 @@ create_machine() {
   echo 'deb [trusted=yes] file:/opt/mirror ./' >"$machine/etc/apt/sources.list"
   echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false"; quiet "2";' >"$machine/etc/apt/apt.conf.d/test"
   printf '[global]\nno-index = true\nfind-links = /opt/mirror\n' >"$machine/etc/pip.conf"
+  echo force-unsafe-io >"$machine/etc/dpkg/dpkg.cfg.d/test"
+  rm -f "$machine/var/lib/man-db/auto-update"
   # mmdebstrap copies this machine's name.
   echo holdfast-test >"$machine/etc/hostname"
   echo '127.0.0.1 localhost holdfast-test' >"$machine/etc/hosts"
