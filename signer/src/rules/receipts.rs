@@ -11,7 +11,7 @@ use super::{
         Books,
         approval::DAY_MS,
         budget::{note, noted_msat, valid_order},
-        settle::declare_income,
+        settle::{ANY, declare_income},
     },
 };
 
@@ -33,8 +33,19 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
     if msat < noted_msat(books, &Purpose::income(hash)).max(1) {
         return if books.channels_with(hash).is_empty() { Arrival::Unknown } else { Arrival::Awaited };
     }
+    // A close makes room in the bound on the next day, but may have burnt the payment.
+    let is_uncounted = |keys_id: &[u8; 32]| noted_msat(books, &uncounted(hash, keys_id)) > 0;
+    let is_gone = |keys_id: &[u8; 32]| bound::has_left(books, keys_id) && is_uncounted(keys_id);
+    if is_uncounted(&ANY) && books.channel_ids().iter().any(is_gone) {
+        return Arrival::Unknown;
+    }
     // Beyond the bound, the signers may be unable to defend the channel that has the money.
     bound::check(books, 0).map_or(Arrival::Awaited, |()| Arrival::Ours { msat })
+}
+
+/// The note that a payment came through this channel while the bound was exceeded.
+fn uncounted(hash: &Digest, keys_id: &[u8; 32]) -> Purpose {
+    Purpose::received(hash).share_of(&hex::encode(keys_id))
 }
 
 /// Notes what a payment has brought in, when its account closes.
@@ -42,6 +53,12 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     if msat > 0 {
         let total_msat = noted_msat(books, &Purpose::received(hash)).saturating_add(msat);
         note(books, Purpose::received(hash), total_msat, KEPT_MS);
+        if bound::check(books, 0).is_err() {
+            for keys_id in books.channels_with(hash).iter().chain([&ANY]) {
+                // Further payments to the hash prolong the first note.
+                note(books, uncounted(hash, keys_id), 1, 400 * DAY_MS);
+            }
+        }
     }
 }
 

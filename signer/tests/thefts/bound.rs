@@ -563,3 +563,30 @@ fn a_refusal_that_came_second_pages_nobody() {
         .unwrap();
     assert_eq!(world.status().refusals.values().sum::<u64>(), 6);
 }
+
+#[test]
+fn he_fetches_receipts_the_day_after_he_has_burnt_the_payments() {
+    const SAT: u64 = 900_000;
+    let receipted_sat = |world: &World| {
+        let request = v1::SignReceiptsRequest { term: 1, payment_hashes: (2..6).map(hash_of).collect() };
+        let answer = world.signer().sign_receipts(&replica(), request).unwrap();
+        answer.receipts.iter().map(|receipt| receipt.amount_msat / 1000).sum::<u64>()
+    };
+    let mut world = bounded();
+    set_bound(&mut world, 1_200_000);
+    let channels = [(); 4].map(|()| world.channel(0, SAT));
+    for (payment, of) in (2..).zip(channels) {
+        world.agree(of, often(50, |terms| terms.incoming(1, SAT / 50))).unwrap();
+        world.agree(of, often(50, |terms| terms.fails(1))).unwrap();
+        world.agree(of, |terms| terms.incoming(payment, SAT)).unwrap();
+        world.agree(of, |terms| terms.claimed(payment)).unwrap();
+    }
+    assert_eq!(receipted_sat(&world), 0);
+    for of in &channels[1..] {
+        world.publish(*of, THEIRS, 1).unwrap();
+    }
+    world.ignore_alarms(10);
+    world.move_clock(24);
+    world.ignore_alarms(1);
+    assert_eq!(receipted_sat(&world), SAT, "only the open channel still has its payment");
+}

@@ -126,6 +126,11 @@ pub fn store(books: &mut dyn Books, keys_id: &[u8; 32], next: ChannelState) {
     books.set_channel(*keys_id, next);
 }
 
+/// Whether a channel has closed on an earlier day.
+pub fn has_left(books: &dyn Books, keys_id: &[u8; 32]) -> bool {
+    books.channel(keys_id).risk.closed_on.is_some_and(|day| day < books.today().day)
+}
+
 /// Judges a channel's next record, and puts its risk into it. `offered` are its new outgoing HTLCs, and the allowance
 /// is about to pay `spent_msat` for it. Returns the other channels that now cover the HTLCs: [`update`] those.
 pub fn admit(

@@ -161,8 +161,8 @@ pub fn settle_closed(books: &mut dyn Books, keys_id: &[u8; 32]) {
     let mut next = before.clone();
     next.ledger.close_accounts(&before.ledger, &OtherChannels { books, keys_id }, &mut cost);
     if !cost.paid.is_empty() {
-        books.set_channel(*keys_id, next);
         close_elsewhere(books, keys_id, &cost);
+        books.set_channel(*keys_id, next);
     }
 }
 
