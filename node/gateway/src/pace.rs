@@ -22,8 +22,9 @@ const SAVED: Duration = Duration::from_secs(20);
 /// A longer call has most likely waited for a leader.
 const LONGEST: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(30);
-/// These find rows by their keys, and streams make them for each event. So they only wait for each other.
+/// These find rows by their keys, and streams make them for each event. So they have a share of their own.
 const CHEAP: [&str; 3] = ["GetPayment", "GetInvoice", "FilterOwned"];
+const CHEAP_SHARE: u32 = 5;
 
 /// By token id and cheapness: when it will have paid for its calls so far. Strangers cannot make ids.
 #[derive(Default)]
@@ -37,15 +38,15 @@ impl Pace {
         if token.role != OperatorRole::Read {
             return Ok(None);
         }
-        if CHEAP.contains(&method) {
-            return Ok(Some(Turn { paid: self.of(&token.id, true).lock_owned().await, began: Instant::now() }));
-        }
+        let is_cheap = CHEAP.contains(&method);
+        // A stream must not end because it has waited for a leader.
+        let (share, patience) = if is_cheap { (CHEAP_SHARE, Duration::MAX) } else { (SHARE, PATIENCE) };
         let busy = |_| Status::resource_exhausted("this token's calls keep the node busy: make fewer at a time");
-        let paid = timeout(PATIENCE, self.of(&token.id, false).lock_owned()).await.map_err(busy)?;
+        let paid = timeout(patience, self.of(&token.id, is_cheap).lock_owned()).await.map_err(busy)?;
         if let Some(debt) = paid.checked_duration_since(Instant::now() + SAVED) {
             sleep(debt).await;
         }
-        Ok(Some(Turn { paid, began: Instant::now() }))
+        Ok(Some(Turn { paid, share, began: Instant::now() }))
     }
 
     fn of(&self, id: &str, is_cheap: bool) -> Paid {
@@ -57,6 +58,7 @@ impl Pace {
 
 pub struct Turn {
     paid: OwnedMutexGuard<Instant>,
+    share: u32,
     began: Instant,
 }
 
@@ -66,10 +68,10 @@ impl Turn {
         self,
         call: impl Future<Output = Result<T, Status>> + Send + 'static,
     ) -> Result<T, Status> {
-        let Self { mut paid, began } = self;
+        let Self { mut paid, share, began } = self;
         let counted = tokio::spawn(async move {
             let answer = call.await;
-            *paid = began.max(*paid) + began.elapsed().min(LONGEST) * SHARE;
+            *paid = began.max(*paid) + began.elapsed().min(LONGEST) * share;
             answer
         });
         counted.await.map_err(|error| Status::internal(error.to_string()))?

@@ -82,14 +82,15 @@ async fn four_readers_leave_the_gateway_small_and_payments_moving() -> Result<()
         "/v1/balance/blockchain",
         &lookup,
     ];
+    let again = pay_while(&|paid: usize| paid < 15).await?;
     let flood = try_join_all(paths.iter().cycle().take(20).map(|path| repeat(&reader, path, &calls)));
     let flooded = tokio::select! {
         Err(error) = flood => return Err(error),
         times = async { pay_while(&|paid: usize| paid < 30).await } => times?,
     };
-    println!("beside {} other reads, 20 at a time: {flooded:.0?}", calls.get());
+    println!("alone again {again:.0?}, beside {} other reads, 20 at a time: {flooded:.0?}", calls.get());
     // All programs share this machine's cores.
-    assert!(peak_mb < 300 && beside[1] < took / 4 && beside[0].max(flooded[0]) < 3 * alone[0]);
+    assert!(peak_mb < 300 && beside[1] < took / 4 && beside[0] < 3 * alone[0] && flooded[0] < 3 * again[0]);
     Ok(())
 }
 
