@@ -44,11 +44,11 @@ pub fn about(entry: &Entry, direction: PaymentDirection) -> Option<&v1::Payment>
     }
 }
 
-/// The payment of an event with its invoice, as it was then or later.
+/// The payment of an event with its invoice, as it was then or later. All streams share it, so check the scope first.
 pub async fn whole<'a>(call: &Call, entry: &'a Entry) -> Result<&'a v1::Payment, Status> {
     let lost = || Status::unavailable("the node has lost a payment of its event log: subscribe again");
     let Some(Subject::Payment(then)) = &entry.event.subject else { return Err(lost()) };
-    let read = || async { find(call, then.payment_id.clone(), then.direction()).await?.ok_or_else(lost) };
+    let read = || async { find(&call.for_all(), then.payment_id.clone(), then.direction()).await?.ok_or_else(lost) };
     entry.payment.get_or_try_init(read).await
 }
 

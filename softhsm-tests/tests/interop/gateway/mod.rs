@@ -26,7 +26,7 @@ async fn lnd_and_the_gateway_answer_alike() -> Result<()> {
     Kind::Lnd.program()?;
     let stage = Stage::start(Kind::Lnd, &["alice"]).await?;
     let gateway = stage.start_gateway("gateway", "").await?;
-    let ours = Rest::of(&gateway)?.with_header("grpc-metadata-macaroon", gateway.token("admin", &[])?);
+    let ours = Rest::of(&gateway)?.with_header("grpc-metadata-macaroon", gateway.token("admin", &["--preimages"])?);
     let lnd = Rest::plain(&setting(&stage, "restlisten=")?)?;
     stage.open_as(Side::Theirs, v1::OpenChannelRequest { announce: true, ..Default::default() }).await?;
     let half = stage.invoice(1_000_000_000, "half of the channel").await?;
