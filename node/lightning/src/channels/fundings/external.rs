@@ -10,7 +10,7 @@ use holdfast_proto::{
     node::v1,
 };
 use lightning::chain::{BestBlock, chaininterface::BroadcasterInterface, channelmonitor::Balance};
-use lightning_block_sync::BlockSource;
+use lightning_block_sync::{BlockSource, gossip::UtxoSource};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{Funding, NAMESPACE, Source, Stage};
@@ -142,12 +142,8 @@ impl Channels {
 
     async fn follow_funding(&self, seen: &Funding, tip: BestBlock) -> Result<(), Error> {
         let is_mined = self.is_mined(seen).await.map_err(no_bitcoind)?;
-        if !is_mined && seen.stage == Stage::Done {
-            // A close in a block that the monitors have not seen looks the same. That block brings another look.
-            let best = self.fundings.parts.bitcoind.get_best_block().await;
-            if !best.is_ok_and(|(hash, _)| hash == tip.block_hash) {
-                return Ok(());
-            }
+        if !is_mined && seen.stage == Stage::Done && !self.lacks_output_at(seen, tip).await {
+            return Ok(());
         }
         let is_cancelled = !is_mined && seen.stage == Stage::Cancelling;
         if is_cancelled {
@@ -174,6 +170,15 @@ impl Channels {
             }
             Ok(())
         })
+    }
+
+    /// A close in a newer block than `tip` would look like a reorganisation, because the monitors have not seen it.
+    async fn lacks_output_at(&self, funding: &Funding, tip: BestBlock) -> bool {
+        let bitcoind = &self.fundings.parts.bitcoind;
+        let Some(output) = funding.channels.first().and_then(|first| funding.outpoint(first)) else { return false };
+        // The first call waits until the second knows the block that its answer is about.
+        matches!(bitcoind.is_output_unspent(output).await, Ok(false))
+            && bitcoind.get_best_block().await.is_ok_and(|(hash, _)| hash == tip.block_hash)
     }
 
     async fn is_public(&self, funding: &Funding) -> io::Result<bool> {
