@@ -148,7 +148,7 @@ call_database() { # call_database <server> <port> <folder on the cluster's first
   if [ "$2" = 5432 ]; then
     on "$client" psql -c 'SELECT 1' "host=$1 user=postgres sslmode=verify-full sslrootcert=$ca sslcert=$own.pem sslkey=$own.key"
   else
-    on "$client" curl --silent --show-error --cacert $ca --cert "$own.pem" --key "$own.key" "https://$1:$2/version"
+    on "$client" curl --http1.1 --silent --show-error --cacert $ca --cert "$own.pem" --key "$own.key" "https://$1:$2/version"
   fi
 }
 

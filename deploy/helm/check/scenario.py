@@ -64,7 +64,8 @@ class Scenario:
         self.network.add_pod("till", {"app": "till"})
         self.shop = services.Shop(self.network)
         gateway = services.issue("operator", "gateway")
-        put_secret("authority", {"ca.crt": gateway.pop("ca.crt")})
+        # An earlier release's values may not name this Secret.
+        put_secret("authority", {"ca.crt": gateway["ca.crt"] if OLD else gateway.pop("ca.crt")})
         put_secret("gateway-tls", gateway)
         put_secret("gateway-files", {**services.init_gateway(GATEWAYS), "shop.secret": self.shop.secret})
         self.kubelet = Kubelet(self.network)
