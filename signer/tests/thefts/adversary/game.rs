@@ -327,11 +327,11 @@ impl Game {
             }
             Act::Fund | Act::FundCold => {
                 let index = *self.coins.get(&of).ok_or_else(impossible)?;
-                let mut funding = world.channels[of].channel.funding.clone();
-                match act {
-                    Act::Fund => funding = world.signed_spend(&coin(world, index), funding.output)?,
-                    _ => drop(cold::ask(world, of, |_| ())?),
-                }
+                let (coin, outputs) = (coin(world, index), world.channels[of].channel.funding.output.clone());
+                let funding = match act {
+                    Act::Fund => world.signed_spend(&coin, outputs)?,
+                    _ => cold::ask(world, of, |_| ()).map(|_| world.cold_spend(&coin, outputs))?,
+                };
                 world.channels[of].channel.funding = funding.clone();
                 self.withheld.push((None, funding.clone()));
                 self.fundings.insert(of, funding);

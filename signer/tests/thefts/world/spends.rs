@@ -17,14 +17,24 @@ use crate::thefts::{chain::spend, wallet::stranger};
 impl World {
     /// Spends the coin of a deposit.
     pub fn signed_spend(&self, deposit: &Transaction, outputs: Vec<TxOut>) -> Result<Transaction, Error> {
+        let psbt = self.unsigned_spend(deposit, outputs).serialize();
+        let signed = ask!(self, sign_wallet_psbt, v1::SignWalletPsbtRequest { term: 1, psbt })?;
+        Ok(finished(Psbt::deserialize(&signed.psbt).unwrap()))
+    }
+
+    /// The same without the signer, as a cold wallet would.
+    pub fn cold_spend(&self, deposit: &Transaction, outputs: Vec<TxOut>) -> Transaction {
+        let mut psbt = self.unsigned_spend(deposit, outputs);
+        self.keys.wallet().sign(&mut psbt).unwrap();
+        finished(psbt)
+    }
+
+    fn unsigned_spend(&self, deposit: &Transaction, outputs: Vec<TxOut>) -> Psbt {
         let input = TxIn { previous_output: OutPoint::new(deposit.compute_txid(), 0), ..TxIn::default() };
         let mut psbt = Psbt::from_unsigned_tx(spend(input, outputs)).unwrap();
         psbt.inputs[0].bip32_derivation.extend([self.keys.wallet().first_key()]);
         psbt.inputs[0].non_witness_utxo = Some(deposit.clone());
-        let signed = ask!(self, sign_wallet_psbt, v1::SignWalletPsbtRequest { term: 1, psbt: psbt.serialize() })?;
-        let (key, signature) = Psbt::deserialize(&signed.psbt).unwrap().inputs[0].partial_sigs.pop_first().unwrap();
-        psbt.unsigned_tx.input[0].witness = Witness::p2wpkh(&signature, &key.inner);
-        Ok(psbt.unsigned_tx)
+        psbt
     }
 
     /// A cooperative close. The funder pays its fee.
@@ -105,4 +115,10 @@ impl World {
         let value = value.checked_sub(Amount::from_sat(self.overpaid_sat)).unwrap_or(Amount::ZERO);
         super::onchain::sweep(outpoint, value, self.keys.destination_script())
     }
+}
+
+fn finished(mut psbt: Psbt) -> Transaction {
+    let (key, signature) = psbt.inputs[0].partial_sigs.pop_first().unwrap();
+    psbt.unsigned_tx.input[0].witness = Witness::p2wpkh(&signature, &key.inner);
+    psbt.unsigned_tx
 }
