@@ -105,6 +105,9 @@ impl Peers {
     pub async fn deliver(self: &Arc<Self>, connection: &Arc<Connection>, mut messages: Vec<Incoming>) -> bool {
         let onion_thread = self.onion_thread(&mut messages).await;
         let (this, from) = (self.clone(), connection.clone());
+        // A flush visits every channel. A policy needs no answer, and after a takeover one comes for each channel.
+        let is_policy = |message: &Incoming| matches!(message, Incoming::Channel(ChannelMessage::ChannelUpdate(_)));
+        let is_quiet = connection.is_introduced() && !messages.is_empty() && messages.iter().all(is_policy);
         let deliver = move |peers: &Self| {
             peers.introduce(&from);
             let introduced = peers.introduced.read().unwrap_or_else(PoisonError::into_inner);
@@ -115,7 +118,7 @@ impl Peers {
             }
             messages.into_iter().take_while(|_| from.is_open()).for_each(|message| peers.receive(&from, message));
             drop((introduced, onion_thread));
-            if peers.must_flush() {
+            if !is_quiet && peers.must_flush() {
                 this.flush_in_background();
             }
         };

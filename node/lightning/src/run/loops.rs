@@ -67,7 +67,7 @@ impl Background {
         block_in_place(|| queue.with_state(|| node.channels.prices.level_all()));
         let mut tasks = JoinSet::new();
         tasks.spawn(on_own_thread("ldk-events", handle_events(node.clone(), events.clone(), onion_messenger.clone())));
-        tasks.spawn(self.policies.run(process_messages.clone()));
+        tasks.spawn(self.policies.run());
         tasks.spawn(on_own_thread("ldk-messages", send_messages(node.clone(), process_messages)));
         tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
         tasks.spawn(closed::remove(synced.bitcoind.clone(), self.intake));

@@ -67,8 +67,9 @@ impl Policies {
         self.queue().waiting.retain(|(to, _)| to != peer);
     }
 
-    /// Signs the policies that wait, with at most half of the signer's time. Runs until dropped.
-    pub async fn run(self: Arc<Self>, process_messages: Arc<Notify>) {
+    /// Signs the policies that wait, with at most half of the signer's time. They leave with the next flush, which
+    /// visits every channel, and comes ten times a second anyway. Runs until dropped.
+    pub async fn run(self: Arc<Self>) {
         loop {
             self.due.notified().await;
             sleep(PERIOD).await;
@@ -81,7 +82,6 @@ impl Policies {
                     events.iter_mut().for_each(|event| policy_signatures::complete(event, sign));
                 });
                 self.queue().done(&(node_id, msg), events);
-                process_messages.notify_one();
                 sleep(began.elapsed().min(PERIOD)).await;
             }
         }
