@@ -40,11 +40,14 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
     };
     stage.connect().await?;
     let node = peer.get("/v1/getinfo").await?["identity_pubkey"].take();
-    let request =
-        json!({ "node_pubkey_string": node, "local_funding_amount": 900_000, "push_sat": 50_000, "private": true });
+    let request = json!({ "node_pubkey_string": node, "local_funding_amount": 900_000, "private": true });
     closer.ok("POST /v1/channels", request).await?;
     confirm().await?;
     let point = stage.carries(0).await?.pop().context("no channel")?.funding_outpoint;
+    let share = peer.ok("POST /v1/invoices", json!({ "value": 50_000 })).await?["payment_request"].take();
+    let pay = async || closer.ok("POST /v2/router/send", json!({ "payment_request": share })).await;
+    stage.until("the peer's share", pay, |it| it["result"]["status"] == "SUCCEEDED").await?;
+    stage.carries(0).await?;
     let (preimage, hash) = secret();
     let invoice = peer
         .ok(
@@ -53,13 +56,9 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
         )
         .await?;
     let request = json!({ "payment_request": invoice["payment_request"] });
-    let pay = async || closer.open("POST /v2/router/send", request.clone()).await?.result().await;
-    let state = async || {
-        // LND finds no route in a channel's first moments, and refuses the call once the payment is in flight.
-        let paid = format!("{:?}", pay().await);
-        Ok((peer.get(&format!("/v1/invoice/{}", hex::encode(hash))).await?["state"].take(), paid))
-    };
-    stage.until("the held payment", state, |it| it.0 == "ACCEPTED").await?;
+    closer.open("POST /v2/router/send", request).await?.result().await?;
+    let lookup = async || peer.get(&format!("/v1/invoice/{}", hex::encode(hash))).await;
+    stage.until("the held payment", lookup, |it| it["state"] == "ACCEPTED").await?;
     stage.carries(1).await?;
 
     let is_it = |it: &Value| it.get("channel").unwrap_or(it)["channel_point"] == point.as_str();
