@@ -64,7 +64,8 @@ upgrade_and_renew() {
 }
 
 describe_everything() {
-  install -D -m 600 -o operator -t ${DESCRIPTION%/*}/authority/gateway /etc/holdfast/gateway/*
+  cp -r /etc/holdfast/gateway ${DESCRIPTION%/*}/authority/
+  chown -R operator ${DESCRIPTION%/*}/authority/gateway
   sed -i '1i version = 2\ngateways = ["localhost"]\nmonitor = "localhost"' $DESCRIPTION
   refused 'daily_orders_sat.gateway: 50000 -> unset' page install 'Files that you have edited'
   printf '[signer.daily_orders_sat]\ngateway = 50000\n' >>$DESCRIPTION
