@@ -174,8 +174,10 @@ impl Counterparty {
         if !self.is_running() {
             return Ok(());
         }
-        // It gives bitcoind five seconds, which is too little for a busy machine.
-        let is_late = |synced: &Result<(), NodeError>| *synced == Err(NodeError::FeerateEstimationUpdateTimeout);
+        // It gives bitcoind a few seconds, which is too little for a busy machine.
+        let is_late = |synced: &Result<(), NodeError>| {
+            matches!(synced, Err(NodeError::FeerateEstimationUpdateTimeout | NodeError::TxSyncTimeout))
+        };
         let sync = move |node: &Node| {
             (0..10).map(|_| node.sync_wallets()).find(|synced| !is_late(synced)).unwrap_or_else(|| node.sync_wallets())
         };
