@@ -237,7 +237,32 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
 
 #[cfg(test)]
 mod tests {
+    use bitcoin::BlockHash;
+    use lightning::{
+        sign::{InMemorySigner, KeysManager},
+        util::ser::ReadableArgs,
+    };
+
     use super::*;
+
+    #[test]
+    fn only_a_large_monitor_whose_updates_are_all_stored_is_written_beside_the_batches() {
+        let (keys, stored) =
+            (KeysManager::new(&[1; 32], 0, 0, true), include_bytes!("../../../encoding/fixtures/monitor.bin"));
+        let (_, monitor) =
+            <(BlockHash, ChannelMonitor<InMemorySigner>)>::read(&mut &stored[..], (&keys, &keys)).unwrap();
+        let in_and_beside = |whole_bytes: usize, failed_updates: u64| {
+            let persister = BufferedPersister::new(Arc::default());
+            persister.loaded(&monitor, Stored { whole_bytes, updates: 0 }, monitor.current_best_block().height);
+            persister.turns.lock().unwrap().values_mut().for_each(|turn| turn.update_id -= failed_updates);
+            persister.take_turn(&monitor);
+            let (_, taken) = persister.queue.pending().take();
+            (taken.monitors.len(), taken.snapshots.len())
+        };
+        assert_eq!(in_and_beside(BufferedPersister::LARGE, 0), (0, 1));
+        assert_eq!(in_and_beside(BufferedPersister::LARGE, 1), (1, 0));
+        assert_eq!(in_and_beside(5000, 0), (1, 0));
+    }
 
     /// How many updates it takes until a monitor of this size is written in full again.
     fn kept(whole_bytes: usize) -> u32 {
