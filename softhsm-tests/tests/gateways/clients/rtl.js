@@ -38,6 +38,9 @@ const steps = {
     await page.locator('#password').fill(password);
     await button('Login').click();
     await page.waitForURL('**/lnd/home');
+    // A notice lasts seconds, which polling can miss on a busy machine.
+    await page.evaluate(() => new MutationObserver(() => window.shown?.add(document.body.textContent))
+      .observe(document.body, {subtree: true, childList: true, characterData: true}));
   },
   async pay(invoice) {
     await visit('transactions/payments');
@@ -67,10 +70,12 @@ const steps = {
   },
   // Returns as soon as the request has left.
   async click() {
+    await page.evaluate(() => void (window.shown = new Set()));
     pending.target.click().catch(error => failures.push(error.message));
     const request = await page.waitForRequest(pending.isIt);
     pending.answer = request.response().then(response => response.json()).then(async answer => {
-      await page.getByText(pending.shown(answer) ?? JSON.stringify(answer)).first().waitFor();
+      const wasShown = text => [...window.shown].some(all => all.toLowerCase().includes(text.toLowerCase()));
+      await page.waitForFunction(wasShown, pending.shown(answer) ?? JSON.stringify(answer), {polling: 200});
       return answer;
     });
     pending.answer.catch(() => {});
