@@ -275,23 +275,6 @@ impl Counterparty {
         .await
     }
 
-    /// Whether this node lost its connection between choosing a route and adding the HTLC, which therefore never left.
-    /// A moment later, [`Counterparty::pay`] itself fails. ldk-node tells the two failures apart only in its log.
-    pub fn has_not_sent(&self, hash: PaymentHash) -> Result<bool> {
-        let (mut unsent, id) = (0_usize, hash.to_string());
-        for line in std::fs::read_to_string(&self.inner.recipe.log)?.lines() {
-            if line.contains("Failed to send along path") && line.contains("disconnected") {
-                unsent += 1;
-            } else if line.contains("Failed to find a route on retry") {
-                if line.contains(&id) {
-                    return Ok(unsent > 0);
-                }
-                unsent = unsent.saturating_sub(1);
-            }
-        }
-        Ok(false)
-    }
-
     /// Every outcome reported for a payment by this node. There must never be two.
     pub fn outcomes(&self, hash: PaymentHash) -> Vec<Outcome> {
         self.story().outcomes.get(&hash).cloned().unwrap_or_default()

@@ -154,13 +154,10 @@ impl Load<'_> {
     async fn none_failed(self) {
         let (sent, summary) = self.stream.finish(self.scene).await.unwrap();
         println!("{summary:?}");
-        let peers = [self.scene.alice(), self.scene.bob()];
-        let failed = sent.iter().filter(|sent| matches!(sent.outcome, Outcome::Failed { .. }));
-        let failed =
-            failed.filter(|sent| !peers.iter().any(|peer| peer.has_not_sent(sent.hash).unwrap())).map(|sent| {
-                let step = self.steps.iter().find(|(over, _)| *over > sent.ended).map_or("the end", |(_, step)| step);
-                format!("during {step}: {} to {}: {:?}", sent.from, sent.to, sent.outcome)
-            });
+        let failed = sent.iter().filter(|sent| matches!(sent.outcome, Outcome::Failed { .. })).map(|sent| {
+            let step = self.steps.iter().find(|(over, _)| *over > sent.ended).map_or("the end", |(_, step)| step);
+            format!("during {step}: {} to {}: {:?}", sent.from, sent.to, sent.outcome)
+        });
         let failed: Vec<_> = failed.collect();
         assert!(failed.is_empty(), "payments failed:\n{}", failed.join("\n"));
     }
