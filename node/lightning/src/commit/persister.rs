@@ -75,10 +75,11 @@ impl BufferedPersister {
     pub(crate) fn loaded<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, stored: Stored, height: u32) {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), stored);
         self.note_funding(monitor);
-        let turn = Turn { height, update_id: monitor.get_latest_update_id() };
+        // Not `height`, which may lie between two turns: with many monitors, the one after the next would come too late.
+        let turn = Turn { height: 0, update_id: monitor.get_latest_update_id() };
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), turn);
         if monitor.current_best_block().height >= height + Self::BLOCKS {
-            self.take_turn(monitor);
+            self.push(self.whole(monitor), None, vec![]);
         }
     }
 
@@ -251,10 +252,16 @@ mod tests {
             (KeysManager::new(&[1; 32], 0, 0, true), include_bytes!("../../../encoding/fixtures/monitor.bin"));
         let (_, monitor) =
             <(BlockHash, ChannelMonitor<InMemorySigner>)>::read(&mut &stored[..], (&keys, &keys)).unwrap();
-        let in_and_beside = |whole_bytes: usize, failed_updates: u64| {
+        let in_and_beside = |whole_bytes: usize, difference: u64| {
             let persister = BufferedPersister::new(Arc::default());
-            persister.loaded(&monitor, Stored { whole_bytes, updates: 0 }, monitor.current_best_block().height);
-            persister.turns.lock().unwrap().values_mut().for_each(|turn| turn.update_id -= failed_updates);
+            let height = monitor.current_best_block().height;
+            persister.loaded(&monitor, Stored { whole_bytes, updates: 0 }, height);
+            persister
+                .turns
+                .lock()
+                .unwrap()
+                .values_mut()
+                .for_each(|turn| *turn = Turn { height, update_id: turn.update_id + difference });
             persister.take_turn(&monitor);
             let (_, taken) = persister.queue.pending().take();
             (taken.monitors.len(), taken.snapshots.len())
