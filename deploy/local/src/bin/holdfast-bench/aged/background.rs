@@ -26,7 +26,9 @@ use crate::{
 
 /// As many as the node accepts at once.
 const INVOICES: usize = 2000;
-const ON_CHAIN_SAT: u64 = 50_000;
+/// It lets the smallest node withdraw, whose only other coin holds its reserve.
+const DEPOSIT_SAT: u64 = 1_000_000;
+const WITHDRAWAL_SAT: u64 = 50_000;
 /// LDK asks for each monitor's full write once in this many blocks.
 const TURN: u32 = 50;
 /// The node and its standby go on working after they have answered.
@@ -62,8 +64,8 @@ pub async fn measure(network: &Network<'_>, payments: usize) -> Result<Vec<Besid
         let spans = [
             span("nothing", async { Ok(()) }).await?,
             span("2,000 invoices at once", invoices(network)).await?,
-            span("the signer's first withdrawal", withdraw(network, client.clone())).await?,
             span("a block with a deposit", deposit(network, client.clone())).await?,
+            span("the signer's first withdrawal", withdraw(network, client.clone())).await?,
             span("blocks, and the monitor's write", write_monitor(network, &channel)).await?,
         ];
         is_done.set(true);
@@ -111,10 +113,10 @@ async fn invoices(network: &Network<'_>) -> Result<()> {
 
 async fn withdraw(network: &Network<'_>, mut client: Client) -> Result<()> {
     let address = network.payer().new_address().await?.to_string();
-    let payout = holdfast_orders::payout(&address, ON_CHAIN_SAT).context("the payer's address")?;
+    let payout = holdfast_orders::payout(&address, WITHDRAWAL_SAT).context("the payer's address")?;
     let operator = network.orders.as_ref().context("the operator's key")?;
     let order = holdfast_orders::sign(operator, &network.ours.serialize(), LIFETIME, payout)?;
-    let amount_sat = Some(signed(ON_CHAIN_SAT));
+    let amount_sat = Some(signed(WITHDRAWAL_SAT));
     client.send_coins(v1::SendCoinsRequest { address, amount_sat, order, ..Default::default() }).await?;
     Ok(())
 }
@@ -122,7 +124,7 @@ async fn withdraw(network: &Network<'_>, mut client: Client) -> Result<()> {
 async fn deposit(network: &Network<'_>, mut client: Client) -> Result<()> {
     let address = client.new_address(v1::NewAddressRequest::default()).await?.into_inner().address;
     let (address, payer) = (address.parse::<Address<_>>()?.assume_checked(), network.payer().node());
-    let txid = spawn_blocking(move || payer.onchain_payment().send_to_address(&address, ON_CHAIN_SAT, None)).await??;
+    let txid = spawn_blocking(move || payer.onchain_payment().send_to_address(&address, DEPOSIT_SAT, None)).await??;
     let deployment = network.deployment;
     let is_sent = async || deployment.bitcoind().unconfirmed(txid).await.map(Probe::Ready);
     deployment.wait_for("the deposit in the mempool", DEADLINE, is_sent).await?;

@@ -65,7 +65,7 @@ pub struct Aged {
 
 /// Generates the node unless the cache has it.
 pub async fn measure(size: Size, arguments: &Arguments) -> Result<Aged> {
-    let saved = arguments.cache.join(format!("aged-{EDITION}-{}", size.0));
+    let saved = std::path::absolute(&arguments.cache)?.join(format!("aged-{EDITION}-{}", size.0));
     if !Deployment::is_saved(&saved) {
         say(&format!("generating a node of {} % into {}", size.0, saved.display()));
         let deployment = builder(size).replicas(1).durable(false).start().await?;
