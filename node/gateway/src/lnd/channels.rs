@@ -47,6 +47,15 @@ fn is_in_limbo(channel: &v1::Channel) -> bool {
     (channel.closing_sat > 0 || !channel.htlcs.is_empty()) && channel.close_kind() != CloseKind::Cooperative
 }
 
+/// After the confirmation, LND counts every unresolved HTLC. The node counts only those that it expects to get.
+fn limbo_sat(channel: &v1::Channel) -> i64 {
+    if is_waiting(channel) {
+        return channel.closing_sat;
+    }
+    let locked_sat = channel.maturity_height.map_or(0, |_| channel.closing_sat.min(local_msat(channel) / 1000));
+    channel.closing_sat.max(locked_sat + (in_flight_msat(channel, true) + in_flight_msat(channel, false)) / 1000)
+}
+
 pub async fn balance(call: Call, _: lnrpc::ChannelBalanceRequest) -> Result<lnrpc::ChannelBalanceResponse, Status> {
     let (open, mut pending): (Vec<_>, Vec<_>) = call.channels(false).await?.into_iter().partition(is_open);
     pending.retain(is_opening);
@@ -139,7 +148,7 @@ pub async fn pending(call: Call, _: lnrpc::PendingChannelsRequest) -> Result<lnr
     }
     for closing in &closed {
         let (channel, closing_txid, limbo_balance) =
-            (Some(pending_channel(closing)), closing.closing_txid.clone(), closing.closing_sat);
+            (Some(pending_channel(closing)), closing.closing_txid.clone(), limbo_sat(closing));
         if is_waiting(closing) {
             answer.waiting_close_channels.push(WaitingCloseChannel {
                 channel,

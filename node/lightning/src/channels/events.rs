@@ -128,7 +128,9 @@ impl ChannelEvents {
                 ..
             } => {
                 if let Some(funding) = channel_funding_txo {
-                    self.history.closed(funding.into_bitcoin_outpoint(), &reason, last_local_balance_msat);
+                    let left =
+                        self.monitors.get_monitor(channel_id).map(|it| it.get_claimable_balances()).unwrap_or_default();
+                    self.history.closed(funding.into_bitcoin_outpoint(), &reason, last_local_balance_msat, &left);
                 }
                 tracing::info!(channel = %channel_id, %reason, "a channel closed");
                 self.metrics.channel_closed();

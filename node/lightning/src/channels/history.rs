@@ -9,9 +9,10 @@ use holdfast_proto::{
     node::{count, signed, v1},
     scid,
 };
-use lightning::{events::ClosureReason, ln::channel_state::ChannelDetails};
+use lightning::{chain::channelmonitor::Balance, events::ClosureReason, ln::channel_state::ChannelDetails};
 use serde::{Deserialize, Serialize};
 
+use super::message::htlc_on_chain;
 use crate::commit::kv::BufferedKv;
 
 /// By funding output.
@@ -33,7 +34,10 @@ struct Record {
     announced: bool,
     /// A `v1::CloseKind`.
     kind: i32,
+    /// With the outbound HTLCs.
     local_msat: u64,
+    /// Outbound and inbound, at the close.
+    htlcs_msat: [u64; 2],
     closing_txid: String,
     closing_height: Option<u32>,
     has_anchors: Option<bool>,
@@ -60,10 +64,14 @@ impl History {
         }
     }
 
-    pub fn closed(&self, funding: OutPoint, reason: &ClosureReason, local_msat: Option<u64>) {
+    pub fn closed(&self, funding: OutPoint, reason: &ClosureReason, local_msat: Option<u64>, left: &[Balance]) {
         self.change(funding, |record| {
             let record = record.get_or_insert_default();
             (record.kind, record.local_msat) = (kind(reason).into(), local_msat.unwrap_or(0));
+            record.htlcs_msat = [false, true].map(|inbound| {
+                let htlcs = left.iter().filter_map(htlc_on_chain).filter(|htlc| htlc.inbound == inbound);
+                htlcs.map(|htlc| htlc.amount_msat.unsigned_abs()).sum()
+            });
             record.closed_by_us = match reason {
                 ClosureReason::LocallyInitiatedCooperativeClosure => Some(true),
                 ClosureReason::CounterpartyInitiatedCooperativeClosure => Some(false),
@@ -89,6 +97,7 @@ impl History {
     /// Adds what is known to the message of a closed channel.
     pub fn complete(&self, channel: v1::Channel) -> v1::Channel {
         let Some(record) = self.get(&channel.funding_outpoint) else { return channel };
+        let [outbound_msat, inbound_msat] = record.htlcs_msat;
         let channel_type = match record.has_anchors {
             Some(true) => v1::ChannelType::Anchors,
             Some(false) => v1::ChannelType::StaticRemoteKey,
@@ -100,8 +109,8 @@ impl History {
             initiator: record.initiator,
             announced: record.announced,
             close_kind: record.kind,
-            local_msat: signed(record.local_msat),
-            remote_msat: signed((record.capacity_sat * 1000).saturating_sub(record.local_msat)),
+            local_msat: signed(record.local_msat.saturating_sub(outbound_msat)),
+            remote_msat: signed((record.capacity_sat * 1000).saturating_sub(record.local_msat + inbound_msat)),
             channel_type: channel_type.into(),
             closed_by_us: record.closed_by_us,
             closing_fee_sat: signed(record.closing_fee_sat),

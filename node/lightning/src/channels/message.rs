@@ -98,7 +98,7 @@ fn htlc(inbound: bool, amount_msat: u64, hash: PaymentHash, expiry: u32) -> v1::
     v1::PendingHtlc { inbound, amount_msat, payment_hash: hash.to_string(), expiry_height, ..Default::default() }
 }
 
-fn htlc_on_chain(balance: &Balance) -> Option<v1::PendingHtlc> {
+pub fn htlc_on_chain(balance: &Balance) -> Option<v1::PendingHtlc> {
     match *balance {
         Balance::ContentiousClaimable { amount_satoshis, payment_hash, timeout_height: expiry, .. }
         | Balance::MaybePreimageClaimableHTLC { amount_satoshis, payment_hash, expiry_height: expiry } => {

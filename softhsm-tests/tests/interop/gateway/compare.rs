@@ -23,6 +23,9 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("settled invoice", "htlcs"),
     ("invoices", "htlcs"),
     ("payment without a route", "failure_reason"),
+    ("own close, unconfirmed", "blocks_til_close_confirmed chan_status_flags num_forwarding_packages"),
+    ("own close, unconfirmed", "local_chan_reserve_sat remote_chan_reserve_sat"),
+    ("peer's close", "maturity_height blocks_til_maturity"),
     ("cancelled invoice", "amt_paid amt_paid_sat amt_paid_msat"),
 ];
 

@@ -80,6 +80,12 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
     let own = entry("own close", closer, IN_LIMBO, &has_htlc).await?;
     let peers = entry("peer's close", peer, IN_LIMBO, &has_htlc).await?;
 
+    let sides = |end: &Answer, names: [&str; 2]| names.map(|name| number(&end.body["channel"][name]));
+    let balances = sides(&own, ["local_balance", "remote_balance"]);
+    assert_eq!(balances, sides(&peers, ["remote_balance", "local_balance"]));
+    // LND also counts its anchor.
+    assert!([0, 330].contains(&(number(&own.body["limbo_balance"]) - balances[0] - HTLC_SAT)));
+
     let (settler, settle) = (peer.clone(), json!({ "preimage": BASE64_STANDARD.encode(preimage) }));
     let settled = tokio::spawn(async move { settler.ok("POST /v2/invoices/settle", settle).await });
     let claim = entry("HTLC", peer, SWEEPS, &|it: &Value| is_output(it, HTLC_SAT)).await?;
@@ -92,6 +98,7 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
         entry("own close, over", closer, CLOSED, &is_it).await?,
         entry("peer's close, over", peer, CLOSED, &is_it).await?,
     );
+    assert_eq!([&ends.0, &ends.1].map(|end| number(&end.body["settled_balance"])), balances);
     assert_eq!(ends.0.body["close_height"], ends.1.body["close_height"]);
     assert!([&ends.0, &ends.1].iter().all(|end| end.body["closing_tx_hash"] == txid.as_str()));
     Ok([vec![waiting, anchor, own, ends.0], vec![peers, claim, ends.1]])
