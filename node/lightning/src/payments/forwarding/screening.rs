@@ -94,8 +94,8 @@ impl Screening {
         // While LDK releases an HTLC, it is in none of its lists, and a commit would lose it.
         queue.with_state(|| {
             for ((parked, forward), cover) in parked.into_iter().zip(&forwards).zip(&covers) {
-match cover {
-Cover::Covered => parked.release(manager),
+                match cover {
+                    Cover::Covered => parked.release(manager),
                     Cover::Uncovered(why) => {
                         let Forward { payment_hash, amount_msat, .. } = forward;
                         tracing::info!(%payment_hash, amount_msat, why, "failed a forward that the signer would refuse");
