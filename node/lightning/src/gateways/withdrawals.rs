@@ -12,11 +12,12 @@ use super::{BUDGETS, Gateways, Subject, Submission, is_denial};
 use crate::calls::waiting::WaitingWithdrawal;
 
 impl Gateways {
-    /// Runs `send` if the call is admitted or repeated, even if the caller goes away.
-    pub async fn withdraw(
+    /// Runs `send` if the call is admitted or repeated, even if the caller goes away. Its argument says whether it
+    /// may begin a withdrawal: a repetition is not admitted, and a refused payment can free its key meanwhile.
+    pub async fn withdraw<F: Future<Output = Result<v1::SendCoinsResponse, Error>> + Send + 'static>(
         self: &Arc<Self>,
         call: Submission,
-        send: impl Future<Output = Result<v1::SendCoinsResponse, Error>> + Send + 'static,
+        send: impl FnOnce(bool) -> F + Send + 'static,
     ) -> Result<v1::SendCoinsResponse, Error> {
         let (this, key) = (self.clone(), call.key.clone());
         let whole = async move {
@@ -26,7 +27,7 @@ impl Gateways {
             this.make_room(&call).await?;
             let admitted = if is_new { this.admit(&call, None, &name) } else { Ok(()) };
             let sent = match admitted {
-                Ok(()) => send.await,
+                Ok(()) => send(is_new).await,
                 Err(refusal) => Err(refusal),
             };
             match &sent {

@@ -26,6 +26,14 @@ use crate::calls::{
 
 impl Onchain {
     pub async fn send(self: &Arc<Self>, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
+        self.send_or_repeat(request, true).await
+    }
+
+    pub(crate) async fn send_or_repeat(
+        self: &Arc<Self>,
+        request: v1::SendCoinsRequest,
+        may_begin: bool,
+    ) -> Result<v1::SendCoinsResponse, Error> {
         self.calls.must_run()?;
         let (payees, key) = self.parse_send(&request)?;
         let this = self.clone();
@@ -33,7 +41,8 @@ impl Onchain {
             match (asked, WaitingWithdrawal::get(&this.kv, &request.idempotency_key)?) {
                 (Asked::Before(txid), _) => this.sent_before(Txid::from_byte_array(txid), &payees),
                 (Asked::Now(key), Some(waiting)) => this.follow(waiting, key).await,
-                (Asked::Now(key), None) => this.send_now(&request, payees, key, None).await,
+                (Asked::Now(key), None) if may_begin => this.send_now(&request, payees, key, None).await,
+                (Asked::Now(_), None) => Err(Error::unavailable("the idempotency key was in use: repeat the call")),
             }
         });
         sent.await

@@ -48,7 +48,7 @@ impl LightningNode {
             }
             Call::SendCoins(call) => {
                 let (submission, onchain) = (Submission::parse(&request, &call.idempotency_key)?, self.onchain.clone());
-                let send = async move { onchain.send(call).await };
+                let send = move |may_begin| async move { onchain.send_or_repeat(call, may_begin).await };
                 answer.withdrawal = Some(self.gateways.withdraw(submission, send).await?);
             }
         }

@@ -17,6 +17,7 @@ pub struct Invoices {
     /// By id, and by whether we pay.
     rows: Mutex<BTreeMap<([u8; 32], bool), PaymentRow>>,
     pub keys: Mutex<BTreeMap<String, KeyRow>>,
+    pub key_reads: Mutex<usize>,
 }
 
 impl Invoices {
@@ -87,7 +88,9 @@ impl Reader for Invoices {
     }
 
     async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
-        Ok(self.keys.lock().unwrap().get(key).copied())
+        let row = self.keys.lock().unwrap().get(key).copied();
+        *self.key_reads.lock().unwrap() += 1;
+        Ok(row)
     }
 
     /// Knows only the newest attempt.

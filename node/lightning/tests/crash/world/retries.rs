@@ -2,7 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_model::PaymentStatus::{self, Failed, Pending, Succeeded};
+use bitcoin::{Address, Network, Script};
+use holdfast_model::{
+    KeyRow,
+    PaymentStatus::{self, Failed, Pending, Succeeded},
+};
 use holdfast_proto::{
     error::Error,
     node::{
@@ -103,6 +107,45 @@ fn p2_a_call_that_is_older_than_a_denial_does_not_pay() {
     assert_eq!(world.submit(world.request("delayed"), arrived).refusal.unwrap().rule, LATE);
     assert_eq!(world.submit(world.request("later"), world.ours.node.gateways.now()).refusal, None);
     assert_eq!(world.htlcs(), 1);
+}
+
+#[test]
+fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
+    let mut world = World::with_payee();
+    let (node, rows) = (world.ours.node.clone(), world.store.invoices.clone());
+    let await_key_read = || {
+        let began = Instant::now();
+        while std::mem::take(&mut *rows.key_reads.lock().unwrap()) == 0 {
+            assert!(began.elapsed() < Duration::from_secs(30), "the call has not looked up its key");
+            std::thread::yield_now();
+        }
+    };
+    let (payments, unordered) = (node.payments.clone(), world.request("shared"));
+    let payment = world.around.bitcoind.runtime.spawn(async move { payments.keysend(unordered, None).await });
+    await_key_read();
+    // Any commit stores the key while the signers decide.
+    rows.keys.lock().unwrap().insert("shared".into(), KeyRow { request: [0; 32], payment_id: hash().0 });
+
+    let request = v1::SubmitRequest {
+        call: Some(Call::SendCoins(v1::SendCoinsRequest {
+            address: Address::p2wsh(Script::new(), Network::Regtest).to_string(),
+            amount_sat: Some(10_000),
+            idempotency_key: "shared".into(),
+            ..Default::default()
+        })),
+        charge: Some(v1::TokenCharge { token_id: "shop".into(), daily_limit_msat: 1000, amount_msat: 11_000_000 }),
+        ..Default::default()
+    };
+    let withdraw = move || {
+        let (node, request) = (node.clone(), request.clone());
+        async move { node.submit(v1::SubmitRequest { arrived: Some(node.gateways.now()), ..request }).await }
+    };
+    let withdrawal = world.around.bitcoind.runtime.spawn(withdraw());
+    await_key_read();
+    assert!(matches!(world.call(payment).unwrap(), Err(Error::Refused { .. })));
+    let error = world.call(withdrawal).unwrap().unwrap_err();
+    assert!(matches!(error, Error::Unavailable { .. }) && error.to_string().contains("key was in use"), "{error}");
+    assert_eq!(world.call(withdraw()).unwrap().refusal.unwrap().rule, "token-budget");
 }
 
 pub(super) fn hash() -> PaymentHash {
