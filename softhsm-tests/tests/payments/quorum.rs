@@ -181,6 +181,33 @@ async fn a_treasury_opens_pays_a_thousand_payees_and_retires_under_a_policy() ->
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_withdrawal_outlasts_a_revoked_leader_and_a_division_of_the_reserve() -> Result<()> {
+    let scene =
+        Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false).bounded()).await?;
+    scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
+    let _gateway = set_up(&scene).await?;
+    let payee = scene.alice().new_address().await?;
+    abandon(&scene, &["wallet", "send", &payee.to_string(), "3000000sat"])?;
+    // From now on, the only coin holds a reserve.
+    scene.open_channel_from(scene.alice(), 1_000_000).await?;
+
+    let (leader, _) = scene.leader().await?;
+    let identity = leader.identity().identity.as_ref().context("no identity")?.to_string();
+    scene.order_signer(scene.signer(), &["revoke", &identity])?;
+    let ended = async || Ok(Probe::when(!leader.process().is_running(), (), || "it still runs".into()));
+    scene.wait_for("the revoked leader to end", PROMPT, ended).await?;
+    scene.leader().await?;
+
+    approve(&scene, 3_000_000).await?;
+    for (what, pays) in [("the division", false), ("the withdrawal", true)] {
+        let outputs = scene.unconfirmed_transaction(what).await?.output;
+        assert_eq!(outputs.iter().any(|output| output.script_pubkey == payee.script_pubkey()), pays, "{what}");
+        scene.mine(1).await?;
+    }
+    Ok(())
+}
+
 /// Kills a command once it says that its order waits. Returns the idempotency key that it has named.
 fn abandon(scene: &Scene, arguments: &[&str]) -> Result<String> {
     let (mut command, mut line) = (scene.begin(arguments)?, String::new());

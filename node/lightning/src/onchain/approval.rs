@@ -12,10 +12,13 @@ use holdfast_proto::{
     quorum::{PENDING, is_pending},
 };
 
-use super::Onchain;
-use crate::calls::{
-    idempotency::{Asked, Key},
-    waiting::WaitingWithdrawal,
+use super::{Onchain, errors::CHANGE_UNCONFIRMED};
+use crate::{
+    calls::{
+        idempotency::{Asked, Key},
+        waiting::WaitingWithdrawal,
+    },
+    channels::reserve::RESERVE_UNCONFIRMED,
 };
 
 impl Onchain {
@@ -52,8 +55,7 @@ impl Onchain {
             Ok(()) => self.send_now(&waiting.request, payees, key, Some(&waiting)).await,
             Err(paused) => Err(paused),
         };
-        match sent {
-            Err(Error::Refused { rule, why }) if rule == "paused" => Err(Error::refused(PENDING, why)),
+        match sent.map_err(defer_if_temporary) {
             Err(error @ (Error::Refused { .. } | Error::Misuse { .. })) if !is_pending(&error) => {
                 let key = &waiting.request.idempotency_key;
                 tracing::warn!(%error, ?key, "a withdrawal that waited for approval has failed");
@@ -83,7 +85,43 @@ impl Onchain {
     }
 }
 
+/// A waiting withdrawal may have no caller who would try again, so a temporary refusal must not end it.
+fn defer_if_temporary(error: Error) -> Error {
+    let Error::Refused { rule, why } = &error else { return error };
+    match rule.as_str() {
+        "paused" => Error::refused(PENDING, why),
+        RESERVE_UNCONFIRMED | CHANGE_UNCONFIRMED => {
+            Error::refused(PENDING, format!("the withdrawal is approved, and waits for a block ({rule})"))
+        }
+        // This replica's certificate was revoked. The next leader continues.
+        "identity" => Error::unavailable(why),
+        _ => error,
+    }
+}
+
 /// The first payee's order comes last.
 pub(super) fn order(request: &v1::SendCoinsRequest, index: u32) -> &[u8] {
     request.more_payouts.get(index as usize).map_or(&request.order, |payout| &payout.order).as_slice()
+}
+
+#[cfg(test)]
+mod tests {
+    use bitcoin::Amount;
+    use holdfast_wallet::WalletError;
+
+    use super::*;
+    use crate::onchain::errors::wallet_error;
+
+    #[test]
+    fn only_a_lasting_refusal_ends_a_waiting_withdrawal() {
+        let (sat, waits) = (Amount::ONE_SAT, |error| is_pending(&defer_if_temporary(wallet_error(error))));
+        assert!(waits(WalletError::ReserveUnconfirmed { reserve: sat }));
+        assert!(waits(WalletError::Wasteful { coins: 9, fee: sat }));
+        assert!(!waits(WalletError::Reserve { left: Amount::ZERO, reserve: sat }));
+        assert_eq!(defer_if_temporary(Error::refused("identity", "revoked")), Error::unavailable("revoked"));
+        // A guard that has lost records may have lost a rejection.
+        for rule in ["quorum", "order", "guard-behind"] {
+            assert_eq!(defer_if_temporary(Error::refused(rule, "")), Error::refused(rule, ""));
+        }
+    }
 }

@@ -6,6 +6,8 @@ use holdfast_wallet::WalletError;
 
 use crate::channels::reserve::RESERVE_UNCONFIRMED;
 
+pub(super) const CHANGE_UNCONFIRMED: &str = "change-unconfirmed";
+
 pub fn wallet_error(error: WalletError) -> Error {
     let field = match &error {
         WalletError::Coin(..) => "utxos",
@@ -18,7 +20,7 @@ pub fn wallet_error(error: WalletError) -> Error {
         | WalletError::TooLarge { .. }
         | WalletError::Build(_) => "amount_sat",
         WalletError::ReserveUnconfirmed { .. } => return Error::refused(RESERVE_UNCONFIRMED, error.to_string()),
-        WalletError::Wasteful { .. } => return Error::refused("change-unconfirmed", error.to_string()),
+        WalletError::Wasteful { .. } => return Error::refused(CHANGE_UNCONFIRMED, error.to_string()),
         WalletError::OldSigner => "taproot",
         WalletError::Reorganised(_) => return Error::unavailable(error.to_string()),
         _ => return internal(error),
