@@ -122,6 +122,28 @@ nothing_is_weakened_unless_you_say_so() {
   grep -q 400000 signer.toml
 }
 
+limits_on_peers_and_encryption_are_protections() {
+  local key strong weak
+  # shellcheck source=/dev/null
+  . /next/install/protections.sh
+  while read -r key strong weak; do
+    echo "$key" >/said
+    is_as_safe "$key" "$weak" "$strong"
+    if is_as_safe "$key" "$strong" "$weak"; then false; fi
+  done <<'END'
+node.channels.max_push_sat 0 5000000
+node.channels.max_capacity_sat 100000 900000
+node.channels.min_capacity_sat 900000 100000
+node.channels.accept_without_anchors false
+node.routing.avoid_nodes ["02ab"]
+node.peers.leave_backup true false
+node.bitcoind.1.url https://a:1 a:1
+node.postgres.url postgres://a/b postgres://a/b?sslmode=disable
+signer.bitcoind.url https://a:1 http://a:1
+signer.guard.postgres.ca_file ca
+END
+}
+
 a_rotation_restarts_nothing_and_is_never_undone() {
   renews
   rm /restarts
@@ -174,7 +196,8 @@ checks=(edits_stay edits_stay_without_a_record a_new_description_reaches_only_un
   an_authority_of_your_own_stays revocations_and_the_passphrase_are_never_lost a_certificate_of_your_own_stays)
 # These do not depend on the release that has set up the machine.
 [ ! -d /first/install ] || checks+=(nothing_is_weakened_unless_you_say_so a_rotation_restarts_nothing_and_is_never_undone
-  an_old_kernel_is_named_before_anything_is_installed the_databases_authority_rotates_beside_a_kept_configuration)
+  an_old_kernel_is_named_before_anything_is_installed the_databases_authority_rotates_beside_a_kept_configuration
+  limits_on_peers_and_encryption_are_protections)
 check='the first install'
 /first/install.sh &>/said
 [ "$(cat /first/signer/*.key)" != "$(cat /renewed/signer/*.key)" ]

@@ -47,7 +47,16 @@ is_as_safe() { # is_as_safe <program.table.key> <old value> <new value>
     signer.confinement.require) [ "$3" != false ] ;;
     signer.confinement.allow_*) [ "$3" != true ] ;;
     signer.rules.* | signer.data_dir) false ;;
-    signer.bitcoind.url) [ -n "$3" ] ;;
+    node.channels.max_push_sat) is_at_most "${3:-0}" "${2:-0}" ;;
+    node.channels.max_*) is_at_most "$3" "$2" ;;
+    node.channels.min_*) is_at_most "$2" "$3" ;;
+    node.channels.accept_*) [ "$2" != false ] ;;
+    node.routing.avoid_nodes) is_subset "$2" "$3" ;;
+    node.peers.leave_backup) [ "$3" != false ] ;;
+    signer.bitcoind.url) [[ -n $3 && ($2 != https:* || $3 == https:*) ]] ;;
+    *.postgres.url) [[ ! $3 =~ sslmode=(disable|verify-ca) || $2 == *"${BASH_REMATCH[0]}"* ]] ;;
+    *url) [[ $2 != https:* || ${3:-https:} == https:* ]] ;;
+    *ca_file) [ -n "$3" ] ;;
     signer.guard.backend) [ "$2" != postgres ] ;;
     node.operators.*) (($(rank "${3:-$unlisted_after}") <= $(rank "${2:-$unlisted_before}"))) ;;
     *.postgres.copies) [ "$3" = standby ] || [ "$2" = one ] ;;
