@@ -55,7 +55,7 @@ impl Recover {
         let mut survey = Survey::of(cluster, &info, file.as_ref()).await?;
         let earliest = if info.network() == v1::Network::Bitcoin { BEFORE_ANY_WALLET } else { 0 };
         let from_height = self.from_height.unwrap_or(earliest);
-        let rescans = survey.is_new || self.from_height.is_some();
+        let rescans = survey.shows_loss() || !self.peers.is_empty() || self.from_height.is_some();
 
         let mut plan: Vec<_> = self.peers.iter().map(|peer| format!("ask {} for its list", peer.node_id.0)).collect();
         if survey.lost().next().is_some() || !plan.is_empty() {
@@ -186,6 +186,11 @@ impl Survey {
         self.lists.iter().flat_map(|list| &list.channels)
     }
 
+    /// Whether the database may lack coins. A new one can have a channel already, because any peer can open one.
+    fn shows_loss(&self) -> bool {
+        self.is_new || self.behind.is_some() || !self.recoveries.is_empty() || self.lost().next().is_some()
+    }
+
     /// Each channel that does not simply continue.
     fn rows(&self) -> Vec<Value> {
         const LOST: &str = "your balance comes back once its peer has closed it";
@@ -222,9 +227,14 @@ impl Survey {
                  the guard has",
             ),
             (
-                self.is_new || self.behind.is_some() || !self.recoveries.is_empty(),
+                !self.shows_loss(),
+                "holdfast wallet rescan HEIGHT",
+                "if this database is a restored or a new one, to find the coins that it lacks",
+            ),
+            (
+                self.shows_loss(),
                 "holdfast-signer rescue --keep-channels",
-                "last, to find the coins of closed channels that are in no list",
+                "last, to find the coins of channels that peers have closed and that are in no list",
             ),
         ];
         steps.into_iter().filter(|(applies, ..)| *applies).map(|(_, command, when)| (command, when)).collect()

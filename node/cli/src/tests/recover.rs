@@ -24,6 +24,21 @@ async fn a_recovery_changes_nothing_before_it_is_confirmed() {
 }
 
 #[tokio::test]
+async fn a_channel_in_the_database_does_not_hide_the_wallets_lost_coins() {
+    let channel = v1::Channel { channel_id: "cd".into(), ..Default::default() };
+    let channels = v1::ListChannelsResponse { channels: vec![channel], ..Default::default() };
+    let entry = v1::ChannelBackupEntry { channel_id: "ab".into(), ..Default::default() };
+    let trust = Trust::new();
+    for (lost, says) in [(vec![entry], "planned: search the blocks"), (vec![], "run `holdfast wallet rescan")] {
+        let list = v1::ChannelBackup { channels: lost, ..Default::default() };
+        let fake = Fake::leading().answers("list_channels", &channels).answers("export_channel_backup", &list);
+        let (endpoint, _stop) = trust.start(fake).await;
+        let said = operate(&trust, &[&endpoint], &["recover", "--dry-run"]).await.unwrap().text;
+        assert!(said.contains(says), "{said}");
+    }
+}
+
+#[tokio::test]
 async fn without_a_signer_or_a_leader_it_names_the_step_that_comes_first() {
     let severity = v1::FindingSeverity::Outage.into();
     let down = v1::Finding { check: "signer-down".into(), severity, finding: "no token".into(), ..Default::default() };
