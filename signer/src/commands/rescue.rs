@@ -61,8 +61,12 @@ const POLL: Duration = Duration::from_secs(5);
 /// After so many looks without one, a transaction may have left the mempool.
 const POLLS: usize = 120;
 
-const MAY_BE_OPEN: &str = "No closed channel has coins on the seed's keys now, and `holdfast recover` finds those of the \
-    wallet. Channels may still be open: when their peers have closed them, run this command with --keep-channels.";
+const NOTHING_LEFT: &str =
+    "Nothing is left to do. The wallet's coins stay where they are: `holdfast recover` finds them.";
+const MAY_BE_OPEN: &str = "The keys that peers' closes pay to have no coins now, and `holdfast recover` finds those of the \
+    wallet. This search cannot see HTLCs, or your balance in a channel that you force-closed: they need the guard's record, \
+    the block of the close, and a rescue without --keep-channels. Channels may still be open: when their peers have closed \
+    them, run this command with --keep-channels.";
 
 pub fn run(args: &Args) -> Result<(), Failure> {
     let config = SignerConfig::load(&args.config)?;
@@ -101,12 +105,15 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     if !outlook.is_finished() {
         let next = outlook.tasks.iter().map(|task| task.from).min().unwrap_or(0).max(outlook.height + 2);
         println!("Run this command again after block {}, or with --wait.", next - 1);
-    } else if is_swept && knows_all && outlook.lost.is_empty() {
-        println!("Nothing is left to do. The wallet's coins stay where they are: `holdfast recover` finds them.");
     } else if is_swept {
-        println!("{MAY_BE_OPEN}");
+        println!("{}", conclusion(&outlook, knows_all));
     }
     Ok(())
+}
+
+/// A channel that the search has not found may have closed in an earlier block, or its funding may still confirm.
+fn conclusion(outlook: &Outlook, knows_all: bool) -> &'static str {
+    if knows_all && outlook.lost.is_empty() && outlook.gone == 0 { NOTHING_LEFT } else { MAY_BE_OPEN }
 }
 
 /// One round, or with `--wait` as many as it takes. Returns the last outlook.
@@ -254,5 +261,18 @@ fn wait_for_block(bitcoind: &Bitcoind, height: u32) {
             // The next round reports an error.
             _ => return,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_channel_that_was_not_found_may_hold_coins() {
+        let mut outlook = Outlook::default();
+        assert_eq!(conclusion(&outlook, true), NOTHING_LEFT);
+        outlook.gone = 1;
+        assert_eq!(conclusion(&outlook, true), MAY_BE_OPEN);
     }
 }
