@@ -276,6 +276,17 @@ fn he_draws_the_fee_limit_of_an_offer_with_each_of_many_invoices() {
 }
 
 #[test]
+fn he_draws_the_fee_limit_of_an_offer_with_each_repetition() {
+    let mut world = World::new(Some(0));
+    let small = |payment| Some(PayeesInvoice { payment, sat: 1, has_expired: false });
+    world.order_offer_once("key", BTC).unwrap();
+    world.approve(1, 1_001, small(1)).unwrap();
+    world.move_clock(72);
+    world.order_offer_once("key", BTC).unwrap();
+    stopped_by("payment-covered", world.approve(2, 1_001, small(2)));
+}
+
+#[test]
 fn he_passes_a_forward_off_as_a_payment_of_ours_and_releases_it() {
     const SAT: u64 = BOUND / 20;
     for is_offered_first in [true, false] {
@@ -566,6 +577,15 @@ fn a_refusal_that_came_second_pages_nobody() {
 
 #[test]
 fn he_fetches_receipts_the_day_after_he_has_burnt_the_payments() {
+    burns_payments(false);
+}
+
+#[test]
+fn he_keeps_the_accounts_of_burnt_payments_open_until_the_next_day() {
+    burns_payments(true);
+}
+
+fn burns_payments(keeps_open: bool) {
     const SAT: u64 = 900_000;
     let receipted_sat = |world: &World| {
         let request = v1::SignReceiptsRequest { term: 1, payment_hashes: (2..6).map(hash_of).collect() };
@@ -575,6 +595,10 @@ fn he_fetches_receipts_the_day_after_he_has_burnt_the_payments() {
     let mut world = bounded();
     set_bound(&mut world, 1_200_000);
     let channels = [(); 4].map(|()| world.channel(0, SAT));
+    let (aside, kept) = (world.channel(0, 10_000), (3..6).filter(|_| keeps_open));
+    for payment in kept.clone() {
+        world.agree(aside, |terms| terms.incoming(payment, 1)).unwrap();
+    }
     for (payment, of) in (2..).zip(channels) {
         world.agree(of, often(50, |terms| terms.incoming(1, SAT / 50))).unwrap();
         world.agree(of, often(50, |terms| terms.fails(1))).unwrap();
@@ -588,5 +612,8 @@ fn he_fetches_receipts_the_day_after_he_has_burnt_the_payments() {
     world.ignore_alarms(10);
     world.move_clock(24);
     world.ignore_alarms(1);
+    for payment in kept {
+        world.agree(aside, |terms| terms.fails(payment)).unwrap();
+    }
     assert_eq!(receipted_sat(&world), SAT, "only the open channel still has its payment");
 }

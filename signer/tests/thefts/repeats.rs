@@ -140,6 +140,23 @@ fn an_htlc_fails_freely_after_its_twin_was_not_worth_a_timeout() {
     }
 }
 
+/// The small HTLCs keep their own cover, but it expires too early for the large one. The peers would get both amounts.
+#[test]
+fn he_uncovers_a_later_forward_with_htlcs_that_are_not_worth_a_timeout() {
+    let mut world = World::new(Some(0));
+    set_bound(&mut world, BOUND);
+    watch(&world, BOUND, 3);
+    let [early, late, closed, payee] = [(); 4].map(|()| world.channel(3 * SAT, 3 * SAT));
+    world.agree(early, |terms| terms.incoming(1, 100_000)).unwrap();
+    world.agree(late, |terms| terms.incoming(1, 100_000).until(IN + 200)).unwrap();
+    world.agree(closed, |terms| (0..5).fold(terms, |terms, _| terms.outgoing(1, 20_000))).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, 100_000).until(OUT + 200)).unwrap();
+    world.publish(closed, THEIRS, 1).unwrap();
+    world.ignore_alarms(6);
+    stopped_by("payment-expiry", world.agree(late, |terms| terms.fails(1)));
+    world.agree(early, |terms| terms.fails(1)).unwrap();
+}
+
 /// Each HTLC that expires in the closed channel excuses only the fee of its own claim.
 #[test]
 fn he_lets_the_cover_in_a_closed_channel_expire_block_by_block() {

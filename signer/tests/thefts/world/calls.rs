@@ -156,12 +156,18 @@ impl World {
 
     /// An operator orders a payment to the payee's offer.
     pub fn order_offer(&mut self, sat: u64) -> Result<(), Error> {
+        self.order_offer_once("", sat)
+    }
+
+    pub fn order_offer_once(&mut self, key: &str, sat: u64) -> Result<(), Error> {
+        use holdfast_orders::terms::{once, plain};
         let amount_msat = (sat + FEE_LIMIT_SAT) * 1000;
-        self.show_order(self.signed(Ordered::Offer(v1::OfferPayment {
+        let offer = Ordered::Offer(v1::OfferPayment {
             offer: payee().1.encode(),
             amount_msat,
             max_fee_msat: Some(FEE_LIMIT_SAT * 1000),
-        })))?;
+        });
+        self.show_order(self.signed_terms(once(key, plain(offer))))?;
         self.ordered_sat[1] += sat + FEE_LIMIT_SAT;
         Ok(())
     }
