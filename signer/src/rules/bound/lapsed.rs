@@ -68,16 +68,16 @@ fn brought_msat(books: &dyn Books, ChannelState { sightings, ledger, .. }: &Chan
     ledger.cover_msat(hash, if is_final && !ledger.has_ended() && sightings.unpunished().is_some() { 0 } else { tip })
 }
 
-/// The cover that a payment can do without: what has lapsed, what a penalty is about to bring, and that of outgoing HTLCs
-/// which nobody will time out. The cost of their close includes those.
+/// The cover that a payment can do without: what has lapsed, and what a penalty is about to bring.
 pub fn excused_msat(books: &dyn Books, hash: &Digest) -> u64 {
-    let claim_msat = books.bound().map_or(0, Bound::claim_sat) * 1000;
-    let of_close = |of: &ChannelState| {
-        let expired_msat = brought_msat(books, of, hash) - of.ledger.cover_msat(hash, books.chain().height);
-        expired_msat + of.ledger.abandoned_msat(hash, claim_msat)
-    };
+    let of_close = |of: &ChannelState| brought_msat(books, of, hash) - of.ledger.cover_msat(hash, books.chain().height);
     let channels = books.channels_with(hash).into_iter().map(|keys_id| books.channel(&keys_id));
     channels.map(of_close).fold(lapsed_msat(books, hash), u64::saturating_add)
+}
+
+/// The cost of a close includes outgoing HTLCs up to this amount in full.
+pub fn claim_msat(books: &dyn Books) -> u64 {
+    books.bound().map_or(0, Bound::claim_sat) * 1000
 }
 
 pub fn lapsed_msat(books: &dyn Books, hash: &Digest) -> u64 {

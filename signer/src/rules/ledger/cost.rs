@@ -20,6 +20,8 @@ pub trait Payments {
     fn ordered_msat(&self, hash: &Digest) -> u64;
     /// The [cover that has gone with closed channels](crate::rules::bound::lapsed).
     fn lapsed_msat(&self, hash: &Digest) -> u64;
+    /// The amount up to which an HTLC is not worth a claim on the chain.
+    fn claim_msat(&self) -> u64;
     /// Whether we sold something for this hash. Payments to it are income, and may not be forwarded.
     fn is_income(&self, hash: &Digest) -> bool;
     /// The height of the chain.
@@ -211,6 +213,12 @@ impl Ledger {
         let late_msat = if new.is_empty() { 0 } else { soon(&is).saturating_sub(soon(&was)) };
         let change = match is.change_from(&was, ordered_msat) {
             Change::Loss(..) if new.is_empty() => {
+                // Abandoned HTLCs need no cover. Excusing their amount instead would uncover HTLCs that expire later.
+                let others = payments.elsewhere(hash).into_iter();
+                let others: Vec<_> = others.map(|ledger| ledger.without_abandoned(payments.claim_msat())).collect();
+                let others: Vec<&Ledger> = others.iter().map(|ledger| &**ledger).collect();
+                let was = Account { ledgers: others.iter().copied().chain([before]).collect(), ..was };
+                let is = Account { ledgers: others.iter().copied().chain([&*self]).collect(), ..is };
                 is.change_from(&was, ordered_msat.saturating_add(payments.lapsed_msat(hash)))
             }
             change => change,

@@ -1,5 +1,7 @@
 //! Whether an incoming HTLC would cover a forward. The node asks before it offers the outgoing HTLC.
 
+use std::borrow::Cow;
+
 use super::{
     Account, Htlc, Ledger, Listed, STRAY,
     cost::{EXPIRY_DELTA, Payments},
@@ -24,10 +26,15 @@ impl Ledger {
         self.of(hash).iter().filter(|htlc| htlc.is_pending() && htlc.listed.may_be_forwarded(tip)).count()
     }
 
-    /// The outgoing HTLCs of a payment that a close has left, and that are not worth a claim.
-    pub fn abandoned_msat(&self, hash: &Digest, claim_msat: u64) -> u64 {
-        let left = self.of(hash).iter().filter(|htlc| self.ended && htlc.listed.outgoing && htlc.is_pending());
-        left.map(|htlc| htlc.listed.amount_msat).filter(|msat| *msat <= claim_msat).sum()
+    /// Leaves out the outgoing HTLCs that a close has left, and that are not worth a claim. The close's cost includes them.
+    pub(super) fn without_abandoned(&self, claim_msat: u64) -> Cow<'_, Self> {
+        let mut ledger = Cow::Borrowed(self);
+        if self.ended {
+            let stays =
+                |htlc: &Htlc| !htlc.listed.outgoing || !htlc.is_pending() || htlc.listed.amount_msat > claim_msat;
+            ledger.to_mut().htlcs.retain(stays);
+        }
+        ledger
     }
 
     /// What this channel has brought in for a payment, or can still claim.

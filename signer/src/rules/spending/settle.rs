@@ -260,6 +260,10 @@ impl Payments for OtherChannels<'_> {
         noted_msat(self.books, &Purpose::payment(hash))
     }
 
+    fn claim_msat(&self) -> u64 {
+        bound::lapsed::claim_msat(self.books)
+    }
+
     fn lapsed_msat(&self, hash: &Digest) -> u64 {
         bound::lapsed::excused_msat(self.books, hash)
     }

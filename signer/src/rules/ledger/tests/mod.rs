@@ -85,6 +85,10 @@ impl Payments for Others<'_> {
         self.node.orders.get(hash).copied().unwrap_or(0)
     }
 
+    fn claim_msat(&self) -> u64 {
+        0
+    }
+
     fn lapsed_msat(&self, _: &Digest) -> u64 {
         0
     }
