@@ -53,8 +53,12 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     if msat > 0 {
         let total_msat = noted_msat(books, &Purpose::received(hash)).saturating_add(msat);
         note(books, Purpose::received(hash), total_msat, KEPT_MS);
-        if bound::check(books, 0).is_err() {
-            for keys_id in books.channels_with(hash).iter().chain([&ANY]) {
+        // The account may have stayed open until a breach had left the bound.
+        let is_burnt =
+            |keys_id: &[u8; 32]| bound::has_left(books, keys_id) && books.channel(keys_id).sightings.on_chain.is_none();
+        let channels = books.channels_with(hash);
+        if bound::check(books, 0).is_err() || channels.iter().any(is_burnt) {
+            for keys_id in channels.iter().chain([&ANY]) {
                 // Further payments to the hash prolong the first note.
                 note(books, uncounted(hash, keys_id), 1, 400 * DAY_MS);
             }

@@ -174,7 +174,9 @@ impl SignedOrder {
             }
         }
         if let Some(msat) = fee_limit_msat {
-            let known_msat = owed_msat.map_or(0, |_| noted_msat(books, &Purpose::fee_limit(purpose)));
+            // All that the key has paid may have been fees.
+            let unused_msat = noted_msat(books, &Purpose::fee_limit(purpose));
+            let known_msat = owed_msat.map_or(0, |owed_msat| unused_msat.saturating_add(self.msat - owed_msat));
             add(books, Purpose::fee_limit(purpose), msat.saturating_sub(known_msat), until_ms);
         }
         Ok(())
