@@ -39,9 +39,9 @@ static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
 });
 
 macro_rules! calls {
-    ($($service:literal { $($role:ident $name:ident $kind:ident($handler:path) $($route:literal)+;)* })*) => {
+    ($($service:literal { $($role:ident $name:ident $kind:ident($handler:path) $($route:literal)*;)* })*) => {
         pub fn methods() -> Vec<Method> {
-            let calls = [$($(($service, stringify!($name), OperatorRole::$role, &[$($route),+][..], $kind($handler)),)*)*];
+            let calls = [$($(($service, stringify!($name), OperatorRole::$role, &[$($route),*][..], $kind($handler)),)*)*];
             let method = |(service, name, role, routes, handler)| {
                 let descriptor = CONTRACT.get_service_by_name(service)?.methods().find(|method| method.name() == name)?;
                 Some(Method { api: Api::Lnd, descriptor, role, routes, handler, status: errors::status })
@@ -123,6 +123,7 @@ calls! {
         Admin   UpdateChanStatus unary(policy::set_status) "POST /v2/router/updatechanstatus";
         Spend   SendPaymentV2 streaming(pay::send) "POST /v2/router/send";
         Spend   SendToRouteV2 unary(send_to_route::send) "POST /v2/router/route/send";
+        Spend   SendToRoute unary(send_to_route::send_v1);
         Read    BuildRoute unary(routes::build) "POST /v2/router/route";
         Read    EstimateRouteFee unary(routes::estimate) "POST /v2/router/route/estimatefee";
         Admin   ResetMissionControl unary(routes::reset) "POST /v2/router/mc/reset";

@@ -74,6 +74,15 @@ pub async fn send(call: Call, request: routerrpc::SendToRouteRequest) -> Result<
     }
 }
 
+/// The older `SendToRoute`, which has no REST route. Clients take an answer without `failure` for a success.
+pub async fn send_v1(
+    call: Call,
+    request: routerrpc::SendToRouteRequest,
+) -> Result<routerrpc::SendToRouteResponse, Status> {
+    let lnrpc::HtlcAttempt { preimage, failure, .. } = send(call, request).await?;
+    Ok(routerrpc::SendToRouteResponse { preimage, failure })
+}
+
 /// LND's hops say what each node sends on, and ours what it gets. Like LND, this ignores fees and amounts in satoshi.
 fn part(payment_hash: String, route: lnrpc::Route) -> Result<v1::SendToRouteRequest, Status> {
     let wrong = |why: &str| Err(Status::invalid_argument(why));
