@@ -12,6 +12,7 @@ use bitcoin::{
 
 use crate::{
     reserve::{Purse, Reserve, Usable, sum},
+    scripts::Form,
     selection::{Draft, Plan, input_fee},
     signing::describe,
     wallet::{Inner, Wallet, WalletError},
@@ -78,11 +79,29 @@ impl Wallet {
     /// The fee that [`Wallet::build_spend`] would pay. Promises no coins, not even for a moment.
     pub fn quote(&self, spend: &Spend) -> Result<Amount, WalletError> {
         let inner = self.lock();
-        let (purse, payments) = (inner.purse(spend.reserve), spend.pays.payments());
-        let Plan { draft, coins, rest, fee, .. } = plan(&inner, &purse, spend, &payments)?;
-        let change = rest.filter(|_| draft.rest_to.is_none_or(|script| inner.wallet.is_mine(script)));
-        let own: Amount = change.into_iter().chain(draft.kept).sum();
-        purse.keeps(&outpoints(&coins), own + returned(&inner, &payments)).map(|()| fee)
+        quote(&inner, &inner.purse(spend.reserve), spend)
+    }
+
+    /// Like [`Wallet::quote`], but looks past a division that has not begun. Only a refused withdrawal begins one, so a
+    /// caller who waited for a quote first would wait forever.
+    pub fn quote_withdrawal(&self, spend: &Spend) -> Result<Amount, WalletError> {
+        let inner = self.lock();
+        let purse = inner.purse(spend.reserve);
+        match quote(&inner, &purse, spend) {
+            Err(WalletError::ReserveUnconfirmed { .. }) if spend.coins.is_empty() && needs_division(&purse) => {
+                let rest = division(&purse, spend.feerate)?.rest;
+                let mut coins = not_held(&purse);
+                coins.extend(rest.map(|value| Usable {
+                    outpoint: OutPoint::null(),
+                    value,
+                    form: Form::P2wpkh,
+                    cluster: 0,
+                }));
+                coins.sort_by_key(|coin| (coin.value, coin.outpoint));
+                quote(&inner, &Purse::new(coins, Reserve::default(), Amount::ZERO), spend)
+            }
+            quoted => quoted,
+        }
     }
 
     /// Builds an unsigned transaction, and promises its coins to it until it is broadcast or you call [`Wallet::release`].
@@ -100,11 +119,10 @@ impl Wallet {
     pub fn build_division(&self, reserve: Reserve, feerate: FeeRate, height: u32) -> Result<Option<Psbt>, WalletError> {
         let mut inner = self.lock();
         let purse = inner.purse(reserve);
-        if !purse.holds_too_much() || purse.has_a_fitting_coin() {
+        if !needs_division(&purse) {
             return Ok(None);
         }
-        let draft = Draft { kept: Some(purse.reserve.total), ..Draft::new(feerate) };
-        let psbt = build(&mut inner, &draft.with(purse.held())?, height)?;
+        let psbt = build(&mut inner, &division(&purse, feerate)?, height)?;
         // This is the one transaction that may take the last confirmed coins.
         self.promise(&mut inner, &Purse::new(purse.coins, Reserve::default(), Amount::ZERO), psbt).map(Some)
     }
@@ -128,6 +146,22 @@ impl Wallet {
     pub fn fee(&self, tx: &Transaction) -> Option<Amount> {
         self.lock().wallet.tx_graph().calculate_fee(tx).ok()
     }
+}
+
+fn quote(inner: &Inner, purse: &Purse, spend: &Spend) -> Result<Amount, WalletError> {
+    let payments = spend.pays.payments();
+    let Plan { draft, coins, rest, fee, .. } = plan(inner, purse, spend, &payments)?;
+    let change = rest.filter(|_| draft.rest_to.is_none_or(|script| inner.wallet.is_mine(script)));
+    let own: Amount = change.into_iter().chain(draft.kept).sum();
+    purse.keeps(&outpoints(&coins), own + returned(inner, &payments)).map(|()| fee)
+}
+
+fn needs_division(purse: &Purse) -> bool {
+    purse.holds_too_much() && !purse.has_a_fitting_coin()
+}
+
+fn division(purse: &Purse, feerate: FeeRate) -> Result<Plan<'static>, WalletError> {
+    Draft { kept: Some(purse.reserve.total), ..Draft::new(feerate) }.with(purse.held())
 }
 
 fn plan<'a>(inner: &Inner, purse: &Purse, spend: &'a Spend, payments: &'a [TxOut]) -> Result<Plan<'a>, WalletError> {

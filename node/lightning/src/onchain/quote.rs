@@ -32,7 +32,7 @@ impl Onchain {
             reserve: self.channels.exposure().reserve(),
             height: self.channels.manager.current_best_block().height,
         };
-        let fee = self.wallet.quote(&spend).map_err(wallet_error)?;
+        let fee = self.wallet.quote_withdrawal(&spend).map_err(wallet_error)?;
         Ok(v1::QuoteFeeResponse { fee_rate_sat_per_vb, fee_sat: signed(fee.to_sat()) })
     }
 }

@@ -117,11 +117,14 @@ fn a_withdrawal_waits_until_the_only_coin_is_divided() {
     };
     waits(amount(1000));
     waits(Pays::Everything(stranger()));
+    let withdrawal = spend(amount(1000), &[], COIN);
+    let quoted = wallet.quote_withdrawal(&withdrawal).unwrap();
     let divide = || wallet.build_division(kept(COIN), rate(20), 1).unwrap();
     let division = sent(&wallet, &divide().unwrap());
     assert!(divide().is_none());
     mine(&wallet, vec![division]);
     assert!(divide().is_none());
+    assert_eq!(wallet.quote(&withdrawal).unwrap(), quoted);
     sent(&wallet, &wallet.build_spend(&spend(Pays::Everything(stranger()), &[], COIN)).unwrap());
     assert_eq!((wallet.balance().confirmed_sat, wallet.balance().pending_sat), (COIN, 0));
 }
