@@ -54,11 +54,24 @@ pub async fn p7_kills_under_load_lose_nothing(kind: Kind) -> Result<()> {
 async fn open(stage: &Stage) -> Result<()> {
     let bobs = open_with_bob(stage).await?;
     // The peer dials, because LND prefers such a connection to our next one.
-    stage.peer.connect(&stage.our_id, &stage.fronts()[0].peer_address())?;
+    stage.peer.connect(&stage.our_id, &relay(stage.fronts()[0].peer_address()).await?)?;
     stage.open(Side::Ours).await?;
     stage.send(800_000_000).await?;
     stage.knows_policy(&*stage.peer, &bobs, &stage.our_id).await?;
     bob_knows_our_channels(stage).await
+}
+
+/// Another address for a front. LND takes a peer at 127.0.0.1 for Tor, and waits three times as long for it.
+async fn relay(front: String) -> Result<String> {
+    let listener = tokio::net::TcpListener::bind("127.0.0.2:0").await?;
+    let address = listener.local_addr()?.to_string();
+    tokio::spawn(async move {
+        while let Ok((mut peer, _)) = listener.accept().await {
+            let connect = tokio::net::TcpStream::connect(front.clone());
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut peer, &mut connect.await?).await });
+        }
+    });
+    Ok(address)
 }
 
 impl Load<'_> {
