@@ -38,7 +38,7 @@ pub struct Gateway {
     pub open_parts: OpenParts,
     /// Cancelled when the gateway begins to shut down.
     pub stopping: CancellationToken,
-    pace: Pace,
+    pub pace: Pace,
     polled_info: Polled<v1::GetInfoResponse>,
     polled_channels: Polled<Vec<v1::Channel>>,
     polled_peers: Polled<Vec<v1::Peer>>,

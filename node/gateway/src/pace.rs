@@ -8,7 +8,7 @@ use std::{
 
 use holdfast_proto::roles::OperatorRole;
 use tokio::{
-    sync::{self, OwnedMutexGuard},
+    sync::{self, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep, timeout},
 };
 use tonic::Status;
@@ -25,10 +25,16 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// These find rows by their keys, and streams make them for each event. So they have a share of their own.
 const CHEAP: [&str; 3] = ["GetPayment", "GetInvoice", "FilterOwned"];
 const CHEAP_SHARE: u32 = 5;
+/// For all streams of a token together. The leader paces the fences themselves, but reads a payment for each.
+const FENCES_AT_ONCE: u32 = 64;
 
-/// By token id and cheapness: when it will have paid for its calls so far. Strangers cannot make ids.
+/// By token id. Strangers cannot make ids.
 #[derive(Default)]
-pub struct Pace(Mutex<HashMap<(String, bool), Paid>>);
+pub struct Pace {
+    /// Also by cheapness: when it will have paid for its calls so far.
+    paid: Mutex<HashMap<(String, bool), Paid>>,
+    fences: Mutex<HashMap<String, Arc<Semaphore>>>,
+}
 
 type Paid = Arc<sync::Mutex<Instant>>;
 
@@ -49,9 +55,23 @@ impl Pace {
         Ok(Some(Turn { paid, share, began: Instant::now() }))
     }
 
+    /// Waits until a stream of the token may ask for this many fences. `None` if it needs no room.
+    pub async fn room(&self, token: &Token, fences: u32) -> Option<OwnedSemaphorePermit> {
+        if token.role != OperatorRole::Read || fences == 0 {
+            return None;
+        }
+        self.fences_of(&token.id).acquire_many_owned(fences.min(FENCES_AT_ONCE)).await.ok()
+    }
+
+    fn fences_of(&self, id: &str) -> Arc<Semaphore> {
+        // Each change is a single insert.
+        let mut all = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
+        all.entry(id.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(FENCES_AT_ONCE as usize))).clone()
+    }
+
     fn of(&self, id: &str, is_cheap: bool) -> Paid {
         // Each change is a single insert.
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.paid.lock().unwrap_or_else(PoisonError::into_inner);
         all.entry((id.to_owned(), is_cheap)).or_insert_with(|| Arc::new(Instant::now().into())).clone()
     }
 }
@@ -81,6 +101,17 @@ impl Turn {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_streams_of_a_reader_share_its_fences() {
+        let (pace, reader) = (Pace::default(), Token { role: OperatorRole::Read, ..Token::nobody() });
+        let all = pace.room(&reader, FENCES_AT_ONCE).await;
+        assert!(timeout(PATIENCE, pace.room(&reader, 1)).await.is_err());
+        assert!(pace.room(&reader, 0).await.is_none());
+        assert!(pace.room(&Token { id: "other".into(), ..reader.clone() }, 1).await.is_some());
+        drop(all);
+        assert!(pace.room(&reader, 1).await.is_some());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_reader_gets_a_tenth_of_the_time_even_if_it_hangs_up() {

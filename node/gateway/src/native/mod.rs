@@ -120,8 +120,10 @@ async fn watch_events(call: Call, request: v1::WatchEventsRequest, answers: Answ
         let mut entries = call.visible(events.next().await?).await?;
         entries.retain(|entry| request.topics.is_empty() || request.topics.contains(&entry.event.topic));
         for burst in bursts(&entries) {
+            let room = call.room_for(burst).await;
             let checked = join_all(burst.iter().map(|entry| call.gateway.still_true(&entry.event)));
             let checked: Vec<_> = checked.await.into_iter().flatten().collect();
+            drop(room);
             for event in checked {
                 let cursor = *told.insert(events.cursor().min(event.sequence));
                 answers.send(&v1::WatchEventsResponse { cursor, event: Some(event) }).await;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use holdfast_client::v1::{self, PaymentDirection::Outbound, PaymentStatus::Failed, event, fence_request::Subject};
-use tokio::time::sleep;
+use tokio::{sync::OwnedSemaphorePermit, time::sleep};
 use tonic::{Code, Status};
 
 use crate::{
     feed::Entry,
-    gateway::{Gateway, POLL},
+    gateway::{Call, Gateway, POLL},
 };
 
 const FAILURES_AT_ONCE: usize = 32;
@@ -23,6 +23,14 @@ pub fn bursts(entries: &[Arc<Entry>]) -> Vec<&[Arc<Entry>]> {
         }
     };
     entries.split_inclusive(is_last).collect()
+}
+
+impl Call {
+    /// Hold it while you check the burst. Drop it before you send, because the client may not read.
+    pub async fn room_for(&self, burst: &[Arc<Entry>]) -> Option<OwnedSemaphorePermit> {
+        let failures: u32 = burst.iter().map(|entry| u32::from(failure(&entry.event).is_some())).sum();
+        self.gateway.pace.room(&self.token, failures).await
+    }
 }
 
 impl Gateway {
