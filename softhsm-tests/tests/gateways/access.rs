@@ -67,7 +67,7 @@ fn calls() -> Result<Vec<Call>> {
     for (service, entries) in
         table.split('}').collect::<String>().split("\n    \"").filter_map(|it| it.split_once("\" {"))
     {
-        for entry in entries.split_terminator(';').filter(|entry| entry.contains('"')) {
+        for entry in entries.split_terminator(';').filter(|entry| entry.contains('(')) {
             let name = entry.split_whitespace().nth(1).context("no name")?;
             let routes = entry.split('"').skip(1).step_by(2).map(str::to_owned).collect();
             calls.push(Call { grpc: format!("/{service}/{name}"), routes, role: roles[name] });

@@ -3,16 +3,13 @@
 use anyhow::{Context, Result};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_local::{Counterparty, Gateway, Probe};
-use holdfast_proto::encoded::Raw;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     rest::{Rest, number, text},
     secret,
 };
-use hyper::body::Bytes;
 use ldk_node::lightning_invoice::Bolt11Invoice;
 use serde_json::{Value, json};
-use tonic::{Code, Request, client::Grpc};
 
 use super::tracking::{self, hash, track};
 
@@ -23,21 +20,7 @@ pub async fn clients_choose_their_routes(scene: &Scene, gateway: &Gateway) -> Re
     let graph = admin.get("/v1/graph?include_unannounced=true").await?;
     assert_eq!(["nodes", "edges"].map(|list| graph[list].as_array().map(Vec::len)), [Some(3); 2], "{graph}");
     failures_name_their_hop_and_are_remembered(scene, &admin).await?;
-    the_older_call_checks_role_and_route(gateway).await?;
     parts_add_up_through_a_takeover(scene, gateway).await
-}
-
-async fn the_older_call_checks_role_and_route(gateway: &Gateway) -> Result<()> {
-    let mut grpc = Grpc::new(super::grpc::connect(gateway).await?);
-    for (role, code) in [("invoice", Code::PermissionDenied), ("spend", Code::InvalidArgument)] {
-        // A request with only `payment_hash`.
-        let mut request = Request::new(Bytes::from([&[10_u8, 32][..], &[7; 32][..]].concat()));
-        request.metadata_mut().insert("macaroon", gateway.token(role, &[])?.parse()?);
-        grpc.ready().await?;
-        let answer = grpc.unary(request, "/routerrpc.Router/SendToRoute".parse()?, Raw).await;
-        assert_eq!(answer.err().map(|status| status.code()), Some(code), "{role}");
-    }
-    Ok(())
 }
 
 async fn failures_name_their_hop_and_are_remembered(scene: &Scene, rest: &Rest) -> Result<()> {
