@@ -180,7 +180,10 @@ impl Backend for Replica {
         };
         let row = row.ok_or_else(|| Error::NotFound(format!("no payment has the id {}", request.payment_id)))?;
         let parts = self.reader.parts(row.payment_id, row.direction).await?;
-        let parts = parts.into_iter().map(records::part_message).collect();
+        let mut parts: Vec<_> = parts.into_iter().map(records::part_message).collect();
+        if let Some(node) = self.node() {
+            node.payments.resolve_last_aliases(&mut parts);
+        }
         Ok(v1::Payment { parts, ..current_payment_message(row, through_s) })
     }
 

@@ -113,6 +113,14 @@ async fn a_payment_leaves_through_its_first_channel(scene: &Scene, rest: &Rest) 
         Ok(Probe::when(now == before + 40_000_000, (), || format!("{now} after {before} in {}", to_bob.channel_id)))
     };
     scene.wait_for("the money to return through bob", PROMPT, has_moved).await?;
+    let has_route = async || {
+        let listed = rest.get("/v1/payments?reversed=true&max_payments=1").await?;
+        let attempt = listed["payments"][0]["htlcs"].as_array().and_then(|all| all.last()).context("no attempt")?;
+        let id = &attempt["route"]["hops"][2]["chan_id"];
+        Ok(Probe::when(!id.is_null(), id.clone(), || listed.to_string()))
+    };
+    let last = scene.wait_for("the route of the rebalance", PROMPT, has_route).await?;
+    assert_eq!(holdfast_proto::scid::format(number(&last).unsigned_abs()), to_bob.short_channel_id);
     scene.ok(&["signer", "limits", "set", "--daily-allowance", "0sat"]);
     Ok(())
 }

@@ -143,6 +143,23 @@ impl Payments {
         Ok(Ok((legs, 0.0)))
     }
 
+    /// A rebalance returns by the peer's alias, which no list shows. This names the channel instead, while it is open.
+    pub fn resolve_last_aliases(&self, parts: &mut [v1::PaymentPart]) {
+        let us = self.manager.get_our_node_id().to_string();
+        for part in parts {
+            let [.., peer, last] = &mut part.hops[..] else { continue };
+            let Some(Ok(peer)) = (last.node_id == us).then(|| peer.node_id.parse::<PublicKey>()) else { continue };
+            let alias = scid::parse(&last.short_channel_id);
+            let channels = self.manager.list_channels_with_counterparty(&peer);
+            let channel = channels.iter().find(|it| it.get_inbound_payment_scid() == alias);
+            let Some(id) = channel.and_then(|it| it.short_channel_id) else { continue };
+            if part.failed_short_channel_id == last.short_channel_id {
+                part.failed_short_channel_id = scid::format(id);
+            }
+            last.short_channel_id = scid::format(id);
+        }
+    }
+
     /// Names our channels as their list does, and not by their aliases.
     fn exact_route(&self, legs: &[Leg], channels: &[ChannelDetails]) -> v1::ExactRoute {
         let (height, us) = (self.manager.current_best_block().height, self.manager.get_our_node_id());
