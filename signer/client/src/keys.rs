@@ -241,7 +241,13 @@ impl RemoteKeys {
         invoice: Vec<u8>,
     ) -> Result<(), Error> {
         let request = v1::ApproveRequest { term: self.0.session.term, order, what, invoice };
-        self.attempt("approve", |signer| signer.approve(request.clone())).map(drop)
+        match self.attempt("approve", |signer| signer.approve(request.clone())) {
+            // This replica was revoked. An error would fail a payment that the next leader can make.
+            Err(Error::Refused { rule, why }) if rule == "identity" => {
+                self.0.session.end(crate::Fatal::Refused { call: "approve", why: format!("rule identity: {why}") })
+            }
+            answer => answer.map(drop),
+        }
     }
 
     /// Tells the signer that a payment is over, so that the daily allowance gets back the unused amount. Blocks.

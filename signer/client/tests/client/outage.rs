@@ -141,6 +141,11 @@ fn a_refusal_that_ldk_cannot_handle_ends_the_process() {
     // A replica whose certificate is refused must not close its channels because of that.
     refuse();
     assert!(fatal_of(|| channel.release_commitment_secret(LAST)).contains("rule identity"));
+    // Nor must it fail the payments that wait for approval.
+    refuse();
+    assert!(fatal_of(|| keys.approve(None, None, vec![])).contains("refused approve"));
+    signer.order([Error::refused("order", "its author was revoked")]);
+    assert!(keys.approve(None, None, vec![]).is_err());
 }
 
 #[test]
