@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use bdk_wallet::LocalOutput;
+use bdk_wallet::{LocalOutput, error::CreateTxError};
 use bitcoin::{Amount, OutPoint, TxOut};
 
-use crate::{scripts::Form, wallet::WalletError};
+use crate::{
+    scripts::Form,
+    wallet::{Wallet, WalletError},
+};
 
 /// Freeing less than this from the reserve's coins is not worth a transaction.
 const SURPLUS: Amount = Amount::from_sat(10_000);
@@ -18,6 +21,20 @@ pub struct Reserve {
     pub confirmed: Amount,
     /// A smaller coin does not count: in a spike, spending it would cost most of its value.
     pub least_coin: Amount,
+}
+
+impl Wallet {
+    /// Whether our own unconfirmed coins, such as the change of a replacement, cover what a refused payment lacks.
+    pub fn awaits_enough(&self, refusal: &WalletError) -> bool {
+        let missing = match refusal {
+            WalletError::Build(CreateTxError::CoinSelection(short)) => short.needed.checked_sub(short.available),
+            WalletError::Reserve { left, reserve } | WalletError::ReserveCoins { left, reserve } => {
+                reserve.checked_sub(*left)
+            }
+            _ => None,
+        };
+        missing.is_some_and(|missing| missing < sum(&self.lock().purse(Reserve::default()).awaited))
+    }
 }
 
 /// A coin that the wallet may spend.

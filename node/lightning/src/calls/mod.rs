@@ -28,12 +28,16 @@ use tokio::{
     task::spawn_blocking,
 };
 
-use self::idempotency::{Asked, Key, Turns};
-use crate::commit::queue::CommitQueue;
+use self::{
+    idempotency::{Asked, Key, Turns},
+    waiting::WaitingWithdrawal,
+};
+use crate::commit::{kv::BufferedKv, queue::CommitQueue};
 
 /// Everything that executes operators' requests must share one instance.
 pub struct Calls {
     queue: Arc<CommitQueue>,
+    kv: Arc<BufferedKv>,
     reader: Arc<dyn Reader>,
     keys: Arc<RemoteKeys>,
     turns: Turns,
@@ -45,9 +49,9 @@ pub struct Calls {
 
 impl Calls {
     /// `reader` must read from the primary, because a standby may lag behind.
-    pub fn new(queue: Arc<CommitQueue>, reader: Arc<dyn Reader>, keys: Arc<RemoteKeys>) -> Self {
+    pub fn new(queue: Arc<CommitQueue>, kv: Arc<BufferedKv>, reader: Arc<dyn Reader>, keys: Arc<RemoteKeys>) -> Self {
         let (turns, paused_by) = (Turns::default(), watch::Sender::default());
-        Self { queue, reader, keys, turns, paying_out: Mutex::default(), handing_over: false.into(), paused_by }
+        Self { queue, kv, reader, keys, turns, paying_out: Mutex::default(), handing_over: false.into(), paused_by }
     }
 
     pub fn queue(&self) -> &Arc<CommitQueue> {
@@ -127,6 +131,28 @@ impl Calls {
 
     /// Runs `work` while no other call uses the key. The work continues even if the caller goes away.
     pub async fn once<T, F>(&self, key: Option<Key>, work: impl FnOnce(Asked) -> F + Send + 'static) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let kv = self.kv.clone();
+        let unless_taken = move |asked: Asked| async move {
+            if let Asked::Now(Some(key)) = &asked
+                && WaitingWithdrawal::get(&kv, &key.key)?.is_some()
+            {
+                return Err(Error::misuse("idempotency_key", "was used for another request"));
+            }
+            work(asked).await
+        };
+        self.withdraw_once(key, unless_taken).await
+    }
+
+    /// Like [`Self::once`], but `work` must check whether a withdrawal waits under the key.
+    pub(crate) async fn withdraw_once<T, F>(
+        &self,
+        key: Option<Key>,
+        work: impl FnOnce(Asked) -> F + Send + 'static,
+    ) -> Result<T, Error>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,

@@ -26,7 +26,7 @@ impl Onchain {
     pub async fn resume(self: &Arc<Self>, request: &v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
         let (payees, key) = self.parse_send(request)?;
         let (this, name) = (self.clone(), request.idempotency_key.clone());
-        let step = self.calls.once(key, move |asked| async move {
+        let step = self.calls.withdraw_once(key, move |asked| async move {
             match (asked, WaitingWithdrawal::get(&this.kv, &name)?) {
                 (Asked::Before(txid), _) => this.sent_before(Txid::from_byte_array(txid), &payees),
                 (Asked::Now(key), Some(waiting)) => this.follow(waiting, key).await,
@@ -34,7 +34,7 @@ impl Onchain {
             }
         });
         let sent = step.await;
-        // A key stays used, by this request or by one of another kind, so this needs no turn.
+        // A key stays used, so this needs no turn.
         if self.calls.reader().payment_key(&request.idempotency_key).await?.is_some() {
             WaitingWithdrawal::delete(&self.kv, &request.idempotency_key);
         }

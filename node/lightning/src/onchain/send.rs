@@ -14,7 +14,7 @@ use lightning::chain::chaininterface::BroadcasterInterface;
 use super::{
     Onchain,
     approval::order,
-    errors::{internal, wallet_error},
+    errors::{CHANGE_UNCONFIRMED, internal, wallet_error},
     labels::{self, Kind},
     publish::{Publishing, ReservedCoins},
 };
@@ -37,7 +37,7 @@ impl Onchain {
         self.calls.must_run()?;
         let (payees, key) = self.parse_send(&request)?;
         let this = self.clone();
-        let sent = self.calls.once(key, move |asked| async move {
+        let sent = self.calls.withdraw_once(key, move |asked| async move {
             match (asked, WaitingWithdrawal::get(&this.kv, &request.idempotency_key)?) {
                 (Asked::Before(txid), _) => this.sent_before(Txid::from_byte_array(txid), &payees),
                 (Asked::Now(key), Some(waiting)) => this.follow(waiting, key).await,
@@ -82,12 +82,12 @@ impl Onchain {
             self.calls.show_order(order(request, waiting.awaited)).await?;
             // "Everything" does not include later deposits, which nobody has approved.
             if payees.amount_sat.is_none()
-                && payees.paid_sat(&self.choose_coins(request, &payees)?.psbt.unsigned_tx) > waiting.amount_sat
+                && payees.paid_sat(&self.choose_coins(request, &payees, true)?.psbt.unsigned_tx) > waiting.amount_sat
             {
                 payees.amount_sat = Some(waiting.amount_sat);
             }
         }
-        let coins = self.choose_coins(request, &payees)?;
+        let coins = self.choose_coins(request, &payees, waiting.is_some())?;
         let fee = coins.psbt.fee().map_err(internal)?;
         if let Some(most_sat) = request.max_fee_sat.filter(|most_sat| signed(fee.to_sat()) > *most_sat) {
             return Err(Error::misuse(
@@ -107,7 +107,12 @@ impl Onchain {
         Ok(answer(&tx, fee, &payees))
     }
 
-    fn choose_coins(&self, request: &v1::SendCoinsRequest, payees: &Payees) -> Result<ReservedCoins<'_>, Error> {
+    fn choose_coins(
+        &self,
+        request: &v1::SendCoinsRequest,
+        payees: &Payees,
+        can_wait: bool,
+    ) -> Result<ReservedCoins<'_>, Error> {
         let spend = Spend {
             pays: payees.pays(),
             coins: coins(&request.utxos)?,
@@ -116,6 +121,9 @@ impl Onchain {
             height: self.channels.manager.current_best_block().height,
         };
         let built = self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
+        if can_wait && built.as_ref().is_err_and(|refusal| self.wallet.awaits_enough(refusal)) {
+            return Err(Error::refused(CHANGE_UNCONFIRMED, "it needs a coin that is not confirmed yet"));
+        }
         Ok(ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?))
     }
 

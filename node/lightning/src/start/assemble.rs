@@ -230,7 +230,7 @@ impl LightningNode {
             },
         ));
 
-        let calls = Arc::new(Calls::new(queue.clone(), reader.clone(), keys.clone()));
+        let calls = Arc::new(Calls::new(queue.clone(), kv.clone(), reader.clone(), keys.clone()));
         let backups = Arc::new(ChannelBackups {
             manager: manager.clone(),
             monitors: chain_monitor.clone(),

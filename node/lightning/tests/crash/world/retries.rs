@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bitcoin::{Address, Network, Script};
+use holdfast_lightning::calls::waiting::WaitingWithdrawal;
 use holdfast_model::{
     KeyRow,
     PaymentStatus::{self, Failed, Pending, Succeeded},
@@ -146,6 +147,17 @@ fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
     let error = world.call(withdrawal).unwrap().unwrap_err();
     assert!(matches!(error, Error::Unavailable { .. }) && error.to_string().contains("key was in use"), "{error}");
     assert_eq!(world.call(withdraw()).unwrap().refusal.unwrap().rule, "token-budget");
+}
+
+#[test]
+fn a_payment_cannot_take_the_key_of_a_waiting_withdrawal() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    let request = v1::SendCoinsRequest { idempotency_key: "waits".into(), ..Default::default() };
+    WaitingWithdrawal { request, awaited: 0, amount_sat: 1 }.put(&world.ours.node.payments.accepted.kv);
+    let (answer, status) = world.keysend(world.request("waits"));
+    assert_eq!((answer.err(), status), (Some(Error::misuse("idempotency_key", "was used for another request")), None));
+    assert_eq!(world.keysend(world.request("another")).1, Some(Pending));
 }
 
 pub(super) fn hash() -> PaymentHash {

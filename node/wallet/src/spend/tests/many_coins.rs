@@ -70,6 +70,20 @@ fn a_payment_waits_for_the_change_of_a_replacement_only_if_other_coins_cost_much
 }
 
 #[test]
+fn the_change_of_a_replacement_is_worth_waiting_for_but_a_deposit_is_not() {
+    let (wallet, _) = funded(&[COIN]);
+    let original = send(&wallet, 10_000, 0).unwrap().compute_txid();
+    let bump = wallet.build_bump(original, rate(10), Reserve::default(), true, None).unwrap();
+    wallet.replaced(original);
+    let bump = sent(&wallet, bump.psbt());
+    wallet.saw_unconfirmed(&pay(wallet.new_address().script_pubkey(), LARGE, 9));
+    assert!(wallet.awaits_enough(&send(&wallet, 10_000, 0).unwrap_err()));
+    assert!(!wallet.awaits_enough(&send(&wallet, COIN, 0).unwrap_err()));
+    mine(&wallet, vec![bump]);
+    send(&wallet, 10_000, 0).unwrap();
+}
+
+#[test]
 fn a_bump_never_gives_the_whole_of_a_payment_to_miners() {
     let (wallet, _) = funded(&[COIN + 2000]);
     let reserve = Reserve { confirmed: Amount::ZERO, ..kept(COIN) };
