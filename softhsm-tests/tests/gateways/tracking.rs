@@ -61,6 +61,8 @@ pub async fn a_refusal_is_a_failure_and_stops_no_later_call(scene: &Scene, gatew
         let (_, answer) = unlimited.call("POST /v2/router/send", json!({ "payment_request": invoice })).await?;
         assert!(answer.to_string().contains(says), "{answer}");
         assert_eq!(unlimited.ok(&track(&invoice), Value::Null).await?["result"]["status"], "FAILED");
+        let payment = scene.payments().await?.into_iter().find(|it| it.invoice == invoice);
+        assert!(payment.as_ref().is_some_and(|it| !it.advice.is_empty()), "{payment:?}");
     }
     Ok(())
 }

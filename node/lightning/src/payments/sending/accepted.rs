@@ -373,5 +373,6 @@ fn id_of(payment: &RecentPaymentDetails) -> [u8; 32] {
 
 /// A refusal as the obstacle of a row: a JSON string, where the router's obstacles are objects.
 pub fn stored_refusal(error: &Error) -> Option<String> {
-    matches!(error, Error::Refused { .. }).then(|| serde_json::Value::String(error.to_string()).to_string())
+    matches!(error, Error::Refused { .. } | Error::Misuse { .. })
+        .then(|| serde_json::Value::String(error.to_string()).to_string())
 }
