@@ -15,7 +15,8 @@ readonly PACKAGES=(holdfast holdfast-postgres "${SERVICES[@]}")
 
 main() {
   run_steps prepare_machine install_starts_nothing packages_are_complete five_commands_to_a_paid_shop monitor_watches \
-    failed_export_is_noticed alerts_stay_on defaults_are_safe pay_after_kill adopt_a_signer_set_up_by_hand upgrade_restarts \
+    failed_export_is_noticed alerts_stay_on defaults_are_safe pay_after_kill postgres_returns_after_kill \
+    missing_keys_are_not_replaced adopt_a_signer_set_up_by_hand upgrade_restarts \
     upgrade_leaves_stopped_service remove_stops purge_keeps_secrets reinstall_continues new_node_in_softhsm
 }
 
@@ -108,6 +109,22 @@ pay_after_kill() {
   gateway_answers
   pay
   (($(unit holdfast-node MainPID) != leader))
+}
+
+postgres_returns_after_kill() {
+  local cluster
+  cluster=postgresql@$(ls /etc/postgresql)-main
+  systemctl kill --signal KILL "$cluster"
+  wait_for 'Postgres to restart' has_restarted "$cluster"
+  wait_for 'a payment' pay_now 5000
+}
+
+has_restarted() { (($(unit "$1" NRestarts) > 0)) && systemctl is-active "$1"; }
+
+missing_keys_are_not_replaced() {
+  mv /var/lib/{holdfast-signer,unmounted}
+  refused 'keys are missing' as_operator 'sudo holdfast-setup/localhost/install.sh'
+  mv --no-target-directory /var/lib/{unmounted,holdfast-signer}
 }
 
 upgrade_restarts() {

@@ -191,6 +191,14 @@ install_node() {
   configure node
   if [ -e creates-database ]; then
     compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || apt_install postgresql
+    install -d /etc/systemd/system/postgresql@.service.d
+    put update /etc/systemd/system/postgresql@.service.d/00-holdfast.conf 0644 <<END
+# Debian leaves a killed server down. Unlike Restart=on-failure, this still lets pg_ctlcluster stop it.
+[Service]
+RestartForceExitStatus=SIGKILL SIGSEGV SIGABRT SIGBUS
+RestartSec=2
+END
+    systemctl daemon-reload
     systemctl start postgresql
     as postgres psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 <<'END'
 SELECT 'CREATE ROLE "holdfast-node" LOGIN' WHERE 'holdfast-node' NOT IN (SELECT rolname FROM pg_roles) \gexec

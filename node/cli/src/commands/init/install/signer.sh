@@ -19,6 +19,10 @@ review_signer() {
     systemctl --quiet is-active holdfast-signer || need_landlock
   login=$(setting "$used" bitcoind.login_file)
   [[ $login != /* || $login == /run/credentials/* ]] || need_cookie holdfast-signer "$login"
+  if would_create_keys && had_keys && ! has_option --no-keys; then
+    die "nothing was changed, because this node's keys are missing from $data. Mount their disk, or copy seed.sealed from" \
+      "another signer into this folder. Otherwise pass --no-keys, and run 'holdfast-signer recover', or its 'init' for a new node"
+  fi
   if changes_passphrase; then
     echo "will encrypt the seed with the new passphrase"
   elif [[ -e $PASSPHRASE && -e $installed ]] && ! cmp -s $PASSPHRASE $installed && ! is_recorded $installed $PASSPHRASE; then
@@ -32,6 +36,9 @@ review_signer() {
     echo "will move the seed to $(setting signer.toml custody.backend)"
   fi
 }
+
+would_create_keys() { [[ -e creates-keys && ! -e seed.sealed && ! -e $data/seed.sealed && ! -e $data/node_id ]]; }
+had_keys() { [[ -e /etc/holdfast/signer/.started || -s /etc/holdfast/pins.toml || -s pins.toml ]]; }
 
 # System call 444 is landlock_create_ruleset, which tells its version. Every Debian has this much of Perl.
 need_landlock() {
@@ -85,7 +92,7 @@ install_signer() {
     exit
   elif [ -e "$data/node_id" ]; then
     echo "the keys exist already"
-  elif [[ -e creates-keys && ! -e seed.sealed && ! -e $data/seed.sealed ]]; then
+  elif would_create_keys; then
     local node_id
     node_id=$(signer_command init) ||
       die "cannot create the keys. If the guard's database is still starting, run this again when it is complete." \
