@@ -14,6 +14,17 @@ pub(super) fn signer(asked: Result<&signer_v1::GetNodeInfoResponse, &Error>) -> 
     }
 }
 
+/// A signer that has started with other keys answers, but is of no use.
+pub(super) fn unless_foreign(
+    info: signer_v1::GetNodeInfoResponse,
+    ours: Option<[u8; 33]>,
+) -> Result<signer_v1::GetNodeInfoResponse, Error> {
+    if ours.is_some_and(|ours| info.node_id != ours) {
+        return Err(Error::unavailable("it has the keys of another node: restore this node's seed"));
+    }
+    Ok(info)
+}
+
 /// Omits the part's name, because every caller puts it in front.
 pub(super) fn postgres(error: ReadError) -> String {
     match error {
@@ -46,6 +57,13 @@ mod tests {
         let why = "custody unavailable: no token has the address pkcs11:token=holdfast";
         assert_eq!(signer(Ok(&info(why))).as_deref(), Some(why));
         assert_eq!(signer(Err(&Error::unavailable("refused"))).as_deref(), Some("unavailable: refused"));
+    }
+
+    #[test]
+    fn a_signer_of_another_node_is_away() {
+        let info = signer_v1::GetNodeInfoResponse { node_id: vec![2; 33], ..Default::default() };
+        let serves = [None, Some([2; 33]), Some([3; 33])].map(|ours| unless_foreign(info.clone(), ours).is_ok());
+        assert_eq!(serves, [true, true, false]);
     }
 
     #[test]

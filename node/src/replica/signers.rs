@@ -25,7 +25,8 @@ impl Replica {
     pub(super) async fn watch_signers(self: Arc<Self>) {
         let outage = Outage::default();
         loop {
-            let looks = join_all(self.signer.signers().map(look)).await;
+            let ours = self.node().map(|node| node.keys().node_id().serialize());
+            let looks = join_all(self.signer.signers().map(|signer| look(signer, ours))).await;
             let (signers, infos): (Vec<_>, Vec<_>) = looks.into_iter().unzip();
             // A signer may hear of a pause half a second late, and of its end as well.
             let paused_by = infos.iter().flatten().map(|info| &info.paused_by).find(|by| !by.is_empty()).cloned();
@@ -93,9 +94,9 @@ impl Replica {
     }
 }
 
-async fn look(signer: OneSigner) -> (Part, Option<v1::GetNodeInfoResponse>) {
+async fn look(signer: OneSigner, ours: Option<[u8; 33]>) -> (Part, Option<v1::GetNodeInfoResponse>) {
     let asked = Instant::now();
-    let answer = signer.info().await;
+    let answer = signer.info().await.and_then(|info| away::unless_foreign(info, ours));
     let took = answer.is_ok().then(|| asked.elapsed());
     let away = away::signer(answer.as_ref());
     (Part { name: signer.endpoint().to_owned(), away, took }, answer.ok())
