@@ -52,7 +52,9 @@ impl Vote {
         let key = credentials.approval_key().ok_or_else(policy::no_key)?;
         let request = requests(&signers).await?.into_iter().find(|it| it.id.eq_ignore_ascii_case(&self.id.0));
         let request = request.ok_or_else(|| {
-            Failure::new(Exit::Data, "no order with this id waits").hint("`holdfast order list` shows those that do")
+            Failure::new(Exit::Data, "no order with this id waits").hint(
+                "`holdfast order list` shows those that do. A batch's id changes until all its payees have arrived",
+            )
         })?;
         let reject = ballot == Ballot::Reject;
         if !self.yes && io::stdin().is_terminal() {
