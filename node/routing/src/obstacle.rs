@@ -63,8 +63,8 @@ impl fmt::Display for Obstacle {
             Self::Offline { .. } => write!(f, "the payee or a node on the way to it is offline: try again later"),
             Self::Liquidity => write!(
                 f,
-                "the channels towards the payee cannot carry this amount: pay less, try again later, or open a channel \
-                 closer to the payee"
+                "the channels towards the payee cannot carry this amount, or it is offline: pay less, try again later, \
+                 or open a channel closer to the payee"
             ),
             Self::UnknownPayee => {
                 write!(
