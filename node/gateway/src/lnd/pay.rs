@@ -8,7 +8,7 @@ use std::{
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_client::v1::{self, PaymentStatus};
 use holdfast_proto::node::{count, duration, signed};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::{
@@ -49,6 +49,7 @@ enum Request {
 
 pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: Answers) -> Result<(), Status> {
     let tells_progress = !request.no_inflight_updates;
+    let is_rebalance = request.allow_self_payment && !request.last_hop_pubkey.is_empty();
     let hash = match invoices::parse(&request.payment_request) {
         Ok(invoice) => Some(invoice.payment_hash().to_string()),
         Err(_) => convert::hash("payment_hash", &request.payment_hash).ok(),
@@ -80,9 +81,8 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
     match outcome {
         Ok(mut ended) => {
             // A payment that a peer got at once is spared the query. The outcome must not depend on it.
-            if ended.fee_msat != Some(0) {
-                let whole = timeout(POLL, find(&call, order.hash.clone(), v1::PaymentDirection::Outbound)).await;
-                ended.parts = whole.ok().and_then(Result::ok).flatten().map(|it| it.parts).unwrap_or_default();
+            if ended.fee_msat != Some(0) || is_rebalance {
+                let _ = timeout(POLL, add_parts(&call, &mut ended, is_rebalance)).await;
             }
             answers.send(&payment(&ended, Some(&order.payee))).await;
         }
@@ -97,6 +97,19 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
         Err(status) => return Err(status),
     }
     Ok(())
+}
+
+/// The node learns a part's route a round trip after the preimage. Programs that rebalance book by it, so they wait.
+async fn add_parts(call: &Call, ended: &mut v1::Payment, waits: bool) {
+    const AGAIN: Duration = Duration::from_millis(50);
+    while let Ok(Some(whole)) = find(call, ended.payment_hash.clone(), v1::PaymentDirection::Outbound).await {
+        ended.parts = whole.parts;
+        let arrived_msat: i64 = ended.parts.iter().filter(|part| part.succeeded).map(|part| part.amount_msat).sum();
+        if !waits || ended.status() != PaymentStatus::Succeeded || Some(arrived_msat) >= ended.amount_msat {
+            return;
+        }
+        sleep(AGAIN).await;
+    }
 }
 
 impl Order {
