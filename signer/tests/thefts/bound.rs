@@ -287,6 +287,21 @@ fn he_draws_the_fee_limit_of_an_offer_with_each_repetition() {
 }
 
 #[test]
+fn channels_that_confirm_take_no_room_from_a_forward() {
+    const SAT: u64 = BOUND / 100 * 66;
+    let mut world = bounded();
+    let (payer, payee) = (world.channel(0, BTC), unfunded(&mut world, BTC));
+    let loss = world.status().loss.unwrap();
+    world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
+    assert!(may_forward(&world, [payer, payee], 1, SAT));
+    for _ in 0..loss.channel_room_sat() / loss.channel_sat {
+        world.channel(BTC / 100, BTC / 100);
+    }
+    world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
+    assert!(used_sat(&world) > BOUND / 100 * 75, "the channels count");
+}
+
+#[test]
 fn he_passes_a_forward_off_as_a_payment_of_ours_and_releases_it() {
     const SAT: u64 = BOUND / 20;
     for is_offered_first in [true, false] {
