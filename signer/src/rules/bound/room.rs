@@ -15,7 +15,9 @@ use crate::rules::{
 };
 
 /// The node accepts channels up to this share of the bound.
-pub(super) const CHANNELS_PERCENT: u64 = 50;
+const CHANNELS_PERCENT: u64 = 50;
+/// A peer's channel counts only once it confirms, and HTLCs may have taken their whole share by then.
+const UNCONFIRMED_PERCENT: u64 = 15;
 /// It adds HTLCs up to this share. The rest is for on-chain fees, and for payments with more parts than expected.
 const HTLCS_PERCENT: u64 = 75;
 /// Forwards stop earlier, because strangers can hold them for days, and must not block our own payments.
@@ -73,6 +75,12 @@ impl Expected {
         let all = self.payments.values().map(|(_, stake)| stake).chain(self.forwards.values().flatten());
         self.stake = all.fold(Stake::default(), |sum, stake| sum + *stake);
     }
+}
+
+/// How much all unconfirmed channels together may take. One channel takes `channel_sat`.
+pub(super) fn for_channels(bound_sat: u64, at_risk_sat: u64, channel_sat: u64) -> u64 {
+    let left_sat = (bound_sat / 100 * CHANNELS_PERCENT).saturating_sub(at_risk_sat);
+    left_sat.min(channel_sat.max(bound_sat / 100 * UNCONFIRMED_PERCENT))
 }
 
 /// Makes room for the HTLCs of a payment of ours.
