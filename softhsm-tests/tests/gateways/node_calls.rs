@@ -103,7 +103,7 @@ async fn a_payment_leaves_through_its_first_channel(scene: &Scene, rest: &Rest) 
     assert_eq!(hops.iter().map(|hop| &hop.node_id).collect::<Vec<_>>(), [&from, &to]);
 
     // The replica knows the preimage, so a rebalance borrows from the allowance.
-    scene.ok(&["signer", "limits", "set", "--daily-allowance", "41000sat"]);
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "47000sat"]);
     let own = scene.invoice(40_000_000, "rebalancing").await?.invoice;
     let before = scene.channel_with(bob).await?.local_msat;
     let moved = scene.ok(&["pay", &own, "--first-channel", &to_alice.channel_id, "--last-node", &to]);
@@ -113,14 +113,15 @@ async fn a_payment_leaves_through_its_first_channel(scene: &Scene, rest: &Rest) 
         Ok(Probe::when(now == before + 40_000_000, (), || format!("{now} after {before} in {}", to_bob.channel_id)))
     };
     scene.wait_for("the money to return through bob", PROMPT, has_moved).await?;
-    let has_route = async || {
-        let listed = rest.get("/v1/payments?reversed=true&max_payments=1").await?;
-        let attempt = listed["payments"][0]["htlcs"].as_array().and_then(|all| all.last()).context("no attempt")?;
-        let id = &attempt["route"]["hops"][2]["chan_id"];
-        Ok(Probe::when(!id.is_null(), id.clone(), || listed.to_string()))
-    };
-    let last = scene.wait_for("the route of the rebalance", PROMPT, has_route).await?;
-    assert_eq!(holdfast_proto::scid::format(number(&last).unsigned_abs()), to_bob.short_channel_id);
+    let request = json!({
+        "payment_request": scene.invoice(5_000_000, "rebalancing").await?.invoice, "fee_limit_sat": 50,
+        "outgoing_chan_ids": [chan_id], "last_hop_pubkey": BASE64_URL_SAFE.encode(bob.node_id().serialize()),
+        "allow_self_payment": true, "no_inflight_updates": true,
+    });
+    let answer = rest.ok("POST /v2/router/send", request).await?;
+    let attempt = answer["result"]["htlcs"].as_array().and_then(|all| all.last()).context("no attempt")?;
+    let last = attempt["route"]["hops"][2].get("chan_id").with_context(|| format!("no route in {answer}"))?;
+    assert_eq!(holdfast_proto::scid::format(number(last).unsigned_abs()), to_bob.short_channel_id);
     scene.ok(&["signer", "limits", "set", "--daily-allowance", "0sat"]);
     Ok(())
 }

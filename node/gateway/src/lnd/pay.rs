@@ -82,7 +82,9 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
         Ok(mut ended) => {
             // A payment that a peer got at once is spared the query. The outcome must not depend on it.
             if ended.fee_msat != Some(0) || is_rebalance {
-                let _ = timeout(POLL, add_parts(&call, &mut ended, is_rebalance)).await;
+                let _ =
+                    timeout(if is_rebalance { 10 * POLL } else { POLL }, add_parts(&call, &mut ended, is_rebalance))
+                        .await;
             }
             answers.send(&payment(&ended, Some(&order.payee))).await;
         }
