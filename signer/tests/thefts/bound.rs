@@ -324,6 +324,7 @@ fn he_moves_the_wallet_into_channels_to_raise_the_allowance() {
     assert_eq!(used_sat(&world), 0, "anybody can begin to open a channel");
     stopped_by("loss-bound", sign_funding(&world, large));
     (0..2).for_each(|_| sign_funding(&world, small).unwrap());
+    assert_eq!(world.status().loss.unwrap().channel_room_sat(), 0, "half of the bound is lost for today");
     let refused = sign_funding(&world, another);
     world.pass("loss-bound", refused);
     sign_funding(&world, another).unwrap();

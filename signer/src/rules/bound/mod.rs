@@ -262,7 +262,11 @@ pub fn report(books: &dyn Books, rules: &RulesConfig) -> v1::Loss {
         bound_sat: Some(bound_sat),
         at_risk_sat,
         worst_day_sat: bound_sat.max(lost_today_sat.saturating_add(at_risk_sat)),
-        channel_room_sat: Some(room::for_channels(bound_sat, at_risk_sat, bound.close_sat(0, 0, 0))),
+        channel_room_sat: Some(room::for_channels(
+            bound_sat,
+            lost_today_sat.saturating_add(at_risk_sat),
+            bound.close_sat(0, 0, 0),
+        )),
         channel_sat: bound.close_sat(0, 0, 0),
         ..loss
     }

@@ -78,8 +78,8 @@ impl Expected {
 }
 
 /// How much all unconfirmed channels together may take. One channel takes `channel_sat`.
-pub(super) fn for_channels(bound_sat: u64, at_risk_sat: u64, channel_sat: u64) -> u64 {
-    let left_sat = (bound_sat / 100 * CHANNELS_PERCENT).saturating_sub(at_risk_sat);
+pub(super) fn for_channels(bound_sat: u64, used_sat: u64, channel_sat: u64) -> u64 {
+    let left_sat = (bound_sat / 100 * CHANNELS_PERCENT).saturating_sub(used_sat);
     left_sat.min(channel_sat.max(bound_sat / 100 * UNCONFIRMED_PERCENT))
 }
 
