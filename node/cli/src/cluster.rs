@@ -74,7 +74,7 @@ impl Cluster {
         let (node, mut told) = (Node::new(self.settings.replicas(), self.settings.patience), false);
         loop {
             let began = Instant::now();
-            match self.attempt(&node, kind, &call).await? {
+            match self.attempt(&node, kind, &call, told).await? {
                 Ok(answer) => return Ok(answer),
                 Err(Pending(why)) if !std::mem::replace(&mut told, true) => {
                     // If this cannot be written, there is nowhere left to report it.
@@ -92,6 +92,7 @@ impl Cluster {
         node: &Node,
         kind: Call<'_>,
         call: &impl AsyncFn(Client) -> Result<Response<A>, Status>,
+        has_waited: bool,
     ) -> Result<Result<A, Pending>, Failure> {
         let work = |leader: Arc<Answer>| async move {
             match self.wait_for(kind, &leader.endpoint, call(leader.client())).await {
@@ -105,7 +106,10 @@ impl Cluster {
         };
         node.on_leader(Patience::Limited, work).await.unwrap_or_else(|failed| {
             let failure = explain(&failed.cause);
-            let Some(key) = kind.key().filter(|_| failed.may_be_done) else { return Err(failure) };
+            // The next leader continues a request that waits for approval.
+            let still_waits =
+                has_waited && matches!(failure.exit, Exit::Unavailable | Exit::TryAgain | Exit::NoPermission);
+            let Some(key) = kind.key().filter(|_| failed.may_be_done || still_waits) else { return Err(failure) };
             let is_answer = matches!(failure.exit, Exit::Software | Exit::NoPermission);
             let exit = if is_answer { failure.exit } else { Exit::TryAgain };
             Err(Failure { exit, ..failure }.hint(may_have_been_done(key)))

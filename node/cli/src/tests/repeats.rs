@@ -39,6 +39,23 @@ async fn only_quick_calls_are_given_up_on() {
     assert!(pays.is_err(), "a payment with an unknown outcome is not given up on: {pays:?}");
 }
 
+#[tokio::test]
+async fn a_request_that_waits_for_approval_has_not_failed_when_no_replica_leads() {
+    let trouble = Some(holdfast_proto::error::Error::refused(holdfast_proto::quorum::PENDING, "it needs two"));
+    let (trust, fake) = (Trust::new(), Fake { trouble, ..Fake::leading() });
+    let asked = fake.asked.clone();
+    let (endpoint, stop) = trust.start(fake).await;
+    let stops = async {
+        until(|| asked.count() > 0).await;
+        drop(stop);
+    };
+    let endpoints = [endpoint.as_str()];
+    let (failure, ()) =
+        tokio::join!(outwait(&trust, &endpoints, &["pay", "lnbcrt1x", "--idempotency-key", "k1"]), stops);
+    assert_eq!(failure.exit, Exit::TryAgain, "{failure}");
+    assert!(failure.hint.is_some_and(|hint| hint.contains("--idempotency-key k1")));
+}
+
 /// A leader that dies between taking a request and answering it.
 struct Dying {
     endpoint: String,
