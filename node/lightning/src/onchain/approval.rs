@@ -22,6 +22,11 @@ use crate::{
 };
 
 impl Onchain {
+    /// How many withdrawals wait: for approval, or after it for a block.
+    pub fn waiting_count(&self) -> usize {
+        WaitingWithdrawal::all(&self.kv).len()
+    }
+
     /// Takes a step without the caller. Unlike a repeated call, it never begins a withdrawal that has ended.
     pub async fn resume(self: &Arc<Self>, request: &v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
         let (payees, key) = self.parse_send(request)?;

@@ -17,6 +17,7 @@ pub(super) struct Facts {
     pub balance: Option<v1::GetBalanceResponse>,
     pub lost_channels: Option<usize>,
     pub without_policy: Vec<String>,
+    pub waiting_withdrawals: usize,
 }
 
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
@@ -38,6 +39,11 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     if !facts.without_policy.is_empty() {
         all.push(
             ONE_WAY.found("channels", format!("the peer has sent no policy for {}", facts.without_policy.join(", "))),
+        );
+    }
+    if facts.waiting_withdrawals > 0 {
+        all.push(
+            WAITING.found("wallet", format!("waiting for approval, or for a block: {}", facts.waiting_withdrawals)),
         );
     }
     let Some(balance) = &facts.balance else {
@@ -84,6 +90,12 @@ const ONE_WAY: Check = Check {
     risk: "you can pay over such a channel, but payers find no route through it",
     remedy: "close it, and open another. LND causes this if a reorganisation moves a new channel",
 };
+const WAITING: Check = Check {
+    name: "withdrawals-waiting",
+    severity: Note,
+    risk: "they leave by themselves, so a repetition with a new idempotency key pays twice",
+    remedy: "see `holdfast order list`. Those that it lacks are approved",
+};
 const STANDBY: Check = Check {
     name: "replica-single",
     severity: Risk,
@@ -122,7 +134,8 @@ mod tests {
     #[test]
     fn each_fault_of_the_leader_has_its_finding() {
         type Break = fn(&mut Facts);
-        let rows: [(Break, &str); 10] = [
+        let rows: [(Break, &str); 11] = [
+            (|it| it.waiting_withdrawals = 1, "withdrawals-waiting"),
             (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
             (|it| it.lost_channels = Some(1), "channels-lost"),
             (|it| it.commit_waits = Duration::from_secs(6), "postgres-commit"),
@@ -144,6 +157,7 @@ mod tests {
                 balance,
                 lost_channels: Some(0),
                 without_policy: vec![],
+                waiting_withdrawals: 0,
             };
             damage(&mut facts);
             assert_eq!(checks(&judge(&facts)), check);

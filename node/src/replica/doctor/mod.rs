@@ -102,6 +102,7 @@ impl Replica {
             Role::StandingBy => return None,
         };
         let (database_behind, difference_msat) = (node.restore().behind(), node.ledger.latest_check().difference_msat);
+        let waiting_withdrawals = node.onchain.waiting_count();
         let money = move || {
             let lost = node.channels.lost_count() + node.recoveries.open_count();
             (Some(node.balance()), Some(lost), node.channels.without_policy())
@@ -118,6 +119,7 @@ impl Replica {
             balance,
             lost_channels,
             without_policy,
+            waiting_withdrawals,
         })
     }
 
