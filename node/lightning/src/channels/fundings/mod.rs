@@ -206,7 +206,9 @@ impl Fundings {
         let is_signed = funding.transaction.iter().flat_map(|tx| &tx.input).any(|input| !input.witness.is_empty());
         let funding = Funding { stage: if is_signed { Stage::Sent } else { Stage::Unsent }, mined_at: None, ..funding };
         if open.is_empty() {
-            self.fail(funding, "a reorganisation removed its transaction, and its channels have closed");
+            let why =
+                "a reorganisation closed its channels; if it confirms again, its money returns through force-closes";
+            self.fail(funding, why);
         } else if is_signed || open.len() == funding.channels.len() {
             self.save(funding);
         } else {
