@@ -137,6 +137,7 @@ node.channels.min_capacity_sat 900000 100000
 node.channels.accept_without_anchors false
 node.routing.avoid_nodes ["02ab"]
 node.peers.leave_backup true false
+gateway.webhooks.shop.scope shop
 node.health.listen 127.0.0.1:9737 0.0.0.0:9737
 node.bitcoind.1.url https://a:1 a:1
 node.postgres.url postgres://a/b postgres://a/b?sslmode=disable

@@ -62,7 +62,7 @@ is_as_safe() { # is_as_safe <program.table.key> <old value> <new value>
     *.postgres.copies) [ "$3" = standby ] || [ "$2" = one ] ;;
     *.postgres.tls) [[ $3 != disable && $3 != verify-ca ]] ;;
     *.health?listen) [[ $2 != 127.* || ${3:-127.} == 127.* ]] ;;
-    *.pins) [ -z "$2" ] ;;
+    *.pins | gateway.webhooks.*.scope) [ -z "$2" ] ;;
     gateway.receipts) [ "$2" != true ] ;;
     *.tor.mode) [ "$2" != all ] ;;
   esac
