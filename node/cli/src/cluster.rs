@@ -107,8 +107,7 @@ impl Cluster {
         node.on_leader(Patience::Limited, work).await.unwrap_or_else(|failed| {
             let failure = explain(&failed.cause);
             // The next leader continues a request that waits for approval.
-            let still_waits =
-                has_waited && matches!(failure.exit, Exit::Unavailable | Exit::TryAgain | Exit::NoPermission);
+            let still_waits = has_waited && matches!(failure.exit, Exit::Unavailable | Exit::TryAgain);
             let Some(key) = kind.key().filter(|_| failed.may_be_done || still_waits) else { return Err(failure) };
             let is_answer = matches!(failure.exit, Exit::Software | Exit::NoPermission);
             let exit = if is_answer { failure.exit } else { Exit::TryAgain };
