@@ -13,7 +13,11 @@ use super::{
     deadlines::{Payments, Stake, Timing},
 };
 pub(super) use crate::rules::bound::watch::{CHILD, COIN, HTLC, SWEEP};
-use crate::rules::{bound::counted_parts, channel::Bytes, ledger::Listed};
+use crate::rules::{
+    bound::{Bound, counted_parts},
+    channel::Bytes,
+    ledger::Listed,
+};
 
 #[derive(Default)]
 pub struct Outlook {
@@ -30,6 +34,7 @@ pub struct Outlook {
     pub reserve: Vec<(OutPoint, TxOut)>,
     /// What they should be worth.
     pub reserve_needed: Amount,
+    pub(super) bound: Option<Bound>,
     pub(super) is_guard_away: bool,
 }
 
@@ -126,7 +131,7 @@ impl Outlook {
         }
         // Peers can open channels that the bound has no room for, and fill them with HTLCs of their own.
         let (risk, owned) = (channel.state.risk, Amount::from_sat(channel.state.ledger.owned_msat() / 1000));
-        if !risk.is_empty() && risk.stake.reserve_sat == 0 && owned.max(worth) <= fee {
+        if !risk.is_empty() && !risk.has_forwards(self.bound) && owned.max(worth) <= fee {
             self.lost.push(format!("{name}: our part of it is worth less than the fees of a close"));
             return;
         }
@@ -173,12 +178,12 @@ impl Outlook {
     /// The bound relies on the reserve for forwards, so other tasks get only `spare` of it. Unless the bound
     /// `has_room`, a close for them must be sure to pay for itself.
     pub(super) fn spare_reserve(&mut self, payments: &Payments, mut spare: Amount, has_room: bool, highest: FeeRate) {
-        let Self { tasks, lost, height, .. } = self;
+        let Self { tasks, lost, height, bound, .. } = self;
         tasks.sort_by_key(|task| std::cmp::Reverse(task.worth));
         tasks.retain(|task| {
             let is_sure = match &task.work {
                 _ if !task.channel.has_anchors() || task.from > *height + 1 => return true,
-                Work::Publish(_) if task.channel.state.risk.stake.reserve_sat > 0 => return true,
+                Work::Publish(_) if task.channel.state.risk.has_forwards(*bound) => return true,
                 Work::Publish(newest) => newest.commitment.nondust_htlcs().iter().any(|htlc| {
                     let hash = Bytes(htlc.payment_hash.0);
                     let is_claimed = payments.preimages.contains_key(&hash) && !payments.forwarded.contains(&hash);

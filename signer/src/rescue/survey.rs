@@ -59,7 +59,7 @@ struct Survey<'a> {
 impl Rescue<'_> {
     /// Reads the new blocks, and finds out what is left to do.
     pub fn look(&self, chain: &mut Chain, feerate: FeeRate) -> Result<Outlook, Error> {
-        let mut outlook = Outlook::default();
+        let mut outlook = Outlook { bound: bound::Bound::of(self.rules), ..Outlook::default() };
         match self.guard.catch_up() {
             // The records in memory are enough for a penalty.
             Err(Error::Unavailable { .. }) if self.scope == Scope::Deadlines => outlook.is_guard_away = true,

@@ -117,7 +117,10 @@ fn an_overdue_forward_of_many_small_parts_is_taken_back() {
 
 #[test]
 fn with_a_bound_other_tasks_get_only_the_reserve_that_forwards_do_not_need() {
-    for (needed_sat, closes) in [(390_000, false), (300_000, true)] {
+    use crate::rules::bound::{Bound, Risk};
+    for (needed_sat, has_more_slots, closes) in
+        [(390_000, false, false), (385_000, true, false), (300_000, false, true)]
+    {
         let mut node = Node::with_watchtower();
         Rc::get_mut(&mut node).unwrap().rules.max_daily_loss_sat = Some(25_000_000);
         let mut forwarding = ChannelState::default();
@@ -125,6 +128,11 @@ fn with_a_bound_other_tasks_get_only_the_reserve_that_forwards_do_not_need() {
         node.record(&[([6; 32], forwarding)]);
         // So near a deadline would call for the highest rate.
         let scene = Scene::of(&node, 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 7)]);
+        if has_more_slots {
+            let mut state = (*node.guard.known_state(&scene.id)).clone();
+            state.risk = Risk::with_a_further_slot(Bound::of(&node.rules).unwrap());
+            node.record(&[(scene.id, state)]);
+        }
         let mut chain = node.restart();
         scene.attempt(&mut chain, 10);
         assert_eq!(scene.is_closed(), closes);

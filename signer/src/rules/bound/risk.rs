@@ -56,8 +56,20 @@ impl Risk {
         *self == Self::default()
     }
 
+    /// Whether the reserve has a share for closing this channel.
+    pub fn has_forwards(&self, bound: Option<Bound>) -> bool {
+        self.stake.reserve_sat > bound.map_or(0, |bound| self.idle_reserve_sat(bound))
+    }
+
+    /// A channel without forwards whose peer may offer one more HTLC than usual.
+    #[cfg(test)]
+    pub fn with_a_further_slot(bound: Bound) -> Self {
+        let risk = Self { more_htlcs: Some(1), close_sat: 1, ..Self::default() };
+        Self { stake: Stake { reserve_sat: risk.idle_reserve_sat(bound), ..Stake::default() }, ..risk }
+    }
+
     /// The reserve for those further HTLCs. It always counts, because the node does not say which channel a forward will take.
-    pub(super) fn idle_reserve_sat(&self, bound: Bound) -> u64 {
+    fn idle_reserve_sat(&self, bound: Bound) -> u64 {
         let htlcs = self.more_htlcs.filter(|_| self.close_sat > 0 && self.closed_on.is_none());
         bound.reserve_sat(bound.fee_sat(HTLC_OUTPUT * htlcs.unwrap_or(0)), 0)
     }

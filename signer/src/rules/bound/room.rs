@@ -115,7 +115,7 @@ pub(super) fn for_latecomers(books: &dyn Books, hash: &Digest, of: &ChannelState
 
 /// The most that a channel's risk grows if so many of its HTLCs cover a forward of `sat`.
 fn cover(bound: Bound, of: &ChannelState, htlcs: u64, sat: u64) -> Stake {
-    let is_counted = of.risk.stake.reserve_sat > of.risk.idle_reserve_sat(bound);
+    let is_counted = of.risk.has_forwards(Some(bound));
     let close_sat = if is_counted { 0 } else { bound.close_sat(of.ledger.most_pending().0, 0, 0) };
     Stake {
         sat: sat.min(htlcs * bound.claim_sat()) + sat.min(breach_sat(of, &of.risk, u64::MAX)),
