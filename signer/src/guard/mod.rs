@@ -35,7 +35,7 @@ mod writer;
 mod tests;
 
 use std::{
-    sync::Arc,
+    sync::{Arc, Mutex},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -77,6 +77,8 @@ pub struct Guard {
     store: Arc<dyn GuardStore>,
     metrics: GuardMetrics,
     writer: Option<JoinHandle<()>>,
+    /// Held during a long search of the journal, so that a replica cannot keep all threads busy with them.
+    searching: Mutex<()>,
 }
 
 /// How long a call waits for the store before it reports it as unavailable. The commit itself continues.
@@ -102,7 +104,7 @@ impl Guard {
             .name("guard-writer".into())
             .spawn(move || writer.run())
             .map_err(|error| StoreError::Unavailable(error.to_string()))?;
-        Ok(Self { memory, sealer, store, metrics, writer: Some(writer) })
+        Ok(Self { memory, sealer, store, metrics, writer: Some(writer), searching: Mutex::default() })
     }
 
     /// Calls `rules` with the newest records, and commits its changes and its entries for the journal. When this
@@ -129,7 +131,8 @@ impl Guard {
     pub fn repeats<'a>(&self, mut open: Vec<&'a Entry>) -> Vec<&'a Entry> {
         let (head, mut found) = (self.memory.head().0, Vec::new());
         for commits in RECENT {
-            if open.is_empty() {
+            let turn = (commits > RECENT[0] && !open.is_empty()).then(|| self.searching.try_lock());
+            if open.is_empty() || matches!(turn, Some(Err(_))) {
                 break;
             }
             let searched = journal::read(&*self.store, &self.sealer, head.saturating_sub(commits), |earlier| {
