@@ -453,9 +453,9 @@ fn a_peer_fills_all_slots_that_it_was_given() {
     stopped_by("loss-bound", world.agree(of, |terms| terms.incoming(1, 100)));
 }
 
-/// Not a theft. The bound is used up.
+/// He would publish them after the spike.
 #[test]
-fn our_commitments_follow_a_market_above_the_defended_rate() {
+fn he_raises_commitments_beyond_the_bound_during_a_fee_spike() {
     let mut world = bounded();
     let of = world.open(true, true, BTC, 0);
     world.agree(of, |terms| terms.gives(100_000)).unwrap();
@@ -463,8 +463,9 @@ fn our_commitments_follow_a_market_above_the_defended_rate() {
     let full = || often(50, |terms| terms.incoming(1, 1_000).feerate(75_000));
     stopped_by("loss-bound", world.agree(of, full()));
     watch(&world, BTC, 300);
+    stopped_by("loss-bound", world.agree(of, full()));
+    set_bound(&mut world, BOUND);
     world.agree(of, full()).unwrap();
-    stopped_by("loss-bound", world.agree(of, |terms| terms.feerate(76_000)));
 }
 
 /// Not a theft. The next peer is slow, and the reserve is empty.

@@ -201,10 +201,7 @@ impl<'a> View<'a> {
         };
         let (parameters, counted_sat) = (parameters(next), self.assess(before).close_sat);
         let cover_sat = self.in_flight(before, 0).cover_sat;
-        // Above the defended rate, any close costs the market's. Peers then demand a commitment that pays about as much.
-        let market = Watched::of(books).market.to_sat_per_kwu();
-        let now = Bound { sat_per_kw: bound.sat_per_kw.max(market), ..bound };
-        let is_dearer = force_close_sat(now, next, &parameters) > force_close_sat(now, before, &parameters);
+        let is_dearer = force_close_sat(bound, next, &parameters) > force_close_sat(bound, before, &parameters);
         let lacks_penalty = cover_sat > 0 && breach_sat(before, &next.risk, cover_sat) > counted_sat;
         // Once it is settled, a stray covers a forward like any other HTLC.
         let adds_cover =
