@@ -17,8 +17,9 @@ impl World {
     fn open_at(&mut self, sat_per_kw: u32) -> Option<ChannelId> {
         self.avoided = self.channels.keys().copied().collect();
         self.market.set(sat_per_kw);
-        let asked = self.peers[0].manager.create_channel(self.ours.id, 5_000_000, 0, 1, None, None).unwrap();
-        self.asked.insert(asked.0, [5_000_000_000, 0]);
+        // Without anchors, all of it must fit into the bound's room for unconfirmed channels.
+        let asked = self.peers[0].manager.create_channel(self.ours.id, 3_500_000, 0, 1, None, None).unwrap();
+        self.asked.insert(asked.0, [3_500_000_000, 0]);
         self.settle_peer(0);
         self.quiesce();
         for _ in 0..6 {
@@ -58,7 +59,7 @@ fn a_channel_at_the_highest_accepted_rate_needs_no_allowance() {
 
         world.peer_changes_rate(1000);
         let all_msat = world.channel_at(ENDS[0], id).unwrap().next_outbound_htlc_limit_msat;
-        assert!(all_msat > 4_900_000_000);
+        assert!(all_msat > 3_400_000_000);
         world.pay_to(ENDS[0], OURS, all_msat, 1, true);
         world.quiesce();
         assert!(world.payments.last().unwrap().claimed);
