@@ -42,12 +42,11 @@ async fn only_quick_calls_are_given_up_on() {
 #[tokio::test]
 async fn a_request_that_waits_for_approval_has_not_failed_when_no_replica_leads() {
     let trouble = Some(holdfast_proto::error::Error::refused(holdfast_proto::quorum::PENDING, "it needs two"));
-    let (trust, fake) = (Trust::new(), Fake { trouble, ..Fake::leading() });
-    let asked = fake.asked.clone();
-    let (endpoint, stop) = trust.start(fake).await;
+    let trust = Trust::new();
+    let Dying { endpoint, asked, replica } = Dying::with(&trust, Fake { trouble, ..Fake::leading() });
     let stops = async {
-        until(|| asked.count() > 0).await;
-        drop(stop);
+        until(|| asked.count() > 1).await;
+        replica.shutdown_background();
     };
     let endpoints = [endpoint.as_str()];
     let (failure, ()) =
@@ -65,7 +64,10 @@ struct Dying {
 
 impl Dying {
     fn start(trust: &Trust) -> Self {
-        let fake = Fake { hangs: true, ..Fake::leading() };
+        Self::with(trust, Fake { hangs: true, ..Fake::leading() })
+    }
+
+    fn with(trust: &Trust, fake: Fake) -> Self {
         let (asked, credentials) = (fake.asked.clone(), trust.replica("a"));
         // On a runtime of its own, whose end closes every socket at once.
         let replica = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

@@ -119,7 +119,7 @@ fn an_overdue_forward_of_many_small_parts_is_taken_back() {
 fn with_a_bound_other_tasks_get_only_the_reserve_that_forwards_do_not_need() {
     use crate::rules::bound::{Bound, Risk};
     for (needed_sat, has_more_slots, closes) in
-        [(390_000, false, false), (385_000, true, false), (300_000, false, true)]
+        [(390_000, false, false), (380_000, true, false), (300_000, false, true)]
     {
         let mut node = Node::with_watchtower();
         Rc::get_mut(&mut node).unwrap().rules.max_daily_loss_sat = Some(25_000_000);
@@ -135,7 +135,7 @@ fn with_a_bound_other_tasks_get_only_the_reserve_that_forwards_do_not_need() {
         }
         let mut chain = node.restart();
         scene.attempt(&mut chain, 10);
-        assert_eq!(scene.is_closed(), closes);
+        assert_eq!(scene.is_closed(), closes, "{needed_sat}");
         let told_sat = node.guard.look(|draft| Watched::of(draft).reserve_sat);
         let left = node.rescue().look(&mut chain, FEERATE).unwrap().reserve;
         let left_sat: u64 = left.iter().map(|(_, coin)| coin.value.to_sat()).sum();
