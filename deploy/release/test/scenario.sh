@@ -35,7 +35,7 @@ packages_are_complete() {
   done
   man --where 1holdfast holdfast-signer >/dev/null
   id "${SERVICES[@]}" >/dev/null
-  systemd-analyze verify "${SERVICES[@]/%/.service}" holdfast-{monitor.service,export.timer}
+  systemd-analyze verify "${SERVICES[@]/%/.service}" holdfast-export.timer
   /usr/share/holdfast/postgres/setup.sh --help >/dev/null
   ls /usr/share/holdfast/{examples/holdfast-signer.service.d/file.conf,pkcs11/softhsm/make-token.sh,docs/how-to/doctor.md} >/dev/null
 }
@@ -43,6 +43,8 @@ packages_are_complete() {
 five_commands_to_a_paid_shop() {
   ln -s "$here"/old/*.deb /home/operator/
   page install 'On one machine' 1 's/btcpay/curl >shop.curl/'
+  # Only install.sh brings Prometheus.
+  systemd-analyze verify holdfast-monitor.service
   start_shop behind-front >/dev/null
   fill_wallets
   open_channel shop us 9735
