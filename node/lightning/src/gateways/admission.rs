@@ -79,12 +79,17 @@ impl Gateways {
         }
         let all = Subject::All(if payment_id.is_some() { Spending::Payments } else { Spending::Withdrawals });
         let mut subjects = payment_id.map(Subject::Payment).into_iter().chain([Subject::Key(&call.key), all]);
-        if subjects.any(|subject| self.denials.any_since(subject, call.arrived)) {
-            return Err(Error::refused(LATE, "a client may have heard since that this is not paid"));
-        }
-        let Some(Charge { token, limit_msat, msat }) = &call.charge else { return Ok(()) };
-        let reserve = |budget: &mut Budget| budget.reserve(unix_now(), *limit_msat, (reservation, &call.key), *msat);
-        self.change_budget(token, reserve)?
+        let in_time = match subjects.any(|subject| self.denials.any_since(subject, call.arrived)) {
+            true => Err(Error::refused(LATE, "a client may have heard since that this is not paid")),
+            false => Ok(()),
+        };
+        let Some(Charge { token, limit_msat, msat }) = &call.charge else { return in_time };
+        self.change_budget(token, |budget: &mut Budget| {
+            // The budget answers first: the denial may be its own refusal, whose answer a takeover has lost.
+            let mut reserved = budget.clone();
+            reserved.reserve(unix_now(), *limit_msat, (reservation, &call.key), *msat)?;
+            in_time.map(|()| *budget = reserved)
+        })?
     }
 
     /// Replaces a reservation by its cost. Requests no commit.

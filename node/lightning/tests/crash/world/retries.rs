@@ -111,6 +111,28 @@ fn p2_a_call_that_is_older_than_a_denial_does_not_pay() {
 }
 
 #[test]
+fn the_next_leader_repeats_a_budgets_refusal_whose_answer_was_lost() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    let rule_for = |world: &mut World, key, arrived, daily_limit_msat| {
+        let (node, call) = (world.ours.node.clone(), Some(Call::SendKeysend(world.request(key))));
+        let charge = Some(v1::TokenCharge { token_id: "shop".into(), daily_limit_msat, amount_msat: AMOUNT_MSAT });
+        let request = v1::SubmitRequest { call, charge, arrived: Some(arrived), ..Default::default() };
+        world.call(async move { node.submit(request).await }).unwrap().refusal.map(|refusal| refusal.rule)
+    };
+    let arrived = world.ours.node.gateways.now();
+    assert_eq!(rule_for(&mut world, "lost", arrived, 1).unwrap(), "token-budget");
+    world.crash();
+    world.quiesce();
+    assert_eq!(rule_for(&mut world, "lost", arrived, 1).unwrap(), "token-budget");
+
+    // With room, the denial stops it, and it reserves nothing.
+    assert_eq!(rule_for(&mut world, "lost", arrived, AMOUNT_MSAT).unwrap(), LATE);
+    let now = world.ours.node.gateways.now();
+    assert_eq!(rule_for(&mut world, "later", now, AMOUNT_MSAT), None);
+}
+
+#[test]
 fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
     let mut world = World::with_payee();
     let (node, rows) = (world.ours.node.clone(), world.store.invoices.clone());
