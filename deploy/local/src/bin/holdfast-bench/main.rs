@@ -44,6 +44,9 @@ struct Arguments {
     /// The sizes for the part `aged`, in percent of a node with 1,000 channels. The others are compared with the first
     #[arg(long, value_delimiter = ',', default_values_t = [0, 10, 50, 100], value_parser = clap::value_parser!(u32).range(..=100))]
     sizes: Vec<u32>,
+    /// The part `aged` takes only these steps, in this order
+    #[arg(long, value_delimiter = ',', value_enum, default_values_t = aged::Step::value_variants().to_vec())]
+    steps: Vec<aged::Step>,
     /// The part `aged` makes at least this many payments beside the node's background work
     #[arg(long, default_value_t = 1000)]
     payments: usize,

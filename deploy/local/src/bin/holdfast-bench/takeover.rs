@@ -25,7 +25,7 @@ const BUSY: Duration = Duration::from_millis(300);
 /// time, they would wait for each other in the payer's node.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Takeovers {
     pub channels: usize,
     pub median_settled_ms: f64,

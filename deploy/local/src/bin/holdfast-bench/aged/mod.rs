@@ -12,6 +12,7 @@ pub mod plot;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use clap::ValueEnum;
 use holdfast_local::{Builder, Deployment, programs::Programs};
 use serde::Serialize;
 
@@ -49,18 +50,39 @@ impl Size {
     }
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Step {
+    /// Kills of the leader
+    Takeovers,
+    /// Processor time for a payment
+    Costs,
+    /// Lists, routes and the status page
+    Calls,
+    /// Payments beside invoices, blocks and a withdrawal
+    Background,
+    /// Memory under load
+    Memory,
+}
+
 #[derive(Debug, Serialize)]
 pub struct Aged {
     pub percent: Size,
     pub database_bytes: i64,
     /// From the start of the first replica until it led.
     pub cold_start_ms: f64,
+    #[serde(flatten)]
+    pub steps: Results,
+    pub programs: usage::Programs,
+}
+
+/// That of a step that did not run is empty.
+#[derive(Debug, Default, Serialize)]
+pub struct Results {
     pub takeovers: Takeovers,
     pub costs: Vec<Cost>,
-    pub calls: Calls,
+    pub calls: Option<Calls>,
     pub background: Vec<Beside>,
     pub under_load: Vec<usage::Programs>,
-    pub programs: usage::Programs,
 }
 
 /// Generates the node unless the cache has it.
@@ -124,13 +146,23 @@ async fn start_and_measure(deployment: &Deployment, size: Size, arguments: &Argu
     let cold_start_ms = began.elapsed().as_secs_f64() * 1000.0;
     let network = Network::resume(deployment, size.channels()).await?;
 
-    let takeovers = takeover::measure(&network, size.channels(), arguments.kills).await?;
-    report::print_takeover(&takeovers);
-    network.at_rest().await?;
-    let costs = cost::measure(&network, Duration::from_secs(4)).await?;
-    let calls = calls::measure(&network, graph::far_node(size.of(15_000)).unwrap_or(network.payer().node_id())).await?;
-    let background = background::measure(&network, arguments.payments).await?;
-    let under_load = memory::measure(&network, Duration::from_secs(arguments.load)).await?;
+    let mut steps = Results::default();
+    for step in &arguments.steps {
+        network.at_rest().await?;
+        match step {
+            Step::Takeovers => {
+                steps.takeovers = takeover::measure(&network, size.channels(), arguments.kills).await?;
+                report::print_takeover(&steps.takeovers);
+            }
+            Step::Costs => steps.costs = cost::measure(&network, Duration::from_secs(4)).await?,
+            Step::Calls => {
+                let far = graph::far_node(size.of(15_000)).unwrap_or(network.payer().node_id());
+                steps.calls = Some(calls::measure(&network, far).await?);
+            }
+            Step::Background => steps.background = background::measure(&network, arguments.payments).await?,
+            Step::Memory => steps.under_load = memory::measure(&network, Duration::from_secs(arguments.load)).await?,
+        }
+    }
     let programs = usage::Programs::look(deployment).await?;
     let client = deployment.postgres().client().await?;
     let database_bytes: i64 = client.query_one("SELECT pg_database_size(current_database())", &[]).await?.get(0);
@@ -138,17 +170,17 @@ async fn start_and_measure(deployment: &Deployment, size: Size, arguments: &Argu
     for (name, used) in [("leader", programs.leader), ("standby", programs.standby), ("signer", programs.signer)] {
         println!("{name}: {} MB, at most {} MB", used.megabytes(), used.peak_bytes / 1_000_000);
     }
-    Ok(Aged { percent: size, database_bytes, cold_start_ms, takeovers, costs, calls, background, under_load, programs })
+    Ok(Aged { percent: size, database_bytes, cold_start_ms, steps, programs })
 }
 
 /// Compares each size with the first.
 pub fn print(all: &[Aged]) {
-    let Some(first) = all.first() else { return };
+    let [first, _, ..] = all else { return };
     println!("\nchannels   pause ms    ratio   leader's CPU for a payment, as a ratio: {}", cost::ORDER);
     for aged in all {
-        let (pause, base) = (aged.takeovers.median_settled_ms, first.takeovers.median_settled_ms);
+        let (pause, base) = (aged.steps.takeovers.median_settled_ms, first.steps.takeovers.median_settled_ms);
         let ratio = |(cost, base): (&Cost, &Cost)| format!("{:>7.2}", cost.leader_ms / base.leader_ms);
-        let ratios: String = aged.costs.iter().zip(&first.costs).map(ratio).collect();
+        let ratios: String = aged.steps.costs.iter().zip(&first.steps.costs).map(ratio).collect();
         println!("{:>8} {pause:>10.0} {:>8.1} {ratios}", aged.percent.channels(), pause / base);
     }
 }

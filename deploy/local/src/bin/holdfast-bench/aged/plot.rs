@@ -8,7 +8,8 @@ const WIDTH: f64 = 520.0;
 const HEIGHT: f64 = 210.0;
 
 pub fn svg(all: &[Aged]) -> String {
-    let kills = || all.iter().flat_map(|aged| aged.takeovers.kills.iter().map(move |kill| (aged, kill.settled_ms)));
+    let kills =
+        || all.iter().flat_map(|aged| aged.steps.takeovers.kills.iter().map(move |kill| (aged, kill.settled_ms)));
     let step = (kills().map(|(_, ms)| ms).fold(1.0, f64::max) / 1000.0).ceil() * 250.0;
     let most = all.iter().map(|aged| aged.percent.channels()).max().unwrap_or(1) as f64;
     let x = |aged: &Aged| LEFT + WIDTH * aged.percent.channels() as f64 / most;
@@ -33,7 +34,7 @@ pub fn svg(all: &[Aged]) -> String {
         kills().map(|(aged, ms)| format!(r##"<circle cx="{:.0}" cy="{:.0}" r="3" fill="#999"/>"##, x(aged), y(ms))),
     );
     let line: Vec<_> =
-        all.iter().map(|aged| format!("{:.0},{:.0}", x(aged), y(aged.takeovers.median_settled_ms))).collect();
+        all.iter().map(|aged| format!("{:.0},{:.0}", x(aged), y(aged.steps.takeovers.median_settled_ms))).collect();
     parts.push(format!(r##"<polyline points="{}" fill="none" stroke="#1f5fa8" stroke-width="2"/>"##, line.join(" ")));
     parts.join("\n") + "\n</svg>\n"
 }
