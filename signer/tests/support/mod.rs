@@ -5,7 +5,6 @@ mod site;
 use std::{
     env, fs,
     io::Write,
-    net::TcpListener,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     process::{Command, Output},
@@ -80,5 +79,5 @@ pub fn stderr(output: &Output) -> String {
 }
 
 pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    holdfast_postgres::server::reserve_address().port()
 }

@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use holdfast_model::{Batch, Store};
-use holdfast_postgres::server::set;
+use holdfast_postgres::server::{reserve_address, set};
 use holdfast_postgres::{Purpose, Session};
 use holdfast_store::postgres::{Copies, PgConfig, PgReader, PgServer};
 use tokio::time::{sleep, timeout};
@@ -95,7 +95,7 @@ struct PgBouncer(Child);
 
 impl PgBouncer {
     fn start(server: &Server, mode: &str, ignored: &str) -> (Self, PgConfig) {
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = reserve_address().port();
         let settings = format!(
             "[databases]\npostgres = host=127.0.0.1 port={} user=holdfast\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
              listen_port = {port}\nunix_socket_dir =\nauth_type = any\npool_mode = {mode}\n\

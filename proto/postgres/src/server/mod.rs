@@ -6,6 +6,7 @@
 
 pub mod cluster;
 mod pair;
+mod port;
 mod proxy;
 
 use std::path::Path;
@@ -16,6 +17,7 @@ use tokio_postgres::Client;
 
 use cluster::{Cluster, hand_over};
 pub use pair::{Pair, set};
+pub use port::reserve_address;
 pub use proxy::Proxy;
 
 use crate::{NewestTimeline, PgConfig, PgServer, PgTls};
@@ -56,8 +58,7 @@ impl Server {
         let data = folder.path().join("data");
         let mut cluster = Cluster { data, port: 0, superuser: "holdfast", password: String::new() };
         create(&cluster).unwrap();
-        // As late as possible, because another test may take the port until the server listens.
-        cluster.port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        cluster.port = reserve_address().port();
         let options = options.iter().map(|option| option.to_string()).collect();
         let mut server = Self { folder, port: cluster.port, cluster, options, process: None };
         server.launch().await;

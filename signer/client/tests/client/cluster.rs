@@ -3,7 +3,7 @@
 use std::{
     env, fs,
     io::{Read, Write},
-    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    net::{Shutdown, SocketAddr, TcpStream},
     os::unix::net::{UnixListener, UnixStream},
     path::{Path, PathBuf},
     process::{self, Child, Command, Stdio},
@@ -15,6 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_postgres::server::reserve_address;
 use holdfast_proto::{identity::Role, pki, tls::Credentials};
 use holdfast_signer::{
     guard::{Changes, Commit, EmbeddedStore, GuardStore, Name, Page, StoreError},
@@ -60,7 +61,7 @@ impl Cluster {
             cut_off
         });
         let signers = [0, 1].map(|signer| {
-            let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+            let address = reserve_address();
             fs::write(address_of(dir.path(), signer), address.to_string()).unwrap();
             Process { address, child: None }
         });

@@ -3,7 +3,7 @@
 use std::{
     any::Any,
     collections::VecDeque,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     thread,
@@ -11,6 +11,7 @@ use std::{
 };
 
 use bitcoin::Network;
+use holdfast_postgres::server::reserve_address;
 use holdfast_proto::{
     identity::{Identity, Role},
     pki,
@@ -176,7 +177,7 @@ impl Server {
             pki::issue(&pki, role, "a", &pki, Duration::from_secs(3600)).unwrap();
         }
         drop(EmbeddedStore::create(&guard(dir.path())).unwrap());
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = reserve_address();
         let mut server = Self { dir, address, running: None };
         server.restart();
         server

@@ -48,7 +48,7 @@ fn an_instance_gives_credentials_and_region() {
     in_its_own_process(variables, |directory, port| {
         let instance = Instance::start(port);
         let moto = Moto::start();
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let free = crate::support::free_port();
         let world = World::before(directory, moto, free);
         let calls = calls_of_a_start(world.kms(&world.moto.key()), &world.directory("data"), &world.proxy);
         assert_eq!(calls.iter().map(|call| &*call.name).collect::<Vec<_>>(), ["Decrypt"]);

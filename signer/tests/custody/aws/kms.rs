@@ -256,7 +256,7 @@ fn the_deadline_ends_the_retries() {
         }
         world.proxy.heal();
         // Nobody listens there.
-        let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let nobody = holdfast_postgres::server::reserve_address();
         config.endpoint = Some(format!("http://{nobody}"));
         assert_unavailable(open(&config, &data_dir, &node_id), "nobody listens");
     });

@@ -1,7 +1,6 @@
 //! moto, which emulates AWS for one test.
 
 use std::{
-    net::TcpListener,
     process::{Child, Command, Stdio},
     thread,
     time::{Duration, Instant},
@@ -36,24 +35,19 @@ pub struct Moto {
 impl Moto {
     pub fn start() -> Self {
         let program = program();
-        // Somebody may take the port between its choice and its use.
-        for _ in 0..5 {
-            let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-            // It ends with the thread that started it, however that ends.
-            let server = Command::new("setpriv")
-                .args(["--pdeathsig", "KILL", &program, "-H", "127.0.0.1", "-p", &port.to_string()])
-                .env("AWS_EC2_METADATA_DISABLED", "true")
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-                .unwrap();
-            let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            let mut moto = Self { server, port, runtime };
-            if moto.is_up() {
-                return moto;
-            }
-        }
-        panic!("moto does not start");
+        let port = holdfast_postgres::server::reserve_address().port();
+        // It ends with the thread that started it, however that ends.
+        let server = Command::new("setpriv")
+            .args(["--pdeathsig", "KILL", &program, "-H", "127.0.0.1", "-p", &port.to_string()])
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let mut moto = Self { server, port, runtime };
+        assert!(moto.is_up(), "moto does not start");
+        moto
     }
 
     fn is_up(&mut self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{SocketAddr, TcpStream},
     process::{Child, Command, Stdio},
     thread,
     time::{Duration, Instant},
@@ -42,7 +42,7 @@ impl Core {
         let found = Command::new(script).stderr(Stdio::inherit()).output().unwrap();
         assert!(found.status.success(), "there is no bitcoind: run `make bitcoind`");
         let folder = tempfile::tempdir().unwrap();
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = holdfast_postgres::server::reserve_address();
         let process = Command::new(String::from_utf8(found.stdout).unwrap().trim())
             .args(["-regtest", "-listen=0", "-connect=0", "-rpcbind=127.0.0.1", "-rpcallowip=127.0.0.1"])
             .args(["-rpcuser=test", "-rpcpassword=test", "-printtoconsole=0", "-nodebuglogfile"])
