@@ -285,6 +285,15 @@ impl Counterparty {
         self.story().received_msat.get(&hash).cloned().unwrap_or_default()
     }
 
+    /// Waits for the first of them. The payer can have the preimage before this node reports the payment.
+    pub async fn await_received_msat(&self, hash: PaymentHash, deadline: Duration) -> Result<Vec<u64>> {
+        wait_for(&format!("{} to receive {hash}", self.name()), deadline, async || {
+            let amounts = self.received_msat(hash);
+            Ok(Probe::when(!amounts.is_empty(), amounts, || "nothing".into()))
+        })
+        .await
+    }
+
     /// All channels that were closed, each with the reason.
     pub fn closed(&self) -> Vec<String> {
         self.story().closed.clone()

@@ -36,11 +36,11 @@ async fn p2_coins_are_sent_once_per_idempotency_key_even_across_a_takeover() {
     let pay = ["pay", invoice.as_str(), "--idempotency-key", KEY];
     let refused = scene.fails(&pay);
     assert!(refused.contains("used for another request"), "{refused}");
-    assert_eq!(waiting(&scene).await, [txid(&first)]);
+    is_broadcast_alone(&scene, txid(&first)).await;
 
     scene.take_over().await.unwrap();
     assert_eq!(send(&to, "200000sat").unwrap(), first, "the next leader must return the same transaction");
-    assert_eq!(waiting(&scene).await, [txid(&first)]);
+    is_broadcast_alone(&scene, txid(&first)).await;
     // If the network has lost the transaction, a repeated call broadcasts it again.
     scene.bitcoind().forget_mempool().await.unwrap();
     scene
@@ -74,7 +74,7 @@ async fn p2_a_repeated_send_returns_the_transaction_with_the_raised_fee() {
     scene.take_over().await.unwrap();
     let again = bump(txid(&raised), "20");
     stands(&send(), &again);
-    assert_eq!(waiting(&scene).await, [txid(&again)]);
+    is_broadcast_alone(&scene, txid(&again)).await;
     scene.take_over().await.unwrap();
     scene.mine(1).await.unwrap();
     stands(&send(), &again);
@@ -113,7 +113,7 @@ async fn p2_a_send_is_broadcast_only_after_its_commit() {
     leader.kill().unwrap();
     held.rollback().await.unwrap();
     let sent = answer(waiting_send).unwrap();
-    assert_eq!(waiting(&scene).await, [txid(&sent)]);
+    is_broadcast_alone(&scene, txid(&sent)).await;
     assert_eq!(answer(begin(&scene, &to, "60000sat")).unwrap(), sent);
     leader.start().await.unwrap();
     scene.mine(1).await.unwrap();
@@ -139,6 +139,13 @@ async fn built(scene: &Scene) -> Result<Txid> {
             })
         })
         .await
+}
+
+/// The node answers after the commit, and may reach bitcoind only later.
+async fn is_broadcast_alone(scene: &Scene, txid: Txid) {
+    let has_arrived = async || scene.bitcoind().unconfirmed(txid).await.map(Probe::Ready);
+    scene.wait_for("the broadcast", PROMPT, has_arrived).await.unwrap();
+    assert_eq!(waiting(scene).await, [txid]);
 }
 
 async fn waiting(scene: &Scene) -> Vec<Txid> {

@@ -262,7 +262,7 @@ async fn p5_a_repeated_call_joins_the_payment_in_flight() {
     let request = v1::PayInvoiceRequest { invoice, idempotency_key: "another order".into(), ..Default::default() };
     let refusal = Error::from(client.clone().pay_invoice(request).await.unwrap_err());
     assert!(matches!(&refusal, Error::AlreadyExists(_)), "{refusal}");
-    assert_eq!(alice.received_msat(preimage.into()), [HELD_MSAT]);
+    assert_eq!(alice.await_received_msat(preimage.into(), PROMPT).await.unwrap(), [HELD_MSAT]);
 }
 
 /// How often alice has received the payment of this round.

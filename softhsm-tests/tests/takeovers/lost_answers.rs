@@ -61,7 +61,7 @@ async fn p2_p3_a_command_gets_its_lost_answer_from_the_next_leader() {
             assert_eq!(paid["status"], "succeeded", "{moment:?}: {paid}");
             let hash = paid["payment_hash"].as_str().unwrap();
             let hash = ldk_node::lightning_types::payment::PaymentHash(hex::decode(hash).unwrap().try_into().unwrap());
-            assert_eq!(scene.alice().received_msat(hash), [1_000_000]);
+            assert_eq!(scene.alice().await_received_msat(hash, PROMPT).await.unwrap(), [1_000_000]);
         }
 
         for moment in [ACCEPTED, FUNDING_OFFERED, FUNDING_SENT] {
@@ -74,6 +74,8 @@ async fn p2_p3_a_command_gets_its_lost_answer_from_the_next_leader() {
                 "{moment:?}: there must be one new channel, the one of the answer"
             );
         }
+        let are_sent = async || Ok(Probe::when(scene.bitcoind().mempool().await?.len() >= 3, (), || "fewer".into()));
+        scene.wait_for("three funding transactions", PROMPT, are_sent).await.unwrap();
         assert_eq!(mempool(scene.bitcoind()).await.unwrap().len(), 3, "each channel must be funded once");
         // LDK accepts at most four unconfirmed channels from a peer.
         scene.mine(6).await.unwrap();
