@@ -295,21 +295,33 @@ impl RemoteKeys {
 
     /// Returns the guard's record of a channel. Blocks.
     pub fn channel_state(&self, channel_keys_id: [u8; 32]) -> Result<v1::GetChannelStateResponse, Error> {
-        let request = v1::GetChannelStateRequest { channel_keys_id: channel_keys_id.to_vec(), with_parameters: false };
-        let state = self.attempt("get_channel_state", |signer| signer.get_channel_state(request.clone()))?;
-        // LDK compares it with what the peer says when it resumes the channel.
-        if let (Some(revoked), Some(point)) = (state.holder_revoked, &state.holder_revoked_point) {
-            let number = CommitmentNumber::new("holder_revoked", revoked).map_err(not_ours)?;
-            let point = parse::public_key("holder_revoked_point", point).map_err(not_ours)?;
-            self.0.steps.channels.of(channel_keys_id).keep_points(number, &[point]);
+        self.state_with_more(channel_keys_id, &[])
+    }
+
+    fn state_with_more(&self, first: [u8; 32], more: &[[u8; 32]]) -> Result<v1::GetChannelStateResponse, Error> {
+        let more_keys_ids = more.iter().map(|id| id.to_vec()).collect();
+        let request =
+            v1::GetChannelStateRequest { channel_keys_id: first.to_vec(), with_parameters: false, more_keys_ids };
+        let answer = self.attempt("get_channel_state", |signer| signer.get_channel_state(request.clone()))?;
+        for (keys_id, state) in more.iter().zip(&answer.more).chain([(&first, &answer)]) {
+            // LDK compares it with what the peer says when it resumes the channel.
+            if let (Some(revoked), Some(point)) = (state.holder_revoked, &state.holder_revoked_point) {
+                let number = CommitmentNumber::new("holder_revoked", revoked).map_err(not_ours)?;
+                let point = parse::public_key("holder_revoked_point", point).map_err(not_ours)?;
+                self.0.steps.channels.of(*keys_id).keep_points(number, &[point]);
+            }
         }
-        Ok(state)
+        Ok(answer)
     }
 
     /// Returns the parameters of a channel's funding outputs, as the guard recorded them. Empty if it has no record.
     /// Blocks.
     pub fn recorded_parameters(&self, channel_keys_id: [u8; 32]) -> Result<Vec<ChannelTransactionParameters>, Error> {
-        let request = v1::GetChannelStateRequest { channel_keys_id: channel_keys_id.to_vec(), with_parameters: true };
+        let request = v1::GetChannelStateRequest {
+            channel_keys_id: channel_keys_id.to_vec(),
+            with_parameters: true,
+            more_keys_ids: vec![],
+        };
         let state = self.attempt("get_channel_state", |signer| signer.get_channel_state(request.clone()))?;
         let funding = |of: &v1::RegisteredFunding| {
             let outpoint = parse::outpoint("outpoint", parse::required("outpoint", &of.outpoint)?)?;

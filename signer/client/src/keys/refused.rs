@@ -28,11 +28,30 @@ impl RemoteKeys {
         Ok(state)
     }
 
+    /// Like [`Self::expected_state`] for each channel, in few calls. An earlier signer answers for one channel a call.
+    pub fn expected_states(&self, keys_ids: &[[u8; 32]]) -> Result<Vec<v1::GetChannelStateResponse>, Error> {
+        const MORE: usize = 255;
+        let mut states = Vec::with_capacity(keys_ids.len());
+        while let Some([first, rest @ ..]) = keys_ids.get(states.len()..) {
+            let asked = &rest[..rest.len().min(MORE)];
+            let mut state = self.state_with_more(*first, asked)?;
+            let more = std::mem::take(&mut state.more);
+            states.push(state);
+            states.extend(more.into_iter().take(asked.len()));
+        }
+        keys_ids.iter().zip(&mut states).for_each(|(keys_id, state)| self.0.steps.anticipate(keys_id, state));
+        Ok(states)
+    }
+
     /// If the signer has refused our newest commitment in a channel, signs the one before for broadcast. LDK cannot
     /// close such a channel, because it asks only for the newest. It does recognise the other one on the chain. Blocks.
     pub fn sign_accepted_commitment(&self, funding: &OutPoint) -> Result<Option<AcceptedCommitment>, Error> {
         let Some((keys_id, refused)) = self.0.steps.refused_commitment(funding) else { return Ok(None) };
-        let request = v1::GetChannelStateRequest { channel_keys_id: keys_id.to_vec(), with_parameters: true };
+        let request = v1::GetChannelStateRequest {
+            channel_keys_id: keys_id.to_vec(),
+            with_parameters: true,
+            more_keys_ids: vec![],
+        };
         let state = self.attempt("get_channel_state", |signer| signer.get_channel_state(request.clone()))?;
         AcceptedCommitment::sign(&self.derive_channel_signer(keys_id), *funding, refused, &state)
     }

@@ -78,6 +78,8 @@ pub struct InProcess {
     pub core: Arc<SignerCore>,
     caller: Identity,
     pub faults: Mutex<VecDeque<Error>>,
+    /// Ignores `more_keys_ids`, as earlier releases do.
+    pub is_earlier: std::sync::atomic::AtomicBool,
     calls: Mutex<Vec<&'static str>>,
     advances: Mutex<Vec<v1::AdvanceRequest>>,
 }
@@ -88,6 +90,7 @@ impl InProcess {
             core: core(EmbeddedStore::in_memory().unwrap()),
             caller: Identity::new("test", Role::Replica, "a").unwrap(),
             faults: Mutex::default(),
+            is_earlier: false.into(),
             calls: Mutex::default(),
             advances: Mutex::default(),
         })
@@ -117,7 +120,12 @@ impl InProcess {
         allow(&self.core, sat);
     }
 
-    fn before(&self, call: &'static str, request: &dyn Any) -> Result<(), Error> {
+    fn before(&self, call: &'static str, request: &mut dyn Any) -> Result<(), Error> {
+        if let Some(request) = request.downcast_mut::<v1::GetChannelStateRequest>()
+            && self.is_earlier.load(std::sync::atomic::Ordering::SeqCst)
+        {
+            request.more_keys_ids.clear();
+        }
         self.calls.lock().unwrap().push(call);
         self.advances.lock().unwrap().extend(request.downcast_ref::<v1::AdvanceRequest>().cloned());
         self.faults.lock().unwrap().pop_front().map_or(Ok(()), Err)
@@ -127,8 +135,8 @@ impl InProcess {
 macro_rules! in_process {
     ($($call:ident($request:ident) -> $response:ident;)*) => {
         impl Transport for InProcess {
-            $(fn $call(&self, request: v1::$request) -> Result<v1::$response, Error> {
-                self.before(stringify!($call), &request)?;
+            $(fn $call(&self, mut request: v1::$request) -> Result<v1::$response, Error> {
+                self.before(stringify!($call), &mut request)?;
                 self.core.$call(&self.caller, request)
             })*
         }

@@ -1,9 +1,11 @@
 //! The signer's state, for operators and replicas.
 
+use std::sync::Arc;
+
 use holdfast_proto::{
     error::Error,
     identity::{Identity, IdentityError, Role},
-    lightning::{CommitmentFields, CommitmentNumber},
+    lightning::{CommitmentFields, CommitmentNumber, parse},
     signer::v1::{self, change::What as Change},
 };
 use prost::Message;
@@ -14,7 +16,7 @@ use crate::{
     rescue::channel::Channel,
     rules::{
         Refusal,
-        channel::Funding,
+        channel::{ChannelState, Funding},
         node::{NodeState, Pause},
         quorum::{self, CHANGES, Class},
         revocation,
@@ -25,6 +27,9 @@ use crate::{
         signer::SignerCore,
     },
 };
+
+/// The guard does nothing else while it copies their records.
+const MORE_CHANNELS: usize = 255;
 
 impl<'a> Call<'a> {
     pub fn get_status(&mut self, _: v1::GetStatusRequest) -> Result<Parsed<'a, v1::GetStatusResponse>, Error> {
@@ -38,12 +43,18 @@ impl<'a> Call<'a> {
     ) -> Result<Parsed<'a, v1::GetChannelStateResponse>, Error> {
         let signer = self.signer;
         let keys_id = self.keys_id(&request.channel_keys_id)?;
+        if request.more_keys_ids.len() > MORE_CHANNELS {
+            let why = format!("must be at most {MORE_CHANNELS}, are {}", request.more_keys_ids.len());
+            return Err(Error::misuse("more_keys_ids", why));
+        }
+        let more = request.more_keys_ids.iter().map(|id| parse::array("more_keys_ids", id));
+        let more: Vec<[u8; 32]> = more.collect::<Result<_, _>>()?;
         Decision::None.then(move || {
-            let state = signer.guard.state(&keys_id)?;
-            let point = |revoked| {
-                let number = CommitmentNumber::new("holder_revoked", revoked)?;
-                Ok::<_, Error>(signer.channel(&keys_id).keys.per_commitment_point(number).serialize().to_vec())
-            };
+            let (state, others) = signer.guard.decide(|draft| {
+                let others: Vec<ChannelState> = more.iter().map(|id| draft.channel(id).clone()).collect();
+                Ok((Arc::new(draft.channel(&keys_id).clone()), others))
+            })?;
+            let more = more.iter().zip(&others).map(|(id, state)| summary(signer, id, state));
             let wanted = state.fundings.iter().filter(|_| request.with_parameters);
             let fundings = wanted.map(registered).collect::<Result<_, _>>()?;
             let channel = request.with_parameters.then(|| Channel::new(&signer.keys, keys_id, state.clone()));
@@ -52,17 +63,9 @@ impl<'a> Call<'a> {
             Ok(v1::GetChannelStateResponse {
                 holder_commitment: fields.map(|fields| fields.to_wire()),
                 counterparty_signature: newest.map_or(vec![], |newest| newest.signature.serialize_compact().to_vec()),
-                known: state.known(),
-                counterparty_number: state.counterparty.newest,
-                counterparty_revoked: state.counterparty.revoked,
-                holder_number: state.holder.newest,
-                holder_revoked: state.holder.revoked,
-                holder_signed: state.holder.signed,
-                close_signed: state.close_signed,
                 fundings,
-                holder_revoked_point: state.holder.revoked.map(point).transpose()?,
-                lost: state.lost,
-                uncertain: signer.guard.impairment().is_some(),
+                more: more.collect::<Result<_, _>>()?,
+                ..summary(signer, &keys_id, &state)?
             })
         })
     }
@@ -147,6 +150,30 @@ impl SignerCore {
             revoked: node.revoked.iter().cloned().collect(),
         }
     }
+}
+
+fn summary(
+    signer: &SignerCore,
+    keys_id: &[u8; 32],
+    state: &ChannelState,
+) -> Result<v1::GetChannelStateResponse, Error> {
+    let point = |revoked| {
+        let number = CommitmentNumber::new("holder_revoked", revoked)?;
+        Ok::<_, Error>(signer.channel(keys_id).keys.per_commitment_point(number).serialize().to_vec())
+    };
+    Ok(v1::GetChannelStateResponse {
+        known: state.known(),
+        counterparty_number: state.counterparty.newest,
+        counterparty_revoked: state.counterparty.revoked,
+        holder_number: state.holder.newest,
+        holder_revoked: state.holder.revoked,
+        holder_signed: state.holder.signed,
+        close_signed: state.close_signed,
+        holder_revoked_point: state.holder.revoked.map(point).transpose()?,
+        lost: state.lost,
+        uncertain: signer.guard.impairment().is_some(),
+        ..Default::default()
+    })
 }
 
 fn registered(funding: &Funding) -> Result<v1::RegisteredFunding, Error> {

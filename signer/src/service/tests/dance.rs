@@ -380,7 +380,11 @@ fn registered_parameters_are_returned_on_request_after_a_restart() {
     for channel_type in TYPES {
         let mut pair = Pair::open(channel_type);
         pair.opener.restart();
-        let request = v1::GetChannelStateRequest { channel_keys_id: KEYS_ID.to_vec(), with_parameters: true };
+        let request = v1::GetChannelStateRequest {
+            channel_keys_id: KEYS_ID.to_vec(),
+            with_parameters: true,
+            more_keys_ids: vec![],
+        };
         let state = pair.opener.core.get_channel_state(&pair.opener.caller, request).unwrap();
         let registered = v1::RegisteredFunding {
             outpoint: pair.opener.channel().unwrap().funding_outpoint,

@@ -312,7 +312,11 @@ fn of_a_channel(pair: &Pair) -> Vec<Valid> {
         ),
         valid(side, "get_channel_public_keys", &keys),
         valid(side, "get_per_commitment_points", &points),
-        valid(side, "get_channel_state", &v1::GetChannelStateRequest { channel_keys_id, with_parameters: true }),
+        valid(
+            side,
+            "get_channel_state",
+            &v1::GetChannelStateRequest { channel_keys_id, with_parameters: true, more_keys_ids: vec![] },
+        ),
         valid(side, "sign_closing", &close),
         splice(pair),
     ]

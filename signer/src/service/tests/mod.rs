@@ -245,7 +245,11 @@ impl Side {
     }
 
     fn state(&self) -> v1::GetChannelStateResponse {
-        let request = v1::GetChannelStateRequest { channel_keys_id: KEYS_ID.to_vec(), with_parameters: false };
+        let request = v1::GetChannelStateRequest {
+            channel_keys_id: KEYS_ID.to_vec(),
+            with_parameters: false,
+            more_keys_ids: vec![],
+        };
         self.core.get_channel_state(&self.caller, request).unwrap()
     }
 }

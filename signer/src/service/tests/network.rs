@@ -81,7 +81,11 @@ async fn the_certificate_identifies_the_caller_and_errors_keep_their_type() {
     let channel_keys_id = vec![0; 64 << 10];
     too_large(
         operator
-            .get_channel_state(v1::GetChannelStateRequest { channel_keys_id, with_parameters: false })
+            .get_channel_state(v1::GetChannelStateRequest {
+                channel_keys_id,
+                with_parameters: false,
+                more_keys_ids: vec![],
+            })
             .await
             .unwrap_err(),
     );

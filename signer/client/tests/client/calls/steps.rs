@@ -215,6 +215,23 @@ fn the_next_leader_tells_what_the_last_one_did_not() {
     assert!(keys.share_trips(b"no facts").is_err());
 }
 
+#[test]
+fn p6_the_records_of_many_channels_take_few_calls_unless_the_signer_is_older() {
+    let (signer, keys, steps) = setup();
+    let (used, new) = (channel(&keys, 1), channel(&keys, 2));
+    used.validate_holder(1);
+    commit(&steps, &asks(&used));
+    let ids: Vec<_> = [new.keys_id, used.keys_id, [99; 32]].into_iter().cycle().take(260).collect();
+    let singly: Vec<_> = ids.iter().map(|id| keys.expected_state(*id).unwrap()).collect();
+    assert!(singly[0].known && singly[1].holder_revoked_point.is_some() && !singly[2].known);
+    signer.calls();
+    for (is_earlier, calls) in [(false, 2), (true, ids.len())] {
+        signer.is_earlier.store(is_earlier, std::sync::atomic::Ordering::SeqCst);
+        assert_eq!(keys.expected_states(&ids).unwrap(), singly);
+        assert_eq!(signer.calls().iter().filter(|call| **call == "get_channel_state").count(), calls);
+    }
+}
+
 /// LDK may hold a monitor update back, and does not repeat one that is stored.
 #[test]
 fn the_next_leader_lists_htlcs_without_an_output() {
@@ -231,7 +248,7 @@ fn the_next_leader_lists_htlcs_without_an_output() {
     let steps = keys.share_trips(&stored).unwrap();
     assert!(signer.advances().is_empty(), "our commitment waits for its list");
     assert_eq!(keys.channel_state(before.keys_id).unwrap().holder_number, Some(0));
-    assert_eq!(keys.expected_state(before.keys_id).unwrap().holder_number, Some(1));
+    assert_eq!(keys.expected_states(&[before.keys_id]).unwrap()[0].holder_number, Some(1));
 
     steps.expect(&[ours]);
     sign(&Channel::new(&keys, 1, before.parameters.channel_type_features.clone()));
