@@ -1,6 +1,6 @@
 //! Writes the node's state, and describes what the next leader loads.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use async_trait::async_trait;
 
@@ -60,6 +60,8 @@ pub struct Versions {
     pub shelves: HashMap<Shelf, Version>,
     /// By the name of the [cache](Caches).
     pub caches: HashMap<String, Version>,
+    /// The pieces of the encoded manager, by their hashes. A commit changes few of them.
+    pub chunks: HashMap<[u8; 32], Arc<[u8]>>,
 }
 
 /// Two equal versions name the same content. They have no order: a restored database may go back.

@@ -114,9 +114,8 @@ impl Replica {
 
     async fn open_store(&self, term: u64, node_id: [u8; 33]) -> Result<(Arc<PgStore>, Loaded, Warm), ReplicaError> {
         let identity = NodeIdentity { node_id, network: self.config.network };
-        let store = Arc::new(PgStore::open(&self.config.postgres, term, identity).await?);
         let mut warm = std::mem::take(&mut *self.copy.lock().await);
-        let mut loaded = store.load_since(warm.versions()).await?;
+        let (store, mut loaded) = PgStore::take_over(&self.config.postgres, term, identity, warm.versions()).await?;
         tracing::info!(
             monitors = loaded.monitors.len(),
             continued = loaded.continued.len(),
@@ -125,7 +124,7 @@ impl Replica {
         );
         tokio::task::block_in_place(|| warm.follow(&mut loaded));
         warm.follow_gossip(&PgCaches::new(self.config.postgres.clone(), term), self.config.network).await;
-        Ok((store, loaded, warm))
+        Ok((Arc::new(store), loaded, warm))
     }
 
     /// Adds the leader's metrics to those of the replica.

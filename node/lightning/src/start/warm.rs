@@ -1,6 +1,6 @@
 //! A standby's copy of the stored node, so that a takeover reads only what has changed.
 //!
-//! A cold start is the same: a takeover with an empty copy. The channel manager is not copied, because each commit changes
+//! A cold start is the same: a takeover with an empty copy. The channel manager stays encoded, because each commit changes
 //! it, and LDK acts while it reads one.
 
 use std::{

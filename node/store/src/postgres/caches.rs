@@ -63,7 +63,7 @@ impl PgCaches {
                 WHERE primary_namespace = 'gossip' AND secondary_namespace = '' AND key = $1";
             return Ok(client.query_opt(old, &[&name]).await?.map(|row| row.try_get(0)).transpose()?);
         };
-        let mut chunks = HashMap::new();
+        let mut chunks = HashMap::<_, Vec<u8>>::new();
         let rows = client.query_raw("SELECT hash, bytes FROM holdfast.cache_chunks WHERE name = $1", [name]).await?;
         let mut rows = std::pin::pin!(rows);
         while let Some(row) = rows.try_next().await? {

@@ -100,7 +100,11 @@ fn cut_level(level: &[u8], known: &[Piece]) -> Vec<Piece> {
 }
 
 /// Joins a value and checks every piece against its hash.
-pub(crate) fn join(depth: i16, root: &[u8], chunks: &HashMap<ChunkHash, Vec<u8>>) -> Result<Vec<u8>, ChunkError> {
+pub(crate) fn join(
+    depth: i16,
+    root: &[u8],
+    chunks: &HashMap<ChunkHash, impl AsRef<[u8]>>,
+) -> Result<Vec<u8>, ChunkError> {
     if !(0..=DEPTH_MAX).contains(&depth) {
         return Err(ChunkError::Depth(depth));
     }
@@ -111,7 +115,7 @@ pub(crate) fn join(depth: i16, root: &[u8], chunks: &HashMap<ChunkHash, Vec<u8>>
         };
         let mut next = Vec::with_capacity(hashes.len() * CHUNK_AVERAGE);
         for name in hashes {
-            let bytes = chunks.get(name).ok_or(ChunkError::Missing(*name))?;
+            let bytes = chunks.get(name).ok_or(ChunkError::Missing(*name))?.as_ref();
             if hash(bytes) != *name {
                 return Err(ChunkError::Altered(*name));
             }
@@ -141,7 +145,7 @@ impl Tree {
     }
 }
 
-fn hash(bytes: &[u8]) -> ChunkHash {
+pub(crate) fn hash(bytes: &[u8]) -> ChunkHash {
     sha256::Hash::hash(bytes).to_byte_array()
 }
 
@@ -221,9 +225,9 @@ mod tests {
     fn the_empty_value_and_hostile_roots() {
         let empty = cut(&[], &Tree::default());
         assert_eq!((empty.depth, empty.root.len(), chunks(&empty).len()), (0, 0, 0));
-        assert_eq!(join(1, &[0; 33], &HashMap::new()), Err(ChunkError::Ragged(33)));
-        assert_eq!(join(-1, &[], &HashMap::new()), Err(ChunkError::Depth(-1)));
-        assert_eq!(join(9, &[], &HashMap::new()), Err(ChunkError::Depth(9)));
+        assert_eq!(join(1, &[0; 33], &chunks(&empty)), Err(ChunkError::Ragged(33)));
+        assert_eq!(join(-1, &[], &chunks(&empty)), Err(ChunkError::Depth(-1)));
+        assert_eq!(join(9, &[], &chunks(&empty)), Err(ChunkError::Depth(9)));
     }
 
     #[test]

@@ -91,9 +91,25 @@ impl PgStore {
 
     /// Like [`Self::load`], without the `known` monitors and records.
     pub async fn load_since(&self, known: &Versions) -> Result<Loaded, StoreError> {
+        Self::load_from(&self.config, known).await
+    }
+
+    /// [`Self::open`] and [`Self::load_since`] side by side. No older term commits once `term` is raised.
+    pub async fn take_over(
+        config: &PgConfig,
+        term: u64,
+        node: NodeIdentity,
+        known: &Versions,
+    ) -> Result<(Self, Loaded), StoreError> {
+        let (open, load) = (Self::open(config, term, node), Self::load_from(config, known));
+        // A database without channels may belong to no node until it is opened.
+        if known.monitors.is_empty() { Ok((open.await?, load.await?)) } else { futures::try_join!(open, load) }
+    }
+
+    async fn load_from(config: &PgConfig, known: &Versions) -> Result<Loaded, StoreError> {
         let mut patience = Patience::new("load the node");
         loop {
-            match answered(&self.config, Deadline::BULK, load::load(&self.config, known)).await {
+            match answered(config, Deadline::BULK, load::load(config, known)).await {
                 Ok(loaded) => return loaded,
                 Err(Failure::Away(why)) => patience.wait(&why).await,
                 Err(Failure::Wrong(why)) => return Err(StoreError::Broken(why)),

@@ -3,7 +3,7 @@
 use holdfast_model::{Loaded, Versions};
 use holdfast_postgres::{Deadline, Failure, PgConfig, Session, answered};
 
-use super::{load, purpose, versions::SERVER};
+use super::{chunks, load, purpose, versions::SERVER};
 
 const LARGE: usize = 1 << 20;
 
@@ -39,7 +39,12 @@ impl PgFollower {
         let mut changes = None;
         if newest != self.seen {
             session.client.batch_execute(load::SNAPSHOT).await?;
-            changes = Some(load::changes(&session.client, known).await?);
+            let loaded = changes.insert(load::changes(&session.client, known).await?);
+            // A damaged chunk may be repaired before the takeover.
+            loaded
+                .versions
+                .chunks
+                .retain(|hash, bytes| known.chunks.contains_key(hash) || chunks::hash(bytes) == *hash);
             session.client.batch_execute("COMMIT").await?;
         }
         // A session's buffer stays as large as the largest row that it has read.

@@ -1,7 +1,7 @@
 //! Loads a node from one snapshot, with the same few queries however many channels it has. It leaves out what the reader
 //! has already.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use futures::try_join;
 use holdfast_model::{KvKey, Loaded, LoadedMonitor, MonitorKey, Versions};
@@ -25,13 +25,14 @@ pub(super) async fn load(config: &PgConfig, known: &Versions) -> Result<Result<L
     if let Some(channel) = orphan {
         return Ok(Err(StoreError::Damaged(format!("the monitor of channel {} is missing", hex::encode(channel)))));
     }
-    let manager = manager.join(!changes.versions.monitors.is_empty());
+    let manager = manager.join(&changes.versions);
     Ok(manager.map(|manager| Loaded { manager, deposits, ..changes }))
 }
 
-/// The monitors and records that differ from the `known` ones. Call it in a [`SNAPSHOT`].
+/// The monitors, records and chunks that differ from the `known` ones. Call it in a [`SNAPSHOT`].
 pub(super) async fn changes(client: &Client, known: &Versions) -> Result<Loaded, Failure> {
-    let mut versions = versions::read(client).await?;
+    let (versions, chunks) = try_join!(versions::read(client), manager_chunks(client, &known.chunks))?;
+    let mut versions = Versions { chunks, ..versions };
     let mut rewritten = Vec::new();
     for (key, now) in &mut versions.monitors {
         match known.monitors.get(key).filter(|known| known.full == now.full) {
@@ -52,43 +53,54 @@ pub(super) async fn changes(client: &Client, known: &Versions) -> Result<Loaded,
 struct Manager {
     expected: bool,
     root: Option<(i16, Vec<u8>)>,
-    chunks: HashMap<ChunkHash, Vec<u8>>,
 }
 
 impl Manager {
-    fn join(self, has_monitors: bool) -> Result<Option<Vec<u8>>, StoreError> {
+    fn join(self, versions: &Versions) -> Result<Option<Vec<u8>>, StoreError> {
         match self.root {
-            Some((depth, root)) => chunks::join(depth, &root, &self.chunks)
+            Some((depth, root)) => chunks::join(depth, &root, &versions.chunks)
                 .map(Some)
                 .map_err(|error| StoreError::Damaged(format!("channel manager: {error}"))),
-            None if self.expected || has_monitors => Err(StoreError::Damaged("the channel manager is missing".into())),
+            None if self.expected || !versions.monitors.is_empty() => {
+                Err(StoreError::Damaged("the channel manager is missing".into()))
+            }
             None => Ok(None),
         }
     }
 }
 
 async fn manager(client: &Client) -> Result<Manager, Failure> {
-    let (row, rows) = try_join!(
-        client.query_opt(
-            "SELECT n.has_manager, m.depth, m.root FROM holdfast.node n LEFT JOIN holdfast.manager m ON true",
-            &[],
-        ),
-        client.query("SELECT hash, bytes FROM holdfast.manager_chunk", &[]),
-    )?;
+    let sql = "SELECT n.has_manager, m.depth, m.root FROM holdfast.node n LEFT JOIN holdfast.manager m ON true";
+    let row = client.query_opt(sql, &[]).await?;
     let row = row.ok_or_else(|| Failure::Wrong("the database belongs to no node".into()))?;
     let root = match (row.try_get(1)?, row.try_get(2)?) {
         (Some(depth), Some(root)) => Some((depth, root)),
         _ => None,
     };
-    let mut chunks = HashMap::with_capacity(rows.len());
-    for row in rows {
-        let hash: &[u8] = row.try_get(0)?;
-        // A value of another length is not a hash; `join` then reports the chunk as missing.
-        if let Ok(hash) = hash.try_into() {
-            chunks.insert(hash, row.try_get(1)?);
+    Ok(Manager { expected: row.try_get(0)?, root })
+}
+
+type Chunks = HashMap<ChunkHash, Arc<[u8]>>;
+
+/// All chunks of the manager. Reads only those that are not `known`.
+async fn manager_chunks(client: &Client, known: &Chunks) -> Result<Chunks, Failure> {
+    // A value of another length is not a hash; `join` then reports the chunk as missing.
+    let sql = "SELECT coalesce(string_agg(hash, ''::bytea), '') FROM holdfast.manager_chunk WHERE length(hash) = 32";
+    let stored: Vec<u8> = client.query_one(sql, &[]).await?.try_get(0)?;
+    let (mut chunks, mut missing) = (Chunks::with_capacity(known.len()), Vec::new());
+    for hash in stored.as_chunks::<32>().0 {
+        match known.get(hash) {
+            Some(bytes) => _ = chunks.insert(*hash, bytes.clone()),
+            None => missing.push(&hash[..]),
         }
     }
-    Ok(Manager { expected: row.try_get(0)?, root, chunks })
+    for row in client.query("SELECT hash, bytes FROM holdfast.manager_chunk WHERE hash = ANY ($1)", &[&missing]).await?
+    {
+        if let Ok(hash) = row.try_get::<_, &[u8]>(0)?.try_into() {
+            chunks.insert(hash, row.try_get::<_, &[u8]>(1)?.into());
+        }
+    }
+    Ok(chunks)
 }
 
 async fn fulls(client: &Client, keys: &[MonitorKey]) -> Result<Vec<(MonitorKey, Vec<u8>)>, Failure> {

@@ -1,12 +1,12 @@
 //! A standby reads only what has changed, and ends up with what a cold load has.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use holdfast_model::{Batch, Caches, KvKey, KvWrite, Loaded, MonitorKey, MonitorWrite, Shelf, Store, Versions};
-use holdfast_store::postgres::{PgCaches, PgFollower};
+use holdfast_store::postgres::{PgCaches, PgFollower, PgStore};
 
 use crate::{
-    server::{Pair, Server, open},
+    server::{NODE, Pair, Server, open},
     store::{kv_key, put},
 };
 
@@ -97,6 +97,27 @@ async fn only_changes_are_read() {
     server.admin().await.batch_execute("UPDATE holdfast.monitors SET bytes = 'x' WHERE bytes = '\\x02'").await.unwrap();
     let repaired = store.load_since(&changes.versions).await.unwrap().monitors;
     assert_eq!(repaired.iter().map(|monitor| &monitor.full[..]).collect::<Vec<_>>(), [b"x"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_takeover_reads_only_the_chunks_that_are_new_or_were_damaged() {
+    let server = Server::quick().await;
+    let ((leadership, store), admin) = (open(&server.config()).await, server.admin().await);
+    let mut manager: Vec<u8> = (0..50_000u32).flat_map(u32::to_be_bytes).collect();
+    let full = MonitorWrite::Full { key: MonitorKey([1; 32]), update_id: 0, bytes: vec![1] };
+    store.commit(&Batch { manager: Some(manager.clone()), ..batch(vec![full], vec![]) }).await.unwrap();
+    let change = |to| format!("UPDATE holdfast.manager_chunk SET bytes = {to} WHERE get_byte(hash, 0) < 32");
+    assert!(admin.execute(&change("'x'::bytea || bytes"), &[]).await.unwrap() > 0);
+    let known = PgFollower::new(server.config()).changes(&Versions::default()).await.unwrap().unwrap().versions;
+    admin.batch_execute(&change("substr(bytes, 2)")).await.unwrap();
+    manager[1000] ^= 1;
+    store.commit(&Batch { manager: Some(manager.clone()), ..Batch::default() }).await.unwrap();
+
+    let (_, loaded) = PgStore::take_over(&server.config(), leadership.term, NODE, &known).await.unwrap();
+    assert!(loaded.manager == Some(manager) && loaded.versions == store.load().await.unwrap().versions);
+    let chunks = &loaded.versions.chunks;
+    let kept = chunks.iter().filter(|(hash, new)| known.chunks.get(*hash).is_some_and(|old| Arc::ptr_eq(old, new)));
+    assert!(kept.count() > chunks.len() / 2);
 }
 
 /// A promoted server may give the numbers of lost transactions to others.
