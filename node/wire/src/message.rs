@@ -20,6 +20,7 @@ pub mod kind {
     pub const PING: u16 = 18;
     pub const PONG: u16 = 19;
     pub const CHANNEL_READY: u16 = 36;
+    pub const CHANNEL_REESTABLISH: u16 = 136;
     pub const CHANNEL_ANNOUNCEMENT: u16 = 256;
     pub const NODE_ANNOUNCEMENT: u16 = 257;
     pub const CHANNEL_UPDATE: u16 = 258;

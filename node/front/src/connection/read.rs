@@ -40,6 +40,9 @@ pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<(
     let mut bucket = Bucket::full(OF_KNOWN_PEER.rate, Instant::now());
     // Also set if the peer is only opening a channel, or pretends to.
     let mut has_channel = false;
+    // A peer repeats a private channel's policy with each `channel_reestablish` and `channel_ready`. The connection shows who
+    // has sent those, and verifying thousands would delay the first payments after a takeover.
+    let mut policies_due = 0u32;
     loop {
         let message = reader.read().await.ok()?;
         state.heard.store(true, Relaxed);
@@ -65,6 +68,11 @@ pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<(
                     state.download.received(announcement.contents.short_channel_id);
                 }
                 if has_channel && let Some(Gossip::Policy(policy)) = gossip {
+                    if policies_due > 0 && bytes < 1024 && !shared.graph.has_channel(policy.contents.short_channel_id) {
+                        policies_due -= 1;
+                        relay(state, message, &limits).await;
+                        continue;
+                    }
                     take_turn(shared, state).await;
                     // LDK needs it for the route hints in our invoices.
                     if shared.graph.may_be_ours(&policy, &peer) {
@@ -73,6 +81,10 @@ pub async fn run(shared: &Shared, state: &State, mut reader: Reader) -> Option<(
                 }
                 // Verifying signatures is slow.
                 yield_now().await;
+            }
+            kind::CHANNEL_REESTABLISH | kind::CHANNEL_READY if !state.is_stranger() => {
+                policies_due = policies_due.saturating_add(1);
+                relay(state, message, &limits).await;
             }
             _ => {
                 take_turn(shared, state).await;

@@ -95,6 +95,10 @@ impl Graph {
         !is_foreign && is_signed_by(policy, peer)
     }
 
+    pub fn has_channel(&self, short_id: u64) -> bool {
+        self.store().get(Subject::Channel(short_id)).is_some()
+    }
+
     /// Queues a peer's gossip for the leader, if it is new, authentic and within the limits.
     pub fn offer(&self, gossip: &Gossip, from_stranger: bool) {
         let (subject, now) = (gossip.subject(), Instant::now());
