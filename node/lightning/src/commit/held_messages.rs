@@ -19,12 +19,16 @@ use bitcoin::secp256k1::PublicKey;
 use lightning::ln::{msgs::MessageSendEvent, types::ChannelId};
 
 use super::{
-    messages::{address, is_shutdown, waits_for_commit},
+    messages::{address, is_routine, is_shutdown, waits_for_commit},
     queue::CommitQueue,
 };
 
 /// A peer and a channel with it.
 pub type Address = (PublicKey, ChannelId);
+
+/// If more messages wait, peers are resuming many channels, and each commit would stop LDK from doing that. So
+/// routine messages then leave with the next commit that comes anyway, within a second.
+const BURST: usize = 32;
 
 /// Lock this before taking messages from the channel manager, so that two threads cannot swap their order.
 pub struct HeldMessages {
@@ -33,6 +37,8 @@ pub struct HeldMessages {
     waiting: BTreeMap<Option<Address>, VecDeque<Held>>,
     /// Whether a message was numbered, and no commit was requested for it yet.
     needs_commit: bool,
+    /// Whether a message has come since the last look that must not wait for the end of a [`BURST`].
+    is_urgent: bool,
 }
 
 struct Held {
@@ -45,7 +51,7 @@ struct Held {
 
 impl HeldMessages {
     pub fn new(queue: Arc<CommitQueue>) -> Self {
-        Self { queue, waiting: BTreeMap::new(), needs_commit: false }
+        Self { queue, waiting: BTreeMap::new(), needs_commit: false, is_urgent: false }
     }
 
     /// Takes in a message that has just left the channel manager, and returns it if it may be sent immediately.
@@ -63,6 +69,7 @@ impl HeldMessages {
         if number.is_none() && before == 0 {
             return Some(event);
         }
+        self.is_urgent |= !is_routine(&event);
         let is_early = is_shutdown(&event) && address.as_ref().is_some_and(is_adding);
         self.waiting.entry(address).or_default().insert(before, Held { event, number, is_early });
         None
@@ -80,7 +87,7 @@ impl HeldMessages {
                         // again at once, and the peer would force-close if it got another HTLC.
                         first.is_early = false;
                         first.number = Some(self.queue.pending().hold_message());
-                        self.needs_commit = true;
+                        (self.needs_commit, self.is_urgent) = (true, true);
                     }
                     break;
                 }
@@ -93,7 +100,8 @@ impl HeldMessages {
 
     /// Whether a commit must be requested for messages that were numbered since the last call.
     pub fn take_needs_commit(&mut self) -> bool {
-        mem::take(&mut self.needs_commit)
+        let is_burst = self.waiting.values().flatten().nth(BURST).is_some();
+        (mem::take(&mut self.is_urgent) || !is_burst) && mem::take(&mut self.needs_commit)
     }
 
     /// Drops everything for a peer that has disconnected.
@@ -119,5 +127,26 @@ fn place(event: &MessageSendEvent, waiting: &VecDeque<Held>) -> usize {
             waiting.iter().position(|other| is_shutdown(&other.event)).unwrap_or(waiting.len())
         }
         _ => waiting.len(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_wire::{bolt8::Keypair, testing::channel_update};
+
+    use super::*;
+
+    #[test]
+    fn p2_a_burst_of_policies_waits_for_a_commit_without_asking_for_one() {
+        let (mut held, node_id) = (HeldMessages::new(Arc::default()), Keypair::random().public);
+        let mut asks = |event| {
+            assert!(held.take_in(event, |_| false).is_none() && held.release(|_| false).is_empty());
+            held.take_needs_commit()
+        };
+        for count in 1..2 * BURST {
+            assert_eq!(asks(MessageSendEvent::SendChannelUpdate { node_id, msg: channel_update(7) }), count <= BURST);
+        }
+        let msg = lightning::ln::msgs::PeerStorage { data: vec![] };
+        assert!(asks(MessageSendEvent::SendPeerStorage { node_id, msg }), "it waits behind them");
     }
 }

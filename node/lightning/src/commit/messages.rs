@@ -118,6 +118,12 @@ pub fn address(event: &MessageSendEvent) -> Option<(PublicKey, ChannelId)> {
     Some((*peer, channel))
 }
 
+/// Whether it is of a kind that LDK repeats on each connection.
+pub fn is_routine(event: &MessageSendEvent) -> bool {
+    use MessageSendEvent::{SendChannelReady, SendChannelUpdate};
+    matches!(event, SendChannelReady { .. } | SendChannelUpdate { .. })
+}
+
 pub fn is_shutdown(event: &MessageSendEvent) -> bool {
     matches!(event, MessageSendEvent::SendShutdown { .. })
 }
