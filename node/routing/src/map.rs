@@ -119,6 +119,11 @@ impl Map {
         self.expires.is_none_or(|expires| expires <= Instant::now() + time)
     }
 
+    /// Starts its life again. `graph` must not have changed since the copy.
+    pub fn renewed(self, graph: &ReadOnlyNetworkGraph<'_>) -> Self {
+        Self { expires: Some(Instant::now() + LIFE_PER_CHANNEL.mul_f64(graph.channels().len() as f64)), ..self }
+    }
+
     /// Whether the link, which leads to this node, is public.
     pub(crate) fn has(&self, link: &Link, to: PublicKey) -> bool {
         self.numbers.get(&NodeId::from(to)).is_some_and(|to| self.incoming[*to].iter().any(|edge| edge.link == *link))
@@ -155,7 +160,6 @@ impl Map {
             edges.sort_unstable_by_key(|edge| (!edge.policy.max_msat, edge.link.channel));
             edges.shrink_to_fit();
         }
-        let expires = Some(Instant::now() + LIFE_PER_CHANNEL.mul_f64(graph.channels().len() as f64));
-        Self { nodes, numbers, incoming, expires }
+        Self { nodes, numbers, incoming, expires: None }.renewed(graph)
     }
 }

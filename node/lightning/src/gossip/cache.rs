@@ -8,7 +8,7 @@ use std::{
 
 use bitcoin::Network;
 use holdfast_model::{Caches, Version, Versions};
-use holdfast_routing::Memory;
+use holdfast_routing::{Map, Memory};
 use lightning::{
     ln::msgs::DecodeError,
     util::ser::{ReadableArgs, Writeable},
@@ -25,6 +25,8 @@ const MEMORY: &str = "routing-memory";
 pub struct GossipCache {
     graph: Option<Read<Arc<Graph>>>,
     memory: Option<Read<Memory>>,
+    /// The pathfinder's copy of `graph`.
+    map: Map,
 }
 
 struct Read<T> {
@@ -40,7 +42,9 @@ impl GossipCache {
         self.memory.take_if(|read| read.version.as_ref() != versions.caches.get(MEMORY));
         if self.graph.is_none() {
             let read = |mut bytes: &[u8]| Graph::read(&mut bytes, Arc::new(TracingLogger)).map(Arc::new);
-            self.graph = Some(Read::from(caches, versions, GRAPH, read, || empty_graph(network)).await);
+            let graph = Read::from(caches, versions, GRAPH, read, || empty_graph(network)).await;
+            self.map = block_in_place(|| Map::of(&graph.value.read_only()));
+            self.graph = Some(graph);
         }
         if self.memory.is_none() {
             let read = |bytes: &[u8]| Memory::decode(bytes).ok_or(DecodeError::InvalidValue);
@@ -49,12 +53,13 @@ impl GossipCache {
     }
 
     /// `caches` must be those of our term.
-    pub fn take_over(self, caches: Box<dyn Caches>, network: Network) -> (Arc<Graph>, Memory, Saver) {
+    pub fn take_over(self, caches: Box<dyn Caches>, network: Network) -> (Arc<Graph>, Map, Memory, Saver) {
         let (graph, graph_bytes) =
             self.graph.map_or_else(|| (empty_graph(network), 0), |read| (read.value, read.bytes));
         let memory = self.memory.map(|read| read.value).unwrap_or_default();
         let saved = |name, bytes| Saved { name, last: 0, next: Instant::now() + pause_for(bytes) };
-        (graph, memory, Saver { caches, graph: saved(GRAPH, graph_bytes), memory: saved(MEMORY, 0) })
+        let map = self.map.renewed(&graph.read_only());
+        (graph, map, memory, Saver { caches, graph: saved(GRAPH, graph_bytes), memory: saved(MEMORY, 0) })
     }
 }
 
@@ -219,7 +224,7 @@ mod tests {
             }
             // Nothing has changed, so it must read nothing.
             standby.follow(&Stored::default(), &versions, Network::Regtest).await;
-            let (graph, mut memory, _) = standby.take_over(Box::new(stored), Network::Regtest);
+            let (graph, _, mut memory, _) = standby.take_over(Box::new(stored), Network::Regtest);
             assert_eq!(graph.read_only().channels().len(), 2, "{changes:?}");
             assert_eq!(memory.next_to_probe(2), Some((node(1), 10_000)), "{changes:?}");
         }

@@ -73,8 +73,9 @@ pub struct Routing {
 impl Routing {
     pub fn new(gossip: GossipCache, caches: Box<dyn Caches>, policy: RoutingPolicy, shared: &Shared) -> Self {
         let Shared { network, keys, .. } = shared;
-        let (graph, memory, saver) = gossip.take_over(caches, *network);
+        let (graph, map, memory, saver) = gossip.take_over(caches, *network);
         let router = PaymentRouter::new(graph.clone(), memory, policy, keys.clone());
+        router.pathfinder().map = Arc::new(map);
         let message_router = Arc::new(MessageRouter::new(graph.clone(), keys.clone()));
         Self { graph, router: Arc::new(router), message_router, saver }
     }
