@@ -18,6 +18,7 @@ use std::{
     collections::{BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
+    time::Duration,
 };
 
 use bitcoin::secp256k1::PublicKey;
@@ -42,6 +43,10 @@ use crate::commit::committer::stored_facts;
 
 /// How many requests the signer gets at a time.
 const AT_ONCE: usize = 16;
+/// Fewer channels are not worth another request.
+const FEW: usize = 16;
+/// After a takeover, an onion's secret may queue behind handshakes. Without it, the HTLC would wait for all peers.
+const BUSY_SIGNER: Duration = Duration::from_millis(250);
 
 /// The signer's records as of the start of this term.
 pub struct Resume {
@@ -62,15 +67,15 @@ impl Resume {
         forwards: Arc<Forwards>,
         channels: &[(ChannelId, [u8; 32])],
     ) -> Result<Self, Error> {
-        let share = channels.len().div_ceil(AT_ONCE).max(1);
+        let share = channels.len().div_ceil(AT_ONCE).max(FEW);
         let states = thread::scope(|scope| {
             let asked: Vec<_> = channels
                 .chunks(share)
                 .map(|share| {
                     let keys = &keys;
                     scope.spawn(move || {
-                        let ask = |(id, keys_id): &(ChannelId, [u8; 32])| Ok((*id, keys.expected_state(*keys_id)?));
-                        share.iter().map(ask).collect::<Result<Vec<_>, Error>>()
+                        let (ids, keys_ids): (Vec<ChannelId>, Vec<[u8; 32]>) = share.iter().copied().unzip();
+                        keys.expected_states(&keys_ids).map(|states| ids.into_iter().zip(states))
                     })
                 })
                 .collect();
@@ -186,7 +191,16 @@ impl GateHooks for Resume {
     }
 
     fn ends_here(&self, message: &UpdateAddHTLC) -> bool {
-        crate::peers::gate::parking::ends_here(message, &self.keys)
+        if let Ok(point) = message.onion_routing_packet.public_key
+            && self.forwards.receives_early()
+        {
+            self.keys.has_ecdh(&point, BUSY_SIGNER);
+        }
+        let ends_here = crate::peers::gate::parking::ends_here(message, &self.keys);
+        if !ends_here {
+            self.forwards.expect();
+        }
+        ends_here
     }
 
     fn htlc_arrived(&self, message: &UpdateAddHTLC) {

@@ -172,7 +172,10 @@ impl NodeState {
                 .await
         };
         phases.end("sync");
+        // Erasing full blocks takes as long as a payment.
+        drop(spawn_blocking(move || drop(blocks)));
 
+        forwards.inherit(&manager.list_channels());
         load::start_watching(&chain_monitor, &persister, monitors)?;
         queue.rebroadcast_closes();
         Ok(Self {

@@ -4,12 +4,21 @@
 //! forwarding starts a little later and ends a little earlier than everything else. HTLCs that wait are part of the committed
 //! state, and lose only time. They also wait for the peers of a lost front, and for the signer's consent: see
 //! [`screening`](super::screening).
+//!
+//! LDK takes up payments to us in the same step. They need not wait as long as this leader has no HTLC to forward.
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
+use lightning::ln::channel_state::{
+    ChannelDetails,
+    InboundHTLCStateDetails::{AwaitingRemoteRevokeToRemoveFail, AwaitingRemoteRevokeToRemoveFulfill},
+};
 use tokio::time::Instant;
 
 use super::{absent::AbsentPeers, screening::Screening};
@@ -25,6 +34,8 @@ const LOOK: Duration = Duration::from_millis(5);
 pub struct Forwards {
     stopped: Mutex<bool>,
     since: Instant,
+    /// Whether all incoming HTLCs of this term are known to end here.
+    only_receives: AtomicBool,
     pub screening: Screening,
     pub absent: AbsentPeers,
 }
@@ -34,6 +45,7 @@ impl Default for Forwards {
         Self {
             stopped: Mutex::new(false),
             since: Instant::now(),
+            only_receives: AtomicBool::new(false),
             screening: Screening::default(),
             absent: AbsentPeers::default(),
         }
@@ -41,13 +53,34 @@ impl Default for Forwards {
 }
 
 impl Forwards {
+    /// Call it before any peer connects. LDK does not show where the HTLCs of the last leader go.
+    pub fn inherit(&self, channels: &[ChannelDetails]) {
+        let mut states = channels.iter().flat_map(|channel| &channel.pending_inbound_htlcs).map(|htlc| &htlc.state);
+        let have_ended = states
+            .all(|state| matches!(state, Some(AwaitingRemoteRevokeToRemoveFulfill | AwaitingRemoteRevokeToRemoveFail)));
+        self.only_receives.store(have_ended, SeqCst);
+    }
+
+    /// Call it before LDK sees an HTLC that it may forward.
+    pub fn expect(&self) {
+        if self.only_receives.load(SeqCst) {
+            self.pause(&mut || self.only_receives.store(false, SeqCst));
+        }
+    }
+
+    /// Whether payments to us may be passing only because nothing is to be forwarded.
+    pub fn receives_early(&self) -> bool {
+        self.only_receives.load(SeqCst) && self.since.elapsed() < PATIENCE
+    }
+
     /// Forwards pending HTLCs, if it is time. Returns whether it did.
     pub fn process(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
-        if !manager.needs_pending_htlc_processing() || !self.is_time(manager, dialer) {
+        if !manager.needs_pending_htlc_processing() {
             return false;
         }
+        let is_time = !self.only_receives.load(SeqCst) && self.is_time(manager, dialer);
         let stopped = self.stopped();
-        if *stopped {
+        if *stopped || !(is_time || self.only_receives.load(SeqCst)) {
             return false;
         }
         manager.process_pending_htlc_forwards();

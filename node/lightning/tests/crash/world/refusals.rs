@@ -80,6 +80,37 @@ fn a_forward_with_the_hash_of_our_invoice_fails_alone() {
 }
 
 #[test]
+fn after_a_takeover_only_forwards_wait_for_an_absent_peer() {
+    with_world(2, RulesConfig::default(), |world, heard| {
+        // No time passes in these steps.
+        let work = |world: &mut World| (0..500).for_each(|step| world.tick(step));
+        let take_over = |world: &mut World| {
+            world.crash();
+            world.connect(0);
+            work(world);
+        };
+        take_over(world);
+        let received = world.payments.len();
+        world.pay_to(ENDS[0], OURS, AMOUNT_MSAT, 1, true);
+        work(world);
+        assert!(world.has_arrived(received));
+
+        world.quiesce();
+        take_over(world);
+        world.connect(1);
+        work(world);
+        world.pay_to(ENDS[0], ENDS[1], AMOUNT_MSAT, 1, true);
+        world.disconnect(1);
+        work(world);
+        take_over(world);
+        world.connect(1);
+        work(world);
+        assert!(world.has_arrived(received + 1));
+        world.must_end_well(heard);
+    });
+}
+
+#[test]
 fn dust_is_forwarded_across_a_takeover_at_any_step() {
     with_world(2, RulesConfig::default(), |world, heard| {
         for steps in 0..100 {
