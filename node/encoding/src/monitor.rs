@@ -60,6 +60,11 @@ impl<'a> EncodedMonitor<'a> {
         self.hashes.chunks(HASH_AND_NUMBER).map(|entry| &entry[..32])
     }
 
+    /// Until a block has shown it the funding, the monitor of a channel that we fund publishes no commitment.
+    pub fn has_seen_funding(&self) -> bool {
+        Scanner(self.stream[1]).record(MONITOR_FUNDING_SEEN).and_then(|mut seen| seen.read::<bool>()) == Some(true)
+    }
+
     /// The HTLCs that we offer, for each unrevoked commitment of the peer.
     pub fn offered_htlcs(&self) -> Option<Vec<Vec<OfferedHtlc>>> {
         let ((valid, mut rest), mut all) = (self.theirs, Vec::new());
@@ -124,6 +129,7 @@ impl Claim {
 
 // Types of TLV records.
 const MONITOR_PREIMAGES: u64 = 25;
+const MONITOR_FUNDING_SEEN: u64 = 37;
 const CLAIM_PARTS: u64 = 0;
 const PART_CHANNEL: u64 = 4;
 const PART_HTLC: u64 = 6;

@@ -84,6 +84,7 @@ impl Replica {
             progress,
             routing: self.config.routing.clone(),
             deposit_confirmations: self.config.wallet.deposit_confirmations,
+            monitor_writes: Default::default(),
         };
         let parts = NodeParts {
             term,

@@ -93,7 +93,8 @@ pub struct Taken {
     pub batch: Batch,
     packages: Vec<Vec<Transaction>>,
     messages_through: u64,
-    snapshots: Vec<Snapshot>,
+    /// They go to the store after the batch.
+    pub snapshots: Vec<Snapshot>,
     changes: usize,
     pub updates: Updates,
 }

@@ -5,6 +5,7 @@
 //! signer and LDK's traits, and no other group.
 
 pub mod broadcaster;
+pub(crate) mod checkpoints;
 pub mod close_records;
 pub mod close_watch;
 pub mod committer;

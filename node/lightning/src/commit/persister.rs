@@ -6,33 +6,57 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use holdfast_encoding::update::{has_claims, is_revocation};
+use holdfast_encoding::{
+    EncodedMonitor,
+    update::{has_claims, is_revocation},
+};
 use holdfast_model::{MonitorKey, MonitorWrite, Snapshot};
 use holdfast_signer_client::Ask;
 use lightning::{
     chain::{
         ChannelMonitorUpdateStatus,
         chainmonitor::Persist,
-        channelmonitor::{Balance, ChannelMonitor, ChannelMonitorUpdate},
+        channelmonitor::{ChannelMonitor, ChannelMonitorUpdate},
     },
     ln::types::ChannelId,
     sign::ecdsa::EcdsaChannelSigner,
     util::{persist::MonitorName, ser::Writeable},
 };
 
-use super::{encode::encode, queue::CommitQueue, upcoming::asks};
+use super::{
+    checkpoints::{self, is_open},
+    encode::encode,
+    queue::CommitQueue,
+    upcoming::asks,
+};
 
 /// Pushes every write of a monitor onto the commit queue. The commit loop acknowledges it when it is durable.
 pub struct BufferedPersister {
     queue: Arc<CommitQueue>,
-    /// After this many updates, a small monitor is written in full again.
-    updates_kept: u32,
+    schedule: Schedule,
     /// The stored state of each monitor.
     stored: Mutex<HashMap<ChannelId, Stored>>,
     turns: Mutex<HashMap<ChannelId, Turn>>,
 }
 
-/// A monitor's last full write for the sake of a block.
+/// When monitors are written in full.
+#[derive(Clone, Copy)]
+pub struct Schedule {
+    /// A small monitor is written after this many updates. Each has a few hundred bytes, and is cheap to read.
+    pub updates: u32,
+    /// Each monitor is written, or gets a checkpoint, once in this many blocks. Standbys keep only a few more.
+    pub blocks: u32,
+    /// Payments would notice the write of a monitor with this many bytes.
+    pub large_bytes: usize,
+}
+
+impl Default for Schedule {
+    fn default() -> Self {
+        Self { updates: 100, blocks: 50, large_bytes: 1 << 20 }
+    }
+}
+
+/// A monitor's last full write or checkpoint for the sake of a block.
 struct Turn {
     height: u32,
     /// Of the newest write of any kind. LDK also asks for a full write if an update has failed.
@@ -44,9 +68,8 @@ impl Turn {
     const OFTEN: u32 = 5;
 
     /// Whether a write would add only blocks, and LDK's next request comes soon enough for those.
-    fn covers(&self, now: &Self) -> bool {
-        self.update_id == now.update_id
-            && (self.height + 1..=self.height + BufferedPersister::BLOCKS - Self::OFTEN).contains(&now.height)
+    fn covers(&self, now: &Self, blocks: u32) -> bool {
+        self.update_id == now.update_id && (self.height + 1..=self.height + blocks - Self::OFTEN).contains(&now.height)
     }
 }
 
@@ -55,40 +78,34 @@ impl Turn {
 pub(crate) struct Stored {
     pub whole_bytes: usize,
     pub updates: u32,
+    /// The height of the full encoding, if the channel was confirmed and open in it. Only then does a checkpoint apply.
+    pub open_at: Option<u32>,
 }
 
 impl BufferedPersister {
-    /// An update has a few hundred bytes and is cheap to read; a young monitor has a few kilobytes.
-    pub const UPDATES_KEPT: u32 = 100;
     /// A monitor records every state of its channel, in case the peer publishes an old one, so it grows for as long as
     /// the channel lives. One more update is kept for each multiple of this size, so that the cost of a payment does not
     /// grow with the channel. Reading this many bytes takes about as long as applying one update.
     const BYTES_PER_UPDATE: usize = 4096;
 
-    /// Each monitor is written in full once in this many blocks.
-    const BLOCKS: u32 = 50;
-    /// Payments would notice a commit with this many bytes.
-    const LARGE: usize = 1 << 20;
+    /// Checkpoints replace full writes for this many blocks. An earlier release ignores them, and replays them all.
+    const CHECKPOINT_BLOCKS: u32 = 1000;
 
     /// Registers a monitor that was stored at block `height`, and has been brought to the tip. If it has missed its turn
-    /// while no leader ran, it is written now: standbys keep only so many blocks.
+    /// while no leader ran, it takes it now: standbys keep only so many blocks.
     pub(crate) fn loaded<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, stored: Stored, height: u32) {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), stored);
         self.note_funding(monitor);
         // Not `height`, which may lie between two turns: with many monitors, the one after the next would come too late.
         let turn = Turn { height: 0, update_id: monitor.get_latest_update_id() };
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), turn);
-        if monitor.current_best_block().height >= height + Self::BLOCKS {
-            self.push(self.whole(monitor), None, vec![]);
+        if monitor.current_best_block().height >= height + self.schedule.blocks {
+            self.take_turn(monitor);
         }
     }
 
-    pub fn new(queue: Arc<CommitQueue>) -> Self {
-        Self::with_updates_kept(queue, Self::UPDATES_KEPT)
-    }
-
-    pub fn with_updates_kept(queue: Arc<CommitQueue>, updates_kept: u32) -> Self {
-        Self { queue, updates_kept, stored: Mutex::default(), turns: Mutex::default() }
+    pub fn new(queue: Arc<CommitQueue>, schedule: Schedule) -> Self {
+        Self { queue, schedule, stored: Mutex::default(), turns: Mutex::default() }
     }
 
     fn push(&self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) -> ChannelMonitorUpdateStatus {
@@ -111,15 +128,19 @@ impl BufferedPersister {
     fn snapshot<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) -> Snapshot {
         let channel_id = monitor.channel_id();
         self.note_funding(monitor);
-        let bytes = encode(monitor, self.whole_bytes(&channel_id));
-        let stored = Stored { whole_bytes: bytes.len(), updates: 0 };
+        let before = self.stored(&channel_id);
+        let bytes = encode(monitor, before.whole_bytes);
+        let is_confirmed =
+            || before.open_at.is_some() || EncodedMonitor::parse(&bytes).is_some_and(|it| it.has_seen_funding());
+        let takes_checkpoints = bytes.len() >= self.schedule.large_bytes && is_open(monitor) && is_confirmed();
+        let open_at = takes_checkpoints.then(|| monitor.current_best_block().height);
+        let stored = Stored { whole_bytes: bytes.len(), updates: 0, open_at };
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);
         Snapshot { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), bytes }
     }
 
-    fn whole_bytes(&self, channel_id: &ChannelId) -> usize {
-        let stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
-        stored.get(channel_id).map_or(0, |stored| stored.whole_bytes)
+    fn stored(&self, channel_id: &ChannelId) -> Stored {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner).get(channel_id).copied().unwrap_or_default()
     }
 
     /// Writes the monitor in full after the next commit. All its updates must have been pushed.
@@ -131,28 +152,29 @@ impl BufferedPersister {
     /// Answers LDK's request for a full write. That is not urgent if it would add only blocks in which the channel stayed
     /// open, because the next leader replays those.
     fn take_turn<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) {
-        let channel_id = monitor.channel_id();
-        let now = Turn { height: monitor.current_best_block().height, update_id: monitor.get_latest_update_id() };
-        let is_unspent = |balance: &Balance| matches!(balance, Balance::ClaimableOnChannelClose { .. });
-        let is_open = !monitor.has_pending_claims() && monitor.get_claimable_balances().iter().any(is_unspent);
+        let (channel_id, block, is_open) = (monitor.channel_id(), monitor.current_best_block(), is_open(monitor));
+        let now = Turn { height: block.height, update_id: monitor.get_latest_update_id() };
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
         let last = turns.get(&channel_id).filter(|_| is_open);
-        if last.is_some_and(|last| last.covers(&now)) {
+        if last.is_some_and(|last| last.covers(&now, self.schedule.blocks)) {
             return;
         }
         let adds_only_blocks = last.is_some_and(|last| last.update_id == now.update_id);
         turns.insert(channel_id, now);
         drop(turns);
-        if adds_only_blocks && self.whole_bytes(&channel_id) >= Self::LARGE {
-            self.compact(monitor);
-        } else {
+        let stored = self.stored(&channel_id);
+        if !adds_only_blocks || stored.whole_bytes < self.schedule.large_bytes {
             self.push(self.whole(monitor), None, vec![]);
+        } else if stored.open_at.is_some_and(|height| block.height < height + Self::CHECKPOINT_BLOCKS) {
+            self.queue.kv(checkpoints::put(channel_id, block.block_hash));
+        } else {
+            self.compact(monitor);
         }
     }
 
     /// Whether to write the monitor in full instead of its next update.
-    fn is_whole_due(&self, Stored { whole_bytes, updates }: Stored) -> bool {
-        updates > self.updates_kept && updates as usize > whole_bytes / Self::BYTES_PER_UPDATE
+    fn is_whole_due(&self, Stored { whole_bytes, updates, .. }: Stored) -> bool {
+        updates > self.schedule.updates && updates as usize > whole_bytes / Self::BYTES_PER_UPDATE
     }
 }
 
@@ -193,7 +215,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             signer.expect(&asks);
         }
         let (is_revocation, has_claims) = (is_revocation(&bytes), has_claims(&bytes));
-        let (is_due, is_large) = (self.is_whole_due(stored), stored.whole_bytes >= Self::LARGE);
+        let (is_due, is_large) = (self.is_whole_due(stored), stored.whole_bytes >= self.schedule.large_bytes);
         let write = if is_due && !is_large {
             self.whole(monitor)
         } else {
@@ -232,6 +254,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
         for write in self.queue.close_records().forget(channel_id) {
             self.queue.kv(write);
         }
+        self.queue.kv(checkpoints::remove(channel_id));
         self.push(MonitorWrite::Archive { key: MonitorKey(channel_id.0) }, None, vec![]);
     }
 }
@@ -247,15 +270,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_large_monitor_whose_updates_are_all_stored_is_written_beside_the_batches() {
+    fn only_a_large_monitor_whose_updates_are_all_stored_is_kept_out_of_the_batches() {
         let (keys, stored) =
             (KeysManager::new(&[1; 32], 0, 0, true), include_bytes!("../../../encoding/fixtures/monitor.bin"));
         let (_, monitor) =
             <(BlockHash, ChannelMonitor<InMemorySigner>)>::read(&mut &stored[..], (&keys, &keys)).unwrap();
-        let in_and_beside = |whole_bytes: usize, difference: u64| {
-            let persister = BufferedPersister::new(Arc::default());
+        let writes = |whole_bytes: usize, difference: u64, was_open: bool| {
+            let persister = BufferedPersister::new(Arc::default(), Schedule::default());
             let height = monitor.current_best_block().height;
-            persister.loaded(&monitor, Stored { whole_bytes, updates: 0 }, height);
+            persister.loaded(&monitor, Stored { whole_bytes, updates: 0, open_at: was_open.then_some(height) }, height);
             persister
                 .turns
                 .lock()
@@ -264,22 +287,25 @@ mod tests {
                 .for_each(|turn| *turn = Turn { height, update_id: turn.update_id + difference });
             persister.take_turn(&monitor);
             let (_, taken) = persister.queue.pending().take();
-            (taken.monitors.len(), taken.snapshots.len())
+            [taken.monitors.len(), taken.snapshots.len(), taken.kv.len()]
         };
-        assert_eq!(in_and_beside(BufferedPersister::LARGE, 0), (0, 1));
-        assert_eq!(in_and_beside(BufferedPersister::LARGE, 1), (1, 0));
-        assert_eq!(in_and_beside(5000, 0), (1, 0));
+        let ([full, snapshot, checkpoint], large) =
+            ([[1, 0, 0], [0, 1, 0], [0, 0, 1]], Schedule::default().large_bytes);
+        assert_eq!(writes(large, 0, true), checkpoint);
+        assert_eq!(writes(large, 0, false), snapshot);
+        assert_eq!(writes(large, 1, true), full);
+        assert_eq!(writes(5000, 0, true), full);
     }
 
     /// How many updates it takes until a monitor of this size is written in full again.
     fn kept(whole_bytes: usize) -> u32 {
-        let persister = BufferedPersister::new(Arc::default());
-        (1..).find(|&updates| persister.is_whole_due(Stored { whole_bytes, updates })).unwrap()
+        let persister = BufferedPersister::new(Arc::default(), Schedule::default());
+        (1..).find(|&updates| persister.is_whole_due(Stored { whole_bytes, updates, open_at: None })).unwrap()
     }
 
     #[test]
     fn a_full_write_is_left_out_only_if_it_would_add_a_few_blocks() {
-        let covers = |height, update_id| Turn { height: 100, update_id: 7 }.covers(&Turn { height, update_id });
+        let covers = |height, update_id| Turn { height: 100, update_id: 7 }.covers(&Turn { height, update_id }, 50);
         assert!(covers(105, 7) && covers(145, 7));
         assert!(!covers(150, 7), "standbys keep only so many blocks");
         assert!(!covers(100, 7), "the stored block was replaced");
@@ -288,8 +314,8 @@ mod tests {
 
     #[test]
     fn the_cost_of_an_update_does_not_grow_with_the_monitor() {
-        assert_eq!(kept(0), BufferedPersister::UPDATES_KEPT + 1);
-        assert_eq!(kept(100_000), BufferedPersister::UPDATES_KEPT + 1);
+        assert_eq!(kept(0), Schedule::default().updates + 1);
+        assert_eq!(kept(100_000), Schedule::default().updates + 1);
         for whole_bytes in [1_000_000, 10_000_000, 100_000_000] {
             assert!(whole_bytes / kept(whole_bytes) as usize <= BufferedPersister::BYTES_PER_UPDATE);
         }

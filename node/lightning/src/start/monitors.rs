@@ -27,7 +27,11 @@ use lightning::{
 };
 
 use super::load::LoadError;
-use crate::{channels::backup::KeysIdRecorder, commit::persister::Stored, logger::TracingLogger};
+use crate::{
+    channels::backup::KeysIdRecorder,
+    commit::{checkpoints, persister::Stored},
+    logger::TracingLogger,
+};
 
 /// A monitor as of its last commit.
 pub struct ReadMonitor<S: EcdsaChannelSigner> {
@@ -125,9 +129,10 @@ impl<S: EcdsaChannelSigner> ReadMonitor<S> {
         let Some(keys_id) = signers.last().filter(|_| monitor.channel_id().0 == key.0) else {
             return Err(LoadError::Key { channel: channel() });
         };
-        let may_hold = EncodedMonitor::parse(&full).map(|monitor| monitor.preimages);
-        let stored = Stored { whole_bytes: full.len(), updates: 0 };
-        let height = monitor.current_best_block().height;
+        let (encoded, height) = (EncodedMonitor::parse(&full), monitor.current_best_block().height);
+        let is_open = encoded.as_ref().is_some_and(EncodedMonitor::has_seen_funding) && checkpoints::is_open(&monitor);
+        let stored = Stored { whole_bytes: full.len(), updates: 0, open_at: is_open.then_some(height) };
+        let may_hold = encoded.map(|monitor| monitor.preimages);
         Ok(Self { monitor, keys_id, stored, height, may_hold, waiting: updates.into() })
     }
 

@@ -23,7 +23,7 @@ use super::{
     resume::Resume,
     shared::Shared,
     stored::{Memory, Records, Routing, WalletOptions, load_sweeper, open_wallet},
-    sync::{MonitorParts, sync, until_caught_up, until_reached},
+    sync::{MonitorParts, skip_to_checkpoints, sync, until_caught_up, until_reached},
     user_config::user_config,
     warm::Warm,
 };
@@ -34,8 +34,13 @@ use crate::{
     },
     clock::unix_now,
     commit::{
-        broadcaster::BufferedBroadcaster, close_watch::CloseWatch, committer::stored_facts, kv::BufferedKv,
-        persister::BufferedPersister, policy_signatures::PolicySigner, queue::CommitQueue,
+        broadcaster::BufferedBroadcaster,
+        close_watch::CloseWatch,
+        committer::stored_facts,
+        kv::BufferedKv,
+        persister::{BufferedPersister, Schedule},
+        policy_signatures::PolicySigner,
+        queue::CommitQueue,
     },
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::{self, WarmJournal},
@@ -64,6 +69,7 @@ pub struct Sources {
     pub progress: Progress,
     pub routing: holdfast_model::RoutingPolicy,
     pub deposit_confirmations: u32,
+    pub monitor_writes: Schedule,
 }
 
 pub struct NodeState {
@@ -97,7 +103,7 @@ impl NodeState {
             tracing::error!(why, "database behind signer: the node moves no money until an operator decides");
         }
         let broadcaster = Arc::new(BufferedBroadcaster::new(queue.clone()));
-        let persister = Arc::new(BufferedPersister::new(queue.clone()));
+        let persister = Arc::new(BufferedPersister::new(queue.clone(), sources.monitor_writes));
         let logger = Arc::new(TracingLogger);
         // The signer may need the newest blocks to accept what follows.
         let source = Arc::new(SignerFirst::new(bitcoind.clone(), keys.clone()));
@@ -159,6 +165,7 @@ impl NodeState {
         let tip = {
             let (broadcaster, fees, logger) = (broadcaster.clone(), fees.clone(), logger.clone());
             let parts = MonitorParts { broadcaster, fees, logger, known_height: shared.known_height() };
+            skip_to_checkpoints(&*shared.bitcoind, &headers, (&monitors, &parts), &shared.kv).await;
             // The records of spends are committed together with the wallet, so they are at the same block.
             let watched = monitors.iter().flat_map(|read| outpoints(read.monitor.get_outputs_to_watch()));
             let spends = SpendsListener::new(memory.spends.clone(), watched);

@@ -24,6 +24,7 @@ use lightning_block_sync::{BlockData, BlockSource, Cache, init::synchronize_list
 use super::monitors::ReadMonitor;
 use crate::{
     channels::{fee_bumper::reorganised, spends::outpoints},
+    commit::{checkpoints, kv::BufferedKv},
     run::{
         catch_up::{CatchUp, KnownHeight},
         signer_first::SignerFirst,
@@ -121,6 +122,31 @@ pub async fn until_caught_up(bitcoind: &Bitcoind, seen: impl IntoIterator<Item =
             if outage.failed() {
                 tracing::warn!(%error, "the takeover waits for bitcoind");
             }
+        }
+    }
+}
+
+/// Moves each monitor to its checkpoint. One whose block bitcoind does not know stays, and replays all blocks.
+pub(super) async fn skip_to_checkpoints<S, B, F, L>(
+    source: &impl BlockSource,
+    headers: &HeaderCache,
+    (monitors, parts): (&[ReadMonitor<S>], &MonitorParts<B, F, L>),
+    kv: &BufferedKv,
+) where
+    S: EcdsaChannelSigner,
+    B: Deref<Target: BroadcasterInterface> + Clone,
+    F: Deref<Target: FeeEstimator> + Clone,
+    L: Deref<Target: Logger>,
+{
+    let MonitorParts { broadcaster, fees, logger, .. } = parts;
+    for ReadMonitor { monitor, stored, .. } in monitors {
+        let Some((height, hash)) = stored.open_at.zip(checkpoints::read(kv, monitor.channel_id())) else { continue };
+        let block = match headers.look_up(&hash) {
+            Some(known) => Some(**known),
+            None => source.get_header(&hash, None).await.ok(),
+        };
+        if let Some(block) = block.filter(|block| block.height > height) {
+            monitor.block_connected(&block.header, &[], block.height, broadcaster.clone(), fees.clone(), logger);
         }
     }
 }

@@ -45,6 +45,8 @@ pub struct Server {
     shown: Mutex<Vec<BlockHash>>,
     /// The transactions that the client has sent, unless the chain knew them.
     pub sent: Mutex<Vec<Transaction>>,
+    /// The blocks that the client has asked for.
+    pub fetched: Mutex<Vec<BlockHash>>,
     /// Notified by a transaction without outputs.
     pub marked: Notify,
 }
@@ -52,7 +54,7 @@ pub struct Server {
 impl Bitcoinds {
     pub fn start(chain: &Arc<Mutex<Chain>>) -> Self {
         let (shown, sent, marked) = (Mutex::new(chain.lock().unwrap().hashes()), Mutex::default(), Notify::new());
-        let server = Arc::new(Server { chain: chain.clone(), shown, sent, marked });
+        let server = Arc::new(Server { chain: chain.clone(), shown, sent, fetched: Mutex::default(), marked });
         aside(|| {
             let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
             let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
@@ -108,7 +110,10 @@ impl Server {
             }
             "getblockhash" => json!(shown.get(first.as_u64().unwrap() as usize).ok_or((-8, "no such height"))?),
             "getblockheader" => json!(serialize_hex(&chain.any_block(hash()).header)),
-            "getblock" => json!(serialize_hex(chain.any_block(hash()))),
+            "getblock" => {
+                self.fetched.lock().unwrap().push(hash());
+                json!(serialize_hex(chain.any_block(hash())))
+            }
             "sendrawtransaction" => {
                 let tx: Transaction = deserialize_hex(first.as_str().unwrap()).unwrap();
                 if tx.output.is_empty() {

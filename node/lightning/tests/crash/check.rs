@@ -53,6 +53,7 @@ impl World {
         self.check_ledger();
         self.check_sweeps();
         self.figures.commits = self.store.commits;
+        self.figures.snapshots = self.store.snapshots;
     }
 
     fn at_rest(&self) -> bool {

@@ -132,7 +132,8 @@ impl Commits {
                 self.phase = Phase::Written(taken);
                 Step::Wrote
             }
-            Phase::Written(taken) => {
+            Phase::Written(mut taken) => {
+                taken.snapshots.drain(..).for_each(|snapshot| store.compact(snapshot));
                 self.durable.push(self.committer.release(taken));
                 Step::Released
             }

@@ -33,6 +33,8 @@ pub struct Figures {
     pub received_counted: u64,
     /// Monitors that a takeover had from a standby, and gave further updates.
     pub monitors_continued: u64,
+    /// Monitors that were replaced between two commits.
+    pub snapshots: u64,
     /// Accounts of the ledger that were compared with their channel.
     pub accounts: u64,
 }
@@ -61,6 +63,7 @@ impl Figures {
         self.paths_told += other.paths_told;
         self.received_counted += other.received_counted;
         self.monitors_continued += other.monitors_continued;
+        self.snapshots += other.snapshots;
         self.accounts += other.accounts;
     }
 }
@@ -73,6 +76,8 @@ pub struct Plan {
     pub steps: u32,
     /// Roughly one step in this many is a crash.
     pub crash_every: u64,
+    /// Whether all monitors are stored like large ones, and often.
+    pub large_monitors: bool,
     pub fees_move: bool,
     /// Whether some channels are force-closed.
     pub force_closes: bool,

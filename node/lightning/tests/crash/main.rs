@@ -47,6 +47,7 @@ fn plan(seed: u64, order: Order) -> Plan {
         order,
         steps: 1500,
         crash_every: 90,
+        large_monitors: false,
         fees_move: seed % 5 >= 2,
         force_closes: seed.is_multiple_of(3),
         opens_and_closes: 3,
@@ -122,7 +123,7 @@ fn run_all(seeds: Vec<u64>) -> (Figures, Vec<String>) {
             scope.spawn(|| {
                 loop {
                     let Some(seed) = queue.lock().unwrap().next() else { break };
-                    let result = run(plan(seed, Order::Right));
+                    let result = run(Plan { large_monitors: seed % 7 >= 5, ..plan(seed, Order::Right) });
                     let mut results = results.lock().unwrap();
                     match result {
                         Ok(figures) => results.0.add(&figures),
@@ -157,6 +158,7 @@ fn p2_no_crash_closes_a_channel_or_loses_a_payment() {
         assert!(figures.reorganisations > 0, "no run had a reorganisation");
         assert!(figures.fee_updates > 0, "no run changed the fee rate of a channel");
         assert!(figures.received_counted > 0, "no run counted a received payment");
+        assert!(figures.runs < 5 || figures.snapshots > 0, "no run stored a snapshot");
         assert!(figures.monitors_continued > 0, "no takeover continued a standby's monitor");
     }
 }

@@ -8,7 +8,7 @@ use holdfast_hub::{Incoming, Node};
 use holdfast_lightning::{
     Announcement, Assembled, LightningNode, NodeParts, Phases, Sources,
     channels::{acceptance::Acceptance, reserve::ReservePolicy},
-    commit::queue::CommitQueue,
+    commit::{persister::Schedule, queue::CommitQueue},
     ldk::{ChainMonitor, ChannelManager},
     metrics::NodeMetrics,
     run::{chain::Chain, events::Events},
@@ -38,6 +38,7 @@ pub struct Surroundings {
     pub bitcoind: Bitcoinds,
     pub fees: Arc<FeeEstimates>,
     pub zero_conf_peers: BTreeSet<PublicKey>,
+    pub monitor_writes: Schedule,
 }
 
 pub struct Ours {
@@ -84,7 +85,7 @@ fn counted(metrics: &NodeMetrics) -> u64 {
 
 impl Ours {
     pub fn start(around: &Surroundings, keys: Keys, store: &Memory, standby: Standby, order: Order) -> Self {
-        let Surroundings { bitcoind, fees, zero_conf_peers } = around;
+        let Surroundings { bitcoind, fees, zero_conf_peers, monitor_writes } = around;
         let Standby { mut warm, copy, headers, blocks } = standby;
         let life = Life::begin(bitcoind.runtime.handle());
         bitcoind.show();
@@ -104,6 +105,7 @@ impl Ours {
             caches: Box::new(NoCaches),
             progress: Default::default(),
             deposit_confirmations: 1,
+            monitor_writes: *monitor_writes,
         };
         let parts = NodeParts {
             term: keys.term,

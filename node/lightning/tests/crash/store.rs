@@ -10,7 +10,7 @@ use holdfast_encoding::{EncodedManager, EncodedMonitor, update};
 use holdfast_lightning::gossip::scid;
 use holdfast_model::{
     Account, Batch, Direction, Effect, KeyRow, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion,
-    MonitorWrite, PaymentPart, PaymentStatus, Shelf, Versions,
+    MonitorWrite, PaymentPart, PaymentStatus, Shelf, Snapshot, Versions,
 };
 use lightning::ln::channel_state::ChannelDetails;
 
@@ -33,6 +33,9 @@ pub struct Memory {
     /// Writes that are wrong, whatever the order of commits.
     pub contradictions: Vec<String>,
     pub commits: u64,
+    /// Snapshots that the next batch overtakes, each with the version that it may replace. A crash loses them.
+    pub compacting: Vec<(Snapshot, (u64, u64))>,
+    pub snapshots: u64,
 }
 
 #[derive(PartialEq, Eq)]
@@ -53,6 +56,11 @@ struct Monitor {
 }
 
 impl Memory {
+    pub fn compact(&mut self, snapshot: Snapshot) {
+        let written = self.monitors[&snapshot.key].written;
+        self.compacting.push((snapshot, written));
+    }
+
     pub fn apply(&mut self, batch: &Batch) {
         self.commits += 1;
         assert!(is_understood(batch), "LDK has written something that holdfast-encoding cannot read");
@@ -71,6 +79,13 @@ impl Memory {
                     None => self.contradictions.push("an update of an unknown monitor".into()),
                 },
                 MonitorWrite::Archive { key } => self.monitors.entry(*key).or_default().archived = true,
+            }
+        }
+        for (Snapshot { key, update_id, bytes }, written) in self.compacting.drain(..) {
+            if let Some(monitor) = self.monitors.get_mut(&key).filter(|monitor| monitor.written == written) {
+                (monitor.full, monitor.written) = (bytes, (self.commits, update_id));
+                monitor.updates.retain(|(id, _)| *id > update_id);
+                self.snapshots += 1;
             }
         }
         for write in &batch.kv {

@@ -4,6 +4,7 @@ mod absences;
 mod batches;
 mod blocks;
 mod books;
+mod checkpoints;
 mod closes;
 mod commits;
 mod events;
@@ -32,6 +33,7 @@ use std::{
 
 use bitcoin::{Network, OutPoint, secp256k1::PublicKey};
 use holdfast_chain::FeeEstimates;
+use holdfast_lightning::commit::persister::Schedule;
 use holdfast_signer::rules::RulesConfig;
 use lightning::{
     chain::BestBlock,
@@ -227,6 +229,10 @@ impl World {
             bitcoind: Bitcoinds::start(&chain),
             fees: Arc::new(FeeEstimates::new(Network::Regtest)),
             zero_conf_peers: BTreeSet::new(),
+            monitor_writes: match plan.large_monitors {
+                true => Schedule { updates: 10, blocks: 5, large_bytes: 0 },
+                false => Schedule::default(),
+            },
         };
         let store = Memory::default();
         let ours = Ours::start(&around, signer.keys(0), &store, Standby::default(), plan.order);

@@ -86,6 +86,7 @@ impl World {
             self.hang_up(link);
         }
         self.ours.life = None;
+        self.store.compacting.clear();
         let mut standby = std::mem::take(&mut self.standby);
         if self.plan.order == Order::ClosingsForgotten {
             self.store.kv.retain(|key, _| !key.primary.starts_with("closing"));

@@ -14,6 +14,7 @@ fn money_pushed_with_an_unfunded_channel_does_not_count() {
         order: Order::Right,
         steps: 0,
         crash_every: u64::MAX,
+        large_monitors: false,
         fees_move: false,
         force_closes: true,
         opens_and_closes: 0,
