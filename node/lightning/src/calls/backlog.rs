@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use holdfast_proto::error::Error;
@@ -10,6 +10,7 @@ use lightning::ln::channel_state::ChannelDetails;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     task::block_in_place,
+    time::sleep,
 };
 
 /// The work of a few seconds.
@@ -21,8 +22,41 @@ pub struct Backlog {
     pub payments: Lane,
     /// Anybody who visits a shop can cause invoices, so payments do not queue behind them.
     pub invoices: Lane,
+    pub invoice_bursts: Bursts,
     pub channels: Listing,
     at_signer: Semaphore,
+}
+
+/// Lets a few requests begin at once, and queues the rest of a burst. So a later request overtakes the burst.
+pub struct Bursts {
+    prompt: Semaphore,
+    queued: Semaphore,
+    pacing: tokio::sync::Mutex<()>,
+}
+
+impl Bursts {
+    const PROMPT: usize = 16;
+    const QUEUED: usize = 16;
+    /// An invoice takes a few milliseconds of the leader, the signer and Postgres.
+    const PAUSE: Duration = Duration::from_millis(10);
+
+    /// Keep the result until the request is answered.
+    pub async fn admit(&self, payments_run: impl FnOnce() -> bool) -> Option<SemaphorePermit<'_>> {
+        if let Ok(turn) = self.prompt.try_acquire() {
+            return Some(turn);
+        }
+        let _first = self.pacing.lock().await;
+        if payments_run() {
+            sleep(Self::PAUSE).await;
+        }
+        self.queued.acquire().await.ok()
+    }
+}
+
+impl Default for Bursts {
+    fn default() -> Self {
+        Self { prompt: Semaphore::new(Self::PROMPT), queued: Semaphore::new(Self::QUEUED), pacing: Default::default() }
+    }
 }
 
 /// One list of the channels for all requests that wait. LDK takes milliseconds for a thousand, and locks them meanwhile.
@@ -49,6 +83,7 @@ impl Default for Backlog {
         Self {
             payments: Lane::new("payments"),
             invoices: Lane::new("invoices"),
+            invoice_bursts: Bursts::default(),
             channels: Listing::default(),
             at_signer: Semaphore::new(AT_WORK),
         }
@@ -108,10 +143,31 @@ mod tests {
 
     #[test]
     fn a_list_serves_only_the_requests_from_before_it() {
-        let (listing, early) = (Listing::default(), Instant::now() - std::time::Duration::from_millis(1));
+        let (listing, early) = (Listing::default(), Instant::now() - Duration::from_millis(1));
         let first = listing.since(early, Vec::new);
         assert!(Arc::ptr_eq(&first, &listing.since(early, Vec::new)));
         assert!(!Arc::ptr_eq(&first, &listing.since(Instant::now(), Vec::new)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_is_paced_only_beside_payments_and_a_later_request_overtakes_it() {
+        let work = Duration::from_millis(2);
+        for payments_run in [false, true] {
+            let (bursts, began) = (Bursts::default(), tokio::time::Instant::now());
+            let request = async || {
+                let _turn = bursts.admit(|| payments_run).await;
+                sleep(work).await;
+                began.elapsed()
+            };
+            let later = async {
+                sleep(2 * work).await;
+                request().await
+            };
+            let burst = futures::future::join_all((0..Bursts::PROMPT + 100).map(|_| request()));
+            let (burst, later) = tokio::join!(burst, later);
+            assert_eq!(later, 3 * work);
+            assert_eq!(burst.into_iter().max(), Some(if payments_run { 100 * Bursts::PAUSE + work } else { 7 * work }));
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, PoisonError},
+    time::Instant,
 };
 
 use holdfast_encoding::{
@@ -196,6 +197,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             return ChannelMonitorUpdateStatus::InProgress;
         };
         self.queue.pending().updated = true;
+        self.queue.pending().updated_at = Some(Instant::now());
         let channel_id = monitor.channel_id();
         if let Some(turn) = self.turns.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&channel_id) {
             turn.update_id = update.update_id;

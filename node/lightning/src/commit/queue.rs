@@ -4,6 +4,7 @@ use std::{
     collections::HashMap,
     mem,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::{Duration, Instant},
 };
 
 use bitcoin::Transaction;
@@ -49,6 +50,7 @@ pub(crate) struct Pending {
     pub asks: Vec<Ask>,
     /// See [`CommitQueue::take_updated`].
     pub updated: bool,
+    pub updated_at: Option<Instant>,
     /// A commit is due as soon as LDK's events are handled.
     pub awaits_events: bool,
     pub kv: Vec<KvWrite>,
@@ -202,6 +204,11 @@ impl CommitQueue {
         std::mem::take(&mut self.pending().updated)
     }
 
+    /// Whether a channel has changed in the last second.
+    pub(crate) fn has_traffic(&self) -> bool {
+        self.pending().updated_at.is_some_and(|at| at.elapsed() < Duration::from_secs(1))
+    }
+
     /// How many commits are done.
     pub(crate) fn commits(&self) -> u64 {
         *self.committed.borrow()
@@ -304,6 +311,7 @@ impl Pending {
         }
         let taken = Pending {
             updated: false,
+            updated_at: None,
             monitors: mem::take(&mut self.monitors),
             snapshots: mem::take(&mut self.snapshots),
             stateless: mem::take(&mut self.stateless),

@@ -44,9 +44,10 @@ const MAX_HINT_HOPS: usize = 20;
 
 impl Payments {
     pub async fn create_invoice(self: &Arc<Self>, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
-        self.calls.must_run()?;
         let key = key(&request)?;
         let (this, place) = (self.clone(), self.backlog.invoices.enter()?);
+        let _turn = self.backlog.invoice_bursts.admit(|| self.calls.queue().has_traffic()).await;
+        self.calls.must_run()?;
         let made = self.calls.once(key, move |asked| async move {
             let (payment_hash, through_s) = match asked {
                 Asked::Before(payment_hash) => (payment_hash, expired_through_s(this.calls.reader()).await?),
