@@ -17,6 +17,7 @@ mod history;
 mod lookahead;
 mod mempool;
 mod oversized;
+mod receive_scripts;
 mod records;
 mod reservations;
 mod reserve;

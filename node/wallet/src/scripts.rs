@@ -18,6 +18,8 @@ use bitcoin::{
     secp256k1::{PublicKey, SECP256K1},
 };
 
+use crate::receive_scripts::ReceiveScripts;
+
 pub(crate) const KEYCHAINS: [KeychainKind; 2] = [KeychainKind::External, KeychainKind::Internal];
 
 /// How many keys the wallet watches beyond those that it has given out.
@@ -27,6 +29,8 @@ pub(crate) struct Scripts {
     branches: [Branch; 2],
     /// How many keys of each keychain are given out.
     next: [u32; 2],
+    receive: ReceiveScripts,
+    /// The change scripts, and the receive scripts that were paid.
     watched: SpkTxOutIndex<Place>,
     staged: keychain_txout::ChangeSet,
 }
@@ -35,18 +39,36 @@ impl Scripts {
     /// Takes the scripts that were derived `before`, if it has the same keys.
     pub(crate) fn new(branches: [Branch; 2], stored: &keychain_txout::ChangeSet, before: Option<&Self>) -> Self {
         let next = branches.each_ref().map(|branch| stored.last_revealed.get(&branch.id).map_or(0, |last| last + 1));
-        let mut watched = SpkTxOutIndex::default();
-        for (branch, next) in branches.iter().zip(next) {
-            let (keychain, mut derived) = (branch.keychain, 0);
-            if let Some(before) = before.filter(|before| before.branch(keychain).id == branch.id) {
+        let (receive, watched, staged) = Default::default();
+        let mut this = Self { branches, next, receive, watched, staged };
+        for (keychain, next) in KEYCHAINS.into_iter().zip(next) {
+            let mut derived = 0;
+            if let Some(before) = before.filter(|before| before.branch(keychain).id == this.branch(keychain).id) {
                 derived = next.min(before.next_index(keychain)) + AHEAD;
+                if keychain == KeychainKind::External {
+                    this.receive = before.receive.clone();
+                    this.receive.truncate(derived);
+                }
                 for (place, script) in before.watched.all_spks().range(places(keychain, 0..derived)) {
-                    watched.insert_spk(*place, script.clone());
+                    this.watched.insert_spk(*place, script.clone());
                 }
             }
-            branch.watch(derived..next + AHEAD, &mut watched);
+            this.watch(keychain, derived..next + AHEAD);
         }
-        Self { branches, next, watched, staged: keychain_txout::ChangeSet::default() }
+        this
+    }
+
+    /// The indexes must continue those of the last call.
+    fn watch(&mut self, keychain: KeychainKind, indexes: Range<u32>) {
+        if keychain == KeychainKind::External {
+            for (script, _) in self.branch(keychain).derive(indexes, &[Form::P2wpkh, Form::Taproot]) {
+                self.receive.push(&script);
+            }
+        } else {
+            for (script, place) in self.branch(keychain).derive(indexes, &[Form::P2wpkh]) {
+                self.watched.insert_spk(place, script);
+            }
+        }
     }
 
     pub(crate) fn branch(&self, keychain: KeychainKind) -> &Branch {
@@ -59,11 +81,11 @@ impl Scripts {
 
     /// Counts the keys up to this one as given out.
     pub(crate) fn reveal_to(&mut self, keychain: KeychainKind, last: u32) {
-        let (branch, next) = (&self.branches[keychain as usize], &mut self.next[keychain as usize]);
-        if last >= *next {
-            branch.watch(*next + AHEAD..last + 1 + AHEAD, &mut self.watched);
-            *next = last + 1;
-            self.staged.last_revealed.insert(branch.id, last);
+        let (id, next) = (self.branch(keychain).id, self.next_index(keychain));
+        if last >= next {
+            self.watch(keychain, next + AHEAD..last + 1 + AHEAD);
+            self.next[keychain as usize] = last + 1;
+            self.staged.last_revealed.insert(id, last);
         }
     }
 
@@ -85,11 +107,17 @@ impl Scripts {
 
     pub(crate) fn script(&self, place: Place) -> ScriptBuf {
         let derive = || place.form.script(self.branch(place.keychain).key(place.index));
-        self.watched.spk_at_index(&place).unwrap_or_else(derive)
+        let known = match place.keychain {
+            KeychainKind::External => self.receive.of_key(place.index).map(|both| both[place.form as usize].to_owned()),
+            KeychainKind::Internal => self.watched.spk_at_index(&place),
+        };
+        known.unwrap_or_else(derive)
     }
 
     pub(crate) fn place(&self, script: &Script) -> Option<Place> {
-        self.watched.index_of_spk(script.to_owned()).copied()
+        let form = if script.is_p2tr() { Form::Taproot } else { Form::P2wpkh };
+        let receives = self.receive.key_of(script).map(|index| Place { keychain: KeychainKind::External, index, form });
+        receives.or_else(|| self.watched.index_of_spk(script.to_owned()).copied())
     }
 
     /// An output that pays to the wallet, even if it is spent or its transaction was replaced.
@@ -118,7 +146,9 @@ impl Indexer for Scripts {
     type ChangeSet = ();
 
     fn index_txout(&mut self, outpoint: OutPoint, txout: &TxOut) {
-        if let Some(place) = self.watched.scan_txout(outpoint, txout).copied() {
+        if let Some(place) = self.place(&txout.script_pubkey) {
+            self.watched.insert_spk(place, txout.script_pubkey.clone());
+            self.watched.scan_txout(outpoint, txout);
             self.reveal_to(place.keychain, place.index);
         }
     }
@@ -134,6 +164,7 @@ impl Indexer for Scripts {
 
     fn is_tx_relevant(&self, tx: &Transaction) -> bool {
         self.watched.is_relevant(tx)
+            || tx.output.iter().any(|output| self.receive.key_of(&output.script_pubkey).is_some())
     }
 }
 
@@ -226,16 +257,6 @@ impl Branch {
             let joined = shares.into_iter().map(thread::ScopedJoinHandle::join);
             joined.flat_map(|share| share.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
         })
-    }
-
-    fn watch(&self, indexes: Range<u32>, watched: &mut SpkTxOutIndex<Place>) {
-        let forms: &[Form] = match self.keychain {
-            KeychainKind::External => &[Form::P2wpkh, Form::Taproot],
-            KeychainKind::Internal => &[Form::P2wpkh],
-        };
-        for (script, place) in self.derive(indexes, forms) {
-            watched.insert_spk(place, script);
-        }
     }
 
     fn key(&self, index: u32) -> PublicKey {
