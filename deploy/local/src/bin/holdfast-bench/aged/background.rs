@@ -29,7 +29,7 @@ const INVOICES: usize = 2000;
 /// It lets the smallest node withdraw, whose only other coin holds its reserve.
 const DEPOSIT_SAT: u64 = 1_000_000;
 const WITHDRAWAL_SAT: u64 = 50_000;
-/// LDK asks for each monitor's full write once in this many blocks.
+/// LDK asks for each monitor's full write once in this many blocks. A large one gets a checkpoint instead.
 const TURN: u32 = 50;
 /// The node and its standby go on working after they have answered.
 const AFTERMATH: Duration = Duration::from_secs(3);
@@ -47,7 +47,7 @@ pub struct Beside {
 
 /// Receives and sends in turn, until all work is done and there were at least `payments`.
 pub async fn measure(network: &Network<'_>, payments: usize) -> Result<Vec<Beside>> {
-    let (deployment, channel) = (network.deployment, network.wide_channel().await?);
+    let deployment = network.deployment;
     let ((_, client), is_done, began) = (deployment.leader().await?, Cell::new(false), Instant::now());
     let pay = async {
         let mut times = Vec::new();
@@ -66,7 +66,7 @@ pub async fn measure(network: &Network<'_>, payments: usize) -> Result<Vec<Besid
             span("2,000 invoices at once", invoices(network)).await?,
             span("a block with a deposit", deposit(network, client.clone())).await?,
             span("the signer's first withdrawal", withdraw(network, client.clone())).await?,
-            span("blocks, and the monitor's write", write_monitor(network, &channel)).await?,
+            span("50 blocks: each monitor's turn", blocks(network)).await?,
         ];
         is_done.set(true);
         anyhow::Ok(spans)
@@ -131,20 +131,11 @@ async fn deposit(network: &Network<'_>, mut client: Client) -> Result<()> {
     deployment.mine(1).await
 }
 
-/// Mines until Postgres has a new full encoding of the channel's monitor.
-async fn write_monitor(network: &Network<'_>, channel: &[u8]) -> Result<()> {
-    let (deployment, sql) = (network.deployment, "SELECT update_id FROM holdfast.monitors WHERE channel_id = $1");
-    let postgres = deployment.postgres().client().await?;
-    let stored = async || anyhow::Ok(postgres.query_one(sql, &[&channel]).await?.get::<_, i64>(0));
-    let before = stored().await?;
+async fn blocks(network: &Network<'_>) -> Result<()> {
     for _ in 0..TURN {
-        if stored().await? != before {
-            break;
-        }
-        deployment.mine(1).await?;
+        network.deployment.mine(1).await?;
         // No payment should meet two blocks.
         sleep(Duration::from_millis(500)).await;
     }
-    let is_written = async || Ok(Probe::when(stored().await? != before, (), || format!("it is at update {before}")));
-    deployment.wait_for("the monitor's full write", DEADLINE, is_written).await
+    Ok(())
 }

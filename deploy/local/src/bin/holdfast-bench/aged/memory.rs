@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use futures::future::try_join_all;
+use serde::Serialize;
 
 use crate::{
+    latency::percentile,
     network::Network,
     payments::{Direction, Lane},
     usage::Programs,
@@ -14,28 +16,52 @@ use crate::{
 const IN_FLIGHT: usize = 24;
 const LOOKS: u32 = 10;
 
-/// Returns what the programs use after each tenth of the time.
-pub async fn measure(network: &Network<'_>, time: Duration) -> Result<Vec<Programs>> {
+/// A part of the time, and the memory at its end.
+#[derive(Debug, Serialize)]
+pub struct Look {
+    pub seconds: u64,
+    pub payments: usize,
+    pub median_ms: f64,
+    /// It shows the full writes of a large monitor, which only many payments cause.
+    pub slowest_ms: f64,
+    #[serde(flatten)]
+    pub used: Programs,
+}
+
+/// Looks after each tenth of the time.
+pub async fn measure(network: &Network<'_>, time: Duration) -> Result<Vec<Look>> {
     let ((_, client), began) = (network.deployment.leader().await?, Instant::now());
     let mut looks = Vec::new();
-    println!("\nseconds under load  payments   MB: leader   standby    signer");
+    println!("\nseconds under load  payments  median ms  slowest ms   MB: leader  its peak   standby    signer");
     for end in (1..=LOOKS).map(|look| began + time * look / LOOKS) {
         let lanes = (0..IN_FLIGHT).map(|_| async {
-            let mut payments = 0usize;
+            let mut took = Vec::new();
             while Instant::now() < end {
                 // In turn, so that neither side of the channel runs dry.
                 for direction in [Direction::Received, Direction::Sent] {
+                    let began = Instant::now();
                     Lane::ours(network, direction).payment(client.clone()).await?;
-                    payments += 1;
+                    took.push(began.elapsed());
                 }
             }
-            anyhow::Ok(payments)
+            anyhow::Ok(took)
         });
-        let payments: usize = try_join_all(lanes).await?.into_iter().sum();
+        let mut took = try_join_all(lanes).await?.concat();
+        took.sort();
+        let (seconds, payments, median_ms) = (began.elapsed().as_secs(), took.len(), percentile(&took, 50));
+        let slowest_ms = took.last().map_or(f64::NAN, |last| last.as_secs_f64() * 1000.0);
         let used = Programs::look(network.deployment).await?;
         let [leader, standby, signer] = [used.leader, used.standby, used.signer].map(|used| used.megabytes());
-        println!("{:>18} {payments:>9} {leader:>12} {standby:>9} {signer:>9}", began.elapsed().as_secs());
-        looks.push(used);
+        print!("{seconds:>18} {payments:>9} {median_ms:>10.0} {slowest_ms:>11.0}");
+        println!(" {leader:>12} {:>9} {standby:>9} {signer:>9}", used.leader.peak_bytes / 1_000_000);
+        looks.push(Look { seconds, payments, median_ms, slowest_ms, used });
     }
+    let (first, second) = looks.split_at(looks.len() / 2);
+    let megabytes = |half: &[Look]| half.last().map_or(0, |look| look.used.leader.megabytes().cast_signed());
+    let payments: usize = second.iter().map(|look| look.payments).sum();
+    println!(
+        "in the second half, the leader grew by {} MB in {payments} payments",
+        megabytes(second) - megabytes(first)
+    );
     Ok(looks)
 }

@@ -82,7 +82,7 @@ pub struct Results {
     pub costs: Vec<Cost>,
     pub calls: Option<Calls>,
     pub background: Vec<Beside>,
-    pub under_load: Vec<usage::Programs>,
+    pub under_load: Vec<memory::Look>,
 }
 
 /// Generates the node unless the cache has it.
