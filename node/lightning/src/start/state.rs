@@ -35,6 +35,7 @@ use crate::{
     clock::unix_now,
     commit::{
         broadcaster::BufferedBroadcaster,
+        checkpoints,
         close_watch::CloseWatch,
         committer::stored_facts,
         kv::BufferedKv,
@@ -135,7 +136,10 @@ impl NodeState {
             block_in_place(|| wallet.skip_to(indexes));
         }
         destinations.set(wallet.clone());
-        let newest = monitors.iter().map(|read| read.monitor.current_best_block()).max_by_key(|block| block.height);
+        // A pruned bitcoind may lack the blocks before a checkpoint. The wallet is committed no later than one.
+        let replayed =
+            monitors.iter().filter(|read| checkpoints::read(&shared.kv, read.monitor.channel_id()).is_none());
+        let newest = replayed.map(|read| read.monitor.current_best_block()).max_by_key(|block| block.height);
         until_caught_up(&shared.bitcoind, newest.into_iter().chain([wallet.best_block()])).await;
         let memory = Memory::load(&shared, &records, &wallet)?;
         let routing = Routing::new(warm.gossip, caches, sources.routing, &shared);
