@@ -9,10 +9,7 @@ use std::{
 use bitcoin::Network;
 use holdfast_model::{Caches, Version, Versions};
 use holdfast_routing::{Map, Memory};
-use lightning::{
-    ln::msgs::DecodeError,
-    util::ser::{ReadableArgs, Writeable},
-};
+use lightning::{ln::msgs::DecodeError, util::ser::ReadableArgs};
 use tokio::task::block_in_place;
 
 use crate::{ldk::Graph, logger::TracingLogger};
@@ -103,8 +100,8 @@ const LEAST: Duration = Duration::from_secs(5);
 const PER_MEGABYTE: Duration = Duration::from_secs(60);
 
 impl Saver {
-    pub async fn save(&mut self, graph: &Graph, encode_memory: impl FnOnce() -> Vec<u8>) {
-        self.graph.save(&mut *self.caches, || graph.encode()).await;
+    pub async fn save(&mut self, encode_graph: impl FnOnce() -> Vec<u8>, encode_memory: impl FnOnce() -> Vec<u8>) {
+        self.graph.save(&mut *self.caches, encode_graph).await;
         self.memory.save(&mut *self.caches, encode_memory).await;
     }
 }
@@ -149,6 +146,7 @@ mod tests {
         ln::msgs::UnsignedChannelUpdate,
         routing::router::{Path, RouteHop},
         types::features::{ChannelFeatures, NodeFeatures},
+        util::ser::Writeable,
     };
 
     use super::*;

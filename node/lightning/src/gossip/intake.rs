@@ -61,6 +61,8 @@ pub struct Intake {
     /// The closed channels that the graph still has, and the blocks that closed them. Fronts do not get these.
     closed: Arc<Mutex<BTreeMap<u64, u32>>>,
     newest_stored_block: Option<u32>,
+    /// See [`Self::exclusively`].
+    turn: Mutex<()>,
 }
 
 impl Intake {
@@ -85,6 +87,7 @@ impl Intake {
             lookups,
             closed,
             newest_stored_block,
+            turn: Mutex::default(),
         });
         let this = intake.clone();
         let work = async move {
@@ -98,15 +101,23 @@ impl Intake {
         self.newest_stored_block
     }
 
+    /// Runs a change of the graph, or a walk through all of it. Otherwise the change would wait for the walk at LDK's
+    /// lock, and payments would queue behind the change. Blocks.
+    pub fn exclusively<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        work()
+    }
+
     /// Takes the channels that a block has closed from the fronts. The graph keeps them until [`Self::forget_closed`].
     /// Blocks.
     pub fn close(&self, spends: v1::Spends) {
-        let (spent, graph) = (Spends::from(&spends), self.graph.read_only());
-        let announced =
-            graph.channels().unordered_iter().filter_map(|(id, c)| Some((*id, c.announcement_message.as_ref()?)));
-        let closed = announced.filter(|(id, announcement)| spent.closes(*id, &funding_script(announcement)));
-        let closed: Vec<_> = closed.map(|(id, _)| id).collect();
-        drop((graph, spent));
+        let closed: Vec<_> = self.exclusively(|| {
+            let (spent, graph) = (Spends::from(&spends), self.graph.read_only());
+            let announced =
+                graph.channels().unordered_iter().filter_map(|(id, c)| Some((*id, c.announcement_message.as_ref()?)));
+            let closed = announced.filter(|(id, announcement)| spent.closes(*id, &funding_script(announcement)));
+            closed.map(|(id, _)| id).collect()
+        });
         lock(&self.closed).extend(closed.into_iter().map(|id| (id, spends.height)));
         // Fails only if no front listens.
         let _ = self.changes.send(v1::GossipResponse { spends: Some(spends), ..Default::default() });
@@ -116,7 +127,7 @@ impl Intake {
     pub fn forget_closed(&self, height: u32) {
         let due: Vec<_> = lock(&self.closed).iter().filter(|(_, at)| **at <= height).map(|(id, _)| *id).collect();
         for id in due {
-            self.graph.channel_failed_permanent(id);
+            self.exclusively(|| self.graph.channel_failed_permanent(id));
             lock(&self.closed).remove(&id);
         }
     }
@@ -202,12 +213,12 @@ impl Intake {
     /// Returns whether the graph now has this message, or a newer one.
     fn accept(&self, gossip: &Gossip, funding: FoundOutput) -> bool {
         // This waits while a route is searched, or the graph is saved.
-        let result = block_in_place(|| match gossip {
+        let change = || match gossip {
             Gossip::Channel(message) => self.graph.update_channel_from_announcement(message, &Some(&funding)),
             Gossip::Policy(message) => self.graph.update_channel(message),
             Gossip::Node(message) => self.graph.update_node_from_announcement(message),
-        });
-        let is_news = match result {
+        };
+        let is_news = match block_in_place(|| self.exclusively(change)) {
             Ok(()) => true,
             Err(error) if matches!(error.action, ErrorAction::IgnoreDuplicateGossip) => self.proves_unsigned(gossip),
             Err(error) => {

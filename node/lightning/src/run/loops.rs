@@ -7,7 +7,10 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use holdfast_net::{Outbound, fetch::Source};
-use lightning::ln::msgs::{ChannelMessageHandler, OnionMessageHandler};
+use lightning::{
+    ln::msgs::{ChannelMessageHandler, OnionMessageHandler},
+    util::ser::Writeable,
+};
 use tokio::{
     sync::Notify,
     task::{JoinSet, block_in_place},
@@ -70,7 +73,7 @@ impl Background {
         tasks.spawn(self.policies.run());
         tasks.spawn(on_own_thread("ldk-messages", send_messages(node.clone(), process_messages)));
         tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
-        tasks.spawn(closed::remove(synced.bitcoind.clone(), self.intake));
+        tasks.spawn(closed::remove(synced.bitcoind.clone(), self.intake.clone()));
         tasks.spawn(chain::follow(chain, synced));
         tasks.spawn(tick_manager(node.clone()));
         tasks.spawn(tick_onion_messages(node.clone(), onion_messenger));
@@ -91,7 +94,7 @@ impl Background {
         if let Some((source, outbound)) = rapid_sync {
             tasks.spawn(rapid_sync::keep(source, outbound, network, graph, Arc::new(TracingLogger)));
         }
-        tasks.spawn(keep_gossip(node.routes.router.clone(), saver));
+        tasks.spawn(keep_gossip(node.routes.router.clone(), self.intake, saver));
         tasks.spawn(node.payments.clone().keep_probing());
         tasks.spawn(take_gossip);
         tasks.spawn(announcer.run());
@@ -234,7 +237,7 @@ async fn repeat_deferred(node: Arc<LightningNode>) {
     }
 }
 
-async fn keep_gossip(router: Arc<Router>, mut saver: Saver) {
+async fn keep_gossip(router: Arc<Router>, intake: Arc<Intake>, mut saver: Saver) {
     const PRUNE: Duration = Duration::from_secs(3600);
     let mut tick = tokio::time::interval(Duration::from_secs(5));
     let mut next_prune = Instant::now() + Duration::from_secs(60);
@@ -242,10 +245,10 @@ async fn keep_gossip(router: Arc<Router>, mut saver: Saver) {
         tick.tick().await;
         if Instant::now() >= next_prune {
             next_prune = Instant::now() + PRUNE;
-            block_in_place(|| router.graph.remove_stale_channels_and_tracking());
+            block_in_place(|| intake.exclusively(|| router.graph.remove_stale_channels_and_tracking()));
         }
-        block_in_place(|| router.renew_map(2 * tick.period()));
+        block_in_place(|| intake.exclusively(|| router.renew_map(2 * tick.period())));
         block_in_place(|| router.pathfinder().prune(unix_now()));
-        saver.save(&router.graph, || router.pathfinder().memory.encode()).await;
+        saver.save(|| intake.exclusively(|| router.graph.encode()), || router.pathfinder().memory.encode()).await;
     }
 }
