@@ -137,6 +137,17 @@ async fn ldk_gets_only_a_peers_policies_for_channels_with_us() {
         |of: &Channel| Seen::Message(Incoming::Channel(ChannelMessage::ChannelUpdate(of.policy(0, now).into())));
     let expected = [Seen::Connected, arrived(1), policy(&public), policy(&private)];
     until(|| leader.node.seen(&key.public) == expected).await;
+
+    // One policy for an unknown channel passes unverified for each channel that resumes.
+    let channel_id = lightning::ln::types::ChannelId([1; 32]);
+    let ready = msgs::ChannelReady { channel_id, next_per_commitment_point: key.public, short_channel_id_alias: None };
+    peer.send(&ready).await.unwrap();
+    let unverified = channel(5);
+    for channel in [&foreign, &unverified, &channel(6), &private] {
+        peer.send(&channel.policy(0, now)).await.unwrap();
+    }
+    until(|| leader.node.seen(&key.public).ends_with(&[policy(&unverified), policy(&private)])).await;
+    assert_eq!(leader.node.seen(&key.public).len(), expected.len() + 3);
 }
 
 #[tokio::test]
