@@ -24,6 +24,7 @@ pub trait NodeOps: LeaderCalls + 'static {
     async fn list_channels(&self) -> Result<Vec<v1::Channel>, Error>;
     async fn list_addresses(&self, include_change: bool) -> Result<LazyList<v1::WalletAddress>, Error>;
     async fn list_utxos(&self) -> Result<LazyList<v1::Utxo>, Error>;
+    async fn list_withdrawals(&self, only_open: bool) -> Result<Vec<v1::Withdrawal>, Error>;
     async fn list_labels(&self) -> Result<Vec<v1::Label>, Error>;
     async fn list_transactions(&self, from_height: i32) -> Result<LazyList<v1::Transaction>, Error>;
     async fn list_closed_channels(&self) -> Result<Vec<v1::Channel>, Error>;

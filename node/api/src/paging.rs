@@ -61,6 +61,7 @@ paged! {
     "ListAddresses" ListAddressesRequest { page_size page_token }
     "ListUtxos" ListUtxosRequest { page_size page_token }
     "ListTransactions" ListTransactionsRequest { page_size page_token }
+    "ListWithdrawals" ListWithdrawalsRequest { page_size page_token }
     "ListLabels" ListLabelsRequest { page_size page_token }
     "ListFronts" ListFrontsRequest { page_size page_token }
     "ListPeers" ListPeersRequest { page_size page_token }
@@ -217,6 +218,12 @@ impl Listed for v1::Utxo {
 impl Listed for v1::Transaction {
     fn place(&self) -> String {
         format!("{:010}-{}", self.block_height.map_or(0, |height| i32::MAX - height), self.txid)
+    }
+}
+
+impl Listed for v1::Withdrawal {
+    fn place(&self) -> String {
+        format!("{:019}", i64::MAX - self.sequence)
     }
 }
 

@@ -258,6 +258,12 @@ handlers! {
         let (transactions, next) = page.map_err(|error| Error::Internal(error.to_string()))??;
         Ok(v1::ListTransactionsResponse { transactions, next_page_token: query.token(&next) })
     };
+    list_withdrawals ListWithdrawalsRequest -> ListWithdrawalsResponse |s, mut q| {
+        let query = Query::of(&mut q)?;
+        let all = s.node().await?.list_withdrawals(q.only_open).await?;
+        let (withdrawals, next) = page(all, q.page_size, &q.page_token)?;
+        Ok(v1::ListWithdrawalsResponse { withdrawals, next_page_token: query.token(&next) })
+    };
     list_labels ListLabelsRequest -> ListLabelsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let (labels, next) = page(s.node().await?.list_labels().await?, q.page_size, &q.page_token)?;

@@ -269,6 +269,10 @@ impl NodeOps for FakeNode {
         Ok(Default::default())
     }
 
+    async fn list_withdrawals(&self, _: bool) -> Result<Vec<v1::Withdrawal>, Error> {
+        Ok(Default::default())
+    }
+
     async fn list_labels(&self) -> Result<Vec<v1::Label>, Error> {
         Ok(Default::default())
     }

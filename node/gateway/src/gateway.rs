@@ -250,7 +250,6 @@ pub fn status_of(failure: Failure) -> Status {
 }
 
 /// Whether this error proves that the call had no effect. Clients refund their users after such an error.
-/// Only a caller who has set `send_when_approved` must also look for `approval-pending`.
 pub fn is_certain(status: &Status) -> bool {
     use Code::*;
     matches!(status.code(), InvalidArgument | NotFound | AlreadyExists | FailedPrecondition | PermissionDenied)

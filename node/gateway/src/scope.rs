@@ -81,7 +81,7 @@ impl Call {
             "CreateOffer" => OwnedKind::Offer,
             "NewAddress" => OwnedKind::Address,
             "GetPayment" => OwnedKind::Spend,
-            "BumpTransaction" => OwnedKind::Transaction,
+            "BumpTransaction" | "CancelWithdrawal" => OwnedKind::Transaction,
             _ => return Ok(request),
         };
         let descriptor = CONTRACT.get_message_by_name(&format!("holdfast.node.v1.{method}Request"));
@@ -98,6 +98,7 @@ impl Call {
         let Some(scope) = &self.token.scope else { return Ok(entries) };
         let subject = |entry: &Arc<Entry>| match &entry.event.subject {
             Some(Subject::Payment(it)) => Some(payment(it)),
+            Some(Subject::Withdrawal(it)) if is_of(scope, it) => None,
             Some(Subject::Deposit(it)) => Some(address(&it.address)),
             Some(
                 Subject::Channel(_)
@@ -144,6 +145,13 @@ impl Scoped<'_> {
             }
             "ListAddresses" => list!(request, ListAddressesResponse.addresses, |it| Some(address(&it.address))),
             "ListLabels" => list!(request, ListLabelsResponse.labels, |it| Some(on_chain(&it.reference))),
+            "ListWithdrawals" => {
+                let mut list: v1::ListWithdrawalsResponse = decode(self.call.unscoped(method, request).await?)?;
+                list.withdrawals.retain(|it| is_of(self.scope, it));
+                Ok(encode(&list))
+            }
+            // Its key has got the scope's prefix.
+            "CancelWithdrawal" => self.call.unscoped(method, request).await,
             "GetReceipts" => {
                 let payment_hashes =
                     self.owned(OwnedKind::Invoice, decode::<v1::GetReceiptsRequest>(request)?.payment_hashes).await?;
@@ -248,6 +256,10 @@ fn subject(method: &str, request: Bytes) -> Result<Thing, Status> {
 fn payment(payment: &v1::Payment) -> Thing {
     let kind = if payment.direction() == PaymentDirection::Outbound { OwnedKind::Spend } else { OwnedKind::Invoice };
     (kind, payment.payment_id.clone())
+}
+
+fn is_of(scope: &Scope, withdrawal: &v1::Withdrawal) -> bool {
+    Scope::of_key(&withdrawal.idempotency_key).as_ref() == Some(scope)
 }
 
 fn address(text: &str) -> Thing {

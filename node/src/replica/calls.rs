@@ -218,6 +218,10 @@ impl LeaderCalls for ApiCalls {
         self.recorded(self.0.onchain.send(request)).await
     }
 
+    async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
+        self.recorded(self.0.onchain.cancel_withdrawal(request)).await
+    }
+
     async fn bump_transaction(
         &self,
         request: v1::BumpTransactionRequest,
@@ -291,6 +295,10 @@ impl NodeOps for ApiCalls {
 
     async fn list_utxos(&self) -> Result<LazyList<v1::Utxo>, Error> {
         Ok(block_in_place(|| self.0.onchain.utxos()))
+    }
+
+    async fn list_withdrawals(&self, only_open: bool) -> Result<Vec<v1::Withdrawal>, Error> {
+        self.0.onchain.withdrawals(only_open).await
     }
 
     async fn list_labels(&self) -> Result<Vec<v1::Label>, Error> {

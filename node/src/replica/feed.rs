@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use holdfast_api::{EventPage, EventSource, LOOK};
+use holdfast_lightning::calls::waiting::Withdrawal;
 use holdfast_proto::{
     error::Error,
     node::{
@@ -83,6 +84,10 @@ fn message(row: EventRow) -> v1::Event {
         "onchain" => (EventTopic::Onchain, Some(Subject::Transaction(transaction(&subject)))),
         "deposit" => (EventTopic::Deposit, Some(Subject::Deposit(deposit(&subject)))),
         "leader" => (EventTopic::Leader, Some(Subject::Leader(leader(&subject)))),
+        "withdrawal" => {
+            let record = serde_json::from_value::<Withdrawal>(row.subject.clone()).ok();
+            (EventTopic::Withdrawal, record.map(|it| Subject::Withdrawal(it.into())))
+        }
         "order" => (EventTopic::Order, Some(Subject::Order(v1::OrderEvent { order_id: subject.text("order_id") }))),
         // Written by a newer release. Operators still need its cursor.
         _ => (EventTopic::Unspecified, None),

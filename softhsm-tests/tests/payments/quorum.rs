@@ -21,6 +21,9 @@ use holdfast_softhsm_tests::{
 };
 use serde_json::{Value, json};
 
+const SEND: &str = "POST /holdfast/v1/wallet/transactions";
+const CANCEL: &str = "POST /holdfast/v1/wallet/withdrawals/cancel";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeover() -> Result<()> {
     let scene =
@@ -52,13 +55,13 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     let withdraw = async |key: &str, sat: u64, says: &str| {
         let request =
             json!({ "address": addresses[0], "amount_sat": sat, "idempotency_key": key, "send_when_approved": true });
-        let (_, answer) = limited.call("POST /holdfast/v1/wallet/transactions", request).await.unwrap();
+        let (_, answer) = limited.call(SEND, request).await.unwrap();
         assert!(answer.to_string().contains(says), "{key}: {answer}");
     };
     let day = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
     let first_day = day();
     withdraw("", 300_000, "is needed with send_when_approved").await;
-    withdraw("a", 300_000, "approval-pending").await;
+    withdraw("a", 300_000, "WITHDRAWAL_STATE_WAITING").await;
 
     scene.take_over().await?;
     assert_eq!(waiting(&scene, 4_000_000).await?["approved_by"], json!(["ann"]));
@@ -68,8 +71,9 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
         withdraw("b", 200_000, "token-budget").await;
     }
     vote("ann", "reject", &waiting(&scene, 300_000).await?)?;
+    withdrawal(&scene, "a", "failed").await?;
     withdraw("a", 300_000, "was rejected").await;
-    withdraw("c", 350_000, "approval-pending").await;
+    withdraw("c", 350_000, "WITHDRAWAL_STATE_WAITING").await;
     event(&scene, EventKind::OrderWaiting, &order).await?;
     // The approval key outlasts the certificate with which it was made.
     let [authority, out] = ["pki-authority", "renewed"].map(|name| scene.folder().join(name));
@@ -86,6 +90,8 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     let sent = scene.ok(&["wallet", "send-many", &first, &second, "--idempotency-key", &key]);
     assert_eq!(sent["amount_sat"], 4_000_000);
     assert_eq!(sent["txid"], txid.to_string());
+    assert_eq!(withdrawal(&scene, &key, "sent").await?["txid"], sent["txid"]);
+    assert!(scene.fails(&["wallet", "cancel", &key]).contains("already-sent"));
     for (updates, end) in [(&mut small, "SUCCEEDED"), (&mut large, "SUCCEEDED"), (&mut unwanted, "FAILED")] {
         let mut update = updates.result().await?;
         while update["status"] == "IN_FLIGHT" {
@@ -98,7 +104,7 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     scene.mine(1).await?;
     scene.ok(&["signer", "pause"]);
     approve(&scene, 350_000).await?;
-    withdraw("c", 350_000, "approval-pending").await;
+    withdraw("c", 350_000, "WITHDRAWAL_STATE_WAITING").await;
     assert!(scene.fails(&["signer", "resume"]).contains("holdfast order approve"));
     approve(&scene, 0).await?;
     let txid = scene.unconfirmed_transaction("the withdrawal after the pause").await?.compute_txid();
@@ -118,6 +124,93 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     assert!(["approvers/shop", "approvers/ann+cem", "drop-policy"].iter().all(|word| journal.contains(word)));
     scene.signer().start().await?;
     scene.ok(&["signer", "resume"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
+    let scene =
+        Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false).bounded()).await?;
+    let alice = scene.alice();
+    scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
+    let gateway = set_up(&scene).await?;
+    let token = gateway.token("spend", &[])?;
+    let (thief, shop) = (Rest::of(&gateway)?.bearer(&token), Rest::with_role(&gateway, "spend", &["--scope", "shop"])?);
+    let payee = alice.new_address().await?;
+    let request = |key: &str, sat: u64| json!({ "address": payee.to_string(), "amount_sat": sat, "idempotency_key": key, "send_when_approved": true });
+    let scoped = |key: &str| format!("scope:shop:transaction:{key}");
+    let stolen = thief.ok(SEND, request("stolen", 100_000)).await?["waiting"].take();
+    for (key, sat) in [("unwanted", 1_000_000), ("paid", 3_000_000), ("too much", 4_000_000)] {
+        assert_eq!(shop.ok(SEND, request(key, sat)).await?["waiting"]["state"], "WITHDRAWAL_STATE_WAITING");
+    }
+    let first = shop.get("/holdfast/v1/wallet/withdrawals?page_size=2").await?;
+    let rest =
+        shop.get(&format!("/holdfast/v1/wallet/withdrawals?page_token={}", text(&first["next_page_token"]))).await?;
+    let listed = [&first, &rest].into_iter().flat_map(|page| page["withdrawals"].as_array().unwrap());
+    assert_eq!(
+        Vec::from_iter(listed.map(|it| text(&it["idempotency_key"]))),
+        ["too much", "paid", "unwanted"].map(scoped)
+    );
+    assert_eq!(shop.call(CANCEL, json!({ "idempotency_key": "stolen" })).await?.0, 404);
+
+    // A caller who does not know `waiting` must neither book nor refund it.
+    let (address, idempotency_key) = (payee.to_string(), "stolen".to_owned());
+    let plain = v1::SendCoinsRequest { address, amount_sat: Some(100_000), idempotency_key, ..Default::default() };
+    assert_eq!(scene.leader().await?.1.send_coins(plain).await.unwrap_err().code(), tonic::Code::Unavailable);
+
+    let pay = json!({ "invoice": alice.invoice(200_000_000, "").await?, "wait": "0.001s" });
+    let payment = thief.ok("POST /holdfast/v1/payments/invoice", pay).await?;
+    assert_eq!(payment["status"], "PAYMENT_STATUS_PENDING");
+    gateway.command(&["token", "revoke", text(&stolen["token_id"])]).run()?;
+    approve(&scene, 100_000).await?;
+    assert_eq!(withdrawal(&scene, "stolen", "failed").await?["rule"], "token-revoked");
+    let is_refused = async || {
+        let request = v1::GetPaymentRequest { payment_id: text(&payment["payment_id"]).into(), ..Default::default() };
+        let now = scene.leader().await?.1.get_payment(request).await?.into_inner();
+        Ok(Probe::when(now.failure_reason() == v1::FailureReason::Refused, (), || format!("{now:?}")))
+    };
+    scene.wait_for("the revoked token's payment to fail", PROMPT, is_refused).await?;
+
+    // From now on, the only coin holds a reserve, and its division needs a block.
+    scene.open_channel_from(alice, 1_000_000).await?;
+    approve(&scene, 1_000_000).await?;
+    withdrawal(&scene, &scoped("unwanted"), "approved").await?;
+    for _ in 0..2 {
+        assert_eq!(shop.ok(CANCEL, json!({ "idempotency_key": "unwanted" })).await?["rule"], "cancelled");
+    }
+    scene.unconfirmed_transaction("the division").await?;
+    scene.mine(1).await?;
+    approve(&scene, 3_000_000).await?;
+    let sent = withdrawal(&scene, &scoped("paid"), "sent").await?;
+    assert_eq!(sent["txid"], scene.unconfirmed_transaction("the withdrawal").await?.compute_txid().to_string());
+    approve(&scene, 4_000_000).await?;
+    withdrawal(&scene, &scoped("too much"), "failed").await?;
+
+    // A failure is final, even if the coins would suffice now.
+    scene.fund_all(1, Amount::from_sat(9_000_000)).await?;
+    for (key, sat, rule) in [("unwanted", 1_000_000, "rule cancelled"), ("too much", 4_000_000, "rule wallet")] {
+        let (status, error) = shop.call(SEND, request(key, sat)).await?;
+        assert!(status == 400 && text(&error["message"]).contains(rule), "{key}: {status} {error}");
+    }
+    assert_eq!(scene.ok(&["wallet", "withdrawals", "--open"])["withdrawals"], json!([]));
+    let mut events = shop.open("GET /holdfast/v1/events?from_oldest=true", Value::Null).await?;
+    for (key, kind) in [
+        ("unwanted", "WAITING"),
+        ("paid", "WAITING"),
+        ("too much", "WAITING"),
+        ("unwanted", "APPROVED"),
+        ("unwanted", "FAILED"),
+        ("paid", "SENT"),
+        ("too much", "FAILED"),
+    ] {
+        let mut event = Value::Null;
+        // The wallet may have seen the division's block only after the approval.
+        while event["withdrawal"].is_null() || (kind == "SENT" && event["kind"] == "EVENT_KIND_WITHDRAWAL_APPROVED") {
+            event = events.data().await?["event"].take();
+        }
+        assert_eq!(event["withdrawal"]["idempotency_key"], scoped(key), "{event}");
+        assert_eq!(event["kind"], format!("EVENT_KIND_WITHDRAWAL_{kind}"), "{event}");
+    }
     Ok(())
 }
 
@@ -277,6 +370,17 @@ async fn waiting(scene: &Scene, sat: u64) -> Result<Value> {
         Ok(found.map_or_else(|| Probe::Waiting(list.to_string()), Probe::Ready))
     };
     scene.wait_for("an order to wait", PROMPT, is_listed).await
+}
+
+/// Waits until the withdrawal with this key is listed in this state.
+async fn withdrawal(scene: &Scene, key: &str, state: &str) -> Result<Value> {
+    let is_listed = async || {
+        let list = scene.ok(&["wallet", "withdrawals"]);
+        let fits = |it: &&Value| it["idempotency_key"] == key && it["state"] == state;
+        let found = list["withdrawals"].as_array().into_iter().flatten().find(fits).cloned();
+        Ok(found.map_or_else(|| Probe::Waiting(list.to_string()), Probe::Ready))
+    };
+    scene.wait_for(&format!("the withdrawal {key} to be {state}"), PROMPT, is_listed).await
 }
 
 async fn event(scene: &Scene, kind: EventKind, order: &Value) -> Result<()> {

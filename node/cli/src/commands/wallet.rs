@@ -6,9 +6,13 @@ use std::path::PathBuf;
 
 use holdfast_ops::exit::Exit;
 use holdfast_orders::payee::{Lookup, Payee};
-use holdfast_proto::node::{
-    signed,
-    v1::{self, LabelKind},
+use holdfast_proto::{
+    error::Error,
+    node::{
+        signed, status,
+        v1::{self, LabelKind},
+    },
+    quorum::PENDING,
 };
 use serde_json::{Value, json};
 
@@ -90,6 +94,19 @@ pub enum Command {
         #[arg(short, long)]
         yes: bool,
     },
+    /// List the withdrawals that have waited for approval, newest first
+    Withdrawals {
+        /// Only those that still wait
+        #[arg(long)]
+        open: bool,
+        #[command(flatten)]
+        page: Page,
+    },
+    /// Cancel a withdrawal that waits, even an approved one
+    Cancel {
+        /// Its idempotency key
+        key: String,
+    },
     /// Raise the fee of an unconfirmed transaction
     Bump {
         /// The transaction's id
@@ -161,6 +178,8 @@ pub struct How {
     once: Once,
 }
 
+const WITHDRAWAL: &[&str] = &["idempotency_key", "state", "amount_sat", "address", "token_id", "txid", "reason"];
+
 pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure> {
     match command {
         Command::NewAddress(new) => new.run(cluster).await,
@@ -187,6 +206,20 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             let columns = ["txid", "time", "block_height", "change_sat", "fee_sat", "label"];
             let (json, text) = page("transactions", shown::all(&list.transactions), &columns, &list.next_page_token);
             Ok(Output::ok(json, text))
+        }
+        Command::Withdrawals { open, page: Page { limit, page_token } } => {
+            let request = v1::ListWithdrawalsRequest { page_size: limit, page_token, only_open: open };
+            let call = async |mut c: Client| c.list_withdrawals(request.clone()).await;
+            let list = cluster.on_leader(Call::Quick(None), call).await?;
+            let (json, text) = page("withdrawals", shown::all(&list.withdrawals), WITHDRAWAL, &list.next_page_token);
+            Ok(Output::ok(json, text))
+        }
+        Command::Cancel { key } => {
+            let request = v1::CancelWithdrawalRequest { idempotency_key: key };
+            let call = async |mut c: Client| c.cancel_withdrawal(request.clone()).await;
+            let failed = shown::json(&cluster.on_leader(Call::Quick(None), call).await?);
+            let text = fields(&failed, WITHDRAWAL);
+            Ok(Output::ok(failed, text))
         }
         Command::Quote { payouts, blocks, fee_rate, csv } => {
             let payouts = csv.as_deref().map_or(Ok(payouts), payouts::read)?;
@@ -373,7 +406,14 @@ async fn send(
         max_fee_sat: how.max_fee.map(|fee| fee.msat / 1000),
         send_when_approved: true,
     };
-    let call = async |mut c: Client| c.send_coins(request.clone()).await;
+    let call = async |mut c: Client| {
+        let mut answer = c.send_coins(request.clone()).await?;
+        match answer.get_mut().waiting.take() {
+            // Makes the command wait, as for any other order.
+            Some(waiting) => Err(status(Error::refused(PENDING, waiting.reason))),
+            None => Ok(answer),
+        }
+    };
     let sent = shown::json(&cluster.on_leader(Call::Patient(Some(&key)), call).await?);
     let text = fields(&sent, &["txid", "first_txid", "amount_sat", "fee_sat"]);
     Ok(Output::ok(sent, text))

@@ -108,6 +108,8 @@ async fn every_command_makes_its_call() {
         ("wallet send bcrt1qx 5000sat --utxo 00ff:1 --label rent".into(), "send_coins"),
         ("wallet label bcrt1qx rent".into(), "set_label"),
         ("wallet consolidate --max-coins 20".into(), "consolidate_coins"),
+        ("wallet withdrawals --open".into(), "list_withdrawals"),
+        ("wallet cancel rent".into(), "cancel_withdrawal"),
         ("wallet labels".into(), "list_labels"),
         ("wallet descriptors".into(), "get_descriptors"),
         ("wallet rescan 10".into(), "rescan_wallet"),

@@ -63,6 +63,8 @@ fn handler(descriptor: &MethodDescriptor, role: OperatorRole) -> Option<Handler>
         "GetPayment" => unary(|call, request| async move { call.payment(request).await }),
         "ListPayments" => unary(list_payments),
         "ListTransactions" => unary(list_transactions),
+        "ListWithdrawals" => unary(list_withdrawals),
+        "CancelWithdrawal" => unary(cancel_withdrawal),
         "PayInvoice" => unary(pay_invoice),
         "PayOffer" => unary(pay_offer),
         "SendKeysend" => unary(send_keysend),
@@ -185,6 +187,22 @@ async fn list_transactions(
         call.fence_withdrawals().await?;
     }
     ask!(call, list_transactions, request).await
+}
+
+async fn list_withdrawals(
+    call: Call,
+    request: v1::ListWithdrawalsRequest,
+) -> Result<v1::ListWithdrawalsResponse, Status> {
+    if request.page_token.is_empty() {
+        call.fence_withdrawals().await?;
+    }
+    ask!(call, list_withdrawals, request).await
+}
+
+/// The withdrawal may still be on its way.
+async fn cancel_withdrawal(call: Call, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Status> {
+    call.fence_withdrawals().await?;
+    ask!(call, cancel_withdrawal, request).await
 }
 
 async fn bump(call: Call, mut request: v1::BumpTransactionRequest) -> Result<v1::BumpTransactionResponse, Status> {

@@ -11,10 +11,10 @@ pub async fn submit(call: &Call, request: v1::SubmitRequest) -> Result<v1::Submi
         return Err(refused(refusal));
     }
     let spend = request.call.ok_or_else(no_outcome)?;
-    let Some(v1::TokenCharge { token_id, daily_limit_msat, amount_msat }) = request.charge else {
+    let Some(v1::TokenCharge { daily_limit_msat, amount_msat }) = request.charge else {
         return carry_out(call, spend).await;
     };
-    let (idempotency_key, reservation) = (key_of(&spend).to_owned(), new_key()?);
+    let (token_id, idempotency_key, reservation) = (request.token_id, key_of(&spend).to_owned(), new_key()?);
     let reserve = v1::ReserveBudgetRequest { token_id, daily_limit_msat, reservation, amount_msat, idempotency_key };
     let reserved = call.gateway.node.call(&reserve, |mut client, q| async move { client.reserve_budget(q).await });
     reserved.await.map_err(|failure| failure.status())?;

@@ -56,15 +56,16 @@ impl Call {
                 Spend::CreateRefund(_) => return Err(refused(refusal.clone())),
             }
         }
-        let charge = self.token.daily_limit_msat.filter(|_| refusal.is_none()).map(|limit_msat| v1::TokenCharge {
-            token_id: self.token.id.clone(),
-            daily_limit_msat: signed(limit_msat),
-            amount_msat: signed(msat),
-        });
+        let charge = self
+            .token
+            .daily_limit_msat
+            .filter(|_| refusal.is_none())
+            .map(|limit_msat| v1::TokenCharge { daily_limit_msat: signed(limit_msat), amount_msat: signed(msat) });
         if !matches!(call, Spend::SendCoins(_)) {
             self.ticket.key.get_or_init(|| key_of(&call).to_owned());
         }
-        let request = v1::SubmitRequest { call: Some(call), charge, refusal, ..Default::default() };
+        let token_id = self.token.id.clone();
+        let request = v1::SubmitRequest { call: Some(call), charge, token_id, refusal, ..Default::default() };
         let answer = self.until_decided(request).await;
         self.ticket.close();
         answer

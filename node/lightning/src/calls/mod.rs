@@ -30,7 +30,7 @@ use tokio::{
 
 use self::{
     idempotency::{Asked, Key, Turns},
-    waiting::WaitingWithdrawal,
+    waiting::Withdrawal,
 };
 use crate::commit::{kv::BufferedKv, queue::CommitQueue};
 
@@ -138,7 +138,7 @@ impl Calls {
         let kv = self.kv.clone();
         let unless_taken = move |asked: Asked| async move {
             if let Asked::Now(Some(key)) = &asked
-                && WaitingWithdrawal::get(&kv, &key.key)?.is_some()
+                && Withdrawal::get(&kv, &key.key)?.is_some()
             {
                 return Err(Error::misuse("idempotency_key", "was used for another request"));
             }
@@ -147,7 +147,7 @@ impl Calls {
         self.withdraw_once(key, unless_taken).await
     }
 
-    /// Like [`Self::once`], but `work` must check whether a withdrawal waits under the key.
+    /// Like [`Self::once`], but `work` must check whether a withdrawal has waited under the key.
     pub(crate) async fn withdraw_once<T, F>(
         &self,
         key: Option<Key>,

@@ -1,12 +1,132 @@
-//! The records of withdrawals that wait for approval. Change one only during the turn of its idempotency key.
+//! The records of withdrawals that have waited for approval. Change them under the commit queue's mutex.
 
-use holdfast_proto::{Message, error::Error, node::v1};
+use holdfast_proto::{
+    Message,
+    error::Error,
+    node::{timestamp, v1},
+};
+use serde::{Deserialize, Serialize};
 
 use super::idempotency::fingerprint;
 use crate::commit::kv::BufferedKv;
 
+/// A trigger in the database turns each new state into an event.
+const WITHDRAWALS: &str = "withdrawals";
 const NAMESPACE: &str = "waiting-withdrawals";
 
+/// Kept for good, so that its idempotency key has one outcome.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Withdrawal {
+    pub key: String,
+    /// The hash of the request that the key belongs to, in hex.
+    pub request: String,
+    pub sequence: i64,
+    pub created_ms: u64,
+    pub token: Option<String>,
+    pub address: String,
+    pub payee_count: i32,
+    pub amount_sat: i64,
+    pub label: String,
+    pub state: State,
+    pub rule: String,
+    pub reason: String,
+    pub txid: String,
+    pub fee_sat: i64,
+}
+
+impl Withdrawal {
+    pub fn get(kv: &BufferedKv, key: &str) -> Result<Option<Self>, Error> {
+        Self::read(kv, &name(key)).transpose()
+    }
+
+    pub fn all(kv: &BufferedKv) -> Result<Vec<Self>, Error> {
+        kv.names(WITHDRAWALS).iter().filter_map(|name| Self::read(kv, name)).collect()
+    }
+
+    /// Those that may still be sent, oldest first.
+    pub fn open(kv: &BufferedKv) -> Result<Vec<Self>, Error> {
+        let mut open: Vec<Self> =
+            kv.names(NAMESPACE).iter().filter_map(|name| Self::read(kv, name)).collect::<Result<_, _>>()?;
+        open.retain(Self::is_open);
+        open.sort_by_key(|it| it.sequence);
+        Ok(open)
+    }
+
+    pub fn count(kv: &BufferedKv) -> usize {
+        kv.names(WITHDRAWALS).len()
+    }
+
+    pub fn is_open(&self) -> bool {
+        matches!(self.state, State::Waiting | State::Approved)
+    }
+
+    pub fn fail(&mut self, rule: &str, reason: &str) {
+        // The reason can quote bitcoind, and Postgres has no NUL.
+        (self.state, self.rule, self.reason) = (State::Failed, rule.into(), reason.replace('\0', ""));
+    }
+
+    /// For a caller who gets no transaction. Only a failure is an error on which they may refund.
+    pub fn error(&self) -> Error {
+        match self.state {
+            State::Failed => Error::refused(&self.rule, &self.reason),
+            State::Unknown => Error::Internal(self.reason.clone()),
+            _ => Error::unavailable("a withdrawal waits under this key: repeat the call with send_when_approved"),
+        }
+    }
+
+    pub fn put(&self, kv: &BufferedKv) {
+        // Cannot fail: it has only texts and numbers.
+        let (name, bytes) = (name(&self.key), serde_json::to_vec(self).expect("a withdrawal is valid JSON"));
+        if kv.get(WITHDRAWALS, &name).as_ref() != Some(&bytes) {
+            kv.put(WITHDRAWALS, &name, bytes);
+        }
+    }
+
+    fn read(kv: &BufferedKv, name: &str) -> Option<Result<Self, Error>> {
+        let damaged = |error| Error::Internal(format!("the record {WITHDRAWALS}/{name} is damaged: {error}"));
+        Some(serde_json::from_slice(&kv.get(WITHDRAWALS, name)?).map_err(damaged))
+    }
+}
+
+impl From<Withdrawal> for v1::Withdrawal {
+    fn from(it: Withdrawal) -> Self {
+        let state = match it.state {
+            State::Waiting => v1::WithdrawalState::Waiting,
+            State::Approved => v1::WithdrawalState::Approved,
+            State::Sent => v1::WithdrawalState::Sent,
+            State::Failed => v1::WithdrawalState::Failed,
+            State::Unknown => v1::WithdrawalState::Unknown,
+        };
+        Self {
+            idempotency_key: it.key,
+            state: state.into(),
+            address: it.address,
+            payee_count: it.payee_count,
+            amount_sat: it.amount_sat,
+            label: it.label,
+            token_id: it.token.unwrap_or_default(),
+            rule: it.rule,
+            reason: it.reason,
+            txid: it.txid,
+            fee_sat: it.fee_sat,
+            create_time: Some(timestamp(it.created_ms)),
+            sequence: it.sequence,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    #[default]
+    Waiting,
+    Approved,
+    Sent,
+    Failed,
+    Unknown,
+}
+
+/// The request of an open [`Withdrawal`]. It is stored apart, because its orders can take megabytes.
 pub struct WaitingWithdrawal {
     pub request: v1::SendCoinsRequest,
     /// The index of an order that still waits. Asking about it is enough, however many payees there are.
@@ -20,10 +140,6 @@ impl WaitingWithdrawal {
         Self::read(kv, &name(key)).transpose()
     }
 
-    pub fn all(kv: &BufferedKv) -> Vec<Result<Self, Error>> {
-        kv.names(NAMESPACE).into_iter().filter_map(|name| Self::read(kv, &name)).collect()
-    }
-
     pub fn put(&self, kv: &BufferedKv) {
         let request = self.request.encode_to_vec();
         let bytes = [&self.awaited.to_be_bytes()[..], &self.amount_sat.to_be_bytes()[..], &request[..]].concat();
@@ -32,10 +148,6 @@ impl WaitingWithdrawal {
 
     pub fn delete(kv: &BufferedKv, key: &str) {
         kv.delete(NAMESPACE, &name(key));
-    }
-
-    pub fn delete_all(kv: &BufferedKv) {
-        kv.names(NAMESPACE).iter().for_each(|name| kv.delete(NAMESPACE, name));
     }
 
     fn read(kv: &BufferedKv, name: &str) -> Option<Result<Self, Error>> {

@@ -17,12 +17,12 @@ use crate::{calls::limits, clock::unix_now};
 pub struct Submission {
     pub key: String,
     arrived: Moment,
+    token: Option<String>,
     charge: Option<Charge>,
     refusal: Option<Error>,
 }
 
 struct Charge {
-    token: String,
     limit_msat: u64,
     msat: u64,
 }
@@ -35,22 +35,22 @@ impl Submission {
         }
         let charge = |charge: &v1::TokenCharge| {
             Ok::<_, Error>(Charge {
-                token: name("token_id", &charge.token_id)?.to_owned(),
                 limit_msat: limits::msat("daily_limit_msat", charge.daily_limit_msat)?,
                 msat: limits::msat("amount_msat", charge.amount_msat)?,
             })
         };
+        let has_token = request.charge.is_some() || !request.token_id.is_empty();
         Ok(Self {
             key: key.to_owned(),
             arrived: request.arrived.unwrap_or_default().into(),
+            token: has_token.then(|| name("token_id", &request.token_id)).transpose()?.map(str::to_owned),
             charge: request.charge.as_ref().map(charge).transpose()?,
             refusal: request.refusal.clone().map(|refusal| Error::refused(refusal.rule, refusal.reason)),
         })
     }
 
-    /// The token whose budget pays, if it has one.
     pub fn token(&self) -> Option<&str> {
-        self.charge.as_ref().map(|charge| charge.token.as_str())
+        self.token.as_deref()
     }
 }
 
@@ -67,7 +67,7 @@ impl Gateways {
 
     /// Call it before [`Self::admit`]. Gateways and leaders of release d57b3a5 leave reservations open.
     pub async fn make_room(&self, call: &Submission) -> Result<(), Error> {
-        let Some(Charge { token, limit_msat, msat }) = &call.charge else { return Ok(()) };
+        let (Some(token), Some(Charge { limit_msat, msat })) = (&call.token, &call.charge) else { return Ok(()) };
         let left_msat = self.change_budget(token, |budget| budget.left_msat(*limit_msat))?;
         if left_msat < *msat { self.settle_ended(token).await } else { Ok(()) }
     }
@@ -77,13 +77,14 @@ impl Gateways {
         if let Some(refusal) = &call.refusal {
             return Err(refusal.clone());
         }
+        self.must_not_be_revoked(call.token())?;
         let all = Subject::All(if payment_id.is_some() { Spending::Payments } else { Spending::Withdrawals });
         let mut subjects = payment_id.map(Subject::Payment).into_iter().chain([Subject::Key(&call.key), all]);
         let in_time = match subjects.any(|subject| self.denials.any_since(subject, call.arrived)) {
             true => Err(Error::refused(LATE, "a client may have heard since that this is not paid")),
             false => Ok(()),
         };
-        let Some(Charge { token, limit_msat, msat }) = &call.charge else { return in_time };
+        let (Some(token), Some(Charge { limit_msat, msat })) = (&call.token, &call.charge) else { return in_time };
         self.change_budget(token, |budget: &mut Budget| {
             // The budget answers first: the denial may be its own refusal, whose answer a takeover has lost.
             let mut reserved = budget.clone();

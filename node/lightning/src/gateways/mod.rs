@@ -1,5 +1,5 @@
 //! The records that all gateways of a node share: what tokens have spent, which of them are revoked, which payments were
-//! denied, and how far each webhook has come. The node knows no token. It only keeps these records for its gateways.
+//! denied, and how far each webhook has come. The node knows only the ids of tokens.
 //!
 //! Uses `commit` and `calls`.
 
@@ -119,6 +119,14 @@ impl Gateways {
         self.kv.put(REVOKED, name("token_id", &request.token_id)?, vec![]);
         self.calls.committed().await?;
         Ok(v1::RevokeTokenResponse {})
+    }
+
+    /// Call it under the commit queue's mutex before money leaves. Then nothing begins after a revocation has returned.
+    pub fn must_not_be_revoked(&self, token: Option<&str>) -> Result<(), Error> {
+        match token.filter(|token| self.kv.get(REVOKED, token).is_some()) {
+            Some(token) => Err(Error::refused("token-revoked", format!("the token {token} was revoked"))),
+            None => Ok(()),
+        }
     }
 
     pub async fn hold_cursor(&self, request: v1::HoldCursorRequest) -> Result<v1::HoldCursorResponse, Error> {

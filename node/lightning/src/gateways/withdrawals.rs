@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
-use holdfast_proto::{error::Error, node::v1, quorum::is_pending};
+use holdfast_proto::{error::Error, node::v1};
 
 use super::{BUDGETS, Gateways, Subject, Submission, is_denial};
-use crate::calls::waiting::WaitingWithdrawal;
+use crate::calls::waiting::Withdrawal;
 
 impl Gateways {
     /// Runs `send` if the call is admitted or repeated, even if the caller goes away. Its argument says whether it
@@ -31,7 +31,8 @@ impl Gateways {
                 Err(refusal) => Err(refusal),
             };
             match &sent {
-                Ok(sent) => this.charge(call.token(), &name, cost_msat(sent)),
+                Ok(sent) if sent.waiting.is_some() => {}
+                Ok(sent) => this.charge_withdrawal(call.token(), &call.key, sent.amount_sat + sent.fee_sat),
                 Err(error) => {
                     if is_denial(error) {
                         this.deny(Subject::Key(&call.key));
@@ -45,23 +46,9 @@ impl Gateways {
         self.withdrawal_keys.see_through(Some(&key), whole).await
     }
 
-    /// Runs a step of a withdrawal that has waited for approval. If it ends, settles the reservation of its token.
-    pub async fn resume_withdrawal(
-        &self,
-        key: &str,
-        step: impl Future<Output = Result<v1::SendCoinsResponse, Error>>,
-    ) -> Result<(), Error> {
-        let _turn = self.withdrawal_keys.take(key).await;
-        let msat = match step.await {
-            Ok(sent) => cost_msat(&sent),
-            Err(error) if is_pending(&error) => return Ok(()),
-            Err(_) if self.is_unused(key).await? => 0,
-            Err(error) => return Err(error),
-        };
-        for token in self.kv.names(BUDGETS) {
-            self.charge(Some(&token), &reservation(key), msat);
-        }
-        Ok(())
+    /// Replaces a withdrawal's reservation by its cost. Requests no commit.
+    pub fn charge_withdrawal(&self, token: Option<&str>, key: &str, sat: i64) {
+        self.charge(token, &reservation(key), sat.unsigned_abs() * 1000);
     }
 
     /// Waits for the withdrawals that have begun, and holds up no new one.
@@ -104,14 +91,10 @@ impl Gateways {
         Ok(is_unused)
     }
 
-    /// Whether nothing waits or was sent under this key.
+    /// Whether nothing has waited or was sent under this key.
     async fn is_unused(&self, key: &str) -> Result<bool, Error> {
-        Ok(WaitingWithdrawal::get(&self.kv, key)?.is_none() && self.calls.reader().payment_key(key).await?.is_none())
+        Ok(Withdrawal::get(&self.kv, key)?.is_none() && self.calls.reader().payment_key(key).await?.is_none())
     }
-}
-
-fn cost_msat(sent: &v1::SendCoinsResponse) -> u64 {
-    (sent.amount_sat + sent.fee_sat).unsigned_abs() * 1000
 }
 
 fn reservation(key: &str) -> String {

@@ -1,79 +1,145 @@
-//! Continues withdrawals that wait for approval, with or without their caller.
+//! Continues a withdrawal that waits for approval, with or without its caller.
 //!
-//! A withdrawal's record is committed before its caller hears `approval-pending`, and its deletion before they hear any
-//! other refusal. It reserves no coins: the wallet chooses coins and fee after the approval.
+//! Its caller hears only a committed state. It reserves no coins: the wallet chooses coins and fee after the approval.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bitcoin::{Txid, hashes::Hash};
 use holdfast_proto::{
     error::Error,
-    node::v1,
+    node::{count, signed, v1},
     quorum::{PENDING, is_pending},
+};
+use tokio::{
+    sync::Semaphore,
+    task::{JoinSet, block_in_place},
+    time::sleep,
 };
 
 use super::{Onchain, errors::CHANGE_UNCONFIRMED};
 use crate::{
     calls::{
-        idempotency::{Asked, Key},
-        waiting::WaitingWithdrawal,
+        idempotency::Asked,
+        parse,
+        waiting::{State, WaitingWithdrawal, Withdrawal},
     },
     channels::reserve::RESERVE_UNCONFIRMED,
+    clock::unix_now,
 };
+
+const LOOK: Duration = Duration::from_secs(1);
+/// Thousands can wait, and payments need the signers too.
+const STEPS_AT_ONCE: usize = 4;
 
 impl Onchain {
     /// How many withdrawals wait: for approval, or after it for a block.
     pub fn waiting_count(&self) -> usize {
-        WaitingWithdrawal::all(&self.kv).len()
+        Withdrawal::open(&self.kv).map_or(0, |open| open.len())
     }
 
-    /// Takes a step without the caller. Unlike a repeated call, it never begins a withdrawal that has ended.
-    pub async fn resume(self: &Arc<Self>, request: &v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
-        let (payees, key) = self.parse_send(request)?;
-        let (this, name) = (self.clone(), request.idempotency_key.clone());
+    /// Runs until dropped. Each withdrawal has its own task, so that a large batch holds up no other.
+    pub async fn drive_withdrawals(self: &Arc<Self>) {
+        let (mut tasks, mut newest, places) = (JoinSet::new(), 0, Arc::new(Semaphore::new(STEPS_AT_ONCE)));
+        loop {
+            let open =
+                Withdrawal::open(&self.kv).inspect_err(|error| tracing::error!(%error, "cannot read the withdrawals"));
+            for it in open.unwrap_or_default() {
+                if it.sequence > newest {
+                    newest = it.sequence;
+                    tasks.spawn(self.clone().drive(it.key, places.clone()));
+                }
+            }
+            while tasks.try_join_next().is_some() {}
+            sleep(LOOK).await;
+        }
+    }
+
+    async fn drive(self: Arc<Self>, key: String, places: Arc<Semaphore>) {
+        while let Some(it) = Withdrawal::get(&self.kv, &key).ok().flatten().filter(Withdrawal::is_open) {
+            let (began, place) = (Instant::now(), places.acquire().await);
+            if self.calls.must_run().and(self.channels.restore.admit()).is_ok()
+                && let Err(error) = self.resume(&key, it.token).await
+                && let Err(error) = self.change_withdrawal(&key, |it| note(it, &error))
+            {
+                tracing::error!(%error, "cannot record the state of a withdrawal");
+            }
+            drop(place);
+            sleep((4 * began.elapsed()).clamp(LOOK, 10 * LOOK)).await;
+        }
+    }
+
+    async fn resume(self: &Arc<Self>, key: &str, token: Option<String>) -> Result<(), Error> {
+        let Some(waiting) = WaitingWithdrawal::get(&self.kv, key)? else { return Ok(()) };
+        let ((payees, key), this) = (self.parse_send(&waiting.request)?, self.clone());
         let step = self.calls.withdraw_once(key, move |asked| async move {
-            match (asked, WaitingWithdrawal::get(&this.kv, &name)?) {
-                (Asked::Before(txid), _) => this.sent_before(Txid::from_byte_array(txid), &payees),
-                (Asked::Now(key), Some(waiting)) => this.follow(waiting, key).await,
-                (Asked::Now(_), None) => Err(Error::NotFound("the waiting withdrawal".into())),
+            let (request, token) = (&waiting.request, token.as_deref());
+            match asked {
+                Asked::Now(key) => {
+                    this.gateways.must_not_be_revoked(token)?;
+                    this.calls.must_sign()?;
+                    this.send_now(request, payees, key, token, Some(&waiting)).await.map(drop)
+                }
+                // A leader of release d57b3a5 has sent it.
+                Asked::Before(txid) => {
+                    let sent = this.sent_before(Txid::from_byte_array(txid), &payees)?;
+                    let mark = || this.mark_sent(&request.idempotency_key, None, &sent);
+                    block_in_place(|| this.calls.queue().with_state(mark))
+                }
             }
         });
-        let sent = step.await;
-        // A key stays used, so this needs no turn.
-        if self.calls.reader().payment_key(&request.idempotency_key).await?.is_some() {
-            WaitingWithdrawal::delete(&self.kv, &request.idempotency_key);
-        }
-        sent
+        step.await
     }
 
-    /// Uses the stored request, so that a repetition with another fee makes no second order.
-    pub(super) async fn follow(
+    /// The answer to a request that has a record, but no transaction.
+    pub(super) async fn report(
         &self,
-        waiting: WaitingWithdrawal,
-        key: Option<Key>,
+        request: &v1::SendCoinsRequest,
+        it: Withdrawal,
     ) -> Result<v1::SendCoinsResponse, Error> {
-        let (payees, stored) = self.parse_send(&waiting.request)?;
-        if stored != key {
-            return Err(Error::misuse("idempotency_key", "was used for another request"));
+        self.calls.committed().await?;
+        match it.is_open() && request.send_when_approved {
+            true => Ok(v1::SendCoinsResponse { waiting: Some(it.into()), ..Default::default() }),
+            false => Err(it.error()),
         }
-        let sent = match self.calls.must_sign() {
-            Ok(()) => self.send_now(&waiting.request, payees, key, Some(&waiting)).await,
-            Err(paused) => Err(paused),
+    }
+
+    /// Stores a request whose order waits, unless it has ended meanwhile.
+    fn keep(&self, waiting: &WaitingWithdrawal, token: Option<&str>, pending: &Error) -> Result<(), Error> {
+        let request = &waiting.request;
+        let mut new = Withdrawal {
+            key: request.idempotency_key.clone(),
+            request: self.parse_send(request)?.1.map(|key| hex::encode(key.request)).unwrap_or_default(),
+            created_ms: unix_now() * 1000,
+            token: token.map(str::to_owned),
+            address: parse::address_of(&parse::payee("address", &request.address)?, self.network)?.to_string(),
+            payee_count: count(request.more_payouts.len() + 1),
+            amount_sat: signed(waiting.amount_sat),
+            label: request.label.clone(),
+            ..Withdrawal::default()
         };
-        match sent.map_err(defer_if_temporary) {
-            Err(error @ (Error::Refused { .. } | Error::Misuse { .. })) if !is_pending(&error) => {
-                let key = &waiting.request.idempotency_key;
-                tracing::warn!(%error, ?key, "a withdrawal that waited for approval has failed");
-                WaitingWithdrawal::delete(&self.kv, key);
-                self.calls.committed().await?;
-                Err(error)
+        note(&mut new, pending);
+        let store = || {
+            match Withdrawal::get(&self.kv, &request.idempotency_key)? {
+                Some(it) if !it.is_open() => return Err(it.error()),
+                Some(_) => {}
+                None => Withdrawal { sequence: count(Withdrawal::count(&self.kv) + 1).into(), ..new }.put(&self.kv),
             }
-            sent => sent,
-        }
+            waiting.put(&self.kv);
+            Ok(())
+        };
+        block_in_place(|| self.calls.queue().with_state(store))
     }
 
     /// Shows the signers all orders, even if some wait for approval. Stores the request then, if its caller wants that.
-    pub(super) async fn show_orders(&self, request: &v1::SendCoinsRequest, amount_sat: u64) -> Result<(), Error> {
+    pub(super) async fn show_orders(
+        &self,
+        request: &v1::SendCoinsRequest,
+        amount_sat: u64,
+        token: Option<&str>,
+    ) -> Result<(), Error> {
         let mut pending = None;
         for index in 0..=request.more_payouts.len() as u32 {
             match self.calls.show_order(order(request, index)).await {
@@ -83,24 +149,26 @@ impl Onchain {
         }
         let Some((awaited, error)) = pending else { return Ok(()) };
         if request.send_when_approved {
-            WaitingWithdrawal { request: request.clone(), awaited, amount_sat }.put(&self.kv);
-            self.calls.committed().await?;
+            self.keep(&WaitingWithdrawal { request: request.clone(), awaited, amount_sat }, token, &error)?;
         }
         Err(error)
     }
 }
 
-/// A waiting withdrawal may have no caller who would try again, so a temporary refusal must not end it.
-fn defer_if_temporary(error: Error) -> Error {
-    let Error::Refused { rule, why } = &error else { return error };
-    match rule.as_str() {
-        "paused" => Error::refused(PENDING, why),
-        RESERVE_UNCONFIRMED | CHANGE_UNCONFIRMED => {
-            Error::refused(PENDING, format!("the withdrawal is approved, and waits for a block ({rule})"))
-        }
-        // This replica's certificate was revoked. The next leader continues.
-        "identity" => Error::unavailable(why),
-        _ => error,
+/// Records why a step has not sent it. Nobody may be there to try again, so a temporary refusal must not end it.
+fn note(it: &mut Withdrawal, error: &Error) {
+    match error {
+        Error::Refused { rule, why } => match rule.as_str() {
+            PENDING | "paused" => it.reason.clone_from(why),
+            RESERVE_UNCONFIRMED | CHANGE_UNCONFIRMED => {
+                (it.state, it.reason) = (State::Approved, format!("the withdrawal waits for a block ({rule})"));
+            }
+            // This replica's certificate was revoked. The next leader continues.
+            "identity" => {}
+            _ => it.fail(rule, why),
+        },
+        Error::Misuse { field, why } => it.fail("wallet", &format!("{field}: {why}")),
+        _ => tracing::warn!(%error, key = ?it.key, "cannot continue a withdrawal yet"),
     }
 }
 
@@ -119,14 +187,21 @@ mod tests {
 
     #[test]
     fn only_a_lasting_refusal_ends_a_waiting_withdrawal() {
-        let (sat, waits) = (Amount::ONE_SAT, |error| is_pending(&defer_if_temporary(wallet_error(error))));
-        assert!(waits(WalletError::ReserveUnconfirmed { reserve: sat }));
-        assert!(waits(WalletError::Wasteful { coins: 9, fee: sat }));
-        assert!(!waits(WalletError::Reserve { left: Amount::ZERO, reserve: sat }));
-        assert_eq!(defer_if_temporary(Error::refused("identity", "revoked")), Error::unavailable("revoked"));
+        let after = |error: Error| {
+            let mut it = Withdrawal::default();
+            note(&mut it, &error);
+            it.state
+        };
+        let sat = Amount::ONE_SAT;
+        assert_eq!(after(wallet_error(WalletError::ReserveUnconfirmed { reserve: sat })), State::Approved);
+        assert_eq!(after(wallet_error(WalletError::Wasteful { coins: 9, fee: sat })), State::Approved);
+        assert_eq!(after(wallet_error(WalletError::Reserve { left: Amount::ZERO, reserve: sat })), State::Failed);
+        for error in [Error::refused("identity", ""), Error::refused("paused", ""), Error::unavailable("bitcoind")] {
+            assert_eq!(after(error), State::Waiting);
+        }
         // A guard that has lost records may have lost a rejection.
         for rule in ["quorum", "order", "guard-behind"] {
-            assert_eq!(defer_if_temporary(Error::refused(rule, "")), Error::refused(rule, ""));
+            assert_eq!(after(Error::refused(rule, "")), State::Failed);
         }
     }
 }

@@ -80,7 +80,7 @@ impl Onchain {
         if let Some(label) = labels::get(&*self.kv, Kind::Transaction, &txid.to_string()) {
             labels::set(&*self.kv, Kind::Transaction, &new.to_string(), &label)?;
         }
-        let publishing = Publishing { parent: parent.as_ref(), replaces, drains: drains.as_ref() };
+        let publishing = Publishing { parent: parent.as_ref(), replaces, drains: drains.as_ref(), withdrawal: None };
         self.publish(coins, &tx, publishing, key).await?;
         tracing::info!(%txid, by = %new, fee_sat = fee.to_sat(), "raised the fee of a transaction");
         let replacement = replaces == Some(stuck);

@@ -1,7 +1,7 @@
 //! The on-chain wallet: operators' requests, and incoming deposits. The signer checks and signs every spend, and a
 //! transaction is broadcast only after the commit that records it (P2).
 //!
-//! Uses `commit`, `calls`, the chain and the wallet, and `channels` for the reserve that closes need.
+//! Uses `commit`, `calls`, `gateways`, the chain and the wallet, and `channels` for the reserve that closes need.
 
 mod approval;
 mod bump;
@@ -17,6 +17,7 @@ mod quote;
 mod rescan;
 mod send;
 mod transactions;
+mod withdrawals;
 
 use std::{cmp::Reverse, str::FromStr, sync::Arc};
 
@@ -39,6 +40,7 @@ use super::{
     },
     channels::Channels,
     commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv},
+    gateways::Gateways,
 };
 
 /// The operators' calls for the on-chain wallet.
@@ -52,6 +54,7 @@ pub struct Onchain {
     pub(crate) bitcoind: Arc<Bitcoind>,
     pub(crate) broadcaster: Arc<BufferedBroadcaster>,
     pub(crate) kv: Arc<BufferedKv>,
+    pub(crate) gateways: Arc<Gateways>,
     /// Says how much to reserve for the fees of closes.
     pub(crate) channels: Arc<Channels>,
 }

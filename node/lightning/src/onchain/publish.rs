@@ -2,7 +2,7 @@
 
 use bitcoin::{Psbt, ScriptBuf, Transaction, Txid, hashes::Hash};
 use holdfast_chain::Sent;
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, node::v1};
 use holdfast_wallet::Wallet;
 use lightning::chain::chaininterface::BroadcasterInterface;
 use tokio::task::block_in_place;
@@ -25,6 +25,8 @@ pub struct Publishing<'a> {
     pub replaces: Option<Txid>,
     /// The script that receives the surplus if there is no change.
     pub drains: Option<&'a ScriptBuf>,
+    /// The token and the answer of a withdrawal. A revocation or a cancellation can still stop it.
+    pub withdrawal: Option<(Option<&'a str>, &'a v1::SendCoinsResponse)>,
 }
 
 impl Onchain {
@@ -47,15 +49,18 @@ impl Onchain {
     /// Commits a signed transaction, which broadcasts it. Returns once the transaction is durable.
     pub async fn publish(
         &self,
-        coins: ReservedCoins<'_>,
+        mut coins: ReservedCoins<'_>,
         tx: &Transaction,
-        Publishing { parent, replaces, drains }: Publishing<'_>,
+        Publishing { parent, replaces, drains, withdrawal }: Publishing<'_>,
         key: Option<Key>,
     ) -> Result<(), Error> {
-        coins.keep();
         let txid = tx.compute_txid();
         block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|| -> Result<(), Error> {
+                if let Some((key, (token, sent))) = key.as_ref().zip(withdrawal) {
+                    self.mark_sent(&key.key, token, sent)?;
+                }
+                coins.keep();
                 if let Some(old) = replaces {
                     self.wallet.replaced(old);
                     self.kv.put(REPLACED, &old.to_string(), txid.to_string().into_bytes());
@@ -69,8 +74,9 @@ impl Onchain {
                     Some(parent) => self.broadcaster.broadcast_transactions(&[parent, tx]),
                     None => self.broadcaster.broadcast_transactions(&[tx]),
                 }
-            });
-        });
+                Ok(())
+            })
+        })?;
         self.calls.committed().await?;
         self.channels.restore.witnessed().await;
         Ok(())
@@ -89,7 +95,7 @@ impl<'a> ReservedCoins<'a> {
         Self { wallet, psbt, kept: false }
     }
 
-    fn keep(mut self) {
+    fn keep(&mut self) {
         self.kept = true;
     }
 }

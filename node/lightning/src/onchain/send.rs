@@ -21,27 +21,37 @@ use super::{
 use crate::calls::{
     idempotency::{Asked, Key},
     limits, parse,
-    waiting::WaitingWithdrawal,
+    waiting::{WaitingWithdrawal, Withdrawal},
 };
 
 impl Onchain {
     pub async fn send(self: &Arc<Self>, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
-        self.send_or_repeat(request, true).await
+        self.send_or_repeat(request, None, true).await
     }
 
     pub(crate) async fn send_or_repeat(
         self: &Arc<Self>,
         request: v1::SendCoinsRequest,
+        token: Option<String>,
         may_begin: bool,
     ) -> Result<v1::SendCoinsResponse, Error> {
         self.calls.must_run()?;
         let (payees, key) = self.parse_send(&request)?;
         let this = self.clone();
         let sent = self.calls.withdraw_once(key, move |asked| async move {
-            match (asked, WaitingWithdrawal::get(&this.kv, &request.idempotency_key)?) {
+            match (asked, Withdrawal::get(&this.kv, &request.idempotency_key)?) {
                 (Asked::Before(txid), _) => this.sent_before(Txid::from_byte_array(txid), &payees),
-                (Asked::Now(key), Some(waiting)) => this.follow(waiting, key).await,
-                (Asked::Now(key), None) if may_begin => this.send_now(&request, payees, key, None).await,
+                (Asked::Now(Some(key)), Some(it)) if hex::encode(key.request) == it.request => {
+                    this.report(&request, it).await
+                }
+                (Asked::Now(_), Some(_)) => Err(Error::misuse("idempotency_key", "was used for another request")),
+                (Asked::Now(key), None) if may_begin => {
+                    let sent = this.send_now(&request, payees, key, token.as_deref(), None).await;
+                    match Withdrawal::get(&this.kv, &request.idempotency_key)? {
+                        Some(it) => this.report(&request, it).await,
+                        None => sent,
+                    }
+                }
                 (Asked::Now(_), None) => Err(Error::unavailable("the idempotency key was in use: repeat the call")),
             }
         });
@@ -75,6 +85,7 @@ impl Onchain {
         request: &v1::SendCoinsRequest,
         mut payees: Payees,
         key: Option<Key>,
+        token: Option<&str>,
         waiting: Option<&WaitingWithdrawal>,
     ) -> Result<v1::SendCoinsResponse, Error> {
         let turn = self.calls.turn_to_pay_out().await;
@@ -96,15 +107,17 @@ impl Onchain {
             ));
         }
         // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
-        self.show_orders(request, payees.paid_sat(&coins.psbt.unsigned_tx)).await?;
+        self.show_orders(request, payees.paid_sat(&coins.psbt.unsigned_tx), token).await?;
         let tx = self.sign(&coins, None).await?;
         drop(turn);
         // A handover may have begun meanwhile.
         self.calls.must_run()?;
         labels::set(&*self.kv, Kind::Transaction, &tx.compute_txid().to_string(), labels::check(&request.label)?)?;
         let drains = payees.amount_sat.is_none().then_some(&payees.first);
-        self.publish(coins, &tx, Publishing { drains, ..Publishing::default() }, key).await?;
-        Ok(answer(&tx, fee, &payees))
+        let sent = answer(&tx, fee, &payees);
+        let withdrawal = Some((token, &sent));
+        self.publish(coins, &tx, Publishing { drains, withdrawal, ..Publishing::default() }, key).await?;
+        Ok(sent)
     }
 
     fn choose_coins(

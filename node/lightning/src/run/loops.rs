@@ -25,7 +25,6 @@ use super::{
     own_thread::on_own_thread,
 };
 use crate::{
-    calls::waiting::WaitingWithdrawal,
     channels::{backup::returned::ReturnedBackups, reserve::ReserveState},
     clock::unix_now,
     gossip::{announcement::Announcer, cache::Saver, closed, intake::Intake, rapid_sync},
@@ -128,24 +127,7 @@ async fn finish_spending(node: Arc<LightningNode>) {
 
 /// Sends the withdrawals that wait, once they are approved.
 async fn resume_withdrawals(node: Arc<LightningNode>) {
-    loop {
-        let began = Instant::now();
-        for waiting in WaitingWithdrawal::all(&node.onchain.kv) {
-            if node.calls.must_run().and(node.restore().admit()).is_err() {
-                break;
-            }
-            let resumed = match waiting {
-                Ok(WaitingWithdrawal { request, .. }) => {
-                    node.gateways.resume_withdrawal(&request.idempotency_key, node.onchain.resume(&request)).await
-                }
-                Err(damaged) => Err(damaged),
-            };
-            if let Err(error) = resumed {
-                tracing::warn!(%error, "cannot continue a withdrawal that has waited for approval");
-            }
-        }
-        sleep((4 * began.elapsed()).clamp(Duration::from_secs(1), Duration::from_secs(10))).await;
-    }
+    node.onchain.drive_withdrawals().await;
 }
 
 /// Sends messages that a commit has released.

@@ -7,7 +7,7 @@ use tokio::task::block_in_place;
 
 use super::LightningNode;
 use crate::{
-    calls::waiting::WaitingWithdrawal,
+    calls::waiting::Withdrawal,
     gateways::{Spending, Subject},
     restore::Restore,
 };
@@ -47,6 +47,7 @@ impl LightningNode {
 
     fn accept_loss(&self) -> Result<bool, Error> {
         self.calls.must_run()?;
+        let withdrawals = Withdrawal::open(&self.onchain.kv)?;
         if let Some(indexes) = self.restore().lost_indexes() {
             self.onchain.wallet.skip_to(indexes);
         }
@@ -55,7 +56,7 @@ impl LightningNode {
         }
         self.calls.queue().effect(Effect::CommitsLost);
         self.payments.accepted.expire_all();
-        WaitingWithdrawal::delete_all(&self.onchain.kv);
+        self.onchain.give_up_withdrawals(withdrawals);
         // Denials were lost too.
         self.gateways.deny(Subject::All(Spending::Payments));
         self.gateways.deny(Subject::All(Spending::Withdrawals));

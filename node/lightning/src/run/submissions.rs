@@ -48,7 +48,8 @@ impl LightningNode {
             }
             Call::SendCoins(call) => {
                 let (submission, onchain) = (Submission::parse(&request, &call.idempotency_key)?, self.onchain.clone());
-                let send = move |may_begin| async move { onchain.send_or_repeat(call, may_begin).await };
+                let token = submission.token().map(str::to_owned);
+                let send = move |may_begin| async move { onchain.send_or_repeat(call, token, may_begin).await };
                 answer.withdrawal = Some(self.gateways.withdraw(submission, send).await?);
             }
         }

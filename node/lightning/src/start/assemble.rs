@@ -396,6 +396,7 @@ impl LightningNode {
         });
         let onchain = Arc::new(Onchain {
             calls: calls.clone(),
+            gateways: gateways.clone(),
             network,
             wallet: wallet.clone(),
             signing_wallet: memory.signing_wallet,

@@ -94,7 +94,7 @@ const WAITING: Check = Check {
     name: "withdrawals-waiting",
     severity: Note,
     risk: "they leave by themselves, so a repetition with a new idempotency key pays twice",
-    remedy: "see `holdfast order list`. Those that it lacks are approved",
+    remedy: "see `holdfast wallet withdrawals --open`",
 };
 const STANDBY: Check = Check {
     name: "replica-single",

@@ -47,6 +47,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (23, "receipts", include_str!("../../migrations/0023_receipts.sql")),
     (24, "order_events", include_str!("../../migrations/0024_order_events.sql")),
     (25, "attempts_in_parts", include_str!("../../migrations/0025_attempts_in_parts.sql")),
+    (26, "withdrawal_events", include_str!("../../migrations/0026_withdrawal_events.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.

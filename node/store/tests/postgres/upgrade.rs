@@ -105,7 +105,7 @@ async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_i
         DROP FUNCTION holdfast.add_to_balances, holdfast.keep_ledger, holdfast.book, holdfast.book_part,
             holdfast.book_forward CASCADE;
         DROP FUNCTION holdfast.keep_failed_attempt CASCADE;
-        DROP FUNCTION holdfast.order_event CASCADE;
+        DROP FUNCTION holdfast.order_event, holdfast.withdrawal_event CASCADE;
         DROP FUNCTION holdfast.number_settlement CASCADE;
         DROP FUNCTION holdfast.skip_numbers, holdfast.current_incarnation, holdfast.skip_events_of_copy CASCADE;
         DROP FUNCTION holdfast.apply_row_effect;

@@ -55,7 +55,7 @@ pub struct Record {
     /// When the budget's timeout began, since the Unix epoch.
     pub since: Duration,
     pub key: Option<String>,
-    /// The token whose daily budget has a reservation for it.
+    /// The token of the gateway's client.
     pub token: Option<String>,
     #[serde(default)]
     pub parts: Vec<Part>,

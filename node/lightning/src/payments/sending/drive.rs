@@ -148,7 +148,8 @@ impl Payments {
     /// Call it under the commit queue's mutex. After an error, the payment has failed.
     pub(super) fn step(&self, id: [u8; 32], approval: Result<(), Error>, peers: Peers) -> Result<(), Error> {
         let Some(mut entry) = self.accepted.get(&id) else { return Ok(()) };
-        let next = match approval {
+        let token = entry.record.token.as_deref().filter(|_| entry.record.parts.is_empty());
+        let next = match self.accepted.gateways.must_not_be_revoked(token).and(approval) {
             approval if !entry.probes.is_empty() => self.rehearse(PaymentId(id), &mut entry, approval.is_ok()),
             Ok(()) => self.try_round(PaymentId(id), &mut entry, peers),
             Err(error) if is_pending(&error) => self.await_approvers(&mut entry),

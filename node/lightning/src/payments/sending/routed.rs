@@ -140,6 +140,7 @@ impl Payments {
             return Ok(());
         }
         self.calls.must_sign()?;
+        self.accepted.gateways.must_not_be_revoked(share.token.as_deref())?;
         let (mut path, channels) = (share.part.path.clone(), self.manager.list_channels());
         let ours = |id| channels.iter().find(|it| [it.short_channel_id, it.outbound_scid_alias].contains(&Some(id)));
         let is_awaited = path.hops.iter().filter_map(|hop| ours(hop.short_channel_id)).any(|it| !it.is_usable);

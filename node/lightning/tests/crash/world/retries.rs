@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bitcoin::{Address, Network, Script};
-use holdfast_lightning::calls::waiting::WaitingWithdrawal;
+use holdfast_lightning::calls::waiting::{WaitingWithdrawal, Withdrawal};
 use holdfast_model::{
     KeyRow,
     PaymentStatus::{self, Failed, Pending, Succeeded},
@@ -80,11 +80,30 @@ fn p6_a_payment_that_waits_in_an_old_database_is_never_sent() {
     world.crash();
     world.quiesce();
     let payments = world.ours.node.payments.clone();
+    world.keep_withdrawal("on chain");
     payments.restore.resumes(ChannelId([0; 32]), true);
     assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0));
     let node = world.ours.node.clone();
     world.call(async move { node.accept_database_loss().await }).unwrap();
     assert_eq!((world.drive(), world.htlcs()), (Some(Failed), 0));
+    let withdrawal = Withdrawal::get(&payments.accepted.kv, "on chain").unwrap().unwrap();
+    assert!(!withdrawal.is_open() && matches!(withdrawal.error(), Error::Internal(_)), "it may have been sent");
+}
+
+#[test]
+fn a_revocation_fails_the_waiting_payment_of_a_token_without_a_budget() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    world.crash();
+    let waiting = world.submit(world.request("waits"), world.ours.node.gateways.now());
+    assert_eq!(waiting.payment.unwrap().status(), v1::PaymentStatus::Pending);
+    let node = world.ours.node.clone();
+    world.call(async move { node.gateways.revoke(v1::RevokeTokenRequest { token_id: "shop".into() }).await }).unwrap();
+    world.crash();
+    world.quiesce();
+    assert_eq!((world.drive(), world.htlcs()), (Some(Failed), 0));
+    let late = world.submit(world.request("later"), world.ours.node.gateways.now());
+    assert_eq!(late.refusal.unwrap().rule, "token-revoked");
 }
 
 #[test]
@@ -116,8 +135,9 @@ fn the_next_leader_repeats_a_budgets_refusal_whose_answer_was_lost() {
     world.order_payment();
     let rule_for = |world: &mut World, key, arrived, daily_limit_msat| {
         let (node, call) = (world.ours.node.clone(), Some(Call::SendKeysend(world.request(key))));
-        let charge = Some(v1::TokenCharge { token_id: "shop".into(), daily_limit_msat, amount_msat: AMOUNT_MSAT });
-        let request = v1::SubmitRequest { call, charge, arrived: Some(arrived), ..Default::default() };
+        let charge = Some(v1::TokenCharge { daily_limit_msat, amount_msat: AMOUNT_MSAT });
+        let request =
+            v1::SubmitRequest { call, charge, token_id: "shop".into(), arrived: Some(arrived), ..Default::default() };
         world.call(async move { node.submit(request).await }).unwrap().refusal.map(|refusal| refusal.rule)
     };
     let arrived = world.ours.node.gateways.now();
@@ -156,7 +176,8 @@ fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
             idempotency_key: "shared".into(),
             ..Default::default()
         })),
-        charge: Some(v1::TokenCharge { token_id: "shop".into(), daily_limit_msat: 1000, amount_msat: 11_000_000 }),
+        token_id: "shop".into(),
+        charge: Some(v1::TokenCharge { daily_limit_msat: 1000, amount_msat: 11_000_000 }),
         ..Default::default()
     };
     let withdraw = move || {
@@ -175,8 +196,7 @@ fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
 fn a_payment_cannot_take_the_key_of_a_waiting_withdrawal() {
     let mut world = World::with_payee();
     world.order_payment();
-    let request = v1::SendCoinsRequest { idempotency_key: "waits".into(), ..Default::default() };
-    WaitingWithdrawal { request, awaited: 0, amount_sat: 1 }.put(&world.ours.node.payments.accepted.kv);
+    world.keep_withdrawal("waits");
     let (answer, status) = world.keysend(world.request("waits"));
     assert_eq!((answer.err(), status), (Some(Error::misuse("idempotency_key", "was used for another request")), None));
     assert_eq!(world.keysend(world.request("another")).1, Some(Pending));
@@ -206,6 +226,13 @@ impl World {
         world
     }
 
+    fn keep_withdrawal(&self, key: &str) {
+        let kv = &self.ours.node.payments.accepted.kv;
+        let request = v1::SendCoinsRequest { idempotency_key: key.into(), ..Default::default() };
+        WaitingWithdrawal { request, awaited: 0, amount_sat: 1 }.put(kv);
+        Withdrawal { key: key.into(), ..Default::default() }.put(kv);
+    }
+
     fn order_payment(&self) {
         self.ours.keys.order(What::Payment(Ordered { payment_hash: hash().0.to_vec(), amount_msat: 9_000_000_000 }));
     }
@@ -231,7 +258,7 @@ impl World {
 
     fn submit(&mut self, request: v1::SendKeysendRequest, arrived: v1::Moment) -> v1::SubmitResponse {
         let (node, call) = (self.ours.node.clone(), Some(Call::SendKeysend(request)));
-        let request = v1::SubmitRequest { call, arrived: Some(arrived), ..Default::default() };
+        let request = v1::SubmitRequest { call, arrived: Some(arrived), token_id: "shop".into(), ..Default::default() };
         self.call(async move { node.submit(request).await }).unwrap()
     }
 

@@ -1,0 +1,91 @@
+//! Lists and ends the withdrawals that have waited for approval.
+//!
+//! Each ends once, under the commit queue's mutex. So one commit has its last state, its token's charge and, if it was
+//! sent, its transaction. A cancellation needs no turn: it also stops a withdrawal that the signers are signing.
+
+use holdfast_proto::{error::Error, node::v1};
+use tokio::task::block_in_place;
+
+use super::Onchain;
+use crate::calls::waiting::{State, WaitingWithdrawal, Withdrawal};
+
+impl Onchain {
+    pub async fn withdrawals(&self, only_open: bool) -> Result<Vec<v1::Withdrawal>, Error> {
+        let all = block_in_place(|| if only_open { Withdrawal::open(&self.kv) } else { Withdrawal::all(&self.kv) })?;
+        self.calls.committed().await?;
+        Ok(all.into_iter().map(Into::into).collect())
+    }
+
+    pub async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
+        self.calls.must_run()?;
+        let key = &request.idempotency_key;
+        self.change_withdrawal(key, |it| it.fail("cancelled", "the withdrawal was cancelled"))?;
+        let found = Withdrawal::get(&self.kv, key)?;
+        self.calls.committed().await?;
+        match found {
+            Some(it) if it.state == State::Failed => {
+                self.channels.restore.witnessed().await;
+                Ok(it.into())
+            }
+            Some(it) if it.state == State::Unknown => Err(it.error()),
+            Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has only just come: repeat the call")),
+            None if self.calls.reader().payment_key(key).await?.is_none() => {
+                Err(Error::NotFound("no withdrawal waits under this key: see `holdfast wallet withdrawals`".into()))
+            }
+            _ => Err(Error::refused("already-sent", "it is too late: repeat the request to see its transaction")),
+        }
+    }
+
+    /// Sends none of those that wait, because lost commits may have ended them. Needs the commit queue's mutex.
+    pub(crate) fn give_up_withdrawals(&self, open: Vec<Withdrawal>) {
+        let reason = "the database has lost commits that may have sent it: see `holdfast-signer journal`";
+        for it in open {
+            self.store_withdrawal(&Withdrawal { state: State::Unknown, reason: reason.into(), ..it });
+        }
+    }
+
+    /// The last check before a transaction is published. Needs the commit queue's mutex.
+    pub(super) fn mark_sent(&self, key: &str, token: Option<&str>, sent: &v1::SendCoinsResponse) -> Result<(), Error> {
+        self.gateways.must_not_be_revoked(token)?;
+        let Some(it) = Withdrawal::get(&self.kv, key)? else { return Ok(()) };
+        if !it.is_open() {
+            return Err(it.error());
+        }
+        let (txid, amount_sat, fee_sat) = (sent.txid.clone(), sent.amount_sat, sent.fee_sat);
+        self.store_withdrawal(&Withdrawal {
+            state: State::Sent,
+            reason: String::new(),
+            txid,
+            amount_sat,
+            fee_sat,
+            ..it
+        });
+        Ok(())
+    }
+
+    /// Does nothing unless a withdrawal waits under the key.
+    pub(super) fn change_withdrawal(&self, key: &str, change: impl FnOnce(&mut Withdrawal)) -> Result<(), Error> {
+        block_in_place(|| {
+            self.calls.queue().with_state(|| {
+                if let Some(mut it) = Withdrawal::get(&self.kv, key)?.filter(Withdrawal::is_open) {
+                    change(&mut it);
+                    self.store_withdrawal(&it);
+                }
+                Ok(())
+            })
+        })
+    }
+
+    fn store_withdrawal(&self, it: &Withdrawal) {
+        it.put(&self.kv);
+        if it.is_open() {
+            return;
+        }
+        tracing::info!(key = ?it.key, state = ?it.state, reason = it.reason, "a withdrawal has ended its wait");
+        WaitingWithdrawal::delete(&self.kv, &it.key);
+        let cost_sat = if it.state == State::Failed { 0 } else { it.amount_sat + it.fee_sat };
+        self.gateways.charge_withdrawal(it.token.as_deref(), &it.key, cost_sat);
+        // An older copy of the database would send it.
+        self.channels.restore.changed();
+    }
+}
