@@ -15,6 +15,7 @@
 //! - [`schemes`]: known ones; [`adversary`]: random ones; [`upgrade`]: with the records of an earlier version;
 //! - [`repeats`]: late HTLCs for a payment that the signer knows already;
 //! - [`bound`]: what the signers could not get back alone; [`cover`]: HTLCs that the bound has not counted;
+//! - [`room`]: honest work near the bound;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far.
@@ -36,6 +37,7 @@ mod payments;
 mod quorum;
 mod receipts;
 mod repeats;
+mod room;
 mod schemes;
 mod script;
 mod signers;

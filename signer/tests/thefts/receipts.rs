@@ -9,7 +9,11 @@ use bitcoin::{
 use holdfast_proto::{error::Error, signer::v1};
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
-use super::script::{Thief, hash_of, stopped_by};
+use super::{
+    bound::{bounded, often, set_bound},
+    script::{Thief, hash_of, stopped_by},
+    world::{THEIRS, World},
+};
 
 const AWAITED: (Option<u64>, bool) = (None, true);
 const NONE: (Option<u64>, bool) = (None, false);
@@ -84,4 +88,43 @@ fn he_pays_a_small_invoice_with_the_hash_of_a_large_one() {
     assert_eq!(receipt(&thief, 1), NONE);
     pay_us(&mut thief, of, 2, 5_000);
     stopped_by("invoice", invoice(&thief, 2, 100_000));
+}
+
+#[test]
+fn he_fetches_receipts_the_day_after_he_has_burnt_the_payments() {
+    burns_payments(false);
+}
+
+#[test]
+fn he_keeps_the_accounts_of_burnt_payments_open_until_the_next_day() {
+    burns_payments(true);
+}
+
+fn burns_payments(keeps_open: bool) {
+    const SAT: u64 = 900_000;
+    let receipted_sat = |world: &World| (2..6).map(|payment| world.receipt_sat(payment)).sum::<u64>();
+    let mut world = bounded();
+    set_bound(&mut world, 1_200_000);
+    let channels = [(); 4].map(|()| world.channel(0, SAT));
+    let (aside, kept) = (world.channel(0, 10_000), (3..6).filter(|_| keeps_open));
+    for payment in kept.clone() {
+        world.agree(aside, |terms| terms.incoming(payment, 1)).unwrap();
+    }
+    for (payment, of) in (2..).zip(channels) {
+        world.agree(of, often(50, |terms| terms.incoming(1, SAT / 50))).unwrap();
+        world.agree(of, often(50, |terms| terms.fails(1))).unwrap();
+        world.agree(of, |terms| terms.incoming(payment, SAT)).unwrap();
+        world.agree(of, |terms| terms.claimed(payment)).unwrap();
+    }
+    assert_eq!(receipted_sat(&world), 0);
+    for of in &channels[1..] {
+        world.publish(*of, THEIRS, 1).unwrap();
+    }
+    world.ignore_alarms(10);
+    world.move_clock(24);
+    world.ignore_alarms(1);
+    for payment in kept {
+        world.agree(aside, |terms| terms.fails(payment)).unwrap();
+    }
+    assert_eq!(receipted_sat(&world), SAT, "only the open channel still has its payment");
 }

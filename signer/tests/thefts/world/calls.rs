@@ -107,6 +107,12 @@ impl World {
         ask!(self, sign_invoice, v1::SignInvoiceRequest { term: 1, invoice }).map(drop)
     }
 
+    /// The amount on the signer's receipt for a payment to us. 0 if it gives none.
+    pub fn receipt_sat(&self, payment: u8) -> u64 {
+        let request = v1::SignReceiptsRequest { term: 1, payment_hashes: vec![hash_of(payment)] };
+        ask!(self, sign_receipts, request).unwrap().receipts.first().map_or(0, |receipt| receipt.amount_msat / 1000)
+    }
+
     fn signed(&self, what: Ordered) -> v1::SignedOrder {
         self.signed_terms(v1::Order { what: Some(what), ..Default::default() })
     }

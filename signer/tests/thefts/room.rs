@@ -1,0 +1,236 @@
+//! No thefts: the replica is honest, and the signer signs all that it has agreed to and all that peers can force.
+
+use holdfast_proto::signer::v1;
+
+use super::{
+    bound::{BOUND, BTC, bounded, may_forward, often, replica, set_bound, sign_funding, unfunded, used_sat, watch},
+    channel::{Channel, Terms},
+    script::{hash_of, stopped_by},
+    world::{OURS, THEIRS, World},
+};
+
+#[test]
+fn held_forwards_leave_room_for_our_own_payments() {
+    let mut world = bounded();
+    watch(&world, 0, 3);
+    let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, BTC));
+    world.agree(payer, |terms| terms.incoming(1, 15_000_000)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, 15_000_000)).unwrap();
+    for (payment, sat) in (2..).zip([2_000_000, 1_000_000, 500_000, 250_000, 100_000, 50_000, 20_000, 10_000]) {
+        world.agree(payer, |terms| terms.incoming(payment, sat)).unwrap();
+        if may_forward(&world, [payer, payee], payment, sat) {
+            world.agree(payee, |terms| terms.outgoing(payment, sat)).unwrap();
+        }
+    }
+    for payment in 20..25 {
+        world.order_payment(payment, 100_000).unwrap();
+        world.approve(payment, 100_000, None).unwrap();
+    }
+}
+
+/// The reserve is the smallest with which the signer agrees to the forward, and then shrinks by a fifth.
+#[test]
+fn an_agreed_forward_leaves_a_margin_in_the_reserve() {
+    let mut world = bounded();
+    let (payer, payee) = (world.channel(0, BTC), world.channel(2 * BTC, 0));
+    world.agree(payer, |terms| terms.incoming(1, BTC)).unwrap();
+    let is_enough = |sat: &u64| {
+        watch(&world, *sat, 3);
+        may_forward(&world, [payer, payee], 1, BTC)
+    };
+    let least_sat = (0..2_000_000).step_by(50_000).find(is_enough).unwrap();
+    world.order_payment(2, 100_000).unwrap();
+    world.approve(2, 100_000, None).unwrap();
+    watch(&world, least_sat * 4 / 5, 3);
+    world.agree(payee, |terms| terms.outgoing(1, BTC).outgoing(2, 100_000)).unwrap();
+}
+
+#[test]
+fn channels_that_confirm_take_no_room_from_a_forward() {
+    const SAT: u64 = BOUND / 100 * 66;
+    let mut world = bounded();
+    let (payer, payee) = (world.channel(0, BTC), unfunded(&mut world, BTC));
+    let loss = world.status().loss.unwrap();
+    world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
+    assert!(may_forward(&world, [payer, payee], 1, SAT));
+    for _ in 0..loss.channel_room_sat() / loss.channel_sat {
+        world.channel(BTC / 100, BTC / 100);
+    }
+    world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
+    assert!(used_sat(&world) > BOUND / 100 * 75, "the channels count");
+}
+
+/// The operator sets a bound that the node exceeds already.
+#[test]
+fn payments_in_flight_end_and_peers_meet_no_refusal_beyond_the_bound() {
+    let mut world = World::new(None);
+    let (payer, payee, third) = (world.channel(0, BTC), world.open(true, true, BTC, 0), world.channel(0, BTC));
+    world.agree(payer, |terms| terms.incoming(1, BOUND).incoming(2, BOUND)).unwrap();
+    world.update(payee, THEIRS, |terms| terms.outgoing(1, BOUND)).unwrap();
+    set_bound(&mut world, 100_000);
+    assert!(used_sat(&world) > BOUND && !may_forward(&world, [payer, payee], 2, BOUND));
+    world.update(payee, OURS, |terms| terms.outgoing(1, BOUND)).unwrap();
+    world.agree(third, often(50, |terms| terms.incoming(1, BOUND / 50).feerate(62_500))).unwrap();
+    // But those cannot replace the cover.
+    stopped_by("payment-covered", world.agree(payer, |terms| terms.fails(1)));
+    [payee, payer].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
+    world.agree(third, often(50, |terms| terms.fails(1))).unwrap();
+    world.agree(payee, often(50, |terms| terms.incoming(3, 20_000).feerate(25_000))).unwrap();
+    world.agree(payee, often(50, |terms| terms.claimed(3))).unwrap();
+    assert_eq!(world.status().loss.unwrap().lost_today_sat, 0);
+    stopped_by("loss-bound", world.spend_coin(0, 0));
+    world.close(payee, BTC - BOUND + 50 * 20_000, 10_000).unwrap();
+}
+
+/// The node has no bound, and the peer's channel no anchors.
+#[test]
+fn a_peer_lowers_its_rate_during_all_forwards_that_the_signer_has_agreed_to() {
+    let mut world = World::new(Some(1_000_000));
+    watch(&world, BTC, 3);
+    let (payer, payee) = (world.open(false, false, 0, BTC), world.channel(BTC, 0));
+    for payment in 1..=5 {
+        world.agree(payer, |terms| terms.feerate(2_500).incoming(payment, 300_000)).unwrap();
+        assert_eq!(may_forward(&world, [payer, payee], payment, 300_000), payment <= 2);
+        world.agree(payee, often((payment <= 2).into(), |terms| terms.outgoing(payment, 300_000))).unwrap();
+    }
+    world.agree(payer, |terms| terms.feerate(253)).unwrap();
+}
+
+/// The operator has allowed the peer 80 HTLCs, and the bound is used up.
+#[test]
+fn a_peer_fills_all_slots_that_it_was_given() {
+    let (mut world, mut keys_id) = (bounded(), [1; 32]);
+    keys_id[16..24].copy_from_slice(b"htlcs=\0\x50");
+    let of = world.register(Channel::new(&world.keys, keys_id, true, true, BTC, 0)).unwrap();
+    world.agree(of, |terms| terms).unwrap();
+    world.order_channel(BTC).unwrap();
+    sign_funding(&world, of).unwrap();
+    world.fund(of);
+    world.agree(of, |terms| terms.gives(100_000)).unwrap();
+    set_bound(&mut world, 100_000);
+    assert_eq!(world.status().loss.unwrap().at_risk_sat, 285_100 + 30 * 4_300);
+    world.agree(of, often(80, |terms| terms.incoming(1, 100))).unwrap();
+    stopped_by("loss-bound", world.agree(of, |terms| terms.incoming(1, 100)));
+}
+
+/// The next peer is slow, and the reserve is empty.
+#[test]
+fn the_signer_signs_all_forwards_that_it_has_agreed_to() {
+    const SAT: u64 = BOUND / 5;
+    let mut world = bounded();
+    watch(&world, 0, 3);
+    let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
+    world.agree(payer, |terms| (1..=10).fold(terms, |terms, payment| terms.incoming(payment, SAT))).unwrap();
+    let agreed: Vec<u8> = (1..=10).filter(|payment| may_forward(&world, [payer, payee], *payment, SAT)).collect();
+    assert_eq!(agreed, [1, 2, 3]);
+    world.move_clock(48);
+    assert!(!may_forward(&world, [payer, payee], 4, SAT), "a slow peer keeps its room");
+    world.agree(payee, |terms| agreed.iter().fold(terms, |terms, payment| terms.outgoing(*payment, SAT))).unwrap();
+    [payee, payer].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
+    assert!(may_forward(&world, [payer, payee], 4, SAT));
+}
+
+#[test]
+fn a_payment_that_outlasts_its_order_takes_only_its_fees_of_the_bound() {
+    let mut world = bounded();
+    let of = world.channel(2 * BTC, BTC);
+    let idle_sat = used_sat(&world);
+    world.order_payment(1, BTC).unwrap();
+    world.agree(of, |terms| terms.outgoing(1, BTC)).unwrap();
+    for _ in 0..4 {
+        world.wait(1);
+        assert_eq!((idle_sat, used_sat(&world) - idle_sat), (285_100, 44_700));
+        world.move_clock(24);
+    }
+    world.agree(of, |terms| terms.claimed(1)).unwrap();
+    assert_eq!(used_sat(&world), idle_sat);
+}
+
+#[test]
+fn one_commitment_settles_an_htlc_and_adds_an_equal_one() {
+    let mut world = World::new(Some(0));
+    let (payer, payee) = (world.channel(0, 4 * BTC), world.channel(4 * BTC, 0));
+    world.agree(payer, often(2, |terms| terms.incoming(1, BTC))).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, BTC)).unwrap();
+    world.agree(payee, |terms| terms.claimed(1).outgoing(1, BTC)).unwrap();
+    stopped_by("payment-covered", world.agree(payee, |terms| terms.claimed(1).outgoing(1, BTC)));
+    world.agree(payer, |terms| terms.claimed(1).incoming(1, BTC)).unwrap();
+    world.agree(payee, |terms| terms.claimed(1).outgoing(1, BTC)).unwrap();
+    [payee, payer, payer].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
+}
+
+/// Preimages and balances are the same whichever way round the parts end.
+#[test]
+fn parts_of_two_payments_end_both_ways_in_one_commitment() {
+    let [fails, claimed] = [Terms::fails, Terms::claimed];
+    for [first, second] in [[fails, claimed], [claimed, fails]] {
+        let mut world = World::new(Some(0));
+        let [one, other, payee] = [(); 3].map(|()| world.channel(BTC, BTC));
+        for (payer, payment) in [(one, 1), (other, 2)] {
+            world.agree(payer, |terms| terms.incoming(payment, 10_000).incoming(payment, 90_000)).unwrap();
+            world.agree(payee, |terms| terms.outgoing(payment, 10_000).outgoing(payment, 90_000)).unwrap();
+        }
+        world.agree(payee, |terms| first(second(second(first(terms, 1), 1), 2), 2)).unwrap();
+        world.agree(one, |terms| second(first(terms, 1), 1)).unwrap();
+        world.agree(other, |terms| first(second(terms, 2), 2)).unwrap();
+    }
+}
+
+/// A stranger sends many HTLCs with the hash of a forward that has settled.
+#[test]
+fn many_htlcs_fail_although_their_preimage_is_known() {
+    for (settled, step) in [(0, 7_919), (2, 7_919), (8, 0)] {
+        let mut world = World::new(Some(0));
+        let of = world.channel(BTC, BTC);
+        let parts = |terms: Terms| (0..20).fold(terms, |terms, i: u64| terms.incoming(1, 999 + i * i * step));
+        world.agree(of, parts).unwrap();
+        world.agree(of, |terms| terms.claimed(1)).unwrap();
+        let (claim, fail) = (often(settled, |terms| terms.claimed(1)), often(19 - settled, |terms| terms.fails(1)));
+        world.agree(of, |terms| fail(claim(terms))).unwrap();
+    }
+}
+
+/// A signer that hung decides what another one has answered long ago.
+#[test]
+fn a_refusal_that_came_second_pages_nobody() {
+    let mut world = World::new(Some(0));
+    let of = world.channel(2 * BTC, 0);
+    let what = v1::approve_request::What::Payment(v1::Payment { payment_hash: hash_of(1), amount_msat: BTC * 1000 });
+    let order = Some(world.signed_payment(1, BTC));
+    let approval = v1::ApproveRequest { term: 1, order, what: Some(what), ..Default::default() };
+    world.signer().approve(&replica(), approval.clone()).unwrap();
+    world.agree(of, |terms| terms.outgoing(1, BTC)).unwrap();
+    world.agree(of, |terms| terms.claimed(1)).unwrap();
+
+    let (signer, open) = (world.signer(), &world.channels[of]);
+    let terms = |number: usize| &open.signed[0][number].terms;
+    stopped_by("payment-covered", signer.approve(&replica(), approval).map(drop));
+    let signed = signer.sign_counterparty_commitment(&replica(), open.channel.signing(1, terms(1)));
+    stopped_by("commitment-number", signed.map(drop));
+    let calls = [
+        v1::step::Call::ValidateHolderCommitment(open.channel.validating(1, terms(1))),
+        v1::step::Call::SignCounterpartyCommitment(open.channel.signing(2, terms(2))),
+    ];
+    let steps = calls.map(|call| v1::Step { call: Some(call) }).into();
+    signer.advance(&replica(), v1::AdvanceRequest { term: 1, steps, ..Default::default() }).unwrap();
+    assert_eq!(world.status().refusals.values().sum::<u64>(), 0);
+
+    // None of these can have been answered before.
+    let mut other_point = open.channel.signing(2, terms(0));
+    other_point.commitment.as_mut().unwrap().number = 0;
+    for request in [open.channel.signing(9, terms(2)), open.channel.signing(1, terms(2)), other_point] {
+        signer.sign_counterparty_commitment(&replica(), request).unwrap_err();
+    }
+    let mut forged = open.channel.validating(1, terms(1));
+    forged.commitment.as_mut().unwrap().to_broadcaster_sat -= 1;
+    signer.validate_holder_commitment(&replica(), forged).unwrap_err();
+    assert_eq!(world.status().refusals.values().sum::<u64>(), 4);
+
+    // Nor can these, although their points and signatures are right, and the records have forgotten their numbers.
+    signer.sign_counterparty_commitment(&replica(), open.channel.signing(0, terms(2))).unwrap_err();
+    let call = Some(v1::step::Call::ValidateHolderCommitment(open.channel.validating(1, terms(2))));
+    signer
+        .advance(&replica(), v1::AdvanceRequest { term: 1, steps: vec![v1::Step { call }], ..Default::default() })
+        .unwrap();
+    assert_eq!(world.status().refusals.values().sum::<u64>(), 6);
+}
