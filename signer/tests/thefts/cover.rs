@@ -44,6 +44,19 @@ fn he_settles_the_cover_in_a_channel_that_the_bound_has_no_room_for() {
     }
 }
 
+/// The new HTLC would be a stray, which he could then fail for free.
+#[test]
+fn he_swaps_the_cover_for_an_htlc_that_the_bound_has_no_room_for() {
+    for side in [OURS, THEIRS] {
+        let mut world = bounded();
+        let [payer, _] = forward(&mut world);
+        world.agree(payer, |terms| terms.fails(1).incoming(1, BTC).until(IN + 201)).unwrap();
+        world.open(false, false, 0, BTC);
+        let swapped = world.commit(payer, side, |terms| terms.fails(1).incoming(1, BTC).until(IN + 202));
+        stopped_by("payment-covered", swapped);
+    }
+}
+
 #[test]
 fn he_drains_the_reserve_with_htlcs_that_have_the_hash_of_a_forward() {
     let mut world = bounded();

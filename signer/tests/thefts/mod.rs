@@ -15,7 +15,7 @@
 //! - [`schemes`]: known ones; [`adversary`]: random ones; [`upgrade`]: with the records of an earlier version;
 //! - [`repeats`]: late HTLCs for a payment that the signer knows already;
 //! - [`bound`]: what the signers could not get back alone; [`cover`]: HTLCs that the bound has not counted;
-//! - [`room`]: honest work near the bound;
+//! - [`room`]: honest work near the bound; [`waits`]: when a channel waits all the same;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far.
@@ -45,6 +45,7 @@ mod states;
 mod treasury;
 mod uncounted;
 mod upgrade;
+mod waits;
 mod wallet;
 mod world;
 

@@ -10,9 +10,9 @@ use holdfast_proto::{error::Error, signer::v1};
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
 use super::{
-    bound::{bounded, often, set_bound},
-    script::{Thief, hash_of, stopped_by},
-    world::{THEIRS, World},
+    bound::{BTC, bounded, often, set_bound, used_sat},
+    script::{IN, Thief, hash_of, stopped_by},
+    world::{Claims, Peers, Spender, THEIRS, World},
 };
 
 const AWAITED: (Option<u64>, bool) = (None, true);
@@ -127,4 +127,46 @@ fn burns_payments(keeps_open: bool) {
         world.agree(aside, |terms| terms.fails(payment)).unwrap();
     }
     assert_eq!(receipted_sat(&world), SAT, "only the open channel still has its payment");
+}
+
+/// At the defended rate, the fees take most of each part.
+#[test]
+fn he_pays_in_small_parts_that_the_watchtower_claims_on_the_chain() {
+    let mut world = bounded();
+    set_bound(&mut world, 700_000);
+    let of = world.channel(0, BTC);
+    world.agree(of, often(10, |terms| terms.incoming(1, 20_000).incoming(2, 20_000))).unwrap();
+    world.agree(of, |terms| terms.proving(1).proving(2)).unwrap();
+    world.publish(of, THEIRS, 2).unwrap();
+    world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
+    assert!(world.unspent_htlcs(of).is_empty());
+    for _ in 0..2 {
+        assert_eq!(world.receipt_sat(1) + world.receipt_sat(2), 200_000, "the bound has room for the claims of one");
+        world.move_clock(24);
+        world.ignore_alarms(1);
+    }
+}
+
+#[test]
+fn he_claims_a_payment_on_the_day_after_a_close_that_exceeded_the_bound() {
+    for (bound_sat, receipt_sat) in [(200_000, 0), (700_000, 300_000)] {
+        let mut world = bounded();
+        set_bound(&mut world, bound_sat);
+        let of = world.channel(0, BTC);
+        world.agree(of, |terms| terms.incoming(1, 300_000).incoming(2, 400)).unwrap();
+        world.publish(of, THEIRS, 1).unwrap();
+        let htlc = world.unspent_htlcs(of).into_iter().max_by_key(|htlc| htlc.amount_msat).unwrap();
+        world.spend_htlc(of, &htlc, Spender::Node).unwrap();
+        // The last of these blocks makes the claim final, and each is the first of its day.
+        for _ in 0..5 {
+            world.move_clock(24);
+            world.ignore_alarms(1);
+        }
+        assert_eq!(world.receipt_sat(1), receipt_sat);
+        world.move_clock(24);
+        world.ignore_alarms(IN + 7 - world.height());
+        world.move_clock(24);
+        world.ignore_alarms(1);
+        assert_eq!((world.receipt_sat(1), used_sat(&world)), (receipt_sat, 0));
+    }
 }

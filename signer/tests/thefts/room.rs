@@ -5,7 +5,7 @@ use holdfast_proto::signer::v1;
 use super::{
     bound::{BOUND, BTC, bounded, may_forward, often, replica, set_bound, sign_funding, unfunded, used_sat, watch},
     channel::{Channel, Terms},
-    script::{hash_of, stopped_by},
+    script::{IN, hash_of, stopped_by},
     world::{OURS, THEIRS, World},
 };
 
@@ -233,4 +233,51 @@ fn a_refusal_that_came_second_pages_nobody() {
         .advance(&replica(), v1::AdvanceRequest { term: 1, steps: vec![v1::Step { call }], ..Default::default() })
         .unwrap();
     assert_eq!(world.status().refusals.values().sum::<u64>(), 6);
+}
+
+/// They would count as cover, with their fees and their share of the reserve.
+#[test]
+fn htlcs_with_the_hash_of_a_held_forward_take_no_room_from_an_agreed_one() {
+    for (reserve_sat, sat, strangers, htlcs) in [(0, 12_500_000, 3, 50), (2_000_000, BTC, 1, 27)] {
+        let mut world = bounded();
+        watch(&world, reserve_sat, 3);
+        let [payer, holder, payee] = [(); 3].map(|()| world.channel(2 * BTC, 2 * BTC));
+        let strangers: Vec<_> = (0..strangers).map(|_| world.channel(0, BTC)).collect();
+        world.agree(payer, |terms| terms.incoming(1, 3_000_000).incoming(2, sat)).unwrap();
+        world.agree(holder, |terms| terms.outgoing(1, 3_000_000)).unwrap();
+        assert!(may_forward(&world, [payer, payee], 2, sat));
+        for of in &strangers {
+            world.agree(*of, often(htlcs, |terms| terms.incoming(1, 41_000).until(IN + 1))).unwrap();
+        }
+        world.agree(payee, |terms| terms.outgoing(2, sat)).unwrap();
+        for of in strangers {
+            world.agree(of, often(htlcs, |terms| terms.fails(1))).unwrap();
+        }
+    }
+}
+
+/// Five channels whose peers hold a revoked commitment that is not worth a penalty, and offer us all their money.
+pub fn risky_deposits(world: &mut World) -> [(usize, u8); 5] {
+    [11, 12, 13, 14, 15].map(|payment| {
+        let of = world.channel(0, 1_500_000);
+        world.update(of, THEIRS, often(50, |terms| terms.incoming(9, 18_000).feerate(62_500))).unwrap();
+        world.update(of, THEIRS, often(50, |terms| terms.fails(9).feerate(253))).unwrap();
+        world.agree(of, |terms| terms.incoming(payment, 1_500_000)).unwrap();
+        (of, payment)
+    })
+}
+
+#[test]
+fn a_forward_leaves_room_for_the_payments_that_we_are_about_to_claim() {
+    let mut world = bounded();
+    watch(&world, 0, 3);
+    let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
+    let deposits = risky_deposits(&mut world);
+    world.agree(payer, |terms| terms.incoming(1, 15_000_000).incoming(2, 9_000_000)).unwrap();
+    assert!(!may_forward(&world, [payer, payee], 1, 15_000_000));
+    assert!(may_forward(&world, [payer, payee], 2, 9_000_000));
+    for (of, payment) in deposits {
+        world.agree(of, |terms| terms.claimed(payment)).unwrap();
+    }
+    world.agree(payee, |terms| terms.outgoing(2, 9_000_000)).unwrap();
 }

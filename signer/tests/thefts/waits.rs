@@ -1,0 +1,121 @@
+//! No thefts: the bound fills after the signer has agreed to a forward, and an honest node's channel waits.
+
+use super::{
+    bound::{BTC, bounded, may_forward, often, watch},
+    channel::Terms,
+    room::risky_deposits,
+    script::stopped_by,
+    world::{OURS, World},
+};
+
+const PAYER: usize = 0;
+const PAYEE: usize = 1;
+/// Without a reserve, the signer agrees to one such forward at a time.
+const SAT: u64 = 15_000_000;
+/// The highest rate that the node uses, in satoshi per 1000 weight units.
+const SPIKE: u32 = 250_000;
+
+#[test]
+fn a_channel_waits_after_the_reserve_has_shrunk() {
+    let cause = |world: &mut World| {
+        watch(world, BTC, 3);
+        agree_to_forward(world, 1, BTC);
+        watch(world, 0, 3);
+    };
+    waits(cause, |terms| terms.outgoing(1, BTC));
+}
+
+#[test]
+fn a_channel_waits_after_a_restarted_signer_has_given_its_room_away() {
+    let cause = |world: &mut World| {
+        agree_to_forward(world, 1, SAT);
+        world.restart();
+        hold_forward(world);
+    };
+    waits(cause, |terms| terms.outgoing(1, SAT));
+}
+
+#[test]
+fn a_channel_waits_after_risky_deposits_have_overtaken_its_forward() {
+    let cause = |world: &mut World| {
+        agree_to_forward(world, 1, SAT);
+        for (of, payment) in risky_deposits(world) {
+            world.agree(of, |terms| terms.claimed(payment)).unwrap();
+        }
+    };
+    waits(cause, |terms| terms.outgoing(1, SAT));
+}
+
+#[test]
+fn a_channel_waits_in_a_fee_spike() {
+    let cause = |world: &mut World| {
+        world.agree(PAYEE, fill_slots).unwrap();
+        spike(world);
+    };
+    waits(cause, |terms| terms.feerate(SPIKE));
+}
+
+#[test]
+fn a_channel_waits_while_its_rate_lags_behind_a_falling_market() {
+    let cause = |world: &mut World| {
+        spike(world);
+        world.agree(PAYEE, |terms| terms.feerate(SPIKE)).unwrap();
+        watch(world, 0, 3);
+    };
+    waits(cause, fill_slots);
+}
+
+/// After `cause`, the signer refuses `change` in the payee's channel. That raises the alert, costs nothing and holds no
+/// other channel. Each remedy of docs/how-to/limits.md ends it.
+fn waits(cause: impl Fn(&mut World), change: impl Fn(Terms) -> Terms) {
+    for has_pass in [true, false] {
+        let mut world = bounded();
+        watch(&world, 0, 3);
+        assert_eq!([world.channel(0, 2 * BTC), own_channel(&mut world)], [PAYER, PAYEE]);
+        cause(&mut world);
+        let (loss, refused) = (world.status().loss, world.agree(PAYEE, &change));
+        stopped_by("loss-bound", refused.clone());
+        assert_eq!((world.status().refusals["loss-bound"], world.status().loss), (1, loss));
+        world.agree(PAYER, |terms| terms.incoming(3, 100_000)).unwrap();
+        world.agree(PAYER, |terms| terms.claimed(3)).unwrap();
+        match has_pass {
+            true => world.pass("loss-bound", refused),
+            false => watch(&world, BTC, 3),
+        }
+        world.agree(PAYEE, &change).unwrap();
+        // A force-close needs no room.
+        watch(&world, 0, 3);
+        world.publish(PAYEE, OURS, world.channels[PAYEE].signed[OURS as usize].len() - 1).unwrap();
+    }
+}
+
+fn own_channel(world: &mut World) -> usize {
+    let of = world.open(true, true, 2 * BTC, 0);
+    world.agree(of, |terms| terms.gives(50_000)).unwrap();
+    of
+}
+
+fn agree_to_forward(world: &mut World, payment: u8, sat: u64) {
+    world.agree(PAYER, |terms| terms.incoming(payment, sat)).unwrap();
+    assert!(may_forward(world, [PAYER, PAYEE], payment, sat));
+}
+
+fn hold_forward(world: &mut World) {
+    let holder = world.channel(BTC, 0);
+    agree_to_forward(world, 2, SAT);
+    world.agree(holder, |terms| terms.outgoing(2, SAT)).unwrap();
+}
+
+fn fill_slots(terms: Terms) -> Terms {
+    often(50, |terms| terms.incoming(9, 400))(terms)
+}
+
+/// Two full channels of ours follow the market while a large forward is pending.
+fn spike(world: &mut World) {
+    hold_forward(world);
+    watch(world, 0, 1000);
+    for _ in 0..2 {
+        let of = own_channel(world);
+        world.agree(of, |terms| fill_slots(terms).feerate(SPIKE)).unwrap();
+    }
+}
