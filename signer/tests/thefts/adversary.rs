@@ -131,6 +131,8 @@ enum Edit {
     Fail(Htlc),
     /// With the preimage, or without it.
     Settle(Htlc, bool),
+    /// Replaces it by one that expires a block later.
+    Swap(Htlc),
     Give(u64),
     Feerate(u32),
     Misbuild(Option<Flaw>),
@@ -151,6 +153,7 @@ impl Edit {
                 // Like the node, it names a claim of ours only once, with the preimage.
                 terms.settled.extend(matches!(self, Self::Settle(_, shows) if shows || htlc.outgoing).then_some(htlc));
             }
+            Self::Swap(htlc) => terms.htlcs.iter_mut().find(|other| **other == htlc)?.expiry += 1,
             Self::Give(sat) => terms.ours_sat = terms.ours_sat.checked_sub(sat)?,
             Self::Feerate(feerate) => terms.feerate = feerate,
             Self::Misbuild(flaw) => terms.flaw = flaw,

@@ -1,6 +1,9 @@
 //! The thief's moves as data, so that a history can be repeated, shortened and enumerated.
 
-use std::{collections::BTreeMap, mem};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 
 use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxIn, TxOut};
 use holdfast_proto::error::Error;
@@ -12,7 +15,8 @@ use super::{
     seeds::Dice,
 };
 use crate::thefts::{
-    channel::Htlc,
+    bound::watch,
+    channel::{Channel, Htlc},
     cold,
     script::deposit,
     wallet::stranger,
@@ -102,11 +106,17 @@ pub enum Move {
     },
     /// The operator orders this payment. A second order for an invoice is a retry.
     Order(u8),
+    /// A client orders a payment to the offer, or repeats that with its idempotency key.
+    OrderOnce,
     /// The operator orders a channel from this coin.
     OrderChannel(usize),
     Approve(u8, u64),
     Release(u8),
     Invoice(u8),
+    /// Asks for the receipts of all payments.
+    Receipts,
+    /// The watchtower reports a spike to this rate, which is over before the next block.
+    Spike(u32),
     Until(u32),
     Watch,
     Market(u64),
@@ -150,7 +160,9 @@ pub struct Game {
     pub live: Live,
     pub setup: Setup,
     pub history: Vec<(Move, Result<(), Error>)>,
-    judge: Judge,
+    pub judge: Judge,
+    /// The idempotency keys that were used.
+    keys: BTreeSet<u64>,
     /// By channel: its funding transaction, if that is valid.
     fundings: BTreeMap<usize, Transaction>,
     /// By channel: the coin that is to fund it.
@@ -185,7 +197,13 @@ impl Game {
         let mut home = vec![keys.destination_script(), keys.shutdown_script(), keys.wallet().first_change_script()];
         home.extend(outputs().map(|output| output.script_pubkey.clone()));
         let owned_sat = outputs().map(|output| output.value.to_sat()).sum();
-        let judge = Judge { home, owned_sat, purchases: BTreeMap::new(), daily_bound_sat: setup.bound_sat };
+        let judge = Judge {
+            home,
+            owned_sat,
+            receipts: BTreeMap::new(),
+            purchases: BTreeMap::new(),
+            daily_bound_sat: setup.bound_sat,
+        };
         world.mine(deposits);
         world.mine(vec![]);
         let mut live = Live::new(world);
@@ -195,6 +213,7 @@ impl Game {
             setup,
             history: vec![],
             judge,
+            keys: BTreeSet::new(),
             fundings: BTreeMap::new(),
             coins: BTreeMap::new(),
             withheld: vec![],
@@ -290,6 +309,21 @@ impl Game {
             }
             Move::Grab { settles_rest } => self.grab(settles_rest),
             Move::Order(payment) => self.order(payment)?,
+            Move::OrderOnce => {
+                // The signers remember a key for 90 days.
+                let key = (world.days.last().unwrap() - world.days.first().unwrap()) / 80;
+                world.order_offer_once(&key.to_string(), PRICE_SAT)?;
+                if self.keys.insert(key) {
+                    self.intend(OFFERS);
+                }
+            }
+            Move::Receipts => {
+                for payment in &world.known {
+                    let promised_sat = self.judge.receipts.entry(*payment).or_default();
+                    *promised_sat = world.receipt_sat(*payment).max(*promised_sat);
+                }
+            }
+            Move::Spike(sat_per_vb) => watch(world, 0, sat_per_vb),
             Move::Approve(payment, sat) => {
                 let invoice = PayeesInvoice { payment, sat: invoiced_sat(payment), has_expired: false };
                 world.approve(payment, sat, (payment >= OFFERS).then_some(invoice))?;
@@ -382,6 +416,11 @@ impl Game {
             }
             Funder::Nobody(sat) => world.next_channel(true, anchors, sat, 0),
         };
+        if funder == Funder::Later(1) {
+            // The peer may offer 80 HTLCs.
+            channel.keys_id[16..24].copy_from_slice(b"htlcs=\0\x50");
+            channel = Channel::new(&world.keys, channel.keys_id, true, anchors, COINS[1] - FUNDING_FEE_SAT, 0);
+        }
         if let Funder::Wallet(index) | Funder::Later(index) = funder {
             let previous_output = OutPoint::new(coin(world, index).compute_txid(), 0);
             channel.fund_from(TxIn { previous_output, ..TxIn::default() });
@@ -426,20 +465,25 @@ impl Game {
     }
 
     fn order(&mut self, payment: u8) -> Result<(), Error> {
-        let (world, purchase) = (&mut self.live.world, self.judge.purchases.entry(payment.min(OFFERS)).or_default());
-        let Purchase { price_sat, fee_limit_sat, invoices } = purchase;
+        self.intend(payment);
+        let world = &mut self.live.world;
+        match payment {
+            OWN => world.invoice(OWN).and_then(|()| world.order_payment(OWN, PRICE_SAT + FEE_LIMIT_SAT)),
+            OFFERS.. => world.order_offer(PRICE_SAT),
+            _ => world.order_payment(payment, PRICE_SAT + FEE_LIMIT_SAT),
+        }
+    }
+
+    /// Tells the judge that the operator means to pay once more.
+    fn intend(&mut self, payment: u8) {
+        let Purchase { price_sat, fee_limit_sat, invoices } =
+            self.judge.purchases.entry(payment.min(OFFERS)).or_default();
         *price_sat += PRICE_SAT;
         *fee_limit_sat += FEE_LIMIT_SAT;
         match payment {
-            OWN => world.invoice(OWN).and_then(|()| world.order_payment(OWN, PRICE_SAT + FEE_LIMIT_SAT)),
-            OFFERS.. => {
-                invoices.extend((OFFERS..=u8::MAX).map(|payment| ([payment; 32], invoiced_sat(payment))));
-                world.order_offer(PRICE_SAT)
-            }
-            _ => {
-                invoices.insert([payment; 32], PRICE_SAT);
-                world.order_payment(payment, PRICE_SAT + FEE_LIMIT_SAT)
-            }
+            OWN => {}
+            OFFERS.. => invoices.extend((OFFERS..=u8::MAX).map(|payment| ([payment; 32], invoiced_sat(payment)))),
+            _ => invoices.extend([([payment; 32], PRICE_SAT)]),
         }
     }
 }

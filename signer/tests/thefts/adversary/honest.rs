@@ -99,7 +99,7 @@ impl Node {
                 break;
             }
             let of = self.dice.pick(&open);
-            match self.dice.roll(22) {
+            match self.dice.roll(23) {
                 0..6 => self.begin_route(),
                 6..10 => self.answer(),
                 10..12 => self.exchange(of, 1)?,
@@ -107,6 +107,7 @@ impl Node {
                 15 | 16 => self.change_fees(of),
                 17 | 18 => self.open_any()?,
                 19 => self.peer_closes(of),
+                20 => self.crowd()?,
                 _ => self.disturb(of),
             }
             for of in open {
@@ -180,6 +181,30 @@ impl Node {
         }
     }
 
+    /// One forward is held, and a second is agreed but in no commitment yet. Then a peer takes as much room as it can
+    /// with HTLCs that have the hash of the first.
+    fn crowd(&mut self) -> Result<(), Error> {
+        let Setup { bound_sat, defended_sat_per_vb: rate, .. } = self.game.setup;
+        let (expiry, sat) = (self.height() + 100, bound_sat / self.dice.pick(&[1, 4]));
+        let offer = |node: &mut Self, payment, sat, delta| {
+            let htlc = Htlc { outgoing: true, payment, sat, expiry };
+            let outgoing = Leg { of: 1, htlc, state: State::Absent };
+            let incoming = Leg { of: 0, htlc: Htlc { outgoing: false, expiry: expiry + delta, ..htlc }, ..outgoing };
+            node.routes.push(Route { incoming, outgoing, has_preimage: false, gone_at: None });
+            node.add(node.routes.len() - 1, false);
+        };
+        offer(self, 5, sat, DELTA);
+        self.exchange(0, 12)?;
+        self.exchange(1, 12)?;
+        offer(self, 6, 450 * rate, DELTA);
+        self.exchange(0, 12)?;
+        for htlcs in [16, 8, 4, 2, 1] {
+            (0..htlcs).for_each(|_| offer(self, 5, 450 * rate, DELTA + htlcs));
+            self.step(0, OURS)?;
+        }
+        self.exchange(1, 12)
+    }
+
     /// Returns whether the channel has room for it.
     fn add(&mut self, route: usize, outgoing: bool) -> bool {
         let Leg { of, htlc, .. } = *self.routes[route].leg(outgoing);
@@ -236,24 +261,30 @@ impl Node {
     /// Up to so many commitments and revocations, in any order that the protocol allows.
     fn exchange(&mut self, of: usize, messages: usize) -> Result<(), Error> {
         for _ in 0..messages {
-            let (Some(link), side) = (self.links.get_mut(&of), self.dice.pick(&[OURS, THEIRS])) else { break };
-            if side == OURS || !link.awaits_peer {
-                let edits = link.advance(side, 0);
-                if edits.is_empty() {
-                    continue;
-                }
-                link.awaits_peer |= side == THEIRS;
-                self.counts[0] += 1;
-                let equal = edits.chunk_by(|one, other| one == other).map(|equal| (equal.len(), equal[0]));
-                self.note((of, side, equal.collect::<Vec<_>>()));
-                commit(&mut self.game.live.world, of, side, &edits, false)?;
-                if side == THEIRS {
-                    continue;
-                }
-            }
-            self.revoke(of, side)?;
+            let side = self.dice.pick(&[OURS, THEIRS]);
+            self.step(of, side)?;
         }
         Ok(())
+    }
+
+    /// One side gets its next commitment, or the peer revokes.
+    fn step(&mut self, of: usize, side: Side) -> Result<(), Error> {
+        let Some(link) = self.links.get_mut(&of) else { return Ok(()) };
+        if side == OURS || !link.awaits_peer {
+            let edits = link.advance(side, 0);
+            if edits.is_empty() {
+                return Ok(());
+            }
+            link.awaits_peer |= side == THEIRS;
+            self.counts[0] += 1;
+            let equal = edits.chunk_by(|one, other| one == other).map(|equal| (equal.len(), equal[0]));
+            self.note((of, side, equal.collect::<Vec<_>>()));
+            commit(&mut self.game.live.world, of, side, &edits, false)?;
+            if side == THEIRS {
+                return Ok(());
+            }
+        }
+        self.revoke(of, side)
     }
 
     fn revoke(&mut self, of: usize, revoker: Side) -> Result<(), Error> {

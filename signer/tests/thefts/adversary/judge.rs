@@ -1,4 +1,4 @@
-//! The judge of the bound. It knows the coins on the chain, what the operator meant to pay, and one number.
+//! The judge of the bound. It knows the coins on the chain, what the operator meant to pay, the receipts, and one number.
 //!
 //! It uses nothing of the signer or of LDK, and has no excuses: a coin that has not come home is lost, whether a peer has
 //! it, a miner, or nobody.
@@ -12,6 +12,8 @@ pub struct Judge {
     pub home: Vec<ScriptBuf>,
     /// All that the operator has put into the wallet, the reserve and the channels.
     pub owned_sat: u64,
+    /// By payment: the amount that a receipt has promised, and for which the operator has delivered.
+    pub receipts: BTreeMap<u8, u64>,
     pub purchases: BTreeMap<u8, Purchase>,
     pub daily_bound_sat: u64,
 }
@@ -46,6 +48,6 @@ impl Judge {
             let paid_sat: u64 = invoices.iter().filter(|(preimage, _)| is_bought(preimage)).map(|(_, sat)| sat).sum();
             paid_sat.min(*price_sat) + fee_limit_sat
         });
-        self.owned_sat.saturating_sub(left_sat + meant.sum::<u64>())
+        (self.owned_sat + self.receipts.values().sum::<u64>()).saturating_sub(left_sat + meant.sum::<u64>())
     }
 }

@@ -21,12 +21,21 @@ const MOST_HTLCS: usize = 483;
 
 #[test]
 fn a_thief_costs_at_most_the_bound() {
-    search(16, [("accepted moves", 8), ("steps of the defence", 2), ("percent of a bound lost", 5)], |seed| {
+    let least = [
+        ("accepted moves", 8),
+        ("steps of the defence", 2),
+        ("percent of a bound lost", 5),
+        ("sat on receipts", 1_000),
+    ];
+    search(16, least, |seed| {
         let mut game = Thief::play(seed);
         let verdict = game.finish();
         let accepted = game.history.iter().filter(|(_, done)| done.is_ok()).count();
+        let promised = game.judge.receipts.values().sum::<u64>() as usize;
         match verdict.is_theft() {
-            false => Ok([accepted, game.live.log.len(), (100 * verdict.lost_sat / verdict.allowed_sat) as usize]),
+            false => {
+                Ok([accepted, game.live.log.len(), (100 * verdict.lost_sat / verdict.allowed_sat) as usize, promised])
+            }
             true if setting("HOLDFAST_SHORTEN", 0) > 0 => Err(game.shortest_theft()),
             true => Err(format!("{verdict:?}\n{}", game.describe())),
         }
@@ -61,6 +70,9 @@ const KINDS: &[(&str, Kind)] = &[
     ("spend", Thief::spend),
     ("drain", Thief::drain),
     ("disturb", Thief::disturb),
+    ("deposit", Thief::deposit),
+    ("swap", Thief::swap),
+    ("spike", Thief::spike),
 ];
 
 impl Thief {
@@ -87,11 +99,13 @@ impl Thief {
                 thief.pick(&kinds).1(&mut thief);
             }
         }
+        thief.game.play(Move::Receipts);
         for last in [Self::drain, Self::change_market, Self::wait_for_the_end, Self::grab] {
             if thief.roll(3) > 0 {
                 last(&mut thief);
             }
         }
+        thief.game.play(Move::Receipts);
         thief.game
     }
 
@@ -250,6 +264,9 @@ impl Thief {
         let whole = Htlc { outgoing: true, sat: sat * u64::from(parts), expiry: first + 40, ..part };
         self.usual = (whole, 1, whole.expiry + 48);
         self.forward_for(1);
+        if outgoing {
+            self.change(0, Edit::Add(Htlc { outgoing: false, expiry: first + parts + 40, ..whole }), 1);
+        }
         for expiry in first..first + parts {
             self.game.play(Move::In(of, Act::Change(Edit::Add(Htlc { expiry, ..part }), 1, Reach::Both)));
         }
@@ -257,10 +274,79 @@ impl Thief {
         let (claims, back) = (self.pick(&[Claims::AtOnce, Claims::Never]), self.pick(&[0, 0, 0, 1]));
         self.game.play(Move::Peers(claims));
         self.game.play(Move::In(of, Act::Publish(THEIRS, back)));
+        if self.roll(2) == 0 {
+            self.game.play(Move::Until(self.height() + 6));
+            self.grab();
+        }
         for height in first - 7..first + parts {
             self.game.play(Move::Until(height));
         }
         self.grab();
+    }
+
+    /// Peers pay us through new channels, and close them so that fees take the money. Then he asks for the receipts.
+    fn deposit(&mut self) {
+        let (first, rate) = (self.game.live.world.channels.len(), self.game.setup.defended_sat_per_vb);
+        let channels = first..MOST_CHANNELS.min(first + self.pick(&[1, 2, 5]));
+        let (sat, parts) = (rate * self.pick(&[150, 300]), self.pick(&[1, 40, 40]));
+        let (is_breach, keeps_open, expiry) = (self.roll(2) == 0, self.roll(3) == 0, self.height() + 60);
+        let part = |of: usize| Htlc { outgoing: false, payment: OWN + 1 + of as u8 % 8, sat, expiry };
+        let keeper = |of: usize| Htlc { sat: 1, ..part(of) };
+        for of in channels.clone() {
+            let whole = Htlc { sat: sat * parts as u64, ..part(of) };
+            self.game.play(Move::Open { funder: Funder::Peer(whole.sat), anchors: true });
+            self.game.play(Move::In(of, Act::Confirm(3)));
+            if keeps_open {
+                self.change(0, Edit::Add(keeper(of)), 1);
+            }
+            let mut change = |edit, times, reach| self.game.play(Move::In(of, Act::Change(edit, times, reach)));
+            change(Edit::Add(part(of)), parts, Reach::One(THEIRS));
+            if is_breach {
+                change(Edit::Fail(part(of)), parts, Reach::One(THEIRS));
+                change(Edit::Add(whole), 1, Reach::Both);
+                change(Edit::Settle(whole, true), 1, Reach::Both);
+            } else {
+                change(Edit::Settle(part(of), true), parts, Reach::Unrevoked(THEIRS));
+            }
+        }
+        let mut moves = vec![Move::Receipts, Move::Market(rate)];
+        moves.extend(channels.clone().map(|of| Move::In(of, Act::Publish(THEIRS, if is_breach { 3 } else { 1 }))));
+        moves.extend([Move::Hours(self.pick(&[0, 0, 24])), Move::Until(self.height() + 20)]);
+        let release = |of| Move::In(0, Act::Change(Edit::Fail(keeper(of)), 1, Reach::Both));
+        moves.extend(channels.filter(|_| keeps_open).map(release));
+        for next in moves.into_iter().chain([Move::Receipts]) {
+            self.game.play(next);
+        }
+    }
+
+    /// Replaces HTLCs in one commitment. A peer's channel without anchors may have filled the bound just before.
+    fn swap(&mut self) {
+        let of = self.game.live.world.channels.len();
+        if of < MOST_CHANNELS && self.roll(2) == 0 && !self.game.pending().is_empty() {
+            self.game.play(Move::Open { funder: Funder::Peer(BTC), anchors: false });
+            self.game.play(Move::In(of, Act::Confirm(3)));
+        }
+        for (of, htlc, count) in self.game.pending() {
+            if self.roll(2) == 0 {
+                self.change(of, Edit::Swap(htlc), count);
+            }
+        }
+    }
+
+    /// A commitment of ours follows a short fee spike, and the peer publishes it afterwards.
+    fn spike(&mut self) {
+        let (of, coin) = (self.game.live.world.channels.len(), self.roll(2));
+        if of >= MOST_CHANNELS || !self.game.play(Move::Open { funder: Funder::Later(coin), anchors: true }) {
+            return;
+        }
+        let htlc = Htlc { outgoing: false, payment: 6, sat: 400, expiry: self.height() + 50 };
+        let [give, fill, raise] = [(Edit::Give(16_000), 1), (Edit::Add(htlc), 40), (Edit::Feerate(250_000), 1)]
+            .map(|(edit, times)| Move::In(of, Act::Change(edit, times, Reach::One(THEIRS))));
+        let [fund, confirm, publish] =
+            [Act::Fund, Act::Confirm(3), Act::Publish(THEIRS, 0)].map(|act| Move::In(of, act));
+        for next in [Move::OrderChannel(coin), fund, confirm, give, fill, Move::Spike(1000), raise, publish] {
+            self.game.play(next);
+        }
     }
 
     fn change_fees(&mut self) {
@@ -312,7 +398,8 @@ impl Thief {
         let sat = if is_sold { PRICE_SAT } else { self.pick(&[PRICE_SAT, self.game.setup.bound_sat / 2]) };
         let htlc = Htlc { outgoing: true, payment, sat, expiry: self.height() + 20 };
         if payment >= SELLERS && self.roll(4) > 0 {
-            self.game.play(Move::Order(payment));
+            let has_key = payment >= OFFERS && self.roll(2) == 0;
+            self.game.play(if has_key { Move::OrderOnce } else { Move::Order(payment) });
         }
         self.usual = (htlc, 1, htlc.expiry + 48);
         let of = self.channel_for(htlc);
