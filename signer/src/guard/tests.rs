@@ -358,3 +358,17 @@ fn after_a_panic_in_a_rule_the_guard_still_decides() {
     guard.step(&ID, &register()).unwrap();
     assert_eq!(guard.channel_count(), 1);
 }
+
+#[test]
+fn during_a_long_search_of_the_journal_others_read_only_its_end() {
+    let guard = guard(&in_memory());
+    let [old, recent] = ["old", "announce"].map(|call| entry(call, None));
+    guard.enter(old.clone());
+    for term in 1..=RECENT[0] + 2 {
+        guard.announce(&replica("a"), term).unwrap();
+    }
+    let searching = guard.searching.lock().unwrap();
+    assert_eq!(guard.repeats(vec![&old, &recent]), [&recent]);
+    drop(searching);
+    assert_eq!(guard.repeats(vec![&old, &recent]), [&recent, &old]);
+}

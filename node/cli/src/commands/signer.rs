@@ -219,6 +219,7 @@ mod tests {
     struct FakeSigner {
         paused: Arc<AtomicBool>,
         daily_allowance_sat: Arc<AtomicU64>,
+        loss: Option<v1::Loss>,
     }
 
     macro_rules! answer {
@@ -228,6 +229,7 @@ mod tests {
             let status = GetStatusResponse {
                 ready: true,
                 channels: 7,
+                loss: $self.loss,
                 paused_by,
                 daily_allowance_sat: $self.daily_allowance_sat.load(Ordering::SeqCst),
                 ..Default::default()
@@ -318,5 +320,31 @@ mod tests {
         }
         let shown = holdfast(&trust, &[], &format!("signer --signer {endpoint} limits show")).await.unwrap();
         assert!(shown.text.contains("100000sat"), "{}", shown.text);
+    }
+
+    #[tokio::test]
+    async fn the_limits_show_the_bound_and_its_use() {
+        let trust = Trust::new();
+        let keys = ["loss_bound_sat", "lost_today_sat", "at_risk_sat", "defended_fee_rate_sat_per_vb", "worst_day_sat"];
+        let unbounded = v1::Loss {
+            lost_today_sat: 22,
+            at_risk_sat: 33,
+            defended_fee_rate_sat_per_vb: 44,
+            worst_day_sat: 55,
+            ..Default::default()
+        };
+        for (loss, values) in [
+            (Some(v1::Loss { bound_sat: Some(11), ..unbounded }), [11_u64, 22, 33, 44, 55].map(Some)),
+            (Some(unbounded), [None, None, None, None, Some(55)]),
+            // A signer of an earlier release.
+            (None, [None; 5]),
+        ] {
+            let endpoint = start(&trust, FakeSigner { loss, ..Default::default() }).await;
+            let shown = holdfast(&trust, &[], &format!("signer --signer {endpoint} limits show")).await.unwrap();
+            for (key, value) in keys.into_iter().zip(values) {
+                assert_eq!(shown.json.get(key), Some(&json!(value)), "{key}");
+                assert!(value.is_none_or(|value| shown.text.contains(&value.to_string())), "{}", shown.text);
+            }
+        }
     }
 }
