@@ -1,6 +1,11 @@
 //! Tests several signers of one node: the move to a shared guard and back, joining, pausing, and the journal.
 
-use std::{fs, process::Command};
+use std::{
+    fs,
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_postgres::server::Server;
@@ -169,8 +174,8 @@ fn signers_can_share_a_token() {
     let mut first = site.run("first");
     assert_eq!(site.ok(&["join", "--config", "second.toml"]), id.to_string());
     let _second = site.run("second");
-    site.announce("first", 2).unwrap();
-    assert!(matches!(site.announce("second", 1), Err(Error::StaleTerm { newest: 2 })));
+    patiently(|| site.announce("first", 2)).unwrap();
+    assert_eq!(patiently(|| site.announce("second", 1)), Err(Error::StaleTerm { newest: 2 }));
     let keys = prove_keys(&site, "first", &id);
     assert_eq!(prove_keys(&site, "second", &id), keys);
     first.kill();
@@ -197,7 +202,7 @@ fn a_cloned_token_can_join_and_another_one_cannot() {
     site.environment = vec![("SOFTHSM2_CONF".into(), site.path("clone.conf").display().to_string())];
     assert_eq!(site.ok(&join), id.to_string());
     let _second = site.run("second");
-    site.announce("first", 2).unwrap();
+    patiently(|| site.announce("first", 2)).unwrap();
     let keys = prove_keys(&site, "first", &id);
     first.kill();
     fs::remove_dir_all(site.path("tokens")).unwrap();
@@ -222,9 +227,21 @@ fn prepare_two_with_tokens(site: &Site, database: &Database) -> PublicKey {
 /// Checks that a signer's token signs as the node, in term 2. Returns the wallet's keys, which derive from the seed.
 fn prove_keys(site: &Site, name: &str, id: &PublicKey) -> String {
     let request = v1::SignMessageRequest { term: 2, message: b"hello".to_vec(), order: None };
-    let signed = site.ask(name, async |mut signer| signer.sign_message(request).await).unwrap();
+    let signed = patiently(|| site.ask(name, async |mut signer| signer.sign_message(request.clone()).await)).unwrap();
     assert!(message_signing::verify(b"hello", &signed.signature, id));
-    let info = site.ask(name, async |mut signer| signer.get_node_info(v1::GetNodeInfoRequest {}).await).unwrap();
+    let info =
+        patiently(|| site.ask(name, async |mut signer| signer.get_node_info(v1::GetNodeInfoRequest {}).await)).unwrap();
     assert!(info.identity_in_token);
     info.wallet_descriptor
+}
+
+/// Repeats a call as a replica does. On a busy machine, a signer gives up on its guard or its token after a few seconds.
+fn patiently<T>(call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        match call() {
+            Err(Error::Unavailable { .. }) if Instant::now() < deadline => thread::sleep(Duration::from_millis(100)),
+            answer => return answer,
+        }
+    }
 }
