@@ -185,7 +185,7 @@ impl Deref for Scene {
 /// Payments in all directions, until [`Stream::finish`].
 pub struct Stream {
     before: Balances,
-    load: Load,
+    pub load: Load,
     ends: mpsc::UnboundedReceiver<Sent>,
 }
 

@@ -22,7 +22,7 @@ use holdfast_proto::{
 use ldk_node::{lightning_invoice::Bolt11Invoice, lightning_types::payment::PaymentHash};
 use tokio::{
     runtime::Handle,
-    sync::mpsc,
+    sync::{OwnedRwLockWriteGuard, RwLock, mpsc},
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -75,6 +75,7 @@ pub struct Sent {
 /// Payments over several lanes at the same time.
 pub struct Load {
     stop: Arc<AtomicBool>,
+    beginning: Arc<RwLock<()>>,
     lanes: JoinSet<Result<Vec<Sent>>>,
 }
 
@@ -98,14 +99,23 @@ impl Load {
     ) -> Result<Self> {
         let node_id = deployment.node_id().await?;
         let stop = Arc::new(AtomicBool::new(false));
+        let beginning = Arc::<RwLock<()>>::default();
         let mut set = JoinSet::new();
         for (number, lane) in lanes.into_iter().enumerate() {
-            let payer = Payer { lane, number, pace, node_id, operator: deployment.operator().clone() };
+            let (operator, beginning) = (deployment.operator().clone(), Arc::clone(&beginning));
+            let payer = Payer { lane, number, pace, node_id, operator, beginning };
             let (stop, watcher, runtime) = (Arc::clone(&stop), watcher.clone(), Handle::current());
             // One thread for each lane, because the futures of async closures that borrow are not `Send`.
             set.spawn_blocking(move || runtime.block_on(payer.run(stop, watcher)));
         }
-        Ok(Self { stop, lanes: set })
+        Ok(Self { stop, beginning, lanes: set })
+    }
+
+    /// Counterparties begin no payment until the result is dropped. Those in flight and ours continue.
+    ///
+    /// ldk-node fails a payment by itself if its connection ends between finding a route and sending.
+    pub async fn hold_counterparties(&self) -> OwnedRwLockWriteGuard<()> {
+        Arc::clone(&self.beginning).write_owned().await
     }
 
     /// Begins no more payments, waits until those in flight have ended, and returns all of them.
@@ -164,6 +174,7 @@ struct Payer {
     pace: Duration,
     node_id: PublicKey,
     operator: Operator,
+    beginning: Arc<RwLock<()>>,
 }
 
 impl Payer {
@@ -207,13 +218,13 @@ impl Payer {
                     Party::Ours => self.invoice(amount_msat).await?,
                     Party::Counterparty(to) => to.invoice(amount_msat, "load").await?,
                 };
-                match from.pay(&invoice).await {
+                match self.begin(from.pay(&invoice)).await {
                     Ok(hash) => Some((hash, from.outcome(hash, END).await?)),
                     Err(_) => None,
                 }
             }
             (Party::Counterparty(from), Party::Ours, How::Keysend) => {
-                match from.keysend(self.node_id, amount_msat).await {
+                match self.begin(from.keysend(self.node_id, amount_msat)).await {
                     Ok(hash) => Some((hash, from.outcome(hash, END).await?)),
                     Err(_) => None,
                 }
@@ -222,6 +233,11 @@ impl Payer {
         };
         let (from, to) = (self.lane.from.name().to_owned(), self.lane.to.name().to_owned());
         Ok(ended.map(|(hash, outcome)| Sent { from, to, hash, amount_msat, outcome, began, ended: Instant::now() }))
+    }
+
+    async fn begin(&self, send: impl Future<Output = Result<PaymentHash>>) -> Result<PaymentHash> {
+        let _beginning = self.beginning.read().await;
+        send.await
     }
 
     async fn invoice(&self, amount_msat: u64) -> Result<String> {

@@ -41,15 +41,21 @@ async fn p7_an_upgrade_and_a_rollback_fail_no_payment() {
         scene.explain(standby.start().await).unwrap();
         load.flows_after(&format!("the {what} of the standby")).await;
 
+        let held = load.stream.load.hold_counterparties().await;
         scene.ok(&["leader", "handover"]);
         tokio::task::block_in_place(|| leader.process().wait_exit(PROMPT)).unwrap();
         assert_eq!(scene.leader().await.unwrap().0.name(), standby.name());
         scene.explain(leader.start().await).unwrap();
+        scene.channels_usable(2).await.unwrap();
+        drop(held);
         load.flows_after(&format!("the {what} of the leader")).await;
 
         for front in scene.fronts() {
+            let held = load.stream.load.hold_counterparties().await;
             front.stop().unwrap();
             scene.explain(front.start().await).unwrap();
+            scene.channels_usable(2).await.unwrap();
+            drop(held);
             load.flows_after(&format!("the {what} of {}", front.name())).await;
         }
     }
