@@ -35,9 +35,9 @@ impl Channels {
     pub async fn close(&self, request: v1::CloseChannelRequest) -> Result<v1::Channel, Error> {
         self.calls.must_run()?;
         let is_cold = request.address == COLD;
-        let cold = is_cold.then(|| block_in_place(|| self.cold.unused())).transpose()?;
+        let cold = if is_cold { Some(self.cold.unused().await?) } else { None };
         let wanted = CloseRequest::parse(&request, |address| match &cold {
-            Some(cold) => Ok(cold.address.clone()),
+            Some((cold, _)) => Ok(cold.clone()),
             None => parse::address(address, self.network),
         })?;
         let channel = match self.find(&request.channel_id) {
@@ -107,7 +107,7 @@ impl Channels {
             if let Some(destination) = &destination {
                 self.calls.queue().kv(destination.clone());
             }
-            cold.iter().for_each(|address| self.cold.used(address));
+            cold.iter().for_each(|(_, index)| index.used());
             Ok::<_, Error>(true)
         };
         let asked = Instant::now();
@@ -120,6 +120,7 @@ impl Channels {
             }
             sleep(AGAIN).await;
         }
+        drop(cold);
         self.calls.committed().await?;
         // LDK forgets a channel as soon as it is force-closed.
         Ok(v1::Channel { state: v1::ChannelState::Closing.into(), usable: false, ..self.message(&channel) })

@@ -6,6 +6,10 @@ use bitcoin::{Address, Network, Script, secp256k1::Secp256k1};
 use holdfast_proto::{error::Error, fundings::COLD_ADDRESSES};
 use holdfast_signer_client::RemoteKeys;
 use miniscript::{Descriptor, DescriptorPublicKey};
+use tokio::{
+    sync::{Mutex, MutexGuard},
+    task::block_in_place,
+};
 
 use crate::commit::kv::BufferedKv;
 
@@ -16,28 +20,17 @@ const NAMESPACE: &str = "cold-addresses";
 pub struct ColdWallet {
     pub network: Network,
     pub keys: Arc<RemoteKeys>,
-    pub kv: Arc<BufferedKv>,
-}
-
-pub struct ColdAddress {
-    pub address: Address,
-    record: String,
-    index: u32,
+    pub indexes: Mutex<Arc<BufferedKv>>,
 }
 
 impl ColdWallet {
-    /// The same one until it is [used](Self::used), because wallets stop searching after a few unpaid addresses.
-    pub fn unused(&self) -> Result<ColdAddress, Error> {
+    /// The same one until it is [used](ColdIndex::used), because wallets stop searching after a few unpaid addresses.
+    pub async fn unused(&self) -> Result<(Address, ColdIndex<'_>), Error> {
         let unknown = || Error::refused("close-destination", "the signers have no rules.cold_descriptor");
-        let descriptor = self.descriptor()?.ok_or_else(unknown)?;
+        let descriptor = block_in_place(|| self.descriptor())?.ok_or_else(unknown)?;
         let record = self.address(&descriptor, 0).ok_or_else(unknown)?.to_string();
-        let index =
-            self.kv.get(NAMESPACE, &record).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes);
-        Ok(ColdAddress { address: self.address(&descriptor, index).ok_or_else(unknown)?, record, index })
-    }
-
-    pub fn used(&self, address: &ColdAddress) {
-        self.kv.put(NAMESPACE, &address.record, ((address.index + 1) % COLD_ADDRESSES).to_be_bytes().to_vec());
+        let next = ColdIndex::take(&self.indexes, record).await;
+        Ok((self.address(&descriptor, next.index).ok_or_else(unknown)?, next))
     }
 
     pub fn has(&self, script: &Script) -> Result<bool, Error> {
@@ -52,5 +45,40 @@ impl ColdWallet {
 
     fn address(&self, descriptor: &Descriptor<DescriptorPublicKey>, index: u32) -> Option<Address> {
         descriptor.derived_descriptor(&Secp256k1::verification_only(), index).ok()?.address(self.network).ok()
+    }
+}
+
+/// The index of the next address. Other callers wait until this is dropped, so that no two pay the same address.
+pub struct ColdIndex<'a> {
+    kv: MutexGuard<'a, Arc<BufferedKv>>,
+    record: String,
+    index: u32,
+}
+
+impl<'a> ColdIndex<'a> {
+    async fn take(indexes: &'a Mutex<Arc<BufferedKv>>, record: String) -> Self {
+        let kv = indexes.lock().await;
+        let index = kv.get(NAMESPACE, &record).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes);
+        Self { kv, record, index }
+    }
+
+    pub fn used(&self) {
+        self.kv.put(NAMESPACE, &self.record, ((self.index + 1) % COLD_ADDRESSES).to_be_bytes().to_vec());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_payments_share_no_address_and_leave_no_gap() {
+        let indexes = Mutex::new(Arc::new(BufferedKv::new(Arc::default(), [])));
+        let pay = async |succeeds: bool| {
+            let next = ColdIndex::take(&indexes, "wallet".into()).await;
+            tokio::task::yield_now().await;
+            succeeds.then(|| next.used()).map(|()| next.index)
+        };
+        assert_eq!(tokio::join!(pay(true), pay(false), pay(true)), (Some(0), None, Some(1)));
     }
 }

@@ -46,10 +46,10 @@ impl Onchain {
         }
         // Leaves room, so that the next small deposit needs no transfer of its own.
         let mut amount_sat = free_sat - ceiling_sat / 10 * 9;
-        let to = block_in_place(|| self.channels.cold.unused())?;
+        let (address, index) = self.channels.cold.unused().await?;
         let feerate = FeeRate::from_sat_per_kwu(self.fees.usual().into());
         let spend = loop {
-            let pays = Pays::Amount(to.address.script_pubkey(), Amount::from_sat(amount_sat));
+            let pays = Pays::Amount(address.script_pubkey(), Amount::from_sat(amount_sat));
             let spend = Spend { pays, coins: vec![], feerate, reserve, height };
             match block_in_place(|| self.wallet.quote(&spend)) {
                 Ok(fee) if fee.to_sat() <= amount_sat / 100 * MOST_FEE_PERCENT => break spend,
@@ -72,9 +72,10 @@ impl Onchain {
         self.calls.must_run()?;
         let txid = tx.compute_txid();
         labels::set(&*self.kv, Kind::Transaction, &txid.to_string(), labels::check("cold storage")?)?;
-        self.channels.cold.used(&to);
+        index.used();
+        drop(index);
         self.publish(coins, &tx, Publishing::default(), None).await?;
-        tracing::info!(%txid, amount_sat, address = %to.address, "sent coins to the cold wallet");
+        tracing::info!(%txid, amount_sat, %address, "sent coins to the cold wallet");
         Ok(())
     }
 }

@@ -383,7 +383,7 @@ impl LightningNode {
             dialer: dialer.clone(),
             outcomes: outcomes.clone(),
             fundings,
-            cold: ColdWallet { network, keys: keys.clone(), kv: kv.clone() },
+            cold: ColdWallet { network, keys: keys.clone(), indexes: kv.clone().into() },
             ceiling_sat: parts.ceiling_sat,
             avoided: routing.router.policy.avoid_nodes.clone(),
             unfunded,
