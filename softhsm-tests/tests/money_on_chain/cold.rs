@@ -89,13 +89,6 @@ async fn a_cancelled_funding_that_the_cold_wallet_broadcasts_comes_back() -> Res
 async fn a_funding_that_is_double_spent_in_a_reorganisation_leaves_nothing_behind() -> Result<()> {
     let (scene, mut cold) = start().await?;
     let bitcoind = scene.bitcoind();
-    let lists = async |count: usize| {
-        let look = async || {
-            let listed = scene.ok(&["funding", "list"]);
-            Ok(Probe::when(listed["fundings"].as_array().map(Vec::len) == Some(count), (), || listed.to_string()))
-        };
-        scene.wait_for("the list of fundings", PROMPT, look).await
-    };
     for depth in [1, 6] {
         let (id, outputs) = open(&scene, SMALL_SAT);
         let (psbt, own) = (cold.pay(&outputs, FEE_SAT)?, cold.ask("address", json!(11))?);
@@ -104,7 +97,7 @@ async fn a_funding_that_is_double_spent_in_a_reorganisation_leaves_nothing_behin
         scene.ok(&["funding", "publish", &id, &save(&scene, &cold.sign(&psbt)?)?]);
         scene.unconfirmed_transaction("the funding").await?;
         scene.mine(depth).await?;
-        lists(0).await?;
+        lists(&scene, 0).await?;
         assert_eq!(scene.entries().await?.change_msat(LedgerEntryKind::Funding), 2 * SMALL_SAT * 1000);
         scene.take_over().await?;
 
@@ -114,15 +107,46 @@ async fn a_funding_that_is_double_spent_in_a_reorganisation_leaves_nothing_behin
         bitcoind.rpc("generateblock", &[json!(own), json!([rival])]).await?;
         cold.ask("add", json!(rival))?;
         scene.mine(depth).await?;
-        if depth == 1 {
-            lists(1).await?;
-            scene.ok(&["funding", "cancel", &id]);
-        }
+        lists(&scene, 1).await?;
+        scene.ok(&["funding", "cancel", &id]);
         has_failed(&scene, &id).await?;
         let (balance, entries) = (scene.balance().await?, scene.entries().await?);
         assert_eq!((balance.lightning_sat, balance.closing_sat, scene.channels().await?), (0, 0, vec![]));
         assert_eq!([LedgerEntryKind::Funding, LedgerEntryKind::Lost].map(|kind| entries.change_msat(kind)), [0, 0]);
     }
+    Ok(())
+}
+
+/// Both peers are away, so the node must publish its commitments itself.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits for a time lock: make cold-test"]
+async fn a_funding_that_confirms_again_after_its_channels_have_closed_comes_back() -> Result<()> {
+    let (scene, mut cold) = start().await?;
+    let before = scene.balance().await?;
+    let (id, outputs) = open(&scene, SMALL_SAT);
+    let psbt = cold.pay(&outputs, FEE_SAT)?;
+    scene.ok(&["funding", "verify", &id, &save(&scene, &psbt)?]);
+    scene.ok(&["funding", "publish", &id, &save(&scene, &cold.sign(&psbt)?)?]);
+    scene.unconfirmed_transaction("the funding").await?;
+    scene.mine(6).await?;
+    scene.channels_usable(2).await?;
+    lists(&scene, 0).await?;
+    scene.alice().halt().await?;
+    scene.bob().halt().await?;
+
+    scene.bitcoind().reorganise(6).await?;
+    lists(&scene, 1).await?;
+    assert_eq!(scene.ok(&["funding", "show", &id])["state"], "published");
+    refuses(&scene, &["cancel", &id], "is published");
+    scene.take_over().await?;
+
+    let least_sat = before.onchain_confirmed_sat + 2 * SMALL_SAT - 20_000;
+    scene.mine_until_swept(20, |balance| balance.onchain_confirmed_sat > least_sat).await?;
+    lists(&scene, 0).await?;
+    let (balance, entries) = (scene.balance().await?, scene.entries().await?);
+    assert_eq!(balance.onchain_spendable_sat, balance.onchain_confirmed_sat, "{balance:?}");
+    let kinds = [LedgerEntryKind::Funding, LedgerEntryKind::Lost];
+    assert_eq!(kinds.map(|kind| entries.change_msat(kind)), [2 * SMALL_SAT * 1000, 0]);
     Ok(())
 }
 
@@ -243,6 +267,14 @@ fn open(scene: &Scene, sat: i64) -> (String, Value) {
     let funding = scene.ok(&["funding", "open", "--psbt", &wanted(scene.alice()), &wanted(scene.bob())]);
     let outputs = [0usize, 1].map(|at| json!([funding["outputs"][at]["address"], sat]));
     (text(&funding["funding_id"]).to_owned(), json!(outputs))
+}
+
+async fn lists(scene: &Scene, count: usize) -> Result<()> {
+    let look = async || {
+        let listed = scene.ok(&["funding", "list"]);
+        Ok(Probe::when(listed["fundings"].as_array().map(Vec::len) == Some(count), (), || listed.to_string()))
+    };
+    scene.wait_for("the list of fundings", PROMPT, look).await
 }
 
 async fn has_failed(scene: &Scene, id: &str) -> Result<()> {

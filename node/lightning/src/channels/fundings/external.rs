@@ -103,7 +103,7 @@ impl Channels {
         let id = parse_id(&request.funding_id)?;
         let seen = self.funding(id)?;
         let mut is_alive = seen.may_be_signed() && self.is_public(&seen).await.map_err(no_bitcoind)?;
-        if let (Stage::Sent, false, Some(tx)) = (seen.stage, is_alive, &seen.transaction) {
+        if let (Stage::Sent, false, Some(tx)) = (seen.stage, is_alive, seen.signed()) {
             // It may be on its way to bitcoind.
             let sent = self.fundings.parts.bitcoind.send(std::slice::from_ref(tx)).await.map_err(no_bitcoind)?;
             is_alive = matches!(sent[..], [Sent::Accepted]);
@@ -165,7 +165,7 @@ impl Channels {
                 self.fundings.save(Funding { stage, mined_at, failure: String::new(), ..funding });
             } else if is_cancelled {
                 self.fundings.save(Funding { stage: Stage::Failed, ..funding });
-            } else if let (Stage::Sent, Some(tx)) = (funding.stage, &funding.transaction) {
+            } else if let (Stage::Sent, Some(tx)) = (funding.stage, funding.signed()) {
                 self.fundings.parts.broadcaster.broadcast_transactions(&[tx]);
             }
             Ok(())

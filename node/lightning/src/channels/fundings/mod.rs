@@ -198,22 +198,13 @@ impl Fundings {
         }
     }
 
-    /// A reorganisation has removed another wallet's transaction, so the funding waits again.
+    /// A reorganisation has removed another wallet's transaction. It is public and can confirm again, so the funding
+    /// has not failed, even if its channels have closed.
     fn unconfirm(&self, funding: Funding) {
         let open = self.open_channels(&funding);
         let ids = funding.channels.iter().map(|member| funding.channel_id(member));
         ids.filter(|id| open.iter().all(|channel| channel.channel_id != *id)).for_each(|id| self.write_off(&id));
-        let is_signed = funding.transaction.iter().flat_map(|tx| &tx.input).any(|input| !input.witness.is_empty());
-        let funding = Funding { stage: if is_signed { Stage::Sent } else { Stage::Unsent }, mined_at: None, ..funding };
-        if open.is_empty() {
-            let why =
-                "a reorganisation closed its channels; if it confirms again, its money returns through force-closes";
-            self.fail(funding, why);
-        } else if is_signed || open.len() == funding.channels.len() {
-            self.save(funding);
-        } else {
-            self.lose(funding, "a reorganisation removed its transaction, and a channel has closed");
-        }
+        self.save(Funding { stage: Stage::Sent, mined_at: None, ..funding });
     }
 
     /// One of the channels is gone.

@@ -108,6 +108,11 @@ impl Funding {
         Psbt::deserialize(&hex::decode(&self.psbt).ok()?).ok()
     }
 
+    /// Another wallet's transaction, unless that wallet has sent it without us.
+    pub fn signed(&self) -> Option<&Transaction> {
+        self.transaction.as_ref().filter(|tx| tx.input.iter().any(|input| !input.witness.is_empty()))
+    }
+
     /// `None` until every peer has accepted.
     pub fn outputs(&self) -> Option<Vec<TxOut>> {
         let output = |member: &Member| {

@@ -1,6 +1,6 @@
 //! A block is replaced just after a channel has opened or closed.
 
-use super::{OURS, World};
+use super::{CloseOrder, OURS, World};
 use crate::{commits::Order, plan};
 
 impl World {
@@ -28,6 +28,25 @@ fn our_channel_survives_the_loss_of_its_first_five_blocks_although_the_peer_want
     world.sync_ours();
     world.mine_and_rest(6);
     assert_eq!(world.channels_of(OURS).iter().filter(|channel| channel.is_usable).count(), 5);
+}
+
+#[test]
+fn our_funding_comes_back_if_it_confirms_again_after_a_reorganisation_has_closed_its_channel() {
+    let mut world = World::with_anchors(true);
+    world.open(0, true);
+    world.quiesce();
+    world.mine_and_rest(6);
+    let channel = world.channels_of(OURS).into_iter().find(|channel| channel.confirmations == Some(6)).unwrap();
+    assert!(channel.is_usable);
+    world.order(channel.channel_id, CloseOrder::Forced);
+    world.chain.lock().unwrap().reorganise(6, || false);
+    world.sync_ours();
+    world.quiesce();
+    assert!(world.channels_of(OURS).iter().all(|open| open.channel_id != channel.channel_id));
+    world.crash();
+    world.finish();
+    assert_eq!(world.violations, []);
+    assert!(world.funded(&channel.channel_id.0));
 }
 
 #[test]
