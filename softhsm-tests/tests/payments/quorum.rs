@@ -113,6 +113,15 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
         withdraw("d", 50_000, "token-budget").await;
     }
 
+    // A client without idempotency keys repeats its call.
+    scene.mine(1).await?;
+    let batch = json!({ "address": addresses[0], "amount_sat": 30_000,
+        "more_payouts": [{ "address": addresses[1], "amount_sat": 40_000 }] });
+    let (_, refused) = shop.call("POST /holdfast/v1/wallet/transactions", batch.clone()).await?;
+    assert!(refused.to_string().contains(text(&waiting(&scene, 70_000).await?["id"])), "{refused}");
+    approve(&scene, 70_000).await?;
+    shop.ok("POST /holdfast/v1/wallet/transactions", batch).await?;
+
     assert!(scene.fails(&["policy", "remove", "cem"]).contains("holdfast order approve"));
     approve(&scene, 0).await?;
     assert_eq!(scene.ok(&["policy", "show"])["policy"]["quorum"]["of"], json!(["ann", "ben"]));
@@ -215,12 +224,13 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_treasury_opens_pays_a_thousand_payees_and_retires_under_a_policy() -> Result<()> {
+async fn a_treasury_opens_pays_two_thousand_payees_and_retires_under_a_policy() -> Result<()> {
     let scene =
         Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false).bounded()).await?;
     let alice = scene.alice();
     scene.fund_all(4, Amount::from_sat(5_000_000)).await?;
-    let _gateway = set_up(&scene).await?;
+    let gateway = set_up(&scene).await?;
+    let shop = Rest::with_role(&gateway, "spend", &[])?;
     let open = scene.begin(&["channel", "open", &format!("{}@{}", alice.node_id(), alice.address()), "2000000sat"])?;
     approve(&scene, 2_000_000).await?;
     answer(open)?;
@@ -229,19 +239,26 @@ async fn a_treasury_opens_pays_a_thousand_payees_and_retires_under_a_policy() ->
     scene.channels_usable(1).await?;
 
     let payee = |index: u64| Address::p2wsh(&ScriptBuf::from_bytes(index.to_be_bytes().into()), Network::Regtest);
-    let rows: Vec<_> = (0..1000).map(|index| format!("{},0.00005\n", payee(index))).collect();
+    let rows: Vec<_> = (0..2000).map(|index| format!("{},0.000025\n", payee(index))).collect();
     let (file, began) = (scene.folder().join("payees.csv").display().to_string(), Instant::now());
     fs::write(&file, format!("Address,Amount (BTC)\n{}", rows.concat()))?;
     abandon(&scene, &["wallet", "send-many", "--csv", &file])?;
     println!("the batch waits after {:?}", began.elapsed());
     approve(&scene, 5_000_000).await?;
-    let is_taken = async || {
-        let orders = scene.ok(&["order", "list"])["orders"].take();
-        Ok(Probe::when(orders == json!([]), (), || "payees are left".to_owned()))
+    println!("it is approved after {:?}", began.elapsed());
+    let left = || scene.ok(&["order", "list"])["orders"][0]["items"].as_array().map_or(0, Vec::len);
+    let has_begun = async || Ok(Probe::when(left() < 2000, (), String::new));
+    scene.wait_for("the leader to take the first approval", PROMPT, has_begun).await?;
+    let (small, asked) = (json!({ "addr": payee(2000).to_string(), "amount": 4_000 }), Instant::now());
+    let small = shop.ok("POST /v1/transactions", small).await?;
+    println!("another withdrawal takes {:?}", asked.elapsed());
+    assert!(left() > 0, "it has waited for the batch");
+    let is_sent = async || {
+        let other = scene.bitcoind().mempool().await?.into_iter().find(|txid| small["txid"] != txid.to_string());
+        Ok(other.map_or_else(|| Probe::Waiting(String::new()), Probe::Ready))
     };
-    scene.wait_for("the leader to take the approvals", PROMPT * 8, is_taken).await?;
-    let batch = scene.unconfirmed_transaction("the batch").await?;
-    assert_eq!(batch.output.iter().filter(|output| output.value.to_sat() == 5_000).count(), 1000);
+    let batch = scene.bitcoind().unconfirmed(scene.wait_for("the batch", PROMPT * 8, is_sent).await?).await?;
+    assert_eq!(batch.output.iter().filter(|output| output.value.to_sat() == 2_500).count(), 2000);
     println!("it is sent after {:?}", began.elapsed());
     scene.mine(1).await?;
 

@@ -10,9 +10,12 @@ pub mod outcomes;
 pub mod parse;
 pub mod waiting;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use holdfast_model::Reader;
@@ -24,7 +27,7 @@ use holdfast_proto::{
 };
 use holdfast_signer_client::RemoteKeys;
 use tokio::{
-    sync::{Mutex, MutexGuard, watch},
+    sync::{Mutex, MutexGuard, OwnedMutexGuard, watch},
     task::spawn_blocking,
 };
 
@@ -41,6 +44,7 @@ pub struct Calls {
     reader: Arc<dyn Reader>,
     keys: Arc<RemoteKeys>,
     turns: Turns,
+    payees: Turns,
     paying_out: Mutex<()>,
     handing_over: AtomicBool,
     /// The operator who has paused signing.
@@ -51,7 +55,17 @@ impl Calls {
     /// `reader` must read from the primary, because a standby may lag behind.
     pub fn new(queue: Arc<CommitQueue>, kv: Arc<BufferedKv>, reader: Arc<dyn Reader>, keys: Arc<RemoteKeys>) -> Self {
         let (turns, paused_by) = (Turns::default(), watch::Sender::default());
-        Self { queue, kv, reader, keys, turns, paying_out: Mutex::default(), handing_over: false.into(), paused_by }
+        Self {
+            queue,
+            kv,
+            reader,
+            keys,
+            turns,
+            payees: Turns::default(),
+            paying_out: Mutex::default(),
+            handing_over: false.into(),
+            paused_by,
+        }
     }
 
     pub fn queue(&self) -> &Arc<CommitQueue> {
@@ -118,7 +132,17 @@ impl Calls {
         }
     }
 
-    /// Equal orders of withdrawals do not add up, so keep this from showing them until the transaction is signed.
+    /// Equal orders without a key do not add up, so keep these from showing them until the transaction is signed.
+    /// Every caller takes them in the same order, and before [`Self::turn_to_pay_out`].
+    pub async fn turns_to_pay(&self, payees: BTreeSet<String>) -> Vec<OwnedMutexGuard<()>> {
+        let mut turns = Vec::new();
+        for payee in payees {
+            turns.push(self.payees.take(&payee).await);
+        }
+        turns
+    }
+
+    /// The same for the order with the fee: those of all withdrawals do not add up.
     pub async fn turn_to_pay_out(&self) -> MutexGuard<'_, ()> {
         self.paying_out.lock().await
     }

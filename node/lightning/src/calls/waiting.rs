@@ -129,7 +129,7 @@ pub enum State {
 /// The request of an open [`Withdrawal`]. It is stored apart, because its orders can take megabytes.
 pub struct WaitingWithdrawal {
     pub request: v1::SendCoinsRequest,
-    /// The index of an order that still waits. Asking about it is enough, however many payees there are.
+    /// The index of the first order that waits. Asking about it is enough, however many payees there are.
     pub awaited: u32,
     /// What it would have paid when it came.
     pub amount_sat: u64,

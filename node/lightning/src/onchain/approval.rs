@@ -19,7 +19,11 @@ use tokio::{
     time::sleep,
 };
 
-use super::{Onchain, errors::CHANGE_UNCONFIRMED};
+use super::{
+    Onchain,
+    batch::{Pending, show_all},
+    errors::CHANGE_UNCONFIRMED,
+};
 use crate::{
     calls::{
         idempotency::Asked,
@@ -133,21 +137,25 @@ impl Onchain {
         block_in_place(|| self.calls.queue().with_state(store))
     }
 
-    /// Shows the signers all orders, even if some wait for approval. Stores the request then, if its caller wants that.
-    pub(super) async fn show_orders(
+    /// Shows the first payee's order. If it or an `earlier` one waits, stores the request, provided its caller wants that.
+    pub(super) async fn show_last_order(
         &self,
         request: &v1::SendCoinsRequest,
+        earlier: Option<Pending>,
         amount_sat: u64,
         token: Option<&str>,
     ) -> Result<(), Error> {
-        let mut pending = None;
-        for index in 0..=request.more_payouts.len() as u32 {
-            match self.calls.show_order(order(request, index)).await {
-                Err(error) if is_pending(&error) => pending = Some((index, error)),
-                decided => decided?,
+        let last = request.more_payouts.len() as u32;
+        let last = show_all(last..last + 1, |index| self.calls.show_order(order(request, index))).await?;
+        // Only an answer that comes after all orders names the id of the whole request.
+        let (awaited, error) = match (earlier, last) {
+            (None, None) => return Ok(()),
+            (None, Some(last)) => last,
+            (Some((index, _)), Some((_, error))) => (index, error),
+            (Some((index, error)), None) => {
+                (index, self.calls.show_order(order(request, index)).await.err().filter(is_pending).unwrap_or(error))
             }
-        }
-        let Some((awaited, error)) = pending else { return Ok(()) };
+        };
         if request.send_when_approved {
             self.keep(&WaitingWithdrawal { request: request.clone(), awaited, amount_sat }, token, &error)?;
         }

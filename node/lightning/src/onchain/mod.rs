@@ -4,6 +4,7 @@
 //! Uses `commit`, `calls`, `gateways`, the chain and the wallet, and `channels` for the reserve that closes need.
 
 mod approval;
+mod batch;
 mod bump;
 mod ceiling;
 mod consolidate;

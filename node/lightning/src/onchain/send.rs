@@ -14,6 +14,7 @@ use lightning::chain::chaininterface::BroadcasterInterface;
 use super::{
     Onchain,
     approval::order,
+    batch::show_all,
     errors::{CHANGE_UNCONFIRMED, internal, wallet_error},
     labels::{self, Kind},
     publish::{Publishing, ReservedCoins},
@@ -88,6 +89,20 @@ impl Onchain {
         token: Option<&str>,
         waiting: Option<&WaitingWithdrawal>,
     ) -> Result<v1::SendCoinsResponse, Error> {
+        // The signers have admitted the orders before the awaited one.
+        let further = waiting.map_or(0, |waiting| waiting.awaited)..payees.more.len() as u32;
+        if waiting.is_some() && !further.is_empty() {
+            self.calls.show_order(order(request, further.start)).await?;
+        }
+        let scripts = payees.scripts().map(|script| script.to_hex_string()).collect();
+        let turns = self.calls.turns_to_pay(scripts).await;
+        if !further.is_empty() {
+            let _turn = self.calls.turn_to_pay_out().await;
+            self.choose_within_fee(request, &payees, waiting.is_some())?;
+        }
+        // This can take long, so it holds neither coins nor the turn.
+        let pending = show_all(further, |index| self.calls.show_order(order(request, index))).await?;
+
         let turn = self.calls.turn_to_pay_out().await;
         if let Some(waiting) = waiting {
             self.calls.show_order(order(request, waiting.awaited)).await?;
@@ -98,18 +113,11 @@ impl Onchain {
                 payees.amount_sat = Some(waiting.amount_sat);
             }
         }
-        let coins = self.choose_coins(request, &payees, waiting.is_some())?;
-        let fee = coins.psbt.fee().map_err(internal)?;
-        if let Some(most_sat) = request.max_fee_sat.filter(|most_sat| signed(fee.to_sat()) > *most_sat) {
-            return Err(Error::misuse(
-                "max_fee_sat",
-                format!("is {most_sat}, and the fee would be {}sat", fee.to_sat()),
-            ));
-        }
+        let (coins, fee) = self.choose_within_fee(request, &payees, waiting.is_some())?;
         // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
-        self.show_orders(request, payees.paid_sat(&coins.psbt.unsigned_tx), token).await?;
+        self.show_last_order(request, pending, payees.paid_sat(&coins.psbt.unsigned_tx), token).await?;
         let tx = self.sign(&coins, None).await?;
-        drop(turn);
+        drop((turn, turns));
         // A handover may have begun meanwhile.
         self.calls.must_run()?;
         labels::set(&*self.kv, Kind::Transaction, &tx.compute_txid().to_string(), labels::check(&request.label)?)?;
@@ -118,6 +126,23 @@ impl Onchain {
         let withdrawal = Some((token, &sent));
         self.publish(coins, &tx, Publishing { drains, withdrawal, ..Publishing::default() }, key).await?;
         Ok(sent)
+    }
+
+    fn choose_within_fee(
+        &self,
+        request: &v1::SendCoinsRequest,
+        payees: &Payees,
+        can_wait: bool,
+    ) -> Result<(ReservedCoins<'_>, Amount), Error> {
+        let coins = self.choose_coins(request, payees, can_wait)?;
+        let fee = coins.psbt.fee().map_err(internal)?;
+        if let Some(most_sat) = request.max_fee_sat.filter(|most_sat| signed(fee.to_sat()) > *most_sat) {
+            return Err(Error::misuse(
+                "max_fee_sat",
+                format!("is {most_sat}, and the fee would be {}sat", fee.to_sat()),
+            ));
+        }
+        Ok((coins, fee))
     }
 
     fn choose_coins(
@@ -187,11 +212,16 @@ impl Payees {
     }
 
     fn paid_sat(&self, tx: &Transaction) -> u64 {
-        tx.output.iter().filter(|output| self.has(&output.script_pubkey)).map(|output| output.value.to_sat()).sum()
+        let scripts: HashSet<_> = self.scripts().collect();
+        tx.output
+            .iter()
+            .filter(|output| scripts.contains(&output.script_pubkey))
+            .map(|output| output.value.to_sat())
+            .sum()
     }
 
-    fn has(&self, script: &ScriptBuf) -> bool {
-        self.first == *script || self.more.iter().any(|output| output.script_pubkey == *script)
+    fn scripts(&self) -> impl Iterator<Item = &ScriptBuf> {
+        self.more.iter().map(|output| &output.script_pubkey).chain([&self.first])
     }
 }
 
