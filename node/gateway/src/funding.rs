@@ -9,9 +9,9 @@ use holdfast_proto::{
 use tonic::Status;
 
 use crate::{
-    gateway::{Call, ask, misuse, new_key},
+    gateway::{Call, ask, misuse},
     receiving::refuse,
-    spending::RateFrom,
+    spending::{RateFrom, clients_key},
 };
 
 pub async fn open(call: &Call, mut request: v1::OpenChannelsRequest, from: RateFrom) -> Result<v1::Funding, Status> {
@@ -21,9 +21,7 @@ pub async fn open(call: &Call, mut request: v1::OpenChannelsRequest, from: RateF
     if request.channels.len() > MOST_CHANNELS {
         return Err(misuse("channels", format!("must be 1 to {MOST_CHANNELS}")));
     }
-    if request.idempotency_key.is_empty() {
-        request.idempotency_key = new_key()?;
-    }
+    let key = clients_key(&mut request.idempotency_key)?;
     if request.funding_id.is_empty() {
         request.funding_id = FundingId::of_key(&request.idempotency_key, request.channels.len()).to_string();
     }
@@ -32,7 +30,7 @@ pub async fn open(call: &Call, mut request: v1::OpenChannelsRequest, from: RateF
         let (Ok(capacity_sat), Ok(push_msat)) = (channel.capacity_sat.try_into(), channel.push_msat.try_into()) else {
             return Err(misuse("channels", "must not have negative amounts"));
         };
-        let key = format!("{} {index}", request.idempotency_key);
+        let key = if key.is_empty() { String::new() } else { format!("{key} {index}") };
         call.sign_terms(terms::once(&key, terms::open(capacity_sat, push_msat, rate.take())), &mut channel.order)
             .await?;
     }

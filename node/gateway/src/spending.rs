@@ -2,6 +2,8 @@
 //!
 //! An order covers only what the client has asked for, as the gateway itself parses it. Nothing that a replica says
 //! decides who is paid.
+//!
+//! A client without idempotency keys repeats a call after its approval. So the order must not name a key of ours.
 
 use std::sync::Arc;
 
@@ -11,7 +13,10 @@ use holdfast_client::{
     orders::{self, Bill, What, payee::Payee, terms},
     v1::{self, OwnedKind},
 };
-use holdfast_proto::node::{self, default_max_fee_msat, signed};
+use holdfast_proto::{
+    node::{self, default_max_fee_msat, signed},
+    orders::id_of_key,
+};
 use tonic::Status;
 
 use crate::{
@@ -145,7 +150,11 @@ impl Call {
         if request.send_when_approved && request.idempotency_key.is_empty() {
             return Err(misuse("idempotency_key", "is needed with send_when_approved".to_owned()));
         }
+        let has_key = !request.idempotency_key.is_empty();
         self.give_key(OwnedKind::Transaction, &mut request.idempotency_key)?;
+        // Approvers see the orders with one id as one request.
+        let id = if has_key { id_of_key(&request.idempotency_key) } else { new_key()?.into_bytes() };
+        let with_id = |order: terms::Order| terms::Order { id: id.clone(), ..order };
         let payee: Payee = request.address.parse().map_err(|why: String| misuse("address", why))?;
         let given_sat = request.amount_sat.map(|sat| amount("amount_sat", sat)).transpose()?;
         let first_sat = match payee.amount_sat_or(given_sat).map_err(|why| misuse("address", why))? {
@@ -163,11 +172,11 @@ impl Call {
         let max_fee_sat = request.max_fee_sat.map(|sat| amount("max_fee_sat", sat)).transpose()?;
         let first =
             terms::withdrawal(payout(&request.address, first_sat)?, request.more_payouts.len(), rate, max_fee_sat);
-        self.sign_terms(terms::once(&request.idempotency_key, first), &mut request.order).await?;
+        self.sign_terms(with_id(first), &mut request.order).await?;
         for more in &mut request.more_payouts {
             let sat = amount("amount_sat", more.amount_sat)?;
             total_sat = total_sat.saturating_add(sat);
-            self.sign(payout(&more.address, sat)?, &request.idempotency_key, &mut more.order).await?;
+            self.sign_terms(with_id(terms::plain(payout(&more.address, sat)?)), &mut more.order).await?;
         }
         if self.token.is_limited() && request.max_fee_sat.is_none() {
             request.max_fee_sat = Some(self.fee_limit_sat(&request, first_sat, total_sat).await?);
@@ -201,16 +210,11 @@ impl Call {
 
     /// Only a token without limits has the role for it.
     pub async fn authorise_channel(&self, request: &mut v1::OpenChannelRequest, from: RateFrom) -> Result<(), Status> {
-        if request.idempotency_key.is_empty() {
-            request.idempotency_key = new_key()?;
-        }
+        let key = clients_key(&mut request.idempotency_key)?;
         let (capacity_sat, push_msat) =
             (amount("capacity_sat", request.capacity_sat)?, amount("push_msat", request.push_msat)?);
         self.sign_terms(
-            terms::once(
-                &request.idempotency_key,
-                terms::open(capacity_sat, push_msat, from.ordered(request.fee_rate_sat_per_vb)),
-            ),
+            terms::once(&key, terms::open(capacity_sat, push_msat, from.ordered(request.fee_rate_sat_per_vb))),
             &mut request.order,
         )
         .await
@@ -235,6 +239,11 @@ impl Call {
     pub fn must_be_unlimited(&self, what: &str) -> Result<(), Status> {
         if self.token.is_limited() { Err(refused(format!("a token with a limit cannot {what}"))) } else { Ok(()) }
     }
+}
+
+/// Returns the client's own key, which may be empty. Then the request gets a new one.
+pub fn clients_key(key: &mut String) -> Result<String, Status> {
+    if key.is_empty() { Ok(std::mem::replace(key, new_key()?)) } else { Ok(key.clone()) }
 }
 
 /// The order, and the most that it can cost.

@@ -190,7 +190,7 @@ impl Purpose {
         Self::of(b"has-waited", &self.0.0)
     }
 
-    /// Notes that this payout was ordered with this amount, and is not paid yet.
+    /// Notes that this payout was ordered with this amount and without a key, and is not paid yet.
     pub fn with_amount(&self, msat: u64) -> Self {
         self.share_of(&format!("amount {msat}"))
     }
@@ -203,6 +203,11 @@ impl Purpose {
     /// One more than [`Self::total`] when the first order with this id came. A loss of records leaves zero.
     pub fn keyed(&self, id: &[u8]) -> Self {
         Self::of(b"keyed", &[&self.0.0[..], id].concat())
+    }
+
+    /// The amount that this [key](Self::keyed) has added to the orders for its address. It expires with its order.
+    pub fn contribution(&self) -> Self {
+        self.share_of("contribution of a key")
     }
 
     /// The order itself, so that nobody can replay it.

@@ -44,6 +44,48 @@ fn one_vote_approves_a_thousand_payees() {
 }
 
 #[test]
+fn an_approval_belongs_to_its_idempotency_key() {
+    for (own, other) in [("a", "b"), ("a", ""), ("", "b")] {
+        let it = Treasury::new(0);
+        let show = |key| it.show(&it.order("alice", terms::once(key, payout(BTC))));
+        stopped_by(PENDING, show(own));
+        it.approve(&["bob"]);
+        stopped_by(PENDING, show(other));
+        show(own).unwrap();
+        // Nor does it pass to another key while its withdrawal waits for coins.
+        stopped_by(PENDING, show(&other.repeat(2)));
+        it.withdraw(BTC).unwrap();
+        stopped_by("onchain-outputs", it.withdraw(1_000));
+    }
+}
+
+/// A tier admits a batch's small payees long before the batch is sent.
+#[test]
+fn equal_withdrawals_with_different_keys_each_keep_their_order() {
+    let it = Treasury::new(0);
+    for (key, onchain_fee_sat) in [("batch", 0), ("single", 0), ("", 0), ("batch", 100), ("", 0)] {
+        it.show(&it.order("gateway", terms::once(key, v1::Order { onchain_fee_sat, ..payout(5_000) }))).unwrap();
+    }
+    (0..3).for_each(|_| it.withdraw(5_000).unwrap());
+    stopped_by("onchain-outputs", it.withdraw(1_000));
+}
+
+#[test]
+fn a_late_or_larger_repetition_leaves_the_order_of_another_key_alone() {
+    let mut it = Treasury::new(0);
+    let show = |it: &Treasury, key, sat| it.show(&it.order("gateway", terms::once(key, payout(sat))));
+    show(&it, "late", 5_000).unwrap();
+    it.world.move_clock(72);
+    show(&it, "other", 4_000).unwrap();
+    show(&it, "other", 5_000).unwrap();
+    stopped_by("order", show(&it, "late", 5_000));
+    show(&it, "new", 5_000).unwrap();
+    stopped_by("order", show(&it, "new", 6_000));
+    (0..2).for_each(|_| it.withdraw(5_000).unwrap());
+    stopped_by("onchain-outputs", it.withdraw(1_000));
+}
+
+#[test]
 fn a_channel_beyond_the_bound_needs_the_quorum_whichever_wallet_pays() {
     for is_cold in [false, true] {
         let mut it = Treasury::new(0);

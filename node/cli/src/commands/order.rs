@@ -51,6 +51,9 @@ pub enum Sign {
         address: String,
         /// Amount to send, such as 2500sat
         amount: Amount,
+        /// The withdrawal's key, so that no equal one uses this order or its approval
+        #[arg(long, value_name = "KEY")]
+        idempotency_key: Option<String>,
     },
     /// Sign an order to open a channel
     Open {
@@ -103,12 +106,14 @@ impl Sign {
                     payment(bill, amount, max_fee).ok_or_else(|| bad("the payment has no amount: pass --amount"))?;
                 return signed(cluster, terms::payment(what, &text)).await;
             }
-            Self::Payout { address, amount } => {
+            Self::Payout { address, amount, idempotency_key } => {
                 let amount_sat = amount.whole_sat().ok_or_else(|| bad("the amount must be in whole satoshi"))?;
                 let payee = lookup::parse(&address)?;
                 payee.amount_sat_or(Some(amount_sat.unsigned_abs())).map_err(wrong_payee)?;
                 check_network(cluster, &payee.onchain().map_err(wrong_payee)?).await?;
-                payout(&address, amount_sat.unsigned_abs()).ok_or_else(|| bad("this is not a valid address"))?
+                let what =
+                    payout(&address, amount_sat.unsigned_abs()).ok_or_else(|| bad("this is not a valid address"))?;
+                return signed(cluster, terms::once(&idempotency_key.unwrap_or_default(), terms::plain(what))).await;
             }
             Self::Push { amount } => push(amount.msat.unsigned_abs()),
             Self::Open { capacity, push, fee_rate } => {

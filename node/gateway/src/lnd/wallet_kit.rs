@@ -51,11 +51,7 @@ pub async fn bump(call: Call, request: walletrpc::BumpFeeRequest) -> Result<wall
     };
     // A replica's quote gets no order, because it could be any number.
     if has_rate {
-        call.sign_terms(
-            terms::once(&request.idempotency_key, terms::fee(request.fee_rate_sat_per_vb)),
-            &mut request.order,
-        )
-        .await?;
+        call.sign_terms(terms::fee(request.fee_rate_sat_per_vb), &mut request.order).await?;
     }
     let bumped = ask!(call, bump_transaction, request).await?;
     let how = if bumped.replacement { "replaced by" } else { "added the child" };

@@ -54,8 +54,9 @@ pub struct Waiting {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Class {
-    /// A payment to an offer. The leader shows its order until it is decided, and an equal one is another payment.
-    Offer,
+    /// It has an idempotency key, or pays an offer. An equal order is another request, and needs its own votes.
+    #[serde(rename = "Offer")]
+    Unique,
     /// Any other spending. Its caller may come back with an equal order under a new id. For both, a tier is enough.
     Spend,
     /// Needs the quorum. Passes can be urgent, so the delay is that of a tier, if one has room.
@@ -77,7 +78,7 @@ pub struct Release {
 
 impl Waiting {
     pub fn page(&self) -> u16 {
-        if matches!(self.class, Class::Offer | Class::Spend) { self.terms[0].into() } else { CHANGES }
+        if matches!(self.class, Class::Unique | Class::Spend) { self.terms[0].into() } else { CHANGES }
     }
 
     /// The votes of the keys that are still in the policy, by name.
@@ -122,7 +123,7 @@ pub fn begin(books: &mut dyn Books, policy: &Policy, id: Purpose, order: &Waitin
     let votes = keys.map(|key| (key.clone(), since_ms)).collect();
     let order = Waiting { since_ms, until_ms: since_ms + lifetime_ms, votes, ..order.clone() };
 
-    let is_twin = |it: &Waiting| order.class == Class::Spend && it.terms == order.terms;
+    let is_twin = |it: &Waiting| [order.class, it.class] == [Class::Spend; 2] && it.terms == order.terms;
     let twins = on_page(books, order.page()).filter(|(_, it)| is_twin(it));
     let due = twins.chain([(&id, &order)]).find_map(|(id, it)| Some((*id, it.due(books, policy)?, it.clone())));
     if let Some((id, release, approved)) = due {

@@ -84,6 +84,25 @@ impl SignedOrder {
         books.node().admit(&self.by).or_else(|revoked| Rule::Order.refuse(revoked.why))
     }
 
+    /// A transaction draws from all orders for its address. So a repetition that asks for more than its key has
+    /// contributed would use up the order of another withdrawal.
+    pub fn check_repeat(&self, books: &dyn Books) -> Result<(), Refusal> {
+        let own_msat = self.contributed_msat(books);
+        let has_others = |all: Order| all.kind == Kind::Ordered && all.left_msat > own_msat;
+        let asks_more = self.is_payout && self.owed_msat(books).is_some() && self.msat > own_msat;
+        if asks_more && valid_order(books, &self.purpose).is_some_and(has_others) {
+            return Rule::Order.refuse(
+                "the first order of its idempotency key has expired or was smaller, and its address has another order: \
+                 check that the withdrawal is unpaid, and use a new key",
+            );
+        }
+        Ok(())
+    }
+
+    fn contributed_msat(&self, books: &dyn Books) -> u64 {
+        self.key.map_or(0, |key| noted_msat(books, &key.contribution()))
+    }
+
     /// All that it takes out of the bound's reach. A fee limit applies to the other orders for its offer too.
     pub fn cost_msat(&self) -> u64 {
         let paid_msat = self.msat.max(self.fee_limit_msat.unwrap_or(0));
@@ -101,9 +120,12 @@ impl SignedOrder {
             && self.onchain_fee_msat <= noted_msat(books, &Purpose::ordered_fees())
     }
 
-    /// A payment is known by its hash, and a payout by its address and amount.
+    /// A payment is known by its hash, and a payout by its key, or else by its address and amount.
     fn may_be_repeated(&self, books: &dyn Books) -> bool {
-        self.payment.is_some() || noted_msat(books, &self.purpose.with_amount(self.msat)) > 0
+        match self.key {
+            Some(_) => self.contributed_msat(books) > 0,
+            None => self.payment.is_some() || noted_msat(books, &self.purpose.with_amount(self.msat)) > 0,
+        }
     }
 
     /// The part of the amount that is certainly unpaid, if its key has had an order before.
@@ -160,9 +182,10 @@ impl SignedOrder {
             _ => add(books, raised, added_msat, until_ms),
         }
         attribute(books, raised, &by.to_string(), *msat);
-        if self.is_payout && *msat > 0 {
-            books
-                .set_order(purpose.with_amount(*msat), Some(Order { left_msat: *msat, until_ms, kind: Kind::Ordered }));
+        if self.is_payout && *msat > 0 && *msat == self.msat {
+            let mark = self.key.map_or(purpose.with_amount(*msat), |key| key.contribution());
+            let for_ms = until_ms - books.now_ms();
+            note(books, mark, *msat, for_ms);
         }
         let funding = (Purpose::open(self.funding_sat), self.funding_sat.saturating_mul(1000));
         // Most transactions pay less than was ordered. If orders added up, a replica could later burn all that is left.

@@ -114,6 +114,11 @@ pub(super) fn record_pass(draft: &mut Draft<'_>, purpose: Purpose, msat: u64, by
     }
 }
 
+/// Only an order with an idempotency key is known by less than all its bytes.
+pub(super) fn has_key(signed: &v1::SignedOrder) -> bool {
+    identity(signed) != signed.order
+}
+
 impl SignerCore {
     /// Verifies and parses an order.
     fn signed_order(&self, signed: &v1::SignedOrder) -> Result<SignedOrder, Error> {
@@ -148,8 +153,7 @@ impl SignerCore {
             None => return Err(Error::misuse("order.what", "is missing")),
         };
         let (itself, expires_ms) = (Purpose::order(&identity(signed)), order.expires.saturating_mul(1000));
-        // Only an order with an idempotency key is known by less than all its bytes.
-        let has_key = (is_payout || fee_limit_msat.is_some()) && identity(signed) != signed.order;
+        let has_key = (is_payout || fee_limit_msat.is_some()) && has_key(signed);
         let daily_limit_sat = self.daily_orders_sat.get(&by.name).copied();
         let [funding_sat, fee_sat] =
             self.rules.max_daily_loss_sat.map_or([0; 2], |_| [order.funding_sat, order.onchain_fee_sat]);

@@ -12,7 +12,7 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use super::orders::record_pass;
+use super::orders::{has_key, record_pass};
 use crate::{
     guard::{Approval, Detail, Draft, Entry, Subject},
     rules::{
@@ -163,6 +163,7 @@ impl<'a> Call<'a> {
         let shown = Shown::new(signed, order.name.clone(), order.cost_msat(), &order.by)?;
         self.gate = Some(Box::new(move |draft| {
             order.check_author(draft)?;
+            order.check_repeat(draft)?;
             let adds_nothing = order.adds_nothing(draft);
             let expires_ms = match shown.admit(draft, adds_nothing)? {
                 Admission::Waits(answer) => return Ok(Some(answer)),
@@ -213,7 +214,8 @@ impl Shown {
         if !terms.change.is_empty() || (terms.what.is_some() && !terms.message_hash.is_empty()) {
             return Err(Error::misuse("order", "must be either for money or for a message"));
         }
-        let class = if matches!(terms.what, Some(What::Offer(_))) { Class::Offer } else { Class::Spend };
+        let is_unique = has_key(signed) || matches!(terms.what, Some(What::Offer(_)));
+        let class = if is_unique { Class::Unique } else { Class::Spend };
         let expires_ms = terms.expires.saturating_mul(1000);
         let mut order = waiting(signed.order.clone(), terms, class, name, msat.max(1), by);
         if let Some(vote) = &signed.vote {
