@@ -30,8 +30,6 @@ const OPEN: &[&str] = &[
     "GetInfo",
     "GetLeader",
     "GetBalance",
-    "ListUtxos",
-    "ListTransactions",
     "QuoteFee",
     "GetSweeps",
     "ListPeers",
@@ -152,6 +150,16 @@ impl Scoped<'_> {
             }
             // Its key has got the scope's prefix.
             "CancelWithdrawal" => self.call.unscoped(method, request).await,
+            "ListTransactions" => {
+                let mut list: v1::ListTransactionsResponse = decode(self.call.unscoped(method, request).await?)?;
+                self.hide_labels(&mut list.transactions, |it| (it.txid.as_str(), &mut it.label)).await?;
+                Ok(encode(&list))
+            }
+            "ListUtxos" => {
+                let mut list: v1::ListUtxosResponse = decode(self.call.unscoped(method, request).await?)?;
+                self.hide_labels(&mut list.utxos, |it| (it.outpoint.as_str(), &mut it.label)).await?;
+                Ok(encode(&list))
+            }
             "GetReceipts" => {
                 let payment_hashes =
                     self.owned(OwnedKind::Invoice, decode::<v1::GetReceiptsRequest>(request)?.payment_hashes).await?;
@@ -205,6 +213,22 @@ impl Scoped<'_> {
             }
         }
         items.retain(|item| thing(item).is_none_or(|thing| owned.contains(&thing)));
+        Ok(())
+    }
+
+    /// Leaves only the labels of the scope's transactions. `fields` are an item's txid or outpoint, and its label.
+    async fn hide_labels<T>(&self, items: &mut [T], fields: fn(&mut T) -> (&str, &mut String)) -> Result<(), Status> {
+        let mut labels: Vec<(usize, Thing, String)> = Vec::new();
+        for (index, item) in items.iter_mut().enumerate() {
+            let (reference, label) = fields(item);
+            if !label.is_empty() {
+                labels.push((index, on_chain(reference.split(':').next().unwrap_or_default()), std::mem::take(label)));
+            }
+        }
+        self.retain(&mut labels, |it| Some(it.1.clone())).await?;
+        for (index, _, label) in labels {
+            *fields(&mut items[index]).1 = label;
+        }
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use async_trait::async_trait;
-use holdfast_proto::{error::Error, scope::Scope};
+use holdfast_proto::{error::Error, node::v1::OwnedKind, scope::Scope};
 
 use crate::{
     batch::Direction,
@@ -38,8 +38,8 @@ pub trait Reader: Send + Sync {
     /// The outbound payment that was ordered under this key, as that attempt left it.
     async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError>;
 
-    /// Whether the scope has ordered an attempt of this outbound payment.
-    async fn owns_spend(&self, scope: &Scope, payment_id: [u8; 32]) -> Result<bool, ReadError>;
+    /// The scope that has ordered this outbound payment or this transaction.
+    async fn owner(&self, kind: OwnedKind, id: [u8; 32]) -> Result<Option<Scope>, ReadError>;
 
     /// A part that has ended.
     async fn part(&self, part_id: [u8; 32]) -> Result<Option<PartRow>, ReadError>;

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use bitcoin::{Address, Amount, Network};
+use bitcoin::{Address, Amount, Network, Txid};
 use holdfast_local::{Gateway, Probe};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -69,9 +69,11 @@ pub async fn clients_are_kept_apart(scene: &Scene, gateway: &Gateway) -> Result<
     assert_eq!(limited.call("POST /v2/router/send", json!({ "payment_request": invoice })).await?.0, 403);
     let path = format!("/holdfast/v1/payment?payment_id={}", super::tracking::hash(&invoice));
     assert_eq!(shop.get(&path).await?["status"], "PAYMENT_STATUS_FAILED");
-    // The shop would otherwise see the mint's success as its own.
+    // The shop would otherwise see another client's success as its own.
     let retry = json!({ "payment_request": invoice });
-    assert_eq!(mint.call("POST /v2/router/send", retry.clone()).await?.0, 400);
+    for other in [&mint, &whole] {
+        assert_eq!(other.call("POST /v2/router/send", retry.clone()).await?.0, 400);
+    }
     assert_eq!(mint.call(&format!("GET {path}"), Value::Null).await?.0, 404);
     assert_eq!(successor.ok("POST /v2/router/send", retry).await?["result"]["status"], "SUCCEEDED");
 
@@ -90,7 +92,34 @@ pub async fn clients_are_kept_apart(scene: &Scene, gateway: &Gateway) -> Result<
     assert!(!heard.contains(&hashes[0]) && !heard.contains("INBOUND"), "{heard}");
     let listed = mint.get("/v2/wallet/addresses").await?["account_with_addresses"][0]["addresses"].take();
     assert_eq!(listed, json!([{ "address": addresses[2], "is_internal": false, "balance": "30000" }]));
+    a_withdrawal_stays_its_owners(scene, &shop, &mint, &whole).await
+}
+
+async fn a_withdrawal_stays_its_owners(scene: &Scene, shop: &Rest, mint: &Rest, whole: &Rest) -> Result<()> {
+    let address = scene.alice().new_address().await?.to_string();
+    let request = json!({ "addr": address, "amount": 20_000, "sat_per_vbyte": 2, "label": "for carol" });
+    let mut txid = text(&shop.ok("POST /v1/transactions", request).await?["txid"]).to_owned();
+    for (rest, rate) in [(whole, 5), (shop, 9)] {
+        in_mempool(scene, &txid).await?;
+        let bump = json!({ "outpoint": { "txid_str": txid }, "sat_per_vbyte": rate });
+        assert_eq!(mint.call("POST /v2/wallet/bumpfee", bump.clone()).await?.0, 404);
+        txid = text(&rest.ok("POST /v2/wallet/bumpfee", bump).await?["status"]).replace("replaced by ", "");
+    }
+    in_mempool(scene, &txid).await?;
+    scene.mine(1).await?;
+    for path in ["/v1/transactions", "/holdfast/v1/wallet/utxos"] {
+        for (rest, sees_label) in [(shop, true), (whole, true), (mint, false)] {
+            let list = rest.get(path).await?.to_string();
+            assert!(list.contains(&txid) && list.contains("for carol") == sees_label, "{path}: {list}");
+        }
+    }
     Ok(())
+}
+
+async fn in_mempool(scene: &Scene, txid: &str) -> Result<()> {
+    let txid: Txid = txid.parse()?;
+    let is_sent = async || Ok(Probe::when(scene.bitcoind().mempool().await?.contains(&txid), (), String::new));
+    scene.wait_for("the withdrawal in the mempool", PROMPT, is_sent).await
 }
 
 async fn only_its_owner_ends_a_held_payment(scene: &Scene, shop: &Rest, successor: &Rest, mint: &Rest) -> Result<()> {

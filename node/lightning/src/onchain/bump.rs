@@ -3,11 +3,13 @@
 use std::{str::FromStr, sync::Arc};
 
 use bitcoin::{FeeRate, ScriptBuf, Txid, hashes::Hash};
+use holdfast_model::Effect;
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
 };
 use holdfast_wallet::Bump;
+use lightning::sign::EntropySource;
 
 use super::{
     Onchain,
@@ -51,6 +53,7 @@ impl Onchain {
         feerate: FeeRate,
         key: Option<Key>,
     ) -> Result<v1::BumpTransactionResponse, Error> {
+        let owner = self.calls.reader().owner(v1::OwnedKind::Transaction, txid.to_byte_array()).await?;
         if !self.wallet.knows(txid) {
             return Err(Error::NotFound(format!(
                 "the wallet has no transaction {txid}, or another one has replaced it"
@@ -79,6 +82,12 @@ impl Onchain {
         let new = tx.compute_txid();
         if let Some(label) = labels::get(&*self.kv, Kind::Transaction, &txid.to_string()) {
             labels::set(&*self.kv, Kind::Transaction, &new.to_string(), &label)?;
+        }
+        if let Some(scope) = owner {
+            // Random, because a key that a client has taken would fail the commit.
+            let request = self.channels.keys.get_secure_random_bytes();
+            let key = format!("{}bumped:{}", scope.prefix(v1::OwnedKind::Transaction), hex::encode(request));
+            self.calls.queue().effect(Effect::PaymentKey { key, request, payment_id: new.to_byte_array() });
         }
         let publishing = Publishing { parent: parent.as_ref(), replaces, drains: drains.as_ref(), withdrawal: None };
         self.publish(coins, &tx, publishing, key).await?;

@@ -10,7 +10,7 @@ use holdfast_model::{
     Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, NotCached,
     OfferRow, Opening, PartRow, PaymentChange, PaymentRow, ReadError, Reader,
 };
-use holdfast_proto::scope::Scope;
+use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
 #[derive(Default)]
 pub struct Invoices {
@@ -98,8 +98,8 @@ impl Reader for Invoices {
         Ok(self.payment_key(key).await?.and_then(|key| self.sent(key.payment_id)))
     }
 
-    async fn owns_spend(&self, _: &Scope, _: [u8; 32]) -> Result<bool, ReadError> {
-        unserved()
+    async fn owner(&self, _: OwnedKind, _: [u8; 32]) -> Result<Option<Scope>, ReadError> {
+        Ok(None)
     }
 
     async fn part(&self, _: [u8; 32]) -> Result<Option<PartRow>, ReadError> {

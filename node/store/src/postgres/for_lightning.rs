@@ -45,8 +45,8 @@ impl Reader for PgReader {
         PgReader::attempt(self, key).await
     }
 
-    async fn owns_spend(&self, scope: &Scope, payment_id: [u8; 32]) -> Result<bool, ReadError> {
-        Ok(!self.owned(scope, OwnedKind::Spend, &[payment_id]).await?.is_empty())
+    async fn owner(&self, kind: OwnedKind, id: [u8; 32]) -> Result<Option<Scope>, ReadError> {
+        PgReader::owner(self, kind, id).await
     }
 
     async fn part(&self, part_id: [u8; 32]) -> Result<Option<PartRow>, ReadError> {

@@ -7,6 +7,13 @@ use tokio_postgres::Row;
 use super::read::{PgReader, array};
 
 impl PgReader {
+    /// The scope that has a key of this kind for `id`.
+    pub async fn owner(&self, kind: OwnedKind, id: [u8; 32]) -> Result<Option<Scope>, ReadError> {
+        let sql = "SELECT key FROM holdfast.payment_keys WHERE payment_id = $1 ORDER BY at";
+        let keys: Vec<String> = self.rows(sql, &[&&id[..]], |row: &Row| Ok(row.try_get(0)?)).await?;
+        Ok(keys.iter().find_map(|key| Scope::of_key(key).filter(|scope| key.starts_with(&scope.prefix(kind)))))
+    }
+
     /// Those of `ids` that belong to the scope.
     pub async fn owned(&self, scope: &Scope, kind: OwnedKind, ids: &[[u8; 32]]) -> Result<Vec<[u8; 32]>, ReadError> {
         let sql = match kind {

@@ -186,13 +186,18 @@ impl Payments {
         over
     }
 
-    /// All attempts share one row and its events, so a second scope would book the first one's outcomes, and the reverse.
+    /// All attempts share one row and its events, so a scope would book an outsider's outcomes, and the reverse.
     pub(super) async fn must_own_failure(&self, outgoing: &Outgoing) -> Result<(), Error> {
-        let Some(scope) = outgoing.key.as_ref().and_then(|key| Scope::of_key(&key.key)) else { return Ok(()) };
-        if self.calls.reader().owns_spend(&scope, outgoing.row.payment_id).await? {
-            return Ok(());
-        }
-        Err(Error::misuse("invoice", format!("was tried outside the scope {scope}: ask the payee for a new one")))
+        let scope = outgoing.key.as_ref().and_then(|key| Scope::of_key(&key.key));
+        let owner = self.calls.reader().owner(v1::OwnedKind::Spend, outgoing.row.payment_id).await?;
+        let why = match (&scope, &owner) {
+            (Some(name), _) if scope != owner => {
+                format!("was tried outside the scope {name}: ask the payee for a new one")
+            }
+            (None, Some(name)) => format!("was tried in the scope {name}: use a token of that scope, or a new invoice"),
+            _ => return Ok(()),
+        };
+        Err(Error::misuse("invoice", why))
     }
 
     /// Returns the payment's record if it needs a first step.
