@@ -151,7 +151,9 @@ pub async fn pending(call: Call, _: lnrpc::PendingChannelsRequest) -> Result<lnr
             (Some(pending_channel(closing)), closing.closing_txid.clone(), limbo_sat(closing));
         if is_waiting(closing) {
             answer.waiting_close_channels.push(WaitingCloseChannel {
-                channel,
+                channel: channel.map(|it| PendingChannel { chan_status_flags: closing_flags(closing).into(), ..it }),
+                // It leaves this list with its first confirmation.
+                blocks_til_close_confirmed: 1,
                 closing_txid,
                 limbo_balance,
                 ..Default::default()
@@ -306,6 +308,16 @@ fn pending_channel(channel: &v1::Channel) -> PendingChannel {
         commitment_type: commitment_type(channel).into(),
         private: !channel.announced,
         ..Default::default()
+    }
+}
+
+fn closing_flags(channel: &v1::Channel) -> &'static str {
+    match (channel.close_kind(), channel.closed_by_us) {
+        (CloseKind::ForcedByUs, _) => "ChanStatusBorked|ChanStatusCommitBroadcasted|ChanStatusLocalCloseInitiator",
+        (CloseKind::Cooperative, Some(true)) => "ChanStatusCoopBroadcasted|ChanStatusLocalCloseInitiator",
+        (CloseKind::Cooperative, Some(false)) => "ChanStatusCoopBroadcasted|ChanStatusRemoteCloseInitiator",
+        (CloseKind::Cooperative, None) => "ChanStatusCoopBroadcasted",
+        _ => "ChanStatusBorked",
     }
 }
 

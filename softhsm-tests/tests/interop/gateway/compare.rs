@@ -9,12 +9,14 @@ const EQUAL: &str = "failure.code failure_source_index \
     chain network state settled memo value value_msat amt_paid amt_paid_sat amt_paid_msat amt_msat \
     description_hash expiry num_satoshis num_msat value_sat fee_msat fee_sat status failure_reason capacity active \
     total_amt_msat amt_to_forward_msat is_keysend synced_to_chain commitment_type close_type close_initiator \
-    incoming stage pending_htlcs.amount";
+    incoming stage pending_htlcs.amount chan_status_flags";
 /// The gateway does not know these, and leaves them empty.
 const UNKNOWN: &str = "lifetime uptime num_updates dust_limit_sat max_accepted_htlcs \
     remote_constraints.csv_delay total_satoshis_received total_satoshis_sent attempt_id hops.chan_capacity hops.chan_id \
     hops.expiry total_time_lock htlcs.chan_id htlc_index funding_expiry_blocks bytes_recv \
-    bytes_sent ping_time flap_count last_flap_ns sat_recv sat_sent";
+    bytes_sent ping_time flap_count last_flap_ns sat_recv sat_sent num_forwarding_packages";
+/// The node forgets these when a channel closes, and LND when the close confirms.
+const FORGOTTEN: &str = "local_chan_reserve_sat remote_chan_reserve_sat";
 /// These depend on the node's settings, on its part in the channel, or on chance.
 const OWN: &str = "uris initiator inbound output_index fee_per_mil fee_rate address_type";
 /// Further differences, by answer.
@@ -23,9 +25,6 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("settled invoice", "htlcs"),
     ("invoices", "htlcs"),
     ("payment without a route", "failure_reason"),
-    ("own close, unconfirmed", "blocks_til_close_confirmed chan_status_flags num_forwarding_packages"),
-    ("own close, unconfirmed", "local_chan_reserve_sat remote_chan_reserve_sat"),
-    ("peer's close", "maturity_height blocks_til_maturity"),
     ("cancelled invoice", "amt_paid amt_paid_sat amt_paid_msat"),
 ];
 
@@ -49,7 +48,8 @@ pub fn differences(ours: &[Answer], lnds: &[Answer]) -> Vec<String> {
 
 fn walk(answer: &str, path: &str, ours: &Value, lnds: &Value, found: &mut Vec<String>) {
     let is_in = |fields: &str| fields.split_whitespace().any(|field| path.ends_with(&format!(".{field}")));
-    if is_in(OWN) || is_in(UNKNOWN) && !form(ours).1 || DIFFERENT.iter().any(|(to, it)| *to == answer && is_in(it)) {
+    let is_unknown = is_in(UNKNOWN) || is_in(FORGOTTEN) && answer == "own close, unconfirmed";
+    if is_in(OWN) || is_unknown && !form(ours).1 || DIFFERENT.iter().any(|(to, it)| *to == answer && is_in(it)) {
         return;
     }
     match (ours, lnds) {

@@ -34,15 +34,15 @@ async fn lnd_and_the_gateway_report_force_closes_alike() -> Result<()> {
 
 /// What the closer and its peer report. The peer claims the payment on chain.
 async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>; 2]> {
-    let confirm = async || {
+    let confirm = async |blocks| {
         stage.until("a transaction", async || stage.bitcoind().mempool().await, |it| !it.is_empty()).await?;
-        stage.mine(6).await
+        stage.mine(blocks).await
     };
     stage.connect().await?;
     let node = peer.get("/v1/getinfo").await?["identity_pubkey"].take();
     let request = json!({ "node_pubkey_string": node, "local_funding_amount": 900_000, "private": true });
     closer.ok("POST /v1/channels", request).await?;
-    confirm().await?;
+    confirm(6).await?;
     let point = stage.carries(0).await?.pop().context("no channel")?.funding_outpoint;
     let share = peer.ok("POST /v1/invoices", json!({ "value": 50_000 })).await?["payment_request"].take();
     let pay = async || closer.ok("POST /v2/router/send", json!({ "payment_request": share })).await;
@@ -76,10 +76,13 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
     let txid = text(&waiting.body["closing_txid"]).to_owned();
     let is_output = |it: &Value, sat: i64| it["outpoint"]["txid_str"] == txid.as_str() && it["amount_sat"] == sat;
     let anchor = entry("anchor", closer, SWEEPS, &|it: &Value| is_output(it, 330)).await?;
-    confirm().await?;
+    // LND counts a close from three confirmations. At six, we sweep our balance in the peer's commitment.
+    confirm(3).await?;
     let own = entry("own close", closer, IN_LIMBO, &has_htlc).await?;
     let peers = entry("peer's close", peer, IN_LIMBO, &has_htlc).await?;
 
+    let tip = |end: &Answer| number(&end.body["maturity_height"]) - number(&end.body["blocks_til_maturity"]);
+    assert_eq!(tip(&own), tip(&peers));
     let sides = |end: &Answer, names: [&str; 2]| names.map(|name| number(&end.body["channel"][name]));
     let balances = sides(&own, ["local_balance", "remote_balance"]);
     assert_eq!(balances, sides(&peers, ["remote_balance", "local_balance"]));
