@@ -164,11 +164,9 @@ impl Call {
 
     /// The same, whatever the token's scope.
     pub async fn unscoped(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
-        let Some(turn) = self.gateway.pace.turn(&self.token, method).await? else {
-            return self.unpaced(method, request).await;
-        };
-        let (call, method) = (self.clone(), method.to_owned());
-        turn.see_through(async move { call.unpaced(&method, request).await }).await
+        let (call, name) = (self.clone(), method.to_owned());
+        let ask = async move { call.unpaced(&name, request).await };
+        self.gateway.pace.call(&self.token, method, ask.boxed()).await
     }
 
     async fn unpaced(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
@@ -193,10 +191,7 @@ impl Call {
     pub async fn info(&self) -> Result<v1::GetInfoResponse, Status> {
         let gateway = self.gateway.clone();
         let ask = async move { gateway.node.info().await.map_err(|failure| failure.status()) };
-        let info = match self.gateway.pace.turn(&self.token, "GetInfo").await? {
-            Some(turn) => turn.see_through(ask).await?,
-            None => ask.await?,
-        };
+        let info = self.gateway.pace.call(&self.token, "GetInfo", ask.boxed()).await?;
         self.gateway.receiving.iter().try_for_each(|receiving| receiving.check(&info))?;
         Ok(info)
     }

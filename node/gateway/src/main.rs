@@ -7,7 +7,7 @@
 //! 2. [`methods`] runs its handler, which is in [`lnd`] or in [`native`].
 //! 3. The handler asks the leader through [`gateway`], or reads events from [`feed`]. If it pays, [`spending`] comes first.
 //! 4. [`receiving`] checks what the leader says about invoices, addresses and payments to us.
-//! 5. [`scope`] hides what belongs to other clients, and [`pace`] slows a reader that keeps the leader busy.
+//! 5. [`scope`] hides what belongs to other clients, and [`pace`] gives readers a small share of the time.
 
 mod access;
 mod clock;

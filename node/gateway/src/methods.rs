@@ -1,6 +1,9 @@
 //! Admits a call and runs its handler. gRPC and REST both end here, with a request in protobuf's encoding.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
 use holdfast_client::Patience;
@@ -14,10 +17,15 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-use crate::gateway::{Call, Gateway};
+use crate::{
+    gateway::{Call, Gateway},
+    pace::Queue,
+};
 
 /// In bytes, as protobuf or as JSON.
 pub const LARGEST_REQUEST: usize = 1 << 20;
+/// Roughly what it takes to write a message of a subscription as JSON, and to send it.
+const MESSAGE_PRICE: Duration = Duration::from_micros(100);
 
 pub struct Method {
     pub api: Api,
@@ -39,7 +47,7 @@ pub enum Api {
 pub type Handler = Box<dyn Fn(Call, Bytes, Answers) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
 
 /// Where a handler puts its answers.
-pub struct Answers(mpsc::Sender<Result<Bytes, Status>>);
+pub struct Answers(mpsc::Sender<Result<Bytes, Status>>, Queue);
 
 impl Answers {
     /// Runs a handler of a stream to its end, and returns its last answer.
@@ -55,7 +63,8 @@ impl Answers {
             }
             last
         };
-        let (ended, last): (_, Option<Result<Bytes, Status>>) = tokio::join!(handle(Self(sender)), read);
+        let (ended, last): (_, Option<Result<Bytes, Status>>) =
+            tokio::join!(handle(Self(sender, Queue::default())), read);
         ended?;
         let last = last.transpose()?.and_then(|last| A::decode(last).ok());
         last.ok_or_else(|| Status::internal("the call has ended without an answer"))
@@ -67,6 +76,7 @@ impl Answers {
     }
 
     pub async fn send_encoded(&self, answer: Bytes) {
+        self.1.pay(MESSAGE_PRICE).await;
         let _ = self.0.send(Ok(answer)).await;
     }
 }
@@ -132,6 +142,11 @@ impl Method {
 }
 
 impl Admitted {
+    /// Paces the writing of a large answer, which fills memory while it waits.
+    pub fn writing(&self) -> Queue {
+        self.call.gateway.pace.bulk.of(&self.call.token).apart()
+    }
+
     /// Runs the handler until it ends, or the stream is dropped. So a request whose client has gone is not sent to the
     /// node later, when the client may have concluded that it was never made.
     ///
@@ -144,8 +159,9 @@ impl Admitted {
         task.spawn(async move {
             let (began, gateway, token) = (Instant::now(), call.gateway.clone(), call.token.clone());
             let _counted = (open, gateway.metrics.open());
+            let queue = if method.is_subscription() { gateway.pace.messages.of(&token) } else { Queue::default() };
             let result = tokio::select! {
-                result = (method.handler)(call, request, Answers(sender.clone())) => result,
+                result = (method.handler)(call, request, Answers(sender.clone(), queue)) => result,
                 () = gateway.access.ended(&token), if method.is_subscription() => {
                     Err(Status::unauthenticated("verification failed: the token has expired or was revoked"))
                 }

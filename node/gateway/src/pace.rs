@@ -1,134 +1,251 @@
-//! Limits how much of the leader's time a `read` token takes. Most reads hold a lock that payments need.
+//! Gives all `read` tokens together a small share of the time, because reads take locks and cores that payments need.
+//!
+//! Work comes in short pieces, which run one at a time. Tokens take turns, so one that floods mostly delays itself.
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    pin::pin,
+    sync::{Arc, PoisonError},
     time::Duration,
 };
 
 use holdfast_proto::roles::OperatorRole;
 use tokio::{
-    sync::{self, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore},
+    sync::{Mutex, OwnedMutexGuard},
     time::{Instant, sleep, timeout},
 };
 use tonic::Status;
 
 use crate::token::Token;
 
-/// A token's calls may run for one part in this many of the time.
-const SHARE: u32 = 10;
-/// A token that was idle for this long may use its share of that time at once.
-const SAVED: Duration = Duration::from_secs(20);
-/// A longer call has most likely waited for a leader.
+/// Applies while readers use the time that they have saved.
+const PEAK: Rate = Rate { parts: 2, saved: Duration::from_millis(10) };
+/// A longer piece most likely waits for a leader. It costs no more, and the next token's turn begins.
 const LONGEST: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(30);
-/// These find rows by their keys, and streams make them for each event. So they have a share of their own.
-const CHEAP: [&str; 3] = ["GetPayment", "GetInvoice", "FilterOwned"];
-const CHEAP_SHARE: u32 = 5;
-/// For all streams of a token together. The leader paces the fences themselves, but reads a payment for each.
-const FENCES_AT_ONCE: u32 = 64;
+/// These find rows by their keys.
+const LOOKUPS: [&str; 3] = ["GetPayment", "GetInvoice", "FilterOwned"];
 
-/// By token id. Strangers cannot make ids.
-#[derive(Default)]
+/// Tracking a payment needs only lookups and messages, so it never waits for bulk reads.
 pub struct Pace {
-    /// Also by cheapness: when it will have paid for its calls so far.
-    paid: Mutex<HashMap<(String, bool), Paid>>,
-    fences: Mutex<HashMap<String, Arc<Semaphore>>>,
+    /// Lists, the graph, and replays of the event log.
+    pub bulk: Share,
+    /// Those of subscriptions.
+    pub messages: Share,
+    lookups: Share,
 }
-
-type Paid = Arc<sync::Mutex<Instant>>;
 
 impl Pace {
-    /// Waits until the token may make this call. `None` if it needs no turn.
-    pub async fn turn(&self, token: &Token, method: &str) -> Result<Option<Turn>, Status> {
-        if token.role != OperatorRole::Read {
-            return Ok(None);
-        }
-        let is_cheap = CHEAP.contains(&method);
-        // A stream must not end because it has waited for a leader.
-        let (share, patience) = if is_cheap { (CHEAP_SHARE, Duration::MAX) } else { (SHARE, PATIENCE) };
-        let busy = |_| Status::resource_exhausted("this token's calls keep the node busy: make fewer at a time");
-        let paid = timeout(patience, self.of(&token.id, is_cheap).lock_owned()).await.map_err(busy)?;
-        if let Some(debt) = paid.checked_duration_since(Instant::now() + SAVED) {
-            sleep(debt).await;
-        }
-        Ok(Some(Turn { paid, share, began: Instant::now() }))
-    }
-
-    /// Waits until a stream of the token may ask for this many fences. `None` if it needs no room.
-    pub async fn room(&self, token: &Token, fences: u32) -> Option<OwnedSemaphorePermit> {
-        if token.role != OperatorRole::Read || fences == 0 {
-            return None;
-        }
-        self.fences_of(&token.id).acquire_many_owned(fences.min(FENCES_AT_ONCE)).await.ok()
-    }
-
-    fn fences_of(&self, id: &str) -> Arc<Semaphore> {
-        // Each change is a single insert.
-        let mut all = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
-        all.entry(id.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(FENCES_AT_ONCE as usize))).clone()
-    }
-
-    fn of(&self, id: &str, is_cheap: bool) -> Paid {
-        // Each change is a single insert.
-        let mut all = self.paid.lock().unwrap_or_else(PoisonError::into_inner);
-        all.entry((id.to_owned(), is_cheap)).or_insert_with(|| Arc::new(Instant::now().into())).clone()
+    /// Makes a call to the leader, which does not stop when a client hangs up. So the call keeps its turn in a task.
+    pub async fn call<T: Send + 'static>(
+        &self,
+        token: &Token,
+        method: &str,
+        call: impl Future<Output = Result<T, Status>> + Send + 'static,
+    ) -> Result<T, Status> {
+        // Streams make lookups, and must not end because they have waited for a leader.
+        let (share, patience) =
+            if LOOKUPS.contains(&method) { (&self.lookups, Duration::MAX) } else { (&self.bulk, PATIENCE) };
+        let Some(line) = share.of(token).0 else { return call.await };
+        let busy = |_| Status::resource_exhausted("read tokens keep the node busy: make fewer calls at a time");
+        let turn = timeout(patience, line.turn()).await.map_err(busy)?;
+        tokio::spawn(turn.run(call)).await.map_err(|error| Status::internal(error.to_string()))?
     }
 }
 
-pub struct Turn {
-    paid: OwnedMutexGuard<Instant>,
-    share: u32,
-    began: Instant,
+impl Default for Pace {
+    fn default() -> Self {
+        let share = |parts, saved_s| Share::new(Rate { parts, saved: Duration::from_secs(saved_s) });
+        Self { bulk: share(10, 20), messages: share(10, 2), lookups: share(5, 20) }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Rate {
+    /// Work may run for one part in this many of the time.
+    parts: u32,
+    /// Readers that were idle for this long may catch up on their part of it.
+    saved: Duration,
+}
+
+/// For each rate, when the work so far is paid for.
+type Account = [(Rate, Instant); 2];
+
+pub struct Share {
+    account: Arc<Mutex<Account>>,
+    /// By token id. Strangers cannot make ids.
+    queues: std::sync::Mutex<HashMap<String, Queue>>,
+}
+
+impl Share {
+    fn new(rate: Rate) -> Self {
+        let account = Arc::new(Mutex::new([rate, PEAK].map(|rate| (rate, Instant::now()))));
+        Self { account, queues: Default::default() }
+    }
+
+    pub fn of(&self, token: &Token) -> Queue {
+        if token.role != OperatorRole::Read {
+            return Queue::default();
+        }
+        // Each change is a single insert.
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.entry(token.id.clone()).or_insert_with(|| self.new_queue()).clone()
+    }
+
+    /// It takes turns like another token.
+    pub fn new_queue(&self) -> Queue {
+        Queue(Some(Line { head: Arc::default(), account: self.account.clone() }))
+    }
+}
+
+/// Where a token's work waits. In the default one, nothing does.
+#[derive(Clone, Default)]
+pub struct Queue(Option<Line>);
+
+impl Queue {
+    /// `work` must not wait for a client, or for the same share.
+    pub async fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        match &self.0 {
+            Some(line) => line.turn().await.run(work).await,
+            None => work.await,
+        }
+    }
+
+    /// Call it before work that cannot be timed, with an estimate.
+    pub async fn pay(&self, price: Duration) {
+        if let Some(line) = self.0.as_ref().filter(|_| !price.is_zero()) {
+            let mut turn = line.turn().await;
+            turn.meter.charge(price);
+        }
+    }
+
+    /// For work that should not wait behind the token's other calls.
+    pub fn apart(self) -> Self {
+        Self(self.0.map(|line| Line { head: Arc::default(), ..line }))
+    }
+}
+
+#[derive(Clone)]
+struct Line {
+    /// Only its holder waits for the account. Both mutexes are fair.
+    head: Arc<Mutex<()>>,
+    account: Arc<Mutex<Account>>,
+}
+
+impl Line {
+    async fn turn(&self) -> Turn {
+        let head = self.head.clone().lock_owned().await;
+        let account = self.account.clone().lock_owned().await;
+        let debts = (*account).map(|(rate, paid)| paid.checked_duration_since(Instant::now() + rate.saved));
+        if let Some(debt) = debts[0].max(debts[1]) {
+            sleep(debt).await;
+        }
+        Turn { meter: Meter { account, began: Instant::now() }, _head: head }
+    }
+}
+
+struct Turn {
+    meter: Meter,
+    _head: OwnedMutexGuard<()>,
 }
 
 impl Turn {
-    /// The leader does not stop when a client hangs up, so the call keeps its turn until it is answered.
-    pub async fn see_through<T: Send + 'static>(
-        self,
-        call: impl Future<Output = Result<T, Status>> + Send + 'static,
-    ) -> Result<T, Status> {
-        let Self { mut paid, share, began } = self;
-        let counted = tokio::spawn(async move {
-            let answer = call.await;
-            *paid = began.max(*paid) + began.elapsed().min(LONGEST) * share;
-            answer
-        });
-        counted.await.map_err(|error| Status::internal(error.to_string()))?
+    async fn run<T>(self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        if let Ok(done) = timeout(LONGEST, &mut work).await {
+            return done;
+        }
+        drop(self.meter);
+        work.await
+    }
+}
+
+/// Charges for its own lifetime, so that cancelled work counts too.
+struct Meter {
+    account: OwnedMutexGuard<Account>,
+    began: Instant,
+}
+
+impl Meter {
+    fn charge(&mut self, time: Duration) {
+        for (rate, paid) in self.account.iter_mut() {
+            *paid = self.began.max(*paid) + time.min(LONGEST) * rate.parts;
+        }
+    }
+}
+
+impl Drop for Meter {
+    fn drop(&mut self) {
+        self.charge(self.began.elapsed());
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::{FutureExt, future::join_all};
+
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn the_streams_of_a_reader_share_its_fences() {
-        let (pace, reader) = (Pace::default(), Token { role: OperatorRole::Read, ..Token::nobody() });
-        let all = pace.room(&reader, FENCES_AT_ONCE).await;
-        assert!(timeout(PATIENCE, pace.room(&reader, 1)).await.is_err());
-        assert!(pace.room(&reader, 0).await.is_none());
-        assert!(pace.room(&Token { id: "other".into(), ..reader.clone() }, 1).await.is_some());
-        drop(all);
-        assert!(pace.room(&reader, 1).await.is_some());
+    const PIECE: Duration = Duration::from_millis(100);
+
+    fn reader(id: usize) -> Token {
+        Token { id: id.to_string(), role: OperatorRole::Read, ..Token::nobody() }
+    }
+
+    async fn work(time: Duration) -> Result<(), Status> {
+        sleep(time).await;
+        Ok(())
+    }
+
+    async fn wait_of(pace: &Pace, token: &Token, method: &str) -> Duration {
+        let began = Instant::now();
+        pace.call(token, method, async move { Ok(began.elapsed()) }).await.unwrap()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_gets_a_tenth_of_the_time_even_if_it_hangs_up() {
-        let (pace, began) = (Pace::default(), Instant::now());
-        let token = |id: &str, role| Token { id: id.into(), role, ..Token::nobody() };
-        for _ in 0..121 {
-            let turn = pace.turn(&token("a", OperatorRole::Read), "ListChannels").await.unwrap().unwrap();
-            let call = turn.see_through(async {
-                sleep(Duration::from_millis(100)).await;
-                Ok(())
-            });
-            assert!(timeout(Duration::from_millis(1), call).await.is_err());
+    async fn all_readers_together_get_a_tenth_of_the_time() {
+        let (pace, began) = (&Pace::default(), Instant::now());
+        let read = |id| async move {
+            for _ in 0..10 {
+                pace.call(&reader(id), "ListChannels", work(PIECE)).await.unwrap();
+                pace.bulk.of(&reader(id)).run(work(PIECE)).await.unwrap();
+                pace.bulk.of(&reader(id)).apart().pay(PIECE).await;
+            }
+        };
+        join_all((0..4).map(read)).await;
+        // 120 pieces, of which 20 were saved.
+        assert!((98..103).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_that_hangs_up_pays_too() {
+        let (pace, token) = (Pace::default(), reader(0));
+        assert!(pace.call(&token, "ListChannels", work(PIECE)).now_or_never().is_none());
+        assert!(wait_of(&pace, &reader(1), "ListChannels").await >= 2 * PIECE - PEAK.saved);
+        assert!(timeout(PIECE, pace.bulk.of(&token).run(work(PATIENCE))).await.is_err());
+        assert!(wait_of(&pace, &reader(1), "ListChannels").await >= PIECE / 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_delays_no_payer_and_no_tracking_and_another_reader_by_one_turn() {
+        let (pace, payer) = (Pace::default(), Token { role: OperatorRole::Spend, ..reader(2) });
+        for _ in 0..200 {
+            let queue = pace.bulk.of(&reader(0));
+            tokio::spawn(async move { queue.run(work(PIECE)).await });
         }
-        let took = began.elapsed();
-        assert!((100..103).contains(&took.as_secs()), "{took:?}");
-        assert!(pace.turn(&token("b", OperatorRole::Read), "ListChannels").await.unwrap().is_some());
-        assert!(pace.turn(&token("a", OperatorRole::Spend), "ListChannels").await.unwrap().is_none());
-        assert_eq!(began.elapsed(), took);
+        sleep(PATIENCE).await;
+        assert_eq!(wait_of(&pace, &payer, "ListPayments").await, Duration::ZERO);
+        assert_eq!(wait_of(&pace, &reader(0), "GetPayment").await, Duration::ZERO);
+        assert!(pace.messages.of(&reader(0)).pay(PIECE).now_or_never().is_some());
+        assert!(wait_of(&pace, &reader(1), "ListPayments").await <= 21 * PIECE);
+        assert!(pace.call(&reader(0), "ListPayments", work(PIECE)).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_hangs_holds_up_only_its_own_token() {
+        let (pace, token) = (Pace::default(), reader(0));
+        assert!(pace.call(&token, "GetPayment", work(PATIENCE)).now_or_never().is_none());
+        assert!(wait_of(&pace, &reader(1), "GetPayment").await <= 2 * LONGEST);
+        assert!(wait_of(&pace, &token, "GetPayment").await > PATIENCE / 2);
     }
 }

@@ -43,7 +43,8 @@ pub async fn miss_nothing(scene: &Scene) -> Result<()> {
     gateway.start().await?;
     let route = format!("GET /v1/invoices/subscribe?settle_index={}", text(&last["settle_index"]));
     let mut invoices = rest.open(&route, Value::Null).await?;
-    let mut events = Lines::of(rest.request("GET /holdfast/v1/events")?.header("last-event-id", cursor)).await?;
+    let reader = Rest::with_role(&gateway, "read", &[])?;
+    let mut events = Lines::of(reader.request("GET /holdfast/v1/events")?.header("last-event-id", cursor)).await?;
     for sat in [1002, 1001] {
         assert_eq!(number(&until_state(&mut invoices, "SETTLED").await?["amt_paid_sat"]), sat);
         assert_eq!(succeeded(&mut events).await?.0, sat * 1000);

@@ -9,10 +9,7 @@ use std::{
 use holdfast_client::v1;
 use holdfast_proto::scid;
 use prost::Message;
-use tokio::{
-    sync::Mutex,
-    time::{Instant, sleep},
-};
+use tokio::{sync::Mutex, time::Instant};
 use tonic::{Code, Status};
 
 use super::{
@@ -30,8 +27,6 @@ static SHARED: Mutex<Option<Arc<Reading>>> = Mutex::const_new(None);
 /// A reading is kept this many times as long as it took, up to [`OLDEST`].
 const KEPT: u32 = 5;
 const OLDEST: Duration = Duration::from_secs(60);
-/// After a page, the leader rests as long as it has worked. A slower page has most likely waited for something else.
-const LONGEST_REST: Duration = Duration::from_millis(50);
 
 pub async fn describe(call: Call, request: lnrpc::ChannelGraphRequest, answers: Answers) -> Result<(), Status> {
     refuse(&[("include_auth_proof", request.include_auth_proof)])?;
@@ -79,24 +74,24 @@ impl Reading {
     async fn read(call: &Call, us: &str) -> Result<Self, Status> {
         let (began, mut pages, mut nodes, mut ours) = (Instant::now(), Vec::new(), HashSet::new(), BTreeMap::new());
         let mut request = v1::DescribeGraphRequest { page_size: 1000, ..Default::default() };
+        let queue = call.gateway.pace.bulk.new_queue();
         loop {
-            let asked = Instant::now();
-            let mut page = ask!(call, describe_graph, request.clone()).await?;
-            let rest = sleep(asked.elapsed().min(LONGEST_REST));
-            nodes.extend(page.nodes.iter().map(|node| node.node_id.clone()));
-            let own = page.channels.extract_if(.., |it| it.node_1 == us || it.node_2 == us);
-            ours.extend(own.map(|it| (it.short_channel_id.clone(), it)));
-            let edges = page.channels.into_iter().map(edge).collect();
-            pages.push(
-                lnrpc::ChannelGraph { nodes: page.nodes.into_iter().map(vertex).collect(), edges }.encode_to_vec(),
-            );
-            if page.next_page_token.is_empty() {
+            let read_page = async {
+                let mut page = ask!(call, describe_graph, request.clone()).await?;
+                nodes.extend(page.nodes.iter().map(|node| node.node_id.clone()));
+                let own = page.channels.extract_if(.., |it| it.node_1 == us || it.node_2 == us);
+                ours.extend(own.map(|it| (it.short_channel_id.clone(), it)));
+                let edges = page.channels.into_iter().map(edge).collect();
+                let nodes = page.nodes.into_iter().map(vertex).collect();
+                pages.push(lnrpc::ChannelGraph { nodes, edges }.encode_to_vec());
+                Ok::<_, Status>(page.next_page_token)
+            };
+            request.page_token = queue.run(read_page).await?;
+            if request.page_token.is_empty() {
                 // A single page costs no more than other calls.
                 let kept = if pages.len() == 1 { Duration::ZERO } else { OLDEST.min(began.elapsed() * KEPT) };
                 return Ok(Self { pages, nodes, ours, expires: Instant::now() + kept });
             }
-            request.page_token = page.next_page_token;
-            rest.await;
         }
     }
 }

@@ -93,10 +93,8 @@ pub async fn track_all(call: Call, request: routerrpc::TrackPaymentsRequest, ans
                     retries.push(call.gateway.retry_of(&entry.event));
                 }
             }
-            let room = call.room_for(burst).await;
-            let retries = join_all(retries).await;
-            drop(room);
-            for (retry, update) in retries.into_iter().zip(updates) {
+            call.pay_for(burst).await;
+            for (retry, update) in join_all(retries).await.into_iter().zip(updates) {
                 if retry.is_none() {
                     answers.send(&update).await;
                 }

@@ -112,20 +112,25 @@ async fn watch_events(call: Call, request: v1::WatchEventsRequest, answers: Answ
     if request.topics.iter().any(|topic| !v1::EventTopic::try_from(*topic).is_ok_and(|_| *topic != 0)) {
         return Err(misuse("topics", "contains a topic that this gateway does not know"));
     }
-    let events = call.gateway.feed.subscribe_at(request.after, request.from_oldest).await?;
+    let (feed, replay) = (&call.gateway.feed, call.gateway.pace.bulk.of(&call.token));
+    let mut events = feed.subscribe().await?;
+    let newest = events.cursor();
+    if request.after.is_some() || request.from_oldest {
+        events = replay.run(feed.subscribe_at(request.after, request.from_oldest)).await?;
+    }
     let mut events = Confirmed::new(&call.gateway, events);
     let mut told = None;
     loop {
         if told != Some(events.cursor()) {
             answers.send(&v1::WatchEventsResponse { cursor: events.cursor(), event: None }).await;
         }
-        let mut entries = call.visible(events.next().await?).await?;
+        let entries = if events.is_before(newest) { replay.run(events.next()).await } else { events.next().await };
+        let mut entries = call.visible(entries?).await?;
         entries.retain(|entry| request.topics.is_empty() || request.topics.contains(&entry.event.topic));
         for burst in bursts(&entries) {
-            let room = call.room_for(burst).await;
+            call.pay_for(burst).await;
             let checked = join_all(burst.iter().map(|entry| call.gateway.still_true(&entry.event)));
             let checked: Vec<_> = checked.await.into_iter().flatten().collect();
-            drop(room);
             for event in checked {
                 let cursor = *told.insert(events.cursor().min(event.sequence));
                 answers.send(&v1::WatchEventsResponse { cursor, event: Some(event) }).await;

@@ -63,6 +63,11 @@ impl<'a> Confirmed<'a> {
         self.overdue.first().map_or(self.events.cursor(), |oldest| oldest.event.sequence.saturating_sub(1))
     }
 
+    /// Whether it has yet to read this event from the log.
+    pub fn is_before(&self, sequence: i64) -> bool {
+        self.events.cursor() < sequence
+    }
+
     /// The next events. There may be none.
     pub async fn next(&mut self) -> Result<Vec<Arc<Entry>>, Status> {
         Ok(self.decided().await?.0)

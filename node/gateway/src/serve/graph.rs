@@ -15,13 +15,15 @@ use tokio::{
 use tonic::Status;
 
 use super::json;
-use crate::methods::Method;
+use crate::{methods::Method, pace::Queue};
 
 static TURNS: Semaphore = Semaphore::const_new(2);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long the gateway waits for a client to read, in all. Within [`PATIENCE`], so that the next one gets its turn.
 const READ_WITHIN: Duration = Duration::from_secs(45);
 const CHUNK: usize = 64 << 10;
+/// Roughly what it takes to encrypt and send this many chunks.
+const PRICE: (u32, Duration) = (16, Duration::from_millis(3));
 
 /// `lnrpc.ChannelGraph`, with its entries still encoded.
 #[derive(Message)]
@@ -48,9 +50,9 @@ impl Method {
 }
 
 /// Drops the answer, and its turn with it, if the client is too slow. That needs a task: nobody polls an unread body.
-pub fn with_deadline(body: Body) -> Body {
+pub fn with_deadline(body: Body, writing: Queue) -> Body {
     let (sender, frames) = mpsc::channel(1);
-    let passing = tokio::spawn(pass_on(body, sender));
+    let passing = tokio::spawn(pass_on(body, sender, writing));
     Body::new(StreamBody::new(stream::try_unfold((frames, passing), |(mut frames, passing)| async move {
         match frames.recv().await {
             Some(frame) => Ok(Some((frame, (frames, passing)))),
@@ -61,15 +63,19 @@ pub fn with_deadline(body: Body) -> Body {
 }
 
 /// `None` unless all of it is sent.
-async fn pass_on(mut body: Body, sender: mpsc::Sender<Frame<Bytes>>) -> Option<()> {
-    let mut left = READ_WITHIN;
-    while let Some(frame) = body.frame().await {
+async fn pass_on(mut body: Body, sender: mpsc::Sender<Frame<Bytes>>, writing: Queue) -> Option<()> {
+    let (mut left, mut sent) = (READ_WITHIN, 0_u32);
+    while let Some(frame) = writing.run(body.frame()).await {
         // Copies, because a slice in the connection's buffer would keep the whole answer.
         let frames: Vec<_> = match frame.ok()?.into_data() {
             Ok(data) => data.chunks(CHUNK).map(Bytes::copy_from_slice).map(Frame::data).collect(),
             Err(trailers) => vec![trailers],
         };
         for frame in frames {
+            sent += 1;
+            if sent.is_multiple_of(PRICE.0) {
+                writing.pay(PRICE.1).await;
+            }
             let began = Instant::now();
             timeout(left, sender.send(frame)).await.ok()?.ok()?;
             left = left.saturating_sub(began.elapsed());
@@ -104,10 +110,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_stops_reading_loses_its_turn_and_gets_an_error() {
         let answer = |turn: SemaphorePermit<'static>| {
-            with_deadline(Body::from_stream(stream::iter([vec![7_u8; 9 * CHUNK]]).map(move |data| {
-                let _holds = &turn;
-                Ok::<_, Status>(data)
-            })))
+            with_deadline(
+                Body::from_stream(stream::iter([vec![7_u8; 9 * CHUNK]]).map(move |data| {
+                    let _holds = &turn;
+                    Ok::<_, Status>(data)
+                })),
+                Queue::default(),
+            )
         };
         let stalled = answer(TURNS.acquire_many(2).await.unwrap());
         let next = answer(timeout(PATIENCE, TURNS.acquire()).await.unwrap().unwrap());

@@ -16,6 +16,7 @@ use tonic::{Status, server::Grpc};
 use super::{Connection, READ_WITHIN};
 use crate::{
     methods::{LARGEST_REQUEST, Method},
+    pace::Queue,
     table,
 };
 
@@ -31,8 +32,8 @@ static BY_PATH: LazyLock<HashMap<String, &Method>> = LazyLock::new(|| {
 pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response<Body> {
     let path = request.uri().path();
     let Some(method) = BY_PATH.get(path) else { return super::rest::unimplemented(path).into_http() };
-    let mut admitted = match client.admit(method, request.headers()).await {
-        Ok(admitted) => Some(admitted),
+    let (writing, mut admitted) = match client.admit(method, request.headers()).await {
+        Ok(admitted) => (admitted.writing(), Some(admitted)),
         Err(status) => return status.into_http(),
     };
     let run = tower::service_fn(move |request: tonic::Request<Bytes>| {
@@ -42,14 +43,14 @@ pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response
     // On the wire, a single answer is a stream with one message. This returns as soon as the request is read.
     let mut grpc = Grpc::new(Raw).max_decoding_message_size(LARGEST_REQUEST);
     match timeout(READ_WITHIN, grpc.server_streaming(run, request)).await {
-        Ok(response) => with_first_frame(method, response).await,
+        Ok(response) => with_first_frame(method, response, writing).await,
         Err(_) => Status::invalid_argument("the request did not arrive within ten seconds").into_http(),
     }
 }
 
 /// Holds the head back, so that an early error is a single frame, as with LND. Clients then get it from the call itself,
 /// and not from its stream.
-async fn with_first_frame(method: &Method, response: Response<tonic::body::Body>) -> Response<Body> {
+async fn with_first_frame(method: &Method, response: Response<tonic::body::Body>, writing: Queue) -> Response<Body> {
     let (mut head, mut body) = response.into_parts();
     let may_stay_silent =
         method.is_subscription() && !["TrackPaymentV2", "WatchEvents"].contains(&method.descriptor.name());
@@ -61,7 +62,7 @@ async fn with_first_frame(method: &Method, response: Response<tonic::body::Body>
         }
         Ok(Some(frame)) => {
             let body = Body::new(StreamBody::new(stream::iter([frame]).chain(BodyStream::new(body))));
-            if method.is_graph() { super::graph::with_deadline(body) } else { body }
+            if method.is_graph() { super::graph::with_deadline(body, writing) } else { body }
         }
         Ok(None) => Body::empty(),
         Err(_) => Body::new(body),

@@ -24,12 +24,15 @@ use crate::{
     gateway::misuse,
     methods::{Api, LARGEST_REQUEST, Method},
     native::PREFIX,
+    pace::Queue,
     table,
 };
 
 /// Proxies end a connection that is silent for long.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 const DISCARD_WITHIN: Duration = Duration::from_secs(2);
+/// In bytes of protobuf. The JSON of such an answer can cost more than the call to the leader.
+const LARGE: usize = 32 << 10;
 
 /// By HTTP method.
 static ROUTES: LazyLock<BTreeMap<&str, matchit::Router<&Method>>> = LazyLock::new(|| {
@@ -57,6 +60,7 @@ pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response
         let status = misuse("body", "must be at most 1 MiB, and arrive within ten seconds");
         return after_body(body, failure(method, &status)).await;
     }
+    let writing = admitted.writing();
     let mut answers = match parse(method, &head, &parameters, &whole).map(|request| admitted.run(request)) {
         Ok(answers) => answers,
         Err(status) => return failure(method, &status),
@@ -68,18 +72,20 @@ pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response
         None => return failure(method, &Status::internal("the call has ended without an answer")),
     };
     if method.is_graph() {
-        let chunks = stream::iter(super::graph::pieces(method, first)).chunks(64).then(move |pieces| {
+        let chunks = stream::iter(super::graph::pieces(method, first)).chunks(256).then(move |pieces| {
             let _holds_the_turn = &answers;
             async {
                 tokio::task::yield_now().await;
                 pieces.into_iter().collect::<Result<Vec<_>, _>>().map(|pieces| pieces.concat())
             }
         });
-        return response(StatusCode::OK, JSON, super::graph::with_deadline(Body::from_stream(chunks)));
+        return response(StatusCode::OK, JSON, super::graph::with_deadline(Body::from_stream(chunks), writing));
     }
     if !method.descriptor.is_server_streaming() {
         let mut text = Vec::new();
-        return match json::write(method.descriptor.output(), first, &mut text) {
+        let writing = if first.len() > LARGE { writing } else { Queue::default() };
+        let written = writing.run(async { json::write(method.descriptor.output(), first, &mut text) }).await;
+        return match written {
             Ok(()) => response(StatusCode::OK, JSON, text.into()),
             Err(status) => failure(method, &status),
         };

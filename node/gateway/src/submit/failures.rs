@@ -1,9 +1,9 @@
 //! Keeps streams and webhooks from reporting the failure of a payment that another call has begun again.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use holdfast_client::v1::{self, PaymentDirection::Outbound, PaymentStatus::Failed, event, fence_request::Subject};
-use tokio::{sync::OwnedSemaphorePermit, time::sleep};
+use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use crate::{
@@ -12,6 +12,8 @@ use crate::{
 };
 
 const FAILURES_AT_ONCE: usize = 32;
+/// Roughly what a check costs the leader. Most of its time is the wait for a fence.
+const PRICE: Duration = Duration::from_millis(2);
 
 /// The events that a stream checks at the same time, and then sends together. One by one, a burst of failures would stall it.
 pub fn bursts(entries: &[Arc<Entry>]) -> Vec<&[Arc<Entry>]> {
@@ -26,10 +28,10 @@ pub fn bursts(entries: &[Arc<Entry>]) -> Vec<&[Arc<Entry>]> {
 }
 
 impl Call {
-    /// Hold it while you check the burst. Drop it before you send, because the client may not read.
-    pub async fn room_for(&self, burst: &[Arc<Entry>]) -> Option<OwnedSemaphorePermit> {
+    /// Call it before you check the burst.
+    pub async fn pay_for(&self, burst: &[Arc<Entry>]) {
         let failures: u32 = burst.iter().map(|entry| u32::from(failure(&entry.event).is_some())).sum();
-        self.gateway.pace.room(&self.token, failures).await
+        self.gateway.pace.bulk.of(&self.token).pay(PRICE * failures).await;
     }
 }
 
