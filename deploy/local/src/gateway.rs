@@ -3,12 +3,21 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context, Result};
 use holdfast_proto::pki::Issued;
+use hyper_util::rt::TokioIo;
 use rustix::process::Signal;
+use rustls::{
+    ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::{
     deployment::Deployment,
@@ -67,6 +76,30 @@ impl Gateway {
     /// The certificate that clients check.
     pub fn certificate(&self) -> PathBuf {
         self.configuration.with_file_name("gateway/tls.cert")
+    }
+
+    /// TLS for a client that speaks this protocol, such as `h2`.
+    pub fn tls(&self, protocol: &str) -> Result<TlsConnector> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(self.certificate())?)?;
+        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+        let mut tls = tls.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
+        tls.alpn_protocols = vec![protocol.into()];
+        Ok(TlsConnector::from(Arc::new(tls)))
+    }
+
+    /// A connection for gRPC, and for REST over HTTP/2.
+    pub async fn connect(&self) -> Result<Channel> {
+        let (tls, address) = (self.tls("h2")?, self.address());
+        let connector = tower::service_fn(move |_| {
+            let (tls, address) = (tls.clone(), address.clone());
+            async move {
+                let tcp = TcpStream::connect(address).await?;
+                tcp.set_nodelay(true)?;
+                anyhow::Ok(TokioIo::new(tls.connect("localhost".try_into()?, tcp).await?))
+            }
+        });
+        Ok(Endpoint::from_static("http://localhost").connect_with_connector(connector).await?)
     }
 
     pub fn configuration(&self) -> &Path {

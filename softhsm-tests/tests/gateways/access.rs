@@ -87,7 +87,7 @@ fn calls() -> Result<Vec<Call>> {
 
 /// The requests are broken, so that an admitted call fails too, and changes nothing.
 async fn every_call_with_every_role(gateway: &Gateway) -> Result<()> {
-    let (nobody, channel, calls) = (Rest::of(gateway)?, grpc::connect(gateway).await?, calls()?);
+    let (nobody, channel, calls) = (Rest::of(gateway)?, gateway.connect().await?, calls()?);
     for (rank, role) in ROLES.into_iter().enumerate() {
         let token = (rank > 0).then(|| gateway.token(role, &[])).transpose()?;
         let rest = token.as_ref().map_or(nobody.clone(), |token| nobody.bearer(token));
@@ -109,7 +109,7 @@ async fn every_call_with_every_role(gateway: &Gateway) -> Result<()> {
 }
 
 async fn unknown_calls_are_named(gateway: &Gateway) -> Result<()> {
-    let (token, channel) = (gateway.token("admin", &[])?, grpc::connect(gateway).await?);
+    let (token, channel) = (gateway.token("admin", &[])?, gateway.connect().await?);
     for path in
         ["/signrpc.Signer/SignOutputRaw", "/lnrpc.Lightning/BakeMacaroon", "/holdfast.node.v1.Node/SettleBudget"]
     {
@@ -124,7 +124,7 @@ async fn unknown_calls_are_named(gateway: &Gateway) -> Result<()> {
 /// Each body is too large to arrive with its head.
 async fn a_refusal_keeps_the_connection(gateway: &Gateway) -> Result<()> {
     let tcp = TcpStream::connect(gateway.address()).await?;
-    let mut stream = grpc::tls(gateway, "http/1.1")?.connect("localhost".try_into()?, tcp).await?;
+    let mut stream = gateway.tls("http/1.1")?.connect("localhost".try_into()?, tcp).await?;
     for path in ["/v1/invoices", "/v1/macaroon"] {
         let head = format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 500000\r\n\r\n");
         stream.write_all((head + &" ".repeat(500_000)).as_bytes()).await?;

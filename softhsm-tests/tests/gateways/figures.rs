@@ -13,8 +13,6 @@ use holdfast_softhsm_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::gateways::grpc;
-
 const CALLS: usize = 500;
 const IN_FLIGHT: usize = 24;
 const ROUNDS: u32 = 4;
@@ -30,7 +28,7 @@ async fn beside_direct_grpc() -> Result<()> {
     let gateway = scene.start_gateway("gateway", "[limits]\ncalls_per_second = 100000\nopen_calls = 20000\n").await?;
     let (token, node_id) = (gateway.token("spend", &[])?, scene.node_id().await?);
     let (direct, rest) = (scene.leader().await?.1, Rest::of(&gateway)?.bearer(&token));
-    let through = NodeClient::with_interceptor(grpc::connect(&gateway).await?, |mut request: tonic::Request<()>| {
+    let through = NodeClient::with_interceptor(gateway.connect().await?, |mut request: tonic::Request<()>| {
         request.metadata_mut().insert("macaroon", token.parse().unwrap());
         Ok(request)
     });

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_websockets::{ClientBuilder, Message};
 
-use super::{grpc, scopes, tracking::hash};
+use super::{scopes, tracking::hash};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_tools_get_their_calls_and_scopes_keep_clients_apart() -> Result<()> {
@@ -169,7 +169,7 @@ async fn a_websocket_pays(scene: &Scene, gateway: &Gateway) -> Result<()> {
     let token = gateway.token("spend", &[])?;
     for (header, start) in [("grpc-metadata-macaroon", ""), ("sec-websocket-protocol", "Grpc-Metadata-Macaroon+")] {
         let tcp = TcpStream::connect(gateway.address()).await?;
-        let tls = grpc::tls(gateway, "http/1.1")?.connect("localhost".try_into()?, tcp).await?;
+        let tls = gateway.tls("http/1.1")?.connect("localhost".try_into()?, tcp).await?;
         let client = ClientBuilder::new().uri("wss://localhost/v2/router/send?method=POST")?;
         let (mut socket, _) =
             client.add_header(header.parse()?, format!("{start}{token}").parse()?)?.connect_on(tls).await?;

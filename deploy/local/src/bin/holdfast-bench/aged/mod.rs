@@ -8,6 +8,7 @@ mod graph;
 mod history;
 mod memory;
 pub mod plot;
+mod readers;
 
 use std::time::{Duration, Instant};
 
@@ -60,6 +61,8 @@ pub enum Step {
     Calls,
     /// Payments beside invoices, blocks and a withdrawal
     Background,
+    /// Payments through a gateway, beside its readers
+    Readers,
     /// Memory under load
     Memory,
 }
@@ -82,6 +85,7 @@ pub struct Results {
     pub costs: Vec<Cost>,
     pub calls: Option<Calls>,
     pub background: Vec<Beside>,
+    pub readers: Vec<readers::BesideReaders>,
     pub under_load: Vec<memory::Look>,
 }
 
@@ -160,6 +164,7 @@ async fn start_and_measure(deployment: &Deployment, size: Size, arguments: &Argu
                 steps.calls = Some(calls::measure(&network, far).await?);
             }
             Step::Background => steps.background = background::measure(&network, arguments.payments).await?,
+            Step::Readers => steps.readers = readers::measure(&network).await?,
             Step::Memory => steps.under_load = memory::measure(&network, Duration::from_secs(arguments.load)).await?,
         }
     }
