@@ -32,14 +32,14 @@ pub struct EventSpan {
 
 impl PgReader {
     pub async fn event_span(&self) -> Result<EventSpan, ReadError> {
-        let spans = self.rows(SPAN, &[], span).await?;
+        let spans = self.lookup(SPAN, &[], span).await?;
         spans.first().copied().ok_or_else(|| ReadError::Broken("the row of events_pruned is missing".into()))
     }
 
     /// At most `limit` events after `after`, in order, and the range of the log at the same moment.
     pub async fn events(&self, after: u64, limit: u32) -> Result<(EventSpan, Vec<EventRow>), ReadError> {
         let after = to_bigint("cursor", after).unwrap_or(i64::MAX);
-        let rows = self.rows(PAGE, &[&after, &i64::from(limit)], |row| Ok((span(row)?, event(row)?))).await?;
+        let rows = self.lookup(PAGE, &[&after, &i64::from(limit)], |row| Ok((span(row)?, event(row)?))).await?;
         let Some((span, _)) = rows.first() else {
             return Err(ReadError::Broken("the row of events_pruned is missing".into()));
         };

@@ -19,6 +19,7 @@ mod forwards;
 mod known;
 mod ledger;
 mod load;
+mod lookups;
 pub(crate) mod migrate;
 mod payments;
 pub(crate) mod purpose;

@@ -6,7 +6,7 @@ use holdfast_model::{
 };
 use holdfast_postgres::Failure;
 use tokio_postgres::Row;
-use tokio_postgres::types::{Json, Type};
+use tokio_postgres::types::Json;
 
 use super::from_bigint;
 use super::read::{PgReader, array, named, period, unsigned};
@@ -35,7 +35,7 @@ impl PgReader {
     /// The payment with this id; if the node paid itself, the outbound one.
     pub async fn payment(&self, payment_id: [u8; 32]) -> Result<Option<PaymentRow>, ReadError> {
         let sql = format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = $1 ORDER BY direction DESC LIMIT 1");
-        Ok(self.rows(&sql, &[&&payment_id[..]], payment).await?.pop())
+        Ok(self.lookup(&sql, &[&&payment_id[..]], payment).await?.pop())
     }
 
     pub async fn payment_in(
@@ -44,14 +44,13 @@ impl PgReader {
         direction: Direction,
     ) -> Result<Option<PaymentRow>, ReadError> {
         let sql = format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = $1 AND direction = $2");
-        let (id, direction) = (&payment_id[..], direction_name(direction));
-        Ok(self.rows_typed(&sql, &[(&id, Type::BYTEA), (&direction, Type::TEXT)], payment).await?.pop())
+        Ok(self.lookup(&sql, &[&&payment_id[..], &direction_name(direction)], payment).await?.pop())
     }
 
     /// The parts of a payment, in the order in which they ended.
     pub async fn parts(&self, payment_id: [u8; 32], direction: Direction) -> Result<Vec<PartRow>, ReadError> {
         let sql = format!("{PART} WHERE payment_id = $1 AND direction = $2 ORDER BY sequence");
-        self.rows(&sql, &[&&payment_id[..], &direction_name(direction)], part).await
+        self.lookup(&sql, &[&&payment_id[..], &direction_name(direction)], part).await
     }
 
     pub async fn part(&self, part_id: [u8; 32]) -> Result<Option<PartRow>, ReadError> {
@@ -61,13 +60,13 @@ impl PgReader {
     pub async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
         let sql = "SELECT request, payment_id FROM holdfast.payment_keys WHERE key = $1";
         let decode = |row: &Row| Ok(KeyRow { request: array(row.try_get(0)?)?, payment_id: array(row.try_get(1)?)? });
-        Ok(self.rows_typed(sql, &[(&key, Type::TEXT)], decode).await?.pop())
+        Ok(self.lookup(sql, &[&key], decode).await?.pop())
     }
 
     /// The outbound payment that was ordered under this key, as that attempt left it.
     pub async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError> {
         let sql = format!("{PAYMENT} FROM ({ATTEMPT}) AS attempt");
-        Ok(self.rows_typed(&sql, &[(&key, Type::TEXT)], payment).await?.pop())
+        Ok(self.lookup(&sql, &[&key], payment).await?.pop())
     }
 
     /// Up to `limit` offers created before the one with sequence `before`, newest first.

@@ -14,17 +14,23 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{Json, ToSql, Type};
 
 use super::from_bigint;
+use super::lookups::Lookups;
 use super::purpose;
 
 /// Uses one connection, which it opens when first needed, and again if it breaks.
 pub struct PgReader {
     config: PgConfig,
     purpose: Purpose,
-    session: Mutex<Option<Arc<Session>>>,
+    session: Mutex<Option<Arc<Connection>>>,
     /// Whether the schema exists. Once created, it stays.
     has_tables: AtomicBool,
     /// Where the connection's tasks run. By default, on the runtime of the first query.
     runtime: Option<Handle>,
+}
+
+struct Connection {
+    session: Session,
+    lookups: Lookups,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,10 +114,8 @@ impl PgReader {
 
     /// All small records of one namespace, by key.
     pub async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError> {
-        self.rows("SELECT key, value FROM holdfast.kv WHERE primary_namespace = $1 ORDER BY key", &[&primary], |row| {
-            Ok((row.try_get(0)?, row.try_get(1)?))
-        })
-        .await
+        let sql = "SELECT key, value FROM holdfast.kv WHERE primary_namespace = $1 ORDER BY key";
+        self.rows_typed(sql, &[(&primary, Type::TEXT)], |row| Ok((row.try_get(0)?, row.try_get(1)?))).await
     }
 
     /// The id and network of the node that the database belongs to; none before the first replica led.
@@ -211,7 +215,7 @@ impl PgReader {
         params: &[&(dyn ToSql + Sync)],
         decode: impl Fn(&Row) -> Result<T, Failure>,
     ) -> Result<Vec<T>, ReadError> {
-        let rows = self.ask(|session| async move { session.client.query(sql, params).await }).await?;
+        let rows = self.ask(|on| async move { on.session.client.query(sql, params).await }).await?;
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
@@ -222,12 +226,23 @@ impl PgReader {
         params: &[(&(dyn ToSql + Sync), Type)],
         decode: impl Fn(&Row) -> Result<T, Failure>,
     ) -> Result<Vec<T>, ReadError> {
-        let rows = self.ask(|session| async move { session.client.query_typed(sql, params).await }).await?;
+        let rows = self.ask(|on| async move { on.session.client.query_typed(sql, params).await }).await?;
+        rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
+    }
+
+    /// Like [`Self::rows`], for a frequent query by key, which stays prepared. `sql` must not contain values.
+    pub(super) async fn lookup<T>(
+        &self,
+        sql: &str,
+        params: &[&(dyn ToSql + Sync)],
+        decode: impl Fn(&Row) -> Result<T, Failure>,
+    ) -> Result<Vec<T>, ReadError> {
+        let rows = self.ask(|on| async move { on.lookups.query(&on.session.client, sql, params).await }).await?;
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
     /// Tries once more with a new connection if the query fails.
-    async fn ask<A>(&self, query: impl Fn(Arc<Session>) -> A) -> Result<Vec<Row>, ReadError>
+    async fn ask<A>(&self, query: impl Fn(Arc<Connection>) -> A) -> Result<Vec<Row>, ReadError>
     where
         A: Future<Output = Result<Vec<Row>, tokio_postgres::Error>>,
     {
@@ -246,10 +261,10 @@ impl PgReader {
         }
     }
 
-    async fn session(&self, fresh: bool) -> Result<Arc<Session>, ReadError> {
+    async fn session(&self, fresh: bool) -> Result<Arc<Connection>, ReadError> {
         let mut current = self.session.lock().await;
         match &*current {
-            Some(session) if !fresh && !session.client.is_closed() => Ok(session.clone()),
+            Some(open) if !fresh && !open.session.client.is_closed() => Ok(open.clone()),
             _ => {
                 let (config, purpose) = (self.config.clone(), self.purpose);
                 let connecting = async {
@@ -263,7 +278,7 @@ impl PgReader {
                     .await
                     .unwrap_or_else(|_| Err(Failure::Away(format!("no answer in {CONNECT_TIMEOUT:?}"))))
                     .map_err(read_error)?;
-                Ok(current.insert(Arc::new(connected)).clone())
+                Ok(current.insert(Arc::new(Connection { session: connected, lookups: Lookups::default() })).clone())
             }
         }
     }

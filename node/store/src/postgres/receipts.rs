@@ -22,7 +22,7 @@ const KEEP: &str = "WITH fence AS (SELECT FROM holdfast.leadership WHERE term = 
 impl PgReader {
     pub async fn receipts(&self, payment_hashes: &[[u8; 32]]) -> Result<Vec<ReceiptRow>, ReadError> {
         let asked: Vec<&[u8]> = payment_hashes.iter().map(<[u8; 32]>::as_slice).collect();
-        self.rows(READ, &[&asked], |row| {
+        self.lookup(READ, &[&asked], |row| {
             Ok(ReceiptRow { payment_hash: row.try_get(0)?, amount_msat: row.try_get(1)?, signature: row.try_get(2)? })
         })
         .await
@@ -33,6 +33,6 @@ impl PgReader {
         let term = to_bigint("term", term).map_err(ReadError::Broken)?;
         let (hashes, amounts, signatures): (Vec<_>, Vec<_>, Vec<_>) =
             rows.iter().map(|row| (&row.payment_hash[..], row.amount_msat, &row.signature[..])).collect();
-        Ok(!self.rows(KEEP, &[&term, &hashes, &amounts, &signatures], |_| Ok(())).await?.is_empty())
+        Ok(!self.lookup(KEEP, &[&term, &hashes, &amounts, &signatures], |_| Ok(())).await?.is_empty())
     }
 }

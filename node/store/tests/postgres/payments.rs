@@ -353,3 +353,26 @@ async fn an_obstacle_stays_with_its_attempt_and_a_released_key_is_free() {
         .unwrap();
     assert_eq!(reader.payment_in([1; 32], Direction::Outbound).await.unwrap().unwrap().obstacle, None);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lookups_stay_prepared_for_a_while_and_outlive_migrations_and_connections() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let begun = Effect::Payment(payment(1, Direction::Outbound, PaymentStatus::Pending));
+    store.commit(&batch(vec![begun, key("a", 7, 1)])).await.unwrap();
+    let (reader, admin) = (PgReader::new(server.config()), server.admin().await);
+    admin.batch_execute("ALTER ROLE ALL SET log_min_duration_statement = 0").await.unwrap();
+    let row = reader.attempt("a").await.unwrap().unwrap();
+    let is_found = async || assert_eq!(reader.attempt("a").await.unwrap().as_ref(), Some(&row));
+    for _ in 0..300 {
+        is_found().await;
+    }
+    let log = server.log();
+    assert_eq!(log.lines().filter(|line| line.contains(" parse ") && line.contains("SELECT payment_id")).count(), 2);
+
+    admin.batch_execute("ALTER TABLE holdfast.payments ADD COLUMN later text").await.unwrap();
+    is_found().await;
+    let end = "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE application_name = 'holdfast-read'";
+    assert_eq!(admin.execute(end, &[]).await.unwrap(), 1);
+    is_found().await;
+}
