@@ -41,6 +41,7 @@ use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_config::NodeConfig;
 use holdfast_hub::FollowCalls;
 use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartError, Warm};
+use holdfast_model::Store;
 use holdfast_net::Instance;
 use holdfast_ops::telemetry;
 use holdfast_proto::{error::Error, tls::Credentials};
@@ -48,7 +49,7 @@ use holdfast_signer_client::Grpc;
 use holdfast_store::{
     leader::{self, Leadership, ReplicaInfo, StandError},
     measured::{CommitTimes, Measured},
-    postgres::{self, PgReader, PgStore, StoreError},
+    postgres::{self, PgReader, StoreError},
 };
 use holdfast_wallet::Destinations;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -260,7 +261,8 @@ impl Replica {
         let Assembled { node, committer, background } = prepared.assembled;
 
         let (stop, stopped) = oneshot::channel();
-        commit_on_a_thread(committer, Measured::new(prepared.store, prepared.times.clone()), stopped);
+        let store = self.feed.woken_by(Measured::new(prepared.store, prepared.times.clone()));
+        commit_on_a_thread(committer, store, stopped);
         let mut tasks = tokio::select! {
             lost = leadership.lost() => end(&lost),
             why = self.until_a_standby_is_fitter() => end(&why),
@@ -326,7 +328,7 @@ const RETRY: Duration = Duration::from_millis(500);
 const DRAIN: Duration = Duration::from_secs(3);
 
 /// Gives the commit loop a thread of its own, because it blocks while an event handler waits for the signer.
-fn commit_on_a_thread(committer: Arc<NodeCommitter>, store: Measured<Arc<PgStore>>, stopped: oneshot::Receiver<()>) {
+fn commit_on_a_thread(committer: Arc<NodeCommitter>, store: impl Store + 'static, stopped: oneshot::Receiver<()>) {
     let runtime = tokio::runtime::Handle::current();
     let run = move || {
         runtime.block_on(async {

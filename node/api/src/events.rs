@@ -18,7 +18,7 @@ use holdfast_proto::{
 };
 use tokio::{
     sync::{mpsc, watch},
-    time::sleep,
+    time::{sleep, timeout},
 };
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::Status;
@@ -32,6 +32,9 @@ pub trait EventSource: Send + Sync + 'static {
 
     /// At most `limit` events after the cursor `after`, in order.
     async fn page(&self, after: u64, limit: u32) -> Result<EventPage, Error>;
+
+    /// Changes when the log has an event that must not wait for [`LOOK`].
+    fn urgent(&self) -> &watch::Sender<()>;
 }
 
 /// How long a new event may wait before the streams see it.
@@ -54,6 +57,8 @@ const WATCHERS: usize = 128;
 const OF_ONE: usize = 32;
 /// How many events are read at once.
 const PAGE: u32 = 200;
+/// So many new events at once mean load. The stream then rests, so that each read serves many payments.
+const MANY: usize = 6;
 /// Streams end after this time. The client reconnects, and its certificate and role are checked again.
 const LIFE: Duration = Duration::from_secs(3600);
 
@@ -177,16 +182,15 @@ impl Watcher {
         // Send the cursor first, so that a client that loses its connection before the first event knows where to
         // continue.
         self.send(cursor, None).await;
+        let mut urgent = self.source.urgent().subscribe();
         loop {
-            if self.source.newest().await? <= cursor {
-                sleep(LOOK).await;
-                continue;
-            }
+            // Before the read, so that a commit during it wakes us again.
+            urgent.mark_unchanged();
             let page = self.source.page(cursor, PAGE).await?;
             if cursor < page.pruned_through {
                 return Err(expired(cursor, page.pruned_through));
             }
-            let mut told = cursor;
+            let (mut told, is_busy) = (cursor, page.events.len() >= MANY);
             for event in page.events {
                 cursor = u64::try_from(event.sequence).unwrap_or(cursor);
                 if self.topics.as_ref().is_none_or(|topics| topics.contains(&event.topic())) {
@@ -197,6 +201,14 @@ impl Watcher {
             if told < cursor {
                 self.send(cursor, None).await;
             }
+            if cursor < page.newest {
+                continue;
+            }
+            if is_busy {
+                sleep(LOOK).await;
+                continue;
+            }
+            while timeout(LOOK, urgent.changed()).await.is_err() && self.source.newest().await? <= cursor {}
         }
     }
 
@@ -210,7 +222,7 @@ impl Watcher {
 #[cfg(test)]
 mod tests {
     use holdfast_proto::{identity::Role, node::v1::node_client::NodeClient, tls};
-    use tokio::time::timeout;
+    use tokio_stream::StreamExt;
     use tonic::transport::Channel;
 
     use super::{
@@ -237,6 +249,32 @@ mod tests {
         assert!(from(Some(10), false).unwrap_err().contains("beyond the newest event, 9"));
         assert!(from(Some(7), true).unwrap_err().contains("must be absent"));
         assert!(from(Some(-1), false).unwrap_err().contains("negative"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_urgent_event_waits_for_no_timer_unless_there_are_many() {
+        let (log, (_running, stopping)) = (Arc::new(FakeLog::default()), watch::channel(()));
+        let place = Places::default().take("a").unwrap();
+        let mut stream = watch(log.clone(), Default::default(), stopping, place).await.unwrap();
+        let mut cursor = stream.next().await.unwrap().unwrap().cursor;
+        let at_once = Duration::ZERO;
+        for (through, is_urgent, delay) in [
+            (1, true, at_once),
+            (2, true, at_once),
+            (3, false, LOOK),
+            (500, true, at_once),
+            (501, true, LOOK),
+            (502, true, at_once),
+        ] {
+            (cursor + 1..=through).for_each(|sequence| log.push(sequence, v1::EventKind::PaymentSucceeded));
+            log.urgent().send_if_modified(|()| is_urgent);
+            let began = tokio::time::Instant::now();
+            while cursor < through {
+                cursor += 1;
+                assert_eq!(stream.next().await.unwrap().unwrap().cursor, cursor);
+            }
+            assert_eq!(began.elapsed(), delay, "through {through}");
+        }
     }
 
     async fn refused(client: &mut NodeClient<Channel>) -> Error {

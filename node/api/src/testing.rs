@@ -10,7 +10,10 @@ use holdfast_proto::{
     pki,
     tls::{self, Credentials},
 };
-use tokio::{net::TcpListener, sync::oneshot};
+use tokio::{
+    net::TcpListener,
+    sync::{oneshot, watch},
+};
 use tonic::transport::Channel;
 
 use crate::*;
@@ -189,7 +192,7 @@ const PHASE: Duration = Duration::from_millis(34);
 
 /// A log in memory, which replicas may share.
 #[derive(Debug, Default)]
-pub(super) struct FakeLog(Mutex<Vec<v1::Event>>);
+pub(super) struct FakeLog(Mutex<Vec<v1::Event>>, watch::Sender<()>);
 
 impl FakeLog {
     /// Adds an event.
@@ -209,6 +212,10 @@ impl EventSource for FakeLog {
         let all = self.0.lock().unwrap();
         let events = all.iter().filter(|event| event.sequence.unsigned_abs() > after).take(limit as usize);
         Ok(EventPage { pruned_through: 0, newest, events: events.cloned().collect() })
+    }
+
+    fn urgent(&self) -> &watch::Sender<()> {
+        &self.1
     }
 }
 

@@ -140,6 +140,11 @@ impl Node {
         Ok(self.node_id.get_or_init(|| std::future::ready(node_id)).await)
     }
 
+    /// The replica that has led at the last search, unless a search is under way.
+    pub fn last_leader(&self) -> Option<Arc<Answer>> {
+        self.found.try_lock().ok()?.as_ref()?.1.as_ref().ok().cloned()
+    }
+
     /// The known leader, unless that is the one that has `failed`. All waiting calls share one search.
     async fn leader(&self, failed: Option<Arc<Answer>>) -> Found {
         let mut found = self.found.lock().await;

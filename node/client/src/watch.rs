@@ -7,17 +7,19 @@ use holdfast_proto::{
     error::Error,
     node::v1::{WatchEventsRequest, WatchEventsResponse, node_client::NodeClient},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 
 use crate::{
     failure::{Cause, Problem},
-    replicas::Replicas,
+    replicas::{Answer, Client, Replicas},
 };
 
 /// How long a replica may take to open a stream.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_millis(200);
+/// When to try again a leader that has ended or refused the stream.
+const RETURN_AFTER: Duration = Duration::from_secs(10);
 
 pub struct Watch {
     replicas: Replicas,
@@ -27,6 +29,9 @@ pub struct Watch {
     at: usize,
     /// How many have failed since the last message.
     lost: usize,
+    /// The term of the last leader that was preferred, and since when it does not serve.
+    term: Option<i64>,
+    left: Option<Instant>,
 }
 
 /// What has happened to a [`Watch`].
@@ -45,7 +50,18 @@ pub enum Step {
 
 impl Watch {
     pub fn new(replicas: Replicas, request: WatchEventsRequest) -> Self {
-        Self { replicas, request, stream: None, at: 0, lost: 0 }
+        Self { replicas, request, stream: None, at: 0, lost: 0, term: None, left: None }
+    }
+
+    /// Continues at the leader if it can, because a standby learns of new events only by polling. Cheap to repeat.
+    pub async fn prefer(&mut self, leader: &Answer) {
+        let is_new = self.term.replace(leader.leader.term) != Some(leader.leader.term);
+        if is_new || self.left.is_some_and(|left| left.elapsed() >= RETURN_AFTER) {
+            match open_on(leader.client(), &leader.endpoint, self.request.clone()).await {
+                Ok(stream) => (self.stream, self.left) = (Some(stream), None),
+                Err(_) => self.left = Some(Instant::now()),
+            }
+        }
     }
 
     /// The next message, however long the replicas are unavailable. Fails if they refuse us, or the cursor.
@@ -85,6 +101,7 @@ impl Watch {
             },
         };
         (self.stream, self.at, self.lost) = (None, (self.at + 1) % endpoints.len(), self.lost + 1);
+        self.left.get_or_insert_with(Instant::now);
         let is_misuse = |status: &tonic::Status| {
             matches!(Error::from(status.clone()), Error::Misuse { .. } | Error::NotFound(_) | Error::AlreadyExists(_))
         };
@@ -100,7 +117,14 @@ async fn open(
     endpoint: &str,
     request: WatchEventsRequest,
 ) -> Result<Streaming<WatchEventsResponse>, Problem> {
-    let mut client = NodeClient::new(replicas.reach(endpoint).await?);
+    open_on(NodeClient::new(replicas.reach(endpoint).await?), endpoint, request).await
+}
+
+async fn open_on(
+    mut client: Client,
+    endpoint: &str,
+    request: WatchEventsRequest,
+) -> Result<Streaming<WatchEventsResponse>, Problem> {
     match timeout(OPEN_WITHIN, client.watch_events(request)).await {
         Ok(Ok(stream)) => Ok(stream.into_inner()),
         Ok(Err(status)) => Err(Problem::of_call(status, endpoint)),

@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use holdfast_client::{Cause, Failure, Replicas, Watch, v1};
+use holdfast_client::{Cause, Failure, Node, Replicas, Watch, v1};
 use tokio::{
     sync::{OnceCell, Semaphore, watch},
     time::{sleep, timeout},
@@ -52,13 +52,16 @@ impl Feed {
     }
 
     /// Runs until dropped.
-    pub async fn follow(&self) {
+    pub async fn follow(&self, node: &Node) {
         for generation in 0.. {
             let mut watch = Watch::new(self.replicas.clone(), v1::WatchEventsRequest::default());
             let error = loop {
                 match watch.next().await {
                     Ok(message) => self.recent.send_modify(|recent| add(recent, generation, message)),
                     Err(error) => break error,
+                }
+                if let Some(leader) = node.last_leader() {
+                    watch.prefer(&leader).await;
                 }
             };
             tracing::error!(%error, "cannot follow the node's events; ending all subscriptions");

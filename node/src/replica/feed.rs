@@ -1,11 +1,12 @@
-//! Connects the event log in Postgres with the operators' streams: turns rows into messages, polls once for all streams, and
-//! removes old events.
+//! Connects the event log in Postgres with the operators' streams: turns rows into messages, polls once for all streams,
+//! wakes them when this replica has committed a payment's outcome, and removes old events.
 
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use holdfast_api::{EventPage, EventSource, LOOK};
 use holdfast_lightning::calls::waiting::Withdrawal;
+use holdfast_model::{Batch, CommitError, Effect, PaymentStatus, Snapshot, Store};
 use holdfast_proto::{
     error::Error,
     node::{
@@ -15,7 +16,7 @@ use holdfast_proto::{
 };
 use holdfast_store::postgres::{EventRow, PgConfig, PgReader};
 use serde_json::Value;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 /// Reads the log on the primary, so that every replica knows the cursors of the others.
 pub struct Feed {
@@ -23,12 +24,22 @@ pub struct Feed {
     /// Has its own connection, because its commits may wait for a standby.
     pruner: PgReader,
     newest: Mutex<Option<(Instant, u64)>>,
+    urgent: watch::Sender<()>,
 }
 
 impl Feed {
     pub fn new(config: PgConfig) -> Self {
         let pruner = PgReader::of_primary(config.clone());
-        Self { reader: PgReader::of_primary(config), pruner, newest: Mutex::default() }
+        Self {
+            reader: PgReader::of_primary(config),
+            pruner,
+            newest: Mutex::default(),
+            urgent: watch::Sender::default(),
+        }
+    }
+
+    pub fn woken_by<S: Store>(&self, store: S) -> impl Store + use<S> {
+        Waking { store, urgent: self.urgent.clone() }
     }
 
     /// Removes events older than `keep`, until it is dropped. Only the leader of `term` runs this.
@@ -72,6 +83,32 @@ impl EventSource for Feed {
         let (span, rows) = self.reader.events(after, limit).await?;
         let events = rows.into_iter().map(message).collect();
         Ok(EventPage { pruned_through: span.pruned_through, newest: span.newest, events })
+    }
+
+    fn urgent(&self) -> &watch::Sender<()> {
+        &self.urgent
+    }
+}
+
+/// Postgres's `NOTIFY` would reach standbys too, but it locks out other notifying commits of the whole server.
+struct Waking<S> {
+    store: S,
+    urgent: watch::Sender<()>,
+}
+
+#[async_trait]
+impl<S: Store> Store for Waking<S> {
+    async fn commit(&self, batch: &Batch) -> Result<(), CommitError> {
+        self.store.commit(batch).await?;
+        let is_outcome = |effect: &Effect| matches!(effect, Effect::Payment(it) if it.status != PaymentStatus::Pending);
+        if batch.effects.iter().any(is_outcome) {
+            self.urgent.send_replace(());
+        }
+        Ok(())
+    }
+
+    async fn compact(&self, snapshot: Snapshot) {
+        self.store.compact(snapshot).await;
     }
 }
 

@@ -1,5 +1,6 @@
 //! How a command finds the leader among the replicas.
 
+use holdfast_client::{Credentials, Node, Replicas, Watch};
 use tokio::net::TcpListener;
 
 use super::*;
@@ -57,4 +58,31 @@ async fn a_leader_that_appears_while_the_command_looks_is_found() {
     let endpoints = [endpoint.as_str()];
     let (answer, _server) = tokio::join!(operate(&trust, &endpoints, &["balance"]), start);
     assert!(answer.is_ok(), "{answer:?}");
+}
+
+#[tokio::test]
+async fn a_stream_moves_to_the_leader_once_and_keeps_its_cursor() {
+    let (trust, leading) = (Trust::new(), Fake::leading());
+    let event = |sequence| v1::Event { sequence, ..Default::default() };
+    leading.log.lock().unwrap().extend([1, 2, 3].map(event));
+    let (leader, _leader) = trust.start(leading).await;
+    let standing_by = Fake::standing_by("a", &leader);
+    standing_by.log.lock().unwrap().extend([1, 9].map(event));
+    let (standby, _standby) = trust.start(standing_by).await;
+    let [certificate, key, ca] = ["operator-alice.pem", "operator-alice.key", "ca.pem"].map(|it| trust.path().join(it));
+    let credentials = Credentials::load(&certificate, &key, &ca).unwrap();
+    let replicas = Replicas { endpoints: vec![standby.parse().unwrap()], credentials };
+    let node = Node::new(replicas.clone(), Duration::from_secs(30));
+    node.call(&v1::GetBalanceRequest::default(), |mut client, q| async move { client.get_balance(q).await })
+        .await
+        .unwrap();
+
+    let mut watch = Watch::new(replicas, v1::WatchEventsRequest::default());
+    // Each stream begins with its cursor.
+    for cursor in [0, 1, 1, 2, 3] {
+        assert_eq!(watch.next().await.unwrap().cursor, cursor);
+        if cursor > 0 {
+            watch.prefer(&node.last_leader().unwrap()).await;
+        }
+    }
 }

@@ -63,7 +63,7 @@ impl Run {
             let following = gateway.clone();
             tokio::spawn(async move {
                 tokio::join!(
-                    following.feed.follow(),
+                    following.feed.follow(&following.node),
                     following.access.follow_revocations(&following.node, &following.clock)
                 )
             });
