@@ -5,7 +5,7 @@
 //! is committed with the manager that no longer has the event, so after a crash the next leader decides.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -28,6 +28,8 @@ pub struct Arrivals {
     added: Notify,
     /// Hashes that were paid or cancelled, and the commit that writes it to their row.
     ended: Mutex<HashMap<[u8; 32], u64>>,
+    /// Hashes that stay in `ended`.
+    watched: Mutex<HashSet<[u8; 32]>>,
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -35,6 +37,12 @@ pub struct Arrivals {
 pub struct Turn<'a> {
     arrivals: &'a Arrivals,
     _held: tokio::sync::MutexGuard<'a, ()>,
+}
+
+/// Like a [`Turn`] for one hash. It holds up nobody.
+pub struct Watched<'a> {
+    arrivals: &'a Arrivals,
+    hash: [u8; 32],
 }
 
 impl Arrivals {
@@ -52,8 +60,8 @@ impl Arrivals {
                 }
             }
         }
-        let (ended, turn) = Default::default();
-        Self { queue, waiting: Mutex::new(waiting), added: Notify::new(), ended, turn }
+        let (ended, watched, turn) = Default::default();
+        Self { queue, waiting: Mutex::new(waiting), added: Notify::new(), ended, watched, turn }
     }
 
     /// Keeps a payment that has arrived at this block height.
@@ -98,8 +106,26 @@ impl Arrivals {
     pub async fn turn(&self) -> Turn<'_> {
         let held = self.turn.lock().await;
         let committed = self.queue.commits();
-        lock(&self.ended).retain(|_, commit| *commit > committed);
+        lock(&self.ended).retain(|hash, commit| *commit > committed || lock(&self.watched).contains(hash));
         Turn { arrivals: self, _held: held }
+    }
+
+    /// Call it before you read the row of this hash. Only one caller may watch a hash at a time.
+    pub fn watch(&self, hash: [u8; 32]) -> Watched<'_> {
+        lock(&self.watched).insert(hash);
+        Watched { arrivals: self, hash }
+    }
+}
+
+impl Watched<'_> {
+    pub fn has_ended(&self) -> bool {
+        lock(&self.arrivals.ended).contains_key(&self.hash)
+    }
+}
+
+impl Drop for Watched<'_> {
+    fn drop(&mut self) {
+        lock(&self.arrivals.watched).remove(&self.hash);
     }
 }
 
@@ -188,11 +214,16 @@ mod tests {
     async fn an_end_is_remembered_until_a_new_query_would_show_it() {
         let queue = Arc::new(CommitQueue::default());
         let arrivals = Arrivals::load(&HashMap::new(), queue.clone());
+        let watched = arrivals.watch(HASH);
+        assert!(!watched.has_ended());
         arrivals.end(HASH);
         let turn = arrivals.turn().await;
         commit(&queue, &mut HashMap::new());
         assert!(turn.has_ended(&HASH), "the row may have been read before the commit");
         drop(turn);
+        drop(arrivals.turn().await);
+        assert!(watched.has_ended(), "its row was read before the commit");
+        drop(watched);
         assert!(!arrivals.turn().await.has_ended(&HASH));
     }
 }

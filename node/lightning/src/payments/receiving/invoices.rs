@@ -11,7 +11,6 @@ use lightning::{
     types::payment::{PaymentHash, PaymentPreimage},
 };
 use lightning_invoice::{Bolt11Invoice, CreationError, RouteHint};
-use tokio::task::block_in_place;
 use zeroize::Zeroizing;
 
 use super::{
@@ -91,8 +90,10 @@ impl Payments {
         }
         // Until the row is durable, nothing else shows a second request that the hash is taken.
         let mut _only_one = None;
+        let mut watched = None;
         if let Some(given) = given_hash {
             _only_one = Some(self.beginning.take(&format!("invoice {given}")).await);
+            watched = Some(self.arrivals.watch(given.0));
             self.must_be_unused(given.0).await?;
         }
         let label = parse::label(request.label)?;
@@ -146,14 +147,9 @@ impl Payments {
         });
         let invoice = invoice.await?;
         let payment_hash = payment_hash.0;
-        let mut turn = None;
-        if given_hash.is_some() {
-            // Somebody who knows the preimage may have paid the hash while the signer worked.
-            turn = Some(self.arrivals.turn().await);
-            self.must_be_unused(payment_hash).await?;
-        }
         let record = || {
-            if turn.as_ref().is_some_and(|turn| self.has_just_ended(&payment_hash, turn)) {
+            // Somebody who knows the preimage may have paid the hash while the signer worked.
+            if watched.is_some_and(|it| it.has_ended() || self.fresh_claims.contains(&PaymentHash(payment_hash))) {
                 return Err(exists(payment_hash));
             }
             let (made, lasts) = (invoice.duration_since_epoch().as_secs(), invoice.expiry_time().as_secs());
@@ -174,12 +170,10 @@ impl Payments {
             if let Some(key) = key {
                 self.calls.queue().stateless_effect(key.stands_for(payment_hash));
             }
-            Ok(())
+            // Under the mutex, or the commit may have begun, and this would wait for another one.
+            Ok(self.calls.committed())
         };
-        // Without waiting for its turn, because arriving payments may wait for it.
-        block_in_place(|| self.calls.queue().with_state(record))?;
-        drop(turn);
-        self.calls.committed().await?;
+        place.block(|| self.calls.queue().with_state(record)).await?.await?;
         Ok(payment_hash)
     }
 
