@@ -167,7 +167,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn get_receipts(&self, request: v1::GetReceiptsRequest) -> Result<v1::GetReceiptsResponse, Error> {
-        self.1.get(self.0.keys(), request).await
+        self.1.get(&self.0, request).await
     }
 
     async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use holdfast_lightning::calls::parse;
+use holdfast_lightning::{LightningNode, calls::parse};
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
     receipts::{ASKED_AT_ONCE, SIGNED_AT_ONCE},
 };
-use holdfast_signer_client::RemoteKeys;
 use holdfast_store::postgres::{PgReader, ReceiptRow};
 use tokio::task::spawn_blocking;
 
@@ -20,7 +19,7 @@ pub(super) struct Receipts {
 impl Receipts {
     pub async fn get(
         &self,
-        keys: &RemoteKeys,
+        node: &LightningNode,
         request: v1::GetReceiptsRequest,
     ) -> Result<v1::GetReceiptsResponse, Error> {
         if request.payment_hashes.len() > ASKED_AT_ONCE {
@@ -31,8 +30,9 @@ impl Receipts {
         let (mut rows, mut awaited_hashes) = (self.store.receipts(&hashes).await?, Vec::new());
         let stored: BTreeSet<_> = rows.iter().map(|row| row.payment_hash.clone()).collect();
         hashes.retain(|hash| !stored.contains(&hash[..]));
+        node.payments.receipts_are_due(&hashes).await;
         for missing in hashes.chunks(SIGNED_AT_ONCE) {
-            let (keys, missing) = (keys.clone(), missing.to_vec());
+            let (keys, missing) = (node.keys().clone(), missing.to_vec());
             let answer = spawn_blocking(move || keys.receipts(&missing)).await;
             let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
             let new = answer.receipts.into_iter().map(|receipt| ReceiptRow {

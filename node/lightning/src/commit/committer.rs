@@ -237,6 +237,7 @@ impl<M: Machine> Committer<M> {
                 self.machine.process_messages();
             }
         });
+        self.queue.unrevoked.answered(&updates.asks);
         self.queue.mark_acknowledged(updates.commit);
     }
 }

@@ -18,4 +18,5 @@ pub mod policy_signatures;
 pub mod queue;
 pub mod revocations;
 mod trace;
+pub mod unrevoked;
 mod upcoming;

@@ -14,7 +14,10 @@ use lightning::ln::types::ChannelId;
 use tokio::sync::{Notify, watch};
 use tracing::Span;
 
-use super::close_records::{CloseRecordError, CloseRecords};
+use super::{
+    close_records::{CloseRecordError, CloseRecords},
+    unrevoked::UnrevokedHtlcs,
+};
 
 /// Collects everything that a commit must write, and everything that must wait for one.
 ///
@@ -34,6 +37,7 @@ pub struct CommitQueue {
     followed: Mutex<Option<Span>>,
     /// The commit loop sets it, unless the channels' keys are in this process.
     pub(super) signer: OnceLock<Arc<Steps>>,
+    pub(crate) unrevoked: UnrevokedHtlcs,
 }
 
 /// Everything that waits for the next commit, in the order in which it was pushed.
@@ -83,6 +87,7 @@ impl Default for CommitQueue {
             acknowledged: watch::Sender::new(0),
             followed: Mutex::default(),
             signer: OnceLock::new(),
+            unrevoked: UnrevokedHtlcs::default(),
         }
     }
 }

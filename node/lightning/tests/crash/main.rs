@@ -182,19 +182,35 @@ fn a_seed_usually_replays() {
 /// also counts the two queries of the operator's call.
 #[test]
 fn a_payment_waits_for_few_trips() {
-    let measure = || {
-        holdfast_seeded::seed_thread(1);
-        let mut world = World::new(plan(1, Order::Right));
+    let [received, sent] = in_a_world(|mut world| {
         let heard = world.signer.heard();
         let trips = [ENDS[0], OURS].map(|sender| world.trips(&heard, sender));
         assert!(world.violations.is_empty(), "{:#?}", world.violations);
         trips
-    };
-    let [received, sent] = std::thread::scope(|scope| scope.spawn(measure).join().unwrap());
+    });
     println!("received: {received:?}\nsent: {sent:?}");
     assert_eq!(received, Trips { signer: 2, commits: 2 });
     // The last commit makes the outcome durable.
     assert_eq!(sent, Trips { signer: 2, commits: 3 });
+}
+
+#[test]
+fn only_a_forward_costs_a_blinded_path() {
+    assert_eq!([OURS, ENDS[1]].map(|receiver| in_a_world(|world| world.blinded_paths(receiver))), [0, 1]);
+}
+
+#[test]
+fn the_wait_for_a_receipt_ends_when_the_signer_has_one() {
+    // The second is too small for an output.
+    in_a_world(|mut world| [2_000_000, 100_000].map(|amount_msat| world.check_wait_for_receipt(amount_msat)));
+}
+
+fn in_a_world<T: Send>(work: impl FnOnce(World) -> T + Send) -> T {
+    let seeded = || {
+        holdfast_seeded::seed_thread(1);
+        work(World::new(plan(1, Order::Right)))
+    };
+    std::thread::scope(|scope| scope.spawn(seeded).join().unwrap())
 }
 
 /// LDK tells its signer only of HTLCs with an output. The others are in its monitor updates.

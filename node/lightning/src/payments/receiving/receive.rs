@@ -57,6 +57,11 @@ impl Payments {
         }
     }
 
+    /// Waits briefly until the signers can give receipts for these claimed payments.
+    pub async fn receipts_are_due(&self, hashes: &[[u8; 32]]) {
+        self.calls.queue().unrevoked.gone(hashes).await;
+    }
+
     /// Payments whose rows cannot be read keep waiting.
     async fn decide_some(&self, hashes: &[[u8; 32]]) -> Result<(), ReadError> {
         let turn = self.arrivals.turn().await;

@@ -1,9 +1,11 @@
 //! Counts the trips of a single payment.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, pin::pin};
+
+use lightning::ln::msgs::{BaseMessageHandler, MessageSendEvent};
 
 use super::{ENDS, OURS, World};
-use crate::{commits::Step, signer::Heard};
+use crate::{commits::Step, life::step, signer::Heard};
 
 /// How often a payment waited for an answer of the signer, and for a commit in the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +50,47 @@ impl World {
             made.map(|(call, count)| (call, count - before.get(call).copied().unwrap_or(0))).collect();
         println!("{made:?}");
         Trips { signer: made.values().sum(), commits: self.store.commits - commits }
+    }
+
+    /// Lets the first peer pay us. After the claim, the wait for the receipt must end just when the signer gives one.
+    pub fn check_wait_for_receipt(&mut self, amount_msat: u64) {
+        self.quiesce();
+        self.pay_to(ENDS[0], OURS, amount_msat, 1, true);
+        while !self.is_paid() {
+            self.commit_and_acknowledge();
+            self.rest();
+        }
+        let (node, hashes) = (self.ours.node.clone(), [self.payments.last().unwrap().hash.0]);
+        let mut due = pin!(node.payments.receipts_are_due(&hashes));
+        for round in 0..20 {
+            let has_receipt = !node.keys().receipts(&hashes).unwrap().receipts.is_empty();
+            assert_eq!(step(due.as_mut()), has_receipt, "round {round}");
+            if has_receipt {
+                return assert!(round > 0, "nothing was waited for");
+            }
+            self.deliver_one();
+            self.our_events();
+            self.commit_and_acknowledge();
+        }
+        panic!("no receipt");
+    }
+
+    /// How many blinded paths LDK builds for an HTLC of the first peer. It takes them past the gate, so the world cannot go on.
+    pub fn blinded_paths(mut self, receiver: usize) -> usize {
+        self.quiesce();
+        self.pay_to(ENDS[0], receiver, AMOUNT_MSAT, 1, true);
+        self.rest();
+        self.commit_and_acknowledge();
+        let paths = self.ours.manager.get_and_clear_pending_msg_events().into_iter().find_map(|event| match event {
+            MessageSendEvent::SendRevokeAndACK { msg, .. } => Some(msg.release_htlc_message_paths.len()),
+            _ => None,
+        });
+        paths.expect("no revocation")
+    }
+
+    fn commit_and_acknowledge(&mut self) {
+        while !matches!(self.commit_step(), Step::Released | Step::Nothing) {}
+        while self.ours.commits.acknowledge_step() != Step::Nothing {}
     }
 
     fn is_paid(&self) -> bool {
