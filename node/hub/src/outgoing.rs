@@ -10,6 +10,21 @@ pub enum Outgoing {
     Broadcast(Vec<Gossip>),
 }
 
+impl Outgoing {
+    /// Takes over `next` if it is for the same peer, so that a revocation and the following signature share a packet.
+    pub(crate) fn absorb(&mut self, next: &mut Self) -> bool {
+        match (self, next) {
+            (Self::To { peer, messages, hang_up: false }, Self::To { peer: other, messages: more, hang_up: false })
+                if peer == other =>
+            {
+                messages.append(more);
+                true
+            }
+            _ => false,
+        }
+    }
+}
+
 impl From<MessageSendEvent> for Outgoing {
     fn from(event: MessageSendEvent) -> Self {
         use MessageSendEvent::*;

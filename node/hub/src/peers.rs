@@ -208,8 +208,10 @@ impl Peers {
 
     fn flush_once(&self) {
         let introduced = self.introduced.read().unwrap_or_else(PoisonError::into_inner);
-        for event in self.node.outgoing() {
-            match event.into() {
+        let mut all: Vec<_> = self.node.outgoing().into_iter().map(Outgoing::from).collect();
+        all.dedup_by(|next, first| first.absorb(next));
+        for outgoing in all {
+            match outgoing {
                 Outgoing::To { peer, messages, hang_up } => {
                     let Some(connection) = introduced.get(&peer) else { continue };
                     connection.send(messages);

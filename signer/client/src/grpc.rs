@@ -37,7 +37,8 @@ impl Grpc {
             return Err(Error::misuse("endpoints", "there is none"));
         }
         let runtime = Builder::new_multi_thread()
-            .worker_threads(2)
+            // A second thread would send each frame of a request as a packet of its own.
+            .worker_threads(1)
             .thread_name("signer-client")
             .enable_all()
             .build()
