@@ -8,8 +8,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use holdfast_local::sockets;
-use holdfast_softhsm_tests::rest::Rest;
+use holdfast_local::{Gateway, sockets};
+use holdfast_softhsm_tests::rest::{Rest, number, until_state};
+use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader},
     process::Command,
@@ -20,6 +21,7 @@ use super::{
     light::{self, pay},
     node::AMOUNT_MSAT,
 };
+use crate::stage::Stage;
 
 const PAYMENTS: usize = 15;
 /// Long enough for a payment to leave the commitments.
@@ -39,22 +41,30 @@ async fn of_a_lone_payment() -> Result<()> {
     let (ours, peer) = (Rest::with_role(&gateway, "spend", &[])?, light::rest(&*stage.peer)?);
     light::fill(&stage, &ours).await?;
     pay(&ours, &peer, AMOUNT_MSAT).await?;
-    let mut names = HashMap::from([(stage.postgres().port(), "Postgres")]);
-    for (name, pid) in [
-        ("client", Some(process::id())),
-        ("gateway", gateway.process().pid()),
-        ("leader", stage.leader().await?.0.process().pid()),
-        ("signer", stage.signer().process().pid()),
-        ("peer", stage.peer.daemon().process.pid()),
+    for (direction, from, to, subscribes) in [
+        ("Received", &peer, &ours, false),
+        ("Sent", &ours, &peer, false),
+        ("Received, until a subscriber hears of it", &peer, &ours, true),
     ] {
-        names.extend(sockets::ports_of(pid.context(name)?)?.into_iter().map(|port| (port, name)));
-    }
-    for (direction, from, to) in [("Received", &peer, &ours), ("Sent", &ours, &peer)] {
+        let mut stream = if subscribes {
+            Some(ours.open("GET /v1/invoices/subscribe?add_index=1", Value::Null).await?)
+        } else {
+            None
+        };
+        if let Some(stream) = &mut stream {
+            // Passes the replayed invoices.
+            pay(from, to, 2 * AMOUNT_MSAT).await?;
+            while number(&until_state(stream, "SETTLED").await?["value_msat"]).unsigned_abs() != 2 * AMOUNT_MSAT {}
+        }
+        let names = names(&stage, &gateway).await?;
         let mut spans = Vec::new();
         let payments = async {
             for _ in 0..PAYMENTS {
                 let began = now_ms()?;
                 pay(from, to, AMOUNT_MSAT).await?;
+                if let Some(stream) = &mut stream {
+                    until_state(stream, "SETTLED").await?;
+                }
                 spans.push((began, now_ms()?));
                 sleep(REST).await;
             }
@@ -66,6 +76,21 @@ async fn of_a_lone_payment() -> Result<()> {
         print(&packets, spans[PAYMENTS / 2]);
     }
     Ok(())
+}
+
+/// The program of each open port.
+async fn names(stage: &Stage, gateway: &Gateway) -> Result<HashMap<u16, &'static str>> {
+    let mut names = HashMap::from([(stage.postgres().port(), "Postgres")]);
+    for (name, pid) in [
+        ("client", Some(process::id())),
+        ("gateway", gateway.process().pid()),
+        ("leader", stage.leader().await?.0.process().pid()),
+        ("signer", stage.signer().process().pid()),
+        ("peer", stage.peer.daemon().process.pid()),
+    ] {
+        names.extend(sockets::ports_of(pid.context(name)?)?.into_iter().map(|port| (port, name)));
+    }
+    Ok(names)
 }
 
 fn print(packets: &[Packet], (began, ended): (f64, f64)) {
@@ -98,7 +123,9 @@ async fn capture(names: &HashMap<u16, &'static str>, work: impl Future<Output = 
         let at_ms = seconds.parse::<f64>().ok()? * 1e3;
         Some(Packet { at_ms, from: name(from)?, to: name(to)?, bytes: bytes.parse().ok().filter(|bytes| *bytes > 0)? })
     };
-    let packets: Vec<_> = text.lines().filter_map(packet).collect();
+    // This program also keeps a connection to the leader alive.
+    let is_ping = |it: &Packet| matches!((it.from, it.to), ("client", "leader") | ("leader", "client"));
+    let packets: Vec<_> = text.lines().filter_map(packet).filter(|it| !is_ping(it)).collect();
     ensure!(!packets.is_empty(), "cannot read the output of tcpdump: {text:.300}");
     Ok(packets)
 }
