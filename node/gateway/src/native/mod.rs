@@ -25,7 +25,7 @@ use crate::{
     gateway::{Call, ask, misuse, new_key},
     methods::{Answers, Api, Handler, Method, streaming, unary},
     receiving::Confirmed,
-    spending::RateFrom,
+    spending::{RateFrom, clients_key},
     submit::{Spend, bursts},
 };
 
@@ -212,11 +212,8 @@ async fn cancel_withdrawal(call: Call, request: v1::CancelWithdrawalRequest) -> 
 
 async fn bump(call: Call, mut request: v1::BumpTransactionRequest) -> Result<v1::BumpTransactionResponse, Status> {
     call.must_be_unlimited("raise the fee of a transaction")?;
-    if request.idempotency_key.is_empty() {
-        request.idempotency_key = new_key()?;
-    }
-    call.sign_terms(terms::once(&request.idempotency_key, terms::fee(request.fee_rate_sat_per_vb)), &mut request.order)
-        .await?;
+    let key = clients_key(&mut request.idempotency_key)?;
+    call.sign_terms(terms::once(&key, terms::fee(request.fee_rate_sat_per_vb)), &mut request.order).await?;
     ask!(call, bump_transaction, request).await
 }
 
@@ -225,11 +222,11 @@ async fn consolidate(
     mut request: v1::ConsolidateCoinsRequest,
 ) -> Result<v1::ConsolidateCoinsResponse, Status> {
     call.must_be_unlimited("merge coins")?;
-    if request.idempotency_key.is_empty() {
-        request.idempotency_key = new_key()?;
-    }
     if let Some(terms) = terms::consolidation(&request) {
         call.sign_terms(terms, &mut request.order).await?;
+    }
+    if request.idempotency_key.is_empty() {
+        request.idempotency_key = new_key()?;
     }
     ask!(call, consolidate_coins, request).await
 }
