@@ -27,15 +27,11 @@ use crate::{
 /// Each function completes a request with its key and its order, and returns the most that it can cost, in msat.
 impl Call {
     pub async fn authorise_invoice(&self, request: &mut v1::PayInvoiceRequest) -> Result<u64, Status> {
-        let text = match &request.details {
-            Some(details) => details.payment_hash.clone(),
-            None => {
-                let payee: Payee = request.invoice.parse().map_err(|why: String| misuse("invoice", why))?;
-                payee.bolt11().map_err(|why| misuse("invoice", why))?;
-                request.invoice.clone()
-            }
+        let text = request.details.as_ref().map_or(&request.invoice, |details| &details.payment_hash).clone();
+        let bill = match request.details {
+            Some(_) => Bill::parse(&text).ok_or_else(|| misuse("details.payment_hash", "must be 64 hex digits"))?,
+            None => text.parse().and_then(|payee| Bill::of_invoice(&payee)).map_err(|why| misuse("invoice", why))?,
         };
-        let bill = Bill::parse(&text).ok_or_else(|| misuse("details.payment_hash", "must be 64 hex digits"))?;
         // The signers never see an internal payment, so the payer would be charged and the invoice stay unpaid.
         request.allow_internal &= !self.gateway.receiving.as_ref().is_some_and(|it| it.needs_receipts());
         // The node would refuse it too, but only after the order exists.

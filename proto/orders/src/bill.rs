@@ -33,13 +33,18 @@ impl Bill {
         }
         let given: payee::Payee = text.parse().ok()?;
         if given.invoice.is_some() {
-            let (invoice, _) = given.bolt11().ok()?;
-            let payee = Payee::PaymentHash(invoice.payment_hash().to_byte_array().to_vec());
-            return Some(Self { payee, amount_msat: invoice.amount_milli_satoshis().or(given.amount_msat) });
+            return Self::of_invoice(&given).ok();
         }
         let offer = bolt12_bytes(given.offer.as_ref().or(given.refund.as_ref())?)?;
         let asked_msat = offer_msat(&records(&offer)?).filter(|_| given.offer.is_some());
         Some(Self { amount_msat: given.amount_msat.or(asked_msat), payee: Payee::Offer(offer) })
+    }
+
+    /// Reads a payee's BOLT 11 invoice, or says what is wrong with it.
+    pub fn of_invoice(given: &payee::Payee) -> Result<Self, String> {
+        let (invoice, _) = given.bolt11()?;
+        let payee = Payee::PaymentHash(invoice.payment_hash().to_byte_array().to_vec());
+        Ok(Self { payee, amount_msat: invoice.amount_milli_satoshis().or(given.amount_msat) })
     }
 
     /// An order to pay it. Pass the same amount and highest fee as in your request to the node. `None` if neither you

@@ -5,23 +5,21 @@ use lightning_invoice::Bolt11Invoice;
 
 use super::{
     convert::{bytes, chan_id, nanoseconds, unsigned},
+    invoices::payment_addr,
     proto::lnrpc::{self, failure::FailureCode, htlc_attempt::HtlcStatus},
 };
 
 /// The node records a route only when its HTLC has gone, which is after the payment has succeeded. Until then, one
 /// attempt with a single hop has the sums: clients compute the fee from the attempts, and fail without any.
 pub fn attempts(payment: &v1::Payment, payee: Option<&str>) -> Vec<lnrpc::HtlcAttempt> {
-    let invoice = payment.invoice.parse::<Bolt11Invoice>().ok();
-    let mpp_record = invoice.as_ref().map(|invoice| lnrpc::MppRecord {
-        payment_addr: invoice.payment_secret().0.to_vec(),
-        total_amt_msat: payment.amount_msat.unwrap_or(0),
-    });
+    let mpp_record = payment_addr(&payment.invoice)
+        .map(|payment_addr| lnrpc::MppRecord { payment_addr, total_amt_msat: payment.amount_msat.unwrap_or(0) });
     let is_over = payment.status() == PaymentStatus::Succeeded;
     let mut parts: Vec<_> = payment.parts.iter().filter(|part| part.succeeded && is_over).cloned().collect();
     if payment.status() != PaymentStatus::Failed
         && parts.iter().map(|part| part.amount_msat).sum::<i64>() < payment.amount_msat.unwrap_or(0)
     {
-        let of_invoice = || Some(invoice.as_ref()?.get_payee_pub_key().to_string());
+        let of_invoice = || Some(payment.invoice.parse::<Bolt11Invoice>().ok()?.get_payee_pub_key().to_string());
         let node_id = payee.map(String::from).or_else(of_invoice).unwrap_or_else(|| "0".repeat(66));
         let (amount_msat, fee_msat) = (payment.amount_msat.unwrap_or(0), payment.fee_msat.unwrap_or(0));
         let hops = vec![v1::PaymentHop { node_id, fee_msat, ..Default::default() }];

@@ -8,7 +8,7 @@ use holdfast_client::{
     v1::{self, PaymentDirection::Inbound, PaymentStatus, list_payments_request::Start},
 };
 use holdfast_proto::node::{count, signed};
-use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
+use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, SignedRawBolt11Invoice};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -119,11 +119,7 @@ async fn create(
     Ok(lnrpc::AddInvoiceResponse {
         r_hash: bytes(&invoice.payment_hash),
         add_index: unsigned(invoice.sequence),
-        payment_addr: invoice
-            .invoice
-            .parse()
-            .map(|it: Bolt11Invoice| it.payment_secret().0.to_vec())
-            .unwrap_or_default(),
+        payment_addr: payment_addr(&invoice.invoice).unwrap_or_default(),
         payment_request: invoice.invoice,
     })
 }
@@ -310,6 +306,11 @@ pub async fn decode(_: Call, request: lnrpc::PayReqString) -> Result<lnrpc::PayR
 pub fn parse(text: &str) -> Result<Bolt11Invoice, Status> {
     let invoice = text.parse().and_then(|payee: Payee| Ok(payee.bolt11()?.0));
     invoice.map_err(|why| Status::invalid_argument(format!("the payment request {why}")))
+}
+
+/// The secret of an invoice that the node has made or accepted. Does not verify its signature again.
+pub fn payment_addr(invoice: &str) -> Option<Vec<u8>> {
+    Some(invoice.parse::<SignedRawBolt11Invoice>().ok()?.payment_secret()?.0.to_vec())
 }
 
 fn pay_req(invoice: &Bolt11Invoice) -> lnrpc::PayReq {

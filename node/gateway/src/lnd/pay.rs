@@ -8,6 +8,7 @@ use std::{
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_client::v1::{self, PaymentStatus};
 use holdfast_proto::node::{count, duration, signed};
+use lightning_invoice::Bolt11Invoice;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
@@ -50,11 +51,12 @@ enum Request {
 pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: Answers) -> Result<(), Status> {
     let tells_progress = !request.no_inflight_updates;
     let is_rebalance = request.allow_self_payment && !request.last_hop_pubkey.is_empty();
-    let hash = match invoices::parse(&request.payment_request) {
+    let invoice = invoices::parse(&request.payment_request);
+    let hash = match &invoice {
         Ok(invoice) => Some(invoice.payment_hash().to_string()),
         Err(_) => convert::hash("payment_hash", &request.payment_hash).ok(),
     };
-    let mut order = match (Order::of(&call, request).await, hash) {
+    let mut order = match (Order::of(&call, request, invoice).await, hash) {
         // The request may have been valid when the client first sent it.
         (Err(status), Some(hash)) if is_certain(&status) => {
             return Err(duplicate(outcome(&call, hash).await).unwrap_or(status));
@@ -115,7 +117,11 @@ async fn add_parts(call: &Call, ended: &mut v1::Payment, waits: bool) {
 }
 
 impl Order {
-    async fn of(call: &Call, request: routerrpc::SendPaymentRequest) -> Result<Self, Status> {
+    async fn of(
+        call: &Call,
+        request: routerrpc::SendPaymentRequest,
+        invoice: Result<Bolt11Invoice, Status>,
+    ) -> Result<Self, Status> {
         let routerrpc::SendPaymentRequest {
             payment_request,
             dest,
@@ -197,7 +203,8 @@ impl Order {
                 ("payment_addr beside a payment_request", !payment_addr.is_empty()),
                 ("a keysend record beside a payment_request", preimage.is_some()),
             ])?;
-            Self::of_invoice(call, v1::PayInvoiceRequest { invoice: payment_request, ..common }, fee_limit_msat)?
+            let request = v1::PayInvoiceRequest { invoice: payment_request, ..common };
+            Self::of_invoice(call, request, &invoice?, fee_limit_msat)?
         };
         let (Request::Invoice(v1::PayInvoiceRequest { route, .. })
         | Request::Keysend(v1::SendKeysendRequest { route, .. })) = &mut order.request;
@@ -208,8 +215,13 @@ impl Order {
         Ok(order)
     }
 
-    fn of_invoice(call: &Call, mut request: v1::PayInvoiceRequest, fee_limit_msat: i64) -> Result<Self, Status> {
-        let (invoice, wrong) = (invoices::parse(&request.invoice)?, |why: &str| Err(Status::invalid_argument(why)));
+    fn of_invoice(
+        call: &Call,
+        mut request: v1::PayInvoiceRequest,
+        invoice: &Bolt11Invoice,
+        fee_limit_msat: i64,
+    ) -> Result<Self, Status> {
+        let wrong = |why: &str| Err(Status::invalid_argument(why));
         // The leader refuses it, so that tracking shows a failure.
         let has_expired = invoice.would_expire(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
         let amount_msat = match (invoice.amount_milli_satoshis().map(signed), request.amount_msat) {

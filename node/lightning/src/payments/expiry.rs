@@ -10,7 +10,7 @@ use std::{
 };
 
 use holdfast_model::{PaymentRow, ReadError, Reader};
-use lightning_invoice::Bolt11Invoice;
+use lightning_invoice::{Bolt11Invoice, DEFAULT_EXPIRY_TIME, ExpiryTime, SignedRawBolt11Invoice};
 
 use crate::commit::kv::BufferedKv;
 
@@ -88,7 +88,10 @@ pub fn expires_s(invoice: &Bolt11Invoice) -> u64 {
 
 /// When the BOLT 11 invoice of a row expires, if it has one.
 pub fn of_row(row: &PaymentRow) -> Option<u64> {
-    Some(expires_s(&row.invoice.as_ref()?.parse().ok()?))
+    // `Bolt11Invoice` would verify the signature again.
+    let invoice: SignedRawBolt11Invoice = row.invoice.as_ref()?.parse().ok()?;
+    let lifetime_s = invoice.expiry_time().map_or(DEFAULT_EXPIRY_TIME, ExpiryTime::as_seconds);
+    Some(invoice.data.timestamp.as_unix_timestamp().saturating_add(lifetime_s))
 }
 
 /// An unreadable record only delays expiries until the leader replaces it.
