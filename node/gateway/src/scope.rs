@@ -94,16 +94,17 @@ impl Call {
     /// Drops the events of other clients.
     pub async fn visible(&self, mut entries: Vec<Arc<Entry>>) -> Result<Vec<Arc<Entry>>, Status> {
         let Some(scope) = &self.token.scope else { return Ok(entries) };
+        entries.retain(|entry| !matches!(&entry.event.subject, Some(Subject::Withdrawal(it)) if !is_of(scope, it)));
         let subject = |entry: &Arc<Entry>| match &entry.event.subject {
             Some(Subject::Payment(it)) => Some(payment(it)),
-            Some(Subject::Withdrawal(it)) if is_of(scope, it) => None,
             Some(Subject::Deposit(it)) => Some(address(&it.address)),
             Some(
                 Subject::Channel(_)
                 | Subject::Forward(_)
                 | Subject::Transaction(_)
                 | Subject::Leader(_)
-                | Subject::Order(_),
+                | Subject::Order(_)
+                | Subject::Withdrawal(_),
             ) => None,
             _ => Some((OwnedKind::Unspecified, "0".repeat(64))),
         };
