@@ -201,6 +201,22 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
         let (status, error) = shop.call(SEND, request(key, sat)).await?;
         assert!(status == 400 && text(&error["message"]).contains(rule), "{key}: {status} {error}");
     }
+
+    // The leader has taken this one's approval, and waits for bitcoind to check the signed transaction.
+    shop.ok(SEND, request("signed", 500_000)).await?;
+    let id = waiting(&scene, 500_000).await?["id"].take();
+    scene.bitcoind().process().freeze()?;
+    approve(&scene, 500_000).await?;
+    let is_taken = async || {
+        let list = scene.ok(&["order", "list"]).to_string();
+        Ok(Probe::when(!list.contains(text(&id)), (), || list.clone()))
+    };
+    scene.wait_for("the leader to take the approval", PROMPT, is_taken).await?;
+    assert_eq!(scene.ok(&["wallet", "cancel", &scoped("signed")])["state"], "failed");
+    scene.bitcoind().process().thaw()?;
+    let (_, error) = shop.call(SEND, request("signed", 500_000)).await?;
+    assert!(error.to_string().contains("rule cancelled"), "{error}");
+
     assert_eq!(scene.ok(&["wallet", "withdrawals", "--open"])["withdrawals"], json!([]));
     let mut events = shop.open("GET /holdfast/v1/events?from_oldest=true", Value::Null).await?;
     for (key, kind) in [

@@ -49,6 +49,18 @@ impl Onchain {
     /// Commits a signed transaction, which broadcasts it. Returns once the transaction is durable.
     pub async fn publish(
         &self,
+        coins: ReservedCoins<'_>,
+        tx: &Transaction,
+        publishing: Publishing<'_>,
+        key: Option<Key>,
+    ) -> Result<(), Error> {
+        self.enqueue(coins, tx, publishing, key)?;
+        self.published().await
+    }
+
+    /// Puts the transaction into the wallet, and into the next commit.
+    pub(super) fn enqueue(
+        &self,
         mut coins: ReservedCoins<'_>,
         tx: &Transaction,
         Publishing { parent, replaces, drains, withdrawal }: Publishing<'_>,
@@ -76,7 +88,10 @@ impl Onchain {
                 }
                 Ok(())
             })
-        })?;
+        })
+    }
+
+    pub(super) async fn published(&self) -> Result<(), Error> {
         self.calls.committed().await?;
         self.channels.restore.witnessed().await;
         Ok(())

@@ -117,14 +117,16 @@ impl Onchain {
         // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
         self.show_last_order(request, pending, payees.paid_sat(&coins.psbt.unsigned_tx), token).await?;
         let tx = self.sign(&coins, None).await?;
-        drop((turn, turns));
         // A handover may have begun meanwhile.
         self.calls.must_run()?;
         labels::set(&*self.kv, Kind::Transaction, &tx.compute_txid().to_string(), labels::check(&request.label)?)?;
         let drains = payees.amount_sat.is_none().then_some(&payees.first);
         let sent = answer(&tx, fee, &payees);
         let withdrawal = Some((token, &sent));
-        self.publish(coins, &tx, Publishing { drains, withdrawal, ..Publishing::default() }, key).await?;
+        self.enqueue(coins, &tx, Publishing { drains, withdrawal, ..Publishing::default() }, key)?;
+        // Only now, or the next withdrawal would find neither these coins nor their change, and fail for good.
+        drop((turn, turns));
+        self.published().await?;
         Ok(sent)
     }
 
