@@ -1,7 +1,9 @@
 //! The worst-case cost of a change to a ledger.
 
+use std::collections::BTreeSet;
+
 use super::{Account, Change, Htlc, Ledger, Listed, STRAY, State, UNTIMELY};
-use crate::rules::{Rule, bytes::Digest, chain::MOST_BLOCKS};
+use crate::rules::{Refusal, Rule, bytes::Digest, chain::MOST_BLOCKS};
 
 /// The peer may claim an outgoing HTLC until it expires. Then we need this many blocks to claim the incoming one. LDK
 /// forwards with at least 48.
@@ -140,6 +142,28 @@ impl Ledger {
             let (hash, known) = (equal[0].listed.hash, &before.htlcs[before.equal_to(&equal[0].listed)]);
             if equal.len() > known.len() && (known.iter().any(|htlc| htlc.states & STRAY != 0) || is_exposed(&hash)) {
                 equal[known.len()..].iter_mut().for_each(|htlc| htlc.states |= STRAY);
+            }
+        }
+    }
+
+    /// Refuses if `cost` has relied on HTLCs that were marked as strays since [`compare`].
+    pub fn check_strays(
+        &self,
+        before: &Self,
+        new: &[Listed],
+        payments: &impl Payments,
+        cost: &Cost,
+    ) -> Result<(), Refusal> {
+        let strays = self.htlcs.iter().filter(|htlc| htlc.states & STRAY != 0);
+        let hashes: BTreeSet<_> = strays.map(|htlc| htlc.listed.hash).collect();
+        let (mut scratch, mut again) = (None, Cost::default());
+        for hash in hashes.iter().filter(|hash| !self.agrees(before, hash)) {
+            scratch.get_or_insert_with(|| self.clone()).charge_payment(before, hash, new, payments, &mut again);
+        }
+        match again.parts.iter().all(|part| cost.parts.contains(part)) {
+            true => Ok(()),
+            false => {
+                Rule::PaymentCovered.refuse("a payment relies on a new incoming HTLC that the bound has no room for")
             }
         }
     }

@@ -88,7 +88,10 @@ fn charge(
     let spent_msat = if is_waived { 0 } else { check_cost(books, &cost, &pass)? };
     let new = if was_complete { &offered[..] } else { &[] };
     let claims_msat = bound::late_claims_msat(books, new);
-    let admitted = bound::admit(books, keys_id, next, new, spent_msat.saturating_add(claims_msat));
+    let mut admitted = bound::admit(books, keys_id, next, new, spent_msat.saturating_add(claims_msat));
+    if was_complete && admitted.is_ok() {
+        admitted = next.ledger.check_strays(&before.ledger, new, &payments, &cost).and(admitted);
+    }
     let mut touched = admitted.map_err(|refusal| if more_to_come { premature() } else { refusal.into() })?;
     if is_waived && use_pass(books, &pass) {
         next.ledger.waive(&mut cost);
