@@ -15,7 +15,7 @@ mod risk;
 pub mod room;
 pub mod watch;
 
-use std::collections::BTreeSet;
+use std::{cell::OnceCell, collections::BTreeSet};
 
 use holdfast_proto::signer::v1;
 
@@ -163,9 +163,11 @@ pub fn admit(
         next.ledger.mark_strays(&before.ledger, |hash| !room::for_latecomers(books, hash, before, htlcs));
     }
     let (mut risk, mut verdict) = judge(next);
-    if verdict.is_err() {
-        // Anybody can send an HTLC with the hash of a forward. The node cannot prevent that, but need not rely on it.
-        next.ledger.mark_strays(&before.ledger, |hash| is_forwarded(books, hash));
+    // Anybody can send an HTLC with the hash of a forward. The node cannot prevent that, but need not rely on it.
+    let is_full = OnceCell::new();
+    let lacks_room = || verdict.is_err() || !room::for_cover(books, risk.stake - before.risk.stake);
+    next.ledger.mark_strays(&before.ledger, |hash| is_forwarded(books, hash) && *is_full.get_or_init(lacks_room));
+    if is_full.get() == Some(&true) {
         (risk, verdict) = judge(next);
     }
     if verdict.is_err() && (spent_msat > 0 || !offered.is_empty() || View::of(books).is_weakened(before, next)) {

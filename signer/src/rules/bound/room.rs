@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{
     Bound, Stake, check_stake, late_claims_msat,
-    risk::{View, breach_sat, is_unconfirmed, may_pay_too_little},
+    risk::{View, breach_sat, is_unconfirmed, may_pay_too_little, unclaimed},
     watch::HTLC_OUTPUT,
 };
 use crate::rules::{
@@ -49,7 +49,18 @@ impl Expected {
 
     /// Adds `more` to the sum if it fits.
     fn add(&mut self, books: &dyn Books, more: Stake, percent: u64) -> Result<(), Refusal> {
-        let counted = books.bound().map_or_else(|| View::of(books).total(may_pay_too_little), |_| books.stake());
+        self.check(books, more, percent)?;
+        self.stake = self.stake + more;
+        Ok(())
+    }
+
+    fn check(&mut self, books: &dyn Books, more: Stake, percent: u64) -> Result<(), Refusal> {
+        let counted = match books.bound() {
+            None => View::of(books).total(may_pay_too_little),
+            // Only for forwards, or peers could block our payments with HTLCs that cost them nothing.
+            Some(_) if percent == FORWARDS_PERCENT => books.stake() + unclaimed(books),
+            Some(_) => books.stake(),
+        };
         let check = |expected: Stake| {
             let all = counted + expected + more;
             // The reserve needs a margin too: if it lacks one satoshi, all forwards count in full.
@@ -59,7 +70,6 @@ impl Expected {
             self.sweep(books);
             check(self.stake)?;
         }
-        self.stake = self.stake + more;
         Ok(())
     }
 
@@ -106,11 +116,16 @@ pub(super) fn for_latecomers(books: &dyn Books, hash: &Digest, of: &ChannelState
     let sat = parts.map(|stake| stake.forwarded_sat).fold(0, u64::saturating_add);
     let Some(bound) = books.bound().filter(|_| sat > 0) else { return true };
     let more = cover(bound, of, htlcs, sat);
-    let fits = expected.add(books, more, HTLCS_PERCENT).is_ok();
+    let fits = expected.add(books, more, FORWARDS_PERCENT).is_ok();
     if let Some(stake) = expected.forwards.get_mut(hash).and_then(|parts| parts.first_mut()).filter(|_| fits) {
         *stake = *stake + more;
     }
     fits
+}
+
+/// Whether further cover for forwards in flight leaves the room that others were promised.
+pub(super) fn for_cover(books: &dyn Books, more: Stake) -> bool {
+    books.bound().is_none() || books.expected().check(books, more, FORWARDS_PERCENT).is_ok()
 }
 
 /// The most that a channel's risk grows if so many of its HTLCs cover a forward of `sat`.
