@@ -2,6 +2,8 @@
 //!
 //! A payment counts once it is settled in every transaction that can still be published, in channels that are on the
 //! chain, and nothing has left under its hash. It must also reach the largest invoice that has its hash.
+//!
+//! A close can burn a payment. So one that the bound did not hold on arrival counts only while its channels are open.
 
 use super::{
     Refusal, Rule, bound,
@@ -33,9 +35,8 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
     if msat < noted_msat(books, &Purpose::income(hash)).max(1) {
         return if books.channels_with(hash).is_empty() { Arrival::Unknown } else { Arrival::Awaited };
     }
-    // A close makes room in the bound on the next day, but may have burnt the payment.
     let is_uncounted = |keys_id: &[u8; 32]| noted_msat(books, &uncounted(hash, keys_id)) > 0;
-    let is_gone = |keys_id: &[u8; 32]| bound::has_left(books, keys_id) && is_uncounted(keys_id);
+    let is_gone = |keys_id: &[u8; 32]| books.channel(keys_id).sightings.spent.is_some() && is_uncounted(keys_id);
     if is_uncounted(&ANY) && books.channel_ids().iter().any(is_gone) {
         return Arrival::Unknown;
     }
@@ -43,7 +44,7 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
     bound::check(books, 0).map_or(Arrival::Awaited, |()| Arrival::Ours { msat })
 }
 
-/// The note that a payment came through this channel while the bound was exceeded.
+/// The note that a payment came through this channel and that the bound did not hold it.
 fn uncounted(hash: &Digest, keys_id: &[u8; 32]) -> Purpose {
     Purpose::received(hash).share_of(&hex::encode(keys_id))
 }
@@ -53,12 +54,8 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     if msat > 0 {
         let total_msat = noted_msat(books, &Purpose::received(hash)).saturating_add(msat);
         note(books, Purpose::received(hash), total_msat, KEPT_MS);
-        // The account may have stayed open until a breach had left the bound.
-        let is_burnt =
-            |keys_id: &[u8; 32]| bound::has_left(books, keys_id) && books.channel(keys_id).sightings.on_chain.is_none();
-        let channels = books.channels_with(hash);
-        if bound::check(books, 0).is_err() || channels.iter().any(is_burnt) {
-            for keys_id in channels.iter().chain([&ANY]) {
+        if !bound::admit_income(books, hash, msat) {
+            for keys_id in books.channels_with(hash).iter().chain([&ANY]) {
                 // Further payments to the hash prolong the first note.
                 note(books, uncounted(hash, keys_id), 1, 400 * DAY_MS);
             }

@@ -297,9 +297,9 @@ fn he_makes_the_commitments_of_many_channels_all_fee() {
         world.agree(one, |terms| terms.feerate(250_000)).unwrap();
         stopped_by("loss-bound", world.commit(other, side, |terms| terms.feerate(250_000)));
         stopped_by("loss-bound", world.commit(one, side, often(60, |terms| terms.incoming(1, 400))));
-        // A close makes no room before the next day.
+        // A close makes no room before the day after its last HTLC.
         world.publish(one, OURS, 2).unwrap();
-        world.wait(10);
+        world.ignore_alarms(IN + 10 - world.height());
         stopped_by("loss-bound", world.commit(other, side, |terms| terms.feerate(250_000)));
         world.move_clock(24);
         world.wait(1);

@@ -126,9 +126,16 @@ pub fn store(books: &mut dyn Books, keys_id: &[u8; 32], next: ChannelState) {
     books.set_channel(*keys_id, next);
 }
 
-/// Whether a channel has closed on an earlier day.
-pub fn has_left(books: &dyn Books, keys_id: &[u8; 32]) -> bool {
-    books.channel(keys_id).risk.closed_on.is_some_and(|day| day < books.today().day)
+/// Whether the bound holds a payment to us: all its channels, and its claims on the chain. If so, it counts those claims.
+pub fn admit_income(books: &mut dyn Books, hash: &Digest, amount_msat: u64) -> bool {
+    let has_left =
+        |keys_id: &[u8; 32]| books.channel(keys_id).risk.closed_on.is_some_and(|day| day < books.today().day);
+    let claims_msat = closed_claims_msat(books, hash).min(amount_msat);
+    let is_held = !books.channels_with(hash).iter().any(has_left) && check(books, claims_msat).is_ok();
+    if is_held {
+        lose(books, claims_msat);
+    }
+    is_held
 }
 
 /// Judges a channel's next record, and puts its risk into it. `offered` are its new outgoing HTLCs, and the allowance
@@ -182,16 +189,19 @@ pub fn admit(
 /// The fees for claiming the cover of new outgoing HTLCs in channels that have closed already. The cost of those closes
 /// lacks them, and the watchtower may have paid them by now.
 pub fn late_claims_msat(books: &dyn Books, offered: &[Listed]) -> u64 {
-    let Some(bound) = books.bound() else { return 0 };
     let fees_msat = |parts: &[Listed]| {
-        let hash = parts[0].hash;
-        let channels = books.channels_with(&hash).into_iter().map(|keys_id| books.channel(&keys_id));
-        let htlcs = channels.filter(|of| of.sightings.spent.is_some()).flat_map(|of| of.ledger.htlcs());
-        let claims = htlcs.filter(|(htlc, _)| htlc.hash == hash && !htlc.outgoing).count() as u64;
         let msat = parts.iter().map(|htlc| htlc.amount_msat).fold(0, u64::saturating_add);
-        msat.min(bound.claim_sat().saturating_mul(claims * 1000))
+        msat.min(closed_claims_msat(books, &parts[0].hash))
     };
     offered.chunk_by(|one, other| one.hash == other.hash).map(fees_msat).fold(0, u64::saturating_add)
+}
+
+/// The most that it costs to claim a payment's incoming HTLCs in closed channels.
+fn closed_claims_msat(books: &dyn Books, hash: &Digest) -> u64 {
+    let channels = books.channels_with(hash).into_iter().map(|keys_id| books.channel(&keys_id));
+    let htlcs = channels.filter(|of| of.sightings.spent.is_some()).flat_map(|of| of.ledger.htlcs());
+    let claims = htlcs.filter(|(htlc, _)| htlc.hash == *hash && !htlc.outgoing).count() as u64;
+    lapsed::claim_msat(books).saturating_mul(claims)
 }
 
 /// Whether the forwards in flight would exceed the bound if the watchtower had no coins.

@@ -12,7 +12,7 @@ use super::{
     watch::{HTLC, HTLC_OUTPUT, PEERS_HTLCS, Watched},
 };
 use crate::rules::{
-    chain::{FUNDING_DEPTH, MOST_BLOCKS},
+    chain::{FINAL, FUNDING_DEPTH, MOST_BLOCKS},
     channel::{ChannelState, Digest},
     ledger::{Account, DUST_SAT, Listed, Part, cost::Payments},
     spending::{
@@ -158,6 +158,11 @@ impl<'a> View<'a> {
         risk.is_funded |= channel.ledger.backed;
         let has_ended = channel.sightings.spent.is_some() || is_cancelled(channel);
         risk.closed_on = has_ended.then_some(risk.closed_on.unwrap_or(today));
+        // A force-close counts for as long as it can bring in a payment, whose receipt needs that.
+        let may_arrive = |htlc: &Listed| !htlc.outgoing && htlc.expiry.saturating_add(FINAL) >= books.chain().height;
+        if channel.sightings.on_chain.is_some() && channel.ledger.htlcs().any(|(htlc, _)| may_arrive(htlc)) {
+            risk.closed_on = risk.closed_on.map(|day| day.max(today));
+        }
         let close_sat = || {
             let parameters = parameters(channel);
             if !has_anchors(&parameters) {

@@ -160,6 +160,8 @@ fn room_msat(state: &ChannelState) -> u64 {
 /// Closes the accounts of payments that have ended on the chain. Otherwise, what a closed channel has brought in could
 /// cover a payment with the same hash at any later time.
 pub fn settle_closed(books: &mut dyn Books, keys_id: &[u8; 32]) {
+    // This may be the day's first block, and a receipt needs the channel in today's sum.
+    bound::update(books, keys_id);
     let (before, mut cost) = (books.channel(keys_id), Cost::default());
     let mut next = before.clone();
     next.ledger.close_accounts(&before.ledger, &OtherChannels { books, keys_id }, &mut cost);
