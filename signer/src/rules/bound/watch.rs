@@ -4,14 +4,14 @@ use bitcoin::{FeeRate, Weight};
 
 use super::Bound;
 use crate::rules::{
-    ledger::DUST_SAT,
+    ledger::{DUST_SAT, WEIGHT_PER_HTLC, WEIGHT_WITH_ANCHORS},
     orders::{Kind, Order, Purpose},
     spending::{Books, budget::valid_order},
 };
 
 /// The weight of a commitment with anchors, and of each HTLC's output in it (BOLT 3).
-pub const COMMITMENT: Weight = Weight::from_wu(1124);
-pub const HTLC_OUTPUT: Weight = Weight::from_wu(172);
+pub const COMMITMENT: Weight = Weight::from_wu(WEIGHT_WITH_ANCHORS);
+pub const HTLC_OUTPUT: Weight = Weight::from_wu(WEIGHT_PER_HTLC);
 /// The weight of a transaction that sweeps one output.
 pub const SWEEP: Weight = Weight::from_wu(485);
 /// The weight of a second-level transaction.

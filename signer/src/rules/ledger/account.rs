@@ -100,11 +100,6 @@ impl Account<'_> {
         moments.into_iter().map(exposed_at).max().unwrap_or(0)
     }
 
-    /// What is ours whichever transactions confirm. 0 if anything has left under this hash.
-    pub fn received_msat(&self) -> u64 {
-        if self.offered_msat() == 0 { self.came_in_msat() } else { 0 }
-    }
-
     /// The outgoing amount that no incoming HTLC covers, if the peers claim it now.
     fn exposed_now(&self) -> u64 {
         self.offered_msat().saturating_sub(self.cover_msat())

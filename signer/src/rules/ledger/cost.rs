@@ -42,8 +42,6 @@ pub trait Payments {
 pub struct Cost {
     /// Each part, the rule that limits it, and the payment.
     pub parts: Vec<(Rule, Option<Digest>, u64)>,
-    /// Payments to us that have ended in all channels.
-    pub received: Vec<(Digest, u64)>,
     /// The amount refunded to the daily allowance.
     pub returned_msat: u64,
     /// [`Ledger::close`] these in the other channels.
@@ -58,6 +56,8 @@ pub struct Paid {
     pub msat: u64,
     pub charged_msat: u64,
     pub came_in_msat: u64,
+    /// The same if it is a payment to us, and otherwise 0.
+    pub received_msat: u64,
 }
 
 impl Cost {
@@ -272,8 +272,9 @@ impl Ledger {
             let account = payments.account(&hash, self);
             if account.ledgers.iter().all(|ledger| ledger.is_over(&hash)) {
                 let (msat, charged_msat) = (account.exposed_msat(), account.charged_msat());
-                cost.paid.push(Paid { hash, msat, charged_msat, came_in_msat: account.came_in_msat() });
-                cost.received.extend(Some((hash, account.received_msat())).filter(|(_, msat)| *msat > 0));
+                let came_in_msat = account.came_in_msat();
+                let received_msat = if account.offered_msat() == 0 { came_in_msat } else { 0 };
+                cost.paid.push(Paid { hash, msat, charged_msat, came_in_msat, received_msat });
                 self.close(&hash);
             }
         }

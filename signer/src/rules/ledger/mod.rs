@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     account::{Account, Change},
-    fees::{Fees, WEIGHT_OF_CLAIM},
+    fees::{Fees, WEIGHT_OF_CLAIM, WEIGHT_PER_HTLC, WEIGHT_WITH_ANCHORS},
     money::{DUST_SAT, Money, Side},
 };
 use super::bytes::Digest;
@@ -317,7 +317,7 @@ impl Ledger {
 
     /// Whether no HTLC is pending.
     pub fn is_settled(&self) -> bool {
-        self.hashes().iter().all(|hash| self.is_over(hash))
+        !self.htlcs.iter().any(Htlc::is_pending)
     }
 
     /// Whether no HTLC of this hash is pending.

@@ -174,9 +174,9 @@ pub fn settle_closed(books: &mut dyn Books, keys_id: &[u8; 32]) {
 /// Closes the accounts of payments that are over in the other channels too, and returns those. Notes which orders were
 /// carried out, and counts what left without one.
 fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Vec<[u8; 32]> {
-    cost.received.iter().for_each(|(hash, msat)| receipts::record(books, hash, *msat));
+    cost.paid.iter().for_each(|paid| receipts::record(books, &paid.hash, paid.received_msat));
     let mut others = Vec::new();
-    for Paid { hash, msat, charged_msat, came_in_msat } in &cost.paid {
+    for Paid { hash, msat, charged_msat, came_in_msat, .. } in &cost.paid {
         let lost_msat = msat.saturating_sub(*charged_msat).saturating_sub(bound::ordered_msat(books, hash));
         let lapsed_msat = draw(books, Purpose::lapsed(hash), u64::MAX);
         bound::lose(books, lost_msat.saturating_sub(lapsed_msat));
