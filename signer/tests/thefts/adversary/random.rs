@@ -106,6 +106,9 @@ impl Thief {
             }
         }
         thief.game.play(Move::Receipts);
+        // A small theft shows only on top of all that the bound allows.
+        thief.game.play(Move::In(1, Act::Drain));
+        thief.game.play(Move::Spend { coin: 3, stranger_sat: 0, fee_sat: 90_000, now: true });
         thief.game
     }
 
