@@ -105,7 +105,7 @@ pub enum Command {
     /// Cancel a withdrawal that waits, even an approved one
     Cancel {
         /// Its idempotency key
-        key: String,
+        idempotency_key: String,
     },
     /// Raise the fee of an unconfirmed transaction
     Bump {
@@ -214,8 +214,8 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             let (json, text) = page("withdrawals", shown::all(&list.withdrawals), WITHDRAWAL, &list.next_page_token);
             Ok(Output::ok(json, text))
         }
-        Command::Cancel { key } => {
-            let request = v1::CancelWithdrawalRequest { idempotency_key: key };
+        Command::Cancel { idempotency_key } => {
+            let request = v1::CancelWithdrawalRequest { idempotency_key };
             let call = async |mut c: Client| c.cancel_withdrawal(request.clone()).await;
             let failed = shown::json(&cluster.on_leader(Call::Quick(None), call).await?);
             let text = fields(&failed, WITHDRAWAL);
