@@ -26,6 +26,8 @@ use crate::{
 pub const LARGEST_REQUEST: usize = 1 << 20;
 /// Roughly what it takes to write a message of a subscription as JSON, and to send it.
 const MESSAGE_PRICE: Duration = Duration::from_micros(100);
+/// The same for a whole call. Some never reach the leader, so nothing else paces them.
+const CALL_PRICE: Duration = Duration::from_micros(500);
 
 pub struct Method {
     pub api: Api,
@@ -159,7 +161,11 @@ impl Admitted {
         task.spawn(async move {
             let (began, gateway, token) = (Instant::now(), call.gateway.clone(), call.token.clone());
             let _counted = (open, gateway.metrics.open());
-            let queue = if method.is_subscription() { gateway.pace.messages.of(&token) } else { Queue::default() };
+            let mut queue = gateway.pace.messages.of(&token);
+            // A subscription must begin at once, or it could miss an event. It pays for each message instead.
+            if !method.is_subscription() {
+                std::mem::take(&mut queue).pay(CALL_PRICE).await;
+            }
             let result = tokio::select! {
                 result = (method.handler)(call, request, Answers(sender.clone(), queue)) => result,
                 () = gateway.access.ended(&token), if method.is_subscription() => {

@@ -19,7 +19,7 @@ use tonic::Status;
 use crate::token::Token;
 
 /// Applies while readers use the time that they have saved.
-const PEAK: Rate = Rate { parts: 2, saved: Duration::from_millis(10) };
+const PEAK: Rate = Rate { parts: 4, saved: Duration::from_millis(40), longest: Duration::from_millis(250) };
 /// A longer piece most likely waits for a leader. It costs no more, and the next token's turn begins.
 const LONGEST: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -30,7 +30,7 @@ const LOOKUPS: [&str; 3] = ["GetPayment", "GetInvoice", "FilterOwned"];
 pub struct Pace {
     /// Lists, the graph, and replays of the event log.
     pub bulk: Share,
-    /// Those of subscriptions.
+    /// Requests, and the messages of subscriptions.
     pub messages: Share,
     lookups: Share,
 }
@@ -55,7 +55,7 @@ impl Pace {
 
 impl Default for Pace {
     fn default() -> Self {
-        let share = |parts, saved_s| Share::new(Rate { parts, saved: Duration::from_secs(saved_s) });
+        let share = |parts, saved_s| Share::new(Rate { parts, saved: Duration::from_secs(saved_s), longest: LONGEST });
         Self { bulk: share(10, 20), messages: share(10, 2), lookups: share(5, 20) }
     }
 }
@@ -66,6 +66,8 @@ struct Rate {
     parts: u32,
     /// Readers that were idle for this long may catch up on their part of it.
     saved: Duration,
+    /// A piece counts as at most this long.
+    longest: Duration,
 }
 
 /// For each rate, when the work so far is paid for.
@@ -169,7 +171,7 @@ struct Meter {
 impl Meter {
     fn charge(&mut self, time: Duration) {
         for (rate, paid) in self.account.iter_mut() {
-            *paid = self.began.max(*paid) + time.min(LONGEST) * rate.parts;
+            *paid = self.began.max(*paid) + time.min(rate.longest) * rate.parts;
         }
     }
 }
@@ -221,7 +223,7 @@ mod tests {
     async fn a_reader_that_hangs_up_pays_too() {
         let (pace, token) = (Pace::default(), reader(0));
         assert!(pace.call(&token, "ListChannels", work(PIECE)).now_or_never().is_none());
-        assert!(wait_of(&pace, &reader(1), "ListChannels").await >= 2 * PIECE - PEAK.saved);
+        assert!(wait_of(&pace, &reader(1), "ListChannels").await >= PEAK.parts * PIECE - PEAK.saved);
         assert!(timeout(PIECE, pace.bulk.of(&token).run(work(PATIENCE))).await.is_err());
         assert!(wait_of(&pace, &reader(1), "ListChannels").await >= PIECE / 2);
     }

@@ -18,7 +18,7 @@ use tower::ServiceExt;
 
 use crate::{latency::percentile, network::Network};
 
-const RUN: Duration = Duration::from_secs(4);
+const RUN: Duration = Duration::from_secs(3);
 /// A stream confirms each failure that it replays with the leader.
 const FAILURES: usize = 64;
 const GRAPH_BY_GRPC: &str = "/lnrpc.Lightning/DescribeGraph";
@@ -66,6 +66,7 @@ pub async fn measure(network: &Network<'_>) -> Result<Vec<BesideReaders>> {
         ("4 reads of the graph", graphs, true),
         ("200 replaying streams", streams, false),
         ("20 loops over lists", LISTS.repeat(4), false),
+        ("nothing again", vec![], false),
     ] {
         let (mut reads, mut times, began) = (JoinSet::new(), Vec::new(), Instant::now());
         for (path, reader) in paths.into_iter().map(str::to_owned).zip(clients.iter().cloned().cycle()) {
