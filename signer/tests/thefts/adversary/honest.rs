@@ -28,14 +28,22 @@ const FINAL: u32 = 6;
 
 #[test]
 fn hostile_peers_cause_no_refusal() {
-    search(12, [("commitments", 10), ("HTLCs offered", 2), ("HTLCs declined", 1)], |mut dice| {
-        let game = Game::new(Setup::any(&mut dice));
-        let mut node = Node { game, dice, links: BTreeMap::new(), routes: vec![], log: vec![], counts: [0; 3] };
-        match node.play() {
-            Ok(()) => Ok(node.counts),
-            Err(error) => Err(format!("{error}\n{}\n  {}", node.game.describe(), node.log.join("\n  "))),
-        }
-    });
+    search(12, [("commitments", 10), ("HTLCs offered", 2), ("HTLCs declined", 1)], history);
+}
+
+/// Few seeds begin with [`Node::crowd`] at a bound that one channel can fill.
+#[test]
+fn hostile_peers_cannot_crowd_out_an_agreed_forward() {
+    history(90).unwrap();
+}
+
+fn history(mut dice: u64) -> Result<[usize; 3], String> {
+    let game = Game::new(Setup::any(&mut dice));
+    let mut node = Node { game, dice, links: BTreeMap::new(), routes: vec![], log: vec![], counts: [0; 3] };
+    match node.play() {
+        Ok(()) => Ok(node.counts),
+        Err(error) => Err(format!("{error}\n{}\n  {}", node.game.describe(), node.log.join("\n  "))),
+    }
 }
 
 struct Node {
