@@ -37,8 +37,7 @@ impl Grpc {
             return Err(Error::misuse("endpoints", "there is none"));
         }
         let runtime = Builder::new_multi_thread()
-            // A second thread would send each frame of a request as a packet of its own.
-            .worker_threads(1)
+            .worker_threads(2)
             .thread_name("signer-client")
             .enable_all()
             .build()
