@@ -1,8 +1,9 @@
 //! Connects to peers: right after a takeover, and again whenever a connection breaks.
 
 use std::{
+    cmp::Reverse,
     collections::{HashMap, HashSet},
-    iter,
+    iter, mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
@@ -26,6 +27,9 @@ const LOOK: Duration = Duration::from_millis(250);
 const MAX_ADDRESSES: usize = 8;
 /// How many nodes are dialed at a time to deliver messages.
 const MAX_ONCE: usize = 32;
+/// About the leader's time for resuming one channel. Dialing faster would only make all peers finish last.
+const PER_CHANNEL: Duration = Duration::from_micros(200);
+const LAST_TURN: Duration = Duration::from_millis(500);
 
 /// Keeps the node connected to the peers that it wants.
 pub struct Dialer {
@@ -71,8 +75,8 @@ struct WantedPeer {
     /// When the last dial succeeded. `None` if it failed.
     connected: Option<Instant>,
     dialing: bool,
-    /// It had HTLCs in flight at the takeover.
-    is_urgent: bool,
+    /// How long its first dial after the takeover waits for busier peers.
+    turn: Duration,
 }
 
 /// A peer that the node connects to by itself.
@@ -92,17 +96,21 @@ impl Dialer {
         &self.hub
     }
 
-    /// Keeps the node connected to the peers that operators added, and to those with a channel.
-    pub fn add_all(&self, known: &[PeerRow], channels: &[ChannelDetails]) {
+    /// Keeps the node connected to the peers that operators added, and to those with a channel. `updates` counts a channel's
+    /// changes so far.
+    pub fn add_all(&self, known: &[PeerRow], channels: &[ChannelDetails], updates: impl Fn(&ChannelDetails) -> u64) {
         for peer in known {
             match PublicKey::from_slice(&peer.node_id) {
                 Ok(node_id) => self.add(node_id, &peer.address),
                 Err(error) => tracing::warn!(%error, "the database has a peer with an invalid node id"),
             }
         }
-        for channel in channels {
-            let is_urgent = !channel.pending_inbound_htlcs.is_empty() || !channel.pending_outbound_htlcs.is_empty();
-            self.lock().entry(channel.counterparty.node_id).or_insert_with(WantedPeer::new).is_urgent |= is_urgent;
+        let activity = |channel: &ChannelDetails| {
+            let is_idle = channel.pending_inbound_htlcs.is_empty() && channel.pending_outbound_htlcs.is_empty();
+            (channel.counterparty.node_id, if is_idle { updates(channel) } else { u64::MAX })
+        };
+        for (node_id, turn) in turns(channels.iter().map(activity)) {
+            self.lock().entry(node_id).or_insert_with(WantedPeer::new).turn = turn;
         }
     }
 
@@ -220,9 +228,12 @@ impl Dialer {
         let mut stranded = self.hub.stranded();
         loop {
             self.hub.has_front().await;
-            for (node_id, addresses) in self.due() {
+            for (turn, node_id, addresses) in self.due() {
                 let this = self.clone();
                 tokio::spawn(async move {
+                    if !turn.is_zero() {
+                        tokio::time::sleep(turn).await;
+                    }
                     let mut last = Err(Error::unavailable(format!("peer {node_id}: no address is known")));
                     for address in addresses {
                         last = this.connect(node_id, &address).await;
@@ -246,20 +257,21 @@ impl Dialer {
         }
     }
 
-    /// The peers to dial now, and their addresses, the urgent ones first. Marks them as being dialed.
-    fn due(&self) -> Vec<(PublicKey, Vec<String>)> {
+    /// The peers to dial now, with their turns and addresses. Marks them as being dialed.
+    fn due(&self) -> Vec<(Duration, PublicKey, Vec<String>)> {
         let now = Instant::now();
         let mut due = Vec::new();
         for (node_id, peer) in self.lock().iter_mut().filter(|(_, peer)| !peer.dialing && peer.next <= now) {
+            let turn = mem::take(&mut peer.turn);
             if self.is_connected(node_id) {
                 peer.is_there(now);
             } else {
                 peer.dialing = true;
-                due.push((!peer.is_urgent, *node_id));
+                due.push((turn, *node_id));
             }
         }
         due.sort_unstable();
-        due.into_iter().map(|(_, node_id)| (node_id, self.addresses(&node_id))).collect()
+        due.into_iter().map(|(turn, node_id)| (turn, node_id, self.addresses(&node_id))).collect()
     }
 
     fn dialed(&self, node_id: &PublicKey, result: Result<(), Error>) {
@@ -297,7 +309,7 @@ impl WantedPeer {
             next: Instant::now(),
             connected: None,
             dialing: false,
-            is_urgent: false,
+            turn: Duration::ZERO,
         }
     }
 
@@ -318,6 +330,22 @@ impl WantedPeer {
             self.dials = 0;
         }
     }
+}
+
+/// When to dial each peer, given each channel's peer and activity. The peer with the busiest channel comes first.
+fn turns(channels: impl Iterator<Item = (PublicKey, u64)>) -> Vec<(PublicKey, Duration)> {
+    let mut peers = HashMap::<PublicKey, (u64, u32)>::new();
+    for (peer, activity) in channels {
+        let (most, count) = peers.entry(peer).or_default();
+        (*most, *count) = (activity.max(*most), *count + 1);
+    }
+    let (mut peers, mut next, mut turns) = (Vec::from_iter(peers), Duration::ZERO, Vec::new());
+    peers.sort_unstable_by_key(|(peer, (most, _))| (Reverse(*most), *peer));
+    for (peer, (_, count)) in peers {
+        turns.push((peer, next.min(LAST_TURN)));
+        next += PER_CHANNEL * count;
+    }
+    turns
 }
 
 /// The pause doubles with each dial, up to the longest one, and is then shortened by up to half. `chance` (0 to 1) says
@@ -342,6 +370,12 @@ mod tests {
         let mut bytes = [1; 32];
         bytes[..2].copy_from_slice(&number.to_be_bytes());
         SecretKey::from_slice(&bytes).unwrap().public_key(&Secp256k1::new())
+    }
+
+    #[test]
+    fn a_peer_waits_briefly_for_the_channels_of_busier_ones() {
+        let channels = [(node(1), 0), (node(2), 9), (node(2), 0)].into_iter().chain(iter::repeat_n((node(3), 1), 5000));
+        assert_eq!(turns(channels), [(node(2), Duration::ZERO), (node(3), 2 * PER_CHANNEL), (node(1), LAST_TURN)]);
     }
 
     #[test]

@@ -196,7 +196,9 @@ impl LightningNode {
             |channel: &ChannelDetails| channel.pending_inbound_htlcs.len() + channel.pending_outbound_htlcs.len();
         close_lost(queue, &lost, open.iter().map(|channel| (channel.channel_id, htlcs(channel))));
         let dialer = Arc::new(Dialer::new(hub.clone(), routing.graph.clone()));
-        dialer.add_all(&parts.peers, &open);
+        dialer.add_all(&parts.peers, &open, |channel| {
+            chain_monitor.get_monitor(channel.channel_id).map_or(0, |monitor| monitor.get_latest_update_id())
+        });
 
         let outbox = {
             let wallet = wallet.clone();

@@ -91,7 +91,12 @@ impl<S: EcdsaChannelSigner + Send> WarmMonitors<S> {
         F: Deref<Target: FeeEstimator>,
         L: Deref<Target: Logger>,
     {
-        self.0.into_values().map(|read| read?.update(|_| true, broadcaster, fees, logger)).collect()
+        // Each takes kilobytes, so a growing list would copy and erase megabytes.
+        let mut all = Vec::with_capacity(self.0.len());
+        for read in self.0.into_values() {
+            all.push(read?.update(|_| true, broadcaster, fees, logger)?);
+        }
+        Ok(all)
     }
 }
 
