@@ -150,6 +150,27 @@ async fn a_funding_that_confirms_again_after_its_channels_have_closed_comes_back
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make cold-test"]
+async fn a_funding_that_the_cold_wallet_has_sent_can_be_published_after_a_reorganisation() -> Result<()> {
+    let (scene, mut cold) = start().await?;
+    let (id, outputs) = open(&scene, SMALL_SAT);
+    let psbt = cold.pay(&outputs, FEE_SAT)?;
+    scene.ok(&["funding", "verify", &id, &save(&scene, &psbt)?]);
+    let signed = cold.sign(&psbt)?;
+    let txid = scene.bitcoind().rpc("sendrawtransaction", &[json!(signed)]).await?;
+    scene.mine(1).await?;
+    lists(&scene, 0).await?;
+    scene.bitcoind().reorganise(1).await?;
+    lists(&scene, 1).await?;
+    scene.bitcoind().forget_mempool().await?;
+    scene.mine(1).await?;
+    scene.ok(&["funding", "publish", &id, &save(&scene, &signed)?]);
+    assert_eq!(txid, scene.unconfirmed_transaction("the funding").await?.compute_txid().to_string());
+    scene.mine(1).await?;
+    lists(&scene, 0).await
+}
+
 async fn start() -> Result<(Scene, Electrum)> {
     let builder = Deployment::builder().replicas(2).counterparties(&["alice", "bob"]).durable(false);
     let scene = Scene::start(builder.bounded().node_tables("[wallet]\nceiling_sat = 10000000\n")).await?;

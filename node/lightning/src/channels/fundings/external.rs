@@ -76,7 +76,12 @@ impl Channels {
         check_signatures(&tx).map_err(wrong)?;
         let funding = self.funding(id)?;
         self.must_match(&funding, "transaction", &tx)?;
-        if funding.stage == Stage::Unsent && !self.is_public(&funding).await.map_err(no_bitcoind)? {
+        // After a reorganisation, we lack the signatures of a transaction that the other wallet has sent itself.
+        let is_wanted = |it: &Funding| {
+            it.stage == Stage::Unsent
+                || (it.stage == Stage::Sent && it.signed().is_none() && self.fundings.is_whole(it))
+        };
+        if block_in_place(|| is_wanted(&funding)) && !self.is_public(&funding).await.map_err(no_bitcoind)? {
             let is_unsafe = |of: &Funding| of.has_failed() || of.confirmation.is_empty() || of.txid != funding.txid;
             self.must_not_pay("transaction", &tx, is_unsafe)?;
             // The guard may have lost its records since.
@@ -87,7 +92,7 @@ impl Channels {
         }
         self.change_funding(id, |funding| {
             self.must_match(&funding, "transaction", &tx)?;
-            if funding.stage == Stage::Unsent {
+            if is_wanted(&funding) {
                 if !funding.is_held() || !self.fundings.is_whole(&funding) {
                     return Err(Error::unavailable("a peer has not signed yet, or has just left"));
                 }
