@@ -104,6 +104,10 @@ impl Onchain {
         it: Withdrawal,
     ) -> Result<v1::SendCoinsResponse, Error> {
         self.calls.committed().await?;
+        if it.state == State::Failed {
+            // The caller may refund it now, and an older copy of the database would still send it.
+            self.channels.restore.witnessed().await;
+        }
         match it.is_open() && request.send_when_approved {
             true => Ok(v1::SendCoinsResponse { waiting: Some(it.into()), ..Default::default() }),
             false => Err(it.error()),

@@ -19,7 +19,10 @@ impl Onchain {
     pub async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
         self.calls.must_run()?;
         let key = &request.idempotency_key;
-        self.change_withdrawal(key, |it| it.fail("cancelled", "the withdrawal was cancelled"))?;
+        // A leader of release d57b3a5 sends a repeated request, and leaves its record open.
+        if self.calls.reader().payment_key(key).await?.is_none() {
+            self.change_withdrawal(key, |it| it.fail("cancelled", "the withdrawal was cancelled"))?;
+        }
         let found = Withdrawal::get(&self.kv, key)?;
         self.calls.committed().await?;
         match found {
@@ -28,7 +31,7 @@ impl Onchain {
                 Ok(it.into())
             }
             Some(it) if it.state == State::Unknown => Err(it.error()),
-            Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has only just come: repeat the call")),
+            Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has just changed: repeat the call")),
             None if self.calls.reader().payment_key(key).await?.is_none() => {
                 Err(Error::NotFound("no withdrawal waits under this key: see `holdfast wallet withdrawals`".into()))
             }

@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use bitcoin::{Address, Network, Script};
-use holdfast_lightning::calls::waiting::{WaitingWithdrawal, Withdrawal};
+use holdfast_lightning::calls::{
+    idempotency::fingerprint,
+    waiting::{WaitingWithdrawal, Withdrawal},
+};
 use holdfast_model::{
     KeyRow,
     PaymentStatus::{self, Failed, Pending, Succeeded},
@@ -88,6 +91,28 @@ fn p6_a_payment_that_waits_in_an_old_database_is_never_sent() {
     assert_eq!((world.drive(), world.htlcs()), (Some(Failed), 0));
     let withdrawal = Withdrawal::get(&payments.accepted.kv, "on chain").unwrap().unwrap();
     assert!(!withdrawal.is_open() && matches!(withdrawal.error(), Error::Internal(_)), "it may have been sent");
+}
+
+#[test]
+fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_would() {
+    let mut world = World::with_payee();
+    let (node, onchain) = (world.ours.node.clone(), world.ours.node.onchain.clone());
+    let address = Address::p2wsh(Script::new(), Network::Regtest);
+    let request = fingerprint(&[b"onchain".as_slice(), address.script_pubkey().as_bytes(), &5000u64.to_be_bytes()]);
+    let mut failed = Withdrawal { key: "failed".into(), request: hex::encode(request), ..Default::default() };
+    failed.fail("wallet", "");
+    failed.put(&node.payments.accepted.kv);
+    node.restore().advance([0; 2]);
+    let (address, idempotency_key) = (address.to_string(), "failed".to_owned());
+    let again = v1::SendCoinsRequest { address, amount_sat: Some(5000), idempotency_key, ..Default::default() };
+    assert_eq!(world.call(async move { onchain.send(again).await }), Err(failed.error()));
+    assert!(node.restore().advance([0; 2]).is_some(), "the signers must learn that older databases are behind");
+
+    // A leader of release d57b3a5 has sent this one.
+    world.keep_withdrawal("sent");
+    world.store.invoices.keys.lock().unwrap().insert("sent".into(), KeyRow { request, payment_id: [1; 32] });
+    let cancel = v1::CancelWithdrawalRequest { idempotency_key: "sent".into() };
+    world.call(async move { node.onchain.cancel_withdrawal(cancel).await }).unwrap_err();
 }
 
 #[test]
