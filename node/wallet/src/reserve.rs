@@ -24,7 +24,8 @@ pub struct Reserve {
 }
 
 impl Wallet {
-    /// Whether our own unconfirmed coins, such as the change of a replacement, cover what a refused payment lacks.
+    /// Whether coins that may soon be free cover what a refused payment lacks: the change of a replacement, or those
+    /// that are promised to an unsent transaction, such as the reserve's division.
     pub fn awaits_enough(&self, refusal: &WalletError) -> bool {
         let missing = match refusal {
             WalletError::Build(CreateTxError::CoinSelection(short)) => short.needed.checked_sub(short.available),
@@ -33,7 +34,10 @@ impl Wallet {
             }
             _ => None,
         };
-        missing.is_some_and(|missing| missing < sum(&self.lock().purse(Reserve::default()).awaited))
+        let inner = self.lock();
+        let promised = inner.wallet.list_unspent().filter(|coin| inner.wallet.is_outpoint_locked(coin.outpoint));
+        let promised: Amount = promised.map(|coin| coin.txout.value).sum();
+        missing.is_some_and(|missing| missing < promised + sum(&inner.purse(Reserve::default()).awaited))
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{
     scripts::Form,
     selection::{Draft, Plan, input_fee},
     signing::describe,
+    unconfirmed::{Unconfirmed, parents},
     wallet::{Inner, Wallet, WalletError},
 };
 
@@ -140,6 +141,11 @@ impl Wallet {
         }
         self.record(inner);
         kept.map(|()| psbt)
+    }
+
+    /// Whether a new transaction is connected with so many unconfirmed ones that mempools may reject it.
+    pub fn extends_long_chain(&self, tx: &Transaction) -> bool {
+        Unconfirmed::of(&self.lock().wallet).cluster_size(parents(tx)) > RELAYED_CLUSTER
     }
 
     /// The fee of a transaction whose inputs the wallet knows.

@@ -67,10 +67,10 @@ impl<'a> Unconfirmed<'a> {
         self.with_ancestors([txid]).iter().all(|txid| is_firm(&self.transactions[txid]))
     }
 
-    /// How many unconfirmed transactions are connected with this one. Mempools limit that number.
-    pub(crate) fn cluster_size(&self, txid: Txid) -> usize {
+    /// How many unconfirmed transactions are connected with these. Mempools limit that number.
+    pub(crate) fn cluster_size(&self, txids: impl IntoIterator<Item = Txid>) -> usize {
         let children = |txid| self.wallet.tx_graph().tx_spends(txid).flat_map(|(_, spenders)| spenders).copied();
-        self.reach([txid], |txid, tx| parents(tx).chain(children(txid)).collect()).len()
+        self.reach(txids, |txid, tx| parents(tx).chain(children(txid)).collect()).len()
     }
 
     /// Those of `parents` and of their ancestors that pay less than `rate`. A fee that others paid counts as zero.

@@ -86,7 +86,7 @@ impl Inner {
             } else if coin.chain_position.is_confirmed() {
                 usable.push(plain);
             } else if unconfirmed.is_firm(txid) {
-                usable.push(Usable { cluster: unconfirmed.cluster_size(txid), ..plain });
+                usable.push(Usable { cluster: unconfirmed.cluster_size([txid]), ..plain });
             } else {
                 awaited.push(plain);
             }

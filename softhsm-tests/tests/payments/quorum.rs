@@ -312,7 +312,7 @@ async fn a_waiting_withdrawal_outlasts_a_revoked_leader_and_a_division_of_the_re
     let scene =
         Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false).bounded()).await?;
     scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
-    let _gateway = set_up(&scene).await?;
+    let gateway = set_up(&scene).await?;
     let payee = scene.alice().new_address().await?;
     abandon(&scene, &["wallet", "send", &payee.to_string(), "3000000sat"])?;
     // From now on, the only coin holds a reserve.
@@ -331,6 +331,27 @@ async fn a_waiting_withdrawal_outlasts_a_revoked_leader_and_a_division_of_the_re
         assert_eq!(outputs.iter().any(|output| output.script_pubkey == payee.script_pubkey()), pays, "{what}");
         scene.mine(1).await?;
     }
+
+    // The end of a pause releases these together, and each needs the change of the one before.
+    let (shop, amounts_sat) = (Rest::with_role(&gateway, "spend", &[])?, [100_000u64, 150_000, 200_000, 250_000]);
+    for sat in amounts_sat {
+        let (address, key) = (payee.to_string(), sat.to_string());
+        let request =
+            json!({ "address": address, "amount_sat": sat, "idempotency_key": key, "send_when_approved": true });
+        shop.ok(SEND, request).await?;
+    }
+    scene.ok(&["signer", "pause"]);
+    for sat in amounts_sat {
+        approve(&scene, sat).await?;
+    }
+    scene.fails(&["signer", "resume"]);
+    approve(&scene, 0).await?;
+    for sat in amounts_sat {
+        withdrawal(&scene, &sat.to_string(), "sent").await?;
+    }
+    let are_sent = async || Ok(Probe::when(scene.bitcoind().mempool().await?.len() == 4, (), String::new));
+    scene.wait_for("four withdrawals", PROMPT, are_sent).await?;
+    scene.mine(1).await?;
     Ok(())
 }
 

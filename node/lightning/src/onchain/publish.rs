@@ -40,6 +40,19 @@ impl Onchain {
             // The parent's own fee is too low for the mempool, and bitcoind checks a package only when it is submitted.
             return Ok(tx);
         }
+        if self.bitcoind.would_accept(&tx).await.map_err(unavailable)? == Sent::Accepted {
+            return Ok(tx);
+        }
+        // The wallet has a transaction's change before its commit, and so before bitcoind.
+        let mut parents = block_in_place(|| self.wallet.unconfirmed());
+        parents.retain(|parent| {
+            let txid = parent.compute_txid();
+            tx.input.iter().any(|input| input.previous_output.txid == txid)
+        });
+        self.calls.committed().await?;
+        for parent in parents {
+            self.bitcoind.send(&[parent]).await.map_err(unavailable)?;
+        }
         match self.bitcoind.would_accept(&tx).await.map_err(unavailable)? {
             Sent::Accepted => Ok(tx),
             Sent::Rejected(why) => Err(Error::misuse("transaction", format!("bitcoind would reject it: {why}"))),

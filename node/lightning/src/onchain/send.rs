@@ -160,11 +160,20 @@ impl Onchain {
             reserve: self.channels.exposure().reserve(),
             height: self.channels.manager.current_best_block().height,
         };
-        let built = self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
-        if can_wait && built.as_ref().is_err_and(|refusal| self.wallet.awaits_enough(refusal)) {
-            return Err(Error::refused(CHANGE_UNCONFIRMED, "it needs a coin that is not confirmed yet"));
+        let build = || self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
+        let unconfirmed = || Error::refused(CHANGE_UNCONFIRMED, "it needs a coin that is not confirmed yet");
+        let built = match build() {
+            Err(refusal) if can_wait && self.wallet.awaits_enough(&refusal) => return Err(unconfirmed()),
+            // The awaited coins may have become free since the refusal.
+            Err(_) if can_wait => build(),
+            built => built,
+        };
+        let coins = ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?);
+        // bitcoind would say so only after the signature has used up the order.
+        if can_wait && self.wallet.extends_long_chain(&coins.psbt.unsigned_tx) {
+            return Err(unconfirmed());
         }
-        Ok(ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?))
+        Ok(coins)
     }
 
     /// Answers a repeated request. Broadcasts the transaction again, in case it never reached the network.

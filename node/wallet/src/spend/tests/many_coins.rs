@@ -84,6 +84,28 @@ fn the_change_of_a_replacement_is_worth_waiting_for_but_a_deposit_is_not() {
 }
 
 #[test]
+fn a_division_that_is_being_signed_is_worth_waiting_for() {
+    let (wallet, _) = funded(&[LARGE]);
+    wallet.build_division(kept(COIN), rate(2), 1).unwrap().unwrap();
+    assert!(wallet.awaits_enough(&send(&wallet, 50_000, COIN).unwrap_err()));
+    assert!(!wallet.awaits_enough(&send(&wallet, LARGE, COIN).unwrap_err()));
+}
+
+#[test]
+fn a_chain_of_change_is_long_when_only_a_child_for_its_fee_still_fits() {
+    let (wallet, _) = funded(&[LARGE]);
+    let next = || wallet.build_spend(&spend(amount(1000), &[], 0)).unwrap();
+    let mut chain = Vec::new();
+    for length in 0..25 {
+        let psbt = next();
+        assert_eq!(wallet.extends_long_chain(&psbt.unsigned_tx), length == 24);
+        chain.push(sent(&wallet, &psbt));
+    }
+    mine(&wallet, chain);
+    assert!(!wallet.extends_long_chain(&next().unsigned_tx));
+}
+
+#[test]
 fn a_bump_never_gives_the_whole_of_a_payment_to_miners() {
     let (wallet, _) = funded(&[COIN + 2000]);
     let reserve = Reserve { confirmed: Amount::ZERO, ..kept(COIN) };
