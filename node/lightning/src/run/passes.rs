@@ -11,7 +11,7 @@ use super::{LightningNode, chain::sweep, events::Events};
 use crate::{commit::revocations, peers::handlers::OnionMessenger};
 
 impl LightningNode {
-    /// Lets LDK finish the monitor updates that the last leader left behind.
+    /// Lets LDK finish the monitor updates that the last leader left behind. Peers may connect afterwards.
     ///
     /// The stored manager may still owe a `revoke_and_ack` or a `commitment_signed` that the last leader has sent. LDK 0.2
     /// forgets that only if the channel's updates complete while its peer is offline. Otherwise, it sends the message
@@ -27,9 +27,10 @@ impl LightningNode {
                 });
             });
             if !queue.take_updated() || !queue.acknowledged().await {
-                return;
+                break;
             }
         }
+        self.payments.forwards.begin_waiting();
     }
 
     /// Handles LDK's events and forwards HTLCs. Then it calls `send` for the messages that follow from that. Blocks.

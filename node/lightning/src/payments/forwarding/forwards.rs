@@ -33,7 +33,7 @@ const LOOK: Duration = Duration::from_millis(5);
 /// Forwards HTLCs when it is time.
 pub struct Forwards {
     stopped: Mutex<bool>,
-    since: Instant,
+    since: Mutex<Instant>,
     /// Whether all incoming HTLCs of this term are known to end here.
     only_receives: AtomicBool,
     pub screening: Screening,
@@ -44,7 +44,7 @@ impl Default for Forwards {
     fn default() -> Self {
         Self {
             stopped: Mutex::new(false),
-            since: Instant::now(),
+            since: Mutex::new(Instant::now()),
             only_receives: AtomicBool::new(false),
             screening: Screening::default(),
             absent: AbsentPeers::default(),
@@ -61,6 +61,11 @@ impl Forwards {
         self.only_receives.store(have_ended, SeqCst);
     }
 
+    /// Call it when peers may connect. A slow takeover must not use up their time (P7).
+    pub fn begin_waiting(&self) {
+        *self.since() = Instant::now();
+    }
+
     /// Call it before LDK sees an HTLC that it may forward.
     pub fn expect(&self) {
         if self.only_receives.load(SeqCst) {
@@ -70,7 +75,7 @@ impl Forwards {
 
     /// Whether payments to us may be passing only because nothing is to be forwarded.
     pub fn receives_early(&self) -> bool {
-        self.only_receives.load(SeqCst) && self.since.elapsed() < PATIENCE
+        self.only_receives.load(SeqCst) && self.since().elapsed() < PATIENCE
     }
 
     /// Forwards pending HTLCs, if it is time. Returns whether it did.
@@ -108,7 +113,12 @@ impl Forwards {
 
     /// The time since the takeover, or since a front has dropped a peer.
     fn undisturbed(&self, dialer: &Dialer) -> Duration {
-        dialer.hub().last_stranded().map_or(self.since, Instant::from_std).elapsed()
+        dialer.hub().last_stranded().map_or_else(|| *self.since(), Instant::from_std).elapsed()
+    }
+
+    fn since(&self) -> MutexGuard<'_, Instant> {
+        // Each change is a single assignment.
+        self.since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Forwards nothing from now on. HTLCs that wait are left to the next leader.

@@ -1,6 +1,6 @@
 //! What strangers and peers can send that the signer would refuse. It costs one HTLC, and never a channel.
 
-use std::{sync::Arc, thread};
+use std::{sync::Arc, thread, time::Duration};
 
 use bitcoin::{TxOut, consensus::serialize};
 use futures::FutureExt;
@@ -106,6 +106,29 @@ fn after_a_takeover_only_forwards_wait_for_an_absent_peer() {
         world.connect(1);
         work(world);
         assert!(world.has_arrived(received + 1));
+        world.must_end_well(heard);
+    });
+}
+
+#[test]
+fn p7_a_slow_takeover_fails_no_forward() {
+    with_world(2, RulesConfig::default(), |world, heard| {
+        let mut failed = Vec::new();
+        for steps in (0..100).step_by(10) {
+            let payment = world.payments.len();
+            world.pay_to(ENDS[payment % 2], ENDS[1 - payment % 2], AMOUNT_MSAT, 1, true);
+            (0..steps).for_each(|step| world.tick(step));
+            world.crash();
+            // The new leader waits for bitcoind, Postgres or the signer before it accepts peers.
+            world.ours.life().pass(Duration::from_secs(30));
+            for link in [payment % 2, 1 - payment % 2] {
+                world.connect(link);
+                (0..300).for_each(|step| world.tick(step));
+            }
+            world.quiesce();
+            failed.extend((!world.has_arrived(payment)).then_some(steps));
+        }
+        assert!(failed.is_empty(), "forwards failed at a crash after {failed:?} steps");
         world.must_end_well(heard);
     });
 }
