@@ -97,11 +97,15 @@ impl BufferedPersister {
     pub(crate) fn loaded<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, stored: Stored, height: u32) {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), stored);
         self.note_funding(monitor);
-        // Not `height`, which may lie between two turns: with many monitors, the one after the next would come too late.
-        let turn = Turn { height: 0, update_id: monitor.get_latest_update_id() };
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), turn);
+        // The takeover may lie between two of LDK's requests, so it must not cover the next one.
+        let forget_turn = || {
+            let turn = Turn { height: 0, update_id: monitor.get_latest_update_id() };
+            self.turns.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), turn);
+        };
+        forget_turn();
         if monitor.current_best_block().height >= height + self.schedule.blocks {
             self.take_turn(monitor);
+            forget_turn();
         }
     }
 

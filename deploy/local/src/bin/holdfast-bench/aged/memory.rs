@@ -22,7 +22,6 @@ pub struct Look {
     pub seconds: u64,
     pub payments: usize,
     pub median_ms: f64,
-    /// It shows the full writes of a large monitor, which only many payments cause.
     pub slowest_ms: f64,
     #[serde(flatten)]
     pub used: Programs,
