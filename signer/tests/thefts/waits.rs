@@ -1,11 +1,11 @@
 //! No thefts: the cases in which an honest node's channel waits, and what ends the wait.
 
 use super::{
-    bound::{BTC, bounded, may_forward, often, watch},
+    bound::{BTC, bounded, may_forward, often, used_sat, watch},
     channel::Terms,
     room::risky_deposits,
     script::stopped_by,
-    world::{OURS, THEIRS, World},
+    world::{OURS, World},
 };
 
 const PAYER: usize = 0;
@@ -40,7 +40,10 @@ fn a_channel_waits_after_risky_deposits_have_overtaken_its_forward() {
     let cause = |world: &mut World| {
         agree_to_forward(world, 1, SAT);
         for (of, payment) in risky_deposits(world) {
+            let before_sat = used_sat(world);
             world.agree(of, |terms| terms.claimed(payment)).unwrap();
+            // The deposit takes the place of a force-close in the channel's risk.
+            assert_eq!(used_sat(world) - before_sat, 1_500_000 - 285_100);
         }
     };
     waits(cause, |terms| terms.outgoing(1, SAT));
@@ -63,29 +66,6 @@ fn a_channel_waits_while_its_rate_lags_behind_a_falling_market() {
         watch(world, 0, 3);
     };
     waits(cause, fill_slots);
-}
-
-/// LDK fails a forward back once the breach is final. The signer keeps that channel's HTLCs until the penalty is complete,
-/// and no incoming one can be forwarded any more.
-#[test]
-fn a_channel_waits_to_fail_a_forward_whose_next_peer_has_cheated() {
-    for has_pass in [true, false] {
-        let mut world = bounded();
-        assert_eq!([world.channel(0, BTC), world.channel(BTC, BTC)], [PAYER, PAYEE]);
-        agree_to_forward(&mut world, 1, SAT);
-        let expiry = world.height() + 60;
-        world.agree(PAYEE, |terms| terms.outgoing(1, SAT).incoming(2, 1_000).until(expiry)).unwrap();
-        world.publish(PAYEE, THEIRS, 0).unwrap();
-        world.punish(PAYEE).unwrap();
-        world.ignore_alarms(6);
-        let refused = world.agree(PAYER, |terms| terms.fails(1));
-        assert_eq!(world.status().refusals["payment-covered"], 1);
-        match has_pass {
-            true => world.pass("payment-covered", refused),
-            false => world.ignore_alarms(20),
-        }
-        world.agree(PAYER, |terms| terms.fails(1)).unwrap();
-    }
 }
 
 /// After `cause`, the signer refuses `change` in the payee's channel. That raises the alert, costs nothing and holds no

@@ -135,7 +135,9 @@ impl Progress<'_> {
             Some(commitment) => ledger.keep_only(commitment),
             // A close leaves nothing pending, and after a breach everything is ours.
             None if sightings.unpunished().is_none() && !ledger.may_forward(tip) => ledger.clear(),
-            None => {}
+            // After a loss of records, an unknown commitment need not be a revoked one.
+            None if *lost => {}
+            None => ledger.forfeit_outgoing(),
         }
         sightings.outputs.retain(|output| {
             let is_cover =

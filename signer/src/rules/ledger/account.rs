@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Htlc, Ledger, Listed, STRAY, State,
+    FORFEITED, Htlc, Ledger, Listed, STRAY, State,
     cost::{EXPIRED, EXPIRY_DELTA},
 };
 use crate::rules::{Rule, bytes::Digest};
@@ -111,7 +111,8 @@ impl Account<'_> {
 
     /// The most that the peers get with these outgoing HTLCs, whichever transactions confirm.
     fn outgoing(&self, counts: impl Fn(State, &Htlc) -> bool) -> u64 {
-        let most = |ledger: &&Ledger| ledger.sums(&self.hash, true, &counts).max().unwrap_or(0);
+        let counts = |state, htlc: &Htlc| htlc.states & FORFEITED == 0 && counts(state, htlc);
+        let most = |ledger: &&Ledger| ledger.sums(&self.hash, true, counts).max().unwrap_or(0);
         self.ledgers.iter().map(most).fold(0, u64::saturating_add)
     }
 

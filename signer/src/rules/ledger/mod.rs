@@ -63,7 +63,7 @@ pub struct Ledger {
 struct Htlc {
     listed: Listed,
     preimage: Option<Digest>,
-    /// The state in each place, two bits each, [`UNTIMELY`] and [`STRAY`].
+    /// The state in each place, two bits each, [`UNTIMELY`], [`STRAY`] and [`FORFEITED`].
     states: u16,
 }
 
@@ -98,6 +98,8 @@ const PLACES: usize = 5;
 const UNTIMELY: u16 = 1 << (2 * PLACES);
 /// Marks an incoming HTLC that arrived when its payment was uncovered already. It covers nothing, and we need not claim it.
 const STRAY: u16 = UNTIMELY << 1;
+/// Marks an outgoing HTLC that the peer has lost by a breach. It stays pending, because the penalty may need its script.
+const FORFEITED: u16 = STRAY << 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -182,6 +184,15 @@ impl Ledger {
         self.forget_failed();
     }
 
+    /// A breach is final, so the unsettled outgoing HTLCs need no cover any more, and LDK fails them back.
+    ///
+    /// That gives a thief nothing: the peer could have failed them just before the breach. They are part of
+    /// [`Self::owned_msat`], so the rules have counted all that the penalty can lack of them.
+    pub fn forfeit_outgoing(&mut self) {
+        let unsettled = self.htlcs.iter_mut().filter(|htlc| htlc.listed.outgoing && !htlc.is_settled());
+        unsettled.for_each(|htlc| htlc.states |= FORFEITED);
+    }
+
     /// Nothing in this channel can be claimed any more. Settled outgoing HTLCs stay until the payment has ended in all
     /// channels.
     pub fn clear(&mut self) {
@@ -207,7 +218,7 @@ impl Ledger {
     }
 
     fn forget_failed(&mut self) {
-        self.htlcs.retain(|htlc| htlc.states & !(UNTIMELY | STRAY) != 0);
+        self.htlcs.retain(|htlc| htlc.states & !(UNTIMELY | STRAY | FORFEITED) != 0);
     }
 }
 
@@ -283,7 +294,8 @@ impl Ledger {
 
     pub fn parts(&self) -> impl Iterator<Item = Part> {
         self.htlcs.chunk_by(|one, other| one.listed.hash == other.listed.hash).map(|htlcs| {
-            let counts = |htlc: &&Htlc| htlc.listed.outgoing || htlc.is_pending() && htlc.states & STRAY == 0;
+            let counts =
+                |htlc: &&Htlc| (htlc.listed.outgoing || htlc.is_pending()) && htlc.states & (STRAY | FORFEITED) == 0;
             let (outgoing, incoming) =
                 htlcs.iter().filter(counts).map(|htlc| htlc.listed).partition(|htlc| htlc.outgoing);
             Part { hash: htlcs[0].listed.hash, outgoing, incoming }

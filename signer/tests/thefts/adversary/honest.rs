@@ -37,6 +37,14 @@ fn hostile_peers_cannot_crowd_out_an_agreed_forward() {
     history(90).unwrap();
 }
 
+/// Few seeds fail a forward back while the penalty in its outgoing channel is incomplete.
+#[test]
+fn a_peers_breach_holds_no_other_channel() {
+    for seed in [46, 147] {
+        history(seed).unwrap();
+    }
+}
+
 fn history(mut dice: u64) -> Result<[usize; 3], String> {
     let game = Game::new(Setup::any(&mut dice));
     let mut node = Node { game, dice, links: BTreeMap::new(), routes: vec![], log: vec![], counts: [0; 3] };
