@@ -445,7 +445,7 @@ where
             return;
         }
         // Only for channels that exist: otherwise a peer could fill our memory.
-        let is_live = || self.live().contains(&(their_node_id, channel));
+        let is_live = || self.is_live(their_node_id, channel);
         if !is_live() {
             // Adds all channels of the peer, because listing them again for each would take too long.
             let theirs = self.manager.channels_with(&their_node_id);
@@ -522,11 +522,11 @@ where
     }
 
     fn handle_channel_ready(&self, their_node_id: PublicKey, msg: &msgs::ChannelReady) {
-        let is_live = self.live().contains(&(their_node_id, msg.channel_id));
+        let is_live = self.is_live(their_node_id, msg.channel_id);
         if !is_live && self.manager.closing_state(&their_node_id, &msg.channel_id) != ClosingState::Unknown {
             self.live().insert((their_node_id, msg.channel_id));
         }
-        if self.live().contains(&(their_node_id, msg.channel_id)) {
+        if self.is_live(their_node_id, msg.channel_id) {
             self.hooks.channel_ready(their_node_id);
         }
         self.manager.handle_channel_ready(their_node_id, msg);
@@ -535,7 +535,7 @@ where
 
     /// The hook asks the signer about the HTLC, so a peer must not reach it with channels that do not exist.
     fn handle_update_add_htlc(&self, their_node_id: PublicKey, msg: &msgs::UpdateAddHTLC) {
-        if self.live().contains(&(their_node_id, msg.channel_id)) {
+        if self.is_live(their_node_id, msg.channel_id) {
             self.hooks.htlc_arrived(msg);
         }
         let marked = self.parks.then(|| parking::mark(msg, !self.hooks.ends_here(msg)));
@@ -551,7 +551,7 @@ where
     }
 
     fn handle_update_fulfill_htlc(&self, their_node_id: PublicKey, msg: msgs::UpdateFulfillHTLC) {
-        if self.live().contains(&(their_node_id, msg.channel_id)) {
+        if self.is_live(their_node_id, msg.channel_id) {
             self.claims().add((their_node_id, msg.channel_id), msg.htlc_id);
         }
         self.manager.handle_update_fulfill_htlc(their_node_id, msg);
@@ -559,7 +559,7 @@ where
 
     fn handle_update_fee(&self, their_node_id: PublicKey, msg: &msgs::UpdateFee) {
         // Only for channels that exist: otherwise a peer could fill our memory.
-        if self.live().contains(&(their_node_id, msg.channel_id)) {
+        if self.is_live(their_node_id, msg.channel_id) {
             self.fee_changes().proposed((their_node_id, msg.channel_id));
             self.dust.iter().for_each(|dust| dust.propose(their_node_id, msg));
         }
