@@ -46,7 +46,7 @@ async fn payments_a_second() {
 async fn holdfast_and_lnd_after_a_kill() {
     let scene = start(Duration::ZERO, 1).await.unwrap();
     Node::ours(&scene).await.unwrap().pause().await.unwrap();
-    Node::lnd(&scene).await.unwrap().pause().await.unwrap();
+    Node::lnd_cluster(&scene).await.unwrap().pause().await.unwrap();
 }
 
 /// A second instance would exit because of the lease, so a service manager has to start it again and again.

@@ -39,13 +39,18 @@ pub struct Node<'a> {
 
 enum Program<'a> {
     Ours { client: Client, node_id: PublicKey, leader: &'a Process },
-    Lnd { active: Arc<dyn Peer>, standby: Arc<dyn Peer>, _etcd: Box<(Process, [Port; 2])> },
+    Lnd { active: Arc<dyn Peer>, cluster: Option<Box<Cluster>> },
     Ldk(&'a Counterparty),
+}
+
+struct Cluster {
+    standby: Arc<dyn Peer>,
+    _etcd: (Process, [Port; 2]),
 }
 
 pub async fn start(round_trip: Duration, peers: usize) -> Result<Scene> {
     let all = [&PEERS[..peers], &[ORDINARY]].concat();
-    let builder = Deployment::builder().replicas(2).counterparties(&all).in_memory(&PEERS);
+    let builder = Deployment::builder().bounded().replicas(2).counterparties(&all).in_memory(&PEERS);
     let scene = Scene::start(if round_trip.is_zero() { builder } else { builder.distance(round_trip) }).await?;
     scene.fund_all(PEERS.len() + 1, Amount::from_sat(2 * CAPACITY_SAT)).await?;
     Ok(scene)
@@ -55,6 +60,19 @@ pub async fn start(round_trip: Duration, peers: usize) -> Result<Scene> {
 pub async fn database(scene: &Scene) -> Result<String> {
     scene.postgres().administer(&format!("CREATE DATABASE other OWNER {}", scene.postgres().user())).await?;
     Ok(fs::read_to_string(scene.postgres().password_file())?.trim().to_owned())
+}
+
+/// With the default commit interval, which batches a heavy load.
+async fn lnd_on_postgres(scene: &Scene) -> Result<String> {
+    let (postgres, password) = (scene.postgres(), database(scene).await?);
+    Ok(format!(
+        "[Application Options]\ndebuglevel=info\n\
+         [db]\ndb.backend=postgres\ndb.use-native-sql=true\ndb.no-rev-log-amt-data=true\n\
+         [postgres]\ndb.postgres.maxconnections=22\n\
+         db.postgres.dsn=postgres://{}:{password}@127.0.0.1:{}/other?sslmode=disable\n",
+        postgres.user(),
+        postgres.distant_port(),
+    ))
 }
 
 impl<'a> Node<'a> {
@@ -83,7 +101,7 @@ impl<'a> Node<'a> {
     }
 
     /// Two instances, which elect their leader through etcd.
-    pub async fn lnd(scene: &'a Scene) -> Result<Self> {
+    pub async fn lnd_cluster(scene: &'a Scene) -> Result<Self> {
         let ports = [Port::lease()?, Port::lease()?];
         let [clients, peers] = ports.each_ref().map(|port| format!("http://{}", port.address()));
         let arguments = [
@@ -94,32 +112,35 @@ impl<'a> Node<'a> {
         ];
         let etcd = Process::new("etcd", Launch::new("etcd", arguments), scene.logs());
         etcd.start()?;
-        let (postgres, password) = (scene.postgres(), database(scene).await?);
-        let dsn = format!(
-            "postgres://{}:{password}@127.0.0.1:{}/other?sslmode=disable",
-            postgres.user(),
-            postgres.distant_port()
-        );
         let [active, standby] = [Kind::Lnd.create(scene, "lnd-a").await?, Kind::Lnd.create(scene, "lnd-b").await?];
+        let settings = lnd_on_postgres(scene).await?;
         for instance in [&active, &standby] {
             instance.daemon().configure(&format!(
-            "[Application Options]\ndebuglevel=info\n[db]\ndb.backend=postgres\n[postgres]\ndb.postgres.dsn={dsn}\ndb.postgres.maxconnections=40\n\
-             [etcd]\ndb.etcd.host={}\ndb.etcd.disabletls=true\n\
-             [cluster]\ncluster.enable-leader-election=true\ncluster.leader-elector=etcd\ncluster.id={}\n",
-            ports[0].address(),
-            instance.daemon().process.name(),
-        ))?;
+                "{settings}[etcd]\ndb.etcd.host={}\ndb.etcd.disabletls=true\n\
+                 [cluster]\ncluster.enable-leader-election=true\ncluster.leader-elector=etcd\ncluster.id={}\n",
+                ports[0].address(),
+                instance.daemon().process.name(),
+            ))?;
         }
         peer::start(&*active)
             .await
             .context("LND needs the build tags kvdb_postgres and kvdb_etcd, and etcd on PATH")?;
         standby.daemon().process.start()?;
+        Self::with_lnd(scene, active, Some(Box::new(Cluster { standby, _etcd: (etcd, ports) }))).await
+    }
 
+    pub async fn lnd(scene: &'a Scene) -> Result<Self> {
+        let active = Kind::Lnd.create(scene, "lnd").await?;
+        active.daemon().configure(&lnd_on_postgres(scene).await?)?;
+        peer::start(&*active).await.context("LND needs the build tag kvdb_postgres")?;
+        Self::with_lnd(scene, active, None).await
+    }
+
+    async fn with_lnd(scene: &'a Scene, active: Arc<dyn Peer>, cluster: Option<Box<Cluster>>) -> Result<Self> {
         let coin = (active.new_address()?.parse::<Address<_>>()?.assume_checked(), Amount::from_sat(2 * CAPACITY_SAT));
         scene.bitcoind().pay(&vec![coin; PEERS.len() + 1]).await?;
         scene.mine(1).await?;
-        let this =
-            Self::new("LND", scene, Program::Lnd { active: active.clone(), standby, _etcd: Box::new((etcd, ports)) });
+        let this = Self::new("LND", scene, Program::Lnd { active: active.clone(), cluster });
         for peer in &this.peers {
             let open = async || {
                 active.connect(&peer.node_id().to_string(), &peer.address())?;
@@ -154,11 +175,11 @@ impl<'a> Node<'a> {
         let killed = Instant::now();
         match &mut self.program {
             Program::Ours { .. } => drop(scene.pay(&peer.invoice(AMOUNT_MSAT, "comparison").await?).await?),
-            Program::Lnd { active, standby, .. } => {
-                std::mem::swap(active, standby);
+            Program::Lnd { active, cluster: Some(cluster) } => {
+                std::mem::swap(active, &mut cluster.standby);
                 wait_for("a payment", PAUSE, async || self.send(peer, AMOUNT_MSAT).await.map(Probe::Ready)).await?;
             }
-            Program::Ldk(_) => bail!("it has no standby"),
+            Program::Lnd { .. } | Program::Ldk(_) => bail!("it has no standby"),
         }
         println!("{}: {:.1?} from the kill to the next payment", self.name, killed.elapsed());
         Ok(())
