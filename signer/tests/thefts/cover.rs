@@ -140,6 +140,104 @@ fn he_has_the_watchtower_claim_htlcs_that_look_like_the_cover() {
     assert_eq!(Some(first.input[0].previous_output.vout), cover.transaction_output_index);
 }
 
+/// A penalty brings none of this much of a [`burnable`] channel.
+const BURNT: u64 = 900_000;
+
+/// A peer's unfunded channel. Its revoked commitment 1 has outputs that are not worth a claim.
+fn burnable(world: &mut World, sat: u64) -> usize {
+    let of = world.register(world.next_channel(false, true, 0, sat)).unwrap();
+    world.agree(of, |terms| terms).unwrap();
+    world.update(of, THEIRS, often(50, |terms| terms.incoming(9, BURNT / 50))).unwrap();
+    world.update(of, THEIRS, often(50, |terms| terms.fails(9))).unwrap();
+    of
+}
+
+/// Payments 1 and 2 settle in channels that breach at this depth of their funding. Together they exceed the bound.
+/// Returns the channel that keeps their accounts open.
+fn burn_payments(world: &mut World, depth: u32) -> usize {
+    set_bound(world, 1_500_000);
+    let open = world.channel(BTC, BTC);
+    for payment in [1, 2] {
+        let of = burnable(world, BURNT);
+        world.agree(open, |terms| terms.incoming(payment, 1)).unwrap();
+        world.agree(of, |terms| terms.incoming(payment, BURNT)).unwrap();
+        world.agree(of, |terms| terms.claimed(payment)).unwrap();
+        world.mine(vec![world.channels[of].channel.funding.clone()]);
+        (1..depth).for_each(|_| world.ignore_alarms(1));
+        world.publish(of, THEIRS, 1).unwrap();
+    }
+    world.ignore_alarms(10);
+    open
+}
+
+#[test]
+fn he_forwards_payments_the_day_after_he_has_burnt_them() {
+    let mut world = bounded();
+    let payee = burn_payments(&mut world, 3);
+    world.move_clock(24);
+    world.ignore_alarms(1);
+    watch(&world, BTC, 3);
+    world.agree(payee, |terms| terms.outgoing(1, BURNT)).unwrap();
+    stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(2, BURNT)));
+}
+
+#[test]
+fn he_burns_payments_in_channels_that_close_before_they_count() {
+    let mut world = bounded();
+    let payee = burn_payments(&mut world, 1);
+    stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(1, BURNT)));
+    world.agree(payee, |terms| terms.fails(2)).unwrap();
+    assert_eq!(world.receipt_sat(2), 0);
+}
+
+/// Forwards these payments. Returns the payer's channel, and one in which the bound has room for one of them only.
+fn forward_two(world: &mut World, payments: [u8; 2]) -> [usize; 2] {
+    let (payer, payee, weak) = (world.channel(0, BTC), world.channel(BTC, 0), burnable(world, 2 * BURNT));
+    world.fund(weak);
+    for payment in payments {
+        world.agree(payer, |terms| terms.incoming(payment, BURNT)).unwrap();
+        world.agree(payee, |terms| terms.outgoing(payment, BURNT)).unwrap();
+    }
+    [payer, weak]
+}
+
+#[test]
+fn he_settles_a_stray_in_place_of_cover_that_stays_pending() {
+    for expiry in [IN, IN + 1] {
+        let mut world = bounded();
+        let [payer, weak] = forward_two(&mut world, [1, 1]);
+        world.agree(weak, |terms| terms.incoming(1, BURNT)).unwrap();
+        set_bound(&mut world, 1_300_000);
+        world.agree(weak, |terms| terms.incoming(1, BURNT).until(expiry)).unwrap();
+        let settled = world.agree(weak, |mut terms| {
+            terms.htlcs.reverse();
+            terms.claimed(1)
+        });
+        world.agree(payer, |terms| terms.fails(1)).unwrap();
+        stopped_by("payment-covered", world.agree(payer, |terms| terms.fails(1)));
+        assert_eq!(settled.is_ok(), expiry == IN, "an honest node settles one of two equal HTLCs");
+    }
+}
+
+/// The bound counts the larger of the two balances, which has only one of the payments.
+#[test]
+fn he_settles_different_cover_on_each_side_and_then_adds_the_rest() {
+    // The lower bound makes them strays.
+    for bound_sat in [25_000_000, 1_300_000] {
+        let mut world = bounded();
+        let [_, weak] = forward_two(&mut world, [1, 2]);
+        set_bound(&mut world, bound_sat);
+        let settle = |world: &mut World, side, payment| {
+            world.update(weak, side, |terms| terms.incoming(payment, BURNT))?;
+            world.update(weak, side, |terms| terms.claimed(payment))
+        };
+        settle(&mut world, OURS, 1).unwrap();
+        settle(&mut world, THEIRS, 2).unwrap();
+        set_bound(&mut world, 1_300_000);
+        stopped_by("loss-bound", settle(&mut world, THEIRS, 1));
+    }
+}
+
 /// At the defended rate, it costs 6,800 satoshi to spend a coin, so these are worth nothing.
 #[test]
 fn he_splits_the_wallet_into_small_coins() {

@@ -20,7 +20,7 @@ use std::{cell::OnceCell, collections::BTreeSet};
 use holdfast_proto::signer::v1;
 
 pub use self::risk::{Risk, Stake, counted_parts};
-use self::risk::{View, pays_too_little};
+use self::risk::{View, earlier_close_sat, pays_too_little};
 use super::{
     Refusal, Rule, RulesConfig,
     channel::{ChannelState, Digest},
@@ -128,8 +128,7 @@ pub fn store(books: &mut dyn Books, keys_id: &[u8; 32], next: ChannelState) {
 
 /// Whether the bound holds a payment to us: all its channels, and its claims on the chain. If so, it counts those claims.
 pub fn admit_income(books: &mut dyn Books, hash: &Digest, amount_msat: u64) -> bool {
-    let has_left =
-        |keys_id: &[u8; 32]| books.channel(keys_id).risk.closed_on.is_some_and(|day| day < books.today().day);
+    let has_left = |keys_id: &[u8; 32]| earlier_close_sat(books, books.channel(keys_id)).is_some();
     let claims_msat = closed_claims_msat(books, hash).min(amount_msat);
     let is_held = !books.channels_with(hash).iter().any(has_left) && check(books, claims_msat).is_ok();
     if is_held {
@@ -191,9 +190,16 @@ pub fn admit(
 pub fn late_claims_msat(books: &dyn Books, offered: &[Listed]) -> u64 {
     let fees_msat = |parts: &[Listed]| {
         let msat = parts.iter().map(|htlc| htlc.amount_msat).fold(0, u64::saturating_add);
-        msat.min(closed_claims_msat(books, &parts[0].hash))
+        msat.min(closed_claims_msat(books, &parts[0].hash).saturating_add(burnt_msat(books, &parts[0].hash)))
     };
     offered.chunk_by(|one, other| one.hash == other.hash).map(fees_msat).fold(0, u64::saturating_add)
+}
+
+/// The most that closes of earlier days have burnt of a payment's settled HTLCs. Those may have arrived beyond the bound.
+fn burnt_msat(books: &dyn Books, hash: &Digest) -> u64 {
+    let channels = books.channels_with(hash).into_iter().map(|keys_id| books.channel(&keys_id));
+    let settled = channels.filter(|of| of.ledger.claimed().any(|claimed| claimed == *hash));
+    settled.filter_map(|of| earlier_close_sat(books, of)).fold(0, u64::saturating_add).saturating_mul(1000)
 }
 
 /// The most that it costs to claim a payment's incoming HTLCs in closed channels.

@@ -163,23 +163,17 @@ impl<'a> View<'a> {
         if channel.sightings.on_chain.is_some() && channel.ledger.htlcs().any(|(htlc, _)| may_arrive(htlc)) {
             risk.closed_on = risk.closed_on.map(|day| day.max(today));
         }
-        let close_sat = || {
-            let parameters = parameters(channel);
-            if !has_anchors(&parameters) {
-                // Nobody can raise the fee of its commitment, so all of it can stay frozen.
-                return parameters.channel_value_sat;
-            }
-            let sat = force_close_sat(bound, channel, &parameters) + flight.claims_sat;
-            // The watchtower pays no more for a channel than it holds.
-            sat.max(breach_sat(channel, &channel.risk, flight.cover_sat)).min(2 * parameters.channel_value_sat)
-        };
+        let close_sat = || worst_close_sat(bound, channel, &flight);
         let has_settled_cover = || channel.ledger.claimed().any(|hash| self.forwarded_msat(&hash) > 0);
+        let has_income = || channel.ledger.backed && channel.ledger.claimed().next().is_some();
         risk.close_sat = match risk.closed_on {
             None if risk.is_funded || flight.claims_sat > 0 || has_settled_cover() => close_sat(),
             None => 0,
             // An incoming HTLC can still become the cover of a forward.
             Some(day) if flight.cover_sat > 0 => close_sat().max(if day < today { 0 } else { risk.close_sat }),
             Some(day) if day < today => 0,
+            // It has closed before its funding was deep enough to count, and has brought in a payment all the same.
+            Some(_) if risk.close_sat == 0 && (has_income() || has_settled_cover()) => close_sat(),
             Some(_) => risk.close_sat,
         };
         if flight.cover_sat > 0 {
@@ -208,9 +202,8 @@ impl<'a> View<'a> {
         let cover_sat = self.in_flight(before, 0).cover_sat;
         let is_dearer = force_close_sat(bound, next, &parameters) > force_close_sat(bound, before, &parameters);
         let lacks_penalty = cover_sat > 0 && breach_sat(before, &next.risk, cover_sat) > counted_sat;
-        // Once it is settled, a stray covers a forward like any other HTLC.
         let adds_cover =
-            |hash: Digest| next.ledger.settles_stray(&before.ledger, &hash) && self.forwarded_msat(&hash) > 0;
+            |hash: Digest| next.ledger.adds_uncounted_cover(&before.ledger, &hash) && self.forwarded_msat(&hash) > 0;
         next.ledger.claimed().any(adds_cover)
             || counted_sat > 0 && has_anchors(&parameters) && (is_dearer || lacks_penalty)
     }
@@ -286,6 +279,23 @@ pub fn counted_parts(channel: &ChannelState, height: u32) -> impl Iterator<Item 
     let is_open = channel.sightings.spent.is_none();
     let is_recent = move |htlc: &Listed| is_open || htlc.expiry.saturating_add(2 * MOST_BLOCKS) > height;
     channel.ledger.parts().filter(move |part| part.outgoing.iter().chain(&part.incoming).any(is_recent))
+}
+
+/// The cost of a close of an earlier day, which today's sum lacks. `None` for any other channel.
+pub(super) fn earlier_close_sat(books: &dyn Books, channel: &ChannelState) -> Option<u64> {
+    channel.risk.closed_on.filter(|day| *day < books.today().day)?;
+    Some(books.bound().map_or(0, |bound| worst_close_sat(bound, channel, &InFlight::default())))
+}
+
+fn worst_close_sat(bound: Bound, channel: &ChannelState, flight: &InFlight) -> u64 {
+    let parameters = parameters(channel);
+    if !has_anchors(&parameters) {
+        // Nobody can raise the fee of its commitment, so all of it can stay frozen.
+        return parameters.channel_value_sat;
+    }
+    let sat = force_close_sat(bound, channel, &parameters) + flight.claims_sat;
+    // The watchtower pays no more for a channel than it holds.
+    sat.max(breach_sat(channel, &channel.risk, flight.cover_sat)).min(2 * parameters.channel_value_sat)
 }
 
 /// The cost of a close with an unrevoked commitment, without the claims of its HTLCs.

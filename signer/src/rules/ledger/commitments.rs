@@ -4,7 +4,7 @@
 
 use std::{iter, ops::Range};
 
-use super::{Htlc, Ledger, Listed, Money, PLACES, Place, Side, State, cost::ROUNDING_MSAT};
+use super::{Htlc, Ledger, Listed, Money, PLACES, Place, STRAY, Side, State, cost::ROUNDING_MSAT};
 
 impl Ledger {
     /// An imagined channel with only these HTLCs, to see what they add to an account.
@@ -73,8 +73,8 @@ impl Ledger {
             let open = self.htlcs[equal].iter_mut().filter(|htlc| {
                 was(htlc, State::Pending) && htlc.state(place) == State::Absent && htlc.preimage.is_some()
             });
-            // Of equal HTLCs, both sides settle the same one.
-            if let Some(htlc) = open.max_by_key(|htlc| htlc.is_settled()) {
+            // Of equal HTLCs, both sides settle the same one, and strays come last.
+            if let Some(htlc) = open.max_by_key(|htlc| (htlc.is_settled(), htlc.states & STRAY == 0)) {
                 htlc.set(place, State::Settled);
             }
         }
