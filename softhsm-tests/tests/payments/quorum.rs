@@ -332,25 +332,17 @@ async fn a_waiting_withdrawal_outlasts_a_revoked_leader_and_a_division_of_the_re
         scene.mine(1).await?;
     }
 
-    // The end of a pause releases these together, and each needs the change of the one before.
-    let (shop, amounts_sat) = (Rest::with_role(&gateway, "spend", &[])?, [100_000u64, 150_000, 200_000, 250_000]);
-    for sat in amounts_sat {
-        let (address, key) = (payee.to_string(), sat.to_string());
-        let request =
-            json!({ "address": address, "amount_sat": sat, "idempotency_key": key, "send_when_approved": true });
-        shop.ok(SEND, request).await?;
-    }
-    scene.ok(&["signer", "pause"]);
-    for sat in amounts_sat {
-        approve(&scene, sat).await?;
-    }
-    scene.fails(&["signer", "resume"]);
-    approve(&scene, 0).await?;
-    for sat in amounts_sat {
-        withdrawal(&scene, &sat.to_string(), "sent").await?;
-    }
-    let are_sent = async || Ok(Probe::when(scene.bitcoind().mempool().await?.len() == 4, (), String::new));
-    scene.wait_for("four withdrawals", PROMPT, are_sent).await?;
+    // The second needs the change of the first, which bitcoind lacks, as when both are approved together.
+    let shop = Rest::with_role(&gateway, "spend", &[])?;
+    shop.ok(SEND, json!({ "address": payee.to_string(), "amount_sat": 5_000 })).await?;
+    let first = scene.unconfirmed_transaction("the first").await?.compute_txid();
+    let key = abandon(&scene, &["wallet", "send", &payee.to_string(), "1000000sat"])?;
+    scene.bitcoind().forget_mempool().await?;
+    approve(&scene, 1_000_000).await?;
+    withdrawal(&scene, &key, "sent").await?;
+    let are_sent = async || Ok(Probe::when(scene.bitcoind().mempool().await?.len() == 2, (), String::new));
+    scene.wait_for("both withdrawals", PROMPT, are_sent).await?;
+    assert!(scene.bitcoind().mempool().await?.contains(&first));
     scene.mine(1).await?;
     Ok(())
 }
