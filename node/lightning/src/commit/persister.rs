@@ -275,12 +275,27 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn only_a_large_monitor_whose_updates_are_all_stored_is_kept_out_of_the_batches() {
+    fn monitor() -> ChannelMonitor<InMemorySigner> {
         let (keys, stored) =
             (KeysManager::new(&[1; 32], 0, 0, true), include_bytes!("../../../encoding/fixtures/monitor.bin"));
-        let (_, monitor) =
-            <(BlockHash, ChannelMonitor<InMemorySigner>)>::read(&mut &stored[..], (&keys, &keys)).unwrap();
+        <(BlockHash, ChannelMonitor<InMemorySigner>)>::read(&mut &stored[..], (&keys, &keys)).unwrap().1
+    }
+
+    #[test]
+    fn a_checkpoint_at_a_takeover_does_not_replace_the_next_one() {
+        let (monitor, schedule) = (monitor(), Schedule { blocks: Turn::OFTEN + 1, ..Schedule::default() });
+        let persister = BufferedPersister::new(Arc::default(), schedule);
+        let height = monitor.current_best_block().height;
+        persister.loaded(&monitor, Stored { whole_bytes: schedule.large_bytes, updates: 0, open_at: Some(height) }, 0);
+        let (_, taken) = persister.queue.pending().take();
+        assert_eq!(taken.kv.len(), 1);
+        let next = Turn { height: height + 1, update_id: monitor.get_latest_update_id() };
+        assert!(!persister.turns.lock().unwrap()[&monitor.channel_id()].covers(&next, schedule.blocks));
+    }
+
+    #[test]
+    fn only_a_large_monitor_whose_updates_are_all_stored_is_kept_out_of_the_batches() {
+        let monitor = monitor();
         let writes = |whole_bytes: usize, difference: u64, was_open: bool| {
             let persister = BufferedPersister::new(Arc::default(), Schedule::default());
             let height = monitor.current_best_block().height;
