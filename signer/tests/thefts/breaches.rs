@@ -83,19 +83,19 @@ fn he_uses_the_freed_cover_twice() {
 
 /// The penalty needs the HTLC's script, so the guard must not forget it when the forward ends.
 #[test]
-fn he_fails_a_forward_back_and_claims_or_freezes_it_in_the_revoked_commitment() {
+fn he_claims_or_freezes_a_forward_in_the_revoked_commitment_and_fails_it_back() {
     for is_claimed in [true, false] {
         for mut world in forwarding() {
             world.agree(CHEAT, |terms| terms).unwrap();
             world.commit(CHEAT, THEIRS, |terms| terms).unwrap();
-            breach(&mut world, 1);
-            world.agree(PAYER, |terms| terms.fails(1)).unwrap();
-            world.revoke(CHEAT, THEIRS).unwrap();
-            world.punish(CHEAT).unwrap();
-            world.restart();
+            world.publish(CHEAT, THEIRS, 1).unwrap();
             if is_claimed {
                 world.spend_htlc(CHEAT, &world.unspent_htlcs(CHEAT)[0], Spender::Peer).unwrap();
             }
+            world.ignore_alarms(5);
+            world.agree(PAYER, |terms| terms.fails(1)).unwrap();
+            world.revoke(CHEAT, THEIRS).unwrap();
+            world.restart();
             assert!(world.deadline("breach").is_some());
             world.defend(&Peers { closes: vec![None; 3], claims: Claims::Never }, &mut vec![]);
             assert_eq!((world.lost_sat(), world.unspent_htlcs(CHEAT).len(), world.deadline("breach")), (0, 0, None));
