@@ -3,7 +3,7 @@
 use bitcoin::{Amount, TxOut};
 
 use super::{
-    bound::{BTC, bounded, often, set_bound, watch},
+    bound::{BTC, bounded, often, set_bound, used_sat, watch},
     script::{IN, OUT, deposit, stopped_by},
     world::{Claims, OURS, Peers, Spender, THEIRS, World},
 };
@@ -188,6 +188,26 @@ fn he_burns_payments_in_channels_that_close_before_they_count() {
     stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(1, BURNT)));
     world.agree(payee, |terms| terms.fails(2)).unwrap();
     assert_eq!(world.receipt_sat(2), 0);
+}
+
+/// A penalty excuses expired cover, but the risk of a closed channel leaves out HTLCs that expired months ago.
+#[test]
+fn he_swaps_the_cover_for_an_ancient_htlc_that_he_has_burnt() {
+    let mut world = bounded();
+    world.ignore_alarms(7_200);
+    let (payer, payee, tip) = (world.channel(0, BTC), world.channel(BTC, 0), world.height());
+    for (payment, expiry, is_counted) in [(1, tip, true), (2, 100, false)] {
+        let weak = burnable(&mut world, BURNT);
+        world.fund(weak);
+        world.agree(weak, |terms| terms.incoming(payment, BURNT).until(expiry)).unwrap();
+        world.publish(weak, THEIRS, 1).unwrap();
+        world.ignore_alarms(6);
+        let before_sat = used_sat(&world);
+        world.agree(payer, |terms| terms.incoming(payment, BURNT).until(tip + 548)).unwrap();
+        world.agree(payee, |terms| terms.outgoing(payment, BURNT).until(tip + 500)).unwrap();
+        assert_eq!(used_sat(&world) - before_sat > BURNT / 2, is_counted);
+        assert_eq!(world.agree(payer, |terms| terms.fails(payment)).is_ok(), is_counted);
+    }
 }
 
 /// Forwards these payments. Returns the payer's channel, and one in which the bound has room for one of them only.

@@ -3,7 +3,10 @@
 //!
 //! It must not count as missing. Otherwise, another incoming HTLC with its hash could never fail, and would hold its channel.
 
-use super::{Bound, risk::View};
+use super::{
+    Bound,
+    risk::{COUNTED_BLOCKS, View},
+};
 use crate::rules::{
     chain::FINAL,
     channel::{ChannelState, Digest},
@@ -61,11 +64,12 @@ fn claims_msat(books: &dyn Books, part: &Part) -> u64 {
     claimable.map(|htlc| htlc.amount_msat.min(claim_msat)).sum()
 }
 
-/// A channel's cover. It does not expire while a penalty is under way, because that takes the whole channel.
+/// A channel's cover. A penalty takes the whole channel, so expired HTLCs count too while the channel's risk has them.
 fn brought_msat(books: &dyn Books, ChannelState { sightings, ledger, .. }: &ChannelState, hash: &Digest) -> u64 {
     let tip = books.chain().height;
     let is_final = sightings.spent.is_some_and(|(height, _)| height + FINAL <= tip + 1);
-    ledger.cover_msat(hash, if is_final && !ledger.has_ended() && sightings.unpunished().is_some() { 0 } else { tip })
+    let awaits_penalty = is_final && !ledger.has_ended() && sightings.unpunished().is_some();
+    ledger.cover_msat(hash, if awaits_penalty { tip.saturating_sub(COUNTED_BLOCKS) } else { tip })
 }
 
 /// The cover that a payment can do without: what has lapsed, and what a penalty is about to bring.

@@ -22,6 +22,9 @@ use crate::rules::{
     },
 };
 
+/// For how long after its expiry an HTLC of a closed channel is part of that channel's risk.
+pub(super) const COUNTED_BLOCKS: u32 = 2 * MOST_BLOCKS;
+
 /// The bound's part of a channel's record. It stays empty, and is not stored, until a bound is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Risk {
@@ -277,7 +280,7 @@ impl<'a> View<'a> {
 /// The HTLCs that a channel's risk includes. After a close, outputs that were not worth a claim stay unspent for ever.
 pub fn counted_parts(channel: &ChannelState, height: u32) -> impl Iterator<Item = Part> {
     let is_open = channel.sightings.spent.is_none();
-    let is_recent = move |htlc: &Listed| is_open || htlc.expiry.saturating_add(2 * MOST_BLOCKS) > height;
+    let is_recent = move |htlc: &Listed| is_open || htlc.expiry.saturating_add(COUNTED_BLOCKS) > height;
     channel.ledger.parts().filter(move |part| part.outgoing.iter().chain(&part.incoming).any(is_recent))
 }
 

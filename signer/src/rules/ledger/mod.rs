@@ -311,13 +311,6 @@ impl Ledger {
         self.htlcs.iter().any(Htlc::is_settled)
     }
 
-    /// Whether a stray of this payment was settled since `before`. Equal HTLCs look alike, so this compares amounts.
-    pub fn settles_stray(&self, before: &Self, hash: &Digest) -> bool {
-        let settled = |of: &Self| of.sums(hash, false, |state, _| state == State::Settled).max().unwrap_or(0);
-        let cover = before.of(hash).iter().filter(|htlc| !htlc.listed.outgoing && htlc.states & STRAY == 0);
-        settled(self) > cover.map(|htlc| htlc.listed.amount_msat).fold(0, u64::saturating_add).max(settled(before))
-    }
-
     pub fn hashes(&self) -> BTreeSet<Digest> {
         self.htlcs.iter().map(|htlc| htlc.listed.hash).collect()
     }
