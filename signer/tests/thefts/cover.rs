@@ -3,7 +3,7 @@
 use bitcoin::{Amount, TxOut};
 
 use super::{
-    bound::{BTC, bounded, often, set_bound, used_sat, watch},
+    bound::{BOUND, BTC, bounded, often, set_bound, used_sat, watch},
     script::{IN, OUT, deposit, stopped_by},
     world::{Claims, OURS, Peers, Spender, THEIRS, World},
 };
@@ -193,7 +193,9 @@ fn he_burns_payments_in_channels_that_close_before_they_count() {
 /// A penalty excuses expired cover, but the risk of a closed channel leaves out HTLCs that expired months ago.
 #[test]
 fn he_swaps_the_cover_for_an_ancient_htlc_that_he_has_burnt() {
-    let mut world = bounded();
+    let mut world = World::new(Some(0));
+    set_bound(&mut world, BOUND);
+    watch(&world, BTC, 3);
     world.ignore_alarms(7_200);
     let (payer, payee, tip) = (world.channel(0, BTC), world.channel(BTC, 0), world.height());
     for (payment, expiry, is_counted) in [(1, tip, true), (2, 100, false)] {
@@ -243,7 +245,7 @@ fn he_settles_a_stray_in_place_of_cover_that_stays_pending() {
 #[test]
 fn he_settles_different_cover_on_each_side_and_then_adds_the_rest() {
     // The lower bound makes them strays.
-    for bound_sat in [25_000_000, 1_300_000] {
+    for bound_sat in [BOUND, 1_300_000] {
         let mut world = bounded();
         let [_, weak] = forward_two(&mut world, [1, 2]);
         set_bound(&mut world, bound_sat);
