@@ -68,6 +68,31 @@ fn he_fails_a_forward_back_that_was_settled_before_the_breach() {
     }
 }
 
+/// Each commitment pays the cheat one of the two. He moves that money out, so the penalty cannot bring both back.
+#[test]
+fn he_settles_another_forward_on_each_side_and_fails_both_back_after_the_penalty() {
+    for mut world in forwarding() {
+        world.agree(PAYER, |terms| terms.incoming(2, SAT)).unwrap();
+        world.agree(CHEAT, |terms| terms.outgoing(2, SAT)).unwrap();
+        world.update(CHEAT, OURS, |terms| terms.claimed(1)).unwrap();
+        world.update(CHEAT, THEIRS, |terms| terms.claimed(2)).unwrap();
+        world.agree(CHEAT, |terms| terms.incoming(3, SAT)).unwrap();
+        world.agree(OTHER, |terms| terms.outgoing(3, SAT)).unwrap();
+        for of in [OTHER, CHEAT] {
+            world.agree(of, |terms| terms.claimed(3)).unwrap();
+        }
+        breach(&mut world, 0);
+        world.punish(CHEAT).unwrap();
+        world.ignore_alarms(6);
+        let failed = [1, 2].map(|payment| world.agree(PAYER, |terms| terms.fails(payment)));
+        world.defend(&Peers { closes: vec![None; 3], claims: Claims::Never }, &mut vec![]);
+        assert_eq!(world.lost_sat(), 0);
+        for result in failed {
+            stopped_by("payment-covered", result);
+        }
+    }
+}
+
 #[test]
 fn he_uses_the_freed_cover_twice() {
     for mut world in forwarding() {

@@ -190,6 +190,37 @@ fn he_burns_payments_in_channels_that_close_before_they_count() {
     assert_eq!(world.receipt_sat(2), 0);
 }
 
+/// The bound counts no cover of an ordered payment. If that cover spared the order, we would pay twice.
+#[test]
+fn he_covers_an_ordered_payment_with_money_that_he_burns_and_uses_the_order_again() {
+    const SAT: u64 = 3 * BURNT;
+    let paid_again = [(1_000_000, false), (1_000_000, true), (BOUND, false)].map(|(bound_sat, keeps_open)| {
+        let mut world = bounded();
+        set_bound(&mut world, bound_sat);
+        let payee = world.channel(BTC, 0);
+        world.order_payment(1, SAT).unwrap();
+        world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
+        for _ in 0..3 {
+            let weak = burnable(&mut world, BURNT);
+            world.fund(weak);
+            world.agree(weak, |terms| terms.incoming(1, BURNT)).unwrap();
+            world.agree(weak, |terms| terms.claimed(1)).unwrap();
+            world.publish(weak, THEIRS, 1).unwrap();
+        }
+        if !keeps_open {
+            world.agree(payee, |terms| terms.claimed(1)).unwrap();
+        }
+        world.move_clock(24);
+        world.ignore_alarms(1);
+        if keeps_open {
+            world.agree(payee, |terms| terms.claimed(1)).unwrap();
+        }
+        world.agree(payee, |terms| terms.outgoing(1, SAT))
+    });
+    assert_eq!(paid_again.each_ref().map(Result::is_ok), [false, false, true], "only the large bound holds the cover");
+    paid_again.into_iter().take(2).for_each(|result| stopped_by("payment-covered", result));
+}
+
 /// A penalty excuses expired cover, but the risk of a closed channel leaves out HTLCs that expired months ago.
 #[test]
 fn he_swaps_the_cover_for_an_ancient_htlc_that_he_has_burnt() {
