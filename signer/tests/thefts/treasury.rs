@@ -15,7 +15,7 @@ use holdfast_proto::{
 use holdfast_signer::rules::{RulesConfig, cold::ColdWallet};
 
 use super::{
-    bound::{BTC, bounded, sign_funding, unfunded},
+    bound::{BTC, bounded, replica, sign_funding, unfunded},
     channel::secp,
     cold,
     quorum::{Treasury, operator, payout},
@@ -67,6 +67,53 @@ fn equal_withdrawals_with_different_keys_each_keep_their_order() {
         it.show(&it.order("gateway", terms::once(key, v1::Order { onchain_fee_sat, ..payout(5_000) }))).unwrap();
     }
     (0..3).for_each(|_| it.withdraw(5_000).unwrap());
+    stopped_by("onchain-outputs", it.withdraw(1_000));
+}
+
+#[test]
+fn a_tiers_part_of_a_batch_lasts_as_long_as_the_rest_may_wait() {
+    let mut it = Treasury::new(0);
+    stopped_by(PENDING, it.edit(|policy| policy.lifetime_s = 7 * 24 * 3600));
+    it.approve(&["alice", "bob"]);
+    let other =
+        v1::Payout { script_pubkey: ScriptBuf::new_p2wsh(&WScriptHash::hash(&[])).into_bytes(), amount_sat: BTC };
+    let [small, large] =
+        [payout(5_000), terms::plain(What::Payout(other))].map(|part| it.order("gateway", terms::once("batch", part)));
+    it.show(&small).unwrap();
+    stopped_by(PENDING, it.show(&large));
+    it.world.move_clock(7 * 24 - 1);
+    it.approve(&["alice", "bob"]);
+    it.show(&large).unwrap();
+    it.show(&small).unwrap();
+    it.withdraw(4_000).unwrap();
+    it.world.move_clock(26);
+    stopped_by("order", it.show(&small));
+    stopped_by("onchain-outputs", it.withdraw(1_000));
+}
+
+#[test]
+fn a_dropped_order_pays_nothing_and_frees_no_daily_total() {
+    let mut it = Treasury::new(0);
+    let [waiting, approved, admitted, kept] = [("a", BTC), ("b", BTC), ("c", 20_000), ("d", 20_000)]
+        .map(|(key, sat)| it.order("gateway", terms::once(key, payout(sat))));
+    stopped_by(PENDING, it.show(&approved));
+    it.approve(&["alice", "bob"]);
+    stopped_by(PENDING, it.show(&waiting));
+    for order in [&approved, &admitted, &kept] {
+        it.show(order).unwrap();
+    }
+    for order in [&waiting, &approved, &admitted].repeat(2) {
+        let what = Some(v1::approve_request::What::Probe(vec![]));
+        let request = v1::ApproveRequest { term: 1, order: Some(order.clone()), what, ..Default::default() };
+        it.world.signer().approve(&replica(), request).unwrap();
+    }
+    it.world.restart();
+    assert!(it.waiting().is_empty());
+    stopped_by("quorum", it.show(&waiting));
+    it.show(&approved).unwrap();
+    it.show(&admitted).unwrap();
+    stopped_by(PENDING, it.show(&it.order("gateway", terms::once("e", payout(20_000)))));
+    it.withdraw(20_000).unwrap();
     stopped_by("onchain-outputs", it.withdraw(1_000));
 }
 

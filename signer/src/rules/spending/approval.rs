@@ -150,7 +150,18 @@ impl SignedOrder {
         Ok(())
     }
 
-    pub fn record(&self, books: &mut dyn Books) -> Result<(), Refusal> {
+    /// Takes back what its key has added for an address and has certainly not paid, and returns how much. The order
+    /// stays recorded and charged, so nobody can replay it or regain a daily total.
+    pub fn take_back(&self, books: &mut dyn Books) -> u64 {
+        let Some((key, owed_msat)) = self.key.zip(self.owed_msat(books)) else { return 0 };
+        // A revocation may have taken it already.
+        let share_msat = noted_msat(books, &self.purpose.share_of(&self.by.to_string()));
+        let msat = draw(books, key.contribution(), u64::MAX).min(owed_msat).min(share_msat);
+        draw(books, self.purpose, msat)
+    }
+
+    /// A payout outlasts `waits_until_ms`, because the rest of its batch may wait for approval until then.
+    pub fn record(&self, books: &mut dyn Books, waits_until_ms: u64) -> Result<(), Refusal> {
         let Self { by, itself, purpose, payment, msat, fee_limit_msat, expires_ms, .. } = self;
         if valid_order(books, itself).is_some() {
             return Ok(());
@@ -163,7 +174,7 @@ impl SignedOrder {
             repeats::remember(books, purpose, key);
         }
         let msat = &owed_msat.unwrap_or(*msat);
-        let until_ms = expires_ms + DAY_MS;
+        let until_ms = DAY_MS + if self.is_payout { waits_until_ms.max(*expires_ms) } else { *expires_ms };
         books.set_order(*itself, Some(Order { left_msat: 0, until_ms, kind: Kind::Ordered }));
         if let Some(hash) = payment {
             give_back(books, hash);

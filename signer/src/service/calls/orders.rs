@@ -41,6 +41,10 @@ impl<'a> Call<'a> {
         let v1::ApproveRequest { order: signed, what, invoice, .. } = request;
         let order = signed.as_ref().map(|signed| self.signer.signed_order(signed)).transpose()?;
         if let Some((signed, order)) = signed.zip(order.clone()) {
+            // An empty probe says that the order's request has failed for good.
+            if matches!(&what, Some(What::Probe(secret)) if secret.is_empty()) {
+                return self.drop_order(&signed, order);
+            }
             self.record_order(&signed, order)?;
         }
         let leaving = what.map(|what| Leaving::parse(what, &invoice)).transpose()?;

@@ -165,12 +165,12 @@ impl<'a> Call<'a> {
             order.check_author(draft)?;
             order.check_repeat(draft)?;
             let adds_nothing = order.adds_nothing(draft);
-            let expires_ms = match shown.admit(draft, adds_nothing)? {
+            let (expires_ms, waits_until_ms) = match shown.admit(draft, adds_nothing)? {
                 Admission::Waits(answer) => return Ok(Some(answer)),
                 Admission::Needless => return Ok(None),
-                Admission::Until(expires_ms) => expires_ms,
+                Admission::Until { expires_ms, waits_until_ms } => (expires_ms, waits_until_ms),
             };
-            SignedOrder { expires_ms, ..order.clone() }.record(draft)?;
+            SignedOrder { expires_ms, ..order.clone() }.record(draft, waits_until_ms)?;
             Ok(None)
         }));
         Ok(())
@@ -181,13 +181,32 @@ impl<'a> Call<'a> {
         let shown = Shown::new(signed, "message".into(), 1000, by)?;
         self.gate = Some(Box::new(move |draft| match shown.admit(draft, false)? {
             Admission::Waits(answer) => Ok(Some(answer)),
-            Admission::Until(_) if draft.node().policy.is_some() => {
+            Admission::Until { .. } if draft.node().policy.is_some() => {
                 note(draft, shown.id, 0, 2 * DAY_MS);
                 Ok(None)
             }
             _ => Ok(None),
         }));
         Ok(())
+    }
+
+    /// Ends an order's wait like a rejection, or takes back its amount. A replica could as well not carry it out.
+    pub(super) fn drop_order(
+        &self,
+        signed: &v1::SignedOrder,
+        order: SignedOrder,
+    ) -> Result<Parsed<'a, v1::ApproveResponse>, Error> {
+        let shown = Shown::new(signed, order.name.clone(), order.cost_msat(), &order.by)?;
+        let by = self.caller.to_string();
+        let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
+            let mut has_waited = false;
+            quorum::edit(draft, shown.order.page(), |page| has_waited = page.remove(&shown.id).is_some());
+            if order.take_back(draft) > 0 || has_waited {
+                draft.enter(entry(by.clone(), "order-dropped", &shown.order));
+            }
+            Ok(())
+        };
+        Decision::Several(Box::new(decide)).then(|| Ok(v1::ApproveResponse {}))
     }
 }
 
@@ -199,8 +218,11 @@ struct Shown {
 }
 
 enum Admission {
-    /// It counts, with this expiry.
-    Until(u64),
+    /// It counts, with this expiry. The policy would have let it wait until the second time.
+    Until {
+        expires_ms: u64,
+        waits_until_ms: u64,
+    },
     /// The records allow all that it asks for already.
     Needless,
     Waits(Refusal),
@@ -233,7 +255,7 @@ impl Shown {
             if valid_order(draft, &self.id.has_waited()).is_some() && valid_order(draft, &self.id).is_none() {
                 return Rule::Quorum.refuse("the order was never approved: repeat it with a new idempotency key");
             }
-            return Ok(Admission::Until(self.expires_ms));
+            return Ok(Admission::Until { expires_ms: self.expires_ms, waits_until_ms: 0 });
         };
         if valid_order(draft, &self.id).is_some_and(|known| known.kind == Kind::Ordered) {
             return Ok(Admission::Needless);
@@ -256,7 +278,8 @@ impl Shown {
             return Ok(Admission::Waits(quorum::pending(draft, &self.order)));
         };
         draft.enter(approval(&policy, &approved));
-        Ok(Admission::Until(self.expires_ms.max(draft.now_ms() + TO_BEGIN_MS)))
+        let expires_ms = self.expires_ms.max(draft.now_ms() + TO_BEGIN_MS);
+        Ok(Admission::Until { expires_ms, waits_until_ms: approved.until_ms })
     }
 }
 
