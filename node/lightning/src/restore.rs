@@ -225,13 +225,19 @@ impl Restore {
 
     /// The same, and waits for them. For what no channel's state would show: withdrawals and addresses.
     pub async fn witnessed(&self) {
+        self.is_witnessed_within(PATIENCE).await;
+    }
+
+    /// The same, and returns whether they have recorded it.
+    pub async fn is_witnessed_within(&self, patience: Duration) -> bool {
         let next = {
             let mut state = self.state();
             state.has_changed = true;
             state.count.saturating_add(1)
         };
         self.wanted.notify_one();
-        let _ = timeout(PATIENCE, self.reported.subscribe().wait_for(|count| *count >= next)).await;
+        let mut reported = self.reported.subscribe();
+        timeout(patience, reported.wait_for(|count| *count >= next)).await.is_ok()
     }
 
     /// Completes when it is time to call [`Self::advance`].

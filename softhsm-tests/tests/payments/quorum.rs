@@ -170,8 +170,9 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
     let pay = json!({ "invoice": alice.invoice(200_000_000, "").await?, "wait": "0.001s" });
     let payment = thief.ok("POST /holdfast/v1/payments/invoice", pay).await?;
     assert_eq!(payment["status"], "PAYMENT_STATUS_PENDING");
+    let order = waiting(&scene, 100_000).await?;
     gateway.command(&["token", "revoke", text(&stolen["token_id"])]).run()?;
-    approve(&scene, 100_000).await?;
+    unlisted(&scene, &order).await?;
     assert_eq!(withdrawal(&scene, "stolen", "failed").await?["rule"], "token-revoked");
     let is_refused = async || {
         let request = v1::GetPaymentRequest { payment_id: text(&payment["payment_id"]).into(), ..Default::default() };
@@ -204,14 +205,10 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
 
     // The leader has taken this one's approval, and waits for bitcoind to check the signed transaction.
     shop.ok(SEND, request("signed", 500_000)).await?;
-    let id = waiting(&scene, 500_000).await?["id"].take();
+    let order = waiting(&scene, 500_000).await?;
     scene.bitcoind().process().freeze()?;
     approve(&scene, 500_000).await?;
-    let is_taken = async || {
-        let list = scene.ok(&["order", "list"]).to_string();
-        Ok(Probe::when(!list.contains(text(&id)), (), || list.clone()))
-    };
-    scene.wait_for("the leader to take the approval", PROMPT, is_taken).await?;
+    unlisted(&scene, &order).await?;
     assert_eq!(scene.ok(&["wallet", "cancel", &scoped("signed")])["state"], "failed");
     scene.bitcoind().process().thaw()?;
     let (_, error) = shop.call(SEND, request("signed", 500_000)).await?;
@@ -416,6 +413,14 @@ async fn waiting(scene: &Scene, sat: u64) -> Result<Value> {
         Ok(found.map_or_else(|| Probe::Waiting(list.to_string()), Probe::Ready))
     };
     scene.wait_for("an order to wait", PROMPT, is_listed).await
+}
+
+async fn unlisted(scene: &Scene, order: &Value) -> Result<()> {
+    let is_gone = async || {
+        let list = scene.ok(&["order", "list"]).to_string();
+        Ok(Probe::when(!list.contains(text(&order["id"])), (), || list.clone()))
+    };
+    scene.wait_for("the order to end its wait", PROMPT, is_gone).await
 }
 
 /// Waits until the withdrawal with this key is listed in this state.

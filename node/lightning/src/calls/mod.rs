@@ -132,6 +132,20 @@ impl Calls {
         }
     }
 
+    /// Has the signers drop an order whose request has failed for good.
+    pub async fn drop_order(&self, order: &[u8]) -> Result<(), Error> {
+        if order.is_empty() {
+            return Ok(());
+        }
+        // An empty probe says that nothing will be spent. Older signers reject it before they record the order.
+        match self.approve(order, Some(What::Probe(Vec::new()))).await {
+            // Repeating would not help: the signer is too old, or no longer accepts the order's author.
+            Err(Error::Misuse { .. }) => Ok(()),
+            Err(Error::Refused { rule, .. }) if rule == "order" => Ok(()),
+            dropped => dropped,
+        }
+    }
+
     /// Equal orders without a key do not add up, so keep these from showing them until the transaction is signed.
     /// Every caller takes them in the same order, and before [`Self::turn_to_pay_out`].
     pub async fn turns_to_pay(&self, payees: BTreeSet<String>) -> Vec<OwnedMutexGuard<()>> {

@@ -43,13 +43,17 @@ impl Withdrawal {
         kv.names(WITHDRAWALS).iter().filter_map(|name| Self::read(kv, name)).collect()
     }
 
-    /// Those that may still be sent, oldest first.
+    /// Those without an outcome, oldest first.
     pub fn open(kv: &BufferedKv) -> Result<Vec<Self>, Error> {
-        let mut open: Vec<Self> =
+        Ok(Self::unfinished(kv)?.into_iter().filter(Self::is_open).collect())
+    }
+
+    /// The same, and the failed ones whose orders the signers have yet to drop.
+    pub fn unfinished(kv: &BufferedKv) -> Result<Vec<Self>, Error> {
+        let mut all: Vec<Self> =
             kv.names(NAMESPACE).iter().filter_map(|name| Self::read(kv, name)).collect::<Result<_, _>>()?;
-        open.retain(Self::is_open);
-        open.sort_by_key(|it| it.sequence);
-        Ok(open)
+        all.sort_by_key(|it| it.sequence);
+        Ok(all)
     }
 
     pub fn count(kv: &BufferedKv) -> usize {
@@ -60,9 +64,19 @@ impl Withdrawal {
         matches!(self.state, State::Waiting | State::Approved)
     }
 
+    pub fn may_be_sent(&self) -> bool {
+        self.is_open() && self.rule.is_empty()
+    }
+
+    /// Whether it is stopped, but clients must not refund it yet.
+    pub fn is_failing(&self) -> bool {
+        self.is_open() && !self.may_be_sent()
+    }
+
+    /// Stops it for good. Its state changes only once the signers would notice a database that lacks this.
     pub fn fail(&mut self, rule: &str, reason: &str) {
         // The reason can quote bitcoind, and Postgres has no NUL.
-        (self.state, self.rule, self.reason) = (State::Failed, rule.into(), reason.replace('\0', ""));
+        (self.rule, self.reason) = (rule.into(), reason.replace('\0', ""));
     }
 
     /// For a caller who gets no transaction. Only a failure is an error on which they may refund.
@@ -89,7 +103,10 @@ impl Withdrawal {
 }
 
 impl From<Withdrawal> for v1::Withdrawal {
-    fn from(it: Withdrawal) -> Self {
+    fn from(mut it: Withdrawal) -> Self {
+        if it.is_failing() {
+            (it.rule, it.reason) = (String::new(), "the withdrawal waits for the signers".into());
+        }
         let state = match it.state {
             State::Waiting => v1::WithdrawalState::Waiting,
             State::Approved => v1::WithdrawalState::Approved,
@@ -126,7 +143,7 @@ pub enum State {
     Unknown,
 }
 
-/// The request of an open [`Withdrawal`]. It is stored apart, because its orders can take megabytes.
+/// The request of an unfinished [`Withdrawal`]. It is stored apart, because its orders can take megabytes.
 pub struct WaitingWithdrawal {
     pub request: v1::SendCoinsRequest,
     /// The index of the first order that waits. Asking about it is enough, however many payees there are.

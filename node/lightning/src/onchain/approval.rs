@@ -48,8 +48,8 @@ impl Onchain {
     pub async fn drive_withdrawals(self: &Arc<Self>) {
         let (mut tasks, mut newest, places) = (JoinSet::new(), 0, Arc::new(Semaphore::new(STEPS_AT_ONCE)));
         loop {
-            let open =
-                Withdrawal::open(&self.kv).inspect_err(|error| tracing::error!(%error, "cannot read the withdrawals"));
+            let open = Withdrawal::unfinished(&self.kv)
+                .inspect_err(|error| tracing::error!(%error, "cannot read the withdrawals"));
             for it in open.unwrap_or_default() {
                 if it.sequence > newest {
                     newest = it.sequence;
@@ -62,7 +62,7 @@ impl Onchain {
     }
 
     async fn drive(self: Arc<Self>, key: String, places: Arc<Semaphore>) {
-        while let Some(it) = Withdrawal::get(&self.kv, &key).ok().flatten().filter(Withdrawal::is_open) {
+        while let Some(it) = Withdrawal::get(&self.kv, &key).ok().flatten().filter(Withdrawal::may_be_sent) {
             let (began, place) = (Instant::now(), places.acquire().await);
             if self.calls.must_run().and(self.channels.restore.admit()).is_ok()
                 && let Err(error) = self.resume(&key, it.token).await
@@ -71,8 +71,21 @@ impl Onchain {
                 tracing::error!(%error, "cannot record the state of a withdrawal");
             }
             drop(place);
-            sleep((4 * began.elapsed()).clamp(LOOK, 10 * LOOK)).await;
+            if Withdrawal::get(&self.kv, &key).ok().flatten().is_some_and(|it| it.may_be_sent()) {
+                sleep((4 * began.elapsed()).clamp(LOOK, 10 * LOOK)).await;
+            }
         }
+        while let Err(error) = self.finish(&key, &places).await {
+            tracing::debug!(%error, ?key, "cannot finish a failed withdrawal yet");
+            sleep(5 * LOOK).await;
+        }
+    }
+
+    async fn finish(&self, key: &str, places: &Semaphore) -> Result<(), Error> {
+        self.calls.must_run()?;
+        self.publish_failure(key).await?;
+        let _place = places.acquire().await;
+        self.drop_orders(key).await
     }
 
     async fn resume(self: &Arc<Self>, key: &str, token: Option<String>) -> Result<(), Error> {
@@ -103,11 +116,9 @@ impl Onchain {
         request: &v1::SendCoinsRequest,
         it: Withdrawal,
     ) -> Result<v1::SendCoinsResponse, Error> {
+        self.publish_failure(&it.key).await?;
+        let it = Withdrawal::get(&self.kv, &it.key)?.unwrap_or(it);
         self.calls.committed().await?;
-        if it.state == State::Failed {
-            // The caller may refund it now, and an older copy of the database would still send it.
-            self.channels.restore.witnessed().await;
-        }
         match it.is_open() && request.send_when_approved {
             true => Ok(v1::SendCoinsResponse { waiting: Some(it.into()), ..Default::default() }),
             false => Err(it.error()),
@@ -131,7 +142,7 @@ impl Onchain {
         note(&mut new, pending);
         let store = || {
             match Withdrawal::get(&self.kv, &request.idempotency_key)? {
-                Some(it) if !it.is_open() => return Err(it.error()),
+                Some(it) if !it.may_be_sent() => return Err(it.error()),
                 Some(_) => {}
                 None => Withdrawal { sequence: count(Withdrawal::count(&self.kv) + 1).into(), ..new }.put(&self.kv),
             }
@@ -202,7 +213,7 @@ mod tests {
         let after = |error: Error| {
             let mut it = Withdrawal::default();
             note(&mut it, &error);
-            it.state
+            if it.is_failing() { State::Failed } else { it.state }
         };
         let sat = Amount::ONE_SAT;
         assert_eq!(after(wallet_error(WalletError::ReserveUnconfirmed { reserve: sat })), State::Approved);

@@ -2,12 +2,24 @@
 //!
 //! Each ends once, under the commit queue's mutex. So one commit has its last state, its token's charge and, if it was
 //! sent, its transaction. A cancellation needs no turn: it also stops a withdrawal that the signers are signing.
+//!
+//! A client may refund a failure, and an older copy of the database would still send it. So a failure has three steps,
+//! which any leader continues:
+//!
+//! 1. The record gets its rule, which stops it. Clients still see it open.
+//! 2. The signers record the database's progress. Only then does the state change, with its event.
+//! 3. The signers drop its orders, and its request is deleted.
+
+use std::time::Duration;
 
 use holdfast_proto::{error::Error, node::v1};
 use tokio::task::block_in_place;
 
-use super::Onchain;
+use super::{Onchain, approval::order, batch::show_all};
 use crate::calls::waiting::{State, WaitingWithdrawal, Withdrawal};
+
+/// How long one attempt to report a failure waits for the signers.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Onchain {
     pub async fn withdrawals(&self, only_open: bool) -> Result<Vec<v1::Withdrawal>, Error> {
@@ -23,13 +35,11 @@ impl Onchain {
         if self.calls.reader().payment_key(key).await?.is_none() {
             self.change_withdrawal(key, |it| it.fail("cancelled", "the withdrawal was cancelled"))?;
         }
+        self.publish_failure(key).await?;
         let found = Withdrawal::get(&self.kv, key)?;
         self.calls.committed().await?;
         match found {
-            Some(it) if it.state == State::Failed => {
-                self.channels.restore.witnessed().await;
-                Ok(it.into())
-            }
+            Some(it) if it.state == State::Failed => Ok(it.into()),
             Some(it) if it.state == State::Unknown => Err(it.error()),
             Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has just changed: repeat the call")),
             None if self.calls.reader().payment_key(key).await?.is_none() => {
@@ -39,10 +49,40 @@ impl Onchain {
         }
     }
 
+    /// Step 2. Does nothing unless the withdrawal is failing.
+    pub(super) async fn publish_failure(&self, key: &str) -> Result<(), Error> {
+        let failing = || Withdrawal::get(&self.kv, key).map(|found| found.filter(Withdrawal::is_failing));
+        if failing()?.is_none() {
+            return Ok(());
+        }
+        self.calls.committed().await?;
+        if !self.channels.restore.is_witnessed_within(PATIENCE).await {
+            return Err(Error::unavailable("no signer has recorded the withdrawal's end yet: repeat the call"));
+        }
+        block_in_place(|| {
+            self.calls.queue().with_state(|| {
+                if let Some(it) = failing()? {
+                    self.store_withdrawal(&Withdrawal { state: State::Failed, ..it });
+                }
+                Ok(())
+            })
+        })
+    }
+
+    /// Step 3.
+    pub(super) async fn drop_orders(&self, key: &str) -> Result<(), Error> {
+        let Some(WaitingWithdrawal { request, .. }) = WaitingWithdrawal::get(&self.kv, key)? else { return Ok(()) };
+        self.calls.must_sign()?;
+        let payees = request.more_payouts.len() as u32 + 1;
+        show_all(0..payees, |index| self.calls.drop_order(order(&request, index))).await?;
+        block_in_place(|| self.calls.queue().with_state(|| WaitingWithdrawal::delete(&self.kv, key)));
+        Ok(())
+    }
+
     /// Sends none of those that wait, because lost commits may have ended them. Needs the commit queue's mutex.
     pub(crate) fn give_up_withdrawals(&self, open: Vec<Withdrawal>) {
         let reason = "the database has lost commits that may have sent it: see `holdfast-signer journal`";
-        for it in open {
+        for it in open.into_iter().filter(Withdrawal::may_be_sent) {
             self.store_withdrawal(&Withdrawal { state: State::Unknown, reason: reason.into(), ..it });
         }
     }
@@ -51,7 +91,7 @@ impl Onchain {
     pub(super) fn mark_sent(&self, key: &str, token: Option<&str>, sent: &v1::SendCoinsResponse) -> Result<(), Error> {
         self.gateways.must_not_be_revoked(token)?;
         let Some(it) = Withdrawal::get(&self.kv, key)? else { return Ok(()) };
-        if !it.is_open() {
+        if !it.may_be_sent() {
             return Err(it.error());
         }
         let (txid, amount_sat, fee_sat) = (sent.txid.clone(), sent.amount_sat, sent.fee_sat);
@@ -70,7 +110,7 @@ impl Onchain {
     pub(super) fn change_withdrawal(&self, key: &str, change: impl FnOnce(&mut Withdrawal)) -> Result<(), Error> {
         block_in_place(|| {
             self.calls.queue().with_state(|| {
-                if let Some(mut it) = Withdrawal::get(&self.kv, key)?.filter(Withdrawal::is_open) {
+                if let Some(mut it) = Withdrawal::get(&self.kv, key)?.filter(Withdrawal::may_be_sent) {
                     change(&mut it);
                     self.store_withdrawal(&it);
                 }
@@ -85,7 +125,9 @@ impl Onchain {
             return;
         }
         tracing::info!(key = ?it.key, state = ?it.state, reason = it.reason, "a withdrawal has ended its wait");
-        WaitingWithdrawal::delete(&self.kv, &it.key);
+        if it.state != State::Failed {
+            WaitingWithdrawal::delete(&self.kv, &it.key);
+        }
         let cost_sat = if it.state == State::Failed { 0 } else { it.amount_sat + it.fee_sat };
         self.gateways.charge_withdrawal(it.token.as_deref(), &it.key, cost_sat);
         // An older copy of the database would send it.

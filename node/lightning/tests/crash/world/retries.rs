@@ -105,8 +105,23 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     node.restore().advance([0; 2]);
     let (address, idempotency_key) = (address.to_string(), "failed".to_owned());
     let again = v1::SendCoinsRequest { address, amount_sat: Some(5000), idempotency_key, ..Default::default() };
-    assert_eq!(world.call(async move { onchain.send(again).await }), Err(failed.error()));
-    assert!(node.restore().advance([0; 2]).is_some(), "the signers must learn that older databases are behind");
+    let (leader, repeated) =
+        (node.clone(), world.around.bitcoind.runtime.spawn(async move { onchain.send(again).await }));
+    let (listed, stored, answer) = world.call(async move {
+        let progress = leader.next_progress().await;
+        let listed = leader.onchain.withdrawals(false).await.unwrap().remove(0);
+        // Events follow the stored state.
+        let stored = Withdrawal::get(&leader.payments.accepted.kv, "failed").unwrap().unwrap();
+        leader.restore().reported(progress);
+        while !repeated.is_finished() {
+            leader.restore().changed();
+            leader.restore().reported(leader.next_progress().await);
+        }
+        (listed, stored, repeated.await.unwrap())
+    });
+    assert_eq!((listed.state(), listed.rule.as_str()), (v1::WithdrawalState::Waiting, ""));
+    assert!(stored.is_open() && !stored.may_be_sent(), "the signers must first learn that older databases are behind");
+    assert_eq!(answer, Err(Error::refused("wallet", "")));
 
     // A leader of release d57b3a5 has sent this one.
     world.keep_withdrawal("sent");
