@@ -13,7 +13,11 @@ use std::{
 
 use bitcoin::{ScriptBuf, TxOut, constants::ChainHash};
 use futures::{StreamExt, future::BoxFuture, stream};
-use holdfast_proto::front::v1;
+use holdfast_proto::{
+    error::Error,
+    front::v1,
+    node::v1::{DescribeGraphRequest, DescribeGraphResponse},
+};
 use holdfast_wire::{
     gossip::{Gossip, Spends, Subject, funding_script},
     message::encode,
@@ -50,7 +54,7 @@ pub type FindFunding = Box<dyn Fn(Announced) -> BoxFuture<'static, Funding> + Se
 type Lookup = BoxFuture<'static, (Box<ChannelAnnouncement>, Option<TxOut>)>;
 
 pub struct Intake {
-    graph: Arc<Graph>,
+    pub(super) graph: Arc<Graph>,
     find_funding: FindFunding,
     offers: mpsc::Sender<Gossip>,
     changes: broadcast::Sender<v1::GossipResponse>,
@@ -106,6 +110,12 @@ impl Intake {
     pub fn exclusively<T>(&self, work: impl FnOnce() -> T) -> T {
         let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         work()
+    }
+
+    /// One page of the graph. Blocks, unless it is about one node or channel: that needs no walk.
+    pub fn describe(&self, request: &DescribeGraphRequest) -> Result<DescribeGraphResponse, Error> {
+        let page = || super::graph::describe(&self.graph.read_only(), request);
+        if request.node_id.is_empty() && request.short_channel_id.is_empty() { self.exclusively(page) } else { page() }
     }
 
     /// Takes the channels that a block has closed from the fronts. The graph keeps them until [`Self::forget_closed`].
@@ -276,12 +286,15 @@ impl holdfast_hub::Graph for Intake {
     }
 
     fn messages(&self) -> Box<dyn Iterator<Item = Vec<u8>> + Send> {
-        let (graph, now) = (self.graph.clone(), self.graph.read_only());
-        let mut channels: Vec<_> = now.channels().unordered_keys().copied().collect();
-        let nodes: Vec<_> = now.nodes().unordered_keys().copied().map(Subject::Node).collect();
+        let (mut channels, nodes): (Vec<u64>, Vec<Subject>) = self.exclusively(|| {
+            let now = self.graph.read_only();
+            let channels = now.channels().unordered_keys().copied().collect();
+            let nodes = now.nodes().unordered_keys().copied().map(Subject::Node).collect();
+            (channels, nodes)
+        });
         channels.sort_unstable();
         let subjects = channels.into_iter().flat_map(Subject::of_channel).chain(nodes);
-        let closed = self.closed.clone();
+        let (graph, closed) = (self.graph.clone(), self.closed.clone());
         let is_open = move |subject: &Subject| subject.channel().is_none_or(|id| !lock(&closed).contains_key(&id));
         Box::new(subjects.filter(is_open).filter_map(move |subject| signed(&graph, subject)))
     }

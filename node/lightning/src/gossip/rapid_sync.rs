@@ -14,6 +14,7 @@ use holdfast_net::{
 use lightning::routing::gossip::NetworkGraph;
 use lightning_rapid_gossip_sync::{GraphSyncError, RapidGossipSync};
 
+use super::intake::Intake;
 use crate::{
     clock::unix_now,
     ldk::{Graph, Logger},
@@ -29,8 +30,8 @@ const FIRST_RETRY: Duration = Duration::from_secs(10);
 const AHEAD: u64 = 3600;
 
 /// Keeps the graph up to date, until dropped.
-pub async fn keep(source: Source, outbound: Arc<Outbound>, network: Network, graph: Arc<Graph>, logger: Logger) {
-    let mut failures = 0u32;
+pub async fn keep(source: Source, outbound: Arc<Outbound>, network: Network, intake: Arc<Intake>, logger: Logger) {
+    let (graph, mut failures) = (&intake.graph, 0u32);
     loop {
         let last = u64::from(graph.get_last_rapid_gossip_sync_timestamp().unwrap_or(0));
         let age = Duration::from_secs(unix_now().saturating_sub(last));
@@ -38,7 +39,7 @@ pub async fn keep(source: Source, outbound: Arc<Outbound>, network: Network, gra
             // After a takeover, the last leader's graph may still be fresh.
             tokio::time::sleep(FRESH - age).await;
         }
-        let pause = match sync(&source, &outbound, network, &graph, &logger).await {
+        let pause = match sync(&source, &outbound, network, &intake, &logger).await {
             Ok(timestamp) => {
                 let graph = graph.read_only();
                 let (nodes, channels) = (graph.nodes().len(), graph.channels().len());
@@ -66,23 +67,24 @@ pub async fn sync(
     source: &Source,
     outbound: &Outbound,
     network: Network,
-    graph: &Arc<Graph>,
+    intake: &Intake,
     logger: &Logger,
 ) -> Result<u32, String> {
-    let url = source.url.below(graph.get_last_rapid_gossip_sync_timestamp().unwrap_or(0));
+    let url = source.url.below(intake.graph.get_last_rapid_gossip_sync_timestamp().unwrap_or(0));
     // Loaded each time, because certificate authorities change while a replica runs.
     let tls = tokio::task::block_in_place(|| source.tls()).map_err(|why| format!("{url}: {why}"))?;
     let bytes = fetch::fetch(outbound, &tls, &url, LIMIT, PATIENCE).await?;
-    tokio::task::block_in_place(|| apply(&bytes, network, graph, logger)).map_err(|why| format!("{url}: {why}"))
+    tokio::task::block_in_place(|| apply(&bytes, network, intake, logger)).map_err(|why| format!("{url}: {why}"))
 }
 
 /// Applies all of a file or nothing. It is read into a temporary graph first, because LDK keeps the first half of a file
 /// whose second half is broken.
-fn apply(bytes: &[u8], network: Network, graph: &Arc<Graph>, logger: &Logger) -> Result<u32, String> {
+fn apply(bytes: &[u8], network: Network, intake: &Intake, logger: &Logger) -> Result<u32, String> {
     check_header(bytes, network, unix_now())?;
     let trial: Arc<Graph> = Arc::new(NetworkGraph::new(network, logger.clone()));
     RapidGossipSync::new(trial, logger.clone()).update_network_graph(bytes).map_err(explain)?;
-    RapidGossipSync::new(graph.clone(), logger.clone()).update_network_graph(bytes).map_err(explain)
+    let real = RapidGossipSync::new(intake.graph.clone(), logger.clone());
+    intake.exclusively(|| real.update_network_graph(bytes)).map_err(explain)
 }
 
 /// Catches errors that LDK would find too late or not at all. After a file from the future, we would never fetch
@@ -127,7 +129,10 @@ mod tests {
     };
 
     use super::*;
-    use crate::logger::TracingLogger;
+    use crate::{
+        gossip::{funding::Funding, intake::FindFunding},
+        logger::TracingLogger,
+    };
 
     /// LDK's own example, of four nodes and two channels on the main network, as of `time`.
     fn snapshot(time: u64) -> Vec<u8> {
@@ -149,6 +154,29 @@ mod tests {
         (Arc::new(NetworkGraph::new(Network::Bitcoin, logger.clone())), logger)
     }
 
+    fn intake(graph: &Arc<Graph>) -> Arc<Intake> {
+        let find: FindFunding = Box::new(|_| Box::pin(std::future::ready(Funding::Now(None))));
+        Intake::new(graph.clone(), find).0
+    }
+
+    #[test]
+    fn a_snapshot_and_the_walks_through_the_graph_wait_for_their_turn() {
+        let ((graph, logger), (done, ended)) = (graph(), std::sync::mpsc::channel());
+        let (intake, bytes) = (intake(&graph), snapshot(unix_now()));
+        let sync = || done.send(("sync", apply(&bytes, Network::Bitcoin, &intake, &logger).is_ok()));
+        let page = || done.send(("page", intake.describe(&Default::default()).is_ok()));
+        let front = || done.send(("front", holdfast_hub::Graph::messages(&*intake).next().is_none()));
+        std::thread::scope(|threads| {
+            intake.exclusively(|| {
+                threads.spawn(sync);
+                threads.spawn(page);
+                threads.spawn(front);
+                assert_eq!(ended.recv_timeout(Duration::from_millis(200)).ok(), None);
+            });
+        });
+        assert_eq!(ended.try_iter().filter(|(_, is_right)| *is_right).count(), 3);
+    }
+
     /// The CA file is replaced while the replica runs.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_snapshot_arrives_over_https() {
@@ -157,7 +185,7 @@ mod tests {
         let server = https::serve(root.issue(|_| ()), https::ok(&snapshot(now))).await;
         let url = format!("https://localhost:{}", server.port()).parse().unwrap();
         let (source, outbound) = (Source { url, ca_file: Some(ca_file.clone()) }, Outbound::default());
-        let sync = async || sync(&source, &outbound, Network::Bitcoin, &graph, &logger).await;
+        let sync = async || sync(&source, &outbound, Network::Bitcoin, &intake(&graph), &logger).await;
         let error = sync().await.unwrap_err();
         assert!(error.contains("issued by a CA that is not trusted here"), "{error}");
         std::fs::write(&ca_file, root.certificate.pem()).unwrap();
@@ -199,7 +227,7 @@ mod tests {
         let (source, asked) = server(vec![ok(&snapshot(now)), ok(&snapshot(now + 60))]).await;
         let outbound = Outbound::default();
         for time in [now, now + 60] {
-            let applied = sync(&source, &outbound, Network::Bitcoin, &graph, &logger).await.unwrap();
+            let applied = sync(&source, &outbound, Network::Bitcoin, &intake(&graph), &logger).await.unwrap();
             assert_eq!(u64::from(applied), time);
             assert_eq!((graph.read_only().nodes().len(), graph.read_only().channels().len()), (4, 2));
         }
@@ -242,7 +270,8 @@ mod tests {
         ] {
             let (graph, logger) = graph();
             let (source, _asked) = server(vec![answer]).await;
-            let error = sync(&source, &Outbound::default(), Network::Bitcoin, &graph, &logger).await.unwrap_err();
+            let error =
+                sync(&source, &Outbound::default(), Network::Bitcoin, &intake(&graph), &logger).await.unwrap_err();
             assert!(error.contains(says), "{says}: {error}");
             assert_eq!((graph.read_only().nodes().len(), graph.read_only().channels().len()), (0, 0), "{error}");
             assert_eq!(graph.get_last_rapid_gossip_sync_timestamp(), None, "{error}");

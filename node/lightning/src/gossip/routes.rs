@@ -12,7 +12,7 @@ use lightning::routing::router::{Path, Payee, Route, RouteParameters};
 use super::scid;
 use crate::{
     calls::limits,
-    ldk::{ChannelManager, Graph, Router},
+    ldk::{ChannelManager, Router},
 };
 
 /// BOLT 11's default `min_final_cltv_expiry_delta` is 18. The rest is room for blocks that are found while the payment
@@ -25,7 +25,6 @@ const MOST_HOPS: u32 = 19;
 pub struct Routes {
     pub(crate) manager: Arc<ChannelManager>,
     pub(crate) router: Arc<Router>,
-    pub(crate) graph: Arc<Graph>,
 }
 
 impl Routes {

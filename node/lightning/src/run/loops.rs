@@ -41,7 +41,6 @@ pub struct Background {
     pub(crate) onion_messenger: Arc<OnionMessenger>,
     pub(crate) saver: Saver,
     pub(crate) announcer: Announcer,
-    pub(crate) intake: Arc<Intake>,
     /// Checks gossip, and adds it to the graph.
     pub(crate) take_gossip: BoxFuture<'static, ()>,
     /// Notified when a commit has released messages.
@@ -60,7 +59,7 @@ impl Background {
     pub async fn start(self) -> JoinSet<()> {
         let Self { node, events, onion_messenger, saver, process_messages, .. } = self;
         let Self { returned_backups, chain, synced, rapid_sync, announcer, take_gossip, .. } = self;
-        let (network, graph, queue) = (synced.network, node.routes.graph.clone(), chain.queue.clone());
+        let (network, queue) = (synced.network, chain.queue.clone());
         let recovery_outbox = chain.outbox.clone();
         node.payments.holds.saw_block(synced.tip.header.time);
         // Writes entries that the last leader did not get to.
@@ -72,7 +71,7 @@ impl Background {
         tasks.spawn(self.policies.run());
         tasks.spawn(on_own_thread("ldk-messages", send_messages(node.clone(), process_messages)));
         tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
-        tasks.spawn(closed::remove(synced.bitcoind.clone(), self.intake.clone()));
+        tasks.spawn(closed::remove(synced.bitcoind.clone(), node.intake.clone()));
         tasks.spawn(chain::follow(chain, synced));
         tasks.spawn(tick_manager(node.clone()));
         tasks.spawn(tick_onion_messages(node.clone(), onion_messenger));
@@ -91,9 +90,9 @@ impl Background {
         tasks.spawn(conflicts::watch(node.clone()));
         tasks.spawn(repeat_deferred(node.clone()));
         if let Some((source, outbound)) = rapid_sync {
-            tasks.spawn(rapid_sync::keep(source, outbound, network, graph, Arc::new(TracingLogger)));
+            tasks.spawn(rapid_sync::keep(source, outbound, network, node.intake.clone(), Arc::new(TracingLogger)));
         }
-        tasks.spawn(keep_gossip(node.routes.router.clone(), self.intake, saver));
+        tasks.spawn(keep_gossip(node.routes.router.clone(), node.intake.clone(), saver));
         tasks.spawn(node.payments.clone().keep_probing());
         tasks.spawn(take_gossip);
         tasks.spawn(announcer.run());

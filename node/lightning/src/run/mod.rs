@@ -34,7 +34,7 @@ use super::{
     calls::{Calls, signed_order},
     channels::{Channels, recovery::keeper::Recoveries},
     gateways::Gateways,
-    gossip::{announcement::Announcement, graph, routes::Routes},
+    gossip::{announcement::Announcement, intake::Intake, routes::Routes},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::Ledger,
     onchain::Onchain,
@@ -59,6 +59,7 @@ pub struct LightningNode {
     pub(crate) monitors: Arc<ChainMonitor>,
     pub(crate) sweeper: Arc<Sweeper>,
     pub(crate) announcement: Announcement,
+    pub(crate) intake: Arc<Intake>,
     pub(crate) features: NodeFeatures,
 }
 
@@ -138,7 +139,7 @@ impl LightningNode {
 
     /// One page of the network graph.
     pub fn describe_graph(&self, request: &v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error> {
-        graph::describe(&self.routes.graph.read_only(), request)
+        self.intake.describe(request)
     }
 
     /// Prepares a handover: refuses new requests, waits up to `patience` for HTLCs in flight, disconnects, and commits.

@@ -441,13 +441,14 @@ impl LightningNode {
             fronts: FrontControl::load(calls.clone(), kv.clone(), hub.clone()),
             peers: Peers { calls: calls.clone(), manager: manager.clone(), hub, dialer, storage },
             recoveries,
-            routes: Routes { manager: manager.clone(), router: routing.router, graph: routing.graph },
+            routes: Routes { manager: manager.clone(), router: routing.router },
             calls,
             keys: keys.clone(),
             manager: manager.clone(),
             monitors: chain_monitor.clone(),
             sweeper: sweeper.clone(),
             announcement,
+            intake,
             features,
         });
         let background = Background {
@@ -457,7 +458,6 @@ impl LightningNode {
             saver: routing.saver,
             announcer,
             take_gossip,
-            intake,
             process_messages,
             policies,
             returned_backups,
