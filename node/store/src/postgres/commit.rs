@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{OnceLock, mpsc::Sender};
 
 use bitcoin::Network;
-use holdfast_model::{Batch, CommitError, Loaded, Snapshot, Store, Versions, to_bigint};
+use holdfast_model::{Batch, CommitError, Loaded, MonitorKey, Snapshot, Store, Versions, to_bigint};
 use holdfast_postgres::{Deadline, Failure, Patience, PgConfig, Session, answered, committed};
 use tokio::{sync::Mutex, time::timeout};
 use tokio_postgres::types::{Json, ToSql};
@@ -210,6 +210,19 @@ impl PgStore {
         Ok(Ok((session, statement)))
     }
 
+    /// `None` if the monitor is gone, or our term is over.
+    async fn version(
+        &self,
+        session: &mut Option<(Session, Statement)>,
+        key: MonitorKey,
+    ) -> Result<Option<String>, Failure> {
+        if session.is_none() {
+            *session = self.connect().await?.ok();
+        }
+        let Some((session, _)) = session else { return Ok(None) };
+        snapshots::version(&session.client, key).await
+    }
+
     async fn attempt(
         &self,
         session: &mut Option<(Session, Statement)>,
@@ -331,17 +344,23 @@ impl Store for PgStore {
 
     async fn compact(&self, snapshot: Snapshot) {
         let mut writer = self.writer.lock().await;
-        let Some((session, _)) = &writer.session else { return };
-        let replacements = self.snapshots.get_or_init(|| snapshots::writer(self.config.clone(), self.term));
-        let found = committed(&self.config, Replacement::of(&session.client, writer.sequence, snapshot)).await;
-        match found {
-            // Fails only after a panic, which ends the process.
-            Ok(replacement) => _ = replacements.send(replacement),
-            Err(error) => {
-                writer.session = None;
-                snapshots::lost(&error);
+        // The next batch would have to wait for a session too.
+        let mut patience = Patience::new("find a monitor's row");
+        let version = loop {
+            match committed(&self.config, self.version(&mut writer.session, snapshot.key)).await {
+                Ok(version) => break version,
+                Err(Failure::Away(why)) => {
+                    writer.session = None;
+                    patience.wait(&why).await;
+                }
+                Err(error) => return snapshots::lost(&error),
             }
-        }
+        };
+        patience.over();
+        let Some(version) = version else { return };
+        let replacements = self.snapshots.get_or_init(|| snapshots::writer(self.config.clone(), self.term));
+        // Fails only after a panic, which ends the process.
+        _ = replacements.send(Replacement { snapshot, batch: writer.sequence, version });
     }
 }
 

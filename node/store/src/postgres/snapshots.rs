@@ -4,11 +4,13 @@
 //! is never older than the stored monitor, nor newer than the stored manager.
 
 use std::{
-    sync::mpsc::{self, Sender},
+    collections::VecDeque,
+    sync::mpsc::{self, Receiver, Sender, TryRecvError},
     thread,
+    time::Duration,
 };
 
-use holdfast_model::{Snapshot, to_bigint};
+use holdfast_model::{MonitorKey, Snapshot, to_bigint};
 use holdfast_postgres::{Deadline, Failure, PgConfig, Session, answered};
 use tokio::runtime::Builder;
 use tokio_postgres::Client;
@@ -21,45 +23,72 @@ const REPLACE: &str = "WITH fence AS (SELECT term FROM holdfast.leadership WHERE
         RETURNING m.channel_id)
     DELETE FROM holdfast.monitor_updates WHERE channel_id = (SELECT channel_id FROM replaced) AND update_id <= $5";
 
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// Each attempt can send many megabytes to a server that is in trouble.
+const LONGEST_PAUSE: Duration = Duration::from_secs(600);
+
 pub(super) struct Replacement {
-    snapshot: Snapshot,
-    batch: i64,
-    /// The transaction that wrote the row.
-    version: String,
+    pub snapshot: Snapshot,
+    pub batch: i64,
+    /// The row's [`version`] before the batch after `batch`.
+    pub version: String,
 }
 
 impl Replacement {
-    /// Call it before the batch after `batch`.
-    pub async fn of(client: &Client, batch: i64, snapshot: Snapshot) -> Result<Self, Failure> {
-        let sql = "SELECT xmin::text FROM holdfast.monitors WHERE channel_id = $1";
-        let version = client.query_one(sql, &[&&snapshot.key.0[..]]).await?.try_get(0)?;
-        Ok(Self { snapshot, batch, version })
-    }
-
-    async fn write(self, config: &PgConfig, term: i64) -> Result<(), Failure> {
+    async fn write(&self, config: &PgConfig, term: i64) -> Result<(), Failure> {
         let Self { snapshot: Snapshot { key, update_id, bytes }, batch, version } = self;
-        let update_id = to_bigint("update_id", update_id).map_err(Failure::Wrong)?;
+        let update_id = to_bigint("update_id", *update_id).map_err(Failure::Wrong)?;
         let session = Session::connect(config, purpose::WRITE).await?;
         if prepare_session(&session.client, term).await?.is_ok() {
-            session.client.execute(REPLACE, &[&term, &batch, &&key.0[..], &version, &update_id, &bytes]).await?;
+            session.client.execute(REPLACE, &[&term, batch, &&key.0[..], version, &update_id, bytes]).await?;
         }
         Ok(())
     }
+}
+
+/// The transaction that wrote a monitor's row, if it has one.
+pub(super) async fn version(client: &Client, key: MonitorKey) -> Result<Option<String>, Failure> {
+    let sql = "SELECT xmin::text FROM holdfast.monitors WHERE channel_id = $1";
+    Ok(client.query_opt(sql, &[&&key.0[..]]).await?.map(|row| row.try_get(0)).transpose()?)
 }
 
 /// Starts a thread that writes one snapshot after another. Even copying one would block a shared runtime for too long.
 pub(super) fn writer(config: PgConfig, term: i64) -> Sender<Replacement> {
     let (sender, replacements) = mpsc::channel::<Replacement>();
     thread::spawn(move || {
-        for replacement in replacements {
+        let (mut waiting, mut pause) = (VecDeque::new(), FIRST_PAUSE);
+        while let Some(replacement) = next(&mut waiting, &replacements) {
             // The session and its large buffers end with the runtime.
             let runtime = Builder::new_current_thread().enable_all().build();
             let write = answered(&config, Deadline::BULK, replacement.write(&config, term));
             let runtime = runtime.map_err(|error| Failure::Away(error.to_string()));
-            runtime.and_then(|runtime| runtime.block_on(write)).unwrap_or_else(|error| lost(&error));
+            let written = runtime.and_then(|runtime| runtime.block_on(write));
+            match written {
+                Ok(()) => pause = FIRST_PAUSE,
+                Err(Failure::Away(error)) => {
+                    tracing::warn!(%error, "cannot write a large monitor in full yet, trying again");
+                    waiting.push_back(replacement);
+                    thread::sleep(pause);
+                    pause = LONGEST_PAUSE.min(2 * pause);
+                }
+                Err(error) => lost(&error),
+            }
         }
     });
     sender
+}
+
+/// Keeps only each monitor's newest snapshot. `None` once the store is dropped.
+fn next(waiting: &mut VecDeque<Replacement>, new: &Receiver<Replacement>) -> Option<Replacement> {
+    loop {
+        let newer = match new.try_recv() {
+            Ok(newer) => newer,
+            Err(TryRecvError::Empty) if !waiting.is_empty() => return waiting.pop_front(),
+            Err(_) => new.recv().ok()?,
+        };
+        waiting.retain(|older| older.snapshot.key != newer.snapshot.key);
+        waiting.push_back(newer);
+    }
 }
 
 pub(super) fn lost(error: &Failure) {

@@ -98,6 +98,29 @@ async fn a_snapshot_holds_up_no_batch_and_replaces_nothing_newer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_is_stored_although_its_sessions_end() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let (admin, blocker, key) = (server.admin().await, server.admin().await, MonitorKey([1; 32]));
+    let monitors = vec![MonitorWrite::Full { key, update_id: 0, bytes: vec![b'a'] }];
+    store.commit(&Batch { manager: Some(vec![1]), monitors, ..Batch::default() }).await.unwrap();
+    let end_writers = "SELECT pg_terminate_backend(pid, 20000)
+        FROM holdfast.leader_backend JOIN pg_stat_activity USING (pid) WHERE purpose = 'write'";
+
+    blocker.batch_execute("BEGIN; SELECT FROM holdfast.monitors FOR UPDATE").await.unwrap();
+    admin.batch_execute(end_writers).await.unwrap();
+    // A monitor without a row must not hold up the batches.
+    for key in [key, MonitorKey([2; 32])] {
+        let snapshot = Snapshot { key, update_id: 0, bytes: vec![b's'] };
+        timeout(Duration::from_secs(60), store.compact(snapshot)).await.unwrap();
+    }
+    until(&admin, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted").await;
+    admin.batch_execute(end_writers).await.unwrap();
+    blocker.batch_execute("COMMIT").await.unwrap();
+    until(&admin, "SELECT bytes = 's' FROM holdfast.monitors").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn archiving_a_monitor_deletes_its_updates_and_no_others() {
     let server = Server::quick().await;
     let (_leadership, store) = open(&server.config()).await;
