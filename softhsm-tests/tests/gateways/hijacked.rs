@@ -47,6 +47,8 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
             "submit",
             &v1::SubmitResponse { payment: Some(failed), withdrawal: Some(Default::default()), ..Default::default() },
         )
+        .answers("filter_owned", &v1::FilterOwnedResponse { ids: vec!["ee".repeat(32)] })
+        .answers("bump_transaction", &v1::BumpTransactionResponse::default())
         .answers("quote_fee", &v1::QuoteFeeResponse { fee_rate_sat_per_vb: 1.0, fee_sat: MUCH });
     let asked = liar.asked.clone();
     scene.replicas().iter().try_for_each(|replica| replica.kill())?;
@@ -91,6 +93,19 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
     let everything = json!({ "addr": address, "send_all": true, "sat_per_vbyte": 2 });
     assert_eq!(rest.call("POST /v1/transactions", everything).await?.0, 403);
     assert_eq!(orders(&asked)?, []);
+
+    // One scope's key must not use up the order of another.
+    let route = format!("POST /holdfast/v1/wallet/transactions/{}/bump", "ee".repeat(32));
+    for scope in ["shop", "shop", "mint"] {
+        let rest = Rest::with_role(&gateway, "spend", &["--scope", scope])?;
+        rest.ok(&route, json!({ "fee_rate_sat_per_vb": 5, "idempotency_key": "first" })).await?;
+    }
+    let mut counted = Vec::new();
+    for (_, request) in asked.take_all().into_iter().filter(|(call, _)| *call == "bump_transaction") {
+        let order = v1::BumpTransactionRequest::decode(&request[..])?.order;
+        counted.push(holdfast_proto::orders::identity(&SignedOrder::decode(&order[..])?));
+    }
+    assert!(counted[0] == counted[1] && counted[1] != counted[2]);
     Ok(())
 }
 
