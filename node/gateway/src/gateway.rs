@@ -98,6 +98,7 @@ pub struct Call {
     /// When the gateway took it in, by its own clock and by the leader's.
     pub arrival: (std::time::Instant, v1::Moment),
     pub ticket: Arc<Ticket>,
+    pub is_subscription: bool,
 }
 
 /// Calls a method of the leader, through takeovers.
@@ -166,7 +167,7 @@ impl Call {
     pub async fn unscoped(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
         let (call, name) = (self.clone(), method.to_owned());
         let ask = async move { call.unpaced(&name, request).await };
-        self.gateway.pace.call(&self.token, method, ask.boxed()).await
+        self.gateway.pace.call(&self.token, method, self.is_subscription, ask.boxed()).await
     }
 
     async fn unpaced(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
@@ -191,7 +192,7 @@ impl Call {
     pub async fn info(&self) -> Result<v1::GetInfoResponse, Status> {
         let gateway = self.gateway.clone();
         let ask = async move { gateway.node.info().await.map_err(|failure| failure.status()) };
-        let info = self.gateway.pace.call(&self.token, "GetInfo", ask.boxed()).await?;
+        let info = self.gateway.pace.call(&self.token, "GetInfo", self.is_subscription, ask.boxed()).await?;
         self.gateway.receiving.iter().try_for_each(|receiving| receiving.check(&info))?;
         Ok(info)
     }

@@ -133,7 +133,9 @@ impl Method {
             Patience::Limited
         };
         ticket.await_body();
-        let call = Call { gateway: gateway.clone(), token: Arc::new(token), patience, arrival, ticket };
+        let is_subscription = self.is_subscription();
+        let call =
+            Call { gateway: gateway.clone(), token: Arc::new(token), patience, arrival, ticket, is_subscription };
         Ok(Admitted { method: self, call, open, turn: self.turn().await? })
     }
 

@@ -41,11 +41,13 @@ impl Pace {
         &self,
         token: &Token,
         method: &str,
+        is_subscription: bool,
         call: impl Future<Output = Result<T, Status>> + Send + 'static,
     ) -> Result<T, Status> {
-        // Streams make lookups, and must not end because they have waited for a leader.
-        let (share, patience) =
-            if LOOKUPS.contains(&method) { (&self.lookups, Duration::MAX) } else { (&self.bulk, PATIENCE) };
+        let is_lookup = LOOKUPS.contains(&method);
+        let share = if is_lookup { &self.lookups } else { &self.bulk };
+        // Most of LND's subscriptions cannot be resumed, so one that ended would lose events.
+        let patience = if is_lookup || is_subscription { Duration::MAX } else { PATIENCE };
         let Some(line) = share.of(token).0 else { return call.await };
         let busy = |_| Status::resource_exhausted("read tokens keep the node busy: make fewer calls at a time");
         let turn = timeout(patience, line.turn()).await.map_err(busy)?;
@@ -201,7 +203,7 @@ mod tests {
 
     async fn wait_of(pace: &Pace, token: &Token, method: &str) -> Duration {
         let began = Instant::now();
-        pace.call(token, method, async move { Ok(began.elapsed()) }).await.unwrap()
+        pace.call(token, method, false, async move { Ok(began.elapsed()) }).await.unwrap()
     }
 
     #[tokio::test(start_paused = true)]
@@ -209,7 +211,7 @@ mod tests {
         let (pace, began) = (&Pace::default(), Instant::now());
         let read = |id| async move {
             for _ in 0..10 {
-                pace.call(&reader(id), "ListChannels", work(PIECE)).await.unwrap();
+                pace.call(&reader(id), "ListChannels", false, work(PIECE)).await.unwrap();
                 pace.bulk.of(&reader(id)).run(work(PIECE)).await.unwrap();
                 pace.bulk.of(&reader(id)).apart().pay(PIECE).await;
             }
@@ -222,7 +224,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_reader_that_hangs_up_pays_too() {
         let (pace, token) = (Pace::default(), reader(0));
-        assert!(pace.call(&token, "ListChannels", work(PIECE)).now_or_never().is_none());
+        assert!(pace.call(&token, "ListChannels", false, work(PIECE)).now_or_never().is_none());
         assert!(wait_of(&pace, &reader(1), "ListChannels").await >= PEAK.parts * PIECE - PEAK.saved);
         assert!(timeout(PIECE, pace.bulk.of(&token).run(work(PATIENCE))).await.is_err());
         assert!(wait_of(&pace, &reader(1), "ListChannels").await >= PIECE / 2);
@@ -240,13 +242,27 @@ mod tests {
         assert_eq!(wait_of(&pace, &reader(0), "GetPayment").await, Duration::ZERO);
         assert!(pace.messages.of(&reader(0)).pay(PIECE).now_or_never().is_some());
         assert!(wait_of(&pace, &reader(1), "ListPayments").await <= 21 * PIECE);
-        assert!(pace.call(&reader(0), "ListPayments", work(PIECE)).await.is_err());
+        assert!(pace.call(&reader(0), "ListPayments", false, work(PIECE)).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn other_readers_cannot_end_a_subscription() {
+        let (pace, token) = (Pace::default(), reader(0));
+        for id in 1..20 {
+            let queue = pace.bulk.of(&reader(id));
+            tokio::spawn(async move { queue.pay(LONGEST).await });
+        }
+        sleep(PIECE).await;
+        assert!(pace.call(&token, "ListTransactions", false, work(PIECE)).await.is_err());
+        let began = Instant::now();
+        pace.call(&token, "ListTransactions", true, work(PIECE)).await.unwrap();
+        assert!(began.elapsed() > 2 * PATIENCE);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_call_that_hangs_holds_up_only_its_own_token() {
         let (pace, token) = (Pace::default(), reader(0));
-        assert!(pace.call(&token, "GetPayment", work(PATIENCE)).now_or_never().is_none());
+        assert!(pace.call(&token, "GetPayment", false, work(PATIENCE)).now_or_never().is_none());
         assert!(wait_of(&pace, &reader(1), "GetPayment").await <= 2 * LONGEST);
         assert!(wait_of(&pace, &token, "GetPayment").await > PATIENCE / 2);
     }

@@ -32,7 +32,12 @@ pub async fn one(call: Call, request: lnrpc::ExportChannelBackupRequest) -> Resu
 
 /// Sends the whole backup after each change.
 pub async fn subscribe(call: Call, _: lnrpc::ChannelBackupSubscription, answers: Answers) -> Result<(), Status> {
+    let began = std::time::Instant::now();
     let mut known = export(&call).await?;
+    // It may have changed while the call waited for other readers.
+    if began.elapsed() > POLL {
+        answers.send(&snapshot(&known)).await;
+    }
     loop {
         sleep(5 * POLL).await;
         let now = export(&call).await?;

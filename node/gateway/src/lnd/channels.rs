@@ -213,9 +213,13 @@ pub async fn subscribe(call: Call, _: lnrpc::ChannelEventSubscription, answers: 
     let tell = async |kind: UpdateType, update| {
         answers.send(&lnrpc::ChannelEventUpdate { r#type: kind.into(), channel: Some(update) }).await;
     };
-    let mut known = by_point(&call.channels(false).await?);
-    let mut closing: Vec<_> =
-        call.channels(true).await?.into_iter().filter(is_waiting).map(|it| it.channel_id).collect();
+    // Shared answers do not wait for other readers, so they hide no change.
+    let mut known = by_point(&call.polled_channels().await?);
+    let height = call.polled_info().await?.block_height;
+    let mut closed = call.channels(true).await?;
+    closed
+        .retain(|it| (is_waiting(it) || it.closing_height > Some(height)) && !known.contains_key(&it.funding_outpoint));
+    let mut closing: Vec<_> = closed.into_iter().map(|it| it.channel_id).collect();
     loop {
         sleep(POLL).await;
         let now = by_point(&call.polled_channels().await?);

@@ -210,13 +210,13 @@ pub async fn transactions(
 
 /// Sends a transaction when the wallet first sees it, and when a block has it.
 pub async fn subscribe(call: Call, _: lnrpc::GetTransactionsRequest, answers: Answers) -> Result<(), Status> {
-    let (mut events, mut tip) = (call.gateway.feed.subscribe().await?, call.info().await?);
-    let place = |listed: &v1::Transaction| (listed.txid.clone(), listed.block_hash.clone());
+    let (mut events, mut tip) = (call.gateway.feed.subscribe().await?, call.polled_info().await?);
     let mut from_height = tip.block_height - WATCHED_BLOCKS;
-    let mut told: HashSet<_> = read(&call, from_height).await?.iter().map(place).collect();
+    let mut told = Told::new(&read(&call, from_height).await?, tip.block_height);
     let mut looks = 0;
     loop {
         let news = timeout(POLL, events.next()).await.unwrap_or(Ok(vec![]))?;
+        news.iter().for_each(|entry| told.note(&entry.event));
         let now = call.polled_info().await?;
         let is_of_wallet = |topic| matches!(topic, v1::EventTopic::Onchain | v1::EventTopic::Deposit);
         if now.block_hash != tip.block_hash || news.iter().any(|entry| is_of_wallet(entry.event.topic())) {
@@ -226,14 +226,48 @@ pub async fn subscribe(call: Call, _: lnrpc::GetTransactionsRequest, answers: An
         if looks == 0 {
             continue;
         }
-        (looks, tip) = (looks - 1, v1::GetInfoResponse::clone(&now));
-        let recent = read(&call, from_height).await?;
-        let known = std::mem::replace(&mut told, recent.iter().map(place).collect());
-        for listed in recent.into_iter().rev().filter(|listed| !known.contains(&place(listed))) {
+        (looks, tip) = (looks - 1, now);
+        for listed in told.news(read(&call, from_height).await?) {
             answers.send(&transaction(listed, tip.block_height)).await;
         }
         from_height = from_height.max(tip.block_height - WATCHED_BLOCKS);
     }
+}
+
+/// The transactions that are no news to a subscriber. Its first list waits for other readers, so it can contain news.
+struct Told {
+    /// Each txid with its block hash.
+    places: HashSet<(String, String)>,
+    /// The unconfirmed ones of the first list. Only an event shows that one is news.
+    assumed: HashSet<String>,
+}
+
+impl Told {
+    /// The subscription began at `height`.
+    fn new(first: &[v1::Transaction], height: i32) -> Self {
+        Self {
+            places: first.iter().filter(|it| it.block_height <= Some(height)).map(place).collect(),
+            assumed: first.iter().filter(|it| it.block_height.is_none()).map(|it| it.txid.clone()).collect(),
+        }
+    }
+
+    fn note(&mut self, event: &v1::Event) {
+        if let Some(v1::event::Subject::Transaction(sent)) = &event.subject
+            && let Some(txid) = self.assumed.take(&sent.txid)
+        {
+            self.places.remove(&(txid, String::new()));
+        }
+    }
+
+    /// Oldest first.
+    fn news(&mut self, recent: Vec<v1::Transaction>) -> Vec<v1::Transaction> {
+        let known = std::mem::replace(&mut self.places, recent.iter().map(place).collect());
+        recent.into_iter().rev().filter(|listed| !known.contains(&place(listed))).collect()
+    }
+}
+
+fn place(listed: &v1::Transaction) -> (String, String) {
+    (listed.txid.clone(), listed.block_hash.clone())
 }
 
 async fn read(call: &Call, from_height: i32) -> Result<Vec<v1::Transaction>, Status> {
@@ -288,4 +322,26 @@ fn script_type(script: &Script) -> OutputScriptType {
         (script.is_op_return(), ScriptTypeNulldata),
     ];
     kinds.into_iter().find(|(is_it, _)| *is_it).map_or(ScriptTypeNonStandard, |(_, kind)| kind)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_first_list_hides_no_transaction_from_a_subscriber() {
+        let listed = |(txid, block_height): (&str, Option<i32>)| v1::Transaction {
+            txid: txid.into(),
+            block_height,
+            block_hash: block_height.map(|it| it.to_string()).unwrap_or_default(),
+            ..Default::default()
+        };
+        let all = [("sent", None), ("stuck", None), ("mined", Some(101)), ("old", Some(100))].map(listed);
+        let sent = v1::event::Subject::Transaction(v1::TransactionEvent { txid: "sent".into(), size_bytes: 200 });
+        let (event, mut told) = (v1::Event { subject: Some(sent), ..Default::default() }, Told::new(&all, 100));
+        for expected in [vec!["mined", "sent"], vec![]] {
+            told.note(&event);
+            assert_eq!(told.news(all.to_vec()).into_iter().map(|it| it.txid).collect::<Vec<_>>(), expected);
+        }
+    }
 }

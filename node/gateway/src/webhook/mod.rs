@@ -130,6 +130,7 @@ impl Webhook {
             patience: Patience::Limited,
             arrival: (Instant::now(), v1::Moment::default()),
             ticket: Arc::default(),
+            is_subscription: true,
         };
         loop {
             for entry in call.visible(events.next().await?).await? {
