@@ -98,8 +98,8 @@ fn print(packets: &[Packet], (began, ended): (f64, f64)) {
     for &Packet { at_ms, from, to, bytes } in packets.iter().filter(|it| (began..ended).contains(&it.at_ms)) {
         println!("{:6.1} {:5.1} {from:>8} to {to:<8} {bytes}", at_ms - began, at_ms - since);
         *shares.entry(holder).or_default() += at_ms - since;
-        // The leader's background queries take no time from the program that has the payment.
-        let is_background = [from, to].contains(&"Postgres") && from != holder;
+        // Background calls between our parts take no time from the program that has the payment.
+        let is_background = from != holder && ![from, to].iter().any(|end| ["peer", "client"].contains(end));
         (holder, since) = (if is_background { holder } else { to }, at_ms);
     }
     *shares.entry(holder).or_default() += ended - since;
