@@ -194,9 +194,9 @@ impl Ledger {
     }
 
     /// Nothing in this channel can be claimed any more. Settled outgoing HTLCs stay until the payment has ended in all
-    /// channels.
+    /// channels. One side's settlement is enough: the peer may have spent the money, and a penalty then lacks it.
     pub fn clear(&mut self) {
-        self.htlcs.retain(|htlc| htlc.listed.outgoing && !htlc.is_pending());
+        self.htlcs.retain(|htlc| htlc.listed.outgoing && htlc.is_settled());
         (self.balances, self.book_msat, self.ended) = (Default::default(), 0, true);
         self.balances[0] = Some(0);
         for htlc in &mut self.htlcs {
