@@ -176,14 +176,15 @@ pub fn settle_closed(books: &mut dyn Books, keys_id: &[u8; 32]) {
 fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Vec<[u8; 32]> {
     cost.paid.iter().for_each(|paid| receipts::record(books, &paid.hash, paid.received_msat));
     let mut others = Vec::new();
-    for Paid { hash, msat, charged_msat, came_in_msat, .. } in &cost.paid {
+    for paid @ Paid { hash, msat, charged_msat, came_in_msat, .. } in &cost.paid {
         let lost_msat = msat.saturating_sub(*charged_msat).saturating_sub(bound::ordered_msat(books, hash));
         let lapsed_msat = draw(books, Purpose::lapsed(hash), u64::MAX);
         bound::lose(books, lost_msat.saturating_sub(lapsed_msat));
         draw(books, Purpose::begun(hash), u64::MAX);
-        let back_msat = draw(books, Purpose::payment(hash), *msat).min(*came_in_msat);
+        let used_msat = msat.saturating_add(unheld_cover_msat(books, paid));
+        let back_msat = draw(books, Purpose::payment(hash), used_msat).min(*came_in_msat);
         let back_msat = draw(books, Purpose::rebalance(hash), back_msat);
-        match valid_order(books, &Purpose::payment(hash)).filter(|_| *msat > 0) {
+        match valid_order(books, &Purpose::payment(hash)).filter(|_| used_msat > 0) {
             // Its preimage is known now, so a further order for it could go to anybody.
             Some(order @ Order { kind: Kind::Ordered, .. }) => {
                 books.set_order(Purpose::payment(hash), Some(Order { kind: Kind::Income, ..order }));
@@ -199,6 +200,13 @@ fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Ve
         }
     }
     others
+}
+
+/// The cover of an ordered payment arrives unchecked, as income does. It spares the order only if the bound holds it.
+fn unheld_cover_msat(books: &mut dyn Books, Paid { hash, came_in_msat, received_msat, .. }: &Paid) -> u64 {
+    let msat = noted_msat(books, &Purpose::payment(hash)).min(came_in_msat.saturating_sub(*received_msat));
+    let is_cover = msat > 0 && valid_order(books, &Purpose::income(hash)).is_none();
+    if is_cover && !bound::admit_income(books, hash, msat) { msat } else { 0 }
 }
 
 /// Charges a new channel's push amount to an operator's order. Returns the amount covered.
