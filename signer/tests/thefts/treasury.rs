@@ -110,10 +110,13 @@ fn a_dropped_order_pays_nothing_and_frees_no_daily_total() {
     it.world.restart();
     assert!(it.waiting().is_empty());
     stopped_by("quorum", it.show(&waiting));
-    it.show(&approved).unwrap();
-    it.show(&admitted).unwrap();
+    stopped_by("order", it.show(&approved));
+    stopped_by("order", it.show(&admitted));
     stopped_by(PENDING, it.show(&it.order("gateway", terms::once("e", payout(20_000)))));
     it.withdraw(20_000).unwrap();
+    // Without another order for the address, a replay is accepted and adds nothing.
+    it.show(&approved).unwrap();
+    it.show(&admitted).unwrap();
     stopped_by("onchain-outputs", it.withdraw(1_000));
 }
 
