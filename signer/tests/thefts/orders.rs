@@ -8,13 +8,17 @@ use holdfast_proto::{
     Message,
     error::Error,
     orders,
+    quorum::PENDING,
     signer::v1::{self, approve_request::What, order::What as Ordered},
     tls::Credentials,
 };
+use holdfast_signer::rules::{channel::Bytes, orders::Purpose};
 
 use super::{
+    bound::{BTC, bounded, replica},
     quorum::{Treasury, payout},
     script::{Thief, hash_of, stopped_by},
+    world::PayeesInvoice,
 };
 
 fn with_channel() -> (Thief, usize) {
@@ -144,6 +148,46 @@ fn he_spends_a_payout_and_has_it_repeated_with_another_fee_or_days_later() {
     }
     repeat(&it, "second", 0);
     it.withdraw(5000).unwrap();
+}
+
+/// A copy without an expiry is the same order to the approvers' votes, but looks as if it had no idempotency key.
+#[test]
+fn he_collects_an_approval_with_a_copy_that_hides_its_key() {
+    let mut it = Treasury::new(0);
+    let mut paid_sat = 0;
+    for _ in 0..3 {
+        let order = it.order("alice", terms::once("key", payout(BTC)));
+        stopped_by(PENDING, it.show(&order));
+        it.approve(&["mallory"]);
+        let copy = it.world.signed_bytes(orders::identity(&order));
+        it.show(&copy).or_else(|_| it.show(&order)).unwrap();
+        paid_sat += it.withdraw(BTC).map_or(0, |()| BTC);
+        it.world.move_clock(72);
+    }
+    assert_eq!(paid_sat, BTC);
+}
+
+/// He knows the preimage after the first payment. A write to the same record makes a signer drop expired notes.
+#[test]
+fn he_has_a_signer_forget_a_paid_invoice_that_a_late_one_still_accepts() {
+    const SAT: u64 = BTC / 10;
+    let mut world = bounded();
+    let of = world.channel(10 * BTC, BTC);
+    let bucket = Purpose::drawn(&Bytes(hash_of(1).try_into().unwrap())).bucket();
+    let bucket_of = |secret: &[u8]| Purpose::payment(&Bytes(sha256::Hash::hash(secret).to_byte_array())).bucket();
+    let secret = (0..u64::MAX).map(|salt| salt.to_be_bytes().repeat(8)).find(|secret| bucket_of(secret) == bucket);
+    let probe = v1::ApproveRequest { term: 1, what: secret.map(What::Probe), ..Default::default() };
+    world.order_offer(BTC).unwrap();
+    let mut paid_sat = 0;
+    while world.approve(1, SAT, Some(PayeesInvoice { payment: 1, sat: SAT, has_expired: false })).is_ok() {
+        world.agree(of, |terms| terms.outgoing(1, SAT)).unwrap();
+        world.agree(of, |terms| terms.claimed(1)).unwrap();
+        paid_sat += SAT;
+        world.move_clock(3);
+        world.signer().approve(&replica(), probe.clone()).unwrap();
+        world.move_clock(-3);
+    }
+    assert_eq!(paid_sat, SAT);
 }
 
 #[test]

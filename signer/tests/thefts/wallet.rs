@@ -3,8 +3,14 @@
 use std::time::Duration;
 
 use bitcoin::{
-    Amount, OutPoint, Psbt, ScriptBuf, Transaction, TxIn, TxOut, Txid, WScriptHash, absolute::LockTime,
-    consensus::serialize, hashes::Hash, transaction::Version,
+    Amount, OutPoint, Psbt, ScriptBuf, Transaction, TxIn, TxOut, Txid, WScriptHash, Witness,
+    absolute::LockTime,
+    consensus::{deserialize, serialize},
+    ecdsa,
+    hashes::Hash,
+    secp256k1::{Message, PublicKey},
+    sighash::SighashCache,
+    transaction::Version,
 };
 use holdfast_proto::{
     error::Error,
@@ -13,7 +19,11 @@ use holdfast_proto::{
 };
 use holdfast_signer::rules::orders::Purpose;
 
-use super::script::{Thief, deposit, stopped_by};
+use super::{
+    bound::{BTC, bounded, replica},
+    channel::secp,
+    script::{Thief, deposit, stopped_by},
+};
 
 /// What each coin of the wallet is worth.
 const COIN_SAT: u64 = 1_000_000;
@@ -211,6 +221,36 @@ fn he_has_a_sweep_signed_input_by_input() {
             thief.sweep(&[(1, Some(sat)), (2, Some(sat))], home(2 * sat)).unwrap();
         }
     }
+}
+
+/// A `script_sig` changes the txid, but no signature. Together, the signatures would give 9 BTC to a miner.
+#[test]
+fn he_has_each_input_of_a_sweep_signed_under_another_txid() {
+    let world = bounded();
+    let coin = output(world.keys.destination_script(), BTC);
+    let split = world.signed_spend(&deposit(&world.keys, 1, 10 * BTC + FEE_SAT), vec![coin.clone(); 10]).unwrap();
+    let txid = split.compute_txid();
+    let input = (0..10).map(|vout| TxIn { previous_output: OutPoint::new(txid, vout), ..TxIn::default() }).collect();
+    let burn = Transaction { input, output: vec![coin.clone()], ..split };
+    let sign = |index: usize| -> Result<(), Error> {
+        let mut shown = burn.clone();
+        shown.input[(index + 1) % 10].script_sig = ScriptBuf::from_bytes(vec![0]);
+        let swept = v1::StaticOutput {
+            outpoint: Some(v1::OutPoint { txid: txid.to_byte_array().to_vec(), vout: index as u32 }),
+            output: Some(v1::TxOut { value_sat: BTC, script_pubkey: coin.script_pubkey.to_bytes() }),
+        };
+        let outputs = vec![v1::SpendableOutput { kind: Some(Kind::Static(swept)) }];
+        let request = v1::SignSpendableOutputsRequest { term: 1, outputs, transaction: serialize(&shown) };
+        let signed = world.signer().sign_spendable_outputs(&replica(), request)?;
+        let witness: Witness = deserialize(&signed.witnesses[0]).unwrap();
+        let ecdsa::Signature { signature, sighash_type } = ecdsa::Signature::from_slice(&witness[0]).unwrap();
+        let hash = SighashCache::new(&burn).p2wpkh_signature_hash(index, &coin.script_pubkey, coin.value, sighash_type);
+        let key = PublicKey::from_slice(&witness[1]).unwrap();
+        secp().verify_ecdsa(&Message::from(hash.unwrap()), &signature, &key).unwrap();
+        Ok(())
+    };
+    assert_eq!((0..10).filter(|index| sign(*index).is_ok()).count(), 1);
+    stopped_by("onchain-fee", sign(1));
 }
 
 /// The thief shows an operator a forged refusal. Its id names what the signer knows of the first input.

@@ -123,6 +123,16 @@ impl World {
         orders::sign_terms(&CREDENTIALS.0[1], &self.status().node_id, ahead + Duration::from_secs(3600), terms).unwrap()
     }
 
+    /// Signs any bytes as an order, as a thief with the authority's key can.
+    pub fn signed_bytes(&self, order: Vec<u8>) -> v1::SignedOrder {
+        let pem = std::fs::read_to_string(CREDENTIALS.1.path().join("operator-one.key")).unwrap();
+        let message = [&b"holdfast order v1\0"[..], &order[..]].concat();
+        let signature = rcgen::SigningKey::sign(&rcgen::KeyPair::from_pem(&pem).unwrap(), &message).unwrap();
+        let signed = v1::SignedOrder { order, signature, ..self.signed_terms(v1::Order::default()) };
+        orders::verify(&CREDENTIALS.0[0], &signed).unwrap();
+        signed
+    }
+
     pub fn signed_payment(&self, payment: u8, sat: u64) -> v1::SignedOrder {
         self.signed(Ordered::Payment(v1::Payment { payment_hash: hash_of(payment), amount_msat: sat * 1000 }))
     }
