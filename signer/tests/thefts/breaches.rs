@@ -128,6 +128,23 @@ fn he_claims_or_freezes_a_forward_in_the_revoked_commitment_and_fails_it_back() 
     }
 }
 
+/// Without its script, the HTLC stays frozen for as long as the peer does not move it again.
+#[test]
+fn he_freezes_an_htlc_whose_penalty_was_reorganised_away() {
+    for mut world in forwarding() {
+        world.agree(CHEAT, |terms| terms).unwrap();
+        world.publish(CHEAT, THEIRS, 1).unwrap();
+        world.ignore_alarms(3);
+        world.spend_htlc(CHEAT, &world.unspent_htlcs(CHEAT)[0], Spender::Peer).unwrap();
+        world.punish(CHEAT).unwrap();
+        world.reorganise(2);
+        world.agree(PAYER, |terms| terms.fails(1)).unwrap();
+        world.defend(&Peers { closes: vec![None; 3], claims: Claims::Never }, &mut vec![]);
+        let frozen_sat: u64 = world.unspent_htlcs(CHEAT).iter().map(|htlc| htlc.amount_msat / 1000).sum();
+        assert_eq!((frozen_sat, world.lost_sat()), (0, 0));
+    }
+}
+
 #[test]
 fn he_fails_a_forward_back_whose_penalty_is_all_fee() {
     let mut world = bounded();

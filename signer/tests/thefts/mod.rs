@@ -17,7 +17,7 @@
 //! - [`breaches`]: forwards whose next peer publishes a revoked commitment;
 //! - [`bound`]: what the signers could not get back alone; [`cover`]: HTLCs that the bound has not counted;
 //! - [`room`]: honest work near the bound; [`waits`]: when a channel waits all the same;
-//! - [`uncounted`]: losses of other days, and fractions of a satoshi;
+//! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far.
 
@@ -49,6 +49,7 @@ mod uncounted;
 mod upgrade;
 mod waits;
 mod wallet;
+mod watchtower;
 mod world;
 
 use crate::guard::shared;

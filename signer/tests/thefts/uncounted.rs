@@ -3,7 +3,7 @@
 use holdfast_proto::{error::Error, signer::v1};
 
 use super::{
-    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, unfunded, watch},
+    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, unfunded, used_sat, watch},
     channel::{Terms, nth},
     script::{IN, PROBE, stopped_by},
     world::{Claims, OURS, Peers, THEIRS, World},
@@ -52,6 +52,7 @@ fn he_spends_the_cost_of_a_close_again_at_a_signer_whose_clock_is_late() {
     let closed = world.open(false, false, SAT, 0);
     let [second, third] = [SAT; 2].map(|sat| unfunded(&mut world, sat));
     world.publish(closed, THEIRS, 0).unwrap();
+    world.wait(5);
     stopped_by("loss-bound", sign_funding(&world, second));
     world.move_clock(24);
     world.wait(1);
@@ -59,6 +60,23 @@ fn he_spends_the_cost_of_a_close_again_at_a_signer_whose_clock_is_late() {
     sign_funding(&world, second).unwrap();
     world.move_clock(2);
     stopped_by("loss-bound", sign_funding(&world, third));
+}
+
+/// The peer could then publish the new commitment, which pays our balance to miners.
+#[test]
+fn he_raises_the_fee_of_a_channel_whose_close_is_then_reorganised_away() {
+    for hours in [0, 24] {
+        let mut world = bounded();
+        set_bound(&mut world, 1_000_000);
+        let of = world.open(true, true, BTC, 0);
+        world.publish(of, THEIRS, 0).unwrap();
+        world.move_clock(hours);
+        world.order_payment(1, 50_000).unwrap();
+        let signed = world.commit(of, THEIRS, often(50, |terms| terms.outgoing(1, 1_000).feerate(250_000)));
+        world.reorganise(1);
+        assert!(used_sat(&world) <= 1_000_000, "{}sat are at risk", used_sat(&world));
+        stopped_by("loss-bound", signed);
+    }
 }
 
 /// Without a reserve, nobody could defend these forwards.

@@ -52,6 +52,9 @@ thread_local! {
     };
 }
 
+/// What the replica does in each round of the watchtower, between its plan and its signatures.
+type Replica<'a> = Option<&'a dyn Fn(&mut World)>;
+
 struct Defence<'a> {
     world: &'a mut World,
     peers: &'a Peers,
@@ -63,6 +66,11 @@ struct Defence<'a> {
 impl World {
     /// Adds the transactions of the defence to `history`.
     pub fn defend(&mut self, peers: &Peers, history: &mut Vec<String>) {
+        self.defend_against(peers, None, history);
+    }
+
+    /// The same with a replica that is still at work.
+    pub fn defend_against(&mut self, peers: &Peers, replica: Replica<'_>, history: &mut Vec<String>) {
         let script_pubkey = self.keys.reserve().script().to_owned();
         let coins = RESERVE.map(|sat| TxOut { value: Amount::from_sat(sat), script_pubkey: script_pubkey.clone() });
         let coin = self.real_coins.first().copied().unwrap_or(OutPoint { vout: 0, ..OutPoint::null() });
@@ -77,9 +85,10 @@ impl World {
         let mut defence = Defence { world: self, peers, history, node: &node, client };
         // Long enough to lose an incoming HTLC, or a penalty.
         let has_breach = |world: &World| (0..world.channels.len()).any(|of| world.breach(of).is_some());
-        defence.run(Scope::Deadlines, |world| last + if has_breach(world) { u32::from(DELAY) + 10 } else { 60 });
+        defence
+            .run(Scope::Deadlines, replica, |world| last + if has_breach(world) { u32::from(DELAY) + 10 } else { 60 });
         let first_block = defence.world.is_upgraded.then_some(HEIGHT);
-        defence.run(Scope::Everything { first_block }, |_| 0);
+        defence.run(Scope::Everything { first_block }, None, |_| 0);
         for (of, open) in self.channels.iter().enumerate() {
             let revoked = |(side, number, _): &(_, usize, u32)| *side == OURS && *number < open.revoked[OURS as usize];
             assert_eq!(self.closed(of).filter(revoked), None, "P6: channel {of}");
@@ -152,17 +161,29 @@ impl<'a> Defence<'a> {
     }
 
     /// Runs rounds and mines blocks, at least until the height `until`. A rescue ends when it has no task left.
-    fn run(&mut self, scope: Scope, until: impl Fn(&World) -> u32) {
+    fn run(&mut self, scope: Scope, replica: Replica<'_>, until: impl Fn(&World) -> u32) {
         let mut chain = Chain::default();
         chain.reserve.add(reserve::search(&self.client, self.world.keys.reserve().descriptor()).unwrap(), START);
         for _ in 0..MOST_ROUNDS {
             self.world.take_matured(&mut self.node());
-            let (height, rescue) = (self.world.height(), self.world.signer().rescue(&self.client, scope));
-            let outlook = rescue.look(&mut chain, FEERATE).unwrap();
-            let done = rescue.carry_out(&outlook, FEERATE, |task, outcome| {
-                self.history.push(format!("{height}, {scope:?}: {}sat ({task}): {outcome}", task.amount.to_sat()));
-            });
-            done.unwrap();
+            let height = self.world.height();
+            let mut round = || {
+                let outlook = self.world.signer().rescue(&self.client, scope).look(&mut chain, FEERATE).unwrap();
+                if let Some(replica) = replica {
+                    replica(self.world);
+                }
+                let rescue = self.world.signer().rescue(&self.client, scope);
+                let done = rescue.carry_out(&outlook, FEERATE, |task, outcome| {
+                    self.history.push(format!("{height}, {scope:?}: {}sat ({task}): {outcome}", task.amount.to_sat()));
+                });
+                done.unwrap();
+                outlook
+            };
+            // The real one has a round each minute.
+            if replica.is_some() {
+                round();
+            }
+            let outlook = round();
             if !self.mine() {
                 let tasks = outlook.tasks.iter().map(|task| task.from.saturating_sub(1));
                 let last_task = tasks.clone().max().filter(|_| scope != Scope::Deadlines);
