@@ -6,6 +6,7 @@
 mod replica;
 
 use std::{
+    alloc::System,
     fmt,
     fs::File,
     io::Write,
@@ -33,7 +34,6 @@ use holdfast_proto::{
     tls::{Credentials, TlsError},
 };
 use holdfast_store::{leader::StandError, postgres::StoreError};
-use mimalloc::MiMalloc;
 use tokio::{net::TcpListener, runtime, sync::watch, task::JoinSet, time};
 use tracing::{info, warn};
 use zeroizing_alloc::ZeroAlloc;
@@ -42,7 +42,7 @@ use crate::replica::{HandedOver, Replica, ReplicaError};
 
 /// Overwrites all freed memory, because the secrets that LDK gets from the signer pass through libraries that do not.
 #[global_allocator]
-static ALLOCATOR: ZeroAlloc<MiMalloc> = ZeroAlloc(MiMalloc);
+static ALLOCATOR: ZeroAlloc<System> = ZeroAlloc(System);
 
 #[derive(Parser)]
 #[command(name = "holdfast-node", version, about = "Runs one replica of a Holdfast node: leads or stands by")]

@@ -32,20 +32,20 @@ mod token;
 mod webhook;
 
 use std::{
+    alloc::System,
     io::{self, Write},
     process::ExitCode,
 };
 
 use clap::{CommandFactory, Parser, Subcommand};
 use holdfast_ops::{exit::Exit, manual::ManualCommand};
-use mimalloc::MiMalloc;
 use zeroizing_alloc::ZeroAlloc;
 
 use crate::commands::Failure;
 
 /// Overwrites all freed memory, because tokens and preimages pass through libraries that do not.
 #[global_allocator]
-static ALLOCATOR: ZeroAlloc<MiMalloc> = ZeroAlloc(MiMalloc);
+static ALLOCATOR: ZeroAlloc<System> = ZeroAlloc(System);
 
 #[derive(Parser)]
 #[command(name = "holdfast-gateway", version, about = "Serves LND's API and Holdfast's own over REST and gRPC")]

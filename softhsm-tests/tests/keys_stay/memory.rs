@@ -205,7 +205,6 @@ fn is_in(hay: &[Region], needle: &Needle) -> bool {
 
 /// All readable memory of a process.
 fn memory(pid: u32) -> Vec<Region> {
-    const PAGE: usize = 4096;
     let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).expect("a running process");
     let memory =
         File::open(format!("/proc/{pid}/mem")).unwrap_or_else(|error| panic!("the memory of process {pid}: {error}"));
@@ -225,10 +224,6 @@ fn memory(pid: u32) -> Vec<Region> {
             let mut bytes = vec![0; usize::try_from(range.end - range.start).unwrap()];
             // The region may be gone since it was listed.
             if memory.read_exact_at(&mut bytes, range.start).is_ok() {
-                // The allocator reserves a gigabyte. One empty page stays, because a key can end in zeros.
-                let used = bytes.chunks(PAGE).rposition(|page| page != [0; PAGE]).unwrap_or(0);
-                bytes.truncate((used + 2) * PAGE);
-                bytes.shrink_to_fit();
                 let flags = line.strip_prefix("VmFlags:").unwrap().trim().to_owned();
                 regions.push(Region { flags, bytes });
             }
