@@ -40,7 +40,8 @@ async fn of_a_lone_payment() -> Result<()> {
     let (stage, gateway) = light::start().await?;
     let (ours, peer) = (Rest::with_role(&gateway, "spend", &[])?, light::rest(&*stage.peer)?);
     light::fill(&stage, &ours).await?;
-    pay(&ours, &peer, AMOUNT_MSAT).await?;
+    // The payer has the preimage a round trip before the money is ours to spend.
+    stage.until("a first payment", async || pay(&ours, &peer, AMOUNT_MSAT).await, |_| true).await?;
     for (direction, from, to, subscribes) in [
         ("Received", &peer, &ours, false),
         ("Sent", &ours, &peer, false),
