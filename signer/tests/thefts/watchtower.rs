@@ -1,12 +1,14 @@
 //! The thief acts while the signers defend a channel alone.
 
-use bitcoin::{OutPoint, Sequence, TxIn, TxOut, Witness};
+use bitcoin::{Amount, OutPoint, ScriptBuf, Sequence, TxIn, TxOut, Witness};
 use lightning::ln::chan_utils::get_keyed_anchor_redeemscript;
 
 use super::{
-    bound::{BTC, bounded},
+    bound::{BOUND, BTC, bounded},
     chain::spend,
-    world::{Claims, OURS, Peers, THEIRS, World},
+    script::{IN, OUT},
+    wallet::stranger,
+    world::{Claims, Live, OURS, Peers, THEIRS, World},
 };
 
 /// The signer never signs a revoked commitment, so the channel would stay open until the cover has expired.
@@ -43,4 +45,100 @@ fn he_hides_our_balance_behind_a_coin_that_is_not_worth_a_sweep() {
     world.mine(vec![decoy]);
     world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
     assert_eq!(world.lost_sat(), 0);
+}
+
+/// The child would confirm the peer's commitment in the next block. He pays nothing if the watchtower replaces both.
+#[test]
+fn he_baits_the_watchtower_into_outbidding_a_huge_fee() {
+    let (mut world, payer) = with_paid_forward();
+    let coin = send(&mut world, stranger(1), &[BTC * 2 / 5]);
+    let closing = world.publishable(payer, THEIRS, 1).unwrap();
+    let script = get_keyed_anchor_redeemscript(&world.channels[payer].channel.theirs.holder_pubkeys.funding_pubkey);
+    let (vout, _) = (0..).zip(&closing.output).find(|(_, of)| of.script_pubkey == script.to_p2wsh()).unwrap();
+    let mut child = spend(input(OutPoint::new(closing.compute_txid(), vout)), vec![]);
+    child.input.push(input(coin));
+    let mut live = watched(world);
+    live.wait_until(IN - 30);
+    live.broadcast(closing);
+    live.broadcast(child);
+    assert_cover_is_claimed(live);
+}
+
+/// The watchtower must split its only real coin, or it makes one claim in each block.
+#[test]
+fn he_starves_the_watchtower_with_dust_in_its_reserve() {
+    let (mut world, _) = with_paid_forward();
+    add_decoys(&mut world);
+    let reserve = world.keys.reserve().script().to_owned();
+    send(&mut world, reserve, &[1000; 70]);
+    assert_cover_is_claimed(watched(world));
+}
+
+/// They are cheap to replace, but bring no coin of the reserve for that.
+#[test]
+fn he_starves_the_watchtower_with_claims_that_pay_too_little() {
+    let (mut world, payer) = with_paid_forward();
+    let decoys = add_decoys(&mut world);
+    let mut live = watched(world);
+    for height in [OUT - 14, OUT - 7, OUT] {
+        live.wait_until(height);
+        for claim in decoys.iter().flat_map(|of| live.world.signed_claims(*of, |_| false)) {
+            live.broadcast(claim.unwrap());
+        }
+    }
+    live.broadcast(live.world.publishable(payer, THEIRS, 1).unwrap());
+    assert_cover_is_claimed(live);
+}
+
+/// The reserve has one coin. Returns the channel with the forward's cover.
+fn with_paid_forward() -> (World, usize) {
+    let mut world = bounded();
+    let reserve = world.keys.reserve().script().to_owned();
+    send(&mut world, reserve, &[BTC]);
+    let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
+    world.agree(payer, |terms| terms.incoming(1, BTC)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, BTC)).unwrap();
+    world.agree(payee, |terms| terms.claimed(1)).unwrap();
+    (world, payer)
+}
+
+/// Closed channels with small forwards. Their timeouts are urgent, and each needs a transaction of its own.
+fn add_decoys(world: &mut World) -> [usize; 3] {
+    let (payer, payees) = (world.channel(0, BTC), [(); 3].map(|()| world.channel(BTC, 0)));
+    world.agree(payer, |terms| terms.incoming(2, 66 * 50_000)).unwrap();
+    for of in payees {
+        world.agree(of, |terms| (0..22).fold(terms, |terms, i| terms.outgoing(2, 50_000).until(OUT - i))).unwrap();
+    }
+    for of in payees {
+        world.publish(of, OURS, 1).unwrap();
+    }
+    payees
+}
+
+/// Confirms coins from outside, and returns the first.
+fn send(world: &mut World, to: ScriptBuf, sats: &[u64]) -> OutPoint {
+    let coins = sats.iter().map(|sat| TxOut { value: Amount::from_sat(*sat), script_pubkey: to.clone() });
+    let sent = spend(input(OutPoint { vout: world.height(), ..OutPoint::null() }), coins.collect());
+    let first = OutPoint::new(sent.compute_txid(), 0);
+    world.mine(vec![sent]);
+    first
+}
+
+fn input(previous_output: OutPoint) -> TxIn {
+    TxIn { previous_output, ..TxIn::default() }
+}
+
+fn watched(world: World) -> Live {
+    let mut live = Live::new(world);
+    live.claims = Claims::Never;
+    live.set_market(20);
+    live
+}
+
+fn assert_cover_is_claimed(mut live: Live) {
+    live.wait_until(IN);
+    let mut inputs = live.world.mined.iter().flat_map(|(_, of)| &of.input);
+    let is_claimed = inputs.any(|input| input.witness.iter().any(|element| element == [1_u8; 32]));
+    assert!(is_claimed, "the cover has expired: {:?}", live.log.last());
+    assert!(live.reserve_sat() + BOUND > BTC, "the reserve has {}sat left", live.reserve_sat());
 }

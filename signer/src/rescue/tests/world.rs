@@ -268,7 +268,10 @@ impl World {
                 let entry = self.unconfirmed(txid(&parameters[0])).ok_or("Transaction not in mempool")?;
                 let [own, ancestors, descendants] =
                     [vec![entry], self.ancestors(entry), self.descendants(entry)].map(|package| self.paid(&package));
+                let outputs = (0..entry.output.len() as u32).map(|vout| OutPoint::new(entry.compute_txid(), vout));
+                let children = distinct(outputs.filter_map(|output| self.spending(output)));
                 json!({
+                    "spentby": children.iter().map(|child| child.compute_txid().to_string()).collect::<Vec<_>>(),
                     "vsize": own.1,
                     "ancestorsize": ancestors.1,
                     "fees": { "modified": btc(own.0), "ancestor": btc(ancestors.0), "descendant": btc(descendants.0) },

@@ -128,6 +128,23 @@ impl Live {
         self.mine_block(transactions);
     }
 
+    /// Puts a transaction into the mempool unchecked, unless another one there spends the same output.
+    pub fn broadcast(&self, transaction: Transaction) {
+        let mut node = self.node();
+        if !node.mempool.iter().flat_map(inputs).any(|spent| inputs(&transaction).any(|coin| coin == spent)) {
+            node.mempool.push(transaction);
+        }
+    }
+
+    pub fn reserve_sat(&self) -> u64 {
+        let (node, script) = (self.node(), self.world.keys.reserve().script());
+        node.coins
+            .values()
+            .filter(|(coin, _)| *coin.script_pubkey == *script)
+            .map(|(coin, _)| coin.value.to_sat())
+            .sum()
+    }
+
     /// Returns whether the block has any transactions.
     fn mine_block(&mut self, mut first: Vec<Transaction>) -> bool {
         if mem::take(&mut self.is_forked) {
