@@ -25,6 +25,8 @@ pub const PEERS: [&str; 8] = ["alice", "bob", "carol", "dave", "erin", "frank", 
 /// The `ldk-node` that is measured. Unlike the peers, it writes to a disk.
 const ORDINARY: &str = "ordinary";
 const CAPACITY_SAT: u64 = 16_000_000;
+/// The channels are opened without orders, so their capacity counts.
+const BOUND_SAT: u64 = 1_000_000_000;
 /// Above the dust limit.
 pub const AMOUNT_MSAT: u64 = 600_000;
 /// Longer than Eclair's lease.
@@ -50,7 +52,7 @@ struct Cluster {
 
 pub async fn start(round_trip: Duration, peers: usize) -> Result<Scene> {
     let all = [&PEERS[..peers], &[ORDINARY]].concat();
-    let builder = Deployment::builder().bounded().replicas(2).counterparties(&all).in_memory(&PEERS);
+    let builder = Deployment::builder().bounded_by(BOUND_SAT).replicas(2).counterparties(&all).in_memory(&PEERS);
     let scene = Scene::start(if round_trip.is_zero() { builder } else { builder.distance(round_trip) }).await?;
     scene.fund_all(PEERS.len() + 1, Amount::from_sat(2 * CAPACITY_SAT)).await?;
     Ok(scene)
