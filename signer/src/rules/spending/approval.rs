@@ -41,6 +41,10 @@ pub fn verify(
     if order.node_id != node_id {
         return Rule::Order.refuse(format!("it is for node {}", hex::encode(&order.node_id)));
     }
+    // It could take the approval of a waiting order with its idempotency key, and would count as having no key.
+    if order.expires == 0 {
+        return Rule::Order.refuse("it has no expiry: sign a new one");
+    }
     Ok((by, order))
 }
 
@@ -265,7 +269,8 @@ impl OfferInvoice {
         draw(books, Purpose::fee_limit(&self.offer), msat.saturating_sub(own_msat));
         add(books, Purpose::payment(hash), msat, order.until_ms);
         attribute(books, Purpose::payment(hash), ANY_OPERATOR, msat);
-        note(books, Purpose::drawn(hash), drawn_msat.saturating_add(msat), valid_ms);
+        // A signer whose clock is late accepts the invoice for up to a day longer.
+        note(books, Purpose::drawn(hash), drawn_msat.saturating_add(msat), valid_ms + DAY_MS);
         Ok(msat)
     }
 }

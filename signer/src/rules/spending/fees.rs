@@ -1,7 +1,7 @@
 //! `onchain-fee`: limits each day's transaction fees. Without that, a thief could move the coins from one address of
 //! ours to the next until nothing is left, or split them until none is worth spending.
 
-use bitcoin::{Amount, OutPoint, Transaction};
+use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction};
 
 use super::{
     books::Books,
@@ -116,7 +116,10 @@ pub fn remember_refused(books: &mut dyn Books, limits: &RulesConfig, claim: &Tra
 
 /// Returns the value of the transaction's inputs as declared across all requests, in millisatoshi.
 fn remember_values(books: &mut dyn Books, transaction: &Transaction, values: &[(OutPoint, Amount)]) -> u64 {
-    let txid = transaction.compute_txid();
+    // No signature commits to a `script_sig`, so requests that differ only in those sign the same transaction.
+    let mut signed = transaction.clone();
+    signed.input.iter_mut().for_each(|input| input.script_sig = ScriptBuf::new());
+    let txid = signed.compute_txid();
     for (coin, value) in values {
         note(books, Purpose::swept(coin, &txid), msat(*value), SWEPT_MS);
     }
