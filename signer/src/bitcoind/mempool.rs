@@ -21,7 +21,7 @@ pub enum Sent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rival {
     pub txid: Txid,
-    /// What a miner gets for it and its ancestors.
+    /// What a miner gets for it and its ancestors, or for the best descendant that brings it along.
     pub feerate: FeeRate,
     /// Of itself and its descendants. A replacement must pay more.
     pub fees: Amount,
@@ -29,6 +29,7 @@ pub struct Rival {
 
 /// Turns off `maxfeerate`. A small child that pays for a large commitment exceeds its default in a fee spike.
 const ANY_RATE: u8 = 0;
+const ENTRY: &str = "getmempoolentry";
 
 impl Bitcoind {
     /// The fee rate for confirmation within about an hour; `None` if bitcoind has no estimate.
@@ -62,18 +63,38 @@ impl Bitcoind {
 
     /// Like [`Self::spenders`], with what they pay.
     pub fn rivals(&self, outpoints: &[OutPoint]) -> Result<HashMap<OutPoint, Rival>, Error> {
-        const METHOD: &str = "getmempoolentry";
         let spenders = self.spenders(outpoints)?;
         let txids: BTreeSet<Txid> = spenders.values().copied().collect();
-        let entries = self.ask_each(METHOD, txids.iter().map(|txid| json!([txid.to_string()])))?;
+        let entries = self.ask_each(ENTRY, txids.iter().map(|txid| json!([txid.to_string()])))?;
         let mut rivals = HashMap::new();
         for (txid, entry) in txids.into_iter().zip(entries) {
             // It may have left the mempool meanwhile.
-            if let Ok(entry) = entry {
-                rivals.insert(txid, rival(txid, &entry).ok_or_else(|| self.unexpected(METHOD))?);
+            if let Ok(entry) = entry
+                && let Some(rival) = self.with_descendants(txid, entry)?
+            {
+                rivals.insert(txid, rival);
             }
         }
         Ok(spenders.into_iter().filter_map(|(outpoint, txid)| Some((outpoint, *rivals.get(&txid)?))).collect())
+    }
+
+    /// A rival confirms if a descendant pays for it, and outbidding that fee would only burn money. Returns `None` if a
+    /// descendant has left the mempool, because the fees are outdated then.
+    fn with_descendants(&self, txid: Txid, entry: Value) -> Result<Option<Rival>, Error> {
+        let parse = |entry: &Value| rival(txid, entry).ok_or_else(|| self.unexpected(ENTRY));
+        let mut best = parse(&entry)?;
+        let (mut parents, mut seen) = (vec![entry], BTreeSet::new());
+        while !parents.is_empty() {
+            let children = parents.iter().filter_map(|parent| parent["spentby"].as_array()).flatten();
+            let new = children.filter(|child| seen.insert(child.to_string())).map(|child| json!([child]));
+            let entries: Result<Vec<_>, _> = self.ask_each(ENTRY, new)?.into_iter().collect();
+            let Ok(entries) = entries else { return Ok(None) };
+            for entry in &entries {
+                best.feerate = best.feerate.max(parse(entry)?.feerate);
+            }
+            parents = entries;
+        }
+        Ok(Some(best))
     }
 
     pub fn send(&self, transaction: &Transaction) -> Result<Sent, Error> {

@@ -18,6 +18,7 @@ use holdfast_proto::error::Error;
 use super::{
     Rescue, Scope,
     bid::{Bid, fee},
+    outlook::{COIN, HTLC},
     wallet_address,
 };
 use crate::{
@@ -161,8 +162,13 @@ impl<'a> Purse<'a> {
 
         // Each part should pay for a transaction like this one, and for one claim after it.
         let part = (due(&transaction) * 2).max(LEAST_CHANGE * 10);
-        let is_left =
-            |coin: &&Coin| coin.spender.is_none() && coins.iter().all(|taken| taken.outpoint != coin.outpoint);
+        // Anybody can send us coins that are too small to pay for a claim.
+        let least = fee(bid.estimate, HTLC + COIN) + LEAST_CHANGE;
+        let is_left = |coin: &&Coin| {
+            coin.spender.is_none()
+                && coin.output.value >= least
+                && coins.iter().all(|taken| taken.outpoint != coin.outpoint)
+        };
         let lacking = self.waiting.saturating_sub(self.coins.iter().filter(is_left).count());
         let affordable = (total.to_sat() / part.to_sat()).saturating_sub(1) as usize;
         let parts = (lacking + 1).min(affordable).clamp(1, MOST_CHANGE_OUTPUTS);
@@ -172,6 +178,11 @@ impl<'a> Purse<'a> {
         transaction.output[first_change..].iter_mut().for_each(|output| output.value = each);
         let (fee, weight) = (total - each * parts as u64 + parent.fee, transaction.weight() + parent.weight);
         Some(Funded { transaction, fee, weight, spent, coins })
+    }
+
+    /// Whether the transaction to replace spends one of these coins. One of a peer or a replica does not.
+    pub fn pays_for_rival(&self, bid: &Bid) -> bool {
+        bid.rival.is_some_and(|rival| self.coins.iter().any(|coin| coin.spender == Some(rival.txid)))
     }
 
     /// The best coin first: those of the transaction to replace, then free ones, then those that we may win from a

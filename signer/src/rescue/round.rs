@@ -106,8 +106,9 @@ impl Rescue<'_> {
         failure: &mut Option<Error>,
         report: &mut impl FnMut(&Task, &Outcome),
     ) -> Result<(), Error> {
+        let lacks_coin: Vec<_> = jobs.iter().map(|job| !publisher.purse.pays_for_rival(&job.bid)).collect();
         for (done, Job { tasks, kind, bid }) in jobs.iter().enumerate() {
-            publisher.purse.waiting = jobs[done + 1..].iter().filter(|job| job.bid.rival.is_none()).count();
+            publisher.purse.waiting = lacks_coin[done + 1..].iter().filter(|lacks| **lacks).count();
             let outcome = match kind {
                 Kind::Close(channel, newest) => publisher.close(channel, newest, bid),
                 Kind::SecondLevel(channel, claims) => publisher.second_level(channel, claims, bid),

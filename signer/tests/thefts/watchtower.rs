@@ -86,7 +86,8 @@ fn he_starves_the_watchtower_with_claims_that_pay_too_little() {
             live.broadcast(claim.unwrap());
         }
     }
-    live.broadcast(live.world.publishable(payer, THEIRS, 1).unwrap());
+    live.mine(vec![live.world.publishable(payer, OURS, 1).unwrap()]);
+    live.broadcast(live.world.signed_claims(payer, |_| true).remove(0).unwrap());
     assert_cover_is_claimed(live);
 }
 
