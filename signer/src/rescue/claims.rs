@@ -304,7 +304,10 @@ impl Search<'_> {
         let kind = &channel.parameters.channel_type_features;
         let payment = channel.parameters.holder_pubkeys.payment_point;
         let script_pubkey = get_countersigner_payment_script(kind, &payment);
-        let is_ours = |(_, (output, _)): &(&OutPoint, &(TxOut, u32))| output.script_pubkey == script_pubkey;
+        // Anybody can pay this script from another output of the commitment.
+        let is_ours = |(of, (output, _)): &(&OutPoint, &(TxOut, u32))| {
+            of.txid == self.txid && output.script_pubkey == script_pubkey
+        };
         let Some((outpoint, (output, _))) = self.unspent.iter().find(is_ours) else { return };
         let Ok(index) = u16::try_from(outpoint.vout) else { return };
         let key = Key::Balance(SpendableOutput::StaticPayment {

@@ -54,10 +54,12 @@ impl Publisher<'_> {
             return Err(Error::Internal(format!("commitment {number} is not recorded")));
         };
         let step = Some(Step::SignHolder { funding, number, content: recorded.content });
-        self.permit(
-            newest.unsigned(),
-            &[Request { channel, call: "sign-holder-commitment", number: Some(number), step }],
-        )?;
+        let request = Request { channel, call: "sign-holder-commitment", number: Some(number), step };
+        let permitted = self.permit(newest.unsigned(), &[request]);
+        if matches!(permitted, Err(Error::Refused { .. })) {
+            self.stop_revocations(channel)?;
+        }
+        permitted?;
         let ours = channel.keys.sign_holder_commitment(&channel.parameters, &newest.commitment)?;
         let commitment = channel.publishable(newest, ours);
         let Some(anchor) = channel.anchor(newest).filter(|_| channel.needs_child(newest, bid)) else {
@@ -84,6 +86,21 @@ impl Publisher<'_> {
             self.purse.spend(&child);
         }
         Ok(outcome(&commitment, sent))
+    }
+
+    /// A replica could revoke or replace the planned commitment in every round. So one decision finds the newest one and
+    /// marks it as signed. It may cost more than the plan has allowed for, so only the next round publishes it.
+    fn stop_revocations(&self, channel: &Channel) -> Result<(), Error> {
+        self.rescue.guard.decide(|draft| {
+            let (state, funding) = (draft.channel(&channel.id), channel.funding.outpoint);
+            let newest = state.funding(funding).and_then(|of| of.holder.last_key_value());
+            let Some((&number, commitment)) = newest else { return Ok(()) };
+            let step = Step::SignHolder { funding, number, content: commitment.content };
+            if let Verdict::Next(next) = decide(self.rescue.rules, state, &step)? {
+                draft.set_channel(channel.id, *next);
+            }
+            Ok(())
+        })
     }
 
     /// A transaction that spends our anchor, so that coins pay for the commitment. Returns `None` if there are none.
