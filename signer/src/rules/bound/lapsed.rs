@@ -68,7 +68,7 @@ fn claims_msat(books: &dyn Books, part: &Part) -> u64 {
 fn brought_msat(books: &dyn Books, ChannelState { sightings, ledger, .. }: &ChannelState, hash: &Digest) -> u64 {
     let tip = books.chain().height;
     let is_final = sightings.spent.is_some_and(|(height, _)| height + FINAL <= tip + 1);
-    let awaits_penalty = is_final && !ledger.has_ended() && sightings.unpunished().is_some();
+    let awaits_penalty = is_final && !ledger.has_ended() && !sightings.outputs.is_empty();
     ledger.cover_msat(hash, if awaits_penalty { tip.saturating_sub(COUNTED_BLOCKS) } else { tip })
 }
 

@@ -163,7 +163,12 @@ impl<'a> View<'a> {
         risk.closed_on = has_ended.then_some(risk.closed_on.unwrap_or(today));
         // A force-close counts for as long as it can bring in a payment, whose receipt needs that.
         let may_arrive = |htlc: &Listed| !htlc.outgoing && htlc.expiry.saturating_add(FINAL) >= books.chain().height;
-        if channel.sightings.on_chain.is_some() && channel.ledger.htlcs().any(|(htlc, _)| may_arrive(htlc)) {
+        // Until the close is final, a reorganisation can replace it with a commitment that we have signed since.
+        let is_shallow = channel.sightings.spent.is_some_and(|(height, _)| height + FINAL > books.chain().height + 1);
+        let may_reopen = is_shallow && risk.close_sat > 0;
+        if may_reopen
+            || channel.sightings.on_chain.is_some() && channel.ledger.htlcs().any(|(htlc, _)| may_arrive(htlc))
+        {
             risk.closed_on = risk.closed_on.map(|day| day.max(today));
         }
         let close_sat = || worst_close_sat(bound, channel, &flight);
@@ -173,7 +178,9 @@ impl<'a> View<'a> {
             None if risk.is_funded || flight.claims_sat > 0 || has_settled_cover() => close_sat(),
             None => 0,
             // An incoming HTLC can still become the cover of a forward.
-            Some(day) if flight.cover_sat > 0 => close_sat().max(if day < today { 0 } else { risk.close_sat }),
+            Some(day) if may_reopen || flight.cover_sat > 0 => {
+                close_sat().max(if day < today { 0 } else { risk.close_sat })
+            }
             Some(day) if day < today => 0,
             // It has closed before its funding was deep enough to count, and has brought in a payment all the same.
             Some(_) if risk.close_sat == 0 && (has_income() || has_settled_cover()) => close_sat(),

@@ -131,10 +131,11 @@ impl Progress<'_> {
         }
         sightings.timeouts.clear();
         let on_chain = sightings.on_chain;
+        let has_ended = |output: &Output| output.fate.ended().is_some_and(|height| is_deep(height, FINAL, tip));
         match on_chain {
             Some(commitment) => ledger.keep_only(commitment),
-            // A close leaves nothing pending, and after a breach everything is ours.
-            None if sightings.unpunished().is_none() && !ledger.may_forward(tip) => ledger.clear(),
+            // A close leaves nothing pending, and after a breach everything is ours once the penalties are final.
+            None if sightings.outputs.iter().all(has_ended) && !ledger.may_forward(tip) => ledger.clear(),
             // After a loss of records, an unknown commitment need not be a revoked one.
             None if *lost => {}
             None => ledger.forfeit_outgoing(),
@@ -142,7 +143,7 @@ impl Progress<'_> {
         sightings.outputs.retain(|output| {
             let is_cover =
                 matches!(output.fate, Fate::Trimmed(_)) && output.htlc.is_some_and(|htlc| htlc.may_be_forwarded(tip));
-            let is_final = !is_cover && output.fate.ended().is_some_and(|height| is_deep(height, FINAL, tip));
+            let is_final = !is_cover && has_ended(output);
             if let (true, Some(htlc), Some(commitment)) = (is_final, output.htlc, on_chain) {
                 let is_claimed = match output.fate {
                     Fate::Ours(_) => !htlc.outgoing,

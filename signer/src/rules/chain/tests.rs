@@ -388,6 +388,9 @@ fn a_close_ends_everything_and_an_old_state_raises_an_alarm() {
         assert_eq!(world.channel.sightings.unpunished(), closed);
         world.mine(&[transaction(spend(&closing, 2), &[1])]);
         assert_eq!(world.channel.sightings.unpunished(), None);
+        world.wait(4);
+        assert_eq!(world.payments().is_empty(), !is_old_state, "the penalty is not final yet");
+        world.wait(1);
         assert!(world.payments().is_empty());
     }
 }
