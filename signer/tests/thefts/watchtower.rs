@@ -1,13 +1,12 @@
 //! The thief acts while the signers defend a channel alone.
 
 use bitcoin::{Amount, OutPoint, ScriptBuf, Sequence, TxIn, TxOut, Witness};
-use lightning::ln::chan_utils::get_keyed_anchor_redeemscript;
+use lightning::ln::chan_utils::{build_keyed_anchor_input_witness, get_keyed_anchor_redeemscript};
 
 use super::{
     bound::{BOUND, BTC, bounded},
     chain::spend,
     script::{IN, OUT},
-    wallet::stranger,
     world::{Claims, Live, OURS, Peers, THEIRS, World},
 };
 
@@ -51,12 +50,17 @@ fn he_hides_our_balance_behind_a_coin_that_is_not_worth_a_sweep() {
 #[test]
 fn he_baits_the_watchtower_into_outbidding_a_huge_fee() {
     let (mut world, payer) = with_paid_forward();
-    let coin = send(&mut world, stranger(1), &[BTC * 2 / 5]);
+    let op_true = ScriptBuf::from_bytes(vec![0x51]);
+    let coin = send(&mut world, op_true.to_p2wsh(), &[BTC * 2 / 5]);
     let closing = world.publishable(payer, THEIRS, 1).unwrap();
-    let script = get_keyed_anchor_redeemscript(&world.channels[payer].channel.theirs.holder_pubkeys.funding_pubkey);
+    let channel = &world.channels[payer].channel;
+    let key = &channel.theirs.holder_pubkeys.funding_pubkey;
+    let script = get_keyed_anchor_redeemscript(key);
     let (vout, _) = (0..).zip(&closing.output).find(|(_, of)| of.script_pubkey == script.to_p2wsh()).unwrap();
     let mut child = spend(input(OutPoint::new(closing.compute_txid(), vout)), vec![]);
-    child.input.push(input(coin));
+    child.input.push(TxIn { witness: Witness::from_slice(&[op_true.into_bytes()]), ..input(coin) });
+    let signature = channel.peer.sign_anchor(&channel.theirs, &child, 0).unwrap();
+    child.input[0].witness = build_keyed_anchor_input_witness(key, &signature);
     let mut live = watched(world);
     live.wait_until(IN - 30);
     live.broadcast(closing);
