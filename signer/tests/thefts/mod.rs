@@ -7,7 +7,7 @@
 //! - [`drains`]: taking little, and often; [`signers`]: asking two signers at once;
 //! - [`orders`]: misusing operators' orders; [`wallet`]: paying from the wallet;
 //! - [`passes`]: using an operator's pass for more than the request that was refused;
-//! - [`receipts`]: having a payment confirmed that is not ours;
+//! - [`receipts`]: having a payment confirmed that is not ours; [`disguises`]: one signature with two meanings;
 //! - [`forwards`]: sending an honest node what the signer would refuse, to stop its channels.
 //!
 //! Thefts of several steps run in a [`world`]: the signer in this process, a chain, and a judge who counts our coins.
@@ -30,6 +30,7 @@ mod channel;
 mod closes;
 mod cold;
 mod cover;
+mod disguises;
 mod drains;
 mod exceptions;
 mod forwards;
