@@ -253,6 +253,27 @@ fn he_has_each_input_of_a_sweep_signed_under_another_txid() {
     stopped_by("onchain-fee", sign(1));
 }
 
+/// The first signature is valid for as long as its coin has not moved.
+#[test]
+fn he_has_the_inputs_of_a_sweep_signed_years_apart() {
+    let mut world = bounded();
+    let coin = output(world.keys.destination_script(), BTC);
+    let burn = sweep_of(&[(1, None), (2, None)], coin.clone());
+    let request = |index: usize| {
+        let OutPoint { txid, vout } = burn.input[index].previous_output;
+        let swept = v1::StaticOutput {
+            outpoint: Some(v1::OutPoint { txid: txid.to_byte_array().to_vec(), vout }),
+            output: Some(v1::TxOut { value_sat: BTC, script_pubkey: coin.script_pubkey.to_bytes() }),
+        };
+        let outputs = vec![v1::SpendableOutput { kind: Some(Kind::Static(swept)) }];
+        v1::SignSpendableOutputsRequest { term: 1, outputs, transaction: serialize(&burn) }
+    };
+    world.signer().sign_spendable_outputs(&replica(), request(0)).unwrap();
+    world.move_clock(20 * 365 * 24);
+    world.restart();
+    stopped_by("onchain-fee", world.signer().sign_spendable_outputs(&replica(), request(1)).map(drop));
+}
+
 /// The thief shows an operator a forged refusal. Its id names what the signer knows of the first input.
 #[test]
 fn he_has_a_small_pass_erase_the_value_of_an_input() {

@@ -76,7 +76,8 @@ pub fn noted_msat(books: &dyn Books, purpose: &Purpose) -> u64 {
 
 /// Raises the amount of an order or a note to `msat`, and keeps it for at least `for_ms`.
 pub fn note(books: &mut dyn Books, purpose: Purpose, msat: u64, for_ms: u64) {
-    let until_ms = valid_order(books, &purpose).map_or(0, |known| known.until_ms).max(books.now_ms() + for_ms);
+    let known_ms = valid_order(books, &purpose).map_or(0, |known| known.until_ms);
+    let until_ms = known_ms.max(books.now_ms().saturating_add(for_ms));
     let left_msat = noted_msat(books, &purpose).max(msat);
     books.set_order(purpose, Some(Order { left_msat, until_ms, kind: Kind::Ordered }));
 }

@@ -14,9 +14,6 @@ use crate::rules::{
     wallet::{Fee, Urgency, cost_of_spending},
 };
 
-/// How long the signer remembers the declared input values of a sweep or a claim.
-const SWEPT_MS: u64 = 365 * 24 * 3600 * 1000;
-
 /// Enough for what a peer usually adds to our first offer for a cooperative close.
 const LEAST_ROOM_MSAT: u64 = 5_000_000;
 
@@ -120,8 +117,10 @@ fn remember_values(books: &mut dyn Books, transaction: &Transaction, values: &[(
     let mut signed = transaction.clone();
     signed.input.iter_mut().for_each(|input| input.script_sig = ScriptBuf::new());
     let txid = signed.compute_txid();
+    // Signatures never expire, so their values must not either. A lone input has no other to be combined with.
+    let for_ms = if transaction.input.len() > 1 { u64::MAX } else { REPLACEABLE_MS };
     for (coin, value) in values {
-        note(books, Purpose::swept(coin, &txid), msat(*value), SWEPT_MS);
+        note(books, Purpose::swept(coin, &txid), msat(*value), for_ms);
     }
     let inputs = transaction.input.iter().map(|input| Purpose::swept(&input.previous_output, &txid));
     inputs.map(|swept| noted_msat(books, &swept)).fold(0, u64::saturating_add)
