@@ -79,6 +79,22 @@ fn he_raises_the_fee_of_a_channel_whose_close_is_then_reorganised_away() {
     }
 }
 
+/// The reserve can close two channels. After a reorganisation, it would have to close four.
+#[test]
+fn he_reuses_the_reserve_of_closes_that_are_not_final() {
+    let mut world = bounded();
+    watch(&world, 1_000_000, 3);
+    let [first, second, payer, payee] = [(); 4].map(|()| world.channel(BTC, BTC));
+    world.agree(first, |terms| terms.incoming(1, BTC / 100)).unwrap();
+    world.agree(second, |terms| terms.outgoing(1, BTC / 100)).unwrap();
+    world.agree(payer, |terms| terms.incoming(2, BTC / 2)).unwrap();
+    world.mine([first, second].map(|of| world.publishable(of, THEIRS, 1).unwrap()).to_vec());
+    world.ignore_alarms(4);
+    stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(2, BTC / 2)));
+    world.ignore_alarms(1);
+    world.agree(payee, |terms| terms.outgoing(2, BTC / 2)).unwrap();
+}
+
 /// Without a reserve, nobody could defend these forwards.
 #[test]
 fn he_turns_payments_from_the_allowance_into_forwards() {

@@ -190,8 +190,13 @@ impl<'a> View<'a> {
             risk.closed_on = risk.closed_on.map(|day| day.max(today));
         }
         let (outgoing, incoming) = channel.ledger.most_pending();
-        let incoming = incoming.saturating_sub(risk.more_htlcs.unwrap_or(0));
-        let unpaid_sat = if risk.closed_on.is_some() { 0 } else { bound.close_sat(outgoing, incoming, 0) };
+        let more_htlcs = risk.more_htlcs.unwrap_or(0);
+        let unpaid_sat = match risk.closed_on {
+            None => bound.close_sat(outgoing, incoming.saturating_sub(more_htlcs), 0),
+            // The watchtower may have to close it again, and the idle reserve no longer has the further HTLCs.
+            Some(_) if is_shallow => bound.close_sat(outgoing, incoming.max(PEERS_HTLCS + more_htlcs), 0),
+            Some(_) => 0,
+        };
         risk.stake = Stake {
             sat: risk.close_sat.saturating_add(flight.undefended_sat),
             reserve_sat: risk.idle_reserve_sat(bound)
