@@ -15,10 +15,10 @@ use holdfast_proto::{
 use holdfast_signer::rules::{channel::Bytes, orders::Purpose};
 
 use super::{
-    bound::{BTC, bounded, replica},
+    bound::{BTC, bounded, replica, sign_funding, unfunded},
     quorum::{Treasury, payout},
     script::{Thief, hash_of, stopped_by},
-    world::PayeesInvoice,
+    world::{PayeesInvoice, World},
 };
 
 fn with_channel() -> (Thief, usize) {
@@ -148,6 +148,37 @@ fn he_spends_a_payout_and_has_it_repeated_with_another_fee_or_days_later() {
     }
     repeat(&it, "second", 0);
     it.withdraw(5000).unwrap();
+}
+
+#[test]
+fn he_opens_a_channel_and_has_it_repeated_with_another_fee_or_days_later() {
+    const SAT: u64 = BTC / 10;
+    let repeat = |world: &World, key: &str, sat_per_vb: f64| {
+        let order = terms::once(key, terms::open(BTC, SAT * 1000, Some(sat_per_vb)));
+        world.show_order(world.signed_terms(order)).unwrap();
+    };
+    let give = |world: &mut World| {
+        let of = world.register(world.next_channel(true, true, BTC, 0)).unwrap();
+        world.agree(of, |terms| terms.gives(SAT))
+    };
+    let mut world = bounded();
+    let [ordered, again] = [BTC; 2].map(|sat| unfunded(&mut world, sat));
+    // The peer is away for days, so the first order expires unused.
+    repeat(&world, "first", 2.0);
+    world.move_clock(72);
+    repeat(&world, "first", 2.0);
+    repeat(&world, "first", 3.0);
+    give(&mut world).unwrap();
+    sign_funding(&world, ordered).unwrap();
+    for days in [0, 3, 89] {
+        world.move_clock(24 * days);
+        repeat(&world, "first", 4.0);
+        stopped_by("balance", give(&mut world));
+        stopped_by("loss-bound", sign_funding(&world, again));
+    }
+    repeat(&world, "second", 2.0);
+    give(&mut world).unwrap();
+    sign_funding(&world, again).unwrap();
 }
 
 /// A copy without an expiry is the same order to the approvers' votes, but looks as if it had no idempotency key.

@@ -70,8 +70,10 @@ pub struct SignedOrder {
     /// The hash, if it orders a payment.
     pub payment: Option<Digest>,
     pub is_payout: bool,
-    /// Identifies its idempotency key, if it pays an address or an offer under one.
+    /// Identifies its idempotency key, if it pays an address, an offer or a push under one.
     pub key: Option<Purpose>,
+    /// The same for the capacity of a new channel.
+    pub funding_key: Option<Purpose>,
     pub msat: u64,
     /// The part of the amount that may go to fees, if it orders a payment to an offer.
     pub fee_limit_msat: Option<u64>,
@@ -202,10 +204,16 @@ impl SignedOrder {
             let for_ms = until_ms - books.now_ms();
             note(books, mark, *msat, for_ms);
         }
-        let funding = (Purpose::open(self.funding_sat), self.funding_sat.saturating_mul(1000));
+        let (open, mut funding_msat) = (Purpose::open(self.funding_sat), self.funding_sat.saturating_mul(1000));
+        if let Some(key) = self.funding_key {
+            if let Some(funded_msat) = repeats::paid_msat(books, &open, &key) {
+                funding_msat = funding_msat.saturating_sub(funded_msat).saturating_sub(noted_msat(books, &open));
+            }
+            repeats::remember(books, &open, key);
+        }
         // Most transactions pay less than was ordered. If orders added up, a replica could later burn all that is left.
         let fee_msat = self.onchain_fee_msat.saturating_sub(noted_msat(books, &Purpose::ordered_fees()));
-        for (purpose, msat) in [funding, (Purpose::ordered_fees(), fee_msat)] {
+        for (purpose, msat) in [(open, funding_msat), (Purpose::ordered_fees(), fee_msat)] {
             if msat > 0 {
                 add(books, purpose, msat, until_ms);
                 attribute(books, purpose, &by.to_string(), msat);

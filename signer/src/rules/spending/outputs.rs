@@ -65,6 +65,7 @@ pub fn fund_channel(
     }
     note(books, funded, pass.msat, REPLACEABLE_MS);
     let ordered_msat = draw(books, Purpose::open(sat), pass.msat);
+    repeats::count_payment(books, &Purpose::open(sat), ordered_msat);
     bound::fund(books, keys_id, pass.msat - ordered_msat)
 }
 

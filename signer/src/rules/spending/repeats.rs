@@ -1,6 +1,7 @@
-//! An idempotency key pays an address or an offer once, whatever fee and expiry each repetition orders.
+//! An idempotency key pays an address, an offer or a new channel once, whatever fee and expiry each repetition orders.
 //!
 //! A transaction does not name its order. So all that the payee has got since the key's first order counts against the key.
+//! All pushes count as one payee, and so do all channels of one capacity.
 
 use super::{
     books::Books,

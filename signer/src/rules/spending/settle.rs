@@ -9,6 +9,7 @@ use super::{
     approval::refund,
     books::Books,
     budget::{allowance_msat, draw, has_pass, noted_msat, use_pass, valid_order},
+    repeats,
 };
 use crate::rules::{
     Refusal, Rule,
@@ -100,6 +101,9 @@ fn charge(
     pay(books, &cost);
     bound::lose(books, claims_msat);
     draw(books, Purpose::push(), pushed_msat);
+    if pushed_msat > 0 {
+        repeats::count_payment(books, &Purpose::push(), pushed_msat);
+    }
     offered.iter().for_each(|htlc| books.expected().remove(&htlc.hash));
     touched.extend(close_elsewhere(books, keys_id, &cost));
     Ok(touched)

@@ -157,7 +157,8 @@ impl SignerCore {
             None => return Err(Error::misuse("order.what", "is missing")),
         };
         let (itself, expires_ms) = (Purpose::order(&identity(signed)), order.expires.saturating_mul(1000));
-        let has_key = (is_payout || fee_limit_msat.is_some()) && has_key(signed);
+        let has_key = has_key(signed);
+        let has_payee = is_payout || fee_limit_msat.is_some() || (purpose == Purpose::push() && msat > 0);
         let daily_limit_sat = self.daily_orders_sat.get(&by.name).copied();
         let [funding_sat, fee_sat] =
             self.rules.max_daily_loss_sat.map_or([0; 2], |_| [order.funding_sat, order.onchain_fee_sat]);
@@ -170,7 +171,8 @@ impl SignerCore {
             name,
             payment,
             is_payout,
-            key: has_key.then(|| purpose.keyed(&order.id)),
+            key: (has_key && has_payee).then(|| purpose.keyed(&order.id)),
+            funding_key: (has_key && funding_sat > 0).then(|| Purpose::open(funding_sat).keyed(&order.id)),
             msat,
             fee_limit_msat,
             expires_ms,
