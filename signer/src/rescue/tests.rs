@@ -424,6 +424,16 @@ impl Scene {
         txid
     }
 
+    /// Puts a transaction into the mempool that spends the outputs with these values.
+    fn pin(&self, closing: Txid, taken: &[u64], fee: u64, padding: usize) {
+        let mut pin = spend(OutPoint::null(), Witness::new(), ScriptBuf::new());
+        let input = |sat: &u64| TxIn { previous_output: self.output(closing, *sat), ..TxIn::default() };
+        pin.input = taken.iter().map(input).collect();
+        pin.output[0].value = Amount::from_sat(taken.iter().sum::<u64>() - fee);
+        pin.output[0].script_pubkey = ScriptBuf::from_bytes(vec![0; padding]);
+        self.world().mempool.push(pin);
+    }
+
     /// One round of the command, and a block.
     fn round(&self, chain: &mut Chain) -> Outlook {
         let outlook = self.rescue().look(chain, FEERATE).unwrap();

@@ -272,6 +272,8 @@ fn he_has_the_inputs_of_a_sweep_signed_years_apart() {
     world.move_clock(20 * 365 * 24);
     world.restart();
     stopped_by("onchain-fee", world.signer().sign_spendable_outputs(&replica(), request(1)).map(drop));
+    world.accept_loss();
+    stopped_by("onchain-fee", world.signer().sign_spendable_outputs(&replica(), request(1)).map(drop));
 }
 
 /// The thief shows an operator a forged refusal. Its id names what the signer knows of the first input.

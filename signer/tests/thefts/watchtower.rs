@@ -68,6 +68,30 @@ fn he_baits_the_watchtower_into_outbidding_a_huge_fee() {
     assert_cover_is_claimed(live);
 }
 
+/// Miners ignore his huge transaction. Outbidding it counts as a loss, and without room it waits for the last blocks.
+#[test]
+fn he_has_the_watchtower_outbid_a_pin_beside_the_bound() {
+    for (fee_sat, has_room) in [(1_000_000, true), (BOUND, false)] {
+        let (mut world, payer) = with_paid_forward();
+        let closing = world.publishable(payer, THEIRS, 1).unwrap();
+        let (vout, _) = (0..).zip(&closing.output).find(|(_, of)| of.value.to_sat() == BTC).unwrap();
+        let htlc = OutPoint::new(closing.compute_txid(), vout);
+        world.mine(vec![closing]);
+        world.ignore_alarms(IN - 9 - world.height());
+        let script_pubkey = ScriptBuf::from_bytes(vec![0; fee_sat as usize / 80]);
+        let mut live = watched(world);
+        live.set_market(100);
+        live.broadcast(spend(input(htlc), vec![TxOut { value: Amount::from_sat(BTC - fee_sat), script_pubkey }]));
+        let is_counted = |live: &Live| live.world.status().loss.unwrap().lost_today_sat > fee_sat - 20_000;
+        live.wait_until(IN - 7);
+        assert_eq!(is_counted(&live), has_room, "{:?}", live.log);
+        assert_eq!(live.log.iter().any(|line| line.contains("): published")), has_room, "{:?}", live.log);
+        live.wait_until(IN - 4);
+        assert!(is_counted(&live), "{:?}", live.log);
+        assert_cover_is_claimed(live);
+    }
+}
+
 /// The watchtower must split its only real coin, or it makes one claim in each block.
 #[test]
 fn he_starves_the_watchtower_with_dust_in_its_reserve() {

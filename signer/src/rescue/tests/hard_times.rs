@@ -71,12 +71,7 @@ fn a_huge_penalty_at_a_low_rate_pins_nothing() {
     for (taken, fee) in [(&[300_000][..], 70_000), (&[300_000, 20_000, 30_000, 40_000], 310_000)] {
         let scene = Scene::new(true);
         let closing = scene.peer_publishes(NUMBER - 1);
-        let mut pin = spend(OutPoint::null(), Witness::new(), ScriptBuf::new());
-        let input = |sat: &u64| TxIn { previous_output: scene.output(closing, *sat), ..TxIn::default() };
-        pin.input = taken.iter().map(input).collect();
-        pin.output[0].value = Amount::from_sat(taken.iter().sum::<u64>() - fee);
-        pin.output[0].script_pubkey = ScriptBuf::from_bytes(vec![0; 60_000]);
-        scene.world().mempool.push(pin);
+        scene.pin(closing, taken, fee, 60_000);
         scene.world().going_rate = 10;
         let mut chain = Chain::default();
         let said: Vec<_> = (1..DELAYS[0]).map(|_| scene.attempt(&mut chain, 10)).collect();

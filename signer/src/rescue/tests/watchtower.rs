@@ -31,6 +31,15 @@ impl Scene {
         }
     }
 
+    /// A round whose transactions confirm only after this one of a peer.
+    fn race(&self, chain: &mut Chain, first: Transaction) {
+        let feerate = FeeRate::from_sat_per_vb_u32(10);
+        let outlook = self.rescue().look(chain, feerate).unwrap();
+        self.rescue().carry_out(&outlook, feerate, |task, done| println!("{task}: {done}")).unwrap();
+        self.world().mine(vec![first]);
+        self.world().mine_mempool();
+    }
+
     fn closing(&self) -> Txid {
         self.world().spender(&self.funding())
     }
@@ -201,6 +210,50 @@ fn ten_channels_are_defended_in_a_spike_with_one_coin() {
     for scene in &scenes {
         assert!(scene.is_closed() && !scene.left(scene.closing()).contains(&600_000), "{said:#?}");
     }
+}
+
+/// The peer takes one expired HTLC in each block, which voids any transaction that shares it or waits for its change.
+#[test]
+fn a_peer_that_takes_one_htlc_in_each_block_delays_no_other_claim() {
+    let mut node = Node::with_watchtower();
+    Rc::get_mut(&mut node).unwrap().rules.onchain_max_fee_rate_sat_per_vb = 100;
+    let decoys = (0..8).map(|i| payment(false, 20_000 + i, hash_of(PREIMAGE), START));
+    let payments = decoys.chain([payment(false, 400_000, hash_of(PREIMAGE), START + 10)]);
+    let (scene, mut chain) = (Scene::of(&node, 5, true, payments.collect()), node.restart());
+    scene.attempt(&mut chain, 10);
+    let closing = scene.closing();
+    for sat in [20_007, 20_006] {
+        scene.race(&mut chain, spend(scene.output(closing, sat), Witness::new(), ScriptBuf::new()));
+    }
+    assert_eq!(scene.left(closing), [330, scene.balance_sat(), 300_000]);
+}
+
+/// The peers win the race for the most urgent close, and two more urgent ones follow in each block.
+#[test]
+fn peers_that_close_one_channel_in_each_block_delay_no_other_close() {
+    let mut node = Node::with_watchtower();
+    Rc::get_mut(&mut node).unwrap().rules.onchain_max_fee_rate_sat_per_vb = 100;
+    node.world().least_rate = 5;
+    let open =
+        |number, expiry| Scene::of(&node, number, true, vec![payment(false, 600_000, hash_of(PREIMAGE), expiry)]);
+    let (scene, mut chain) = (open(5, START + 31), node.restart());
+    for number in [10, 20] {
+        let decoys = [open(number, START + 29), open(number + 1, START + 30)];
+        scene.race(&mut chain, spend(decoys[0].funding(), Witness::new(), ScriptBuf::new()));
+    }
+    assert!(scene.is_closed());
+}
+
+/// A cheap transaction that spends all outputs must not make the watchtower join their penalties.
+#[test]
+fn a_peer_that_moves_one_revoked_htlc_delays_no_other_penalty() {
+    let node = Node::with_watchtower();
+    let scene = Scene::of(&node, 5, true, usual_payments());
+    let closing = scene.peer_publishes(NUMBER - 1);
+    node.world().wait(5);
+    scene.pin(closing, &[300_000, 20_000, 30_000, 40_000], 1_000, 600);
+    scene.race(&mut node.restart(), spend(scene.output(closing, 20_000), Witness::new(), ScriptBuf::new()));
+    assert_eq!(scene.left(closing), [330, 330, 70_000, 538_000]);
 }
 
 /// Each has its own bitcoind and estimate, and they see each other's transactions in the mempool.
