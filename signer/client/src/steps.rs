@@ -23,6 +23,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     slice,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    time::Instant,
 };
 
 use bitcoin::Txid;
@@ -95,6 +96,8 @@ struct State {
     unsigned: BTreeMap<OutPoint, (Txid, Details)>,
     /// For each commitment of ours that LDK is validating right now.
     outcomes: BTreeMap<ChannelId, v1::Outcomes>,
+    /// The incoming payments that the signer advises against, each with the time of that answer.
+    declined: BTreeMap<Vec<u8>, Instant>,
 }
 
 /// What LDK does not tell its signer about a commitment.
@@ -442,7 +445,9 @@ impl Turn<'_> {
         if expected == 0 && request.forwards.is_empty() {
             return Ok(v1::AdvanceResponse::default());
         }
+        let asked = Instant::now();
         let mut response = signer.advance(v1::AdvanceRequest { term: self.steps.session.term, steps, ..request })?;
+        self.steps.note_declined(&response.declined_payments, asked);
         if response.answers.len() != expected {
             return Err(Error::Internal(format!("{} answers to {expected} steps", response.answers.len())));
         }

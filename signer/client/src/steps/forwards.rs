@@ -1,6 +1,6 @@
 //! Asks the signer about HTLCs before they are forwarded. A refusal afterwards would hold the outgoing channel.
 
-use std::{ops::RangeInclusive, sync::PoisonError};
+use std::{ops::RangeInclusive, sync::PoisonError, time::Instant};
 
 use holdfast_proto::{lightning::outpoint_to_wire, signer::v1};
 use lightning::{chain::transaction::OutPoint, types::payment::PaymentHash};
@@ -44,6 +44,18 @@ impl Steps {
             forward.onward = onward.iter().map(outpoint_to_wire).collect();
         }
         forwards.chunks(STEPS).flat_map(|some| self.check_some(some)).collect()
+    }
+
+    /// Whether to fail a payment to us, because its claim would take room in the bound that outgoing HTLCs rely on.
+    pub fn is_declined(&self, hash: &PaymentHash) -> bool {
+        self.lock().declined.contains_key(&hash.0[..])
+    }
+
+    pub(super) fn note_declined(&self, hashes: &[Vec<u8>], asked: Instant) {
+        let (mut state, now) = (self.lock(), Instant::now());
+        // An answer that has arrived in the meantime may be the newer one.
+        state.declined.retain(|_, answered| *answered > asked);
+        state.declined.extend(hashes.iter().map(|hash| (hash.clone(), now)));
     }
 
     fn check_some(&self, forwards: &[v1::Forward]) -> Vec<Cover> {

@@ -328,12 +328,11 @@ pub(super) fn breach_sat(channel: &ChannelState, risk: &Risk, cover_sat: u64) ->
     owned_sat.min(channel.ledger.most_msat() / 1000).saturating_sub(risk.penalty_sat.unwrap_or(u64::MAX))
 }
 
-/// How much the stake grows if we claim all incoming HTLCs. The node does that without asking.
-pub(super) fn unclaimed(books: &dyn Books) -> Stake {
-    let channels = books.busy_channels().into_iter().map(|keys_id| books.channel(&keys_id));
+/// The channels whose stake grows if we claim their incoming HTLCs, and by how many satoshi.
+pub(super) fn unclaimed(books: &dyn Books) -> impl Iterator<Item = (&ChannelState, u64)> {
+    let channels = books.busy_channels().into_iter().map(move |keys_id| books.channel(&keys_id));
     let more_sat = |of: &ChannelState| breach_sat(of, &of.risk, u64::MAX).saturating_sub(of.risk.close_sat);
-    let sat = channels.filter(|of| of.risk.closed_on.is_none()).map(more_sat).fold(0, u64::saturating_add);
-    Stake { sat, ..Stake::default() }
+    channels.filter(|of| of.risk.closed_on.is_none()).map(move |of| (of, more_sat(of))).filter(|(_, sat)| *sat > 0)
 }
 
 /// One block proves little: it may be forged, or replaced.

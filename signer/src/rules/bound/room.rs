@@ -36,6 +36,8 @@ pub struct Expected {
     forwards: BTreeMap<Digest, Vec<Stake>>,
     /// The sum over both.
     stake: Stake,
+    /// What the incoming payments added to the stake when they last had room. The node may have claimed those.
+    accepted_sat: u64,
     swept_ms: u64,
 }
 
@@ -57,9 +59,11 @@ impl Expected {
     fn check(&mut self, books: &dyn Books, more: Stake, percent: u64) -> Result<(), Refusal> {
         let counted = match books.bound() {
             None => View::of(books).total(may_pay_too_little),
-            // Only for forwards, or peers could block our payments with HTLCs that cost them nothing.
-            Some(_) if percent == FORWARDS_PERCENT => books.stake() + unclaimed(books),
-            Some(_) => books.stake(),
+            Some(_) => {
+                // Declined HTLCs cost their peers nothing, and must not block our payments.
+                let most_sat = if percent == FORWARDS_PERCENT { u64::MAX } else { self.accepted_sat };
+                books.stake() + Stake { sat: unclaimed_sat(books).min(most_sat), ..Stake::default() }
+            }
         };
         let check = |expected: Stake| {
             let all = counted + expected + more;
@@ -91,6 +95,22 @@ impl Expected {
 pub(super) fn for_channels(bound_sat: u64, used_sat: u64, channel_sat: u64) -> u64 {
     let left_sat = (bound_sat / 100 * CHANNELS_PERCENT).saturating_sub(used_sat);
     left_sat.min(channel_sat.max(bound_sat / 100 * UNCONFIRMED_PERCENT))
+}
+
+/// The incoming payments that the node should fail. A penalty could lack their money, so claiming them raises the stake,
+/// and that must stop where forwards do.
+pub fn declined_payments(books: &dyn Books) -> Vec<Digest> {
+    let (sat, mut expected) = (books.bound().map_or(0, |_| unclaimed_sat(books)), books.expected());
+    if sat == 0 || expected.check(books, Stake::default(), FORWARDS_PERCENT).is_ok() {
+        expected.accepted_sat = sat;
+        return vec![];
+    }
+    let htlcs = unclaimed(books).flat_map(|(of, _)| of.ledger.htlcs());
+    htlcs.filter(|(htlc, _)| !htlc.outgoing).map(|(htlc, _)| htlc.hash).collect()
+}
+
+fn unclaimed_sat(books: &dyn Books) -> u64 {
+    unclaimed(books).map(|(_, sat)| sat).fold(0, u64::saturating_add)
 }
 
 /// Makes room for the HTLCs of a payment of ours.

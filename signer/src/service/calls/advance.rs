@@ -10,7 +10,7 @@ use holdfast_proto::{
 
 use crate::{
     guard::{Draft, Entry, Subject},
-    rules::{Rule, channel::Bytes, ledger::Listed, spending::forward::Forward},
+    rules::{Rule, bound::room, channel::Bytes, ledger::Listed, spending::forward::Forward},
     service::{
         channels::recorded_outpoint,
         method::Method,
@@ -32,13 +32,13 @@ impl<'a> Call<'a> {
             return Err(Error::misuse("forwards", format!("are more than {MAX_STEPS}")));
         }
         let forwards = request.forwards.iter().map(forward).collect::<Result<Vec<_>, _>>()?;
-        let obstacles = Rc::new(RefCell::new(Vec::new()));
+        let advice = Rc::new(RefCell::new(v1::AdvanceResponse::default()));
         let steps: Rc<Vec<_>> = Rc::new(request.steps.into_iter().map(|step| self.part(step)).collect());
         // The verdict of each step, in its latest run.
         let verdicts = Rc::new(RefCell::new(Vec::new()));
         let (signer, caller, more_to_come) = (self.signer, self.caller, request.more_to_come);
         let decide = {
-            let (steps, verdicts, obstacles) = (Rc::clone(&steps), Rc::clone(&verdicts), Rc::clone(&obstacles));
+            let (steps, verdicts, advice) = (Rc::clone(&steps), Rc::clone(&verdicts), Rc::clone(&advice));
             move |draft: &mut Draft<'_>| {
                 let mut refused = BTreeMap::new();
                 let verdict = |part: &Part<'a>| {
@@ -54,7 +54,9 @@ impl<'a> Call<'a> {
                 *verdicts.borrow_mut() = steps.iter().map(verdict).collect::<Vec<Result<(), Error>>>();
                 // These are not refusals: strangers can cause them, and must not reach the journal or the alerts.
                 let obstacle = |forward: &Forward| forward.check(draft).err().map(|why| why.to_string());
-                *obstacles.borrow_mut() = forwards.iter().map(obstacle).map(Option::unwrap_or_default).collect();
+                let mut advice = advice.borrow_mut();
+                advice.obstacles = forwards.iter().map(obstacle).map(Option::unwrap_or_default).collect();
+                advice.declined_payments = room::declined_payments(draft).iter().map(|hash| hash.0.to_vec()).collect();
                 Ok(())
             }
         };
@@ -79,7 +81,7 @@ impl<'a> Call<'a> {
                 v1::StepAnswer { answer: Some(answer) }
             };
             let answers = steps.iter().zip(verdicts).map(answer).collect();
-            Ok(v1::AdvanceResponse { answers, obstacles: obstacles.take() })
+            Ok(v1::AdvanceResponse { answers, ..advice.take() })
         })
     }
 

@@ -128,6 +128,10 @@ impl Payments {
         {
             return refuse("its offer is disabled");
         }
+        let is_held = row.is_some_and(|row| row.status == PaymentStatus::Held);
+        if !is_held && self.calls.queue().signer().is_some_and(|signer| signer.is_declined(&payment_hash)) {
+            return refuse("a penalty in its channel could lack the money, and rules.max_daily_loss_sat has no room");
+        }
         let heights = claim_deadline.map(|deadline| [height, deadline]);
         let preimage = purpose.preimage().or_else(|| self.chosen_preimage(row?));
         match (self.holds.arrived(payment_hash.0, &purpose, claim_deadline, height), preimage) {
