@@ -24,6 +24,10 @@ pub fn check_invoice(
     if invoice.payee_pub_key().is_some_and(|payee| payee.0 != *node_id) {
         return Rule::Invoice.refuse("it pays another node");
     }
+    // The signed bytes do not show where the amount ends and the date begins. Until 2106, no date begins like text.
+    if u32::try_from(invoice.data.timestamp.as_unix_timestamp()).is_err() {
+        return Rule::Invoice.refuse("it is dated 2106 or later: check the replica's clock");
+    }
     let expiry = expiry_secs(invoice);
     let limit = limits.invoice_max_expiry_secs;
     match expiry > limit {

@@ -16,6 +16,7 @@ use lightning::{
     util::ser::{LengthReadable, Writeable},
 };
 
+use super::node::MESSAGE_PREFIX;
 use crate::service::sequence::{Call, Decision, Parsed};
 
 impl<'a> Call<'a> {
@@ -88,6 +89,10 @@ fn check_chain(field: &str, network: Network, chain: ChainHash) -> Result<(), Er
 
 /// Reads a gossip message without type and signatures. A message has only one valid encoding.
 fn read<T: LengthReadable + Writeable>(field: &str, bytes: &[u8]) -> Result<T, Error> {
+    // Both are hashed alike, and a signed message may need an order.
+    if bytes.starts_with(MESSAGE_PREFIX) {
+        return Err(Error::misuse(field, "begins like a signed message"));
+    }
     let message = T::read_from_fixed_length_buffer(&mut &bytes[..])
         .map_err(|error| Error::misuse(field, format!("cannot be read: {error:?}")))?;
     match message.encode() == bytes {

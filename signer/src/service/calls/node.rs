@@ -42,7 +42,7 @@ use crate::{
 /// has forgotten the invoice.
 const HELD_MS: u64 = 15 * DAY_MS;
 /// The prefix that lnd and Core Lightning sign messages with.
-const MESSAGE_PREFIX: &[u8] = b"Lightning Signed Message:";
+pub(super) const MESSAGE_PREFIX: &[u8] = b"Lightning Signed Message:";
 
 impl<'a> Call<'a> {
     pub fn get_node_info(&mut self, _: v1::GetNodeInfoRequest) -> Result<Parsed<'a, v1::GetNodeInfoResponse>, Error> {
