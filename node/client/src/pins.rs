@@ -162,6 +162,9 @@ impl Pins {
     fn bolt11(&self, text: &str, payment_hash: &str) -> Result<Bolt11Invoice, Mismatch> {
         let invoice: Bolt11Invoice = text.parse().map_err(|_| Mismatch("an invoice that is not valid"))?;
         Mismatch::unless(invoice.get_payee_pub_key() == self.node_id, "an invoice of another node")?;
+        // Such a date can be the end of the amount that the signer saw, in an invoice with the same signature.
+        let is_dated = u32::try_from(invoice.duration_since_epoch().as_secs()).is_ok();
+        Mismatch::unless(is_dated, "an invoice that is dated 2106 or later")?;
         // The node adds none, and a payer's wallet may prefer it.
         Mismatch::unless(invoice.fallbacks().is_empty(), "an invoice with an on-chain address")?;
         Mismatch::unless(invoice.payment_hash().to_string() == payment_hash, "an invoice with another hash")?;

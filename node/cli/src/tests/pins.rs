@@ -30,12 +30,16 @@ pub fn pins() -> String {
 }
 
 fn invoice(owner: u8, sat: u32, fallback: Option<Fallback>) -> v1::Invoice {
+    dated_invoice(owner, sat, fallback, 1_700_000_000)
+}
+
+fn dated_invoice(owner: u8, sat: u32, fallback: Option<Fallback>, secs: u64) -> v1::Invoice {
     let (hash, msat) = (sha256::Hash::hash(&[7; 32]), sat * 1000);
     let builder = InvoiceBuilder::new(Currency::Regtest)
         .description("tea".into())
         .payment_hash(hash)
         .payment_secret(PaymentSecret([2; 32]))
-        .duration_since_epoch(Duration::from_secs(1_700_000_000))
+        .duration_since_epoch(Duration::from_secs(secs))
         .min_final_cltv_expiry_delta(42)
         .amount_milli_satoshis(msat.into());
     let builder = fallback.into_iter().fold(builder, |builder, fallback| builder.fallback(fallback));
@@ -120,6 +124,12 @@ async fn a_new_invoice_or_offer_must_be_the_requested_one() {
     let fake = Fake::leading().answers("create_offer", &v1::Offer { offer, ..Default::default() });
     assert_eq!(exit(&pins(), "offer create any", fake.clone()).await, Exit::Ok);
     assert_eq!(exit(&pins(), "offer create 5sat", fake).await, Exit::NoPermission);
+}
+
+#[tokio::test]
+async fn the_date_of_an_invoice_must_not_begin_like_an_amount() {
+    let fake = Fake::leading().answers("create_invoice", &dated_invoice(OURS, 5, None, u64::from(b'0') << 27));
+    assert_eq!(exit(&pins(), "invoice create 5sat tea", fake).await, Exit::NoPermission);
 }
 
 #[tokio::test]
