@@ -1,9 +1,9 @@
-//! The thief has the node key sign bytes that also read as something else.
+//! The thief has one thing signed that also reads as something else.
 
 use std::time::Duration;
 
 use bitcoin::{
-    Network,
+    Amount, Network, ScriptBuf, TxOut,
     bech32::ByteIterExt,
     hashes::{Hash, sha256},
     secp256k1::ecdsa::{RecoverableSignature, RecoveryId},
@@ -15,8 +15,9 @@ use holdfast_proto::{
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret, RawBolt11Invoice};
 
 use super::{
-    bound::{bounded, replica},
-    script::stopped_by,
+    bound::{BTC, bounded, replica},
+    channel::secp,
+    script::{deposit, stopped_by},
 };
 
 /// The signer would miss the amount, and so give a receipt for any payment to the hash.
@@ -61,4 +62,16 @@ fn he_has_a_message_signed_as_gossip() {
     let mut message = b"Lightning Signed Message:I agree.".to_vec();
     message.resize(2 + usize::from(u16::from_be_bytes(*b"Li")), b' ');
     assert_eq!(sign_both(&message).map(|answer| matches!(answer, Err(Error::Misuse { .. }))), [true; 2]);
+}
+
+/// Any bitcoind would confirm such a deposit. Only taproot addresses are safe from it, as docs/how-to/receiving.md says.
+#[test]
+fn he_pays_our_own_coins_to_his_deposit_address() {
+    let world = bounded();
+    let (coin, value) = (deposit(&world.keys, 1, 10 * BTC + 1_000), Amount::from_sat(10 * BTC));
+    let pay = |script_pubkey| world.signed_spend(&coin, vec![TxOut { value, script_pubkey }]);
+    let taproot = ScriptBuf::new_p2tr(secp(), world.keys.wallet().first_key().0.into(), None);
+    assert!(!world.keys.owns(&taproot), "a close or a sweep could pay it");
+    stopped_by("onchain-outputs", pay(taproot));
+    pay(coin.output[0].script_pubkey.clone()).unwrap();
 }
