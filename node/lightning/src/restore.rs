@@ -40,6 +40,8 @@ const CHANNELS: &str = "restored-channels";
 const PACE: Duration = Duration::from_secs(1);
 /// How long an answer waits for the signers to record the count. It must not depend on them.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// The same for a failure, which does depend on them.
+const PATIENCE_FOR_FAILURE: Duration = Duration::from_secs(10);
 
 pub struct Restore {
     kv: Arc<BufferedKv>,
@@ -55,6 +57,8 @@ struct State {
     indexes: [u32; 2],
     /// Whether the node has done something since the count last grew.
     has_changed: bool,
+    /// The first count that covers every failure so far.
+    covers_failures: u64,
     /// The signers' record, while it is ahead of the database.
     ahead: Option<Progress>,
     channels: BTreeMap<ChannelId, Doubt>,
@@ -106,6 +110,8 @@ impl Restore {
             count,
             indexes: indexes(&signers),
             has_changed: false,
+            // The last leader may have stopped between a failure and its report.
+            covers_failures: count.saturating_add(1),
             ahead: (signers.count > count).then_some(signers),
             channels: kv.names(CHANNELS).into_iter().filter_map(doubt).collect(),
             forgotten: BTreeMap::new(),
@@ -225,16 +231,30 @@ impl Restore {
 
     /// The same, and waits for them. For what no channel's state would show: withdrawals and addresses.
     pub async fn witnessed(&self) {
-        self.is_witnessed_within(PATIENCE).await;
+        let next = self.state().count.saturating_add(1);
+        self.is_reported_within(next, PATIENCE).await;
     }
 
-    /// The same, and returns whether they have recorded it.
-    pub async fn is_witnessed_within(&self, patience: Duration) -> bool {
-        let next = {
-            let mut state = self.state();
-            state.has_changed = true;
-            state.count.saturating_add(1)
-        };
+    /// Notes a failure that a client may refund. Call it after the change, or under the commit queue's mutex.
+    pub fn failed(&self) {
+        let mut state = self.state();
+        (state.has_changed, state.covers_failures) = (true, state.count.saturating_add(1));
+    }
+
+    /// Waits until the signers would notice a database that lacks a failure, and so could still pay.
+    pub async fn failures_witnessed(&self) -> Result<(), Error> {
+        let count = self.state().covers_failures;
+        match self.is_reported_within(count, PATIENCE_FOR_FAILURE).await {
+            true => Ok(()),
+            false => Err(Error::unavailable("no signer has recorded the outcome yet: repeat the call")),
+        }
+    }
+
+    async fn is_reported_within(&self, next: u64, patience: Duration) -> bool {
+        if *self.reported.borrow() >= next {
+            return true;
+        }
+        self.changed();
         self.wanted.notify_one();
         let mut reported = self.reported.subscribe();
         timeout(patience, reported.wait_for(|count| *count >= next)).await.is_ok()

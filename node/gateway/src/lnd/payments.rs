@@ -122,10 +122,12 @@ pub async fn list(call: Call, request: lnrpc::ListPaymentsRequest) -> Result<lnr
         async move {
             let has_parts = listed.status() != PaymentStatus::Pending && !request.omit_hops;
             let found = if has_parts { find(&call, listed.payment_id.clone(), Outbound).await? } else { None };
-            Ok::<_, Status>(payment(&found.unwrap_or(listed), None))
+            Ok::<_, Status>(found.unwrap_or(listed))
         }
     };
-    let payments = stream::iter(page).map(with_route).buffered(4).try_collect().await?;
+    let page: Vec<v1::Payment> = stream::iter(page).map(with_route).buffered(4).try_collect().await?;
+    call.confirm_failures(&page).await?;
+    let payments = page.iter().map(|it| payment(it, None)).collect();
     Ok(lnrpc::ListPaymentsResponse { payments, first_index_offset, last_index_offset, total_num_payments: 0 })
 }
 

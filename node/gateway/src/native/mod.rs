@@ -181,7 +181,9 @@ async fn list_payments(call: Call, request: v1::ListPaymentsRequest) -> Result<v
     if request.direction() != v1::PaymentDirection::Inbound && request.status() != v1::PaymentStatus::Succeeded {
         call.fence_payments().await?;
     }
-    ask!(call, list_payments, request).await
+    let page = ask!(call, list_payments, request).await?;
+    call.confirm_failures(&page.payments).await?;
+    Ok(page)
 }
 
 async fn list_transactions(

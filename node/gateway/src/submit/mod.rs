@@ -8,7 +8,7 @@ mod former;
 mod parts;
 mod roll_call;
 
-use std::sync::Arc;
+use std::{slice, sync::Arc};
 
 pub use holdfast_client::v1::submit_request::Call as Spend;
 use holdfast_client::{
@@ -104,14 +104,24 @@ impl Call {
     pub async fn payment(&self, request: v1::GetPaymentRequest) -> Result<v1::Payment, Status> {
         let found = ask!(self.quickly(), get_payment, request.clone()).await;
         let is_unpaid = match &found {
-            Ok(it) => it.status() == PaymentStatus::Failed && it.direction() == PaymentDirection::Outbound,
+            Ok(it) => is_failure(it),
             Err(status) => status.code() == Code::NotFound && request.direction() != PaymentDirection::Inbound,
         };
         if !is_unpaid {
             return found;
         }
         self.fence_payments().await?;
-        ask!(self.quickly(), get_payment, request).await
+        let found = ask!(self.quickly(), get_payment, request).await?;
+        self.confirm_failures(slice::from_ref(&found)).await?;
+        Ok(found)
+    }
+
+    /// Call it after a fenced read. Then no older copy of the database can continue a payment that it shows as failed.
+    pub async fn confirm_failures(&self, read: &[v1::Payment]) -> Result<(), Status> {
+        if read.iter().any(is_failure) {
+            self.gateway.fence(Subject::Payments(false)).await?;
+        }
+        Ok(())
     }
 
     /// Call it before you read what may show a payment as failed, or lack it. This call must not pay afterwards.
@@ -157,6 +167,10 @@ impl Gateway {
 
 pub fn no_outcome() -> Status {
     Status::internal("the leader has answered without an outcome: look the payment up")
+}
+
+fn is_failure(payment: &v1::Payment) -> bool {
+    payment.status() == PaymentStatus::Failed && payment.direction() == PaymentDirection::Outbound
 }
 
 fn key_of(spend: &Spend) -> &str {

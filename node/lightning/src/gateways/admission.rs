@@ -63,6 +63,7 @@ impl Gateways {
     /// Stops the calls for `subject` that are on their way. Commit it before a client hears that nothing is paid.
     pub fn deny(&self, subject: Subject<'_>) {
         self.denials.add(subject, self.now().into());
+        self.restore.failed();
     }
 
     /// Call it before [`Self::admit`]. Gateways and leaders of release d57b3a5 leave reservations open.

@@ -78,6 +78,8 @@ impl Gateways {
             let at = self.now().into();
             fence.call_roll(at).await;
             self.denials.add(Subject::All(spending), at);
+            // Without a wait for the signers, so that lists outlast their outage.
+            self.restore.changed();
             if spending == Spending::Withdrawals {
                 self.withdrawals_ended().await;
             }

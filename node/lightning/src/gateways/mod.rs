@@ -1,7 +1,7 @@
 //! The records that all gateways of a node share: what tokens have spent, which of them are revoked, which payments were
 //! denied, and how far each webhook has come. The node knows only the ids of tokens.
 //!
-//! Uses `commit` and `calls`.
+//! Uses `commit`, `calls` and `restore`.
 
 mod addresses;
 mod admission;
@@ -31,6 +31,7 @@ use crate::{
     calls::{Calls, idempotency::Turns, limits},
     clock::unix_now,
     commit::kv::BufferedKv,
+    restore::Restore,
 };
 
 const BUDGETS: &str = "token-budgets";
@@ -40,6 +41,7 @@ const CURSORS: &str = "webhook-cursors";
 pub struct Gateways {
     calls: Arc<Calls>,
     kv: Arc<BufferedKv>,
+    pub(crate) restore: Arc<Restore>,
     term: u64,
     began: Instant,
     denials: Denials,
@@ -53,11 +55,12 @@ pub struct Gateways {
 }
 
 impl Gateways {
-    pub fn new(calls: Arc<Calls>, kv: Arc<BufferedKv>, term: u64) -> Self {
+    pub fn new(calls: Arc<Calls>, kv: Arc<BufferedKv>, restore: Arc<Restore>, term: u64) -> Self {
         Self {
             denials: Denials::load(kv.clone()),
             calls,
             kv,
+            restore,
             term,
             withdrawal_keys: Turns::default(),
             fences: Default::default(),

@@ -10,16 +10,11 @@
 //! 2. The signers record the database's progress. Only then does the state change, with its event.
 //! 3. The signers drop its orders, and its request is deleted.
 
-use std::time::Duration;
-
 use holdfast_proto::{error::Error, node::v1};
 use tokio::task::block_in_place;
 
 use super::{Onchain, approval::order, batch::show_all};
 use crate::calls::waiting::{State, WaitingWithdrawal, Withdrawal};
-
-/// How long one attempt to report a failure waits for the signers.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Onchain {
     pub async fn withdrawals(&self, only_open: bool) -> Result<Vec<v1::Withdrawal>, Error> {
@@ -56,9 +51,8 @@ impl Onchain {
             return Ok(());
         }
         self.calls.committed().await?;
-        if !self.channels.restore.is_witnessed_within(PATIENCE).await {
-            return Err(Error::unavailable("no signer has recorded the withdrawal's end yet: repeat the call"));
-        }
+        self.channels.restore.failed();
+        self.channels.restore.failures_witnessed().await?;
         block_in_place(|| {
             self.calls.queue().with_state(|| {
                 if let Some(it) = failing()? {

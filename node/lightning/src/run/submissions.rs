@@ -8,13 +8,17 @@ use holdfast_proto::{
 use super::LightningNode;
 use crate::{
     calls::parse,
-    gateways::{Spending, Submission},
+    gateways::{Spending, Submission, is_denial},
     payments::records::payment_message,
 };
 
 impl LightningNode {
     pub async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {
-        let answer = match self.carry_out(request).await {
+        let outcome = self.carry_out(request).await;
+        if outcome.as_ref().map_or_else(is_denial, has_failed) {
+            self.restore().failures_witnessed().await?;
+        }
+        let answer = match outcome {
             Err(Error::Refused { rule, why: reason }) => {
                 v1::SubmitResponse { refusal: Some(v1::SubmitRefusal { rule, reason }), ..Default::default() }
             }
@@ -63,7 +67,11 @@ impl LightningNode {
         let subject = request.subject.ok_or_else(|| Error::misuse("subject", "is missing"))?;
         let is_on_chain = matches!(subject, Subject::Withdrawals(_));
         let spending = if is_on_chain { Spending::Withdrawals } else { Spending::Payments };
-        self.gateways.fence(spending, matches!(subject, Subject::PaymentId(_))).await?;
+        // A gateway sends `false` after a fenced read, which may show failures that are newer than its fence.
+        if subject != Subject::Payments(false) {
+            self.gateways.fence(spending, matches!(subject, Subject::PaymentId(_))).await?;
+        }
+        let confirms_failures = !is_on_chain && subject != Subject::Payments(true);
         let row = match subject {
             Subject::PaymentId(id) => {
                 let id = parse::hash("payment_id", &id)?;
@@ -76,6 +84,13 @@ impl LightningNode {
             Subject::IdempotencyKey(key) => self.calls.reader().attempt(&key).await?,
             Subject::Payments(_) | Subject::Withdrawals(_) => None,
         };
+        if confirms_failures {
+            self.restore().failures_witnessed().await?;
+        }
         Ok(v1::FenceResponse { payment: row.map(payment_message) })
     }
+}
+
+fn has_failed(answer: &v1::SubmitResponse) -> bool {
+    answer.failed_part.is_some() || answer.payment.as_ref().is_some_and(|it| it.status() == v1::PaymentStatus::Failed)
 }

@@ -318,7 +318,7 @@ impl LightningNode {
             metrics: metrics.clone(),
         };
         wallet.release_all_but(&fundings.coins());
-        let gateways = Arc::new(Gateways::new(calls.clone(), kv.clone(), parts.term));
+        let gateways = Arc::new(Gateways::new(calls.clone(), kv.clone(), restore.clone(), parts.term));
         let accepted = Arc::new(Accepted {
             router: routing.router.clone(),
             kv: kv.clone(),

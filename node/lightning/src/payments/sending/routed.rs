@@ -208,6 +208,7 @@ impl Accepted {
         let (path, failure) = (&share.part.path, Some(reason.word()));
         let ended = EndedPart { payment_id, path, hold_times: &[], failure, failed_channel: None, reported: None };
         self.queue.effect(Effect::PaymentPart(outbound_part(share.part.ldk_id, ended)));
+        self.gateways.restore.failed();
         self.settle_share(share, 0);
     }
 

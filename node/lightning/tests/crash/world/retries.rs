@@ -94,6 +94,39 @@ fn p6_a_payment_that_waits_in_an_old_database_is_never_sent() {
 }
 
 #[test]
+fn p6_a_gateway_hears_of_a_failure_only_once_the_signers_would_notice_its_loss() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    let ask = |world: &World, call| {
+        let (node, call) = (world.ours.node.clone(), Some(Call::SendKeysend(call)));
+        let request = v1::SubmitRequest { call, arrived: Some(node.gateways.now()), ..Default::default() };
+        async move { node.submit(request).await.map(drop) }
+    };
+    let confirm = |world: &World| {
+        let node = world.ours.node.clone();
+        async move { node.fence(v1::FenceRequest { subject: Some(Subject::Payments(false)) }).await.map(drop) }
+    };
+    world.witness(confirm(&world)).unwrap();
+    let unroutable = v1::SendKeysendRequest { amount_msat: 5_000_000_000, ..world.request("fails") };
+    assert_eq!(world.keysend(unroutable.clone()).1, Some(Failed));
+    for leader in ["the same", "the next"] {
+        let (asked, read) = (ask(&world, unroutable.clone()), confirm(&world));
+        let first = async {
+            tokio::select! { it = asked => it, it = read => it }
+        };
+        let early = world.call(async { tokio::time::timeout(Duration::from_millis(300), first).await });
+        assert!(early.is_err(), "{leader} leader has answered: {early:?}");
+        world.witness(ask(&world, unroutable.clone())).unwrap();
+        world.call(confirm(&world)).unwrap();
+        world.crash();
+        world.quiesce();
+    }
+    // Any other answer needs no report.
+    world.call(ask(&world, world.request("pays"))).unwrap();
+    assert_eq!(world.htlcs(), 1);
+}
+
+#[test]
 fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_would() {
     let mut world = World::with_payee();
     let (node, onchain) = (world.ours.node.clone(), world.ours.node.onchain.clone());
@@ -152,7 +185,7 @@ fn p2_a_call_that_is_older_than_a_denial_does_not_pay() {
     world.order_payment();
     for subject in [Subject::IdempotencyKey("delayed".into()), Subject::PaymentId(hash().to_string())] {
         let (node, arrived) = (world.ours.node.clone(), world.ours.node.gateways.now());
-        let fenced = world.call(async move { node.fence(v1::FenceRequest { subject: Some(subject) }).await });
+        let fenced = world.witness(async move { node.fence(v1::FenceRequest { subject: Some(subject) }).await });
         assert_eq!(fenced.unwrap().payment, None);
         world.crash();
         world.quiesce();
@@ -178,7 +211,7 @@ fn the_next_leader_repeats_a_budgets_refusal_whose_answer_was_lost() {
         let charge = Some(v1::TokenCharge { daily_limit_msat, amount_msat: AMOUNT_MSAT });
         let request =
             v1::SubmitRequest { call, charge, token_id: "shop".into(), arrived: Some(arrived), ..Default::default() };
-        world.call(async move { node.submit(request).await }).unwrap().refusal.map(|refusal| refusal.rule)
+        world.witness(async move { node.submit(request).await }).unwrap().refusal.map(|refusal| refusal.rule)
     };
     let arrived = world.ours.node.gateways.now();
     assert_eq!(rule_for(&mut world, "lost", arrived, 1).unwrap(), "token-budget");
@@ -229,7 +262,7 @@ fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
     assert!(matches!(world.call(payment).unwrap(), Err(Error::Refused { .. })));
     let error = world.call(withdrawal).unwrap().unwrap_err();
     assert!(matches!(error, Error::Unavailable { .. }) && error.to_string().contains("key was in use"), "{error}");
-    assert_eq!(world.call(withdraw()).unwrap().refusal.unwrap().rule, "token-budget");
+    assert_eq!(world.witness(withdraw()).unwrap().refusal.unwrap().rule, "token-budget");
 }
 
 #[test]
@@ -299,7 +332,21 @@ impl World {
     fn submit(&mut self, request: v1::SendKeysendRequest, arrived: v1::Moment) -> v1::SubmitResponse {
         let (node, call) = (self.ours.node.clone(), Some(Call::SendKeysend(request)));
         let request = v1::SubmitRequest { call, arrived: Some(arrived), token_id: "shop".into(), ..Default::default() };
-        self.call(async move { node.submit(request).await }).unwrap()
+        self.witness(async move { node.submit(request).await }).unwrap()
+    }
+
+    /// Like [`Self::call`], while the signers acknowledge the database's progress.
+    fn witness<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> T {
+        let node = self.ours.node.clone();
+        let reporting: tokio::task::JoinHandle<()> = self.around.bitcoind.runtime.spawn(async move {
+            loop {
+                node.restore().reported(node.next_progress().await);
+            }
+        });
+        let result = self.call(work);
+        reporting.abort();
+        assert!(self.call(reporting).is_err());
+        result
     }
 
     /// A leader's first pass only adopts what it has inherited.
