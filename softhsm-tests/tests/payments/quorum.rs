@@ -165,7 +165,10 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
     // A caller who does not know `waiting` must neither book nor refund it.
     let (address, idempotency_key) = (payee.to_string(), "stolen".to_owned());
     let plain = v1::SendCoinsRequest { address, amount_sat: Some(100_000), idempotency_key, ..Default::default() };
-    assert_eq!(scene.leader().await?.1.send_coins(plain).await.unwrap_err().code(), tonic::Code::Unavailable);
+    assert_eq!(scene.leader().await?.1.send_coins(plain.clone()).await.unwrap_err().code(), tonic::Code::Unavailable);
+    let unordered = v1::SendCoinsRequest { idempotency_key: "unordered".into(), ..plain };
+    let refusal = scene.leader().await?.1.send_coins(unordered).await.unwrap_err();
+    assert!(refusal.message().contains("another withdrawal waits"), "{refusal}");
 
     let pay = json!({ "invoice": alice.invoice(200_000_000, "").await?, "wait": "0.001s" });
     let payment = thief.ok("POST /holdfast/v1/payments/invoice", pay).await?;

@@ -3,15 +3,18 @@
 //! Its caller hears only a committed state. It reserves no coins: the wallet chooses coins and fee after the approval.
 
 use std::{
+    collections::{HashMap, HashSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use bitcoin::{Txid, hashes::Hash};
+use bitcoin::{Transaction, Txid, hashes::Hash};
 use holdfast_proto::{
+    Message,
     error::Error,
     node::{count, signed, v1},
     quorum::{PENDING, is_pending},
+    signer::v1::{Order, Payout, SignedOrder, order::What},
 };
 use tokio::{
     sync::Semaphore,
@@ -23,6 +26,7 @@ use super::{
     Onchain,
     batch::{Pending, show_all},
     errors::CHANGE_UNCONFIRMED,
+    send::Payees,
 };
 use crate::{
     calls::{
@@ -152,6 +156,36 @@ impl Onchain {
         block_in_place(|| self.calls.queue().with_state(store))
     }
 
+    /// The signers charge an output to any order for its address. Without its own, a request would use up the approval
+    /// of a withdrawal that waits for a block or for the rest of its batch.
+    pub(super) fn must_spare_other_orders(
+        &self,
+        request: &v1::SendCoinsRequest,
+        payees: &Payees,
+        tx: &Transaction,
+    ) -> Result<(), Error> {
+        let own: HashMap<_, _> = ordered(request).map(|it| (it.script_pubkey, it.amount_sat)).collect();
+        let scripts: HashSet<_> = payees.scripts().collect();
+        let uncovered: HashSet<&[u8]> = tx
+            .output
+            .iter()
+            .filter(|output| scripts.contains(&output.script_pubkey))
+            .filter(|output| own.get(output.script_pubkey.as_bytes()).is_none_or(|sat| *sat < output.value.to_sat()))
+            .map(|output| output.script_pubkey.as_bytes())
+            .collect();
+        if uncovered.is_empty() {
+            return Ok(());
+        }
+        for other in Withdrawal::unfinished(&self.kv)?.iter().filter(|it| it.key != request.idempotency_key) {
+            let Some(other) = WaitingWithdrawal::get(&self.kv, &other.key)? else { continue };
+            if ordered(&other.request).any(|it| uncovered.contains(it.script_pubkey.as_slice())) {
+                let why = "another withdrawal waits with an order for the same address: sign one for this whole amount";
+                return Err(Error::refused("order", why));
+            }
+        }
+        Ok(())
+    }
+
     /// Shows the first payee's order. If it or an `earlier` one waits, stores the request, provided its caller wants that.
     pub(super) async fn show_last_order(
         &self,
@@ -198,6 +232,17 @@ fn note(it: &mut Withdrawal, error: &Error) {
 /// The first payee's order comes last.
 pub(super) fn order(request: &v1::SendCoinsRequest, index: u32) -> &[u8] {
     request.more_payouts.get(index as usize).map_or(&request.order, |payout| &payout.order).as_slice()
+}
+
+/// What a request's orders say. Only the signers verify them.
+fn ordered(request: &v1::SendCoinsRequest) -> impl Iterator<Item = Payout> {
+    (0..=request.more_payouts.len() as u32).filter_map(move |index| {
+        let signed = SignedOrder::decode(order(request, index)).ok()?;
+        match Order::decode(signed.order.as_slice()).ok()?.what? {
+            What::Payout(payout) => Some(payout),
+            _ => None,
+        }
+    })
 }
 
 #[cfg(test)]

@@ -137,6 +137,7 @@ impl Onchain {
         can_wait: bool,
     ) -> Result<(ReservedCoins<'_>, Amount), Error> {
         let coins = self.choose_coins(request, payees, can_wait)?;
+        self.must_spare_other_orders(request, payees, &coins.psbt.unsigned_tx)?;
         let fee = coins.psbt.fee().map_err(internal)?;
         if let Some(most_sat) = request.max_fee_sat.filter(|most_sat| signed(fee.to_sat()) > *most_sat) {
             return Err(Error::misuse(
@@ -231,7 +232,7 @@ impl Payees {
             .sum()
     }
 
-    fn scripts(&self) -> impl Iterator<Item = &ScriptBuf> {
+    pub(super) fn scripts(&self) -> impl Iterator<Item = &ScriptBuf> {
         self.more.iter().map(|output| &output.script_pubkey).chain([&self.first])
     }
 }
