@@ -63,6 +63,28 @@ impl Thief {
 }
 
 #[test]
+fn an_order_that_was_given_up_covers_only_its_htlcs_in_flight() {
+    let (mut thief, of) = with_channel();
+    let orders = [1, 2].map(|hash| thief.order(Ordered::Payment(payment(hash, 50_000))));
+    thief.sign(of, |terms| terms.outgoing(2, 20_000)).unwrap();
+    for (hash, order) in (1..).zip(&orders) {
+        thief.approve(None, Some(What::Payment(payment(hash, 0)))).unwrap();
+        stopped_by("payment-covered", thief.approve(Some(order), Some(What::Payment(payment(hash, 30_000)))));
+    }
+    thief.approve(None, Some(What::Payment(payment(2, 20_000)))).unwrap();
+    thief.order(Ordered::Payment(payment(1, 50_000)));
+    thief.approve(None, Some(What::Payment(payment(1, 50_000)))).unwrap();
+
+    let payee = bitcoin::secp256k1::PublicKey::from_slice(&thief.node_id()).unwrap();
+    let offer = lightning::offers::offer::OfferBuilder::new(payee).build().unwrap();
+    let pay = |amount_msat| v1::OfferPayment { offer: offer.as_ref().to_vec(), amount_msat, max_fee_msat: None };
+    let order = thief.order(Ordered::Offer(pay(50_000_000)));
+    thief.approve(None, Some(What::Offer(pay(50_000_000)))).unwrap();
+    thief.approve(None, Some(What::Offer(pay(0)))).unwrap();
+    stopped_by("payment-covered", thief.approve(Some(&order), Some(What::Offer(pay(50_000_000)))));
+}
+
+#[test]
 fn he_pays_another_hash_or_more_than_an_operator_has_ordered() {
     let (mut thief, of) = with_channel();
     stopped_by("payment-covered", thief.sign(of, |terms| terms.outgoing(1, 50_000)));

@@ -183,6 +183,11 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
         Ok(Probe::when(now.failure_reason() == v1::FailureReason::Refused, (), || format!("{now:?}")))
     };
     scene.wait_for("the revoked token's payment to fail", PROMPT, is_refused).await?;
+    let is_dropped = async || {
+        let orders = scene.ok(&["order", "list"])["orders"].clone();
+        Ok(Probe::when(orders.as_array().is_some_and(|all| all.len() == 3), (), || orders.to_string()))
+    };
+    scene.wait_for("only the shop's orders to wait", PROMPT, is_dropped).await?;
 
     // From now on, the only coin holds a reserve, and its division needs a block.
     scene.open_channel_from(alice, 1_000_000).await?;

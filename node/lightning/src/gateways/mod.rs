@@ -20,6 +20,7 @@ use std::{
 use holdfast_model::{PaymentStatus, Reader};
 use holdfast_proto::{error::Error, node::v1};
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::Notify;
 
 pub use self::{
     admission::{Submission, is_denial},
@@ -45,6 +46,8 @@ pub struct Gateways {
     term: u64,
     began: Instant,
     denials: Denials,
+    /// Says that a revoked token may have orders left at the signers.
+    pub(crate) revoked: Notify,
     withdrawal_keys: Turns,
     /// By [`Spending`].
     fences: [Fence; 2],
@@ -62,6 +65,7 @@ impl Gateways {
             kv,
             restore,
             term,
+            revoked: Notify::new(),
             withdrawal_keys: Turns::default(),
             fences: Default::default(),
             withdrawing: Mutex::default(),
@@ -120,6 +124,7 @@ impl Gateways {
     pub async fn revoke(&self, request: v1::RevokeTokenRequest) -> Result<v1::RevokeTokenResponse, Error> {
         self.calls.must_run()?;
         self.kv.put(REVOKED, name("token_id", &request.token_id)?, vec![]);
+        self.revoked.notify_one();
         self.calls.committed().await?;
         Ok(v1::RevokeTokenResponse {})
     }

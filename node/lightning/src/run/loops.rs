@@ -79,6 +79,7 @@ impl Background {
         tasks.spawn(finish_spending(node.clone()));
         tasks.spawn(resume_withdrawals(node.clone()));
         tasks.spawn(node.payments.clone().cancel_overdue());
+        tasks.spawn(node.payments.clone().follow_revocations());
         tasks.spawn(node.payments.ended.clone().tell(node.keys.clone()));
         tasks.spawn(node.ledger.clone().keep_checking(events.clone()));
         tasks.spawn(tick_claims(node.clone(), events));

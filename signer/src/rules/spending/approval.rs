@@ -245,6 +245,11 @@ pub enum Leaving {
         msat: u64,
     },
     Probe(Digest),
+    /// The node gives up what is ordered for a payment or an offer. A replica could as well not carry it out.
+    Nothing {
+        purpose: Purpose,
+        hash: Option<Digest>,
+    },
 }
 
 /// A BOLT 12 invoice that the issuer of its offer has signed.
@@ -294,6 +299,15 @@ impl Leaving {
                 let pass = Pass { purpose: *purpose, msat: *msat };
                 check_allowance(books, msat.saturating_sub(noted_msat(books, purpose)))
                     .or_else(|shortfall| pass.refuse(*rule, format!("the {what} {shortfall}")))
+            }
+            Self::Nothing { purpose, hash } => {
+                if let Some(order) = valid_order(books, purpose).filter(|order| order.kind == Kind::Ordered) {
+                    // HTLCs keep their part, because a refusal would hold their channels and save nothing.
+                    let kept_msat = hash.as_ref().map_or(0, |hash| offered_msat(books, hash));
+                    draw(books, *purpose, order.left_msat.saturating_sub(kept_msat));
+                    draw(books, Purpose::fee_limit(purpose), u64::MAX);
+                }
+                Ok(())
             }
             Self::Probe(hash) => {
                 let until_ms = books.now_ms() + DAY_MS;

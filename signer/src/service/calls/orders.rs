@@ -190,6 +190,13 @@ impl SignedOrder {
 impl Leaving {
     fn parse(what: What, invoice: &[u8]) -> Result<Self, Error> {
         Ok(match what {
+            What::Payment(payment) if payment.amount_msat == 0 && invoice.is_empty() => {
+                let hash = Bytes(parse::array("payment.payment_hash", &payment.payment_hash)?);
+                Self::Nothing { purpose: Purpose::payment(&hash), hash: Some(hash) }
+            }
+            What::Offer(payment) if payment.amount_msat == 0 => {
+                Self::Nothing { purpose: offer_or_refund("offer.offer", &payment.offer)?, hash: None }
+            }
             What::Payment(payment) => {
                 let hash = parse::array("payment.payment_hash", &payment.payment_hash)?;
                 let invoice = if invoice.is_empty() { None } else { Some(offer_invoice(invoice, hash)?) };
@@ -215,6 +222,7 @@ impl Leaving {
         let (purpose, amount_msat) = match *self {
             Self::Payment { hash, msat, .. } => (payment_name(&hash), msat),
             Self::Later { what, msat, .. } => (what.to_owned(), msat),
+            Self::Nothing { hash, .. } => (hash.as_ref().map_or_else(|| "offer".into(), payment_name), 0),
             Self::Probe(_) => return None,
         };
         Some(Approval { purpose, amount_msat, ordered_by: None })

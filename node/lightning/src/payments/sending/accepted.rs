@@ -221,6 +221,10 @@ impl Accepted {
         due.into_iter().map(|(_, id)| id).collect()
     }
 
+    pub(super) fn asks_for_invoice(&self, of: &str) -> bool {
+        self.entries().values().any(|it| matches!(&it.record.job, Job::RequestInvoice { offer, .. } if offer == of))
+    }
+
     /// LDK knows a payment until its last HTLC is gone, whatever its outcome.
     pub fn is_in_ldk(&self, id: &[u8; 32]) -> bool {
         self.manager.list_recent_payments().iter().any(|payment| id_of(payment) == *id)
@@ -304,6 +308,9 @@ impl Accepted {
         tracing::info!(payment_id = hex::encode(id), reason = reason.word(), "a payment failed");
         self.metrics.failed();
         self.gateways.note_failure(id);
+        if let Some(entry) = self.get(&id) {
+            self.note_failed_job(id, &entry.record);
+        }
         // The store keeps the kind with which the payment began.
         let row = PaymentChange::new(id, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Failed);
         let obstacle = error.and_then(stored_refusal);

@@ -18,3 +18,4 @@ mod probes;
 mod routed;
 mod routing;
 mod send_to_route;
+mod unused_orders;

@@ -23,6 +23,7 @@ use super::{
     drive::{LOOK, OLDEST, Peers},
     job::{Job, Transfer, damaged},
     parts::Part,
+    unused_orders::Payee,
 };
 use crate::{
     gossip::payment_router::{Choice, Request},
@@ -209,6 +210,7 @@ impl Accepted {
         let ended = EndedPart { payment_id, path, hold_times: &[], failure, failed_channel: None, reported: None };
         self.queue.effect(Effect::PaymentPart(outbound_part(share.part.ldk_id, ended)));
         self.gateways.restore.failed();
+        self.note_unused_order(payment_id, share.token.as_deref(), Payee::Hash(payment_id), &share.stage);
         self.settle_share(share, 0);
     }
 

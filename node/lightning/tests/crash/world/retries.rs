@@ -180,6 +180,37 @@ fn a_revocation_fails_the_waiting_payment_of_a_token_without_a_budget() {
 }
 
 #[test]
+fn a_revocation_drops_the_order_of_a_failed_payment_unless_another_needs_it() {
+    for is_needed in [false, true] {
+        let mut world = World::with_payee();
+        world.order_payment();
+        let drop_orders = |world: &mut World| {
+            let payments = world.ours.node.payments.clone();
+            world.call(async move { payments.drop_revoked_orders().await })
+        };
+        let unroutable =
+            |world: &World, key| v1::SendKeysendRequest { amount_msat: 5_000_000_000, ..world.request(key) };
+        for key in ["first", "retry"] {
+            let failed = world.submit(unroutable(&world, key), world.ours.node.gateways.now());
+            assert_eq!(failed.payment.unwrap().status(), v1::PaymentStatus::Failed);
+            assert!(drop_orders(&mut world));
+        }
+        let (node, token_id) = (world.ours.node.clone(), "shop".to_owned());
+        world.call(async move { node.gateways.revoke(v1::RevokeTokenRequest { token_id }).await }).unwrap();
+        world.crash();
+        if is_needed {
+            assert_eq!(world.keysend(world.request("another")).1, Some(Pending));
+        }
+        assert_eq!(drop_orders(&mut world), !is_needed);
+        world.quiesce();
+        match is_needed {
+            true => assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 1)),
+            false => assert!(matches!(world.keysend(unroutable(&world, "late")).0, Err(Error::Refused { .. }))),
+        }
+    }
+}
+
+#[test]
 fn p2_a_call_that_is_older_than_a_denial_does_not_pay() {
     let mut world = World::with_payee();
     world.order_payment();

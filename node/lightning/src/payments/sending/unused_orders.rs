@@ -1,0 +1,133 @@
+//! Has the signers drop the orders of a revoked token's failed payments, which a hijacked replica could still pay.
+//!
+//! The signers know no tokens, and a failure alone drops nothing, because a retry uses the same approval. So each failure
+//! leaves a record until its order has expired.
+
+use std::{sync::Arc, time::Duration};
+
+use holdfast_proto::{
+    error::Error,
+    signer::v1::{OfferPayment, Payment, approve_request::What},
+};
+use lightning::{offers::offer::Offer, util::ser::Writeable};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    task::block_in_place,
+    time::{sleep, timeout},
+};
+
+use super::{
+    accepted::{Accepted, Record, Stage},
+    job::{Job, damaged},
+};
+use crate::{calls::idempotency::fingerprint, clock::unix_now, payments::Payments};
+
+const NAMESPACE: &str = "unused-orders";
+/// An order expires within a day, and applies for another.
+const KEPT_S: u64 = 49 * 3600;
+/// After this time, most payments have left the channels' commitments.
+const PAUSE: Duration = Duration::from_secs(2);
+const RETRY: Duration = Duration::from_secs(30);
+const PRUNE: Duration = Duration::from_secs(3600);
+
+#[derive(Serialize, Deserialize)]
+struct Unused {
+    token: String,
+    payee: Payee,
+    /// In hex, if it may still wait for approvers.
+    order: String,
+    until_s: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Payee {
+    Hash([u8; 32]),
+    Offer(String),
+}
+
+impl Accepted {
+    pub(super) fn note_failed_job(&self, id: [u8; 32], record: &Record) {
+        let payee = match &record.job {
+            Job::Send(transfer) => Payee::Hash(transfer.hash),
+            Job::RequestInvoice { offer, .. } => Payee::Offer(offer.clone()),
+            Job::AwaitInvoice | Job::Routed(_) => return,
+        };
+        self.note_unused_order(id, record.token.as_deref(), payee, &record.stage);
+    }
+
+    pub(super) fn note_unused_order(&self, id: [u8; 32], token: Option<&str>, payee: Payee, stage: &Stage) {
+        let Some(token) = token else { return };
+        let is_revoked = self.gateways.must_not_be_revoked(Some(token)).is_err();
+        let order = match stage {
+            Stage::Unapproved { order } if is_revoked => order.clone(),
+            _ => String::new(),
+        };
+        let name = hex::encode(fingerprint(&[id.as_slice(), token.as_bytes(), order.as_bytes()]));
+        let unused = Unused { token: token.to_owned(), payee, order, until_s: unix_now() + KEPT_S };
+        // Cannot fail: it has only texts and numbers.
+        self.kv.stage(NAMESPACE, &name, serde_json::to_vec(&unused).expect("the record is valid JSON"));
+        if is_revoked {
+            self.gateways.revoked.notify_one();
+        }
+    }
+}
+
+impl Payments {
+    /// Runs until dropped.
+    pub async fn follow_revocations(self: Arc<Self>) {
+        loop {
+            sleep(PAUSE).await;
+            let pause = if self.drop_revoked_orders().await { PRUNE } else { RETRY };
+            let _ = timeout(pause, self.accepted.gateways.revoked.notified()).await;
+        }
+    }
+
+    /// Also deletes the expired records. Returns whether no order of a revoked token is left.
+    pub async fn drop_revoked_orders(&self) -> bool {
+        let (kv, mut is_done) = (&self.accepted.kv, true);
+        let revoked = |name: String| {
+            let unused = serde_json::from_slice::<Unused>(&kv.get(NAMESPACE, &name)?).ok();
+            let Some(unused) = unused.filter(|it| it.until_s > unix_now()) else {
+                kv.delete(NAMESPACE, &name);
+                return None;
+            };
+            self.accepted.gateways.must_not_be_revoked(Some(unused.token.as_str())).is_err().then_some((name, unused))
+        };
+        let due: Vec<_> = block_in_place(|| kv.names(NAMESPACE).into_iter().filter_map(revoked).collect());
+        for (name, unused) in due {
+            match self.give_up_order(&unused).await {
+                Ok(()) => kv.delete(NAMESPACE, &name),
+                Err(error) => {
+                    tracing::debug!(%error, token = unused.token, "cannot drop the order of a revoked token yet");
+                    is_done = false;
+                }
+            }
+        }
+        is_done
+    }
+
+    /// An amount of zero gives up all orders for the payee, so no other payment may rely on them.
+    async fn give_up_order(&self, unused: &Unused) -> Result<(), Error> {
+        self.calls.must_run()?;
+        self.calls.must_sign()?;
+        let order = hex::decode(&unused.order).map_err(|_| damaged())?;
+        self.calls.drop_order(&order).await?;
+        let (_turn, is_needed, nothing) = match &unused.payee {
+            Payee::Hash(hash) => {
+                let turn = self.beginning.take(&hex::encode(hash)).await;
+                let nothing = Payment { payment_hash: hash.to_vec(), amount_msat: 0 };
+                (Some(turn), self.accepted.get(hash).is_some(), What::Payment(nothing))
+            }
+            Payee::Offer(text) => {
+                let offer = text.parse::<Offer>().map_err(|_| damaged())?.encode();
+                let nothing = OfferPayment { offer, amount_msat: 0, max_fee_msat: None };
+                (None, self.accepted.asks_for_invoice(text), What::Offer(nothing))
+            }
+        };
+        if is_needed {
+            return Err(Error::unavailable("the outcome of another payment to this payee"));
+        }
+        self.calls.approve(&[], Some(nothing)).await
+    }
+}
