@@ -360,6 +360,8 @@ impl Memory {
         let mut guarded = self.lock();
         let state = &mut *guarded;
         state.undo();
+        let now_ms = (state.clock)();
+        records.iter().for_each(|record| state.records.hear(record, now_ms));
         if all {
             state.records.clear();
         }

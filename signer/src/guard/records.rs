@@ -25,7 +25,7 @@ use crate::rules::{
     ledger::{Ledger, held_msat},
     node::NodeState,
     orders::{Order, Orders, Purpose},
-    quorum::Page,
+    quorum::{Page, Waiting},
     spending::Books,
 };
 
@@ -41,9 +41,18 @@ pub(super) struct Records {
     chain: Arc<ChainView>,
     /// Without the empty ones.
     revoked: BTreeMap<([u8; 32], u64), Arc<Revoked>>,
-    /// These two are the signer's own, and not stored.
+    /// These are the signer's own, and not stored.
     pub(super) bound: Option<Bound>,
     expected: RefCell<Expected>,
+    /// For each page, when we have loaded the times that other signers gave its orders.
+    heard_ms: BTreeMap<u16, BTreeMap<Stamp, u64>>,
+}
+
+/// The digest of a waiting order, and when it came or got a vote.
+type Stamp = ([u8; 32], u64);
+
+fn stamps(page: &Page) -> impl Iterator<Item = Stamp> {
+    page.values().flat_map(|it| it.votes.values().chain([&it.since_ms]).map(move |at_ms| (it.digest, *at_ms)))
 }
 
 /// A record with its name.
@@ -142,6 +151,7 @@ impl Records {
             revoked: BTreeMap::new(),
             bound: None,
             expected: RefCell::default(),
+            heard_ms: BTreeMap::new(),
         }
     }
 
@@ -212,9 +222,19 @@ impl Records {
         }
     }
 
+    /// Call it before you set a record that another signer has written.
+    pub(super) fn hear(&mut self, record: &Record, now_ms: u64) {
+        let Record::Waiting(number, page) = record else { return };
+        let known: BTreeSet<Stamp> = self.waiting.get(number).map(|page| stamps(page).collect()).unwrap_or_default();
+        let before = self.heard_ms.remove(number).unwrap_or_default();
+        let when = |stamp: Stamp| Some((stamp, if known.contains(&stamp) { *before.get(&stamp)? } else { now_ms }));
+        self.heard_ms.insert(*number, stamps(page).filter_map(when).collect());
+    }
+
     /// Forgets everything but the node's record.
     pub(super) fn clear(&mut self) {
-        *self = Self { node: Arc::clone(&self.node), bound: self.bound, ..Self::new((*self.node).clone()) };
+        let heard_ms = mem::take(&mut self.heard_ms);
+        *self = Self { node: Arc::clone(&self.node), bound: self.bound, heard_ms, ..Self::new((*self.node).clone()) };
     }
 
     fn reindex(&mut self, keys_id: [u8; 32], next: &ChannelState) {
@@ -367,6 +387,11 @@ impl Books for Draft<'_> {
 
     fn set_waiting(&mut self, number: u16, page: Page) {
         self.set(Record::Waiting(number, Arc::new(page)));
+    }
+
+    fn own_ms(&self, order: &Waiting, at_ms: u64) -> u64 {
+        let heard_ms = self.records.heard_ms.get(&order.page()).and_then(|page| page.get(&(order.digest, at_ms)));
+        heard_ms.map_or(at_ms, |heard_ms| at_ms.max(*heard_ms))
     }
 
     fn today(&self) -> Spending {

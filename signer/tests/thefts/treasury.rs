@@ -196,6 +196,26 @@ fn signers_on_postgres_share_the_policy_and_its_votes() {
 }
 
 #[test]
+fn a_vote_at_a_signer_with_a_slow_clock_shortens_no_delay() {
+    let (postgres, mut world) = (postgres(), bounded());
+    world.while_stopped(|world| world.store = Arc::new(postgres.store()));
+    let slow_ms = world.now_ms() - 3 * 3600 * 1000;
+    let slow = core_with(Arc::new(postgres.store()), world.rules.clone()).with_clock(move || slow_ms);
+    let mut it = Treasury::of(world, 2 * 3600);
+    let order = it.order("gateway", payout(BTC));
+    stopped_by(PENDING, it.show(&order));
+    // The third vote is needless, and does not begin the delay again.
+    for names in [&["alice", "bob"][..], &["mallory"]] {
+        for name in names {
+            slow.cast_vote(&operator(name), it.ballot(name, Ballot::Approve, &it.waiting())).unwrap();
+        }
+        stopped_by(PENDING, it.show(&order));
+        it.world.move_clock(1);
+    }
+    it.show(&order).unwrap();
+}
+
+#[test]
 fn a_rescue_needs_no_approver_even_in_a_pause() {
     let mut it = Treasury::new(3600);
     it.world.channel(1_000_000, 0);

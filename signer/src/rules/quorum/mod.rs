@@ -88,10 +88,12 @@ impl Waiting {
 
     /// `None` while it lacks votes.
     pub fn release(&self, books: &dyn Books, policy: &Policy) -> Option<Release> {
-        let votes = self.approvers(policy);
+        // The signer that took a vote may have a slower clock, which must not shorten the delay.
+        let mut votes = self.approvers(policy);
+        votes.values_mut().for_each(|at_ms| *at_ms = books.own_ms(self, *at_ms));
         let by = |quorum: &Quorum, tier| {
-            let met_ms = quorum.met_ms(&votes, self.since_ms)?;
-            // The signer that took the vote may have a faster clock.
+            let met_ms = quorum.met_ms(&votes, books.own_ms(self, self.since_ms))?;
+            // Nor must a faster one create a delay.
             let is_delayed = quorum.delay_s > 0 && self.class != Class::Resume;
             let at_ms = if is_delayed { met_ms + quorum.delay_s * 1000 } else { 0 };
             Some(Release { at_ms: at_ms.max(books.now_ms()), tier })

@@ -15,7 +15,7 @@ use crate::rules::{
     ledger::Ledger,
     node::NodeState,
     orders::{Order, Purpose},
-    quorum::Page,
+    quorum::{Page, Waiting},
 };
 
 /// The guard's records during one decision.
@@ -42,6 +42,8 @@ pub trait Books {
     /// One page of the orders that wait for approval.
     fn waiting(&self, page: u16) -> Option<&Page>;
     fn set_waiting(&mut self, number: u16, page: Page);
+    /// A time of this order by our clock: no earlier than we have heard of it from another signer.
+    fn own_ms(&self, order: &Waiting, at_ms: u64) -> u64;
     /// The amounts charged to today's limits.
     fn today(&self) -> Spending;
     fn set_spending(&mut self, spending: Spending);
