@@ -1,5 +1,6 @@
 //! The records of withdrawals that have waited for approval. Change them under the commit queue's mutex.
 
+use holdfast_model::Effect;
 use holdfast_proto::{
     Message,
     error::Error,
@@ -13,8 +14,10 @@ use crate::commit::kv::BufferedKv;
 /// A trigger in the database turns each new state into an event.
 const WITHDRAWALS: &str = "withdrawals";
 const NAMESPACE: &str = "waiting-withdrawals";
+/// The number of deleted records, so that no sequence number is used twice.
+const PRUNED: (&str, &str) = ("pruned", "withdrawals");
 
-/// Kept for good, so that its idempotency key has one outcome.
+/// Once it is sent or has failed, its idempotency key keeps that outcome without it.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Withdrawal {
     pub key: String,
@@ -56,8 +59,23 @@ impl Withdrawal {
         Ok(all)
     }
 
+    /// Includes the deleted ones.
     pub fn count(kv: &BufferedKv) -> usize {
-        kv.names(WITHDRAWALS).len()
+        kv.names(WITHDRAWALS).len() + pruned(kv)
+    }
+
+    /// Deletes the record, unless it is unfinished.
+    pub fn prune(&self, kv: &BufferedKv) {
+        if kv.get(NAMESPACE, &name(&self.key)).is_none() {
+            kv.delete(WITHDRAWALS, &name(&self.key));
+            kv.put(PRUNED.0, PRUNED.1, (pruned(kv) + 1).to_string().into_bytes());
+        }
+    }
+
+    /// Uses up the key of a failed one. Release d57b3a5 reads no record, but refuses a key of another request.
+    pub fn close_key(&self) -> Effect {
+        let mark = failure_mark(&self.request);
+        Effect::PaymentKey { key: self.key.clone(), request: mark, payment_id: mark }
     }
 
     pub fn is_open(&self) -> bool {
@@ -178,6 +196,15 @@ impl WaitingWithdrawal {
         let request = v1::SendCoinsRequest::decode(request).ok()?;
         Some(Self { request, awaited: u32::from_be_bytes(*awaited), amount_sat: u64::from_be_bytes(*amount_sat) })
     }
+}
+
+/// Both the request and the result under the key of a failed withdrawal. `request` is the record's.
+pub fn failure_mark(request: &str) -> [u8; 32] {
+    fingerprint(&[b"failed withdrawal".as_slice(), request.as_bytes()])
+}
+
+fn pruned(kv: &BufferedKv) -> usize {
+    kv.get(PRUNED.0, PRUNED.1).and_then(|bytes| String::from_utf8(bytes).ok()?.parse().ok()).unwrap_or(0)
 }
 
 fn name(key: &str) -> String {

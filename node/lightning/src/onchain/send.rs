@@ -22,7 +22,7 @@ use super::{
 use crate::calls::{
     idempotency::{Asked, Key},
     limits, parse,
-    waiting::{WaitingWithdrawal, Withdrawal},
+    waiting::{WaitingWithdrawal, Withdrawal, failure_mark},
 };
 
 impl Onchain {
@@ -38,9 +38,14 @@ impl Onchain {
     ) -> Result<v1::SendCoinsResponse, Error> {
         self.calls.must_run()?;
         let (payees, key) = self.parse_send(&request)?;
-        let this = self.clone();
+        let failed = key.as_ref().map(|key| failure_mark(&hex::encode(key.request)));
+        let (key, this) = (key.map(|key| Key { former: Vec::from_iter(failed), ..key }), self.clone());
         let sent = self.calls.withdraw_once(key, move |asked| async move {
             match (asked, Withdrawal::get(&this.kv, &request.idempotency_key)?) {
+                (Asked::Before(result), record) if Some(result) == failed => Err(record.map_or_else(
+                    || Error::refused("denied", "the withdrawal under this key has failed: use a new key"),
+                    |it| it.error(),
+                )),
                 (Asked::Before(txid), _) => this.sent_before(Txid::from_byte_array(txid), &payees),
                 (Asked::Now(Some(key)), Some(it)) if hex::encode(key.request) == it.request => {
                     this.report(&request, it).await

@@ -10,11 +10,19 @@
 //! 2. The signers record the database's progress. Only then does the state change, with its event.
 //! 3. The signers drop its orders, and its request is deleted.
 
+use std::{sync::Arc, time::Duration};
+
 use holdfast_proto::{error::Error, node::v1};
-use tokio::task::block_in_place;
+use tokio::{task::block_in_place, time::sleep};
 
 use super::{Onchain, approval::order, batch::show_all};
-use crate::calls::waiting::{State, WaitingWithdrawal, Withdrawal};
+use crate::{
+    calls::waiting::{State, WaitingWithdrawal, Withdrawal},
+    clock::unix_now,
+};
+
+/// Every replica holds the records in memory.
+const KEPT_S: u64 = 90 * 24 * 3600;
 
 impl Onchain {
     pub async fn withdrawals(&self, only_open: bool) -> Result<Vec<v1::Withdrawal>, Error> {
@@ -37,7 +45,8 @@ impl Onchain {
             Some(it) if it.state == State::Failed => Ok(it.into()),
             Some(it) if it.state == State::Unknown => Err(it.error()),
             Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has just changed: repeat the call")),
-            None if self.calls.reader().payment_key(key).await?.is_none() => {
+            // Only the key of a failed withdrawal has its request as its result.
+            None if self.calls.reader().payment_key(key).await?.is_none_or(|it| it.request == it.payment_id) => {
                 Err(Error::NotFound("no withdrawal waits under this key: see `holdfast wallet withdrawals`".into()))
             }
             _ => Err(Error::refused("already-sent", "it is too late: repeat the request to see its transaction")),
@@ -53,11 +62,20 @@ impl Onchain {
         self.calls.committed().await?;
         self.channels.restore.failed();
         self.channels.restore.failures_witnessed().await?;
+        // Only a leader of release d57b3a5 can have used the key of an open record.
+        let used_for = self.calls.reader().payment_key(key).await?.map(|known| hex::encode(known.request));
         block_in_place(|| {
             self.calls.queue().with_state(|| {
-                if let Some(it) = failing()? {
-                    self.store_withdrawal(&Withdrawal { state: State::Failed, ..it });
+                let Some(it) = failing()? else { return Ok(()) };
+                if used_for.is_none() {
+                    self.calls.queue().effect(it.close_key());
                 }
+                self.store_withdrawal(&if used_for.as_ref() == Some(&it.request) {
+                    let reason = "an earlier release has sent it: repeat the request to see its transaction".into();
+                    Withdrawal { state: State::Unknown, rule: String::new(), reason, ..it }
+                } else {
+                    Withdrawal { state: State::Failed, ..it }
+                });
                 Ok(())
             })
         })
@@ -70,6 +88,29 @@ impl Onchain {
         let payees = request.more_payouts.len() as u32 + 1;
         show_all(0..payees, |index| self.calls.drop_order(order(&request, index))).await?;
         block_in_place(|| self.calls.queue().with_state(|| WaitingWithdrawal::delete(&self.kv, key)));
+        Ok(())
+    }
+
+    /// Runs until dropped.
+    pub async fn keep_pruning_withdrawals(self: Arc<Self>) {
+        loop {
+            sleep(Duration::from_secs(3600)).await;
+            if let Err(error) = self.prune_withdrawals().await {
+                tracing::warn!(%error, "cannot delete the records of old withdrawals");
+            }
+        }
+    }
+
+    /// Deletes the old records whose key answers a repeated request without them.
+    pub async fn prune_withdrawals(&self) -> Result<(), Error> {
+        for it in block_in_place(|| Withdrawal::all(&self.kv))? {
+            if matches!(it.state, State::Sent | State::Failed)
+                && it.created_ms / 1000 + KEPT_S < unix_now()
+                && self.calls.reader().payment_key(&it.key).await?.is_some()
+            {
+                block_in_place(|| self.calls.queue().with_state(|| it.prune(&self.kv)));
+            }
+        }
         Ok(())
     }
 

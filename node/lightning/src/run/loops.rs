@@ -87,6 +87,7 @@ impl Background {
         tasks.spawn(node.onchain.clone().consolidate_when_cheap());
         tasks.spawn(node.onchain.clone().scan_overlooked());
         tasks.spawn(node.onchain.clone().keep_ceiling());
+        tasks.spawn(node.onchain.clone().keep_pruning_withdrawals());
         tasks.spawn(node.channels.clone().follow_fundings());
         tasks.spawn(conflicts::watch(node.clone()));
         tasks.spawn(repeat_deferred(node.clone()));

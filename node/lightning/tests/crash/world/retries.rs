@@ -138,6 +138,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     node.restore().advance([0; 2]);
     let (address, idempotency_key) = (address.to_string(), "failed".to_owned());
     let again = v1::SendCoinsRequest { address, amount_sat: Some(5000), idempotency_key, ..Default::default() };
+    let late = again.clone();
     let (leader, repeated) =
         (node.clone(), world.around.bitcoind.runtime.spawn(async move { onchain.send(again).await }));
     let (listed, stored, answer) = world.call(async move {
@@ -160,7 +161,25 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     world.keep_withdrawal("sent");
     world.store.invoices.keys.lock().unwrap().insert("sent".into(), KeyRow { request, payment_id: [1; 32] });
     let cancel = v1::CancelWithdrawalRequest { idempotency_key: "sent".into() };
-    world.call(async move { node.onchain.cancel_withdrawal(cancel).await }).unwrap_err();
+    let (onchain, first) = (node.onchain.clone(), cancel.clone());
+    world.call(async move { onchain.cancel_withdrawal(first).await }).unwrap_err();
+    // The same, after its cancellation had begun.
+    let (onchain, kv) = (node.onchain.clone(), node.payments.accepted.kv.clone());
+    Withdrawal { key: "sent".into(), ..failed }.put(&kv);
+    let doubt = world.witness(async move { onchain.cancel_withdrawal(cancel).await });
+    assert!(matches!(doubt, Err(Error::Internal(_))), "{doubt:?}");
+
+    // That release refuses a key of another request. The key also outlasts the record.
+    assert_ne!(world.store.invoices.keys.lock().unwrap()["failed"].request, request);
+    world.keep_withdrawal("waits");
+    let (before, after) = world.call(async move {
+        let before = node.onchain.send(late.clone()).await;
+        node.onchain.prune_withdrawals().await.unwrap();
+        (before, node.onchain.send(late).await)
+    });
+    assert_eq!(before, answer);
+    assert!(matches!(&after, Err(Error::Refused { rule, .. }) if rule == "denied"), "{after:?}");
+    assert_eq!((Withdrawal::all(&kv).unwrap().len(), Withdrawal::count(&kv)), (2, 3));
 }
 
 #[test]
