@@ -15,7 +15,8 @@ usage: install.sh [OPTIONS]
 
   --dry-run       only show what would change
   --allow-weaker  also make changes that may weaken a protection
-  --restart       also restart services whose settings are the same, which ends their open connections
+  --restart       also restart services whose settings are the same, which ends their open connections,
+                  and accept a folder that skips a step of the authority's rotation
   --no-keys       only configure a signer, so that you can qualify a token, or import or recover a seed
   --move-seed     move a signer's seed to the custody that the description now names
 END

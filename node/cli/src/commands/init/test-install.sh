@@ -156,6 +156,13 @@ a_rotation_restarts_nothing_and_is_never_undone() {
   refuses 'undo a rotation'
 }
 
+no_step_of_the_authority_is_skipped_unless_you_say_so() {
+  printf '%s\n' authority passwords authority >>/next/install/rotations
+  refuses '2 steps'
+  cmp {/first/,}signer/signer-localhost.pem
+  renews --restart
+}
+
 the_databases_authority_rotates_beside_a_kept_configuration() {
   local trusted
   echo 'BEGIN CERTIFICATE-----old-' >node/postgres-ca
@@ -199,7 +206,7 @@ checks=(edits_stay edits_stay_without_a_record a_new_description_reaches_only_un
 # These do not depend on the release that has set up the machine.
 [ ! -d /first/install ] || checks+=(nothing_is_weakened_unless_you_say_so a_rotation_restarts_nothing_and_is_never_undone
   an_old_kernel_is_named_before_anything_is_installed the_databases_authority_rotates_beside_a_kept_configuration
-  limits_on_peers_and_encryption_are_protections)
+  limits_on_peers_and_encryption_are_protections no_step_of_the_authority_is_skipped_unless_you_say_so)
 check='the first install'
 /first/install.sh &>/said
 [ "$(cat /first/signer/*.key)" != "$(cat /renewed/signer/*.key)" ]

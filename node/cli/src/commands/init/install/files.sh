@@ -76,6 +76,13 @@ is_rotating() { # is_rotating <what> <installed folder>
 refuse_outdated() { # refuse_outdated <installed folder>
   [[ $(<install/rotations) == "$(installed_rotations "$1")"* ]] ||
     die "this folder would undo a rotation that $1/.rotations lists: run holdfast init again, and use its new folder"
+  # Machines that are two steps apart refuse each other. A new machine can begin at any step.
+  [[ -e $1/.rotations || -e $1/ca.pem ]] || return 0
+  local steps
+  steps=$(($(grep -cx authority install/rotations || true) - $(installed_rotations "$1" | grep -cx authority || true)))
+  ((steps < 2)) || has_option --restart ||
+    die "this folder is $steps steps of the authority's rotation ahead of $1, so payments can stop until every machine" \
+      "has its new folder: install each step in turn, or pass --restart to accept that"
 }
 
 # Shows what put_program will change, and refuses what would do harm.
