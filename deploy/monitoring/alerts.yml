@@ -518,6 +518,18 @@ groups:
         annotations:
           summary: The node of {{ $labels.instance }} has not answered for {{ $value | humanizeDuration }}
           description: It is probably waiting for the signer. holdfast_part_up and the log say more.
+      - alert: HoldfastDiskFull
+        # The size leaves out boot partitions.
+        expr: >-
+          holdfast_signer_disk_free_bytes{job="holdfast-signer"} < 2e8
+          or predict_linear(holdfast_signer_disk_free_bytes{job="holdfast-signer"}[6h], 86400) < 0
+          and holdfast_signer_disk_free_bytes{job="holdfast-signer"} < 5e9
+          or node_filesystem_avail_bytes{job="holdfast-disks"} < 0.05 * (node_filesystem_size_bytes > 4e9)
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: A disk of {{ $labels.instance }} is nearly full
+          description: Payments stop when Postgres or the guard cannot write. Enlarge the disk, and delete none of their files.
       - alert: HoldfastMemoryGrows
         expr: >-
           holdfast_process_resident_memory_bytes > 1.5 * (holdfast_process_resident_memory_bytes offset 1d)

@@ -78,6 +78,22 @@ tests:
         eval_time: 31m
         exp_samples: [{labels: '{check="postgres-archive"}', value: 1}]
 
+  - name: disks that fill up
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_signer_disk_free_bytes{job="holdfast-signer",instance="full"}', values: '1000x20'}
+      - {series: 'holdfast_signer_disk_free_bytes{job="holdfast-signer",instance="filling"}', values: '4000000000-9000000x20'}
+      - {series: 'holdfast_signer_disk_free_bytes{job="holdfast-signer",instance="small"}', values: '900000000x20'}
+      - {series: 'node_filesystem_avail_bytes{job="holdfast-disks",instance="db"}', values: '1000000000x20'}
+      - {series: 'node_filesystem_size_bytes{job="holdfast-disks",instance="db"}', values: '90000000000x20'}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="HoldfastDiskFull",alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{instance="full"}', value: 1}
+          - {labels: '{instance="filling"}', value: 1}
+          - {labels: '{instance="db"}', value: 1}
+
   - name: nobody leads
     interval: 10s
     input_series:

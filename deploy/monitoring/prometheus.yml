@@ -29,6 +29,10 @@ scrape_configs:
     sample_limit: 10000
     static_configs:
       - targets: ["gateway-1.example:9741", "gateway-2.example:9741"]
+  # Prometheus's node exporter, on the machines of Postgres and bitcoind. The signers report their own disks.
+  - job_name: holdfast-disks
+    static_configs:
+      - targets: ["postgres-1.example:9100", "bitcoind-1.example:9100"]
 
 # alerting:
 #   alertmanagers:

@@ -38,6 +38,7 @@ pub(super) struct Metrics {
     chain_height: Gauge,
     chain_age: Gauge,
     deadlines: Family<DeadlineLabel, Gauge>,
+    disk_free: Family<FolderLabel, Gauge>,
     certificate_remaining: Gauge<f64, AtomicU64>,
 }
 
@@ -91,6 +92,7 @@ pub(super) struct Now {
     pub(super) chain_age_seconds: u64,
     pub(super) deadlines: BTreeMap<&'static str, Deadline>,
     pub(super) certificate_expires: SystemTime,
+    pub(super) disk_free_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -106,6 +108,11 @@ struct CallLabel {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct DeadlineLabel {
     what: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct FolderLabel {
+    folder: &'static str,
 }
 
 /// From 50 microseconds, for a cached answer, to 10 seconds, for a token that hardly answers.
@@ -142,6 +149,8 @@ impl Metrics {
         let watch = WatchMetrics::new(&mut registry);
         let left = "Blocks until money can be lost unless somebody acts";
         registry.register("deadline_blocks", left, deadlines.clone());
+        let disk_free = Family::<FolderLabel, Gauge>::default();
+        registry.register("disk_free_bytes", "Space left on the disk of a folder", disk_free.clone());
         let durable = "Time until a commit of the guard was durable";
         registry.register("guard_commit_seconds", durable, guard.commit_seconds.clone());
         let overtaken = "Commits decided again because another signer's came first";
@@ -174,6 +183,7 @@ impl Metrics {
             chain_height,
             chain_age,
             deadlines,
+            disk_free,
             certificate_remaining,
         }
     }
@@ -226,6 +236,9 @@ impl Metrics {
         self.ready.set(now.ready.into());
         self.paused.set(now.paused.into());
         self.guard_sound.set(now.guard_sound.into());
+        if let Some(bytes) = now.disk_free_bytes {
+            self.disk_free.get_or_create(&FolderLabel { folder: "data_dir" }).set(bytes.try_into().unwrap_or(i64::MAX));
+        }
         self.deadlines.clear();
         for (&what, deadline) in &now.deadlines {
             self.deadlines.get_or_create(&DeadlineLabel { what }).set(deadline.blocks);

@@ -11,6 +11,7 @@ use crate::{clock, config::SignerConfig, guard::GuardConfig, harden::Confined};
 
 impl SignerCore {
     pub fn with_setup(mut self, config: &SignerConfig, confined: &Confined) -> Self {
+        self.data_dir = Some(config.data_dir.clone());
         self.setup = Some(v1::Setup {
             unconfined_reason: confined.lack().map(ToString::to_string).unwrap_or_default(),
             has_bitcoind: config.bitcoind.is_some(),
@@ -19,6 +20,11 @@ impl SignerCore {
             ..Default::default()
         });
         self
+    }
+
+    pub(super) fn disk_free_bytes(&self) -> Option<u64> {
+        let disk = rustix::fs::statvfs(self.data_dir.as_deref()?).ok()?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     pub(super) fn setup(&self) -> Option<v1::Setup> {

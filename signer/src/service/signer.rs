@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, SystemTime},
 };
@@ -59,6 +60,7 @@ pub struct SignerCore {
     /// The most that an approver may order in a day.
     pub(super) daily_orders_sat: std::collections::BTreeMap<String, u64>,
     pub(super) setup: Option<v1::Setup>,
+    pub(super) data_dir: Option<PathBuf>,
     channels: Channels,
     leader: Mutex<Heard>,
     /// Keyed by the name of the call, so that the log reports each kind of failure once in a while.
@@ -110,6 +112,7 @@ impl SignerCore {
             approvers: None,
             daily_orders_sat: Default::default(),
             setup: None,
+            data_dir: None,
             channels: Channels::default(),
             leader: Mutex::default(),
             outages: Mutex::default(),
@@ -225,6 +228,7 @@ impl SignerCore {
             chain_age_seconds: self.chain_age_seconds().unwrap_or(0),
             deadlines: self.deadlines(),
             certificate_expires,
+            disk_free_bytes: self.disk_free_bytes(),
         })
     }
 
