@@ -1,5 +1,7 @@
 //! The thief repeats, replaces and revokes commitments, or lets others do it.
 
+mod setup;
+
 use holdfast_proto::{
     error::Error,
     signer::v1::{self, step::Call, step_answer::Answer},
