@@ -228,7 +228,13 @@ async fn keep_gossip(router: Arc<Router>, intake: Arc<Intake>, mut saver: Saver)
         tick.tick().await;
         if Instant::now() >= next_prune {
             next_prune = Instant::now() + PRUNE;
-            block_in_place(|| intake.exclusively(|| router.graph.remove_stale_channels_and_tracking()));
+            let prune = || {
+                let began = Instant::now();
+                router.graph.remove_stale_channels_and_tracking();
+                began.elapsed()
+            };
+            let took = block_in_place(|| intake.exclusively(prune));
+            tracing::info!(?took, "pruned the network graph");
         }
         block_in_place(|| intake.exclusively(|| router.renew_map(2 * tick.period())));
         block_in_place(|| router.pathfinder().prune(unix_now()));
