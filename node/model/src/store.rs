@@ -1,6 +1,6 @@
 //! Writes the node's state, and describes what the next leader loads.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, fmt, sync::Arc};
 
 use async_trait::async_trait;
 
@@ -17,11 +17,17 @@ pub trait Store: Send + Sync {
 }
 
 /// A monitor's full encoding that only saves the next leader time: it adds nothing to the stored updates and the chain.
-#[derive(Debug)]
 pub struct Snapshot {
     pub key: MonitorKey,
     pub update_id: u64,
-    pub bytes: Vec<u8>,
+    /// Makes the encoding from the stored one and its updates up to `update_id`, if it can. Blocks for seconds.
+    pub fold: Box<dyn Fn(LoadedMonitor) -> Option<Vec<u8>> + Send + Sync>,
+}
+
+impl fmt::Debug for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Snapshot").field("key", &self.key).field("update_id", &self.update_id).finish_non_exhaustive()
+    }
 }
 
 /// Why a batch can never be committed. The store retries everything else: lost connections, serialisation failures,

@@ -7,11 +7,12 @@ use std::{
     time::Instant,
 };
 
+use bitcoin::block::Header;
 use holdfast_encoding::{
     EncodedMonitor,
     update::{has_claims, is_revocation},
 };
-use holdfast_model::{MonitorKey, MonitorWrite, Snapshot};
+use holdfast_model::{LoadedMonitor, MonitorKey, MonitorWrite, Snapshot};
 use holdfast_signer_client::Ask;
 use lightning::{
     chain::{
@@ -27,6 +28,7 @@ use lightning::{
 use super::{
     checkpoints::{self, is_open},
     encode::encode,
+    fold::fold,
     queue::CommitQueue,
     upcoming::asks,
 };
@@ -36,7 +38,7 @@ pub struct BufferedPersister {
     queue: Arc<CommitQueue>,
     schedule: Schedule,
     /// The stored state of each monitor.
-    stored: Mutex<HashMap<ChannelId, Stored>>,
+    stored: Arc<Mutex<HashMap<ChannelId, Stored>>>,
     turns: Mutex<HashMap<ChannelId, Turn>>,
 }
 
@@ -89,8 +91,8 @@ impl BufferedPersister {
     /// grow with the channel. Reading this many bytes takes about as long as applying one update.
     const BYTES_PER_UPDATE: usize = 4096;
 
-    /// Checkpoints replace full writes for this many blocks. An earlier release ignores them, and replays them all.
-    const CHECKPOINT_BLOCKS: u32 = 1000;
+    /// Checkpoints replace a quiet monitor's full writes for this many turns. An earlier release replays all their blocks.
+    const CHECKPOINT_TURNS: u32 = 20;
 
     /// Registers a monitor that was stored at block `height`, and has been brought to the tip. If it has missed its turn
     /// while no leader ran, it takes it now: standbys keep only so many blocks.
@@ -110,7 +112,7 @@ impl BufferedPersister {
     }
 
     pub fn new(queue: Arc<CommitQueue>, schedule: Schedule) -> Self {
-        Self { queue, schedule, stored: Mutex::default(), turns: Mutex::default() }
+        Self { queue, schedule, stored: Arc::default(), turns: Mutex::default() }
     }
 
     fn push(&self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) -> ChannelMonitorUpdateStatus {
@@ -126,11 +128,6 @@ impl BufferedPersister {
     }
 
     fn whole<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) -> MonitorWrite {
-        let Snapshot { key, update_id, bytes } = self.snapshot(monitor);
-        MonitorWrite::Full { key, update_id, bytes }
-    }
-
-    fn snapshot<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) -> Snapshot {
         let channel_id = monitor.channel_id();
         self.note_funding(monitor);
         let before = self.stored(&channel_id);
@@ -141,24 +138,43 @@ impl BufferedPersister {
         let open_at = takes_checkpoints.then(|| monitor.current_best_block().height);
         let stored = Stored { whole_bytes: bytes.len(), updates: 0, open_at };
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);
-        Snapshot { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), bytes }
+        MonitorWrite::Full { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), bytes }
     }
 
     fn stored(&self, channel_id: &ChannelId) -> Stored {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).get(channel_id).copied().unwrap_or_default()
     }
 
-    /// Writes the monitor in full after the next commit. All its updates must have been pushed.
-    fn compact<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) {
-        let snapshot = self.snapshot(monitor);
-        self.queue.pending().snapshots.push(snapshot);
+    /// Whether the store's copy of a monitor can be written in full in its place.
+    fn is_folded(&self, stored: Stored) -> bool {
+        stored.whole_bytes >= self.schedule.large_bytes && stored.open_at.is_some()
+    }
+
+    /// Has the store [`fold`] a monitor after the next commit. All updates up to `update_id` must have been pushed.
+    fn compact(&self, channel_id: ChannelId, update_id: u64, checkpoint: Option<(Header, u32)>) {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner).entry(channel_id).and_modify(|stored| {
+            stored.updates = 0;
+            stored.open_at = stored.open_at.map(|old| checkpoint.map_or(old, |(_, height)| height));
+        });
+        let all = self.stored.clone();
+        let fold = Box::new(move |monitor: LoadedMonitor| {
+            let bytes = fold(monitor, update_id, checkpoint);
+            all.lock().unwrap_or_else(PoisonError::into_inner).entry(channel_id).and_modify(|stored| match &bytes {
+                Some(bytes) => stored.whole_bytes = bytes.len(),
+                // LDK's own monitor is written next time.
+                None => stored.open_at = None,
+            });
+            bytes
+        });
+        self.queue.pending().snapshots.push(Snapshot { key: MonitorKey(channel_id.0), update_id, fold });
     }
 
     /// Answers LDK's request for a full write. That is not urgent if it would add only blocks in which the channel stayed
     /// open, because the next leader replays those.
     fn take_turn<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) {
         let (channel_id, block, is_open) = (monitor.channel_id(), monitor.current_best_block(), is_open(monitor));
-        let now = Turn { height: block.height, update_id: monitor.get_latest_update_id() };
+        let update_id = monitor.get_latest_update_id();
+        let now = Turn { height: block.height, update_id };
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
         let last = turns.get(&channel_id).filter(|_| is_open);
         if last.is_some_and(|last| last.covers(&now, self.schedule.blocks)) {
@@ -168,12 +184,16 @@ impl BufferedPersister {
         turns.insert(channel_id, now);
         drop(turns);
         let stored = self.stored(&channel_id);
-        if !adds_only_blocks || stored.whole_bytes < self.schedule.large_bytes {
+        if !adds_only_blocks || !self.is_folded(stored) {
             self.push(self.whole(monitor), None, vec![]);
-        } else if stored.open_at.is_some_and(|height| block.height < height + Self::CHECKPOINT_BLOCKS) {
-            self.queue.kv(checkpoints::put(channel_id, block.block_hash));
-        } else {
-            self.compact(monitor);
+            return;
+        }
+        self.queue.kv(checkpoints::put(channel_id, block.block_hash));
+        let is_old =
+            stored.open_at.is_some_and(|height| block.height >= height + Self::CHECKPOINT_TURNS * self.schedule.blocks);
+        let header = self.queue.pending().block.filter(|header| header.block_hash() == block.block_hash);
+        if let Some(header) = header.filter(|_| is_old || stored.updates > self.schedule.updates) {
+            self.compact(channel_id, update_id, Some((header, block.height)));
         }
     }
 
@@ -221,8 +241,8 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             signer.expect(&asks);
         }
         let (is_revocation, has_claims) = (is_revocation(&bytes), has_claims(&bytes));
-        let (is_due, is_large) = (self.is_whole_due(stored), stored.whole_bytes >= self.schedule.large_bytes);
-        let write = if is_due && !is_large {
+        let (is_due, is_folded) = (self.is_whole_due(stored), self.is_folded(stored));
+        let write = if is_due && !is_folded {
             self.whole(monitor)
         } else {
             MonitorWrite::Update { key: MonitorKey(channel_id.0), update_id: update.update_id, bytes }
@@ -241,8 +261,8 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
         } else {
             self.push(write, ack, asks);
         }
-        if is_due && is_large {
-            self.compact(monitor);
+        if is_due && is_folded {
+            self.compact(channel_id, update.update_id, None);
         }
         ChannelMonitorUpdateStatus::InProgress
     }
@@ -310,12 +330,27 @@ mod tests {
             let (_, taken) = persister.queue.pending().take();
             [taken.monitors.len(), taken.snapshots.len(), taken.kv.len()]
         };
-        let ([full, snapshot, checkpoint], large) =
-            ([[1, 0, 0], [0, 1, 0], [0, 0, 1]], Schedule::default().large_bytes);
+        let ([full, checkpoint], large) = ([[1, 0, 0], [0, 0, 1]], Schedule::default().large_bytes);
         assert_eq!(writes(large, 0, true), checkpoint);
-        assert_eq!(writes(large, 0, false), snapshot);
+        assert_eq!(writes(large, 0, false), full);
         assert_eq!(writes(large, 1, true), full);
         assert_eq!(writes(5000, 0, true), full);
+    }
+
+    #[test]
+    fn after_a_fold_that_lacks_an_update_the_monitor_itself_is_written() {
+        let monitor = monitor();
+        let (id, latest) = (monitor.channel_id(), monitor.get_latest_update_id());
+        for (update_id, folds) in [(latest, true), (latest + 1, false)] {
+            let persister = BufferedPersister::new(Arc::default(), Schedule { large_bytes: 0, ..Schedule::default() });
+            let height = monitor.current_best_block().height;
+            persister.loaded(&monitor, Stored { whole_bytes: 0, updates: 0, open_at: Some(height) }, height);
+            persister.compact(id, update_id, None);
+            let Snapshot { key, fold, .. } = persister.queue.pending().snapshots.remove(0);
+            assert_eq!(fold(LoadedMonitor { key, full: monitor.encode(), updates: vec![] }).is_some(), folds);
+            persister.take_turn(&monitor);
+            assert_eq!(persister.queue.pending().monitors.is_empty(), folds);
+        }
     }
 
     /// How many updates it takes until a monitor of this size is written in full again.

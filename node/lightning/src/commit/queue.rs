@@ -46,6 +46,8 @@ pub(crate) struct Pending {
     pub monitors: Vec<MonitorWrite>,
     /// They go to the store after the commit.
     pub snapshots: Vec<Snapshot>,
+    /// The last block that the monitors got in this term. A snapshot needs its header, and they keep only its hash.
+    pub block: Option<bitcoin::block::Header>,
     /// Monitor updates that LDK wants acknowledged once they are durable.
     pub acks: Vec<(ChannelId, u64)>,
     /// Updates that need not be durable before LDK continues.
@@ -319,6 +321,7 @@ impl Pending {
             updated_at: None,
             monitors: mem::take(&mut self.monitors),
             snapshots: mem::take(&mut self.snapshots),
+            block: None,
             stateless: mem::take(&mut self.stateless),
             acks: mem::take(&mut self.acks),
             asks: mem::take(&mut self.asks),
@@ -380,7 +383,7 @@ mod tests {
     #[test]
     fn a_snapshot_needs_the_manager_and_yields_to_a_full_write() {
         let [closed, open] = [1, 2].map(|byte| holdfast_model::MonitorKey([byte; 32]));
-        let snapshots = [closed, open].map(|key| Snapshot { key, update_id: 7, bytes: vec![] }).into();
+        let snapshots = [closed, open].map(|key| Snapshot { key, update_id: 7, fold: Box::new(|_| None) }).into();
         let mut pending = Pending { snapshots, ..Pending::default() };
         assert!(pending.needs_manager());
         pending.monitors.push(MonitorWrite::Full { key: closed, update_id: 7, bytes: vec![] });

@@ -78,6 +78,7 @@ impl Listen for Chain {
                 // Otherwise, each monitor would search the whole block.
                 let relevant = touching(block, &watched(&self.monitors));
                 if !self.catch_up.skips((&block.header, height), !relevant.is_empty()) {
+                    self.queue.pending().block = Some(block.header);
                     self.monitors.filtered_block_connected(&block.header, &relevant, height);
                 }
                 let (open, history) = (self.manager.list_channels(), &self.events.channels.history);

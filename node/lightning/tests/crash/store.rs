@@ -81,8 +81,10 @@ impl Memory {
                 MonitorWrite::Archive { key } => self.monitors.entry(*key).or_default().archived = true,
             }
         }
-        for (Snapshot { key, update_id, bytes }, written) in self.compacting.drain(..) {
+        for (Snapshot { key, update_id, fold }, written) in self.compacting.drain(..) {
             if let Some(monitor) = self.monitors.get_mut(&key).filter(|monitor| monitor.written == written) {
+                let updates = monitor.updates.iter().filter(|(id, _)| *id <= update_id).cloned().collect();
+                let Some(bytes) = fold(LoadedMonitor { key, full: monitor.full.clone(), updates }) else { continue };
                 (monitor.full, monitor.written) = (bytes, (self.commits, update_id));
                 monitor.updates.retain(|(id, _)| *id > update_id);
                 self.snapshots += 1;

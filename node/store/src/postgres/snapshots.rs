@@ -7,15 +7,15 @@ use std::{
     collections::VecDeque,
     sync::mpsc::{self, Receiver, Sender, TryRecvError},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use holdfast_model::{MonitorKey, Snapshot, to_bigint};
+use holdfast_model::{LoadedMonitor, MonitorKey, Snapshot, to_bigint};
 use holdfast_postgres::{Deadline, Failure, PgConfig, Session, answered};
 use tokio::runtime::Builder;
 use tokio_postgres::Client;
 
-use super::{commit::prepare_session, purpose};
+use super::{commit::prepare_session, from_bigint, purpose};
 
 const REPLACE: &str = "WITH fence AS (SELECT term FROM holdfast.leadership WHERE term = $1 FOR SHARE), replaced AS (
         UPDATE holdfast.monitors m SET update_id = $5, bytes = $6 FROM fence
@@ -35,15 +35,46 @@ pub(super) struct Replacement {
 }
 
 impl Replacement {
-    async fn write(&self, config: &PgConfig, term: i64) -> Result<(), Failure> {
-        let Self { snapshot: Snapshot { key, update_id, bytes }, batch, version } = self;
+    fn carry_out(&self, config: &PgConfig, term: i64) -> Result<(), Failure> {
+        let (Snapshot { key, update_id, fold }, began) = (&self.snapshot, Instant::now());
         let update_id = to_bigint("update_id", *update_id).map_err(Failure::Wrong)?;
-        let session = Session::connect(config, purpose::WRITE).await?;
-        if prepare_session(&session.client, term).await?.is_ok() {
-            session.client.execute(REPLACE, &[&term, batch, &&key.0[..], version, &update_id, bytes]).await?;
+        if let Some(bytes) = block_on(config, self.read(config, update_id))?.and_then(fold) {
+            block_on(config, self.write(config, term, update_id, &bytes))?;
+            let (channel, took) = (hex::encode(key.0), began.elapsed());
+            tracing::info!(channel, bytes = bytes.len(), ?took, "folded a large monitor and its updates");
         }
         Ok(())
     }
+
+    /// `None` if the row was replaced.
+    async fn read(&self, config: &PgConfig, update_id: i64) -> Result<Option<LoadedMonitor>, Failure> {
+        let (key, session) = (self.snapshot.key, Session::connect(config, purpose::SETUP).await?);
+        // These come first: if the row is still the same afterwards, none of them was deleted.
+        let sql = "SELECT update_id, bytes FROM holdfast.monitor_updates
+            WHERE channel_id = $1 AND update_id <= $2 ORDER BY update_id";
+        let mut updates = Vec::new();
+        for row in session.client.query(sql, &[&&key.0[..], &update_id]).await? {
+            updates.push((from_bigint(row.try_get(0)?), row.try_get(1)?));
+        }
+        let sql = "SELECT bytes FROM holdfast.monitors WHERE channel_id = $1 AND xmin::text = $2";
+        let Some(row) = session.client.query_opt(sql, &[&&key.0[..], &self.version]).await? else { return Ok(None) };
+        Ok(Some(LoadedMonitor { key, full: row.try_get(0)?, updates }))
+    }
+
+    async fn write(&self, config: &PgConfig, term: i64, update_id: i64, bytes: &[u8]) -> Result<(), Failure> {
+        let Self { snapshot: Snapshot { key, .. }, batch, version } = self;
+        let session = Session::connect(config, purpose::WRITE).await?;
+        if prepare_session(&session.client, term).await?.is_ok() {
+            session.client.execute(REPLACE, &[&term, batch, &&key.0[..], version, &update_id, &bytes]).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The session of `work` and its large buffers end with the runtime.
+fn block_on<T>(config: &PgConfig, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Failure::Away(error.to_string()))?.block_on(answered(config, Deadline::BULK, work))
 }
 
 /// The transaction that wrote a monitor's row, if it has one.
@@ -58,12 +89,7 @@ pub(super) fn writer(config: PgConfig, term: i64) -> Sender<Replacement> {
     thread::spawn(move || {
         let (mut waiting, mut pause) = (VecDeque::new(), FIRST_PAUSE);
         while let Some(replacement) = next(&mut waiting, &replacements) {
-            // The session and its large buffers end with the runtime.
-            let runtime = Builder::new_current_thread().enable_all().build();
-            let write = answered(&config, Deadline::BULK, replacement.write(&config, term));
-            let runtime = runtime.map_err(|error| Failure::Away(error.to_string()));
-            let written = runtime.and_then(|runtime| runtime.block_on(write));
-            match written {
+            match replacement.carry_out(&config, term) {
                 Ok(()) => pause = FIRST_PAUSE,
                 Err(Failure::Away(error)) => {
                     tracing::warn!(%error, "cannot write a large monitor in full yet, trying again");

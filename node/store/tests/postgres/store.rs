@@ -83,8 +83,10 @@ async fn a_snapshot_holds_up_no_batch_and_replaces_nothing_newer() {
     commit(keys.into_iter().flat_map(|key| [full(key, 0, b'a'), update(key, 1)]).collect()).await;
 
     blocker.batch_execute("BEGIN; SELECT FROM holdfast.monitors ORDER BY channel_id LIMIT 1 FOR UPDATE").await.unwrap();
+    let fold =
+        |stored: holdfast_model::LoadedMonitor| (stored.full == b"a" && stored.updates.len() == 1).then(|| vec![b's']);
     for key in keys {
-        store.compact(Snapshot { key, update_id: 1, bytes: vec![b's'] }).await;
+        store.compact(Snapshot { key, update_id: 1, fold: Box::new(fold) }).await;
     }
     until(&admin, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted").await;
     commit(vec![update(slow, 2), full(overtaken, 1, b'b')]).await;
@@ -111,7 +113,7 @@ async fn a_snapshot_is_stored_although_its_sessions_end() {
     admin.batch_execute(end_writers).await.unwrap();
     // A monitor without a row must not hold up the batches.
     for key in [key, MonitorKey([2; 32])] {
-        let snapshot = Snapshot { key, update_id: 0, bytes: vec![b's'] };
+        let snapshot = Snapshot { key, update_id: 0, fold: Box::new(|_| Some(vec![b's'])) };
         timeout(Duration::from_secs(60), store.compact(snapshot)).await.unwrap();
     }
     until(&admin, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted").await;

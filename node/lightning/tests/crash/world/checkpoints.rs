@@ -1,10 +1,41 @@
 //! A large monitor gets a checkpoint in place of a full write, and the next leader continues from there.
 
 use holdfast_model::Versions;
-use lightning::chain::channelmonitor::Balance;
+use lightning::{chain::channelmonitor::Balance, util::ser::Writeable};
 
-use super::{ENDS, World};
+use super::{ENDS, OURS, World};
 use crate::{commits::Order, figures::Plan, plan};
+
+#[test]
+fn a_monitor_that_was_folded_on_a_copy_equals_ldks_own() {
+    let mut world = World::new(Plan { large_monitors: true, ..plan(2, Order::Right) });
+    let mut own = Vec::new();
+    // LDK encodes its tables in any order.
+    let sorted = |mut bytes: Vec<u8>| {
+        bytes.sort_unstable();
+        bytes
+    };
+    for block in 0..115 {
+        if (6..16).contains(&block) {
+            let (from, to) = if block % 2 == 0 { (ENDS[0], OURS) } else { (OURS, ENDS[0]) };
+            world.pay_to(from, to, 5_000_000 + block, 1, true);
+        }
+        world.mine();
+        world.quiesce();
+        if block >= 90 {
+            let monitors = &world.ours.monitors;
+            own.extend(monitors.list_monitors().iter().map(|id| sorted(monitors.get_monitor(*id).unwrap().encode())));
+        }
+    }
+    let stored = world.store.load(&Versions::default()).monitors;
+    assert!(world.store.snapshots > stored.len() as u64, "both updates and blocks must cause folds");
+    for monitor in stored {
+        assert!(monitor.updates.is_empty() && own.contains(&sorted(monitor.full)));
+    }
+    world.crash();
+    world.finish();
+    assert_eq!(world.violations, []);
+}
 
 #[test]
 fn a_takeover_skips_the_blocks_before_a_checkpoint_and_finds_a_close_in_those_that_replace_it() {
