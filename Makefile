@@ -188,12 +188,12 @@ interop: bitcoind build
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
 # signatures, custody, aged, gateway, routing, light, trace or others. The last six run only if you name them. `light` needs LND,
-# `trace` also tcpdump and root, and `others` also Eclair. `aged` takes SIZES in percent, STEPS, and LOAD in seconds.
+# `trace` also tcpdump and root, and `others` also Eclair. `aged` takes SIZES in percent, STEPS, LOAD in seconds, and its RATE.
 bench: $(if $(filter routing,$(ONLY)),system-build,system-bench bitcoind moto)
 ifeq ($(filter signatures custody gateway routing light trace others,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON))) \
-		$(if $(SIZES),--sizes $(SIZES)) $(if $(STEPS),--steps $(STEPS)) $(if $(LOAD),--load $(LOAD))
+		$(if $(SIZES),--sizes $(SIZES)) $(if $(STEPS),--steps $(STEPS)) $(if $(LOAD),--load $(LOAD)) $(if $(RATE),--load-rate $(RATE))
 endif
 ifeq ($(or $(ONLY),signatures),signatures)
 	@$(CARGO) bench --quiet --package holdfast-signer --bench signatures

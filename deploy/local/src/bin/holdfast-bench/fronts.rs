@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use crate::{
-    payments::{Rate, keysend},
+    payments::{AMOUNT_MSAT, Rate, keysend},
     say,
 };
 
@@ -108,7 +108,7 @@ async fn pay(deployment: &Deployment, number: usize, to: PublicKey) -> Result<Du
     // The last payment's commitments are still being revoked.
     sleep(Duration::from_millis(30)).await;
     let (peers, began) = (deployment.counterparties(), Instant::now());
-    keysend(&peers[number % 2], to).await?;
+    keysend(&peers[number % 2], to, AMOUNT_MSAT).await?;
     Ok(began.elapsed())
 }
 

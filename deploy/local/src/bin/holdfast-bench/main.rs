@@ -53,6 +53,9 @@ struct Arguments {
     /// The part `aged` watches memory under load for this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     load: u64,
+    /// Limit that load to this rate
+    #[arg(long, value_name = "PAYMENTS_PER_SECOND", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    load_rate: Option<u32>,
     /// Where to keep the aged nodes for the next run
     #[arg(long, default_value = "target/aged")]
     cache: PathBuf,

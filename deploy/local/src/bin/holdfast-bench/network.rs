@@ -23,7 +23,7 @@ const BASELINE: &str = "ordinary";
 /// Capacity of the payer's two channels for payments. Each side gets half.
 const WIDE_SAT: u64 = 16_000_000;
 /// Capacity of all other channels.
-const NARROW_SAT: u64 = 200_000;
+pub const NARROW_SAT: u64 = 200_000;
 /// How much a peer pays for each of them: the capacity, the reserve for closing it, and fees.
 const NARROW_COST_SAT: u64 = 250_000;
 /// Our node reserves at most a channel's capacity for closing it.

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use crate::{histogram::Histograms, network::Network};
 
 /// Above the dust limit, so that every payment needs a signature for its HTLC.
-const AMOUNT_MSAT: u64 = 2_000_000;
+pub const AMOUNT_MSAT: u64 = 2_000_000;
 /// The start of each run, which does not count.
 const WARM_UP: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -158,21 +158,29 @@ impl<'a> Lane<'a> {
         Ok(try_join_all(lanes).await?.concat())
     }
 
-    pub async fn payment(&self, mut client: Client) -> Result<()> {
+    pub async fn payment(&self, client: Client) -> Result<()> {
+        self.payment_of(AMOUNT_MSAT, client).await
+    }
+
+    pub async fn payment_of(&self, amount_msat: u64, mut client: Client) -> Result<()> {
         let payer = self.network.payer();
         match (self.direction, self.measured) {
-            (Direction::Received, Measured::Ours) => keysend(payer, self.network.ours).await,
-            (Direction::Received, Measured::Ordinary) => keysend(payer, self.network.baseline().node_id()).await,
-            (Direction::Sent, Measured::Ordinary) => keysend(self.network.baseline(), payer.node_id()).await,
+            (Direction::Received, Measured::Ours) => keysend(payer, self.network.ours, amount_msat).await,
+            (Direction::Received, Measured::Ordinary) => {
+                keysend(payer, self.network.baseline().node_id(), amount_msat).await
+            }
+            (Direction::Sent, Measured::Ordinary) => {
+                keysend(self.network.baseline(), payer.node_id(), amount_msat).await
+            }
             (Direction::Sent, Measured::Ours) => {
                 let node_id = payer.node_id().to_string();
                 let mut request =
-                    v1::SendKeysendRequest { node_id, amount_msat: AMOUNT_MSAT as i64, ..Default::default() };
+                    v1::SendKeysendRequest { node_id, amount_msat: amount_msat.cast_signed(), ..Default::default() };
                 if let Some(operator) = &self.network.orders {
                     let mut preimage = [0; 32];
                     getrandom::fill(&mut preimage).map_err(|error| anyhow!("randomness: {error}"))?;
                     let bill = Bill::parse(&sha256::Hash::hash(&preimage).to_string());
-                    let what = bill.and_then(|bill| bill.order(Some(AMOUNT_MSAT), None)).context("an order")?;
+                    let what = bill.and_then(|bill| bill.order(Some(amount_msat), None)).context("an order")?;
                     request.order = holdfast_orders::sign(operator, &self.network.ours.serialize(), LIFETIME, what)?;
                     request.preimage = hex::encode(preimage);
                 }
@@ -186,8 +194,8 @@ impl<'a> Lane<'a> {
     }
 }
 
-pub async fn keysend(from: &Counterparty, to: bitcoin::secp256k1::PublicKey) -> Result<()> {
-    let hash = from.keysend(to, AMOUNT_MSAT).await?;
+pub async fn keysend(from: &Counterparty, to: bitcoin::secp256k1::PublicKey, amount_msat: u64) -> Result<()> {
+    let hash = from.keysend(to, amount_msat).await?;
     settled(from, hash, Duration::from_millis(1)).await
 }
 

@@ -20,16 +20,18 @@ use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::{
     latency::percentile,
-    network::Network,
+    network::{NARROW_SAT, Network},
     payments::{Direction, Lane},
 };
 
+/// Only the channel with the large monitor can carry this.
+const AMOUNT_MSAT: u64 = NARROW_SAT * 1000;
 /// As many as the node accepts at once.
 const INVOICES: usize = 2000;
 /// It lets the smallest node withdraw, whose only other coin holds its reserve.
 const DEPOSIT_SAT: u64 = 1_000_000;
 const WITHDRAWAL_SAT: u64 = 50_000;
-/// LDK asks for each monitor's full write once in this many blocks. A large one gets a checkpoint instead.
+/// LDK asks for each monitor's full write once in this many blocks.
 const TURN: u32 = 50;
 /// The node and its standby go on working after they have answered.
 const AFTERMATH: Duration = Duration::from_secs(3);
@@ -54,7 +56,7 @@ pub async fn measure(network: &Network<'_>, payments: usize) -> Result<Vec<Besid
         while times.len() < payments || !is_done.get() {
             for direction in [Direction::Received, Direction::Sent] {
                 let began = Instant::now();
-                Lane::ours(network, direction).payment(client.clone()).await?;
+                Lane::ours(network, direction).payment_of(AMOUNT_MSAT, client.clone()).await?;
                 times.push((began, Instant::now()));
             }
         }
@@ -66,7 +68,7 @@ pub async fn measure(network: &Network<'_>, payments: usize) -> Result<Vec<Besid
             span("2,000 invoices at once", invoices(network)).await?,
             span("a block with a deposit", deposit(network, client.clone())).await?,
             span("the signer's first withdrawal", withdraw(network, client.clone())).await?,
-            span("50 blocks: each monitor's turn", blocks(network)).await?,
+            span("50 blocks, each monitor in full", blocks(network)).await?,
         ];
         is_done.set(true);
         anyhow::Ok(spans)
@@ -132,10 +134,17 @@ async fn deposit(network: &Network<'_>, mut client: Client) -> Result<()> {
 }
 
 async fn blocks(network: &Network<'_>) -> Result<()> {
+    let (postgres, channel) = (network.deployment.postgres().client().await?, network.wide_channel().await?);
+    let written = async || {
+        let sql = "SELECT update_id FROM holdfast.monitors WHERE channel_id = $1";
+        anyhow::Ok(postgres.query_one(sql, &[&channel]).await?.get::<_, i64>(0))
+    };
+    let before = written().await?;
     for _ in 0..TURN {
         network.deployment.mine(1).await?;
         // No payment should meet two blocks.
         sleep(Duration::from_millis(500)).await;
     }
-    Ok(())
+    let is_written = async || Ok(Probe::when(written().await? > before, (), || format!("it is at update {before}")));
+    network.deployment.wait_for("the full write of the payments' monitor", DEADLINE, is_written).await
 }

@@ -1,10 +1,11 @@
-//! Memory while the node receives and sends as much as it can.
+//! Memory while the node receives and sends at a steady rate, or as much as it can.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use futures::future::try_join_all;
 use serde::Serialize;
+use tokio::{sync::Mutex, time::interval};
 
 use crate::{
     latency::percentile,
@@ -28,9 +29,10 @@ pub struct Look {
 }
 
 /// Looks after each tenth of the time.
-pub async fn measure(network: &Network<'_>, time: Duration) -> Result<Vec<Look>> {
+pub async fn measure(network: &Network<'_>, time: Duration, per_second: Option<u32>) -> Result<Vec<Look>> {
     let ((_, client), began) = (network.deployment.leader().await?, Instant::now());
     let mut looks = Vec::new();
+    let pace = per_second.map(|rate| Mutex::new(interval(Duration::from_secs(1) / rate)));
     println!("\nseconds under load  payments  median ms  slowest ms   MB: leader  its peak   standby    signer");
     for end in (1..=LOOKS).map(|look| began + time * look / LOOKS) {
         let lanes = (0..IN_FLIGHT).map(|_| async {
@@ -38,6 +40,9 @@ pub async fn measure(network: &Network<'_>, time: Duration) -> Result<Vec<Look>>
             while Instant::now() < end {
                 // In turn, so that neither side of the channel runs dry.
                 for direction in [Direction::Received, Direction::Sent] {
+                    if let Some(pace) = &pace {
+                        pace.lock().await.tick().await;
+                    }
                     let began = Instant::now();
                     Lane::ours(network, direction).payment(client.clone()).await?;
                     took.push(began.elapsed());

@@ -165,7 +165,10 @@ async fn start_and_measure(deployment: &Deployment, size: Size, arguments: &Argu
             }
             Step::Background => steps.background = background::measure(&network, arguments.payments).await?,
             Step::Readers => steps.readers = readers::measure(&network).await?,
-            Step::Memory => steps.under_load = memory::measure(&network, Duration::from_secs(arguments.load)).await?,
+            Step::Memory => {
+                steps.under_load =
+                    memory::measure(&network, Duration::from_secs(arguments.load), arguments.load_rate).await?
+            }
         }
     }
     let programs = usage::Programs::look(deployment).await?;
