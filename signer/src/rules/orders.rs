@@ -235,6 +235,9 @@ impl fmt::Display for Purpose {
     }
 }
 
+/// The lifetime of a note that only restricts. It outlasts even a loss of records.
+pub const LASTING_MS: u64 = u64::MAX / 2;
+
 /// One record of orders.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orders(pub BTreeMap<Purpose, Order>);
@@ -263,7 +266,9 @@ pub enum Kind {
 impl Orders {
     /// After a loss of records, nobody knows which orders were carried out. They stay, so that none can be replayed.
     pub fn use_up(&mut self) {
-        self.0.values_mut().for_each(|order| order.left_msat = 0);
+        // The database's progress has `u64::MAX`, and begins again.
+        let used = self.0.values_mut().filter(|order| !(LASTING_MS..u64::MAX).contains(&order.until_ms));
+        used.for_each(|order| order.left_msat = 0);
     }
 
     /// Removes expired orders.

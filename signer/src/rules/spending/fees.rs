@@ -9,7 +9,7 @@ use super::{
 };
 use crate::rules::{
     Refusal, Rule, RulesConfig, bound,
-    orders::Purpose,
+    orders::{LASTING_MS, Purpose},
     pass::Pass,
     wallet::{Fee, Urgency, cost_of_spending},
 };
@@ -118,7 +118,7 @@ fn remember_values(books: &mut dyn Books, transaction: &Transaction, values: &[(
     signed.input.iter_mut().for_each(|input| input.script_sig = ScriptBuf::new());
     let txid = signed.compute_txid();
     // Signatures never expire, so their values must not either. A lone input has no other to be combined with.
-    let for_ms = if transaction.input.len() > 1 { u64::MAX } else { REPLACEABLE_MS };
+    let for_ms = if transaction.input.len() > 1 { LASTING_MS } else { REPLACEABLE_MS };
     for (coin, value) in values {
         note(books, Purpose::swept(coin, &txid), msat(*value), for_ms);
     }
