@@ -34,6 +34,8 @@ pub struct Chain {
     /// By payment hash. Claiming a payment on chain reveals its preimage.
     pub(super) preimages: BTreeMap<Digest, [u8; 32]>,
     pub reserve: Coins,
+    /// Carries [`super::Outlook::due_since`] to the next round.
+    pub(super) due_since: BTreeMap<OutPoint, u32>,
 }
 
 /// What to look for in a block.

@@ -1,8 +1,7 @@
 //! Coins for transactions that cannot pay their own fee.
 //!
 //! Only confirmed coins pay. Nodes relay a commitment below their lowest fee rate only with a child that has no other
-//! unconfirmed parent, and replacing a transaction would evict all that spend its change. If coins are too few, the
-//! change is split, so that there are enough after the next block.
+//! unconfirmed parent, and replacing a transaction would evict all that spend its change.
 
 use std::{
     cmp::Reverse,
@@ -11,18 +10,20 @@ use std::{
 
 use bitcoin::{
     Address, Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut, Txid, Weight, Witness,
-    bip32::KeySource, secp256k1::PublicKey,
+    absolute::LockTime, bip32::KeySource, secp256k1::PublicKey, transaction::Version,
 };
 use holdfast_proto::error::Error;
 
 use super::{
     Rescue, Scope,
     bid::{Bid, fee},
-    outlook::{COIN, HTLC},
+    channel::{Channel, HalfSigned},
+    split::{Need, Plan, Split},
     wallet_address,
 };
 use crate::{
-    bitcoind::{Found, Rival},
+    bitcoind::{Found, Rival, Sent},
+    guard::Subject,
     keys::NodeKeys,
 };
 
@@ -31,20 +32,24 @@ pub struct Purse<'a> {
     rescue: &'a Rescue<'a>,
     change: ScriptBuf,
     coins: Vec<Coin>,
-    /// The transactions in the mempool that carry out a task. Their coins are not for other tasks.
-    busy: HashSet<Txid>,
-    /// How many more transactions of this round need a coin.
-    pub waiting: usize,
+    /// The needs that wait for a split, and its txid.
+    waiting: HashMap<usize, Txid>,
+    /// The index of the need to pay next.
+    pub turn: usize,
 }
 
 #[derive(Clone, Debug)]
-struct Coin {
-    outpoint: OutPoint,
-    output: TxOut,
+pub struct Coin {
+    pub outpoint: OutPoint,
+    pub output: TxOut,
     /// The wallet's key. `None` for a coin of the reserve.
     key: Option<(PublicKey, KeySource)>,
     /// The transaction in the mempool that spends it.
-    spender: Option<Txid>,
+    pub spender: Option<Txid>,
+    /// That transaction carries out a task, so the coin is not for other tasks.
+    is_busy: bool,
+    /// No earlier need may take it.
+    kept_for: Option<usize>,
 }
 
 /// A commitment that a child pays for.
@@ -56,6 +61,13 @@ pub struct Parent {
     pub has_payments: bool,
 }
 
+impl Parent {
+    pub fn of(channel: &Channel, newest: &HalfSigned) -> Self {
+        let has_payments = !newest.commitment.nondust_htlcs().is_empty();
+        Self { weight: newest.weight(), fee: channel.fee_of(newest.unsigned()), has_payments }
+    }
+}
+
 /// A transaction that pays its fee with coins, which are its last inputs.
 pub struct Funded {
     pub transaction: Transaction,
@@ -65,6 +77,12 @@ pub struct Funded {
     /// What the other inputs spend. A taproot signature commits to that.
     spent: Vec<TxOut>,
     coins: Vec<Coin>,
+}
+
+impl Funded {
+    pub fn has_coins(&self) -> bool {
+        !self.coins.is_empty()
+    }
 }
 
 /// A transaction that pays its own fee.
@@ -79,10 +97,11 @@ impl From<Transaction> for Funded {
 const ADDRESSES: u32 = 10_000;
 /// Change below this amount is not worth an output.
 pub const LEAST_CHANGE: Amount = Amount::from_sat(1000);
-pub const MOST_COINS: usize = 50;
-const MOST_CHANGE_OUTPUTS: usize = 25;
+pub const MOST_COINS: usize = 500;
+/// Coins outside the plan may be dust, which makes a transaction expensive to replace.
+const MOST_UNPLANNED: usize = 50;
 /// The weight of an input that spends a coin.
-const INPUT: Weight = Weight::from_wu(272);
+pub const INPUT: Weight = Weight::from_wu(272);
 
 impl<'a> Purse<'a> {
     pub fn empty(rescue: &'a Rescue<'a>) -> Self {
@@ -90,7 +109,7 @@ impl<'a> Purse<'a> {
             Scope::Everything { .. } => wallet_address(rescue.keys, rescue.network).script_pubkey(),
             Scope::Deadlines => rescue.keys.reserve().script().to_owned(),
         };
-        Self { rescue, change, coins: vec![], busy: HashSet::new(), waiting: 0 }
+        Self { rescue, change, coins: vec![], waiting: HashMap::new(), turn: 0 }
     }
 
     pub fn of_reserve(
@@ -103,6 +122,8 @@ impl<'a> Purse<'a> {
             output: output.clone(),
             key: None,
             spender: None,
+            is_busy: false,
+            kept_for: None,
         };
         Self::of(rescue, coins.iter().map(coin).collect(), rivals)
     }
@@ -120,8 +141,54 @@ impl<'a> Purse<'a> {
 
     fn of(rescue: &'a Rescue<'a>, mut coins: Vec<Coin>, rivals: &HashMap<OutPoint, Rival>) -> Result<Self, Error> {
         let spenders = rescue.bitcoind.spenders(&coins.iter().map(|coin| coin.outpoint).collect::<Vec<_>>())?;
-        coins.iter_mut().for_each(|coin| coin.spender = spenders.get(&coin.outpoint).copied());
-        Ok(Self { coins, busy: rivals.values().map(|rival| rival.txid).collect(), ..Self::empty(rescue) })
+        let busy: HashSet<_> = rivals.values().map(|rival| rival.txid).collect();
+        for coin in &mut coins {
+            coin.spender = spenders.get(&coin.outpoint).copied();
+            coin.is_busy = coin.spender.is_some_and(|txid| busy.contains(&txid));
+        }
+        Ok(Self { coins, ..Self::empty(rescue) })
+    }
+
+    /// Keeps coins for each need, and publishes a split if they are too few.
+    pub fn share_out(&mut self, needs: &[Need]) -> Result<(), Error> {
+        let plan = Plan::new(&self.coins, needs);
+        for (need, coins) in plan.coins.iter().enumerate() {
+            coins.iter().for_each(|coin| self.coins[*coin].kept_for = Some(need));
+        }
+        if let Some(split) = plan.split
+            && let Some(txid) = self.split(&split, split.fee(needs))?
+        {
+            split.inputs.iter().for_each(|coin| self.coins[*coin].kept_for = Some(needs.len()));
+            self.waiting = split.needs.iter().map(|need| (*need, txid)).collect();
+        }
+        Ok(())
+    }
+
+    /// Returns the transaction to wait for, unless bitcoind refuses it.
+    fn split(&self, split: &Split, fee: Amount) -> Result<Option<Txid>, Error> {
+        let coins: Vec<_> = split.inputs.iter().map(|coin| self.coins[*coin].clone()).collect();
+        let rivals = self.rescue.bitcoind.rivals(&coins.iter().map(|coin| coin.outpoint).collect::<Vec<_>>())?;
+        let rivals: HashMap<_, _> = rivals.into_values().map(|rival| (rival.txid, rival)).collect();
+        let fees = rivals.values().map(|rival| rival.fees).sum();
+        let rival = rivals.into_values().min_by_key(|rival| rival.feerate).map(|rival| Rival { fees, ..rival });
+        let (weight, worth) = (split.weight(), coins.iter().map(|coin| coin.output.value).sum());
+        let rate = FeeRate::from_sat_per_kwu(fee.to_sat() * 250 / weight.to_vbytes_ceil());
+        let bid = Bid { estimate: rate, highest: rate, left: None, worth, rival };
+        if bid.is_met(weight) {
+            return Ok(rival.map(|rival| rival.txid));
+        }
+        let output = |value| TxOut { value, script_pubkey: self.change.clone() };
+        let transaction = Transaction {
+            version: Version::TWO,
+            lock_time: LockTime::ZERO,
+            input: coins.iter().map(Coin::input).collect(),
+            output: split.outputs(bid.fee(weight)).into_iter().map(output).collect(),
+        };
+        let txid = transaction.compute_txid();
+        self.rescue.guard.enter(self.rescue.entry("split-coins", txid, Subject::default()));
+        let mut funded = Funded { coins, ..Funded::from(transaction) };
+        self.sign(&mut funded)?;
+        Ok((self.rescue.bitcoind.send(&funded.transaction)? == Sent::Accepted).then_some(txid))
     }
 
     /// Adds coins and change, so that the transaction pays the bid, or as much of it as the coins allow. The other
@@ -144,9 +211,8 @@ impl<'a> Purse<'a> {
         };
         let value = |outputs: &[TxOut]| outputs.iter().map(|output| output.value).sum::<Amount>();
         let mut total = value(&spent).checked_sub(value(&transaction.output))?;
-        let (first_change, change) =
-            (transaction.output.len(), TxOut { value: Amount::ZERO, script_pubkey: self.change.clone() });
-        transaction.output.push(change.clone());
+        let change = transaction.output.len();
+        transaction.output.push(TxOut { value: Amount::ZERO, script_pubkey: self.change.clone() });
         let mut coins: Vec<Coin> = vec![];
         for coin in &usable {
             if total >= due(&transaction) + LEAST_CHANGE {
@@ -159,44 +225,26 @@ impl<'a> Purse<'a> {
         let spare = total
             .checked_sub(LEAST_CHANGE)
             .filter(|spare| *spare >= fee(FeeRate::BROADCAST_MIN, transaction.weight()))?;
-
-        // Each part should pay for a transaction like this one, and for one claim after it.
-        let part = (due(&transaction) * 2).max(LEAST_CHANGE * 10);
-        // Anybody can send us coins that are too small to pay for a claim.
-        let least = fee(bid.estimate, HTLC + COIN) + LEAST_CHANGE;
-        let is_left = |coin: &&Coin| {
-            coin.spender.is_none()
-                && coin.output.value >= least
-                && coins.iter().all(|taken| taken.outpoint != coin.outpoint)
-        };
-        let lacking = self.waiting.saturating_sub(self.coins.iter().filter(is_left).count());
-        let affordable = (total.to_sat() / part.to_sat()).saturating_sub(1) as usize;
-        let parts = (lacking + 1).min(affordable).clamp(1, MOST_CHANGE_OUTPUTS);
-        transaction.output.resize(first_change + parts, change);
-
-        let each = (total - due(&transaction).min(spare)) / parts as u64;
-        transaction.output[first_change..].iter_mut().for_each(|output| output.value = each);
-        let (fee, weight) = (total - each * parts as u64 + parent.fee, transaction.weight() + parent.weight);
+        let paid = due(&transaction).min(spare);
+        transaction.output[change].value = total - paid;
+        let (fee, weight) = (paid + parent.fee, transaction.weight() + parent.weight);
         Some(Funded { transaction, fee, weight, spent, coins })
-    }
-
-    /// Whether the transaction to replace spends one of these coins. One of a peer or a replica does not.
-    pub fn pays_for_rival(&self, bid: &Bid) -> bool {
-        bid.rival.is_some_and(|rival| self.coins.iter().any(|coin| coin.spender == Some(rival.txid)))
     }
 
     /// The best coin first: those of the transaction to replace, then free ones, then those that we may win from a
     /// transaction of the wallet.
     fn usable(&self, bid: &Bid) -> Vec<&Coin> {
         let rank = |coin: &Coin| match coin.spender {
+            _ if coin.kept_for > Some(self.turn) || self.waiting.contains_key(&self.turn) => None,
             Some(txid) if bid.rival.is_some_and(|rival| rival.txid == txid) => Some(0),
             None => Some(1),
-            Some(txid) => (!self.busy.contains(&txid)).then_some(2),
+            Some(_) => coin.is_moving().then_some(2),
         };
         let is_usable = |coin: &&Coin| rank(coin).is_some() && coin.output.value > fee(bid.estimate, INPUT);
         let mut usable: Vec<_> = self.coins.iter().filter(is_usable).collect();
         usable.sort_by_key(|coin| (rank(coin), Reverse(coin.output.value), coin.outpoint));
-        usable.truncate(MOST_COINS);
+        let planned = usable.iter().filter(|coin| coin.kept_for == Some(self.turn)).count();
+        usable.truncate(planned + MOST_UNPLANNED);
         usable
     }
 
@@ -235,6 +283,9 @@ impl<'a> Purse<'a> {
 
     /// Says that there is no coin, and where to send one.
     pub fn lack(&self) -> String {
+        if let Some(txid) = self.waiting.get(&self.turn) {
+            return format!("it waits for a block with {txid}, which makes a coin");
+        }
         let whose = if self.rescue.scope == Scope::Deadlines { "the signers' reserve" } else { "the node's wallet" };
         let address = Address::from_script(&self.change, self.rescue.network).map(|address| address.to_string());
         format!("{whose} has no free confirmed coin. Wait for a block, or send some to {}", address.unwrap_or_default())
@@ -255,7 +306,16 @@ impl Coin {
                 Some((key, (fingerprint.parse().ok()?, path.parse().ok()?)))
             }
         };
-        Some(Self { outpoint: found.outpoint, output, key, spender: None })
+        Some(Self { outpoint: found.outpoint, output, key, spender: None, is_busy: false, kept_for: None })
+    }
+
+    /// Whether a transaction without a task spends it: a split, or one of the wallet.
+    pub fn is_moving(&self) -> bool {
+        self.spender.is_some() && !self.is_busy
+    }
+
+    pub fn is_reliable(&self) -> bool {
+        self.key.is_none() || !self.is_moving()
     }
 
     fn input(&self) -> TxIn {

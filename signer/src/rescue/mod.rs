@@ -10,6 +10,7 @@
 //! - [`deadlines`]: when money is lost, and when the watchtower acts; [`outlook`]: the remaining tasks;
 //! - [`round`]: puts the tasks into transactions; [`publish`]: signs and sends them;
 //! - [`bid`]: their fees; [`coins`]: pays for those that cannot pay their own; [`reserve`]: the watchtower's coins;
+//! - [`split`]: gives each transaction coins of its own;
 //! - [`strays`]: finds the coins of closed channels that the guard does not know.
 
 mod bid;
@@ -22,6 +23,7 @@ mod outlook;
 mod publish;
 pub mod reserve;
 mod round;
+mod split;
 pub mod strays;
 mod survey;
 

@@ -12,7 +12,7 @@ use super::{
     coins::MOST_COINS,
     deadlines::{Payments, Stake, Timing},
 };
-pub(super) use crate::rules::bound::watch::{CHILD, COIN, HTLC, SWEEP};
+pub(super) use crate::rules::bound::watch::{CHILD, CLAIM, COIN, HTLC, SWEEP};
 use crate::rules::{
     bound::{Bound, counted_parts},
     channel::Bytes,
@@ -34,6 +34,8 @@ pub struct Outlook {
     pub reserve: Vec<(OutPoint, TxOut)>,
     /// What they should be worth.
     pub reserve_needed: Amount,
+    /// By output: the height at which its task was first found due.
+    pub(super) due_since: BTreeMap<OutPoint, u32>,
     pub(super) bound: Option<Bound>,
     pub(super) is_guard_away: bool,
 }
@@ -86,7 +88,7 @@ impl Outlook {
             let Some(Timing { from, deadline }) = payments.timing(channel, &claim, scope) else { continue };
             let amount = claim.output.value;
             let weight = match &claim.key {
-                Key::OurHtlc(_) if channel.has_anchors() => HTLC + COIN + SWEEP,
+                Key::OurHtlc(_) if channel.has_anchors() => CLAIM + SWEEP,
                 Key::OurHtlc(_) => SWEEP,
                 _ => sweep(&[&claim], home).weight(),
             };
@@ -189,7 +191,7 @@ impl Outlook {
                     let is_claimed = payments.preimages.contains_key(&hash) && !payments.forwarded.contains(&hash);
                     !htlc.offered
                         && is_claimed
-                        && htlc.cltv_expiry > *height + 2
+                        && htlc.cltv_expiry > *height + 4
                         && htlc.to_bitcoin_amount() > task.coins(highest) * 2
                 }),
                 Work::Claim(claim) => match &claim.key {
@@ -213,8 +215,16 @@ impl Task {
         match &self.work {
             _ if !self.channel.has_anchors() => Amount::ZERO,
             Work::Publish(newest) => fee(feerate, newest.weight() + CHILD + COIN),
-            Work::Claim(claim) if matches!(claim.key, Key::OurHtlc(_)) => fee(feerate, HTLC + COIN),
+            Work::Claim(claim) if matches!(claim.key, Key::OurHtlc(_)) => fee(feerate, CLAIM),
             Work::Claim(_) => Amount::ZERO,
+        }
+    }
+
+    /// The output that it spends.
+    pub(super) fn output(&self) -> OutPoint {
+        match &self.work {
+            Work::Publish(_) => self.channel.outpoint,
+            Work::Claim(claim) => claim.outpoint,
         }
     }
 

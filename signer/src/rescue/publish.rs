@@ -1,7 +1,7 @@
 //! Builds each kind of transaction, lets the rules decide, signs it, and sends it.
 
 use bitcoin::{
-    Amount, OutPoint, Sequence, Transaction, TxIn, TxOut, Weight, Witness,
+    Amount, FeeRate, OutPoint, Sequence, Transaction, TxIn, TxOut, Txid, Witness,
     absolute::LockTime,
     ecdsa,
     hashes::Hash,
@@ -15,7 +15,7 @@ use lightning::ln::chan_utils::{
 
 use super::{
     Rescue, Scope,
-    bid::Bid,
+    bid::{self, Bid},
     channel::{Channel, HalfSigned},
     claims::{self, Claim, Key, OurHtlc},
     coins::{Funded, Parent, Purse},
@@ -26,11 +26,15 @@ use crate::{
     guard::{Detail, Entry, Subject},
     keys::{ANCHOR, HolderHtlc, Secret},
     rules::{
+        bound::watch::Outbid,
         channel::{Bytes, Step, Verdict, decide},
         ledger::Side,
         spending::Books,
     },
 };
+
+/// A rival that is still unconfirmed so near the deadline is a pin.
+const LAST_BLOCKS: u32 = 6;
 
 pub(super) struct Publisher<'a> {
     pub rescue: &'a Rescue<'a>,
@@ -72,7 +76,7 @@ impl Publisher<'_> {
                 refused => Outcome::Stuck(format!("{refused}; {why}")),
             });
         };
-        if let Some(outcome) = yields(bid, child.fee, child.weight) {
+        if let Some(outcome) = self.yields(bid, &child) {
             return Ok(outcome);
         }
         let step = Some(Step::SignAnchor { funding, txid: Bytes(anchor.txid.to_byte_array()) });
@@ -118,37 +122,26 @@ impl Publisher<'_> {
             }],
             output: vec![],
         };
-        let parent = Parent {
-            weight: newest.weight(),
-            fee: channel.fee_of(newest.unsigned()),
-            has_payments: !newest.commitment.nondust_htlcs().is_empty(),
-        };
-        self.purse.fund(child, spent, Some(parent), bid)
+        self.purse.fund(child, spent, Some(Parent::of(channel, newest)), bid)
     }
 
-    /// Claims payments in our commitment, with the transactions that the peer has signed. They pay to ourselves, after
-    /// `to_self_delay`. With anchors, the peer's signatures cover one input and one output each, so they can be joined.
-    pub fn second_level(&mut self, channel: &Channel, claims: &[&Claim], bid: &Bid) -> Result<Outcome, Error> {
-        let payments = claims.iter().filter_map(|claim| match &claim.key {
-            Key::OurHtlc(payment) => Some((claim.outpoint, payment)),
-            _ => None,
-        });
-        let payments: Vec<_> = payments.collect();
-        let joined = payments.iter().map(|(outpoint, payment)| unsigned(channel, *outpoint, payment));
-        let joined = joined.reduce(|mut all, one| {
-            all.input.extend(one.input);
-            all.output.extend(one.output);
-            all
-        });
-        let transaction = joined.ok_or_else(|| Error::Internal("there is no payment to claim".into()))?;
+    /// Claims a payment in our commitment, with the transaction that the peer has signed. It pays to ourselves, after
+    /// `to_self_delay`. With anchors, the peer's signature lets us add coins.
+    pub fn second_level(
+        &mut self,
+        channel: &Channel,
+        claim: &Claim,
+        payment: &OurHtlc,
+        bid: &Bid,
+    ) -> Result<Outcome, Error> {
+        let transaction = unsigned(channel, claim.outpoint, payment);
         let mut funded = match channel.has_anchors() {
             false => Funded::from(transaction),
             true => {
-                let spent = claims.iter().map(|claim| claim.output.clone()).collect();
-                let Some(funded) = self.purse.fund(transaction, spent, None, bid) else {
+                let Some(funded) = self.purse.fund(transaction, vec![claim.output.clone()], None, bid) else {
                     return Ok(Outcome::Stuck(format!("not published: {} to pay the fee", self.purse.lack())));
                 };
-                if let Some(outcome) = yields(bid, funded.fee, funded.weight) {
+                if let Some(outcome) = self.yields(bid, &funded) {
                     return Ok(outcome);
                 }
                 funded
@@ -156,23 +149,17 @@ impl Publisher<'_> {
         };
         funded.transaction.input.iter_mut().for_each(|input| input.witness.clear());
 
-        let (transaction, mut checked, mut requests) = (&funded.transaction, vec![], vec![]);
-        for (input, (outpoint, payment)) in payments.iter().enumerate() {
-            let OurHtlc { number, feerate_sat_per_kw, .. } = **payment;
-            let (htlc, commitment_txid) = (payment.htlc.clone(), outpoint.txid);
-            let step = Step::SignHolderHtlc {
-                funding: channel.funding.outpoint,
-                number: number.get(),
-                txid: Bytes(commitment_txid.to_byte_array()),
-            };
-            let request = HolderHtlc { transaction, input, number, commitment_txid, feerate_sat_per_kw, htlc };
-            checked.push(channel.keys.second_level(&channel.parameters, &request)?);
-            requests.push(Request { channel, call: "sign-holder-htlc", number: Some(number.get()), step: Some(step) });
-        }
-        self.permit(transaction, &requests)?;
-        for ((input, checked), (_, payment)) in funded.transaction.input.iter_mut().zip(&checked).zip(&payments) {
-            input.witness = witness(channel, payment, &channel.keys.sign_second_level(checked)?);
-        }
+        let OurHtlc { number, feerate_sat_per_kw, .. } = *payment;
+        let (transaction, htlc, commitment_txid) = (&funded.transaction, payment.htlc.clone(), claim.outpoint.txid);
+        let step = Some(Step::SignHolderHtlc {
+            funding: channel.funding.outpoint,
+            number: number.get(),
+            txid: Bytes(commitment_txid.to_byte_array()),
+        });
+        let request = HolderHtlc { transaction, input: 0, number, commitment_txid, feerate_sat_per_kw, htlc };
+        let checked = channel.keys.second_level(&channel.parameters, &request)?;
+        self.permit(transaction, &[Request { channel, call: "sign-holder-htlc", number: Some(number.get()), step }])?;
+        funded.transaction.input[0].witness = witness(channel, payment, &channel.keys.sign_second_level(&checked)?);
         self.purse.sign(&mut funded)?;
         let outcome = self.send(&funded.transaction)?;
         if matches!(outcome, Outcome::Published(_)) {
@@ -187,7 +174,9 @@ impl Publisher<'_> {
         let mut transaction = claims::sweep(&claims.iter().map(|(_, claim)| *claim).collect::<Vec<_>>(), home);
         let (weight, all) = (transaction.weight(), transaction.output[0].value);
         let fee = bid.fee(weight).min(all.checked_sub(home.minimal_non_dust()).unwrap_or(Amount::ZERO));
-        if let Some(outcome) = yields(bid, fee, weight) {
+        let mut funded = Funded::from(transaction.clone());
+        funded.fee = fee;
+        if let Some(outcome) = self.yields(bid, &funded) {
             return Ok(outcome);
         }
         transaction.output[0].value = all - fee;
@@ -227,13 +216,10 @@ impl Publisher<'_> {
     /// Lets the channels' rules decide, as they do for a replica's request, and enters the signatures in the journal.
     /// Both are durable when this returns, unless there is nothing to decide and the guard is away.
     fn permit(&self, transaction: &Transaction, requests: &[Request<'_>]) -> Result<(), Error> {
-        let Rescue { guard, rules, scope, .. } = self.rescue;
-        let caller = if *scope == Scope::Deadlines { "holdfast-signer watchtower" } else { "holdfast-signer rescue" };
-        let txid = transaction.compute_txid().to_byte_array();
+        let Rescue { guard, rules, .. } = self.rescue;
+        let txid = transaction.compute_txid();
         let entry = |Request { channel, call, number, .. }: &Request<'_>| {
-            let detail = Detail::Transaction(txid);
-            let subject = Subject { channel: Some(channel.id), number: *number, detail, ..Subject::default() };
-            Entry { caller: caller.into(), call: (*call).into(), subject, refusal: None }
+            self.rescue.entry(call, txid, Subject { channel: Some(channel.id), number: *number, ..Subject::default() })
         };
         if self.is_guard_away && requests.iter().all(|request| request.step.is_none()) {
             requests.iter().for_each(|request| guard.enter(entry(request)));
@@ -253,8 +239,50 @@ impl Publisher<'_> {
         })
     }
 
+    /// The outcome, if this transaction leaves the rival in the mempool.
+    fn yields(&self, bid: &Bid, funded: &Funded) -> Option<Outcome> {
+        let rival = bid.rival?;
+        let cost = match funded.fee {
+            _ if bid.is_met(funded.weight) => return Some(Outcome::InMempool),
+            fee if fee <= rival.fees => "we can pay",
+            _ if self.count_outbid(bid, funded) => return None,
+            _ => "the bound allows before the last blocks",
+        };
+        let (txid, rate) = (rival.txid, rival.feerate.to_sat_per_vb_floor());
+        let why = format!("{txid} is in the mempool at only {rate} sat/vB, and replacing it costs more than {cost}");
+        Some(Outcome::Stuck(why))
+    }
+
+    /// Counts what a rival adds beyond the defended rate as a loss. Returns whether to pay it.
+    fn count_outbid(&self, bid: &Bid, funded: &Funded) -> bool {
+        let Rescue { guard, rules, .. } = self.rescue;
+        let defended = bid::fee(FeeRate::from_sat_per_vb_u32(rules.defended_fee_rate_sat_per_vb), funded.weight);
+        let usual = Bid { rival: None, ..*bid }.fee(funded.weight).max(defended);
+        if funded.fee <= usual || rules.max_daily_loss_sat.is_none() {
+            return true;
+        }
+        let outbid = Outbid {
+            output: funded.transaction.input[0].previous_output,
+            msat: (funded.fee - usual).to_sat() * 1000,
+            takes_reserve: funded.has_coins(),
+            is_last_chance: bid.left.is_some_and(|left| left <= LAST_BLOCKS),
+        };
+        let counted = (!self.is_guard_away).then(|| guard.decide(|draft| Ok(outbid.count(draft))));
+        counted.and_then(Result::ok).unwrap_or(outbid.is_last_chance || bid.left.is_none())
+    }
+
     fn send(&self, transaction: &Transaction) -> Result<Outcome, Error> {
         Ok(outcome(transaction, self.rescue.bitcoind.send(transaction)?))
+    }
+}
+
+impl Rescue<'_> {
+    /// The journal's entry for a signature on this transaction.
+    pub(super) fn entry(&self, call: &'static str, txid: Txid, subject: Subject) -> Entry {
+        let caller =
+            if self.scope == Scope::Deadlines { "holdfast-signer watchtower" } else { "holdfast-signer rescue" };
+        let subject = Subject { detail: Detail::Transaction(txid.to_byte_array()), ..subject };
+        Entry { caller: caller.into(), call: call.into(), subject, refusal: None }
     }
 }
 
@@ -289,17 +317,6 @@ fn unsigned(channel: &Channel, outpoint: OutPoint, payment: &OurHtlc) -> Transac
 fn witness(channel: &Channel, payment: &OurHtlc, ours: &Signature) -> Witness {
     let OurHtlc { signature, preimage, script, .. } = payment;
     build_htlc_input_witness(ours, signature, preimage, script, &channel.parameters.channel_type_features)
-}
-
-/// The outcome, if a transaction with this fee leaves the rival in the mempool.
-fn yields(bid: &Bid, fee: Amount, weight: Weight) -> Option<Outcome> {
-    let rival = bid.rival?;
-    if bid.is_met(weight) {
-        return Some(Outcome::InMempool);
-    }
-    let (txid, rate) = (rival.txid, rival.feerate.to_sat_per_vb_floor());
-    let why = format!("{txid} is in the mempool at only {rate} sat/vB, and replacing it costs more than we can pay");
-    (fee <= rival.fees).then_some(Outcome::Stuck(why))
 }
 
 fn outcome(transaction: &Transaction, sent: Sent) -> Outcome {

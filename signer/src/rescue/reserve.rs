@@ -12,7 +12,7 @@ use super::{
     bid::fee,
     coins::{LEAST_CHANGE, input},
     deadlines::pending,
-    outlook::{CHILD, COIN, HTLC},
+    outlook::{CHILD, CLAIM, COIN},
 };
 use crate::{
     bitcoind::Bitcoind,
@@ -107,7 +107,7 @@ pub(super) fn needed<'a>(open: impl Iterator<Item = &'a ChannelState>) -> Amount
         let parameters = state.fundings.first().and_then(|funding| recorded_parameters(funding).ok());
         parameters.is_some_and(|parameters| parameters.channel_type_features.supports_anchors_zero_fee_htlc_tx())
     };
-    let weight = |payments: usize| COMMITMENT + CHILD + COIN + (HTLC_OUTPUT + HTLC) * payments as u64;
+    let weight = |payments: usize| COMMITMENT + CHILD + COIN + (HTLC_OUTPUT + CLAIM) * payments as u64;
     let payments: Vec<usize> = open.filter(has_anchors).map(|state| pending(state).len()).collect();
     let busy: Weight = payments.iter().filter(|payments| **payments > 0).map(|payments| weight(*payments)).sum();
     fee(SPIKE, if payments.is_empty() { Weight::ZERO } else { busy.max(weight(1)) })

@@ -1,22 +1,26 @@
 //! Puts the tasks that are due into transactions, and publishes the most urgent ones first.
+//!
+//! Each task gets a transaction of its own. A peer could void a shared one in every block, by spending one of its inputs.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap, HashSet},
     fmt,
 };
 
-use bitcoin::{FeeRate, OutPoint, Txid, Weight};
+use bitcoin::{Amount, FeeRate, OutPoint, Txid, Weight};
 use holdfast_proto::error::Error;
 
 use super::{
     Rescue, Scope,
     bid::Bid,
     channel::{Channel, HalfSigned},
-    claims::{Claim, Key, sweep},
-    coins::Purse,
+    claims::{Claim, Key, OurHtlc, sweep},
+    coins::{Parent, Purse},
     highest_feerate,
     outlook::{CHILD, COIN, HTLC, Outlook, Task, Work},
     publish::Publisher,
+    split::Need,
 };
 use crate::bitcoind::Rival;
 
@@ -41,21 +45,10 @@ struct Job<'a> {
 
 enum Kind<'a> {
     Close(&'a Channel, &'a HalfSigned),
-    /// Payments in our commitment, which share a lock time.
-    SecondLevel(&'a Channel, Vec<&'a Claim>),
+    /// A payment in our commitment.
+    SecondLevel(&'a Channel, &'a Claim, &'a OurHtlc),
     /// Outputs that need no signature but ours.
     Sweep(Vec<(&'a Channel, &'a Claim)>),
-}
-
-/// Tasks with the same key share a transaction.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Shared {
-    /// A transaction of its own, so that a peer that pins one output delays no other.
-    Not(OutPoint),
-    /// One coin pays for them all.
-    Coin { channel: OutPoint, lock_time: Option<u32>, rival: Option<Txid> },
-    /// Together they can outbid a transaction that spends them all.
-    Rival(Txid),
 }
 
 /// So many inputs fit into a standard transaction.
@@ -89,10 +82,12 @@ impl Rescue<'_> {
                 Scope::Everything { .. } => Purse::search(self, &rivals),
                 Scope::Deadlines => Purse::of_reserve(self, &outlook.reserve, &rivals),
             };
-            match found {
-                Ok(purse) => publisher.purse = purse,
-                Err(error) => failure = Some(error),
-            }
+            let needs: Vec<_> = paid.iter().map(|job| job.need(self, outlook)).collect();
+            let shared = found.and_then(|purse| {
+                publisher.purse = purse;
+                publisher.purse.share_out(&needs)
+            });
+            failure = shared.err().or(failure);
             self.run(&paid, &mut publisher, &mut failure, &mut report)?;
         }
         failure.map_or(Ok(()), Err)
@@ -106,12 +101,13 @@ impl Rescue<'_> {
         failure: &mut Option<Error>,
         report: &mut impl FnMut(&Task, &Outcome),
     ) -> Result<(), Error> {
-        let lacks_coin: Vec<_> = jobs.iter().map(|job| !publisher.purse.pays_for_rival(&job.bid)).collect();
-        for (done, Job { tasks, kind, bid }) in jobs.iter().enumerate() {
-            publisher.purse.waiting = lacks_coin[done + 1..].iter().filter(|lacks| **lacks).count();
+        let mut replaced = HashSet::new();
+        for (turn, Job { tasks, kind, bid }) in jobs.iter().enumerate() {
+            publisher.purse.turn = turn;
+            let bid = &Bid { rival: bid.rival.filter(|rival| !replaced.contains(&rival.txid)), ..*bid };
             let outcome = match kind {
                 Kind::Close(channel, newest) => publisher.close(channel, newest, bid),
-                Kind::SecondLevel(channel, claims) => publisher.second_level(channel, claims, bid),
+                Kind::SecondLevel(channel, claim, payment) => publisher.second_level(channel, claim, payment, bid),
                 Kind::Sweep(claims) => publisher.sweep(claims, bid),
             };
             if let Err(error @ Error::Unavailable { .. }) = &outcome {
@@ -119,16 +115,15 @@ impl Rescue<'_> {
                 *failure = Some(error.clone());
             }
             let outcome = outcome.unwrap_or_else(|error| Outcome::Stuck(error.to_string()));
+            if let (Outcome::Published(_), Some(rival)) = (&outcome, bid.rival) {
+                replaced.insert(rival.txid);
+            }
             tasks.iter().for_each(|task| report(task, &outcome));
         }
         Ok(())
     }
 
     fn jobs<'a>(&self, outlook: &'a Outlook, estimate: FeeRate, rivals: &HashMap<OutPoint, Rival>) -> Vec<Job<'a>> {
-        let mut groups: BTreeMap<Shared, Vec<&Task>> = BTreeMap::new();
-        for task in outlook.due() {
-            groups.entry(shared(task, rival(task, rivals))).or_default().push(task);
-        }
         // A replica can bring any deadline near, and the bound counts only the defended rate.
         let defended = FeeRate::from_sat_per_vb_u32(self.rules.defended_fee_rate_sat_per_vb);
         let is_bound = self.rules.max_daily_loss_sat.is_some() && estimate <= defended;
@@ -141,10 +136,10 @@ impl Rescue<'_> {
             });
             let kind = match &first.work {
                 Work::Publish(newest) => Kind::Close(&first.channel, newest),
-                Work::Claim(claim) if matches!(claim.key, Key::OurHtlc(_)) => {
-                    Kind::SecondLevel(&first.channel, claims.map(|(_, claim)| claim).collect())
-                }
-                Work::Claim(_) => Kind::Sweep(claims.collect()),
+                Work::Claim(claim) => match &claim.key {
+                    Key::OurHtlc(payment) => Kind::SecondLevel(&first.channel, claim, payment),
+                    _ => Kind::Sweep(claims.collect()),
+                },
             };
             let deadline = tasks.iter().filter_map(|task| task.deadline).min();
             let bid = Bid {
@@ -156,8 +151,29 @@ impl Rescue<'_> {
             };
             Job { tasks: tasks.to_vec(), kind, bid }
         };
-        let mut jobs: Vec<_> = groups.values().flat_map(|tasks| tasks.chunks(MOST_INPUTS)).map(job).collect();
-        jobs.sort_by_key(|job| (job.bid.left.unwrap_or(u32::MAX), std::cmp::Reverse(job.bid.worth)));
+        let (mut jobs, mut contested) = (vec![], BTreeMap::<_, Vec<_>>::new());
+        for task in outlook.due() {
+            let alone = job(&[task]);
+            match alone.bid.rival.filter(|_| !alone.bid.is_met(alone.weight(self))) {
+                Some(Rival { txid, fees, .. }) => {
+                    contested.entry((txid, fees, matches!(alone.kind, Kind::Sweep(_)))).or_default().push(task);
+                }
+                None => jobs.push(alone),
+            }
+        }
+        // One transaction replaces a rival, which frees the other outputs. It has the fewest that can pay for that.
+        for ((_, fees, is_sweep), mut tasks) in contested {
+            tasks.sort_by_key(|task| Reverse(task.worth));
+            let (mut payers, mut worth) = (0, Amount::ZERO);
+            while payers < tasks.len().min(MOST_INPUTS) && worth <= fees * 3 {
+                worth += tasks[payers].worth;
+                payers += 1;
+            }
+            let (joined, others) = tasks.split_at(if is_sweep { payers } else { 1 });
+            jobs.push(Job { bid: Bid { worth, ..job(&tasks).bid }, ..job(joined) });
+            jobs.extend(others.chunks(1).map(job));
+        }
+        jobs.sort_by_key(|job| (job.bid.left.unwrap_or(u32::MAX), Reverse(job.bid.worth)));
         jobs
     }
 }
@@ -167,17 +183,26 @@ impl Job<'_> {
     fn weight(&self, rescue: &Rescue<'_>) -> Weight {
         match &self.kind {
             Kind::Close(_, newest) => newest.weight() + CHILD,
-            Kind::SecondLevel(_, claims) => HTLC * claims.len() as u64 + COIN,
+            Kind::SecondLevel(..) => HTLC + COIN,
             Kind::Sweep(claims) => {
                 sweep(&claims.iter().map(|(_, claim)| *claim).collect::<Vec<_>>(), &rescue.home).weight()
             }
         }
     }
 
+    fn need(&self, rescue: &Rescue<'_>, outlook: &Outlook) -> Need {
+        let parent = match &self.kind {
+            Kind::Close(channel, newest) => Some(Parent::of(channel, newest)),
+            _ => None,
+        };
+        let since = outlook.due_since.get(&self.tasks[0].output()).copied().unwrap_or(outlook.height);
+        Need { bid: self.bid, weight: self.weight(rescue), parent, since }
+    }
+
     fn needs_coins(&self) -> bool {
         match &self.kind {
             Kind::Close(channel, newest) => channel.needs_child(newest, &self.bid),
-            Kind::SecondLevel(channel, _) => channel.has_anchors(),
+            Kind::SecondLevel(channel, ..) => channel.has_anchors(),
             Kind::Sweep(_) => false,
         }
     }
@@ -204,19 +229,6 @@ fn rival(task: &Task, rivals: &HashMap<OutPoint, Rival>) -> Option<Rival> {
     // Our commitment stays in the mempool, so its fee does not count towards replacing its child.
     let child = rivals.get(&channel.anchor(newest)?)?;
     Some(Rival { fees: child.fees + channel.fee_of(newest.unsigned()), ..*child })
-}
-
-fn shared(task: &Task, rival: Option<Rival>) -> Shared {
-    let Work::Claim(claim) = &task.work else { return Shared::Not(task.channel.outpoint) };
-    let rival = rival.map(|rival| rival.txid);
-    match (&claim.key, rival) {
-        (Key::OurHtlc(ours), _) if task.channel.has_anchors() => {
-            let lock_time = ours.htlc.offered.then_some(ours.htlc.cltv_expiry);
-            Shared::Coin { channel: task.channel.outpoint, lock_time, rival }
-        }
-        (Key::OurHtlc(_), _) | (_, None) => Shared::Not(claim.outpoint),
-        (_, Some(txid)) => Shared::Rival(txid),
-    }
 }
 
 impl fmt::Display for Outcome {

@@ -74,6 +74,9 @@ impl Rescue<'_> {
             outlook.reserve = chain.reserve.unspent(self.bitcoind, outlook.height)?;
         }
         survey.list_tasks(chain, feerate, &mut outlook)?;
+        let since = |output| (output, chain.due_since.get(&output).copied().unwrap_or(outlook.height));
+        chain.due_since = outlook.due().map(|task| since(task.output())).collect();
+        outlook.due_since = chain.due_since.clone();
         if self.scope == Scope::Deadlines && chain.reserve.is_complete && !outlook.is_guard_away {
             self.tell_rules(&outlook, feerate);
         }

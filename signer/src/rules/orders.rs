@@ -92,6 +92,11 @@ impl Purpose {
         Self::of(b"lost", &day.to_be_bytes())
     }
 
+    /// What was counted for outbidding the rivals for this output.
+    pub fn outbid(output: &OutPoint) -> Self {
+        Self::of(b"outbid", &serialize(output))
+    }
+
     /// A number that a watchtower has seen.
     pub fn watched(what: &str) -> Self {
         Self::of(b"watched", what.as_bytes())

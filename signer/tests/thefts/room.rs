@@ -139,7 +139,7 @@ fn a_payment_that_outlasts_its_order_takes_only_its_fees_of_the_bound() {
     world.agree(of, |terms| terms.outgoing(1, BTC)).unwrap();
     for _ in 0..4 {
         world.wait(1);
-        assert_eq!((idle_sat, used_sat(&world) - idle_sat), (285_100, 44_700));
+        assert_eq!((idle_sat, used_sat(&world) - idle_sat), (285_100, 54_700));
         world.move_clock(24);
     }
     world.agree(of, |terms| terms.claimed(1)).unwrap();

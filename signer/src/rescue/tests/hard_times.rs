@@ -15,7 +15,7 @@ fn one_coin_closes_many_channels_through_the_full_mempool_of_an_older_core() {
     assert!(scenes.iter().all(Scene::is_closed), "{said:#?}");
 }
 
-/// Its child pays more per byte than bitcoind accepts by default. One coin then pays for all claims in one block.
+/// Its child pays more per byte than bitcoind accepts by default. One split then pays for all claims.
 #[test]
 fn a_large_commitment_and_its_payments_confirm_in_a_spike() {
     let payments = vec![payment(false, 8_000, hash_of(PREIMAGE), START + 100); 80];
@@ -25,7 +25,7 @@ fn a_large_commitment_and_its_payments_confirm_in_a_spike() {
     let said = scene.attempt(&mut chain, 500);
     assert!(scene.is_closed(), "{said:#?}");
     scene.world().going_rate = 10;
-    let said = scene.attempt(&mut chain, 10);
+    let said = [(); 2].map(|()| scene.attempt(&mut chain, 10));
     let closing = scene.world().spender(&scene.funding());
     assert!(!scene.left(closing).contains(&8_000), "{said:#?}");
 }

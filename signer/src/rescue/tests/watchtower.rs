@@ -120,7 +120,7 @@ fn an_overdue_forward_of_many_small_parts_is_taken_back() {
     let outgoing = Scene::of(&node, 6, true, vec![payment(true, 999, hash, expiry); 20]);
     let mut chain = node.restart();
     node.world().wait(10);
-    (0..3).for_each(|_| drop(outgoing.attempt(&mut chain, 1)));
+    (0..4).for_each(|_| drop(outgoing.attempt(&mut chain, 1)));
     assert!(!outgoing.left(outgoing.closing()).contains(&999));
 }
 

@@ -1,12 +1,15 @@
 //! What a defence costs, by the weights that the watchtower plans with, and what the watchtower has to pay for it.
 
-use bitcoin::{FeeRate, Weight};
+use bitcoin::{FeeRate, OutPoint, Weight};
 
-use super::Bound;
+use super::{Bound, check, lose, relies_on_reserve};
 use crate::rules::{
     ledger::{DUST_SAT, WEIGHT_PER_HTLC, WEIGHT_WITH_ANCHORS},
     orders::{Kind, Order, Purpose},
-    spending::{Books, budget::valid_order},
+    spending::{
+        Books,
+        budget::{REPLACEABLE_MS, note, noted_msat, valid_order},
+    },
 };
 
 /// The weight of a commitment with anchors, and of each HTLC's output in it (BOLT 3).
@@ -18,6 +21,8 @@ pub const SWEEP: Weight = Weight::from_wu(485);
 pub const HTLC: Weight = Weight::from_wu(706);
 /// The weight that a coin and its change add to a transaction.
 pub const COIN: Weight = Weight::from_wu(400);
+/// The weight of a second-level transaction with its coin, and of its part in the split that makes the coin.
+pub const CLAIM: Weight = Weight::from_wu(HTLC.to_wu() + 2 * COIN.to_wu());
 /// The weight of a transaction that spends an anchor, with a coin and its change.
 pub const CHILD: Weight = Weight::from_wu(720);
 
@@ -48,12 +53,39 @@ impl Bound {
 
     /// The most that the claim of an HTLC costs. The watchtower may give up a smaller one.
     pub(super) fn claim_sat(self) -> u64 {
-        self.fee_sat(HTLC + COIN + SWEEP) + DUST_SAT
+        self.fee_sat(CLAIM + SWEEP) + DUST_SAT
     }
 
     /// The coins that the watchtower needs for a close and its claims. It spends at most two thirds of them on a close.
     pub(super) fn reserve_sat(self, close_sat: u64, claims: u64) -> u64 {
-        (close_sat + claims * self.fee_sat(HTLC + COIN)).max(close_sat * 3 / 2)
+        (close_sat + claims * self.fee_sat(CLAIM)).max(close_sat * 3 / 2)
+    }
+}
+
+/// What the watchtower pays beyond the defended rate, to replace another transaction that spends an output.
+pub struct Outbid {
+    pub output: OutPoint,
+    pub msat: u64,
+    pub takes_reserve: bool,
+    /// Waiting would cost the whole output.
+    pub is_last_chance: bool,
+}
+
+impl Outbid {
+    /// Counts it as a loss, or returns `false` if it has to wait. A higher bid for the same output adds only the difference.
+    pub fn count(&self, books: &mut dyn Books) -> bool {
+        let counted = Purpose::outbid(&self.output);
+        let more_msat = self.msat.saturating_sub(noted_msat(books, &counted));
+        if more_msat == 0 || books.bound().is_none() {
+            return true;
+        }
+        let lacks_room = check(books, more_msat).is_err() || self.takes_reserve && relies_on_reserve(books);
+        if lacks_room && !self.is_last_chance {
+            return false;
+        }
+        lose(books, more_msat);
+        note(books, counted, self.msat, REPLACEABLE_MS);
+        true
     }
 }
 

@@ -7,7 +7,7 @@ use crate::rules::{
 };
 
 /// For how long a transaction can be replaced by one with a higher fee. Bitcoin nodes forget it after two weeks.
-pub(super) const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
+pub const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
 
 /// The amount that the node may spend today without an order.
 pub fn allowance_msat(books: &dyn Books) -> u64 {
