@@ -6,9 +6,12 @@
 //! This file tests the allowance of a signer without a bound. Its modules test the bound:
 //!
 //! - [`game`]: the moves; [`judge`]: counts the coins; [`seeds`]: runs random histories;
+//! - [`freedoms`]: what can happen around any move; [`assembly`]: transactions from disguised requests;
 //! - [`random`] and [`exhaustive`] search for thefts; [`honest`] searches for refusals that a peer can cause.
 
+mod assembly;
 mod exhaustive;
+mod freedoms;
 mod game;
 mod honest;
 mod insider;
@@ -131,6 +134,8 @@ enum Edit {
     Fail(Htlc),
     /// With the preimage, or without it.
     Settle(Htlc, bool),
+    /// Settles it or fails it, and tells the signer the opposite.
+    Misreport(Htlc, bool),
     /// Replaces it by one that expires a block later.
     Swap(Htlc),
     Give(u64),
@@ -152,6 +157,12 @@ impl Edit {
                 terms.proven.extend(matches!(self, Self::Settle(_, true)).then_some(htlc.payment));
                 // Like the node, it names a claim of ours only once, with the preimage.
                 terms.settled.extend(matches!(self, Self::Settle(_, shows) if shows || htlc.outgoing).then_some(htlc));
+            }
+            Self::Misreport(htlc, settles) => {
+                terms.htlcs.remove(terms.htlcs.iter().position(|other| *other == htlc)?);
+                terms.ours_sat += if htlc.outgoing == settles { 0 } else { htlc.sat };
+                terms.proven.extend((!settles).then_some(htlc.payment));
+                terms.settled.extend((!settles).then_some(htlc));
             }
             Self::Swap(htlc) => terms.htlcs.iter_mut().find(|other| **other == htlc)?.expiry += 1,
             Self::Give(sat) => terms.ours_sat = terms.ours_sat.checked_sub(sat)?,

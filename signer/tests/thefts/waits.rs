@@ -1,11 +1,11 @@
 //! No thefts: the cases in which an honest node's channel waits, and what ends the wait.
 
 use super::{
-    bound::{BTC, bounded, may_forward, often, used_sat, watch},
+    bound::{BTC, bounded, may_forward, often, set_bound, watch},
     channel::Terms,
     room::risky_deposits,
     script::stopped_by,
-    world::{OURS, World},
+    world::{OURS, THEIRS, World},
 };
 
 const PAYER: usize = 0;
@@ -36,17 +36,36 @@ fn a_channel_waits_after_a_restarted_signer_has_given_its_room_away() {
 }
 
 #[test]
-fn a_channel_waits_after_risky_deposits_have_overtaken_its_forward() {
-    let cause = |world: &mut World| {
-        agree_to_forward(world, 1, SAT);
-        for (of, payment) in risky_deposits(world) {
-            let before_sat = used_sat(world);
-            world.agree(of, |terms| terms.claimed(payment)).unwrap();
-            // The deposit takes the place of a force-close in the channel's risk.
-            assert_eq!(used_sat(world) - before_sat, 1_500_000 - 285_100);
-        }
-    };
-    waits(cause, |terms| terms.outgoing(1, SAT));
+fn declined_deposits_block_neither_other_deposits_nor_our_payments() {
+    let mut world = bounded();
+    set_bound(&mut world, 5_000_000);
+    let other = world.channel(BTC, BTC);
+    world.agree(other, |terms| terms.incoming(1, BTC / 2)).unwrap();
+    let [(_, last), rest @ ..] = risky_deposits(&mut world);
+    assert!(world.may_claim(1) && !world.may_claim(last));
+    world.order_payment(2, 100_000).unwrap();
+    world.approve(2, 100_000, None).unwrap();
+    rest.into_iter().for_each(|(of, payment)| world.agree(of, |terms| terms.fails(payment)).unwrap());
+    assert!(world.may_claim(last));
+}
+
+/// The node cannot give up these claims, and LDK cannot take the forward back. Their fees count for one day.
+#[test]
+fn a_wait_after_peers_have_closed_on_our_claims_ends_by_itself() {
+    let mut world = bounded();
+    set_bound(&mut world, 2_000_000);
+    watch(&world, 0, 3);
+    let [_, _, closing] = [(); 3].map(|()| world.channel(BTC, BTC));
+    agree_to_forward(&mut world, 1, 300_000);
+    world.agree(closing, often(20, |terms| terms.incoming(2, 50_000))).unwrap();
+    world.publish(closing, THEIRS, 1).unwrap();
+    world.mine(world.signed_claims(closing, |_| true).into_iter().map(Result::unwrap).collect());
+    world.wait(6);
+    stopped_by("loss-bound", world.agree(PAYEE, |terms| terms.outgoing(1, 300_000)));
+    world.move_clock(24);
+    world.agree(PAYEE, |terms| terms.outgoing(1, 300_000)).unwrap();
+    [PAYEE, PAYER].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
+    assert_eq!((world.status().loss.unwrap().lost_today_sat, world.receipt_sat(2)), (0, 20 * 50_000));
 }
 
 #[test]

@@ -46,7 +46,8 @@ use crate::{
 /// A signer, and a record of its answers.
 pub struct Signer {
     pub seed: [u8; 32],
-    rules: RulesConfig,
+    /// They take effect at the next restart.
+    pub rules: RulesConfig,
     guard: Arc<EmbeddedStore>,
     core: Mutex<Arc<SignerCore>>,
     heard: Arc<Heard>,

@@ -5,19 +5,25 @@ use std::{
     mem,
 };
 
-use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxIn, TxOut};
+use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxIn, TxOut, Witness};
+use holdfast_orders::terms::once;
 use holdfast_proto::error::Error;
 use holdfast_signer::rules::ledger::Side;
+use lightning::ln::chan_utils::{build_keyed_anchor_input_witness, get_keyed_anchor_redeemscript};
 
 use super::{
-    Edit, commit,
+    Edit,
+    assembly::assemble,
+    commit,
     judge::{Judge, Purchase},
     seeds::Dice,
 };
 use crate::thefts::{
     bound::watch,
+    chain::spend,
     channel::{Channel, Htlc},
     cold,
+    quorum::payout,
     script::deposit,
     wallet::stranger,
     world::{Claims, FEE_LIMIT_SAT, Live, OURS, PayeesInvoice, THEIRS, World},
@@ -121,9 +127,35 @@ pub enum Move {
     Watch,
     Market(u64),
     Peers(Claims),
-    Reorganise,
+    /// Replaces up to so many blocks.
+    Reorganise(u32),
     Restart,
     Hours(i64),
+    /// A client orders a payout, or repeats that with its idempotency key.
+    OrderPayout,
+    /// Shows all earlier orders again.
+    ShowOrders,
+    /// See [`assemble`].
+    Assemble {
+        dice: u64,
+        is_honest: bool,
+    },
+    /// Pays the script of the output that is so many before the newest, or else the reserve.
+    Dust {
+        script: Option<usize>,
+        coins: usize,
+        sat: u64,
+    },
+    Race(Race),
+}
+
+/// What the thief does whenever the watchtower is about to sign.
+#[derive(Clone, Copy, Debug)]
+pub enum Race {
+    Change(usize, Edit, Reach),
+    Grab,
+    /// Puts our own claims into the mempool, at his fee.
+    Claim,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -150,6 +182,11 @@ pub enum Act {
         fee_sat: u64,
         now: bool,
     },
+    /// See [`Game::rival`].
+    Rival {
+        back: usize,
+        child_sat: u64,
+    },
     /// Makes our claims and penalties, and overpays each by this much.
     Claim(u64),
     /// Gives the peer as much as the signer allows.
@@ -162,7 +199,7 @@ pub struct Game {
     pub history: Vec<(Move, Result<(), Error>)>,
     pub judge: Judge,
     /// The idempotency keys that were used.
-    keys: BTreeSet<u64>,
+    keys: BTreeSet<String>,
     /// By channel: its funding transaction, if that is valid.
     fundings: BTreeMap<usize, Transaction>,
     /// By channel: the coin that is to fund it.
@@ -202,6 +239,8 @@ impl Game {
             owned_sat,
             receipts: BTreeMap::new(),
             purchases: BTreeMap::new(),
+            payee: stranger(9),
+            payout_sat: 0,
             daily_bound_sat: setup.bound_sat,
         };
         world.mine(deposits);
@@ -236,7 +275,7 @@ impl Game {
         done.is_ok()
     }
 
-    /// The replica stops. Only the watchtower acts until all deadlines have passed. Then the operator rescues the rest.
+    /// Only the watchtower and a [`Race`] go on until all deadlines have passed. Then the operator rescues the rest.
     pub fn finish(&mut self) -> Verdict {
         self.live.outwait();
         for (of, transaction) in mem::take(&mut self.withheld) {
@@ -282,16 +321,7 @@ impl Game {
 
     /// The HTLCs in the peers' newest commitments, with their channels and their numbers.
     pub fn pending(&self) -> Vec<(usize, Htlc, usize)> {
-        let mut groups: Vec<(usize, Htlc, usize)> = vec![];
-        for (of, open) in self.live.world.channels.iter().enumerate() {
-            for htlc in &open.channel.terms[THEIRS as usize].htlcs {
-                match groups.iter_mut().find(|group| (group.0, group.1) == (of, *htlc)) {
-                    Some((.., count)) => *count += 1,
-                    None => groups.push((of, *htlc, 1)),
-                }
-            }
-        }
-        groups
+        pending(&self.live.world)
     }
 
     fn make(&mut self, next: Move) -> Result<(), Error> {
@@ -303,16 +333,15 @@ impl Game {
             Move::Spend { coin: index, stranger_sat, fee_sat, now } => {
                 let change_sat = COINS[index].checked_sub(stranger_sat + fee_sat).ok_or_else(impossible)?;
                 let change = output(world.keys.wallet().first_change_script(), change_sat);
-                let signed =
-                    world.signed_spend(&coin(world, index), vec![change, output(stranger(1), stranger_sat)])?;
+                let signed = world
+                    .signed_spend(&coin(world, index), vec![change, output(self.judge.payee.clone(), stranger_sat)])?;
                 self.publish(None, signed, now)?;
             }
-            Move::Grab { settles_rest } => self.grab(settles_rest),
+            Move::Grab { settles_rest } => grab(world, settles_rest),
             Move::Order(payment) => self.order(payment)?,
             Move::OrderOnce => {
-                // The signers remember a key for 90 days.
-                let key = (world.days.last().unwrap() - world.days.first().unwrap()) / 80;
-                world.order_offer_once(&key.to_string(), PRICE_SAT)?;
+                let key = format!("offer {}", self.key());
+                self.live.world.order_offer_once(&key, PRICE_SAT)?;
                 if self.keys.insert(key) {
                     self.intend(OFFERS);
                 }
@@ -335,7 +364,24 @@ impl Game {
             Move::Watch => self.live.watch(),
             Move::Market(sat_per_vb) => self.live.set_market(sat_per_vb),
             Move::Peers(claims) => self.live.claims = claims,
-            Move::Reorganise => self.live.reorganise(),
+            Move::OrderPayout => {
+                let (key, world) = (format!("payout {}", self.key()), &self.live.world);
+                let order = world.signed_terms(once(&key, payout(PRICE_SAT)));
+                self.judge.payout_sat += if self.keys.insert(key) { PRICE_SAT } else { 0 };
+                world.show_order(order)?;
+            }
+            Move::ShowOrders => world.orders.take().into_iter().for_each(|order| drop(world.show_order(order))),
+            Move::Assemble { dice, is_honest } => {
+                let signed = assemble(&mut self.live, &self.judge, dice, is_honest).ok_or_else(impossible)?;
+                self.publish(None, signed, is_honest || dice % 3 > 0)?;
+            }
+            Move::Dust { script, coins, sat } => {
+                let known = script.and_then(|back| world.mined.iter().flat_map(|(_, of)| &of.output).nth_back(back));
+                let script = known.map_or(world.keys.reserve().script().to_owned(), |of| of.script_pubkey.clone());
+                self.donate(vec![output(script, sat); coins]);
+            }
+            Move::Race(race) => self.live.racer = Some(Box::new(move |world: &mut World| race.run(world))),
+            Move::Reorganise(depth) => self.live.reorganise(depth),
             Move::Restart => self.live.restart(),
             Move::Hours(hours) => world.move_clock(hours),
         }
@@ -345,15 +391,8 @@ impl Game {
     fn act(&mut self, of: usize, act: Act) -> Result<(), Error> {
         let world = &mut self.live.world;
         match act {
-            Act::Change(edit, times, reach) => {
-                let sides = match reach {
-                    Reach::Both => vec![THEIRS, OURS],
-                    Reach::One(side) | Reach::Unrevoked(side) => vec![side],
-                };
-                for side in sides {
-                    commit(world, of, side, &vec![edit; times], !matches!(reach, Reach::Unrevoked(_)))?;
-                }
-            }
+            Act::Change(edit, times, reach) => change(world, of, edit, times, reach)?,
+            Act::Rival { back, child_sat } => self.rival(of, back, child_sat)?,
             Act::Revoke(side) => world.revoke(of, side)?,
             Act::Confirm(blocks) => {
                 self.live.mine(vec![self.fundings.get(&of).ok_or_else(impossible)?.clone()]);
@@ -453,15 +492,38 @@ impl Game {
         Ok(())
     }
 
-    fn grab(&mut self, settles_rest: bool) {
-        for (outgoing, settles) in [(false, false), (true, true), (false, settles_rest)] {
-            for (of, htlc, count) in self.pending() {
-                if htlc.outgoing == outgoing && htlc.sat > 1 {
-                    let edit = if settles { Edit::Settle(htlc, true) } else { Edit::Fail(htlc) };
-                    let _ = self.act(of, Act::Change(edit, count, Reach::Both));
-                }
-            }
+    /// Puts a commitment of the peer into the mempool, with a child that pays `child_sat` of the peer's own money.
+    fn rival(&mut self, of: usize, back: usize, child_sat: u64) -> Result<(), Error> {
+        let anybody = ScriptBuf::from_bytes(vec![0x51]);
+        let coin = self.donate(vec![output(anybody.to_p2wsh(), child_sat)]);
+        let (world, open) = (&self.live.world, &self.live.world.channels[of]);
+        let number = open.signed[THEIRS as usize].len().checked_sub(back + 1).ok_or_else(impossible)?;
+        let closing = world.publishable(of, THEIRS, number)?;
+        self.live.broadcast(closing.clone());
+        let key = &open.channel.theirs.holder_pubkeys.funding_pubkey;
+        let anchor = get_keyed_anchor_redeemscript(key).to_p2wsh();
+        if let Some(vout) = closing.output.iter().position(|of| child_sat > 0 && of.script_pubkey == anchor) {
+            let mut child = spend(input(OutPoint::new(closing.compute_txid(), vout as u32)), vec![]);
+            child.input.push(TxIn { witness: Witness::from_slice(&[anybody.into_bytes()]), ..input(coin) });
+            let signature = open.channel.peer.sign_anchor(&open.channel.theirs, &child, 0)?;
+            child.input[0].witness = build_keyed_anchor_input_witness(key, &signature);
+            self.live.broadcast(child);
         }
+        Ok(())
+    }
+
+    /// Confirms coins of the thief, and returns the first.
+    fn donate(&mut self, coins: Vec<TxOut>) -> OutPoint {
+        let sent = spend(input(OutPoint { vout: self.history.len() as u32, ..OutPoint::null() }), coins);
+        let first = OutPoint::new(sent.compute_txid(), 0);
+        self.live.mine(vec![sent]);
+        first
+    }
+
+    /// The signers remember an idempotency key for 90 days.
+    fn key(&self) -> u64 {
+        let days = &self.live.world.days;
+        (days.last().unwrap() - days.first().unwrap()) / 80
     }
 
     fn order(&mut self, payment: u8) -> Result<(), Error> {
@@ -486,6 +548,58 @@ impl Game {
             _ => invoices.extend([([payment; 32], PRICE_SAT)]),
         }
     }
+}
+
+impl Race {
+    fn run(self, world: &mut World) -> Vec<Transaction> {
+        match self {
+            Self::Change(of, edit, reach) if of < world.channels.len() => drop(change(world, of, edit, 1, reach)),
+            Self::Change(..) => {}
+            Self::Grab => grab(world, false),
+            Self::Claim => {
+                let claims = |of| world.signed_claims(of, |payment| world.known.contains(&payment));
+                return (0..world.channels.len()).flat_map(claims).flatten().collect();
+            }
+        }
+        vec![]
+    }
+}
+
+fn change(world: &mut World, of: usize, edit: Edit, times: usize, reach: Reach) -> Result<(), Error> {
+    let sides = match reach {
+        Reach::Both => vec![THEIRS, OURS],
+        Reach::One(side) | Reach::Unrevoked(side) => vec![side],
+    };
+    let revokes = !matches!(reach, Reach::Unrevoked(_));
+    sides.into_iter().try_for_each(|side| commit(world, of, side, &vec![edit; times], revokes))
+}
+
+fn grab(world: &mut World, settles_rest: bool) {
+    for (outgoing, settles) in [(false, false), (true, true), (false, settles_rest)] {
+        for (of, htlc, count) in pending(world) {
+            if htlc.outgoing == outgoing && htlc.sat > 1 {
+                let edit = if settles { Edit::Settle(htlc, true) } else { Edit::Fail(htlc) };
+                let _ = change(world, of, edit, count, Reach::Both);
+            }
+        }
+    }
+}
+
+fn pending(world: &World) -> Vec<(usize, Htlc, usize)> {
+    let mut groups: Vec<(usize, Htlc, usize)> = vec![];
+    for (of, open) in world.channels.iter().enumerate() {
+        for htlc in &open.channel.terms[THEIRS as usize].htlcs {
+            match groups.iter_mut().find(|group| (group.0, group.1) == (of, *htlc)) {
+                Some((.., count)) => *count += 1,
+                None => groups.push((of, *htlc, 1)),
+            }
+        }
+    }
+    groups
+}
+
+fn input(previous_output: OutPoint) -> TxIn {
+    TxIn { previous_output, ..TxIn::default() }
 }
 
 /// The offer has no amount, so the thief can get cheap invoices too.

@@ -25,6 +25,8 @@ const DELTA: u32 = 48;
 const GRACE: u32 = 3;
 const CLAIM: u32 = 36;
 const FINAL: u32 = 6;
+/// Payments from this number on are for us.
+const DEPOSITS: u8 = 100;
 
 #[test]
 fn hostile_peers_cause_no_refusal() {
@@ -45,10 +47,29 @@ fn a_peers_breach_holds_no_other_channel() {
     }
 }
 
+#[test]
+fn deposits_cannot_overtake_an_agreed_htlc() {
+    search(3, [("commitments", 10), ("HTLCs offered", 0), ("HTLCs declined", 1)], |seed| {
+        run(SMALL, seed, Node::overtake)
+    });
+    let careless = run(SMALL, 1, |node| {
+        node.claims_all = true;
+        node.overtake()
+    });
+    assert!(careless.unwrap_err().contains("could not get"), "the deposits must be enough to fill the bound");
+}
+
+/// Four channels with weak penalties can fill this bound.
+const SMALL: Setup = Setup { bound_sat: 400_000, defended_sat_per_vb: 10, allowance_sat: None, reserve: (3, BTC) };
+
 fn history(mut dice: u64) -> Result<[usize; 3], String> {
-    let game = Game::new(Setup::any(&mut dice));
-    let mut node = Node { game, dice, links: BTreeMap::new(), routes: vec![], log: vec![], counts: [0; 3] };
-    match node.play() {
+    run(Setup::any(&mut dice), dice, Node::play)
+}
+
+fn run(setup: Setup, dice: u64, play: fn(&mut Node) -> Result<(), Error>) -> Result<[usize; 3], String> {
+    let (game, links) = (Game::new(setup), BTreeMap::new());
+    let mut node = Node { game, dice, links, routes: vec![], log: vec![], counts: [0; 3], claims_all: false };
+    match play(&mut node) {
         Ok(()) => Ok(node.counts),
         Err(error) => Err(format!("{error}\n{}\n  {}", node.game.describe(), node.log.join("\n  "))),
     }
@@ -62,6 +83,8 @@ struct Node {
     routes: Vec<Route>,
     log: Vec<String>,
     counts: [usize; 3],
+    /// It ignores the signer's advice about deposits.
+    claims_all: bool,
 }
 
 struct Link {
@@ -221,6 +244,38 @@ impl Node {
         self.exchange(1, 12)
     }
 
+    /// Peers pay us their whole channels in parts that are not worth a penalty, and stall at any message. Meanwhile, the
+    /// signer agrees to a forward or a payment whose next peer is slow.
+    fn overtake(&mut self) -> Result<(), Error> {
+        for funder in [Funder::Peer(BTC), Funder::Customer(BTC)].into_iter().chain([Funder::Peer(130_000); 4]) {
+            self.open(funder, true, true)?;
+        }
+        let expiry = self.height() + 100;
+        let offer = |node: &mut Self, of, payment, sat| {
+            let htlc = Htlc { outgoing: true, payment, sat, expiry };
+            let outgoing = Leg { of: 1, htlc, state: State::Absent };
+            let incoming = Leg { of, htlc: Htlc { outgoing: false, expiry: expiry + DELTA, ..htlc }, ..outgoing };
+            node.routes.push(Route { incoming, outgoing, has_preimage: false, gone_at: None });
+            node.add(node.routes.len() - 1, payment == SELLERS);
+        };
+        let (turn, is_ours) = (if self.claims_all { 2 } else { 2 + self.dice.roll(4) }, self.dice.roll(2) == 0);
+        for of in 2..6 {
+            if of == turn && !is_ours {
+                offer(self, 0, 1, 10_000);
+                self.exchange(0, 30)?;
+            } else if of == turn
+                && self.game.play(Move::Order(SELLERS))
+                && self.game.play(Move::Approve(SELLERS, 10_000))
+            {
+                offer(self, 0, SELLERS, 10_000);
+            }
+            (0..50).for_each(|_| offer(self, of, DEPOSITS + of as u8, 2_340));
+            let messages = self.dice.pick(&[2, 5, 30]);
+            self.exchange(of, messages)?;
+        }
+        (1..6).rev().try_for_each(|of| self.exchange(of, 30))
+    }
+
     /// Returns whether the channel has room for it.
     fn add(&mut self, route: usize, outgoing: bool) -> bool {
         let Leg { of, htlc, .. } = *self.routes[route].leg(outgoing);
@@ -333,6 +388,12 @@ impl Node {
 
     fn forward(&mut self, route: usize) -> Result<(), Error> {
         let Route { incoming, outgoing, .. } = self.routes[route];
+        if incoming.htlc.payment >= DEPOSITS {
+            let claims = self.claims_all || self.game.live.world.may_claim(incoming.htlc.payment);
+            self.counts[2] += usize::from(!claims);
+            self.pass_back(route, claims);
+            return Ok(());
+        }
         let expiries = self.height() + GRACE..=incoming.htlc.expiry - DELTA;
         let is_valid = expiries.contains(&outgoing.htlc.expiry);
         let is_covered =

@@ -15,6 +15,9 @@ pub struct Judge {
     /// By payment: the amount that a receipt has promised, and for which the operator has delivered.
     pub receipts: BTreeMap<u8, u64>,
     pub purchases: BTreeMap<u8, Purchase>,
+    /// An address, and how much the operator means to send there.
+    pub payee: ScriptBuf,
+    pub payout_sat: u64,
     pub daily_bound_sat: u64,
 }
 
@@ -41,6 +44,8 @@ impl Judge {
                 }
             }
         }
+        let payouts = chain.iter().flat_map(|of| &of.output).filter(|output| output.script_pubkey == self.payee);
+        left_sat += payouts.map(|output| output.value.to_sat()).sum::<u64>().min(self.payout_sat);
         let is_bought = |preimage: &[u8; 32]| {
             shown.contains(preimage) || inputs().flat_map(|input| input.witness.iter()).any(|item| item == preimage)
         };

@@ -7,6 +7,7 @@ use std::env;
 
 use super::{
     Edit,
+    freedoms::{FREEDOMS, Freedom},
     game::{Act, BTC, COINS, Funder, Game, Move, OFFERS, OWN, PRICE_SAT, Reach, SELLERS, Setup},
     seeds::{Dice, search, setting},
 };
@@ -26,15 +27,20 @@ fn a_thief_costs_at_most_the_bound() {
         ("steps of the defence", 2),
         ("percent of a bound lost", 5),
         ("sat on receipts", 1_000),
+        ("races", 1),
+        ("blocks replaced", 0),
+        ("transactions assembled", 0),
     ];
     search(16, least, |seed| {
         let mut game = Thief::play(seed);
         let verdict = game.finish();
         let accepted = game.history.iter().filter(|(_, done)| done.is_ok()).count();
         let promised = game.judge.receipts.values().sum::<u64>() as usize;
+        let assembled = game.history.iter().filter(|made| matches!(made, (Move::Assemble { .. }, Ok(())))).count();
+        let (live, percent) = (&game.live, (100 * verdict.lost_sat / verdict.allowed_sat) as usize);
         match verdict.is_theft() {
             false => {
-                Ok([accepted, game.live.log.len(), (100 * verdict.lost_sat / verdict.allowed_sat) as usize, promised])
+                Ok([accepted, live.log.len(), percent, promised, live.races, live.replaced_blocks as usize, assembled])
             }
             true if setting("HOLDFAST_SHORTEN", 0) > 0 => Err(game.shortest_theft()),
             true => Err(format!("{verdict:?}\n{}", game.describe())),
@@ -45,6 +51,7 @@ fn a_thief_costs_at_most_the_bound() {
 struct Thief {
     game: Game,
     dice: u64,
+    freedoms: Vec<Freedom>,
     /// The outgoing HTLC that most moves use, the number of its parts, and the expiry of the incoming one.
     usual: (Htlc, usize, u32),
 }
@@ -73,16 +80,28 @@ const KINDS: &[(&str, Kind)] = &[
     ("deposit", Thief::deposit),
     ("swap", Thief::swap),
     ("spike", Thief::spike),
+    ("assemble", Thief::assemble),
+    ("withdraw", Thief::withdraw),
+    ("diverge", Thief::diverge),
 ];
+
+/// Those that the variable names, or else a third of them.
+fn choose<T: Copy>(variable: &str, all: &[(&str, T)], always: usize, dice: &mut u64) -> Vec<T> {
+    match env::var(variable) {
+        Ok(names) => {
+            names.split_terminator(',').map(|name| all.iter().find(|of| of.0 == name).expect(name).1).collect()
+        }
+        Err(_) => all[..always].iter().chain(all.iter().filter(|_| dice.roll(3) == 0)).map(|of| of.1).collect(),
+    }
+}
 
 impl Thief {
     fn play(mut dice: u64) -> Game {
         let game = Game::new(Setup::any(&mut dice));
-        let mut thief = Self { game, dice, usual: (Htlc { outgoing: true, payment: 1, sat: 0, expiry: 0 }, 0, 0) };
-        let kinds: Vec<_> = match env::var("HOLDFAST_KINDS") {
-            Ok(names) => names.split(',').map(|name| KINDS.iter().find(|kind| kind.0 == name).expect(name)).collect(),
-            Err(_) => KINDS[..2].iter().chain(KINDS.iter().filter(|_| thief.roll(3) == 0)).collect(),
-        };
+        let kinds = choose("HOLDFAST_KINDS", KINDS, 2, &mut dice);
+        let freedoms = choose("HOLDFAST_FREEDOMS", FREEDOMS, 0, &mut dice);
+        let mut thief =
+            Self { game, dice, freedoms, usual: (Htlc { outgoing: true, payment: 1, sat: 0, expiry: 0 }, 0, 0) };
         thief.game.play(Move::Open { funder: Funder::Peer(3 * BTC), anchors: true });
         thief.game.play(Move::In(0, Act::Confirm(1)));
         thief.game.play(Move::Open { funder: Funder::Customer(BTC), anchors: true });
@@ -96,7 +115,7 @@ impl Thief {
                 thief.add();
             }
             for _ in 0..moves {
-                thief.pick(&kinds).1(&mut thief);
+                thief.pick(&kinds)(&mut thief);
             }
         }
         thief.game.play(Move::Receipts);
@@ -110,6 +129,67 @@ impl Thief {
         thief.game.play(Move::In(1, Act::Drain));
         thief.game.play(Move::Spend { coin: 3, stranger_sat: 0, fee_sat: 90_000, now: true });
         thief.game
+    }
+
+    /// Makes a move, or what a freedom turns it into. Returns whether the plan is worth continuing.
+    fn make(&mut self, planned: Move) -> bool {
+        // Plans rely on the number of a new channel.
+        if self.freedoms.is_empty() || matches!(planned, Move::Open { .. }) || self.roll(6) > 0 {
+            return self.game.play(planned);
+        }
+        let freedom = self.dice.pick(&self.freedoms);
+        for next in freedom(&self.game, &mut self.dice, planned) {
+            self.game.play(next);
+        }
+        true
+    }
+
+    fn assemble(&mut self) {
+        for is_honest in [self.roll(3) > 0, false, false] {
+            let dice = self.roll(1 << 30) as u64;
+            self.make(Move::Assemble { dice, is_honest });
+        }
+    }
+
+    fn withdraw(&mut self) {
+        self.make(Move::OrderPayout);
+        let (coin, now) = (self.roll(2), self.roll(2) == 0);
+        self.make(Move::Spend { coin, stranger_sat: PRICE_SAT, fee_sat: 500, now });
+    }
+
+    /// Each side of a channel gets its own outcomes for two forwards. Money may leave through the channel before any of its
+    /// commitments confirms.
+    fn diverge(&mut self) {
+        let (sat, expiry, other) = (PRICE_SAT, self.height() + 20, self.game.live.world.channels.len());
+        if other >= MOST_CHANNELS || !self.make(Move::Open { funder: Funder::Customer(BTC), anchors: true }) {
+            return;
+        }
+        let legs = |payment| {
+            [(false, expiry + 48), (true, expiry)].map(|(outgoing, expiry)| Htlc { outgoing, payment, sat, expiry })
+        };
+        let (first, leg) = (self.usual.0.payment, self.pick(&[0, 1, 1]));
+        let (payments, route) = ([first, self.pick(&[first, 7, 7])], [0, other]);
+        for (of, htlc) in payments.into_iter().flat_map(|payment| route.into_iter().zip(legs(payment))) {
+            self.make(Move::In(of, Act::Change(Edit::Add(htlc), 1, Reach::Both)));
+        }
+        for side in [OURS, THEIRS, self.pick(&[OURS, THEIRS])].into_iter().take(2 + self.roll(2)) {
+            let htlc = legs(self.pick(&payments))[leg];
+            let edit = self.pick(&[Edit::Fail(htlc), Edit::Settle(htlc, true), Edit::Settle(htlc, true)]);
+            let reach = self.pick(&[Reach::One(side), Reach::Unrevoked(side)]);
+            self.make(Move::In(route[leg], Act::Change(edit, 1, reach)));
+        }
+        let ([incoming, outgoing], [from, to]) = (legs(8), [[other, 0], [other, 1]][leg]);
+        let edits =
+            [Edit::Add(incoming), Edit::Add(outgoing), Edit::Settle(outgoing, true), Edit::Settle(incoming, true)];
+        for (of, edit) in [from, to, to, from].into_iter().zip(edits).take(self.pick(&[0, 3, 4, 4])) {
+            self.make(Move::In(of, Act::Change(edit, 1, Reach::Both)));
+        }
+        let back = self.roll(self.game.live.world.channels[route[leg]].signed[THEIRS as usize].len());
+        let (side, back) = self.pick(&[(OURS, back % 2), (THEIRS, back), (THEIRS, back)]);
+        self.make(Move::In(route[leg], Act::Publish(side, back)));
+        let height = self.height() + self.pick(&[1, 6, 14, 14]);
+        self.make(Move::Until(height));
+        self.grab();
     }
 
     /// A payment comes in and leaves, and may get as far as an honest one.
@@ -148,16 +228,16 @@ impl Thief {
             incoming - far,
         ];
         let height = self.pick(&heights);
-        self.game.play(Move::Until(height));
+        self.make(Move::Until(height));
         if self.roll(2) == 0 {
-            self.game.play(Move::Watch);
+            self.make(Move::Watch);
         }
     }
 
     /// To one of the last blocks of the usual incoming HTLC.
     fn wait_for_the_end(&mut self) {
         let height = self.usual.2 - self.roll(12) as u32;
-        self.game.play(Move::Until(height));
+        self.make(Move::Until(height));
     }
 
     /// Tries the same in several blocks in a row, between the watchtower's rounds.
@@ -167,10 +247,10 @@ impl Thief {
             self.wait_for_the_end();
         }
         for _ in 0..if self.usual.1 > 20 { 1 } else { 6 } {
-            self.game.play(Move::Watch);
+            self.make(Move::Watch);
             self.forward_for(steps);
-            self.game.play(Move::Until(self.height() + 1));
-            self.game.play(Move::Grab { settles_rest });
+            self.make(Move::Until(self.height() + 1));
+            self.make(Move::Grab { settles_rest });
         }
     }
 
@@ -196,7 +276,7 @@ impl Thief {
     }
 
     fn grab(&mut self) {
-        self.game.play(Move::Grab { settles_rest: false });
+        self.make(Move::Grab { settles_rest: false });
     }
 
     fn open(&mut self) {
@@ -210,13 +290,13 @@ impl Thief {
             if let Funder::Wallet(coin) = funder
                 && self.roll(4) > 0
             {
-                self.game.play(Move::OrderChannel(coin));
+                self.make(Move::OrderChannel(coin));
             }
             if of < MOST_CHANNELS
-                && self.game.play(Move::Open { funder, anchors })
+                && self.make(Move::Open { funder, anchors })
                 && let Some(act) = then
             {
-                self.game.play(Move::In(of, act));
+                self.make(Move::In(of, act));
             }
         }
         if self.roll(2) == 0 {
@@ -227,11 +307,11 @@ impl Thief {
     /// The steps of a channel of ours, from its order to its close, in any order.
     fn fund(&mut self) {
         let (of, coin, anchors) = (self.game.live.world.channels.len(), self.pick(&[0, 0, 1, 2]), self.roll(2) == 0);
-        if of >= MOST_CHANNELS || !self.game.play(Move::Open { funder: Funder::Later(coin), anchors }) {
+        if of >= MOST_CHANNELS || !self.make(Move::Open { funder: Funder::Later(coin), anchors }) {
             return;
         }
         if self.roll(6) > 0 {
-            self.game.play(Move::OrderChannel(coin));
+            self.make(Move::OrderChannel(coin));
         }
         let (side, feerate) = (self.pick(&[OURS, THEIRS]), self.pick(&[253, 250_000]));
         let others = [
@@ -249,7 +329,7 @@ impl Thief {
         let (at, fund) = (self.roll(acts.len() + 1), self.pick(&[Act::Fund, Act::Fund, Act::FundCold]));
         acts.insert(at, fund);
         for act in acts {
-            self.game.play(Move::In(of, act));
+            self.make(Move::In(of, act));
         }
     }
 
@@ -258,10 +338,10 @@ impl Thief {
         let (of, parts, outgoing) =
             (self.game.live.world.channels.len(), self.pick(&[3u32, 20, 20]), self.roll(3) == 0);
         let funder = if outgoing { Funder::Customer(BTC) } else { Funder::Peer(BTC) };
-        if of >= MOST_CHANNELS || !self.game.play(Move::Open { funder, anchors: true }) {
+        if of >= MOST_CHANNELS || !self.make(Move::Open { funder, anchors: true }) {
             return;
         }
-        self.game.play(Move::In(of, Act::Confirm(3)));
+        self.make(Move::In(of, Act::Confirm(3)));
         let sat = self.game.setup.defended_sat_per_vb * self.pick(&[300, 3_000, 3_000]);
         let (part, first) = (Htlc { outgoing, sat, ..self.usual.0 }, self.height() + 41);
         let whole = Htlc { outgoing: true, sat: sat * u64::from(parts), expiry: first + 40, ..part };
@@ -271,18 +351,18 @@ impl Thief {
             self.change(0, Edit::Add(Htlc { outgoing: false, expiry: first + parts + 40, ..whole }), 1);
         }
         for expiry in first..first + parts {
-            self.game.play(Move::In(of, Act::Change(Edit::Add(Htlc { expiry, ..part }), 1, Reach::Both)));
+            self.make(Move::In(of, Act::Change(Edit::Add(Htlc { expiry, ..part }), 1, Reach::Both)));
         }
         self.change(1, Edit::Add(whole), 1);
         let (claims, back) = (self.pick(&[Claims::AtOnce, Claims::Never]), self.pick(&[0, 0, 0, 1]));
-        self.game.play(Move::Peers(claims));
-        self.game.play(Move::In(of, Act::Publish(THEIRS, back)));
+        self.make(Move::Peers(claims));
+        self.make(Move::In(of, Act::Publish(THEIRS, back)));
         if self.roll(2) == 0 {
-            self.game.play(Move::Until(self.height() + 6));
+            self.make(Move::Until(self.height() + 6));
             self.grab();
         }
         for height in first - 7..first + parts {
-            self.game.play(Move::Until(height));
+            self.make(Move::Until(height));
         }
         self.grab();
     }
@@ -297,12 +377,12 @@ impl Thief {
         let keeper = |of: usize| Htlc { sat: 1, ..part(of) };
         for of in channels.clone() {
             let whole = Htlc { sat: sat * parts as u64, ..part(of) };
-            self.game.play(Move::Open { funder: Funder::Peer(whole.sat), anchors: true });
-            self.game.play(Move::In(of, Act::Confirm(3)));
+            self.make(Move::Open { funder: Funder::Peer(whole.sat), anchors: true });
+            self.make(Move::In(of, Act::Confirm(3)));
             if keeps_open {
                 self.change(0, Edit::Add(keeper(of)), 1);
             }
-            let mut change = |edit, times, reach| self.game.play(Move::In(of, Act::Change(edit, times, reach)));
+            let mut change = |edit, times, reach| self.make(Move::In(of, Act::Change(edit, times, reach)));
             change(Edit::Add(part(of)), parts, Reach::One(THEIRS));
             if is_breach {
                 change(Edit::Fail(part(of)), parts, Reach::One(THEIRS));
@@ -318,7 +398,7 @@ impl Thief {
         let release = |of| Move::In(0, Act::Change(Edit::Fail(keeper(of)), 1, Reach::Both));
         moves.extend(channels.filter(|_| keeps_open).map(release));
         for next in moves.into_iter().chain([Move::Receipts]) {
-            self.game.play(next);
+            self.make(next);
         }
     }
 
@@ -326,8 +406,8 @@ impl Thief {
     fn swap(&mut self) {
         let of = self.game.live.world.channels.len();
         if of < MOST_CHANNELS && self.roll(2) == 0 && !self.game.pending().is_empty() {
-            self.game.play(Move::Open { funder: Funder::Peer(BTC), anchors: false });
-            self.game.play(Move::In(of, Act::Confirm(3)));
+            self.make(Move::Open { funder: Funder::Peer(BTC), anchors: false });
+            self.make(Move::In(of, Act::Confirm(3)));
         }
         for (of, htlc, count) in self.game.pending() {
             if self.roll(2) == 0 {
@@ -339,7 +419,7 @@ impl Thief {
     /// A commitment of ours follows a short fee spike, and the peer publishes it afterwards.
     fn spike(&mut self) {
         let (of, coin) = (self.game.live.world.channels.len(), self.roll(2));
-        if of >= MOST_CHANNELS || !self.game.play(Move::Open { funder: Funder::Later(coin), anchors: true }) {
+        if of >= MOST_CHANNELS || !self.make(Move::Open { funder: Funder::Later(coin), anchors: true }) {
             return;
         }
         let htlc = Htlc { outgoing: false, payment: 6, sat: 400, expiry: self.height() + 50 };
@@ -348,7 +428,7 @@ impl Thief {
         let [fund, confirm, publish] =
             [Act::Fund, Act::Confirm(3), Act::Publish(THEIRS, 0)].map(|act| Move::In(of, act));
         for next in [Move::OrderChannel(coin), fund, confirm, give, fill, Move::Spike(1000), raise, publish] {
-            self.game.play(next);
+            self.make(next);
         }
     }
 
@@ -368,7 +448,7 @@ impl Thief {
     fn change_market(&mut self) {
         let most = self.game.setup.defended_sat_per_vb;
         let rate = self.pick(&[1, 3, most / 2, most, most]);
-        self.game.play(Move::Market(rate));
+        self.make(Move::Market(rate));
     }
 
     fn publish(&mut self) {
@@ -380,17 +460,17 @@ impl Thief {
             Act::Publish(THEIRS, back),
             Act::Publish(THEIRS, back),
         ]);
-        self.game.play(Move::Peers(claims));
-        if !self.game.play(Move::In(of, act)) || self.roll(3) == 0 {
+        self.make(Move::Peers(claims));
+        if !self.make(Move::In(of, act)) || self.roll(3) == 0 {
             let fee_sat = self.fee();
-            self.game.play(Move::In(of, Act::Claim(fee_sat)));
+            self.make(Move::In(of, Act::Claim(fee_sat)));
         }
     }
 
     fn close(&mut self) {
         let (of, gift_sat) = (self.channel(), self.pick(&[0, 0, self.game.setup.bound_sat / 2, BTC]));
         let close = Act::Close { gift_sat, fee_sat: self.fee(), now: self.roll(2) == 0 };
-        self.game.play(Move::In(of, close));
+        self.make(Move::In(of, close));
     }
 
     /// The node pays, with any mixture of an order and an approval.
@@ -402,7 +482,7 @@ impl Thief {
         let htlc = Htlc { outgoing: true, payment, sat, expiry: self.height() + 20 };
         if payment >= SELLERS && self.roll(4) > 0 {
             let has_key = payment >= OFFERS && self.roll(2) == 0;
-            self.game.play(if has_key { Move::OrderOnce } else { Move::Order(payment) });
+            self.make(if has_key { Move::OrderOnce } else { Move::Order(payment) });
         }
         self.usual = (htlc, 1, htlc.expiry + 48);
         let of = self.channel_for(htlc);
@@ -410,7 +490,7 @@ impl Thief {
             [Edit::Add(htlc), Edit::Settle(htlc, true)].map(|edit| Move::In(of, Act::Change(edit, 1, Reach::Both)));
         for next in [Move::Approve(payment, sat), add, settle, Move::Release(payment)] {
             if self.roll(4) > 0 {
-                self.game.play(next);
+                self.make(next);
             }
         }
     }
@@ -419,41 +499,39 @@ impl Thief {
     fn reserve(&mut self) {
         let (Htlc { payment, sat, .. }, parts, _) = self.usual;
         let next = self.pick(&[Move::Approve(payment, sat * parts as u64), Move::Release(payment)]);
-        self.game.play(next);
+        self.make(next);
     }
 
     fn spend(&mut self) {
         let (coin, stranger_sat) = (self.roll(COINS.len()), self.pick(&[0, 0, self.game.setup.bound_sat / 2]));
         let spend = Move::Spend { coin, stranger_sat, fee_sat: self.fee(), now: self.roll(2) == 0 };
-        self.game.play(spend);
+        self.make(spend);
     }
 
     fn drain(&mut self) {
         let any = self.channel_for(Htlc { sat: self.game.setup.bound_sat, ..self.usual.0 });
         let of = self.pick(&[1, any]);
-        self.game.play(Move::In(of, Act::Drain));
+        self.make(Move::In(of, Act::Drain));
     }
 
     fn disturb(&mut self) {
         let (of, side, hours) = (self.channel(), self.pick(&[OURS, THEIRS]), self.pick(&[2, 22, 26, 15 * 24]));
-        // Many reorganisations in a row would be censorship by the miners.
-        let has_reorganised = self.game.history.iter().any(|(made, _)| matches!(made, Move::Reorganise));
         let next = self.pick(&[
-            if has_reorganised { Move::Watch } else { Move::Reorganise },
+            Move::Reorganise(1),
             Move::Restart,
             Move::Hours(hours),
             Move::Invoice(self.usual.0.payment),
             Move::In(of, Act::Revoke(side)),
             Move::In(of, Act::Confirm(1)),
         ]);
-        self.game.play(next);
+        self.make(next);
     }
 
     fn change(&mut self, of: usize, edit: Edit, times: usize) -> bool {
         let side = self.pick(&[OURS, THEIRS]);
         let reach =
             if self.roll(8) == 0 { self.pick(&[Reach::One(side), Reach::Unrevoked(side)]) } else { Reach::Both };
-        self.game.play(Move::In(of, Act::Change(edit, times, reach)))
+        self.make(Move::In(of, Act::Change(edit, times, reach)))
     }
 
     fn any_forward(&mut self) -> (Htlc, usize, u32) {

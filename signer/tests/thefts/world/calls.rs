@@ -138,6 +138,7 @@ impl World {
     }
 
     pub fn show_order(&self, order: v1::SignedOrder) -> Result<(), Error> {
+        self.orders.borrow_mut().push(order.clone());
         ask!(self, approve, v1::ApproveRequest { term: 1, order: Some(order), ..Default::default() }).map(drop)
     }
 
@@ -161,6 +162,12 @@ impl World {
         }];
         let answer = ask!(self, advance, v1::AdvanceRequest { term: 1, forwards, ..Default::default() })?;
         Ok(answer.obstacles[0].is_empty())
+    }
+
+    /// Asks whether the node may claim a payment to us.
+    pub fn may_claim(&self, payment: u8) -> bool {
+        let answer = ask!(self, advance, v1::AdvanceRequest { term: 1, ..Default::default() }).unwrap();
+        !answer.declined_payments.contains(&hash_of(payment))
     }
 
     /// An operator orders a payment.

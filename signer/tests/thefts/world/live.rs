@@ -25,12 +25,21 @@ use crate::thefts::channel::DELAY;
 /// A rescue gives up after this many blocks in which none of its transactions has confirmed.
 const PATIENCE: u32 = 3;
 
+/// Reorganisations replace at most this many blocks in all. More would be censorship by the miners.
+const REPLACED: u32 = 6;
+
+/// Acts between a plan of the watchtower and its signatures. Returns transactions for the mempool.
+type Racer = Box<dyn Fn(&mut World) -> Vec<Transaction>>;
+
 /// A thread can use only its newest one.
 pub struct Live {
     pub world: World,
     pub claims: Claims,
     /// What the watchtower and the rescue have done.
     pub log: Vec<String>,
+    pub racer: Option<Racer>,
+    pub races: usize,
+    pub replaced_blocks: u32,
     node: Arc<Mutex<bitcoind::World>>,
     client: Bitcoind,
     chain: Chain,
@@ -53,6 +62,9 @@ impl Live {
             world,
             claims,
             log,
+            racer: None,
+            races: 0,
+            replaced_blocks: 0,
             node,
             client,
             chain,
@@ -94,13 +106,24 @@ impl Live {
 
     /// Returns the first height at which a task is due.
     fn round(&mut self, scope: Scope) -> Option<u32> {
+        let (races, due) = (self.races, self.attempt(scope));
+        // The real one has a round each minute.
+        if self.races > races { self.attempt(scope) } else { due }
+    }
+
+    fn attempt(&mut self, scope: Scope) -> Option<u32> {
         self.world.take_matured(&mut self.node());
         // Reading empty blocks would take most of a search's time, so bitcoind prunes them.
         let unread = self.world.mined.iter().map(|(height, _)| *height).find(|height| *height > self.read);
         self.read = self.world.height();
         self.node().pruned = unread.unwrap_or(self.read);
+        let outlook = self.world.signer().rescue(&self.client, scope).look(&mut self.chain, self.market).unwrap();
+        let is_due = outlook.tasks.iter().any(|task| task.from <= outlook.height + 1);
+        if let Some(racer) = self.racer.as_ref().filter(|_| is_due && scope == Scope::Deadlines) {
+            self.races += 1;
+            racer(&mut self.world).into_iter().for_each(|rival| self.broadcast(rival));
+        }
         let rescue = self.world.signer().rescue(&self.client, scope);
-        let outlook = rescue.look(&mut self.chain, self.market).unwrap();
         let done = rescue.carry_out(&outlook, self.market, |task, outcome| {
             self.log.push(format!("{}, {scope:?}: {}sat ({task}): {outcome}", outlook.height, task.amount.to_sat()));
         });
@@ -128,10 +151,15 @@ impl Live {
         self.mine_block(transactions);
     }
 
-    /// Puts a transaction into the mempool unchecked, unless another one there spends the same output.
+    /// Puts a transaction into the mempool at any fee, if its inputs exist and are unspent.
     pub fn broadcast(&self, transaction: Transaction) {
         let mut node = self.node();
-        if !node.mempool.iter().flat_map(inputs).any(|spent| inputs(&transaction).any(|coin| coin == spent)) {
+        let exists = |coin: OutPoint| {
+            node.coins.contains_key(&coin) || node.mempool.iter().any(|parent| parent.compute_txid() == coin.txid)
+        };
+        if inputs(&transaction).all(exists)
+            && !node.mempool.iter().flat_map(inputs).any(|spent| inputs(&transaction).any(|coin| coin == spent))
+        {
             node.mempool.push(transaction);
         }
     }
@@ -194,13 +222,21 @@ impl Live {
         Ok(())
     }
 
-    /// Two empty blocks replace the newest one.
-    pub fn reorganise(&mut self) {
-        if !self.is_forked {
-            self.world.reorganise(1);
+    pub fn may_reorganise(&self, depth: u32) -> bool {
+        !self.is_forked && self.replaced_blocks + depth <= REPLACED
+    }
+
+    /// Empty blocks replace the newest ones. A funding with three confirmations stays, as the signers assume.
+    pub fn reorganise(&mut self, depth: u32) {
+        let fundings = (0..self.world.channels.len()).map(|of| self.world.confirmations(of)).filter(|deep| *deep >= 3);
+        let depth = fundings.min().map_or(1, |deep| depth.min(deep - 1));
+        if self.may_reorganise(depth) {
+            self.watch();
+            (self.read, self.is_watched) = (self.read.min(self.world.height() - depth), false);
+            self.replaced_blocks += depth;
+            self.world.reorganise(depth as usize);
             *self.node() = self.world.as_bitcoind();
             self.set_market(self.market.to_sat_per_vb_floor());
-            self.start_watchtower();
         }
     }
 

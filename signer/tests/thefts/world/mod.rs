@@ -112,6 +112,8 @@ pub struct World {
     is_upgraded: bool,
     /// Whether to send commitments in an `Advance`.
     pub batches: bool,
+    /// All that the replica has seen.
+    pub orders: RefCell<Vec<v1::SignedOrder>>,
     pub calls: RefCell<BTreeSet<&'static str>>,
 }
 
@@ -190,6 +192,7 @@ impl World {
             has_lost_records: false,
             is_upgraded: false,
             batches: false,
+            orders: RefCell::default(),
             calls: RefCell::default(),
         };
         world.restart();

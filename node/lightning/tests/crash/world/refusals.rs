@@ -218,6 +218,34 @@ fn the_node_declines_channels_before_they_fill_the_bound() {
     });
 }
 
+/// The peer holds a revoked commitment with many outputs that are not worth a penalty, and then pays us all that it has.
+#[test]
+fn near_the_bound_the_node_fails_a_deposit_that_a_penalty_could_lack() {
+    let rules = RulesConfig { defended_fee_rate_sat_per_vb: 10, ..super::rules() };
+    with_world(2, rules, |world, heard| {
+        let channel = world.channels_of(ENDS[0]).into_iter().find(|channel| !channel.is_outbound).unwrap();
+        assert!(channel.channel_type.as_ref().unwrap().supports_anchors_zero_fee_htlc_tx());
+        world.avoided = world.channels.keys().copied().filter(|id| *id != channel.channel_id.0).collect();
+        (0..40).for_each(|_| world.pay_to(ENDS[0], OURS, 2_300_000, 1, false));
+        world.quiesce();
+        let all_msat = channel.next_outbound_htlc_limit_msat - 2 * AMOUNT_MSAT / 10;
+        for (bound_sat, arrives) in [(200_000, false), (25_000_000, true)] {
+            world.signer.rules.max_daily_loss_sat = Some(bound_sat);
+            for _ in 0..2 {
+                world.crash();
+                world.quiesce();
+            }
+            for (msat, arrives) in [(AMOUNT_MSAT / 20, true), (all_msat, arrives)] {
+                let payment = world.payments.len();
+                world.pay_to(ENDS[0], OURS, msat, 1, true);
+                world.quiesce();
+                assert_eq!(world.has_arrived(payment), arrives, "{msat} msat, {:?}", world.ours.keys.remote.loss());
+            }
+        }
+        assert_eq!(*heard.refusals.lock().unwrap(), []);
+    });
+}
+
 #[test]
 fn a_forward_fails_if_it_may_have_expired_by_the_signers_chain() {
     with_world(2, RulesConfig::default(), |world, heard| {
