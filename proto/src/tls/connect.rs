@@ -13,7 +13,7 @@ use tokio::{io::AsyncBufReadExt, net::TcpStream, time};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint};
 
-use super::credentials::Credentials;
+use super::{coalesce::Coalescing, credentials::Credentials};
 use crate::{error::Error, identity::Role};
 
 /// Connects to `endpoint` (host:port). The server must have the role `expect` in our trust domain, also when the
@@ -171,7 +171,7 @@ impl Connector {
         Self { endpoint: endpoint.into(), credentials: credentials.clone(), expect, deadline }
     }
 
-    async fn open(self) -> Result<TokioIo<TlsStream<TcpStream>>, ConnectError> {
+    async fn open(self) -> Result<TokioIo<Coalescing<TlsStream<TcpStream>>>, ConnectError> {
         let opened = time::timeout(self.deadline, async {
             let tcp = TcpStream::connect(&*self.endpoint).await?;
             tcp.set_nodelay(true)?;
@@ -183,7 +183,7 @@ impl Connector {
             Ok::<_, io::Error>(stream)
         });
         let why = match opened.await {
-            Ok(Ok(stream)) => return Ok(TokioIo::new(stream)),
+            Ok(Ok(stream)) => return Ok(TokioIo::new(Coalescing::new(stream))),
             Ok(Err(error)) => explain(&error),
             Err(_) => ConnectFailure::Silent(self.deadline),
         };

@@ -6,8 +6,9 @@
 //!
 //! - [`credentials`]: our own certificate; [`files`]: notices when it is renewed; [`loaded`]: ready for rustls;
 //! - [`connect()`]: the client's side; [`serve`]: the server's; [`verify`]: the other side's certificate;
-//! - [`revoked`]: the certificates that are no longer valid.
+//! - [`revoked`]: the certificates that are no longer valid; [`coalesce`]: one packet for a request.
 
+mod coalesce;
 mod connect;
 mod credentials;
 mod error;
