@@ -14,6 +14,8 @@ use crate::{
 /// The most bytes of a request with a PSBT or with blocks. A PSBT contains the whole transaction of each coin, and one
 /// that nodes relay has at most 100 kB.
 pub const LARGEST_REQUEST: usize = 32 << 20;
+/// The most payments in one `Release`. All other decisions wait meanwhile.
+pub const RELEASED_AT_ONCE: usize = 64;
 
 /// The signers of one node, and the certificate of an operator.
 #[derive(Clone)]

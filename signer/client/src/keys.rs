@@ -23,6 +23,7 @@ use holdfast_proto::{
     error::Error,
     lightning::{CommitmentNumber, made_after_losses, parameters_to_ldk, parse, spendable_to_wire},
     signer::v1::{self, sign_gossip_request::Message as Gossip},
+    signers::RELEASED_AT_ONCE,
     tls::Credentials,
 };
 use lightning::{
@@ -252,10 +253,20 @@ impl RemoteKeys {
 
     /// Tells the signer that a payment is over, so that the daily allowance gets back the unused amount. Blocks.
     pub fn release(&self, payment_hash: [u8; 32]) -> Result<(), Error> {
-        // Until the signer knows that its HTLCs are gone, they could still cost us something.
+        self.release_all(&[payment_hash])
+    }
+
+    /// The same for many payments, with few calls.
+    pub fn release_all(&self, mut payment_hashes: &[[u8; 32]]) -> Result<(), Error> {
+        // Until the signer knows that their HTLCs are gone, they could still cost us something.
         self.0.steps.tell_all();
-        let request = v1::ReleaseRequest { term: self.0.session.term, payment_hash: payment_hash.to_vec() };
-        self.attempt("release", |signer| signer.release(request.clone())).map(drop)
+        while let [first, rest @ ..] = payment_hashes {
+            let more_hashes = rest.iter().take(RELEASED_AT_ONCE - 1).map(|hash| hash.to_vec()).collect();
+            let request = v1::ReleaseRequest { term: self.0.session.term, payment_hash: first.to_vec(), more_hashes };
+            let answer = self.attempt("release", |signer| signer.release(request.clone()))?;
+            payment_hashes = if answer.released_more { &rest[request.more_hashes.len()..] } else { rest };
+        }
+        Ok(())
     }
 
     /// Returns the receipts for payments to us. Blocks.

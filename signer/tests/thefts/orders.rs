@@ -57,7 +57,7 @@ impl Thief {
     }
 
     fn payment_is_over(&self, payment: u8) {
-        let request = v1::ReleaseRequest { term: 1, payment_hash: hash_of(payment) };
+        let request = v1::ReleaseRequest { term: 1, payment_hash: hash_of(payment), more_hashes: vec![] };
         self.ask(async |mut signer| signer.release(request).await).unwrap();
     }
 }

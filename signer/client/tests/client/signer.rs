@@ -78,7 +78,7 @@ pub struct InProcess {
     pub core: Arc<SignerCore>,
     caller: Identity,
     pub faults: Mutex<VecDeque<Error>>,
-    /// Ignores `more_keys_ids`, as earlier releases do.
+    /// Ignores `more_keys_ids` and `more_hashes`, as earlier releases do.
     pub is_earlier: std::sync::atomic::AtomicBool,
     calls: Mutex<Vec<&'static str>>,
     advances: Mutex<Vec<v1::AdvanceRequest>>,
@@ -125,6 +125,11 @@ impl InProcess {
             && self.is_earlier.load(std::sync::atomic::Ordering::SeqCst)
         {
             request.more_keys_ids.clear();
+        }
+        if let Some(request) = request.downcast_mut::<v1::ReleaseRequest>()
+            && self.is_earlier.load(std::sync::atomic::Ordering::SeqCst)
+        {
+            request.more_hashes.clear();
         }
         self.calls.lock().unwrap().push(call);
         self.advances.lock().unwrap().extend(request.downcast_ref::<v1::AdvanceRequest>().cloned());

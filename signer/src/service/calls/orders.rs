@@ -9,6 +9,7 @@ use holdfast_proto::{
     lightning::parse,
     orders::identity,
     signer::v1::{self, approve_request::What, change::What as Change, order::What as Ordered},
+    signers::RELEASED_AT_ONCE,
 };
 use lightning::offers::{invoice::Bolt12Invoice, offer::Offer, refund::Refund};
 
@@ -72,13 +73,22 @@ impl<'a> Call<'a> {
     }
 
     pub fn release(&mut self, request: v1::ReleaseRequest) -> Result<Parsed<'a, v1::ReleaseResponse>, Error> {
-        let hash = Bytes(parse::array("payment_hash", &request.payment_hash)?);
+        if request.more_hashes.len() >= RELEASED_AT_ONCE {
+            return Err(Error::misuse("more_hashes", format!("must be fewer than {RELEASED_AT_ONCE}")));
+        }
+        let mut hashes: Vec<Digest> = vec![Bytes(parse::array("payment_hash", &request.payment_hash)?)];
+        for hash in &request.more_hashes {
+            hashes.push(Bytes(parse::array("more_hashes", hash)?));
+        }
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
-            give_back(draft, &hash);
-            draft.expected().remove(&hash);
+            for hash in &hashes {
+                give_back(draft, hash);
+                draft.expected().remove(hash);
+            }
             Ok(())
         };
-        Decision::Several(Box::new(decide)).then(|| Ok(v1::ReleaseResponse {}))
+        let released_more = !request.more_hashes.is_empty();
+        Decision::Several(Box::new(decide)).then(move || Ok(v1::ReleaseResponse { released_more }))
     }
 
     /// Records a [`Pass`].

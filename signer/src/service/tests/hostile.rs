@@ -233,7 +233,11 @@ fn of_operators(side: &Side, operator: &Operator) -> Vec<Valid> {
     vec![
         valid(side, "approve", &approve(Some(order), What::Payment(payment))),
         valid(side, "approve", &approve(None, What::Offer(offer))),
-        valid(side, "release", &v1::ReleaseRequest { term: 1, payment_hash: vec![3; 32] }),
+        valid(
+            side,
+            "release",
+            &v1::ReleaseRequest { term: 1, payment_hash: vec![3; 32], more_hashes: vec![vec![4; 32]] },
+        ),
         valid(side, "allow", &v1::AllowRequest { id: vec![3; 32], amount_sat: 1 }),
         valid(side, "set_pause", &v1::SetPauseRequest { paused: true }),
         valid(side, "set_revoked", &v1::SetRevokedRequest { identity, revoked: true }),

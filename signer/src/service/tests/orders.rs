@@ -215,7 +215,12 @@ fn the_allowance_pays_for_what_is_not_ordered() {
     assert_eq!(side.spent_sat(), 70_000);
     assert_eq!(refused(pay(2, 40_000)), "payment-covered");
 
-    let release = v1::ReleaseRequest { term: 1, payment_hash: vec![1; 32] };
+    pay(3, 10_000).unwrap();
+    let release = v1::ReleaseRequest { term: 1, payment_hash: vec![1; 32], more_hashes: vec![vec![3; 32]; 63] };
+    for more_hashes in [vec![vec![3; 31]], vec![vec![3; 32]; 64]] {
+        side.core.release(&side.caller, v1::ReleaseRequest { more_hashes, ..release.clone() }).unwrap_err();
+        assert_eq!(side.spent_sat(), 80_000);
+    }
     side.core.release(&side.caller, release.clone()).unwrap();
     side.core.release(&side.caller, release).unwrap();
     assert_eq!(side.spent_sat(), 0);
@@ -299,7 +304,8 @@ fn what_was_reserved_yesterday_does_not_refill_todays_allowance() {
     side.approve(None, Some(What::Payment(payment(vec![1; 32], 50)))).unwrap();
     // A reservation lasts for a day, so one that ends before midnight is from yesterday.
     side.earlier(Purpose::payment(&Bytes([2; 32])), Kind::Allowed, 50, (DAY_MS - now_ms() % DAY_MS) / 2);
-    side.core.release(&side.caller, v1::ReleaseRequest { term: 1, payment_hash: vec![2; 32] }).unwrap();
+    let release = v1::ReleaseRequest { term: 1, payment_hash: vec![2; 32], more_hashes: vec![] };
+    side.core.release(&side.caller, release).unwrap();
     assert_eq!(side.spent_sat(), 50);
 }
 

@@ -209,7 +209,8 @@ impl World {
 
     /// Says that a payment is over.
     pub fn release(&self, payment: u8) -> Result<(), Error> {
-        ask!(self, release, v1::ReleaseRequest { term: 1, payment_hash: hash_of(payment) }).map(drop)
+        let request = v1::ReleaseRequest { term: 1, payment_hash: hash_of(payment), more_hashes: vec![] };
+        ask!(self, release, request).map(drop)
     }
 
     /// A change address of the wallet.

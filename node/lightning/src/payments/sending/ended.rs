@@ -8,13 +8,12 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
+use holdfast_proto::signers::RELEASED_AT_ONCE;
 use holdfast_signer_client::RemoteKeys;
 use tokio::{task::spawn_blocking, time::sleep};
 
 /// After this time, most payments have left the channels' commitments.
 const PAUSE: Duration = Duration::from_secs(1);
-const AT_ONCE: usize = 16;
 
 /// The hashes of ended payments that we have not reported to the signer yet.
 #[derive(Default)]
@@ -41,7 +40,7 @@ impl EndedPayments {
         loop {
             let ended: Vec<_> = self.hashes().iter().copied().collect();
             sleep(PAUSE).await;
-            for some in ended.chunks(AT_ONCE) {
+            for some in ended.chunks(RELEASED_AT_ONCE) {
                 self.tell_some(some, &signer).await;
             }
         }
@@ -50,11 +49,8 @@ impl EndedPayments {
     async fn tell_some(&self, ended: &[[u8; 32]], signer: &Arc<RemoteKeys>) {
         let _telling = self.telling.lock().await;
         let some: Vec<_> = ended.iter().copied().filter(|hash| self.hashes().contains(hash)).collect();
-        let told = join_all(some.into_iter().map(|hash| {
-            let signer = signer.clone();
-            spawn_blocking(move || signer.release(hash))
-        }));
-        for error in told.await.into_iter().flatten().filter_map(Result::err) {
+        let signer = signer.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || signer.release_all(&some)).await {
             tracing::debug!(%error, "unused amounts count against the daily allowance until midnight");
         }
         self.hashes().retain(|hash| !ended.contains(hash));

@@ -332,6 +332,18 @@ fn a_pause_stops_no_fact_that_costs_nothing() {
 }
 
 #[test]
+fn payments_are_released_together_but_singly_at_an_earlier_signer() {
+    let (signer, keys, _) = setup();
+    let hashes: Vec<_> = (0..66_u8).map(|byte| [byte; 32]).collect();
+    for (is_earlier, calls) in [(false, 2), (true, 66)] {
+        signer.is_earlier.store(is_earlier, std::sync::atomic::Ordering::SeqCst);
+        signer.calls();
+        keys.release_all(&hashes).unwrap();
+        assert_eq!(signer.calls(), vec!["release"; calls]);
+    }
+}
+
+#[test]
 fn a_commitment_of_ours_that_exceeds_a_limit_waits_for_an_operator() {
     let (signer, keys, steps) = setup();
     let channel = channel(&keys, 1);
