@@ -148,6 +148,7 @@ impl<M: Machine> Committer<M> {
     /// Puts a batch together from all pending changes. The module's documentation explains the order.
     pub fn take_and_encode(&self) -> Taken {
         let _state = self.queue.lock_state();
+        self.queue.clear_wake();
         let changed = self.machine.take_needs_persistence();
         let (number, taken) = self.queue.pending().take();
         let began = Instant::now();
@@ -252,9 +253,11 @@ impl<M: Machine + 'static> Committer<M> {
         let (durable, released) = mpsc::channel();
         let this = self.clone();
         thread::spawn(move || this.acknowledge_all(&released));
+        let mut began = Instant::now();
         loop {
             let _ = tokio::time::timeout(MAX_PAUSE, self.queue.woken()).await;
-            let began = Instant::now();
+            self.queue.linger(began.into()).await;
+            began = Instant::now();
             let mut taken = self.take_and_encode();
             let snapshots = std::mem::take(&mut taken.snapshots);
             let next = began + pace(taken.changes, began.elapsed());

@@ -13,6 +13,7 @@ pub(crate) mod encode;
 mod fold;
 pub mod held_messages;
 pub mod kv;
+mod linger;
 mod messages;
 pub mod persister;
 pub mod policy_signatures;

@@ -8,14 +8,19 @@ use std::{
 };
 
 use bitcoin::Transaction;
+use futures::FutureExt;
 use holdfast_model::{Effect, KvKey, KvWrite, MonitorWrite, Snapshot, storable};
 use holdfast_signer_client::{Ask, Steps};
 use lightning::ln::types::ChannelId;
-use tokio::sync::{Notify, watch};
+use tokio::{
+    sync::{Notify, watch},
+    time,
+};
 use tracing::Span;
 
 use super::{
     close_records::{CloseRecordError, CloseRecords},
+    linger::Linger,
     unrevoked::UnrevokedHtlcs,
 };
 
@@ -75,6 +80,7 @@ pub(crate) struct Pending {
     released: u64,
     /// How many commits were begun since the start.
     taken: u64,
+    linger: Linger,
 }
 
 impl Default for CommitQueue {
@@ -238,6 +244,24 @@ impl CommitQueue {
         self.wake.notified().await;
     }
 
+    /// Forgets the requests for a commit. The one that is about to be taken serves them all.
+    pub(super) fn clear_wake(&self) {
+        self.wake.notified().now_or_never();
+    }
+
+    /// How long a payment may wait if that saves work. Zero unless many run at once.
+    pub(crate) fn linger_time(&self) -> Duration {
+        self.pending().linger.time()
+    }
+
+    /// Waits for more rows, unless something is urgent. The last commit began at `since`.
+    pub(super) async fn linger(&self, since: time::Instant) {
+        let until = since + self.linger_time();
+        while time::Instant::now() < until && !self.pending().is_urgent() {
+            let _ = time::timeout_at(until, self.woken()).await;
+        }
+    }
+
     pub(crate) fn lock_state(&self) -> MutexGuard<'_, ()> {
         // It guards no data of its own, and a panic ends the process anyway.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -310,6 +334,7 @@ impl Pending {
     /// Takes everything, and numbers the commit.
     pub fn take(&mut self) -> (u64, Pending) {
         self.taken += 1;
+        self.linger.note(&self.effects, self.stateless);
         // A snapshot must not replace a full write that came after it.
         for write in &self.monitors {
             if let MonitorWrite::Full { key, .. } | MonitorWrite::Archive { key } = write {
@@ -336,8 +361,14 @@ impl Pending {
             held: self.held,
             released: self.released,
             taken: self.taken,
+            linger: self.linger,
         };
         (self.taken, taken)
+    }
+
+    /// Whether a channel, a peer or a transaction waits for the commit.
+    fn is_urgent(&self) -> bool {
+        !self.acks.is_empty() || !self.packages.is_empty() || self.held > self.released
     }
 
     /// Whether the batch must include the channel manager. Key-value records do not need it.
@@ -354,7 +385,6 @@ impl Pending {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::FutureExt;
     use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 
     #[test]
