@@ -1,6 +1,6 @@
 //! Applies the decisions about a database that has [lost commits](crate::restore) to the channels that peers resume.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
 use lightning::ln::{
@@ -69,8 +69,8 @@ impl GateHooks for Restored {
         self.resume.without_adding(resume);
     }
 
-    fn ends_here(&self, message: &UpdateAddHTLC) -> bool {
-        self.resume.ends_here(message)
+    fn ends_here(&self, message: &UpdateAddHTLC, linger: Duration) -> bool {
+        self.resume.ends_here(message, linger)
     }
 
     fn htlc_arrived(&self, message: &UpdateAddHTLC) {

@@ -190,13 +190,13 @@ impl GateHooks for Resume {
         policy_signatures::complete(message, |update| self.keys.channel_update_signature(update));
     }
 
-    fn ends_here(&self, message: &UpdateAddHTLC) -> bool {
+    fn ends_here(&self, message: &UpdateAddHTLC, linger: Duration) -> bool {
         if let Ok(point) = message.onion_routing_packet.public_key
             && self.forwards.receives_early()
         {
             self.keys.has_ecdh(&point, BUSY_SIGNER);
         }
-        let ends_here = crate::peers::gate::parking::ends_here(message, &self.keys);
+        let ends_here = crate::peers::gate::parking::ends_here(message, &self.keys, linger);
         if !ends_here {
             self.forwards.expect();
         }

@@ -48,8 +48,8 @@ pub trait GateHooks: Send + Sync {
     /// Called when a peer has sent an HTLC over its channel with us. LDK will open the HTLC's onion soon.
     fn htlc_arrived(&self, _message: &msgs::UpdateAddHTLC) {}
 
-    /// Whether it is certain that LDK will not forward an HTLC that has arrived.
-    fn ends_here(&self, _message: &msgs::UpdateAddHTLC) -> bool {
+    /// Whether it is certain that LDK will not forward an HTLC that has arrived. May take `linger` longer than usual.
+    fn ends_here(&self, _message: &msgs::UpdateAddHTLC, _linger: Duration) -> bool {
         false
     }
 

@@ -538,7 +538,7 @@ where
         if self.is_live(their_node_id, msg.channel_id) {
             self.hooks.htlc_arrived(msg);
         }
-        let marked = self.parks.then(|| parking::mark(msg, !self.hooks.ends_here(msg)));
+        let marked = self.parks.then(|| parking::mark(msg, !self.hooks.ends_here(msg, self.queue.linger_time())));
         self.manager.handle_update_add_htlc(their_node_id, marked.as_ref().unwrap_or(msg));
     }
 

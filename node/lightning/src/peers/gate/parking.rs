@@ -19,9 +19,10 @@ use crate::logger::TracingLogger;
 const PATIENCE: Duration = Duration::from_millis(3);
 
 /// Decides by the onion, because anybody can ask us to forward the hash of one of our invoices. False if in doubt.
-pub fn ends_here(htlc: &UpdateAddHTLC, keys: &RemoteKeys) -> bool {
+/// A busy signer gets `linger` more, because the marks would slow everything down further.
+pub fn ends_here(htlc: &UpdateAddHTLC, keys: &RemoteKeys, linger: Duration) -> bool {
     htlc.blinding_point.is_none()
-        && htlc.onion_routing_packet.public_key.is_ok_and(|point| keys.has_ecdh(&point, PATIENCE))
+        && htlc.onion_routing_packet.public_key.is_ok_and(|point| keys.has_ecdh(&point, PATIENCE + linger))
         // The height only serves to refuse, which LDK does again later.
         && peel_payment_onion(htlc, keys, &TracingLogger, &Secp256k1::verification_only(), 0, true)
             .is_ok_and(|peeled| matches!(peeled.routing, Receive { .. } | ReceiveKeysend { .. }))
