@@ -81,7 +81,7 @@ impl Pins {
         on(answer, |list: &v1::ListOffersResponse| list.offers.iter().try_for_each(offer))
     }
 
-    /// A replica can have any invoice signed, so a new one must also say what you asked for.
+    /// A replica can have any invoice signed, so a new one must also say what you asked for. Includes [`Self::check`].
     pub fn check_new_invoice(&self, asked: &v1::CreateInvoiceRequest, made: &v1::Invoice) -> Result<(), Mismatch> {
         let invoice = self.bolt11(&made.invoice, &made.payment_hash)?;
         let is = |given: &str, hash: &sha256::Hash| pasted(given).eq_ignore_ascii_case(&hash.to_string());
@@ -95,7 +95,8 @@ impl Pins {
             Ok(preimage) if !preimage.is_empty() => sha256::Hash::hash(&preimage) == *invoice.payment_hash(),
             _ => asked.payment_hash.is_empty() || is(&asked.payment_hash, invoice.payment_hash()),
         };
-        let has_amount = invoice.amount_milli_satoshis().map(signed) == asked.amount_msat;
+        let has_amount =
+            invoice.amount_milli_satoshis().map(signed) == asked.amount_msat && made.amount_msat == asked.amount_msat;
         let has_expiry = asked.expiry.is_none_or(|expiry| signed(invoice.expiry_time().as_secs()) == expiry.seconds);
         Mismatch::unless(
             is_described && has_hash && has_amount && has_expiry,

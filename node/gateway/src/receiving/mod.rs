@@ -51,9 +51,10 @@ impl Receiving {
                 encode(&offer)
             }
             "CreateInvoice" | "GetInvoice" => {
-                let mut invoice: v1::Invoice = self.read(answer)?;
+                let mut invoice: v1::Invoice = decode(answer)?;
                 match method {
                     "GetInvoice" => {
+                        self.check(&invoice)?;
                         same_hash(&decode::<v1::GetInvoiceRequest>(request)?.payment_hash, &invoice.payment_hash)?
                     }
                     _ => self.pins.check_new_invoice(&decode(request)?, &invoice).map_err(refuse)?,

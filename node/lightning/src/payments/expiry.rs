@@ -43,7 +43,7 @@ impl Expiry {
     }
 
     pub fn created(&self, invoice: &Bolt11Invoice) {
-        self.state().due_s.insert(expires_s(invoice));
+        self.state().due_s.insert(invoice.expires_at().map_or(u64::MAX, |at| at.as_secs()));
     }
 
     pub fn has_expired(&self, expires_s: u64, now_s: u64) -> bool {
@@ -82,16 +82,15 @@ pub async fn expired_through_s(reader: &dyn Reader) -> Result<u64, ReadError> {
     Ok(reader.records(NAMESPACE).await?.first().map_or(0, |(_, bytes)| parse(bytes)))
 }
 
-pub fn expires_s(invoice: &Bolt11Invoice) -> u64 {
-    invoice.expires_at().map_or(u64::MAX, |at| at.as_secs())
+pub fn expires_s(invoice: &SignedRawBolt11Invoice) -> u64 {
+    let lifetime_s = invoice.expiry_time().map_or(DEFAULT_EXPIRY_TIME, ExpiryTime::as_seconds);
+    invoice.data.timestamp.as_unix_timestamp().saturating_add(lifetime_s)
 }
 
 /// When the BOLT 11 invoice of a row expires, if it has one.
 pub fn of_row(row: &PaymentRow) -> Option<u64> {
     // `Bolt11Invoice` would verify the signature again.
-    let invoice: SignedRawBolt11Invoice = row.invoice.as_ref()?.parse().ok()?;
-    let lifetime_s = invoice.expiry_time().map_or(DEFAULT_EXPIRY_TIME, ExpiryTime::as_seconds);
-    Some(invoice.data.timestamp.as_unix_timestamp().saturating_add(lifetime_s))
+    row.invoice.as_ref()?.parse::<SignedRawBolt11Invoice>().ok().as_ref().map(expires_s)
 }
 
 /// An unreadable record only delays expiries until the leader replaces it.

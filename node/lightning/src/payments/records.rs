@@ -24,7 +24,7 @@ use lightning::{
     routing::router::Path,
     types::payment::PaymentHash,
 };
-use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
+use lightning_invoice::SignedRawBolt11Invoice;
 
 use super::expiry;
 use crate::{
@@ -288,10 +288,12 @@ pub fn invoice_message(row: PaymentRow, expired_through_s: u64) -> Result<v1::In
         return Ok(invoice_without_text(row));
     }
     let text = row.invoice.unwrap_or_default();
-    let invoice =
-        Bolt11Invoice::from_str(&text).map_err(|e| Error::Internal(format!("a stored invoice does not parse: {e}")))?;
+    // `Bolt11Invoice` would verify the signature again.
+    let invoice = SignedRawBolt11Invoice::from_str(&text)
+        .map_err(|e| Error::Internal(format!("a stored invoice does not parse: {e}")))?;
+    let expires_s = expiry::expires_s(&invoice);
     let state = match row.status {
-        PaymentStatus::Pending if expiry::expires_s(&invoice) <= expired_through_s => v1::InvoiceState::Expired,
+        PaymentStatus::Pending if expires_s <= expired_through_s => v1::InvoiceState::Expired,
         PaymentStatus::Pending => v1::InvoiceState::Open,
         PaymentStatus::Held => v1::InvoiceState::Held,
         PaymentStatus::Succeeded => v1::InvoiceState::Paid,
@@ -299,15 +301,13 @@ pub fn invoice_message(row: PaymentRow, expired_through_s: u64) -> Result<v1::In
         PaymentStatus::Failed => v1::InvoiceState::Cancelled,
     };
     let received = matches!(state, v1::InvoiceState::Held | v1::InvoiceState::Paid);
-    let (made, expires) = (invoice.duration_since_epoch(), invoice.expires_at().unwrap_or(Duration::MAX));
-    let (description, description_hash) = match invoice.description() {
-        Bolt11InvoiceDescriptionRef::Direct(text) => (text.as_inner().0.clone(), String::new()),
-        Bolt11InvoiceDescriptionRef::Hash(hash) => (String::new(), hash.0.to_string()),
-    };
+    let (made, expires) = (invoice.data.timestamp.as_duration_since_epoch(), Duration::from_secs(expires_s));
+    let description = invoice.description().map(|text| text.as_inner().0.clone()).unwrap_or_default();
+    let description_hash = invoice.description_hash().map(|hash| hash.0.to_string()).unwrap_or_default();
     Ok(v1::Invoice {
-        payment_hash: invoice.payment_hash().to_string(),
+        payment_hash: invoice.payment_hash().map(|hash| hash.0.to_string()).unwrap_or_default(),
         state: state.into(),
-        amount_msat: invoice.amount_milli_satoshis().map(signed),
+        amount_msat: invoice.amount_pico_btc().map(|pico| signed(pico / 10)),
         received_msat: row.amount_msat.filter(|_| received).map(signed),
         description,
         description_hash,

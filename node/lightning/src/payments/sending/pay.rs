@@ -7,7 +7,7 @@ use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{error::Error, node::v1};
 use lightning::{
     ln::channelmanager::RecipientOnionFields,
-    routing::router::{PaymentParameters, RouteParameters},
+    routing::router::{Payee, PaymentParameters, RouteParameters},
     sign::EntropySource,
     types::payment::{PaymentHash, PaymentPreimage, PaymentSecret},
 };
@@ -49,13 +49,18 @@ impl Bill {
             }
             (None, None) => return Err(Error::misuse("amount_msat", "is needed: the invoice has no amount")),
         };
+        let params = super::destination::of_invoice(&invoice)?;
         Ok(Self {
-            payee: invoice.get_payee_pub_key(),
+            payee: match params.payee {
+                // The invoice would recover it from its signature again.
+                Payee::Clear { node_id, .. } => node_id,
+                Payee::Blinded { .. } => invoice.get_payee_pub_key(),
+            },
             hash: *AsRef::<[u8; 32]>::as_ref(invoice.payment_hash()),
             secret: *invoice.payment_secret(),
             amount_msat,
             metadata: invoice.payment_metadata().cloned(),
-            params: super::destination::of_invoice(&invoice)?,
+            params,
             text: Some(text.to_owned()),
         })
     }
