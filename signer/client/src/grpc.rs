@@ -37,7 +37,8 @@ impl Grpc {
             return Err(Error::misuse("endpoints", "there is none"));
         }
         let runtime = Builder::new_multi_thread()
-            .worker_threads(2)
+            // It only moves bytes. With two, the tasks of each call keep waking the other thread.
+            .worker_threads(1)
             .thread_name("signer-client")
             .enable_all()
             .build()

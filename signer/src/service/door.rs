@@ -98,7 +98,9 @@ impl<S> Door<S> {
 /// The call that the path names, as in `/holdfast.signer.v1.Signer/SignWalletPsbt`.
 fn called<B>(request: &http::Request<B>) -> Option<&'static Method> {
     let name = request.uri().path().rsplit('/').next()?;
-    let is = |method: &&&Method| method.name.split('-').collect::<String>().eq_ignore_ascii_case(name);
+    let is = |method: &&&Method| {
+        method.name.bytes().filter(|letter| *letter != b'-').eq(name.bytes().map(|letter| letter.to_ascii_lowercase()))
+    };
     METHODS.iter().find(is).copied()
 }
 
