@@ -274,6 +274,12 @@ impl Memory {
         self.lock().records.channel(keys_id).cloned().unwrap_or_default()
     }
 
+    pub(super) fn durable_channel(&self, keys_id: &[u8; 32]) -> Option<Arc<ChannelState>> {
+        let (state, name) = (self.lock(), Name::Channel(*keys_id));
+        let is_pending = state.writing.iter().chain([&state.next]).any(|group| group.changed.contains(&name));
+        state.records.channel(keys_id).filter(|_| !is_pending).cloned()
+    }
+
     pub(super) fn look<T>(&self, read: impl FnOnce(&Draft<'_>) -> T) -> T {
         let state = self.lock();
         read(&Draft::new(&state.records, None, (state.clock)()))

@@ -167,6 +167,11 @@ impl Guard {
         self.memory.channel(keys_id)
     }
 
+    /// The same, but `None` while a change waits for its commit, and so may still be undone.
+    pub fn durable_state(&self, keys_id: &[u8; 32]) -> Option<Arc<ChannelState>> {
+        self.memory.durable_channel(keys_id)
+    }
+
     /// The record of a channel, including the changes of other signers. Never one that is not durable.
     pub fn state(&self, keys_id: &[u8; 32]) -> Result<Arc<ChannelState>, Error> {
         self.decide(|draft| Ok(Arc::new(draft.channel(keys_id).clone())))

@@ -329,7 +329,8 @@ impl SignerCore {
         if let Some(parameters) = channel.parameters(&of.funding) {
             return Ok(Some(parameters));
         }
-        match channel.load(&of.funding, &self.guard.known_state(&of.keys_id))? {
+        // The cache keeps them for good, and a registration that is not durable can lose to another signer's.
+        match channel.load(&of.funding, &self.guard.durable_state(&of.keys_id).unwrap_or_default())? {
             Some(parameters) => Ok(Some(parameters)),
             // Another signer may have registered it.
             None => channel.load(&of.funding, &*self.guard.state(&of.keys_id)?),
