@@ -91,7 +91,7 @@ rules! {
     }
 
     "Channel parameters" {
-        /// Setting up the keys of one channel twice with different parameters, or both ends of one channel.
+        /// Setting up the keys of one channel twice with different parameters, or your keys at both its ends.
         ChannelIdReuse = "channel-id-reuse",
         /// Any type but static remote key and zero-fee anchors.
         ChannelType = "channel-type",

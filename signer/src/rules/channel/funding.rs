@@ -25,6 +25,8 @@ pub fn check_type(parameters: &v1::ChannelParameters) -> Result<(), Refusal> {
 
 /// `channel-id-reuse`, for a new funding output. If the peer's funding key is ours in another channel on that output,
 /// the signer would sign for both ends. Naming the output alone proves nothing: any peer can do that.
+///
+/// With this channel's own funding key or revocation basepoint, one transaction could be a commitment of both sides.
 pub fn check_other_end<'a>(
     channels: impl Iterator<Item = &'a ChannelState>,
     outpoint: FundingOutpoint,
@@ -33,6 +35,11 @@ pub fn check_other_end<'a>(
     let keys = |of: &v1::ChannelParameters| {
         [&of.holder_pubkeys, &of.counterparty_pubkeys].map(|keys| keys.as_ref().map(|keys| keys.funding_pubkey.clone()))
     };
+    if let (Some(ours), Some(theirs)) = (&parameters.holder_pubkeys, &parameters.counterparty_pubkeys)
+        && (ours.funding_pubkey == theirs.funding_pubkey || ours.revocation_basepoint == theirs.revocation_basepoint)
+    {
+        return Rule::ChannelIdReuse.refuse("the peer's funding key or revocation basepoint is a copy of ours");
+    }
     let [ours, theirs] = keys(parameters);
     let (mirrored, others) = ([theirs, ours], channels.filter_map(|channel| channel.funding(outpoint)));
     let mut others = others.filter_map(|other| v1::ChannelParameters::decode(&other.parameters.encoded[..]).ok());
