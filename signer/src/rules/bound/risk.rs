@@ -219,8 +219,9 @@ impl<'a> View<'a> {
         let lacks_penalty = cover_sat > 0 && breach_sat(before, &next.risk, cover_sat) > counted_sat;
         let adds_cover =
             |hash: Digest| next.ledger.adds_uncounted_cover(&before.ledger, &hash) && self.forwarded_msat(&hash) > 0;
-        next.ledger.claimed().any(adds_cover)
-            || counted_sat > 0 && has_anchors(&parameters) && (is_dearer || lacks_penalty)
+        // A cancelled channel has left the sum, but its funding can still confirm.
+        let is_at_stake = counted_sat > 0 || before.risk.is_funded && before.sightings.spent.is_none();
+        next.ledger.claimed().any(adds_cover) || is_at_stake && has_anchors(&parameters) && (is_dearer || lacks_penalty)
     }
 
     /// The stake of all channels of a node without a bound. No record has it, so this takes long.

@@ -52,7 +52,9 @@ fn charge(
     if !was_complete {
         adopt(books, before, next)?;
     }
-    if before.ledger == next.ledger && before.endorsements == next.endorsements {
+    // The ledger has no fees, so a new commitment of either side can leave it as it is.
+    let is_signed = before.counterparty.newest != next.counterparty.newest && !next.ledger.has_ended();
+    if before.ledger == next.ledger && before.endorsements == next.endorsements && !is_signed {
         return Ok(BTreeSet::new());
     }
     let premature = || Error::unavailable("waiting for the leader's remaining blocks and steps");
