@@ -330,6 +330,7 @@ impl LightningNode {
             metrics: metrics.clone(),
             entries: Mutex::default(),
             woken: Default::default(),
+            scheduled: Default::default(),
         });
         accepted.inherit()?;
         if restore.behind().is_some() {

@@ -166,6 +166,8 @@ pub struct Accepted {
     pub entries: Mutex<HashMap<[u8; 32], Entry>>,
     /// Tells the driver that an event has made a payment due.
     pub woken: Notify,
+    /// Tells the idle driver that a payment will be due.
+    pub scheduled: Notify,
 }
 
 impl Accepted {
@@ -209,7 +211,19 @@ impl Accepted {
         if self.kv.get(NAMESPACE, &name).as_ref() != Some(&bytes) {
             self.kv.stage(NAMESPACE, &name, bytes);
         }
+        let is_scheduled = entry.due.is_some();
         self.entries().insert(id, entry);
+        if is_scheduled {
+            self.scheduled.notify_one();
+        }
+    }
+
+    /// Waits until a payment needs a step, now or later. Most need none after the first.
+    pub(super) async fn any_scheduled(&self) {
+        let any = || self.entries().values().any(|entry| entry.is_inherited || entry.due.is_some());
+        while !any() {
+            self.scheduled.notified().await;
+        }
     }
 
     /// The payments that need a step, oldest first.

@@ -59,6 +59,7 @@ impl Payments {
             self.advance(began).await;
             // Payments that wait must leave time for those that move.
             sleep(began.elapsed().min(LONGEST_PAUSE)).await;
+            self.accepted.any_scheduled().await;
             let _ = timeout(LOOK, self.accepted.woken.notified()).await;
         }
     }
@@ -177,7 +178,11 @@ impl Payments {
                 return Err(error);
             }
         }
+        let has_probes = !entry.probes.is_empty();
         self.accepted.put(id, entry);
+        if has_probes {
+            self.accepted.woken.notify_one();
+        }
         Ok(())
     }
 
