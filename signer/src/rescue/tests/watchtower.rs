@@ -228,6 +228,23 @@ fn a_peer_that_takes_one_htlc_in_each_block_delays_no_other_claim() {
     assert_eq!(scene.left(closing), [330, scene.balance_sat(), 300_000]);
 }
 
+/// With too low an estimate, the close, the split and the claims all have to be replaced until they pay the highest rate.
+#[test]
+fn the_counted_reserve_pays_for_a_split_and_all_claims() {
+    use crate::rules::bound::watch::{CHILD, CLAIM, COIN, COMMITMENT, HTLC_OUTPUT};
+    let counted = bid::fee(FeeRate::from_sat_per_vb_u32(100), COMMITMENT + CHILD + COIN + (HTLC_OUTPUT + CLAIM) * 8);
+    for (estimate, blocks) in [(100, 3), (10, 15)] {
+        let mut node = Node::with_watchtower();
+        Rc::get_mut(&mut node).unwrap().rules.onchain_max_fee_rate_sat_per_vb = 100;
+        node.world().coins.values_mut().for_each(|(coin, _)| coin.value = counted);
+        node.world().going_rate = 95;
+        let scene = Scene::of(&node, 5, true, vec![payment(false, 80_000, hash_of(PREIMAGE), START + 16); 8]);
+        let mut chain = node.restart();
+        let said: Vec<_> = (0..blocks).map(|_| scene.attempt(&mut chain, estimate)).collect();
+        assert!(scene.is_closed() && !scene.left(scene.closing()).contains(&80_000), "{said:#?}");
+    }
+}
+
 /// The peers win the race for the most urgent close, and two more urgent ones follow in each block.
 #[test]
 fn peers_that_close_one_channel_in_each_block_delay_no_other_close() {
