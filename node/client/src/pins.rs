@@ -71,11 +71,13 @@ impl Pins {
         }
         on(answer, |info| self.info(info))?;
         on(answer, |descriptors| self.wallet(descriptors))?;
-        on(answer, |address| self.address(address))?;
+        on(answer, |address| self.address(address, false))?;
         on(answer, |invoice| self.invoice(invoice))?;
         on(answer, |payment| self.payment(payment))?;
         on(answer, offer)?;
-        on(answer, |list: &v1::ListAddressesResponse| list.addresses.iter().try_for_each(|it| self.address(it)))?;
+        on(answer, |list: &v1::ListAddressesResponse| {
+            list.addresses.iter().try_for_each(|it| self.address(it, it.change))
+        })?;
         on(answer, |list: &v1::ListInvoicesResponse| list.invoices.iter().try_for_each(|it| self.invoice(it)))?;
         on(answer, |list: &v1::ListPaymentsResponse| list.payments.iter().try_for_each(|it| self.payment(it)))?;
         on(answer, |list: &v1::ListOffersResponse| list.offers.iter().try_for_each(offer))
@@ -127,19 +129,31 @@ impl Pins {
     }
 
     fn wallet(&self, wallet: &v1::GetDescriptorsResponse) -> Result<(), Mismatch> {
-        let is_pinned = |text: &String| text.is_empty() || text.parse().is_ok_and(|it| self.descriptors.contains(&it));
+        let is_pinned = |(text, is_change): (&String, bool)| {
+            text.is_empty()
+                || text
+                    .parse::<Descriptor<DescriptorPublicKey>>()
+                    .is_ok_and(|given| self.branch(is_change).any(|it| *it == given))
+        };
         Mismatch::unless(
-            [&wallet.receive, &wallet.receive_taproot, &wallet.change].into_iter().all(is_pinned),
+            [(&wallet.receive, false), (&wallet.receive_taproot, false), (&wallet.change, true)]
+                .into_iter()
+                .all(is_pinned),
             "a descriptor that is not pinned",
         )
     }
 
-    fn address(&self, given: &v1::WalletAddress) -> Result<(), Mismatch> {
+    /// A replica can pay change addresses with your own coins, so none must pass for a receive address.
+    fn branch(&self, is_change: bool) -> impl Iterator<Item = &Descriptor<DescriptorPublicKey>> {
+        self.descriptors.iter().filter(move |pinned| key_on(pinned, 1).is_some() == is_change)
+    }
+
+    fn address(&self, given: &v1::WalletAddress, is_change: bool) -> Result<(), Mismatch> {
         let derive = |descriptor: &Descriptor<DescriptorPublicKey>| {
             let derived = descriptor.derived_descriptor(&self.secp, given.index.try_into().ok()?).ok()?;
             derived.address(self.network).ok()
         };
-        let is_ours = self.descriptors.iter().filter_map(derive).any(|ours| ours.to_string() == given.address);
+        let is_ours = self.branch(is_change).filter_map(derive).any(|ours| ours.to_string() == given.address);
         Mismatch::unless(is_ours, "an address outside the pinned wallet")
     }
 
@@ -175,11 +189,14 @@ impl Pins {
 
 /// The taproot addresses of the receive keys. The wallet does not watch those of the change keys.
 fn with_taproot(pinned: &Descriptor<DescriptorPublicKey>) -> Option<Descriptor<DescriptorPublicKey>> {
+    Descriptor::new_tr(key_on(pinned, 0)?.clone(), None).ok()
+}
+
+/// The descriptor's key, if it is that of this branch.
+fn key_on(pinned: &Descriptor<DescriptorPublicKey>, index: u32) -> Option<&DescriptorPublicKey> {
     let Descriptor::Wpkh(only) = pinned else { return None };
     let path: Vec<ChildNumber> = only.as_inner().full_derivation_path()?.into();
-    Descriptor::new_tr(only.as_inner().clone(), None)
-        .ok()
-        .filter(|_| path.last() == Some(&ChildNumber::Normal { index: 0 }))
+    (path.last() == Some(&ChildNumber::Normal { index })).then_some(only.as_inner())
 }
 
 fn offer(given: &v1::Offer) -> Result<(), Mismatch> {
@@ -223,5 +240,31 @@ impl Config for File {
 
     fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         vec![]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitcoin::bip32::{Xpriv, Xpub};
+
+    use super::*;
+
+    #[test]
+    fn change_does_not_pass_for_a_receive_address() {
+        let (network, secp) = (Network::Regtest, Secp256k1::new());
+        let account = Xpub::from_priv(&secp, &Xpriv::new_master(network, &[7; 32]).unwrap());
+        let descriptors = (0..2).map(|branch| format!("wpkh({account}/{branch}/*)").parse().unwrap()).collect();
+        let pins = Pins { node_id: account.public_key, network, descriptors, secp: Secp256k1::verification_only() };
+        for (descriptor, is_change) in pins.descriptors.iter().zip([false, true]) {
+            let wallet = v1::GetDescriptorsResponse { receive: descriptor.to_string(), ..Default::default() };
+            assert_eq!(pins.check(&wallet).is_err(), is_change);
+            let address = descriptor.derived_descriptor(&secp, 0).unwrap().address(network).unwrap();
+            for change in [false, true] {
+                let new = v1::WalletAddress { address: address.to_string(), change, ..Default::default() };
+                assert_eq!(pins.check(&new).is_err(), is_change);
+                let list = v1::ListAddressesResponse { addresses: vec![new], ..Default::default() };
+                assert_eq!(pins.check(&list).is_ok(), change == is_change);
+            }
+        }
     }
 }

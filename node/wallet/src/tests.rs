@@ -115,7 +115,8 @@ fn unpaid_addresses_are_counted_since_the_last_payment() {
     let genesis = wallet.best_block().block_hash;
     wallet.block_connected(&block(genesis, 1, vec![pay(addresses[2].clone(), 50_000, 1)]), 1);
     assert_eq!(wallet.unpaid_in_a_row(), 2);
-    assert!(wallet.is_known_to_signer(&addresses[4]) && !wallet.is_known_to_signer(&ScriptBuf::new()));
+    assert!(wallet.is_known_to_signer(&addresses[4], false) && !wallet.is_known_to_signer(&ScriptBuf::new(), false));
+    assert!(wallet.is_known_to_signer(&wallet.own_script(), true) && !wallet.is_known_to_signer(&addresses[4], true));
 }
 
 #[test]

@@ -354,12 +354,13 @@ impl Wallet {
         Unconfirmed::of(&self.lock().wallet).packages()
     }
 
-    /// Whether the signer knows the script as the wallet's.
-    pub fn is_known_to_signer(&self, script: &ScriptBuf) -> bool {
+    /// Whether the signer knows the script as the wallet's. With a loss bound, only change counts.
+    pub fn is_known_to_signer(&self, script: &ScriptBuf, has_bound: bool) -> bool {
         self.lock()
             .wallet
             .scripts()
             .place(script)
+            .filter(|at| !has_bound || at.keychain == KeychainKind::Internal)
             .is_some_and(|at| at.form == Form::P2wpkh && at.index < SIGNERS_WINDOW)
     }
 

@@ -8,6 +8,7 @@ use zeroize::Zeroizing;
 use super::{
     base::ChannelSecrets,
     channel::ChannelKeys,
+    own_scripts::Branches,
     reserve::Reserve,
     secret::{ExtendedSecret, LockedKey, Secret},
     seed::Seed,
@@ -108,12 +109,19 @@ impl NodeKeys {
 
     /// Whether a script belongs to the wallet, or is one of the two above.
     pub fn owns(&self, script: &Script) -> bool {
-        self.owns_first(script) || self.wallet.owns(script)
+        self.owns_in(script, Branches::Both)
+    }
+
+    /// Like [`Self::owns`], but only with these addresses of the wallet.
+    pub fn owns_in(&self, script: &Script, branches: Branches) -> bool {
+        self.owns_first(script, branches) || self.wallet.owns(script, branches)
     }
 
     /// Like [`Self::owns`], but only with the wallet's first few addresses, and so always fast.
-    pub fn owns_first(&self, script: &Script) -> bool {
-        *script == *self.destination_script || *script == *self.shutdown_script || self.wallet.owns_first(script)
+    pub fn owns_first(&self, script: &Script, branches: Branches) -> bool {
+        *script == *self.destination_script
+            || *script == *self.shutdown_script
+            || self.wallet.owns_first(script, branches)
     }
 
     /// The key of an output to one of the two scripts above.

@@ -31,6 +31,7 @@ pub use self::{
     channel::{ANCHOR, ChannelKeys, HolderHtlc, SecondLevel, funding_output, htlc_scripts},
     derive::{NodeKeys, ReplicaSecrets},
     identity::{NodeIdentity, SeedIdentity, SharedSecret},
+    own_scripts::Branches,
     reserve::Reserve,
     secret::Secret,
     seed::{Seed, same_seed},

@@ -20,6 +20,20 @@ pub(super) const WINDOW: u32 = 50_000;
 /// How many of them a withdrawal may pay without naming their keys.
 pub(super) const FIRST: u32 = 20;
 
+/// Which addresses of the wallet count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Branches {
+    Both,
+    /// Those that nobody is given.
+    Change,
+}
+
+impl Branches {
+    pub(super) fn has(self, branch: ChildNumber) -> bool {
+        self == Self::Both || u32::from(branch) == 1
+    }
+}
+
 /// The addresses of both branches of a BIP 84 account, derived as far as needed so far.
 pub(super) struct OwnScripts {
     branches: Vec<Xpub>,
@@ -28,7 +42,8 @@ pub(super) struct OwnScripts {
 
 #[derive(Default)]
 struct Known {
-    indexes: HashMap<WPubkeyHash, u32>,
+    /// Each with its branch.
+    indexes: HashMap<WPubkeyHash, (ChildNumber, u32)>,
     /// The first index that is not derived yet.
     next: u32,
 }
@@ -40,7 +55,7 @@ impl OwnScripts {
     }
 
     /// Whether a script is P2WPKH of a key whose index is below `end`. The first foreign script derives all of those.
-    pub(super) fn contains(&self, script: &Script, end: u32) -> bool {
+    pub(super) fn contains(&self, script: &Script, branches: Branches, end: u32) -> bool {
         if !script.is_p2wpkh() {
             return false;
         }
@@ -49,14 +64,14 @@ impl OwnScripts {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         while !known.indexes.contains_key(&wanted) && known.next < end {
             let child = ChildNumber::Normal { index: known.next };
-            // An index has no key with a probability of 2^-127.
-            let keys = self.branches.iter().filter_map(|branch| branch.ckd_pub(secp(), child).ok());
-            known
-                .indexes
-                .extend(keys.map(|key| (CompressedPublicKey(key.public_key).wpubkey_hash(), u32::from(child))));
+            known.indexes.extend(self.branches.iter().filter_map(|branch| {
+                // An index has no key with a probability of 2^-127.
+                let key = CompressedPublicKey(branch.ckd_pub(secp(), child).ok()?.public_key);
+                Some((key.wpubkey_hash(), (branch.child_number, u32::from(child))))
+            }));
             known.next += 1;
         }
         // The answer must not depend on what earlier calls have derived (P5).
-        known.indexes.get(&wanted).is_some_and(|index| *index < end)
+        known.indexes.get(&wanted).is_some_and(|(branch, index)| branches.has(*branch) && *index < end)
     }
 }

@@ -14,7 +14,7 @@ use bitcoin::{
 use holdfast_proto::error::Error;
 
 use super::{
-    own_scripts::{FIRST, OwnScripts, WINDOW},
+    own_scripts::{Branches, FIRST, OwnScripts, WINDOW},
     secp::secp,
     secret::{ExtendedSecret, LockedExtended, Secret},
     sign::{p2wpkh, sign, sign_key_path},
@@ -54,20 +54,20 @@ impl Wallet {
     }
 
     /// Whether a script belongs to one of the wallet's first 50,000 addresses. The first foreign one takes seconds.
-    pub fn owns(&self, script: &Script) -> bool {
-        self.own.contains(script, WINDOW)
+    pub fn owns(&self, script: &Script, branches: Branches) -> bool {
+        self.own.contains(script, branches, WINDOW)
     }
 
     /// Whether a script belongs to one of the first few addresses.
-    pub(super) fn owns_first(&self, script: &Script) -> bool {
-        self.own.contains(script, FIRST)
+    pub(super) fn owns_first(&self, script: &Script, branches: Branches) -> bool {
+        self.own.contains(script, branches, FIRST)
     }
 
     /// Like [`Self::owns`], but always fast. `None` if the script is not that of the address that a PSBT names.
-    pub fn owns_named(&self, script: &Script, derivations: &Derivations) -> Option<bool> {
-        let (_, path @ [_, ChildNumber::Normal { index }]) = self.path(derivations)? else { return None };
+    pub fn owns_named(&self, script: &Script, branches: Branches, derivations: &Derivations) -> Option<bool> {
+        let (_, path @ [branch, ChildNumber::Normal { index }]) = self.path(derivations)? else { return None };
         let key = self.account_public.derive_pub(secp(), &path).ok()?;
-        (*p2wpkh(&key.public_key) == *script).then_some(index < WINDOW)
+        (*p2wpkh(&key.public_key) == *script).then_some(branches.has(branch) && index < WINDOW)
     }
 
     /// Watch-only descriptor of the receive addresses.

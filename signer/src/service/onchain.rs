@@ -9,7 +9,7 @@ use lightning::ln::chan_utils::get_countersigner_payment_script;
 use super::{channels::recorded_parameters, signer::SignerCore};
 use crate::{
     guard::Draft,
-    keys::{ANCHOR, funding_output, spent_output},
+    keys::{ANCHOR, Branches, funding_output, spent_output},
     rules::{
         Refusal,
         chain::Payees,
@@ -27,8 +27,13 @@ impl SignerCore {
     }
 
     /// Whether an output is worth nothing, or pays the node itself or one of `rules.destinations`.
-    fn is_home(&self, output: &TxOut) -> bool {
-        self.is_home_with(output, |script| self.keys.owns(script))
+    pub(super) fn is_home(&self, output: &TxOut) -> bool {
+        self.is_home_with(output, |script| self.keys.owns_in(script, self.free_branches()))
+    }
+
+    /// An exchange credits whatever a receive address gets to its customer, who may be the thief.
+    fn free_branches(&self) -> Branches {
+        if self.rules.max_daily_loss_sat.is_some() { Branches::Change } else { Branches::Both }
     }
 
     /// Calls `is_own` last, because a search of the wallet can take seconds.
@@ -90,11 +95,11 @@ impl<'a> WalletSpend<'a> {
         let coins: Vec<Coin> = (0..psbt.inputs.len()).map(coin).collect::<Result<_, Error>>()?;
         // LDK's claims do not name the key of their change, and pay no strangers. All other transactions name it, and a
         // search for their payees would derive every address.
-        let (keys, is_claim) = (&signer.keys, coins.contains(&Coin::Unproven));
+        let (keys, free, is_claim) = (&signer.keys, signer.free_branches(), coins.contains(&Coin::Unproven));
         let is_home = transaction.output.iter().zip(&psbt.outputs).map(|(output, described)| {
             signer.is_home_with(output, |script| {
-                let search = || if is_claim { keys.owns(script) } else { keys.owns_first(script) };
-                keys.wallet().owns_named(script, &described.bip32_derivation).unwrap_or_else(search)
+                let search = || if is_claim { keys.owns_in(script, free) } else { keys.owns_first(script, free) };
+                keys.wallet().owns_named(script, free, &described.bip32_derivation).unwrap_or_else(search)
             })
         });
         Ok(Self {

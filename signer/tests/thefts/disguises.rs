@@ -10,6 +10,7 @@ use bitcoin::{
 };
 use holdfast_proto::{
     error::Error,
+    identity::{Identity, Role},
     signer::v1::{self, sign_gossip_request::Message as Gossip},
 };
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret, RawBolt11Invoice};
@@ -17,7 +18,9 @@ use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret, RawBolt11Invoic
 use super::{
     bound::{BTC, bounded, replica},
     channel::secp,
-    script::{deposit, stopped_by},
+    script::{deposit, pass_in, stopped_by},
+    wallet::stranger,
+    world::World,
 };
 
 /// The signer would miss the amount, and so give a receipt for any payment to the hash.
@@ -64,14 +67,62 @@ fn he_has_a_message_signed_as_gossip() {
     assert_eq!(sign_both(&message).map(|answer| matches!(answer, Err(Error::Misuse { .. }))), [true; 2]);
 }
 
-/// Any bitcoind would confirm such a deposit. Only taproot addresses are safe from it, as docs/how-to/receiving.md says.
+/// Any bitcoind would confirm such a deposit.
 #[test]
 fn he_pays_our_own_coins_to_his_deposit_address() {
     let world = bounded();
-    let (coin, value) = (deposit(&world.keys, 1, 10 * BTC + 1_000), Amount::from_sat(10 * BTC));
-    let pay = |script_pubkey| world.signed_spend(&coin, vec![TxOut { value, script_pubkey }]);
+    let pay = |world: &World, coin: u8, to: &ScriptBuf| {
+        let output = TxOut { value: Amount::from_sat(10 * BTC), script_pubkey: to.clone() };
+        world.signed_spend(&deposit(&world.keys, coin, 10 * BTC + 1_000), vec![output])
+    };
     let taproot = ScriptBuf::new_p2tr(secp(), world.keys.wallet().first_key().0.into(), None);
-    assert!(!world.keys.owns(&taproot), "a close or a sweep could pay it");
-    stopped_by("onchain-outputs", pay(taproot));
-    pay(coin.output[0].script_pubkey.clone()).unwrap();
+    for (coin, his) in [(1, receive_script(&world)), (2, taproot)] {
+        stopped_by("onchain-outputs", pay(&world, coin, &his));
+        order_payout(&world, &his, 10 * BTC);
+        pay(&world, coin, &his).unwrap();
+        stopped_by("onchain-outputs", pay(&world, 3, &his));
+    }
+    pay(&world, 4, &world.keys.wallet().first_change_script()).unwrap();
+    let unbounded = World::new(Some(0));
+    pay(&unbounded, 1, &receive_script(&unbounded)).unwrap();
+}
+
+#[test]
+fn he_closes_or_sweeps_a_channel_to_his_deposit_address() {
+    let mut world = bounded();
+    let [first, second, third] = [(); 3].map(|()| world.channel(BTC, BTC));
+    let (his, change) = (receive_script(&world), world.keys.wallet().first_change_script());
+    let close = |of: usize, to: &ScriptBuf, fee_sat: u64| {
+        let request = v1::SignClosingRequest {
+            term: 1,
+            channel: Some(world.channels[of].channel.reference()),
+            to_holder_sat: BTC,
+            to_counterparty_sat: BTC - fee_sat,
+            to_holder_script: to.to_bytes(),
+            to_counterparty_script: stranger(1).into_bytes(),
+        };
+        world.signer().sign_closing(&replica(), request)
+    };
+    stopped_by("onchain-outputs", close(first, &his, 500));
+    order_payout(&world, &his, BTC);
+    close(first, &his, 500).unwrap();
+    close(first, &his, 600).unwrap();
+    // An earlier replica begins such a close without an order.
+    let pass = pass_in("onchain-outputs", close(second, &his, 500).map(drop));
+    world.signer().allow(&Identity::new("test", Role::Operator, "one").unwrap(), pass).unwrap();
+    close(second, &his, 500).unwrap();
+    stopped_by("onchain-outputs", close(third, &his, 500));
+    close(third, &change, 500).unwrap();
+    let sweep = |script_pubkey| world.sweep_to(vec![TxOut { value: Amount::ONE_BTC, script_pubkey }]);
+    stopped_by("onchain-outputs", sweep(his));
+    sweep(change).unwrap();
+}
+
+fn receive_script(world: &World) -> ScriptBuf {
+    deposit(&world.keys, 0, 0).output.remove(0).script_pubkey
+}
+
+fn order_payout(world: &World, to: &ScriptBuf, amount_sat: u64) {
+    let what = Some(v1::order::What::Payout(v1::Payout { script_pubkey: to.to_bytes(), amount_sat }));
+    world.show_order(world.signed_terms(v1::Order { what, ..Default::default() })).unwrap();
 }

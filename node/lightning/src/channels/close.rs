@@ -6,7 +6,6 @@ use bitcoin::{Address, Script, Transaction};
 use holdfast_chain::MAX_FEE_RATE;
 use holdfast_model::{KvKey, KvWrite};
 use holdfast_proto::{error::Error, node::v1};
-use holdfast_wallet::SIGNERS_WINDOW;
 use lightning::{
     chain::{chaininterface::FEERATE_FLOOR_SATS_PER_KW, channelmonitor::Balance},
     ln::{script::ShutdownScript, types::ChannelId},
@@ -170,12 +169,13 @@ impl Channels {
     /// The script of an address to which the signer lets a close pay.
     fn destination(&self, address: &Address) -> Result<ShutdownScript, Error> {
         let script = address.script_pubkey();
-        if !self.wallet.is_known_to_signer(&script) {
+        let has_bound = self.wallet.is_mine(&script) && block_in_place(|| self.keys.loss()).bound_sat.is_some();
+        if !self.wallet.is_known_to_signer(&script, has_bound) {
             let allowed = block_in_place(|| self.keys.close_destinations())?;
             if !allowed.contains(&script) && !block_in_place(|| self.cold.has(&script))? {
                 let why = format!(
-                    "{address} is neither among the wallet's first {SIGNERS_WINDOW} P2WPKH addresses nor in the \
-                     signer's rules.destinations or rules.cold_descriptor"
+                    "{address} is not in the signer's rules.destinations or rules.cold_descriptor: name no address \
+                     to close into the wallet, and send the money from there"
                 );
                 return Err(Error::refused(CLOSE_DESTINATION, why));
             }

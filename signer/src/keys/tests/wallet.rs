@@ -8,6 +8,7 @@ use bitcoin::{
 };
 
 use super::*;
+use crate::keys::Branches;
 
 /// Derives a key, its origin and its script from the watch-only descriptor alone, as the replica's wallet does.
 pub(crate) fn address(descriptor: &str, index: u32) -> (PublicKey, bitcoin::bip32::KeySource, ScriptBuf) {
@@ -113,14 +114,18 @@ fn an_address_that_a_psbt_names_is_recognised() {
     let [change, foreign] = [&ours, &other].map(|keys| keys.wallet().change_descriptor());
     let derives = |descriptor: &str, index| {
         let (key, source, script) = address(descriptor, index);
-        ours.wallet().owns_named(&script, &BTreeMap::from([(key, source)]))
+        ours.wallet().owns_named(&script, Branches::Change, &BTreeMap::from([(key, source)]))
     };
     assert_eq!(
         [derives(&change, 49_999), derives(&change, 50_000), derives(&foreign, 1)],
         [Some(true), Some(false), None]
     );
+    assert_eq!(derives(&ours.wallet().descriptor(), 700), Some(false));
     let (key, source, _) = address(&change, 1);
-    assert_eq!(ours.wallet().owns_named(&address(&change, 2).2, &BTreeMap::from([(key, source)])), None);
+    assert_eq!(
+        ours.wallet().owns_named(&address(&change, 2).2, Branches::Both, &BTreeMap::from([(key, source)])),
+        None
+    );
 }
 
 #[test]
@@ -136,6 +141,7 @@ fn the_wallets_scripts_are_recognised_without_their_paths() {
     let [receive, change] = [ours.wallet().descriptor(), ours.wallet().change_descriptor()];
     for (descriptor, index) in [(&change, 700), (&receive, 3), (&receive, 701), (&change, 0)] {
         assert!(ours.owns(&address(descriptor, index).2), "{descriptor} {index}");
+        assert_eq!(ours.owns_in(&address(descriptor, index).2, Branches::Change), *descriptor == change);
     }
     assert!(ours.owns(&ours.shutdown_script()) && ours.owns(&ours.destination_script()));
     let foreign = [

@@ -17,7 +17,7 @@ const MOST_PAYEES: usize = 2001;
 pub fn check_claim(network: Network, claim: &Transaction, is_home: impl Fn(&TxOut) -> bool) -> Result<(), Refusal> {
     match claim.output.iter().find(|output| !is_home(output)) {
         Some(TxOut { value, script_pubkey }) => Rule::OnchainOutputs.refuse(format!(
-            "it pays {value} to {}, which is neither the node's own nor in rules.destinations",
+            "it pays {value} to {}, which is neither a change address of the node nor in rules.destinations",
             payee(script_pubkey, network)
         )),
         None => Ok(()),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bitcoin::{
-    Amount, Script, Transaction,
+    Amount, Script, Transaction, TxOut,
     hashes::{Hash, sha256},
 };
 use holdfast_proto::{
@@ -23,7 +23,7 @@ use crate::{
             decide,
         },
         ledger::Money,
-        spending::{Books, budget::has_pass, fees},
+        spending::{Books, budget::has_pass, fees, outputs},
         wallet::{Fee, Urgency},
     },
     service::{
@@ -44,6 +44,8 @@ impl<'a> Call<'a> {
         self.about(closing.trust().built_transaction());
         let script = Script::from_bytes(&request.to_holder_script);
         let payee = Payee::of(&signer.rules, request.to_holder_sat, script, |script| signer.keys.owns(script));
+        let share = TxOut { value: Amount::from_sat(request.to_holder_sat), script_pubkey: script.to_owned() };
+        let deposit = Some(share).filter(|share| !signer.is_home(share));
         // Outputs that are too small vanish, so their value is part of the fee.
         let fee_sat = parameters.channel_value_satoshis - request.to_holder_sat - request.to_counterparty_sat;
         let we_fund = parameters.is_outbound_from_holder;
@@ -56,6 +58,10 @@ impl<'a> Call<'a> {
             .and(move |draft| {
                 let funding = of.funding.into_bitcoin_outpoint();
                 check_share(draft.channel(&of.keys_id), &|pass| has_pass(&*draft, pass), &funding, peers_sat)?;
+                // A close may have begun before the bound was set, and cannot change its address.
+                if let Some(TxOut { value, script_pubkey }) = &deposit {
+                    outputs::pay(draft, signer.network, &transaction, script_pubkey, value.to_sat() * 1000)?;
+                }
                 fees::charge(draft, &signer.rules, &transaction, own_fee, Urgency::Deadline)
             })
             .then(move || signer.signature(channel.keys.sign_closing(&parameters, &closing)?))

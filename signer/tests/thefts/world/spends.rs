@@ -102,10 +102,16 @@ impl World {
 
     /// Asks for a sweep without a fee, into this many coins.
     pub fn sweep_in_parts(&self, count: usize, each_sat: u64) -> Result<(), Error> {
-        let coin = |sat| TxOut { value: Amount::from_sat(sat), script_pubkey: self.keys.destination_script() };
-        let (outpoint, output) = (LdkOutPoint { txid: OutPoint::null().txid, index: 0 }, coin(count as u64 * each_sat));
+        let coin = TxOut { value: Amount::from_sat(each_sat), script_pubkey: self.keys.destination_script() };
+        self.sweep_to(vec![coin; count])
+    }
+
+    pub fn sweep_to(&self, coins: Vec<TxOut>) -> Result<(), Error> {
+        let all =
+            TxOut { value: coins.iter().map(|coin| coin.value).sum(), script_pubkey: self.keys.destination_script() };
+        let (outpoint, output) = (LdkOutPoint { txid: OutPoint::null().txid, index: 0 }, all);
         let input = TxIn { previous_output: outpoint.into_bitcoin_outpoint(), ..TxIn::default() };
-        let transaction = serialize(&spend(input, vec![coin(each_sat); count]));
+        let transaction = serialize(&spend(input, coins));
         let swept = SpendableOutputDescriptor::StaticOutput { outpoint, output, channel_keys_id: None };
         let outputs = vec![spendable_to_wire(&swept).unwrap()];
         ask!(self, sign_spendable_outputs, v1::SignSpendableOutputsRequest { term: 1, outputs, transaction }).map(drop)
