@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
-use bitcoin::{Network, NetworkKind, Script, ScriptBuf, secp256k1::Secp256k1};
+use bitcoin::{Network, NetworkKind, Script, ScriptBuf, TxIn, secp256k1::Secp256k1};
 use holdfast_proto::fundings::COLD_ADDRESSES;
 use miniscript::{Descriptor, DescriptorPublicKey, ForEachKey, descriptor::Wildcard};
 use serde::Deserialize;
@@ -12,6 +12,8 @@ use serde::Deserialize;
 pub struct ColdWallet {
     descriptor: Arc<Descriptor<DescriptorPublicKey>>,
     scripts: Arc<BTreeSet<ScriptBuf>>,
+    /// The largest size of an input that spends one of its coins.
+    pub input_vb: u64,
 }
 
 impl ColdWallet {
@@ -49,7 +51,8 @@ impl TryFrom<String> for ColdWallet {
             Some(descriptor.derived_descriptor(&secp, index).ok()?.address(Network::Bitcoin).ok()?.script_pubkey())
         };
         let scripts: BTreeSet<_> = (0..COLD_ADDRESSES).map(script).collect::<Option<_>>().ok_or(WRONG)?;
-        Ok(Self { descriptor: Arc::new(descriptor), scripts: Arc::new(scripts) })
+        let input = TxIn::default().segwit_weight() + descriptor.max_weight_to_satisfy().map_err(|_| WRONG)?;
+        Ok(Self { descriptor: Arc::new(descriptor), scripts: Arc::new(scripts), input_vb: input.to_vbytes_ceil() })
     }
 }
 

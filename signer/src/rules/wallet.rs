@@ -1,6 +1,6 @@
 //! `onchain-inputs`, `onchain-fee`: checks the inputs and the fee of an on-chain transaction.
 
-use bitcoin::{Amount, TxOut, Weight};
+use bitcoin::{Amount, Script, TxOut, Weight};
 
 use super::{Refusal, Rule, RulesConfig};
 
@@ -11,7 +11,7 @@ pub struct Spend {
     /// The sum of all outputs.
     pub outputs: Amount,
     /// The outputs that stay ours, and so will cost a fee again.
-    pub kept: Vec<Amount>,
+    pub kept: Vec<TxOut>,
     /// Without witnesses.
     pub weight: Weight,
 }
@@ -68,10 +68,24 @@ const WITNESS: Weight = Weight::from_wu(109);
 /// The size of an input that spends a coin of the wallet.
 const INPUT_VB: u64 = 68;
 
-/// What these coins lose when they are spent at the defended fee rate. It counts only with a bound.
-pub fn cost_of_spending(limits: &RulesConfig, coins: impl Iterator<Item = Amount>) -> Amount {
-    let each_sat = limits.max_daily_loss_sat.map_or(0, |_| INPUT_VB * u64::from(limits.defended_fee_rate_sat_per_vb));
-    coins.map(|value| value.min(Amount::from_sat(each_sat))).sum()
+/// An address does not show its script. This covers 15 of 15 keys in P2WSH, and 3 of 5 in P2SH.
+const UNKNOWN_INPUT_VB: u64 = 450;
+
+/// How much more the `kept` coins lose than coins of the wallet with the values `before`, when they are spent at the
+/// defended fee rate. It counts only with a bound.
+pub fn later_cost(limits: &RulesConfig, before: impl Iterator<Item = Amount>, kept: &[TxOut]) -> Amount {
+    let rate = limits.max_daily_loss_sat.map_or(0, |_| u64::from(limits.defended_fee_rate_sat_per_vb));
+    let cost = |value: Amount, vb: u64| value.min(Amount::from_sat(vb * rate));
+    let after: Amount = kept.iter().map(|coin| cost(coin.value, input_vb(limits, &coin.script_pubkey))).sum();
+    after.checked_sub(before.map(|value| cost(value, INPUT_VB)).sum()).unwrap_or(Amount::ZERO)
+}
+
+fn input_vb(limits: &RulesConfig, script: &Script) -> u64 {
+    match &limits.cold_descriptor {
+        _ if script.is_p2wpkh() => INPUT_VB,
+        Some(cold) if cold.has(script) => cold.input_vb,
+        _ => UNKNOWN_INPUT_VB,
+    }
 }
 
 /// Checks the inputs, and returns the fee. Its rate is limited, unless the transaction also pays for a commitment.
@@ -100,8 +114,7 @@ pub fn check_spend(limits: &RulesConfig, spend: &Spend) -> Result<Fee, Refusal> 
     let mut fee = Fee::new(limits, fee);
     let coins =
         spend.inputs.iter().filter_map(|coin| if let Coin::Proven(output) = coin { Some(output.value) } else { None });
-    let (before, after) = (cost_of_spending(limits, coins), cost_of_spending(limits, spend.kept.iter().copied()));
-    fee.later = after.checked_sub(before).unwrap_or(Amount::ZERO);
+    fee.later = later_cost(limits, coins, &spend.kept);
     if !spend.inputs.iter().any(|coin| matches!(coin, Coin::OfCommitment(_))) {
         let weight = spend.weight + WITNESS * spend.inputs.len() as u64;
         // A virtual byte is four weight units.

@@ -126,7 +126,7 @@ impl<'a> WalletSpend<'a> {
         }
         let (limits, weight) = (&self.signer.rules, self.transaction.weight());
         let kept = self.transaction.output.iter().zip(&self.is_home).filter(|(_, is_home)| **is_home);
-        let kept = kept.map(|(output, _)| output.value).collect();
+        let kept = kept.map(|(output, _)| output.clone()).collect();
         let fee = check_spend(limits, &Spend { inputs, outputs: self.total, kept, weight })?;
         let urgency = commitment.as_ref().map_or(Urgency::CanWait, |own| own.urgency);
         fees::charge(draft, limits, &self.transaction, fee, urgency)?;

@@ -1,11 +1,17 @@
 //! The thief wants the signers' word that a cold wallet may pay an output, from which we could not get the money back.
 
-use bitcoin::{Amount, OutPoint, consensus::serialize};
+use bitcoin::{
+    Address, Amount, Network, OutPoint, TxOut,
+    consensus::serialize,
+    secp256k1::{PublicKey, SecretKey},
+};
 use holdfast_proto::{error::Error, fundings::FundingId, signer::v1};
+use miniscript::Descriptor;
 
 use super::{
     bound::{BTC, bounded, replica, sign_funding, unfunded},
-    script::stopped_by,
+    channel::secp,
+    script::{deposit, stopped_by},
     world::{Live, World},
 };
 
@@ -93,4 +99,24 @@ fn a_cold_wallets_channel_counts_until_the_day_after_it_is_cancelled() {
     assert_eq!(at_risk_sat(&world), 0);
     world.fund(of);
     assert_eq!(at_risk_sat(&world), counted_sat);
+}
+
+/// An input with three of five keys has 140 vB. An address alone could have a larger script.
+#[test]
+fn he_splits_our_money_into_coins_of_a_multisig() {
+    let keys = [1, 2, 3, 4, 5].map(|byte| SecretKey::from_slice(&[byte; 32]).unwrap().public_key(secp()).to_string());
+    let descriptor = format!("wsh(multi(3,{}))", keys.join(","));
+    let script_pubkey = descriptor.parse::<Descriptor<PublicKey>>().unwrap().script_pubkey();
+    let address = Address::from_script(&script_pubkey, Network::Regtest).unwrap().into_unchecked();
+    let coins = vec![TxOut { value: Amount::from_sat(50_000), script_pubkey }; 10];
+    for (cold, each_sat) in [(Some(descriptor), 14_000), (None, 45_000)] {
+        let mut world = bounded();
+        world.rules.cold_descriptor = cold.map(|text| text.try_into().unwrap());
+        world.rules.destinations = vec![address.clone()];
+        world.restart();
+        world.signed_spend(&deposit(&world.keys, 1, 500_000), coins.clone()).unwrap();
+        assert_eq!(world.status().loss.unwrap().lost_today_sat, 10 * each_sat - 6_800);
+        world.sweep_to(coins[..1].to_vec()).unwrap();
+        assert_eq!(world.status().loss.unwrap().lost_today_sat, 11 * each_sat - 2 * 6_800);
+    }
 }

@@ -11,7 +11,7 @@ use crate::rules::{
     Refusal, Rule, RulesConfig, bound,
     orders::{LASTING_MS, Purpose},
     pass::Pass,
-    wallet::{Fee, Urgency, cost_of_spending},
+    wallet::{Fee, Urgency, later_cost},
 };
 
 /// Enough for what a peer usually adds to our first offer for a cooperative close.
@@ -97,7 +97,7 @@ pub fn charge_claim(
     let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
     let mut fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
     // Every claim needs one output.
-    fee.later = cost_of_spending(limits, transaction.output.iter().skip(1).map(|output| output.value));
+    fee.later = later_cost(limits, transaction.output.iter().take(1).map(|output| output.value), &transaction.output);
     // The peer may claim any of the inputs first. Then the replacement has only the others.
     charge_to(books, limits, transaction, transaction.input.len(), fee, urgency)
 }
