@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::rules::{
-    bound::Stake,
+    bound::{Stake, quota::channel_bytes},
     chain::FUNDING_DEPTH,
     channel::{ChannelState, Digest, FundingOutpoint},
 };
@@ -32,6 +32,7 @@ impl Index {
             }
         }
         self.sums.stake = self.sums.stake + next.risk.stake - before.risk.stake;
+        self.sums.bytes = self.sums.bytes + channel_bytes(next) - channel_bytes(before);
         self.sums.booked_msat += booked_msat(next, tip) - booked_msat(before, tip);
     }
 }
@@ -61,6 +62,8 @@ impl<K> Default for ChannelsBy<K> {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sums {
     pub(super) stake: Stake,
+    /// The memory of the channels and of their revoked HTLCs.
+    pub(super) bytes: u64,
     /// Our balance in the open channels if every unresolved payment fails.
     pub(super) booked_msat: i128,
 }

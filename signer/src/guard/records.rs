@@ -18,7 +18,7 @@ use super::{
 use crate::rules::{
     Refusal,
     allowance::Spending,
-    bound::{Bound, Stake, revoked::Revoked, room::Expected},
+    bound::{Bound, Stake, quota::revoked_bytes, revoked::Revoked, room::Expected},
     chain::ChainView,
     channel::{ChannelState, Digest, FundingOutpoint},
     guard_behind,
@@ -198,10 +198,12 @@ impl Records {
                 Some(Record::Chain(mem::replace(&mut self.chain, chain)))
             }
             Record::Revoked(keys_id, page, revoked) => {
+                self.index.sums.bytes += revoked_bytes(revoked.0.len());
                 let before = match revoked.0.is_empty() {
                     true => self.revoked.remove(&(keys_id, page)),
                     false => self.revoked.insert((keys_id, page), revoked),
                 };
+                self.index.sums.bytes -= revoked_bytes(before.as_ref().map_or(0, |before| before.0.len()));
                 Some(Record::Revoked(keys_id, page, before.unwrap_or_default()))
             }
         };
@@ -288,13 +290,6 @@ impl<'a> Draft<'a> {
         open.map(|(purpose, _)| *purpose).collect()
     }
 
-    fn orders(&self, bucket: u16) -> Option<&Orders> {
-        match self.changed.get(&Name::Orders(bucket)) {
-            Some(Record::Orders(_, orders)) => Some(orders),
-            _ => self.records.orders.get(&bucket).map(|orders| &**orders),
-        }
-    }
-
     pub fn set_chain(&mut self, chain: ChainView) {
         let mut sums = self.added.sums;
         sums.rebook(self.channels().map(|(_, channel)| channel), chain.height);
@@ -362,6 +357,17 @@ impl Books for Draft<'_> {
     fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger> {
         let others = self.channels_with(payment).into_iter().filter(|keys_id| keys_id != except);
         others.map(|keys_id| &self.channel(&keys_id).ledger).collect()
+    }
+
+    fn channel_bytes(&self) -> u64 {
+        self.added.sums.bytes
+    }
+
+    fn orders(&self, bucket: u16) -> Option<&Orders> {
+        match self.changed.get(&Name::Orders(bucket)) {
+            Some(Record::Orders(_, orders)) => Some(orders),
+            _ => self.records.orders.get(&bucket).map(|orders| &**orders),
+        }
     }
 
     fn order(&self, purpose: &Purpose) -> Option<&Order> {

@@ -13,6 +13,8 @@ pub struct RulesConfig {
     pub max_daily_loss_sat: Option<u64>,
     /// `loss-bound`: the bound holds while this fee rate is enough to confirm a transaction.
     pub defended_fee_rate_sat_per_vb: u32,
+    /// `loss-bound`: how much memory replicas may fill with records.
+    pub max_records_mb: u32,
     /// `contest-delay`: for how many blocks a counterparty that closes has to wait, which is our time to punish it.
     pub holder_contest_delay: Blocks,
     /// `contest-delay`: for how many blocks we may have to wait after we close.
@@ -65,6 +67,7 @@ impl Default for RulesConfig {
         Self {
             max_daily_loss_sat: None,
             defended_fee_rate_sat_per_vb: 100,
+            max_records_mb: 1280,
             holder_contest_delay: Blocks { min: 72, max: 2016 },
             counterparty_contest_delay: Blocks { min: 1, max: 2016 },
             splices: false,

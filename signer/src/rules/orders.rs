@@ -256,6 +256,13 @@ pub struct Order {
     pub kind: Kind,
 }
 
+impl Order {
+    pub fn is_lasting(&self) -> bool {
+        // The database's progress has `u64::MAX`, and begins again after a loss.
+        (LASTING_MS..u64::MAX).contains(&self.until_ms)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// An operator has signed it.
@@ -271,8 +278,7 @@ pub enum Kind {
 impl Orders {
     /// After a loss of records, nobody knows which orders were carried out. They stay, so that none can be replayed.
     pub fn use_up(&mut self) {
-        // The database's progress has `u64::MAX`, and begins again.
-        let used = self.0.values_mut().filter(|order| !(LASTING_MS..u64::MAX).contains(&order.until_ms));
+        let used = self.0.values_mut().filter(|order| !order.is_lasting());
         used.for_each(|order| order.left_msat = 0);
     }
 

@@ -6,7 +6,11 @@
 //! A close can burn a payment. So one that the bound did not hold on arrival counts only while its channels are open.
 
 use super::{
-    Refusal, Rule, bound,
+    Refusal, Rule,
+    bound::{
+        self,
+        quota::{self, Need},
+    },
     bytes::Digest,
     orders::{Order, Purpose},
     spending::{
@@ -51,7 +55,9 @@ fn uncounted(hash: &Digest, keys_id: &[u8; 32]) -> Purpose {
 
 /// Notes what a payment has brought in, when its account closes.
 pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
-    if msat > 0 {
+    let need = || books.order(&Purpose::income(hash)).map_or(Need::Unasked, |_| Need::Asked);
+    // A refusal would hold the channel, so a payment beyond the quota gets no receipt.
+    if msat > 0 && quota::check_note(books, &Purpose::received(hash), need()).is_ok() {
         let total_msat = noted_msat(books, &Purpose::received(hash)).saturating_add(msat);
         note(books, Purpose::received(hash), total_msat, KEPT_MS);
         if !bound::admit_income(books, hash, msat) {
@@ -69,6 +75,8 @@ pub fn expect(books: &mut dyn Books, hash: &Digest, msat: u64, until_ms: u64) ->
         return Rule::Invoice.refuse("its hash was paid before, with less: use a new one");
     }
     let income = Purpose::income(hash);
+    quota::check_payment(books)?;
+    quota::check_note(books, &income, Need::CanWait)?;
     let left_msat = noted_msat(books, &income).max(msat);
     declare_income(books, hash, until_ms)?;
     let declared = valid_order(books, &income);

@@ -24,6 +24,7 @@ use crate::{
     memory::on_clean_stack,
     rules::{
         Refusal, Rule,
+        bound::quota,
         channel::{ChannelState, Step, Verdict, decide},
         node::NodeState,
         spending::{Books, settle::settle},
@@ -107,6 +108,7 @@ impl<'a> Decision<'a> {
                     Err(error)
                 });
                 if let Verdict::Next(next) = verdict? {
+                    quota::check_channel(&*draft, draft.channel(keys_id), &next)?;
                     settle(draft, keys_id, *next, more_to_come)?;
                 }
             }

@@ -19,7 +19,7 @@
 //! - [`room`]: honest work near the bound; [`waits`]: when a channel waits all the same;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
-//! - [`exceptions`]: those that succeed, and how far.
+//! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory.
 
 mod adversary;
 mod balances;
@@ -33,6 +33,7 @@ mod cover;
 mod disguises;
 mod drains;
 mod exceptions;
+mod floods;
 mod forwards;
 mod orders;
 mod passes;

@@ -7,9 +7,10 @@
 //!
 //! - [`risk`]: what one channel can cost; [`watch`]: what the watchtower pays, and what it has;
 //! - [`room`]: keeps an honest node well inside the bound; [`revoked`]: the HTLCs that a penalty needs;
-//! - [`lapsed`]: cover in closed channels.
+//! - [`lapsed`]: cover in closed channels; [`quota`]: how many records a replica may create.
 
 pub mod lapsed;
+pub mod quota;
 pub mod revoked;
 mod risk;
 pub mod room;
@@ -41,11 +42,16 @@ pub struct Bound {
     pub sat: u64,
     /// It holds while this fee rate is enough.
     sat_per_kw: u64,
+    records_mb: u64,
 }
 
 impl Bound {
     pub fn of(rules: &RulesConfig) -> Option<Self> {
-        Some(Self { sat: rules.max_daily_loss_sat?, sat_per_kw: u64::from(rules.defended_fee_rate_sat_per_vb) * 250 })
+        Some(Self {
+            sat: rules.max_daily_loss_sat?,
+            sat_per_kw: u64::from(rules.defended_fee_rate_sat_per_vb) * 250,
+            records_mb: rules.max_records_mb.into(),
+        })
     }
 }
 

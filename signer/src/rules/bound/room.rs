@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{
-    Bound, Stake, check_stake, late_claims_msat,
+    Bound, Stake, check_stake, late_claims_msat, quota,
     risk::{View, breach_sat, is_unconfirmed, may_pay_too_little, unclaimed},
     watch::HTLC_OUTPUT,
 };
@@ -116,6 +116,7 @@ fn unclaimed_sat(books: &dyn Books) -> u64 {
 /// Makes room for the HTLCs of a payment of ours.
 pub fn for_payment(books: &dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
     let Some(bound) = books.bound() else { return Ok(()) };
+    quota::check_payment(books)?;
     let claims_sat = msat.div_ceil(1000).min(EXPECTED_PARTS * bound.claim_sat());
     let outputs_sat = bound.fee_sat(HTLC_OUTPUT * EXPECTED_PARTS);
     let stake =
@@ -166,6 +167,7 @@ pub fn for_forward(
     sources: &[&ChannelState],
     onward: &[&ChannelState],
 ) -> Result<(), Refusal> {
+    quota::check_payment(books)?;
     if late_claims_msat(books, &[*incoming]) > 0 {
         return Rule::FundingSpent.refuse("an incoming HTLC of a closed channel has the same hash");
     }

@@ -29,6 +29,8 @@ impl PinnedRules {
             counterparty_contest_delay,
             // A configuration with a bound cannot have them.
             splices: _,
+            // It follows the machine, and a claim may be waiting for a higher one.
+            max_records_mb: _,
             dust_exposure_sat,
             onchain_max_fee_sat,
             onchain_max_fee_rate_sat_per_vb,

@@ -12,7 +12,10 @@ use super::{
 use crate::rules::{
     Refusal, Rule,
     allowance::day,
-    bound::room,
+    bound::{
+        quota::{self, Need},
+        room,
+    },
     channel::Digest,
     orders::{Kind, Order, Purpose},
     pass::Pass,
@@ -277,6 +280,7 @@ impl OfferInvoice {
         let Some(valid_ms) = self.expires_ms.saturating_add(SKEW_MS).checked_sub(books.now_ms()) else {
             return Rule::Order.refuse("the invoice for the offer has expired: pay again to request a new one");
         };
+        quota::check_note(books, &Purpose::drawn(hash), Need::CanWait)?;
         books.set_order(self.offer, Some(Order { left_msat: order.left_msat - msat, ..order }));
         repeats::count_payment(books, &self.offer, msat);
         draw(books, Purpose::fee_limit(&self.offer), msat.saturating_sub(own_msat));
@@ -310,6 +314,7 @@ impl Leaving {
                 Ok(())
             }
             Self::Probe(hash) => {
+                quota::check_note(books, &Purpose::payment(hash), Need::CanWait)?;
                 let until_ms = books.now_ms() + DAY_MS;
                 add(books, Purpose::payment(hash), u64::MAX, until_ms);
                 room::for_payment(books, hash, u64::MAX)
@@ -323,6 +328,7 @@ impl Leaving {
 fn reserve(books: &mut dyn Books, hash: &Digest, msat: u64, invoice: Option<&OfferInvoice>) -> Result<(), Refusal> {
     check_own_payment(books, hash)?;
     let purpose = Purpose::payment(hash);
+    quota::check_note(books, &purpose, Need::CanWait)?;
     let mut missing_msat = msat.saturating_sub(noted_msat(books, &purpose));
     if let Some(invoice) = invoice {
         missing_msat -= invoice.draw(books, hash, missing_msat)?;

@@ -14,7 +14,7 @@ use crate::rules::{
     channel::{ChannelState, Digest, FundingOutpoint},
     ledger::Ledger,
     node::NodeState,
-    orders::{Order, Purpose},
+    orders::{Order, Orders, Purpose},
     quorum::{Page, Waiting},
 };
 
@@ -36,6 +36,9 @@ pub trait Books {
     fn busy_channels(&self) -> Vec<[u8; 32]>;
     /// The ledgers of the channels that have HTLCs of a payment, except for one channel.
     fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger>;
+    /// About how much memory the channels take, with their revoked HTLCs.
+    fn channel_bytes(&self) -> u64;
+    fn orders(&self, bucket: u16) -> Option<&Orders>;
     fn order(&self, purpose: &Purpose) -> Option<&Order>;
     /// Adds, changes or removes an order. Also removes those that have expired.
     fn set_order(&mut self, purpose: Purpose, order: Option<Order>);

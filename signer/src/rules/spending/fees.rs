@@ -8,7 +8,11 @@ use super::{
     budget::{REPLACEABLE_MS, draw, note, noted_msat, take_allowance},
 };
 use crate::rules::{
-    Refusal, Rule, RulesConfig, bound,
+    Refusal, Rule, RulesConfig,
+    bound::{
+        self,
+        quota::{self, Need},
+    },
     orders::{LASTING_MS, Purpose},
     pass::Pass,
     wallet::{Fee, Urgency, later_cost},
@@ -69,12 +73,16 @@ fn charge_to(
         let why = format!("today's fees would exceed {limit_sat}sat (rules.{key}) and the daily allowance");
         pass.refuse(Rule::OnchainFee, why)
     })?;
+    let need = if urgency == Urgency::Deadline { Need::Deadline } else { Need::CanWait };
     let mut rest_msat = more_msat;
     for (coin, left) in coins.iter().zip((1..=payers as u64).rev()) {
         let part_msat = rest_msat / left;
         rest_msat -= part_msat;
         let total_msat = noted_msat(books, coin).saturating_add(part_msat);
-        note(books, *coin, total_msat, REPLACEABLE_MS);
+        // Without the note, a replacement is charged in full.
+        if quota::check_note(books, coin, need).is_ok() {
+            note(books, *coin, total_msat, REPLACEABLE_MS);
+        }
     }
     Ok(())
 }
@@ -91,8 +99,9 @@ pub fn charge_claim(
     urgency: Urgency,
 ) -> Result<(), Refusal> {
     let spent_msat = match books.check_sound() {
-        Ok(()) => remember_values(books, transaction, values),
-        Err(_) => values.iter().map(|(_, value)| msat(*value)).fold(0, u64::saturating_add),
+        // A lone input has no other to be combined with.
+        Ok(()) if transaction.input.len() > 1 => remember_values(books, transaction, values, urgency)?,
+        _ => values.iter().map(|(_, value)| msat(*value)).fold(0, u64::saturating_add),
     };
     let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
     let mut fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
@@ -103,27 +112,40 @@ pub fn charge_claim(
 }
 
 /// Remembers an input of a refused claim. LDK asks for one after the other, so the last refusal names the whole fee.
-pub fn remember_refused(books: &mut dyn Books, limits: &RulesConfig, claim: &Transaction, input: (OutPoint, Amount)) {
+pub fn remember_refused(
+    books: &mut dyn Books,
+    limits: &RulesConfig,
+    claim: &Transaction,
+    input: (OutPoint, Amount),
+) -> Result<(), Refusal> {
     // An absurd value must not block the honest request for the same transaction.
     let fee_sat = claim.output.iter().map(|output| output.value.to_sat()).fold(input.1.to_sat(), u64::saturating_sub);
-    if fee_sat <= limits.onchain_max_fee_sat {
-        remember_values(books, claim, &[input]);
+    if fee_sat <= limits.onchain_max_fee_sat && claim.input.len() > 1 {
+        remember_values(books, claim, &[input], Urgency::Deadline)?;
     }
+    Ok(())
 }
 
 /// Returns the value of the transaction's inputs as declared across all requests, in millisatoshi.
-fn remember_values(books: &mut dyn Books, transaction: &Transaction, values: &[(OutPoint, Amount)]) -> u64 {
+fn remember_values(
+    books: &mut dyn Books,
+    transaction: &Transaction,
+    values: &[(OutPoint, Amount)],
+    urgency: Urgency,
+) -> Result<u64, Refusal> {
     // No signature commits to a `script_sig`, so requests that differ only in those sign the same transaction.
     let mut signed = transaction.clone();
     signed.input.iter_mut().for_each(|input| input.script_sig = ScriptBuf::new());
     let txid = signed.compute_txid();
-    // Signatures never expire, so their values must not either. A lone input has no other to be combined with.
-    let for_ms = if transaction.input.len() > 1 { LASTING_MS } else { REPLACEABLE_MS };
+    let need = if urgency == Urgency::Deadline { Need::ClaimedValue } else { Need::SweptValue };
     for (coin, value) in values {
-        note(books, Purpose::swept(coin, &txid), msat(*value), for_ms);
+        let swept = Purpose::swept(coin, &txid);
+        quota::check_note(books, &swept, need)?;
+        // Signatures never expire, so their values must not either.
+        note(books, swept, msat(*value), LASTING_MS);
     }
     let inputs = transaction.input.iter().map(|input| Purpose::swept(&input.previous_output, &txid));
-    inputs.map(|swept| noted_msat(books, &swept)).fold(0, u64::saturating_add)
+    Ok(inputs.map(|swept| noted_msat(books, &swept)).fold(0, u64::saturating_add))
 }
 
 fn msat(amount: Amount) -> u64 {

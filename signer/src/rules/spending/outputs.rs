@@ -8,7 +8,15 @@ use super::{
     budget::{REPLACEABLE_MS, draw, note, noted_msat, take_allowance, use_pass, valid_order},
     repeats,
 };
-use crate::rules::{Refusal, Rule, RulesConfig, bound, orders::Purpose, pass::Pass};
+use crate::rules::{
+    Refusal, Rule, RulesConfig,
+    bound::{
+        self,
+        quota::{self, Need},
+    },
+    orders::Purpose,
+    pass::Pass,
+};
 
 /// How many third parties a transaction may pay: as many as a request to the node can name.
 const MOST_PAYEES: usize = 2001;
@@ -85,6 +93,7 @@ pub fn pay(
     let paid_msat = paid.fold(0, |sum: u64, paid| sum.saturating_add(paid.left_msat));
     let more_msat = msat.saturating_sub(paid_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
+    quota::check_note(books, first, Need::Asked)?;
 
     let payout = Purpose::payout(script);
     let ordered_msat = draw(books, payout, more_msat);

@@ -12,6 +12,7 @@ use holdfast_proto::{
     signer::v1,
 };
 
+use super::wallet::check_weight;
 use crate::{
     guard::Draft,
     keys::{HolderHtlc, Secret, funding_output},
@@ -205,16 +206,14 @@ impl<'a> Call<'a> {
         let (limits, claim) = (&self.signer.rules, Arc::new(transaction.clone()));
         let values = [(claim.input[input].previous_output, value)];
         let refused = Arc::clone(&claim);
-        self.if_refused = Some(Box::new(move |draft| {
-            fees::remember_refused(draft, limits, &refused, values[0]);
-            Ok(())
-        }));
+        self.if_refused = Some(Box::new(move |draft| Ok(fees::remember_refused(draft, limits, &refused, values[0])?)));
         Ok(move |draft: &mut Draft<'_>| fees::charge_claim(draft, limits, &claim, &values, Urgency::Deadline))
     }
 
     fn transaction(&mut self, bytes: &[u8], index: u32) -> Result<(Transaction, usize), Error> {
         let (transaction, input) = parse::transaction_input("transaction", bytes, "input_index", index)?;
         self.about(&transaction);
+        check_weight("transaction", &transaction)?;
         match transaction.input[input].script_sig.is_empty() {
             true => Ok((transaction, input)),
             false => Err(Error::misuse("transaction", "the input is not segwit: it has a script_sig")),
