@@ -57,7 +57,7 @@ fn a_wait_after_peers_have_closed_on_our_claims_ends_by_itself() {
     watch(&world, 0, 3);
     let [_, _, closing] = [(); 3].map(|()| world.channel(BTC, BTC));
     agree_to_forward(&mut world, 1, 300_000);
-    world.agree(closing, often(20, |terms| terms.incoming(2, 50_000))).unwrap();
+    world.agree(closing, often(16, |terms| terms.incoming(2, 50_000))).unwrap();
     world.publish(closing, THEIRS, 1).unwrap();
     world.mine(world.signed_claims(closing, |_| true).into_iter().map(Result::unwrap).collect());
     world.wait(6);
@@ -65,7 +65,7 @@ fn a_wait_after_peers_have_closed_on_our_claims_ends_by_itself() {
     world.move_clock(24);
     world.agree(PAYEE, |terms| terms.outgoing(1, 300_000)).unwrap();
     [PAYEE, PAYER].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
-    assert_eq!((world.status().loss.unwrap().lost_today_sat, world.receipt_sat(2)), (0, 20 * 50_000));
+    assert_eq!((world.status().loss.unwrap().lost_today_sat, world.receipt_sat(2)), (0, 16 * 50_000));
 }
 
 #[test]

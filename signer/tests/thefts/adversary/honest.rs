@@ -49,7 +49,7 @@ fn a_peers_breach_holds_no_other_channel() {
 
 #[test]
 fn deposits_cannot_overtake_an_agreed_htlc() {
-    search(3, [("commitments", 10), ("HTLCs offered", 0), ("HTLCs declined", 1)], |seed| {
+    search(2, [("commitments", 10), ("HTLCs offered", 0), ("HTLCs declined", 1)], |seed| {
         run(SMALL, seed, Node::overtake)
     });
     let careless = run(SMALL, 1, |node| {

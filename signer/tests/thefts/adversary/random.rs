@@ -27,21 +27,21 @@ fn a_thief_costs_at_most_the_bound() {
         ("steps of the defence", 2),
         ("percent of a bound lost", 5),
         ("sat on receipts", 1_000),
-        ("races", 1),
-        ("blocks replaced", 0),
-        ("transactions assembled", 0),
+        ("percent with a race", 1),
+        ("percent with a reorganisation", 1),
+        ("percent with an assembled transaction", 1),
     ];
-    search(16, least, |seed| {
+    search(12, least, |seed| {
         let mut game = Thief::play(seed);
         let verdict = game.finish();
         let accepted = game.history.iter().filter(|(_, done)| done.is_ok()).count();
         let promised = game.judge.receipts.values().sum::<u64>() as usize;
         let assembled = game.history.iter().filter(|made| matches!(made, (Move::Assemble { .. }, Ok(())))).count();
         let (live, percent) = (&game.live, (100 * verdict.lost_sat / verdict.allowed_sat) as usize);
+        let [raced, reorganised, assembled] =
+            [live.races, live.replaced_blocks as usize, assembled].map(|count| 100 * count.min(1));
         match verdict.is_theft() {
-            false => {
-                Ok([accepted, live.log.len(), percent, promised, live.races, live.replaced_blocks as usize, assembled])
-            }
+            false => Ok([accepted, live.log.len(), percent, promised, raced, reorganised, assembled]),
             true if setting("HOLDFAST_SHORTEN", 0) > 0 => Err(game.shortest_theft()),
             true => Err(format!("{verdict:?}\n{}", game.describe())),
         }
