@@ -11,6 +11,8 @@ USER 65532:65532
 FROM base AS holdfast-node
 LABEL org.opencontainers.image.title=holdfast-node
 COPY programs/holdfast-node programs/holdfast /usr/bin/
+# holdfast-node.service says why.
+ENV GLIBC_TUNABLES=glibc.malloc.arena_max=2:glibc.malloc.mxfast=0
 EXPOSE 9735 9736 9737 9738
 ENTRYPOINT ["/usr/bin/holdfast-node"]
 CMD ["run"]

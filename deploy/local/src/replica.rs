@@ -23,6 +23,8 @@ use crate::{
 };
 
 const START: Duration = Duration::from_secs(60);
+/// As in the systemd unit and the image.
+const GLIBC_TUNABLES: &str = "glibc.malloc.arena_max=2:glibc.malloc.mxfast=0";
 
 #[derive(Debug)]
 pub struct Replica {
@@ -86,7 +88,8 @@ impl Replica {
         );
         let configuration = home.join("node.toml");
         fs::write(&configuration, content)?;
-        let launch = Launch::new(&programs.node, ["run", "--config", &configuration.display().to_string()]);
+        let launch = Launch::new(&programs.node, ["run", "--config", &configuration.display().to_string()])
+            .env("GLIBC_TUNABLES", GLIBC_TUNABLES);
         let process = Process::new(name, host.launch_with_clock(launch, &home), logs);
         Ok(Self {
             name: name.to_owned(),
