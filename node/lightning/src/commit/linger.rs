@@ -3,13 +3,13 @@
 
 use std::{collections::HashSet, time::Duration};
 
-use holdfast_model::Effect;
+use holdfast_model::{Direction, Effect};
 use tokio::time::Instant;
 
 /// Payments that follow one another have fewer rows in one commit.
-const CONCURRENT: usize = 4;
+const CONCURRENT: usize = 3;
 /// A fraction of the time that a payment waits for each other one anyway.
-const PER_PAYMENT: Duration = Duration::from_millis(2);
+const PER_PAYMENT: Duration = Duration::from_millis(3);
 const LONGEST: Duration = Duration::from_millis(25);
 const REMEMBERED: Duration = Duration::from_millis(500);
 
@@ -22,10 +22,15 @@ impl Linger {
         self.0.filter(|(_, at)| at.elapsed() < REMEMBERED).map_or(Duration::ZERO, |(time, _)| time)
     }
 
-    /// Counts the payments in a commit. Up to `stateless` of them are new invoices, which nobody may ever pay.
-    pub(super) fn note(&mut self, effects: &[Effect], stateless: usize) {
-        let id = |effect: &Effect| if let Effect::Payment(row) = effect { Some(row.payment_id) } else { None };
-        let payments = effects.iter().filter_map(id).collect::<HashSet<_>>().len().saturating_sub(stateless);
+    /// Counts the payments in a commit, without new invoices, which nobody may ever pay.
+    pub(super) fn note(&mut self, effects: &[Effect]) {
+        let id = |effect: &Effect| match effect {
+            Effect::Payment(row) if row.direction == Direction::Outbound || row.invoice.is_none() => {
+                Some(row.payment_id)
+            }
+            _ => None,
+        };
+        let payments = effects.iter().filter_map(id).collect::<HashSet<_>>().len();
         let time = (PER_PAYMENT * u32::try_from(payments).unwrap_or(u32::MAX)).min(LONGEST);
         if payments >= CONCURRENT && time >= self.time() {
             self.0 = Some((time, Instant::now()));
@@ -35,7 +40,7 @@ impl Linger {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
+    use holdfast_model::{PaymentChange, PaymentKind, PaymentStatus};
     use lightning::ln::types::ChannelId;
     use tokio::time::sleep;
 
@@ -45,26 +50,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_rows_of_concurrent_payments_wait_and_never_a_channel() {
         let queue = CommitQueue::default();
-        let row = |id: u8| {
-            Effect::Payment(PaymentChange::new(
-                [id; 32],
-                Direction::Inbound,
-                PaymentKind::Bolt11,
-                PaymentStatus::Pending,
-            ))
-        };
+        let new =
+            |id: u8| PaymentChange::new([id; 32], Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
+        let row = |id| Effect::Payment(new(id));
+        let invoice = |id| Effect::Payment(PaymentChange { invoice: Some("lnbc1".into()), ..new(id) });
         let commit_ms = async || {
             let began = Instant::now();
             queue.linger(began).await;
             queue.pending().take();
             began.elapsed().as_millis()
         };
-        (0..50).for_each(|id| queue.stateless_effect(row(id)));
-        (0..50).for_each(|_| queue.effect(row(99)));
+        (0..50).for_each(|id| queue.stateless_effect(invoice(id)));
+        (0..50).for_each(|id| queue.effect(row(id % 2)));
         assert_eq!([commit_ms().await, commit_ms().await], [0, 0]);
 
         (0..5).for_each(|id| queue.effect(row(id)));
-        assert_eq!([commit_ms().await, commit_ms().await], [0, 10]);
+        assert_eq!([commit_ms().await, commit_ms().await], [0, 15]);
         let update = async {
             sleep(Duration::from_millis(3)).await;
             queue.pending().acks.push((ChannelId([7; 32]), 3));

@@ -334,7 +334,7 @@ impl Pending {
     /// Takes everything, and numbers the commit.
     pub fn take(&mut self) -> (u64, Pending) {
         self.taken += 1;
-        self.linger.note(&self.effects, self.stateless);
+        self.linger.note(&self.effects);
         // A snapshot must not replace a full write that came after it.
         for write in &self.monitors {
             if let MonitorWrite::Full { key, .. } | MonitorWrite::Archive { key } = write {
