@@ -29,22 +29,39 @@ fn a_thief_costs_at_most_the_bound() {
         ("sat on receipts", 1_000),
         ("percent with a race", 1),
         ("percent with a reorganisation", 1),
-        ("percent with an assembled transaction", 1),
     ];
     search(12, least, |seed| {
         let mut game = Thief::play(seed);
         let verdict = game.finish();
         let accepted = game.history.iter().filter(|(_, done)| done.is_ok()).count();
         let promised = game.judge.receipts.values().sum::<u64>() as usize;
-        let assembled = game.history.iter().filter(|made| matches!(made, (Move::Assemble { .. }, Ok(())))).count();
         let (live, percent) = (&game.live, (100 * verdict.lost_sat / verdict.allowed_sat) as usize);
-        let [raced, reorganised, assembled] =
-            [live.races, live.replaced_blocks as usize, assembled].map(|count| 100 * count.min(1));
+        let [raced, reorganised] = [live.races, live.replaced_blocks as usize].map(|count| 100 * count.min(1));
         match verdict.is_theft() {
-            false => Ok([accepted, live.log.len(), percent, promised, raced, reorganised, assembled]),
+            false => Ok([accepted, live.log.len(), percent, promised, raced, reorganised]),
             true if setting("HOLDFAST_SHORTEN", 0) > 0 => Err(game.shortest_theft()),
             true => Err(format!("{verdict:?}\n{}", game.describe())),
         }
+    });
+}
+
+/// Few attempts have the right coins and the right disguise, so this makes many, and little else.
+#[test]
+fn disguised_requests_burn_at_most_the_bound() {
+    search(2, [("transactions assembled", 5), ("attempts stopped", 5)], |mut dice| {
+        let mut game = Game::new(Setup { bound_sat: 400_000, defended_sat_per_vb: 10, ..Setup::any(&mut dice) });
+        for of in 0..2 {
+            game.play(Move::Open { funder: Funder::Customer(BTC), anchors: true });
+            game.play(Move::In(of, Act::Publish(THEIRS, 0)));
+        }
+        game.play(Move::OrderPayout);
+        let mut counts = [0; 2];
+        for attempt in 1..=60 {
+            let is_signed = game.play(Move::Assemble { dice: dice.roll(1 << 30) as u64, is_honest: attempt % 5 == 0 });
+            counts[usize::from(!is_signed)] += 1;
+        }
+        let verdict = game.finish();
+        if verdict.is_theft() { Err(format!("{verdict:?}\n{}", game.describe())) } else { Ok(counts) }
     });
 }
 
