@@ -34,6 +34,9 @@ async fn a_cold_wallet_funds_channels_and_gets_closes_and_the_excess() -> Result
     assert_eq!(cold_sat, COLD_SAT - funded_sat - 2 * FEE_SAT);
     assert_eq!(scene.balance().await?.closing_sat, 0);
 
+    let own = text(&scene.ok(&["address"])["address"]).to_owned();
+    let declined = scene.fails(&["channel", "close", &channel, "--to", &own]);
+    assert!(declined.contains("name no address"), "{declined}");
     let close = ["channel", "close", &channel, "--to", "cold"];
     let funding = outpoint(text(&scene.ok(&close)["funding_outpoint"]))?;
     let closing = scene.unconfirmed_spender("the close", funding).await?;
@@ -55,6 +58,9 @@ async fn a_cold_wallet_funds_channels_and_gets_closes_and_the_excess() -> Result
     assert_eq!(entries.change_msat(LedgerEntryKind::Withdrawal), -(closed_sat + excess_sat) * 1000);
     assert_eq!(entries.change_msat(LedgerEntryKind::Lost), 0);
     assert_eq!(scene.ok(&["funding", "list"])["fundings"], json!([]));
+    // More than the allowance, so its order pays.
+    scene.ok(&["wallet", "send", &own, "3000000sat"]);
+    assert_eq!(paid_sat(&scene.unconfirmed_transaction("the transfer").await?, &own), 3_000_000);
     Ok(())
 }
 
