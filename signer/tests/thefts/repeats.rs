@@ -125,7 +125,7 @@ fn an_htlc_fails_freely_while_a_penalty_covers_its_twin() {
 /// Two forwards share a hash. Nobody times out the first, which is no theft only if that would cost more than it brings.
 #[test]
 fn an_htlc_fails_freely_after_its_twin_was_not_worth_a_timeout() {
-    for sat in [5_000, 50_000] {
+    for sat in [5_000, 60_000] {
         let mut world = World::new(Some(0));
         set_bound(&mut world, BOUND);
         watch(&world, BOUND, 3);
