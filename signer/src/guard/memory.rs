@@ -7,6 +7,7 @@ use std::{
     collections::BTreeSet,
     mem,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    thread::{self, ThreadId},
     time::{Duration, Instant},
 };
 
@@ -25,11 +26,29 @@ use crate::rules::{bound::Bound, channel::ChannelState, guard_behind, node::Node
 const REFUSALS: usize = 64;
 const WINDOW: Duration = Duration::from_secs(10);
 
+/// How long a reader gives way to a thread with priority. The status must come even if that waits for the store.
+const READERS_WAIT: Duration = Duration::from_millis(500);
+
 pub(super) struct Memory {
     state: Mutex<State>,
     /// Wakes the writer.
     work: Condvar,
     shared: bool,
+    /// The threads that have priority. Not in `state`, whose lock is not fair.
+    urgent: Mutex<Vec<ThreadId>>,
+    /// Wakes the threads that have given way.
+    turn: Condvar,
+}
+
+/// Ends a thread's priority, also after a panic.
+struct Priority<'a>(&'a Memory);
+
+impl Drop for Priority<'_> {
+    fn drop(&mut self) {
+        let _state = self.0.lock();
+        self.0.urgent().retain(|id| *id != thread::current().id());
+        self.0.turn.notify_all();
+    }
 }
 
 struct State {
@@ -154,7 +173,15 @@ impl Memory {
             announced: None,
             ended: false,
         };
-        Self { state: Mutex::new(state), work: Condvar::new(), shared }
+        Self { state: Mutex::new(state), work: Condvar::new(), shared, urgent: Mutex::default(), turn: Condvar::new() }
+    }
+
+    pub(super) fn with_priority<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.urgent().push(thread::current().id());
+        let _priority = Priority(self);
+        // The decision that is running must not use up this thread's patience.
+        drop(self.lock());
+        work()
     }
 
     pub(super) fn decide<T>(
@@ -165,7 +192,10 @@ impl Memory {
         let deadline = Instant::now() + patience;
         loop {
             let (result, relies_on) = {
-                let mut guarded = self.lock();
+                let (mut guarded, has_turn) = self.lock_in_turn(deadline.saturating_duration_since(Instant::now()));
+                if !has_turn {
+                    return Err(Error::unavailable("the guard's store does not answer"));
+                }
                 let state = &mut *guarded;
                 if let Some(why) = state.damage.clone() {
                     return state.decide_without_record(&why, &rules);
@@ -274,6 +304,12 @@ impl Memory {
         self.lock().records.channel(keys_id).cloned().unwrap_or_default()
     }
 
+    pub(super) fn channels(&self) -> Vec<([u8; 32], Arc<ChannelState>)> {
+        let records = &self.lock().records;
+        let shared = |keys_id| Some((keys_id, Arc::clone(records.channel(&keys_id)?)));
+        Draft::new(records, None, 0).channels().filter_map(|(keys_id, _)| shared(keys_id)).collect()
+    }
+
     pub(super) fn durable_channel(&self, keys_id: &[u8; 32]) -> Option<Arc<ChannelState>> {
         let (state, name) = (self.lock(), Name::Channel(*keys_id));
         let is_pending = state.writing.iter().chain([&state.next]).any(|group| group.changed.contains(&name));
@@ -281,7 +317,7 @@ impl Memory {
     }
 
     pub(super) fn look<T>(&self, read: impl FnOnce(&Draft<'_>) -> T) -> T {
-        let state = self.lock();
+        let (state, _) = self.lock_in_turn(READERS_WAIT);
         read(&Draft::new(&state.records, None, (state.clock)()))
     }
 
@@ -312,6 +348,21 @@ impl Memory {
     pub(super) fn end(&self) {
         self.lock().ended = true;
         self.work.notify_all();
+    }
+
+    /// Gives way to threads with priority, and returns whether they were done in time.
+    fn lock_in_turn(&self, patience: Duration) -> (MutexGuard<'_, State>, bool) {
+        let must_wait = |_: &mut State| {
+            let urgent = self.urgent();
+            !urgent.is_empty() && !urgent.contains(&thread::current().id())
+        };
+        let (state, waited) =
+            self.turn.wait_timeout_while(self.lock(), patience, must_wait).unwrap_or_else(PoisonError::into_inner);
+        (state, !waited.timed_out())
+    }
+
+    fn urgent(&self) -> MutexGuard<'_, Vec<ThreadId>> {
+        self.urgent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

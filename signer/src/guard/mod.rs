@@ -113,6 +113,22 @@ impl Guard {
         self.memory.decide(PATIENCE, rules)
     }
 
+    /// Holds back this signer's other decisions during `work`, so that a flood of requests cannot stall the watchtower.
+    /// `work` must wait for nothing but the guard.
+    pub fn with_priority<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.memory.with_priority(work)
+    }
+
+    /// Like [`Self::decide`], [with priority](Self::with_priority).
+    pub fn decide_first<T>(&self, rules: impl Fn(&mut Draft<'_>) -> Result<T, Error>) -> Result<T, Error> {
+        self.with_priority(|| self.decide(rules))
+    }
+
+    /// Like [`Self::look`], [with priority](Self::with_priority).
+    pub fn look_first<T>(&self, read: impl FnOnce(&Draft<'_>) -> T) -> T {
+        self.with_priority(|| self.look(read))
+    }
+
     /// Decides by another clock than the system's. It returns milliseconds since 1970.
     pub fn set_clock(&self, clock: impl Fn() -> u64 + Send + 'static) {
         self.memory.set_clock(Box::new(clock));
@@ -162,6 +178,11 @@ impl Guard {
         Ok(guard_behind::check(self.impairment().as_deref())?)
     }
 
+    /// The records of all channels at one moment, as far as this signer knows.
+    pub fn known_states(&self) -> Vec<([u8; 32], Arc<ChannelState>)> {
+        self.memory.channels()
+    }
+
     /// The record of a channel, as far as this signer knows. It is empty for an unknown channel.
     pub fn known_state(&self, keys_id: &[u8; 32]) -> Arc<ChannelState> {
         self.memory.channel(keys_id)
@@ -177,7 +198,7 @@ impl Guard {
         self.decide(|draft| Ok(Arc::new(draft.channel(keys_id).clone())))
     }
 
-    /// Calls `read` with the records, as far as this signer knows. Never waits for the store.
+    /// Calls `read` with the records, as far as this signer knows. Works without the store.
     pub fn look<T>(&self, read: impl FnOnce(&Draft<'_>) -> T) -> T {
         self.memory.look(read)
     }

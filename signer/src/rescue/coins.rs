@@ -185,7 +185,9 @@ impl<'a> Purse<'a> {
             output: split.outputs(bid.fee(weight)).into_iter().map(output).collect(),
         };
         let txid = transaction.compute_txid();
-        self.rescue.guard.enter(self.rescue.entry("split-coins", txid, Subject::default()));
+        self.rescue
+            .guard
+            .with_priority(|| self.rescue.guard.enter(self.rescue.entry("split-coins", txid, Subject::default())));
         let mut funded = Funded { coins, ..Funded::from(transaction) };
         self.sign(&mut funded)?;
         Ok((self.rescue.bitcoind.send(&funded.transaction)? == Sent::Accepted).then_some(txid))

@@ -95,7 +95,7 @@ impl Publisher<'_> {
     /// A replica could revoke or replace the planned commitment in every round. So one decision finds the newest one and
     /// marks it as signed. It may cost more than the plan has allowed for, so only the next round publishes it.
     fn stop_revocations(&self, channel: &Channel) -> Result<(), Error> {
-        self.rescue.guard.decide(|draft| {
+        self.rescue.guard.decide_first(|draft| {
             let (state, funding) = (draft.channel(&channel.id), channel.funding.outpoint);
             let newest = state.funding(funding).and_then(|of| of.holder.last_key_value());
             let Some((&number, commitment)) = newest else { return Ok(()) };
@@ -222,10 +222,10 @@ impl Publisher<'_> {
             self.rescue.entry(call, txid, Subject { channel: Some(channel.id), number: *number, ..Subject::default() })
         };
         if self.is_guard_away && requests.iter().all(|request| request.step.is_none()) {
-            requests.iter().for_each(|request| guard.enter(entry(request)));
+            guard.with_priority(|| requests.iter().for_each(|request| guard.enter(entry(request))));
             return Ok(());
         }
-        guard.decide(|draft| {
+        guard.decide_first(|draft| {
             for request in requests {
                 let id = request.channel.id;
                 if let Some(step) = &request.step
@@ -267,7 +267,7 @@ impl Publisher<'_> {
             takes_reserve: funded.has_coins(),
             is_last_chance: bid.left.is_some_and(|left| left <= LAST_BLOCKS),
         };
-        let counted = (!self.is_guard_away).then(|| guard.decide(|draft| Ok(outbid.count(draft))));
+        let counted = (!self.is_guard_away).then(|| guard.decide_first(|draft| Ok(outbid.count(draft))));
         counted.and_then(Result::ok).unwrap_or(outbid.is_last_chance || bid.left.is_none())
     }
 

@@ -60,7 +60,7 @@ impl Rescue<'_> {
     /// Reads the new blocks, and finds out what is left to do.
     pub fn look(&self, chain: &mut Chain, feerate: FeeRate) -> Result<Outlook, Error> {
         let mut outlook = Outlook { bound: bound::Bound::of(self.rules), ..Outlook::default() };
-        match self.guard.catch_up() {
+        match self.guard.with_priority(|| self.guard.catch_up()) {
             // The records in memory are enough for a penalty.
             Err(Error::Unavailable { .. }) if self.scope == Scope::Deadlines => outlook.is_guard_away = true,
             caught_up => caught_up?,
@@ -90,7 +90,7 @@ impl Rescue<'_> {
         let due = outlook.due().map(|task| task.coins(rate).to_sat());
         let watched = Watched { reserve_sat: due.fold(coins.to_sat(), u64::saturating_sub), market };
         // The defence must go on without the guard. The next round tells it again.
-        let _ = self.guard.decide(|draft| {
+        let _ = self.guard.decide_first(|draft| {
             watched.record(draft);
             Ok(())
         });
@@ -99,12 +99,12 @@ impl Rescue<'_> {
 
 impl<'a> Survey<'a> {
     fn new(rescue: &'a Rescue<'a>, outlook: &mut Outlook) -> Result<Self, Error> {
-        let (mut ids, seen) =
-            rescue.guard.look(|draft| (draft.channels().map(|(id, _)| id).collect::<Vec<_>>(), draft.chain().height));
-        ids.sort();
+        let guard = rescue.guard;
+        let (seen, mut states) =
+            guard.with_priority(|| (guard.look(|draft| draft.chain().height), guard.known_states()));
+        states.sort_by_key(|(id, _)| *id);
         let mut records = vec![];
-        for id in ids {
-            let state = rescue.guard.known_state(&id);
+        for (id, state) in states {
             match &state.fundings[..] {
                 [] => {}
                 [funding] => {
@@ -234,7 +234,7 @@ impl<'a> Survey<'a> {
         let mut guarded = vec![];
         for record in self.records.iter().filter(|record| self.concerns(record)) {
             if let Some((closing, channel)) = self.closed(record, chain)? {
-                let revoked = |number| guard.look(|draft| draft.revoked(&record.id, page_of(number)));
+                let revoked = |number| guard.look_first(|draft| draft.revoked(&record.id, page_of(number)));
                 let claims = channel.claims(closing, chain, &payments.preimages, &revoked);
                 outlook.add_closed(&Rc::new(channel), claims, &payments, *scope, home, feerate);
             } else if self.open.contains(&record.id) {
@@ -249,7 +249,7 @@ impl<'a> Survey<'a> {
         }
         outlook.reserve_needed = reserve::needed(guarded.into_iter());
         if *scope == Scope::Deadlines && rules.max_daily_loss_sat.is_some() {
-            let (needed, is_relied_on, has_room) = guard.look(|draft| {
+            let (needed, is_relied_on, has_room) = guard.look_first(|draft| {
                 let hashes = outlook.due().flat_map(|task| task.channel.state.ledger.hashes()).collect::<HashSet<_>>();
                 payments.forwarded.extend(hashes.into_iter().filter(|hash| bound::is_forwarded(draft, hash)));
                 (

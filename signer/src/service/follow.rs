@@ -29,7 +29,7 @@ impl SignerCore {
     /// Connects the next few blocks up to `tip`. Returns whether the signer has reached it. A refusal means that
     /// waiting may not help.
     pub fn follow(&self, bitcoind: &Bitcoind, tip: &Tip) -> Result<bool, Error> {
-        let view = self.guard.look(|draft| draft.chain().clone());
+        let view = self.guard.look_first(|draft| draft.chain().clone());
         let Some(first) = next_block(&view, bitcoind, tip)? else { return Ok(true) };
         if let Some(why) = self.guard.impairment() {
             return Err(Error::refused(Rule::GuardBehind.name(), why));
@@ -43,7 +43,7 @@ impl SignerCore {
             };
             blocks.push(Block::new(height, block)?);
         }
-        self.guard.decide(|draft| self.connect(draft, first, &blocks))?;
+        self.guard.decide_first(|draft| self.connect(draft, first, &blocks))?;
         let is_done = tip.height < first + BLOCKS;
         if is_done {
             self.warn_of_deadlines();
