@@ -1,5 +1,7 @@
 //! The thief closes channels, and claims what they leave.
 
+mod delays;
+
 use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxIn, TxOut, Txid, WScriptHash, hashes::Hash};
 
 use super::{

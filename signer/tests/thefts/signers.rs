@@ -1,5 +1,7 @@
 //! The thief asks two signers that share a guard, one after the other or both at once.
 
+mod contention;
+
 use holdfast_proto::{error::Error, signer::v1};
 
 use super::script::{Thief, stopped_by};

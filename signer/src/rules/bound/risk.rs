@@ -116,7 +116,8 @@ impl Sub for Stake {
     type Output = Self;
 
     fn sub(self, other: Self) -> Self {
-        self.join(other, u64::saturating_sub)
+        // A sum that has saturated may be any amount higher.
+        self.join(other, |sum, part| if sum == u64::MAX { sum } else { sum.saturating_sub(part) })
     }
 }
 

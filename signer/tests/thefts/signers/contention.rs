@@ -1,0 +1,104 @@
+//! The thief goes for what all decisions share: the guard's lock, and its running totals.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+    },
+    thread,
+};
+
+use bitcoin::Amount;
+use holdfast_signer::{
+    guard::{EmbeddedStore, Guard},
+    rules::{
+        bound::Stake,
+        channel::{Bytes, ChannelState},
+        spending::Books,
+    },
+};
+use zeroize::Zeroizing;
+
+use crate::thefts::{
+    bound::{BTC, bounded, used_sat},
+    script::stopped_by,
+};
+
+/// No request is judged when a reservation expires, so the bound does not limit the sum of the stakes.
+#[test]
+fn he_raises_the_stake_with_an_invented_channel_and_gains_no_room() {
+    let mut world = bounded();
+    let real = world.channel(BTC, BTC);
+    let before_sat = used_sat(&world);
+    let invented = world.register(world.next_channel(false, false, 0, 20_000_000 * BTC)).unwrap();
+    world.agree(invented, |terms| terms).unwrap();
+    world.approve(1, 1_000, None).unwrap();
+    world.agree(real, |terms| terms.outgoing(1, 1_000)).unwrap();
+    world.agree(invented, |terms| terms.incoming(1, 1_000)).unwrap();
+    world.move_clock(25);
+    world.mine(vec![]);
+    assert!(used_sat(&world) > 20_000_000 * BTC, "{}", used_sat(&world));
+    stopped_by("loss-bound", world.approve(2, 1_000, None));
+    world.agree(real, |terms| terms.fails(1)).unwrap();
+    world.mine(vec![]);
+    assert!((before_sat..BTC).contains(&used_sat(&world)), "{}", used_sat(&world));
+}
+
+#[test]
+fn he_overflows_the_stake_so_that_it_forgets_the_real_channels() {
+    let guard = guard();
+    let stake = |sat| Stake { sat, reserve_sat: sat, forwarded_sat: sat };
+    let set = |id: u8, sat: u64| {
+        let mut channel = ChannelState::default();
+        channel.risk.stake = stake(sat);
+        let stored = guard.decide(|draft| {
+            draft.set_channel([id; 32], channel.clone());
+            Ok(())
+        });
+        stored.unwrap();
+        guard.look(|draft| draft.stake())
+    };
+    // As much as 5,000 invented channels can have.
+    let invented_sat = 5_000 * Amount::MAX_MONEY.to_sat();
+    set(1, 20_000_000);
+    set(2, invented_sat);
+    let without_them = set(3, invented_sat) - stake(invented_sat) - stake(invented_sat);
+    assert!(without_them.sat >= 20_000_000);
+    set(2, 0);
+    assert_eq!(set(3, 0), stake(20_000_000));
+}
+
+#[test]
+fn he_keeps_the_guard_busy_while_the_watchtower_commits() {
+    let (guard, decided, is_over) = (guard(), AtomicUsize::new(0), AtomicBool::new(false));
+    let (committed, overtaking) = thread::scope(|threads| {
+        threads.spawn(|| {
+            while !is_over.load(SeqCst) {
+                let _ = guard.decide(|_| Ok(decided.fetch_add(1, SeqCst)));
+            }
+        });
+        while decided.load(SeqCst) == 0 {
+            thread::yield_now();
+        }
+        let result = guard.with_priority(|| {
+            let before = decided.load(SeqCst);
+            ((0..20).try_for_each(|_| guard.self_test()), decided.load(SeqCst) - before)
+        });
+        is_over.store(true, SeqCst);
+        result
+    });
+    assert_eq!((committed, overtaking), (Ok(()), 0));
+}
+
+#[test]
+fn a_panic_of_the_watchtower_ends_its_priority() {
+    let guard = guard();
+    let ended = thread::scope(|threads| threads.spawn(|| guard.decide_first::<()>(|_| panic!("a bug"))).join());
+    assert!(ended.is_err());
+    guard.decide(|_| Ok(())).unwrap();
+}
+
+fn guard() -> Guard {
+    let store = Arc::new(EmbeddedStore::in_memory().unwrap());
+    Guard::open(store, &Zeroizing::new([1; 32]), Bytes([2; 33]), "regtest").unwrap()
+}
