@@ -31,7 +31,10 @@ impl Index {
                 set.remove(&keys_id);
             }
         }
-        self.sums.stake = self.sums.stake + next.risk.stake - before.risk.stake;
+        let [old, new] = [before, next].map(|of| of.risk.stake).map(|of| [of.sat, of.reserve_sat, of.forwarded_sat]);
+        for ((sum, old), new) in self.sums.stake.iter_mut().zip(old).zip(new) {
+            *sum += i128::from(new) - i128::from(old);
+        }
         self.sums.bytes = self.sums.bytes + channel_bytes(next) - channel_bytes(before);
         self.sums.booked_msat += booked_msat(next, tip) - booked_msat(before, tip);
     }
@@ -61,7 +64,8 @@ impl<K> Default for ChannelsBy<K> {
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sums {
-    pub(super) stake: Stake,
+    /// Invented channels can exceed 64 bits together. A sum that saturated would forget the real ones.
+    stake: [i128; 3],
     /// The memory of the channels and of their revoked HTLCs.
     pub(super) bytes: u64,
     /// Our balance in the open channels if every unresolved payment fails.
@@ -69,6 +73,11 @@ pub(super) struct Sums {
 }
 
 impl Sums {
+    pub(super) fn stake(&self) -> Stake {
+        let [sat, reserve_sat, forwarded_sat] = self.stake.map(|sum| u64::try_from(sum).unwrap_or(u64::MAX));
+        Stake { sat, reserve_sat, forwarded_sat }
+    }
+
     /// A new tip can open a channel without a change of its record.
     pub(super) fn rebook<'a>(&mut self, channels: impl Iterator<Item = &'a ChannelState>, tip: u32) {
         self.booked_msat = channels.map(|channel| booked_msat(channel, tip)).sum();

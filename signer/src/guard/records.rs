@@ -433,7 +433,7 @@ impl Books for Draft<'_> {
     }
 
     fn stake(&self) -> Stake {
-        self.added.sums.stake
+        self.added.sums.stake()
     }
 
     fn expected(&self) -> RefMut<'_, Expected> {
