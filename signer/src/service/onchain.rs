@@ -190,7 +190,11 @@ impl<'a> WalletSpend<'a> {
         let input = self.coins.get(index).zip(self.transaction.input.get(index));
         let Some((Coin::Unproven, TxIn { previous_output, sequence, .. })) = input else { return false };
         let unlocks_balance = sequence.is_height_locked() && sequence.0 & 0xffff >= u32::from(commitment.delay);
-        previous_output.txid == commitment.txid && !unlocks_balance
+        // An HTLC's sequence is 1, and so may the delay be. No sweep of our balance is signed with such an output.
+        let pays_second_level = self.transaction.output.get(index).is_some_and(|output| {
+            !self.is_home[index] && commitment.second_level.as_ref() == Some(&output.script_pubkey)
+        });
+        previous_output.txid == commitment.txid && (!unlocks_balance || pays_second_level)
     }
 
     /// The value of the HTLC that an input claims. All of it goes to the output with the same index (BOLT 3).
