@@ -236,15 +236,19 @@ pub fn update(books: &mut dyn Books, keys_id: &[u8; 32]) {
 pub fn update_all(books: &mut dyn Books) {
     for keys_id in books.bound().map(|_| books.channel_ids()).unwrap_or_default() {
         for hash in books.channel(&keys_id).ledger.hashes() {
-            // An HTLC can outlast its order by weeks, and must not look like a forward that has lost its cover then.
-            let (begun, msat) = (Purpose::begun(&hash), ordered_msat(books, &hash).min(offered_msat(books, &hash)));
-            if msat != noted_msat(books, &begun) {
-                books.set_order(begun, None);
-                note(books, begun, msat, 60 * DAY_MS);
-            }
+            note_begun(books, &hash);
         }
         update(books, &keys_id);
         revoked::forget_if_closed(books, &keys_id);
+    }
+}
+
+/// An HTLC can outlast its order by weeks, and must not look like a forward that has lost its cover then.
+pub fn note_begun(books: &mut dyn Books, hash: &Digest) {
+    let (begun, msat) = (Purpose::begun(hash), ordered_msat(books, hash).min(offered_msat(books, hash)));
+    if books.bound().is_some() && msat != noted_msat(books, &begun) {
+        books.set_order(begun, None);
+        note(books, begun, msat, 60 * DAY_MS);
     }
 }
 

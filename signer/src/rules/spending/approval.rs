@@ -13,6 +13,7 @@ use crate::rules::{
     Refusal, Rule,
     allowance::day,
     bound::{
+        note_begun,
         quota::{self, Need},
         room,
     },
@@ -366,6 +367,7 @@ pub fn give_back(books: &mut dyn Books, hash: &Digest) {
         refund(books, order, order.left_msat - left_msat);
         draw(books, Purpose::begun(hash), u64::MAX);
         books.set_order(purpose, (left_msat > 0).then_some(Order { left_msat, ..order }));
+        note_begun(books, hash);
     }
 }
 

@@ -24,6 +24,9 @@ use crate::rules::{
     receipts,
 };
 
+/// An order with this much time left lasts until the next block notes its payment. That saves most payments a write.
+const FRESH_MS: u64 = 23 * 3600 * 1000;
+
 /// Applies `balance`, `payment-preimage`, `payment-covered`, `payment-expiry`, `penalty`, `htlc-fees`, `htlc-expiry`,
 /// `lost-channel` and `loss-bound` to a channel's next record, and stores it. With `more_to_come`, the caller still has
 /// blocks or steps to send, so a refusal would be premature.
@@ -35,7 +38,13 @@ pub fn settle(
 ) -> Result<(), Error> {
     let touched = charge(books, keys_id, &mut next, more_to_come)?;
     revoked::keep(books, keys_id, &next);
+    let offered: Vec<_> = next.ledger.new_outgoing(&books.channel(keys_id).ledger).map(|htlc| htlc.hash).collect();
     bound::store(books, keys_id, next);
+    for hash in &offered {
+        if books.order(&Purpose::payment(hash)).is_some_and(|order| order.until_ms < books.now_ms() + FRESH_MS) {
+            bound::note_begun(books, hash);
+        }
+    }
     touched.iter().for_each(|other| bound::update(books, other));
     Ok(())
 }

@@ -24,7 +24,7 @@ use crate::thefts::{
     script::stopped_by,
 };
 
-/// No request is judged when a reservation expires, so the bound does not limit the sum of the stakes.
+/// No request is judged when a reservation expires during a day without blocks, so nothing limits the stake.
 #[test]
 fn he_raises_the_stake_with_an_invented_channel_and_gains_no_room() {
     let mut world = bounded();
@@ -42,6 +42,26 @@ fn he_raises_the_stake_with_an_invented_channel_and_gains_no_room() {
     world.agree(real, |terms| terms.fails(1)).unwrap();
     world.mine(vec![]);
     assert!((before_sat..BTC).contains(&used_sat(&world)), "{}", used_sat(&world));
+}
+
+/// As a forward, it would compete with the real ones for a reserve that has not counted it.
+#[test]
+fn he_makes_a_payment_a_forward_just_before_its_reservation_expires() {
+    for releases in [false, true] {
+        let mut world = bounded();
+        let of = world.channel(BTC, BTC);
+        world.approve(1, 1_000_001, None).unwrap();
+        world.move_clock(23);
+        world.agree(of, |terms| terms.outgoing(1, 1_000_000)).unwrap();
+        if releases {
+            world.mine(vec![]);
+            world.release(1).unwrap();
+        }
+        let admitted_sat = world.status().loss.unwrap().at_risk_sat;
+        world.move_clock(1);
+        world.mine(vec![]);
+        assert_eq!(world.status().loss.unwrap().at_risk_sat, admitted_sat);
+    }
 }
 
 #[test]
