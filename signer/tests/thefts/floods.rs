@@ -12,7 +12,7 @@ use holdfast_proto::{
 use holdfast_signer::rules::{channel::Bytes, orders::Purpose};
 
 use super::{
-    bound::{BTC, bounded, may_forward, replica},
+    bound::{BTC, bounded, may_forward, replica, set_bound},
     chain::spend,
     script::stopped_by,
     world::{Claims, Peers, World},
@@ -116,6 +116,26 @@ fn he_floods_the_guard_with_channels_and_failed_htlcs() {
     world.agree(payer, |terms| (1..=225).fold(terms, |terms, id| terms.fails(id))).unwrap();
     world.restart();
     is_full(add(&mut world));
+}
+
+/// A payment beyond the bound leaves a note for each of its channels, even for invented ones.
+#[test]
+fn he_floods_the_guard_with_payments_through_many_channels() {
+    let mut world = bounded();
+    let mut channels = vec![world.channel(0, BTC)];
+    for _ in 0..5 {
+        let of = world.register(world.next_channel(false, true, 0, BTC)).unwrap();
+        world.agree(of, |terms| terms).unwrap();
+        channels.push(of);
+    }
+    set_quota(&mut world, 5);
+    set_bound(&mut world, 100_000);
+    for (payment, parts) in [(1, &channels[..1]), (2, &channels[..])] {
+        parts.iter().for_each(|of| world.agree(*of, |terms| terms.incoming(payment, 1)).unwrap());
+        parts.iter().for_each(|of| world.agree(*of, |terms| terms.claimed(payment)).unwrap());
+    }
+    set_bound(&mut world, BTC);
+    assert_eq!([1, 2].map(|payment| world.receipt_sat(payment)), [1, 0], "the notes of the second have no room");
 }
 
 #[test]

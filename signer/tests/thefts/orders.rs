@@ -226,10 +226,7 @@ fn he_has_a_signer_forget_a_paid_invoice_that_a_late_one_still_accepts() {
     const SAT: u64 = BTC / 10;
     let mut world = bounded();
     let of = world.channel(10 * BTC, BTC);
-    let bucket = Purpose::drawn(&Bytes(hash_of(1).try_into().unwrap())).bucket();
-    let bucket_of = |secret: &[u8]| Purpose::payment(&Bytes(sha256::Hash::hash(secret).to_byte_array())).bucket();
-    let secret = (0..u64::MAX).map(|salt| salt.to_be_bytes().repeat(8)).find(|secret| bucket_of(secret) == bucket);
-    let probe = v1::ApproveRequest { term: 1, what: secret.map(What::Probe), ..Default::default() };
+    let probe = probe_beside(Purpose::drawn(&Bytes(hash_of(1).try_into().unwrap())));
     world.order_offer(BTC).unwrap();
     let mut paid_sat = 0;
     while world.approve(1, SAT, Some(PayeesInvoice { payment: 1, sat: SAT, has_expired: false })).is_ok() {
@@ -241,6 +238,30 @@ fn he_has_a_signer_forget_a_paid_invoice_that_a_late_one_still_accepts() {
         world.move_clock(-3);
     }
     assert_eq!(paid_sat, SAT);
+}
+
+/// He pays the small invoice himself, and would take the whole order with its preimage.
+#[test]
+fn he_has_a_signer_forget_the_fee_limit_of_an_order_that_a_late_one_still_accepts() {
+    let mut world = bounded();
+    world.order_offer(BTC).unwrap();
+    world.move_clock(26);
+    let payee = bitcoin::secp256k1::Keypair::from_seckey_slice(super::channel::secp(), &[3; 32]).unwrap();
+    let offer = lightning::offers::offer::OfferBuilder::new(payee.public_key()).build().unwrap();
+    let fee_limit = Purpose::fee_limit(&Purpose::offer(&offer.id().0));
+    world.signer().approve(&replica(), probe_beside(fee_limit)).unwrap();
+    world.move_clock(-2);
+    let invoice = |payment, sat| Some(PayeesInvoice { payment, sat, has_expired: false });
+    stopped_by("payment-covered", world.approve(1, BTC, invoice(1, 1)));
+    world.approve(2, BTC, invoice(2, BTC)).unwrap();
+}
+
+/// A request that writes to the record of this note.
+fn probe_beside(note: Purpose) -> v1::ApproveRequest {
+    let bucket = note.bucket();
+    let bucket_of = |secret: &[u8]| Purpose::payment(&Bytes(sha256::Hash::hash(secret).to_byte_array())).bucket();
+    let secret = (0..u64::MAX).map(|salt| salt.to_be_bytes().repeat(8)).find(|secret| bucket_of(secret) == bucket);
+    v1::ApproveRequest { term: 1, what: secret.map(What::Probe), ..Default::default() }
 }
 
 #[test]

@@ -26,6 +26,37 @@ fn he_gets_a_third_bound_from_a_signer_whose_clock_is_late() {
     stopped_by("loss-bound", sign_funding(&world, third));
 }
 
+/// An invoice of ours has expired for one signer only. To the other, the incoming HTLC must not look like mere income.
+#[test]
+fn he_fails_the_cover_of_a_forward_at_a_signer_that_still_knows_its_invoice() {
+    let mut world = bounded();
+    let (payer, payee) = (world.channel(0, 10 * BTC), world.channel(10 * BTC, 0));
+    world.invoice(1).unwrap();
+    world.move_clock(15 * 24);
+    watch(&world, BTC, 3);
+    world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)).unwrap();
+    world.agree(payee, |terms| terms.claimed(1)).unwrap();
+    world.move_clock(-1);
+    stopped_by("payment-covered", world.agree(payer, |terms| terms.fails(1)));
+    world.agree(payer, |terms| terms.claimed(1)).unwrap();
+}
+
+/// Only one commitment can confirm, so the bound counts one part. The last commitment has no HTLC that is new by itself.
+#[test]
+fn he_spreads_the_parts_of_a_forward_over_three_commitments_and_then_joins_them() {
+    const SAT: u64 = BOUND * 4 / 5;
+    let mut world = bounded();
+    let (payer, payee) = (world.channel(0, BTC), unfunded(&mut world, BTC));
+    world.agree(payer, |terms| terms.incoming(1, 3 * SAT)).unwrap();
+    world.update(payee, THEIRS, |terms| terms.outgoing(1, SAT)).unwrap();
+    world.update(payee, OURS, |terms| terms.outgoing(1, SAT - 1)).unwrap();
+    world.commit(payee, OURS, |terms| terms.fails(1).outgoing(1, SAT - 2)).unwrap();
+    let joined = world.commit(payee, THEIRS, |terms| terms.outgoing(1, SAT - 1).outgoing(1, SAT - 2));
+    assert!(used_sat(&world) <= BOUND, "{}sat are at risk", used_sat(&world));
+    stopped_by("loss-bound", joined);
+}
+
 /// A payment counts on the day of its approval, not on the day that the peer claims it. He needs the replica on each day.
 #[test]
 fn he_collects_the_allowances_of_several_days_at_once() {
