@@ -232,10 +232,17 @@ impl Live {
         let depth = fundings.min().map_or(1, |deep| depth.min(deep - 1));
         if self.may_reorganise(depth) {
             self.watch();
-            (self.read, self.is_watched) = (self.read.min(self.world.height() - depth), false);
+            // The watchtower may have to read all blocks again.
+            (self.read, self.is_watched, self.is_chain_whole) = (START, false, false);
+            let kept = (self.world.height() - depth - START) as usize;
             self.replaced_blocks += depth;
             self.world.reorganise(depth as usize);
-            *self.node() = self.world.as_bitcoind();
+            let mut node = self.world.as_bitcoind();
+            // These blocks do not name their parents, so an empty one would keep the hash of the one that it replaces.
+            for (index, (new, old)) in node.blocks.iter_mut().zip(&self.node().blocks).enumerate() {
+                new.header.nonce = old.header.nonce + u32::from(index >= kept);
+            }
+            *self.node() = node;
             self.set_market(self.market.to_sat_per_vb_floor());
         }
     }
