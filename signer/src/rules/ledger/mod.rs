@@ -273,13 +273,29 @@ impl Ledger {
     }
 
     /// The outgoing HTLCs that `before` does not have. Equal ones count one by one, and so does one that had ended.
+    ///
+    /// A payment can also grow by joining HTLCs of different commitments, which BOLT 2 rules out. Then all of them are new.
     pub fn new_outgoing(&self, before: &Self) -> impl Iterator<Item = Listed> {
-        let groups = self.htlcs.chunk_by(|one, other| one.listed == other.listed);
-        groups.filter(|equal| equal[0].listed.outgoing).flat_map(move |equal| {
-            let known = &before.htlcs[before.equal_to(&equal[0].listed)];
-            let added = |counts: fn(State) -> bool| most(equal, counts).saturating_sub(most(known, counts));
-            let count = added(|state| state == State::Pending).max(added(|state| state != State::Absent));
-            std::iter::repeat_n(equal[0].listed, count)
+        self.htlcs.chunk_by(|one, other| one.listed.hash == other.listed.hash).flat_map(move |payment| {
+            let (hash, mut new) = (payment[0].listed.hash, Vec::new());
+            for equal in
+                payment.chunk_by(|one, other| one.listed == other.listed).filter(|equal| equal[0].listed.outgoing)
+            {
+                let known = &before.htlcs[before.equal_to(&equal[0].listed)];
+                let added = |counts: fn(State) -> bool| most(equal, counts).saturating_sub(most(known, counts));
+                let count = added(|state| state == State::Pending).max(added(|state| state != State::Absent));
+                new.extend(std::iter::repeat_n(equal[0].listed, count));
+            }
+            let offered = |of: &Self| of.sums(&hash, true, |state, _| state != State::Absent).max().unwrap_or(0);
+            let explained_msat = || new.iter().map(|htlc| htlc.amount_msat).fold(offered(before), u64::saturating_add);
+            if payment.len() > 1 && offered(self) > explained_msat() {
+                new = payment
+                    .iter()
+                    .filter(|htlc| htlc.listed.outgoing && htlc.is_pending())
+                    .map(|htlc| htlc.listed)
+                    .collect();
+            }
+            new
         })
     }
 
