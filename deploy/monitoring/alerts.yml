@@ -142,6 +142,15 @@ groups:
           description: >-
             An old copy may have been restored. The signer signs only transactions that recover your own funds. See
             docs/how-to/recover.md for the next steps.
+      - alert: HoldfastGuardFillsUp
+        expr: holdfast_signer_records_used_percent{job="holdfast-signer"} > 60
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: The records of signer {{ $labels.instance }} take {{ $value }} % of their limit
+          description: >-
+            At 100 %, new channels, invoices, payments or sweeps stop. Look for a flood in the journal. Give every signer
+            more memory and raise `rules.max_records_mb`, or close the channels that have carried the most HTLCs.
       - alert: HoldfastSignerSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(holdfast_signer_call_seconds_bucket{job="holdfast-signer",call!="get-node-info"}[10m]))) > 0.5

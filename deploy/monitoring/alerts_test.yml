@@ -273,6 +273,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="HoldfastGuardBehind",instance="s"}', value: 1}
 
+  - name: the guard's records near their limit
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_signer_records_used_percent{job="holdfast-signer",instance="s"}', values: '61x20'}
+      - {series: 'holdfast_signer_records_used_percent{job="holdfast-signer",instance="roomy"}', values: '60x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing",alertname="HoldfastGuardFillsUp"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="HoldfastGuardFillsUp",instance="s"}', value: 1}
+
   - name: no signer at all
     interval: 10s
     input_series:

@@ -55,18 +55,25 @@ fn uncounted(hash: &Digest, keys_id: &[u8; 32]) -> Purpose {
 
 /// Notes what a payment has brought in, when its account closes.
 pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
-    let need = || books.order(&Purpose::income(hash)).map_or(Need::Unasked, |_| Need::Asked);
+    if msat == 0 {
+        return;
+    }
+    let need = books.order(&Purpose::income(hash)).map_or(Need::Unasked, |_| Need::Asked);
     // A refusal would hold the channel, so a payment beyond the quota gets no receipt.
-    if msat > 0 && quota::check_note(books, &Purpose::received(hash), need()).is_ok() {
-        let total_msat = noted_msat(books, &Purpose::received(hash)).saturating_add(msat);
-        note(books, Purpose::received(hash), total_msat, KEPT_MS);
-        if !bound::admit_income(books, hash, msat) {
-            for keys_id in books.channels_with(hash).iter().chain([&ANY]) {
-                // Further payments to the hash prolong the first note.
-                note(books, uncounted(hash, keys_id), 1, 400 * DAY_MS);
+    if quota::check_note(books, &Purpose::received(hash), need).is_err() {
+        return;
+    }
+    if !bound::admit_income(books, hash, msat) {
+        for purpose in books.channels_with(hash).iter().chain([&ANY]).map(|keys_id| uncounted(hash, keys_id)) {
+            if quota::check_note(books, &purpose, need).is_err() {
+                return;
             }
+            // Further payments to the hash prolong the note of its amount.
+            note(books, purpose, 1, 400 * DAY_MS);
         }
     }
+    let total_msat = noted_msat(books, &Purpose::received(hash)).saturating_add(msat);
+    note(books, Purpose::received(hash), total_msat, KEPT_MS);
 }
 
 /// Records an invoice with its amount. Otherwise, a replica could pay a smaller one with the same hash.

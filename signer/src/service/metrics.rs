@@ -31,6 +31,7 @@ pub(super) struct Metrics {
     ready: Gauge,
     paused: Gauge,
     guard_sound: Gauge,
+    records_used: Gauge,
     daily_allowance: Gauge,
     spent_today: Gauge,
     daily_fees: Gauge,
@@ -86,6 +87,7 @@ pub(super) struct Now {
     pub(super) ready: bool,
     pub(super) paused: bool,
     pub(super) guard_sound: bool,
+    pub(super) records_used_percent: u64,
     pub(super) allowance: Allowance,
     pub(super) daily_fees_sat: u64,
     pub(super) chain_height: u32,
@@ -138,6 +140,8 @@ impl Metrics {
         registry.register("paused", "Whether an operator has paused signing", paused.clone());
         let sound = "Whether the guard has every record that the signer knows of";
         registry.register("guard_sound", sound, guard_sound.clone());
+        let records_used = Gauge::default();
+        registry.register("records_used_percent", "Fullest share of rules.max_records_mb", records_used.clone());
         let daily = "Amount that may be spent each day without an operator's order";
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
         registry.register("spent_today_sat", "How much of the daily allowance is used", spent_today.clone());
@@ -176,6 +180,7 @@ impl Metrics {
             ready,
             paused,
             guard_sound,
+            records_used,
             daily_allowance,
             spent_today,
             daily_fees,
@@ -224,6 +229,7 @@ impl Metrics {
         for (gauge, value) in [
             (&self.term, now.term),
             (&self.channels, now.channels as u64),
+            (&self.records_used, now.records_used_percent),
             (&self.chain_height, now.chain_height.into()),
             (&self.chain_age, now.chain_age_seconds),
             (&self.daily_allowance, now.allowance.daily_sat),

@@ -30,6 +30,11 @@ fn is_full<T>(result: Result<T, Error>) {
     stopped_by::<()>("loss-bound", Err(error));
 }
 
+fn used_percent(world: &World) -> u64 {
+    let text = world.signer().metrics_text(std::time::UNIX_EPOCH);
+    text.lines().find_map(|line| line.strip_prefix("holdfast_signer_records_used_percent ")).unwrap().parse().unwrap()
+}
+
 /// Spends invented coins of 1,000 satoshi each.
 fn invented(world: &World, salt: u8, coins: u32) -> Transaction {
     let txid = Txid::from_byte_array([salt; 32]);
@@ -93,6 +98,7 @@ fn he_aims_his_probes_at_one_record() {
     };
     probe(&world).unwrap();
     is_full(probe(&world).and_then(|()| probe(&world)));
+    assert_eq!(used_percent(&world), 100);
     is_full(world.approve(1, 1_000, None));
     world.order_payment(1, 1_000).unwrap();
     world.approve(1, 1_000, None).unwrap();
@@ -116,6 +122,10 @@ fn he_floods_the_guard_with_channels_and_failed_htlcs() {
     world.agree(payer, |terms| (1..=225).fold(terms, |terms, id| terms.fails(id))).unwrap();
     world.restart();
     is_full(add(&mut world));
+    // 40 channels and 225 revoked HTLCs.
+    set_quota(&mut world, 2);
+    world.move_clock(24 * 365);
+    assert_eq!(used_percent(&world), 57);
 }
 
 /// A payment beyond the bound leaves a note for each of its channels, even for invented ones.

@@ -3,6 +3,7 @@
 //! Notes get three fifths of the memory, and channels the rest. What can wait stops first. The watchtower, blocks,
 //! operators' orders and force-closes need no room.
 
+use super::Bound;
 use crate::rules::{Refusal, Rule, channel::ChannelState, orders::Purpose, spending::Books};
 
 /// Estimates, with the second copy that a guard in a folder keeps.
@@ -10,6 +11,8 @@ const CHANNEL_BYTES: u64 = 4000;
 const HTLC_BYTES: u64 = 1000;
 const PAGE_BYTES: u64 = 300;
 const REVOKED_BYTES: u64 = 100;
+
+const NEW_CHANNELS_PERCENT: u64 = 40;
 
 /// Why a note is needed, and up to which percentage of the quota it is kept.
 #[derive(Clone, Copy)]
@@ -33,18 +36,41 @@ pub fn check_note(books: &dyn Books, purpose: &Purpose, need: Need) -> Result<()
     if books.order(purpose).is_some() {
         return Ok(());
     }
+    check(count_notes(books, purpose.bucket(), need) + 1, most_notes(bound, need), "invoices, payments or sweeps")
+}
+
+fn count_notes(books: &dyn Books, bucket: u16, need: Need) -> u64 {
     let is_lasting = matches!(need, Need::SweptValue | Need::ClaimedValue);
-    let notes = books.orders(purpose.bucket()).into_iter().flat_map(|orders| orders.0.values());
-    let count = notes.filter(|note| note.until_ms > books.now_ms() && note.is_lasting() == is_lasting).count();
-    // A note takes about 150 bytes.
-    check(count as u64 + 1, bound.records_mb * 4 / 5 * need as u64 / 100, "invoices, payments or sweeps")
+    let notes = books.orders(bucket).into_iter().flat_map(|orders| orders.0.values());
+    notes.filter(|note| note.until_ms > books.now_ms() && note.is_lasting() == is_lasting).count() as u64
+}
+
+/// A note takes about 150 bytes.
+fn most_notes(bound: Bound, need: Need) -> u64 {
+    bound.records_mb * 4 / 5 * need as u64 / 100
+}
+
+fn most_channel_bytes(bound: Bound, percent: u64) -> u64 {
+    bound.records_mb * 400_000 * percent / 100
+}
+
+/// How full the fullest share is. Refusals begin at 100.
+pub fn used_percent(books: &dyn Books) -> u64 {
+    let Some(bound) = books.bound() else { return 0 };
+    // Counting all notes would hold the guard too long. Honest ones spread evenly, so a sample and the longest record do.
+    let longest = (0..4096).max_by_key(|bucket| books.orders(*bucket).map_or(0, |orders| orders.0.len()));
+    let notes = (0..64).chain(longest).flat_map(|bucket| {
+        [Need::SweptValue, Need::CanWait].map(|need| (count_notes(books, bucket, need), most_notes(bound, need)))
+    });
+    let channels = (books.channel_bytes(), most_channel_bytes(bound, NEW_CHANNELS_PERCENT));
+    notes.chain([channels]).map(|(used, most)| used * 100 / most.max(1)).max().unwrap_or(0)
 }
 
 /// Refuses a channel's next record only if it grows. New channels stop early, so that open ones keep working.
 pub fn check_channel(books: &dyn Books, before: &ChannelState, next: &ChannelState) -> Result<(), Refusal> {
     match channel_bytes(next).saturating_sub(channel_bytes(before)) {
         0 => Ok(()),
-        more => check_channels(books, more, if before.fundings.is_empty() { 40 } else { 100 }),
+        more => check_channels(books, more, if before.fundings.is_empty() { NEW_CHANNELS_PERCENT } else { 100 }),
     }
 }
 
@@ -55,7 +81,7 @@ pub fn check_payment(books: &dyn Books) -> Result<(), Refusal> {
 
 fn check_channels(books: &dyn Books, more: u64, percent: u64) -> Result<(), Refusal> {
     let Some(bound) = books.bound() else { return Ok(()) };
-    check(books.channel_bytes() + more, bound.records_mb * 400_000 * percent / 100, "channels and their HTLCs")
+    check(books.channel_bytes() + more, most_channel_bytes(bound, percent), "channels and their HTLCs")
 }
 
 fn check(needed: u64, most: u64, what: &str) -> Result<(), Refusal> {
