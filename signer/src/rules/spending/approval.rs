@@ -227,7 +227,8 @@ impl SignedOrder {
             // All that the key has paid may have been fees.
             let unused_msat = noted_msat(books, &Purpose::fee_limit(purpose));
             let known_msat = owed_msat.map_or(0, |owed_msat| unused_msat.saturating_add(self.msat - owed_msat));
-            add(books, Purpose::fee_limit(purpose), msat.saturating_sub(known_msat), until_ms);
+            // A signer whose clock is late accepts the order for up to a day longer.
+            add(books, Purpose::fee_limit(purpose), msat.saturating_sub(known_msat), until_ms + DAY_MS);
         }
         Ok(())
     }

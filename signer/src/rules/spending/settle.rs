@@ -41,6 +41,11 @@ pub fn settle(
     let offered: Vec<_> = next.ledger.new_outgoing(&books.channel(keys_id).ledger).map(|htlc| htlc.hash).collect();
     bound::store(books, keys_id, next);
     for hash in &offered {
+        // A signer whose clock is late would take the cover of this HTLC for income, and let it fail.
+        let income = Purpose::income(hash);
+        if books.order(&income).is_some_and(|invoice| invoice.until_ms <= books.now_ms()) {
+            books.set_order(income, None);
+        }
         if books.order(&Purpose::payment(hash)).is_some_and(|order| order.until_ms < books.now_ms() + FRESH_MS) {
             bound::note_begun(books, hash);
         }
