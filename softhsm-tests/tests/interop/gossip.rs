@@ -22,7 +22,8 @@ pub async fn both_sides_learn_the_graph_from_nothing(kind: Kind) -> Result<()> {
     stage.step("the peer learns a new policy", new_policy(stage, &ours)).await?;
     stage.step("a new peer learns it from us", newcomer(stage, [near, far])).await?;
     stage.step("no complaints", stage.nobody_complained()).await?;
-    stage.step("we notice a close during downtime", missed_close(stage, far)).await
+    stage.step("we notice a close during downtime", missed_close(stage, far)).await?;
+    stage.check_journal(&[])
 }
 
 async fn network(stage: &Stage) -> Result<[String; 2]> {

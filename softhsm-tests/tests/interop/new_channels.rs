@@ -18,7 +18,8 @@ async fn p7_a_new_channel_with_lnd_survives_an_early_close_and_reorganisations()
     stage.peer.daemon().configure("[Bitcoin]\nbitcoin.defaultchanconfs=1")?;
     stage.start_peer().await?;
     stage.step("the funding moves", moves(stage)).await?;
-    stage.step("the funding keeps its place", keeps_its_place(stage)).await
+    stage.step("the funding keeps its place", keeps_its_place(stage)).await?;
+    stage.check_journal(&[])
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,7 +36,8 @@ async fn p7_a_pending_channel_with_lnd_outlasts_a_takeover_and_a_move() -> Resul
     stage.bitcoind().reorganise(2).await?;
     confirm_and_pay(stage).await?;
     receive(stage, &channel).await?;
-    close(stage, &channel).await
+    close(stage, &channel).await?;
+    stage.check_journal(&[])
 }
 
 async fn keeps_its_place(stage: &Stage) -> Result<()> {

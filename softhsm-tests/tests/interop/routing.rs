@@ -47,7 +47,7 @@ async fn we_get_through_where_lnd_does() -> Result<()> {
     ];
     let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     ensure!(errors.is_empty(), "{errors:?}");
-    Ok(())
+    stage.check_journal(&[])
 }
 
 impl Star {
