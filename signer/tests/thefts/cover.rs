@@ -9,7 +9,7 @@ use super::{
 };
 
 /// Forwards payment 1, which expires after all others. Returns the payer's channel and the payee's.
-fn forward(world: &mut World) -> [usize; 2] {
+pub fn forward(world: &mut World) -> [usize; 2] {
     let (payer, payee) = (world.channel(0, 2 * BTC), world.channel(BTC, 0));
     world.agree(payer, |terms| terms.incoming(1, BTC).until(IN + 200)).unwrap();
     world.agree(payee, |terms| terms.outgoing(1, BTC).until(OUT + 200)).unwrap();
@@ -141,7 +141,7 @@ fn he_has_the_watchtower_claim_htlcs_that_look_like_the_cover() {
 }
 
 /// A penalty brings none of this much of a [`burnable`] channel.
-const BURNT: u64 = 900_000;
+pub const BURNT: u64 = 900_000;
 
 /// A peer's unfunded channel. Its revoked commitment 1 has outputs that are not worth a claim.
 fn burnable(world: &mut World, sat: u64) -> usize {
@@ -244,7 +244,7 @@ fn he_swaps_the_cover_for_an_ancient_htlc_that_he_has_burnt() {
 }
 
 /// Forwards these payments. Returns the payer's channel, and one in which the bound has room for one of them only.
-fn forward_two(world: &mut World, payments: [u8; 2]) -> [usize; 2] {
+pub fn forward_two(world: &mut World, payments: [u8; 2]) -> [usize; 2] {
     let (payer, payee, weak) = (world.channel(0, BTC), world.channel(BTC, 0), burnable(world, 2 * BURNT));
     world.fund(weak);
     for payment in payments {

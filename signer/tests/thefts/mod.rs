@@ -18,6 +18,7 @@
 //! - [`bound`]: what the signers could not get back alone; [`cover`]: HTLCs that the bound has not counted;
 //! - [`room`]: honest work near the bound; [`waits`]: when a channel waits all the same;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
+//! - [`unchecked`]: risk that rises without a new outgoing HTLC;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory.
 
@@ -47,6 +48,7 @@ mod script;
 mod signers;
 mod states;
 mod treasury;
+mod unchecked;
 mod uncounted;
 mod upgrade;
 mod waits;
