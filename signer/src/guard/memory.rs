@@ -15,6 +15,7 @@ use holdfast_proto::error::Error;
 
 use super::{
     journal::Entry,
+    priority::Priorities,
     records::{Before, Draft, Record, Records},
     seal::Mark,
     store::Name,
@@ -29,24 +30,29 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// How long a reader gives way to a thread with priority. The status must come even if that waits for the store.
 const READERS_WAIT: Duration = Duration::from_millis(500);
 
+/// A decision without priority is abandoned after this time. Its caller has given up long before.
+const LONGEST_DECISION: Duration = Duration::from_secs(30);
+
 pub(super) struct Memory {
     state: Mutex<State>,
     /// Wakes the writer.
     work: Condvar,
     shared: bool,
-    /// The threads that have priority. Not in `state`, whose lock is not fair.
-    urgent: Mutex<Vec<ThreadId>>,
+    /// Not in `state`, whose lock is not fair.
+    priorities: Mutex<Priorities>,
+    /// Readers that no longer give way queue here, so that only one is ahead of a thread with priority.
+    late_readers: Mutex<()>,
     /// Wakes the threads that have given way.
     turn: Condvar,
 }
 
 /// Ends a thread's priority, also after a panic.
-struct Priority<'a>(&'a Memory);
+struct Priority<'a>(&'a Memory, fn(&mut Priorities, ThreadId));
 
 impl Drop for Priority<'_> {
     fn drop(&mut self) {
         let _state = self.0.lock();
-        self.0.urgent().retain(|id| *id != thread::current().id());
+        (self.1)(&mut self.0.priorities(), thread::current().id());
         self.0.turn.notify_all();
     }
 }
@@ -55,6 +61,7 @@ struct State {
     records: Records,
     /// The time of each decision, in milliseconds since 1970.
     clock: Box<dyn Fn() -> u64 + Send>,
+    longest_decision: Duration,
     next: Group,
     /// The group that the writer commits now, or tries to.
     writing: Option<Group>,
@@ -162,6 +169,7 @@ impl Memory {
         let state = State {
             records,
             clock: Box::new(crate::clock::now_ms),
+            longest_decision: LONGEST_DECISION,
             next: Group::default(),
             writing: None,
             refusals: Refusals::default(),
@@ -173,12 +181,24 @@ impl Memory {
             announced: None,
             ended: false,
         };
-        Self { state: Mutex::new(state), work: Condvar::new(), shared, urgent: Mutex::default(), turn: Condvar::new() }
+        Self {
+            state: Mutex::new(state),
+            work: Condvar::new(),
+            shared,
+            priorities: Mutex::default(),
+            late_readers: Mutex::default(),
+            turn: Condvar::new(),
+        }
+    }
+
+    pub(super) fn round(&self) -> impl Sized {
+        self.priorities().begin_round(thread::current().id());
+        Priority(self, Priorities::end_round)
     }
 
     pub(super) fn with_priority<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.urgent().push(thread::current().id());
-        let _priority = Priority(self);
+        self.priorities().begin_use(thread::current().id(), Instant::now());
+        let _priority = Priority(self, |priorities, thread| priorities.end_use(thread, Instant::now()));
         // The decision that is running must not use up this thread's patience.
         drop(self.lock());
         work()
@@ -197,8 +217,10 @@ impl Memory {
                     return Err(Error::unavailable("the guard's store does not answer"));
                 }
                 let state = &mut *guarded;
+                let limit = (!self.priorities().has_priority(thread::current().id())).then_some(state.longest_decision);
+                let rules = |draft: &mut Draft<'_>| draft.within(limit, &rules);
                 if let Some(why) = state.damage.clone() {
-                    return state.decide_without_record(&why, &rules);
+                    return state.decide_without_record(&why, rules);
                 }
                 if let (true, Some(writing)) = (state.away, &state.writing) {
                     // Wait for the next attempt first. Otherwise, decisions would pile up while callers repeat them.
@@ -317,12 +339,23 @@ impl Memory {
     }
 
     pub(super) fn look<T>(&self, read: impl FnOnce(&Draft<'_>) -> T) -> T {
-        let (state, _) = self.lock_in_turn(READERS_WAIT);
+        let (mut state, has_turn) = self.lock_in_turn(READERS_WAIT);
+        let _queue;
+        if !has_turn {
+            drop(state);
+            _queue = self.late_readers.lock().unwrap_or_else(PoisonError::into_inner);
+            state = self.lock();
+        }
         read(&Draft::new(&state.records, None, (state.clock)()))
     }
 
     pub(super) fn set_clock(&self, clock: Box<dyn Fn() -> u64 + Send>) {
         self.lock().clock = clock;
+    }
+
+    #[cfg(test)]
+    pub(super) fn set_longest_decision(&self, longest: Duration) {
+        self.lock().longest_decision = longest;
     }
 
     pub(super) fn set_bound(&self, bound: Bound) {
@@ -352,17 +385,14 @@ impl Memory {
 
     /// Gives way to threads with priority, and returns whether they were done in time.
     fn lock_in_turn(&self, patience: Duration) -> (MutexGuard<'_, State>, bool) {
-        let must_wait = |_: &mut State| {
-            let urgent = self.urgent();
-            !urgent.is_empty() && !urgent.contains(&thread::current().id())
-        };
+        let must_wait = |_: &mut State| self.priorities().must_wait(thread::current().id(), Instant::now());
         let (state, waited) =
             self.turn.wait_timeout_while(self.lock(), patience, must_wait).unwrap_or_else(PoisonError::into_inner);
         (state, !waited.timed_out())
     }
 
-    fn urgent(&self) -> MutexGuard<'_, Vec<ThreadId>> {
-        self.urgent.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn priorities(&self) -> MutexGuard<'_, Priorities> {
+        self.priorities.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

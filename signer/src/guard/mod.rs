@@ -8,6 +8,7 @@
 //! - [`store`]: the trait of all stores; [`embedded`]: the store in the signer's own process; [`postgres`]: the one that
 //!   several signers share;
 //! - [`records`]: the records in memory; [`memory`]: decisions that wait for their commit; [`writer`]: commits them;
+//! - [`priority`]: lets the defence decide first;
 //! - [`seal`]: how records are authenticated; [`fingerprint`], [`journal`]: what each commit adds;
 //! - [`loss`]: continuing after records were lost; [`former`]: the format of earlier versions;
 //! - [`config`], [`place`]: where the store is; [`relocate`]: moves the guard to another one;
@@ -25,6 +26,7 @@ mod memory;
 mod metrics;
 pub mod place;
 mod postgres;
+mod priority;
 mod records;
 mod relocate;
 mod seal;
@@ -84,6 +86,9 @@ pub struct Guard {
 /// How long a call waits for the store before it reports it as unavailable. The commit itself continues.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// How long one decision of an overdue round may keep the other signers out.
+const LEASE: Duration = Duration::from_secs(60);
+
 /// How many commits each search for a repeated request goes back. Most repeats are only a moment late.
 const RECENT: [u64; 3] = [1_000, 10_000, 100_000];
 
@@ -119,9 +124,32 @@ impl Guard {
         self.memory.with_priority(work)
     }
 
-    /// Like [`Self::decide`], [with priority](Self::with_priority).
+    /// Until the result is dropped, this thread's uses with priority are one round of the defence. If they take long,
+    /// requests wait between them too.
+    #[must_use]
+    pub fn round(&self) -> impl Sized {
+        self.memory.round()
+    }
+
+    /// Like [`Self::decide`], [with priority](Self::with_priority). An overdue [round](Self::round) also locks the
+    /// store, because a busy signer can win every race.
     pub fn decide_first<T>(&self, rules: impl Fn(&mut Draft<'_>) -> Result<T, Error>) -> Result<T, Error> {
-        self.with_priority(|| self.decide(rules))
+        let thread = thread::current().id();
+        let needs_lock = || self.memory.priorities().needs_lock(thread);
+        if !needs_lock() {
+            match self.with_priority(|| self.decide(&rules)) {
+                Err(Error::Unavailable { .. }) if needs_lock() => {}
+                decided => return decided,
+            }
+        }
+        let decided = self.with_priority(|| {
+            let _lock = self.store.lock_out_others(LEASE)?;
+            self.memory.decide(LEASE, &rules)
+        });
+        if matches!(decided, Err(Error::Unavailable { .. })) {
+            self.memory.priorities().give_up_lock(thread);
+        }
+        decided
     }
 
     /// Like [`Self::look`], [with priority](Self::with_priority).
@@ -137,7 +165,8 @@ impl Guard {
     /// Decides within this bound from now on, and counts the channels' risks by it.
     pub fn set_bound(&self, bound: Bound) -> Result<(), Error> {
         self.memory.set_bound(bound);
-        self.decide(|draft| {
+        let _round = self.round();
+        self.decide_first(|draft| {
             bound::update_all(draft);
             Ok(())
         })

@@ -1,12 +1,15 @@
 //! The records in memory, and the changes that a decision makes to them.
 
 use std::{
-    cell::{RefCell, RefMut},
+    cell::{Cell, RefCell, RefMut},
     collections::{BTreeMap, BTreeSet, HashMap},
     mem,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{Arc, LazyLock},
+    time::{Duration, Instant},
 };
 
+use holdfast_proto::error::Error;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -260,14 +263,42 @@ pub struct Draft<'a> {
     entries: Vec<Entry>,
     impairment: Option<&'a str>,
     now_ms: u64,
+    /// How often a channel was looked up. Any long decision does that all the time.
+    pub(crate) look_ups: Cell<u64>,
+    deadline: Option<Instant>,
 }
+
+/// Unwinds a decision that has passed its deadline, so that no rule has to check the time.
+struct TooLong;
 
 static UNKNOWN: LazyLock<ChannelState> = LazyLock::new(ChannelState::default);
 
 impl<'a> Draft<'a> {
     pub(super) fn new(records: &'a Records, impairment: Option<&'a str>, now_ms: u64) -> Self {
         let added = Index { sums: records.index.sums, ..Index::default() };
-        Self { records, added, changed: BTreeMap::new(), entries: vec![], impairment, now_ms }
+        Self {
+            records,
+            added,
+            changed: BTreeMap::new(),
+            entries: vec![],
+            impairment,
+            now_ms,
+            look_ups: Cell::new(0),
+            deadline: None,
+        }
+    }
+
+    /// Calls `rules`, and abandons them after `limit`. Invented channels can make one request take days.
+    pub(super) fn within<T>(
+        &mut self,
+        limit: Option<Duration>,
+        rules: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.deadline = limit.map(|limit| Instant::now() + limit);
+        catch_unwind(AssertUnwindSafe(|| rules(self))).unwrap_or_else(|cause| match cause.downcast::<TooLong>() {
+            Ok(_) => Err(Error::unavailable("the request takes too long to decide: look for a flood in the journal")),
+            Err(panic) => resume_unwind(panic),
+        })
     }
 
     pub fn set_node(&mut self, node: NodeState) {
@@ -328,6 +359,10 @@ impl Books for Draft<'_> {
     }
 
     fn channel(&self, keys_id: &[u8; 32]) -> &ChannelState {
+        self.look_ups.set(self.look_ups.get() + 1);
+        if self.look_ups.get().is_multiple_of(256) && self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            resume_unwind(Box::new(TooLong));
+        }
         match self.changed.get(&Name::Channel(*keys_id)) {
             Some(Record::Channel(_, channel)) => channel,
             _ => self.records.channels.get(keys_id).map_or(&UNKNOWN, |channel| channel),

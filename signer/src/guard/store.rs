@@ -1,7 +1,7 @@
 //! The trait of all stores. A store keeps one history of commits, and the newest version of each record. Of the bytes,
 //! it reads only numbers, and the MACs that link the pages.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use holdfast_proto::error::Error;
 
@@ -23,6 +23,11 @@ pub trait GuardStore: Send + Sync {
 
     /// Whether other signers may use the store at the same time.
     fn is_shared(&self) -> bool;
+
+    /// Makes the commits of other signers wait until the result is dropped, or the lease ends. Safety never depends on it.
+    fn lock_out_others(&self, _lease: Duration) -> Result<Box<dyn Send>, StoreError> {
+        Ok(Box::new(()))
+    }
 }
 
 /// A page of the journal: the number of its commit, and its sealed content.

@@ -2,6 +2,7 @@
 //! signers.
 
 mod hostile;
+mod starvation;
 
 use std::{
     sync::{

@@ -63,6 +63,7 @@ impl Rescue<'_> {
         feerate: FeeRate,
         mut report: impl FnMut(&Task, &Outcome),
     ) -> Result<(), Error> {
+        let _round = self.guard.round();
         let contested: Vec<_> = outlook.due().flat_map(contested).collect();
         let rivals = self.bitcoind.rivals(&contested)?;
         let (mut jobs, mut paid) = (vec![], vec![]);

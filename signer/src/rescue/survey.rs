@@ -59,6 +59,7 @@ struct Survey<'a> {
 impl Rescue<'_> {
     /// Reads the new blocks, and finds out what is left to do.
     pub fn look(&self, chain: &mut Chain, feerate: FeeRate) -> Result<Outlook, Error> {
+        let _round = self.guard.round();
         let mut outlook = Outlook { bound: bound::Bound::of(self.rules), ..Outlook::default() };
         match self.guard.with_priority(|| self.guard.catch_up()) {
             // The records in memory are enough for a penalty.

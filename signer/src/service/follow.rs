@@ -29,9 +29,10 @@ impl SignerCore {
     /// Connects the next few blocks up to `tip`. Returns whether the signer has reached it. A refusal means that
     /// waiting may not help.
     pub fn follow(&self, bitcoind: &Bitcoind, tip: &Tip) -> Result<bool, Error> {
+        let _round = self.guard.round();
         let view = self.guard.look_first(|draft| draft.chain().clone());
         let Some(first) = next_block(&view, bitcoind, tip)? else { return Ok(true) };
-        if let Some(why) = self.guard.impairment() {
+        if let Some(why) = self.guard.with_priority(|| self.guard.impairment()) {
             return Err(Error::refused(Rule::GuardBehind.name(), why));
         }
         let last = first + if first <= view.height { BLOCKS + HEADERS } else { BLOCKS } - 1;
@@ -54,7 +55,7 @@ impl SignerCore {
     /// Forgets the blocks that the signers know, and begins again with bitcoind's block at `height`.
     pub fn reset_chain(&self, bitcoind: &Bitcoind, height: u32) -> Result<(), Error> {
         let first = [Block::new(height, bitcoind.block(&bitcoind.block_hash(height)?)?)?];
-        self.guard.decide(|draft| {
+        self.guard.decide_first(|draft| {
             let mut chain = draft.chain().clone();
             chain.forget();
             draft.set_chain(chain);

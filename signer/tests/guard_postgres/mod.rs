@@ -5,9 +5,9 @@ mod failover;
 pub mod fresh;
 mod operators;
 
-use std::thread;
+use std::{thread, time::Duration};
 
-use holdfast_postgres::server::Proxy;
+use holdfast_postgres::server::{Proxy, until};
 use holdfast_signer::guard::{Commit, Copies, GuardStore, Name, Page, PostgresStore, schema};
 
 use self::fresh::{guard, open, postgres, wait};
@@ -48,6 +48,26 @@ fn two_signers_race_and_exactly_one_wins_each_commit() {
     let changes = store.read(COMMITS - 1).unwrap();
     assert_eq!(changes.newest, winners.last().cloned());
     assert_eq!(changes.records, [(Name::Node, winners.last().unwrap().1.clone())], "the record is the loser's");
+}
+
+#[test]
+fn a_signer_locks_the_others_out_until_it_is_done_or_its_lease_ends() {
+    const HAS_TRIED: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
+        WHERE application_name = 'holdfast-guard' AND query_start > (SELECT at FROM locked) AND query LIKE '%fsync%')";
+    let postgres = postgres();
+    let (tower, busy, admin) = (postgres.store(), postgres.store(), wait(postgres.server.admin()));
+    thread::scope(|scope| {
+        let lock = tower.lock_out_others(Duration::from_secs(3600)).unwrap();
+        wait(admin.batch_execute("CREATE TABLE locked AS SELECT now() AS at")).unwrap();
+        let earlier = scope.spawn(|| busy.append(&commit(1, b'b')));
+        // The check of the server's settings follows each attempt.
+        wait(until(&admin, HAS_TRIED));
+        assert_eq!(tower.append(&commit(1, b'a')), Ok(true));
+        drop(lock);
+        assert_eq!(earlier.join().unwrap(), Ok(false));
+    });
+    let _frozen = tower.lock_out_others(Duration::from_millis(200));
+    assert_eq!(busy.append(&commit(2, b'b')), Ok(true));
 }
 
 #[test]

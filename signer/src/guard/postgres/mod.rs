@@ -6,10 +6,11 @@
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    thread,
     time::Duration,
 };
 
-use holdfast_postgres::{Failure, Purpose, Session, committed};
+use holdfast_postgres::{Deadline, Failure, Purpose, Session, answered, committed};
 use tokio::{
     runtime::{Builder, Runtime},
     time,
@@ -32,6 +33,8 @@ pub struct PostgresStore {
     connections: Arc<Connections>,
     /// Whether `read` waits until the synchronous standby has what it returns.
     confirms: bool,
+    /// Each holder of [`LOCK`] has a clone.
+    locks: Arc<()>,
     /// `None` only during drop.
     runtime: Option<Runtime>,
 }
@@ -54,7 +57,14 @@ const HAS_TABLES: &str = "SELECT to_regclass('guard.journal') IS NOT NULL";
 /// The name of the configuration's table.
 const TABLE: &str = "guard.postgres";
 
-const APPEND: &str = "SELECT guard.append($1, $2, $3, $4, $5)";
+/// The advisory lock that commits share, and that an overdue defence takes for itself.
+const LOCK: i64 = i64::from_be_bytes(*b"hf-guard");
+/// How often a commit tries again meanwhile. If it waited in the server, it could wait for its own signer.
+const LOCKED_OUT: Duration = Duration::from_millis(10);
+
+/// Returns null while another signer has the lock.
+const APPEND: &str =
+    "SELECT CASE WHEN $6 OR pg_try_advisory_xact_lock_shared($7) THEN guard.append($1, $2, $3, $4, $5) END";
 
 /// One statement, so one snapshot. Rows without a name are pages.
 ///
@@ -125,7 +135,7 @@ impl PostgresStore {
             });
         }
         let connections = Arc::new(Connections { guard: guard.clone(), idle: Mutex::default() });
-        Ok(Self { connections, confirms, runtime: Some(runtime) })
+        Ok(Self { connections, confirms, locks: Arc::default(), runtime: Some(runtime) })
     }
 
     fn must_exist(&self) -> Result<(), StoreError> {
@@ -143,15 +153,22 @@ impl PostgresStore {
         rows.first().map_or(Ok(true), |row| column(row, 0))
     }
 
-    /// Runs one statement, and returns its rows when it is committed. Blocks the calling thread, which may belong to
-    /// another runtime.
+    /// Runs one statement, and returns its rows when it is committed.
     fn query(&self, sql: &'static str, parameters: Vec<Parameter>) -> Result<Vec<Row>, StoreError> {
+        let connections = Arc::clone(&self.connections);
+        self.wait_for(async move { connections.query(sql, &parameters).await })
+    }
+
+    /// Blocks the calling thread, which may belong to another runtime.
+    fn wait_for<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, StoreError> {
         // Only drop takes the runtime.
         let Some(runtime) = &self.runtime else { return Err(unavailable("it was closed")) };
         let (answer, answered) = mpsc::sync_channel(1);
-        let connections = Arc::clone(&self.connections);
         runtime.spawn(async move {
-            let _ = answer.send(connections.query(sql, &parameters).await);
+            let _ = answer.send(task.await);
         });
         match answered.recv() {
             Ok(answer) => answer.map_err(unavailable),
@@ -183,21 +200,28 @@ impl GuardStore for PostgresStore {
     }
 
     fn append(&self, commit: &Commit) -> Result<bool, StoreError> {
-        let (names, bodies): (Vec<_>, Vec<_>) =
-            commit.records.iter().map(|(name, body)| (name.key(), body.clone())).unzip();
         if i64::try_from(commit.number).is_err() {
             return Err(StoreError::Damaged(format!("journal: commit {} exceeds 2^63 - 1", commit.number)));
         }
-        let parameters = vec![
-            at_most(commit.after),
-            at_most(commit.number),
-            (Box::new(commit.page.clone()), Type::BYTEA),
-            (Box::new(names), Type::BYTEA_ARRAY),
-            (Box::new(bodies), Type::BYTEA_ARRAY),
-        ];
-        let rows = self.query(APPEND, parameters)?;
-        let row = rows.first().ok_or_else(|| unavailable("guard.append has returned nothing"))?;
-        column(row, 0)
+        loop {
+            let (names, bodies): (Vec<_>, Vec<_>) =
+                commit.records.iter().map(|(name, body)| (name.key(), body.clone())).unzip();
+            let parameters = vec![
+                at_most(commit.after),
+                at_most(commit.number),
+                (Box::new(commit.page.clone()), Type::BYTEA),
+                (Box::new(names), Type::BYTEA_ARRAY),
+                (Box::new(bodies), Type::BYTEA_ARRAY),
+                (Box::new(Arc::strong_count(&self.locks) > 1), Type::BOOL),
+                (Box::new(LOCK), Type::INT8),
+            ];
+            let rows = self.query(APPEND, parameters)?;
+            let row = rows.first().ok_or_else(|| unavailable("guard.append has returned nothing"))?;
+            match column::<Option<bool>>(row, 0)? {
+                Some(is_added) => return Ok(is_added),
+                None => thread::sleep(LOCKED_OUT),
+            }
+        }
     }
 
     fn journal(&self, since: u64, limit: usize) -> Result<Vec<Page>, StoreError> {
@@ -207,6 +231,12 @@ impl GuardStore for PostgresStore {
 
     fn is_shared(&self) -> bool {
         true
+    }
+
+    fn lock_out_others(&self, lease: Duration) -> Result<Box<dyn Send>, StoreError> {
+        let connections = Arc::clone(&self.connections);
+        let session = self.wait_for(async move { connections.lock(lease).await })?;
+        Ok(Box::new((session, Arc::clone(&self.locks))))
     }
 }
 
@@ -235,6 +265,19 @@ impl Connections {
             self.run(self.connect().await?, sql, parameters).await
         })
         .await
+    }
+
+    /// The lock ends with the session. The server ends that after `lease`, even if this signer is frozen.
+    async fn lock(&self, lease: Duration) -> Result<Session, Failure> {
+        let session = Session::connect(&self.guard.servers, PURPOSE).await?;
+        let deadline = Deadline { limit: Deadline::COMMIT.limit + lease, ..Deadline::COMMIT };
+        let (wait_ms, lease_ms) = (deadline.limit.as_millis(), lease.as_millis());
+        let sql = format!(
+            "SET lock_timeout = {wait_ms}; SET idle_session_timeout = {lease_ms}; SELECT pg_advisory_lock({LOCK})"
+        );
+        let locked = async { session.client.batch_execute(&sql).await.map_err(Failure::from) };
+        answered(&self.guard.servers, deadline, locked).await?;
+        Ok(session)
     }
 
     async fn connect(&self) -> Result<Session, Failure> {
