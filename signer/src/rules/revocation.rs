@@ -3,7 +3,7 @@
 //! Orders for one purpose add up, so a note beside the sum keeps each operator's share. The signer cannot tell whose
 //! share was spent, and takes back as much as may be left of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     bytes::Digest,
@@ -30,6 +30,7 @@ pub fn attribute(books: &mut dyn Books, purpose: Purpose, operator: &str, msat: 
 /// Takes an operator's shares out of these orders. The HTLCs of the payments `in_flight` keep their part, because a
 /// refusal would hold their channels and save nothing.
 pub fn take_back(books: &mut dyn Books, operator: &str, orders: &[Purpose], in_flight: &[Digest]) {
+    let in_flight: BTreeSet<_> = in_flight.iter().copied().collect();
     let kept: BTreeMap<_, _> =
         in_flight.iter().map(|hash| (Purpose::payment(hash), offered_msat(books, hash))).collect();
     for purpose in orders {

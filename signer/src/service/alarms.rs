@@ -37,7 +37,7 @@ impl SignerCore {
     pub(super) fn deadlines(&self) -> BTreeMap<&'static str, Deadline> {
         self.guard.look(|draft| {
             let height = draft.chain().height;
-            let mut nearest = BTreeMap::new();
+            let (mut nearest, mut by_hash) = (BTreeMap::new(), BTreeMap::new());
             let mut add = |what, at: u32, channel| {
                 let deadline = Deadline { blocks: i64::from(at) - i64::from(height), channel };
                 nearest
@@ -51,9 +51,12 @@ impl SignerCore {
                 }
                 let claimed = channel.ledger.htlcs().filter(|(htlc, preimage)| htlc.outgoing && preimage.is_some());
                 for hash in channel.ledger.overdue(height).chain(claimed.map(|(htlc, _)| htlc.hash)) {
-                    let channels = draft.channels_with(&hash).into_iter().chain([keys_id]).map(|id| draft.channel(&id));
-                    let unclaimed = channels.filter(|channel| !channel.sightings.has_claimed(&hash));
-                    if let Some(at) = unclaimed.filter_map(|channel| channel.ledger.claimable_until(&hash)).min() {
+                    let until = by_hash.entry(hash).or_insert_with(|| {
+                        let channels = draft.channels_with(&hash).into_iter().map(|id| draft.channel(&id));
+                        let unclaimed = channels.filter(|channel| !channel.sightings.has_claimed(&hash));
+                        unclaimed.filter_map(|channel| channel.ledger.claimable_until(&hash)).min()
+                    });
+                    if let Some(at) = *until {
                         add(PAYMENT, at, keys_id);
                     }
                 }

@@ -3,6 +3,8 @@
 //!
 //! It must not count as missing. Otherwise, another incoming HTLC with its hash could never fail, and would hold its channel.
 
+use std::collections::BTreeMap;
+
 use super::{
     Bound,
     risk::{COUNTED_BLOCKS, View},
@@ -36,6 +38,7 @@ impl Covers {
     }
 
     pub fn after_blocks(self, books: &mut dyn Books) {
+        let mut forwarded = BTreeMap::new();
         for (keys_id, hash, cover_msat, fees_msat) in self.0 {
             let channel = books.channel(&keys_id);
             let left_msat = channel.ledger.cover_msat(&hash, books.chain().height);
@@ -50,7 +53,8 @@ impl Covers {
                 let part = channel.ledger.parts().find(|part| part.hash == hash);
                 let fees_msat = fees_msat.saturating_sub(part.map_or(0, |part| claims_msat(books, &part)));
                 let msat = (cover_msat - left_msat).min(channel.sightings.on_chain.map_or(u64::MAX, |_| fees_msat));
-                let msat = msat.saturating_add(lapsed_msat(books, &hash)).min(View::of(books).forwarded_msat(&hash));
+                let most_msat = *forwarded.entry(hash).or_insert_with(|| View::of(books).forwarded_msat(&hash));
+                let msat = msat.saturating_add(lapsed_msat(books, &hash)).min(most_msat);
                 note(books, Purpose::lapsed(&hash), msat, 60 * DAY_MS);
             }
         }

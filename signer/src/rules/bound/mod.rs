@@ -222,25 +222,31 @@ pub fn relies_on_reserve(books: &dyn Books) -> bool {
     stake.forwarded_sat > 0 && check_stake(books, Stake { reserve_sat: u64::MAX, ..stake }, 100).is_err()
 }
 
-/// Stores the risk of a channel after a change elsewhere: in another channel, on the chain or in the configuration.
-pub fn update(books: &mut dyn Books, keys_id: &[u8; 32]) {
-    let channel = books.channel(keys_id);
-    let risk = books.bound().map(|_| View::of(books).assess(channel));
-    if let Some(risk) = risk.filter(|risk| *risk != channel.risk) {
-        let next = ChannelState { risk, ..channel.clone() };
-        store(books, keys_id, next);
+/// Stores the risks of channels after a change elsewhere: in another channel, on the chain or in the configuration.
+pub fn update<'a>(books: &mut dyn Books, channels: impl IntoIterator<Item = &'a [u8; 32]>) {
+    if books.bound().is_none() {
+        return;
+    }
+    let risks: Vec<_> = {
+        let view = View::of(books);
+        channels.into_iter().map(|keys_id| (keys_id, view.assess(books.channel(keys_id)))).collect()
+    };
+    for (keys_id, risk) in risks {
+        let channel = books.channel(keys_id);
+        if risk != channel.risk {
+            let next = ChannelState { risk, ..channel.clone() };
+            store(books, keys_id, next);
+        }
     }
 }
 
 /// The same for all channels. Call it at the start, and after each block.
 pub fn update_all(books: &mut dyn Books) {
-    for keys_id in books.bound().map(|_| books.channel_ids()).unwrap_or_default() {
-        for hash in books.channel(&keys_id).ledger.hashes() {
-            note_begun(books, &hash);
-        }
-        update(books, &keys_id);
-        revoked::forget_if_closed(books, &keys_id);
-    }
+    let channels = books.bound().map(|_| books.channel_ids()).unwrap_or_default();
+    let hashes: BTreeSet<_> = channels.iter().flat_map(|keys_id| books.channel(keys_id).ledger.hashes()).collect();
+    hashes.iter().for_each(|hash| note_begun(books, hash));
+    update(books, &channels);
+    channels.iter().for_each(|keys_id| revoked::forget_if_closed(books, keys_id));
 }
 
 /// An HTLC can outlast its order by weeks, and must not look like a forward that has lost its cover then.
@@ -269,7 +275,7 @@ pub fn fund(books: &mut dyn Books, keys_id: &[u8; 32], unordered_msat: u64) -> R
         let mut channel = books.channel(keys_id).clone();
         (channel.risk.is_funded, channel.risk.more_htlcs) = (true, watch::more_htlcs(keys_id));
         books.set_channel(*keys_id, channel);
-        update(books, keys_id);
+        update(books, [keys_id]);
         lose(books, unordered_msat);
     }
     check(books, 0)

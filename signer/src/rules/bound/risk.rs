@@ -1,6 +1,10 @@
 //! What one channel can cost if the replica stops now, the peers do their worst, and the signers defend it alone.
 
-use std::ops::{Add, Sub};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    ops::{Add, Sub},
+};
 
 use holdfast_proto::{lightning::CommitmentFields, signer::v1};
 use serde::{Deserialize, Serialize};
@@ -14,7 +18,7 @@ use super::{
 use crate::rules::{
     chain::{FINAL, FUNDING_DEPTH, MOST_BLOCKS},
     channel::{ChannelState, Digest},
-    ledger::{Account, DUST_SAT, Listed, Part, cost::Payments},
+    ledger::{DUST_SAT, Listed, Part, cost::Payments},
     spending::{
         Books,
         external::is_cancelled,
@@ -125,6 +129,8 @@ impl Sub for Stake {
 pub(super) struct View<'a> {
     others: OtherChannels<'a>,
     next: &'a ChannelState,
+    /// Results of [`Self::unpaid`]. A replica can put one hash into thousands of channels, and each would sum up all.
+    known: RefCell<BTreeMap<(Digest, bool), [u64; 2]>>,
 }
 
 /// A channel's part in all payments.
@@ -147,7 +153,7 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn with(books: &'a dyn Books, keys_id: &'a [u8; 32], next: &'a ChannelState) -> Self {
-        Self { others: OtherChannels { books, keys_id }, next }
+        Self { others: OtherChannels { books, keys_id }, next, known: RefCell::default() }
     }
 
     pub(super) fn assess(&self, channel: &ChannelState) -> Risk {
@@ -246,15 +252,30 @@ impl<'a> View<'a> {
 
     /// The outgoing amount of a payment that neither an order nor the allowance has paid for.
     pub(super) fn forwarded_msat(&self, hash: &Digest) -> u64 {
-        let account = self.others.account(hash, &self.next.ledger);
-        self.unpaid_msat(&account, account.offered_msat())
+        self.unpaid(hash, false)[0]
     }
 
-    fn unpaid_msat(&self, account: &Account<'_>, msat: u64) -> u64 {
-        match msat.saturating_sub(account.charged_msat()) {
-            0 => 0,
-            msat => msat.saturating_sub(ordered_msat(self.others.books, &account.hash)),
+    /// That amount, and the part of it that no watchtower could save.
+    fn unpaid(&self, hash: &Digest, is_in_time: bool) -> [u64; 2] {
+        if let Some(known) = self.known.borrow().get(&(*hash, is_in_time)) {
+            return *known;
         }
+        let (books, account) = (self.others.books, self.others.account(hash, &self.next.ledger));
+        let unpaid_msat = |msat: u64| match msat.saturating_sub(account.charged_msat()) {
+            0 => 0,
+            msat => msat.saturating_sub(ordered_msat(books, hash)),
+        };
+        let exposed_msat = || match account.exposed_msat() {
+            0 => 0,
+            msat => unpaid_msat(msat.saturating_sub(lapsed_msat(books, hash))),
+        };
+        let all_msat = unpaid_msat(account.offered_msat());
+        let unpaid = [all_msat, if is_in_time && all_msat > 0 { exposed_msat() } else { all_msat }];
+        // An ordinary forward has its two channels and `next`.
+        if account.ledgers.len() > 3 {
+            self.known.borrow_mut().insert((*hash, is_in_time), unpaid);
+        }
+        unpaid
     }
 
     fn in_flight(&self, channel: &ChannelState, claim_sat: u64) -> InFlight {
@@ -267,20 +288,13 @@ impl<'a> View<'a> {
             |htlc: &Listed| is_unconfirmed(self.others.books, channel) || channel.sightings.funded > Some(htlc.expiry);
         for part in counted_parts(channel, self.others.height()) {
             flight.claims_sat += sum(&part.outgoing, claim_sat);
-            let account = self.others.account(&part.hash, &self.next.ledger);
-            let unpaid_sat = |msat| self.unpaid_msat(&account, msat).div_ceil(1000);
-            let only_comes_in = part.outgoing.is_empty() && account.ledgers.len() == 1;
-            let all_sat = if only_comes_in { 0 } else { unpaid_sat(account.offered_msat()) };
+            let is_in_time = !part.outgoing.is_empty() && !part.outgoing.iter().any(is_late);
+            let [all_sat, exposed_sat] = self.unpaid(&part.hash, is_in_time).map(|msat| msat.div_ceil(1000));
             if all_sat == 0 {
                 continue;
             }
             let sat = sum(&part.outgoing, u64::MAX).min(all_sat);
-            let is_covered_in_time = sat > 0 && !part.outgoing.iter().any(is_late);
-            let exposed_sat = || match account.exposed_msat() {
-                0 => 0,
-                msat => unpaid_sat(msat.saturating_sub(lapsed_msat(self.others.books, &part.hash))),
-            };
-            let undefended_sat = if is_covered_in_time { sat.min(exposed_sat()) } else { sat };
+            let undefended_sat = sat.min(exposed_sat);
             flight.forwarded_sat = flight.forwarded_sat.saturating_add(sat);
             flight.undefended_sat = flight.undefended_sat.saturating_add(undefended_sat);
             flight.cover_sat += sum(&part.incoming, u64::MAX).min(all_sat);

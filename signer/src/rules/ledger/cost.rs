@@ -84,7 +84,9 @@ pub fn compare(before: &Ledger, after: &mut Ledger, is_complete: bool, payments:
             after.charge_payment(before, hash, &new, payments, &mut cost);
         }
     }
-    after.close_accounts(before, payments, &mut cost);
+    // The last HTLC of a payment may just have failed here, so `before` counts too.
+    let hashes = [before.hashes(), after.hashes()];
+    after.close_accounts(hashes[0].union(&hashes[1]).copied(), payments, &mut cost);
     cost
 }
 
@@ -262,10 +264,9 @@ impl Ledger {
         }
     }
 
-    /// Closes the accounts of payments that are over in all channels. The last HTLC of one may just have failed here,
-    /// so `before` counts too.
-    pub fn close_accounts(&mut self, before: &Self, payments: &impl Payments, cost: &mut Cost) {
-        for hash in before.hashes().union(&self.hashes()).copied() {
+    /// Closes the accounts of those of these payments that are over in all channels.
+    pub fn close_accounts(&mut self, hashes: impl Iterator<Item = Digest>, payments: &impl Payments, cost: &mut Cost) {
+        for hash in hashes {
             if !self.is_over(&hash) {
                 continue;
             }

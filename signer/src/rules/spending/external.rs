@@ -53,7 +53,7 @@ pub fn cancel(books: &mut dyn Books, transaction: &Transaction, index: usize, ke
     let is_counted = noted_msat(books, &confirmed(transaction, index, &[])) > 0;
     if is_counted && is_unused(&channel) && channel.sightings.funded.is_none() {
         books.set_channel(*keys_id, ChannelState { close_signed: true, ..channel });
-        bound::update(books, keys_id);
+        bound::update(books, [keys_id]);
     }
 }
 

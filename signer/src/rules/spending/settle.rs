@@ -50,7 +50,7 @@ pub fn settle(
             bound::note_begun(books, hash);
         }
     }
-    touched.iter().for_each(|other| bound::update(books, other));
+    bound::update(books, &touched);
     Ok(())
 }
 
@@ -179,15 +179,18 @@ fn room_msat(state: &ChannelState) -> u64 {
 
 /// Closes the accounts of payments that have ended on the chain. Otherwise, what a closed channel has brought in could
 /// cover a payment with the same hash at any later time.
-pub fn settle_closed(books: &mut dyn Books, keys_id: &[u8; 32]) {
-    // This may be the day's first block, and a receipt needs the channel in today's sum.
-    bound::update(books, keys_id);
-    let (before, mut cost) = (books.channel(keys_id), Cost::default());
-    let mut next = before.clone();
-    next.ledger.close_accounts(&before.ledger, &OtherChannels { books, keys_id }, &mut cost);
-    if !cost.paid.is_empty() {
-        close_elsewhere(books, keys_id, &cost);
-        books.set_channel(*keys_id, next);
+pub fn settle_closed(books: &mut dyn Books, closed: &[[u8; 32]]) {
+    // This may be the day's first block, and a receipt needs the channels in today's sum.
+    bound::update(books, closed);
+    let mut tried = BTreeSet::new();
+    for keys_id in closed {
+        let (mut next, mut cost) = (books.channel(keys_id).clone(), Cost::default());
+        let hashes = next.ledger.hashes().into_iter().filter(|hash| tried.insert(*hash));
+        next.ledger.close_accounts(hashes, &OtherChannels { books, keys_id }, &mut cost);
+        if !cost.paid.is_empty() {
+            close_elsewhere(books, keys_id, &cost);
+            books.set_channel(*keys_id, next);
+        }
     }
 }
 

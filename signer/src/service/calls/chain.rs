@@ -73,7 +73,7 @@ impl SignerCore {
         let has_payments =
             |channel: &ChannelState| channel.ledger.has_ended() && channel.ledger.htlcs().next().is_some();
         let closed: Vec<_> = draft.channels().filter(|(_, channel)| has_payments(channel)).map(|(id, _)| id).collect();
-        closed.iter().for_each(|keys_id| settle_closed(draft, keys_id));
+        settle_closed(draft, &closed);
         bound::update_all(draft);
         Ok(())
     }
