@@ -142,6 +142,14 @@ groups:
           description: >-
             An old copy may have been restored. The signer signs only transactions that recover your own funds. See
             docs/how-to/recover.md for the next steps.
+      - alert: HoldfastJournalGrowsFast
+        expr: sum(increase(holdfast_signer_journal_bytes_total{job="holdfast-signer"}[1d])) > 5e8
+        labels: {severity: ticket}
+        annotations:
+          summary: The signers' journal has grown by {{ $value | humanize }}B in a day
+          description: >-
+            Its size limit may soon delete recent entries. Save them with `holdfast-signer journal export`. Unless your
+            payments explain the growth, a replica is hijacked.
       - alert: HoldfastGuardFillsUp
         expr: holdfast_signer_records_used_percent{job="holdfast-signer"} > 60
         for: 10m

@@ -284,6 +284,19 @@ tests:
         exp_samples:
           - {labels: '{alertname="HoldfastGuardFillsUp",instance="s"}', value: 1}
 
+  - name: a flood of the journal
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_signer_journal_bytes_total{job="holdfast-signer",instance="s"}', values: '0+60000000x20'}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HoldfastJournalGrowsFast"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count(ALERTS{alertname="HoldfastJournalGrowsFast",alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{}', value: 1}
+
   - name: no signer at all
     interval: 10s
     input_series:

@@ -9,6 +9,7 @@ pub struct GuardMetrics {
     pub commit_seconds: Histogram,
     /// Commits that were decided again, because another signer's came first.
     pub overtaken: Counter,
+    pub journal_bytes: Counter,
 }
 
 /// From a fast disk to the longest time for which a call waits.
@@ -16,6 +17,10 @@ const SECONDS: [f64; 11] = [0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0.005, 0.01
 
 impl Default for GuardMetrics {
     fn default() -> Self {
-        Self { commit_seconds: Histogram::new(SECONDS), overtaken: Counter::default() }
+        Self {
+            commit_seconds: Histogram::new(SECONDS),
+            overtaken: Counter::default(),
+            journal_bytes: Counter::default(),
+        }
     }
 }

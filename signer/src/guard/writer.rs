@@ -130,6 +130,7 @@ impl Writer {
         let started = Instant::now();
         if self.repeat(|writer| writer.store.append(&commit))? {
             self.metrics.commit_seconds.observe(started.elapsed().as_secs_f64());
+            self.metrics.journal_bytes.inc_by(commit.page.len() as u64);
             self.head = (number, mac_of(&commit.page).copied().unwrap_or_default());
             self.memory.committed(self.head);
             return Some(());

@@ -3,8 +3,8 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::atomic::AtomicU64,
-    time::{Duration, SystemTime},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
+    time::{Duration, Instant, SystemTime},
 };
 
 use prometheus_client::{
@@ -47,9 +47,9 @@ pub(super) struct Metrics {
 #[derive(Default)]
 pub(super) struct WatchMetrics {
     pub(super) configured: Gauge,
-    pub(super) bitcoind_up: Gauge,
+    pub(super) bitcoind_up: Up,
     pub(super) bitcoind_height: Gauge,
-    pub(super) watchtower_up: Gauge,
+    pub(super) watchtower_up: Up,
     pub(super) transactions: Counter,
     pub(super) stuck: Gauge,
     pub(super) reserve: Gauge,
@@ -64,10 +64,10 @@ impl WatchMetrics {
             (
                 "bitcoind_up",
                 "Whether that bitcoind answers, and agrees with the signer on the chain",
-                &metrics.bitcoind_up,
+                &metrics.bitcoind_up.gauge,
             ),
             ("bitcoind_height", "Newest block of that bitcoind", &metrics.bitcoind_height),
-            ("watchtower_up", "Whether the watchtower has checked the newest block", &metrics.watchtower_up),
+            ("watchtower_up", "Whether the watchtower has checked the newest block", &metrics.watchtower_up.gauge),
             ("watchtower_stuck_claims", "Claims that the watchtower cannot publish or pay for", &metrics.stuck),
             ("reserve_sat", "Confirmed coins for the watchtower's fees", &metrics.reserve),
             ("reserve_needed_sat", "Fees of the watchtower's claims during a spike", &metrics.reserve_needed),
@@ -77,6 +77,26 @@ impl WatchMetrics {
         let published = "Transactions that the watchtower has published";
         registry.register("watchtower_transactions", published, metrics.transactions.clone());
         metrics
+    }
+}
+
+/// Whether a thread's last step has succeeded. A stalled thread reports nothing, so a success expires.
+#[derive(Clone, Default)]
+pub(super) struct Up {
+    gauge: Gauge,
+    until: Arc<Mutex<Option<Instant>>>,
+}
+
+impl Up {
+    const LASTS: Duration = Duration::from_secs(300);
+
+    pub(super) fn set(&self, is_up: bool, now: Instant) {
+        *self.until.lock().unwrap_or_else(PoisonError::into_inner) = is_up.then_some(now + Self::LASTS);
+    }
+
+    fn sample(&self, now: Instant) {
+        let until = *self.until.lock().unwrap_or_else(PoisonError::into_inner);
+        self.gauge.set((until > Some(now)).into());
     }
 }
 
@@ -159,6 +179,7 @@ impl Metrics {
         registry.register("guard_commit_seconds", durable, guard.commit_seconds.clone());
         let overtaken = "Commits decided again because another signer's came first";
         registry.register("guard_overtaken", overtaken, guard.overtaken.clone());
+        registry.register("journal_bytes", "Bytes added to the journal", guard.journal_bytes.clone());
         let certificate_remaining = Gauge::<f64, AtomicU64>::default();
         let until = "Time until the certificate of the signer or its authority expires";
         registry.register("certificate_remaining_seconds", until, certificate_remaining.clone());
@@ -239,6 +260,8 @@ impl Metrics {
         ] {
             gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         }
+        self.watch.bitcoind_up.sample(Instant::now());
+        self.watch.watchtower_up.sample(Instant::now());
         self.ready.set(now.ready.into());
         self.paused.set(now.paused.into());
         self.guard_sound.set(now.guard_sound.into());

@@ -17,10 +17,9 @@ use std::{
 use bitcoin::{Amount, BlockHash, OutPoint};
 use holdfast_ops::outage::Outage;
 use holdfast_proto::error::Error;
-use prometheus_client::metrics::gauge::Gauge;
 use tracing::{error, info, warn};
 
-use super::signer::SignerCore;
+use super::{metrics::Up, signer::SignerCore};
 use crate::{
     bitcoind::{Bitcoind, BitcoindConfig},
     memory::on_clean_stack,
@@ -55,7 +54,7 @@ impl Watch {
         let reserve = reserve::address(core.keys.reserve(), core.network);
         info!(bitcoind = %config.url, reserve, "reading blocks from the signer's own bitcoind");
         let (running, ended) = mpsc::channel();
-        let spawn = |name: &'static str, up: &Gauge, step: Step| {
+        let spawn = |name: &'static str, up: &Up, step: Step| {
             let (stop, stopped) = mpsc::channel();
             let (core, up, running) = (Arc::clone(core), up.clone(), running.clone());
             let thread = thread::Builder::new().name(name.into()).spawn(move || {
@@ -94,13 +93,13 @@ impl Drop for Watch {
 /// Returns whether it is done for now.
 type Step = Box<dyn FnMut(&SignerCore) -> Result<bool, Error> + Send>;
 
-fn repeat(part: &str, core: &SignerCore, up: &Gauge, mut step: Step, stopped: &Receiver<Infallible>) {
+fn repeat(part: &str, core: &SignerCore, up: &Up, mut step: Step, stopped: &Receiver<Infallible>) {
     let outage = Outage::default();
     loop {
         // After a bug, the next block may still be defended.
         let result = catch_unwind(AssertUnwindSafe(|| step(core)));
         let result = result.unwrap_or_else(|_| Err(Error::Internal("it panicked".into())));
-        up.set((result == Ok(true)).into());
+        up.set(result == Ok(true), Instant::now());
         let pause = match result {
             Ok(is_done) => {
                 if let Some(lasted) = outage.over() {

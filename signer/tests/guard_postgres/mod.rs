@@ -101,6 +101,7 @@ fn signers_can_only_append() {
             "UPDATE guard.record SET body = ''",
             "DELETE FROM guard.journal",
             "TRUNCATE guard.record",
+            "UPDATE guard.retention SET journal_mib = 1",
             "DROP TABLE guard.journal",
             "CREATE TABLE guard.another ()",
             "CREATE OR REPLACE FUNCTION guard.append(bigint, bigint, bytea, bytea[], bytea[]) RETURNS boolean
@@ -132,6 +133,31 @@ fn pages_are_deleted_after_90_days_except_the_newest() {
         assert_eq!(store.append(&commit(next, b'a')), Ok(true));
     }
     assert_eq!(first(), number - 10_000);
+}
+
+#[test]
+fn a_flood_stays_within_the_size_limit_and_an_upgrade_sets_none() {
+    let postgres = postgres();
+    let (store, admin) = (postgres.store(), wait(postgres.server.admin()));
+    let run = |sql: &str| wait(admin.batch_execute(sql)).unwrap();
+    let limit_after_upgrade = || -> Option<i32> {
+        run(&schema("holdfast_signer"));
+        wait(admin.query_one("SELECT journal_mib FROM guard.retention", &[])).unwrap().get(0)
+    };
+    let flood = |numbers: [u64; 3]| -> Vec<u64> {
+        for mut large in numbers.map(|number| commit(number, b'a')) {
+            large.page = [&large.page[..], &vec![0; 1 << 20], &large.page].concat();
+            assert_eq!(store.append(&large), Ok(true));
+        }
+        journal(&store).into_iter().map(|(number, _)| number).collect()
+    };
+    assert_eq!(limit_after_upgrade(), Some(4096));
+    assert_eq!(flood([1, 2, 3]), [1, 2, 3]);
+    run("DROP TABLE guard.retention; ALTER TABLE guard.journal DROP total_bytes");
+    assert_eq!(limit_after_upgrade(), None);
+    assert_eq!(flood([4, 5, 6]), [1, 2, 3, 4, 5, 6]);
+    run("UPDATE guard.retention SET journal_mib = 4");
+    assert_eq!(flood([7, 8, 9]), [6, 7, 8, 9]);
 }
 
 #[test]

@@ -5,6 +5,11 @@ BEGIN;
 
 CREATE SCHEMA IF NOT EXISTS guard;
 
+-- A guard that was created without a limit keeps all 90 days until its owner sets one.
+CREATE TABLE IF NOT EXISTS guard.retention AS
+    SELECT CASE WHEN to_regclass('guard.journal') IS NULL THEN 4096 END AS journal_mib;
+COMMENT ON TABLE guard.retention IS 'The oldest pages are deleted beyond this size, so that no replica can fill the disk.';
+
 CREATE TABLE IF NOT EXISTS guard.journal (
     number bigint PRIMARY KEY,
     after bigint NOT NULL UNIQUE,
@@ -13,6 +18,12 @@ CREATE TABLE IF NOT EXISTS guard.journal (
     CHECK (number > after AND after >= 0)
 );
 COMMENT ON TABLE guard.journal IS 'One page for each commit. Only one page can follow another, so there is one history.';
+-- The size of all rows up to this one. ALTER TABLE would stop commits during a dump, even with IF NOT EXISTS.
+DO $$ BEGIN
+    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'guard.journal'::regclass AND attname = 'total_bytes') THEN
+        ALTER TABLE guard.journal ADD total_bytes bigint NOT NULL DEFAULT 0;
+    END IF;
+END $$;
 
 -- Has no index on `number`: Postgres can then reuse the space of old versions at once, and reading the whole table takes
 -- only milliseconds.
@@ -35,6 +46,10 @@ CREATE OR REPLACE FUNCTION guard.append(
     SET search_path = pg_catalog, pg_temp
     SET enable_seqscan = off -- Sessions keep the plans that they made when the tables were small.
 AS $$
+DECLARE
+    row_bytes bigint := length(p_page) + 100;
+    total bigint;
+    excess bigint;
 BEGIN
     -- Each page contains the MAC at the end of the page before. In a database that was restored, another commit may
     -- have the number that the signer knows. After an accepted loss or a move, numbers are left out.
@@ -44,16 +59,28 @@ BEGIN
     ) THEN
         -- If another transaction is adding a page after the same one, this waits for its end. It may also be an earlier
         -- attempt of the same signer, whose connection was cut.
-        INSERT INTO guard.journal (number, after, page) VALUES (p_number, p_after, p_page) ON CONFLICT DO NOTHING;
+        INSERT INTO guard.journal (number, after, page, total_bytes)
+            VALUES (p_number, p_after, p_page,
+                row_bytes + COALESCE((SELECT total_bytes FROM guard.journal WHERE number = p_after), 0))
+            ON CONFLICT DO NOTHING RETURNING total_bytes INTO total;
         IF FOUND THEN
             INSERT INTO guard.record (name, number, body)
                 SELECT name, p_number, body FROM unnest(p_names, p_bodies) AS changed (name, body)
                 ON CONFLICT (name) DO UPDATE SET number = EXCLUDED.number, body = EXCLUDED.body;
-            -- Pages are kept for 90 days. The newest ones stay in any case, because signers compare them with what they
-            -- know.
+            -- Pages are kept for 90 days. The newest ones stay longer, because signers compare them with what they know.
             IF p_number % 128 = 0 THEN
                 DELETE FROM guard.journal WHERE at < now() - interval '90 days' AND number IN (
                     SELECT number FROM guard.journal WHERE number < p_number - 10000 ORDER BY number LIMIT 256);
+            END IF;
+            -- Once in each MiB, because a replica chooses the size of the pages.
+            IF total % 1048576 < row_bytes THEN
+                excess := total - (SELECT max(journal_mib)::bigint * 1048576 FROM guard.retention);
+            END IF;
+            IF excess > 0 THEN
+                DELETE FROM guard.journal WHERE number < (
+                    SELECT number FROM guard.journal
+                    WHERE total_bytes > excess OR number >= LEAST(p_after, (SELECT min(number) + 100000 FROM guard.journal))
+                    ORDER BY number LIMIT 1);
             END IF;
             RETURN true;
         END IF;

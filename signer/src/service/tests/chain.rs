@@ -1,6 +1,9 @@
 //! Blocks over the signer's API, and the scripts of real commitments.
 
-use std::{collections::BTreeMap, time::SystemTime};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant, SystemTime},
+};
 
 use bitcoin::{OutPoint, consensus::serialize, constants::genesis_block};
 use prost::Message;
@@ -9,7 +12,8 @@ use super::*;
 use crate::{
     guard::Draft,
     rules::{
-        chain::{Scripts, tests::view_at},
+        bound::Bound,
+        chain::{Block, Scripts, tests::view_at},
         channel::{Bytes, ChannelState, Funding, FundingOutpoint, Parameters},
         ledger::{self, Listed, Money, Place},
         spending::Books,
@@ -74,6 +78,37 @@ fn the_outputs_of_htlcs_are_found_in_the_commitments_of_both_sides() {
     }
 }
 
+/// The signer's own blocks have no time limit, and the watchtower waits for them.
+#[test]
+fn the_work_for_a_block_is_linear_in_the_channels_that_share_a_hash() {
+    let look_ups = |channels: u8| {
+        let Side { core, .. } = Side::new(1);
+        let rules = crate::rules::RulesConfig { max_daily_loss_sat: Some(25_000_000), ..Default::default() };
+        core.guard.set_bound(Bound::of(&rules).unwrap()).unwrap();
+        let (hash, place) = (Bytes([1; 32]), |number| Place::Commitment(ledger::Side::Holder, number));
+        let [pending, mut closed] = [false, true].map(|outgoing| {
+            let htlcs = vec![Listed { outgoing, amount_msat: 1000, expiry: 200, hash }];
+            let mut channel = ChannelState::default();
+            channel.ledger.commit(place(0), &Money { htlcs, ..Money::default() });
+            channel
+        });
+        closed.ledger.commit(place(1), &Money { preimages: vec![(hash, Bytes([2; 32]))], ..Money::default() });
+        closed.ledger.clear();
+        assert!(closed.ledger.has_payment(&hash));
+        let block = [Block::new(0, genesis_block(Network::Regtest)).unwrap()];
+        let connect = |draft: &mut Draft<'_>| {
+            for id in 1..=channels {
+                draft.set_channel([id; 32], if id % 2 == 0 { pending.clone() } else { closed.clone() });
+            }
+            let before = draft.look_ups.get();
+            core.connect(draft, 0, &block).map(|()| draft.look_ups.get() - before)
+        };
+        core.guard.decide_first(connect).unwrap()
+    };
+    let (few, many) = (look_ups(20), look_ups(200));
+    assert!(few < many && many <= 10 * few, "{few} and {many}");
+}
+
 /// The next node has its money, and the node before could take back what it owes us.
 #[test]
 fn a_claimed_payment_that_does_not_come_in_raises_an_alarm() {
@@ -120,5 +155,18 @@ fn an_overdue_payment_raises_an_alarm() {
         let metrics = core.metrics_text(SystemTime::now());
         let line = left.map(|left| format!("holdfast_signer_deadline_blocks{{what=\"payment\"}} {left}\n"));
         assert!(line.is_none_or(|line| metrics.contains(&line)), "{metrics}");
+    }
+}
+
+#[test]
+fn a_stalled_watchtower_shows_as_down() {
+    let Side { core, .. } = Side::new(1);
+    for (silent_seconds, up) in [(0, 1), (300, 0)] {
+        for (name, thread) in
+            [("watchtower", &core.metrics.watch.watchtower_up), ("bitcoind", &core.metrics.watch.bitcoind_up)]
+        {
+            thread.set(true, Instant::now() - Duration::from_secs(silent_seconds));
+            assert!(core.metrics_text(SystemTime::now()).contains(&format!("holdfast_signer_{name}_up {up}\n")));
+        }
     }
 }
