@@ -81,6 +81,8 @@ pub struct Guard {
     writer: Option<JoinHandle<()>>,
     /// Held during a long search of the journal, so that a replica cannot keep all threads busy with them.
     searching: Mutex<()>,
+    /// Short searches wait for each other, so that they fill neither the memory nor the database's connections.
+    short_search: Mutex<()>,
 }
 
 /// How long a call waits for the store before it reports it as unavailable. The commit itself continues.
@@ -109,7 +111,15 @@ impl Guard {
             .name("guard-writer".into())
             .spawn(move || writer.run())
             .map_err(|error| StoreError::Unavailable(error.to_string()))?;
-        Ok(Self { memory, sealer, store, metrics, writer: Some(writer), searching: Mutex::default() })
+        Ok(Self {
+            memory,
+            sealer,
+            store,
+            metrics,
+            writer: Some(writer),
+            searching: Mutex::default(),
+            short_search: Mutex::default(),
+        })
     }
 
     /// Calls `rules` with the newest records, and commits its changes and its entries for the journal. When this
@@ -180,6 +190,7 @@ impl Guard {
             if open.is_empty() || matches!(turn, Some(Err(_))) {
                 break;
             }
+            let _queue = turn.is_none().then(|| self.short_search.lock());
             let searched = journal::read(&*self.store, &self.sealer, head.saturating_sub(commits), |earlier| {
                 found.extend(open.extract_if(.., |entry| entry.repeats(&earlier.entry)));
             });

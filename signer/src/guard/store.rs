@@ -18,7 +18,7 @@ pub trait GuardStore: Send + Sync {
     /// the MAC of the newest one, unless it skips numbers.
     fn append(&self, commit: &Commit) -> Result<bool, StoreError>;
 
-    /// The journal's pages after commit `since`, oldest first, at most `limit`.
+    /// The journal's pages after commit `since`, oldest first, at most `limit`. Fewer if they are large.
     fn journal(&self, since: u64, limit: usize) -> Result<Vec<Page>, StoreError>;
 
     /// Whether other signers may use the store at the same time.
@@ -29,6 +29,9 @@ pub trait GuardStore: Send + Sync {
         Ok(Box::new(()))
     }
 }
+
+/// One read of the journal ends after about this much, because a replica chooses the size of the pages.
+pub(super) const READ_BYTES: usize = 8 << 20;
 
 /// A page of the journal: the number of its commit, and its sealed content.
 pub type Page = (u64, Vec<u8>);

@@ -158,6 +158,10 @@ fn a_flood_stays_within_the_size_limit_and_an_upgrade_sets_none() {
     assert_eq!(flood([4, 5, 6]), [1, 2, 3, 4, 5, 6]);
     run("UPDATE guard.retention SET journal_mib = 4");
     assert_eq!(flood([7, 8, 9]), [6, 7, 8, 9]);
+
+    run("UPDATE guard.retention SET journal_mib = NULL");
+    flood([10, 11, 12]);
+    assert_eq!(flood([13, 14, 15]), Vec::from_iter(6..14), "one read must not fill the signer's memory");
 }
 
 #[test]

@@ -27,7 +27,7 @@ use self::{
 };
 use super::{
     seal,
-    store::{Changes, Commit, GuardStore, Name, Page, StoreError},
+    store::{Changes, Commit, GuardStore, Name, Page, READ_BYTES, StoreError},
 };
 
 const LOG: &str = "log";
@@ -218,7 +218,7 @@ impl Inner {
                 let (after, wanted) = (found.last().map_or(since, |(number, _)| *number), limit - found.len());
                 let pages = frame::read(&file).filter(|frame| frame.number > after).take(wanted);
                 found.extend(pages.map(|frame| (frame.number, frame.page.to_vec())));
-                if found.len() == limit {
+                if found.len() == limit || found.iter().map(|(_, page)| page.len()).sum::<usize>() >= READ_BYTES {
                     return Ok(found);
                 }
             }

@@ -22,7 +22,7 @@ use tokio_postgres::{
 
 use super::{
     config::{Copies, PostgresGuard},
-    store::{Changes, Commit, GuardStore, Name, Page, StoreError},
+    store::{Changes, Commit, GuardStore, Name, Page, READ_BYTES, StoreError},
 };
 
 /// How often to look for a newer primary.
@@ -79,7 +79,10 @@ const READ: &str = "SELECT number, NULL::bytea, page,
     SELECT number, name, body, NULL FROM guard.record
     WHERE number > $1 AND $1 < (SELECT max(number) FROM guard.journal)";
 
-const JOURNAL: &str = "SELECT number, page FROM guard.journal WHERE number > $1 ORDER BY number LIMIT $2";
+const JOURNAL: &str = "SELECT number, page FROM (
+        SELECT number, page, sum(length(page)) OVER (ORDER BY number) - length(page) AS bytes_before
+        FROM (SELECT number, page FROM guard.journal WHERE number > $1 ORDER BY number LIMIT $2) AS pages
+    ) AS sized WHERE bytes_before < $3 ORDER BY number";
 
 /// The SQL that prepares a database. `role` is the signers' role, which must exist.
 pub fn schema(role: &str) -> String {
@@ -225,7 +228,7 @@ impl GuardStore for PostgresStore {
     }
 
     fn journal(&self, since: u64, limit: usize) -> Result<Vec<Page>, StoreError> {
-        let rows = self.query(JOURNAL, vec![at_most(since), at_most(limit as u64)])?;
+        let rows = self.query(JOURNAL, vec![at_most(since), at_most(limit as u64), at_most(READ_BYTES as u64)])?;
         rows.iter().map(|row| Ok((column::<i64>(row, 0)?.unsigned_abs(), column(row, 1)?))).collect()
     }
 
