@@ -50,7 +50,9 @@ impl Bid {
     /// Whether the rival pays about as well as we would. The margin keeps signers from outbidding each other.
     pub fn is_met(&self, weight: Weight) -> bool {
         let wanted = self.wanted(weight);
-        self.rival.is_some_and(|rival| fee(rival.feerate, weight) >= wanted - wanted / 20)
+        // No higher bid follows the peak, so its margin only allows for rounding.
+        let margin = if self.left.is_some_and(|left| left <= PEAK) { wanted / 100 } else { wanted / 20 };
+        self.rival.is_some_and(|rival| fee(rival.feerate, weight) >= wanted - margin)
     }
 
     /// Only the estimate may cost more than half of the amount.

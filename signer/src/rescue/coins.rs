@@ -18,7 +18,7 @@ use super::{
     Rescue, Scope,
     bid::{Bid, fee},
     channel::{Channel, HalfSigned},
-    split::{Need, Plan, Split},
+    split::{Need, Plan, Shortfall, Split},
     wallet_address,
 };
 use crate::{
@@ -47,7 +47,7 @@ pub struct Coin {
     /// The transaction in the mempool that spends it.
     pub spender: Option<Txid>,
     /// That transaction carries out a task, so the coin is not for other tasks.
-    is_busy: bool,
+    pub is_busy: bool,
     /// No earlier need may take it.
     kept_for: Option<usize>,
 }
@@ -149,15 +149,31 @@ impl<'a> Purse<'a> {
         Ok(Self { coins, ..Self::empty(rescue) })
     }
 
+    pub fn shortfall(&self, needs: &[Need]) -> Option<Shortfall> {
+        Shortfall::of(&self.coins, needs)
+    }
+
+    /// The value of the coins that this transaction in the mempool spends.
+    pub fn held_by(&self, txid: Txid) -> Amount {
+        self.coins.iter().filter(|coin| coin.spender == Some(txid)).map(|coin| coin.output.value).sum()
+    }
+
     /// Keeps coins for each need, and publishes a split if they are too few.
     pub fn share_out(&mut self, needs: &[Need]) -> Result<(), Error> {
         let plan = Plan::new(&self.coins, needs);
         for (need, coins) in plan.coins.iter().enumerate() {
             coins.iter().for_each(|coin| self.coins[*coin].kept_for = Some(need));
         }
-        if let Some(split) = plan.split
-            && let Some(txid) = self.split(&split, split.fee(needs))?
-        {
+        let Some(split) = plan.split else { return Ok(()) };
+        let rate = FeeRate::from_sat_per_kwu(split.fee(needs).to_sat() * 250 / split.weight().to_vbytes_ceil());
+        let mut sent = self.split(&split, rate)?;
+        if sent.is_none() {
+            // A replacement must also exceed its rival's own rate, which is huge for the child of an abandoned close.
+            for &at in split.inputs.iter().filter(|at| self.coins[**at].is_moving()) {
+                sent = self.split(&Split::freeing(at, self.coins[at].output.value), rate)?.or(sent);
+            }
+        }
+        if let Some(txid) = sent {
             split.inputs.iter().for_each(|coin| self.coins[*coin].kept_for = Some(needs.len()));
             self.waiting = split.needs.iter().map(|need| (*need, txid)).collect();
         }
@@ -165,15 +181,14 @@ impl<'a> Purse<'a> {
     }
 
     /// Returns the transaction to wait for, unless bitcoind refuses it.
-    fn split(&self, split: &Split, fee: Amount) -> Result<Option<Txid>, Error> {
+    fn split(&self, split: &Split, rate: FeeRate) -> Result<Option<Txid>, Error> {
         let coins: Vec<_> = split.inputs.iter().map(|coin| self.coins[*coin].clone()).collect();
         let rivals = self.rescue.bitcoind.rivals(&coins.iter().map(|coin| coin.outpoint).collect::<Vec<_>>())?;
         let rivals: HashMap<_, _> = rivals.into_values().map(|rival| (rival.txid, rival)).collect();
         let fees = rivals.values().map(|rival| rival.fees).sum();
         let rival = rivals.into_values().min_by_key(|rival| rival.feerate).map(|rival| Rival { fees, ..rival });
-        let (weight, worth) = (split.weight(), coins.iter().map(|coin| coin.output.value).sum());
-        let rate = FeeRate::from_sat_per_kwu(fee.to_sat() * 250 / weight.to_vbytes_ceil());
-        let bid = Bid { estimate: rate, highest: rate, left: None, worth, rival };
+        let (weight, value) = (split.weight(), coins.iter().map(|coin| coin.output.value).sum::<Amount>());
+        let bid = Bid { estimate: rate, highest: rate, left: Some(0), worth: value / 2, rival };
         if bid.is_met(weight) {
             return Ok(rival.map(|rival| rival.txid));
         }
@@ -190,7 +205,12 @@ impl<'a> Purse<'a> {
             .with_priority(|| self.rescue.guard.enter(self.rescue.entry("split-coins", txid, Subject::default())));
         let mut funded = Funded { coins, ..Funded::from(transaction) };
         self.sign(&mut funded)?;
-        Ok((self.rescue.bitcoind.send(&funded.transaction)? == Sent::Accepted).then_some(txid))
+        if self.rescue.bitcoind.send(&funded.transaction)? != Sent::Accepted {
+            return Ok(None);
+        }
+        let defended = FeeRate::from_sat_per_vb_u32(self.rescue.rules.defended_fee_rate_sat_per_vb);
+        self.rescue.count_excess(funded.coins[0].outpoint, bid.fee(weight), fee(rate.max(defended), weight));
+        Ok(Some(txid))
     }
 
     /// Adds coins and change, so that the transaction pays the bid, or as much of it as the coins allow. The other
@@ -202,6 +222,8 @@ impl<'a> Purse<'a> {
         parent: Option<Parent>,
         bid: &Bid,
     ) -> Option<Funded> {
+        // A child that gained an input later would lower its own rate, and nodes would refuse it as a replacement.
+        let least_coins = parent.map_or(0, |_| self.planned());
         let parent = parent.unwrap_or(Parent { weight: Weight::ZERO, fee: Amount::ZERO, has_payments: false });
         let usable = self.usable(bid);
         let all: Amount = usable.iter().map(|coin| coin.output.value).sum();
@@ -217,7 +239,7 @@ impl<'a> Purse<'a> {
         transaction.output.push(TxOut { value: Amount::ZERO, script_pubkey: self.change.clone() });
         let mut coins: Vec<Coin> = vec![];
         for coin in &usable {
-            if total >= due(&transaction) + LEAST_CHANGE {
+            if coins.len() >= least_coins && total >= due(&transaction) + LEAST_CHANGE {
                 break;
             }
             total += coin.output.value;
@@ -233,20 +255,26 @@ impl<'a> Purse<'a> {
         Some(Funded { transaction, fee, weight, spent, coins })
     }
 
-    /// The best coin first: those of the transaction to replace, then free ones, then those that we may win from a
-    /// transaction of the wallet.
+    /// How many coins are kept for the need to pay next.
+    fn planned(&self) -> usize {
+        self.coins.iter().filter(|coin| coin.kept_for == Some(self.turn)).count()
+    }
+
+    /// The best coin first: those of the transaction to replace if the plan keeps them, then free ones, then those that
+    /// we may win from a transaction of the wallet.
     fn usable(&self, bid: &Bid) -> Vec<&Coin> {
         let rank = |coin: &Coin| match coin.spender {
             _ if coin.kept_for > Some(self.turn) || self.waiting.contains_key(&self.turn) => None,
-            Some(txid) if bid.rival.is_some_and(|rival| rival.txid == txid) => Some(0),
+            Some(txid) if bid.rival.is_some_and(|rival| rival.txid == txid) => {
+                Some(u8::from(coin.kept_for != Some(self.turn)))
+            }
             None => Some(1),
             Some(_) => coin.is_moving().then_some(2),
         };
         let is_usable = |coin: &&Coin| rank(coin).is_some() && coin.output.value > fee(bid.estimate, INPUT);
         let mut usable: Vec<_> = self.coins.iter().filter(is_usable).collect();
         usable.sort_by_key(|coin| (rank(coin), Reverse(coin.output.value), coin.outpoint));
-        let planned = usable.iter().filter(|coin| coin.kept_for == Some(self.turn)).count();
-        usable.truncate(planned + MOST_UNPLANNED);
+        usable.truncate(self.planned() + MOST_UNPLANNED);
         usable
     }
 

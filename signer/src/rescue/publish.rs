@@ -277,6 +277,15 @@ impl Publisher<'_> {
 }
 
 impl Rescue<'_> {
+    /// Counts the part of a fee that the bound has not `counted` in advance. The defence goes on without the guard.
+    pub(super) fn count_excess(&self, output: OutPoint, fee: Amount, counted: Amount) {
+        if fee > counted && self.rules.max_daily_loss_sat.is_some() {
+            let msat = (fee - counted).to_sat() * 1000;
+            let outbid = Outbid { output, msat, takes_reserve: true, is_last_chance: true };
+            let _ = self.guard.decide_first(|draft| Ok(outbid.count(draft)));
+        }
+    }
+
     /// The journal's entry for a signature on this transaction.
     pub(super) fn entry(&self, call: &'static str, txid: Txid, subject: Subject) -> Entry {
         let caller =

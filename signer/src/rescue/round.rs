@@ -13,12 +13,12 @@ use holdfast_proto::error::Error;
 
 use super::{
     Rescue, Scope,
-    bid::Bid,
+    bid::{Bid, fee},
     channel::{Channel, HalfSigned},
     claims::{Claim, Key, OurHtlc, sweep},
     coins::{Parent, Purse},
     highest_feerate,
-    outlook::{CHILD, COIN, HTLC, Outlook, Task, Work},
+    outlook::{CHILD, CLAIM, COIN, HTLC, Outlook, SWEEP, Task, Work},
     publish::Publisher,
     split::Need,
 };
@@ -66,10 +66,10 @@ impl Rescue<'_> {
         let _round = self.guard.round();
         let contested: Vec<_> = outlook.due().flat_map(contested).collect();
         let rivals = self.bitcoind.rivals(&contested)?;
-        let (mut jobs, mut paid) = (vec![], vec![]);
+        let (mut jobs, mut paid, mut met) = (vec![], vec![], vec![]);
         for job in self.jobs(outlook, feerate, &rivals) {
             match job.bid.is_met(job.weight(self)) {
-                true => job.tasks.iter().for_each(|task| report(task, &Outcome::InMempool)),
+                true => met.push(job),
                 false if job.needs_coins() => paid.push(job),
                 false => jobs.push(job),
             }
@@ -83,15 +83,46 @@ impl Rescue<'_> {
                 Scope::Everything { .. } => Purse::search(self, &rivals),
                 Scope::Deadlines => Purse::of_reserve(self, &outlook.reserve, &rivals),
             };
-            let needs: Vec<_> = paid.iter().map(|job| job.need(self, outlook)).collect();
             let shared = found.and_then(|purse| {
+                self.hurry_holders(outlook, &purse, &mut paid, &mut met);
+                let needs: Vec<_> = paid.iter().map(|job| job.need(self, outlook)).collect();
                 publisher.purse = purse;
                 publisher.purse.share_out(&needs)
             });
             failure = shared.err().or(failure);
             self.run(&paid, &mut publisher, &mut failure, &mut report)?;
         }
+        met.iter().flat_map(|job| &job.tasks).for_each(|task| report(task, &Outcome::InMempool));
         failure.map_or(Ok(()), Err)
+    }
+
+    /// A cheap transaction could hold the whole reserve. So it inherits the urgency of the jobs that wait for its change.
+    fn hurry_holders<'a>(&self, outlook: &Outlook, purse: &Purse<'_>, paid: &mut Vec<Job<'a>>, met: &mut Vec<Job<'a>>) {
+        let needs: Vec<_> = paid.iter().map(|job| job.need(self, outlook)).collect();
+        let Some(short) = purse.shortfall(&needs) else { return };
+        let mut holders = vec![];
+        for (at, job) in paid.iter_mut().chain(met.iter_mut()).enumerate() {
+            let Some(rival) = job.bid.rival.filter(|_| !short.needs.contains(&at)) else { continue };
+            let (held, left) = (purse.held_by(rival.txid), job.bid.left.unwrap_or(u32::MAX).min(short.left));
+            let bid = Bid { left: Some(left), worth: job.bid.worth.max(held.min(short.worth * 2)), ..job.bid };
+            if let Some(change) = held.checked_sub(bid.fee(job.weight(self) + COIN)) {
+                holders.push((change, bid, job));
+            }
+        }
+        holders.sort_by_key(|(change, ..)| Reverse(*change));
+        let mut freed = Amount::ZERO;
+        for (change, bid, job) in holders {
+            if freed >= short.amount {
+                break;
+            }
+            freed += change;
+            job.bid = bid;
+            // The bound counts a whole close, but no more for a claim than its amount.
+            if matches!(job.kind, Kind::SecondLevel(..)) {
+                self.count_excess(job.tasks[0].output(), bid.fee(CLAIM + SWEEP), job.tasks[0].amount);
+            }
+        }
+        paid.extend(met.extract_if(.., |job| !job.bid.is_met(job.weight(self))));
     }
 
     /// Fails if bitcoind is away. Leaves any other outage in `failure`.
@@ -150,7 +181,13 @@ impl Rescue<'_> {
                 worth: tasks.iter().map(|task| task.worth).sum(),
                 rival: rival(first, rivals),
             };
-            Job { tasks: tasks.to_vec(), kind, bid }
+            let mut job = Job { tasks: tasks.to_vec(), kind, bid };
+            // The bound counts this cost in place of the amount, so the bid must not stop at half of the amount.
+            let cost = fee(highest, job.whole_weight(self));
+            if is_bound && bid.worth > cost {
+                job.bid.worth = bid.worth.max(cost * 2);
+            }
+            job
         };
         let (mut jobs, mut contested) = (vec![], BTreeMap::<_, Vec<_>>::new());
         for task in outlook.due() {
@@ -171,7 +208,8 @@ impl Rescue<'_> {
                 payers += 1;
             }
             let (joined, others) = tasks.split_at(if is_sweep { payers } else { 1 });
-            jobs.push(Job { bid: Bid { worth, ..job(&tasks).bid }, ..job(joined) });
+            let joined = job(joined);
+            jobs.push(Job { bid: Bid { worth: worth.max(joined.bid.worth), ..job(&tasks).bid }, ..joined });
             jobs.extend(others.chunks(1).map(job));
         }
         jobs.sort_by_key(|job| (job.bid.left.unwrap_or(u32::MAX), Reverse(job.bid.worth)));
@@ -188,6 +226,15 @@ impl Job<'_> {
             Kind::Sweep(claims) => {
                 sweep(&claims.iter().map(|(_, claim)| *claim).collect::<Vec<_>>(), &rescue.home).weight()
             }
+        }
+    }
+
+    /// With its part in a split, and with the sweep that follows a second-level transaction.
+    fn whole_weight(&self, rescue: &Rescue<'_>) -> Weight {
+        match &self.kind {
+            Kind::Close(..) => self.weight(rescue) + COIN,
+            Kind::SecondLevel(..) => CLAIM + SWEEP,
+            Kind::Sweep(_) => self.weight(rescue),
         }
     }
 

@@ -42,6 +42,15 @@ impl Need {
         fee(self.bid.estimate, self.weight)
     }
 
+    /// Its bid for a transaction that has to confirm before its split.
+    fn early_bid(&self) -> Bid {
+        Bid { left: self.bid.left.map(|left| left.saturating_sub(2 * LEAD)), rival: None, ..self.bid }
+    }
+
+    fn early_fee(&self) -> Amount {
+        self.early_bid().fee(self.weight)
+    }
+
     fn last_fee(&self) -> Amount {
         self.last_fee_at(self.bid.estimate)
     }
@@ -64,6 +73,29 @@ pub struct Plan {
     pub split: Option<Split>,
 }
 
+/// The needs that have a deadline, and no coins for their next bids.
+pub struct Shortfall {
+    pub needs: Vec<usize>,
+    pub amount: Amount,
+    /// How many blocks are left to free that amount.
+    pub left: u32,
+    pub worth: Amount,
+}
+
+impl Shortfall {
+    pub fn of(coins: &[Coin], all: &[Need]) -> Option<Self> {
+        let plan = Plan::paying(coins, all, Need::early_fee, Coin::is_reliable);
+        let needs: Vec<_> = (0..all.len()).filter(|at| all[*at].bid.left.is_some() && !plan.serves(*at)).collect();
+        let short: Vec<_> = needs.iter().map(|at| &all[*at]).collect();
+        Some(Self {
+            left: short.iter().filter_map(|need| need.early_bid().left).min()?,
+            amount: short.iter().map(|need| need.coin(need.early_bid().fee(need.weight + COIN))).sum(),
+            worth: short.iter().fold(Amount::ZERO, |sum, need| (sum + need.bid.worth).min(Amount::MAX_MONEY)),
+            needs,
+        })
+    }
+}
+
 #[derive(Default)]
 pub struct Split {
     pub inputs: Vec<usize>,
@@ -77,14 +109,15 @@ pub struct Split {
 impl Plan {
     /// Provides for the highest bids if the coins allow that for all, and otherwise for the estimate.
     pub fn new(coins: &[Coin], needs: &[Need]) -> Self {
-        let serves_all = |plan: &Self| {
-            let is_split = |need| plan.split.as_ref().is_some_and(|split| split.needs.contains(&need));
-            (0..needs.len()).all(|need| !plan.coins[need].is_empty() || is_split(need))
-        };
+        let serves_all = |plan: &Self| (0..needs.len()).all(|need| plan.serves(need));
         let fees: [fn(&Need) -> Amount; 2] = [Need::last_fee, Need::first_fee];
         // A replica could keep the wallet's coins moving, so those are the last resort.
         let mut plans = fees.into_iter().map(|fee_of| Self::paying(coins, needs, fee_of, Coin::is_reliable));
         plans.find(serves_all).unwrap_or_else(|| Self::paying(coins, needs, Need::first_fee, |_| true))
+    }
+
+    fn serves(&self, need: usize) -> bool {
+        !self.coins[need].is_empty() || self.split.as_ref().is_some_and(|split| split.needs.contains(&need))
     }
 
     fn paying(coins: &[Coin], needs: &[Need], fee_of: fn(&Need) -> Amount, may_use: fn(&Coin) -> bool) -> Self {
@@ -103,6 +136,8 @@ impl Plan {
         let is_moving = |need: usize| given[need].iter().any(|coin| coins[*coin].is_moving());
         let (mut lacking, mut served): (Vec<usize>, Vec<usize>) =
             order.into_iter().partition(|need| given[*need].is_empty());
+        // A split that replaced a task's transaction would pay its fee, and the task would then pay it again.
+        served.retain(|need| given[*need].iter().all(|coin| !coins[*coin].is_busy));
         served.sort_by_key(|need| Reverse((is_moving(*need), value(*need) - least[*need])));
 
         // Takes back the coins with the largest surplus, until they serve everybody.
@@ -167,6 +202,11 @@ fn choose(left: &[(usize, &Coin)], need: &Need, fee: Amount) -> Vec<usize> {
 }
 
 impl Split {
+    /// Has one input and one output, so it is smaller than any transaction that it replaces.
+    pub fn freeing(coin: usize, value: Amount) -> Self {
+        Self { inputs: vec![coin], value, ..Self::default() }
+    }
+
     pub fn weight(&self) -> Weight {
         EMPTY + INPUT * self.inputs.len() as u64 + OUTPUT * self.needs.len() as u64
     }

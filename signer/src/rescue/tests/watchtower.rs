@@ -15,6 +15,14 @@ impl Node {
         node
     }
 
+    /// A signer with a bound, whose miners ask for this rate.
+    fn bounded(going_rate: u64) -> Rc<Self> {
+        let mut node = Self::with_watchtower();
+        Rc::get_mut(&mut node).unwrap().rules.max_daily_loss_sat = Some(25_000_000);
+        node.world().going_rate = going_rate;
+        node
+    }
+
     /// The state of a watchtower that has just started.
     fn restart(&self) -> Chain {
         let mut chain = Chain::default();
@@ -38,6 +46,16 @@ impl Scene {
         self.rescue().carry_out(&outlook, feerate, |task, done| println!("{task}: {done}")).unwrap();
         self.world().mine(vec![first]);
         self.world().mine_mempool();
+    }
+
+    /// Runs rounds with this estimate until the first payment is claimed, which must be before it expires.
+    fn assert_claims_in_time(&self, estimate: u32) {
+        let (mut chain, mut said, payment) = (self.restart(), vec![], self.payments[0]);
+        while !self.is_closed() || self.left(self.closing()).contains(&(payment.amount_msat / 1000)) {
+            let height = self.world().height;
+            assert!(height < payment.expiry, "{said:#?}");
+            said.push(self.attempt(&mut chain, estimate));
+        }
     }
 
     fn closing(&self) -> Txid {
@@ -259,6 +277,53 @@ fn peers_that_close_one_channel_in_each_block_delay_no_other_close() {
         scene.race(&mut chain, spend(decoys[0].funding(), Witness::new(), ScriptBuf::new()));
     }
     assert!(scene.is_closed());
+}
+
+/// Its child has the only coin, and is not worth a fee that miners take.
+#[test]
+fn a_cheap_close_does_not_hold_the_reserve() {
+    let node = Node::bounded(99);
+    Scene::of(&node, 6, true, vec![payment(false, 20_000, hash_of(PREIMAGE), START)]).attempt(&mut node.restart(), 10);
+    Scene::of(&node, 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 18)]).assert_claims_in_time(10);
+}
+
+/// Fees rise, so the close is no longer worth them. Its child stays in the mempool, with a higher own rate than a split.
+#[test]
+fn an_abandoned_close_does_not_hold_the_reserve() {
+    let node = Node::bounded(49);
+    let mut payments = vec![payment(false, 1_000, hash_of(UNKNOWN), START + 31); 49];
+    payments.push(payment(false, 70_000, hash_of(PREIMAGE), START + 31));
+    Scene::of(&node, 9, true, payments).attempt(&mut node.restart(), 20);
+    assert_eq!(node.world().mempool.len(), 2);
+    let payments = vec![payment(false, 600_000, hash_of(PREIMAGE), START + 32)];
+    for scene in [5, 6, 7].map(|number| Scene::of(&node, number, true, payments.clone())) {
+        scene.assert_claims_in_time(50);
+    }
+}
+
+#[test]
+fn a_child_reaches_the_defended_rate_if_its_last_bid_needs_a_second_coin() {
+    let node = Node::bounded(99);
+    let script_pubkey = node.keys.reserve().script().to_owned();
+    let mut deposit = spend(OutPoint::new(Txid::from_byte_array([99; 32]), 0), Witness::new(), ScriptBuf::new());
+    deposit.output = vec![TxOut { value: Amount::from_sat(48_000), script_pubkey }; 3];
+    node.world().mine(vec![deposit]);
+    Scene::of(&node, 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 12)]).assert_claims_in_time(50);
+}
+
+#[test]
+fn a_rival_just_below_the_defended_rate_is_replaced() {
+    let scene = Scene::of(&Node::bounded(99), 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 8)]);
+    // It has 160 vB.
+    scene.pin(scene.peer_publishes(NUMBER), &[600_000], 96 * 160, 100);
+    scene.assert_claims_in_time(100);
+}
+
+/// The bound counts only the fees, which are less than these payments but more than half of them.
+#[test]
+fn payments_that_are_worth_the_defended_rate_get_it() {
+    let payments = vec![payment(false, 54_000, hash_of(PREIMAGE), START + 10); 2];
+    Scene::of(&Node::bounded(99), 5, true, payments).assert_claims_in_time(10);
 }
 
 /// A cheap transaction that spends all outputs must not make the watchtower join their penalties.

@@ -165,6 +165,13 @@ impl World {
         if !replaced.is_empty() && paid.0 < self.paid(&replaced).0 + paid.1 {
             return Err("insufficient fee, rejecting replacement".into());
         }
+        let inputs = new.iter().flat_map(|transaction| &transaction.input);
+        for direct in inputs.filter_map(|input| self.spending(input.previous_output)) {
+            let old = self.paid(&[direct]);
+            if paid.0 * old.1 <= old.0 * paid.1 {
+                return Err("insufficient fee, new feerate <= old feerate".into());
+            }
+        }
         let replaced: Vec<_> = replaced.into_iter().cloned().collect();
         self.mempool.retain(|other| !replaced.contains(other));
         self.mempool.extend(new.into_iter().cloned());
