@@ -194,7 +194,9 @@ fn he_burns_payments_in_channels_that_close_before_they_count() {
 #[test]
 fn he_covers_an_ordered_payment_with_money_that_he_burns_and_uses_the_order_again() {
     const SAT: u64 = 3 * BURNT;
-    let paid_again = [(1_000_000, false), (1_000_000, true), (BOUND, false)].map(|(bound_sat, keeps_open)| {
+    // In the third case, the order has expired for the signer that closes the account.
+    let cases = [(1_000_000, false, 0), (1_000_000, true, 0), (1_000_000, true, 1), (BOUND, false, 0)];
+    let paid_again = cases.map(|(bound_sat, keeps_open, skew)| {
         let mut world = bounded();
         set_bound(&mut world, bound_sat);
         let payee = world.channel(BTC, 0);
@@ -210,15 +212,20 @@ fn he_covers_an_ordered_payment_with_money_that_he_burns_and_uses_the_order_agai
         if !keeps_open {
             world.agree(payee, |terms| terms.claimed(1)).unwrap();
         }
-        world.move_clock(24);
+        world.move_clock(24 + skew);
         world.ignore_alarms(1);
         if keeps_open {
             world.agree(payee, |terms| terms.claimed(1)).unwrap();
         }
+        world.move_clock(-skew);
         world.agree(payee, |terms| terms.outgoing(1, SAT))
     });
-    assert_eq!(paid_again.each_ref().map(Result::is_ok), [false, false, true], "only the large bound holds the cover");
-    paid_again.into_iter().take(2).for_each(|result| stopped_by("payment-covered", result));
+    assert_eq!(
+        paid_again.each_ref().map(Result::is_ok),
+        [false, false, false, true],
+        "only the large bound holds the cover"
+    );
+    paid_again.into_iter().take(3).for_each(|result| stopped_by("payment-covered", result));
 }
 
 /// A penalty excuses expired cover, but the risk of a closed channel leaves out HTLCs that expired months ago.

@@ -19,6 +19,7 @@
 //! - [`room`]: honest work near the bound; [`waits`]: when a channel waits all the same;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
 //! - [`unchecked`]: risk that rises without a new outgoing HTLC;
+//! - [`notes`]: outlasting or overwriting what the guard has noted;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory.
 
@@ -36,6 +37,7 @@ mod drains;
 mod exceptions;
 mod floods;
 mod forwards;
+mod notes;
 mod orders;
 mod passes;
 mod payments;

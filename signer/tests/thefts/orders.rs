@@ -257,7 +257,7 @@ fn he_has_a_signer_forget_the_fee_limit_of_an_order_that_a_late_one_still_accept
 }
 
 /// A request that writes to the record of this note.
-fn probe_beside(note: Purpose) -> v1::ApproveRequest {
+pub fn probe_beside(note: Purpose) -> v1::ApproveRequest {
     let bucket = note.bucket();
     let bucket_of = |secret: &[u8]| Purpose::payment(&Bytes(sha256::Hash::hash(secret).to_byte_array())).bucket();
     let secret = (0..u64::MAX).map(|salt| salt.to_be_bytes().repeat(8)).find(|secret| bucket_of(secret) == bucket);

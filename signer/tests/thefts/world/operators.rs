@@ -42,6 +42,14 @@ impl World {
         }
     }
 
+    /// Makes calls at a signer whose clock is so many hours behind.
+    pub fn at_late_signer<T>(&mut self, hours: u64, calls: impl FnOnce(&mut Self) -> T) -> T {
+        self.clock.fetch_sub(hours * HOUR_MS, Ordering::SeqCst);
+        let result = calls(self);
+        self.clock.fetch_add(hours * HOUR_MS, Ordering::SeqCst);
+        result
+    }
+
     fn renew_allowance(&mut self) {
         self.earlier_days_sat += self.allowed_today_sat();
         self.paused_at_sat = self.paused_at_sat.map(|_| 0);

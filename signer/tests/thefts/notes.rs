@@ -1,0 +1,186 @@
+//! The thief waits until the guard forgets a note, or has it overwritten.
+
+use std::time::Duration;
+
+use bitcoin::{
+    hashes::{Hash, sha256},
+    secp256k1::ecdsa::{RecoverableSignature, RecoveryId},
+};
+use holdfast_proto::{error::Error, signer::v1};
+use holdfast_signer::rules::{allowance::day, orders::Purpose};
+use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
+
+use super::{
+    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, unfunded, used_sat, watch},
+    orders::probe_beside,
+    script::stopped_by,
+    world::{PayeesInvoice, THEIRS, World},
+};
+
+const PAYER: usize = 0;
+const PAYEE: usize = 1;
+const DECOY: usize = 2;
+/// Enough for one forward, but not for the decoys as well.
+const RESERVE_SAT: u64 = 1_500_000;
+const DECOYS_SAT: u64 = 1_200_000;
+
+fn with_small_reserve() -> World {
+    let mut world = bounded();
+    assert_eq!([(); 3].map(|()| world.channel(10 * BTC, 10 * BTC)), [PAYER, PAYEE, DECOY]);
+    pass_hours(&mut world, 0);
+    world
+}
+
+fn pass_hours(world: &mut World, hours: i64) {
+    world.move_clock(hours);
+    watch(world, RESERVE_SAT, 3);
+}
+
+fn forward(world: &mut World) -> Result<(), Error> {
+    world.agree(PAYER, |terms| terms.incoming(1, 9 * BTC)).unwrap();
+    world.agree(PAYEE, |terms| terms.outgoing(1, 9 * BTC))
+}
+
+/// If they become a forward, the watchtower spends the reserve on them.
+fn offer_decoys(world: &mut World) {
+    world.agree(DECOY, often(30, |terms| terms.outgoing(2, DECOYS_SAT / 30))).unwrap();
+}
+
+#[track_caller]
+fn assert_bound_holds(world: &mut World) {
+    world.agree(DECOY, |terms| terms).unwrap();
+    world.mine(vec![]);
+    assert!(used_sat(world) <= BOUND, "{}sat are at risk", used_sat(world));
+}
+
+#[test]
+fn he_makes_a_payment_a_forward_when_midnight_clears_its_charge() {
+    let mut world = with_small_reserve();
+    offer_decoys(&mut world);
+    let forwarded = forward(&mut world);
+    pass_hours(&mut world, 23);
+    assert_bound_holds(&mut world);
+    stopped_by("loss-bound", forwarded);
+}
+
+#[test]
+fn he_makes_a_payment_a_forward_by_leaving_the_channel_that_has_its_charge() {
+    let mut world = with_small_reserve();
+    let charged = world.channel(BTC, 0);
+    world.agree(charged, |terms| terms.outgoing(2, DECOYS_SAT + 1_000)).unwrap();
+    world.agree(PAYER, |terms| terms.incoming(2, 2 * DECOYS_SAT)).unwrap();
+    world.agree(charged, |terms| terms.fails(2).outgoing(2, 1_000)).unwrap();
+    offer_decoys(&mut world);
+    let forwarded = forward(&mut world);
+    world.agree(charged, |terms| terms.fails(2)).unwrap();
+    assert_bound_holds(&mut world);
+    stopped_by("loss-bound", forwarded);
+}
+
+fn outlasts_reservation(hours_between_blocks: &[i64]) {
+    let mut world = with_small_reserve();
+    world.approve(2, DECOYS_SAT, None).unwrap();
+    offer_decoys(&mut world);
+    forward(&mut world).unwrap();
+    for hours in hours_between_blocks {
+        pass_hours(&mut world, *hours);
+        assert_bound_holds(&mut world);
+    }
+}
+
+#[test]
+fn he_makes_a_payment_a_forward_during_a_day_without_blocks() {
+    outlasts_reservation(&[24]);
+}
+
+#[test]
+fn he_makes_a_payment_a_forward_by_keeping_it_for_months() {
+    outlasts_reservation(&[0, 31 * 24, 31 * 24]);
+}
+
+#[test]
+fn he_hides_a_forward_behind_a_reservation_that_is_about_to_expire() {
+    let mut world = with_small_reserve();
+    world.approve(2, 1, None).unwrap();
+    pass_hours(&mut world, 23);
+    world.agree(PAYER, |terms| terms.incoming(2, DECOYS_SAT)).unwrap();
+    offer_decoys(&mut world);
+    world.agree(PAYER, |terms| terms.claimed(2)).unwrap();
+    world.approve(2, DECOYS_SAT, None).unwrap();
+    world.agree(DECOY, |terms| terms).unwrap();
+    forward(&mut world).unwrap();
+    pass_hours(&mut world, 1);
+    assert_bound_holds(&mut world);
+}
+
+/// The two clocks differ by 20 hours.
+#[test]
+fn he_has_a_signer_forget_the_losses_of_a_day_that_a_late_one_is_still_in() {
+    let mut world = bounded();
+    let of = world.channel(BTC, BTC);
+    let [first, second] = [BOUND * 4 / 5; 2].map(|sat| unfunded(&mut world, sat));
+    world.move_clock(24);
+    world.agree(of, |terms| terms.gives(1)).unwrap();
+    let probe = probe_beside(Purpose::lost(day(world.now_ms())));
+    world.at_late_signer(20, |world| sign_funding(world, first)).unwrap();
+    world.move_clock(29);
+    world.signer().approve(&replica(), probe).unwrap();
+    stopped_by("loss-bound", world.at_late_signer(20, |world| sign_funding(world, second)));
+}
+
+#[test]
+fn he_clears_the_mark_of_a_paid_hash_with_an_invoice_for_an_offer() {
+    let mut world = bounded();
+    let of = world.channel(10 * BTC, 0);
+    world.order_payment(1, BTC).unwrap();
+    world.agree(of, |terms| terms.outgoing(1, BTC)).unwrap();
+    world.agree(of, |terms| terms.claimed(1)).unwrap();
+    world.order_offer(1).unwrap();
+    world.approve(1, 1, Some(PayeesInvoice { payment: 1, sat: 1, has_expired: false })).unwrap();
+    world.order_payment(1, BTC).unwrap();
+    stopped_by("payment-covered", world.agree(of, |terms| terms.outgoing(1, BTC)));
+}
+
+/// Their notes would fill the quota for decades after the hijack.
+#[test]
+fn he_dates_invoices_far_ahead() {
+    let world = bounded();
+    let sign = |hours_ahead: u64| {
+        let raw = InvoiceBuilder::new(Currency::Regtest)
+            .description("tea".into())
+            .payment_hash(sha256::Hash::hash(&[1; 32]))
+            .payment_secret(PaymentSecret([2; 32]))
+            .duration_since_epoch(Duration::from_secs(world.now_ms() / 1000 + hours_ahead * 3600))
+            .expiry_time(Duration::from_secs(world.rules.invoice_max_expiry_secs))
+            .min_final_cltv_expiry_delta(144);
+        let unsigned =
+            raw.build_raw().unwrap().sign(|_| RecoverableSignature::from_compact(&[0; 64], RecoveryId::from_i32(0)?));
+        let request = v1::SignInvoiceRequest { term: 1, invoice: unsigned.unwrap().to_string() };
+        world.signer().sign_invoice(&replica(), request)
+    };
+    sign(23).unwrap();
+    stopped_by("invoice", sign(25));
+}
+
+/// Each further satoshi prolongs the note of the whole amount.
+#[test]
+fn he_fetches_a_receipt_once_the_guard_has_forgotten_that_the_payment_was_burnt() {
+    let pay = |world: &mut World, of: usize, sat: u64| {
+        world.agree(of, |terms| terms.incoming(1, sat)).unwrap();
+        world.agree(of, |terms| terms.claimed(1)).unwrap();
+    };
+    let mut world = bounded();
+    set_bound(&mut world, 1_000_000);
+    let (weak, open) = (world.channel(0, 900_000), world.channel(0, BTC));
+    world.agree(weak, often(50, |terms| terms.incoming(2, 18_000))).unwrap();
+    world.agree(weak, often(50, |terms| terms.fails(2))).unwrap();
+    pay(&mut world, weak, 900_000);
+    world.publish(weak, THEIRS, 1).unwrap();
+    world.ignore_alarms(10);
+    for fortnight in 0..30 {
+        world.move_clock(14 * 24);
+        world.ignore_alarms(1);
+        pay(&mut world, open, 1);
+        assert_eq!(world.receipt_sat(1), 0, "after fortnight {fortnight}");
+    }
+}
