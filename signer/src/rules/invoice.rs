@@ -3,7 +3,7 @@
 use bitcoin::{Network, secp256k1::PublicKey};
 use lightning_invoice::{Currency, DEFAULT_EXPIRY_TIME, RawBolt11Invoice};
 
-use super::{Refusal, Rule, RulesConfig};
+use super::{Refusal, Rule, RulesConfig, spending::approval::DAY_MS};
 
 /// It must have our node id (named, or implied by the signature), our network, and an expiry within the limit.
 pub fn check_invoice(
@@ -32,6 +32,14 @@ pub fn check_invoice(
     let limit = limits.invoice_max_expiry_secs;
     match expiry > limit {
         true => Rule::Invoice.refuse(format!("it expires after {expiry} s, the limit is {limit} s")),
+        false => Ok(()),
+    }
+}
+
+/// The guard keeps a note until the invoice expires, so a late date must not get round the limit.
+pub fn check_date(limits: &RulesConfig, invoice: &RawBolt11Invoice, now_ms: u64) -> Result<(), Refusal> {
+    match expires_ms(invoice).saturating_sub(now_ms + DAY_MS) / 1000 > limits.invoice_max_expiry_secs {
+        true => Rule::Invoice.refuse("it is dated more than a day ahead: check the replica's clock"),
         false => Ok(()),
     }
 }

@@ -23,6 +23,7 @@ use super::{
 
 /// The node stores the receipts that it has fetched by then.
 const KEPT_MS: u64 = 15 * DAY_MS;
+const UNCOUNTED_MS: u64 = 400 * DAY_MS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
@@ -68,8 +69,15 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
             if quota::check_note(books, &purpose, need).is_err() {
                 return;
             }
-            // Further payments to the hash prolong the note of its amount.
-            note(books, purpose, 1, 400 * DAY_MS);
+            note(books, purpose, 1, UNCOUNTED_MS);
+        }
+    }
+    // This payment prolongs the note of the whole amount, which must not outlast those of its uncounted parts.
+    if books.order(&uncounted(hash, &ANY)).is_some() {
+        for purpose in books.channel_ids().iter().chain([&ANY]).map(|keys_id| uncounted(hash, keys_id)) {
+            if books.order(&purpose).is_some() {
+                note(books, purpose, 1, UNCOUNTED_MS);
+            }
         }
     }
     let total_msat = noted_msat(books, &Purpose::received(hash)).saturating_add(msat);

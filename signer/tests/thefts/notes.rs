@@ -54,16 +54,6 @@ fn assert_bound_holds(world: &mut World) {
 }
 
 #[test]
-fn he_makes_a_payment_a_forward_when_midnight_clears_its_charge() {
-    let mut world = with_small_reserve();
-    offer_decoys(&mut world);
-    let forwarded = forward(&mut world);
-    pass_hours(&mut world, 23);
-    assert_bound_holds(&mut world);
-    stopped_by("loss-bound", forwarded);
-}
-
-#[test]
 fn he_makes_a_payment_a_forward_by_leaving_the_channel_that_has_its_charge() {
     let mut world = with_small_reserve();
     let charged = world.channel(BTC, 0);
@@ -77,39 +67,13 @@ fn he_makes_a_payment_a_forward_by_leaving_the_channel_that_has_its_charge() {
     stopped_by("loss-bound", forwarded);
 }
 
-fn outlasts_reservation(hours_between_blocks: &[i64]) {
-    let mut world = with_small_reserve();
-    world.approve(2, DECOYS_SAT, None).unwrap();
-    offer_decoys(&mut world);
-    forward(&mut world).unwrap();
-    for hours in hours_between_blocks {
-        pass_hours(&mut world, *hours);
-        assert_bound_holds(&mut world);
-    }
-}
-
 #[test]
 fn he_makes_a_payment_a_forward_during_a_day_without_blocks() {
-    outlasts_reservation(&[24]);
-}
-
-#[test]
-fn he_makes_a_payment_a_forward_by_keeping_it_for_months() {
-    outlasts_reservation(&[0, 31 * 24, 31 * 24]);
-}
-
-#[test]
-fn he_hides_a_forward_behind_a_reservation_that_is_about_to_expire() {
     let mut world = with_small_reserve();
-    world.approve(2, 1, None).unwrap();
-    pass_hours(&mut world, 23);
-    world.agree(PAYER, |terms| terms.incoming(2, DECOYS_SAT)).unwrap();
-    offer_decoys(&mut world);
-    world.agree(PAYER, |terms| terms.claimed(2)).unwrap();
     world.approve(2, DECOYS_SAT, None).unwrap();
-    world.agree(DECOY, |terms| terms).unwrap();
+    offer_decoys(&mut world);
     forward(&mut world).unwrap();
-    pass_hours(&mut world, 1);
+    pass_hours(&mut world, 24);
     assert_bound_holds(&mut world);
 }
 

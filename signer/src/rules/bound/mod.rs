@@ -26,7 +26,7 @@ use super::{
     Refusal, Rule, RulesConfig,
     channel::{ChannelState, Digest},
     ledger::Listed,
-    orders::Purpose,
+    orders::{Kind, Order, Purpose},
     pass::Pass,
     spending::{
         Books,
@@ -36,6 +36,9 @@ use super::{
     },
     wallet::Urgency,
 };
+
+/// Blocks renew the note of a payment for as long as it has HTLCs.
+const BEGUN_MS: u64 = 60 * DAY_MS;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Bound {
@@ -113,7 +116,8 @@ pub fn lose(books: &mut dyn Books, msat: u64) {
     if msat > 0 {
         let today = Purpose::lost(share_day(books));
         let total_msat = noted_msat(books, &today).saturating_add(msat);
-        note(books, today, total_msat, 2 * DAY_MS);
+        // A late signer may write it a day before its day begins, and an early one drop it a day too soon.
+        note(books, today, total_msat, 3 * DAY_MS);
     }
 }
 
@@ -252,9 +256,10 @@ pub fn update_all(books: &mut dyn Books) {
 /// An HTLC can outlast its order by weeks, and must not look like a forward that has lost its cover then.
 pub fn note_begun(books: &mut dyn Books, hash: &Digest) {
     let (begun, msat) = (Purpose::begun(hash), ordered_msat(books, hash).min(offered_msat(books, hash)));
-    if books.bound().is_some() && msat != noted_msat(books, &begun) {
-        books.set_order(begun, None);
-        note(books, begun, msat, 60 * DAY_MS);
+    let is_current = |known: &Order| known.left_msat == msat && known.until_ms > books.now_ms() + BEGUN_MS / 2;
+    if books.bound().is_some() && !books.order(&begun).map_or(msat == 0, is_current) {
+        let order = Order { left_msat: msat, until_ms: books.now_ms() + BEGUN_MS, kind: Kind::Ordered };
+        books.set_order(begun, (msat > 0).then_some(order));
     }
 }
 

@@ -250,7 +250,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The outgoing amount of a payment that neither an order nor the allowance has paid for.
+    /// The outgoing amount of a payment that neither an order nor a reservation has paid for.
     pub(super) fn forwarded_msat(&self, hash: &Digest) -> u64 {
         self.unpaid(hash, false)[0]
     }
@@ -261,16 +261,20 @@ impl<'a> View<'a> {
             return *known;
         }
         let (books, account) = (self.others.books, self.others.account(hash, &self.next.ledger));
-        let unpaid_msat = |msat: u64| match msat.saturating_sub(account.charged_msat()) {
+        let unordered_msat = |msat: u64| match msat {
             0 => 0,
             msat => msat.saturating_sub(ordered_msat(books, hash)),
         };
+        let unpaid_msat = |msat: u64| unordered_msat(msat.saturating_sub(account.charged_msat()));
         let exposed_msat = || match account.exposed_msat() {
             0 => 0,
             msat => unpaid_msat(msat.saturating_sub(lapsed_msat(books, hash))),
         };
-        let all_msat = unpaid_msat(account.offered_msat());
-        let unpaid = [all_msat, if is_in_time && all_msat > 0 { exposed_msat() } else { all_msat }];
+        // A charge goes at midnight, or with its channel's last HTLC. Nothing is judged then, so the bound counts the
+        // defence of a charged payment from the start.
+        let offered_msat = account.offered_msat();
+        let all_msat = if books.bound().is_some() { unordered_msat(offered_msat) } else { unpaid_msat(offered_msat) };
+        let unpaid = [all_msat, if is_in_time && all_msat > 0 { exposed_msat() } else { unpaid_msat(offered_msat) }];
         // An ordinary forward has its two channels and `next`.
         if account.ledgers.len() > 3 {
             self.known.borrow_mut().insert((*hash, is_in_time), unpaid);

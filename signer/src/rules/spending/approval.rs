@@ -4,7 +4,7 @@ use holdfast_proto::{identity::Identity, orders, signer::v1, tls::Credentials};
 
 use super::{
     books::Books,
-    budget::{check_allowance, draw, note, noted_msat, take_allowance, valid_order},
+    budget::{check_allowance, draw, note, noted_msat, remove, take_allowance, valid_order},
     forward::check_own_payment,
     repeats,
     settle::offered_msat,
@@ -203,6 +203,9 @@ impl SignedOrder {
             _ => add(books, raised, added_msat, until_ms),
         }
         attribute(books, raised, &by.to_string(), *msat);
+        if let Some(hash) = payment {
+            note_begun(books, hash);
+        }
         if self.is_payout && *msat > 0 && *msat == self.msat {
             let mark = self.key.map_or(purpose.with_amount(*msat), |key| key.contribution());
             let for_ms = until_ms - books.now_ms();
@@ -276,7 +279,8 @@ impl OfferInvoice {
         let own_msat = self.msat.saturating_sub(drawn_msat);
         let most_msat = fee_limit.map_or(u64::MAX, |limit| own_msat.saturating_add(limit.left_msat));
         let msat = wanted_msat.min(order.left_msat).min(most_msat);
-        if msat == 0 {
+        let is_paid = books.order(&Purpose::payment(hash)).is_some_and(|paid| paid.kind == Kind::Income);
+        if msat == 0 || is_paid {
             return Ok(0);
         }
         let Some(valid_ms) = self.expires_ms.saturating_add(SKEW_MS).checked_sub(books.now_ms()) else {
@@ -299,6 +303,7 @@ impl Leaving {
         match self {
             Self::Payment { hash, msat, invoice } => {
                 reserve(books, hash, *msat, invoice.as_ref())?;
+                note_begun(books, hash);
                 room::for_payment(books, hash, *msat)
             }
             Self::Later { what, rule, purpose, msat } => {
@@ -319,6 +324,7 @@ impl Leaving {
                 quota::check_note(books, &Purpose::payment(hash), Need::CanWait)?;
                 let until_ms = books.now_ms() + DAY_MS;
                 add(books, Purpose::payment(hash), u64::MAX, until_ms);
+                note_begun(books, hash);
                 room::for_payment(books, hash, u64::MAX)
             }
         }
@@ -366,7 +372,7 @@ pub fn give_back(books: &mut dyn Books, hash: &Digest) {
     let left_msat = order.left_msat.min(offered_msat(books, hash));
     if left_msat < order.left_msat {
         refund(books, order, order.left_msat - left_msat);
-        draw(books, Purpose::begun(hash), u64::MAX);
+        remove(books, Purpose::begun(hash));
         books.set_order(purpose, (left_msat > 0).then_some(Order { left_msat, ..order }));
         note_begun(books, hash);
     }

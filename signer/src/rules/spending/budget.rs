@@ -91,6 +91,13 @@ pub fn draw(books: &mut dyn Books, purpose: Purpose, msat: u64) -> u64 {
     msat.min(valid_msat)
 }
 
+/// Frees the room of a note. Writes nothing if there is none.
+pub fn remove(books: &mut dyn Books, purpose: Purpose) {
+    if books.order(&purpose).is_some() {
+        books.set_order(purpose, None);
+    }
+}
+
 /// Records a pass, or changes the amount of an earlier one.
 pub fn give_pass(books: &mut dyn Books, pass: &Pass, for_ms: u64) {
     let known = valid_order(books, &pass.purpose);

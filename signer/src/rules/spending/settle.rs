@@ -8,7 +8,7 @@ use holdfast_proto::error::Error;
 use super::{
     approval::refund,
     books::Books,
-    budget::{allowance_msat, draw, has_pass, noted_msat, use_pass, valid_order},
+    budget::{allowance_msat, draw, has_pass, noted_msat, remove, use_pass, valid_order},
     repeats,
 };
 use crate::rules::{
@@ -24,9 +24,6 @@ use crate::rules::{
     receipts,
 };
 
-/// An order with this much time left lasts until the next block notes its payment. That saves most payments a write.
-const FRESH_MS: u64 = 23 * 3600 * 1000;
-
 /// Applies `balance`, `payment-preimage`, `payment-covered`, `payment-expiry`, `penalty`, `htlc-fees`, `htlc-expiry`,
 /// `lost-channel` and `loss-bound` to a channel's next record, and stores it. With `more_to_come`, the caller still has
 /// blocks or steps to send, so a refusal would be premature.
@@ -38,7 +35,7 @@ pub fn settle(
 ) -> Result<(), Error> {
     let touched = charge(books, keys_id, &mut next, more_to_come)?;
     revoked::keep(books, keys_id, &next);
-    let offered: Vec<_> = next.ledger.new_outgoing(&books.channel(keys_id).ledger).map(|htlc| htlc.hash).collect();
+    let offered: BTreeSet<_> = next.ledger.new_outgoing(&books.channel(keys_id).ledger).map(|htlc| htlc.hash).collect();
     bound::store(books, keys_id, next);
     for hash in &offered {
         // A signer whose clock is late would take the cover of this HTLC for income, and let it fail.
@@ -46,7 +43,7 @@ pub fn settle(
         if books.order(&income).is_some_and(|invoice| invoice.until_ms <= books.now_ms()) {
             books.set_order(income, None);
         }
-        if books.order(&Purpose::payment(hash)).is_some_and(|order| order.until_ms < books.now_ms() + FRESH_MS) {
+        if books.order(&Purpose::payment(hash)).is_some() {
             bound::note_begun(books, hash);
         }
     }
@@ -203,7 +200,7 @@ fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Ve
         let lost_msat = msat.saturating_sub(*charged_msat).saturating_sub(bound::ordered_msat(books, hash));
         let lapsed_msat = draw(books, Purpose::lapsed(hash), u64::MAX);
         bound::lose(books, lost_msat.saturating_sub(lapsed_msat));
-        draw(books, Purpose::begun(hash), u64::MAX);
+        remove(books, Purpose::begun(hash));
         let used_msat = msat.saturating_add(unheld_cover_msat(books, paid));
         let back_msat = draw(books, Purpose::payment(hash), used_msat).min(*came_in_msat);
         let back_msat = draw(books, Purpose::rebalance(hash), back_msat);
@@ -227,7 +224,9 @@ fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Ve
 
 /// The cover of an ordered payment arrives unchecked, as income does. It spares the order only if the bound holds it.
 fn unheld_cover_msat(books: &mut dyn Books, Paid { hash, came_in_msat, received_msat, .. }: &Paid) -> u64 {
-    let msat = noted_msat(books, &Purpose::payment(hash)).min(came_in_msat.saturating_sub(*received_msat));
+    // Even an expired order, because another signer's clock may be behind.
+    let ordered_msat = books.order(&Purpose::payment(hash)).map_or(0, |order| order.left_msat);
+    let msat = ordered_msat.min(came_in_msat.saturating_sub(*received_msat));
     let is_cover = msat > 0 && valid_order(books, &Purpose::income(hash)).is_none();
     if is_cover && !bound::admit_income(books, hash, msat) { msat } else { 0 }
 }

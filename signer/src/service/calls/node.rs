@@ -22,7 +22,7 @@ use crate::{
     rules::{
         Refusal, Rule,
         channel::Bytes,
-        invoice::{check_invoice, expires_ms},
+        invoice::{check_date, check_invoice, expires_ms},
         node::NodeState,
         progress, quorum,
         receipts::{self, Arrival},
@@ -162,6 +162,7 @@ impl<'a> Call<'a> {
         let hash = hash.ok_or_else(|| Error::misuse("invoice", "has no payment hash"))?;
         let rules = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             check_invoice(&signer.rules, signer.network, &signer.identity.public_key(), &invoice)?;
+            check_date(&signer.rules, &invoice, draft.now_ms())?;
             let until_ms = expires_ms(&invoice).max(draft.now_ms()).saturating_add(HELD_MS);
             Ok(receipts::expect(draft, &hash, invoice.amount_pico_btc().unwrap_or(0) / 10, until_ms)?)
         };

@@ -19,14 +19,11 @@ use holdfast_signer::{
 };
 use zeroize::Zeroizing;
 
-use crate::thefts::{
-    bound::{BTC, bounded, used_sat},
-    script::stopped_by,
-};
+use crate::thefts::bound::{BTC, bounded, used_sat};
 
-/// No request is judged when a reservation expires during a day without blocks, so nothing limits the stake.
+/// No request is judged when a reservation expires, so nothing would limit the stake.
 #[test]
-fn he_raises_the_stake_with_an_invented_channel_and_gains_no_room() {
+fn he_raises_the_stake_with_an_invented_channel_during_a_day_without_blocks() {
     let mut world = bounded();
     let real = world.channel(BTC, BTC);
     let before_sat = used_sat(&world);
@@ -37,10 +34,7 @@ fn he_raises_the_stake_with_an_invented_channel_and_gains_no_room() {
     world.agree(invented, |terms| terms.incoming(1, 1_000)).unwrap();
     world.move_clock(25);
     world.mine(vec![]);
-    assert!(used_sat(&world) > 20_000_000 * BTC, "{}", used_sat(&world));
-    stopped_by("loss-bound", world.approve(2, 1_000, None));
-    world.agree(real, |terms| terms.fails(1)).unwrap();
-    world.mine(vec![]);
+    world.approve(2, 1_000, None).unwrap();
     assert!((before_sat..BTC).contains(&used_sat(&world)), "{}", used_sat(&world));
 }
 
