@@ -74,14 +74,30 @@ impl Rescue<'_> {
         if self.scope == Scope::Deadlines {
             outlook.reserve = chain.reserve.unspent(self.bitcoind, outlook.height)?;
         }
-        survey.list_tasks(chain, feerate, &mut outlook)?;
+        let payments = survey.list_tasks(chain, feerate, &mut outlook)?;
         let since = |output| (output, chain.due_since.get(&output).copied().unwrap_or(outlook.height));
         chain.due_since = outlook.due().map(|task| since(task.output())).collect();
         outlook.due_since = chain.due_since.clone();
         if self.scope == Scope::Deadlines && chain.reserve.is_complete && !outlook.is_guard_away {
             self.tell_rules(&outlook, feerate);
+            // Until now, any signer could admit a forward that relies on the coins for these tasks.
+            if outlook.bound.is_some() {
+                self.keep_reserve(&mut outlook, &payments, true, feerate);
+            }
         }
         Ok(outlook)
+    }
+
+    /// Drops the tasks whose coins the forwards need.
+    fn keep_reserve(&self, outlook: &mut Outlook, payments: &Payments, has_room: bool, feerate: FeeRate) {
+        let (needed, is_relied_on) = self
+            .guard
+            .look_first(|draft| (Amount::from_sat(draft.stake().reserve_sat), bound::relies_on_reserve(draft)));
+        outlook.reserve_needed = outlook.reserve_needed.max(needed);
+        let highest = FeeRate::from_sat_per_vb_u32(self.rules.defended_fee_rate_sat_per_vb).max(feerate);
+        let spare = outlook.usable_reserve(highest).checked_sub(needed).filter(|_| needed > Amount::ZERO);
+        let spare = spare.unwrap_or(if is_relied_on { Amount::ZERO } else { Amount::MAX_MONEY });
+        outlook.spare_reserve(payments, spare, has_room, highest);
     }
 
     fn tell_rules(&self, outlook: &Outlook, market: FeeRate) {
@@ -229,7 +245,7 @@ impl<'a> Survey<'a> {
         Channel::new(self.rescue.keys, record.id, Arc::clone(&record.state))
     }
 
-    fn list_tasks(&self, chain: &Chain, feerate: FeeRate, outlook: &mut Outlook) -> Result<(), Error> {
+    fn list_tasks(&self, chain: &Chain, feerate: FeeRate, outlook: &mut Outlook) -> Result<Payments, Error> {
         let Rescue { scope, home, guard, rules, .. } = self.rescue;
         let mut payments = self.payments(chain);
         let mut guarded = vec![];
@@ -250,23 +266,15 @@ impl<'a> Survey<'a> {
         }
         outlook.reserve_needed = reserve::needed(guarded.into_iter());
         if *scope == Scope::Deadlines && rules.max_daily_loss_sat.is_some() {
-            let (needed, is_relied_on, has_room) = guard.look_first(|draft| {
+            let has_room = guard.look_first(|draft| {
                 let hashes = outlook.due().flat_map(|task| task.channel.state.ledger.hashes()).collect::<HashSet<_>>();
                 payments.forwarded.extend(hashes.into_iter().filter(|hash| bound::is_forwarded(draft, hash)));
-                (
-                    Amount::from_sat(draft.stake().reserve_sat),
-                    bound::relies_on_reserve(draft),
-                    bound::check(draft, 0).is_ok(),
-                )
+                bound::check(draft, 0).is_ok()
             });
-            outlook.reserve_needed = outlook.reserve_needed.max(needed);
-            let highest = FeeRate::from_sat_per_vb_u32(rules.defended_fee_rate_sat_per_vb).max(feerate);
-            let spare = outlook.usable_reserve(highest).checked_sub(needed).filter(|_| needed > Amount::ZERO);
-            let spare = spare.unwrap_or(if is_relied_on { Amount::ZERO } else { Amount::MAX_MONEY });
             outlook.leave_strays(&payments);
-            outlook.spare_reserve(&payments, spare, has_room, highest);
+            self.rescue.keep_reserve(outlook, &payments, has_room, feerate);
         }
-        Ok(())
+        Ok(payments)
     }
 }
 
