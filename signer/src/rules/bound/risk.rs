@@ -220,7 +220,11 @@ impl<'a> View<'a> {
             // Only a rise is judged at all. The HTLCs of an incomplete ledger are not new.
             return before.is_ledger_complete();
         };
-        let (parameters, counted_sat) = (parameters(next), self.assess(before).close_sat);
+        let (parameters, Risk { close_sat: counted_sat, stake, .. }) = (parameters(next), self.assess(before));
+        // The reserve includes all that a peer may do. If it lacks one satoshi, it may defend no forward.
+        if has_anchors(&parameters) && self.assess(next).stake.reserve_sat > stake.reserve_sat {
+            return true;
+        }
         let cover_sat = self.in_flight(before, 0).cover_sat;
         let is_dearer = force_close_sat(bound, next, &parameters) > force_close_sat(bound, before, &parameters);
         let lacks_penalty = cover_sat > 0 && breach_sat(before, &next.risk, cover_sat) > counted_sat;
@@ -345,7 +349,11 @@ fn force_close_sat(bound: Bound, channel: &ChannelState, parameters: &v1::Channe
 /// How much more we own than the least penalty brings.
 pub(super) fn breach_sat(channel: &ChannelState, risk: &Risk, cover_sat: u64) -> u64 {
     let owned_sat = (channel.ledger.owned_msat() / 1000).saturating_add(cover_sat);
-    owned_sat.min(channel.ledger.most_msat() / 1000).saturating_sub(risk.penalty_sat.unwrap_or(u64::MAX))
+    let penalty_sat = risk.penalty_sat.unwrap_or(u64::MAX);
+    match owned_sat.min(channel.ledger.joined_msat() / 1000).saturating_sub(penalty_sat) {
+        0 => 0,
+        sat => sat.min(parameters(channel).channel_value_sat.saturating_sub(penalty_sat)),
+    }
 }
 
 /// The channels whose stake grows if we claim their incoming HTLCs, and by how many satoshi.

@@ -236,17 +236,25 @@ impl Ledger {
 
     /// The most that can become ours: our balance, and all pending HTLCs.
     pub fn most_msat(&self) -> u64 {
-        self.most_with(|_| true)
+        self.most_with(|state, _| state == State::Pending)
     }
 
     /// The same without the incoming HTLCs.
     pub fn owned_msat(&self) -> u64 {
-        self.most_with(|htlc| htlc.listed.outgoing)
+        self.most_with(|state, htlc| state == State::Pending && htlc.listed.outgoing)
     }
 
-    fn most_with(&self, counts: fn(&Htlc) -> bool) -> u64 {
+    /// The most that can become ours without a new HTLC: one commitment may join the incoming HTLCs of all others.
+    pub fn joined_msat(&self) -> u64 {
+        self.most_with(|state, htlc| match state {
+            State::Absent => !htlc.listed.outgoing && htlc.is_pending(),
+            state => state == State::Pending,
+        })
+    }
+
+    fn most_with(&self, counts: fn(State, &Htlc) -> bool) -> u64 {
         let with_pending = |place: usize| {
-            let pending = self.htlcs.iter().filter(|htlc| htlc.state(place) == State::Pending && counts(htlc));
+            let pending = self.htlcs.iter().filter(|htlc| counts(htlc.state(place), htlc));
             Some(pending.map(|htlc| htlc.listed.amount_msat).fold(self.balances[place]?, u64::saturating_add))
         };
         (0..PLACES).filter_map(with_pending).max().unwrap_or(0)

@@ -204,12 +204,13 @@ fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Ve
         let used_msat = msat.saturating_add(unheld_cover_msat(books, paid));
         let back_msat = draw(books, Purpose::payment(hash), used_msat).min(*came_in_msat);
         let back_msat = draw(books, Purpose::rebalance(hash), back_msat);
+        let is_back = back_msat > 0 && bound::admit_income(books, hash, back_msat);
         match valid_order(books, &Purpose::payment(hash)).filter(|_| used_msat > 0) {
             // Its preimage is known now, so a further order for it could go to anybody.
             Some(order @ Order { kind: Kind::Ordered, .. }) => {
                 books.set_order(Purpose::payment(hash), Some(Order { kind: Kind::Income, ..order }));
             }
-            Some(reservation) if back_msat > 0 => refund(books, reservation, back_msat),
+            Some(reservation) if is_back => refund(books, reservation, back_msat),
             _ => {}
         }
         for other in books.channels_with(hash).into_iter().filter(|other| other != keys_id) {
