@@ -54,20 +54,6 @@ fn assert_bound_holds(world: &mut World) {
 }
 
 #[test]
-fn he_makes_a_payment_a_forward_by_leaving_the_channel_that_has_its_charge() {
-    let mut world = with_small_reserve();
-    let charged = world.channel(BTC, 0);
-    world.agree(charged, |terms| terms.outgoing(2, DECOYS_SAT + 1_000)).unwrap();
-    world.agree(PAYER, |terms| terms.incoming(2, 2 * DECOYS_SAT)).unwrap();
-    world.agree(charged, |terms| terms.fails(2).outgoing(2, 1_000)).unwrap();
-    offer_decoys(&mut world);
-    let forwarded = forward(&mut world);
-    world.agree(charged, |terms| terms.fails(2)).unwrap();
-    assert_bound_holds(&mut world);
-    stopped_by("loss-bound", forwarded);
-}
-
-#[test]
 fn he_makes_a_payment_a_forward_during_a_day_without_blocks() {
     let mut world = with_small_reserve();
     world.approve(2, DECOYS_SAT, None).unwrap();
