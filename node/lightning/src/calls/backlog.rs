@@ -20,6 +20,8 @@ const AT_WORK: usize = 8;
 
 pub struct Backlog {
     pub payments: Lane,
+    /// Payments that wait for a full channel. One peer can cause them, so other payments do not queue behind them.
+    pub stalled: Lane,
     /// Anybody who visits a shop can cause invoices, so payments do not queue behind them.
     pub invoices: Lane,
     pub invoice_bursts: Bursts,
@@ -82,6 +84,7 @@ impl Default for Backlog {
     fn default() -> Self {
         Self {
             payments: Lane::new("payments"),
+            stalled: Lane::new("stalled payments"),
             invoices: Lane::new("invoices"),
             invoice_bursts: Bursts::default(),
             channels: Listing::default(),
@@ -116,6 +119,11 @@ impl Lane {
             _place: self.places.clone().try_acquire_owned().map_err(full)?,
             at_work: self.at_work.clone(),
         })
+    }
+
+    /// Moves a request here, and frees its place in another lane. False if this lane is full.
+    pub fn take_over(&self, place: &mut Arc<Place>) -> bool {
+        Arc::ptr_eq(&place.at_work, &self.at_work) || self.enter().map(|new| *place = Arc::new(new)).is_ok()
     }
 }
 
@@ -168,6 +176,20 @@ mod tests {
             assert_eq!(later, 3 * work);
             assert_eq!(burst.into_iter().max(), Some(if payments_run { 100 * Bursts::PAUSE + work } else { 7 * work }));
         }
+    }
+
+    #[test]
+    fn stalled_payments_are_bounded_and_leave_their_places_to_others() {
+        let Backlog { payments, stalled, .. } = Backlog::default();
+        let mut places: Vec<_> = (0..PLACES).map(|_| Arc::new(payments.enter().unwrap())).collect();
+        assert!(payments.enter().is_err());
+        for step in ["the first", "a later one"] {
+            assert!(places.iter_mut().all(|place| stalled.take_over(place)), "{step}");
+        }
+        let mut next = Arc::new(payments.enter().unwrap());
+        assert!(!stalled.take_over(&mut next));
+        places.pop();
+        assert!(stalled.take_over(&mut next));
     }
 
     #[test]

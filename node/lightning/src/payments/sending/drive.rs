@@ -271,7 +271,10 @@ impl Payments {
         entry.failure = FailureReason::NoRoute;
         let (age, Record { budget, amount_msat, job, .. }) = (time.age, &entry.record);
         let has_no_room = || self.manager.list_usable_channels().iter().any(|channel| is_full(channel, *amount_msat));
-        if (peers == Peers::SomeMayCome && age < budget.timeout.max(YOUTH)) || (age < budget.timeout && has_no_room()) {
+        let mut may_stall = || entry.place.as_mut().is_none_or(|place| self.backlog.stalled.take_over(place));
+        if (peers == Peers::SomeMayCome && age < budget.timeout.max(YOUTH))
+            || (age < budget.timeout && has_no_room() && may_stall())
+        {
             return Next::Wait((age / 4).clamp(LOOK, LONGEST_PAUSE));
         }
         // Its probes may hold the money that its first attempt needs.
