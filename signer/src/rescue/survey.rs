@@ -78,11 +78,14 @@ impl Rescue<'_> {
         let since = |output| (output, chain.due_since.get(&output).copied().unwrap_or(outlook.height));
         chain.due_since = outlook.due().map(|task| since(task.output())).collect();
         outlook.due_since = chain.due_since.clone();
-        if self.scope == Scope::Deadlines && chain.reserve.is_complete && !outlook.is_guard_away {
-            self.tell_rules(&outlook, feerate);
-            // Until now, any signer could admit a forward that relies on the coins for these tasks.
+        if self.scope == Scope::Deadlines && !outlook.is_guard_away {
+            let is_told = chain.reserve.is_complete && self.tell_rules(&outlook, feerate).is_ok();
+            // Until they are told, any signer can admit a forward that relies on the coins for these tasks.
             if outlook.bound.is_some() {
-                self.keep_reserve(&mut outlook, &payments, true, feerate);
+                match is_told || self.guard.look_first(|draft| Watched::of(draft).reserve_sat) == 0 {
+                    true => self.keep_reserve(&mut outlook, &payments, true, feerate),
+                    false => outlook.spare_reserve(&payments, Amount::ZERO, true, feerate),
+                }
             }
         }
         Ok(outlook)
@@ -100,17 +103,16 @@ impl Rescue<'_> {
         outlook.spare_reserve(payments, spare, has_room, highest);
     }
 
-    fn tell_rules(&self, outlook: &Outlook, market: FeeRate) {
+    fn tell_rules(&self, outlook: &Outlook, market: FeeRate) -> Result<(), Error> {
         let rate = FeeRate::from_sat_per_vb_u32(self.rules.defended_fee_rate_sat_per_vb);
         let coins = outlook.usable_reserve(rate);
         // This round is about to spend some of them.
         let due = outlook.due().map(|task| task.coins(rate).to_sat());
         let watched = Watched { reserve_sat: due.fold(coins.to_sat(), u64::saturating_sub), market };
-        // The defence must go on without the guard. The next round tells it again.
-        let _ = self.guard.decide_first(|draft| {
+        self.guard.decide_first(|draft| {
             watched.record(draft);
             Ok(())
-        });
+        })
     }
 }
 
