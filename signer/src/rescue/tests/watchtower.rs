@@ -171,6 +171,20 @@ fn with_a_bound_other_tasks_get_only_the_reserve_that_forwards_do_not_need() {
 }
 
 #[test]
+fn a_counted_reserve_is_spent_only_after_the_rules_are_told() {
+    for is_counted in [false, true] {
+        let node = Node::bounded(10);
+        let due = |mut chain: Chain| node.rescue().look(&mut chain, FEERATE).unwrap().due().count();
+        if is_counted {
+            assert_eq!(due(node.restart()), 0);
+        }
+        Scene::of(&node, 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 20)]);
+        assert_eq!(due(Chain::default()), usize::from(!is_counted), "before the search for its coins has ended");
+        assert_eq!(due(node.restart()), 1);
+    }
+}
+
+#[test]
 fn a_preimage_is_found_again_long_after_its_block() {
     let (node, expiry, hash) = (Node::with_watchtower(), START + 7000, hash_of(UNKNOWN));
     let incoming = Scene::of(&node, 5, true, vec![payment(false, 50_100, hash, expiry)]);
