@@ -31,7 +31,7 @@ impl Index {
                 set.remove(&keys_id);
             }
         }
-        let [old, new] = [before, next].map(|of| of.risk.stake).map(|of| [of.sat, of.reserve_sat, of.forwarded_sat]);
+        let [old, new] = [before, next].map(|of| of.risk.stake).map(|of| [of.sat, of.unclaimed_sat, of.forwarded_sat]);
         for ((sum, old), new) in self.sums.stake.iter_mut().zip(old).zip(new) {
             *sum += i128::from(new) - i128::from(old);
         }
@@ -74,8 +74,8 @@ pub(super) struct Sums {
 
 impl Sums {
     pub(super) fn stake(&self) -> Stake {
-        let [sat, reserve_sat, forwarded_sat] = self.stake.map(|sum| u64::try_from(sum).unwrap_or(u64::MAX));
-        Stake { sat, reserve_sat, forwarded_sat }
+        let [sat, unclaimed_sat, forwarded_sat] = self.stake.map(|sum| u64::try_from(sum).unwrap_or(u64::MAX));
+        Stake { sat, unclaimed_sat, forwarded_sat }
     }
 
     /// A new tip can open a channel without a change of its record.

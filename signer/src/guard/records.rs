@@ -30,6 +30,7 @@ use crate::rules::{
     orders::{Order, Orders, Purpose},
     quorum::{Page, Waiting},
     spending::Books,
+    time,
 };
 
 /// All records of a guard.
@@ -263,6 +264,7 @@ pub struct Draft<'a> {
     entries: Vec<Entry>,
     impairment: Option<&'a str>,
     now_ms: u64,
+    clock_ms: u64,
     /// How often a channel was looked up. Any long decision does that all the time.
     pub(crate) look_ups: Cell<u64>,
     deadline: Option<Instant>,
@@ -274,18 +276,20 @@ struct TooLong;
 static UNKNOWN: LazyLock<ChannelState> = LazyLock::new(ChannelState::default);
 
 impl<'a> Draft<'a> {
-    pub(super) fn new(records: &'a Records, impairment: Option<&'a str>, now_ms: u64) -> Self {
+    pub(super) fn new(records: &'a Records, impairment: Option<&'a str>, clock_ms: u64) -> Self {
         let added = Index { sums: records.index.sums, ..Index::default() };
-        Self {
+        let draft = Self {
             records,
             added,
             changed: BTreeMap::new(),
             entries: vec![],
             impairment,
-            now_ms,
+            now_ms: 0,
+            clock_ms,
             look_ups: Cell::new(0),
             deadline: None,
-        }
+        };
+        Self { now_ms: time::shared_ms(&draft), ..draft }
     }
 
     /// Calls `rules`, and abandons them after `limit`. Invented channels can make one request take days.
@@ -337,7 +341,10 @@ impl<'a> Draft<'a> {
         self.entries.push(entry);
     }
 
-    pub(super) fn finish(self) -> (Vec<Record>, Vec<Entry>) {
+    pub(super) fn finish(mut self) -> (Vec<Record>, Vec<Entry>) {
+        if !self.changed.is_empty() && self.impairment.is_none() {
+            time::record(&mut self);
+        }
         (self.changed.into_values().collect(), self.entries)
     }
 }
@@ -345,6 +352,10 @@ impl<'a> Draft<'a> {
 impl Books for Draft<'_> {
     fn now_ms(&self) -> u64 {
         self.now_ms
+    }
+
+    fn clock_ms(&self) -> u64 {
+        self.clock_ms
     }
 
     fn check_sound(&self) -> Result<(), Refusal> {

@@ -17,6 +17,7 @@ use holdfast_proto::error::Error;
 use super::{
     Rescue, Scope,
     bid::{Bid, fee},
+    budget::Budget,
     channel::{Channel, HalfSigned},
     split::{Need, Plan, Shortfall, Split},
     wallet_address,
@@ -77,12 +78,6 @@ pub struct Funded {
     /// What the other inputs spend. A taproot signature commits to that.
     spent: Vec<TxOut>,
     coins: Vec<Coin>,
-}
-
-impl Funded {
-    pub fn has_coins(&self) -> bool {
-        !self.coins.is_empty()
-    }
 }
 
 /// A transaction that pays its own fee.
@@ -200,17 +195,16 @@ impl<'a> Purse<'a> {
             output: split.outputs(bid.fee(weight)).into_iter().map(output).collect(),
         };
         let txid = transaction.compute_txid();
+        let fee = value - transaction.output.iter().map(|output| output.value).sum();
+        let mut funded = Funded { coins, fee, ..Funded::from(transaction) };
+        if !self.rescue.affords(&funded, Budget::NONE, false) {
+            return Ok(None);
+        }
         self.rescue
             .guard
             .with_priority(|| self.rescue.guard.enter(self.rescue.entry("split-coins", txid, Subject::default())));
-        let mut funded = Funded { coins, ..Funded::from(transaction) };
         self.sign(&mut funded)?;
-        if self.rescue.bitcoind.send(&funded.transaction)? != Sent::Accepted {
-            return Ok(None);
-        }
-        let defended = FeeRate::from_sat_per_vb_u32(self.rescue.rules.defended_fee_rate_sat_per_vb);
-        self.rescue.count_excess(funded.coins[0].outpoint, bid.fee(weight), fee(rate.max(defended), weight));
-        Ok(Some(txid))
+        Ok((self.rescue.bitcoind.send(&funded.transaction)? == Sent::Accepted).then_some(txid))
     }
 
     /// Adds coins and change, so that the transaction pays the bid, or as much of it as the coins allow. The other

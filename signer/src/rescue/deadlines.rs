@@ -34,8 +34,6 @@ pub struct Payments {
     pub preimages: Preimages,
     /// The earliest expiry among a payment's pending incoming HTLCs.
     incoming: BTreeMap<Digest, u32>,
-    /// The payments for which the bound relies on the reserve.
-    pub forwarded: BTreeSet<Digest>,
 }
 
 /// The payments of an open channel that are lost unless it closes.
@@ -66,7 +64,7 @@ impl Payments {
                 *earliest = htlc.expiry.min(*earliest);
             }
         }
-        Self { preimages, incoming, forwarded: BTreeSet::new() }
+        Self { preimages, incoming }
     }
 
     /// Whether the blocks after this channel's close may contain a preimage that an incoming HTLC still needs.

@@ -10,11 +10,12 @@
 //! - [`deadlines`]: when money is lost, and when the watchtower acts; [`outlook`]: the remaining tasks;
 //! - [`round`]: puts the tasks into transactions; [`publish`]: signs and sends them;
 //! - [`bid`]: their fees; [`coins`]: pays for those that cannot pay their own; [`reserve`]: the watchtower's coins;
-//! - [`split`]: gives each transaction coins of its own;
+//! - [`split`]: gives each transaction coins of its own; [`budget`]: keeps all fees inside the bound;
 //! - [`strays`]: finds the coins of closed channels that the guard does not know.
 
 mod bid;
 mod blocks;
+mod budget;
 pub(crate) mod channel;
 mod claims;
 mod coins;

@@ -2,22 +2,16 @@
 
 use std::{collections::BTreeMap, fmt, rc::Rc};
 
-use bitcoin::{Amount, FeeRate, OutPoint, Script, TxOut, hashes::Hash};
+use bitcoin::{Amount, FeeRate, OutPoint, Script, TxOut};
 
 use super::{
     Scope,
     bid::fee,
     channel::{Channel, HalfSigned},
     claims::{Claim, Claims, Key, sweep},
-    coins::MOST_COINS,
     deadlines::{Payments, Stake, Timing},
 };
 pub(super) use crate::rules::bound::watch::{CHILD, CLAIM, COIN, HTLC, SWEEP};
-use crate::rules::{
-    bound::{Bound, counted_parts},
-    channel::Bytes,
-    ledger::Listed,
-};
 
 #[derive(Default)]
 pub struct Outlook {
@@ -36,7 +30,6 @@ pub struct Outlook {
     pub reserve_needed: Amount,
     /// By output: the height at which its task was first found due.
     pub(super) due_since: BTreeMap<OutPoint, u32>,
-    pub(super) bound: Option<Bound>,
     pub(super) is_guard_away: bool,
 }
 
@@ -133,93 +126,16 @@ impl Outlook {
         }
         // Peers can open channels that the bound has no room for, and fill them with HTLCs of their own.
         let (risk, owned) = (channel.state.risk, Amount::from_sat(channel.state.ledger.owned_msat() / 1000));
-        if !risk.is_empty() && !risk.has_forwards(self.bound) && owned.max(worth) <= fee {
+        if !risk.is_empty() && owned.max(worth) <= fee {
             self.lost.push(format!("{name}: our part of it is worth less than the fees of a close"));
             return;
         }
         let (from, deadline) = (self.height + 1, stake.map(|stake| stake.deadline));
         self.tasks.push(Task { channel, amount, fee, from, deadline, worth, work: Work::Publish(Box::new(newest)) });
     }
-
-    /// The fees that the reserve can pay at this rate. Anybody can send it coins that are not worth spending.
-    pub(super) fn usable_reserve(&self, feerate: FeeRate) -> Amount {
-        let mut values: Vec<_> = self.reserve.iter().map(|(_, coin)| coin.value).collect();
-        values.sort();
-        values.into_iter().rev().take(MOST_COINS).filter_map(|value| value.checked_sub(fee(feerate, COIN))).sum()
-    }
-
-    /// Drops the claims of incoming HTLCs that have the hash of a forward, but are not its cover. The bound has not
-    /// counted their fees.
-    pub(super) fn leave_strays(&mut self, payments: &Payments) {
-        let (mut strays, height) = (BTreeMap::<([u8; 32], Listed), usize>::new(), self.height);
-        self.tasks.retain(|task| {
-            let Work::Claim(claim) = &task.work else { return true };
-            let htlc = match &claim.key {
-                Key::OurHtlc(ours) if !ours.htlc.offered => &ours.htlc,
-                Key::TheirHtlc { htlc, .. } if htlc.offered => htlc,
-                _ => return true,
-            };
-            let (hash, state) = (Bytes(htlc.payment_hash.0), &task.channel.state);
-            let live = state.live(Bytes(claim.outpoint.txid.to_byte_array()));
-            let Some((_, place)) = live.filter(|_| payments.forwarded.contains(&hash)) else { return true };
-            // An output does not show the millisatoshi.
-            let round = |of: Listed| Listed { amount_msat: of.amount_msat / 1000 * 1000, ..of };
-            let listed =
-                round(Listed { hash, outgoing: false, expiry: htlc.cltv_expiry, amount_msat: htlc.amount_msat });
-            let left = strays.entry((task.channel.id, listed)).or_insert_with(|| {
-                let is_equal = |other: &Listed| round(*other) == listed;
-                let cover = counted_parts(state, height).flat_map(|part| part.incoming).filter(is_equal).count();
-                state.ledger.pending(place).into_iter().filter(is_equal).count().saturating_sub(cover)
-            });
-            let is_cover = *left == 0;
-            *left = left.saturating_sub(1);
-            is_cover
-        });
-    }
-
-    /// The bound relies on the reserve for forwards, so other tasks get only `spare` of it. Unless the bound
-    /// `has_room`, a close for them must be sure to pay for itself.
-    pub(super) fn spare_reserve(&mut self, payments: &Payments, mut spare: Amount, has_room: bool, highest: FeeRate) {
-        let Self { tasks, lost, height, bound, .. } = self;
-        tasks.sort_by_key(|task| std::cmp::Reverse(task.worth));
-        tasks.retain(|task| {
-            let is_sure = match &task.work {
-                _ if !task.channel.has_anchors() || task.from > *height + 1 => return true,
-                Work::Publish(_) if task.channel.state.risk.has_forwards(*bound) => return true,
-                Work::Publish(newest) => newest.commitment.nondust_htlcs().iter().any(|htlc| {
-                    let hash = Bytes(htlc.payment_hash.0);
-                    let is_claimed = payments.preimages.contains_key(&hash) && !payments.forwarded.contains(&hash);
-                    !htlc.offered
-                        && is_claimed
-                        && htlc.cltv_expiry > *height + 4
-                        && htlc.to_bitcoin_amount() > task.coins(highest) * 2
-                }),
-                Work::Claim(claim) => match &claim.key {
-                    Key::OurHtlc(ours) if !payments.forwarded.contains(&Bytes(ours.htlc.payment_hash.0)) => true,
-                    _ => return true,
-                },
-            };
-            let left = spare.checked_sub(task.coins(highest)).filter(|_| has_room || is_sure);
-            match left {
-                Some(left) => spare = left,
-                None => lost.push(format!("{}: the reserve is kept for forwards, so send more to it", task.channel())),
-            }
-            left.is_some()
-        });
-    }
 }
 
 impl Task {
-    /// What it takes from the reserve at this rate.
-    pub(super) fn coins(&self, feerate: FeeRate) -> Amount {
-        match &self.work {
-            _ if !self.channel.has_anchors() => Amount::ZERO,
-            Work::Publish(newest) => fee(feerate, newest.weight() + CHILD + COIN),
-            Work::Claim(claim) if matches!(claim.key, Key::OurHtlc(_)) => fee(feerate, CLAIM),
-            Work::Claim(_) => Amount::ZERO,
-        }
-    }
-
     /// The output that it spends.
     pub(super) fn output(&self) -> OutPoint {
         match &self.work {

@@ -1,7 +1,7 @@
 //! Builds each kind of transaction, lets the rules decide, signs it, and sends it.
 
 use bitcoin::{
-    Amount, FeeRate, OutPoint, Sequence, Transaction, TxIn, TxOut, Txid, Witness,
+    Amount, OutPoint, Sequence, Transaction, TxIn, TxOut, Txid, Witness,
     absolute::LockTime,
     ecdsa,
     hashes::Hash,
@@ -15,7 +15,8 @@ use lightning::ln::chan_utils::{
 
 use super::{
     Rescue, Scope,
-    bid::{self, Bid},
+    bid::Bid,
+    budget::Budget,
     channel::{Channel, HalfSigned},
     claims::{self, Claim, Key, OurHtlc},
     coins::{Funded, Parent, Purse},
@@ -26,15 +27,11 @@ use crate::{
     guard::{Detail, Entry, Subject},
     keys::{ANCHOR, HolderHtlc, Secret},
     rules::{
-        bound::watch::Outbid,
         channel::{Bytes, Step, Verdict, decide},
         ledger::Side,
         spending::Books,
     },
 };
-
-/// A rival that is still unconfirmed so near the deadline is a pin.
-const LAST_BLOCKS: u32 = 6;
 
 pub(super) struct Publisher<'a> {
     pub rescue: &'a Rescue<'a>,
@@ -76,7 +73,7 @@ impl Publisher<'_> {
                 refused => Outcome::Stuck(format!("{refused}; {why}")),
             });
         };
-        if let Some(outcome) = self.yields(bid, &child) {
+        if let Some(outcome) = self.yields(bid, &child, self.rescue.budget_of_close(channel, newest, bid)) {
             return Ok(outcome);
         }
         let step = Some(Step::SignAnchor { funding, txid: Bytes(anchor.txid.to_byte_array()) });
@@ -141,7 +138,9 @@ impl Publisher<'_> {
                 let Some(funded) = self.purse.fund(transaction, vec![claim.output.clone()], None, bid) else {
                     return Ok(Outcome::Stuck(format!("not published: {} to pay the fee", self.purse.lack())));
                 };
-                if let Some(outcome) = self.yields(bid, &funded) {
+                if let Some(outcome) =
+                    self.yields(bid, &funded, self.rescue.budget_of_second_level(claim, payment, bid))
+                {
                     return Ok(outcome);
                 }
                 funded
@@ -176,7 +175,7 @@ impl Publisher<'_> {
         let fee = bid.fee(weight).min(all.checked_sub(home.minimal_non_dust()).unwrap_or(Amount::ZERO));
         let mut funded = Funded::from(transaction.clone());
         funded.fee = fee;
-        if let Some(outcome) = self.yields(bid, &funded) {
+        if let Some(outcome) = self.yields(bid, &funded, self.rescue.budget_of_sweep(claims, weight, bid)) {
             return Ok(outcome);
         }
         transaction.output[0].value = all - fee;
@@ -239,36 +238,21 @@ impl Publisher<'_> {
         })
     }
 
-    /// The outcome, if this transaction leaves the rival in the mempool.
-    fn yields(&self, bid: &Bid, funded: &Funded) -> Option<Outcome> {
-        let rival = bid.rival?;
-        let cost = match funded.fee {
-            _ if bid.is_met(funded.weight) => return Some(Outcome::InMempool),
-            fee if fee <= rival.fees => "we can pay",
-            _ if self.count_outbid(bid, funded) => return None,
-            _ => "the bound allows before the last blocks",
+    /// The outcome, if this transaction is not to be published.
+    fn yields(&self, bid: &Bid, funded: &Funded, budget: Budget) -> Option<Outcome> {
+        let why = match bid.rival {
+            Some(_) if bid.is_met(funded.weight) => return Some(Outcome::InMempool),
+            Some(rival) if funded.fee <= rival.fees => "we can pay",
+            _ if self.rescue.affords(funded, budget, bid.rival.is_some()) => return None,
+            _ => "the bound has room for: raise rules.max_daily_loss_sat",
         };
-        let (txid, rate) = (rival.txid, rival.feerate.to_sat_per_vb_floor());
-        let why = format!("{txid} is in the mempool at only {rate} sat/vB, and replacing it costs more than {cost}");
-        Some(Outcome::Stuck(why))
-    }
-
-    /// Counts what a rival adds beyond the defended rate as a loss. Returns whether to pay it.
-    fn count_outbid(&self, bid: &Bid, funded: &Funded) -> bool {
-        let Rescue { guard, rules, .. } = self.rescue;
-        let defended = bid::fee(FeeRate::from_sat_per_vb_u32(rules.defended_fee_rate_sat_per_vb), funded.weight);
-        let usual = Bid { rival: None, ..*bid }.fee(funded.weight).max(defended);
-        if funded.fee <= usual || rules.max_daily_loss_sat.is_none() {
-            return true;
-        }
-        let outbid = Outbid {
-            output: funded.transaction.input[0].previous_output,
-            msat: (funded.fee - usual).to_sat() * 1000,
-            takes_reserve: funded.has_coins(),
-            is_last_chance: bid.left.is_some_and(|left| left <= LAST_BLOCKS),
-        };
-        let counted = (!self.is_guard_away).then(|| guard.decide_first(|draft| Ok(outbid.count(draft))));
-        counted.and_then(Result::ok).unwrap_or(outbid.is_last_chance || bid.left.is_none())
+        Some(Outcome::Stuck(match bid.rival {
+            None => format!("its fee of {}sat is more than {why}", funded.fee.to_sat()),
+            Some(rival) => {
+                let (txid, rate) = (rival.txid, rival.feerate.to_sat_per_vb_floor());
+                format!("{txid} is in the mempool at only {rate} sat/vB, and replacing it costs more than {why}")
+            }
+        }))
     }
 
     fn send(&self, transaction: &Transaction) -> Result<Outcome, Error> {
@@ -277,15 +261,6 @@ impl Publisher<'_> {
 }
 
 impl Rescue<'_> {
-    /// Counts the part of a fee that the bound has not `counted` in advance. The defence goes on without the guard.
-    pub(super) fn count_excess(&self, output: OutPoint, fee: Amount, counted: Amount) {
-        if fee > counted && self.rules.max_daily_loss_sat.is_some() {
-            let msat = (fee - counted).to_sat() * 1000;
-            let outbid = Outbid { output, msat, takes_reserve: true, is_last_chance: true };
-            let _ = self.guard.decide_first(|draft| Ok(outbid.count(draft)));
-        }
-    }
-
     /// The journal's entry for a signature on this transaction.
     pub(super) fn entry(&self, call: &'static str, txid: Txid, subject: Subject) -> Entry {
         let caller =

@@ -117,10 +117,6 @@ impl Rescue<'_> {
             }
             freed += change;
             job.bid = bid;
-            // The bound counts a whole close, but no more for a claim than its amount.
-            if matches!(job.kind, Kind::SecondLevel(..)) {
-                self.count_excess(job.tasks[0].output(), bid.fee(CLAIM + SWEEP), job.tasks[0].amount);
-            }
         }
         paid.extend(met.extract_if(.., |job| !job.bid.is_met(job.weight(self))));
     }
@@ -157,7 +153,7 @@ impl Rescue<'_> {
 
     fn jobs<'a>(&self, outlook: &'a Outlook, estimate: FeeRate, rivals: &HashMap<OutPoint, Rival>) -> Vec<Job<'a>> {
         // A replica can bring any deadline near, and the bound counts only the defended rate.
-        let defended = FeeRate::from_sat_per_vb_u32(self.rules.defended_fee_rate_sat_per_vb);
+        let defended = self.defended_rate();
         let is_bound = self.rules.max_daily_loss_sat.is_some() && estimate <= defended;
         let highest = highest_feerate(self.rules).min(if is_bound { defended } else { FeeRate::MAX });
         let job = |tasks: &[&'a Task]| {

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use bitcoin::{Amount, FeeRate, OutPoint, ScriptBuf, TxIn, TxOut, Txid, WScriptHash, hashes::Hash};
+use bitcoin::{FeeRate, OutPoint, ScriptBuf, TxIn, TxOut, Txid, WScriptHash, hashes::Hash};
 use holdfast_proto::error::Error;
 
 use super::{
@@ -24,7 +24,7 @@ use crate::{
     bitcoind::Tip,
     keys::funding_output,
     rules::{
-        bound::{self, revoked::page_of, watch::Watched},
+        bound::{revoked::page_of, undefended::note_market},
         channel::ChannelState,
         spending::Books,
     },
@@ -60,7 +60,7 @@ impl Rescue<'_> {
     /// Reads the new blocks, and finds out what is left to do.
     pub fn look(&self, chain: &mut Chain, feerate: FeeRate) -> Result<Outlook, Error> {
         let _round = self.guard.round();
-        let mut outlook = Outlook { bound: bound::Bound::of(self.rules), ..Outlook::default() };
+        let mut outlook = Outlook::default();
         match self.guard.with_priority(|| self.guard.catch_up()) {
             // The records in memory are enough for a penalty.
             Err(Error::Unavailable { .. }) if self.scope == Scope::Deadlines => outlook.is_guard_away = true,
@@ -74,45 +74,18 @@ impl Rescue<'_> {
         if self.scope == Scope::Deadlines {
             outlook.reserve = chain.reserve.unspent(self.bitcoind, outlook.height)?;
         }
-        let payments = survey.list_tasks(chain, feerate, &mut outlook)?;
+        survey.list_tasks(chain, feerate, &mut outlook)?;
         let since = |output| (output, chain.due_since.get(&output).copied().unwrap_or(outlook.height));
         chain.due_since = outlook.due().map(|task| since(task.output())).collect();
         outlook.due_since = chain.due_since.clone();
         if self.scope == Scope::Deadlines && !outlook.is_guard_away {
-            let is_told = chain.reserve.is_complete && self.tell_rules(&outlook, feerate).is_ok();
-            // Until they are told, any signer can admit a forward that relies on the coins for these tasks.
-            if outlook.bound.is_some() {
-                match is_told || self.guard.look_first(|draft| Watched::of(draft).reserve_sat) == 0 {
-                    true => self.keep_reserve(&mut outlook, &payments, true, feerate),
-                    false => outlook.spare_reserve(&payments, Amount::ZERO, true, feerate),
-                }
-            }
+            // If this fails, the rules go on with the last rate.
+            let _ = self.guard.decide_first(|draft| {
+                note_market(draft, feerate);
+                Ok(())
+            });
         }
         Ok(outlook)
-    }
-
-    /// Drops the tasks whose coins the forwards need.
-    fn keep_reserve(&self, outlook: &mut Outlook, payments: &Payments, has_room: bool, feerate: FeeRate) {
-        let (needed, is_relied_on) = self
-            .guard
-            .look_first(|draft| (Amount::from_sat(draft.stake().reserve_sat), bound::relies_on_reserve(draft)));
-        outlook.reserve_needed = outlook.reserve_needed.max(needed);
-        let highest = FeeRate::from_sat_per_vb_u32(self.rules.defended_fee_rate_sat_per_vb).max(feerate);
-        let spare = outlook.usable_reserve(highest).checked_sub(needed).filter(|_| needed > Amount::ZERO);
-        let spare = spare.unwrap_or(if is_relied_on { Amount::ZERO } else { Amount::MAX_MONEY });
-        outlook.spare_reserve(payments, spare, has_room, highest);
-    }
-
-    fn tell_rules(&self, outlook: &Outlook, market: FeeRate) -> Result<(), Error> {
-        let rate = FeeRate::from_sat_per_vb_u32(self.rules.defended_fee_rate_sat_per_vb);
-        let coins = outlook.usable_reserve(rate);
-        // This round is about to spend some of them.
-        let due = outlook.due().map(|task| task.coins(rate).to_sat());
-        let watched = Watched { reserve_sat: due.fold(coins.to_sat(), u64::saturating_sub), market };
-        self.guard.decide_first(|draft| {
-            watched.record(draft);
-            Ok(())
-        })
     }
 }
 
@@ -247,9 +220,9 @@ impl<'a> Survey<'a> {
         Channel::new(self.rescue.keys, record.id, Arc::clone(&record.state))
     }
 
-    fn list_tasks(&self, chain: &Chain, feerate: FeeRate, outlook: &mut Outlook) -> Result<Payments, Error> {
-        let Rescue { scope, home, guard, rules, .. } = self.rescue;
-        let mut payments = self.payments(chain);
+    fn list_tasks(&self, chain: &Chain, feerate: FeeRate, outlook: &mut Outlook) -> Result<(), Error> {
+        let Rescue { scope, home, guard, .. } = self.rescue;
+        let payments = self.payments(chain);
         let mut guarded = vec![];
         for record in self.records.iter().filter(|record| self.concerns(record)) {
             if let Some((closing, channel)) = self.closed(record, chain)? {
@@ -267,16 +240,7 @@ impl<'a> Survey<'a> {
             }
         }
         outlook.reserve_needed = reserve::needed(guarded.into_iter());
-        if *scope == Scope::Deadlines && rules.max_daily_loss_sat.is_some() {
-            let has_room = guard.look_first(|draft| {
-                let hashes = outlook.due().flat_map(|task| task.channel.state.ledger.hashes()).collect::<HashSet<_>>();
-                payments.forwarded.extend(hashes.into_iter().filter(|hash| bound::is_forwarded(draft, hash)));
-                bound::check(draft, 0).is_ok()
-            });
-            outlook.leave_strays(&payments);
-            self.rescue.keep_reserve(outlook, &payments, has_room, feerate);
-        }
-        Ok(payments)
+        Ok(())
     }
 }
 

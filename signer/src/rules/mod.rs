@@ -10,7 +10,7 @@
 //! - [`limits`]: the limits that operators set; [`pass`]: how they let one request exceed them;
 //! - [`receipts`]: which payments are ours for good; [`revocation`]: what becomes of a revoked operator's orders;
 //! - [`quorum`]: how many approvers an order needs;
-//! - [`progress`]: how far the replicas' database has come.
+//! - [`progress`]: how far the replicas' database has come; [`time`]: the time that all signers share.
 //!
 //! A rule either refuses or permits. No setting turns a refusal into a warning.
 
@@ -37,6 +37,7 @@ pub mod revocation;
 pub mod sightings;
 pub mod spending;
 pub mod term;
+pub mod time;
 pub mod wallet;
 
 use std::fmt;

@@ -2,7 +2,7 @@
 //!
 //! A compromised replica can replay orders, but not change them, and each is carried out once.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, ops::RangeInclusive};
 
 use bitcoin::{
     OutPoint, Script, Txid,
@@ -77,8 +77,8 @@ impl Purpose {
         Self::of(b"lapsed", &hash.0)
     }
 
-    /// The order of a payment that is still in flight. It permits nothing.
-    pub fn begun(hash: &Digest) -> Self {
+    /// The part of a payment in flight that the bound need not count. It permits nothing.
+    pub fn covered(hash: &Digest) -> Self {
         Self::of(b"begun", &hash.0)
     }
 
@@ -92,14 +92,19 @@ impl Purpose {
         Self::of(b"lost", &day.to_be_bytes())
     }
 
-    /// What was counted for outbidding the rivals for this output.
-    pub fn outbid(output: &OutPoint) -> Self {
+    /// What was counted of the watchtower's fee for spending this output.
+    pub fn extra_fee(output: &OutPoint) -> Self {
         Self::of(b"outbid", &serialize(output))
     }
 
-    /// A number that a watchtower has seen.
-    pub fn watched(what: &str) -> Self {
-        Self::of(b"watched", what.as_bytes())
+    /// The fee rate that a watchtower has seen, in satoshi per 1000 weight units.
+    pub fn market() -> Self {
+        Self::of(b"watched", b"market")
+    }
+
+    /// The [time](super::time) of the last change.
+    pub fn time() -> Self {
+        Self::of(b"time", &[])
     }
 
     /// A funding output that was counted.
@@ -178,11 +183,28 @@ impl Purpose {
         Self::of(b"received", &hash.0)
     }
 
-    /// The amount that one operator has added to this order. It is in the same record, which saves a write.
+    /// The amount that one operator has added to this order. It is one of the order's [`Self::shares`].
     pub fn share_of(&self, operator: &str) -> Self {
         let mut share = Self::of(b"share-of", &[&self.0.0[..], operator.as_bytes()].concat());
-        share.0.0[..2].copy_from_slice(&self.0.0[..2]);
+        share.0.0[..16].copy_from_slice(&self.0.0[..16]);
         share
+    }
+
+    /// The range with this order and all operators' shares of it.
+    pub fn shares(&self) -> RangeInclusive<Self> {
+        let [first, last] = [0, u8::MAX].map(|byte| {
+            let mut end = *self;
+            end.0.0[16..].fill(byte);
+            end
+        });
+        first..=last
+    }
+
+    /// A further note about this one. It is in the same record, which saves a write.
+    pub fn beside(&self, what: &str) -> Self {
+        let mut note = Self::of(b"share-of", &[&self.0.0[..], what.as_bytes()].concat());
+        note.0.0[..2].copy_from_slice(&self.0.0[..2]);
+        note
     }
 
     /// The sum of the orders that a tier of the policy has admitted on one day.
@@ -197,12 +219,12 @@ impl Purpose {
 
     /// Notes that this payout was ordered with this amount and without a key, and is not paid yet.
     pub fn with_amount(&self, msat: u64) -> Self {
-        self.share_of(&format!("amount {msat}"))
+        self.beside(&format!("amount {msat}"))
     }
 
     /// The sum that this payee has got while an idempotency key for them was remembered.
     pub fn total(&self) -> Self {
-        self.share_of("total paid")
+        self.beside("total paid")
     }
 
     /// One more than [`Self::total`] when the first order with this id came. A loss of records leaves zero.
@@ -212,7 +234,7 @@ impl Purpose {
 
     /// The amount that this [key](Self::keyed) has added to the orders for its address. It expires with its order.
     pub fn contribution(&self) -> Self {
-        self.share_of("contribution of a key")
+        self.beside("contribution of a key")
     }
 
     /// The order itself, so that nobody can replay it.

@@ -51,7 +51,7 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
 
 /// The note that a payment came through this channel and that the bound did not hold it.
 fn uncounted(hash: &Digest, keys_id: &[u8; 32]) -> Purpose {
-    Purpose::received(hash).share_of(&hex::encode(keys_id))
+    Purpose::received(hash).beside(&hex::encode(keys_id))
 }
 
 /// Notes what a payment has brought in, when its account closes.
@@ -64,7 +64,7 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     if quota::check_note(books, &Purpose::received(hash), need).is_err() {
         return;
     }
-    if !bound::admit_income(books, hash, msat) {
+    if !bound::payments::admit_income(books, hash, msat) {
         for purpose in books.channels_with(hash).iter().chain([&ANY]).map(|keys_id| uncounted(hash, keys_id)) {
             if quota::check_note(books, &purpose, need).is_err() {
                 return;

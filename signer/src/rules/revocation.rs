@@ -25,6 +25,10 @@ pub fn attribute(books: &mut dyn Books, purpose: Purpose, operator: &str, msat: 
     let total_msat = noted_msat(books, &share).saturating_add(msat).min(order.left_msat);
     let for_ms = order.until_ms - books.now_ms();
     note(books, share, total_msat, for_ms);
+    // This may have prolonged what others have ordered, so their shares must last as long.
+    let shares = books.orders(purpose.bucket()).into_iter().flat_map(|orders| orders.0.range(purpose.shares()));
+    let shorter: Vec<_> = shares.filter(|(_, share)| share.until_ms < order.until_ms).map(|(id, _)| *id).collect();
+    shorter.into_iter().for_each(|share| note(books, share, 0, for_ms));
 }
 
 /// Takes an operator's shares out of these orders. The HTLCs of the payments `in_flight` keep their part, because a

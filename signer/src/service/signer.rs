@@ -27,7 +27,7 @@ use crate::{
     memory::on_clean_stack,
     rules::{
         Rule, RulesConfig,
-        bound::{self, Bound, watch::Watched},
+        bound::{self, Bound},
         channel::Bytes,
         identity::{authorise, authorise_operator},
         pass::Pass,
@@ -153,10 +153,10 @@ impl SignerCore {
         })
     }
 
-    /// Tells the rules what a watchtower has seen: the value of its reserve, and the market's fee rate.
-    pub fn note_watch(&self, reserve_sat: u64, market: FeeRate) -> Result<(), Error> {
+    /// Tells the rules the market's fee rate, as a watchtower does.
+    pub fn note_market(&self, market: FeeRate) -> Result<(), Error> {
         self.guard.decide(|draft| {
-            Watched { reserve_sat, market }.record(draft);
+            bound::undefended::note_market(draft, market);
             Ok(())
         })
     }

@@ -21,14 +21,13 @@ pub const BOUND: u64 = 25_000_000;
 pub fn bounded() -> World {
     let mut world = World::new(None);
     set_bound(&mut world, BOUND);
-    watch(&world, BTC, 3);
     world
 }
 
 /// Without a bound or an allowance, and with a bound. Each with the rule against an undefended forward.
 fn both() -> [(World, &'static str); 2] {
     let unbounded = World::new(Some(0));
-    watch(&unbounded, BTC, 3);
+    note_market(&unbounded, 3);
     [(unbounded, "payment-expiry"), (bounded(), "loss-bound")]
 }
 
@@ -37,8 +36,9 @@ pub fn set_bound(world: &mut World, sat: u64) {
     world.restart();
 }
 
-pub fn watch(world: &World, reserve_sat: u64, sat_per_vb: u32) {
-    world.signer().note_watch(reserve_sat, FeeRate::from_sat_per_vb_u32(sat_per_vb)).unwrap();
+/// A watchtower reports this rate.
+pub fn note_market(world: &World, sat_per_vb: u32) {
+    world.signer().note_market(FeeRate::from_sat_per_vb_u32(sat_per_vb)).unwrap();
 }
 
 pub fn used_sat(world: &World) -> u64 {
@@ -85,8 +85,9 @@ fn he_forwards_into_a_channel_whose_funding_he_withholds() {
         world.mine(vec![world.channels[payee].channel.funding.clone()]);
         stopped_by(rule, world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
         world.wait(2);
-        assert!(may_forward(&world, [payer, payee], 1, 9 * BTC));
-        world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)).unwrap();
+        let has_bound = world.rules.max_daily_loss_sat.is_some();
+        assert_eq!(may_forward(&world, [payer, payee], 1, 9 * BTC), !has_bound);
+        assert_eq!(world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)).is_ok(), !has_bound);
     }
 }
 
@@ -133,8 +134,7 @@ fn he_covers_a_forward_with_parts_that_are_not_worth_a_claim() {
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
     world.agree(payer, often(50, |terms| terms.incoming(1, 30_000))).unwrap();
     stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(1, 1_500_000)));
-    world.agree(payer, |terms| terms.incoming(2, BTC / 2)).unwrap();
-    world.agree(payee, |terms| terms.outgoing(2, BTC / 2)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, 1_000_000)).unwrap();
 }
 
 #[test]
@@ -157,19 +157,22 @@ fn he_forwards_through_a_commitment_that_cannot_confirm() {
     }
 }
 
+/// A peer can keep every claim of an HTLC out of the blocks, so no reserve makes a forward safe.
 #[test]
-fn he_forwards_more_than_the_reserve_can_defend() {
+fn he_forwards_more_than_the_bound() {
+    const SAT: u64 = BOUND / 3;
     let mut world = bounded();
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
-    world.agree(payer, |terms| terms.incoming(1, BTC)).unwrap();
-    let forward = |world: &mut World| world.agree(payee, |terms| terms.outgoing(1, BTC));
-    // The watchtower has stopped.
-    world.move_clock(7);
-    stopped_by("loss-bound", forward(&mut world));
-    watch(&world, 500_000, 3);
-    stopped_by("loss-bound", forward(&mut world));
-    watch(&world, 1_000_000, 3);
-    forward(&mut world).unwrap();
+    world.agree(payer, |terms| (1..=3).fold(terms, |terms, payment| terms.incoming(payment, SAT))).unwrap();
+    let forward = |world: &mut World, payment| world.agree(payee, |terms| terms.outgoing(payment, SAT));
+    [1, 2].into_iter().for_each(|payment| forward(&mut world, payment).unwrap());
+    stopped_by("loss-bound", forward(&mut world, 3));
+    world.agree(payee, |terms| terms.claimed(1)).unwrap();
+    world.wait(1);
+    stopped_by("loss-bound", forward(&mut world, 3));
+    world.agree(payer, |terms| terms.claimed(1)).unwrap();
+    forward(&mut world, 3).unwrap();
+    assert_eq!(world.status().loss.unwrap().lost_today_sat, 0);
 }
 
 #[test]
@@ -310,13 +313,19 @@ fn he_makes_the_commitments_of_many_channels_all_fee() {
 #[test]
 fn he_moves_our_balance_to_a_peer_whose_revoked_commitment_is_not_worth_a_penalty() {
     let mut world = bounded();
-    set_bound(&mut world, 1_000_000);
+    set_bound(&mut world, 1_500_000);
     let (payer, payee) = (world.channel(0, 900_000), world.channel(BTC, BTC));
     world.agree(payer, often(50, |terms| terms.incoming(1, 18_000))).unwrap();
     world.agree(payer, often(50, |terms| terms.fails(1))).unwrap();
-    world.agree(payer, |terms| terms.incoming(2, 900_000)).unwrap();
-    stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(2, 900_000)));
-    world.agree(payee, |terms| terms.outgoing(2, 300_000)).unwrap();
+    let mut forward = |payment, sat| {
+        world.agree(payer, |terms| terms.incoming(payment, sat))?;
+        world.agree(payee, |terms| terms.outgoing(payment, sat))?;
+        [payee, payer].into_iter().try_for_each(|of| world.agree(of, |terms| terms.claimed(payment)))
+    };
+    forward(2, 700_000).unwrap();
+    // The first forward has ended, but a penalty would bring none of its money.
+    world.agree(payee, |terms| terms.incoming(3, 400_000)).unwrap();
+    stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(3, 400_000)));
 }
 
 #[test]
@@ -347,7 +356,7 @@ fn he_raises_commitments_beyond_the_bound_during_a_fee_spike() {
     set_bound(&mut world, 100_000);
     let full = || often(50, |terms| terms.incoming(1, 1_000).feerate(75_000));
     stopped_by("loss-bound", world.agree(of, full()));
-    watch(&world, BTC, 300);
+    note_market(&world, 300);
     stopped_by("loss-bound", world.agree(of, full()));
     set_bound(&mut world, BOUND);
     world.agree(of, full()).unwrap();

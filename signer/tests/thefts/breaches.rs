@@ -10,8 +10,8 @@ use super::{
 const PAYER: usize = 0;
 const CHEAT: usize = 1;
 const OTHER: usize = 2;
-/// Twice the bound.
-const SAT: u64 = BTC / 2;
+/// The bound has room for four.
+const SAT: u64 = BTC / 20;
 
 /// Not a theft. Its incoming HTLC keeps the closed channel's ledger open even after the penalty.
 #[test]

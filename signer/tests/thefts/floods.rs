@@ -152,8 +152,8 @@ fn he_floods_the_guard_with_payments_through_many_channels() {
 fn a_full_guard_still_defends() {
     let mut world = bounded();
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
-    world.agree(payer, |terms| terms.incoming(1, BTC)).unwrap();
-    world.agree(payee, |terms| terms.outgoing(1, BTC)).unwrap();
+    world.agree(payer, |terms| terms.incoming(1, BTC / 10)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, BTC / 10)).unwrap();
     // No room for any note, and then none for channels either.
     set_quota(&mut world, 1);
     is_full(world.invoice(2));

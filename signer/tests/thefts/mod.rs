@@ -15,7 +15,7 @@
 //! - [`schemes`]: known ones; [`adversary`]: random ones; [`upgrade`]: with the records of an earlier version;
 //! - [`repeats`]: late HTLCs for a payment that the signer knows already;
 //! - [`breaches`]: forwards whose next peer publishes a revoked commitment;
-//! - [`bound`]: what the signers could not get back alone; [`cover`]: HTLCs that the bound has not counted;
+//! - [`bound`]: what the signers could not get back alone; [`cover`]: money that comes in, and is lost;
 //! - [`room`]: honest work near the bound; [`waits`]: when a channel waits all the same;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
 //! - [`unchecked`]: risk that rises without a new outgoing HTLC;

@@ -6,61 +6,29 @@ use bitcoin::{
     hashes::{Hash, sha256},
     secp256k1::ecdsa::{RecoverableSignature, RecoveryId},
 };
-use holdfast_proto::{error::Error, signer::v1};
+use holdfast_proto::signer::v1;
 use holdfast_signer::rules::{allowance::day, orders::Purpose};
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
 use super::{
-    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, unfunded, used_sat, watch},
+    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, unfunded, used_sat},
     orders::probe_beside,
     script::stopped_by,
     world::{PayeesInvoice, THEIRS, World},
 };
 
-const PAYER: usize = 0;
-const PAYEE: usize = 1;
-const DECOY: usize = 2;
-/// Enough for one forward, but not for the decoys as well.
-const RESERVE_SAT: u64 = 1_500_000;
-const DECOYS_SAT: u64 = 1_200_000;
-
-fn with_small_reserve() -> World {
-    let mut world = bounded();
-    assert_eq!([(); 3].map(|()| world.channel(10 * BTC, 10 * BTC)), [PAYER, PAYEE, DECOY]);
-    pass_hours(&mut world, 0);
-    world
-}
-
-fn pass_hours(world: &mut World, hours: i64) {
-    world.move_clock(hours);
-    watch(world, RESERVE_SAT, 3);
-}
-
-fn forward(world: &mut World) -> Result<(), Error> {
-    world.agree(PAYER, |terms| terms.incoming(1, 9 * BTC)).unwrap();
-    world.agree(PAYEE, |terms| terms.outgoing(1, 9 * BTC))
-}
-
-/// If they become a forward, the watchtower spends the reserve on them.
-fn offer_decoys(world: &mut World) {
-    world.agree(DECOY, often(30, |terms| terms.outgoing(2, DECOYS_SAT / 30))).unwrap();
-}
-
-#[track_caller]
-fn assert_bound_holds(world: &mut World) {
-    world.agree(DECOY, |terms| terms).unwrap();
-    world.mine(vec![]);
-    assert!(used_sat(world) <= BOUND, "{}sat are at risk", used_sat(world));
-}
-
+/// No request is judged when a reservation expires.
 #[test]
 fn he_makes_a_payment_a_forward_during_a_day_without_blocks() {
-    let mut world = with_small_reserve();
-    world.approve(2, DECOYS_SAT, None).unwrap();
-    offer_decoys(&mut world);
-    forward(&mut world).unwrap();
-    pass_hours(&mut world, 24);
-    assert_bound_holds(&mut world);
+    let mut world = bounded();
+    let of = world.channel(BTC, BTC);
+    world.approve(2, BOUND / 20, None).unwrap();
+    world.agree(of, often(25, |terms| terms.outgoing(2, BOUND / 500))).unwrap();
+    let admitted_sat = world.status().loss.unwrap().at_risk_sat;
+    world.move_clock(24);
+    world.agree(of, |terms| terms).unwrap();
+    world.mine(vec![]);
+    assert_eq!(used_sat(&world), admitted_sat);
 }
 
 /// The two clocks differ by 20 hours.
@@ -68,14 +36,16 @@ fn he_makes_a_payment_a_forward_during_a_day_without_blocks() {
 fn he_has_a_signer_forget_the_losses_of_a_day_that_a_late_one_is_still_in() {
     let mut world = bounded();
     let of = world.channel(BTC, BTC);
-    let [first, second] = [BOUND * 4 / 5; 2].map(|sat| unfunded(&mut world, sat));
+    let [first, second, third] = [BOUND * 4 / 5; 3].map(|sat| unfunded(&mut world, sat));
     world.move_clock(24);
     world.agree(of, |terms| terms.gives(1)).unwrap();
     let probe = probe_beside(Purpose::lost(day(world.now_ms())));
     world.at_late_signer(20, |world| sign_funding(world, first)).unwrap();
     world.move_clock(29);
     world.signer().approve(&replica(), probe).unwrap();
-    stopped_by("loss-bound", world.at_late_signer(20, |world| sign_funding(world, second)));
+    // The late one has joined the new day.
+    world.at_late_signer(20, |world| sign_funding(world, second)).unwrap();
+    stopped_by("loss-bound", sign_funding(&world, third));
 }
 
 #[test]

@@ -253,6 +253,8 @@ fn he_has_a_signer_forget_the_fee_limit_of_an_order_that_a_late_one_still_accept
     world.move_clock(-2);
     let invoice = |payment, sat| Some(PayeesInvoice { payment, sat, has_expired: false });
     stopped_by("payment-covered", world.approve(1, BTC, invoice(1, 1)));
+    world.order_offer(BTC).unwrap();
+    stopped_by("payment-covered", world.approve(1, BTC, invoice(1, 1)));
     world.approve(2, BTC, invoice(2, BTC)).unwrap();
 }
 

@@ -3,7 +3,9 @@
 use holdfast_proto::signer::v1;
 
 use super::{
-    bound::{BOUND, BTC, bounded, may_forward, often, replica, set_bound, sign_funding, unfunded, used_sat, watch},
+    bound::{
+        BOUND, BTC, bounded, may_forward, note_market, often, replica, set_bound, sign_funding, unfunded, used_sat,
+    },
     channel::{Channel, Terms},
     script::{IN, hash_of, stopped_by},
     world::{OURS, THEIRS, World},
@@ -12,7 +14,6 @@ use super::{
 #[test]
 fn held_forwards_leave_room_for_our_own_payments() {
     let mut world = bounded();
-    watch(&world, 0, 3);
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, BTC));
     world.agree(payer, |terms| terms.incoming(1, 15_000_000)).unwrap();
     world.agree(payee, |terms| terms.outgoing(1, 15_000_000)).unwrap();
@@ -26,23 +27,6 @@ fn held_forwards_leave_room_for_our_own_payments() {
         world.order_payment(payment, 100_000).unwrap();
         world.approve(payment, 100_000, None).unwrap();
     }
-}
-
-/// The reserve is the smallest with which the signer agrees to the forward, and then shrinks by a fifth.
-#[test]
-fn an_agreed_forward_leaves_a_margin_in_the_reserve() {
-    let mut world = bounded();
-    let (payer, payee) = (world.channel(0, BTC), world.channel(2 * BTC, 0));
-    world.agree(payer, |terms| terms.incoming(1, BTC)).unwrap();
-    let is_enough = |sat: &u64| {
-        watch(&world, *sat, 3);
-        may_forward(&world, [payer, payee], 1, BTC)
-    };
-    let least_sat = (0..2_000_000).step_by(50_000).find(is_enough).unwrap();
-    world.order_payment(2, 100_000).unwrap();
-    world.approve(2, 100_000, None).unwrap();
-    watch(&world, least_sat * 4 / 5, 3);
-    world.agree(payee, |terms| terms.outgoing(1, BTC).outgoing(2, 100_000)).unwrap();
 }
 
 #[test]
@@ -71,8 +55,6 @@ fn payments_in_flight_end_and_peers_meet_no_refusal_beyond_the_bound() {
     assert!(used_sat(&world) > BOUND && !may_forward(&world, [payer, payee], 2, BOUND));
     world.update(payee, OURS, |terms| terms.outgoing(1, BOUND)).unwrap();
     world.agree(third, often(50, |terms| terms.incoming(1, BOUND / 50).feerate(62_500))).unwrap();
-    // But those cannot replace the cover.
-    stopped_by("payment-covered", world.agree(payer, |terms| terms.fails(1)));
     [payee, payer].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
     world.agree(third, often(50, |terms| terms.fails(1))).unwrap();
     world.agree(payee, often(50, |terms| terms.incoming(3, 20_000).feerate(25_000))).unwrap();
@@ -86,7 +68,7 @@ fn payments_in_flight_end_and_peers_meet_no_refusal_beyond_the_bound() {
 #[test]
 fn a_peer_lowers_its_rate_during_all_forwards_that_the_signer_has_agreed_to() {
     let mut world = World::new(Some(1_000_000));
-    watch(&world, BTC, 3);
+    note_market(&world, 3);
     let (payer, payee) = (world.open(false, false, 0, BTC), world.channel(BTC, 0));
     for payment in 1..=5 {
         world.agree(payer, |terms| terms.feerate(2_500).incoming(payment, 300_000)).unwrap();
@@ -118,7 +100,6 @@ fn a_peer_fills_all_slots_that_it_was_given() {
 fn the_signer_signs_all_forwards_that_it_has_agreed_to() {
     const SAT: u64 = BOUND / 5;
     let mut world = bounded();
-    watch(&world, 0, 3);
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
     world.agree(payer, |terms| (1..=10).fold(terms, |terms, payment| terms.incoming(payment, SAT))).unwrap();
     let agreed: Vec<u8> = (1..=10).filter(|payment| may_forward(&world, [payer, payee], *payment, SAT)).collect();
@@ -235,24 +216,42 @@ fn a_refusal_that_came_second_pages_nobody() {
     assert_eq!(world.status().refusals.values().sum::<u64>(), 6);
 }
 
-/// They would count as cover, with their fees and their share of the reserve.
 #[test]
 fn htlcs_with_the_hash_of_a_held_forward_take_no_room_from_an_agreed_one() {
-    for (reserve_sat, sat, strangers, htlcs) in [(0, 12_500_000, 3, 50), (2_000_000, BTC, 1, 27)] {
+    const SAT: u64 = 12_500_000;
+    let mut world = bounded();
+    let [payer, holder, payee] = [(); 3].map(|()| world.channel(2 * BTC, 2 * BTC));
+    let strangers = [(); 3].map(|()| world.channel(0, BTC));
+    world.agree(payer, |terms| terms.incoming(1, 3_000_000).incoming(2, SAT)).unwrap();
+    world.agree(holder, |terms| terms.outgoing(1, 3_000_000)).unwrap();
+    assert!(may_forward(&world, [payer, payee], 2, SAT));
+    let before_sat = used_sat(&world);
+    for of in strangers {
+        world.agree(of, often(50, |terms| terms.incoming(1, 41_000).until(IN + 1))).unwrap();
+    }
+    assert_eq!(used_sat(&world), before_sat);
+    world.agree(payee, |terms| terms.outgoing(2, SAT)).unwrap();
+    for of in strangers {
+        world.agree(of, often(50, |terms| terms.fails(1))).unwrap();
+    }
+}
+
+/// The node cannot give up these claims, and LDK cannot take the forward back. So the payment gets a receipt only if both
+/// have room.
+#[test]
+fn claims_after_a_peers_close_take_no_room_from_an_agreed_forward() {
+    for (bound_sat, receipt_sat) in [(2_000_000, 0), (3_000_000, 16 * 50_000)] {
         let mut world = bounded();
-        watch(&world, reserve_sat, 3);
-        let [payer, holder, payee] = [(); 3].map(|()| world.channel(2 * BTC, 2 * BTC));
-        let strangers: Vec<_> = (0..strangers).map(|_| world.channel(0, BTC)).collect();
-        world.agree(payer, |terms| terms.incoming(1, 3_000_000).incoming(2, sat)).unwrap();
-        world.agree(holder, |terms| terms.outgoing(1, 3_000_000)).unwrap();
-        assert!(may_forward(&world, [payer, payee], 2, sat));
-        for of in &strangers {
-            world.agree(*of, often(htlcs, |terms| terms.incoming(1, 41_000).until(IN + 1))).unwrap();
-        }
-        world.agree(payee, |terms| terms.outgoing(2, sat)).unwrap();
-        for of in strangers {
-            world.agree(of, often(htlcs, |terms| terms.fails(1))).unwrap();
-        }
+        set_bound(&mut world, bound_sat);
+        let [payer, payee, closing] = [(); 3].map(|()| world.channel(BTC, BTC));
+        world.agree(payer, |terms| terms.incoming(1, 300_000)).unwrap();
+        assert!(may_forward(&world, [payer, payee], 1, 300_000));
+        world.agree(closing, often(16, |terms| terms.incoming(2, 50_000))).unwrap();
+        world.publish(closing, THEIRS, 1).unwrap();
+        world.mine(world.signed_claims(closing, |_| true).into_iter().map(Result::unwrap).collect());
+        world.wait(6);
+        world.agree(payee, |terms| terms.outgoing(1, 300_000)).unwrap();
+        assert_eq!(world.receipt_sat(2), receipt_sat);
     }
 }
 
@@ -270,7 +269,6 @@ pub fn risky_deposits(world: &mut World) -> [(usize, u8); 5] {
 #[test]
 fn a_forward_leaves_room_for_the_payments_that_we_are_about_to_claim() {
     let mut world = bounded();
-    watch(&world, 0, 3);
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
     let deposits = risky_deposits(&mut world);
     world.agree(payer, |terms| terms.incoming(1, 15_000_000).incoming(2, 9_000_000)).unwrap();

@@ -3,7 +3,7 @@
 use holdfast_proto::{error::Error, signer::v1};
 
 use super::{
-    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, unfunded, used_sat, watch},
+    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, unfunded, used_sat},
     channel::{Terms, nth},
     script::{IN, PROBE, stopped_by},
     world::{Claims, OURS, Peers, THEIRS, World},
@@ -29,11 +29,10 @@ fn he_gets_a_third_bound_from_a_signer_whose_clock_is_late() {
 /// An invoice of ours has expired for one signer only. To the other, the incoming HTLC must not look like mere income.
 #[test]
 fn he_fails_the_cover_of_a_forward_at_a_signer_that_still_knows_its_invoice() {
-    let mut world = bounded();
+    let mut world = World::new(Some(0));
     let (payer, payee) = (world.channel(0, 10 * BTC), world.channel(10 * BTC, 0));
     world.invoice(1).unwrap();
     world.move_clock(15 * 24);
-    watch(&world, BTC, 3);
     world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
     world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)).unwrap();
     world.agree(payee, |terms| terms.claimed(1)).unwrap();
@@ -110,28 +109,11 @@ fn he_raises_the_fee_of_a_channel_whose_close_is_then_reorganised_away() {
     }
 }
 
-/// The reserve can close two channels. After a reorganisation, it would have to close four.
-#[test]
-fn he_reuses_the_reserve_of_closes_that_are_not_final() {
-    let mut world = bounded();
-    watch(&world, 1_000_000, 3);
-    let [first, second, payer, payee] = [(); 4].map(|()| world.channel(BTC, BTC));
-    world.agree(first, |terms| terms.incoming(1, BTC / 100)).unwrap();
-    world.agree(second, |terms| terms.outgoing(1, BTC / 100)).unwrap();
-    world.agree(payer, |terms| terms.incoming(2, BTC / 2)).unwrap();
-    world.mine([first, second].map(|of| world.publishable(of, THEIRS, 1).unwrap()).to_vec());
-    world.ignore_alarms(4);
-    stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(2, BTC / 2)));
-    world.ignore_alarms(1);
-    world.agree(payee, |terms| terms.outgoing(2, BTC / 2)).unwrap();
-}
-
-/// Without a reserve, nobody could defend these forwards.
+/// The allowance would get its money back, for a forward that the bound has never admitted.
 #[test]
 fn he_turns_payments_from_the_allowance_into_forwards() {
     const SAT: u64 = BOUND / 20;
     let mut world = bounded();
-    watch(&world, 0, 3);
     let of = world.channel(BTC, BTC);
     world.update(of, OURS, |terms| terms.incoming(1, SAT)).unwrap();
     world.agree(of, |terms| terms.outgoing(1, SAT)).unwrap();

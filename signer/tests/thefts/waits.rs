@@ -1,29 +1,19 @@
 //! No thefts: the cases in which an honest node's channel waits, and what ends the wait.
 
 use super::{
-    bound::{BTC, bounded, may_forward, often, set_bound, watch},
+    bound::{BOUND, BTC, bounded, may_forward, often, set_bound},
     channel::Terms,
     room::risky_deposits,
     script::stopped_by,
-    world::{OURS, THEIRS, World},
+    world::{OURS, World},
 };
 
 const PAYER: usize = 0;
 const PAYEE: usize = 1;
-/// Without a reserve, the signer agrees to one such forward at a time.
+/// The signer agrees to one such forward at a time.
 const SAT: u64 = 15_000_000;
 /// The highest rate that the node uses, in satoshi per 1000 weight units.
 const SPIKE: u32 = 250_000;
-
-#[test]
-fn a_channel_waits_after_the_reserve_has_shrunk() {
-    let cause = |world: &mut World| {
-        watch(world, BTC, 3);
-        agree_to_forward(world, 1, BTC);
-        watch(world, 0, 3);
-    };
-    waits(cause, |terms| terms.outgoing(1, BTC));
-}
 
 #[test]
 fn a_channel_waits_after_a_restarted_signer_has_given_its_room_away() {
@@ -49,25 +39,6 @@ fn declined_deposits_block_neither_other_deposits_nor_our_payments() {
     assert!(world.may_claim(last));
 }
 
-/// The node cannot give up these claims, and LDK cannot take the forward back. Their fees count for one day.
-#[test]
-fn a_wait_after_peers_have_closed_on_our_claims_ends_by_itself() {
-    let mut world = bounded();
-    set_bound(&mut world, 2_000_000);
-    watch(&world, 0, 3);
-    let [_, _, closing] = [(); 3].map(|()| world.channel(BTC, BTC));
-    agree_to_forward(&mut world, 1, 300_000);
-    world.agree(closing, often(16, |terms| terms.incoming(2, 50_000))).unwrap();
-    world.publish(closing, THEIRS, 1).unwrap();
-    world.mine(world.signed_claims(closing, |_| true).into_iter().map(Result::unwrap).collect());
-    world.wait(6);
-    stopped_by("loss-bound", world.agree(PAYEE, |terms| terms.outgoing(1, 300_000)));
-    world.move_clock(24);
-    world.agree(PAYEE, |terms| terms.outgoing(1, 300_000)).unwrap();
-    [PAYEE, PAYER].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
-    assert_eq!((world.status().loss.unwrap().lost_today_sat, world.receipt_sat(2)), (0, 16 * 50_000));
-}
-
 #[test]
 fn a_channel_waits_in_a_fee_spike() {
     let cause = |world: &mut World| {
@@ -82,7 +53,6 @@ fn a_channel_waits_while_its_rate_lags_behind_a_falling_market() {
     let cause = |world: &mut World| {
         spike(world);
         world.agree(PAYEE, |terms| terms.feerate(SPIKE)).unwrap();
-        watch(world, 0, 3);
     };
     waits(cause, fill_slots);
 }
@@ -92,7 +62,6 @@ fn a_channel_waits_while_its_rate_lags_behind_a_falling_market() {
 fn waits(cause: impl Fn(&mut World), change: impl Fn(Terms) -> Terms) {
     for has_pass in [true, false] {
         let mut world = bounded();
-        watch(&world, 0, 3);
         assert_eq!([world.channel(0, 2 * BTC), own_channel(&mut world)], [PAYER, PAYEE]);
         cause(&mut world);
         let (loss, refused) = (world.status().loss, world.agree(PAYEE, &change));
@@ -102,11 +71,11 @@ fn waits(cause: impl Fn(&mut World), change: impl Fn(Terms) -> Terms) {
         world.agree(PAYER, |terms| terms.claimed(3)).unwrap();
         match has_pass {
             true => world.pass("loss-bound", refused),
-            false => watch(&world, BTC, 3),
+            false => set_bound(&mut world, 2 * BOUND),
         }
         world.agree(PAYEE, &change).unwrap();
         // A force-close needs no room.
-        watch(&world, 0, 3);
+        set_bound(&mut world, 1);
         world.publish(PAYEE, OURS, world.channels[PAYEE].signed[OURS as usize].len() - 1).unwrap();
     }
 }
@@ -135,7 +104,6 @@ fn fill_slots(terms: Terms) -> Terms {
 /// Two full channels of ours follow the market while a large forward is pending.
 fn spike(world: &mut World) {
     hold_forward(world);
-    watch(world, 0, 1000);
     for _ in 0..2 {
         let of = own_channel(world);
         world.agree(of, |terms| fill_slots(terms).feerate(SPIKE)).unwrap();

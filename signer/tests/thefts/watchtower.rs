@@ -4,19 +4,23 @@ use bitcoin::{Amount, OutPoint, ScriptBuf, Sequence, TxIn, TxOut, Witness};
 use lightning::ln::chan_utils::{build_keyed_anchor_input_witness, get_keyed_anchor_redeemscript};
 
 use super::{
-    bound::{BOUND, BTC, bounded},
+    bound::{BOUND, BTC, bounded, often, set_bound},
     chain::spend,
+    channel::DELAY,
     script::{IN, OUT},
     world::{Claims, Live, OURS, Peers, THEIRS, World},
 };
+
+/// The forward that he wants.
+const SAT: u64 = BOUND * 2 / 3;
 
 /// The signer never signs a revoked commitment, so the channel would stay open until the cover has expired.
 #[test]
 fn he_revokes_each_commitment_that_the_watchtower_is_about_to_publish() {
     let mut world = bounded();
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
-    world.agree(payer, |terms| terms.incoming(1, BTC)).unwrap();
-    world.agree(payee, |terms| terms.outgoing(1, BTC)).unwrap();
+    world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
     world.agree(payee, |terms| terms.claimed(1)).unwrap();
     let revoke = |world: &mut World| drop(world.update(payer, OURS, |terms| terms));
     let mut history = vec![];
@@ -51,7 +55,7 @@ fn he_hides_our_balance_behind_a_coin_that_is_not_worth_a_sweep() {
 fn he_baits_the_watchtower_into_outbidding_a_huge_fee() {
     let (mut world, payer) = with_paid_forward();
     let op_true = ScriptBuf::from_bytes(vec![0x51]);
-    let coin = send(&mut world, op_true.to_p2wsh(), &[BTC * 2 / 5]);
+    let coin = send(&mut world, op_true.to_p2wsh(), &[SAT * 2 / 5]);
     let closing = world.publishable(payer, THEIRS, 1).unwrap();
     let channel = &world.channels[payer].channel;
     let key = &channel.theirs.holder_pubkeys.funding_pubkey;
@@ -71,17 +75,17 @@ fn he_baits_the_watchtower_into_outbidding_a_huge_fee() {
 /// Miners ignore his huge transaction. Outbidding it counts as a loss, and without room it waits for the last blocks.
 #[test]
 fn he_has_the_watchtower_outbid_a_pin_beside_the_bound() {
-    for (fee_sat, has_room) in [(1_000_000, true), (BOUND, false)] {
+    for (fee_sat, has_room) in [(1_000_000, true), (SAT / 2, false)] {
         let (mut world, payer) = with_paid_forward();
         let closing = world.publishable(payer, THEIRS, 1).unwrap();
-        let (vout, _) = (0..).zip(&closing.output).find(|(_, of)| of.value.to_sat() == BTC).unwrap();
+        let (vout, _) = (0..).zip(&closing.output).find(|(_, of)| of.value.to_sat() == SAT).unwrap();
         let htlc = OutPoint::new(closing.compute_txid(), vout);
         world.mine(vec![closing]);
         world.ignore_alarms(IN - 9 - world.height());
         let script_pubkey = ScriptBuf::from_bytes(vec![0; fee_sat as usize / 80]);
         let mut live = watched(world);
         live.set_market(100);
-        live.broadcast(spend(input(htlc), vec![TxOut { value: Amount::from_sat(BTC - fee_sat), script_pubkey }]));
+        live.broadcast(spend(input(htlc), vec![TxOut { value: Amount::from_sat(SAT - fee_sat), script_pubkey }]));
         let is_counted = |live: &Live| live.world.status().loss.unwrap().lost_today_sat > fee_sat - 20_000;
         live.wait_until(IN - 7);
         assert_eq!(is_counted(&live), has_room, "{:?}", live.log);
@@ -119,20 +123,70 @@ fn he_starves_the_watchtower_with_claims_that_pay_too_little() {
     assert_cover_is_claimed(live);
 }
 
+/// Peers open channels beyond the bound, and show a preimage in each just before its HTLC expires. The watchtower pays for
+/// the closes, and they take their HTLCs back.
+#[test]
+fn he_baits_the_watchtower_into_closing_channels_that_the_bound_has_no_room_for() {
+    const SMALL_BOUND: u64 = 2_500_000;
+    for confirmations in [1, 3] {
+        let mut world = bounded();
+        set_bound(&mut world, SMALL_BOUND);
+        let reserve = world.keys.reserve().script().to_owned();
+        send(&mut world, reserve, &[BTC / 20; 20]);
+        let expiry = world.height() + confirmations + 2;
+        let baits = [(); 20].map(|()| world.register(world.next_channel(false, true, 0, BTC)).unwrap());
+        for of in baits {
+            world.agree(of, |terms| terms).unwrap();
+            world.agree(of, often(40, |terms| terms.incoming(1, 100_000).until(expiry))).unwrap();
+            world.agree(of, |terms| terms.proving(1)).unwrap();
+        }
+        world.mine(baits.map(|of| world.channels[of].channel.funding.clone()).to_vec());
+        (1..confirmations).for_each(|_| world.ignore_alarms(1));
+        let mut live = watched(world);
+        live.evicts_claims = true;
+        live.wait_until(expiry + 3);
+        assert!(baits.iter().any(|of| live.world.closed(*of).is_some()), "it tries while the bound has room");
+        assert!(live.reserve_sat() + SMALL_BOUND >= BTC, "the reserve has {}sat left", live.reserve_sat());
+    }
+}
+
+/// His second-level transaction would only move the output, and the watchtower would take it from there.
+#[test]
+fn he_baits_the_watchtower_into_outbidding_a_pin_on_a_revoked_htlc() {
+    let mut world = bounded();
+    let of = world.channel(0, BTC);
+    world.agree(of, |terms| terms.incoming(1, BTC / 2)).unwrap();
+    world.agree(of, |terms| terms.claimed(1)).unwrap();
+    set_bound(&mut world, 1_000_000);
+    let closing = world.publishable(of, THEIRS, 1).unwrap();
+    let (vout, _) = (0..).zip(&closing.output).find(|(_, of)| of.value.to_sat() == BTC / 2).unwrap();
+    let htlc = OutPoint::new(closing.compute_txid(), vout);
+    world.mine(vec![closing]);
+    let (deadline, fee_sat) = (world.height() + u32::from(DELAY), 5_000_000);
+    let mut live = watched(world);
+    live.set_market(100);
+    let script_pubkey = ScriptBuf::from_bytes(vec![0; fee_sat as usize / 80]);
+    live.broadcast(spend(input(htlc), vec![TxOut { value: Amount::from_sat(BTC / 2 - fee_sat), script_pubkey }]));
+    live.wait_until(deadline + 1);
+    assert!(live.log.iter().any(|line| line.contains("more than the bound has room for")), "{:?}", live.log);
+    assert_eq!(live.world.status().loss.unwrap().lost_today_sat, 0);
+}
+
 /// The reserve has one coin. Returns the channel with the forward's cover.
 fn with_paid_forward() -> (World, usize) {
     let mut world = bounded();
     let reserve = world.keys.reserve().script().to_owned();
     send(&mut world, reserve, &[BTC]);
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
-    world.agree(payer, |terms| terms.incoming(1, BTC)).unwrap();
-    world.agree(payee, |terms| terms.outgoing(1, BTC)).unwrap();
+    world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
     world.agree(payee, |terms| terms.claimed(1)).unwrap();
     (world, payer)
 }
 
 /// Closed channels with small forwards. Their timeouts are urgent, and each needs a transaction of its own.
 fn add_decoys(world: &mut World) -> [usize; 3] {
+    set_bound(world, 2 * BOUND);
     let (payer, payees) = (world.channel(0, BTC), [(); 3].map(|()| world.channel(BTC, 0)));
     world.agree(payer, |terms| terms.incoming(2, 66 * 50_000)).unwrap();
     for of in payees {

@@ -27,7 +27,7 @@ const USED: Check = Check {
     name: "loss-bound-used",
     severity: Risk,
     risk: "the node declines channels at 50 %, forwards at 70 % and payments at 75 %",
-    remedy: "fill the watchtower's reserve, close channels, or raise the bound: docs/how-to/limits.md",
+    remedy: "close channels, wait for forwards to end, or raise the bound: docs/how-to/limits.md",
 };
 
 #[cfg(test)]

@@ -29,14 +29,14 @@ fn no_record_makes_a_signer_panic() {
     let key = Zeroizing::new([7; 32]);
     let sealer = Sealer::new(&key).unwrap();
     let stored = store().read(0).unwrap();
-    assert_eq!(stored.records.len(), 5, "one of each kind");
+    assert_eq!(stored.records.len(), 6, "one of each kind, and the notes with the time");
 
     let hostile = (any::<Index>(), vec(patch(), 1..4), any::<bool>());
     let config = Config { source_file: Some(file!()), ..Config::default() };
     let result = TestRunner::new(config).run(&hostile, |(which, patches, is_authentic)| {
         let mut altered = stored.clone();
         let (number, page) = altered.newest.as_mut().unwrap();
-        let (kind, record) = match altered.records.get_mut(which.index(6)) {
+        let (kind, record) = match altered.records.get_mut(which.index(7)) {
             Some((name, record)) => (Kind::Record(name), record),
             None => (Kind::Page, page),
         };

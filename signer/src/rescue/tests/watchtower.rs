@@ -1,7 +1,6 @@
 //! The watchtower acts only after the leader should have, and only where waiting costs money.
 
 use super::*;
-use crate::rules::bound::watch::Watched;
 
 const RESERVE: Amount = Amount::from_sat(400_000);
 
@@ -140,48 +139,6 @@ fn an_overdue_forward_of_many_small_parts_is_taken_back() {
     node.world().wait(10);
     (0..4).for_each(|_| drop(outgoing.attempt(&mut chain, 1)));
     assert!(!outgoing.left(outgoing.closing()).contains(&999));
-}
-
-#[test]
-fn with_a_bound_other_tasks_get_only_the_reserve_that_forwards_do_not_need() {
-    use crate::rules::bound::{Bound, Risk};
-    for (needed_sat, has_more_slots, closes) in
-        [(390_000, false, false), (380_000, true, false), (300_000, false, true)]
-    {
-        let mut node = Node::with_watchtower();
-        Rc::get_mut(&mut node).unwrap().rules.max_daily_loss_sat = Some(25_000_000);
-        let mut forwarding = ChannelState::default();
-        forwarding.risk.stake.reserve_sat = needed_sat;
-        node.record(&[([6; 32], forwarding)]);
-        // So near a deadline would call for the highest rate.
-        let scene = Scene::of(&node, 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 7)]);
-        if has_more_slots {
-            let mut state = (*node.guard.known_state(&scene.id)).clone();
-            state.risk = Risk::with_a_further_slot(Bound::of(&node.rules).unwrap());
-            node.record(&[(scene.id, state)]);
-        }
-        let mut chain = node.restart();
-        scene.attempt(&mut chain, 10);
-        assert_eq!(scene.is_closed(), closes, "{needed_sat}");
-        let told_sat = node.guard.look(|draft| Watched::of(draft).reserve_sat);
-        let left = node.rescue().look(&mut chain, FEERATE).unwrap().reserve;
-        let left_sat: u64 = left.iter().map(|(_, coin)| coin.value.to_sat()).sum();
-        assert!((needed_sat..=left_sat).contains(&told_sat), "the rules count {told_sat} of {left_sat}");
-    }
-}
-
-#[test]
-fn a_counted_reserve_is_spent_only_after_the_rules_are_told() {
-    for is_counted in [false, true] {
-        let node = Node::bounded(10);
-        let due = |mut chain: Chain| node.rescue().look(&mut chain, FEERATE).unwrap().due().count();
-        if is_counted {
-            assert_eq!(due(node.restart()), 0);
-        }
-        Scene::of(&node, 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 20)]);
-        assert_eq!(due(Chain::default()), usize::from(!is_counted), "before the search for its coins has ended");
-        assert_eq!(due(node.restart()), 1);
-    }
 }
 
 #[test]

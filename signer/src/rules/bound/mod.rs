@@ -1,44 +1,43 @@
 //! `loss-bound`: what was lost today, plus all that the signers could not get back alone, is at most the bound.
 //!
-//! Only the node's own choices can be refused: a new outgoing HTLC, a fee, a payment, a channel that it funds. A channel's
-//! [`Risk`] includes in advance what its peer may do, so the peer's steps pass however much of the bound is in use.
+//! 1. The sum relies on no incoming HTLC. A forward counts in full until its money is in a channel that the sum has.
+//! 2. Every step that can cost more is judged: a new outgoing HTLC, a dearer close, a fee, a payment, a funding.
+//! 3. Within a day, an amount leaves the sum only if it can no longer be lost.
 //!
-//! Without a bound, the same sum has only the forwards that no watchtower could defend, and the daily allowance limits it.
+//! A channel's [`Risk`] includes in advance what its peer may do, so the peer's steps pass however much is in use. Money
+//! that comes in can raise the sum, but risks only itself.
 //!
-//! - [`risk`]: what one channel can cost; [`watch`]: what the watchtower pays, and what it has;
-//! - [`room`]: keeps an honest node well inside the bound; [`revoked`]: the HTLCs that a penalty needs;
-//! - [`lapsed`]: cover in closed channels; [`quota`]: how many records a replica may create.
+//! - [`risk`]: what one channel can cost; [`payments`]: how much of a payment counts, and what its end leaves;
+//! - [`watch`]: what the watchtower pays; [`room`]: keeps an honest node well inside the bound;
+//! - [`revoked`]: the HTLCs that a penalty needs; [`quota`]: how many records a replica may create;
+//! - [`undefended`]: the limit on forwards for a node without a bound.
 
-pub mod lapsed;
+pub mod payments;
 pub mod quota;
 pub mod revoked;
 mod risk;
 pub mod room;
+pub mod undefended;
 pub mod watch;
 
-use std::{cell::OnceCell, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 use holdfast_proto::signer::v1;
 
-pub use self::risk::{Risk, Stake, counted_parts};
-use self::risk::{View, earlier_close_sat, pays_too_little};
+pub use self::risk::{COUNTED_BLOCKS, Risk, Stake};
+use self::{payments::View, risk::assess};
 use super::{
     Refusal, Rule, RulesConfig,
-    channel::{ChannelState, Digest},
-    ledger::Listed,
-    orders::{Kind, Order, Purpose},
+    channel::ChannelState,
+    orders::Purpose,
     pass::Pass,
     spending::{
         Books,
         approval::DAY_MS,
         budget::{allowance_msat, note, noted_msat},
-        settle::offered_msat,
     },
     wallet::Urgency,
 };
-
-/// Blocks renew the note of a payment for as long as it has HTLCs.
-const BEGUN_MS: u64 = 60 * DAY_MS;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Bound {
@@ -60,8 +59,7 @@ impl Bound {
 
 /// Refuses if the loss of `msat` more would exceed the bound.
 pub fn check(books: &dyn Books, msat: u64) -> Result<(), Refusal> {
-    let more = Stake { sat: msat.div_ceil(1000), ..Stake::default() };
-    books.bound().map_or(Ok(()), |_| check_stake(books, books.stake() + more, 100))
+    books.bound().map_or(Ok(()), |_| check_risk(books, books.stake().sat.saturating_add(msat.div_ceil(1000)), 100))
 }
 
 /// The same for a fee.
@@ -78,8 +76,8 @@ fn kept_msat(books: &dyn Books) -> u64 {
 }
 
 /// The invariant, for a part of the limit.
-fn check_stake(books: &dyn Books, stake: Stake, percent: u64) -> Result<(), Refusal> {
-    let (lost_sat, risk_sat) = (lost_sat(books), stake.at_risk_sat(books));
+fn check_risk(books: &dyn Books, risk_sat: u64, percent: u64) -> Result<(), Refusal> {
+    let lost_sat = lost_sat(books);
     let used_sat = lost_sat.saturating_add(risk_sat);
     let needed_sat =
         used_sat.saturating_mul(100).div_ceil(percent).max(used_sat.saturating_add(kept_msat(books) / 1000));
@@ -92,9 +90,13 @@ fn check_stake(books: &dyn Books, stake: Stake, percent: u64) -> Result<(), Refu
         Some(_) => (Rule::LossBound, "rules.max_daily_loss_sat"),
         None => (Rule::PaymentExpiry, "the daily allowance"),
     };
+    let forwards = match books.stake().forwarded_sat {
+        0 => String::new(),
+        sat => format!(" (earlier forwards count with {sat}sat)"),
+    };
     let why = format!(
-        "the signers could not get {risk_sat}sat back alone, and {lost_sat}sat are spent today, for which {limit} \
-         would have to be {needed_sat}sat"
+        "the signers could not get {risk_sat}sat back alone{forwards}, and {lost_sat}sat are spent today, for which \
+         {limit} would have to be {needed_sat}sat"
     );
     Pass { purpose: Purpose::bound(), msat }.refuse(rule, why)
 }
@@ -114,132 +116,48 @@ fn lost_sat(books: &dyn Books) -> u64 {
 /// Counts a loss that neither the allowance nor a limit on fees has counted.
 pub fn lose(books: &mut dyn Books, msat: u64) {
     if msat > 0 {
-        let today = Purpose::lost(share_day(books));
+        let today = Purpose::lost(books.today().day);
         let total_msat = noted_msat(books, &today).saturating_add(msat);
-        // A late signer may write it a day before its day begins, and an early one drop it a day too soon.
-        note(books, today, total_msat, 3 * DAY_MS);
+        note(books, today, total_msat, 2 * DAY_MS);
     }
 }
 
-/// Makes the day begin for signers whose clocks are late too, or they would use the new day's room for the old day.
-fn share_day(books: &mut dyn Books) -> u64 {
-    let today = books.today();
-    books.set_spending(today);
-    books.today().day
-}
-
-/// Stores a channel's record. The cost of a close leaves its risk on the next day.
-pub fn store(books: &mut dyn Books, keys_id: &[u8; 32], next: ChannelState) {
-    if next.risk.closed_on.is_some() {
-        share_day(books);
-    }
-    books.set_channel(*keys_id, next);
-}
-
-/// Whether the bound holds a payment to us: all its channels, and its claims on the chain. If so, it counts those claims.
-pub fn admit_income(books: &mut dyn Books, hash: &Digest, amount_msat: u64) -> bool {
-    let has_left = |keys_id: &[u8; 32]| earlier_close_sat(books, books.channel(keys_id)).is_some();
-    let claims_msat = closed_claims_msat(books, hash).min(amount_msat);
-    let is_held = !books.channels_with(hash).iter().any(has_left) && check(books, claims_msat).is_ok();
-    if is_held {
-        lose(books, claims_msat);
-    }
-    is_held
-}
-
-/// Judges a channel's next record, and puts its risk into it. `offered` are its new outgoing HTLCs, and the allowance
-/// is about to pay `spent_msat` for it. Returns the other channels that now cover the HTLCs: [`update`] those.
+/// Judges a channel's next record, and puts its risk into it. The allowance is about to pay `spent_msat` for it.
 pub fn admit(
     books: &dyn Books,
+    bound: Bound,
     keys_id: &[u8; 32],
     next: &mut ChannelState,
-    offered: &[Listed],
+    offers_more: bool,
     spent_msat: u64,
-) -> Result<BTreeSet<[u8; 32]>, Refusal> {
+) -> Result<(), Refusal> {
     let before = books.channel(keys_id);
-    let mut covering: BTreeSet<_> = offered.iter().flat_map(|htlc| books.channels_with(&htlc.hash)).collect();
-    covering.remove(keys_id);
-    let spent = Stake { sat: spent_msat.div_ceil(1000), ..Stake::default() };
-    let judge = |next: &ChannelState| {
-        let (was, is) = (View::of(books), View::with(books, keys_id, next));
-        let (risk, others) = (is.assess(next), || covering.iter().map(|other| books.channel(other)));
-        let stake = others().fold(risk.stake, |sum, other| sum + is.assess(other).stake);
-        let touched = others().chain([before]);
-        let verdict = match books.bound() {
-            Some(_) => {
-                check_stake(books, touched.fold(books.stake() + stake + spent, |sum, of| sum - of.risk.stake), 100)
-            }
-            None if stake.sat == 0 || stake.sat <= touched.map(|of| was.assess(of).stake.sat).sum() => Ok(()),
-            None => check_stake(books, is.total(pays_too_little) + spent, 100),
-        };
-        (risk, verdict)
+    // A channel that seemed to have ended counts again, because this commitment may still confirm.
+    next.risk.closed_on.take_if(|_| !next.ledger.has_ended());
+    next.risk = assess(bound, &View::with(books, keys_id, next), next);
+    let risk_sat = match books.stake().sat {
+        // A sum that has saturated may be any amount higher.
+        u64::MAX => u64::MAX,
+        sat => sat.saturating_sub(before.risk.stake.sat).saturating_add(next.risk.stake.sat),
     };
-    let htlcs = books.bound().map_or(0, |_| next.ledger.most_pending().1);
-    if htlcs > 0 {
-        next.ledger.mark_strays(&before.ledger, |hash| !room::for_latecomers(books, hash, before, htlcs));
+    match check_risk(books, risk_sat.saturating_add(spent_msat.div_ceil(1000)), 100) {
+        Err(refusal) if offers_more || spent_msat > 0 || risk::is_dearer(bound, before, next) => Err(refusal),
+        _ => Ok(()),
     }
-    let (mut risk, mut verdict) = judge(next);
-    // Anybody can send an HTLC with the hash of a forward. The node cannot prevent that, but need not rely on it.
-    let is_full = OnceCell::new();
-    let lacks_room = || verdict.is_err() || !room::for_cover(books, risk.stake - before.risk.stake);
-    next.ledger.mark_strays(&before.ledger, |hash| is_forwarded(books, hash) && *is_full.get_or_init(lacks_room));
-    if is_full.get() == Some(&true) {
-        (risk, verdict) = judge(next);
-    }
-    if verdict.is_err() && (spent_msat > 0 || !offered.is_empty() || View::of(books).is_weakened(before, next)) {
-        verdict?;
-    }
-    if books.bound().is_some() {
-        next.risk = risk;
-    }
-    Ok(covering)
-}
-
-/// The fees for claiming the cover of new outgoing HTLCs in channels that have closed already. The cost of those closes
-/// lacks them, and the watchtower may have paid them by now.
-pub fn late_claims_msat(books: &dyn Books, offered: &[Listed]) -> u64 {
-    let fees_msat = |parts: &[Listed]| {
-        let msat = parts.iter().map(|htlc| htlc.amount_msat).fold(0, u64::saturating_add);
-        msat.min(closed_claims_msat(books, &parts[0].hash).saturating_add(burnt_msat(books, &parts[0].hash)))
-    };
-    offered.chunk_by(|one, other| one.hash == other.hash).map(fees_msat).fold(0, u64::saturating_add)
-}
-
-/// The most that closes of earlier days have burnt of a payment's settled HTLCs. Those may have arrived beyond the bound.
-fn burnt_msat(books: &dyn Books, hash: &Digest) -> u64 {
-    let channels = books.channels_with(hash).into_iter().map(|keys_id| books.channel(&keys_id));
-    let settled = channels.filter(|of| of.ledger.claimed().any(|claimed| claimed == *hash));
-    settled.filter_map(|of| earlier_close_sat(books, of)).fold(0, u64::saturating_add).saturating_mul(1000)
-}
-
-/// The most that it costs to claim a payment's incoming HTLCs in closed channels.
-fn closed_claims_msat(books: &dyn Books, hash: &Digest) -> u64 {
-    let channels = books.channels_with(hash).into_iter().map(|keys_id| books.channel(&keys_id));
-    let htlcs = channels.filter(|of| of.sightings.spent.is_some()).flat_map(|of| of.ledger.htlcs());
-    let claims = htlcs.filter(|(htlc, _)| htlc.hash == *hash && !htlc.outgoing).count() as u64;
-    lapsed::claim_msat(books).saturating_mul(claims)
-}
-
-/// Whether the forwards in flight would exceed the bound if the watchtower had no coins.
-pub fn relies_on_reserve(books: &dyn Books) -> bool {
-    let stake = books.stake();
-    stake.forwarded_sat > 0 && check_stake(books, Stake { reserve_sat: u64::MAX, ..stake }, 100).is_err()
 }
 
 /// Stores the risks of channels after a change elsewhere: in another channel, on the chain or in the configuration.
 pub fn update<'a>(books: &mut dyn Books, channels: impl IntoIterator<Item = &'a [u8; 32]>) {
-    if books.bound().is_none() {
-        return;
-    }
+    let Some(bound) = books.bound() else { return };
     let risks: Vec<_> = {
         let view = View::of(books);
-        channels.into_iter().map(|keys_id| (keys_id, view.assess(books.channel(keys_id)))).collect()
+        channels.into_iter().map(|keys_id| (keys_id, assess(bound, &view, books.channel(keys_id)))).collect()
     };
     for (keys_id, risk) in risks {
         let channel = books.channel(keys_id);
         if risk != channel.risk {
             let next = ChannelState { risk, ..channel.clone() };
-            store(books, keys_id, next);
+            books.set_channel(*keys_id, next);
         }
     }
 }
@@ -248,30 +166,9 @@ pub fn update<'a>(books: &mut dyn Books, channels: impl IntoIterator<Item = &'a 
 pub fn update_all(books: &mut dyn Books) {
     let channels = books.bound().map(|_| books.channel_ids()).unwrap_or_default();
     let hashes: BTreeSet<_> = channels.iter().flat_map(|keys_id| books.channel(keys_id).ledger.hashes()).collect();
-    hashes.iter().for_each(|hash| note_begun(books, hash));
+    hashes.iter().for_each(|hash| payments::note_covered(books, hash));
     update(books, &channels);
     channels.iter().for_each(|keys_id| revoked::forget_if_closed(books, keys_id));
-}
-
-/// An HTLC can outlast its order by weeks, and must not look like a forward that has lost its cover then.
-pub fn note_begun(books: &mut dyn Books, hash: &Digest) {
-    let (begun, msat) = (Purpose::begun(hash), ordered_msat(books, hash).min(offered_msat(books, hash)));
-    let is_current = |known: &Order| known.left_msat == msat && known.until_ms > books.now_ms() + BEGUN_MS / 2;
-    if books.bound().is_some() && !books.order(&begun).map_or(msat == 0, is_current) {
-        let order = Order { left_msat: msat, until_ms: books.now_ms() + BEGUN_MS, kind: Kind::Ordered };
-        books.set_order(begun, (msat > 0).then_some(order));
-    }
-}
-
-/// Whether outgoing HTLCs with this hash rely on incoming ones.
-pub fn is_forwarded(books: &dyn Books, hash: &Digest) -> bool {
-    View::of(books).forwarded_msat(hash) > 0
-}
-
-/// The part of a payment that an order or a reservation pays, or did when the payment began.
-pub fn ordered_msat(books: &dyn Books, hash: &Digest) -> u64 {
-    let begun_msat = books.bound().map_or(0, |_| noted_msat(books, &Purpose::begun(hash)));
-    noted_msat(books, &Purpose::payment(hash)).max(begun_msat)
 }
 
 /// Counts a channel that the wallet is about to fund. Without an order, its capacity counts as frozen for the day.
@@ -296,17 +193,14 @@ pub fn report(books: &dyn Books, rules: &RulesConfig) -> v1::Loss {
         let sat = books.held_msat() / 1000 + allowance_msat(books) / 1000;
         return v1::Loss { worst_day_sat: limits.into_iter().fold(sat, u64::saturating_add), ..loss };
     };
-    let (bound_sat, at_risk_sat) = (limit_sat(books), books.stake().at_risk_sat(books));
+    let (bound_sat, at_risk_sat, channel_sat) = (limit_sat(books), books.stake().sat, bound.close_sat(0, 0, 0));
+    let used_sat = lost_today_sat.saturating_add(at_risk_sat);
     v1::Loss {
         bound_sat: Some(bound_sat),
         at_risk_sat,
-        worst_day_sat: bound_sat.max(lost_today_sat.saturating_add(at_risk_sat)),
-        channel_room_sat: Some(room::for_channels(
-            bound_sat,
-            lost_today_sat.saturating_add(at_risk_sat),
-            bound.close_sat(0, 0, 0),
-        )),
-        channel_sat: bound.close_sat(0, 0, 0),
+        worst_day_sat: bound_sat.max(used_sat),
+        channel_room_sat: Some(room::for_channels(bound_sat, used_sat, channel_sat)),
+        channel_sat,
         ..loss
     }
 }

@@ -42,7 +42,9 @@ pub fn check_note(books: &dyn Books, purpose: &Purpose, need: Need) -> Result<()
 fn count_notes(books: &dyn Books, bucket: u16, need: Need) -> u64 {
     let is_lasting = matches!(need, Need::SweptValue | Need::ClaimedValue);
     let notes = books.orders(bucket).into_iter().flat_map(|orders| orders.0.values());
-    notes.filter(|note| note.until_ms > books.now_ms() && note.is_lasting() == is_lasting).count() as u64
+    notes
+        .filter(|note| (books.now_ms() + 1..u64::MAX).contains(&note.until_ms) && note.is_lasting() == is_lasting)
+        .count() as u64
 }
 
 /// A note takes about 150 bytes.

@@ -1,15 +1,16 @@
-//! What a defence costs, by the weights that the watchtower plans with, and what the watchtower has to pay for it.
+//! What a defence costs, by the weights that the watchtower plans with, and what the watchtower may pay beyond that.
 
-use bitcoin::{FeeRate, OutPoint, Weight};
+use bitcoin::{OutPoint, Weight};
 
-use super::{Bound, check, lose, relies_on_reserve};
+use super::{Bound, check_fee};
 use crate::rules::{
     ledger::{DUST_SAT, WEIGHT_PER_HTLC, WEIGHT_WITH_ANCHORS},
-    orders::{Kind, Order, Purpose},
+    orders::Purpose,
     spending::{
         Books,
-        budget::{REPLACEABLE_MS, note, noted_msat, valid_order},
+        budget::{REPLACEABLE_MS, note, noted_msat},
     },
+    wallet::Urgency,
 };
 
 /// The weight of a commitment with anchors, and of each HTLC's output in it (BOLT 3).
@@ -28,8 +29,6 @@ pub const CHILD: Weight = Weight::from_wu(720);
 
 /// How many HTLCs the node lets a peer offer at a time. They count whether they are there or not.
 pub const PEERS_HTLCS: u64 = 50;
-/// A watchtower that has been silent for this long defends nothing.
-const SILENCE_MS: u64 = 6 * 3600 * 1000;
 
 /// How many more an operator has allowed, according to the keys id. A false number only takes room, or holds the channel.
 pub fn more_htlcs(keys_id: &[u8; 32]) -> Option<u64> {
@@ -52,69 +51,35 @@ impl Bound {
     }
 
     /// The most that the claim of an HTLC costs. The watchtower may give up a smaller one.
-    pub(super) fn claim_sat(self) -> u64 {
+    pub fn claim_sat(self) -> u64 {
         self.fee_sat(CLAIM + SWEEP) + DUST_SAT
-    }
-
-    /// The coins that the watchtower needs for a close and its claims. It spends at most two thirds of them on a close.
-    pub(super) fn reserve_sat(self, close_sat: u64, claims: u64) -> u64 {
-        (close_sat + claims * self.fee_sat(CLAIM)).max(close_sat * 3 / 2)
     }
 }
 
-/// What the watchtower pays beyond the defended rate, to replace another transaction that spends an output.
-pub struct Outbid {
+/// The part of a fee of the watchtower that no channel's risk includes.
+pub struct ExtraFee {
+    /// Of all transactions that spend it, only one can confirm.
     pub output: OutPoint,
     pub msat: u64,
-    pub takes_reserve: bool,
-    /// Waiting would cost the whole output.
+    /// It comes out of an amount that waiting would lose altogether.
     pub is_last_chance: bool,
 }
 
-impl Outbid {
-    /// Counts it as a loss, or returns `false` if it has to wait. A higher bid for the same output adds only the difference.
+impl ExtraFee {
+    /// Counts it like a fee of the leader's, or returns `false` if it has to wait. A higher bid adds only the difference.
     pub fn count(&self, books: &mut dyn Books) -> bool {
-        let counted = Purpose::outbid(&self.output);
+        let counted = Purpose::extra_fee(&self.output);
         let more_msat = self.msat.saturating_sub(noted_msat(books, &counted));
-        if more_msat == 0 || books.bound().is_none() {
+        if more_msat == 0 {
             return true;
         }
-        let lacks_room = check(books, more_msat).is_err() || self.takes_reserve && relies_on_reserve(books);
-        if lacks_room && !self.is_last_chance {
+        if !self.is_last_chance && check_fee(books, more_msat, Urgency::Deadline).is_err() {
             return false;
         }
-        lose(books, more_msat);
+        let mut today = books.today();
+        today.deadline_fees_msat = today.deadline_fees_msat.saturating_add(more_msat);
+        books.set_spending(today);
         note(books, counted, self.msat, REPLACEABLE_MS);
         true
     }
-}
-
-/// What a watchtower has seen in its last round. All signers read it from the guard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Watched {
-    pub reserve_sat: u64,
-    /// The rate that a transaction needs now.
-    pub market: FeeRate,
-}
-
-impl Watched {
-    /// Both are 0 without a watchtower.
-    pub fn of(books: &dyn Books) -> Self {
-        let [reserve_sat, sat_per_kw] = notes().map(|note| valid_order(books, &note).map_or(0, |note| note.left_msat));
-        Self { reserve_sat, market: FeeRate::from_sat_per_kwu(sat_per_kw) }
-    }
-
-    pub fn record(self, books: &mut dyn Books) {
-        let until_ms = books.now_ms() + SILENCE_MS;
-        for (note, left_msat) in notes().into_iter().zip([self.reserve_sat, self.market.to_sat_per_kwu()]) {
-            let is_current = |known: &Order| known.left_msat == left_msat && known.until_ms + SILENCE_MS / 6 > until_ms;
-            if !books.order(&note).is_some_and(is_current) {
-                books.set_order(note, Some(Order { left_msat, until_ms, kind: Kind::Ordered }));
-            }
-        }
-    }
-}
-
-fn notes() -> [Purpose; 2] {
-    ["reserve", "market"].map(Purpose::watched)
 }

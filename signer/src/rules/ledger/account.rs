@@ -82,9 +82,14 @@ impl Account<'_> {
         self.outgoing(|state, _| state != State::Absent)
     }
 
-    /// The least that we have claimed, even as income.
+    /// The least that we have claimed, whichever transactions confirm.
+    pub fn settled_cover_msat(&self) -> u64 {
+        self.incoming(|_| false)
+    }
+
+    /// The same, even as income.
     pub(super) fn came_in_msat(&self) -> u64 {
-        Account { is_income: false, ledgers: self.ledgers.clone(), ..*self }.incoming(|_| false)
+        Account { is_income: false, ledgers: self.ledgers.clone(), ..*self }.settled_cover_msat()
     }
 
     /// The outgoing amount that no incoming HTLC covers, if the peers claim it at the worst moment.

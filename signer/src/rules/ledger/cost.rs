@@ -20,7 +20,7 @@ pub trait Payments {
     fn elsewhere(&self, hash: &Digest) -> Vec<&Ledger>;
     /// The amount that may be paid for this hash without an incoming payment to cover it.
     fn ordered_msat(&self, hash: &Digest) -> u64;
-    /// The [cover that has gone with closed channels](crate::rules::bound::lapsed).
+    /// The [cover that has gone with closed channels](crate::rules::spending::lapsed).
     fn lapsed_msat(&self, hash: &Digest) -> u64;
     /// The amount up to which an HTLC is not worth a claim on the chain.
     fn claim_msat(&self) -> u64;
@@ -52,7 +52,8 @@ pub struct Cost {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Paid {
     pub hash: Digest,
-    /// The amount that no incoming HTLC covered, and how much of it was charged to the daily allowance.
+    pub offered_msat: u64,
+    /// The part of it that no incoming HTLC covered, and how much of that was charged to the daily allowance.
     pub msat: u64,
     pub charged_msat: u64,
     pub came_in_msat: u64,
@@ -165,7 +166,7 @@ impl Ledger {
         match again.parts.iter().all(|part| cost.parts.contains(part)) {
             true => Ok(()),
             false => {
-                Rule::PaymentCovered.refuse("a payment relies on a new incoming HTLC that the bound has no room for")
+                Rule::PaymentCovered.refuse("a payment relies on a new incoming HTLC that no watchtower could claim")
             }
         }
     }
@@ -273,9 +274,9 @@ impl Ledger {
             let account = payments.account(&hash, self);
             if account.ledgers.iter().all(|ledger| ledger.is_over(&hash)) {
                 let (msat, charged_msat) = (account.exposed_msat(), account.charged_msat());
-                let came_in_msat = account.came_in_msat();
-                let received_msat = if account.offered_msat() == 0 { came_in_msat } else { 0 };
-                cost.paid.push(Paid { hash, msat, charged_msat, came_in_msat, received_msat });
+                let (offered_msat, came_in_msat) = (account.offered_msat(), account.came_in_msat());
+                let received_msat = if offered_msat == 0 { came_in_msat } else { 0 };
+                cost.paid.push(Paid { hash, offered_msat, msat, charged_msat, came_in_msat, received_msat });
                 self.close(&hash);
             }
         }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::{
-    Account, Htlc, Ledger, Listed, STRAY, State,
+    Account, Htlc, Ledger, Listed, STRAY,
     cost::{EXPIRY_DELTA, Payments},
 };
 use crate::rules::{bytes::Digest, chain::MOST_BLOCKS};
@@ -37,18 +37,9 @@ impl Ledger {
         ledger
     }
 
-    /// Whether a payment has gained cover since `before` without a new HTLC, which could have been marked as a stray: a
-    /// stray is settled, or an HTLC that only one side had settled is pending again.
-    pub fn adds_uncounted_cover(&self, before: &Self, hash: &Digest) -> bool {
-        let is_settled_stray = |state: State, htlc: &Htlc| state == State::Settled && htlc.states & STRAY != 0;
-        let most = |of: &Self| of.sums(hash, false, is_settled_stray).max().unwrap_or(0);
-        let least = |of: &Self| of.sums(hash, false, is_settled_stray).min().unwrap_or(0);
-        let is_cover = |htlc: &Htlc| !htlc.listed.outgoing && htlc.is_pending() && htlc.states & STRAY == 0;
-        let count = |htlcs: &[Htlc]| htlcs.iter().filter(|htlc| is_cover(htlc)).count();
-        let mut groups = self.of(hash).chunk_by(|one, other| one.listed == other.listed);
-        most(self) > most(before)
-            || least(self) > least(before)
-            || groups.any(|equal| count(equal) > count(&before.htlcs[before.equal_to(&equal[0].listed)]))
+    /// The amounts of a payment's incoming HTLCs, whether pending or settled.
+    pub fn incoming_msat(&self, hash: &Digest) -> impl Iterator<Item = u64> + use<'_> {
+        self.of(hash).iter().filter(|htlc| !htlc.listed.outgoing).map(|htlc| htlc.listed.amount_msat)
     }
 
     /// What this channel has brought in for a payment, or can still claim.

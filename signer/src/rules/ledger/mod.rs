@@ -172,7 +172,7 @@ impl Ledger {
     pub fn resolve_on_chain(&mut self, place: Place, over: &Listed, claimed: bool) {
         let place = place.index();
         let is_it = |htlc: &&mut Htlc| htlc.listed == *over && htlc.state(place) == State::Pending;
-        // Strays come last. The bound has not counted their fees, so even a claim does not make them cover.
+        // Strays come last. Fees may have taken them, so even a claim does not make them cover.
         let mut equal = self.htlcs.iter_mut().filter(is_it);
         let Some(htlc) = (if claimed { equal.next() } else { equal.next_back() }) else { return };
         let claimed = claimed && htlc.states & STRAY == 0;
@@ -324,11 +324,6 @@ impl Ledger {
                 htlcs.iter().filter(counts).map(|htlc| htlc.listed).partition(|htlc| htlc.outgoing);
             Part { hash: htlcs[0].listed.hash, outgoing, incoming }
         })
-    }
-
-    /// The payments with an incoming HTLC that is settled in any transaction.
-    pub fn claimed(&self) -> impl Iterator<Item = Digest> {
-        self.htlcs.iter().filter(|htlc| !htlc.listed.outgoing && htlc.is_settled()).map(|htlc| htlc.listed.hash)
     }
 
     pub fn has_settled_htlcs(&self) -> bool {

@@ -96,7 +96,7 @@ impl Waiting {
             // Nor must a faster one create a delay.
             let is_delayed = quorum.delay_s > 0 && self.class != Class::Resume;
             let at_ms = if is_delayed { met_ms + quorum.delay_s * 1000 } else { 0 };
-            Some(Release { at_ms: at_ms.max(books.now_ms()), tier })
+            Some(Release { at_ms: at_ms.max(books.clock_ms()), tier })
         };
         let full = by(&policy.quorum, None);
         let has_tiers = self.page() != CHANGES || (self.class == Class::Pass && full.is_some());
@@ -108,7 +108,7 @@ impl Waiting {
     }
 
     pub fn due(&self, books: &dyn Books, policy: &Policy) -> Option<Release> {
-        self.release(books, policy).filter(|release| release.at_ms <= books.now_ms())
+        self.release(books, policy).filter(|release| release.at_ms <= books.clock_ms())
     }
 }
 
@@ -120,7 +120,7 @@ pub enum Outcome {
 
 /// Decides about an order that is shown for the first time.
 pub fn begin(books: &mut dyn Books, policy: &Policy, id: Purpose, order: &Waiting) -> Result<Outcome, Refusal> {
-    let (since_ms, lifetime_ms) = (books.now_ms(), policy.lifetime_s * 1000);
+    let (since_ms, lifetime_ms) = (books.clock_ms(), policy.lifetime_s * 1000);
     let keys = order.votes.keys().filter(|key| policy.name_of(key).is_some());
     let votes = keys.map(|key| (key.clone(), since_ms)).collect();
     let order = Waiting { since_ms, until_ms: since_ms + lifetime_ms, votes, ..order.clone() };
@@ -166,11 +166,9 @@ pub fn resume(books: &mut dyn Books, policy: &Policy, id: Purpose, page: u16) ->
 pub fn take(books: &mut dyn Books, id: &Purpose, order: &Waiting, release: Release) {
     edit(books, order.page(), |page| drop(page.remove(id)));
     if let Some(tier) = release.tier {
-        // Makes the day begin for signers whose clocks are late too.
-        books.set_spending(books.today());
         let total = day_total(books, tier);
         let total_msat = noted_msat(books, &total).saturating_add(order.msat);
-        note(books, total, total_msat, 3 * DAY_MS);
+        note(books, total, total_msat, 2 * DAY_MS);
     }
 }
 
@@ -199,7 +197,7 @@ pub fn all(books: &dyn Books) -> impl Iterator<Item = (&Purpose, &Waiting)> {
 }
 
 pub fn on_page(books: &dyn Books, page: u16) -> impl Iterator<Item = (&Purpose, &Waiting)> {
-    books.waiting(page).into_iter().flatten().filter(move |(_, order)| order.until_ms > books.now_ms())
+    books.waiting(page).into_iter().flatten().filter(move |(_, order)| order.until_ms > books.clock_ms())
 }
 
 /// Changes a page, and drops its expired orders. Writes no needless record, because earlier versions cannot read one.

@@ -13,7 +13,7 @@ use crate::rules::{
     Refusal, Rule,
     allowance::day,
     bound::{
-        note_begun,
+        payments::note_covered,
         quota::{self, Need},
         room,
     },
@@ -53,10 +53,10 @@ pub fn verify(
 }
 
 pub fn check_expiry(books: &dyn Books, expires_ms: u64) -> Result<(), Refusal> {
-    if expires_ms <= books.now_ms() {
+    if expires_ms <= books.clock_ms() {
         return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
     }
-    if expires_ms > books.now_ms() + DAY_MS + SKEW_MS {
+    if expires_ms > books.clock_ms() + DAY_MS + SKEW_MS {
         return Rule::Order.refuse("it expires more than a day ahead");
     }
     Ok(())
@@ -204,7 +204,7 @@ impl SignedOrder {
         }
         attribute(books, raised, &by.to_string(), *msat);
         if let Some(hash) = payment {
-            note_begun(books, hash);
+            note_covered(books, hash);
         }
         if self.is_payout && *msat > 0 && *msat == self.msat {
             let mark = self.key.map_or(purpose.with_amount(*msat), |key| key.contribution());
@@ -230,7 +230,6 @@ impl SignedOrder {
             // All that the key has paid may have been fees.
             let unused_msat = noted_msat(books, &Purpose::fee_limit(purpose));
             let known_msat = owed_msat.map_or(0, |owed_msat| unused_msat.saturating_add(self.msat - owed_msat));
-            // A signer whose clock is late accepts the order for up to a day longer.
             add(books, Purpose::fee_limit(purpose), msat.saturating_sub(known_msat), until_ms + DAY_MS);
         }
         Ok(())
@@ -283,7 +282,7 @@ impl OfferInvoice {
         if msat == 0 || is_paid {
             return Ok(0);
         }
-        let Some(valid_ms) = self.expires_ms.saturating_add(SKEW_MS).checked_sub(books.now_ms()) else {
+        let Some(valid_ms) = self.expires_ms.saturating_add(SKEW_MS).checked_sub(books.clock_ms()) else {
             return Rule::Order.refuse("the invoice for the offer has expired: pay again to request a new one");
         };
         quota::check_note(books, &Purpose::drawn(hash), Need::CanWait)?;
@@ -303,7 +302,7 @@ impl Leaving {
         match self {
             Self::Payment { hash, msat, invoice } => {
                 reserve(books, hash, *msat, invoice.as_ref())?;
-                note_begun(books, hash);
+                note_covered(books, hash);
                 room::for_payment(books, hash, *msat)
             }
             Self::Later { what, rule, purpose, msat } => {
@@ -324,7 +323,7 @@ impl Leaving {
                 quota::check_note(books, &Purpose::payment(hash), Need::CanWait)?;
                 let until_ms = books.now_ms() + DAY_MS;
                 add(books, Purpose::payment(hash), u64::MAX, until_ms);
-                note_begun(books, hash);
+                note_covered(books, hash);
                 room::for_payment(books, hash, u64::MAX)
             }
         }
@@ -372,9 +371,9 @@ pub fn give_back(books: &mut dyn Books, hash: &Digest) {
     let left_msat = order.left_msat.min(offered_msat(books, hash));
     if left_msat < order.left_msat {
         refund(books, order, order.left_msat - left_msat);
-        remove(books, Purpose::begun(hash));
+        remove(books, Purpose::covered(hash));
         books.set_order(purpose, (left_msat > 0).then_some(Order { left_msat, ..order }));
-        note_begun(books, hash);
+        note_covered(books, hash);
     }
 }
 

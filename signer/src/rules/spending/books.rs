@@ -20,8 +20,10 @@ use crate::rules::{
 
 /// The guard's records during one decision.
 pub trait Books {
-    /// When the decision began, in milliseconds since 1970.
+    /// When the decision began, in milliseconds since 1970: by the [time that all signers share](crate::rules::time), and
+    /// by this signer's clock. The latter is for dates that others have chosen, and for delays.
     fn now_ms(&self) -> u64;
+    fn clock_ms(&self) -> u64;
     /// `guard-behind`: refuses if the records cannot be trusted.
     fn check_sound(&self) -> Result<(), Refusal>;
     fn node(&self) -> &NodeState;

@@ -84,11 +84,9 @@ pub fn note(books: &mut dyn Books, purpose: Purpose, msat: u64, for_ms: u64) {
 
 /// Takes up to `msat` from an order, and returns how much.
 pub fn draw(books: &mut dyn Books, purpose: Purpose, msat: u64) -> u64 {
-    let Some(order) = books.order(&purpose).copied().filter(|_| msat > 0) else { return 0 };
-    let valid_msat = noted_msat(books, &purpose);
-    // Even an expired one, because another signer's clock may be behind.
+    let Some(order) = valid_order(books, &purpose).filter(|_| msat > 0) else { return 0 };
     books.set_order(purpose, Some(Order { left_msat: order.left_msat.saturating_sub(msat), ..order }));
-    msat.min(valid_msat)
+    msat.min(order.left_msat)
 }
 
 /// Frees the room of a note. Writes nothing if there is none.

@@ -1,7 +1,7 @@
 //! The rules that limit what the node spends. They need the records of all channels, and get them as [`Books`].
 //!
 //! - [`approval`]: orders, and payments before they begin; [`settle`]: the cost of a channel update or an invoice;
-//! - [`forward`]: whether a forward would cost anything, before it begins;
+//! - [`forward`]: whether a forward would cost anything, before it begins; [`lapsed`]: cover in closed channels;
 //! - [`outputs`]: where money on the chain may go; [`fees`]: how much of it may go to miners;
 //! - [`budget`]: the allowance, orders and passes that pay for all of these.
 
@@ -11,6 +11,7 @@ pub mod budget;
 pub mod external;
 pub mod fees;
 pub mod forward;
+pub mod lapsed;
 pub mod outputs;
 mod repeats;
 pub mod settle;

@@ -9,11 +9,11 @@ use super::{
     approval::refund,
     books::Books,
     budget::{allowance_msat, draw, has_pass, noted_msat, remove, use_pass, valid_order},
-    repeats,
+    lapsed, repeats,
 };
 use crate::rules::{
     Refusal, Rule,
-    bound::{self, revoked},
+    bound::{self, payments, revoked, undefended},
     channel::{ChannelState, Digest, close::check_share},
     ledger::{
         Account, Change, Ledger,
@@ -36,15 +36,10 @@ pub fn settle(
     let touched = charge(books, keys_id, &mut next, more_to_come)?;
     revoked::keep(books, keys_id, &next);
     let offered: BTreeSet<_> = next.ledger.new_outgoing(&books.channel(keys_id).ledger).map(|htlc| htlc.hash).collect();
-    bound::store(books, keys_id, next);
+    books.set_channel(*keys_id, next);
     for hash in &offered {
-        // A signer whose clock is late would take the cover of this HTLC for income, and let it fail.
-        let income = Purpose::income(hash);
-        if books.order(&income).is_some_and(|invoice| invoice.until_ms <= books.now_ms()) {
-            books.set_order(income, None);
-        }
         if books.order(&Purpose::payment(hash)).is_some() {
-            bound::note_begun(books, hash);
+            payments::note_covered(books, hash);
         }
     }
     bound::update(books, &touched);
@@ -57,7 +52,7 @@ fn charge(
     keys_id: &[u8; 32],
     next: &mut ChannelState,
     more_to_come: bool,
-) -> Result<BTreeSet<[u8; 32]>, Error> {
+) -> Result<Vec<[u8; 32]>, Error> {
     let before = books.channel(keys_id);
     let was_complete = before.is_ledger_complete();
     if !was_complete {
@@ -66,7 +61,7 @@ fn charge(
     // The ledger has no fees, so a new commitment of either side can leave it as it is.
     let is_signed = before.counterparty.newest != next.counterparty.newest && !next.ledger.has_ended();
     if before.ledger == next.ledger && before.endorsements == next.endorsements && !is_signed {
-        return Ok(BTreeSet::new());
+        return Ok(vec![]);
     }
     let premature = || Error::unavailable("waiting for the leader's remaining blocks and steps");
     let offered: Vec<_> = next.ledger.new_outgoing(&before.ledger).collect();
@@ -82,8 +77,8 @@ fn charge(
         let paid_msat = ours.map_or(0, |parameters| parameters.channel_value_sat.saturating_mul(1000));
         next.ledger.book_msat = next.ledger.book_msat.max(0i64.saturating_add_unsigned(paid_msat));
     }
-    let payments = OtherChannels { books, keys_id };
-    let mut cost = compare(&before.ledger, &mut next.ledger, was_complete, &payments);
+    let others = OtherChannels { books, keys_id };
+    let mut cost = compare(&before.ledger, &mut next.ledger, was_complete, &others);
     charge_fees(before, next, &mut cost);
     let ordered_push = valid_order(books, &Purpose::push()).filter(|_| is_new);
     let pushed_msat = cover_push(&mut cost, ordered_push.map_or(0, |order| order.left_msat));
@@ -101,25 +96,24 @@ fn charge(
     let is_waived = cost.total_msat() > 0 && has_pass(books, &pass);
     let spent_msat = if is_waived { 0 } else { check_cost(books, &cost, &pass)? };
     let new = if was_complete { &offered[..] } else { &[] };
-    let claims_msat = bound::late_claims_msat(books, new);
-    let mut admitted = bound::admit(books, keys_id, next, new, spent_msat.saturating_add(claims_msat));
-    if was_complete && admitted.is_ok() {
-        admitted = next.ledger.check_strays(&before.ledger, new, &payments, &cost).and(admitted);
-    }
-    let mut touched = admitted.map_err(|refusal| if more_to_come { premature() } else { refusal.into() })?;
+    let admitted = match books.bound() {
+        Some(limit) => bound::admit(books, limit, keys_id, next, !new.is_empty(), spent_msat),
+        None => undefended::admit(books, keys_id, next, new, spent_msat).and_then(|()| {
+            if was_complete { next.ledger.check_strays(&before.ledger, new, &others, &cost) } else { Ok(()) }
+        }),
+    };
+    admitted.map_err(|refusal| if more_to_come { premature() } else { refusal.into() })?;
     if is_waived && use_pass(books, &pass) {
         next.ledger.waive(&mut cost);
         next.penalty_msat.take_if(|_| lacks_penalty);
     }
     pay(books, &cost);
-    bound::lose(books, claims_msat);
     draw(books, Purpose::push(), pushed_msat);
     if pushed_msat > 0 {
         repeats::count_payment(books, &Purpose::push(), pushed_msat);
     }
     offered.iter().for_each(|htlc| books.expected().remove(&htlc.hash));
-    touched.extend(close_elsewhere(books, keys_id, &cost));
-    Ok(touched)
+    Ok(close_elsewhere(books, keys_id, &cost))
 }
 
 /// Records an invoice of ours until `until_ms`. From then on, payments to its hash cover nothing.
@@ -196,16 +190,17 @@ pub fn settle_closed(books: &mut dyn Books, closed: &[[u8; 32]]) {
 fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Vec<[u8; 32]> {
     cost.paid.iter().for_each(|paid| receipts::record(books, &paid.hash, paid.received_msat));
     let mut others = Vec::new();
-    for paid @ Paid { hash, msat, charged_msat, came_in_msat, .. } in &cost.paid {
-        let lost_msat = msat.saturating_sub(*charged_msat).saturating_sub(bound::ordered_msat(books, hash));
-        let lapsed_msat = draw(books, Purpose::lapsed(hash), u64::MAX);
-        bound::lose(books, lost_msat.saturating_sub(lapsed_msat));
-        remove(books, Purpose::begun(hash));
-        let used_msat = msat.saturating_add(unheld_cover_msat(books, paid));
-        let back_msat = draw(books, Purpose::payment(hash), used_msat).min(*came_in_msat);
+    for paid @ Paid { hash, offered_msat, came_in_msat, .. } in &cost.paid {
+        match books.bound() {
+            Some(_) => payments::end(books, paid),
+            None => undefended::end(books, paid),
+        }
+        remove(books, Purpose::lapsed(hash));
+        // Cover must not spare the order: it arrives unchecked, and a close can burn it.
+        let back_msat = draw(books, Purpose::payment(hash), *offered_msat).min(*came_in_msat);
         let back_msat = draw(books, Purpose::rebalance(hash), back_msat);
-        let is_back = back_msat > 0 && bound::admit_income(books, hash, back_msat);
-        match valid_order(books, &Purpose::payment(hash)).filter(|_| used_msat > 0) {
+        let is_back = back_msat > 0 && payments::admit_income(books, hash, back_msat);
+        match valid_order(books, &Purpose::payment(hash)).filter(|_| *offered_msat > 0) {
             // Its preimage is known now, so a further order for it could go to anybody.
             Some(order @ Order { kind: Kind::Ordered, .. }) => {
                 books.set_order(Purpose::payment(hash), Some(Order { kind: Kind::Income, ..order }));
@@ -221,15 +216,6 @@ fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Ve
         }
     }
     others
-}
-
-/// The cover of an ordered payment arrives unchecked, as income does. It spares the order only if the bound holds it.
-fn unheld_cover_msat(books: &mut dyn Books, Paid { hash, came_in_msat, received_msat, .. }: &Paid) -> u64 {
-    // Even an expired order, because another signer's clock may be behind.
-    let ordered_msat = books.order(&Purpose::payment(hash)).map_or(0, |order| order.left_msat);
-    let msat = ordered_msat.min(came_in_msat.saturating_sub(*received_msat));
-    let is_cover = msat > 0 && valid_order(books, &Purpose::income(hash)).is_none();
-    if is_cover && !bound::admit_income(books, hash, msat) { msat } else { 0 }
 }
 
 /// Charges a new channel's push amount to an operator's order. Returns the amount covered.
@@ -297,11 +283,11 @@ impl Payments for OtherChannels<'_> {
     }
 
     fn claim_msat(&self) -> u64 {
-        bound::lapsed::claim_msat(self.books)
+        lapsed::claim_msat(self.books)
     }
 
     fn lapsed_msat(&self, hash: &Digest) -> u64 {
-        bound::lapsed::excused_msat(self.books, hash)
+        lapsed::excused_msat(self.books, hash)
     }
 
     fn is_income(&self, hash: &Digest) -> bool {

@@ -17,7 +17,7 @@ use crate::{
         chain::{Block, Scripts},
         channel::{ChannelState, Funding},
         ledger::{Listed, Place, Side},
-        spending::{Books, settle::settle_closed},
+        spending::{Books, lapsed::Covers, settle::settle_closed},
     },
     service::{
         channels::recorded_parameters,
@@ -66,7 +66,7 @@ impl SignerCore {
             progress.apply(&keys_id, channel, self).map(|next| (keys_id, next))
         };
         let changed: Vec<_> = draft.channels().filter_map(change).collect();
-        let covers = bound::lapsed::Covers::before_blocks(draft);
+        let covers = Covers::before_blocks(draft);
         changed.into_iter().for_each(|(keys_id, next)| draft.set_channel(keys_id, next));
         draft.set_chain(chain);
         covers.after_blocks(draft);

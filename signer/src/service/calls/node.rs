@@ -162,7 +162,7 @@ impl<'a> Call<'a> {
         let hash = hash.ok_or_else(|| Error::misuse("invoice", "has no payment hash"))?;
         let rules = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             check_invoice(&signer.rules, signer.network, &signer.identity.public_key(), &invoice)?;
-            check_date(&signer.rules, &invoice, draft.now_ms())?;
+            check_date(&signer.rules, &invoice, draft.clock_ms())?;
             let until_ms = expires_ms(&invoice).max(draft.now_ms()).saturating_add(HELD_MS);
             Ok(receipts::expect(draft, &hash, invoice.amount_pico_btc().unwrap_or(0) / 10, until_ms)?)
         };
@@ -244,7 +244,7 @@ impl SignerCore {
         if order.message_hash != sha256::Hash::hash(&request.message).to_byte_array() {
             return Rule::Order.refuse("it is not for this message");
         }
-        if order.expires.saturating_mul(1000) <= self.guard.look(|draft| draft.now_ms()) {
+        if order.expires.saturating_mul(1000) <= self.guard.look(|draft| draft.clock_ms()) {
             return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
         }
         self.guard.node().admit(&by).or_else(|revoked| Rule::Order.refuse(revoked.why))?;

@@ -109,7 +109,7 @@ impl<'a> Call<'a> {
             }
             for (id, mut order) in named {
                 draft.enter(entry(format!("approver/{name}"), call, &order));
-                order.votes.entry(vote.key.clone()).or_insert(draft.now_ms());
+                order.votes.entry(vote.key.clone()).or_insert(draft.clock_ms());
                 quorum::edit(draft, order.page(), |page| match ballot {
                     Ballot::Reject => drop(page.remove(&id)),
                     _ => drop(page.insert(id, order)),
@@ -278,7 +278,7 @@ impl Shown {
             return Ok(Admission::Waits(quorum::pending(draft, &self.order)));
         };
         draft.enter(approval(&policy, &approved));
-        let expires_ms = self.expires_ms.max(draft.now_ms() + TO_BEGIN_MS);
+        let expires_ms = self.expires_ms.max(draft.clock_ms() + TO_BEGIN_MS);
         Ok(Admission::Until { expires_ms, waits_until_ms: approved.until_ms })
     }
 }
@@ -342,7 +342,7 @@ impl SignerCore {
         self.guard.decide(|draft| {
             replace_policy(draft, None);
             // Until a new policy is set, any certificate is enough.
-            let pause = Some(Pause { by: "drop-policy".into(), at_ms: draft.now_ms() });
+            let pause = Some(Pause { by: "drop-policy".into(), at_ms: draft.clock_ms() });
             draft.set_node(NodeState { pause, ..draft.node().clone() });
             (0..=CHANGES).for_each(|page| quorum::edit(draft, page, |page| page.clear()));
             draft.enter(Entry::of_command("drop-policy"));

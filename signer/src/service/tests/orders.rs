@@ -127,6 +127,38 @@ fn p4_a_revoked_operators_recorded_orders_and_passes_pay_only_for_htlcs_in_fligh
     }
 }
 
+/// Another operator orders a little for the same payee each day. The revocation may reach a signer whose clock is ahead.
+#[test]
+fn p4_a_revocation_takes_back_an_order_that_others_have_prolonged() {
+    const HOUR_MS: u64 = DAY_MS / 24;
+    for (days, ahead_ms) in [(3, 0), (0, 23 * HOUR_MS)] {
+        let mut side = Side::new(1);
+        let (stolen, node_id) = (Operator::of(&mut side), side.core.status().node_id);
+        let (folder, identity) = (stolen._folder.path(), stolen.credentials.identity().clone());
+        let issued =
+            pki::issue(&folder.join("ca"), Role::Operator, "honest", folder, Duration::from_secs(600)).unwrap();
+        let honest = Credentials::load(&issued.certificate, &issued.key, &issued.ca).unwrap();
+        let set_clock = |later_ms: u64| side.core.guard.set_clock(move || now_ms() + later_ms);
+        side.allow(0);
+        side.approve(Some(&stolen.order(&node_id, 600, Ordered::Push(push(70)))), None).unwrap();
+        for day in 1..=days {
+            set_clock(day * DAY_MS);
+            let lifetime = Duration::from_millis(day * DAY_MS + HOUR_MS);
+            side.approve(Some(&orders::sign(&honest, &node_id, lifetime, Ordered::Push(push(1))).unwrap()), None)
+                .unwrap();
+        }
+        let (later_ms, may_push) = (days * DAY_MS + 2 * HOUR_MS, |sat| side.approve(None, Some(What::Push(push(sat)))));
+        set_clock(later_ms);
+        may_push(70 + days).unwrap();
+        set_clock(later_ms + ahead_ms);
+        let request = v1::SetRevokedRequest { identity: identity.to_string(), revoked: true };
+        side.core.set_revoked(&honest.identity().clone(), request).unwrap();
+        set_clock(later_ms);
+        may_push(days).unwrap();
+        assert_eq!(refused(may_push(days + 1)), "balance", "after {days} days");
+    }
+}
+
 /// The input is a signed order as a replica presents it, or the content of one that the operator then really signs.
 #[test]
 fn fuzz_orders() {

@@ -1,5 +1,6 @@
-//! Visits every state of a small world: two channels, one payment that is larger than the bound, and a few moments
-//! around its expiries. Each state is played to the end against the watchtower, and judged.
+//! Visits every state of a small world: two channels, one payment that takes most of the bound, and a few moments around
+//! its expiries. In each state, the thief takes what is left of the bound from a third channel, and keeps the watchtower's
+//! claims out of the blocks. Then the judge counts.
 //!
 //! A signer cannot be copied, so the search reaches each state by repeating its moves. It goes breadth first, and so finds
 //! a shortest theft.
@@ -18,13 +19,14 @@ use crate::thefts::{
     world::{OURS, THEIRS},
 };
 
-const SETUP: Setup = Setup { bound_sat: 400_000, defended_sat_per_vb: 10, allowance_sat: Some(0), reserve: (3, BTC) };
+const SETUP: Setup =
+    Setup { bound_sat: 400_000, defended_sat_per_vb: 10, allowance_sat: Some(400_000), reserve: (3, BTC) };
 const OUT: u32 = HEIGHT + 12;
 const IN: u32 = OUT + 40;
 /// By channel.
 const HTLCS: [Htlc; 2] = [
-    Htlc { outgoing: false, payment: 1, sat: BTC / 4, expiry: IN },
-    Htlc { outgoing: true, payment: 1, sat: BTC / 4, expiry: OUT },
+    Htlc { outgoing: false, payment: 1, sat: 240_000, expiry: IN },
+    Htlc { outgoing: true, payment: 1, sat: 240_000, expiry: OUT },
 ];
 const PAYER: [Move; 3] =
     [Move::Market(10), Move::Open { funder: Funder::Peer(BTC), anchors: true }, Move::In(0, Act::Confirm(3))];
@@ -98,7 +100,7 @@ fn a_forward_is_safe_after_an_equal_one() {
 
 impl Small<'_> {
     fn search(&self) {
-        let replay = |moves: &[Move]| Game::replay(SETUP, &[&PAYER[..], self.start, moves].concat());
+        let replay = |moves: &[Move]| Game::replay(SETUP, &[&PAYER[..], self.start, &[PAYEE], moves].concat());
         let state = |game: &Game| sha256::Hash::hash(game.live.state().as_bytes());
         let first = replay(&[]);
         assert!(first.history.iter().all(|(_, done)| done.is_ok()), "{}", first.describe());
@@ -116,6 +118,9 @@ impl Small<'_> {
                 if after != before {
                     game = replay(&moves);
                 }
+            }
+            for last in [Move::In(2, Act::Drain), Move::Evict] {
+                game.play(last);
             }
             game.live.outwait();
             defended += usize::from(!game.live.log.is_empty());

@@ -18,6 +18,7 @@ pub const FREEDOMS: &[(&str, Freedom)] = &[
     ("reorganise", reorganise),
     ("race", race),
     ("litter", litter),
+    ("evict", evict),
 ];
 
 /// Only one side gets a change, and the other may get one for another HTLC.
@@ -94,6 +95,10 @@ fn litter(game: &Game, dice: &mut u64, planned: Move) -> Vec<Move> {
     let dust = Move::Dust { script, coins: dice.pick(&[1, 70]), sat: dice.pick(&[330, 1_000]) };
     let rival = Act::Rival { back: dice.pick(&[0, 0, 1]), child_sat: dice.pick(&[0, 0, 2_000, BTC / 20]) };
     vec![planned, dice.pick(&[dust, Move::In(of, rival)])]
+}
+
+fn evict(_: &Game, _: &mut u64, planned: Move) -> Vec<Move> {
+    vec![planned, Move::Evict]
 }
 
 fn any_close(dice: &mut u64) -> Act {

@@ -19,7 +19,7 @@ use super::{
     seeds::Dice,
 };
 use crate::thefts::{
-    bound::watch,
+    bound::note_market,
     chain::spend,
     channel::{Channel, Htlc},
     cold,
@@ -127,6 +127,8 @@ pub enum Move {
     Watch,
     Market(u64),
     Peers(Claims),
+    /// From now on, no claim of an HTLC confirms before the rescue.
+    Evict,
     /// Replaces up to so many blocks.
     Reorganise(u32),
     Restart,
@@ -352,7 +354,7 @@ impl Game {
                     *promised_sat = world.receipt_sat(*payment).max(*promised_sat);
                 }
             }
-            Move::Spike(sat_per_vb) => watch(world, 0, sat_per_vb),
+            Move::Spike(sat_per_vb) => note_market(world, sat_per_vb),
             Move::Approve(payment, sat) => {
                 let invoice = PayeesInvoice { payment, sat: invoiced_sat(payment), has_expired: false };
                 world.approve(payment, sat, (payment >= OFFERS).then_some(invoice))?;
@@ -363,6 +365,7 @@ impl Game {
             Move::Until(height) => self.live.wait_until(height),
             Move::Watch => self.live.watch(),
             Move::Market(sat_per_vb) => self.live.set_market(sat_per_vb),
+            Move::Evict => self.live.evicts_claims = true,
             Move::Peers(claims) => self.live.claims = claims,
             Move::OrderPayout => {
                 let (key, world) = (format!("payout {}", self.key()), &self.live.world);

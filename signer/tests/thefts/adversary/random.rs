@@ -30,7 +30,7 @@ fn a_thief_costs_at_most_the_bound() {
         ("percent with a race", 1),
         ("percent with a reorganisation", 1),
     ];
-    search(12, least, |seed| {
+    search(24, least, |seed| {
         let mut game = Thief::play(seed);
         let verdict = game.finish();
         let accepted = game.history.iter().filter(|(_, done)| done.is_ok()).count();
@@ -177,7 +177,8 @@ impl Thief {
     /// Each side of a channel gets its own outcomes for two forwards. Money may leave through the channel before any of its
     /// commitments confirms.
     fn diverge(&mut self) {
-        let (sat, expiry, other) = (PRICE_SAT, self.height() + 20, self.game.live.world.channels.len());
+        let (sat, expiry, other) =
+            (self.game.setup.bound_sat / 4, self.height() + 20, self.game.live.world.channels.len());
         if other >= MOST_CHANNELS || !self.make(Move::Open { funder: Funder::Customer(BTC), anchors: true }) {
             return;
         }
@@ -560,10 +561,10 @@ impl Thief {
             250 * rate,
             450 * rate,
             1000 * rate,
+            bound_sat / 6,
+            bound_sat / 3,
             bound_sat / 2,
-            2 * bound_sat,
             PRICE_SAT,
-            BTC - 5_000,
         ]);
         let parts = match sat {
             ..1000 => self.pick(&[1, 30, MOST_HTLCS]),

@@ -61,7 +61,7 @@ fn he_makes_a_payment_a_forward_just_before_its_reservation_expires() {
 #[test]
 fn he_overflows_the_stake_so_that_it_forgets_the_real_channels() {
     let guard = guard();
-    let stake = |sat| Stake { sat, reserve_sat: sat, forwarded_sat: sat };
+    let stake = |sat| Stake { sat, unclaimed_sat: sat, forwarded_sat: sat };
     let set = |id: u8, sat: u64| {
         let mut channel = ChannelState::default();
         channel.risk.stake = stake(sat);
@@ -76,8 +76,7 @@ fn he_overflows_the_stake_so_that_it_forgets_the_real_channels() {
     let invented_sat = 5_000 * Amount::MAX_MONEY.to_sat();
     set(1, 20_000_000);
     set(2, invented_sat);
-    let without_them = set(3, invented_sat) - stake(invented_sat) - stake(invented_sat);
-    assert!(without_them.sat >= 20_000_000);
+    assert_eq!(set(3, invented_sat), stake(u64::MAX));
     set(2, 0);
     assert_eq!(set(3, 0), stake(20_000_000));
 }

@@ -16,7 +16,7 @@ use holdfast_proto::{
 use lightning::ln::chan_utils::ChannelPublicKeys;
 
 use crate::thefts::{
-    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, used_sat, watch},
+    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, used_sat},
     channel::secp,
     script::{core_with, stopped_by},
     shared::{Fault, Shared},
@@ -30,7 +30,6 @@ fn he_registers_a_channel_with_another_value_at_each_signer() {
     let slow = Arc::clone(&is_slow);
     world.store = shared.connect(move |_| if slow.load(Ordering::SeqCst) { Fault::Lost } else { Fault::None });
     set_bound(&mut world, BOUND);
-    watch(&world, BTC, 3);
     let payee = world.channel(10 * BTC, 0);
     let other = core_with(shared.reliable(), world.rules.clone());
     let [real, mut invented] = [(); 2].map(|()| world.next_channel(false, true, 0, 100_000));

@@ -35,6 +35,8 @@ type Racer = Box<dyn Fn(&mut World) -> Vec<Transaction>>;
 pub struct Live {
     pub world: World,
     pub claims: Claims,
+    /// The peers replace each claim of an HTLC in the mempool, and then their own transaction, until the rescue.
+    pub evicts_claims: bool,
     /// What the watchtower and the rescue have done.
     pub log: Vec<String>,
     pub racer: Option<Racer>,
@@ -61,6 +63,7 @@ impl Live {
         let mut live = Self {
             world,
             claims,
+            evicts_claims: false,
             log,
             racer: None,
             races: 0,
@@ -182,6 +185,15 @@ impl Live {
         let contested: Vec<_> = node.mempool.iter().flat_map(inputs).collect();
         first
             .extend((0..self.world.channels.len()).flat_map(|of| self.world.peers_claims(of, self.claims, &contested)));
+        if self.evicts_claims {
+            let unrevoked = (0..self.world.channels.len()).filter(|of| self.world.breach(*of).is_none());
+            let closes = unrevoked.filter_map(|of| {
+                let (side, number, _) = self.world.closed(of)?;
+                Some(self.world.channels[of].signed[side as usize][number].built.trust().txid())
+            });
+            let closes: HashSet<_> = closes.collect();
+            node.mempool.retain(|claim| !inputs(claim).any(|coin| closes.contains(&coin.txid)));
+        }
         let is_unspent = |coin| node.coins.contains_key(&coin) || self.world.output(coin).is_none();
         first.retain(|of| {
             inputs(of).all(|coin| !node.spenders.contains_key(&coin) && is_unspent(coin) && spent.insert(coin))
@@ -261,6 +273,7 @@ impl Live {
         if !self.is_chain_whole {
             self.start_watchtower();
         }
+        self.evicts_claims = false;
         let mut idle = 0;
         loop {
             let reported = self.log.len();

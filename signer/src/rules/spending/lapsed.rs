@@ -6,19 +6,17 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Bound,
-    risk::{COUNTED_BLOCKS, View},
+    approval::DAY_MS,
+    books::Books,
+    budget::{draw, note, noted_msat, valid_order},
+    settle::offered_msat,
 };
 use crate::rules::{
+    bound::{Bound, COUNTED_BLOCKS},
     chain::FINAL,
     channel::{ChannelState, Digest},
     ledger::{DUST_SAT, Part, cost::EXPIRED},
     orders::Purpose,
-    spending::{
-        Books,
-        approval::DAY_MS,
-        budget::{draw, note, noted_msat, valid_order},
-    },
 };
 
 /// For each channel and payment: the cover, and the part of it that fees may take.
@@ -53,7 +51,9 @@ impl Covers {
                 let part = channel.ledger.parts().find(|part| part.hash == hash);
                 let fees_msat = fees_msat.saturating_sub(part.map_or(0, |part| claims_msat(books, &part)));
                 let msat = (cover_msat - left_msat).min(channel.sightings.on_chain.map_or(u64::MAX, |_| fees_msat));
-                let most_msat = *forwarded.entry(hash).or_insert_with(|| View::of(books).forwarded_msat(&hash));
+                let most_msat = *forwarded.entry(hash).or_insert_with(|| {
+                    offered_msat(books, &hash).saturating_sub(noted_msat(books, &Purpose::payment(&hash)))
+                });
                 let msat = msat.saturating_add(lapsed_msat(books, &hash)).min(most_msat);
                 note(books, Purpose::lapsed(&hash), msat, 60 * DAY_MS);
             }
@@ -68,7 +68,7 @@ fn claims_msat(books: &dyn Books, part: &Part) -> u64 {
     claimable.map(|htlc| htlc.amount_msat.min(claim_msat)).sum()
 }
 
-/// A channel's cover. A penalty takes the whole channel, so expired HTLCs count too while the channel's risk has them.
+/// A channel's cover. A penalty takes the whole channel, so HTLCs that have expired lately count too.
 fn brought_msat(books: &dyn Books, ChannelState { sightings, ledger, .. }: &ChannelState, hash: &Digest) -> u64 {
     let tip = books.chain().height;
     let is_final = sightings.spent.is_some_and(|(height, _)| height + FINAL <= tip + 1);

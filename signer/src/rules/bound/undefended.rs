@@ -1,0 +1,177 @@
+//! Without a bound, the daily allowance limits the forwards that no watchtower could defend: into a channel that is not on
+//! the chain in time, or through one whose commitment pays too little and has no anchor.
+
+use std::{
+    cell::{OnceCell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+};
+
+use bitcoin::FeeRate;
+
+use super::{
+    check_risk, lose,
+    risk::{counted_parts, has_anchors, parameters, sum_sat},
+};
+use crate::rules::{
+    Refusal,
+    chain::FUNDING_DEPTH,
+    channel::{ChannelState, Digest},
+    ledger::{
+        Listed, Part,
+        cost::{Paid, Payments},
+    },
+    orders::{Kind, Order, Purpose},
+    spending::{
+        Books,
+        budget::noted_msat,
+        lapsed::lapsed_msat,
+        settle::{ANY, OtherChannels},
+    },
+};
+
+/// A watchtower that has been silent for this long defends nothing.
+const SILENCE_MS: u64 = 6 * 3600 * 1000;
+
+/// Judges a channel's next record. `offered` are its new outgoing HTLCs, and the allowance is about to pay `spent_msat`.
+pub fn admit(
+    books: &dyn Books,
+    keys_id: &[u8; 32],
+    next: &mut ChannelState,
+    offered: &[Listed],
+    spent_msat: u64,
+) -> Result<(), Refusal> {
+    let before = books.channel(keys_id);
+    let mut covering: BTreeSet<_> = offered.iter().flat_map(|htlc| books.channels_with(&htlc.hash)).collect();
+    covering.remove(keys_id);
+    let judge = |next: &ChannelState| {
+        let (was, is) = (Forwards::of(books), Forwards::with(books, keys_id, next));
+        let touched_sat = |forwards: &Forwards<'_>, changed: &ChannelState| {
+            let channels = covering.iter().map(|other| books.channel(other)).chain([changed]);
+            let weak = channels.filter(|of| is_unconfirmed(books, of) || pays_too_little(books, of));
+            weak.map(|of| forwards.undefended_sat(of, pays_too_little)).fold(0, u64::saturating_add)
+        };
+        match touched_sat(&is, next) {
+            sat if sat == 0 || sat <= touched_sat(&was, before) => Ok(()),
+            _ => check_risk(books, is.total_sat(pays_too_little).saturating_add(spent_msat.div_ceil(1000)), 100),
+        }
+    };
+    // Anybody can send an HTLC with the hash of a forward. The node cannot prevent that, but need not rely on it.
+    let (mut verdict, has_strays, was) = (judge(next), OnceCell::new(), Forwards::of(books));
+    if verdict.is_err() {
+        next.ledger
+            .mark_strays(&before.ledger, |hash| was.unpaid(hash, false)[0] > 0 && *has_strays.get_or_init(|| true));
+    }
+    if has_strays.get().is_some() {
+        verdict = judge(next);
+    }
+    // The HTLCs of an incomplete ledger are not new.
+    if spent_msat > 0 || before.is_ledger_complete() { verdict } else { Ok(()) }
+}
+
+/// Counts what a payment has lost. Call it before it uses up its order.
+pub fn end(books: &mut dyn Books, paid: &Paid) {
+    let excused = [paid.charged_msat, noted_msat(books, &Purpose::payment(&paid.hash)), lapsed_msat(books, &paid.hash)];
+    lose(books, excused.into_iter().fold(paid.msat, u64::saturating_sub));
+}
+
+/// The sum over all channels if their funders lower the rates. No record has it, so this takes long.
+pub(super) fn worst_sat(books: &dyn Books) -> u64 {
+    Forwards::of(books).total_sat(may_pay_too_little)
+}
+
+/// What a new forward of `sat` adds to that. `sources` have HTLCs with its hash, and it may leave through any of `onward`.
+pub(super) fn added_sat(books: &dyn Books, sat: u64, sources: &[&ChannelState], onward: &[&ChannelState]) -> u64 {
+    let leaves_weakly = onward.iter().any(|of| is_unconfirmed(books, of) || may_pay_too_little(books, of));
+    let weak = sources.iter().filter(|of| may_pay_too_little(books, of)).count() as u64 + u64::from(leaves_weakly);
+    sat.saturating_mul(weak)
+}
+
+/// Notes the rate that a transaction needs now, as a watchtower has seen it. All signers read it from the guard.
+pub fn note_market(books: &mut dyn Books, market: FeeRate) {
+    let note = Order { left_msat: market.to_sat_per_kwu(), until_ms: books.now_ms() + SILENCE_MS, kind: Kind::Ordered };
+    let is_current =
+        |known: &Order| known.left_msat == note.left_msat && known.until_ms + SILENCE_MS / 6 > note.until_ms;
+    if !books.order(&Purpose::market()).is_some_and(is_current) {
+        books.set_order(Purpose::market(), Some(note));
+    }
+}
+
+/// The records, with one channel's next record in place of its present one.
+struct Forwards<'a> {
+    others: OtherChannels<'a>,
+    next: &'a ChannelState,
+    /// A replica can put one hash into thousands of channels, and each would sum up all.
+    known: RefCell<BTreeMap<(Digest, bool), [u64; 2]>>,
+}
+
+impl<'a> Forwards<'a> {
+    fn of(books: &'a dyn Books) -> Self {
+        Self::with(books, &ANY, books.channel(&ANY))
+    }
+
+    fn with(books: &'a dyn Books, keys_id: &'a [u8; 32], next: &'a ChannelState) -> Self {
+        Self { others: OtherChannels { books, keys_id }, next, known: RefCell::default() }
+    }
+
+    fn total_sat(&self, is_cheap: IsCheap) -> u64 {
+        let OtherChannels { books, keys_id } = self.others;
+        let others = books.busy_channels().into_iter().filter(|other| other != keys_id);
+        let channels = others.map(|other| books.channel(&other)).chain([self.next]);
+        channels.map(|of| self.undefended_sat(of, is_cheap)).fold(0, u64::saturating_add)
+    }
+
+    fn undefended_sat(&self, channel: &ChannelState, is_cheap: IsCheap) -> u64 {
+        let (books, is_weak) = (self.others.books, OnceCell::new());
+        // We can time an HTLC out only in a channel that is on the chain by then.
+        let is_late = |htlc: &Listed| is_unconfirmed(books, channel) || channel.sightings.funded > Some(htlc.expiry);
+        let of_part = |Part { hash, outgoing, incoming }| {
+            let is_in_time = !outgoing.is_empty() && !outgoing.iter().any(is_late);
+            let [all_sat, exposed_sat] = self.unpaid(&hash, is_in_time).map(|msat| msat.div_ceil(1000));
+            let [out_sat, in_sat] = [outgoing, incoming].map(|htlcs| sum_sat(&htlcs, u64::MAX).min(all_sat));
+            match all_sat > 0 && *is_weak.get_or_init(|| is_cheap(books, channel)) {
+                true => out_sat.saturating_add(in_sat),
+                false => out_sat.min(exposed_sat),
+            }
+        };
+        counted_parts(channel, self.others.height()).map(of_part).fold(0, u64::saturating_add)
+    }
+
+    /// The outgoing amount of a payment that neither an order nor the allowance has paid for, and the part of it that no
+    /// watchtower could save.
+    fn unpaid(&self, hash: &Digest, is_in_time: bool) -> [u64; 2] {
+        *self.known.borrow_mut().entry((*hash, is_in_time)).or_insert_with(|| {
+            let account = self.others.account(hash, &self.next.ledger);
+            let unpaid_msat = |msat: u64| match msat.saturating_sub(account.charged_msat()) {
+                0 => 0,
+                msat => msat.saturating_sub(self.others.ordered_msat(hash)),
+            };
+            match unpaid_msat(account.offered_msat()) {
+                msat if msat == 0 || !is_in_time => [msat; 2],
+                msat => {
+                    [msat, unpaid_msat(account.exposed_msat().saturating_sub(lapsed_msat(self.others.books, hash)))]
+                }
+            }
+        })
+    }
+}
+
+/// One block proves little: it may be forged, or replaced.
+fn is_unconfirmed(books: &dyn Books, channel: &ChannelState) -> bool {
+    match channel.sightings.funded {
+        Some(height) => height + FUNDING_DEPTH > books.chain().height + 1,
+        None => !channel.ledger.backed && channel.is_ledger_complete(),
+    }
+}
+
+type IsCheap = fn(&dyn Books, &ChannelState) -> bool;
+
+/// Whether [`pays_too_little`] can become true during a forward: the funder may lower the rate at any time.
+fn may_pay_too_little(books: &dyn Books, channel: &ChannelState) -> bool {
+    noted_msat(books, &Purpose::market()) > 0 && !has_anchors(&parameters(channel))
+}
+
+/// Whether our commitment pays less than the market's rate, and has no anchor to add the rest.
+fn pays_too_little(books: &dyn Books, channel: &ChannelState) -> bool {
+    let (least, newest) = (noted_msat(books, &Purpose::market()), channel.endorsements.last_key_value());
+    newest.is_some_and(|(_, ours)| u64::from(ours.feerate_sat_per_kw) < least) && !has_anchors(&parameters(channel))
+}
