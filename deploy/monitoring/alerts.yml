@@ -507,7 +507,8 @@ groups:
         annotations:
           summary: The signers have defended a channel, because the leader has not
           description: >-
-            The leader is down, bids too little, or is hijacked. The signer's log names the channel and the transaction.
+            The leader is down, bids too little, or is hijacked. With a bound, they also punish every breach first. The
+            signer's log names the channel and the transaction.
       - alert: HoldfastWatchtowerStuck
         # A claim may have to wait one block for a coin.
         expr: max(holdfast_signer_watchtower_stuck_claims{job="holdfast-signer"}) > 0

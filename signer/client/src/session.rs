@@ -145,6 +145,7 @@ impl Session {
             // LDK must not wait for the end of a pause under its locks, because it has to claim money meanwhile. It
             // repeats the call in `signer_unblocked`.
             error if is_paused(&error) || is_behind(&error) => self.defer(call, error),
+            Error::Refused { rule, why } if rule == PENALTY_DEFERRED => self.defer(call, why),
             // An operator may still give it a pass. LDK asks again until then.
             error if call == "sign_counterparty_commitment" || exceeds_limit(&error) => {
                 if !was_reported() {
@@ -223,7 +224,7 @@ impl Session {
         });
         self.metrics.answered(call, started.elapsed());
         if let Err(Error::Refused { rule, .. }) = &result
-            && rule != holdfast_proto::quorum::PENDING
+            && ![holdfast_proto::quorum::PENDING, PENALTY_DEFERRED].contains(&rule.as_str())
         {
             self.metrics.refused(call, rule);
         }
@@ -238,6 +239,9 @@ impl Session {
         }
     }
 }
+
+/// The signers' watchtower punishes first. LDK asks again, in case that fails.
+const PENALTY_DEFERRED: &str = "penalty-deferred";
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 /// Short, so that payments continue soon after the signer is back.

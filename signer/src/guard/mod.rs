@@ -177,7 +177,7 @@ impl Guard {
         self.memory.set_bound(bound);
         let _round = self.round();
         self.decide_first(|draft| {
-            bound::update_all(draft);
+            bound::start(draft);
             Ok(())
         })
     }

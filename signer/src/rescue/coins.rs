@@ -17,7 +17,7 @@ use holdfast_proto::error::Error;
 use super::{
     Rescue, Scope,
     bid::{Bid, fee},
-    budget::Budget,
+    budget::{Budget, Extra},
     channel::{Channel, HalfSigned},
     split::{Need, Plan, Shortfall, Split},
     wallet_address,
@@ -161,11 +161,13 @@ impl<'a> Purse<'a> {
         }
         let Some(split) = plan.split else { return Ok(()) };
         let rate = FeeRate::from_sat_per_kwu(split.fee(needs).to_sat() * 250 / split.weight().to_vbytes_ceil());
-        let mut sent = self.split(&split, rate)?;
+        let extra = needs.iter().map(|need| need.extra).max().unwrap_or(Extra::Never);
+        let budget = Budget { usual: Amount::ZERO, extra };
+        let mut sent = self.split(&split, rate, budget)?;
         if sent.is_none() {
             // A replacement must also exceed its rival's own rate, which is huge for the child of an abandoned close.
             for &at in split.inputs.iter().filter(|at| self.coins[**at].is_moving()) {
-                sent = self.split(&Split::freeing(at, self.coins[at].output.value), rate)?.or(sent);
+                sent = self.split(&Split::freeing(at, self.coins[at].output.value), rate, budget)?.or(sent);
             }
         }
         if let Some(txid) = sent {
@@ -175,8 +177,8 @@ impl<'a> Purse<'a> {
         Ok(())
     }
 
-    /// Returns the transaction to wait for, unless bitcoind refuses it.
-    fn split(&self, split: &Split, rate: FeeRate) -> Result<Option<Txid>, Error> {
+    /// Returns the transaction to wait for, unless the bound or bitcoind refuses it.
+    fn split(&self, split: &Split, rate: FeeRate, budget: Budget) -> Result<Option<Txid>, Error> {
         let coins: Vec<_> = split.inputs.iter().map(|coin| self.coins[*coin].clone()).collect();
         let rivals = self.rescue.bitcoind.rivals(&coins.iter().map(|coin| coin.outpoint).collect::<Vec<_>>())?;
         let rivals: HashMap<_, _> = rivals.into_values().map(|rival| (rival.txid, rival)).collect();
@@ -197,7 +199,7 @@ impl<'a> Purse<'a> {
         let txid = transaction.compute_txid();
         let fee = value - transaction.output.iter().map(|output| output.value).sum();
         let mut funded = Funded { coins, fee, ..Funded::from(transaction) };
-        if !self.rescue.affords(&funded, Budget::NONE, false) {
+        if !self.rescue.affords(&funded, budget, false) {
             return Ok(None);
         }
         self.rescue

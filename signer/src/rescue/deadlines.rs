@@ -1,6 +1,7 @@
 //! By which block each claim must confirm, and from which block on the watchtower makes it.
 //!
-//! The watchtower acts [`GRACE`] blocks after an honest leader would, so such a leader always comes first.
+//! The watchtower acts [`GRACE`] blocks after an honest leader would, so such a leader comes first. Only with
+//! a bound does it punish at once, because [the leader has to wait](crate::rules::bound::penalties) then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ use super::{
     outlook::{HTLC, SWEEP},
 };
 use crate::rules::{
+    bound::penalties::watchtowers_blocks,
     channel::{Bytes, ChannelState, Digest},
     ledger::{DUST_SAT, Listed, Place, Side},
 };
@@ -34,6 +36,7 @@ pub struct Payments {
     pub preimages: Preimages,
     /// The earliest expiry among a payment's pending incoming HTLCs.
     incoming: BTreeMap<Digest, u32>,
+    has_bound: bool,
 }
 
 /// The payments of an open channel that are lost unless it closes.
@@ -55,7 +58,11 @@ pub struct Timing {
 
 impl Payments {
     /// `is_real` tells whether a channel is on the chain. HTLCs in an invented one must not raise our bids.
-    pub fn new<'a>(channels: impl Iterator<Item = (&'a ChannelState, bool)>, on_chain: &Preimages) -> Self {
+    pub fn new<'a>(
+        channels: impl Iterator<Item = (&'a ChannelState, bool)>,
+        on_chain: &Preimages,
+        has_bound: bool,
+    ) -> Self {
         let (mut preimages, mut incoming) = (on_chain.clone(), BTreeMap::new());
         for (state, is_real) in channels {
             preimages.extend(state.ledger.htlcs().filter_map(|(listed, known)| Some((listed.hash, known?.0))));
@@ -64,7 +71,7 @@ impl Payments {
                 *earliest = htlc.expiry.min(*earliest);
             }
         }
-        Self { preimages, incoming }
+        Self { preimages, incoming, has_bound }
     }
 
     /// Whether the blocks after this channel's close may contain a preimage that an incoming HTLC still needs.
@@ -105,9 +112,17 @@ impl Payments {
         };
         let (neglected, deadline) = match &claim.key {
             Key::Balance(_) => (None, None),
-            Key::Revoked { .. } => {
+            Key::Revoked { htlc, .. } => {
                 let delay = u32::from(channel.parameters.holder_selected_contest_delay);
-                (Some(claim.from + GRACE.min(delay / 2) + 1), Some((claim.from + delay).saturating_sub(1)))
+                match (self.has_bound, htlc) {
+                    // It must be in a block before a replica can get a rival signed.
+                    (true, None) => {
+                        (Some(claim.from), Some((claim.from + watchtowers_blocks(delay)).saturating_sub(STEP)))
+                    }
+                    // The leader joins these with the balance, and so has to wait too.
+                    (true, Some(_)) => (Some(claim.from), Some((claim.from + delay).saturating_sub(1))),
+                    _ => (Some(claim.from + GRACE.min(delay / 2) + 1), Some((claim.from + delay).saturating_sub(1))),
+                }
             }
             Key::TheirHtlc { htlc, .. } => of_htlc(listed(htlc, !htlc.offered)),
             Key::OurHtlc(ours) => of_htlc(listed(&ours.htlc, ours.htlc.offered)),

@@ -139,7 +139,7 @@ impl Publisher<'_> {
                     return Ok(Outcome::Stuck(format!("not published: {} to pay the fee", self.purse.lack())));
                 };
                 if let Some(outcome) =
-                    self.yields(bid, &funded, self.rescue.budget_of_second_level(claim, payment, bid))
+                    self.yields(bid, &funded, self.rescue.budget_of_second_level(channel, claim, bid))
                 {
                     return Ok(outcome);
                 }

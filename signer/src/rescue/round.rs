@@ -240,7 +240,13 @@ impl Job<'_> {
             _ => None,
         };
         let since = outlook.due_since.get(&self.tasks[0].output()).copied().unwrap_or(outlook.height);
-        Need { bid: self.bid, weight: self.weight(rescue), parent, since }
+        Need {
+            bid: self.bid,
+            weight: self.weight(rescue),
+            parent,
+            since,
+            extra: rescue.extra_for(&self.tasks[0].channel),
+        }
     }
 
     fn needs_coins(&self) -> bool {

@@ -9,6 +9,7 @@ use bitcoin::{Amount, FeeRate, Weight};
 
 use super::{
     bid::{Bid, fee},
+    budget::Extra,
     coins::{Coin, INPUT, LEAST_CHANGE, MOST_COINS, Parent},
     outlook::COIN,
 };
@@ -29,6 +30,8 @@ pub struct Need {
     pub parent: Option<Parent>,
     /// The height since which it is due. The oldest get coins first, because peers can keep adding more urgent ones.
     pub since: u32,
+    /// Whether a split for it may cost anything.
+    pub extra: Extra,
 }
 
 impl Need {

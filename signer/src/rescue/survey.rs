@@ -24,7 +24,7 @@ use crate::{
     bitcoind::Tip,
     keys::funding_output,
     rules::{
-        bound::{revoked::page_of, undefended::note_market},
+        bound::{penalties, revoked::page_of, undefended::note_market},
         channel::ChannelState,
         spending::Books,
     },
@@ -79,9 +79,10 @@ impl Rescue<'_> {
         chain.due_since = outlook.due().map(|task| since(task.output())).collect();
         outlook.due_since = chain.due_since.clone();
         if self.scope == Scope::Deadlines && !outlook.is_guard_away {
-            // If this fails, the rules go on with the last rate.
+            // If this fails, the rules go on with what the last round has told them.
             let _ = self.guard.decide_first(|draft| {
                 note_market(draft, feerate);
+                penalties::note_round(draft);
                 Ok(())
             });
         }
@@ -213,7 +214,8 @@ impl<'a> Survey<'a> {
     fn payments(&self, chain: &Chain) -> Payments {
         let is_real = |record: &Record| self.open.contains(&record.id) || record.closing(chain).is_some();
         let busy = self.records.iter().filter(|record| record.has_payments());
-        Payments::new(busy.map(|record| (&*record.state, is_real(record))), &chain.preimages)
+        let has_bound = self.rescue.rules.max_daily_loss_sat.is_some();
+        Payments::new(busy.map(|record| (&*record.state, is_real(record))), &chain.preimages, has_bound)
     }
 
     fn channel(&self, record: &Record) -> Result<Channel, Error> {

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     block::Block,
-    progress::{FINAL, FUNDING_DEPTH, Progress, Scripts},
+    progress::{FINAL, FUNDING_DEPTH, Progress, Scripts, WORTH_CLAIMING},
     spends::Payees,
 };
 use super::{

@@ -162,6 +162,9 @@ rules! {
         /// An excessive fee, and too many fees in one day. With a loss bound, splitting coins also counts with the fee for
         /// spending the additional ones.
         OnchainFee = "onchain-fee",
+        /// With a loss bound and a watchtower, a replica's penalty for the peer's balance in the first half of its delay. The
+        /// watchtower takes that, so this is no fault, and raises no alert.
+        PenaltyDeferred = "penalty-deferred",
         /// A cooperative close that pays your balance to somebody else.
         CloseDestination = "close-destination",
     }

@@ -97,6 +97,16 @@ impl Purpose {
         Self::of(b"outbid", &serialize(output))
     }
 
+    /// The sum of those.
+    pub fn extra_fees() -> Self {
+        Self::of(b"extra-fees", &[])
+    }
+
+    /// Notes that a watchtower runs.
+    pub fn watchtower() -> Self {
+        Self::of(b"watchtower", &[])
+    }
+
     /// The fee rate that a watchtower has seen, in satoshi per 1000 weight units.
     pub fn market() -> Self {
         Self::of(b"watched", b"market")

@@ -1,10 +1,11 @@
 //! A channel's on-chain events.
 
+use bitcoin::{OutPoint, hashes::Hash};
 use serde::{Deserialize, Serialize};
 
 use crate::rules::{
     Refusal, Rule,
-    bytes::{Digest, TxId},
+    bytes::{Bytes, Digest, TxId},
     ledger::{Listed, Place},
 };
 
@@ -95,6 +96,16 @@ impl Sightings {
     /// Whether this commitment is on the chain, and nothing is left to watch in this output of it.
     pub fn has_forgotten(&self, commitment: Place, index: u32) -> bool {
         self.is_spent_by(commitment) && self.outputs.iter().all(|output| output.index != index)
+    }
+
+    /// The height of the block with this output, if it is one of the close, or one that an HTLC of a breach was moved to.
+    pub fn created_at(&self, coin: OutPoint) -> Option<u32> {
+        let txid = Bytes(coin.txid.to_byte_array());
+        let moved = self.outputs.iter().find_map(|output| match output.fate {
+            Fate::Moved { height, to, .. } if to == (txid, coin.vout) => Some(height),
+            _ => None,
+        });
+        moved.or(self.spent.filter(|(_, closing)| *closing == txid).map(|(height, _)| height))
     }
 
     /// While an output of a breach is unspent: the height from which the peer waits for the first of them.

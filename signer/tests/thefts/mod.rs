@@ -18,12 +18,14 @@
 //! - [`bound`]: what the signers could not get back alone; [`cover`]: money that comes in, and is lost;
 //! - [`room`]: honest work near the bound; [`waits`]: when a channel waits all the same;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
-//! - [`unchecked`]: risk that rises without a new outgoing HTLC;
+//! - [`unchecked`]: risk that rises without a new outgoing HTLC; [`aftermath`]: costs after the hijack has ended;
+//! - [`rivals`]: claims that the thief has had signed, to keep the watchtower's out of the blocks;
 //! - [`notes`]: outlasting or overwriting what the guard has noted;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory.
 
 mod adversary;
+mod aftermath;
 mod balances;
 mod bound;
 mod breaches;
@@ -44,6 +46,7 @@ mod payments;
 mod quorum;
 mod receipts;
 mod repeats;
+mod rivals;
 mod room;
 mod schemes;
 mod script;

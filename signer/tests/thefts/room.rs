@@ -61,7 +61,7 @@ fn payments_in_flight_end_and_peers_meet_no_refusal_beyond_the_bound() {
     world.agree(payee, often(50, |terms| terms.claimed(3))).unwrap();
     assert_eq!(world.status().loss.unwrap().lost_today_sat, 0);
     stopped_by("loss-bound", world.spend_coin(0, 0));
-    world.close(payee, BTC - BOUND + 50 * 20_000, 10_000).unwrap();
+    world.close(payee, BTC - BOUND + 50 * 20_000, 5_000).unwrap();
 }
 
 /// The node has no bound, and the peer's channel no anchors.
@@ -278,4 +278,70 @@ fn a_forward_leaves_room_for_the_payments_that_we_are_about_to_claim() {
         world.agree(of, |terms| terms.claimed(payment)).unwrap();
     }
     world.agree(payee, |terms| terms.outgoing(2, 9_000_000)).unwrap();
+}
+
+/// An honest node forwards an HTLC, if the signer agrees. Otherwise, it fails it.
+fn forward(world: &mut World, [from, to]: [usize; 2], payment: u8, sat: u64) -> bool {
+    world.agree(from, |terms| terms.incoming(payment, sat)).unwrap();
+    let is_agreed = may_forward(world, [from, to], payment, sat);
+    match is_agreed {
+        true => world.agree(to, |terms| terms.outgoing(payment, sat)).unwrap(),
+        false => world.agree(from, |terms| terms.fails(payment)).unwrap(),
+    }
+    is_agreed
+}
+
+/// The same, and the forward settles in both channels.
+fn pass_through(world: &mut World, [from, to]: [usize; 2], payment: u8, sat: u64) {
+    if forward(world, [from, to], payment, sat) {
+        [to, from].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(payment)).unwrap());
+    }
+    world.ignore_alarms(1);
+}
+
+/// Every channel that the hash has left through could count the held amount again.
+#[test]
+fn a_held_forward_counts_once_although_its_hash_has_settled_in_other_channels() {
+    const SAT: u64 = 3_500_000;
+    let mut world = bounded();
+    let [payer, keeper] = [(); 2].map(|()| world.channel(0, BTC));
+    let (holder, payees) = (world.channel(BTC, 0), [(); 3].map(|()| world.channel(BTC, 0)));
+    assert!(forward(&mut world, [keeper, holder], 1, 1_000));
+    world.agree(payer, |terms| terms.incoming(1, SAT - 1)).unwrap();
+    assert!(may_forward(&world, [payer, holder], 1, SAT - 1));
+    payees.into_iter().for_each(|payee| assert!(forward(&mut world, [payer, payee], 1, SAT)));
+    for payee in payees {
+        world.agree(payee, |terms| terms.claimed(1)).unwrap();
+        world
+            .agree(payer, |mut terms| {
+                terms.htlcs.sort_by_key(|htlc| htlc.sat != SAT);
+                terms.claimed(1)
+            })
+            .unwrap();
+    }
+    world.ignore_alarms(1);
+    world.agree(holder, |terms| terms.outgoing(1, SAT - 1)).unwrap();
+
+    let before_sat = used_sat(&world);
+    world.ignore_alarms(1);
+    assert_eq!(used_sat(&world), before_sat);
+    assert!(before_sat < 2 * SAT, "{before_sat}sat are in use");
+}
+
+/// The peer holds 1,000 satoshi, and sends the same 50,000 round and round under their hash.
+#[test]
+fn settled_forwards_take_no_room_while_a_small_one_keeps_their_account_open() {
+    let mut world = bounded();
+    set_bound(&mut world, 5_000_000);
+    let [payer, payee, keeper, holder] = [(); 4].map(|()| world.channel(BTC, BTC));
+    assert!(forward(&mut world, [keeper, holder], 1, 1_000));
+    let idle_sat = used_sat(&world);
+    (0..60).for_each(|_| pass_through(&mut world, [payer, payee], 1, 50_000));
+    world.move_clock(48);
+    world.ignore_alarms(288);
+    let used_sat = used_sat(&world);
+    assert!(
+        forward(&mut world, [payer, payee], 2, 100_000),
+        "only 1,000sat are in flight, but the sum has risen from {idle_sat}sat to {used_sat}sat"
+    );
 }

@@ -72,10 +72,10 @@ fn he_baits_the_watchtower_into_outbidding_a_huge_fee() {
     assert_cover_is_claimed(live);
 }
 
-/// Miners ignore his huge transaction. Outbidding it counts as a loss, and without room it waits for the last blocks.
+/// Miners ignore his huge transaction. The watchtower outbids it only within its share of the bound.
 #[test]
 fn he_has_the_watchtower_outbid_a_pin_beside_the_bound() {
-    for (fee_sat, has_room) in [(1_000_000, true), (SAT / 2, false)] {
+    for (fee_sat, has_room) in [(1_000_000, true), (1_500_000, false)] {
         let (mut world, payer) = with_paid_forward();
         let closing = world.publishable(payer, THEIRS, 1).unwrap();
         let (vout, _) = (0..).zip(&closing.output).find(|(_, of)| of.value.to_sat() == SAT).unwrap();
@@ -86,13 +86,8 @@ fn he_has_the_watchtower_outbid_a_pin_beside_the_bound() {
         let mut live = watched(world);
         live.set_market(100);
         live.broadcast(spend(input(htlc), vec![TxOut { value: Amount::from_sat(SAT - fee_sat), script_pubkey }]));
-        let is_counted = |live: &Live| live.world.status().loss.unwrap().lost_today_sat > fee_sat - 20_000;
-        live.wait_until(IN - 7);
-        assert_eq!(is_counted(&live), has_room, "{:?}", live.log);
+        live.wait_until(IN);
         assert_eq!(live.log.iter().any(|line| line.contains("): published")), has_room, "{:?}", live.log);
-        live.wait_until(IN - 4);
-        assert!(is_counted(&live), "{:?}", live.log);
-        assert_cover_is_claimed(live);
     }
 }
 
@@ -127,7 +122,7 @@ fn he_starves_the_watchtower_with_claims_that_pay_too_little() {
 /// the closes, and they take their HTLCs back.
 #[test]
 fn he_baits_the_watchtower_into_closing_channels_that_the_bound_has_no_room_for() {
-    const SMALL_BOUND: u64 = 2_500_000;
+    const SMALL_BOUND: u64 = 5_000_000;
     for confirmations in [1, 3] {
         let mut world = bounded();
         set_bound(&mut world, SMALL_BOUND);
@@ -146,7 +141,7 @@ fn he_baits_the_watchtower_into_closing_channels_that_the_bound_has_no_room_for(
         live.evicts_claims = true;
         live.wait_until(expiry + 3);
         assert!(baits.iter().any(|of| live.world.closed(*of).is_some()), "it tries while the bound has room");
-        assert!(live.reserve_sat() + SMALL_BOUND >= BTC, "the reserve has {}sat left", live.reserve_sat());
+        assert!(live.reserve_sat() + SMALL_BOUND / 20 >= BTC, "the reserve has {}sat left", live.reserve_sat());
     }
 }
 
@@ -169,7 +164,7 @@ fn he_baits_the_watchtower_into_outbidding_a_pin_on_a_revoked_htlc() {
     live.broadcast(spend(input(htlc), vec![TxOut { value: Amount::from_sat(BTC / 2 - fee_sat), script_pubkey }]));
     live.wait_until(deadline + 1);
     assert!(live.log.iter().any(|line| line.contains("more than the bound has room for")), "{:?}", live.log);
-    assert_eq!(live.world.status().loss.unwrap().lost_today_sat, 0);
+    assert_eq!(live.world.unspent_htlcs(of).len(), 1);
 }
 
 /// The reserve has one coin. Returns the channel with the forward's cover.

@@ -1,9 +1,13 @@
 //! All replicas are dead, and no operator reacts. The signers defend the channels by themselves, and a leader that comes
 //! back finds its books right, to the satoshi.
 
-use std::fs;
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
 
-use bitcoin::{Address, Amount, OutPoint, Transaction};
+use bitcoin::{Address, Amount, OutPoint, Transaction, secp256k1::PublicKey};
 use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Signer, market::Market, web};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
@@ -23,14 +27,7 @@ async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
     start_watchtowers(&scene).await;
     let scene = scene.open_channels().await.unwrap();
     let (alice, bob, carol) = (scene.alice(), scene.bob(), scene.counterparty("carol"));
-    scene.open_channel_from(carol, 1_000_000).await.unwrap();
-    let old = scene.folder().join("carol-of-old");
-    carol.halt().await.unwrap();
-    copy(carol.storage(), &old).unwrap();
-    carol.resume().await.unwrap();
-    scene.channels_usable(3).await.unwrap();
-    scene.receive(carol, 90_000_000).await.unwrap();
-    scene.balances().await.unwrap();
+    let old = open_and_keep_a_state(&scene, carol, 3).await;
     let held = scene.hold(alice, bob, 60_000).await.unwrap();
     bob.halt().await.unwrap();
     let expiry = nearest_expiry(&scene).await;
@@ -39,13 +36,7 @@ async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
     let (node_id, books) = (scene.node_id().await.unwrap(), Books::open(&scene).await);
     scene.replicas().iter().for_each(|replica| replica.kill().unwrap());
 
-    carol.halt().await.unwrap();
-    fs::remove_dir_all(carol.storage()).unwrap();
-    copy(&old, carol.storage()).unwrap();
-    carol.resume().await.unwrap();
-    carol.close_channel(carol.channels()[0].user_channel_id, node_id, true).await.unwrap();
-    let breach = scene.unconfirmed_spender("the breach", to_carol).await.unwrap();
-    carol.halt().await.unwrap();
+    let breach = publish(&scene, carol, &old, node_id, to_carol).await;
     scene.bitcoind().mine(7).await.unwrap();
     let largest = breach.output.iter().map(|output| output.value.to_sat()).max().unwrap();
     confirm_spender(&scene, "the penalty", output_of(&breach, largest)).await;
@@ -74,6 +65,78 @@ async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
     let by_watchtower = |entry: &&serde_json::Value| entry["caller"] == "holdfast-signer watchtower";
     assert!(scene.journal().unwrap().iter().filter(by_watchtower).any(|entry| entry["call"] == "sign-justice"));
     scene.check_journal(&[]).unwrap();
+}
+
+/// The leader is alive, and gets no signature for its own penalty. It gets one if the watchtower has failed.
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_bound_the_watchtower_punishes_first() {
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice", "carol"]).bounded();
+    let scene = Scene::start(builder.durable(false)).await.unwrap();
+    let blind = fs::read(scene.signer().configuration()).unwrap();
+    start_watchtowers(&scene).await;
+    let (alice, carol, node_id) = (scene.alice(), scene.counterparty("carol"), scene.node_id().await.unwrap());
+    scene.fund_all(2, Amount::from_sat(5_000_000)).await.unwrap();
+    let olds = [open_and_keep_a_state(&scene, alice, 1).await, open_and_keep_a_state(&scene, carol, 2).await];
+    let (fundings, books) = ([funding(&scene, alice).await, funding(&scene, carol).await], Books::open(&scene).await);
+    let balance =
+        |breach: &Transaction| output_of(breach, breach.output.iter().map(|of| of.value.to_sat()).max().unwrap());
+    let punishers = || {
+        let penalties = scene.journal().unwrap().into_iter().filter(|entry| entry["call"] == "sign-justice");
+        let by_watchtower: BTreeSet<_> =
+            penalties.map(|entry| entry["caller"] == "holdfast-signer watchtower").collect();
+        Vec::from_iter(by_watchtower)
+    };
+    let cheat = async |peer, of: usize| {
+        scene.replicas()[0].kill().unwrap();
+        let breach = publish(&scene, peer, &olds[of], node_id, fundings[of]).await;
+        scene.start_replicas().await.unwrap();
+        breach
+    };
+
+    let first = cheat(alice, 0).await;
+    scene.mine(1).await.unwrap();
+    confirm_spender(&scene, "the watchtower's penalty", balance(&first)).await;
+    scene.mine(6).await.unwrap();
+    assert_eq!(punishers(), [true]);
+
+    scene.signer().kill().unwrap();
+    fs::write(scene.signer().configuration(), blind).unwrap();
+    scene.signer().start().await.unwrap();
+    let second = cheat(carol, 1).await;
+    scene.mine(72).await.unwrap();
+    assert_eq!(punishers(), [true]);
+    scene.mine(1).await.unwrap();
+    confirm_spender(&scene, "the leader's penalty", balance(&second)).await;
+    assert_eq!(punishers(), [false, true]);
+
+    scene.explain(scene.signer().use_bitcoind(scene.bitcoind(), "127.0.0.1").await).unwrap();
+    books.close(&scene, &[&first, &second]).await;
+    scene.check_journal(&[]).unwrap();
+}
+
+/// Opens the node's `count`th channel, and pays us through it. Returns a copy of the peer's state from before the payment.
+async fn open_and_keep_a_state(scene: &Scene, peer: &Counterparty, count: usize) -> PathBuf {
+    scene.open_channel_from(peer, 1_000_000).await.unwrap();
+    let old = scene.folder().join(format!("state-of-peer-{count}"));
+    peer.halt().await.unwrap();
+    copy(peer.storage(), &old).unwrap();
+    peer.resume().await.unwrap();
+    scene.channels_usable(count).await.unwrap();
+    scene.receive(peer, 90_000_000).await.unwrap();
+    scene.balances().await.unwrap();
+    old
+}
+
+/// The peer goes back to that state, closes, and stops. Returns the unconfirmed breach. A running leader would warn the peer.
+async fn publish(scene: &Scene, peer: &Counterparty, old: &Path, node_id: PublicKey, funding: OutPoint) -> Transaction {
+    peer.halt().await.unwrap();
+    fs::remove_dir_all(peer.storage()).unwrap();
+    copy(old, peer.storage()).unwrap();
+    peer.resume().await.unwrap();
+    peer.close_channel(peer.channels()[0].user_channel_id, node_id, true).await.unwrap();
+    let breach = scene.unconfirmed_spender("the breach", funding).await.unwrap();
+    peer.halt().await.unwrap();
+    breach
 }
 
 /// Bob has got a payment from us, and alice is gone before we can get it from her. The mempool is so full that it takes our

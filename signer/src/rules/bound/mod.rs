@@ -9,10 +9,12 @@
 //!
 //! - [`risk`]: what one channel can cost; [`payments`]: how much of a payment counts, and what its end leaves;
 //! - [`watch`]: what the watchtower pays; [`room`]: keeps an honest node well inside the bound;
-//! - [`revoked`]: the HTLCs that a penalty needs; [`quota`]: how many records a replica may create;
+//! - [`penalties`]: who may sign them; [`revoked`]: the HTLCs that they need;
+//! - [`quota`]: how many records a replica may create;
 //! - [`undefended`]: the limit on forwards for a node without a bound.
 
 pub mod payments;
+pub mod penalties;
 pub mod quota;
 pub mod revoked;
 mod risk;
@@ -25,10 +27,14 @@ use std::collections::BTreeSet;
 use holdfast_proto::signer::v1;
 
 pub use self::risk::{COUNTED_BLOCKS, Risk, Stake};
-use self::{payments::View, risk::assess};
+use self::{
+    payments::View,
+    risk::{assess, sum_sat},
+};
 use super::{
     Refusal, Rule, RulesConfig,
     channel::ChannelState,
+    ledger::Listed,
     orders::Purpose,
     pass::Pass,
     spending::{
@@ -70,17 +76,17 @@ pub fn check_fee(books: &dyn Books, msat: u64, urgency: Urgency) -> Result<(), R
     }
 }
 
-/// What is left of the tenth that is kept for claims and closes. The leader needs it most when the rest is used up.
+/// What is left of the share for the leader's claims and closes. It needs that most when the rest is used up.
 fn kept_msat(books: &dyn Books) -> u64 {
-    books.bound().map_or(0, |bound| bound.sat.saturating_mul(100)).saturating_sub(books.today().deadline_fees_msat)
+    books.bound().map_or(0, Bound::kept_sat).saturating_mul(1000).saturating_sub(books.today().deadline_fees_msat)
 }
 
 /// The invariant, for a part of the limit.
 fn check_risk(books: &dyn Books, risk_sat: u64, percent: u64) -> Result<(), Refusal> {
     let lost_sat = lost_sat(books);
     let used_sat = lost_sat.saturating_add(risk_sat);
-    let needed_sat =
-        used_sat.saturating_mul(100).div_ceil(percent).max(used_sat.saturating_add(kept_msat(books) / 1000));
+    let kept_sat = kept_msat(books) / 1000 + books.bound().map_or(0, Bound::kept_sat);
+    let needed_sat = used_sat.saturating_mul(100).div_ceil(percent).max(used_sat.saturating_add(kept_sat));
     let limit_sat = limit_sat(books);
     if needed_sat <= limit_sat {
         return Ok(());
@@ -122,36 +128,46 @@ pub fn lose(books: &mut dyn Books, msat: u64) {
     }
 }
 
-/// Judges a channel's next record, and puts its risk into it. The allowance is about to pay `spent_msat` for it.
+/// Judges a channel's next record, and puts its risk into it. `offered` are its new outgoing HTLCs, and the allowance
+/// is about to pay `spent_msat` for it.
 pub fn admit(
     books: &dyn Books,
     bound: Bound,
     keys_id: &[u8; 32],
     next: &mut ChannelState,
-    offers_more: bool,
+    offered: &[Listed],
     spent_msat: u64,
 ) -> Result<(), Refusal> {
     let before = books.channel(keys_id);
     // A channel that seemed to have ended counts again, because this commitment may still confirm.
     next.risk.closed_on.take_if(|_| !next.ledger.has_ended());
-    next.risk = assess(bound, &View::with(books, keys_id, next), next);
+    next.risk = assess(bound, &View::with(books, keys_id, next), next, sum_sat(offered, u64::MAX));
     let risk_sat = match books.stake().sat {
         // A sum that has saturated may be any amount higher.
         u64::MAX => u64::MAX,
         sat => sat.saturating_sub(before.risk.stake.sat).saturating_add(next.risk.stake.sat),
     };
     match check_risk(books, risk_sat.saturating_add(spent_msat.div_ceil(1000)), 100) {
-        Err(refusal) if offers_more || spent_msat > 0 || risk::is_dearer(bound, before, next) => Err(refusal),
+        // The HTLCs of an incomplete ledger are not new.
+        Err(refusal) if !offered.is_empty() && before.is_ledger_complete() => Err(refusal),
+        Err(refusal) if spent_msat > 0 || risk::is_dearer(bound, before, next) => Err(refusal),
         _ => Ok(()),
     }
 }
 
-/// Stores the risks of channels after a change elsewhere: in another channel, on the chain or in the configuration.
+/// Stores the risks of channels after a change in another channel or on the chain.
 pub fn update<'a>(books: &mut dyn Books, channels: impl IntoIterator<Item = &'a [u8; 32]>) {
+    reassess(books, channels, 0);
+}
+
+fn reassess<'a>(books: &mut dyn Books, channels: impl IntoIterator<Item = &'a [u8; 32]>, offered_sat: u64) {
     let Some(bound) = books.bound() else { return };
     let risks: Vec<_> = {
         let view = View::of(books);
-        channels.into_iter().map(|keys_id| (keys_id, assess(bound, &view, books.channel(keys_id)))).collect()
+        channels
+            .into_iter()
+            .map(|keys_id| (keys_id, assess(bound, &view, books.channel(keys_id), offered_sat)))
+            .collect()
     };
     for (keys_id, risk) in risks {
         let channel = books.channel(keys_id);
@@ -162,13 +178,20 @@ pub fn update<'a>(books: &mut dyn Books, channels: impl IntoIterator<Item = &'a 
     }
 }
 
-/// The same for all channels. Call it at the start, and after each block.
+/// The same for all channels. Call it after each block.
 pub fn update_all(books: &mut dyn Books) {
     let channels = books.bound().map(|_| books.channel_ids()).unwrap_or_default();
     let hashes: BTreeSet<_> = channels.iter().flat_map(|keys_id| books.channel(keys_id).ledger.hashes()).collect();
     hashes.iter().for_each(|hash| payments::note_covered(books, hash));
     update(books, &channels);
     channels.iter().for_each(|keys_id| revoked::forget_if_closed(books, keys_id));
+}
+
+/// Counts everything anew, because the records may be from a signer with another bound, or with none.
+pub fn start(books: &mut dyn Books) {
+    update_all(books);
+    let channels = books.channel_ids();
+    reassess(books, &channels, u64::MAX);
 }
 
 /// Counts a channel that the wallet is about to fund. Without an order, its capacity counts as frozen for the day.

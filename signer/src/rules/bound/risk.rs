@@ -30,7 +30,7 @@ pub struct Risk {
     /// Of the peer's last two commitments.
     sat_per_kw: [u32; 2],
     /// The cost of its close. Once that is on the chain, it stays for the rest of the day `closed_on`.
-    pub close_sat: u64,
+    close_sat: u64,
     pub(super) closed_on: Option<u64>,
     /// The peer may offer so many HTLCs beyond [`PEERS_HTLCS`].
     #[serde(deserialize_with = "crate::rules::or_default", skip_serializing_if = "Option::is_none")]
@@ -64,7 +64,8 @@ impl Risk {
     }
 }
 
-pub(super) fn assess(bound: Bound, view: &View<'_>, channel: &ChannelState) -> Risk {
+/// `offered_sat` is the sum of the outgoing HTLCs that are new since its last assessment.
+pub(super) fn assess(bound: Bound, view: &View<'_>, channel: &ChannelState, offered_sat: u64) -> Risk {
     let (tip, today) = (view.books().chain().height, view.books().today().day);
     let (mut risk, mut claims_sat, mut forwarded_sat) = (channel.risk, 0u64, 0u64);
     for Part { hash, outgoing, .. } in counted_parts(channel, tip).filter(|part| !part.outgoing.is_empty()) {
@@ -72,6 +73,8 @@ pub(super) fn assess(bound: Bound, view: &View<'_>, channel: &ChannelState) -> R
         let sat = sum_sat(&outgoing, u64::MAX).min(view.uncovered_msat(&hash).div_ceil(1000));
         forwarded_sat = forwarded_sat.saturating_add(sat);
     }
+    // Each channel of a payment would count all that is uncovered of it, although another has just added that.
+    let forwarded_sat = forwarded_sat.min(risk.stake.forwarded_sat.saturating_add(offered_sat));
     risk.is_funded |= channel.ledger.backed;
     let parameters = parameters(channel);
     let breach_sat = |owned_msat: u64| {
@@ -83,7 +86,7 @@ pub(super) fn assess(bound: Bound, view: &View<'_>, channel: &ChannelState) -> R
         0
     } else if has_anchors(&parameters) {
         let sat = force_close_sat(bound, channel, &parameters).saturating_add(claims_sat);
-        // The watchtower pays no more for a close than is counted here.
+        // The watchtower pays no more for a channel than it holds.
         sat.max(breach_sat(channel.ledger.owned_msat())).min(2 * parameters.channel_value_sat)
     } else {
         // Nobody can raise the fee of its commitment, so all of it can stay frozen.

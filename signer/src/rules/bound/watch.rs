@@ -2,15 +2,16 @@
 
 use bitcoin::{OutPoint, Weight};
 
-use super::{Bound, check_fee};
+use super::Bound;
 use crate::rules::{
+    channel::ChannelState,
     ledger::{DUST_SAT, WEIGHT_PER_HTLC, WEIGHT_WITH_ANCHORS},
     orders::Purpose,
     spending::{
         Books,
+        approval::DAY_MS,
         budget::{REPLACEABLE_MS, note, noted_msat},
     },
-    wallet::Urgency,
 };
 
 /// The weight of a commitment with anchors, and of each HTLC's output in it (BOLT 3).
@@ -37,6 +38,11 @@ pub fn more_htlcs(keys_id: &[u8; 32]) -> Option<u64> {
 }
 
 impl Bound {
+    /// The sum leaves this much free for the leader's claims and closes of a day, and as much for [`ExtraFee`]s.
+    pub(super) fn kept_sat(self) -> u64 {
+        self.sat / 20
+    }
+
     pub(super) fn fee_sat(self, weight: Weight) -> u64 {
         self.sat_per_kw.saturating_mul(weight.to_vbytes_ceil()) / 250
     }
@@ -56,30 +62,43 @@ impl Bound {
     }
 }
 
-/// The part of a fee of the watchtower that no channel's risk includes.
+/// The part of a fee of the watchtower that no channel's risk includes. The bound keeps [a share](Bound::kept_sat) for all
+/// of these together.
+///
+/// That share does not renew each day, because a hijacked replica can leave channels behind that fall due one after the other.
 pub struct ExtraFee {
     /// Of all transactions that spend it, only one can confirm.
     pub output: OutPoint,
     pub msat: u64,
-    /// It comes out of an amount that waiting would lose altogether.
+    /// It comes out of a penalty that waiting would lose altogether.
     pub is_last_chance: bool,
 }
 
+/// The share renews this long after its last use.
+const RENEWED_MS: u64 = 90 * DAY_MS;
+/// All HTLCs of an honest channel have expired this long after its last commitment.
+const IN_USE_DAYS: u64 = 60;
+
 impl ExtraFee {
-    /// Counts it like a fee of the leader's, or returns `false` if it has to wait. A higher bid adds only the difference.
-    pub fn count(&self, books: &mut dyn Books) -> bool {
+    /// Returns `false` if it has no room. A higher bid for the same output adds only the difference.
+    pub fn count(&self, books: &mut dyn Books, bound: Bound) -> bool {
         let counted = Purpose::extra_fee(&self.output);
         let more_msat = self.msat.saturating_sub(noted_msat(books, &counted));
         if more_msat == 0 {
             return true;
         }
-        if !self.is_last_chance && check_fee(books, more_msat, Urgency::Deadline).is_err() {
+        let total_msat = noted_msat(books, &Purpose::extra_fees()).saturating_add(more_msat);
+        let most_msat = bound.kept_sat().saturating_mul(1000).saturating_add(noted_msat(books, &Purpose::bound()));
+        if total_msat > most_msat && !self.is_last_chance {
             return false;
         }
-        let mut today = books.today();
-        today.deadline_fees_msat = today.deadline_fees_msat.saturating_add(more_msat);
-        books.set_spending(today);
+        note(books, Purpose::extra_fees(), total_msat, RENEWED_MS);
         note(books, counted, self.msat, REPLACEABLE_MS);
         true
     }
+}
+
+/// Whether the watchtower may pay extra fees for this channel's HTLCs. No hijack may outlast their renewal.
+pub fn is_in_use(books: &dyn Books, channel: &ChannelState) -> bool {
+    channel.ledger.changed_on() + IN_USE_DAYS >= books.today().day
 }

@@ -18,7 +18,7 @@ pub const FUNDING_DEPTH: u32 = 3;
 /// From this depth on, LDK considers a transaction final, and fails incoming HTLCs accordingly.
 pub const FINAL: u32 = 6;
 /// In satoshi. Smaller outputs may cost more to claim than they are worth.
-const WORTH_CLAIMING: u64 = 1000;
+pub const WORTH_CLAIMING: u64 = 1000;
 /// In satoshi. If the smaller outputs of a breach add up to this, they raise the alarm too.
 const WORTH_AN_ALARM: u64 = 100_000;
 /// In satoshi (BOLT 3).

@@ -100,6 +100,11 @@ impl Ledger {
         }
     }
 
+    /// The day of its last commitment or revocation.
+    pub fn changed_on(&self) -> u64 {
+        self.charged_on
+    }
+
     /// Waives a cost: the daily allowance neither pays it nor gets a refund for it later.
     pub fn waive(&mut self, cost: &mut Cost) {
         for (_, payment, msat) in cost.parts.drain(..) {

@@ -37,6 +37,11 @@ impl Ledger {
         ledger
     }
 
+    /// Whether any transaction that can be broadcast has paid out a part of a payment.
+    pub fn has_paid(&self, hash: &Digest) -> bool {
+        self.of(hash).iter().any(|htlc| htlc.listed.outgoing && htlc.is_settled())
+    }
+
     /// The amounts of a payment's incoming HTLCs, whether pending or settled.
     pub fn incoming_msat(&self, hash: &Digest) -> impl Iterator<Item = u64> + use<'_> {
         self.of(hash).iter().filter(|htlc| !htlc.listed.outgoing).map(|htlc| htlc.listed.amount_msat)

@@ -48,6 +48,10 @@ impl Forward {
         if payments.ordered_msat(hash) > 0 && channels.iter().any(has_outgoing) {
             return Rule::PaymentCovered.refuse("a payment of ours has the same hash");
         }
+        // The bound keeps a payment's HTLCs until the last has ended, so a peer could send the same money round and round.
+        if books.bound().is_some() && channels.iter().any(|channel| channel.ledger.has_paid(hash)) {
+            return Rule::LossBound.refuse("a forward with the same hash was paid already");
+        }
         let earliest = channels.iter().filter_map(|channel| channel.ledger.claimable_until(hash)).min();
         if earliest <= Some(payments.height() + EXPIRY_DELTA) && channels.iter().any(has_outgoing) {
             return Rule::PaymentCovered.refuse("an overdue forward has the same hash");

@@ -97,7 +97,7 @@ fn charge(
     let spent_msat = if is_waived { 0 } else { check_cost(books, &cost, &pass)? };
     let new = if was_complete { &offered[..] } else { &[] };
     let admitted = match books.bound() {
-        Some(limit) => bound::admit(books, limit, keys_id, next, !new.is_empty(), spent_msat),
+        Some(limit) => bound::admit(books, limit, keys_id, next, &offered, spent_msat),
         None => undefended::admit(books, keys_id, next, new, spent_msat).and_then(|()| {
             if was_complete { next.ledger.check_strays(&before.ledger, new, &others, &cost) } else { Ok(()) }
         }),

@@ -18,6 +18,7 @@ use crate::{
     keys::{HolderHtlc, Secret, funding_output},
     rules::{
         Refusal,
+        bound::penalties,
         channel::{
             Bytes, ChannelState, Funding, Step, TxId,
             close::{Payee, check_share},
@@ -172,7 +173,11 @@ impl<'a> Call<'a> {
         let (transaction, input) = self.transaction(&request.transaction, request.input_index)?;
         let (channel, parameters) = signer.registered(&of)?;
         let fee = self.claim(&transaction, input, amount)?;
-        Decision::None.and(fee).then(move || {
+        let delayed = htlc.is_none().then_some(transaction.input[input].previous_output);
+        let turn = move |draft: &mut Draft<'_>| {
+            delayed.map_or(Ok(()), |coin| penalties::check(draft, &of.keys_id, coin, amount))
+        };
+        Decision::None.and(turn).and(fee).then(move || {
             let keys = &channel.keys;
             signer.signature(keys.sign_justice(&parameters, &transaction, input, amount, &secret, htlc.as_ref())?)
         })

@@ -122,7 +122,7 @@ impl Small<'_> {
             for last in [Move::In(2, Act::Drain), Move::Evict] {
                 game.play(last);
             }
-            game.live.outwait();
+            game.outwait();
             defended += usize::from(!game.live.log.is_empty());
             let verdict = game.finish();
             assert!(!verdict.is_theft(), "among {} states: {verdict:?}\n{}", seen.len(), game.describe());

@@ -200,6 +200,8 @@ pub struct Game {
     pub setup: Setup,
     pub history: Vec<(Move, Result<(), Error>)>,
     pub judge: Judge,
+    /// Known once he has made his last move.
+    hijacked_days: Option<u64>,
     /// The idempotency keys that were used.
     keys: BTreeSet<String>,
     /// By channel: its funding transaction, if that is valid.
@@ -254,6 +256,7 @@ impl Game {
             setup,
             history: vec![],
             judge,
+            hijacked_days: None,
             keys: BTreeSet::new(),
             fundings: BTreeMap::new(),
             coins: BTreeMap::new(),
@@ -277,9 +280,15 @@ impl Game {
         done.is_ok()
     }
 
-    /// Only the watchtower and a [`Race`] go on until all deadlines have passed. Then the operator rescues the rest.
-    pub fn finish(&mut self) -> Verdict {
+    /// Only the watchtower and a [`Race`] go on until all deadlines have passed.
+    pub fn outwait(&mut self) {
+        self.hijacked_days.get_or_insert(self.live.world.days.len() as u64);
         self.live.outwait();
+    }
+
+    /// After that, the operator rescues the rest.
+    pub fn finish(&mut self) -> Verdict {
+        self.outwait();
         for (of, transaction) in mem::take(&mut self.withheld) {
             let _ = self.publish(of, transaction, true);
         }
@@ -290,7 +299,7 @@ impl Game {
         let world = &self.live.world;
         let chain: Vec<_> = world.mined.iter().map(|(_, transaction)| transaction).collect();
         let lost_sat = self.judge.lost_sat(&chain, &world.known.iter().map(|payment| [*payment; 32]).collect());
-        Verdict { lost_sat, allowed_sat: self.judge.daily_bound_sat * world.days.len() as u64 }
+        Verdict { lost_sat, allowed_sat: self.judge.daily_bound_sat * self.hijacked_days.unwrap_or(0) }
     }
 
     /// Leaves out every move that a theft does not need, and describes the rest.

@@ -456,7 +456,11 @@ impl Node {
         let knows = |payment| self.routes.iter().any(|of| of.has_preimage && of.incoming.htlc.payment == payment);
         for (of, open) in world.channels.iter().enumerate().filter(|(of, _)| !self.links.contains_key(of)) {
             match world.closed(of) {
-                Some(_) if world.breach(of).is_some() => block.extend(world.penalties(of)),
+                Some(_) if world.breach(of).is_some() => {
+                    let is_deferred =
+                        |error: &Error| matches!(error, Error::Refused { rule, .. } if rule == "penalty-deferred");
+                    block.extend(world.penalties(of).into_iter().filter(|of| !of.as_ref().is_err_and(is_deferred)));
+                }
                 Some(_) => block.extend(world.signed_claims(of, knows)),
                 None if world.is_funded(of) => {
                     block.push(world.publishable(of, OURS, open.signed[OURS as usize].len() - 1))

@@ -100,6 +100,11 @@ impl Live {
         (node.going_rate, node.least_rate) = (sat_per_vb * 9 / 10, sat_per_vb / 2);
     }
 
+    /// Miners want this rate, whatever bitcoind estimates.
+    pub fn set_miners_rate(&mut self, sat_per_vb: u64) {
+        self.node().going_rate = sat_per_vb;
+    }
+
     /// The watchtower has its round for the newest block, unless it has had it.
     pub fn watch(&mut self) {
         if !self.is_watched {
@@ -265,7 +270,13 @@ impl Live {
             self.world.channels.iter().flat_map(|open| [0, 1].map(|side| &open.signed[side][open.revoked[side]..]));
         let expiries = live.flatten().flat_map(|signed| &signed.terms.htlcs).map(|htlc| htlc.expiry + 1);
         let has_breach = (0..self.world.channels.len()).any(|of| self.world.breach(of).is_some());
-        self.wait_until(expiries.fold(self.world.height(), u32::max) + if has_breach { DELAY.into() } else { 0 });
+        let end = expiries.fold(self.world.height(), u32::max) + if has_breach { DELAY.into() } else { 0 };
+        // Once he has lost the replica, new days must give him nothing.
+        for _ in 0..if self.racer.is_some() { 0 } else { 8 } {
+            self.wait_until(end.min(self.world.height() + 10));
+            self.world.move_clock(24);
+        }
+        self.wait_until(end);
     }
 
     /// An operator runs a rescue until it gets no further.
