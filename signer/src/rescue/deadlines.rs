@@ -16,7 +16,6 @@ use super::{
     outlook::{HTLC, SWEEP},
 };
 use crate::rules::{
-    bound::penalties::watchtowers_blocks,
     channel::{Bytes, ChannelState, Digest},
     ledger::{DUST_SAT, Listed, Place, Side},
 };
@@ -112,17 +111,10 @@ impl Payments {
         };
         let (neglected, deadline) = match &claim.key {
             Key::Balance(_) => (None, None),
-            Key::Revoked { htlc, .. } => {
+            Key::Revoked { .. } => {
                 let delay = u32::from(channel.parameters.holder_selected_contest_delay);
-                match (self.has_bound, htlc) {
-                    // It must be in a block before a replica can get a rival signed.
-                    (true, None) => {
-                        (Some(claim.from), Some((claim.from + watchtowers_blocks(delay)).saturating_sub(STEP)))
-                    }
-                    // The leader joins these with the balance, and so has to wait too.
-                    (true, Some(_)) => (Some(claim.from), Some((claim.from + delay).saturating_sub(1))),
-                    _ => (Some(claim.from + GRACE.min(delay / 2) + 1), Some((claim.from + delay).saturating_sub(1))),
-                }
+                let grace = if self.has_bound { 0 } else { GRACE.min(delay / 2) + 1 };
+                (Some(claim.from + grace), Some((claim.from + delay).saturating_sub(1)))
             }
             Key::TheirHtlc { htlc, .. } => of_htlc(listed(htlc, !htlc.offered)),
             Key::OurHtlc(ours) => of_htlc(listed(&ours.htlc, ours.htlc.offered)),

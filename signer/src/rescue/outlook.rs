@@ -136,6 +136,11 @@ impl Outlook {
 }
 
 impl Task {
+    /// Whether it punishes a peer that gets the output when its delay ends.
+    pub(super) fn takes_balance(&self) -> bool {
+        matches!(&self.work, Work::Claim(claim) if matches!(claim.key, Key::Revoked { htlc: None, .. }))
+    }
+
     /// The output that it spends.
     pub(super) fn output(&self) -> OutPoint {
         match &self.work {

@@ -169,7 +169,9 @@ impl Rescue<'_> {
                     _ => Kind::Sweep(claims.collect()),
                 },
             };
-            let deadline = tasks.iter().filter_map(|task| task.deadline).min();
+            // A replica could pin a penalty through its output, so that no higher bid can follow the first.
+            let has_one_bid = is_bound && tasks.iter().any(|task| task.takes_balance());
+            let deadline = if has_one_bid { Some(0) } else { tasks.iter().filter_map(|task| task.deadline).min() };
             let bid = Bid {
                 estimate,
                 highest,

@@ -89,19 +89,17 @@ fn he_keeps_a_penalty_out_of_the_blocks_with_a_coin_of_his_own() {
     assert!(SAT <= arrived_sat + BOUND, "{arrived_sat}sat of {SAT}sat arrived: {:?}", live.log.last());
 }
 
-/// The estimate is far too low, so only the watchtower's highest bid confirms. That must come before his turn.
+/// The estimate is far too low. While a penalty is unconfirmed, he can have its output spent, and pin that transaction.
 #[test]
-fn he_waits_for_the_leaders_turn_to_punish() {
+fn he_waits_for_a_penalty_that_pays_too_little() {
     let mut world = bounded();
     let of = paid_channel(&mut world, 1, BTC);
     let mut live = watched(world, 1);
     live.set_miners_rate(100);
     live.mine(vec![live.world.publishable(of, THEIRS, 0).unwrap()]);
-    while let Some(penalty) = live.world.penalties(of).pop() {
-        stopped_by("penalty-deferred", penalty);
-        live.mine(vec![]);
-    }
-    assert!(arrived_sat(&live.world) > BTC - 20_000);
+    stopped_by("penalty-deferred", live.world.penalties(of).remove(0));
+    live.mine(vec![]);
+    assert!(arrived_sat(&live.world) > BTC - 20_000, "{:?}", live.log);
 }
 
 /// Not a theft. The watchtower has one round, and then fails.

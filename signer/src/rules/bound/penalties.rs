@@ -15,11 +15,6 @@ use crate::rules::{
 /// A watchtower counts for this long after its last round. That is more than the signers' clocks may differ.
 const SILENCE_MS: u64 = 2 * DAY_MS;
 
-/// For how many blocks of a channel's delay only the watchtower may punish. The leader gets the rest, in case it has failed.
-pub fn watchtowers_blocks(delay: u32) -> u32 {
-    delay / 2
-}
-
 /// Notes that a watchtower has had a round.
 pub fn note_round(books: &mut dyn Books) {
     let until_ms = books.now_ms() + SILENCE_MS;
@@ -35,7 +30,8 @@ pub fn check(books: &dyn Books, keys_id: &[u8; 32], coin: OutPoint, value: Amoun
     // The records do not tell the age of these.
     let is_unknown = books.check_sound().is_err() || channel.lost || value.to_sat() < WORTH_CLAIMING;
     let delay = channel.fundings.first().map_or(0, |funding| funding.decoded().holder_selected_contest_delay);
-    let blocks = watchtowers_blocks(delay);
+    // The leader gets the other half, in case the watchtower has failed.
+    let blocks = delay / 2;
     let is_over = channel.sightings.created_at(coin).is_some_and(|height| height + blocks <= books.chain().height);
     match is_watched && !is_unknown && !is_over {
         true => Rule::PenaltyDeferred.refuse(format!("the watchtower takes {coin} in its first {blocks} blocks")),

@@ -56,14 +56,11 @@ pub fn admit(
         }
     };
     // Anybody can send an HTLC with the hash of a forward. The node cannot prevent that, but need not rely on it.
-    let (mut verdict, has_strays, was) = (judge(next), OnceCell::new(), Forwards::of(books));
-    if verdict.is_err() {
-        next.ledger
-            .mark_strays(&before.ledger, |hash| was.unpaid(hash, false)[0] > 0 && *has_strays.get_or_init(|| true));
-    }
-    if has_strays.get().is_some() {
-        verdict = judge(next);
-    }
+    let verdict = judge(next).or_else(|_| {
+        let was = Forwards::of(books);
+        next.ledger.mark_strays(&before.ledger, |hash| was.unpaid(hash, false)[0] > 0);
+        judge(next)
+    });
     // The HTLCs of an incomplete ledger are not new.
     if spent_msat > 0 || before.is_ledger_complete() { verdict } else { Ok(()) }
 }
