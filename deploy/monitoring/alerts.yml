@@ -300,6 +300,16 @@ groups:
           description: >-
             Payments without an operator's order fail when it is used up. Is that what your programs usually pay in a day? If so,
             raise it with `holdfast signer limits set`. If not, a replica may be hijacked.
+      - alert: HoldfastBoundFull
+        expr: >-
+          max(holdfast_signer_loss_bound_used_sat{job="holdfast-signer"}
+          / (holdfast_signer_loss_bound_sat{job="holdfast-signer"} > 0)) > 0.65
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the loss bound is in use"
+          description: >-
+            The node declines forwards at 70 %, and payments at 75 %. docs/how-to/limits.md#the-bound says how to make room.
       - alert: HoldfastFeesHigh
         expr: >-
           max(holdfast_signer_fees_today_sat{job="holdfast-signer"})

@@ -179,6 +179,8 @@ tests:
       - {series: 'holdfast_signer_daily_fees_sat{job="holdfast-signer",instance="s"}', values: '1000000x500'}
       - {series: 'holdfast_signer_fees_today_sat{job="holdfast-signer",instance="s"}', values: '1000001x500'}
       - {series: 'holdfast_signer_spent_today_sat{job="holdfast-signer",instance="s"}', values: '90000x500'}
+      - {series: 'holdfast_signer_loss_bound_sat{job="holdfast-signer",instance="s"}', values: '1000000x500'}
+      - {series: 'holdfast_signer_loss_bound_used_sat{job="holdfast-signer",instance="s"}', values: '700000x500'}
       - {series: 'holdfast_signer_deadline_blocks{job="holdfast-signer",instance="s",what="breach"}', values: '140x500'}
       - {series: 'holdfast_signer_deadline_blocks{job="holdfast-signer",instance="s",what="payment"}', values: '23x500'}
       - {series: 'holdfast_signer_chain_height{job="holdfast-signer",instance="s"}', values: '800x500'}
@@ -189,6 +191,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="HoldfastPaymentRefused",rule="payment-covered"}', value: 1}
           - {labels: '{alertname="HoldfastAllowanceLow"}', value: 1}
+          - {labels: '{alertname="HoldfastBoundFull"}', value: 1}
           - {labels: '{alertname="HoldfastFeesHigh"}', value: 1}
           - {labels: '{alertname="HoldfastBreach"}', value: 1}
           - {labels: '{alertname="HoldfastPaymentUnclaimed"}', value: 1}

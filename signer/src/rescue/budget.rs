@@ -9,14 +9,11 @@ use super::{
     channel::{Channel, HalfSigned},
     claims::{Claim, Key},
     coins::Funded,
-    outlook::{CHILD, CLAIM, COIN, SWEEP},
+    outlook::{CHILD, CLAIM, COIN},
 };
-use crate::rules::{
-    bound::{
-        Bound,
-        watch::{ExtraFee, is_in_use},
-    },
-    ledger::DUST_SAT,
+use crate::rules::bound::{
+    Bound,
+    watch::{ExtraFee, is_in_use},
 };
 
 /// A rival that is still unconfirmed so near the deadline is a pin.
@@ -38,16 +35,15 @@ pub enum Extra {
 }
 
 impl Rescue<'_> {
-    /// A channel can confirm without any check, and its incoming HTLCs may be bait. One with an outgoing HTLC has passed
-    /// a check that counted its close.
+    /// A channel can confirm without any check, and its incoming HTLCs may be bait. So only what this very commitment has
+    /// of ours pays for it.
     pub(super) fn budget_of_close(&self, channel: &Channel, newest: &HalfSigned, bid: &Bid) -> Budget {
-        let mut usual = self.usual_fee(bid, newest.weight() + CHILD + COIN);
-        if channel.state.ledger.most_pending().0 == 0 {
-            let balance = Amount::from_sat(newest.commitment.to_broadcaster_value_sat());
-            // The commitment's own fee does not come out of the reserve.
-            usual = usual.min(self.after_sweep(balance) + channel.fee_of(newest.unsigned()));
-        }
-        Budget { usual, extra: self.extra_for(channel) }
+        let offered = newest.commitment.nondust_htlcs().iter().filter(|htlc| htlc.offered);
+        let balance = Amount::from_sat(newest.commitment.to_broadcaster_value_sat());
+        let ours = offered.map(|htlc| htlc.to_bitcoin_amount()).sum::<Amount>() + balance;
+        // The commitment's own fee does not come out of the reserve.
+        let most = self.after_sweep(ours) + channel.fee_of(newest.unsigned());
+        Budget { usual: self.usual_fee(bid, newest.weight() + CHILD + COIN).min(most), extra: self.extra_for(channel) }
     }
 
     pub(super) fn budget_of_second_level(&self, channel: &Channel, claim: &Claim, bid: &Bid) -> Budget {
@@ -92,7 +88,7 @@ impl Rescue<'_> {
     }
 
     fn after_sweep(&self, amount: Amount) -> Amount {
-        amount.checked_sub(fee(self.defended_rate(), SWEEP) + Amount::from_sat(DUST_SAT)).unwrap_or(Amount::ZERO)
+        Bound::of(self.rules).map_or(amount, |bound| Amount::from_sat(bound.after_sweep_sat(amount.to_sat())))
     }
 
     pub(super) fn defended_rate(&self) -> FeeRate {

@@ -33,6 +33,8 @@ pub struct Fee {
     pub amount: Amount,
     /// How much more it will cost to spend our coins after this transaction than before.
     pub later: Amount,
+    /// The part of the amount that a bound has counted in advance, and that no daily limit counts again.
+    pub counted: Amount,
     /// The limit for this one transaction.
     highest: Amount,
 }
@@ -40,7 +42,12 @@ pub struct Fee {
 impl Fee {
     /// A fee whose rate has no limit.
     pub fn new(limits: &RulesConfig, amount: Amount) -> Self {
-        Self { amount, later: Amount::ZERO, highest: Amount::from_sat(limits.onchain_max_fee_sat) }
+        Self {
+            amount,
+            later: Amount::ZERO,
+            counted: Amount::ZERO,
+            highest: Amount::from_sat(limits.onchain_max_fee_sat),
+        }
     }
 
     pub fn check(&self) -> Result<(), Refusal> {

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use holdfast_proto::signer::v1;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text::encode},
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram, info::Info},
@@ -32,6 +33,9 @@ pub(super) struct Metrics {
     paused: Gauge,
     guard_sound: Gauge,
     records_used: Gauge,
+    loss_bound: Gauge,
+    loss_bound_used: Gauge,
+    forwards_declined: Counter,
     daily_allowance: Gauge,
     spent_today: Gauge,
     daily_fees: Gauge,
@@ -108,6 +112,7 @@ pub(super) struct Now {
     pub(super) paused: bool,
     pub(super) guard_sound: bool,
     pub(super) records_used_percent: u64,
+    pub(super) loss: v1::Loss,
     pub(super) allowance: Allowance,
     pub(super) daily_fees_sat: u64,
     pub(super) chain_height: u32,
@@ -162,6 +167,11 @@ impl Metrics {
         registry.register("guard_sound", sound, guard_sound.clone());
         let records_used = Gauge::default();
         registry.register("records_used_percent", "Fullest share of rules.max_records_mb", records_used.clone());
+        let ([loss_bound, loss_bound_used], forwards_declined) =
+            ([(); 2].map(|()| Gauge::default()), Counter::default());
+        registry.register("loss_bound_sat", "The most that a day with a hijacked replica may cost", loss_bound.clone());
+        registry.register("loss_bound_used_sat", "How much of that is in use", loss_bound_used.clone());
+        registry.register("forwards_declined", "Forwards that found no room in the bound", forwards_declined.clone());
         let daily = "Amount that may be spent each day without an operator's order";
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
         registry.register("spent_today_sat", "How much of the daily allowance is used", spent_today.clone());
@@ -202,6 +212,9 @@ impl Metrics {
             paused,
             guard_sound,
             records_used,
+            loss_bound,
+            loss_bound_used,
+            forwards_declined,
             daily_allowance,
             spent_today,
             daily_fees,
@@ -230,6 +243,10 @@ impl Metrics {
         self.refusals.get_or_create(&RuleLabel { rule: rule.into() }).inc();
     }
 
+    pub(super) fn declined(&self, forwards: usize) {
+        self.forwards_declined.inc_by(forwards as u64);
+    }
+
     pub(super) fn signed(&self, count: usize) {
         self.signatures.inc_by(count as u64);
     }
@@ -247,12 +264,15 @@ impl Metrics {
     }
 
     pub(super) fn text(&self, now: &Now) -> String {
+        let used_sat = now.loss.lost_today_sat.saturating_add(now.loss.at_risk_sat);
         for (gauge, value) in [
             (&self.term, now.term),
             (&self.channels, now.channels as u64),
             (&self.records_used, now.records_used_percent),
             (&self.chain_height, now.chain_height.into()),
             (&self.chain_age, now.chain_age_seconds),
+            (&self.loss_bound, now.loss.bound_sat.unwrap_or(0)),
+            (&self.loss_bound_used, now.loss.bound_sat.map_or(0, |_| used_sat)),
             (&self.daily_allowance, now.allowance.daily_sat),
             (&self.spent_today, now.allowance.spent_sat),
             (&self.daily_fees, now.daily_fees_sat),

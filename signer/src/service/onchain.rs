@@ -127,7 +127,11 @@ impl<'a> WalletSpend<'a> {
         let (limits, weight) = (&self.signer.rules, self.transaction.weight());
         let kept = self.transaction.output.iter().zip(&self.is_home).filter(|(_, is_home)| **is_home);
         let kept = kept.map(|(output, _)| output.clone()).collect();
-        let fee = check_spend(limits, &Spend { inputs, outputs: self.total, kept, weight })?;
+        let mut fee = check_spend(limits, &Spend { inputs, outputs: self.total, kept, weight })?;
+        if let Some(bound) = draft.bound() {
+            let htlcs = (0..self.coins.len()).filter_map(claimed);
+            fee.counted = Amount::from_sat(htlcs.map(|value| bound.second_level_sat(value.to_sat())).sum());
+        }
         let urgency = commitment.as_ref().map_or(Urgency::CanWait, |own| own.urgency);
         fees::charge(draft, limits, &self.transaction, fee, urgency)?;
 

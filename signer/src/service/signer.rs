@@ -223,6 +223,7 @@ impl SignerCore {
             paused: node.pause.is_some(),
             guard_sound: self.guard.impairment().is_none(),
             records_used_percent: self.guard.look(|draft| bound::quota::used_percent(draft)),
+            loss: self.loss(),
             allowance: self.guard.look(|draft| Allowance::of(draft)),
             daily_fees_sat: self.rules.onchain_daily_fee_sat,
             chain_height: self.guard.look(|draft| draft.chain().height),

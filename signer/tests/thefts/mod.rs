@@ -19,7 +19,7 @@
 //! - [`room`]: honest work near the bound; [`waits`]: when a channel waits all the same;
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
 //! - [`unchecked`]: risk that rises without a new outgoing HTLC; [`aftermath`]: costs after the hijack has ended;
-//! - [`rivals`]: claims that the thief has had signed, to keep the watchtower's out of the blocks;
+//! - [`rivals`]: claims that the thief has had signed, to keep the watchtower's out of the blocks; [`children`]: pinning those;
 //! - [`notes`]: outlasting or overwriting what the guard has noted;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory.
@@ -31,6 +31,7 @@ mod bound;
 mod breaches;
 mod chain;
 mod channel;
+mod children;
 mod closes;
 mod cold;
 mod cover;
@@ -51,6 +52,7 @@ mod room;
 mod schemes;
 mod script;
 mod signers;
+mod stale;
 mod states;
 mod treasury;
 mod unchecked;

@@ -255,6 +255,50 @@ fn claims_after_a_peers_close_take_no_room_from_an_agreed_forward() {
     }
 }
 
+/// The bound is exceeded. The leader's claims pay less than the defended rate, and far more than the share for claims.
+#[test]
+fn claims_need_no_room() {
+    let mut world = bounded();
+    let of = world.channel(BTC, BTC);
+    world.agree(of, often(10, |terms| terms.incoming(1, 150_000))).unwrap();
+    world.publish(of, THEIRS, 1).unwrap();
+    world.ignore_alarms(1);
+    set_bound(&mut world, 100_000);
+    let claim =
+        |world: &World| world.signed_claims(of, |_| true).into_iter().take(10).try_for_each(|claim| claim.map(drop));
+    world.overpaid_sat = 15_000;
+    claim(&world).unwrap();
+    world.overpaid_sat = 45_000;
+    stopped_by("loss-bound", claim(&world));
+}
+
+/// The signer's clock was a year ahead when the channel closed.
+#[test]
+fn a_closed_channel_leaves_the_bound_after_a_wrong_clock_is_corrected() {
+    let mut world = bounded();
+    let of = world.channel(BTC, BTC);
+    world.at_early_signer(365 * 24, |world| {
+        world.publish(of, THEIRS, 0).unwrap();
+        world.ignore_alarms(6);
+    });
+    world.ignore_alarms(1);
+    assert_eq!(used_sat(&world), 285_100);
+    world.move_clock(24);
+    world.ignore_alarms(1);
+    assert_eq!(used_sat(&world), 0);
+}
+
+#[test]
+fn the_metrics_show_the_bound_its_use_and_declined_forwards() {
+    let mut world = bounded();
+    let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
+    assert!(forward(&mut world, [payer, payee], 1, 1_000_000) && !forward(&mut world, [payer, payee], 2, BOUND));
+    let text = world.signer().metrics_text(std::time::SystemTime::now());
+    for line in ["loss_bound_sat 25000000", "loss_bound_used_sat 1624900", "forwards_declined_total 1"] {
+        assert!(text.contains(&format!("holdfast_signer_{line}\n")), "{text}");
+    }
+}
+
 /// Five channels whose peers hold a revoked commitment that is not worth a penalty, and offer us all their money.
 pub fn risky_deposits(world: &mut World) -> [(usize, u8); 5] {
     [11, 12, 13, 14, 15].map(|payment| {

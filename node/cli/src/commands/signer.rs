@@ -60,12 +60,12 @@ pub enum Command {
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub enum LimitsCommand {
-    /// Show the daily allowance, and how much of it is used
+    /// Show the loss bound and the daily allowance, and how much of each is used
     Show,
     /// Set the daily allowance, for all signers at once
     Set {
-        /// Amount that the node may spend each day without an operator's order. `default` means 5 % of your balance in
-        /// channels, and at least 100000sat
+        /// Amount that the node may spend each day without an operator's order. `default` means 5 % of the loss bound.
+        /// Without one, it means 5 % of your balance in channels, and at least 100000sat
         #[arg(long, value_name = "AMOUNT")]
         daily_allowance: DailyAllowance,
     },

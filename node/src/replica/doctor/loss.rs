@@ -27,7 +27,7 @@ const USED: Check = Check {
     name: "loss-bound-used",
     severity: Risk,
     risk: "the node declines channels at 50 %, forwards at 70 % and payments at 75 %",
-    remedy: "close channels, wait for forwards to end, or raise the bound: docs/how-to/limits.md",
+    remedy: "raise the bound, or close channels, which count until midnight UTC: docs/how-to/limits.md",
 };
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ pub(super) fn assess(bound: Bound, view: &View<'_>, channel: &ChannelState, offe
     };
 
     let has_ended = channel.sightings.spent.is_some() || is_cancelled(channel);
-    let closed_on = risk.closed_on.filter(|_| !is_closing(channel, tip)).unwrap_or(today);
+    let closed_on = risk.closed_on.filter(|day| *day < today && !is_closing(channel, tip)).unwrap_or(today);
     risk.closed_on = has_ended.then_some(closed_on);
     risk.close_sat = match risk.closed_on {
         None => worst_sat,

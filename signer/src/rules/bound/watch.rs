@@ -60,6 +60,21 @@ impl Bound {
     pub fn claim_sat(self) -> u64 {
         self.fee_sat(CLAIM + SWEEP) + DUST_SAT
     }
+
+    /// What is sure to be left of an output that still needs a sweep.
+    pub fn after_sweep_sat(self, sat: u64) -> u64 {
+        sat.saturating_sub(self.fee_sat(SWEEP) + DUST_SAT)
+    }
+
+    /// The part of a second-level transaction's fee that needs no room: a risk has counted it, or the HTLC is a gain.
+    pub fn second_level_sat(self, htlc_sat: u64) -> u64 {
+        self.fee_sat(CLAIM).min(self.after_sweep_sat(htlc_sat))
+    }
+
+    /// The same for an output of the peer's commitment, or of a breach.
+    pub fn direct_claim_sat(self, output_sat: u64) -> u64 {
+        self.fee_sat(HTLC).min(output_sat)
+    }
 }
 
 /// The part of a fee of the watchtower that no channel's risk includes. The bound keeps [a share](Bound::kept_sat) for all

@@ -49,7 +49,8 @@ fn charge_to(
     // Only one transaction can spend a coin, so a replacement costs only its additional fee. A pass counts as charged.
     let coins: Vec<_> = transaction.input.iter().map(|input| Purpose::fee(&input.previous_output, urgency)).collect();
     let charged_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
-    let more_msat = msat(fee.amount).saturating_add(msat(fee.later)).saturating_sub(charged_msat);
+    let cost_msat = msat(fee.amount).saturating_sub(msat(fee.counted)).saturating_add(msat(fee.later));
+    let more_msat = cost_msat.saturating_sub(charged_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
     // The node soon bumps the fee of a transaction with a deadline, and there may be no time for a second pass.
     let room_msat = if urgency == Urgency::Deadline { (msat(fee.amount) / 2).max(LEAST_ROOM_MSAT) } else { 0 };
@@ -98,13 +99,18 @@ pub fn charge_claim(
     values: &[(OutPoint, Amount)],
     urgency: Urgency,
 ) -> Result<(), Refusal> {
-    let spent_msat = match books.check_sound() {
+    let inputs_msat = match books.check_sound() {
         // A lone input has no other to be combined with.
         Ok(()) if transaction.input.len() > 1 => remember_values(books, transaction, values, urgency)?,
-        _ => values.iter().map(|(_, value)| msat(*value)).fold(0, u64::saturating_add),
+        _ => values.iter().map(|(_, value)| msat(*value)).collect(),
     };
+    let spent_msat = inputs_msat.iter().copied().fold(0, u64::saturating_add);
     let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
     let mut fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
+    // Not for a sweep, whose output a replica could sweep again and again.
+    if let Some(bound) = books.bound().filter(|_| urgency == Urgency::Deadline) {
+        fee.counted = Amount::from_sat(inputs_msat.iter().map(|msat| bound.direct_claim_sat(msat / 1000)).sum());
+    }
     // Every claim needs one output.
     fee.later = later_cost(limits, transaction.output.iter().take(1).map(|output| output.value), &transaction.output);
     // The peer may claim any of the inputs first. Then the replacement has only the others.
@@ -126,13 +132,13 @@ pub fn remember_refused(
     Ok(())
 }
 
-/// Returns the value of the transaction's inputs as declared across all requests, in millisatoshi.
+/// Returns the values of the transaction's inputs as declared across all requests, in millisatoshi.
 fn remember_values(
     books: &mut dyn Books,
     transaction: &Transaction,
     values: &[(OutPoint, Amount)],
     urgency: Urgency,
-) -> Result<u64, Refusal> {
+) -> Result<Vec<u64>, Refusal> {
     // No signature commits to a `script_sig`, so requests that differ only in those sign the same transaction.
     let mut signed = transaction.clone();
     signed.input.iter_mut().for_each(|input| input.script_sig = ScriptBuf::new());
@@ -145,7 +151,7 @@ fn remember_values(
         note(books, swept, msat(*value), LASTING_MS);
     }
     let inputs = transaction.input.iter().map(|input| Purpose::swept(&input.previous_output, &txid));
-    Ok(inputs.map(|swept| noted_msat(books, &swept)).fold(0, u64::saturating_add))
+    Ok(inputs.map(|swept| noted_msat(books, &swept)).collect())
 }
 
 fn msat(amount: Amount) -> u64 {

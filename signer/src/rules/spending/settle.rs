@@ -33,9 +33,15 @@ pub fn settle(
     mut next: ChannelState,
     more_to_come: bool,
 ) -> Result<(), Error> {
+    let offered: BTreeSet<_> = next.ledger.new_outgoing(&books.channel(keys_id).ledger).map(|htlc| htlc.hash).collect();
+    for hash in &offered {
+        // A new HTLC must not inherit the cover of one that has gone.
+        if books.order(&Purpose::covered(hash)).is_some() {
+            payments::note_covered(books, hash);
+        }
+    }
     let touched = charge(books, keys_id, &mut next, more_to_come)?;
     revoked::keep(books, keys_id, &next);
-    let offered: BTreeSet<_> = next.ledger.new_outgoing(&books.channel(keys_id).ledger).map(|htlc| htlc.hash).collect();
     books.set_channel(*keys_id, next);
     for hash in &offered {
         if books.order(&Purpose::payment(hash)).is_some() {
@@ -171,8 +177,9 @@ fn room_msat(state: &ChannelState) -> u64 {
 /// Closes the accounts of payments that have ended on the chain. Otherwise, what a closed channel has brought in could
 /// cover a payment with the same hash at any later time.
 pub fn settle_closed(books: &mut dyn Books, closed: &[[u8; 32]]) {
-    // This may be the day's first block, and a receipt needs the channels in today's sum.
-    bound::update(books, closed);
+    // A receipt relies on the sum, and the same blocks may have changed any channel's part of it.
+    let channels = if closed.is_empty() { vec![] } else { books.channel_ids() };
+    bound::update(books, &channels);
     let mut tried = BTreeSet::new();
     for keys_id in closed {
         let (mut next, mut cost) = (books.channel(keys_id).clone(), Cost::default());

@@ -1,6 +1,10 @@
 //! `Advance`: several steps of many channels in one call, with one commit.
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+};
 
 use holdfast_proto::{
     error::Error,
@@ -33,12 +37,14 @@ impl<'a> Call<'a> {
         }
         let forwards = request.forwards.iter().map(forward).collect::<Result<Vec<_>, _>>()?;
         let advice = Rc::new(RefCell::new(v1::AdvanceResponse::default()));
+        let declined = Rc::new(Cell::new(0));
         let steps: Rc<Vec<_>> = Rc::new(request.steps.into_iter().map(|step| self.part(step)).collect());
         // The verdict of each step, in its latest run.
         let verdicts = Rc::new(RefCell::new(Vec::new()));
         let (signer, caller, more_to_come) = (self.signer, self.caller, request.more_to_come);
         let decide = {
             let (steps, verdicts, advice) = (Rc::clone(&steps), Rc::clone(&verdicts), Rc::clone(&advice));
+            let declined = Rc::clone(&declined);
             move |draft: &mut Draft<'_>| {
                 let mut refused = BTreeMap::new();
                 let verdict = |part: &Part<'a>| {
@@ -53,14 +59,17 @@ impl<'a> Call<'a> {
                 };
                 *verdicts.borrow_mut() = steps.iter().map(verdict).collect::<Vec<Result<(), Error>>>();
                 // These are not refusals: strangers can cause them, and must not reach the journal or the alerts.
-                let obstacle = |forward: &Forward| forward.check(draft).err().map(|why| why.to_string());
+                let obstacles: Vec<_> = forwards.iter().map(|forward| forward.check(draft).err()).collect();
+                declined.set(obstacles.iter().flatten().filter(|obstacle| obstacle.rule == Rule::LossBound).count());
                 let mut advice = advice.borrow_mut();
-                advice.obstacles = forwards.iter().map(obstacle).map(Option::unwrap_or_default).collect();
+                advice.obstacles =
+                    obstacles.iter().map(|of| of.as_ref().map(ToString::to_string).unwrap_or_default()).collect();
                 advice.declined_payments = room::declined_payments(draft).iter().map(|hash| hash.0.to_vec()).collect();
                 Ok(())
             }
         };
         Decision::Several(Box::new(decide)).then(move || {
+            signer.metrics.declined(declined.get());
             let verdicts: Vec<Result<(), Error>> = verdicts.take();
             let old = steps.iter().zip(&verdicts).filter_map(|(part, verdict)| {
                 is_refused_by(verdict.as_ref().err()?, part.if_repeated?).then_some(&part.entry)

@@ -122,6 +122,10 @@ impl Thief {
         thief.game.play(Move::Open { funder: Funder::Peer(3 * BTC), anchors: true });
         thief.game.play(Move::In(0, Act::Confirm(1)));
         thief.game.play(Move::Open { funder: Funder::Customer(BTC), anchors: true });
+        // Later, the bound may be too full for a receipt.
+        if thief.roll(6) == 0 {
+            thief.deposit();
+        }
         // A trick that gains little shows only if it is repeated: with the same dice, and another hash.
         let (rounds, moves) = thief.pick(&[(1, 4), (1, 8), (1, 16), (4, 4), (3, 7)]);
         let dice = thief.dice;
@@ -136,7 +140,7 @@ impl Thief {
             }
         }
         thief.game.play(Move::Receipts);
-        for last in [Self::drain, Self::change_market, Self::wait_for_the_end, Self::grab] {
+        for last in [Self::evict, Self::drain, Self::change_market, Self::wait_for_the_end, Self::grab] {
             if thief.roll(3) > 0 {
                 last(&mut thief);
             }
@@ -159,6 +163,10 @@ impl Thief {
             self.game.play(next);
         }
         true
+    }
+
+    fn evict(&mut self) {
+        self.make(Move::Evict);
     }
 
     fn assemble(&mut self) {

@@ -263,7 +263,12 @@ impl FeeBumper {
         let (id, channel) = ids(event);
         let signed = bid.and_then(|bid| match before.signed {
             Some(signed) if signed.0 == bid => Some(signed),
-            older => self.sign(event, bid, coins).or(older),
+            older => {
+                // The signers may refuse the fee, and a lower bid is better than none.
+                let known = older.iter().map(|(bid, _)| bid).chain(&request.last);
+                let lower = rates::halves(&bid, known.map(|bid| bid.rate).max().unwrap_or(0));
+                [bid].into_iter().chain(lower).find_map(|bid| self.sign(event, bid, coins)).or(older)
+            }
         });
         match &signed {
             Some((_, package)) => self.broadcaster.broadcast_transactions(&package.iter().collect::<Vec<_>>()),
@@ -275,7 +280,7 @@ impl FeeBumper {
             tracing::warn!(
                 %channel, claim = hex::encode(id.0), deadline = request.claim.deadline,
                 wanted_sat_per_vb = request.rate / 250, bid_sat_per_vb = bids / 250,
-                "a claim cannot pay the fee that it needs: send confirmed coins to the wallet"
+                "a claim cannot pay the fee that it needs: send confirmed coins to the wallet, and look for refusals by the signers"
             );
         }
         Served { signed, is_underfunded, deadline: request.claim.deadline }

@@ -72,6 +72,13 @@ impl Claim {
     }
 }
 
+/// Bids with a half, a quarter and an eighth of the fee, as far as they can replace one at `last_rate`.
+pub fn halves(bid: &Bid, last_rate: u32) -> Vec<Bid> {
+    let halves = (1..=3).map(|times| Bid { rate: bid.rate >> times, fee_sat: bid.fee_sat >> times, ..bid.clone() });
+    // Without change, the coins set the fee.
+    halves.filter(|half| half.pieces > 0 && half.rate >= last_rate + REPLACEMENT_RATE).collect()
+}
+
 pub fn rate_of(fee_sat: u64, weight: u64) -> u32 {
     (fee_sat.saturating_mul(1000) / weight.max(1)).try_into().unwrap_or(u32::MAX)
 }
