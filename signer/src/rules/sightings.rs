@@ -108,6 +108,12 @@ impl Sightings {
         moved.or(self.spent.filter(|(_, closing)| *closing == txid).map(|(height, _)| height))
     }
 
+    /// Whether this is an output of the close that somebody has to claim in time.
+    pub fn is_contested(&self, coin: OutPoint) -> bool {
+        self.spent.is_some_and(|(_, closing)| closing.0 == coin.txid.to_byte_array())
+            && self.outputs.iter().any(|output| output.index == coin.vout)
+    }
+
     /// While an output of a breach is unspent: the height from which the peer waits for the first of them.
     pub fn unpunished(&self) -> Option<u32> {
         let (closed, _) = self.spent?;

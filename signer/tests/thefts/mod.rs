@@ -42,6 +42,7 @@ mod floods;
 mod forwards;
 mod notes;
 mod orders;
+mod passengers;
 mod passes;
 mod payments;
 mod quorum;

@@ -88,7 +88,7 @@ fn charge_to(
     Ok(())
 }
 
-/// Charges the fee of a sweep or a claim. `values` are the values that the request declares for the inputs to sign.
+/// Charges the fee of a sweep, or of a claim in the `claimed` channel. `values` are the values that the request declares for the inputs to sign.
 ///
 /// A signature commits to the value of its own input only. So a thief could ask once for each input, and hide or
 /// understate the others. That is why each input counts with the highest value that any request has declared for it.
@@ -97,8 +97,9 @@ pub fn charge_claim(
     limits: &RulesConfig,
     transaction: &Transaction,
     values: &[(OutPoint, Amount)],
-    urgency: Urgency,
+    claimed: Option<&[u8; 32]>,
 ) -> Result<(), Refusal> {
+    let urgency = claimed.map_or(Urgency::CanWait, |_| Urgency::Deadline);
     let inputs_msat = match books.check_sound() {
         // A lone input has no other to be combined with.
         Ok(()) if transaction.input.len() > 1 => remember_values(books, transaction, values, urgency)?,
@@ -107,9 +108,12 @@ pub fn charge_claim(
     let spent_msat = inputs_msat.iter().copied().fold(0, u64::saturating_add);
     let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
     let mut fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
-    // Not for a sweep, whose output a replica could sweep again and again.
-    if let Some(bound) = books.bound().filter(|_| urgency == Urgency::Deadline) {
-        fee.counted = Amount::from_sat(inputs_msat.iter().map(|msat| bound.direct_claim_sat(msat / 1000)).sum());
+    if let (Some(bound), Some(keys_id), Ok(())) = (books.bound(), claimed, books.check_sound()) {
+        // The channel's risk has counted these inputs, and no others.
+        let sightings = &books.channel(keys_id).sightings;
+        let inputs = transaction.input.iter().zip(&inputs_msat);
+        let counted = inputs.filter(|(input, _)| sightings.is_contested(input.previous_output));
+        fee.counted = Amount::from_sat(counted.map(|(_, msat)| bound.direct_claim_sat(msat / 1000)).sum());
     }
     // Every claim needs one output.
     fee.later = later_cost(limits, transaction.output.iter().take(1).map(|output| output.value), &transaction.output);

@@ -149,7 +149,7 @@ impl<'a> Call<'a> {
         let amount = parse::amount("amount_sat", request.amount_sat)?;
         let (transaction, input) = self.transaction(&request.transaction, request.input_index)?;
         let (channel, parameters) = signer.registered(&of)?;
-        let fee = self.claim(&transaction, input, amount)?;
+        let fee = self.claim(of.keys_id, &transaction, input, amount)?;
         let step = Step::SignCounterpartyHtlc {
             funding: recorded_outpoint(&of.funding),
             txid: spent_txid(&transaction, input),
@@ -172,7 +172,7 @@ impl<'a> Call<'a> {
         let htlc = request.htlc.as_ref().map(|htlc| htlc_to_ldk("htlc", htlc)).transpose()?;
         let (transaction, input) = self.transaction(&request.transaction, request.input_index)?;
         let (channel, parameters) = signer.registered(&of)?;
-        let fee = self.claim(&transaction, input, amount)?;
+        let fee = self.claim(of.keys_id, &transaction, input, amount)?;
         let delayed = htlc.is_none().then_some(transaction.input[input].previous_output);
         let turn = move |draft: &mut Draft<'_>| {
             delayed.map_or(Ok(()), |coin| penalties::check(draft, &of.keys_id, coin, amount))
@@ -203,6 +203,7 @@ impl<'a> Call<'a> {
     /// Checks that a claim pays the node, and returns the rule for its fee. `value` is that of the input to sign.
     fn claim(
         &mut self,
+        keys_id: [u8; 32],
         transaction: &Transaction,
         input: usize,
         value: Amount,
@@ -212,7 +213,7 @@ impl<'a> Call<'a> {
         let values = [(claim.input[input].previous_output, value)];
         let refused = Arc::clone(&claim);
         self.if_refused = Some(Box::new(move |draft| Ok(fees::remember_refused(draft, limits, &refused, values[0])?)));
-        Ok(move |draft: &mut Draft<'_>| fees::charge_claim(draft, limits, &claim, &values, Urgency::Deadline))
+        Ok(move |draft: &mut Draft<'_>| fees::charge_claim(draft, limits, &claim, &values, Some(&keys_id)))
     }
 
     fn transaction(&mut self, bytes: &[u8], index: u32) -> Result<(Transaction, usize), Error> {

@@ -9,7 +9,7 @@ use holdfast_proto::{
 
 use crate::{
     guard::Draft,
-    rules::{spending::fees, wallet::Urgency},
+    rules::spending::fees,
     service::{
         onchain::WalletSpend,
         sequence::{Call, Decision, Parsed},
@@ -38,9 +38,7 @@ impl<'a> Call<'a> {
         let value = |output: &SpendableOutput| (output.outpoint().into_bitcoin_outpoint(), output.output().value);
         let values: Vec<_> = outputs.iter().map(|(_, output)| value(output)).collect();
         let sweep = transaction.clone();
-        let charge = move |draft: &mut Draft<'_>| {
-            Ok(fees::charge_claim(draft, &signer.rules, &sweep, &values, Urgency::CanWait)?)
-        };
+        let charge = move |draft: &mut Draft<'_>| Ok(fees::charge_claim(draft, &signer.rules, &sweep, &values, None)?);
         Decision::Several(Box::new(charge)).then(move || {
             let sign = |(field, output): &(String, SpendableOutput)| {
                 Ok(consensus::serialize(&signer.keys.sign_spendable_output(field, output, &transaction)?))
