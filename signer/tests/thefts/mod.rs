@@ -48,6 +48,7 @@ mod payments;
 mod quorum;
 mod receipts;
 mod repeats;
+mod replacing;
 mod rivals;
 mod room;
 mod schemes;

@@ -128,15 +128,29 @@ pub fn lose(books: &mut dyn Books, msat: u64) {
     }
 }
 
-/// Judges a channel's next record, and puts its risk into it. `offered` are its new outgoing HTLCs, and the allowance
-/// is about to pay `spent_msat` for it.
+/// What a step is about to add to today's losses.
+#[derive(Clone, Copy, Debug)]
+pub struct Outlay {
+    /// From the allowance.
+    pub spent_msat: u64,
+    /// What is missing of the payments that it ends. This has counted as a risk so far, so it alone is never refused.
+    pub missing_msat: u64,
+}
+
+impl Outlay {
+    fn sat(self) -> u64 {
+        self.spent_msat.saturating_add(self.missing_msat).div_ceil(1000)
+    }
+}
+
+/// Judges a channel's next record, and puts its risk into it. `offered` are its new outgoing HTLCs.
 pub fn admit(
     books: &dyn Books,
     bound: Bound,
     keys_id: &[u8; 32],
     next: &mut ChannelState,
     offered: &[Listed],
-    spent_msat: u64,
+    outlay: Outlay,
 ) -> Result<(), Refusal> {
     let before = books.channel(keys_id);
     // A channel that seemed to have ended counts again, because this commitment may still confirm.
@@ -147,10 +161,10 @@ pub fn admit(
         u64::MAX => u64::MAX,
         sat => sat.saturating_sub(before.risk.stake.sat).saturating_add(next.risk.stake.sat),
     };
-    match check_risk(books, risk_sat.saturating_add(spent_msat.div_ceil(1000)), 100) {
+    match check_risk(books, risk_sat.saturating_add(outlay.sat()), 100) {
         // The HTLCs of an incomplete ledger are not new.
         Err(refusal) if !offered.is_empty() && before.is_ledger_complete() => Err(refusal),
-        Err(refusal) if spent_msat > 0 || risk::is_dearer(bound, before, next) => Err(refusal),
+        Err(refusal) if outlay.spent_msat > 0 || risk::is_dearer(bound, before, next) => Err(refusal),
         _ => Ok(()),
     }
 }

@@ -3,7 +3,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-use super::{check, lose};
+use super::{check, lose, undefended};
 use crate::rules::{
     channel::{ChannelState, Digest},
     ledger::cost::{Paid, Payments},
@@ -72,12 +72,22 @@ pub fn note_covered(books: &mut dyn Books, hash: &Digest) {
     }
 }
 
-/// Counts what a payment has lost. Call it before its channels forget it, and before it uses up its order.
-pub fn end(books: &mut dyn Books, paid: &Paid) {
-    if paid.offered_msat > 0 {
-        let covered_msat = covered_msat(books, &paid.hash, paid.offered_msat.saturating_sub(paid.msat));
-        lose(books, paid.offered_msat.saturating_sub(covered_msat).saturating_sub(paid.charged_msat));
+/// What a payment has lost. Call it before its channels forget it, and before it uses up its order.
+pub fn missing_msat(books: &dyn Books, paid: &Paid) -> u64 {
+    if books.bound().is_none() {
+        return undefended::missing_msat(books, paid);
     }
+    if paid.offered_msat == 0 {
+        return 0;
+    }
+    let covered_msat = covered_msat(books, &paid.hash, paid.offered_msat.saturating_sub(paid.msat));
+    paid.offered_msat.saturating_sub(covered_msat).saturating_sub(paid.charged_msat)
+}
+
+/// Counts that as lost.
+pub fn end(books: &mut dyn Books, paid: &Paid) {
+    let msat = missing_msat(books, paid);
+    lose(books, msat);
     remove(books, Purpose::covered(&paid.hash));
 }
 

@@ -9,7 +9,7 @@ use std::{
 use bitcoin::FeeRate;
 
 use super::{
-    check_risk, lose,
+    Outlay, check_risk,
     risk::{counted_parts, has_anchors, parameters, sum_sat},
 };
 use crate::rules::{
@@ -32,13 +32,13 @@ use crate::rules::{
 /// A watchtower that has been silent for this long defends nothing.
 const SILENCE_MS: u64 = 6 * 3600 * 1000;
 
-/// Judges a channel's next record. `offered` are its new outgoing HTLCs, and the allowance is about to pay `spent_msat`.
+/// Judges a channel's next record. `offered` are its new outgoing HTLCs.
 pub fn admit(
     books: &dyn Books,
     keys_id: &[u8; 32],
     next: &mut ChannelState,
     offered: &[Listed],
-    spent_msat: u64,
+    outlay: Outlay,
 ) -> Result<(), Refusal> {
     let before = books.channel(keys_id);
     let mut covering: BTreeSet<_> = offered.iter().flat_map(|htlc| books.channels_with(&htlc.hash)).collect();
@@ -52,7 +52,7 @@ pub fn admit(
         };
         match touched_sat(&is, next) {
             sat if sat == 0 || sat <= touched_sat(&was, before) => Ok(()),
-            _ => check_risk(books, is.total_sat(pays_too_little).saturating_add(spent_msat.div_ceil(1000)), 100),
+            _ => check_risk(books, is.total_sat(pays_too_little).saturating_add(outlay.sat()), 100),
         }
     };
     // Anybody can send an HTLC with the hash of a forward. The node cannot prevent that, but need not rely on it.
@@ -62,13 +62,12 @@ pub fn admit(
         judge(next)
     });
     // The HTLCs of an incomplete ledger are not new.
-    if spent_msat > 0 || before.is_ledger_complete() { verdict } else { Ok(()) }
+    if outlay.spent_msat > 0 || before.is_ledger_complete() { verdict } else { Ok(()) }
 }
 
-/// Counts what a payment has lost. Call it before it uses up its order.
-pub fn end(books: &mut dyn Books, paid: &Paid) {
+pub(super) fn missing_msat(books: &dyn Books, paid: &Paid) -> u64 {
     let excused = [paid.charged_msat, noted_msat(books, &Purpose::payment(&paid.hash)), lapsed_msat(books, &paid.hash)];
-    lose(books, excused.into_iter().fold(paid.msat, u64::saturating_sub));
+    excused.into_iter().fold(paid.msat, u64::saturating_sub)
 }
 
 /// The sum over all channels if their funders lower the rates. No record has it, so this takes long.

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::rules::{
     Refusal, Rule,
-    bound::{self, payments, revoked, undefended},
+    bound::{self, Outlay, payments, revoked, undefended},
     channel::{ChannelState, Digest, close::check_share},
     ledger::{
         Account, Change, Ledger,
@@ -102,9 +102,11 @@ fn charge(
     let is_waived = cost.total_msat() > 0 && has_pass(books, &pass);
     let spent_msat = if is_waived { 0 } else { check_cost(books, &cost, &pass)? };
     let new = if was_complete { &offered[..] } else { &[] };
+    let missing_msat = cost.paid.iter().map(|paid| payments::missing_msat(books, paid)).fold(0, u64::saturating_add);
+    let outlay = Outlay { spent_msat, missing_msat };
     let admitted = match books.bound() {
-        Some(limit) => bound::admit(books, limit, keys_id, next, &offered, spent_msat),
-        None => undefended::admit(books, keys_id, next, new, spent_msat).and_then(|()| {
+        Some(limit) => bound::admit(books, limit, keys_id, next, &offered, outlay),
+        None => undefended::admit(books, keys_id, next, new, outlay).and_then(|()| {
             if was_complete { next.ledger.check_strays(&before.ledger, new, &others, &cost) } else { Ok(()) }
         }),
     };
@@ -119,6 +121,11 @@ fn charge(
         repeats::count_payment(books, &Purpose::push(), pushed_msat);
     }
     offered.iter().for_each(|htlc| books.expected().remove(&htlc.hash));
+    if !cost.paid.is_empty() && next.risk.stake.sat > books.channel(keys_id).risk.stake.sat {
+        // A receipt must not take the room that this step has just got.
+        let riskier = ChannelState { risk: next.risk, ..books.channel(keys_id).clone() };
+        books.set_channel(*keys_id, riskier);
+    }
     Ok(close_elsewhere(books, keys_id, &cost))
 }
 
@@ -195,13 +202,10 @@ pub fn settle_closed(books: &mut dyn Books, closed: &[[u8; 32]]) {
 /// Closes the accounts of payments that are over in the other channels too, and returns those. Notes which orders were
 /// carried out, and counts what left without one.
 fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Vec<[u8; 32]> {
+    cost.paid.iter().for_each(|paid| payments::end(books, paid));
     cost.paid.iter().for_each(|paid| receipts::record(books, &paid.hash, paid.received_msat));
     let mut others = Vec::new();
-    for paid @ Paid { hash, offered_msat, came_in_msat, .. } in &cost.paid {
-        match books.bound() {
-            Some(_) => payments::end(books, paid),
-            None => undefended::end(books, paid),
-        }
+    for Paid { hash, offered_msat, came_in_msat, .. } in &cost.paid {
         remove(books, Purpose::lapsed(hash));
         // Cover must not spare the order: it arrives unchecked, and a close can burn it.
         let back_msat = draw(books, Purpose::payment(hash), *offered_msat).min(*came_in_msat);
