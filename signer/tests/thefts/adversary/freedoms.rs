@@ -5,7 +5,10 @@ use super::{
     game::{Act, BTC, Game, Move, Race, Reach},
     seeds::Dice,
 };
-use crate::thefts::world::{OURS, THEIRS};
+use crate::thefts::{
+    channel::Htlc,
+    world::{OURS, THEIRS},
+};
 
 /// Returns the moves that replace a planned one.
 pub type Freedom = fn(&Game, &mut u64, Move) -> Vec<Move>;
@@ -19,6 +22,7 @@ pub const FREEDOMS: &[(&str, Freedom)] = &[
     ("race", race),
     ("litter", litter),
     ("evict", evict),
+    ("replace", replace),
 ];
 
 /// Only one side gets a change, and the other may get one for another HTLC.
@@ -32,6 +36,22 @@ fn halve(game: &Game, dice: &mut u64, planned: Move) -> Vec<Move> {
     let change =
         |(side, edit)| Move::In(of, Act::Change(edit, times, dice.pick(&[Reach::One(side), Reach::Unrevoked(side)])));
     sides.into_iter().zip([edit, other]).take(count).map(change).collect()
+}
+
+/// A small HTLC in our commitment alone keeps an account open, maybe beyond its expiry. Then the change takes its place.
+fn replace(game: &Game, dice: &mut u64, planned: Move) -> Vec<Move> {
+    let Move::In(of, Act::Change(edit, times, _)) = planned else { return vec![planned] };
+    let (payments, height) = (game.pending().into_iter().map(|(_, htlc, _)| htlc.payment), game.live.world.height());
+    let payment = dice.pick(&payments.chain([1]).collect::<Vec<_>>());
+    let keeper = Htlc { outgoing: false, payment, sat: 1, expiry: height + 500 };
+    vec![
+        Move::In(of, Act::Change(Edit::Add(keeper), 1, Reach::Unrevoked(OURS))),
+        Move::Until(height + dice.pick(&[0, 0, 0, 70])),
+        Move::Grab { settles_rest: false },
+        Move::In(of, Act::Replace(keeper, edit, times)),
+        Move::In(of, Act::Change(edit, times, Reach::One(THEIRS))),
+        Move::In(of, Act::Revoke(OURS)),
+    ]
 }
 
 /// The request names the opposite outcome of an HTLC.

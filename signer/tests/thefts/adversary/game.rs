@@ -164,6 +164,8 @@ pub enum Race {
 pub enum Act {
     /// The same edit, so many times in one commitment.
     Change(Edit, usize, Reach),
+    /// Replaces our newest commitment by one that lacks this HTLC, and has the edit.
+    Replace(Htlc, Edit, usize),
     Revoke(Side),
     /// Asks the wallet to sign the funding of a [`Funder::Later`].
     Fund,
@@ -446,6 +448,15 @@ impl Game {
                 let claims = world.signed_claims(of, |payment| world.known.contains(&payment));
                 self.live.mine(claims.iter().flatten().cloned().collect());
                 claims.into_iter().try_for_each(|claim| claim.map(drop))?;
+            }
+            Act::Replace(dropped, edit, times) => {
+                let open = &mut world.channels[of];
+                let signed = &mut open.signed[OURS as usize];
+                let is_replaceable = open.revoked[OURS as usize] + 2 == signed.len();
+                let replaced = signed.pop_if(|_| is_replaceable);
+                let done = commit(world, of, OURS, &[vec![Edit::Fail(dropped)], vec![edit; times]].concat(), false);
+                world.channels[of].signed[OURS as usize].extend(replaced.filter(|_| done.is_err()));
+                done?;
             }
             Act::Drain => {
                 for halvings in 0..9 {

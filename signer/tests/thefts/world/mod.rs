@@ -123,7 +123,7 @@ pub struct Open {
     /// By side and number.
     pub signed: [Vec<Signed>; 2],
     /// How many commitments each side has revoked.
-    revoked: [usize; 2],
+    pub revoked: [usize; 2],
     /// The amounts that cooperative closes pay us.
     closes_sat: Vec<u64>,
 }
