@@ -142,6 +142,10 @@ async fn forwarded_offer(stage: &Stage) -> Result<()> {
         stage.open_beyond(stage.bob(), true).await?;
     }
     let bob = stage.bob().node();
+    // Bob announces himself half a minute after his start.
+    stage
+        .until("the peer to know bob", async || stage.peer.can_message(&bob.node_id().to_string()), |can| *can)
+        .await?;
     let id = tokio::task::block_in_place(|| bob.bolt12_payment().send(&offer, None, None, None))?;
     let status = async || Ok(bob.payment(&id).context("bob has no record")?.status);
     let status = stage.until("bob's payment to end", status, |status| *status != PaymentStatus::Pending).await?;

@@ -135,6 +135,11 @@ impl Peer for Cln {
         policy.map(|policy| number(&policy["fee_per_millionth"])).transpose()
     }
 
+    /// It needs the features in the node's announcement.
+    fn can_message(&self, node_id: &str) -> Result<bool> {
+        Ok(self.call("listnodes", json!({"id": node_id}))?["nodes"][0]["features"].is_string())
+    }
+
     fn invoice(&self, amount_msat: u64) -> Result<String> {
         let request = json!({"amount_msat": amount_msat, "label": label(), "description": "interop"});
         text(&self.call("invoice", request)?["bolt11"])

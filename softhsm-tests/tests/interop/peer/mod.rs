@@ -45,6 +45,11 @@ pub trait Peer: Send + Sync {
     /// The fee rate of `node_id` for a channel, according to the peer's graph.
     fn fee_ppm(&self, short_channel_id: &str, node_id: &str) -> Result<Option<u64>>;
 
+    /// Whether it needs no further gossip to send an onion message to this node.
+    fn can_message(&self, _node_id: &str) -> Result<bool> {
+        Ok(true)
+    }
+
     fn invoice(&self, amount_msat: u64) -> Result<String>;
 
     /// What one of its invoices has received.
