@@ -16,6 +16,7 @@ async fn p6_beyond_the_bound_a_claim_still_bids_up_to_the_defended_rate() {
     scene.fund_all(3, Amount::from_sat(5_000_000)).await.unwrap();
     scene.open_channel_from(alice, 3_000_000).await.unwrap();
     scene.open_channel_to(bob, 3_000_000).await.unwrap();
+    scene.route_known(alice, bob).await.unwrap();
     let held = scene.half_settled(alice, bob, 250_000).await.unwrap();
 
     signer.kill().unwrap();
