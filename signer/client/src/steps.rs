@@ -69,6 +69,13 @@ pub struct NewCommitment {
     pub claimed: Vec<PaymentPreimage>,
 }
 
+impl NewCommitment {
+    /// The id of its channel.
+    pub fn channel_id(&self) -> Option<ChannelId> {
+        funding_of(&self.transaction).map(ChannelId::v1_from_funding_outpoint)
+    }
+}
+
 /// The facts that the signer does not know yet, and the calls that carry them.
 pub struct Steps {
     session: Arc<Session>,

@@ -150,7 +150,7 @@ impl<M: Machine> Committer<M> {
         let _state = self.queue.lock_state();
         self.queue.clear_wake();
         let changed = self.machine.take_needs_persistence();
-        let (number, taken) = self.queue.pending().take();
+        let (number, mut taken) = self.queue.pending().take();
         let began = Instant::now();
         let manager = (changed || taken.needs_manager()).then(|| {
             let bytes = self.machine.encode_manager(self.manager_bytes.load(Ordering::Relaxed));
@@ -175,7 +175,7 @@ impl<M: Machine> Committer<M> {
             }
         }
         if let (Some(signer), Some(manager)) = (self.queue.signer(), &batch.manager) {
-            tell_outcomes(signer, &taken.asks, manager);
+            tell_outcomes(signer, &mut taken.asks, manager);
         }
         if !batch.is_empty() {
             batch.kv.extend(self.changed_facts(&taken.asks));

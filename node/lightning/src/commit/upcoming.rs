@@ -39,7 +39,18 @@ pub fn asks<S: EcdsaChannelSigner>(
 
 /// Tells the signer's client which HTLCs the peer's new commitments settle. Only the encoded `manager` separates those
 /// from claims that wait for the next commitment.
-pub fn tell_outcomes(signer: &Steps, asks: &[Ask], manager: &[u8]) {
-    let channels = LazyCell::new(|| EncodedManager::parse(manager).map_or(vec![], |manager| manager.channels));
-    signer.expect_settled(asks, |id| channels.iter().find(|channel| channel.id == id)?.settled.clone());
+///
+/// Removes the commitments of channels that have closed since. LDK will not send them, and their outcomes are gone.
+pub fn tell_outcomes(signer: &Steps, asks: &mut Vec<Ask>, manager: &[u8]) {
+    let manager = LazyCell::new(|| EncodedManager::parse(manager));
+    asks.retain(|ask| {
+        let Ask::Signatures(new) = ask else { return true };
+        let Some(manager) = manager.as_ref() else { return true };
+        let id = new.channel_id();
+        let Some(channel) = manager.channels.iter().find(|channel| Some(channel.id) == id) else { return false };
+        if let Some(settled) = &channel.settled {
+            signer.expect_settled(new, settled);
+        }
+        true
+    });
 }

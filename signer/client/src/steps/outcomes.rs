@@ -6,20 +6,13 @@ use lightning::{
     ln::{chan_utils::HTLCOutputInCommitment, types::ChannelId},
 };
 
-use super::{Ask, Steps, trimmed::funding_of};
+use super::{NewCommitment, Steps};
 
 impl Steps {
-    /// Notes the outcomes in the peer's new commitments. `settled` returns the HTLCs that a channel's commitment settles, as
-    /// the peer lists them, or `None` if it removes no HTLC. Call it before [`Self::facts`].
-    pub fn expect_settled(&self, asks: &[Ask], settled: impl Fn(ChannelId) -> Option<Vec<HTLCOutputInCommitment>>) {
-        for ask in asks {
-            if let Ask::Signatures(new) = ask
-                && let Some(funding) = funding_of(&new.transaction)
-                && let Some(settled) = settled(ChannelId::v1_from_funding_outpoint(funding))
-            {
-                self.lock().expect_signing(&new.transaction, |details| details.outcomes = Some(to_wire(&settled)));
-            }
-        }
+    /// Notes the HTLCs that the peer's new commitment settles, as the peer lists them. Call it before [`Self::facts`], if the
+    /// commitment removes any HTLC.
+    pub fn expect_settled(&self, new: &NewCommitment, settled: &[HTLCOutputInCommitment]) {
+        self.lock().expect_signing(&new.transaction, |details| details.outcomes = Some(to_wire(settled)));
     }
 
     /// Runs `handle`, which passes LDK a `commitment_signed`. The peer has claimed these HTLCs since its last one.
