@@ -338,6 +338,13 @@ fn p7_a_peer_that_does_not_agree_to_the_usual_fee_is_offered_more() {
 }
 
 #[test]
+fn p7_a_second_offer_that_crosses_the_peers_answer_forces_no_close() {
+    let mut pair = Pair::new(Estimates { usual: sat_per_vb(1), close: sat_per_vb(1) }, true, AT_ONCE);
+    pair.mine(6);
+    assert_eq!(pair.close(), 722 + 1000);
+}
+
+#[test]
 fn a_peer_that_asks_for_the_highest_fee_gets_the_usual_one() {
     let mut pair = Pair::new(Estimates { usual: sat_per_vb(1), close: sat_per_vb(1) }, true, NEVER);
     pair.mine(6);

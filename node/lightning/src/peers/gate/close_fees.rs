@@ -120,6 +120,12 @@ where
         for event in events.iter_mut() {
             let MessageSendEvent::SendClosingSigned { node_id, msg } = event else { continue };
             match offers.entry(msg.channel_id) {
+                // We have accepted the peer's fee. If our second offer crossed it, a range would make the peer go on.
+                Entry::Occupied(_) if self.extra(node_id, &msg.channel_id).is_none() => {
+                    if let Some(range) = &mut msg.fee_range {
+                        (range.min_fee_satoshis, range.max_fee_satoshis) = (msg.fee_satoshis, msg.fee_satoshis);
+                    }
+                }
                 // This is another round or another connection, so the peer did not agree to less.
                 Entry::Occupied(mut offer) => (offer.get_mut().since, offer.get_mut().too_low_sat) = (None, None),
                 Entry::Vacant(offers) => {

@@ -487,6 +487,10 @@ where
 
     /// All HTLCs of the peer are resolved, so its `shutdown` need not wait any longer.
     fn handle_closing_signed(&self, their_node_id: PublicKey, msg: &msgs::ClosingSigned) {
+        // It has crossed our last one. LDK would answer with an error, and the peer would force-close.
+        if self.manager.closing_state(&their_node_id, &msg.channel_id) == ClosingState::Unknown {
+            return;
+        }
         let shutdown = self.shutdowns().take(their_node_id, msg.channel_id);
         if let Some(shutdown) = shutdown {
             self.show_shutdown(their_node_id, &shutdown);
