@@ -104,3 +104,35 @@ fn he_fetches_a_receipt_once_the_guard_has_forgotten_that_the_payment_was_burnt(
         assert_eq!(world.receipt_sat(1), 0, "after fortnight {fortnight}");
     }
 }
+
+/// What comes in covers a forward then, and must not also repay the allowance.
+#[test]
+fn he_returns_a_rebalance_once_the_guard_has_forgotten_its_invoice() {
+    const SAT: u64 = BOUND / 20;
+    let mut world = bounded();
+    let (from, to) = (world.channel(BTC, 0), world.channel(0, BTC));
+    world.invoice(1).unwrap();
+    world.move_clock(15 * 24 - 1);
+    world.order_payment(1, SAT).unwrap();
+    world.move_clock(2);
+    world.approve(1, SAT, None).unwrap();
+    world.agree(to, |terms| terms.incoming(1, SAT)).unwrap();
+    world.agree(from, |terms| terms.outgoing(1, 2 * SAT)).unwrap();
+    [from, to].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
+    assert_eq!(world.status().spent_today_sat, SAT);
+}
+
+/// The order has paid for the push, so its return must not refill the allowance.
+#[test]
+fn he_returns_an_ordered_push_in_an_invented_channel() {
+    const SAT: u64 = BOUND / 20;
+    let mut world = bounded();
+    let real = world.channel(BTC, 0);
+    world.agree(real, |terms| terms.gives(SAT)).unwrap();
+    let what = Some(v1::order::What::Push(v1::Push { amount_msat: SAT * 1000 }));
+    world.show_order(world.signed_terms(v1::Order { what, ..Default::default() })).unwrap();
+    let invented = world.register(world.next_channel(true, true, BTC, 0)).unwrap();
+    world.agree(invented, |terms| terms.gives(SAT)).unwrap();
+    world.agree(invented, |terms| terms.gets(SAT)).unwrap();
+    stopped_by("balance", world.agree(real, |terms| terms.gives(SAT)));
+}

@@ -87,7 +87,7 @@ fn charge(
     let mut cost = compare(&before.ledger, &mut next.ledger, was_complete, &others);
     charge_fees(before, next, &mut cost);
     let ordered_push = valid_order(books, &Purpose::push()).filter(|_| is_new);
-    let pushed_msat = cover_push(&mut cost, ordered_push.map_or(0, |order| order.left_msat));
+    let pushed_msat = cover_push(&mut next.ledger, &mut cost, ordered_push.map_or(0, |order| order.left_msat));
     // The remaining blocks or steps may cover the cost, so the allowance must not pay yet.
     if more_to_come && cost.total_msat() > 0 {
         return Err(premature());
@@ -208,7 +208,8 @@ fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Ve
     for Paid { hash, offered_msat, came_in_msat, .. } in &cost.paid {
         remove(books, Purpose::lapsed(hash));
         // Cover must not spare the order: it arrives unchecked, and a close can burn it.
-        let back_msat = draw(books, Purpose::payment(hash), *offered_msat).min(*came_in_msat);
+        let drawn_msat = draw(books, Purpose::payment(hash), *offered_msat);
+        let back_msat = drawn_msat.min(came_in_msat.saturating_sub(offered_msat - drawn_msat));
         let back_msat = draw(books, Purpose::rebalance(hash), back_msat);
         let is_back = back_msat > 0 && payments::admit_income(books, hash, back_msat);
         match valid_order(books, &Purpose::payment(hash)).filter(|_| *offered_msat > 0) {
@@ -230,11 +231,12 @@ fn close_elsewhere(books: &mut dyn Books, keys_id: &[u8; 32], cost: &Cost) -> Ve
 }
 
 /// Charges a new channel's push amount to an operator's order. Returns the amount covered.
-fn cover_push(cost: &mut Cost, ordered_msat: u64) -> u64 {
+fn cover_push(ledger: &mut Ledger, cost: &mut Cost, ordered_msat: u64) -> u64 {
     let push = cost.parts.iter_mut().find(|(rule, ..)| *rule == Rule::Balance);
     push.map_or(0, |(.., msat)| {
         let covered = ordered_msat.min(*msat);
         *msat -= covered;
+        ledger.waive(&mut Cost { parts: vec![(Rule::Balance, None, covered)], ..Cost::default() });
         covered
     })
 }
