@@ -53,6 +53,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
             println!("loss bound       {bound_sat}sat, at fees up to {} sat/vB", loss.defended_fee_rate_sat_per_vb);
             println!("lost today       {}sat", loss.lost_today_sat);
             println!("at risk          {}sat", loss.at_risk_sat);
+            println!("in use           {}sat", loss.lost_today_sat.saturating_add(loss.at_risk_sat));
         }
         None => println!("loss bound       none; a hijacked replica can cost up to {}sat a day", loss.worst_day_sat),
     }

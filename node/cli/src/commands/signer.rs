@@ -133,10 +133,18 @@ async fn limits(signers: &Signers, command: LimitsCommand) -> Result<Output, Fai
         "loss_bound_sat": bounded.and_then(|loss| loss.bound_sat),
         "lost_today_sat": bounded.map(|loss| loss.lost_today_sat),
         "at_risk_sat": bounded.map(|loss| loss.at_risk_sat),
+        "in_use_sat": bounded.map(|loss| loss.lost_today_sat.saturating_add(loss.at_risk_sat)),
         "defended_fee_rate_sat_per_vb": bounded.map(|loss| loss.defended_fee_rate_sat_per_vb),
         "worst_day_sat": status.loss.map(|loss| loss.worst_day_sat),
     });
-    let of_loss = ["loss_bound_sat", "lost_today_sat", "at_risk_sat", "defended_fee_rate_sat_per_vb", "worst_day_sat"];
+    let of_loss = [
+        "loss_bound_sat",
+        "lost_today_sat",
+        "at_risk_sat",
+        "in_use_sat",
+        "defended_fee_rate_sat_per_vb",
+        "worst_day_sat",
+    ];
     let text =
         fields(&json, &[&["daily_allowance_sat", "default_allowance", "spent_today_sat"][..], &of_loss].concat());
     Ok(Output::ok(json, text))
@@ -325,19 +333,26 @@ mod tests {
     #[tokio::test]
     async fn the_limits_show_the_bound_and_its_use() {
         let trust = Trust::new();
-        let keys = ["loss_bound_sat", "lost_today_sat", "at_risk_sat", "defended_fee_rate_sat_per_vb", "worst_day_sat"];
+        let keys = [
+            "loss_bound_sat",
+            "lost_today_sat",
+            "at_risk_sat",
+            "in_use_sat",
+            "defended_fee_rate_sat_per_vb",
+            "worst_day_sat",
+        ];
         let unbounded = v1::Loss {
             lost_today_sat: 22,
             at_risk_sat: 33,
             defended_fee_rate_sat_per_vb: 44,
-            worst_day_sat: 55,
+            worst_day_sat: 66,
             ..Default::default()
         };
         for (loss, values) in [
-            (Some(v1::Loss { bound_sat: Some(11), ..unbounded }), [11_u64, 22, 33, 44, 55].map(Some)),
-            (Some(unbounded), [None, None, None, None, Some(55)]),
+            (Some(v1::Loss { bound_sat: Some(11), ..unbounded }), [11_u64, 22, 33, 55, 44, 66].map(Some)),
+            (Some(unbounded), [None, None, None, None, None, Some(66)]),
             // A signer of an earlier release.
-            (None, [None; 5]),
+            (None, [None; 6]),
         ] {
             let endpoint = start(&trust, FakeSigner { loss, ..Default::default() }).await;
             let shown = holdfast(&trust, &[], &format!("signer --signer {endpoint} limits show")).await.unwrap();
