@@ -230,6 +230,9 @@ impl Records {
 
     /// Call it before you set a record that another signer has written.
     pub(super) fn hear(&mut self, record: &Record, now_ms: u64) {
+        if let Record::Channel(..) = record {
+            self.expected.get_mut().overtaken();
+        }
         let Record::Waiting(number, page) = record else { return };
         let known: BTreeSet<Stamp> = self.waiting.get(number).map(|page| stamps(page).collect()).unwrap_or_default();
         let before = self.heard_ms.remove(number).unwrap_or_default();

@@ -68,16 +68,20 @@ pub struct Thief {
 impl Thief {
     /// `allowance_sat` is the daily allowance.
     pub fn new(allowance_sat: u64) -> Self {
-        Self::over(vec![Arc::new(EmbeddedStore::in_memory().unwrap())], allowance_sat)
+        Self::over(vec![Arc::new(EmbeddedStore::in_memory().unwrap())], allowance_sat, None)
     }
 
     /// Two signers share one guard.
     pub fn with_two_signers(allowance_sat: u64) -> Self {
-        let shared = Shared::new();
-        Self::over(vec![shared.reliable(), shared.reliable()], allowance_sat)
+        Self::with_two_signers_within(allowance_sat, None)
     }
 
-    fn over(stores: Vec<Arc<dyn GuardStore>>, allowance_sat: u64) -> Self {
+    pub fn with_two_signers_within(allowance_sat: u64, bound_sat: Option<u64>) -> Self {
+        let shared = Shared::new();
+        Self::over(vec![shared.reliable(), shared.reliable()], allowance_sat, bound_sat)
+    }
+
+    fn over(stores: Vec<Arc<dyn GuardStore>>, allowance_sat: u64, max_daily_loss_sat: Option<u64>) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let ca = folder.path().join("ca");
         pki::init(&ca, "test").unwrap();
@@ -89,7 +93,8 @@ impl Thief {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let (mut signers, mut operators) = (vec![], vec![]);
         for store in stores {
-            let endpoint = start(&runtime, store, &signer);
+            let endpoint =
+                start(&runtime, core_with(store, RulesConfig { max_daily_loss_sat, ..Default::default() }), &signer);
             let connect = |credentials: &Credentials| {
                 let connected = tls::connect(&endpoint, credentials, Role::Signer, Duration::from_secs(10));
                 SignerClient::new(runtime.block_on(connected).unwrap())
@@ -369,8 +374,8 @@ impl Thief {
 }
 
 /// Starts a signer, and returns its address.
-fn start(runtime: &Runtime, store: Arc<dyn GuardStore>, credentials: &Credentials) -> String {
-    let core = Arc::new(core(store).with_credentials(credentials.clone()));
+fn start(runtime: &Runtime, core: SignerCore, credentials: &Credentials) -> String {
+    let core = Arc::new(core.with_credentials(credentials.clone()));
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     runtime.spawn(serve(core, listener, credentials.clone(), std::future::pending()));
@@ -378,10 +383,6 @@ fn start(runtime: &Runtime, store: Arc<dyn GuardStore>, credentials: &Credential
 }
 
 /// A signer without its network.
-pub fn core(store: Arc<dyn GuardStore>) -> SignerCore {
-    core_with(store, RulesConfig::default())
-}
-
 pub fn core_with(store: Arc<dyn GuardStore>, rules: RulesConfig) -> SignerCore {
     try_core_with(store, rules).unwrap()
 }

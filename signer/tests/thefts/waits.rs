@@ -16,13 +16,27 @@ const SAT: u64 = 15_000_000;
 const SPIKE: u32 = 250_000;
 
 #[test]
-fn a_channel_waits_after_a_restarted_signer_has_given_its_room_away() {
-    let cause = |world: &mut World| {
-        agree_to_forward(world, 1, SAT);
-        world.restart();
-        hold_forward(world);
-    };
-    waits(cause, |terms| terms.outgoing(1, SAT));
+fn no_channel_waits_because_a_signer_has_restarted() {
+    let mut world = bounded();
+    assert_eq!([world.channel(0, 2 * BTC), own_channel(&mut world)], [PAYER, PAYEE]);
+    agree_to_forward(&mut world, 1, SAT);
+    world.restart();
+    world.agree(PAYER, |terms| terms.incoming(2, SAT)).unwrap();
+    assert!(!may_forward(&world, [PAYER, PAYEE], 2, SAT), "the slow forward keeps its room");
+    world.agree(PAYEE, |terms| terms.outgoing(1, SAT)).unwrap();
+    agree_to_forward(&mut world, 3, 1_000_000);
+}
+
+#[test]
+fn htlcs_from_before_a_restart_count_once_and_block_no_payment_of_ours() {
+    let mut world = bounded();
+    assert_eq!([world.channel(0, 2 * BTC), own_channel(&mut world)], [PAYER, PAYEE]);
+    world.agree(PAYER, |terms| terms.incoming(1, SAT).incoming(2, BTC)).unwrap();
+    world.restart();
+    world.order_payment(3, 100_000).unwrap();
+    world.approve(3, 100_000, None).unwrap();
+    world.agree(PAYER, |terms| terms.fails(2)).unwrap();
+    assert!(may_forward(&world, [PAYER, PAYEE], 1, SAT));
 }
 
 #[test]

@@ -206,6 +206,7 @@ pub fn start(books: &mut dyn Books) {
     update_all(books);
     let channels = books.channel_ids();
     reassess(books, &channels, u64::MAX);
+    books.expected().inherited(books);
 }
 
 /// Counts a channel that the wallet is about to fund. Without an order, its capacity counts as frozen for the day.

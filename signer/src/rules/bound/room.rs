@@ -2,12 +2,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use super::{check_risk, quota, undefended, watch::HTLC_OUTPUT};
+use super::{Bound, check_risk, limit_sat, lost_sat, quota, undefended, watch::HTLC_OUTPUT};
 use crate::rules::{
     Refusal,
     channel::{ChannelState, Digest},
     ledger::Listed,
-    spending::{Books, settle::ANY},
+    orders::Purpose,
+    spending::{Books, budget::valid_order, settle::ANY},
 };
 
 /// The node accepts channels up to this share of the bound.
@@ -34,6 +35,8 @@ pub struct Expected {
     forwards: BTreeMap<Digest, Vec<u64>>,
     /// The sum over both.
     sat: u64,
+    /// The forwards that an earlier run or another signer may have agreed to. `None` until the records were searched.
+    inherited: Option<BTreeMap<Digest, Vec<u64>>>,
     /// What the incoming payments added to the stake when they last had room. The node may have claimed those.
     accepted_sat: u64,
     swept_ms: u64,
@@ -43,8 +46,36 @@ impl Expected {
     /// An HTLC of this payment is in a commitment now, or never will be.
     pub fn remove(&mut self, hash: &Digest) {
         let payment_sat = self.payments.remove(hash).unwrap_or_default().1;
-        let forward_sat = self.forwards.get_mut(hash).and_then(Vec::pop).unwrap_or(0);
-        self.sat = self.sat.saturating_sub(payment_sat).saturating_sub(forward_sat);
+        let forward_sat = self.forwards.get_mut(hash).and_then(Vec::pop);
+        if forward_sat.is_none() {
+            self.inherited.as_mut().and_then(|all| all.get_mut(hash)?.pop());
+        }
+        self.sat = self.sat.saturating_sub(payment_sat).saturating_sub(forward_sat.unwrap_or(0));
+    }
+
+    /// Another signer has served the leader.
+    pub fn overtaken(&mut self) {
+        self.inherited = None;
+    }
+
+    /// Any incoming HTLC without an outgoing one may have been promised room.
+    pub(super) fn inherited(&mut self, books: &dyn Books) -> &mut BTreeMap<Digest, Vec<u64>> {
+        self.inherited.get_or_insert_with(|| {
+            let Some(bound) = books.bound() else { return BTreeMap::new() };
+            let mut found: BTreeMap<Digest, (Vec<u64>, usize)> = BTreeMap::new();
+            for part in books.busy_channels().iter().flat_map(|keys_id| books.channel(keys_id).ledger.parts()) {
+                let (incoming, outgoing) = found.entry(part.hash).or_default();
+                let waiting = part.incoming.iter().filter(|htlc| htlc.may_be_forwarded(books.chain().height));
+                incoming.extend(waiting.map(|htlc| forward_sat(bound, htlc)));
+                *outgoing += part.outgoing.len();
+            }
+            let waiting = found.into_iter().filter_map(|(hash, (mut parts, outgoing))| {
+                parts.sort_by_key(|sat| Reverse(*sat));
+                parts.truncate(parts.len().saturating_sub(outgoing + self.forwards.get(&hash).map_or(0, Vec::len)));
+                (!parts.is_empty() && valid_order(books, &Purpose::income(&hash)).is_none()).then_some((hash, parts))
+            });
+            waiting.collect()
+        })
     }
 
     pub(super) fn sat(&self) -> u64 {
@@ -67,10 +98,16 @@ impl Expected {
                 books.stake().sat.saturating_add(books.stake().unclaimed_sat.min(most_sat))
             }
         };
-        let check = |sat: u64| check_risk(books, counted_sat.saturating_add(sat).saturating_add(more_sat), percent);
-        if self.swept_ms.abs_diff(books.clock_ms()) > SWEEP_MS || check(self.sat).is_err() {
+        // No signer has promised more than this, so HTLCs that nobody has asked about cannot block our payments.
+        let most_sat = (limit_sat(books) / 100 * FORWARDS_PERCENT).saturating_sub(lost_sat(books));
+        let check = |expected: &mut Self| {
+            let known_sat = counted_sat.saturating_add(expected.sat);
+            let all_sat = expected.inherited(books).values().flatten().copied().fold(known_sat, u64::saturating_add);
+            check_risk(books, known_sat.max(all_sat.min(most_sat)).saturating_add(more_sat), percent)
+        };
+        if self.swept_ms.abs_diff(books.clock_ms()) > SWEEP_MS || check(self).is_err() {
             self.sweep(books);
-            check(self.sat)?;
+            check(self)?;
         }
         Ok(())
     }
@@ -79,11 +116,13 @@ impl Expected {
     fn sweep(&mut self, books: &dyn Books) {
         self.swept_ms = books.clock_ms();
         self.payments.retain(|_, (until_ms, _)| *until_ms > books.clock_ms());
-        self.forwards.retain(|hash, parts| {
+        let may_come = |hash: &Digest, parts: &mut Vec<u64>| {
             let ledgers = books.ledgers_with(hash, &ANY);
             parts.truncate(ledgers.iter().map(|ledger| ledger.forwardable(hash, books.chain().height)).sum());
             !parts.is_empty()
-        });
+        };
+        self.forwards.retain(may_come);
+        self.inherited(books).retain(may_come);
         let all = self.payments.values().map(|(_, sat)| sat).chain(self.forwards.values().flatten());
         self.sat = all.copied().fold(0, u64::saturating_add);
     }
@@ -129,17 +168,25 @@ pub fn for_forward(
     onward: &[&ChannelState],
 ) -> Result<(), Refusal> {
     quota::check_payment(books)?;
-    let amount_sat = incoming.amount_msat.div_ceil(1000);
     let sat = match books.bound() {
-        Some(bound) => amount_sat + amount_sat.min(bound.claim_sat()) + bound.fee_sat(HTLC_OUTPUT),
-        None => undefended::added_sat(books, amount_sat, sources, onward),
+        Some(bound) => forward_sat(bound, incoming),
+        None => undefended::added_sat(books, incoming.amount_msat.div_ceil(1000), sources, onward),
     };
     if sat > 0 {
         let mut expected = books.expected();
+        // The node asks only about HTLCs that have no room yet.
+        if let Some(parts) = expected.inherited(books).get_mut(&incoming.hash) {
+            parts.iter().position(|part| *part == sat).map(|asked| parts.remove(asked));
+        }
         expected.add(books, sat, FORWARDS_PERCENT)?;
         let parts = expected.forwards.entry(incoming.hash).or_default();
         parts.push(sat);
         parts.sort_by_key(|sat| Reverse(*sat));
     }
     Ok(())
+}
+
+fn forward_sat(bound: Bound, incoming: &Listed) -> u64 {
+    let amount_sat = incoming.amount_msat.div_ceil(1000);
+    amount_sat + amount_sat.min(bound.claim_sat()) + bound.fee_sat(HTLC_OUTPUT)
 }
