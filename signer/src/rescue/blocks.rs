@@ -34,6 +34,8 @@ pub struct Chain {
     /// By payment hash. Claiming a payment on chain reveals its preimage.
     pub(super) preimages: BTreeMap<Digest, [u8; 32]>,
     pub reserve: Coins,
+    /// The oldest close that has left a second-level output, or `u32::MAX`. The search takes minutes, so it runs once.
+    pub(super) unswept_since: Option<u32>,
     /// Carries [`super::Outlook::due_since`] to the next round.
     pub(super) due_since: BTreeMap<OutPoint, u32>,
 }

@@ -82,9 +82,19 @@ impl Rescue<'_> {
         extra != Extra::Never && count().unwrap_or(fee.is_last_chance || !has_rival)
     }
 
-    /// The bid exceeds the defended rate only if the market does.
+    /// The bid without its rise beyond the estimate, if that rise needs room.
+    pub(super) fn calm(&self, bid: &Bid) -> Option<Bid> {
+        let highest = self.usual_rate(bid);
+        (self.rules.max_daily_loss_sat.is_some() && bid.highest > highest).then_some(Bid { highest, ..*bid })
+    }
+
+    /// It exceeds the defended rate only as far as the market does. A replica can bring any deadline near.
+    fn usual_rate(&self, bid: &Bid) -> FeeRate {
+        bid.estimate.max(self.defended_rate())
+    }
+
     fn usual_fee(&self, bid: &Bid, weight: Weight) -> Amount {
-        Bid { rival: None, ..*bid }.fee(weight).max(fee(self.defended_rate(), weight))
+        fee(self.usual_rate(bid), weight)
     }
 
     fn after_sweep(&self, amount: Amount) -> Amount {

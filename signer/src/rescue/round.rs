@@ -133,10 +133,17 @@ impl Rescue<'_> {
         for (turn, Job { tasks, kind, bid }) in jobs.iter().enumerate() {
             publisher.purse.turn = turn;
             let bid = &Bid { rival: bid.rival.filter(|rival| !replaced.contains(&rival.txid)), ..*bid };
-            let outcome = match kind {
+            let mut publish = |bid: &Bid| match kind {
                 Kind::Close(channel, newest) => publisher.close(channel, newest, bid),
                 Kind::SecondLevel(channel, claim, payment) => publisher.second_level(channel, claim, payment, bid),
                 Kind::Sweep(claims) => publisher.sweep(claims, bid),
+            };
+            let outcome = match (publish(bid), self.calm(bid)) {
+                (Ok(Outcome::Stuck(why)), Some(calm)) => publish(&calm).map(|outcome| match outcome {
+                    Outcome::Published(txid) => Outcome::Underpaid(txid, why),
+                    _ => Outcome::Stuck(why),
+                }),
+                (outcome, _) => outcome,
             };
             if let Err(error @ Error::Unavailable { .. }) = &outcome {
                 self.bitcoind.tip()?;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bitcoin::{FeeRate, OutPoint, ScriptBuf, TxIn, TxOut, Txid, WScriptHash, hashes::Hash};
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, lightning::CommitmentNumber};
 
 use super::{
     Rescue, Scope,
@@ -26,12 +26,13 @@ use crate::{
     rules::{
         bound::{penalties, revoked::page_of, undefended::note_market},
         channel::ChannelState,
+        ledger::{Place, Side},
         spending::Books,
     },
     service::recorded_parameters,
 };
 
-/// The most blocks between a close and the last sweep: those of a payment, and `to_self_delay`.
+/// The most blocks between a close and the last sweep of a leader: those of a payment, and `to_self_delay`.
 const SETTLED: u32 = 3 * 2016;
 /// How many of the last blocks that the signer knows may have been replaced.
 const REORGANISED: u32 = 144;
@@ -59,7 +60,7 @@ struct Survey<'a> {
 impl Rescue<'_> {
     /// Reads the new blocks, and finds out what is left to do.
     pub fn look(&self, chain: &mut Chain, feerate: FeeRate) -> Result<Outlook, Error> {
-        let _round = self.guard.round();
+        let round = self.guard.round();
         let mut outlook = Outlook::default();
         match self.guard.with_priority(|| self.guard.catch_up()) {
             // The records in memory are enough for a penalty.
@@ -75,6 +76,15 @@ impl Rescue<'_> {
             outlook.reserve = chain.reserve.unspent(self.bitcoind, outlook.height)?;
         }
         survey.list_tasks(chain, feerate, &mut outlook)?;
+        // Old blocks can take hours to read, so anything that is due or has a deadline comes first.
+        let has_time = outlook.due().next().is_none() && outlook.tasks.iter().all(|task| task.deadline.is_none());
+        if self.scope == (Scope::Everything { first_block: None }) && chain.unswept_since.is_none() && has_time {
+            let since = *chain.unswept_since.insert(survey.find_unswept()?);
+            if since < outlook.height {
+                drop(round);
+                return self.look(chain, feerate);
+            }
+        }
         let since = |output| (output, chain.due_since.get(&output).copied().unwrap_or(outlook.height));
         chain.due_since = outlook.due().map(|task| since(task.output())).collect();
         outlook.due_since = chain.due_since.clone();
@@ -155,7 +165,7 @@ impl<'a> Survey<'a> {
                 _ => {}
             }
         }
-        let (payments, mut first) = (self.payments(chain), tip);
+        let (payments, mut first) = (self.payments(chain), tip.min(chain.unswept_since.unwrap_or(tip)));
         for record in not_open() {
             first = first.min(self.first_block(record, chain, &payments)?);
         }
@@ -167,6 +177,25 @@ impl<'a> Survey<'a> {
             outlook.lost.push(why);
         }
         chain.read(bitcoind, &wanted, (oldest, first, tip))
+    }
+
+    /// The oldest close whose HTLCs were claimed and not swept, or `u32::MAX`. Its own block does not show those outputs.
+    fn find_unswept(&self) -> Result<u32, Error> {
+        let closed = |record: &Record| {
+            let (height, txid) = record.state.sightings.spent.filter(|(height, _)| !self.is_recent(*height))?;
+            let (_, Place::Commitment(Side::Holder, number)) = record.state.live(txid)? else { return None };
+            let (channel, number) = (self.channel(record).ok()?, CommitmentNumber::new("number", number).ok()?);
+            Some((channel.keys.second_level_script(&channel.parameters, number).ok()?, height))
+        };
+        let (bitcoind, closes) =
+            (self.rescue.bitcoind, self.records.iter().filter_map(closed).collect::<HashMap<_, _>>());
+        if closes.is_empty() {
+            return Ok(u32::MAX);
+        }
+        let descriptors: Vec<_> = closes.keys().map(|script| format!("raw({})", script.to_hex_string())).collect();
+        let outpoints: Vec<_> = bitcoind.scan(&descriptors, 1)?.into_iter().map(|found| found.outpoint).collect();
+        let unswept = bitcoind.unspent(&outpoints)?.into_iter().flatten();
+        Ok(unswept.filter_map(|output| closes.get(&output.script_pubkey).copied()).min().unwrap_or(u32::MAX))
     }
 
     fn is_recent(&self, closed: u32) -> bool {

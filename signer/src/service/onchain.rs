@@ -82,6 +82,8 @@ struct OwnCommitment {
     /// take that money then.
     second_level: Option<ScriptBuf>,
     urgency: Urgency,
+    /// Whether the chain has the channel's script. No rescue follows an invented channel.
+    is_funded: bool,
 }
 
 impl<'a> WalletSpend<'a> {
@@ -128,7 +130,7 @@ impl<'a> WalletSpend<'a> {
         let kept = self.transaction.output.iter().zip(&self.is_home).filter(|(_, is_home)| **is_home);
         let kept = kept.map(|(output, _)| output.clone()).collect();
         let mut fee = check_spend(limits, &Spend { inputs, outputs: self.total, kept, weight })?;
-        if let Some(bound) = draft.bound() {
+        if let Some(bound) = draft.bound().filter(|_| commitment.as_ref().is_some_and(|own| own.is_funded)) {
             let htlcs = (0..self.coins.len()).filter_map(claimed);
             fee.counted = Amount::from_sat(htlcs.map(|value| bound.second_level_sat(value.to_sat())).sum());
         }
@@ -182,7 +184,8 @@ impl<'a> WalletSpend<'a> {
                 let is_known = !channel.lost && channel.ledger.has(Side::Holder, *number);
                 let urgency =
                     if is_known && channel.ledger.is_settled() { Urgency::CanWait } else { Urgency::Deadline };
-                return Ok(Some(OwnCommitment { txid, delay, second_level, urgency }));
+                let is_funded = channel.sightings.funded.is_some() || channel.ledger.backed;
+                return Ok(Some(OwnCommitment { txid, delay, second_level, urgency, is_funded }));
             }
         }
         Ok(None)

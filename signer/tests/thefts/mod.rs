@@ -20,7 +20,7 @@
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
 //! - [`unchecked`]: risk that rises without a new outgoing HTLC; [`aftermath`]: costs after the hijack has ended;
 //! - [`rivals`]: claims that the thief has had signed, to keep the watchtower's out of the blocks; [`children`]: pinning those;
-//! - [`notes`]: outlasting or overwriting what the guard has noted;
+//! - [`notes`]: outlasting or overwriting what the guard has noted; [`rescues`]: making a rescue miss money, or overpay;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory.
 
@@ -49,6 +49,7 @@ mod quorum;
 mod receipts;
 mod repeats;
 mod replacing;
+mod rescues;
 mod rivals;
 mod room;
 mod schemes;
