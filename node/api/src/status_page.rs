@@ -279,6 +279,7 @@ impl Part {
 impl Channel {
     fn of(channel: &v1::Channel) -> Self {
         let (class, state) = match (channel.usable, channel.state()) {
+            _ if !channel.refusal.is_empty() => ("bad", "stopped by the signers".into()),
             (true, state) => ("good", state.word()),
             (false, v1::ChannelState::Ready) => ("bad", "peer offline".into()),
             (false, state) => ("soft", state.word()),
@@ -479,6 +480,13 @@ mod tests {
         snapshot.at = UNIX_EPOCH;
         let old = "The node does not answer: its figures are as of 1970-01-01 00:00:00 UTC.";
         assert!(shown(&snapshot).contains(old), "{}", shown(&snapshot));
+    }
+
+    #[test]
+    fn a_stopped_channel_is_not_blamed_on_its_peer() {
+        let offline = v1::Channel { state: v1::ChannelState::Ready.into(), ..Default::default() };
+        let stopped = v1::Channel { refusal: "refused by rule loss-bound".into(), ..offline.clone() };
+        assert_eq!([&offline, &stopped].map(|it| Channel::of(it).state), ["peer offline", "stopped by the signers"]);
     }
 
     #[test]

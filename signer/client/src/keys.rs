@@ -165,6 +165,12 @@ impl RemoteKeys {
         info.loss.unwrap_or_default()
     }
 
+    /// Like [`Self::loss`], but fails if no signer answers.
+    pub fn try_loss(&self) -> Result<v1::Loss, Error> {
+        let ask = |signer: &dyn Transport| signer.get_node_info(v1::GetNodeInfoRequest {});
+        Ok(self.attempt("get_node_info", ask)?.loss.unwrap_or_default())
+    }
+
     /// Returns the operator who has paused signing, if somebody has. Blocks.
     pub fn paused_by(&self) -> Result<Option<String>, Error> {
         let ask = |signer: &dyn Transport| signer.get_node_info(v1::GetNodeInfoRequest {});

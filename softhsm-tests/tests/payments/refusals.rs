@@ -57,6 +57,8 @@ async fn a_stopped_channel_says_so_and_can_be_closed(scene: &Scene) {
     for text in ["rule dust-exposure", "holdfast signer allow 200sat", &close] {
         assert!(list.contains(text), "{list}");
     }
+    let report = String::from_utf8(scene.cli(&["doctor"]).stdout).unwrap();
+    assert!(report.contains(&format!("the signers refuse a step of {}", channel.channel_id)), "{report}");
 
     // Otherwise, alice would answer with her own commitment.
     alice.halt().await.unwrap();

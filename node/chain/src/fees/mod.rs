@@ -6,7 +6,10 @@ mod reports;
 use std::{
     cell::Cell,
     io,
-    sync::{PoisonError, RwLock},
+    sync::{
+        PoisonError, RwLock,
+        atomic::{AtomicU32, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -34,11 +37,13 @@ pub struct FeeEstimates {
     market: RwLock<Option<Market>>,
     /// From the last leader.
     inherited: RwLock<Option<Fading>>,
+    /// See [`Self::limit_anchors`].
+    most_for_anchors: AtomicU32,
 }
 
 impl FeeEstimates {
     pub fn new(network: Network) -> Self {
-        Self { network, market: RwLock::default(), inherited: RwLock::default() }
+        Self { network, market: RwLock::default(), inherited: RwLock::default(), most_for_anchors: u32::MAX.into() }
     }
 
     /// False on the main network until bitcoind has answered once. A leader waits for that, because a wrong guess closes
@@ -85,6 +90,11 @@ impl FeeEstimates {
         self.market().anchors_least.at(now).max(inherited.map_or(0, |least| least.at(now)))
     }
 
+    /// Keeps our commitments with anchors at or below this rate, unless [`Self::least_for_anchors`] is higher.
+    pub fn limit_anchors(&self, most: u32) {
+        self.most_for_anchors.store(most, Ordering::Relaxed);
+    }
+
     /// Takes the leader's [`Self::least_for_anchors`], for the time when this replica leads.
     pub fn inherit(&self, least: u32) {
         *self.inherited.write().unwrap_or_else(PoisonError::into_inner) =
@@ -110,8 +120,13 @@ impl FeeEstimates {
 
 impl FeeEstimator for FeeEstimates {
     fn get_est_sat_per_1000_weight(&self, target: ConfirmationTarget) -> u32 {
-        let least = if target == ConfirmationTarget::AnchorChannelFee { self.least_for_anchors() } else { 0 };
-        self.market().rate(target).max(least).clamp(FEERATE_FLOOR_SATS_PER_KW, MAX_FEE_RATE)
+        let (least, most) = match target {
+            ConfirmationTarget::AnchorChannelFee => {
+                (self.least_for_anchors(), self.most_for_anchors.load(Ordering::Relaxed))
+            }
+            _ => (0, u32::MAX),
+        };
+        self.market().rate(target).min(most).max(least).clamp(FEERATE_FLOOR_SATS_PER_KW, MAX_FEE_RATE)
     }
 }
 
@@ -277,6 +292,17 @@ mod tests {
         assert_eq!(rate(MinAllowedNonAnchorChannelRemoteFee), sat_per_vb(150));
         assert_eq!(FeeEstimates::without_demands(|| rate(MinAllowedNonAnchorChannelRemoteFee)), 253);
         assert_eq!(rate(MinAllowedNonAnchorChannelRemoteFee), sat_per_vb(150));
+    }
+
+    #[test]
+    fn a_limit_lowers_only_our_commitments_with_anchors_and_not_below_the_floor() {
+        let fees = FeeEstimates::new(Network::Bitcoin);
+        fees.update(&reports(&[(100, 600)]));
+        let rates = |most| {
+            fees.limit_anchors(most);
+            [AnchorChannelFee, NonAnchorChannelFee].map(|target| fees.get_est_sat_per_1000_weight(target) / 250)
+        };
+        assert_eq!([u32::MAX, sat_per_vb(160), sat_per_vb(100)].map(rates), [[400, 600], [160, 600], [125, 600]]);
     }
 
     #[test]

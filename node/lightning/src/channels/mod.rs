@@ -104,6 +104,20 @@ impl Channels {
         channels.iter().map(|channel| channel.channel_id.to_string()).collect()
     }
 
+    /// Keeps the fee rate of our commitments inside the signers' bound. If no signer answers, the last limit stays.
+    pub(crate) fn limit_own_rate(&self) {
+        let Ok(loss) = self.keys.try_loss() else { return };
+        let ours = self.manager.list_channels().iter().filter(|channel| channel.is_outbound).count();
+        self.fees.limit_anchors(crate::peers::gate::fee_rates::highest_own(&loss, ours));
+    }
+
+    /// The channels whose next step the signers refuse.
+    pub fn stopped(&self) -> Vec<String> {
+        let mut channels = self.manager.list_channels();
+        channels.retain(|it| it.funding_txo.is_some_and(|funding| self.keys.refusal(&funding).is_some()));
+        channels.iter().map(|channel| channel.channel_id.to_string()).collect()
+    }
+
     pub async fn list_closed(&self) -> Result<Vec<v1::Channel>, Error> {
         let closed = self.calls.reader().channels().await?.into_iter().filter(|row| row.state == ChannelState::Closed);
         Ok(closed.map(|row| self.closed_message(row)).collect())

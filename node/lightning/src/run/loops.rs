@@ -150,6 +150,8 @@ const LATE: Duration = Duration::from_secs(10);
 async fn tick_manager(node: Arc<LightningNode>) {
     let mut pause = node.calls.watch_pause();
     loop {
+        // Each tick may change the fee rates of our channels.
+        block_in_place(|| node.channels.limit_own_rate());
         let due = Instant::now();
         if !node.calls.queue().acknowledged().await {
             return;

@@ -17,6 +17,8 @@ pub(super) struct Facts {
     pub balance: Option<v1::GetBalanceResponse>,
     pub lost_channels: Option<usize>,
     pub without_policy: Vec<String>,
+    /// The channels whose next step the signers refuse.
+    pub stopped: Vec<String>,
     pub waiting_withdrawals: usize,
 }
 
@@ -35,6 +37,9 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
         all.push(
             LOST.found("channels", format!("still open, although the guard or the database has lost them: {count}")),
         );
+    }
+    if !facts.stopped.is_empty() {
+        all.push(STOPPED.found("channels", format!("the signers refuse a step of {}", facts.stopped.join(", "))));
     }
     if !facts.without_policy.is_empty() {
         all.push(
@@ -83,6 +88,12 @@ const LOST: Check = Check {
     severity: Risk,
     risk: "they carry no payments, and your balances wait until their peers close them",
     remedy: "run `holdfast recover`: docs/how-to/recover.md",
+};
+const STOPPED: Check = Check {
+    name: "channels-stopped",
+    severity: Outage,
+    risk: "they carry no payments, and close when an HTLC expires",
+    remedy: "`holdfast channel list` shows why: docs/how-to/limits.md#a-channel-is-stuck",
 };
 const ONE_WAY: Check = Check {
     name: "channels-one-way",
@@ -134,7 +145,8 @@ mod tests {
     #[test]
     fn each_fault_of_the_leader_has_its_finding() {
         type Break = fn(&mut Facts);
-        let rows: [(Break, &str); 11] = [
+        let rows: [(Break, &str); 12] = [
+            (|it| it.stopped = vec!["ab".into()], "channels-stopped"),
             (|it| it.waiting_withdrawals = 1, "withdrawals-waiting"),
             (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
             (|it| it.lost_channels = Some(1), "channels-lost"),
@@ -157,6 +169,7 @@ mod tests {
                 balance,
                 lost_channels: Some(0),
                 without_policy: vec![],
+                stopped: vec![],
                 waiting_withdrawals: 0,
             };
             damage(&mut facts);

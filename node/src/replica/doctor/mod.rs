@@ -105,11 +105,11 @@ impl Replica {
         let waiting_withdrawals = node.onchain.waiting_count();
         let money = move || {
             let lost = node.channels.lost_count() + node.recoveries.open_count();
-            (Some(node.balance()), Some(lost), node.channels.without_policy())
+            (Some(node.balance()), Some(lost), node.channels.without_policy(), node.channels.stopped())
         };
         let (money, has_standby) =
             tokio::join!(timeout(PATIENCE, spawn_blocking(money)), timeout(PATIENCE, self.has_standby()));
-        let ((balance, lost_channels, without_policy), has_standby) =
+        let ((balance, lost_channels, without_policy, stopped), has_standby) =
             (money.ok().and_then(Result::ok).unwrap_or_default(), has_standby.ok().flatten());
         Some(leader::Facts {
             has_standby,
@@ -119,6 +119,7 @@ impl Replica {
             balance,
             lost_channels,
             without_policy,
+            stopped,
             waiting_withdrawals,
         })
     }
