@@ -63,6 +63,12 @@ async fn a_gateway_reports_paid_only_with_the_signers_receipt() -> Result<()> {
     scene.ok(&["pay", text(&own["invoice"]), "--allow-internal"]);
     let unpaid = payment(&scene, text(&own["payment_hash"])).await?;
     assert_eq!(shown_as_paid(&rest, &unpaid.payment_hash).await?, [false; 7]);
+    let is_noted = async || {
+        let log = fs::read_to_string(gateway.process().log())?;
+        Ok(Probe::when(log.contains("the node has paid itself"), (), || "no such line".into()))
+    };
+    scene.wait_for("the gateway's verdict", PROMPT, is_noted).await?;
+    assert_eq!(gateway.metric("receipts_missing_total").await?, 0.0, "it pages nobody");
     let stored = scene.postgres().client().await?.query("SELECT FROM holdfast.receipts", &[]).await?;
     assert_eq!(stored.len(), 6, "three of them came before the gateway started");
 
