@@ -227,13 +227,13 @@ impl Deployment {
                 let ends = [channel.node_one, channel.node_two];
                 ends.contains(&ours) && ends.contains(&theirs)
             });
-            // A payer needs our policy, because our node forwards the payment.
+            // LDK routes only through channels that have both policies.
             Ok(match between {
                 Some(channel) => {
                     let (there, back) = (&channel.one_to_two, &channel.two_to_one);
                     let (there, back) = if channel.node_one == ours { (there, back) } else { (back, there) };
                     let seen = || format!("our policy: {there:?}; {}'s: {back:?}", to.name());
-                    Probe::when(there.is_some(), (), seen)
+                    Probe::when(there.is_some() && back.is_some(), (), seen)
                 }
                 None => Probe::Waiting(format!("it knows {} other channels", channels.len())),
             })
