@@ -43,6 +43,8 @@ pub struct Found {
     pub outpoint: OutPoint,
     /// A descriptor of this output alone.
     pub descriptor: String,
+    /// Of its block.
+    pub height: u32,
 }
 
 /// An error that bitcoind has answered with.
@@ -143,7 +145,11 @@ impl Bitcoind {
         let answer = self.call_within(METHOD, json!(["start", objects]), SCAN_PATIENCE)?;
         let found = |output: &Value| {
             let outpoint = OutPoint { txid: output["txid"].as_str()?.parse().ok()?, vout: number(&output["vout"])? };
-            Some(Found { outpoint, descriptor: output["desc"].as_str()?.to_owned() })
+            Some(Found {
+                outpoint,
+                descriptor: output["desc"].as_str()?.to_owned(),
+                height: number(&output["height"])?,
+            })
         };
         // An aborted scan returns what it has found so far.
         let outputs = answer["unspents"].as_array().filter(|_| answer["success"] == true);

@@ -119,9 +119,12 @@ impl NodeKeys {
 
     /// Like [`Self::owns`], but only with the wallet's first few addresses, and so always fast.
     pub fn owns_first(&self, script: &Script, branches: Branches) -> bool {
-        *script == *self.destination_script
-            || *script == *self.shutdown_script
-            || self.wallet.owns_first(script, branches)
+        self.is_imported(script) || self.wallet.owns_first(script, branches)
+    }
+
+    /// Whether it is one of the two scripts above. The wallet can spend such a coin only after a sweep.
+    pub fn is_imported(&self, script: &Script) -> bool {
+        *script == *self.destination_script || *script == *self.shutdown_script
     }
 
     /// The key of an output to one of the two scripts above.

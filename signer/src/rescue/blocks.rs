@@ -34,8 +34,9 @@ pub struct Chain {
     /// By payment hash. Claiming a payment on chain reveals its preimage.
     pub(super) preimages: BTreeMap<Digest, [u8; 32]>,
     pub reserve: Coins,
-    /// The oldest close that has left a second-level output, or `u32::MAX`. The search takes minutes, so it runs once.
-    pub(super) unswept_since: Option<u32>,
+    /// The blocks with unspent second-level outputs of old closes. Their search takes minutes, so it runs once.
+    pub(super) unswept: Option<BTreeSet<u32>>,
+    seconds: BTreeSet<u32>,
     /// Carries [`super::Outlook::due_since`] to the next round.
     pub(super) due_since: BTreeMap<OutPoint, u32>,
 }
@@ -72,6 +73,7 @@ impl Chain {
         let replaced = if common == 0 { 0 } else { oldest + common };
         self.hashes.retain(|height, _| *height < replaced);
         self.singles.retain(|height| *height < replaced);
+        self.seconds.retain(|height| *height < replaced);
         self.spenders.retain(|_, mined| mined.height < replaced);
         self.followed.retain(|_, (_, height)| *height < replaced);
         self.gone.retain(|outpoint| self.followed.contains_key(&outpoint.txid));
@@ -84,19 +86,42 @@ impl Chain {
         if comes_next || self.singles.contains(&height) {
             return Ok(());
         }
-        let block = bitcoind.block(&bitcoind.block_hash(height)?)?;
-        let closings: Vec<_> = block.txdata.into_iter().filter(|tx| tx.input.iter().any(wanted.closes)).collect();
-        let outputs = closings.iter().flat_map(|closing| outputs(closing, height));
+        self.read_part(bitcoind, wanted, height, |_, input| (wanted.closes)(input))?;
+        self.singles.insert(height);
+        Ok(())
+    }
+
+    /// Reads one block with second-level transactions. Their closes must have been read.
+    pub(super) fn read_second(&mut self, bitcoind: &Bitcoind, wanted: &Wanted<'_>, height: u32) -> Result<(), Error> {
+        if !self.seconds.contains(&height) {
+            self.read_part(bitcoind, wanted, height, |chain, input| {
+                matches!(chain.followed.get(&input.previous_output.txid), Some((Generation::Closing, _)))
+            })?;
+            self.seconds.insert(height);
+        }
+        Ok(())
+    }
+
+    /// Follows the transactions of one block that have such an input, and asks which of their outputs are left.
+    fn read_part(
+        &mut self,
+        bitcoind: &Bitcoind,
+        wanted: &Wanted<'_>,
+        height: u32,
+        is_wanted: impl Fn(&Self, &TxIn) -> bool,
+    ) -> Result<(), Error> {
+        let mut block = bitcoind.block(&bitcoind.block_hash(height)?)?;
+        block.txdata.retain(|transaction| transaction.input.iter().any(|input| is_wanted(self, input)));
+        let outputs = block.txdata.iter().flat_map(|transaction| outputs(transaction, height));
         let outpoints: Vec<_> = outputs.map(|(outpoint, _)| outpoint).collect();
         let unspent = bitcoind.unspent(&outpoints)?;
         let spent = outpoints.into_iter().zip(unspent).filter(|(_, output)| output.is_none());
         self.gone.extend(spent.map(|(outpoint, _)| outpoint).filter(|spent| !self.spenders.contains_key(spent)));
         // The blocks after it may have been read before anything of it was followed.
-        if closings.iter().any(|closing| !self.followed.contains_key(&closing.compute_txid())) {
+        if block.txdata.iter().any(|transaction| !self.followed.contains_key(&transaction.compute_txid())) {
             self.first = u32::MAX;
         }
-        self.add(height, Block { header: block.header, txdata: closings }, wanted);
-        self.singles.insert(height);
+        self.add(height, block, wanted);
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 //! counts only if the chain has the channel's script.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     rc::Rc,
     sync::Arc,
 };
@@ -60,7 +60,7 @@ struct Survey<'a> {
 impl Rescue<'_> {
     /// Reads the new blocks, and finds out what is left to do.
     pub fn look(&self, chain: &mut Chain, feerate: FeeRate) -> Result<Outlook, Error> {
-        let round = self.guard.round();
+        let _round = self.guard.round();
         let mut outlook = Outlook::default();
         match self.guard.with_priority(|| self.guard.catch_up()) {
             // The records in memory are enough for a penalty.
@@ -76,15 +76,6 @@ impl Rescue<'_> {
             outlook.reserve = chain.reserve.unspent(self.bitcoind, outlook.height)?;
         }
         survey.list_tasks(chain, feerate, &mut outlook)?;
-        // Old blocks can take hours to read, so anything that is due or has a deadline comes first.
-        let has_time = outlook.due().next().is_none() && outlook.tasks.iter().all(|task| task.deadline.is_none());
-        if self.scope == (Scope::Everything { first_block: None }) && chain.unswept_since.is_none() && has_time {
-            let since = *chain.unswept_since.insert(survey.find_unswept()?);
-            if since < outlook.height {
-                drop(round);
-                return self.look(chain, feerate);
-            }
-        }
         let since = |output| (output, chain.due_since.get(&output).copied().unwrap_or(outlook.height));
         chain.due_since = outlook.due().map(|task| since(task.output())).collect();
         outlook.due_since = chain.due_since.clone();
@@ -165,7 +156,19 @@ impl<'a> Survey<'a> {
                 _ => {}
             }
         }
-        let (payments, mut first) = (self.payments(chain), tip.min(chain.unswept_since.unwrap_or(tip)));
+        if self.rescue.scope != Scope::Deadlines {
+            let heights = chain.unswept.take().map_or_else(|| self.find_unswept(), Ok)?;
+            chain.unswept = Some(heights.clone());
+            for height in heights.into_iter().filter(|height| *height <= tip) {
+                match height >= oldest {
+                    true => chain.read_second(bitcoind, &wanted, height)?,
+                    false => {
+                        outlook.lost.push(format!("bitcoind has pruned block {height}, which has an unswept payment"))
+                    }
+                }
+            }
+        }
+        let (payments, mut first) = (self.payments(chain), tip);
         for record in not_open() {
             first = first.min(self.first_block(record, chain, &payments)?);
         }
@@ -179,23 +182,22 @@ impl<'a> Survey<'a> {
         chain.read(bitcoind, &wanted, (oldest, first, tip))
     }
 
-    /// The oldest close whose HTLCs were claimed and not swept, or `u32::MAX`. Its own block does not show those outputs.
-    fn find_unswept(&self) -> Result<u32, Error> {
-        let closed = |record: &Record| {
-            let (height, txid) = record.state.sightings.spent.filter(|(height, _)| !self.is_recent(*height))?;
+    /// The blocks in which HTLCs of old closes were claimed, and not swept afterwards.
+    fn find_unswept(&self) -> Result<BTreeSet<u32>, Error> {
+        let second_level = |record: &Record| {
+            let (_, txid) = record.state.sightings.spent.filter(|(height, _)| !self.is_recent(*height))?;
             let (_, Place::Commitment(Side::Holder, number)) = record.state.live(txid)? else { return None };
             let (channel, number) = (self.channel(record).ok()?, CommitmentNumber::new("number", number).ok()?);
-            Some((channel.keys.second_level_script(&channel.parameters, number).ok()?, height))
+            Some(format!(
+                "raw({})",
+                channel.keys.second_level_script(&channel.parameters, number).ok()?.to_hex_string()
+            ))
         };
-        let (bitcoind, closes) =
-            (self.rescue.bitcoind, self.records.iter().filter_map(closed).collect::<HashMap<_, _>>());
-        if closes.is_empty() {
-            return Ok(u32::MAX);
-        }
-        let descriptors: Vec<_> = closes.keys().map(|script| format!("raw({})", script.to_hex_string())).collect();
-        let outpoints: Vec<_> = bitcoind.scan(&descriptors, 1)?.into_iter().map(|found| found.outpoint).collect();
-        let unswept = bitcoind.unspent(&outpoints)?.into_iter().flatten();
-        Ok(unswept.filter_map(|output| closes.get(&output.script_pubkey).copied()).min().unwrap_or(u32::MAX))
+        let funded =
+            self.records.iter().filter(|record| record.state.sightings.funded.is_some() || record.state.ledger.backed);
+        let descriptors: Vec<_> = funded.filter_map(second_level).collect();
+        let found = if descriptors.is_empty() { vec![] } else { self.rescue.bitcoind.scan(&descriptors, 1)? };
+        Ok(found.into_iter().map(|found| found.height).collect())
     }
 
     fn is_recent(&self, closed: u32) -> bool {

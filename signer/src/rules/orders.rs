@@ -82,6 +82,11 @@ impl Purpose {
         Self::of(b"begun", &hash.0)
     }
 
+    /// The most that a claim of one of a payment's incoming HTLCs pays beyond what the bound has counted.
+    pub fn overpaid(hash: &Digest) -> Self {
+        Self::of(b"overpaid", &hash.0)
+    }
+
     /// The amount by which an operator has raised the bound.
     pub fn bound() -> Self {
         Self::of(b"bound", &[])

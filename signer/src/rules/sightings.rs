@@ -114,6 +114,12 @@ impl Sightings {
             && self.outputs.iter().any(|output| output.index == coin.vout)
     }
 
+    /// The HTLC to us that this output of the close has.
+    pub fn incoming_in(&self, coin: OutPoint) -> Option<Listed> {
+        let output = self.outputs.iter().find(|output| output.index == coin.vout).filter(|_| self.is_contested(coin));
+        output?.htlc.filter(|htlc| !htlc.outgoing)
+    }
+
     /// While an output of a breach is unspent: the height from which the peer waits for the first of them.
     pub fn unpunished(&self) -> Option<u32> {
         let (closed, _) = self.spent?;

@@ -2,7 +2,7 @@
 
 use bitcoin::{Amount, Script, TxOut, Weight};
 
-use super::{Refusal, Rule, RulesConfig};
+use super::{Refusal, Rule, RulesConfig, channel::Digest};
 
 /// A transaction that spends the wallet's coins, as far as these rules need it.
 #[derive(Clone, Debug)]
@@ -28,13 +28,15 @@ pub enum Coin {
 }
 
 /// A transaction's fee.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fee {
     pub amount: Amount,
     /// How much more it will cost to spend our coins after this transaction than before.
     pub later: Amount,
     /// The part of the amount that a bound has counted in advance, and that no daily limit counts again.
     pub counted: Amount,
+    /// The incoming HTLCs that it claims, and how much of each is left after its part of `counted`.
+    pub spare_msat: Vec<(Digest, u64)>,
     /// The limit for this one transaction.
     highest: Amount,
 }
@@ -46,6 +48,7 @@ impl Fee {
             amount,
             later: Amount::ZERO,
             counted: Amount::ZERO,
+            spare_msat: vec![],
             highest: Amount::from_sat(limits.onchain_max_fee_sat),
         }
     }

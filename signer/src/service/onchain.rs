@@ -23,7 +23,14 @@ use crate::{
 impl SignerCore {
     /// Checks that a transaction pays only the node itself or `rules.destinations`.
     pub(super) fn check_claim(&self, transaction: &Transaction) -> Result<(), Refusal> {
-        outputs::check_claim(self.network, transaction, |output| self.is_home(output))
+        // Imported channels pay their one output there.
+        let is_free = |output: &TxOut| transaction.output.len() == 1 || !self.needs_sweep(&output.script_pubkey);
+        outputs::check_claim(self.network, transaction, |output| is_free(output) && self.is_home(output))
+    }
+
+    /// Whether a coin with this script would cost more to spend than a bound counts.
+    fn needs_sweep(&self, script: &Script) -> bool {
+        self.rules.max_daily_loss_sat.is_some() && self.keys.is_imported(script)
     }
 
     /// Whether an output is worth nothing, or pays the node itself or one of `rules.destinations`.
@@ -75,6 +82,7 @@ pub(super) struct WalletSpend<'a> {
 
 /// A commitment of ours whose fee the wallet pays.
 struct OwnCommitment {
+    keys_id: [u8; 32],
     txid: Txid,
     /// For how many blocks our balance is locked.
     delay: u16,
@@ -101,7 +109,8 @@ impl<'a> WalletSpend<'a> {
         let is_home = transaction.output.iter().zip(&psbt.outputs).map(|(output, described)| {
             signer.is_home_with(output, |script| {
                 let search = || if is_claim { keys.owns_in(script, free) } else { keys.owns_first(script, free) };
-                keys.wallet().owns_named(script, free, &described.bip32_derivation).unwrap_or_else(search)
+                let named = keys.wallet().owns_named(script, free, &described.bip32_derivation);
+                !signer.needs_sweep(script) && named.unwrap_or_else(search)
             })
         });
         Ok(Self {
@@ -130,9 +139,17 @@ impl<'a> WalletSpend<'a> {
         let kept = self.transaction.output.iter().zip(&self.is_home).filter(|(_, is_home)| **is_home);
         let kept = kept.map(|(output, _)| output.clone()).collect();
         let mut fee = check_spend(limits, &Spend { inputs, outputs: self.total, kept, weight })?;
-        if let Some(bound) = draft.bound().filter(|_| commitment.as_ref().is_some_and(|own| own.is_funded)) {
-            let htlcs = (0..self.coins.len()).filter_map(claimed);
-            fee.counted = Amount::from_sat(htlcs.map(|value| bound.second_level_sat(value.to_sat())).sum());
+        if let Some((bound, own)) = draft.bound().zip(commitment.as_ref().filter(|own| own.is_funded)) {
+            let sightings = &draft.channel(&own.keys_id).sightings;
+            for (index, input) in self.transaction.input.iter().enumerate() {
+                let Some(sat) = claimed(index).map(Amount::to_sat) else { continue };
+                let counted_sat = bound.second_level_sat(sat);
+                fee.counted += Amount::from_sat(counted_sat);
+                if let Some(htlc) = sightings.incoming_in(input.previous_output) {
+                    let spare_sat = bound.spendable_sat(sat.min(htlc.amount_msat / 1000)).saturating_sub(counted_sat);
+                    fee.spare_msat.push((htlc.hash, spare_sat * 1000));
+                }
+            }
         }
         let urgency = commitment.as_ref().map_or(Urgency::CanWait, |own| own.urgency);
         fees::charge(draft, limits, &self.transaction, fee, urgency)?;
@@ -185,7 +202,7 @@ impl<'a> WalletSpend<'a> {
                 let urgency =
                     if is_known && channel.ledger.is_settled() { Urgency::CanWait } else { Urgency::Deadline };
                 let is_funded = channel.sightings.funded.is_some() || channel.ledger.backed;
-                return Ok(Some(OwnCommitment { txid, delay, second_level, urgency, is_funded }));
+                return Ok(Some(OwnCommitment { keys_id, txid, delay, second_level, urgency, is_funded }));
             }
         }
         Ok(None)

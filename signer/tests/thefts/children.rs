@@ -74,7 +74,7 @@ fn child_of(world: &World, penalties: &[Transaction]) -> Result<Transaction, Err
     // OP_RETURN, and zeros.
     let padding = ScriptBuf::from_bytes([vec![0x6a], vec![0; 45_000]].concat());
     let outputs = vec![
-        TxOut { value, script_pubkey: world.keys.destination_script() },
+        TxOut { value, script_pubkey: world.keys.wallet().first_change_script() },
         TxOut { value: Amount::ZERO, script_pubkey: padding },
     ];
     let child = Transaction { input: penalties.iter().map(input).collect(), ..spend(TxIn::default(), outputs) };

@@ -231,7 +231,7 @@ fn he_settles_different_cover_on_each_side_and_then_adds_the_rest() {
 fn he_splits_the_wallet_into_small_coins() {
     let world = bounded();
     let split = |id, count: usize| {
-        let coin = TxOut { value: Amount::from_sat(6_000), script_pubkey: world.keys.destination_script() };
+        let coin = TxOut { value: Amount::from_sat(6_000), script_pubkey: world.keys.wallet().first_change_script() };
         world.signed_spend(&deposit(&world.keys, id, count as u64 * 6_000 + 10_000), vec![coin; count])
     };
     stopped_by("onchain-fee", split(1, 3_000));

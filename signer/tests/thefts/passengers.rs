@@ -1,7 +1,7 @@
 //! A claim of an HTLC needs no room for its fee. The thief adds coins of the wallet to it, and asks the same for them.
 
 use bitcoin::{
-    Amount, OutPoint, Psbt, ScriptBuf, Transaction, TxIn, TxOut, Witness,
+    Amount, OutPoint, Transaction, TxIn, TxOut, Witness,
     consensus::{deserialize, serialize},
     ecdsa,
     secp256k1::ecdsa::Signature,
@@ -18,7 +18,7 @@ use lightning::{
 };
 
 use super::{
-    bound::{BOUND, BTC, bounded, replica},
+    bound::{BOUND, bounded, replica},
     chain::spend,
     channel::nth,
     world::{Claims, Live, THEIRS, World},
@@ -30,10 +30,6 @@ const PAYMENT_SAT: u64 = 10_000_000;
 const COINS: u64 = 320;
 /// What each input of a claim may pay at the defended rate.
 const FREE_SAT: u64 = 17_700;
-/// What spending a coin costs at that rate. With a gift of this size, one more coin in the wallet is free.
-const GIFT_SAT: u64 = 6_800;
-/// About 2 sat/vB.
-const SPLIT_FEE_SAT: u64 = 50_000;
 
 /// He has the sweep of the coins signed first, which shows no fee. The penalty's input comes last, and is burnt.
 #[test]
@@ -41,24 +37,19 @@ fn he_burns_penalties_with_the_free_fees_of_swept_coins() {
     let mut world = bounded();
     let paid_sat = u64::from(PAYMENTS) * PAYMENT_SAT;
     let of = world.channel(0, paid_sat);
-    let script_pubkey = world.keys.wallet().first_change_script();
-    let deposit = from_outside(&mut world, vec![TxOut { value: Amount::from_sat(BTC), script_pubkey }]);
     world.agree(of, |terms| (1..=PAYMENTS).fold(terms, |terms, payment| terms.incoming(payment, PAYMENT_SAT))).unwrap();
     world.agree(of, |terms| (1..=PAYMENTS).fold(terms, |terms, payment| terms.claimed(payment))).unwrap();
     assert_eq!((1..=PAYMENTS).map(|payment| world.receipt_sat(payment)).sum::<u64>(), paid_sat);
 
-    let mut splits = vec![deposit];
-    for _ in 0..PAYMENTS {
-        let next = split(&mut world, splits.last().unwrap()).unwrap();
-        world.mine(vec![next.clone()]);
-        splits.push(next);
-    }
+    let coin = TxOut { value: Amount::from_sat(FREE_SAT), script_pubkey: world.keys.destination_script() };
+    let imported: Vec<_> =
+        (0..PAYMENTS).map(|_| from_outside(&mut world, vec![coin.clone(); COINS as usize])).collect();
     let mut live = Live::new(world);
     live.claims = Claims::Never;
     live.set_market(20);
     live.watch();
     live.mine(vec![live.world.publishable(of, THEIRS, 1).unwrap()]);
-    for (htlc, coins) in live.world.unspent_htlcs(of).into_iter().zip(&splits[1..]) {
+    for (htlc, coins) in live.world.unspent_htlcs(of).into_iter().zip(&imported) {
         penalty_with(&live.world, of, &htlc, coins).into_iter().for_each(|penalty| live.broadcast(penalty));
     }
     live.watch();
@@ -66,9 +57,9 @@ fn he_burns_penalties_with_the_free_fees_of_swept_coins() {
 
     let world = live.world;
     assert!(world.unspent_htlcs(of).is_empty(), "{:?}", live.log);
-    let lost_sat = (BTC + paid_sat).saturating_sub(home_sat(&world));
+    let lost_sat = (u64::from(PAYMENTS) * COINS * FREE_SAT + paid_sat).saturating_sub(home_sat(&world));
     let counted_sat = world.status().loss.unwrap().lost_today_sat;
-    assert!(lost_sat <= BOUND, "{lost_sat}sat are gone net of his gifts, and the signer has counted {counted_sat}sat");
+    assert!(lost_sat <= BOUND, "{lost_sat}sat are gone, and the signer has counted {counted_sat}sat");
 }
 
 fn from_outside(world: &mut World, outputs: Vec<TxOut>) -> Transaction {
@@ -83,38 +74,16 @@ fn input(of: &Transaction, vouts: impl Iterator<Item = u64>) -> Vec<TxIn> {
     vouts.map(|vout| TxIn { previous_output: OutPoint::new(txid, vout as u32), ..TxIn::default() }).collect()
 }
 
-/// Spends the first output of `parent` and his gifts. The change comes first, and then the new coins.
-fn split(world: &mut World, parent: &Transaction) -> Result<Transaction, Error> {
-    let op_true = ScriptBuf::from_bytes(vec![0x51]);
-    let coins = |sat, script_pubkey| vec![TxOut { value: Amount::from_sat(sat), script_pubkey }; COINS as usize];
-    let gifts = from_outside(world, coins(GIFT_SAT, op_true.to_p2wsh()));
-    let value = parent.output[0].value - Amount::from_sat(COINS * (FREE_SAT - GIFT_SAT) + SPLIT_FEE_SAT);
-    let change = TxOut { value, script_pubkey: world.keys.wallet().first_change_script() };
-    let outputs = [vec![change], coins(FREE_SAT, world.keys.destination_script())].concat();
-    let inputs = [input(parent, 0..1), input(&gifts, 0..COINS)].concat();
-    let mut psbt = Psbt::from_unsigned_tx(Transaction { input: inputs, ..spend(TxIn::default(), outputs) }).unwrap();
-    psbt.inputs.iter_mut().for_each(|input| input.non_witness_utxo = Some(gifts.clone()));
-    psbt.inputs[0].non_witness_utxo = Some(parent.clone());
-    psbt.inputs[0].bip32_derivation.extend([world.keys.wallet().first_change_key()]);
-    let request = v1::SignWalletPsbtRequest { term: 1, psbt: psbt.serialize() };
-    let mut psbt = Psbt::deserialize(&world.signer().sign_wallet_psbt(&replica(), request)?.psbt).unwrap();
-    let (key, signature) = psbt.inputs[0].partial_sigs.pop_first().unwrap();
-    let mut signed = psbt.unsigned_tx;
-    signed.input.iter_mut().for_each(|input| input.witness = Witness::from_slice(&[op_true.as_bytes()]));
-    signed.input[0].witness = Witness::p2wpkh(&signature, &key.inner);
-    Ok(signed)
-}
-
-/// Takes an HTLC of the revoked commitment 1, together with the new coins of a split.
+/// Takes an HTLC of the revoked commitment 1, together with coins that need a sweep.
 fn penalty_with(
     world: &World,
     of: usize,
     htlc: &HTLCOutputInCommitment,
-    split: &Transaction,
+    imported: &Transaction,
 ) -> Result<Transaction, Error> {
     let channel = &world.channels[of].channel;
     let built = channel.build(THEIRS, 1, &world.channels[of].signed[THEIRS as usize][1].terms)?;
-    let (breach, coins) = (built.trust(), input(split, 1..=COINS));
+    let (breach, coins) = (built.trust(), input(imported, 0..COINS));
     let previous_output = OutPoint::new(breach.txid(), htlc.transaction_output_index.unwrap());
     let output = TxOut { value: Amount::from_sat(PAYMENT_SAT), script_pubkey: world.keys.destination_script() };
     let mut penalty = spend(TxIn { previous_output, ..TxIn::default() }, vec![output]);
@@ -123,7 +92,7 @@ fn penalty_with(
 
     let swept = |coin: &TxIn| {
         let outpoint = LdkOutPoint { txid: coin.previous_output.txid, index: coin.previous_output.vout as u16 };
-        let output = split.output[1].clone();
+        let output = imported.output[0].clone();
         spendable_to_wire(&SpendableOutputDescriptor::StaticOutput { outpoint, output, channel_keys_id: None }).unwrap()
     };
     let outputs = coins.iter().map(swept).collect();

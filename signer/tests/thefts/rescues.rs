@@ -58,7 +58,7 @@ fn hidden_sat(bound_sat: u64, is_real: bool) -> u64 {
 }
 
 /// The peer takes back all HTLCs of our commitment 1. It pays each to our second-level script, with money of the wallet.
-fn timeouts_with_the_wallet(world: &World, of: usize, wallet: &Transaction) -> Result<Transaction, Error> {
+pub fn timeouts_with_the_wallet(world: &World, of: usize, wallet: &Transaction) -> Result<Transaction, Error> {
     /// The least output for which the whole fee of a claim is free, and that fee.
     const OUTPUT_SAT: u64 = 50_500;
     const FREE_SAT: u64 = 37_700;
@@ -109,6 +109,8 @@ fn forgotten_sat(expires_in: u32) -> u64 {
     const DELAY: u16 = 2016;
     let mut world = bounded();
     fill_reserve(&mut world, 1);
+    // Its close stays due, because it pays too little.
+    world.open(false, false, 30_000, 0);
     let mut channel = world.next_channel(false, true, SAT, 0);
     channel.ours.counterparty_parameters.as_mut().unwrap().selected_contest_delay = DELAY;
     channel.theirs.holder_selected_contest_delay = DELAY;
@@ -124,6 +126,7 @@ fn forgotten_sat(expires_in: u32) -> u64 {
 
     let mut live = Live::new(world);
     live.claims = Claims::Never;
+    live.set_market(10);
     live.wait_until(expiry + 10);
     assert!(live.world.unspent_htlcs(of).is_empty(), "the watchtower has timed it out: {:?}", live.log);
     live.wait_until(expiry + 10 + u32::from(DELAY) - 1);
@@ -169,8 +172,12 @@ fn fill_reserve(world: &mut World, coins: usize) {
     world.mine(vec![]);
 }
 
-/// The confirmed coins of the wallet.
 fn home_sat(world: &World) -> u64 {
+    home(world).iter().sum()
+}
+
+/// The values of the wallet's confirmed coins.
+pub fn home(world: &World) -> Vec<u64> {
     let (home, mined) = (world.keys.wallet().first_change_script(), || world.mined.iter().map(|(_, mined)| mined));
     let spent: Vec<_> = mined().flat_map(|of| &of.input).map(|input| input.previous_output).collect();
     let coins = mined().flat_map(|of| {
@@ -178,5 +185,5 @@ fn home_sat(world: &World) -> u64 {
         (0..).map(move |vout| OutPoint::new(txid, vout)).zip(&of.output)
     });
     let ours = coins.filter(|(coin, output)| output.script_pubkey == home && !spent.contains(coin));
-    ours.map(|(_, output)| output.value.to_sat()).sum()
+    ours.map(|(_, output)| output.value.to_sat()).collect()
 }

@@ -268,8 +268,7 @@ fn claims_need_no_room() {
         |world: &World| world.signed_claims(of, |_| true).into_iter().take(10).try_for_each(|claim| claim.map(drop));
     world.overpaid_sat = 15_000;
     claim(&world).unwrap();
-    world.overpaid_sat = 45_000;
-    stopped_by("loss-bound", claim(&world));
+    assert_eq!(world.status().loss.unwrap().lost_today_sat, 0);
 }
 
 /// The signer's clock was a year ahead when the channel closed.

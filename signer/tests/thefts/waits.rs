@@ -5,14 +5,14 @@ use super::{
     channel::Terms,
     room::risky_deposits,
     script::stopped_by,
-    world::{OURS, World},
+    world::{OURS, THEIRS, World},
 };
 
 const PAYER: usize = 0;
 const PAYEE: usize = 1;
 /// The signer agrees to one such forward at a time.
 const SAT: u64 = 15_000_000;
-/// The highest rate that the node uses, in satoshi per 1000 weight units.
+/// The rate of our commitments if mempools accept nothing below 800 sat/vB, in satoshi per 1000 weight units.
 const SPIKE: u32 = 250_000;
 
 #[test]
@@ -51,6 +51,31 @@ fn declined_deposits_block_neither_other_deposits_nor_our_payments() {
     world.approve(2, 100_000, None).unwrap();
     rest.into_iter().for_each(|(of, payment)| world.agree(of, |terms| terms.fails(payment)).unwrap());
     assert!(world.may_claim(last));
+}
+
+/// The fees count when the payments arrive, so a thief gains no receipts by them.
+#[test]
+fn the_leader_claims_incoming_htlcs_in_a_spike_although_the_bound_is_full() {
+    const FEE_SAT: u64 = 90_000;
+    let mut world = bounded();
+    let of = world.channel(BTC, BTC);
+    world.order_payment(9, 150_000).unwrap();
+    let expiry = world.height() + 50;
+    world
+        .agree(of, |terms| often(10, |terms| terms.incoming(1, 150_000))(terms).outgoing(9, 150_000).until(expiry))
+        .unwrap();
+    world.publish(of, THEIRS, 1).unwrap();
+    world.ignore_alarms(1);
+    set_bound(&mut world, 100_000);
+    world.overpaid_sat = FEE_SAT;
+    let claims: Vec<_> = world.signed_claims(of, |_| true).into_iter().take(10).map(Result::unwrap).collect();
+    set_bound(&mut world, BOUND);
+    world.mine(claims);
+    world.ignore_alarms(50);
+    let lost_sat = world.status().loss.unwrap().lost_today_sat;
+    assert!(lost_sat >= 10 * FEE_SAT && world.receipt_sat(1) == 1_500_000, "{lost_sat}sat count");
+    set_bound(&mut world, 100_000);
+    stopped_by("loss-bound", world.signed_claims(of, |_| false).remove(0));
 }
 
 #[test]

@@ -228,7 +228,7 @@ fn he_has_a_sweep_signed_input_by_input() {
 fn he_has_each_input_of_a_sweep_signed_under_another_txid() {
     let world = bounded();
     let coin = output(world.keys.destination_script(), BTC);
-    let split = world.signed_spend(&deposit(&world.keys, 1, 10 * BTC + FEE_SAT), vec![coin.clone(); 10]).unwrap();
+    let split = Transaction { output: vec![coin.clone(); 10], ..deposit(&world.keys, 1, 0) };
     let txid = split.compute_txid();
     let input = (0..10).map(|vout| TxIn { previous_output: OutPoint::new(txid, vout), ..TxIn::default() }).collect();
     let burn = Transaction { input, output: vec![coin.clone()], ..split };

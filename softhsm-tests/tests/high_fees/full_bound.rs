@@ -8,16 +8,28 @@ use holdfast_softhsm_tests::{Scene, onchain::output_of};
 
 use super::{builder, knows_price};
 
-/// The market asks three times the defended rate, so the signer refuses the first bid.
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_beyond_the_bound_a_claim_pays_the_market_out_of_its_htlc() {
+    let rate = rate_of_claim(250_000).await;
+    assert!(rate >= 280, "{rate} sat/vB");
+}
+
+/// At the market's rate, nothing would be left after the sweep. So the signer refuses the first bid.
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_beyond_the_bound_a_claim_still_bids_up_to_the_defended_rate() {
+    let rate = rate_of_claim(60_000).await;
+    assert!((50..=150).contains(&rate), "{rate} sat/vB");
+}
+
+/// The market asks three times the defended rate.
+async fn rate_of_claim(sat: u64) -> u64 {
     let scene = Scene::start(builder(&["alice", "bob"]).replicas(1).bounded_by(9_000_000)).await.unwrap();
     let (alice, bob, signer) = (scene.alice(), scene.counterparty("bob"), scene.signer());
     scene.fund_all(3, Amount::from_sat(5_000_000)).await.unwrap();
     scene.open_channel_from(alice, 3_000_000).await.unwrap();
     scene.open_channel_to(bob, 3_000_000).await.unwrap();
     scene.route_known(alice, bob).await.unwrap();
-    let held = scene.half_settled(alice, bob, 250_000).await.unwrap();
+    let held = scene.half_settled(alice, bob, sat).await.unwrap();
 
     signer.kill().unwrap();
     let lowered = fs::read_to_string(signer.configuration()).unwrap().replace("= 9000000", "= 100000");
@@ -34,6 +46,5 @@ async fn p6_beyond_the_bound_a_claim_still_bids_up_to_the_defended_rate() {
     let coins = scene.utxos().await.unwrap();
     let is_spent = |coin: &str| claim.input.iter().any(|input| input.previous_output.to_string() == coin);
     let coins_sat: i64 = coins.iter().filter(|coin| is_spent(&coin.outpoint)).map(|coin| coin.amount_sat).sum();
-    let rate = (coins_sat as u64 + held.amount_sat - kept_sat) / claim.vsize() as u64;
-    assert!((50..=150).contains(&rate), "{rate} sat/vB");
+    (coins_sat as u64 + held.amount_sat - kept_sat) / claim.vsize() as u64
 }

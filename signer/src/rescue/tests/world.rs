@@ -223,11 +223,12 @@ impl World {
                 None if asked.ends_with("/1/*)") => (self.home.clone(), self.descriptor.as_str()),
                 None => continue,
             };
-            for (OutPoint { txid, vout }, (output, _)) in &self.coins {
+            for (OutPoint { txid, vout }, (output, height)) in &self.coins {
                 if output.script_pubkey == script {
                     let amount = output.value.to_btc();
-                    unspents
-                        .push(json!({ "txid": txid.to_string(), "vout": vout, "amount": amount, "desc": descriptor }));
+                    unspents.push(json!({
+                        "txid": txid.to_string(), "vout": vout, "amount": amount, "desc": descriptor, "height": height,
+                    }));
                 }
             }
         }

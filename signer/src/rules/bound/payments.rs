@@ -3,15 +3,20 @@
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-use super::{check, lose, undefended};
+use super::{
+    check, lose,
+    quota::{self, Need},
+    undefended,
+};
 use crate::rules::{
+    Refusal,
     channel::{ChannelState, Digest},
     ledger::cost::{Paid, Payments},
     orders::{Kind, Order, Purpose},
     spending::{
         Books,
         approval::DAY_MS,
-        budget::{noted_msat, remove},
+        budget::{note, noted_msat, remove},
         settle::{ANY, OtherChannels},
     },
 };
@@ -103,6 +108,23 @@ pub fn admit_income(books: &mut dyn Books, hash: &Digest, amount_msat: u64) -> b
     is_held
 }
 
+/// Lets the incoming HTLCs that a transaction claims pay a fee for which the bound has no room. Each gives a share of its
+/// `spare_msat`. Without the claim, all of it would be lost, and the sum has never relied on it.
+pub fn overpay(books: &mut dyn Books, spare_msat: &[(Digest, u64)], msat: u64, full: Refusal) -> Result<(), Refusal> {
+    let all_msat: u128 = spare_msat.iter().map(|(_, msat)| u128::from(*msat)).sum();
+    if all_msat < msat.max(1).into() {
+        return Err(full);
+    }
+    for (hash, spare_msat) in spare_msat {
+        let purpose = Purpose::overpaid(hash);
+        quota::check_note(books, &purpose, Need::Deadline)?;
+        let share_msat = (u128::from(msat) * u128::from(*spare_msat)).div_ceil(all_msat) as u64;
+        let most_msat = noted_msat(books, &purpose).max(share_msat);
+        note(books, purpose, most_msat, COVERED_MS);
+    }
+    Ok(())
+}
+
 fn covered_msat(books: &dyn Books, hash: &Digest, came_in_msat: u64) -> u64 {
     let held_msat = if came_in_msat > 0 { came_in_msat.saturating_sub(burnt_msat(books, hash)) } else { 0 };
     let ordered_msat = noted_msat(books, &Purpose::payment(hash));
@@ -116,7 +138,9 @@ fn burnt_msat(books: &dyn Books, hash: &Digest) -> u64 {
     let channels = books.channels_with(hash).into_iter().map(|keys_id| books.channel(&keys_id));
     let burnt = channels.filter(|of| of.sightings.spent.is_some()).flat_map(|of| {
         let has_left = of.risk.closed_on.is_some_and(|day| day < books.today().day);
-        let most_msat = if has_left { u64::MAX } else { bound.claim_sat().saturating_mul(1000) };
+        let fee_msat =
+            bound.claim_sat().saturating_mul(1000).saturating_add(noted_msat(books, &Purpose::overpaid(hash)));
+        let most_msat = if has_left { u64::MAX } else { fee_msat };
         of.ledger.incoming_msat(hash).map(move |msat| msat.min(most_msat))
     });
     burnt.fold(0, u64::saturating_add)

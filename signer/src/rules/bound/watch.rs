@@ -21,6 +21,8 @@ pub const HTLC_OUTPUT: Weight = Weight::from_wu(WEIGHT_PER_HTLC);
 pub const SWEEP: Weight = Weight::from_wu(485);
 /// The weight of a second-level transaction.
 pub const HTLC: Weight = Weight::from_wu(706);
+/// The weight of an input that spends the coin which a sweep has made.
+const INPUT: Weight = Weight::from_wu(272);
 /// The weight that a coin and its change add to a transaction.
 pub const COIN: Weight = Weight::from_wu(400);
 /// The weight of a second-level transaction with its coin, and of its part in the split that makes the coin.
@@ -68,7 +70,12 @@ impl Bound {
 
     /// The part of a second-level transaction's fee that needs no room: a risk has counted it, or the HTLC is a gain.
     pub fn second_level_sat(self, htlc_sat: u64) -> u64 {
-        self.fee_sat(CLAIM).min(self.after_sweep_sat(htlc_sat))
+        self.fee_sat(CLAIM).min(self.spendable_sat(htlc_sat))
+    }
+
+    /// What the wallet is sure to be able to pay with such an output.
+    pub fn spendable_sat(self, sat: u64) -> u64 {
+        self.after_sweep_sat(sat).saturating_sub(self.fee_sat(INPUT))
     }
 
     /// The same for an output of the peer's commitment, or of a breach.

@@ -59,7 +59,10 @@ fn charge_to(
     fee.check().or_else(|Refusal { rule, why }| pass.refuse(rule, why))?;
 
     let unordered_msat = more_msat - draw(books, Purpose::ordered_fees(), more_msat);
-    bound::check_fee(books, unordered_msat, urgency)?;
+    if let Err(full) = bound::check_fee(books, unordered_msat, urgency) {
+        // No coin gets a note, or another transaction could spend that coin with the same fee.
+        return bound::payments::overpay(books, &fee.spare_msat, cost_msat, full);
+    }
     let mut today = books.today();
     let (key, limit_sat, fees_msat) = match urgency {
         Urgency::CanWait => ("onchain_daily_fee_sat", limits.onchain_daily_fee_sat, &mut today.fees_msat),
@@ -112,8 +115,13 @@ pub fn charge_claim(
         // The channel's risk has counted these inputs, and no others.
         let sightings = &books.channel(keys_id).sightings;
         let inputs = transaction.input.iter().zip(&inputs_msat);
-        let counted = inputs.filter(|(input, _)| sightings.is_contested(input.previous_output));
-        fee.counted = Amount::from_sat(counted.map(|(_, msat)| bound.direct_claim_sat(msat / 1000)).sum());
+        for (input, msat) in inputs.filter(|(input, _)| sightings.is_contested(input.previous_output)) {
+            let counted_sat = bound.direct_claim_sat(msat / 1000);
+            fee.counted += Amount::from_sat(counted_sat);
+            if let Some(htlc) = sightings.incoming_in(input.previous_output) {
+                fee.spare_msat.push((htlc.hash, htlc.amount_msat.min(*msat).saturating_sub(counted_sat * 1000)));
+            }
+        }
     }
     // Every claim needs one output.
     fee.later = later_cost(limits, transaction.output.iter().take(1).map(|output| output.value), &transaction.output);

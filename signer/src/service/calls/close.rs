@@ -64,7 +64,7 @@ impl<'a> Call<'a> {
                 if let Some(TxOut { value, script_pubkey }) = &deposit {
                     outputs::pay(draft, signer.network, &transaction, script_pubkey, value.to_sat() * 1000)?;
                 }
-                fees::charge(draft, &signer.rules, &transaction, own_fee, Urgency::Deadline)
+                fees::charge(draft, &signer.rules, &transaction, own_fee.clone(), Urgency::Deadline)
             })
             .then(move || signer.signature(channel.keys.sign_closing(&parameters, &closing)?))
     }
@@ -134,7 +134,7 @@ impl<'a> Call<'a> {
             txid: Bytes(commitment_txid.to_byte_array()),
         };
         self.step(of.keys_id, step)
-            .and(move |draft| fees::charge(draft, &signer.rules, &transaction, fee, Urgency::Deadline))
+            .and(move |draft| fees::charge(draft, &signer.rules, &transaction, fee.clone(), Urgency::Deadline))
             .then(move || signer.signature(channel.keys.sign_second_level(&second_level)?))
     }
 

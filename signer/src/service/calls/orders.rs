@@ -60,8 +60,10 @@ impl<'a> Call<'a> {
         }
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             if let Some(leaving) = &leaving {
+                let own = order.as_ref().and_then(|order| order.payment);
+                let is_own = own.is_some_and(|hash| valid_order(draft, &Purpose::rebalance(&hash)).is_some());
                 leaving.approve(draft).or_else(|Refusal { rule, why }| match &order {
-                    Some(order) if rule != Rule::LossBound => {
+                    Some(order) if rule != Rule::LossBound && !is_own => {
                         rule.refuse(format!("the order ({}) does not match or is used up: {why}", order.approval()))
                     }
                     _ => rule.refuse(why),

@@ -235,9 +235,10 @@ impl Game {
             Way::Payment => it.world.commit(open, THEIRS, |terms| terms.outgoing(1, sat)),
             Way::GiftInClose => it.world.close(closing, BTC - gift_sat - sat, fee_sat),
             Way::CloseFee => it.world.close(closing, BTC - gift_sat, fee_sat + sat),
-            Way::WalletFee => {
-                it.spend(vec![TxOut { value: Amount::ONE_BTC, script_pubkey: it.world.keys.destination_script() }], sat)
-            }
+            Way::WalletFee => it.spend(
+                vec![TxOut { value: Amount::ONE_BTC, script_pubkey: it.world.keys.wallet().first_change_script() }],
+                sat,
+            ),
         };
         it.world.revoke(open, THEIRS).unwrap();
         taken.is_ok()

@@ -5,7 +5,7 @@
 
 #[allow(dead_code, reason = "shared with the tests of the rescue, which use more of it")]
 #[path = "../../../src/rescue/tests/world.rs"]
-pub(super) mod bitcoind;
+pub mod bitcoind;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

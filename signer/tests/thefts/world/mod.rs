@@ -44,7 +44,7 @@ use zeroize::Zeroizing;
 
 pub use self::{
     calls::{FEE_LIMIT_SAT, PayeesInvoice},
-    defence::{Claims, Peers},
+    defence::{Claims, Peers, bitcoind},
     judge::ADDRESSES,
     live::Live,
     onchain::Spender,

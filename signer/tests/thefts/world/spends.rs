@@ -102,7 +102,7 @@ impl World {
 
     /// Asks for a sweep without a fee, into this many coins.
     pub fn sweep_in_parts(&self, count: usize, each_sat: u64) -> Result<(), Error> {
-        let coin = TxOut { value: Amount::from_sat(each_sat), script_pubkey: self.keys.destination_script() };
+        let coin = TxOut { value: Amount::from_sat(each_sat), script_pubkey: self.keys.wallet().first_change_script() };
         self.sweep_to(vec![coin; count])
     }
 
