@@ -157,9 +157,12 @@ impl<'a> Survey<'a> {
             }
         }
         if self.rescue.scope != Scope::Deadlines {
-            let heights = chain.unswept.take().map_or_else(|| self.find_unswept(), Ok)?;
-            chain.unswept = Some(heights.clone());
-            for height in heights.into_iter().filter(|height| *height <= tip) {
+            // Claims with deadlines must go on if bitcoind is busy with another search.
+            match chain.unswept.take().map_or_else(|| self.find_unswept(), Ok) {
+                Ok(heights) => chain.unswept = Some(heights),
+                Err(error) => outlook.lost.push(format!("the search for what old closes have left: {error}")),
+            }
+            for height in chain.unswept.clone().into_iter().flatten().filter(|height| *height <= tip) {
                 match height >= oldest {
                     true => chain.read_second(bitcoind, &wanted, height)?,
                     false => {

@@ -82,7 +82,7 @@ impl Purpose {
         Self::of(b"begun", &hash.0)
     }
 
-    /// The most that a claim of one of a payment's incoming HTLCs pays beyond what the bound has counted.
+    /// A claim of one of a payment's incoming HTLCs pays a fee that the bound has not counted.
     pub fn overpaid(hash: &Digest) -> Self {
         Self::of(b"overpaid", &hash.0)
     }

@@ -21,7 +21,7 @@
 //! - [`unchecked`]: risk that rises without a new outgoing HTLC; [`aftermath`]: costs after the hijack has ended;
 //! - [`rivals`]: claims that the thief has had signed, to keep the watchtower's out of the blocks; [`children`]: pinning those;
 //! - [`notes`]: outlasting or overwriting what the guard has noted; [`rescues`]: making a rescue miss money, or overpay;
-//! - [`coins`]: making coins that are dear to spend;
+//! - [`coins`]: making coins that are dear to spend; [`overpaid`]: burning incoming HTLCs as fees;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory.
 
@@ -44,6 +44,7 @@ mod floods;
 mod forwards;
 mod notes;
 mod orders;
+mod overpaid;
 mod passengers;
 mod passes;
 mod payments;

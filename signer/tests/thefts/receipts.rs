@@ -123,6 +123,8 @@ fn burns_payments(keeps_open: bool) {
     world.ignore_alarms(10);
     world.move_clock(24);
     world.ignore_alarms(1);
+    // A day with room for them all stands for many days with room for one.
+    set_bound(&mut world, 25_000_000);
     for payment in kept {
         world.agree(aside, |terms| terms.fails(payment)).unwrap();
     }

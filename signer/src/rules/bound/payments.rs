@@ -12,7 +12,7 @@ use crate::rules::{
     Refusal,
     channel::{ChannelState, Digest},
     ledger::cost::{Paid, Payments},
-    orders::{Kind, Order, Purpose},
+    orders::{Kind, LASTING_MS, Order, Purpose},
     spending::{
         Books,
         approval::DAY_MS,
@@ -97,8 +97,10 @@ pub fn end(books: &mut dyn Books, paid: &Paid) {
 }
 
 /// Whether the bound holds a payment to us, with all that closes can take from it. If so, it counts that as lost.
+///
+/// A peer chooses the day on which an account closes. So what is written off must not fit in by the day.
 pub fn admit_income(books: &mut dyn Books, hash: &Digest, amount_msat: u64) -> bool {
-    let burnt_msat = burnt_msat(books, hash).min(amount_msat);
+    let Some(burnt_msat) = burnt_msat(books, hash).map(|msat| msat.min(amount_msat)) else { return false };
     // The node could not take back an HTLC whose room is gone.
     let promised_msat = if burnt_msat > 0 { books.expected().sat().saturating_mul(1000) } else { 0 };
     let is_held = check(books, burnt_msat.saturating_add(promised_msat)).is_ok();
@@ -108,40 +110,41 @@ pub fn admit_income(books: &mut dyn Books, hash: &Digest, amount_msat: u64) -> b
     is_held
 }
 
-/// Lets the incoming HTLCs that a transaction claims pay a fee for which the bound has no room. Each gives a share of its
-/// `spare_msat`. Without the claim, all of it would be lost, and the sum has never relied on it.
+/// Writes off the payments that a transaction claims, if their HTLCs can pay a fee for which the bound has no room. Without
+/// the claim, all of their money would be lost, and the sum has never relied on it.
 pub fn overpay(books: &mut dyn Books, spare_msat: &[(Digest, u64)], msat: u64, full: Refusal) -> Result<(), Refusal> {
-    let all_msat: u128 = spare_msat.iter().map(|(_, msat)| u128::from(*msat)).sum();
-    if all_msat < msat.max(1).into() {
+    if spare_msat.iter().map(|(_, msat)| *msat).fold(0, u64::saturating_add) < msat {
         return Err(full);
     }
-    for (hash, spare_msat) in spare_msat {
-        let purpose = Purpose::overpaid(hash);
-        quota::check_note(books, &purpose, Need::Deadline)?;
-        let share_msat = (u128::from(msat) * u128::from(*spare_msat)).div_ceil(all_msat) as u64;
-        let most_msat = noted_msat(books, &purpose).max(share_msat);
-        note(books, purpose, most_msat, COVERED_MS);
+    for (hash, _) in spare_msat {
+        quota::check_note(books, &Purpose::overpaid(hash), Need::ClaimedValue)?;
+        // The signature never expires.
+        note(books, Purpose::overpaid(hash), 1, LASTING_MS);
     }
     Ok(())
 }
 
 fn covered_msat(books: &dyn Books, hash: &Digest, came_in_msat: u64) -> u64 {
-    let held_msat = if came_in_msat > 0 { came_in_msat.saturating_sub(burnt_msat(books, hash)) } else { 0 };
+    let burnt_msat = if came_in_msat > 0 { burnt_msat(books, hash) } else { None };
+    let held_msat = burnt_msat.map_or(0, |msat| came_in_msat.saturating_sub(msat));
     let ordered_msat = noted_msat(books, &Purpose::payment(hash));
     ordered_msat.saturating_add(held_msat).max(noted_msat(books, &Purpose::covered(hash)))
 }
 
-/// The most that closes take from a payment's incoming HTLCs beside the sum: the fee of each claim, or everything in a
-/// channel that has left the sum. That money may have arrived beyond the bound.
-fn burnt_msat(books: &dyn Books, hash: &Digest) -> u64 {
-    let Some(bound) = books.bound() else { return 0 };
+/// The most that the claims of a payment's incoming HTLCs cost beside the sum. `None` if the payment is written off: a claim
+/// was [overpaid](overpay), or a channel has left the sum, and its money may have arrived beyond the bound.
+fn burnt_msat(books: &dyn Books, hash: &Digest) -> Option<u64> {
+    let Some(bound) = books.bound() else { return Some(0) };
     let channels = books.channels_with(hash).into_iter().map(|keys_id| books.channel(&keys_id));
-    let burnt = channels.filter(|of| of.sightings.spent.is_some()).flat_map(|of| {
+    let mut burnt_msat = 0u64;
+    for of in channels.filter(|of| of.sightings.spent.is_some()) {
         let has_left = of.risk.closed_on.is_some_and(|day| day < books.today().day);
-        let fee_msat =
-            bound.claim_sat().saturating_mul(1000).saturating_add(noted_msat(books, &Purpose::overpaid(hash)));
-        let most_msat = if has_left { u64::MAX } else { fee_msat };
-        of.ledger.incoming_msat(hash).map(move |msat| msat.min(most_msat))
-    });
-    burnt.fold(0, u64::saturating_add)
+        for msat in of.ledger.incoming_msat(hash) {
+            if has_left || books.order(&Purpose::overpaid(hash)).is_some() {
+                return None;
+            }
+            burnt_msat = burnt_msat.saturating_add(msat.min(bound.claim_sat().saturating_mul(1000)));
+        }
+    }
+    Some(burnt_msat)
 }
