@@ -268,7 +268,7 @@ impl Payments {
 
     /// Waits while a route may come. No peer must be able to hold a payment for ever.
     fn without_route(&self, entry: &mut Entry, peers: Peers, time: Time) -> Next {
-        entry.failure = FailureReason::NoRoute;
+        let is_first = std::mem::replace(&mut entry.failure, FailureReason::NoRoute) != FailureReason::NoRoute;
         let (age, Record { budget, amount_msat, job, .. }) = (time.age, &entry.record);
         let has_no_room = || self.manager.list_usable_channels().iter().any(|channel| is_full(channel, *amount_msat));
         let mut may_stall = || entry.place.as_mut().is_none_or(|place| self.backlog.stalled.take_over(place));
@@ -282,7 +282,12 @@ impl Payments {
         if probe.is_some_and(|probe| self.offered_msat(payment_hash(&PaymentId(probe)).0) > 0) {
             return Next::Wait(LONGEST_PAUSE);
         }
-        if time.is_patient() && !time.left.is_zero() && self.needs_absent_peer(job) {
+        let is_patient = time.is_patient() && !time.left.is_zero();
+        if (is_patient || is_first) && self.needs_absent_peer(job) {
+            if !is_patient {
+                // A front may have dropped the peer after `peers` was taken.
+                return Next::Wait(LOOK);
+            }
             // Other payments must not lack a place meanwhile.
             entry.place = None;
             return Next::Wait(LONGEST_PAUSE);

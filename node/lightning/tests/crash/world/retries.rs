@@ -20,7 +20,7 @@ use holdfast_proto::{
     signer::v1::{Payment as Ordered, order::What},
 };
 use lightning::{
-    ln::types::ChannelId,
+    ln::{msgs::BaseMessageHandler, types::ChannelId},
     types::payment::{PaymentHash, PaymentPreimage},
 };
 
@@ -54,6 +54,20 @@ fn p2_the_next_leaders_pay_a_retry_that_nobody_repeats() {
     world.quiesce();
     assert_eq!(world.status(), Some(Succeeded));
     assert!(world.store.kv.keys().all(|key| key.primary != "accepted-payments"));
+}
+
+/// LDK hears first that a peer is gone, and the payment comes just then.
+#[test]
+fn p7_a_payment_does_not_fail_at_the_moment_when_its_peer_is_dropped() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    assert!(!world.ours.node.payments.forwards.absent.any(&world.ours.manager, |_| true));
+    world.ours.manager.peer_disconnected(world.peers[0].id);
+    let request = v1::SendKeysendRequest { retry_for: None, ..world.request("in a hurry") };
+    assert!(matches!(world.keysend(request), (Ok(_), Some(Pending))));
+    world.disconnect(0);
+    world.quiesce();
+    assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 1));
 }
 
 #[test]
