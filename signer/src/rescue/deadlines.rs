@@ -85,7 +85,9 @@ impl Payments {
             let deadline = self.deadline(&htlc)?;
             let amount = Amount::from_sat(htlc.amount_msat / 1000).min(Amount::MAX_MONEY);
             let gain = amount.checked_sub(fee(feerate, HTLC + SWEEP)).filter(|_| amount >= LEAST)?;
-            let is_due = scope != Scope::Deadlines || height >= neglected_from(&htlc);
+            // Anybody can send an overdue HTLC with a known preimage, and the leader needs a moment to fail it.
+            let is_neglected = height >= neglected_from(&htlc) && (htlc.outgoing || state.ledger.came_in_time(&htlc));
+            let is_due = scope != Scope::Deadlines || is_neglected;
             is_due.then_some(Stake { amount: gain, deadline: deadline.saturating_sub(STEP) })
         };
         let both = |one: Stake, other: Stake| Stake {

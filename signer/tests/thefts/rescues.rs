@@ -149,12 +149,13 @@ fn overpaid_sat(bound_sat: u64, estimate: u64) -> u64 {
     set_bound(&mut world, bound_sat);
     fill_reserve(&mut world, 16);
     let channels = [(); 8].map(|()| world.channel(10_000_000, 10_000_000));
-    let expiry = world.height() + 8;
+    let expiry = world.height() + 40;
     for of in channels {
         let small = often(49, |terms| terms.incoming(9, 400).until(expiry + 500));
         world.update(of, OURS, |terms| small(terms).incoming(1, 9_000_000).until(expiry)).unwrap();
         world.update(of, OURS, |terms| terms.proving(1)).unwrap();
     }
+    world.ignore_alarms(32);
     assert!(used_sat(&world) <= bound_sat * 9 / 10, "the bound has room for all these closes");
 
     let mut live = Live::new(world);
@@ -164,6 +165,20 @@ fn overpaid_sat(bound_sat: u64, estimate: u64) -> u64 {
     let before_sat = live.reserve_sat();
     live.wait_until(expiry + 2);
     before_sat - live.reserve_sat()
+}
+
+/// No replica is hijacked. A stranger knows a preimage that the signer knows too, and the node is about to fail his HTLC.
+#[test]
+fn an_htlc_that_comes_overdue_closes_no_channel() {
+    for (blocks, is_closed) in [(15, false), (40, true)] {
+        let mut world = bounded();
+        fill_reserve(&mut world, 1);
+        let (of, expiry) = (world.channel(BTC, BTC), world.height() + blocks);
+        world.agree(of, |terms| terms.incoming(1, 1_000_000).until(expiry).proving(1)).unwrap();
+        let mut live = Live::new(world);
+        live.wait_until(expiry - 10);
+        assert_eq!(live.world.closed(of).is_some(), is_closed, "{:?}", live.log);
+    }
 }
 
 fn fill_reserve(world: &mut World, coins: usize) {

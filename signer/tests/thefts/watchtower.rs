@@ -128,13 +128,14 @@ fn he_baits_the_watchtower_into_closing_channels_that_the_bound_has_no_room_for(
         set_bound(&mut world, SMALL_BOUND);
         let reserve = world.keys.reserve().script().to_owned();
         send(&mut world, reserve, &[BTC / 20; 20]);
-        let expiry = world.height() + confirmations + 2;
+        let expiry = world.height() + 40;
         let baits = [(); 20].map(|()| world.register(world.next_channel(false, true, 0, BTC)).unwrap());
         for of in baits {
             world.agree(of, |terms| terms).unwrap();
             world.agree(of, often(40, |terms| terms.incoming(1, 100_000).until(expiry))).unwrap();
             world.agree(of, |terms| terms.proving(1)).unwrap();
         }
+        world.ignore_alarms(38 - confirmations);
         world.mine(baits.map(|of| world.channels[of].channel.funding.clone()).to_vec());
         (1..confirmations).for_each(|_| world.ignore_alarms(1));
         let mut live = watched(world);

@@ -21,7 +21,12 @@ impl Ledger {
         self.htlcs.iter().any(|htlc| htlc.is_pending() && htlc.listed.may_be_forwarded(tip))
     }
 
-    /// How many such HTLCs a payment has.
+    /// Whether such an incoming HTLC had enough time left when it came. An honest node fails all others.
+    pub fn came_in_time(&self, htlc: &Listed) -> bool {
+        self.htlcs[self.equal_to(htlc)].iter().any(|htlc| htlc.is_pending() && htlc.is_timely())
+    }
+
+    /// How many HTLCs of a payment may be forwarded.
     pub fn forwardable(&self, hash: &Digest, tip: u32) -> usize {
         self.of(hash).iter().filter(|htlc| htlc.is_pending() && htlc.listed.may_be_forwarded(tip)).count()
     }
