@@ -63,7 +63,7 @@ impl Host {
     }
 
     /// Like [`Self::launch`]. On an isolated host, [`shift_clock`] with the same `folder` sets the program's time.
-    pub(crate) fn launch_with_clock(&self, launch: Launch, folder: &Path) -> Launch {
+    pub fn launch_with_clock(&self, launch: Launch, folder: &Path) -> Launch {
         if self.namespace.is_none() {
             return launch;
         }
