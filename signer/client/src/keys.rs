@@ -248,6 +248,7 @@ impl RemoteKeys {
         invoice: Vec<u8>,
     ) -> Result<(), Error> {
         let is_internal = matches!(what, Some(v1::approve_request::What::Internal(_)));
+        let older_form = what.as_ref().and_then(older_form_of_give_up);
         let request = v1::ApproveRequest { term: self.0.session.term, order, what, invoice };
         match self.attempt("approve", |signer| signer.approve(request.clone())) {
             // This replica was revoked. An error would fail a payment that the next leader can make.
@@ -258,6 +259,7 @@ impl RemoteKeys {
                 "order",
                 "a signer gives no receipts for internal payments yet: upgrade the signers",
             )),
+            Ok(answer) if older_form.is_some() && !answer.gave_up => self.approve(None, older_form, vec![]),
             answer => answer.map(drop),
         }
     }
@@ -404,6 +406,16 @@ impl RemoteKeys {
             tweak: tweak.map(|tweak| tweak.to_be_bytes().to_vec()),
         }
     }
+}
+
+/// An older signer ignores `GiveUp`, but gives up the orders for a payee if it is asked to approve an amount of 0.
+fn older_form_of_give_up(what: &v1::approve_request::What) -> Option<v1::approve_request::What> {
+    use v1::{approve_request::What, give_up::Payee};
+    let What::GiveUp(give_up) = what else { return None };
+    Some(match give_up.payee.clone()? {
+        Payee::PaymentHash(payment_hash) => What::Payment(v1::Payment { payment_hash, amount_msat: 0 }),
+        Payee::Offer(offer) => What::Offer(v1::OfferPayment { offer, amount_msat: 0, max_fee_msat: None }),
+    })
 }
 
 impl Inner {

@@ -13,7 +13,10 @@ use std::{slice, sync::Arc};
 pub use holdfast_client::v1::submit_request::Call as Spend;
 use holdfast_client::{
     Answer, Client, Error, Patience,
-    v1::{self, PaymentDirection, PaymentStatus, fence_request::Subject},
+    v1::{
+        self, PaymentDirection, PaymentStatus,
+        fence_request::{Failures, Subject},
+    },
 };
 use holdfast_proto::node::{self, LATE, signed};
 use tonic::{Code, Response, Status};
@@ -119,7 +122,7 @@ impl Call {
     /// Call it after a fenced read. Then no older copy of the database can continue a payment that it shows as failed.
     pub async fn confirm_failures(&self, read: &[v1::Payment]) -> Result<(), Status> {
         if read.iter().any(is_failure) {
-            self.gateway.fence(Subject::Payments(false)).await?;
+            self.gateway.fence(Subject::Failures(Failures {})).await?;
         }
         Ok(())
     }
@@ -138,9 +141,11 @@ impl Call {
 
 impl Gateway {
     async fn fence(&self, subject: Subject) -> Result<Option<v1::FenceResponse>, Status> {
-        let fence = |mut client: Client| {
-            let request = v1::FenceRequest { subject: Some(subject.clone()) };
-            async move { client.fence(request).await }
+        let fence = |client: Client| {
+            fence_in_a_known_form(subject.clone(), move |subject| {
+                let mut client = client.clone();
+                async move { client.fence(v1::FenceRequest { subject: Some(subject) }).await }
+            })
         };
         // No error may read as an answer.
         let answer = self.if_served(Patience::Limited, fence).await;
@@ -165,6 +170,18 @@ impl Gateway {
     }
 }
 
+/// An older leader does not know `Failures`, and rejects the request as one without a subject.
+async fn fence_in_a_known_form<A, F>(subject: Subject, send: impl Fn(Subject) -> F) -> Result<A, Status>
+where
+    F: Future<Output = Result<A, Status>>,
+{
+    let has_older_form = matches!(subject, Subject::Failures(_));
+    match send(subject).await {
+        Err(status) if has_older_form && status.code() == Code::InvalidArgument => send(Subject::Payments(false)).await,
+        answer => answer,
+    }
+}
+
 pub fn no_outcome() -> Status {
     Status::internal("the leader has answered without an outcome: look the payment up")
 }
@@ -185,4 +202,31 @@ fn key_of(spend: &Spend) -> &str {
 
 fn refused(refusal: v1::SubmitRefusal) -> Status {
     node::status(Error::refused(refusal.rule, refusal.reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_leader_that_rejects_failures_gets_the_older_form() {
+        let failures = Subject::Failures(Failures {});
+        let newer = |subject| ready(Ok(subject));
+        assert_eq!(fence_in_a_known_form(failures.clone(), newer).await.unwrap(), failures);
+
+        let leader = |error: Error| {
+            move |subject| match subject {
+                Subject::Payments(_) => ready(Ok(subject)),
+                _ => ready(Err(node::status(error.clone()))),
+            }
+        };
+        let older = leader(Error::misuse("subject", "is missing"));
+        assert_eq!(fence_in_a_known_form(failures.clone(), &older).await.unwrap(), Subject::Payments(false));
+        let malformed = fence_in_a_known_form(Subject::PaymentId("no hash".into()), &older).await;
+        assert_eq!(malformed.unwrap_err().code(), Code::InvalidArgument);
+        let away = fence_in_a_known_form(failures, leader(Error::unavailable("the signers"))).await;
+        assert_eq!(away.unwrap_err().code(), Code::Unavailable);
+    }
 }

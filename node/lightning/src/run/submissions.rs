@@ -2,7 +2,11 @@
 
 use holdfast_proto::{
     error::Error,
-    node::v1::{self, fence_request::Subject, submit_request::Call},
+    node::v1::{
+        self,
+        fence_request::{Failures, Subject},
+        submit_request::Call,
+    },
 };
 
 use super::LightningNode;
@@ -64,14 +68,18 @@ impl LightningNode {
         self.calls.must_run()?;
         // Commits that the database has lost may have paid.
         self.restore().admit()?;
-        let subject = request.subject.ok_or_else(|| Error::misuse("subject", "is missing"))?;
+        let subject = match request.subject.ok_or_else(|| Error::misuse("subject", "is missing"))? {
+            // Older gateways send this form.
+            Subject::Payments(false) => Subject::Failures(Failures {}),
+            subject => subject,
+        };
         let is_on_chain = matches!(subject, Subject::Withdrawals(_));
         let spending = if is_on_chain { Spending::Withdrawals } else { Spending::Payments };
-        // A gateway sends `false` after a fenced read, which may show failures that are newer than its fence.
-        if subject != Subject::Payments(false) {
+        // A gateway sends `Failures` after a fenced read, which may show failures that are newer than its fence.
+        if !matches!(subject, Subject::Failures(_)) {
             self.gateways.fence(spending, matches!(subject, Subject::PaymentId(_))).await?;
         }
-        let confirms_failures = !is_on_chain && subject != Subject::Payments(true);
+        let confirms_failures = !is_on_chain && !matches!(subject, Subject::Payments(_));
         let row = match subject {
             Subject::PaymentId(id) => {
                 let id = parse::hash("payment_id", &id)?;
@@ -82,7 +90,7 @@ impl LightningNode {
                 self.payments.outbound_row(id).await?
             }
             Subject::IdempotencyKey(key) => self.calls.reader().attempt(&key).await?,
-            Subject::Payments(_) | Subject::Withdrawals(_) => None,
+            Subject::Payments(_) | Subject::Withdrawals(_) | Subject::Failures(_) => None,
         };
         if confirms_failures {
             self.restore().failures_witnessed().await?;

@@ -78,10 +78,11 @@ pub struct InProcess {
     pub core: Arc<SignerCore>,
     caller: Identity,
     pub faults: Mutex<VecDeque<Error>>,
-    /// Ignores `more_keys_ids` and `more_hashes`, as earlier releases do.
+    /// Ignores `more_keys_ids`, `more_hashes` and `give_up`, as earlier releases do.
     pub is_earlier: std::sync::atomic::AtomicBool,
     calls: Mutex<Vec<&'static str>>,
     advances: Mutex<Vec<v1::AdvanceRequest>>,
+    approvals: Mutex<Vec<v1::approve_request::What>>,
 }
 
 impl InProcess {
@@ -93,6 +94,7 @@ impl InProcess {
             is_earlier: false.into(),
             calls: Mutex::default(),
             advances: Mutex::default(),
+            approvals: Mutex::default(),
         })
     }
 
@@ -104,6 +106,11 @@ impl InProcess {
     /// Returns the `Advance` requests since the last time.
     pub fn advances(&self) -> Vec<v1::AdvanceRequest> {
         std::mem::take(&mut *self.advances.lock().unwrap())
+    }
+
+    /// Returns the subjects of the `Approve` requests since the last time.
+    pub fn approvals(&self) -> Vec<v1::approve_request::What> {
+        std::mem::take(&mut *self.approvals.lock().unwrap())
     }
 
     pub fn order(&self, faults: impl IntoIterator<Item = Error>) {
@@ -130,6 +137,12 @@ impl InProcess {
             && self.is_earlier.load(std::sync::atomic::Ordering::SeqCst)
         {
             request.more_hashes.clear();
+        }
+        if let Some(request) = request.downcast_mut::<v1::ApproveRequest>() {
+            self.approvals.lock().unwrap().extend(request.what.clone());
+            if self.is_earlier.load(std::sync::atomic::Ordering::SeqCst) {
+                request.what.take_if(|what| matches!(what, v1::approve_request::What::GiveUp(_)));
+            }
         }
         self.calls.lock().unwrap().push(call);
         self.advances.lock().unwrap().extend(request.downcast_ref::<v1::AdvanceRequest>().cloned());

@@ -8,7 +8,7 @@ use holdfast_proto::{
     error::Error,
     lightning::parse,
     orders::identity,
-    signer::v1::{self, approve_request::What, change::What as Change, order::What as Ordered},
+    signer::v1::{self, approve_request::What, change::What as Change, give_up::Payee, order::What as Ordered},
     signers::RELEASED_AT_ONCE,
 };
 use lightning::offers::{invoice::Bolt12Invoice, offer::Offer, refund::Refund};
@@ -50,6 +50,7 @@ impl<'a> Call<'a> {
             self.record_order(&signed, order)?;
         }
         let recorded_internal = matches!(what, Some(What::Internal(_)));
+        let gave_up = matches!(what, Some(What::GiveUp(_)));
         let leaving = what.map(|what| Leaving::parse(what, &invoice)).transpose()?;
         let approval = order.as_ref().map(SignedOrder::approval).or_else(|| leaving.as_ref()?.approval());
         self.subject.detail = approval.map_or(Detail::None, Detail::Approval);
@@ -73,7 +74,7 @@ impl<'a> Call<'a> {
             }
             Ok(())
         };
-        Decision::Several(Box::new(decide)).then(move || Ok(v1::ApproveResponse { recorded_internal }))
+        Decision::Several(Box::new(decide)).then(move || Ok(v1::ApproveResponse { recorded_internal, gave_up }))
     }
 
     pub fn release(&mut self, request: v1::ReleaseRequest) -> Result<Parsed<'a, v1::ReleaseResponse>, Error> {
@@ -207,13 +208,16 @@ impl SignedOrder {
 impl Leaving {
     fn parse(what: What, invoice: &[u8]) -> Result<Self, Error> {
         Ok(match what {
+            What::GiveUp(give_up) => match give_up.payee {
+                Some(Payee::PaymentHash(hash)) => Self::give_up_payment("give_up.payment_hash", &hash)?,
+                Some(Payee::Offer(offer)) => Self::give_up_offer("give_up.offer", &offer)?,
+                None => return Err(Error::misuse("give_up.payee", "is missing, or unknown to this signer")),
+            },
+            // Older replicas give up an order with an amount of 0.
             What::Payment(payment) if payment.amount_msat == 0 && invoice.is_empty() => {
-                let hash = Bytes(parse::array("payment.payment_hash", &payment.payment_hash)?);
-                Self::Nothing { purpose: Purpose::payment(&hash), hash: Some(hash) }
+                Self::give_up_payment("payment.payment_hash", &payment.payment_hash)?
             }
-            What::Offer(payment) if payment.amount_msat == 0 => {
-                Self::Nothing { purpose: offer_or_refund("offer.offer", &payment.offer)?, hash: None }
-            }
+            What::Offer(payment) if payment.amount_msat == 0 => Self::give_up_offer("offer.offer", &payment.offer)?,
             What::Payment(payment) => {
                 let hash = parse::array("payment.payment_hash", &payment.payment_hash)?;
                 let invoice = if invoice.is_empty() { None } else { Some(offer_invoice(invoice, hash)?) };
@@ -237,6 +241,15 @@ impl Leaving {
                 Self::Probe(Bytes(sha256::Hash::hash(&secret).to_byte_array()))
             }
         })
+    }
+
+    fn give_up_payment(field: &str, hash: &[u8]) -> Result<Self, Error> {
+        let hash = Bytes(parse::array(field, hash)?);
+        Ok(Self::Nothing { purpose: Purpose::payment(&hash), hash: Some(hash) })
+    }
+
+    fn give_up_offer(field: &str, offer: &[u8]) -> Result<Self, Error> {
+        Ok(Self::Nothing { purpose: offer_or_refund(field, offer)?, hash: None })
     }
 
     fn approval(&self) -> Option<Approval> {

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use bitcoin::secp256k1::PublicKey;
 use holdfast_proto::{
     orders, pki,
-    signer::v1::{approve_request::What, order::What as Ordered},
+    signer::v1::{approve_request::What, give_up::Payee, order::What as Ordered},
     tls::Credentials,
 };
+use lightning::{offers::offer::OfferBuilder, util::ser::Writeable};
 use tempfile::TempDir;
 
 use super::{network::credentials, *};
@@ -353,4 +355,29 @@ fn p4_the_unused_fees_of_many_orders_do_not_add_up() {
     }
     let left_msat = |purpose| side.core.guard.look(|draft| draft.order(&purpose).map(|order| order.left_msat));
     assert_eq!([Purpose::ordered_fees(), Purpose::push()].map(left_msat), [Some(900_000), None]);
+}
+
+#[test]
+fn both_forms_give_up_the_order_for_a_payment_or_an_offer() {
+    let mut side = Side::new(1);
+    side.allow(0);
+    let (operator, node_id) = (Operator::of(&mut side), side.core.status().node_id);
+    let offer = OfferBuilder::new(PublicKey::from_slice(&node_id).unwrap()).build().unwrap().encode();
+    let to_offer = |amount_msat| v1::OfferPayment { offer: offer.clone(), amount_msat, max_fee_msat: None };
+    let give_up = |payee| What::GiveUp(v1::GiveUp { payee });
+    let by_hash = |byte| (Ordered::Payment(payment(vec![byte; 32], 5)), What::Payment(payment(vec![byte; 32], 5)));
+    let by_offer = || (Ordered::Offer(to_offer(5000)), What::Offer(to_offer(5000)));
+    for ((ordered, spending), form) in [
+        (by_hash(1), give_up(Some(Payee::PaymentHash(vec![1; 32])))),
+        (by_hash(2), What::Payment(payment(vec![2; 32], 0))),
+        (by_offer(), give_up(Some(Payee::Offer(offer.clone())))),
+        (by_offer(), What::Offer(to_offer(0))),
+    ] {
+        side.approve(Some(&operator.order(&node_id, 600, ordered)), Some(spending.clone())).unwrap();
+        let request = v1::ApproveRequest { term: side.term, what: Some(form.clone()), ..Default::default() };
+        let answer = side.core.approve(&side.caller, request).unwrap();
+        assert_eq!(answer.gave_up, matches!(form, What::GiveUp(_)));
+        assert_eq!(refused(side.approve(None, Some(spending))), "payment-covered", "{form:?}");
+    }
+    assert_eq!(misused(side.approve(None, Some(give_up(None)))), "give_up.payee");
 }

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use holdfast_proto::{
     error::Error,
-    signer::v1::{OfferPayment, Payment, approve_request::What},
+    signer::v1::{GiveUp, approve_request::What, give_up},
 };
 use lightning::{offers::offer::Offer, util::ser::Writeable};
 use serde::{Deserialize, Serialize};
@@ -107,27 +107,25 @@ impl Payments {
         is_done
     }
 
-    /// An amount of zero gives up all orders for the payee, so no other payment may rely on them.
+    /// This gives up all orders for the payee, so no other payment may rely on them.
     async fn give_up_order(&self, unused: &Unused) -> Result<(), Error> {
         self.calls.must_run()?;
         self.calls.must_sign()?;
         let order = hex::decode(&unused.order).map_err(|_| damaged())?;
         self.calls.drop_order(&order).await?;
-        let (_turn, is_needed, nothing) = match &unused.payee {
+        let (_turn, is_needed, payee) = match &unused.payee {
             Payee::Hash(hash) => {
                 let turn = self.beginning.take(&hex::encode(hash)).await;
-                let nothing = Payment { payment_hash: hash.to_vec(), amount_msat: 0 };
-                (Some(turn), self.accepted.get(hash).is_some(), What::Payment(nothing))
+                (Some(turn), self.accepted.get(hash).is_some(), give_up::Payee::PaymentHash(hash.to_vec()))
             }
             Payee::Offer(text) => {
                 let offer = text.parse::<Offer>().map_err(|_| damaged())?.encode();
-                let nothing = OfferPayment { offer, amount_msat: 0, max_fee_msat: None };
-                (None, self.accepted.asks_for_invoice(text), What::Offer(nothing))
+                (None, self.accepted.asks_for_invoice(text), give_up::Payee::Offer(offer))
             }
         };
         if is_needed {
             return Err(Error::unavailable("the outcome of another payment to this payee"));
         }
-        self.calls.approve(&[], Some(nothing)).await
+        self.calls.approve(&[], Some(What::GiveUp(GiveUp { payee: Some(payee) }))).await
     }
 }

@@ -15,7 +15,11 @@ use holdfast_proto::{
     error::Error,
     node::{
         LATE, duration,
-        v1::{self, fence_request::Subject, submit_request::Call},
+        v1::{
+            self,
+            fence_request::{Failures, Subject},
+            submit_request::Call,
+        },
     },
     signer::v1::{Payment as Ordered, order::What},
 };
@@ -116,22 +120,26 @@ fn p6_a_gateway_hears_of_a_failure_only_once_the_signers_would_notice_its_loss()
         let request = v1::SubmitRequest { call, arrived: Some(node.gateways.now()), ..Default::default() };
         async move { node.submit(request).await.map(drop) }
     };
-    let confirm = |world: &World| {
+    let fence = |world: &World, subject| {
         let node = world.ours.node.clone();
-        async move { node.fence(v1::FenceRequest { subject: Some(Subject::Payments(false)) }).await.map(drop) }
+        async move { node.fence(v1::FenceRequest { subject: Some(subject) }).await.map(drop) }
     };
+    let confirm = |world: &World| fence(world, Subject::Failures(Failures {}));
+    let confirm_in_older_form = |world: &World| fence(world, Subject::Payments(false));
     world.witness(confirm(&world)).unwrap();
     let unroutable = v1::SendKeysendRequest { amount_msat: 5_000_000_000, ..world.request("fails") };
     assert_eq!(world.keysend(unroutable.clone()).1, Some(Failed));
     for leader in ["the same", "the next"] {
         let (asked, read) = (ask(&world, unroutable.clone()), confirm(&world));
+        let read_in_older_form = confirm_in_older_form(&world);
         let first = async {
-            tokio::select! { it = asked => it, it = read => it }
+            tokio::select! { it = asked => it, it = read => it, it = read_in_older_form => it }
         };
         let early = world.call(async { tokio::time::timeout(Duration::from_millis(300), first).await });
         assert!(early.is_err(), "{leader} leader has answered: {early:?}");
         world.witness(ask(&world, unroutable.clone())).unwrap();
         world.call(confirm(&world)).unwrap();
+        world.call(confirm_in_older_form(&world)).unwrap();
         world.crash();
         world.quiesce();
     }
