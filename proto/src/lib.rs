@@ -7,6 +7,31 @@
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
 //! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay; [`quorum`]: approvers' votes on them;
 //! - [`receipts`]: the signers' word that a payment has arrived; [`fundings`]: that another wallet may fund channels.
+//!
+//! # Building messages
+//!
+//! A new release may add fields to a message, and variants to a `oneof` or an enum. That is compatible on the wire, but
+//! Rust rejects a literal that lacks a field, and a `match` that lacks a variant. So that your program keeps compiling:
+//!
+//! - End every literal of a message with `..Default::default()`, even if you set all of today's fields.
+//! - End every pattern of a message with `..`, and give every `match` on a generated enum the arm `_`.
+//! - Clone a message instead of copying it. It stops being `Copy`, `Eq` or `Hash` if a new field is not.
+//!
+//! ```
+//! use holdfast_proto::node::v1::{GetPaymentRequest, Payment, PaymentStatus};
+//!
+//! let request = GetPaymentRequest { idempotency_key: "order-17".into(), ..Default::default() };
+//!
+//! fn is_paid(payment: &Payment) -> Option<bool> {
+//!     match payment.status() {
+//!         PaymentStatus::Succeeded => Some(true),
+//!         PaymentStatus::Failed => Some(false),
+//!         _ => None,
+//!     }
+//! }
+//! ```
+//!
+//! The traits of the servers gain a method with each new call, so implement them only in tests.
 
 // Before the modules, because they use its macros.
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));

@@ -17,6 +17,10 @@
 //! # Ok(order)
 //! # }
 //! ```
+//!
+//! A new release may add fields and variants to the generated messages. So that your program keeps compiling, end each
+//! literal with `..Default::default()`, and give each `match` the arm `_`: see
+//! [building messages](holdfast_proto#building-messages).
 
 mod bill;
 pub mod payee;

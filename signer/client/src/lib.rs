@@ -22,6 +22,10 @@
 //!
 //! **Threads.** The network has its own threads, so calls may come from any thread. On a worker of a multi-threaded
 //! tokio runtime, they go through `block_in_place`, so that other tasks continue.
+//!
+//! **Messages.** A new release may add fields and variants to those in [`v1`]. So that your program keeps compiling, end
+//! each literal with `..Default::default()`, and give each `match` the arm `_`: see
+//! [building messages](holdfast_proto#building-messages).
 
 mod ahead;
 mod channel;
