@@ -9,7 +9,8 @@ use holdfast_proto::{
 use tonic::Status;
 
 use crate::{
-    gateway::{Call, ask, misuse},
+    gateway::{Call, misuse},
+    leader::ask,
     receiving::refuse,
     spending::{RateFrom, clients_key},
 };

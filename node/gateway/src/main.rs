@@ -5,22 +5,29 @@
 //!
 //! 1. [`serve`] finds its call in the [`table`] and reads it, after [`access`] has checked its [`token`].
 //! 2. [`methods`] runs its handler, which is in [`lnd`] or in [`native`].
-//! 3. The handler asks the leader through [`gateway`], or reads events from [`feed`]. If it pays, [`spending`] comes first.
+//! 3. The handler asks the [`leader`], or reads events from [`feed`]. If it pays, [`spending`] comes first.
 //! 4. [`receiving`] checks what the leader says about invoices, addresses and payments to us.
 //! 5. [`scope`] hides what belongs to other clients, and [`pace`] gives readers a small share of the time.
+//!
+//! [`gateway`] holds the state of the parts that know no calls, such as [`receiving`] and [`tickets`]. [`scope`],
+//! [`leader`], [`submit`] and [`spending`] add methods to its types, and each uses only those before it.
 
 mod access;
 mod clock;
 mod commands;
 mod config;
+mod confirmed;
+mod contract;
 mod feed;
 mod funding;
 mod gateway;
 mod health;
+mod leader;
 mod lnd;
 mod methods;
 mod metrics;
 mod native;
+mod open_parts;
 mod pace;
 mod receiving;
 mod scope;
@@ -28,6 +35,7 @@ mod serve;
 mod spending;
 mod submit;
 mod table;
+mod tickets;
 mod token;
 mod webhook;
 

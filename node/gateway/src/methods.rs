@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 use crate::{
     gateway::{Call, Gateway},
     pace::Queue,
+    tickets::Spending,
 };
 
 /// In bytes, as protobuf or as JSON.
@@ -33,6 +34,8 @@ pub struct Method {
     pub api: Api,
     pub descriptor: MethodDescriptor,
     pub role: OperatorRole,
+    /// A reader waits for such a call before they hear that a payment or a withdrawal has failed, or is unknown.
+    pub spends: Option<Spending>,
     /// Such as `GET /v1/invoice/{r_hash_str}`.
     pub routes: &'static [&'static str],
     pub handler: Handler,
@@ -136,7 +139,7 @@ pub struct Admitted {
 
 impl Method {
     pub async fn admit(&'static self, gateway: &Arc<Gateway>, headers: &HeaderMap) -> Result<Admitted, Status> {
-        let ticket = gateway.tickets.issue(self.descriptor.name());
+        let ticket = gateway.tickets.issue(self.spends);
         let now = Instant::now();
         let arrival = (now, gateway.clock.before(now, Default::default()));
         let admitted = gateway.access.admit(headers, self.role).await;

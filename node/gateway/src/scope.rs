@@ -19,10 +19,9 @@ use prost_reflect::{DynamicMessage, Value};
 use tonic::{Code, Status};
 
 use crate::{
+    contract::{CONTRACT, decode, encode},
     feed::Entry,
     gateway::{Call, misuse},
-    native::CONTRACT,
-    receiving::{decode, encode},
 };
 
 /// These concern the money and the channels that all scopes share, or only create something.

@@ -20,8 +20,10 @@ use holdfast_proto::{
 use tonic::Status;
 
 use crate::{
-    gateway::{Call, ask, ask_all, is_certain, misuse, new_key},
-    submit::{OpenPart, Spend, no_outcome},
+    gateway::{Call, is_certain, misuse, new_key},
+    leader::{ask, ask_all},
+    open_parts::OpenPart,
+    submit::{Spend, no_outcome},
 };
 
 /// Each function completes a request with its key and its order, and returns the most that it can cost, in msat.

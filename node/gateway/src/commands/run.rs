@@ -14,11 +14,13 @@ use tokio::{net::TcpListener, time::sleep};
 
 use super::{ConfigFile, Failure, block_on, replicas, wrong_config};
 use crate::{
+    confirmed::collect_receipts,
     gateway::Gateway,
     health::serve_health,
     native::resolve,
-    receiving::{Receiving, collect_receipts},
+    receiving::Receiving,
     serve::{certificate::Certificate, serve},
+    tickets::Spending,
     token::{TokenKey, revoked},
     webhook::Webhook,
 };
@@ -56,8 +58,8 @@ impl Run {
             let health = config.health.map(|health| listen("health", health.listen)).transpose()?;
             let mut health = pin!(OptionFuture::from(health.map(|listener| serve_health(listener, gateway.clone()))));
             tokio::spawn(collect_receipts(gateway.clone()));
-            for withdrawals in [false, true] {
-                tokio::spawn(gateway.clone().answer_roll_calls(withdrawals));
+            for spending in [Spending::Payment, Spending::Withdrawal] {
+                tokio::spawn(gateway.clone().answer_roll_calls(spending));
             }
             let following = gateway.clone();
             tokio::spawn(async move {

@@ -15,7 +15,8 @@ use super::{
     proto::lnrpc::{self, CommitmentType},
 };
 use crate::{
-    gateway::{Call, POLL, ask, is_certain, new_key},
+    gateway::{Call, POLL, is_certain, new_key},
+    leader::ask,
     methods::{Answers, Replies, decode},
 };
 

@@ -11,7 +11,8 @@ use super::{
     proto::lnrpc::{self, restore_chan_backup_request::Backup},
 };
 use crate::{
-    gateway::{Call, POLL, ask},
+    gateway::{Call, POLL},
+    leader::ask,
     methods::Answers,
 };
 

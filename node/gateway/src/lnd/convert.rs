@@ -8,7 +8,7 @@ use prost_types::Timestamp;
 use tonic::Status;
 
 use super::proto::lnrpc::{self, channel_point::FundingTxid};
-use crate::gateway::{Call, ask};
+use crate::{gateway::Call, leader::ask};
 
 /// Of an answer of the node. Empty if it is not hex.
 pub fn bytes(hex: &str) -> Vec<u8> {

@@ -13,10 +13,7 @@ use super::{
         routerrpc::{self, htlc_event},
     },
 };
-use crate::{
-    gateway::{Call, ask},
-    methods::Answers,
-};
+use crate::{gateway::Call, leader::ask, methods::Answers};
 
 const DAY_S: u64 = 24 * 3600;
 /// LND counts from the oldest forward, and the node lists from the newest, so the gateway reads the whole period.

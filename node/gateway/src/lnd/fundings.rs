@@ -16,7 +16,8 @@ use super::{
 };
 use crate::{
     funding,
-    gateway::{Call, POLL, ask, misuse},
+    gateway::{Call, POLL, misuse},
+    leader::ask,
     methods::Answers,
     spending::RateFrom,
 };

@@ -17,10 +17,7 @@ use super::{
     errors::refuse,
     proto::lnrpc,
 };
-use crate::{
-    gateway::{Call, ask},
-    methods::Answers,
-};
+use crate::{gateway::Call, leader::ask, methods::Answers};
 
 /// The last reading of the graph, which all clients share. Their number then does not matter to the leader.
 static SHARED: Mutex<Option<Arc<Reading>>> = Mutex::const_new(None);

@@ -19,11 +19,7 @@ use super::{
     convert::{bytes, timestamp, unsigned},
     proto::lnrpc::{self, htlc_attempt::HtlcStatus, invoice::InvoiceState},
 };
-use crate::{
-    gateway::{Call, ask},
-    receiving::decode,
-    token::TokenKey,
-};
+use crate::{contract::decode, gateway::Call, leader::ask, token::TokenKey};
 
 /// What the node accepts.
 const LARGEST_BODY: usize = 131_072;

@@ -27,9 +27,11 @@ use super::{
     },
 };
 use crate::{
-    gateway::{Call, POLL, ShortIds, ask, is_certain, new_key},
+    confirmed::Confirmed,
+    gateway::{Call, POLL, ShortIds, is_certain, new_key},
+    leader::ask,
     methods::Answers,
-    receiving::{Confirmed, is_withheld},
+    receiving::is_withheld,
 };
 
 const DEFAULT_EXPIRY_S: i64 = 24 * 3600;

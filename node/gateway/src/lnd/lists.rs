@@ -8,7 +8,7 @@ use super::{
     convert::timestamp,
     imported::{self, Listed},
 };
-use crate::gateway::{Call, ask};
+use crate::{gateway::Call, leader::ask};
 
 /// Limits the memory for one answer.
 const LONGEST: usize = 20_000;

@@ -32,7 +32,10 @@ use std::sync::LazyLock;
 use holdfast_proto::roles::OperatorRole;
 use prost_reflect::DescriptorPool;
 
-use crate::methods::{Api, Method, conversing, streaming, unary};
+use crate::{
+    methods::{Api, Method, conversing, streaming, unary},
+    tickets::Spending,
+};
 
 static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
     // Cannot fail: they are compiled in, and every test of a call parses them.
@@ -40,16 +43,33 @@ static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
         .expect("the descriptors are valid")
 });
 
+/// A row has the role that a token needs, the call, its handler, in brackets what it spends, and its routes.
 macro_rules! calls {
-    ($($service:literal { $($role:ident $name:ident $kind:ident($handler:path) $($route:literal)*;)* })*) => {
+    ($($service:literal { $($role:ident $name:ident $kind:ident($handler:path) $([$spends:ident])? $($route:literal)*;)* })*) => {
         pub fn methods() -> Vec<Method> {
-            let calls = [$($(($service, stringify!($name), OperatorRole::$role, &[$($route),*][..], $kind($handler)),)*)*];
-            let method = |(service, name, role, routes, handler)| {
+            let calls = [$($((
+                $service,
+                stringify!($name),
+                OperatorRole::$role,
+                spends!($($spends)?),
+                &[$($route),*][..],
+                $kind($handler),
+            ),)*)*];
+            let method = |(service, name, role, spends, routes, handler)| {
                 let descriptor = CONTRACT.get_service_by_name(service)?.methods().find(|method| method.name() == name)?;
-                Some(Method { api: Api::Lnd, descriptor, role, routes, handler, status: errors::status })
+                Some(Method { api: Api::Lnd, descriptor, role, spends, routes, handler, status: errors::status })
             };
             calls.into_iter().filter_map(method).collect()
         }
+    };
+}
+
+macro_rules! spends {
+    () => {
+        None
+    };
+    ($kind:ident) => {
+        Some(Spending::$kind)
     };
 }
 
@@ -73,8 +93,8 @@ calls! {
         Read    GetTransactions unary(wallet::transactions) "GET /v1/transactions";
         Read    SubscribeTransactions streaming(wallet::subscribe) "GET /v1/transactions/subscribe";
         Read    EstimateFee unary(wallet::estimate_fee) "GET /v1/transactions/fee";
-        Spend   SendCoins unary(wallet::send_coins) "POST /v1/transactions";
-        Spend   SendMany unary(wallet::send_many) "POST /v1/transactions/many";
+        Spend   SendCoins unary(wallet::send_coins) [Withdrawal] "POST /v1/transactions";
+        Spend   SendMany unary(wallet::send_many) [Withdrawal] "POST /v1/transactions/many";
 
         Read    ChannelBalance unary(channels::balance) "GET /v1/balance/channels";
         Read    ListChannels unary(channels::list) "GET /v1/channels";
@@ -105,7 +125,7 @@ calls! {
         Read    ListInvoices unary(invoices::list) "GET /v1/invoices";
         Read    SubscribeInvoices streaming(invoices::subscribe) "GET /v1/invoices/subscribe";
         Read    DecodePayReq unary(invoices::decode) "GET /v1/payreq/{pay_req}";
-        Spend   SendPaymentSync unary(pay_sync::send) "POST /v1/channels/transactions";
+        Spend   SendPaymentSync unary(pay_sync::send) [Payment] "POST /v1/channels/transactions";
         Read    ListPayments unary(payments::list) "GET /v1/payments";
 
         Read    DescribeGraph streaming(graph::describe) "GET /v1/graph";
@@ -124,9 +144,9 @@ calls! {
     }
     "routerrpc.Router" {
         Admin   UpdateChanStatus unary(policy::set_status) "POST /v2/router/updatechanstatus";
-        Spend   SendPaymentV2 streaming(pay::send) "POST /v2/router/send";
-        Spend   SendToRouteV2 unary(send_to_route::send) "POST /v2/router/route/send";
-        Spend   SendToRoute unary(send_to_route::send_v1);
+        Spend   SendPaymentV2 streaming(pay::send) [Payment] "POST /v2/router/send";
+        Spend   SendToRouteV2 unary(send_to_route::send) [Payment] "POST /v2/router/route/send";
+        Spend   SendToRoute unary(send_to_route::send_v1) [Payment];
         Read    BuildRoute unary(routes::build) "POST /v2/router/route";
         Read    EstimateRouteFee unary(routes::estimate) "POST /v2/router/route/estimatefee";
         Admin   ResetMissionControl unary(routes::reset) "POST /v2/router/mc/reset";

@@ -19,7 +19,8 @@ use super::{
     },
 };
 use crate::{
-    gateway::{Call, POLL, ask, ask_all},
+    gateway::{Call, POLL},
+    leader::{ask, ask_all},
     methods::Answers,
 };
 

@@ -21,7 +21,8 @@ use super::{
     },
 };
 use crate::{
-    gateway::{Call, POLL, ask},
+    gateway::{Call, POLL},
+    leader::ask,
     methods::Answers,
     spending::RateFrom,
 };

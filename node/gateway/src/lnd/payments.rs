@@ -19,7 +19,8 @@ use super::{
 };
 use crate::{
     feed::{Entry, Subscription},
-    gateway::{Call, POLL, ask},
+    gateway::{Call, POLL},
+    leader::ask,
     methods::Answers,
     submit::bursts,
 };

@@ -13,7 +13,7 @@ use super::{
         routerrpc::{self, ChanStatusAction},
     },
 };
-use crate::gateway::{Call, ask};
+use crate::{gateway::Call, leader::ask};
 
 pub async fn set(call: Call, request: lnrpc::PolicyUpdateRequest) -> Result<lnrpc::PolicyUpdateResponse, Status> {
     let lnrpc::PolicyUpdateRequest {

@@ -13,7 +13,7 @@ use super::{
         routerrpc,
     },
 };
-use crate::gateway::{Call, ask};
+use crate::{gateway::Call, leader::ask};
 
 /// Clients compare this text, and the beginning of the next.
 const NO_PATH: &str = "unable to find a path to destination";

@@ -16,7 +16,8 @@ use super::{
     },
 };
 use crate::{
-    gateway::{Call, POLL, ask, ask_all, new_key},
+    gateway::{Call, POLL, new_key},
+    leader::{ask, ask_all},
     methods::Answers,
     spending::RateFrom,
 };

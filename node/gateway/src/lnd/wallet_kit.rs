@@ -11,7 +11,10 @@ use super::{
     errors::refuse,
     proto::walletrpc::{self, AddressType},
 };
-use crate::gateway::{Call, ask, ask_all, new_key};
+use crate::{
+    gateway::{Call, new_key},
+    leader::{ask, ask_all},
+};
 
 /// For a bump that names neither a rate nor a target.
 const BUMP_BLOCKS: i32 = 6;

@@ -5,37 +5,32 @@
 pub mod openapi;
 pub mod resolve;
 
-use std::{
-    convert::identity,
-    sync::{Arc, LazyLock},
-};
+use std::{convert::identity, sync::Arc};
 
 use futures::{FutureExt, future::join_all};
 use holdfast_client::{orders::terms, v1};
 use holdfast_proto::{
-    node::{FILE_DESCRIPTOR_SET, ROUTES},
+    node::ROUTES,
     roles::{OperatorRole, required},
 };
 use hyper::body::Bytes;
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
+use prost_reflect::{DynamicMessage, MethodDescriptor, Value};
 use tonic::Status;
 
 use crate::{
+    confirmed::Confirmed,
+    contract::CONTRACT,
     funding,
-    gateway::{Call, ask, misuse, new_key},
+    gateway::{Call, misuse, new_key},
+    leader::ask,
     methods::{Answers, Api, Handler, Method, streaming, unary},
-    receiving::Confirmed,
     spending::{RateFrom, clients_key},
     submit::{Spend, bursts},
+    tickets::Spending,
 };
 
 pub const PREFIX: &str = "/holdfast/";
-
-pub static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    // Cannot fail: they are compiled in, and every test of a call parses them.
-    DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the compiled descriptors are valid")
-});
 
 pub fn methods() -> Vec<Method> {
     let calls = CONTRACT.services().flat_map(|service| service.methods().collect::<Vec<_>>());
@@ -43,16 +38,24 @@ pub fn methods() -> Vec<Method> {
         let (_, route) = ROUTES.iter().find(|(name, _)| *name == descriptor.name())?;
         let routes = std::slice::from_ref(route);
         let (_, role) = required(descriptor.name())?;
-        Some(Method {
-            api: Api::Holdfast,
-            role,
-            routes,
-            handler: handler(&descriptor, role)?,
-            descriptor,
-            status: identity,
-        })
+        let (spends, handler) = match spending_handler(descriptor.name()) {
+            Some((spends, handler)) => (Some(spends), handler),
+            None => (None, handler(&descriptor, role)?),
+        };
+        Some(Method { api: Api::Holdfast, role, spends, routes, handler, descriptor, status: identity })
     };
     calls.filter_map(method).collect()
+}
+
+fn spending_handler(name: &str) -> Option<(Spending, Handler)> {
+    Some(match name {
+        "PayInvoice" => (Spending::Payment, unary(pay_invoice)),
+        "PayOffer" => (Spending::Payment, unary(pay_offer)),
+        "SendKeysend" => (Spending::Payment, unary(send_keysend)),
+        "CreateRefund" => (Spending::Payment, unary(create_refund)),
+        "SendCoins" => (Spending::Withdrawal, unary(send_coins)),
+        _ => return None,
+    })
 }
 
 fn handler(descriptor: &MethodDescriptor, role: OperatorRole) -> Option<Handler> {
@@ -66,11 +69,6 @@ fn handler(descriptor: &MethodDescriptor, role: OperatorRole) -> Option<Handler>
         "ListTransactions" => unary(list_transactions),
         "ListWithdrawals" => unary(list_withdrawals),
         "CancelWithdrawal" => unary(cancel_withdrawal),
-        "PayInvoice" => unary(pay_invoice),
-        "PayOffer" => unary(pay_offer),
-        "SendKeysend" => unary(send_keysend),
-        "CreateRefund" => unary(create_refund),
-        "SendCoins" => unary(|call, request| async move { call.send_coins(request, RateFrom::Client).await }),
         "BumpTransaction" => unary(bump),
         "ConsolidateCoins" => unary(consolidate),
         "OpenChannel" => unary(open_channel),
@@ -176,6 +174,10 @@ async fn create_refund(call: Call, mut request: v1::CreateRefundRequest) -> Resu
     let msat = call.authorise_refund(&mut request).await?;
     let payment = call.submit_payment(Spend::CreateRefund(request), msat).await?;
     Ok(v1::CreateRefundResponse { refund: payment.refund.clone(), payment: Some(payment) })
+}
+
+async fn send_coins(call: Call, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Status> {
+    call.send_coins(request, RateFrom::Client).await
 }
 
 async fn list_payments(call: Call, request: v1::ListPaymentsRequest) -> Result<v1::ListPaymentsResponse, Status> {

@@ -3,7 +3,7 @@
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value, json};
 
-use super::CONTRACT;
+use crate::contract::CONTRACT;
 use crate::methods::Method;
 
 /// OpenAPI 3.1.

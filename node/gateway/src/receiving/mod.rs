@@ -1,17 +1,16 @@
 //! Distrusts what a replica says about money that comes in. Both APIs get their answers through here.
 //!
 //! With pins, every invoice and address must be the node's own. With receipts, a payment to us stays unpaid until the
-//! signers confirm it: [`receipts`] asks for that, and [`events`] holds its events back meanwhile.
+//! signers confirm it: [`receipts`] asks for that, and [`confirmed`](crate::confirmed) holds its events back meanwhile.
 
-mod events;
-mod receipts;
+pub mod receipts;
 
 use std::slice;
 
 use aws_lc_rs::hmac;
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_client::{
-    Error, Mismatch, Pins,
+    Error, Mismatch, Node, Pins,
     v1::{self, PaymentDirection, PaymentStatus, list_payments_request::Start},
 };
 use holdfast_input::value::pasted;
@@ -20,13 +19,15 @@ use hyper::body::Bytes;
 use prost::Message;
 use tonic::Status;
 
-pub use self::events::{Confirmed, collect_receipts};
 use self::receipts::{Claim, Receipts, Verdict};
-use crate::{gateway::Call, token::TokenKey};
+use crate::{
+    contract::{decode, encode},
+    token::TokenKey,
+};
 
 pub struct Receiving {
     pub pins: Pins,
-    receipts: Option<Receipts>,
+    pub receipts: Option<Receipts>,
     preimages: hmac::Key,
 }
 
@@ -35,10 +36,8 @@ impl Receiving {
         Self { pins, receipts: needs_receipts.then(Receipts::default), preimages: key.derive("holdfast preimages") }
     }
 
-    /// Makes any call on the leader, and returns what a client may see of the answer.
-    pub async fn ask(&self, call: &Call, method: &str, request: Bytes) -> Result<Bytes, Status> {
-        let request = self.prepare(method, request)?;
-        let answer = call.unchecked(method, request.clone()).await?;
+    /// Returns what a client may see of the leader's answer to a [prepared](Self::prepare) request.
+    pub async fn verify(&self, node: &Node, method: &str, request: Bytes, answer: Bytes) -> Result<Bytes, Status> {
         Ok(match method {
             "NewAddress" => encode(&self.read::<v1::WalletAddress>(answer)?),
             "ListAddresses" => encode(&self.read::<v1::ListAddressesResponse>(answer)?),
@@ -59,18 +58,18 @@ impl Receiving {
                     }
                     _ => self.pins.check_new_invoice(&decode(request)?, &invoice).map_err(refuse)?,
                 }
-                self.confirm_invoices(call, slice::from_mut(&mut invoice)).await?;
+                self.confirm_invoices(node, slice::from_mut(&mut invoice)).await?;
                 encode(&invoice)
             }
             "ListInvoices" => {
                 let mut list: v1::ListInvoicesResponse = self.read(answer)?;
-                self.confirm_invoices(call, &mut list.invoices).await?;
+                self.confirm_invoices(node, &mut list.invoices).await?;
                 encode(&list)
             }
             "GetPayment" | "SettleInvoice" | "CancelInvoice" | "ClaimRefund" => {
-                encode(&self.payment(call, method, request, self.read(answer)?).await?)
+                encode(&self.payment(node, method, request, self.read(answer)?).await?)
             }
-            "ListPayments" => encode(&self.payments(call, &decode(request)?, self.read(answer)?).await?),
+            "ListPayments" => encode(&self.payments(node, &decode(request)?, self.read(answer)?).await?),
             "GetReceipts" => {
                 let list: v1::GetReceiptsResponse = decode(answer)?;
                 list.receipts.iter().try_for_each(|receipt| self.pins.check_receipt(receipt)).map_err(refuse)?;
@@ -94,7 +93,7 @@ impl Receiving {
     }
 
     /// Chooses a new invoice's hash. A replica could choose one that has a receipt already.
-    fn prepare(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
+    pub fn prepare(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
         if method != "CreateInvoice" || !self.needs_receipts() {
             return Ok(request);
         }
@@ -107,7 +106,7 @@ impl Receiving {
 
     async fn payment(
         &self,
-        call: &Call,
+        node: &Node,
         method: &str,
         request: Bytes,
         mut payment: v1::Payment,
@@ -128,7 +127,7 @@ impl Receiving {
         if !hash.is_empty() && payment.direction() != PaymentDirection::Outbound {
             same_hash(&hash, &payment.payment_hash)?;
         }
-        self.confirm_payments(call, direction, slice::from_mut(&mut payment)).await?;
+        self.confirm_payments(node, direction, slice::from_mut(&mut payment)).await?;
         // Clients take this call's success for the payment's.
         if method == "SettleInvoice" && self.needs_receipts() && payment.status() != PaymentStatus::Succeeded {
             return Err(node::status(Error::unavailable("the signers have not confirmed the payment yet: call again")));
@@ -138,11 +137,11 @@ impl Receiving {
 
     async fn payments(
         &self,
-        call: &Call,
+        node: &Node,
         request: &v1::ListPaymentsRequest,
         mut list: v1::ListPaymentsResponse,
     ) -> Result<v1::ListPaymentsResponse, Status> {
-        self.confirm_payments(call, request.direction(), &mut list.payments).await?;
+        self.confirm_payments(node, request.direction(), &mut list.payments).await?;
         let is_by_settling = matches!(request.start, Some(Start::AfterSettleSequence(_)));
         // The client continues after the last one that it gets, and would never see one that is left out.
         if let Some(first) = list.payments.iter().position(is_withheld).filter(|_| is_by_settling) {
@@ -155,16 +154,16 @@ impl Receiving {
         Ok(list)
     }
 
-    async fn confirm_payments(
+    pub async fn confirm_payments(
         &self,
-        call: &Call,
+        node: &Node,
         asked: PaymentDirection,
         payments: &mut [v1::Payment],
     ) -> Result<(), Status> {
         let is_as_asked = asked != PaymentDirection::Inbound || payments.iter().all(|it| it.direction() == asked);
         Mismatch::unless(is_as_asked, "a payment in the other direction").map_err(refuse)?;
         let claims: Vec<_> = payments.iter().map(Claim::of_payment).collect();
-        let verdicts = self.judge(&call.gateway.node, &claims).await?;
+        let verdicts = self.judge(node, &claims).await?;
         for (payment, verdict) in payments.iter_mut().zip(verdicts).filter(|(_, verdict)| *verdict != Verdict::True) {
             payment.set_status(PaymentStatus::Pending);
             payment.preimage.clear();
@@ -176,26 +175,14 @@ impl Receiving {
         Ok(())
     }
 
-    async fn confirm_invoices(&self, call: &Call, invoices: &mut [v1::Invoice]) -> Result<(), Status> {
+    async fn confirm_invoices(&self, node: &Node, invoices: &mut [v1::Invoice]) -> Result<(), Status> {
         let claims: Vec<_> = invoices.iter().map(Claim::of_invoice).collect();
-        let verdicts = self.judge(&call.gateway.node, &claims).await?;
+        let verdicts = self.judge(node, &claims).await?;
         for (invoice, _) in invoices.iter_mut().zip(verdicts).filter(|(_, verdict)| *verdict != Verdict::True) {
             invoice.set_state(v1::InvoiceState::Open);
             invoice.received_msat = None;
         }
         Ok(())
-    }
-}
-
-impl Call {
-    /// A page of payments that also lists those without a receipt, as pending.
-    pub async fn whole_page(&self, request: &v1::ListPaymentsRequest) -> Result<v1::ListPaymentsResponse, Status> {
-        let mut list: v1::ListPaymentsResponse = decode(self.unchecked("ListPayments", encode(request)).await?)?;
-        if let Some(receiving) = &self.gateway.receiving {
-            receiving.check(&list)?;
-            receiving.confirm_payments(self, request.direction(), &mut list.payments).await?;
-        }
-        Ok(list)
     }
 }
 
@@ -211,12 +198,4 @@ fn same_hash(asked: &str, sent: &str) -> Result<(), Status> {
 pub fn refuse(mismatch: Mismatch) -> Status {
     tracing::error!(%mismatch, "refused an answer");
     node::status(Error::refused("pins", mismatch.to_string()))
-}
-
-pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
-    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
-}
-
-pub fn encode(message: &impl Message) -> Bytes {
-    message.encode_to_vec().into()
 }

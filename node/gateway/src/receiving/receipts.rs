@@ -18,11 +18,12 @@ use tokio::{
 use tonic::Status;
 
 use super::{Receiving, refuse};
-use crate::{feed::Entry, gateway::POLL};
+use crate::feed::Entry;
 
 /// A receipt comes one round trip to the peer after the node's claim. Answers and later events wait this long for it.
 const USUAL_DELAY: Duration = Duration::from_secs(3);
 const FIRST_RETRY: Duration = Duration::from_millis(10);
+const LONGEST_RETRY: Duration = Duration::from_secs(1);
 const REMEMBERED: usize = 100_000;
 
 /// A replica's word that this much has arrived.
@@ -79,7 +80,7 @@ struct Known {
 
 impl Known {
     fn is_current(&self) -> bool {
-        let lasts = ((self.last_asked - self.first_asked) / 2).clamp(FIRST_RETRY, POLL);
+        let lasts = ((self.last_asked - self.first_asked) / 2).clamp(FIRST_RETRY, LONGEST_RETRY);
         self.received_msat.is_some() || self.last_asked.elapsed() < lasts
     }
 
@@ -94,7 +95,7 @@ impl Known {
 
 impl Receiving {
     /// One verdict for each item. An item that claims nothing is true, and so is any if the gateway needs no receipts.
-    pub(super) async fn judge(&self, node: &Node, claims: &[Option<Claim>]) -> Result<Vec<Verdict>, Status> {
+    pub async fn judge(&self, node: &Node, claims: &[Option<Claim>]) -> Result<Vec<Verdict>, Status> {
         let Some(receipts) = &self.receipts else { return Ok(vec![Verdict::True; claims.len()]) };
         loop {
             if !receipts.stale(claims).is_empty() {

@@ -4,7 +4,10 @@ use holdfast_client::v1::{self, PaymentStatus};
 use tonic::Status;
 
 use super::{Spend, key_of, no_outcome, refused};
-use crate::gateway::{Call, ask, is_certain, new_key};
+use crate::{
+    gateway::{Call, is_certain, new_key},
+    leader::ask,
+};
 
 pub async fn submit(call: &Call, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Status> {
     if let Some(refusal) = request.refusal {

@@ -5,7 +5,6 @@
 
 mod failures;
 mod former;
-mod parts;
 mod roll_call;
 
 use std::{slice, sync::Arc};
@@ -21,12 +20,11 @@ use holdfast_client::{
 use holdfast_proto::node::{self, LATE, signed};
 use tonic::{Code, Response, Status};
 
-pub use self::{
-    failures::bursts,
-    parts::{OpenPart, OpenParts},
-    roll_call::{Ticket, Tickets},
+pub use self::failures::bursts;
+use crate::{
+    gateway::{Call, Gateway, status_of},
+    leader::ask,
 };
-use crate::gateway::{Call, Gateway, ask, status_of};
 
 /// Each answer has a new reading of the leader's clock, which may prove that a call came after the denial.
 const READINGS: usize = 8;

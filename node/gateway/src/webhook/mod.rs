@@ -22,8 +22,8 @@ use tonic::Status;
 use self::send::Sender;
 use crate::{
     config::WebhookConfig,
+    confirmed::Confirmed,
     gateway::{Call, Gateway, new_key},
-    receiving::Confirmed,
     token::Token,
 };
 

@@ -19,7 +19,7 @@ use time::OffsetDateTime;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-use crate::{config::WebhookConfig, native::CONTRACT, serve::json};
+use crate::{config::WebhookConfig, contract::CONTRACT, serve::json};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 

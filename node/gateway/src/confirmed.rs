@@ -9,13 +9,13 @@ use holdfast_client::v1::{self, event::Subject};
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{
-    is_withheld,
-    receipts::{Claim, Receipts, Verdict},
-};
 use crate::{
     feed::{Entry, Subscription},
     gateway::{Gateway, POLL},
+    receiving::{
+        is_withheld,
+        receipts::{Claim, Receipts, Verdict},
+    },
 };
 
 /// With this many overdue events, a subscriber reads no further ones.

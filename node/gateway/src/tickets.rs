@@ -1,0 +1,96 @@
+//! Tracks the calls that spend, from when the gateway takes them in until the leader has decided on them.
+
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+/// Readers wait this long for the body of a request. Their denial stops a slower one.
+const BODY_WITHIN: Duration = Duration::from_millis(500);
+
+/// How a call spends money. The leader has a roll call for each kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spending {
+    Payment,
+    Withdrawal,
+}
+
+/// The open calls that pay, and those that withdraw.
+#[derive(Default)]
+pub struct Tickets([Mutex<Vec<Weak<Ticket>>>; 2]);
+
+/// Readers wait until it is closed or dropped.
+#[derive(Default)]
+pub struct Ticket {
+    /// Of a payment that was submitted. Its answer comes long after the leader has accepted it.
+    pub key: OnceLock<String>,
+    body_due: OnceLock<Instant>,
+    has_body: AtomicBool,
+    is_closed: AtomicBool,
+}
+
+impl Ticket {
+    pub fn await_body(&self) {
+        self.body_due.get_or_init(|| Instant::now() + BODY_WITHIN);
+    }
+
+    pub fn note_body(&self) {
+        self.has_body.store(true, Relaxed);
+    }
+
+    fn is_overdue(&self) -> bool {
+        !self.has_body.load(Relaxed) && self.body_due.get().is_some_and(|due| *due <= Instant::now())
+    }
+
+    pub fn close(&self) {
+        self.is_closed.store(true, Relaxed);
+    }
+}
+
+impl Tickets {
+    /// Call it before you read the clock for the call's arrival.
+    pub fn issue(&self, spends: Option<Spending>) -> Arc<Ticket> {
+        let ticket = Arc::default();
+        if let Some(spending) = spends {
+            self.open(spending).push(Arc::downgrade(&ticket));
+        }
+        ticket
+    }
+
+    pub fn open(&self, spending: Spending) -> MutexGuard<'_, Vec<Weak<Ticket>>> {
+        // Each change is a single step.
+        let mut open = self.0[spending as usize].lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|ticket| still_open(ticket).is_some());
+        open
+    }
+}
+
+fn still_open(ticket: &Weak<Ticket>) -> Option<Arc<Ticket>> {
+    ticket.upgrade().filter(|ticket| !ticket.is_closed.load(Relaxed))
+}
+
+pub fn still_awaited(ticket: &Weak<Ticket>) -> Option<Arc<Ticket>> {
+    still_open(ticket).filter(|ticket| !ticket.is_overdue())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_roll_call_awaits_only_the_open_calls_of_its_kind() {
+        let tickets = Tickets::default();
+        let open = || [Spending::Payment, Spending::Withdrawal].map(|spending| tickets.open(spending).len());
+        let _read = tickets.issue(None);
+        let payment = tickets.issue(Some(Spending::Payment));
+        assert_eq!(open(), [1, 0]);
+        let withdrawal = tickets.issue(Some(Spending::Withdrawal));
+        payment.close();
+        assert_eq!(open(), [0, 1]);
+        drop(withdrawal);
+        assert_eq!(open(), [0, 0]);
+    }
+}
