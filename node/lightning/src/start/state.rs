@@ -74,21 +74,26 @@ pub struct Sources {
 }
 
 pub struct NodeState {
+    pub core: Core,
+    pub journal: WarmJournal,
+    pub resume: Resume,
+    pub channel_keys: ChannelKeys,
+    pub source: Arc<SignerFirst>,
+    pub headers: HeaderCache,
+    pub tip: ValidatedBlockHeader,
+}
+
+/// The loaded state that several groups of the node share.
+pub struct Core {
     pub shared: Shared,
     pub records: Records,
     pub wallet: Arc<Wallet>,
-    pub journal: WarmJournal,
     pub memory: Memory,
     pub routing: Routing,
     pub chain_monitor: Arc<ChainMonitor>,
     pub manager: Arc<ChannelManager>,
     pub sweeper: Arc<Sweeper>,
-    pub resume: Resume,
     pub restore: Arc<Restore>,
-    pub channel_keys: ChannelKeys,
-    pub source: Arc<SignerFirst>,
-    pub headers: HeaderCache,
-    pub tip: ValidatedBlockHeader,
 }
 
 impl NodeState {
@@ -195,23 +200,8 @@ impl NodeState {
         forwards.screening.onward.inherit(&*manager, &channels, keys);
         load::start_watching(&chain_monitor, &persister, monitors)?;
         queue.rebroadcast_closes();
-        Ok(Self {
-            shared,
-            records,
-            wallet,
-            journal: warm.journal,
-            memory,
-            routing,
-            chain_monitor,
-            manager,
-            sweeper,
-            resume,
-            restore,
-            channel_keys,
-            source,
-            headers,
-            tip,
-        })
+        let core = Core { shared, records, wallet, memory, routing, chain_monitor, manager, sweeper, restore };
+        Ok(Self { core, journal: warm.journal, resume, channel_keys, source, headers, tip })
     }
 }
 

@@ -1,0 +1,89 @@
+//! Assembles the parts that send, receive and forward payments.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::task::block_in_place;
+
+use super::common::Common;
+use crate::{
+    gateways::Gateways,
+    payments::{
+        Payments,
+        events::PaymentEvents,
+        expiry::Expiry,
+        forwarding::forwards::Forwards,
+        receiving::{arrivals::Arrivals, fresh_claims::FreshClaims},
+        sending::{accepted::Accepted, ended::EndedPayments, probe_results::ProbeResults},
+    },
+    peers::dialer::Dialer,
+    start::{error::StartError, shared::Shared, state::Core},
+};
+
+pub fn assemble(
+    common: &Common,
+    dialer: &Arc<Dialer>,
+    gateways: &Arc<Gateways>,
+    forwards: Arc<Forwards>,
+) -> Result<(Arc<Payments>, PaymentEvents), StartError> {
+    let Common { core, metrics, quarantine, closed, calls, outcomes, .. } = common;
+    let Core { shared: Shared { network, keys, queue, kv, .. }, records, memory, routing, manager, restore, .. } = core;
+    let arrivals = Arc::new(Arrivals::load(records, queue.clone()));
+    let fresh_claims = Arc::new(FreshClaims::default());
+    let probe_results = Arc::new(ProbeResults::default());
+    let ended = Arc::new(EndedPayments::default());
+    let accepted = Arc::new(Accepted {
+        router: routing.router.clone(),
+        kv: kv.clone(),
+        queue: queue.clone(),
+        manager: manager.clone(),
+        gateways: gateways.clone(),
+        outcomes: outcomes.clone(),
+        ended: ended.clone(),
+        metrics: metrics.clone(),
+        entries: Mutex::default(),
+        woken: Default::default(),
+        scheduled: Default::default(),
+    });
+    block_in_place(|| queue.with_state(|| accepted.inherit()))?;
+    let events = PaymentEvents {
+        manager: manager.clone(),
+        queue: queue.clone(),
+        keys: keys.clone(),
+        router: routing.router.clone(),
+        outcomes: outcomes.clone(),
+        arrivals: arrivals.clone(),
+        closed: closed.clone(),
+        fresh_claims: fresh_claims.clone(),
+        holds: memory.holds.clone(),
+        offers: memory.offers.clone(),
+        probe_results: probe_results.clone(),
+        ended: ended.clone(),
+        accepted: accepted.clone(),
+        metrics: metrics.clone(),
+    };
+    let payments = Arc::new(Payments {
+        calls: calls.clone(),
+        network: *network,
+        keys: keys.clone(),
+        manager: manager.clone(),
+        router: routing.router.clone(),
+        message_router: routing.message_router.clone(),
+        dialer: dialer.clone(),
+        outcomes: outcomes.clone(),
+        quarantine: quarantine.clone(),
+        forwards,
+        arrivals,
+        closed: closed.clone(),
+        expiry: Expiry::load(kv.clone()),
+        fresh_claims,
+        holds: memory.holds.clone(),
+        offers: memory.offers.clone(),
+        probe_results,
+        ended,
+        beginning: Default::default(),
+        accepted,
+        restore: restore.clone(),
+        backlog: Default::default(),
+    });
+    Ok((payments, events))
+}
