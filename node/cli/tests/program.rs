@@ -139,3 +139,23 @@ fn at_a_terminal(args: &[&str], answer: &str) -> (Option<i32>, String) {
     let output = terminal.wait_with_output().unwrap();
     (output.status.code(), String::from_utf8(output.stdout).unwrap())
 }
+
+#[test]
+fn the_yearly_renewal_keeps_every_edit() {
+    const ONE_MACHINE: &str = "network = 'regtest'\nsigners = ['localhost']\nreplicas = ['localhost']\n\
+        [node.bitcoind]\nurl = '127.0.0.1:1'\nuser = 'us'\npassword_file = 'bitcoind.password'";
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    std::fs::write(path("machines.toml"), ONE_MACHINE).unwrap();
+    std::fs::write(path("bitcoind.password"), "hunter2").unwrap();
+    let years = ["first", "renewed"].map(path);
+    for year in &years {
+        let init = holdfast(&["init", &path("machines.toml"), "--out", &path("out")], &[]);
+        assert!(init.status.success(), "{}", stderr(&init));
+        std::fs::rename(path("out/localhost"), year).unwrap();
+        std::fs::remove_dir_all(path("out/authority/issued")).unwrap();
+    }
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands/init/test-install.sh");
+    let ran = Command::new(script).args(years).arg(env!("CARGO_BIN_EXE_holdfast")).output().unwrap();
+    assert!(ran.status.success(), "{}", stderr(&ran));
+}

@@ -27,11 +27,8 @@ use crate::failure::Failure;
 
 const INSTALL: &str = include_str!("install.sh");
 /// What `install.sh` includes, from its folder `install`.
-const PARTS: [(&str, &str); 3] = [
-    ("install/files.sh", include_str!("install/files.sh")),
-    ("install/protections.sh", include_str!("install/protections.sh")),
-    ("install/signer.sh", include_str!("install/signer.sh")),
-];
+const PARTS: [(&str, &str); 2] =
+    [("install/files.sh", include_str!("install/files.sh")), ("install/signer.sh", include_str!("install/signer.sh"))];
 const PROGRAMS: [&str; 7] = ["signer", "node", "front", "gateway", "monitor", "cli", "postgres"];
 
 /// What to do on one machine.
@@ -87,7 +84,7 @@ impl<'a> Folders<'a> {
         for host in description.replicas.names() {
             let settings =
                 this.server(host, "node", (Role::Replica, host), description.node_settings(host, database.as_ref()))?;
-            this.configuration(host, "node", &settings, &["holdfast", "holdfast-node"]);
+            this.configuration(host, "node", &settings, &["holdfast-node"]);
             this.mark(host, "creates-database", description.has_local_database());
         }
         for host in description.fronts.names() {
@@ -267,7 +264,7 @@ impl<'a> Folders<'a> {
 
     fn operator(&mut self, host: &str, program: &str, name: &str, mut settings: Table) -> Result<(), Failure> {
         settings.extend(self.certificate(host, program, (Role::Operator, name))?);
-        self.configuration(host, program, &settings, &["holdfast"]);
+        self.configuration(host, program, &settings, &[]);
         Ok(())
     }
 
@@ -304,7 +301,8 @@ impl<'a> Folders<'a> {
         }
         let text = format!("# Written by `holdfast init`. Change its description rather than this file.\n\n{settings}");
         self.add(host, &format!("{program}.toml"), &text);
-        self.machine(host, packages);
+        // `install.sh` asks `holdfast` whether a later change weakens a protection.
+        self.machine(host, &[&["holdfast"], packages].concat());
     }
 
     fn machine(&mut self, host: &str, packages: &[&'static str]) {

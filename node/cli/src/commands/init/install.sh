@@ -24,13 +24,12 @@ END
 
 # shellcheck source-path=SCRIPTDIR source=install/files.sh
 . install/files.sh
-# shellcheck source-path=SCRIPTDIR source=install/protections.sh
-. install/protections.sh
 # shellcheck source-path=SCRIPTDIR source=install/signer.sh
 . install/signer.sh
 
 main() {
   local option service services=()
+  weaker=()
   for option; do
     case $option in
       --dry-run | --allow-weaker | --restart | --no-keys | --move-seed) ;;
@@ -214,9 +213,10 @@ review_alerts() {
   local file=monitor/prometheus.yml before after
   [ -e /etc/holdfast/$file ] && is_ours /etc/holdfast/$file || return 0
   before=$(alertmanagers /etc/holdfast/$file) after=$(alertmanagers $file)
-  is_subset "$before" "$after" || weaker+=("alertmanagers: $before -> ${after:-unset}")
+  [ -z "$(comm -23 <(items "$before") <(items "$after"))" ] || weaker+=("alertmanagers: $before -> ${after:-unset}")
 }
 
+items() { tr -s '",' '\n' <<<"$1" | sed '/^$/d' | sort -u; }
 alertmanagers() { tr -d ' \n' <"$1" | sed -n 's/.*"alertmanagers":[^}]*"targets":\[\([^}]*\)\]}.*/\1/p'; }
 
 install_monitor() {

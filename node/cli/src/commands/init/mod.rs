@@ -7,6 +7,7 @@ mod disk;
 mod folders;
 mod here;
 mod keys;
+mod protections;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -65,6 +66,9 @@ pub struct Init {
     /// Where the package holdfast-postgres has its scripts; deploy/postgres in the repository
     #[arg(long, value_name = "DIR", default_value = "/usr/share/holdfast/postgres")]
     postgres_scripts: PathBuf,
+    /// For install.sh: list the differences between two configurations, and whether each may weaken a protection
+    #[arg(long, num_args = 3, value_names = ["PROGRAM", "OLD", "NEW"], hide = true)]
+    compare: Vec<String>,
     #[command(flatten)]
     here: Here,
 }
@@ -73,6 +77,9 @@ impl Init {
     pub fn run(self) -> Result<Output, Failure> {
         if self.example {
             return Ok(Output::ok(json!({ "description": EXAMPLE }), EXAMPLE.to_owned()));
+        }
+        if let [program, old, new] = &self.compare[..] {
+            return protections::compare(program, Path::new(old), Path::new(new));
         }
         let out = std::path::absolute(&self.out).map_err(disk::cannot_write(&self.out))?;
         let own = self.out.join(DESCRIPTION);

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# test-install.sh FIRST RENEWED [all]: runs the install.sh of two folders `localhost` of one node, under a scratch root. The
-# second has new certificates. The services are simulated; `make package-test` runs real ones.
+# test-install.sh FIRST RENEWED [HOLDFAST]: runs the install.sh of two folders `localhost` of one node, under a scratch root.
+# The second has new certificates. With the path of the program `holdfast`, it runs all checks. The services are simulated;
+# `make package-test` runs real ones.
 set -Eeuo pipefail
 
 enter_scratch_root() {
@@ -10,7 +11,8 @@ enter_scratch_root() {
   cp -r "$2" "$root/renewed"
   cp "$0" "$root/test"
   cd "$root"
-  [ "${3:-}" != all ] || touch all
+  [ -z "${3:-}" ] || touch all
+  touch holdfast
   # These need Postgres, Prometheus and a real signer.
   rm -f {first,renewed}/{creates-database,monitor.toml,creates-pins}
   mkdir -p dev etc host proc run/systemd/system tmp usr/bin
@@ -18,7 +20,12 @@ enter_scratch_root() {
     echo "$name:x:0:0::/root:" >>etc/passwd
     echo "$name:x:0:" >>etc/group
   done
-  for name in holdfast holdfast-node holdfast-signer journalctl; do ln -s /host/bin/true usr/bin/$name; done
+  for name in holdfast-node holdfast-signer journalctl; do ln -s /host/bin/true usr/bin/$name; done
+  cat >usr/bin/holdfast <<'END'
+#!/bin/sh
+[ ! -e /too-old ] || exit 64
+[ "$1" != init ] || exec /holdfast "$@"
+END
   printf '#!/bin/sh\necho "$*" >>/ran\n' >usr/bin/runuser
   cat >usr/bin/systemctl <<'END'
 #!/bin/sh
@@ -29,12 +36,14 @@ esac
 END
   printf '#!/bin/sh\ncat /landlock\n' >usr/bin/perl
   echo 4 >landlock
-  chmod +x usr/bin/{runuser,systemctl,perl}
+  chmod +x usr/bin/{holdfast,runuser,systemctl,perl}
   ln -s /host/{bin,lib,lib64} .
   ln -s /host/{lib,lib64} usr
   ln -s /host/bin/env usr/bin
+  # shellcheck disable=SC2016
   env --ignore-environment PATH=/usr/bin:/bin:/usr/sbin unshare --map-root-user --mount sh -ec \
-    'mount --rbind /usr host; mount --rbind /dev dev; mount --rbind /proc proc; exec chroot . /test'
+    'mount --bind "$0" holdfast; mount --rbind /usr host; mount --rbind /dev dev; mount --rbind /proc proc
+    exec chroot . /test' "${3:-/bin/true}"
 }
 
 renews() {
@@ -124,28 +133,20 @@ nothing_is_weakened_unless_you_say_so() {
   grep -q 400000 signer.toml
 }
 
-limits_on_peers_and_encryption_are_protections() {
-  local key strong weak
-  # shellcheck source=/dev/null
-  . /next/install/protections.sh
-  while read -r key strong weak; do
-    echo "$key" >/said
-    is_as_safe "$key" "$weak" "$strong"
-    if is_as_safe "$key" "$strong" "$weak"; then false; fi
-  done <<'END'
-node.channels.max_push_sat 0 5000000
-node.channels.max_capacity_sat 100000 900000
-node.channels.min_capacity_sat 900000 100000
-node.channels.accept_without_anchors false
-node.routing.avoid_nodes ["02ab"]
-node.peers.leave_backup true false
-gateway.webhooks.shop.scope shop
-node.health.listen 127.0.0.1:9737 0.0.0.0:9737
-node.bitcoind.1.url https://a:1 a:1
-node.postgres.url postgres://a/b postgres://a/b?sslmode=disable
-signer.bitcoind.url https://a:1 http://a:1
-signer.guard.postgres.ca_file ca
-END
+a_change_that_nothing_reviews_counts_as_weaker() {
+  touch /too-old
+  renews
+  sed -i '2a alias = "shop"' /next/node.toml
+  refuses 'install the package holdfast'
+  rm /too-old
+  renews
+  grep -q 'alias: unset -> shop' /said
+}
+
+only_moving_the_seed_changes_its_custody() {
+  sed -i 's/^backend = "file"/backend = "pkcs11"/' /next/signer.toml
+  refuses 'signer.toml: custody.backend: file -> pkcs11'
+  /next/install.sh --dry-run --move-seed &>/said
 }
 
 a_rotation_restarts_nothing_and_is_never_undone() {
@@ -208,7 +209,8 @@ checks=(edits_stay edits_stay_without_a_record a_new_description_reaches_only_un
 # These do not depend on the release that has set up the machine.
 [ ! -e /all ] || checks+=(nothing_is_weakened_unless_you_say_so a_rotation_restarts_nothing_and_is_never_undone
   an_old_kernel_is_named_before_anything_is_installed the_databases_authority_rotates_beside_a_kept_configuration
-  limits_on_peers_and_encryption_are_protections no_step_of_the_authority_is_skipped_unless_you_say_so)
+  a_change_that_nothing_reviews_counts_as_weaker only_moving_the_seed_changes_its_custody
+  no_step_of_the_authority_is_skipped_unless_you_say_so)
 check='the first install'
 /first/install.sh &>/said
 [ "$(cat /first/signer/*.key)" != "$(cat /renewed/signer/*.key)" ]

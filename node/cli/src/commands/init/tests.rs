@@ -265,20 +265,6 @@ fn adoption_keeps_each_machines_settings_and_the_authority() {
 }
 
 #[test]
-fn the_yearly_renewal_keeps_every_edit() {
-    let folder = tempfile::tempdir().unwrap();
-    let years = ["first", "renewed"].map(|name| folder.path().join(name));
-    for year in &years {
-        init(&folder, ONE_MACHINE).unwrap();
-        fs::rename(folder.path().join("out/localhost"), year).unwrap();
-        fs::remove_dir_all(folder.path().join("out/authority/issued")).unwrap();
-    }
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands/init/test-install.sh");
-    let ran = std::process::Command::new(script).args(years).arg("all").output().unwrap();
-    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-}
-
-#[test]
 fn a_description_that_cannot_work_is_refused_before_anything_is_written() {
     let folder = tempfile::tempdir().unwrap();
     let without =

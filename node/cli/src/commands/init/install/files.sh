@@ -62,6 +62,23 @@ if_ours() { if is_ours "$1"; then echo renew; else echo hold; fi; }
 # The configuration that a service will have after this run.
 effective() { if is_ours "/etc/holdfast/$1.toml"; then echo "$1.toml"; else echo "/etc/holdfast/$1.toml"; fi; }
 
+# Prints `table.key value` for each key. It knows only the TOML that init writes and the usual edits,
+# which is enough to find a path.
+flatten() {
+  local line table='' number=0
+  while read -r line || [ -n "$line" ]; do
+    if [[ $line =~ ^\[\[([^]]+)\]\] ]]; then
+      table=${BASH_REMATCH[1]}.$((++number)).
+    elif [[ $line =~ ^\[([^]]+)\] ]]; then
+      table=${BASH_REMATCH[1]}.
+    elif [[ $line =~ ^([^#=\ ]+)\ *=\ *(\"([^\"]*)\"|\'([^\']*)\'|([^#]*[^#[:space:]])) ]]; then
+      echo "$table${BASH_REMATCH[1]} ${BASH_REMATCH[3]}${BASH_REMATCH[4]}${BASH_REMATCH[5]}"
+    fi
+  done <"$1"
+}
+
+setting() { flatten "$1" | sed -n "s/^$2 //p"; } # setting <file> <table.key>
+
 # One line for each.
 authorities() { tr -d '\r\n' <"$1" | grep -o 'BEGIN CERTIFICATE-----[^-]*' | sort; }
 has_all_of() { cmp -s "$1" "$2" || [[ -e $1 && -z $(comm -13 <(authorities "$1") <(authorities "$2")) ]]; }
@@ -110,6 +127,22 @@ review_program() { # review_program <program> <folder>
       echo "will replace $2/$file"
     fi
   done
+}
+
+# Prints each difference, and adds those that may weaken a protection to $weaker.
+compare_settings() { # compare_settings <program> <old file> <new file>
+  local changes verdict change
+  if ! changes=$(holdfast init --compare "$@"); then
+    diff "$2" "$3" || true
+    weaker+=("$1.toml: cannot review this change: install the package holdfast, in the version that made this folder")
+    return
+  fi
+  while read -r verdict change; do
+    [ -n "$verdict" ] || continue
+    echo "  $change"
+    if [[ $1.$change == signer.custody.* ]] && has_option --move-seed; then continue; fi
+    [ "$verdict" = safe ] || weaker+=("$1.toml: $change")
+  done <<<"$changes"
 }
 
 wants_pins() { grep -qsxF "pins = \"$1/pins\"" "$1.toml"; }
