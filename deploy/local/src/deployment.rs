@@ -1,6 +1,7 @@
 //! A whole deployment on one machine, from an empty folder.
 
 mod builder;
+mod protections;
 mod saved;
 
 use std::{
@@ -25,6 +26,7 @@ use holdfast_proto::{
 use tempfile::TempDir;
 
 pub use self::builder::Builder;
+use self::protections::{Protections, Wanted};
 use crate::{
     bitcoind::Bitcoind,
     counterparty::Counterparty,
@@ -75,6 +77,7 @@ struct Holdfast {
     replicas: Vec<Replica>,
     signers: Vec<Signer>,
     programs: Programs,
+    protections: Protections,
 }
 
 /// The settings that [`Deployment::start_holdfast`] needs from the builder.
@@ -91,7 +94,7 @@ struct Settings {
     logs: PathBuf,
     node_tables: &'static str,
     default_allowance: bool,
-    bound_sat: Option<u64>,
+    protections: Wanted,
     progress: fn(&str),
 }
 
@@ -213,9 +216,20 @@ impl Deployment {
         &self.holdfast().operator
     }
 
-    pub(crate) fn issue_operator(&self, name: &str) -> Result<Issued> {
-        let Settings { authority, certificates, .. } = &self.settings;
-        Ok(pki::issue(authority, Role::Operator, name, certificates, pki::LEAF_LIFETIME)?)
+    /// The certificate of the gateway `name`, and the keys that protect it.
+    pub(crate) fn equip_gateway(&self, name: &str) -> Result<(Issued, &toml::Table)> {
+        let Settings { authority, certificates, protections, .. } = &self.settings;
+        let keys = &self.holdfast().protections.gateway;
+        if let Some(file) = keys.get("pins").and_then(toml::Value::as_str) {
+            let file = self.folder().join(file);
+            fs::create_dir_all(file.parent().context("the folder of the pins")?)?;
+            fs::write(file, self.signer().run(&["pins"])?)?;
+        }
+        let (operator, out) = match protections {
+            Wanted::All => (protections::GATEWAY, certificates.join(name)),
+            _ => (name, certificates.clone()),
+        };
+        Ok((pki::issue(authority, Role::Operator, operator, &out, pki::LEAF_LIFETIME)?, keys))
     }
 
     pub fn programs(&self) -> &Programs {
@@ -326,6 +340,7 @@ impl Deployment {
         let issue = |role, name: &str| pki::issue(authority, role, name, certificates, pki::LEAF_LIFETIME);
         let host = || Host::new(self.settings.isolated, logs);
 
+        let protections = Protections::new(self.settings.protections, &programs.cli, folder, &self.bitcoind)?;
         let guard: Vec<&Postgres> = self.guard.iter().collect();
         let signers = (1..=*signers)
             .map(|number| {
@@ -339,7 +354,7 @@ impl Deployment {
                     token: &self.token,
                     guard: &guard,
                     distance: *distance,
-                    bound_sat: self.settings.bound_sat,
+                    protections: &protections.signer,
                 };
                 Signer::new(&blueprint, host()?)
             })
@@ -375,7 +390,7 @@ impl Deployment {
         let endpoints: Vec<_> = signers.iter().map(Signer::endpoint).collect();
         let identity = issue(Role::Operator, "operator")?;
         let operator = Operator::new(&identity, &apis, &endpoints, folder)?;
-        self.holdfast = Some(Holdfast { operator, fronts, replicas, signers, programs });
+        self.holdfast = Some(Holdfast { operator, fronts, replicas, signers, programs, protections });
         Ok(())
     }
 

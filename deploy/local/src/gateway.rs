@@ -40,14 +40,15 @@ pub struct Gateway {
 }
 
 impl Deployment {
-    /// Starts a gateway that is the operator `name`. `tables` are added to its configuration.
+    /// Starts a gateway that is the operator `name`, or `gateway` in a [protected](crate::Builder::protected)
+    /// deployment. `tables` are added to its configuration.
     pub async fn start_gateway(&self, name: &str, tables: &str) -> Result<Gateway> {
-        let Issued { certificate, key, ca, .. } = self.issue_operator(name)?;
+        let (Issued { certificate, key, ca, .. }, protections) = self.equip_gateway(name)?;
         let [certificate, key, ca] = [&certificate, &key, &ca].map(|file| quoted(file));
         let replicas: Vec<_> = self.replicas().iter().map(Replica::api).collect();
         let (api, health, configuration) = (Port::lease()?, Port::lease()?, self.folder().join(format!("{name}.toml")));
         let content = format!(
-            "[tls]\ncertificate = {certificate}\nkey = {key}\nca = {ca}\n[replicas]\nendpoints = {replicas:?}\n\
+            "{protections}[tls]\ncertificate = {certificate}\nkey = {key}\nca = {ca}\n[replicas]\nendpoints = {replicas:?}\n\
              [api]\nlisten = \"{}\"\n[health]\nlisten = \"{}\"\n{tables}",
             api.address(),
             health.address(),

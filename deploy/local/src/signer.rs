@@ -65,13 +65,13 @@ pub(crate) struct Blueprint<'a> {
     pub guard: &'a [&'a Postgres],
     /// The round-trip time to the replicas.
     pub distance: Option<Duration>,
-    pub bound_sat: Option<u64>,
+    pub protections: &'a toml::Table,
 }
 
 impl Signer {
     /// Prepares a host in `<folder>/<name>`, which has no keys yet.
     pub(crate) fn new(blueprint: &Blueprint<'_>, host: Host) -> Result<Self> {
-        let Blueprint { name, folder, logs, programs, authority, custody, token, guard, distance, bound_sat } =
+        let Blueprint { name, folder, logs, programs, authority, custody, token, guard, distance, protections } =
             *blueprint;
         let home = folder.join(name);
         let (configuration, data) = (home.join("signer.toml"), home.join("data"));
@@ -79,14 +79,13 @@ impl Signer {
         let identity = home.join(format!("signer-{name}"));
         let content = format!(
             "network = \"regtest\"\ndata_dir = {}\nlisten = \"{}\"\nhealth_listen = \"{}\"\n\
-             [tls]\ncertificate = {}\nkey = {}\nca = {}\n{}{}{}",
+             {protections}[tls]\ncertificate = {}\nkey = {}\nca = {}\n{}{}",
             quoted(&data),
             endpoint.address(),
             health.address(),
             quoted(&identity.with_extension("pem")),
             quoted(&identity.with_extension("key")),
             quoted(&home.join("ca.pem")),
-            bound_sat.map(|sat| format!("[rules]\nmax_daily_loss_sat = {sat}\n")).unwrap_or_default(),
             custody_table(custody, token, &home),
             guard_table(guard),
         );

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use holdfast_proto::pki;
 use tempfile::TempDir;
 
-use super::{Deployment, Folder, Settings, saved};
+use super::{Deployment, Folder, Settings, protections::Wanted, saved};
 use crate::{
     bitcoind::Bitcoind,
     counterparty::{Counterparty, Habits},
@@ -40,7 +40,7 @@ pub struct Builder {
     folder: Option<PathBuf>,
     node_tables: &'static str,
     default_allowance: bool,
-    bound_sat: Option<u64>,
+    protections: Wanted,
     progress: fn(&str),
 }
 
@@ -65,7 +65,7 @@ impl Default for Builder {
             folder: None,
             node_tables: "",
             default_allowance: false,
-            bound_sat: None,
+            protections: Wanted::None,
             progress: |_| (),
         }
     }
@@ -169,13 +169,21 @@ impl Builder {
         self
     }
 
-    /// Gives the signers the `max_daily_loss_sat` that `holdfast init` writes.
-    pub fn bounded(self) -> Self {
-        self.bounded_by(25_000_000)
+    /// Gives signers and gateways all that `holdfast init` writes to protect them: the bound, the watchtower, approvers
+    /// and pins. The gateways also have a cap, and demand receipts.
+    pub fn protected(mut self) -> Self {
+        self.protections = Wanted::All;
+        self
+    }
+
+    /// Gives the signers only the bound that `holdfast init` writes.
+    pub fn bounded(mut self) -> Self {
+        self.protections = Wanted::Rules;
+        self
     }
 
     pub fn bounded_by(mut self, max_daily_loss_sat: u64) -> Self {
-        self.bound_sat = Some(max_daily_loss_sat);
+        self.protections = Wanted::Bound(max_daily_loss_sat);
         self
     }
 
@@ -277,7 +285,7 @@ impl Builder {
                 logs,
                 node_tables,
                 default_allowance,
-                bound_sat: self.bound_sat,
+                protections: self.protections,
                 progress,
             },
             folder,
