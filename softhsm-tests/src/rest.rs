@@ -1,6 +1,6 @@
 //! A client of a REST API that speaks JSON, such as the gateway's.
 
-use std::{fs, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_local::Gateway;
@@ -27,9 +27,14 @@ impl Rest {
 
     /// Without a token.
     pub fn of(gateway: &Gateway) -> Result<Self> {
-        let certificate = Certificate::from_pem(&fs::read(gateway.certificate())?)?;
+        Self::trusting(&gateway.certificate(), &gateway.address())
+    }
+
+    /// Without a token, for the server at `address` that has this certificate.
+    pub fn trusting(certificate: &Path, address: &str) -> Result<Self> {
+        let certificate = Certificate::from_pem(&fs::read(certificate)?)?;
         let client = Client::builder().no_proxy().add_root_certificate(certificate).build()?;
-        Ok(Self { client, base: format!("https://{}", gateway.address()), header: None })
+        Ok(Self { client, base: format!("https://{address}"), header: None })
     }
 
     /// With a new token, as [`Gateway::token`] makes it.

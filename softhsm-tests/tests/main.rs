@@ -3,6 +3,7 @@
 mod bitcoinds;
 mod chaos;
 mod database;
+mod day;
 mod fronts;
 mod gateways;
 mod high_fees;

@@ -1,0 +1,183 @@
+//! The day, from the first channel to the morning after. It prints the use of the limits after each part.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use bitcoin::Address;
+use futures::future::try_join_all;
+use holdfast_local::{Counterparty, Deployment, Probe, market::Market};
+use holdfast_softhsm_tests::PROMPT;
+
+use super::{
+    channels,
+    customers::Customers,
+    exchange::{Exchange, Limits},
+    judge,
+    plan::{Kind, Plan, Size},
+};
+
+/// In sat/vB. In the spike, mempools drop everything below the floor.
+const CALM: u64 = 2;
+const SPIKE: u64 = 300;
+const FLOOR: u64 = 100;
+/// Bitcoin Core takes no more than 25 unconfirmed transactions in a chain.
+const PAYOUTS_PER_BLOCK: usize = 10;
+
+pub async fn play(size: Size) -> Result<()> {
+    let began = Instant::now();
+    let names: Vec<_> = (0..=size.peers).map(|number| format!("peer-{number}")).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    let builder = Deployment::builder().counterparties(&names).in_memory(&names).durable(false);
+    let around = builder.infrastructure().await?;
+    let (unreachable, peers) = around.counterparties().split_first().context("a peer")?;
+    let plan = Plan::new(size);
+    let market = Market::open(&around, CALM).await?;
+    let exchange = around.explain(Exchange::install(&around, plan.cap_sat()).await)?;
+    let customers = Customers::new(&exchange.backend, peers, unreachable);
+    let mut day = Day { exchange: &exchange, customers, peers, market, plan, size, began };
+
+    let played = day.play().await;
+    // A refusal explains most other failures.
+    let entries = judge::journal(&exchange).await.with_context(|| format!("the day has ended with {played:?}"));
+    println!("{} entries in the journal, and no refusal", around.explain(entries)?);
+    around.explain(played)
+}
+
+struct Day<'a> {
+    exchange: &'a Exchange<'a>,
+    customers: Customers<'a>,
+    peers: &'a [Counterparty],
+    market: Market<'a>,
+    plan: Plan,
+    size: Size,
+    began: Instant,
+}
+
+impl Day<'_> {
+    async fn play(&mut self) -> Result<()> {
+        let (exchange, size) = (self.exchange, self.size);
+        channels::open(exchange, self.peers, size).await?;
+        let idle = self.report("the channels are open").await?;
+        println!("the bound is {} sat, and the gateway's cap {} sat", idle.bound_sat, self.plan.cap_sat());
+
+        self.customers.make_all(&self.plan.morning, size.at_once).await.context("in the morning")?;
+        self.report("the morning is over").await?;
+        let payouts = self.spike().await.context("in the fee spike")?;
+        let ordered_sat = self.plan.ordered_by_evening_sat();
+        self.until("failed payments to leave the cap", PROMPT, |limits| limits.ordered_sat == ordered_sat).await?;
+        self.midnight().await.context("around midnight")?;
+        self.customers.make_all(&self.plan.next_day, size.at_once).await.context("on the next day")?;
+        self.report("all payments have ended").await?;
+
+        let is_back = |limits: &Limits| limits.at_risk_sat <= idle.at_risk_sat && limits.lost_today_sat == 0;
+        self.until("the room in the bound to return", 6 * PROMPT, is_back).await?;
+        self.report("the room has returned").await?;
+        let ended = self.customers.ended();
+        ensure!(ended.len() == size.payments, "{} of {} payments were made", ended.len(), size.payments);
+        judge::receipts(exchange, &ended).await?;
+        judge::peers(self.peers, &ended).await?;
+        judge::payouts(exchange, &payouts).await?;
+        judge::watchtower(exchange).await?;
+        channels::all_usable(exchange, self.peers, size).await?;
+        exchange.cli(&["ledger", "check"]).await?;
+        self.print_times();
+        Ok(())
+    }
+
+    /// Returns the addresses of the on-chain withdrawals.
+    async fn spike(&mut self) -> Result<Vec<Address>> {
+        let exchange = self.exchange;
+        self.market.spike(SPIKE, FLOOR).await?;
+        self.market.settle().await?;
+        self.knows_price(SPIKE).await?;
+        // Our rate at most doubles with each block.
+        for _ in 0..4 {
+            self.market.mine(1).await?;
+            exchange.synced().await?;
+        }
+        self.commitments("follow the spike", |rate| rate >= FLOOR).await?;
+        self.report("fees are high").await?;
+
+        self.customers.make_all(&self.plan.spike, self.size.at_once).await?;
+        let mut payouts = Vec::new();
+        while payouts.len() < self.size.payouts {
+            for _ in 0..PAYOUTS_PER_BLOCK.min(self.size.payouts - payouts.len()) {
+                payouts.push(self.customers.pay_out().await?);
+            }
+            self.market.mine(1).await?;
+            exchange.synced().await?;
+        }
+        self.report("the spike ends").await?;
+
+        self.market.calm(CALM).await?;
+        self.knows_price(CALM).await?;
+        self.commitments("fall again", |rate| rate < FLOOR).await?;
+        self.report("fees are low").await?;
+        Ok(payouts)
+    }
+
+    async fn midnight(&self) -> Result<()> {
+        // An order must be used within an hour, so the long jump comes while no payment is under way.
+        self.exchange.jump_to_before_midnight(600).await?;
+        let held = try_join_all(self.plan.overnight.iter().map(|payment| self.customers.hold(*payment))).await?;
+        let before = self.report("payees hold withdrawals").await?;
+        let at_night_sat = self.plan.ordered_at_night_sat();
+        ensure!(before.ordered_sat > at_night_sat, "midnight has come too early: {before:?}");
+
+        self.exchange.jump_to_before_midnight(2).await?;
+        self.customers.make_all(&self.plan.late, self.size.at_once).await?;
+        self.until("the cap to renew", PROMPT, |limits| limits.ordered_sat <= at_night_sat).await?;
+        try_join_all(held.into_iter().map(|held| self.customers.release(held))).await.map(drop)
+    }
+
+    async fn knows_price(&self, sat_per_vb: u64) -> Result<()> {
+        self.exchange.synced().await?;
+        let knows = async || {
+            let rate = self.exchange.machines.replicas[0].metric("holdfast_claim_fee_rate_sat_per_vb").await?;
+            Ok(Probe::when((rate / sat_per_vb as f64 - 1.0).abs() < 0.3, (), || format!("{rate} sat/vB")))
+        };
+        self.exchange.around.wait_for("the leader to know the market's price", 2 * PROMPT, knows).await
+    }
+
+    /// Waits until the rate of every channel that the exchange has funded is as `wanted`.
+    async fn commitments(&self, what: &str, wanted: impl Fn(u64) -> bool) -> Result<()> {
+        if !self.size.waits_for_commitments {
+            return Ok(());
+        }
+        let have_followed = async || {
+            let ours = self.peers.iter().flat_map(Counterparty::channels).filter(|channel| !channel.is_outbound);
+            let rates: Vec<_> = ours.map(|channel| u64::from(channel.feerate_sat_per_1000_weight) / 250).collect();
+            Ok(Probe::when(rates.iter().all(|rate| wanted(*rate)), (), || format!("{rates:?} sat/vB")))
+        };
+        self.exchange.around.wait_for(&format!("our commitments to {what}"), 6 * PROMPT, have_followed).await
+    }
+
+    async fn until(&self, what: &str, deadline: Duration, wanted: impl Fn(&Limits) -> bool) -> Result<()> {
+        let look = async || {
+            let limits = self.exchange.limits().await?;
+            Ok(Probe::when(wanted(&limits), (), || format!("{limits:?}")))
+        };
+        self.exchange.around.wait_for(what, deadline, look).await
+    }
+
+    /// Fails if anything has needed the daily allowance.
+    async fn report(&self, moment: &str) -> Result<Limits> {
+        let limits = self.exchange.limits().await?;
+        let Limits { at_risk_sat, lost_today_sat, ordered_sat, .. } = limits;
+        let seconds = self.began.elapsed().as_secs();
+        println!("{seconds:4} s  {moment}: {at_risk_sat} sat at risk, {lost_today_sat} lost, {ordered_sat} ordered");
+        ensure!(limits.without_order_sat == 0, "{moment}, and the daily allowance is in use: {limits:?}");
+        Ok(limits)
+    }
+
+    fn print_times(&self) {
+        use Kind::{CancelledDeposit, Deposit, RejectedWithdrawal, UnroutableWithdrawal, Withdrawal};
+        for kind in [Deposit, Withdrawal, CancelledDeposit, RejectedWithdrawal, UnroutableWithdrawal] {
+            let mut ended = self.customers.ended();
+            ended.retain(|one| one.payment.kind == kind);
+            ended.sort_by_key(|one| one.took);
+            let sat: u64 = ended.iter().map(|one| one.payment.amount_sat).sum();
+            println!("{kind:?}: {} with {sat} sat, median {:.2?}", ended.len(), ended[ended.len() / 2].took);
+        }
+    }
+}
