@@ -3,10 +3,14 @@
 //! It is plain HTML, without scripts or anything from other hosts; the browser reloads it every few seconds. It has no
 //! controls, and leaves out what could be used against the node: preimages, invoices, peers' addresses.
 
+#[cfg(test)]
+mod tests;
+mod text;
+
 use std::{
     collections::HashMap,
     fmt::{self, Display},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 use askama::Template;
@@ -15,12 +19,11 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use holdfast_proto::{
-    node::{Word, signed, unix_ms, v1},
+    node::{Word, signed, v1},
     signer,
 };
-use prost_types::Timestamp;
-use time::{OffsetDateTime, format_description::StaticFormatDescription, macros::format_description};
 
+use self::text::{grouped, lasted, moment, sats, short, utc};
 use crate::snapshot::{self, Snapshot};
 
 pub(super) fn answer(snapshot: &Snapshot) -> Response {
@@ -435,52 +438,6 @@ fn length(duration: &prost_types::Duration) -> Duration {
     Duration::try_from(*duration).unwrap_or_default()
 }
 
-/// Shortens a long name to a prefix that is long enough to find it by.
-fn short(name: &str) -> String {
-    match name.char_indices().nth(16) {
-        Some((end, _)) => format!("{}…", &name[..end]),
-        None => name.to_owned(),
-    }
-}
-
-/// Separates thousands with a narrow no-break space.
-fn grouped(number: i64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push('\u{202f}');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// Millisatoshi, shown in satoshi.
-fn sats(msat: i64) -> String {
-    match msat % 1000 {
-        0 => grouped(msat / 1000),
-        rest => format!("{}.{rest:03}", grouped(msat / 1000)),
-    }
-}
-
-fn lasted(took: Duration) -> String {
-    match took.as_micros() {
-        us @ ..1_000_000 => format!("{:.1} ms", us as f64 / 1e3),
-        us => format!("{:.2} s", us as f64 / 1e6),
-    }
-}
-
-/// A time in UTC, because replicas and operators may be in different time zones.
-fn utc(at: SystemTime) -> String {
-    const FORMAT: StaticFormatDescription = format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC");
-    OffsetDateTime::from(at).format(FORMAT).unwrap_or_default()
-}
-
-fn moment(time: Option<&Timestamp>) -> String {
-    time.map(|time| utc(UNIX_EPOCH + Duration::from_millis(unix_ms(time)))).unwrap_or_default()
-}
-
 /// A bar. It is an SVG, because the page's policy forbids inline styles.
 struct Share {
     part: i64,
@@ -497,174 +454,5 @@ impl Display for Share {
              height=\"8\" rx=\"2\"/><rect class=\"bar\" width=\"{bar}\" height=\"8\" rx=\"2\"/></svg>",
             self.part, self.whole
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::snapshot::tests::leading;
-
-    fn shown(snapshot: &Snapshot) -> String {
-        Page::of(snapshot).render().unwrap()
-    }
-
-    #[test]
-    fn it_shows_waiting_withdrawals_the_names_of_peers_and_a_standbys_books() {
-        let mut s = snapshot::tests::leading();
-        s.peers = Some(vec![v1::Peer { node_id: "02".repeat(33), alias: "<shop>".into(), ..Default::default() }]);
-        s.waiting = [300, 21].map(|amount_sat| v1::Withdrawal { amount_sat, ..Default::default() }).into();
-        s.books = Some(snapshot::Books { wallet_msat: 7_000, channels_msat: 900_000 });
-        let html = Page::of(&s).render().unwrap();
-        for shown in ["that wait</dt><dd>321 ", "in the ledger</dt><dd>907 ", ";shop&"] {
-            assert!(html.contains(shown), "{shown}: {html}");
-        }
-    }
-
-    #[test]
-    fn untrusted_text_is_escaped() {
-        let mut snapshot = leading();
-        if let Some(info) = &mut snapshot.info {
-            info.alias = "<script>alert(1)</script>".into();
-        }
-        snapshot.away = vec!["signer: <b>".into()];
-        snapshot.leader = Err("\"postgres\" & <i>friends</i>".into());
-        let html = shown(&snapshot);
-        assert!(html.contains("&#60;script&#62;alert(1)&#60;/script&#62;"), "{html}");
-        assert!(html.contains("&#34;postgres&#34; &#38; &#60;i&#62;friends&#60;/i&#62;"), "{html}");
-        for markup in ["<script", "<b>", "<i>", "style=", "onload", "http://", "https://"] {
-            assert!(!html.contains(markup), "{markup}: {html}");
-        }
-    }
-
-    #[test]
-    fn a_pause_and_each_of_several_signers_are_shown() {
-        let mut snapshot = leading();
-        let html = shown(&snapshot);
-        assert!(html.contains("<td>signer</td>") && !html.contains("paused"), "{html}");
-        let signer = |name: &str, away: Option<&str>| snapshot::Part {
-            name: name.into(),
-            away: away.map(str::to_owned),
-            took: None,
-        };
-        snapshot.watched.signers = vec![signer("a.example:9911", None), signer("b.example:9911", Some("refused"))];
-        snapshot.watched.paused_by = Some("alice".into());
-        let html = shown(&snapshot);
-        assert!(!html.contains("<td>signer</td>"), "{html}");
-        for part in
-            ["a.example:9911</td><td class=\"good\">", "b.example:9911</td><td class=\"bad\">", "paused by alice"]
-        {
-            assert!(html.contains(part), "{part}: {html}");
-        }
-    }
-
-    #[test]
-    fn the_page_begins_with_money_and_limits() {
-        let (mut snapshot, mut limits) = (leading(), snapshot::SignerLimits::default());
-        assert!(shown(&snapshot).contains("no signer reports them"));
-        limits.loss.worst_day_sat = 1_000_000_000;
-        snapshot.watched.limits = Some(limits);
-        let html = shown(&snapshot);
-        let places = ["<h2>Balance", "<h2>Limits", "<dt>term", "<h2>Health"].map(|part| html.find(part).unwrap());
-        assert!(places.is_sorted(), "{html}");
-        assert!(html.contains(&format!("no bound is set</dt><dd class=\"bad\">{} ", grouped(1_000_500))), "{html}");
-
-        (limits.loss.bound_sat, limits.loss.lost_today_sat, limits.loss.at_risk_sat) = (Some(900), 20, 300);
-        snapshot.watched.limits = Some(limits);
-        let html = shown(&snapshot);
-        assert!(html.contains("loss bound</dt><dd>900 ") && html.contains("in use</dt><dd>320 "), "{html}");
-    }
-
-    #[test]
-    fn each_limit_and_each_rehearsal_has_a_row() {
-        let mut snapshot = leading();
-        let (name, renews, set_by) =
-            ("onchain-fees".into(), "at midnight".into(), "rules.onchain_daily_fee_sat".into());
-        snapshot.watched.each_limit = vec![signer::v1::Limit { name, limit_sat: 900, used_sat: 450, renews, set_by }];
-        let custody = v1::Rehearsal { name: "custody".into(), problem: "no token".into(), ..Default::default() };
-        let standby =
-            v1::Rehearsal { name: "standby".into(), success_time: Some(UNIX_EPOCH.into()), ..Default::default() };
-        snapshot.watched.rehearsals = vec![custody, standby];
-        let html = shown(&snapshot);
-        let row = |name: &str| html.split("<tr>").find(|row| row.starts_with(&format!("<td>{name}<"))).unwrap();
-        for (name, cells) in [
-            ("onchain-fees", ["450 of 900", "at midnight", "rules.onchain_daily_fee_sat"]),
-            ("custody", ["not since its start", "no token", "bad"]),
-            ("standby", ["1970-01-01 00:00:00 UTC", "good", "passed"]),
-        ] {
-            assert!(cells.iter().all(|cell| row(name).contains(cell)), "{}", row(name));
-        }
-    }
-
-    #[test]
-    fn nothing_can_be_sent_without_a_signer_and_the_total_stays() {
-        let mut snapshot = leading();
-        let (lightning_sat, closing_sat, lightning_outbound_msat) = (700, 20, 600_000);
-        snapshot.balance =
-            Some(v1::GetBalanceResponse { lightning_sat, closing_sat, lightning_outbound_msat, ..Default::default() });
-        let cards = |s: &Snapshot| {
-            let all = Page::of(s).balance;
-            ["total", "can send"].map(|name| all.iter().find(|card| card.name == name).unwrap().value.clone())
-        };
-        assert_eq!(cards(&snapshot), ["720", "600"]);
-        snapshot.watched.parts[1].away = Some("no answer".into());
-        assert_eq!(cards(&snapshot), ["720", "0"]);
-    }
-
-    #[test]
-    fn rows_say_what_they_wait_for_and_why_they_failed() {
-        let (direction, status) = (v1::PaymentDirection::Inbound.into(), v1::PaymentStatus::Pending.into());
-        let unpaid = v1::Payment { direction, status, ..Default::default() };
-        let expired = v1::Payment { expired: true, ..unpaid.clone() };
-        let leaving = v1::Payment { direction: v1::PaymentDirection::Outbound.into(), ..unpaid.clone() };
-        assert_eq!(
-            [&unpaid, &expired, &leaving].map(|it| Payment::of(it).status),
-            ["unpaid invoice", "expired invoice", "pending"]
-        );
-        let (failure_reason, obstacle) = (v1::FailureReason::NoRoute.into(), v1::Obstacle::Balance.into());
-        assert_eq!(Payment::of(&v1::Payment { failure_reason, obstacle, ..leaving }).why, "balance");
-
-        let mut snapshot = leading();
-        snapshot.closing =
-            vec![v1::Channel { state: v1::ChannelState::Closed.into(), closing_sat: 20, ..Default::default() }];
-        assert!(shown(&snapshot).contains("closing, 20 sat to come"));
-    }
-
-    #[test]
-    fn old_figures_are_marked_as_old() {
-        let mut snapshot = leading();
-        assert!(!shown(&snapshot).contains("does not answer"));
-        snapshot.at = UNIX_EPOCH;
-        let old = "The node does not answer: its figures are as of 1970-01-01 00:00:00 UTC.";
-        assert!(shown(&snapshot).contains(old), "{}", shown(&snapshot));
-    }
-
-    #[test]
-    fn a_stopped_channel_is_not_blamed_on_its_peer() {
-        let offline = v1::Channel { state: v1::ChannelState::Ready.into(), ..Default::default() };
-        let stopped = v1::Channel { refusal: "refused by rule loss-bound".into(), ..offline.clone() };
-        assert_eq!(
-            [&offline, &stopped].map(|it| Channel::of(it, &HashMap::new()).state),
-            ["peer offline", "stopped by the signers"]
-        );
-    }
-
-    #[test]
-    fn unknown_channels_are_not_shown_as_none() {
-        let mut snapshot = leading();
-        assert!(shown(&snapshot).contains("<dt>term</dt><dd>7</dd>"));
-        snapshot.channels = None;
-        let html = shown(&snapshot);
-        assert!(html.contains("<h2>Channels</h2><p class=\"soft\">currently unknown</p>"), "{html}");
-    }
-
-    #[test]
-    fn times_and_amounts_are_readable() {
-        assert_eq!(utc(UNIX_EPOCH + Duration::from_secs(1_700_000_000)), "2023-11-14 22:13:20 UTC");
-        assert_eq!(grouped(1_234_567), "1\u{202f}234\u{202f}567");
-        assert_eq!(sats(1_500), "1.500");
-        assert_eq!(sats(2_000_000), "2\u{202f}000");
-        assert_eq!(lasted(Duration::from_micros(1_234)), "1.2 ms");
-        assert_eq!(short(&"ab".repeat(32)), "abababababababab…");
     }
 }
