@@ -14,34 +14,18 @@
 //! # }
 //! ```
 
-pub mod bitcoind;
-pub mod books;
-pub mod counterparty;
-pub mod crowd;
 pub mod deployment;
-mod distance;
-mod files;
-pub mod front;
-pub mod gateway;
-pub mod haproxy;
-pub mod host;
-pub mod load;
-pub mod market;
-pub mod operator;
-mod our_node;
-pub mod ports;
-pub mod postgres;
-pub mod process;
-pub mod programs;
-pub mod rapid_sync;
-pub mod replica;
-pub mod signer;
-pub mod sockets;
-pub mod softhsm;
-pub mod tor;
-pub mod used;
-pub mod wait;
-pub mod web;
+mod neighbours;
+mod parts;
+mod system;
+mod traffic;
+
+pub use deployment::{gateway, haproxy};
+pub use neighbours::{bitcoind, counterparty, postgres, rapid_sync, softhsm, tor};
+pub use parts::{front, operator, replica, signer};
+use system::{distance, files};
+pub use system::{host, ports, process, programs, sockets, used, wait, web};
+pub use traffic::{books, crowd, load, market};
 
 pub use bitcoind::Bitcoind;
 pub use counterparty::{Counterparty, Outcome};

@@ -20,7 +20,7 @@ use super::{TorNetwork, private_folder, process, replaced};
 use crate::{ports::Port, process::Process, wait::Probe};
 
 /// Written for real machines.
-const TORRC: &str = include_str!("../../../tor/torrc");
+const TORRC: &str = include_str!("../../../../tor/torrc");
 /// It takes a few seconds once there is a consensus.
 const START: Duration = Duration::from_secs(90);
 

@@ -14,8 +14,8 @@ use crate::{
     wait::Probe,
 };
 
-const FOR_FRONTS: &str = include_str!("../../fronts/haproxy.cfg");
-const FOR_REPLICAS: &str = include_str!("../../tor/haproxy.cfg");
+const FOR_FRONTS: &str = include_str!("../../../fronts/haproxy.cfg");
+const FOR_REPLICAS: &str = include_str!("../../../tor/haproxy.cfg");
 const START: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]

@@ -109,7 +109,7 @@ impl Bitcoind {
 
     /// The `rpcwhitelist` that operators copy. Holdfast's programs log in with the cookie, which may call nothing else.
     pub fn documented_calls() -> &'static str {
-        let mut lines = include_str!("../../../docs/how-to/bitcoinds.md").lines();
+        let mut lines = include_str!("../../../../docs/how-to/bitcoinds.md").lines();
         lines.find_map(|line| line.strip_prefix("rpcwhitelist=holdfast:")).unwrap_or_default()
     }
 

@@ -1,6 +1,9 @@
 //! A whole deployment on one machine, from an empty folder.
 
 mod builder;
+pub mod gateway;
+pub mod haproxy;
+mod our_node;
 mod protections;
 mod saved;
 

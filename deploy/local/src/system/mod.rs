@@ -1,0 +1,12 @@
+//! This machine: processes, ports, files, and waiting for them. Uses no other group.
+
+pub mod distance;
+pub mod files;
+pub mod host;
+pub mod ports;
+pub mod process;
+pub mod programs;
+pub mod sockets;
+pub mod used;
+pub mod wait;
+pub mod web;
