@@ -66,7 +66,7 @@ pub struct Open {
     /// Smallest HTLC that the peer may send [default: 1msat]
     #[arg(long, value_name = "AMOUNT")]
     min_htlc: Option<Amount>,
-    /// How many HTLCs the peer may have in flight, at most 483 [default: 50]
+    /// How many HTLCs the peer may have in flight, at most 483 [default: the node's `channels.max_htlcs`]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(i32).range(1..=483))]
     max_htlcs: Option<i32>,
     /// Share of the capacity that the peer may have in flight [default: 100]
