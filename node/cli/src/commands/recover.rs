@@ -48,6 +48,10 @@ const BEFORE_ANY_WALLET: i32 = 900_000;
 /// A peer that keeps our list returns it right after it has connected.
 const RETURNING: [Duration; 20] = [Duration::from_millis(250); 20];
 
+const LOST_SETTINGS: &str = "those that the database has lost are back at their defaults, so the node may forward \
+    payments, and accept nodes that you had blocked. If you had run `holdfast forward disable`, `holdfast peer block` or \
+    `holdfast front cut`, repeat them now";
+
 impl Recover {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         let file = self.channel_backup.as_deref().map(channel_backup::read).transpose()?;
@@ -80,13 +84,17 @@ impl Recover {
             done.push(fetch_list(cluster, peer).await?);
             survey = Survey::of(cluster, &info, file.as_ref()).await?;
         }
+        let mut skipped = Vec::new();
         for list in &survey.lists {
-            channel_backup::recover(cluster, list, from_height).await?;
+            let answers = channel_backup::recover(cluster, list, from_height).await?;
+            skipped.extend(answers.into_iter().filter(|answer| answer.state() == State::Refused));
         }
+        done.extend(skipped.iter().map(|entry| format!("skipped the entry of channel {}", entry.channel_id)));
         if rescans {
             done.extend(wallet::rescan(cluster, from_height).await?.text.lines().next().map(str::to_owned));
         }
-        Ok(Survey::of(cluster, &info, file.as_ref()).await?.output("done", &done))
+        let survey = Survey { skipped, ..Survey::of(cluster, &info, file.as_ref()).await? };
+        Ok(survey.output("done", &done))
     }
 }
 
@@ -159,6 +167,8 @@ struct Survey {
     recoveries: Vec<v1::ChannelRecovery>,
     /// The peers' list and the operator's, with only the channels that the node does nothing about yet.
     lists: Vec<v1::ChannelBackup>,
+    /// The entries that the node has refused in this run.
+    skipped: Vec<v1::ChannelRecovery>,
 }
 
 impl Survey {
@@ -179,7 +189,7 @@ impl Survey {
             list.channels.retain(|entry| known.insert(entry.channel_id.clone()));
         }
         let behind = Some(info.database_behind.clone()).filter(|why| !why.is_empty());
-        Ok(Self { behind, is_new, open, recoveries, lists })
+        Ok(Self { behind, is_new, open, recoveries, lists, skipped: Vec::new() })
     }
 
     fn lost(&self) -> impl Iterator<Item = &v1::ChannelBackupEntry> {
@@ -194,6 +204,7 @@ impl Survey {
     /// Each channel that does not simply continue.
     fn rows(&self) -> Vec<Value> {
         const LOST: &str = "your balance comes back once its peer has closed it";
+        const NO_CAPACITY: &str = "the node skips an entry without a capacity: the channel was probably never funded";
         let mut rows = BTreeMap::new();
         let mut add = |of: Value, detail: &str| {
             let state = of["state"].as_str().unwrap_or("lost");
@@ -206,8 +217,12 @@ impl Survey {
         for channel in self.open.iter().filter(|channel| !channel.close_reason.is_empty()) {
             add(shown::json(channel), &channel.close_reason);
         }
-        self.lost().for_each(|entry| add(shown::json(entry), LOST));
-        self.recoveries.iter().for_each(|recovery| add(shown::json(recovery), &recovery.detail));
+        for entry in self.lost() {
+            add(shown::json(entry), if entry.capacity_sat == 0 { NO_CAPACITY } else { LOST });
+        }
+        for recovery in self.recoveries.iter().chain(&self.skipped) {
+            add(shown::json(recovery), &recovery.detail);
+        }
         rows.into_values().collect()
     }
 
@@ -252,6 +267,10 @@ impl Survey {
         let (rows, next) = (self.rows(), self.next());
         let mut text = format!("database: {}\nchannels that continue: {continuing}\n", printable(database));
         text += &shown::table(&rows, &["channel_id", "capacity_sat", "state", "recovered_sat", "detail"], "");
+        let settings = self.shows_loss().then_some(LOST_SETTINGS);
+        if let Some(settings) = settings {
+            text += &format!("settings: {settings}\n");
+        }
         for action in actions {
             text += &format!("{stage}: {}\n", printable(action));
         }
@@ -259,8 +278,10 @@ impl Survey {
             text += &format!("next: run `{command}` {when}\n");
         }
         let next: Vec<_> = next.iter().map(|(command, when)| json!({ "command": command, "when": when })).collect();
-        let json =
-            json!({ "database": database, "continuing": continuing, "channels": rows, stage: actions, "next": next });
+        let json = json!({
+            "database": database, "continuing": continuing, "channels": rows, "settings": settings, stage: actions,
+            "next": next,
+        });
         Output::ok(json, text)
     }
 }

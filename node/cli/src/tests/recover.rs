@@ -24,6 +24,41 @@ async fn a_recovery_changes_nothing_before_it_is_confirmed() {
 }
 
 #[tokio::test]
+async fn a_skipped_entry_is_named_and_the_wallet_is_still_searched() {
+    let entry = v1::ChannelBackupEntry { channel_id: "ab".into(), ..Default::default() };
+    let list = v1::ChannelBackup { channels: vec![entry], ..Default::default() };
+    let refused = v1::ChannelRecovery {
+        channel_id: "ab".into(),
+        state: v1::ChannelRecoveryState::Refused.into(),
+        detail: "the node's reason".into(),
+        ..Default::default()
+    };
+    let answer = v1::RecoverChannelsResponse { channels: vec![refused] };
+    let fake = Fake::leading().answers("export_channel_backup", &list).answers("recover_channels", &answer);
+    let trust = Trust::new();
+    let (endpoint, _stop) = trust.start(fake).await;
+    let planned = operate(&trust, &[&endpoint], &["recover", "--dry-run"]).await.unwrap().text;
+    assert!(planned.contains("never funded") && !planned.contains("comes back"), "{planned}");
+    let done = operate(&trust, &[&endpoint], &["recover", "--yes"]).await.unwrap();
+    assert_eq!(done.json["channels"][0]["state"], "refused");
+    for says in ["the node's reason", "done: skipped the entry of channel ab", "done: searched"] {
+        assert!(done.text.contains(says), "{}", done.text);
+    }
+}
+
+#[tokio::test]
+async fn lost_settings_are_mentioned_only_after_a_loss() {
+    let trust = Trust::new();
+    for (channels, is_lost) in [(vec![], true), (vec![v1::Channel::default()], false)] {
+        let list = v1::ListChannelsResponse { channels, ..Default::default() };
+        let (endpoint, _stop) = trust.start(Fake::leading().answers("list_channels", &list)).await;
+        let said = operate(&trust, &[&endpoint], &["recover", "--dry-run"]).await.unwrap();
+        assert_eq!(said.text.contains("back at their defaults"), is_lost, "{}", said.text);
+        assert_eq!(said.json["settings"].is_string(), is_lost);
+    }
+}
+
+#[tokio::test]
 async fn a_channel_in_the_database_does_not_hide_the_wallets_lost_coins() {
     let channel = v1::Channel { channel_id: "cd".into(), ..Default::default() };
     let channels = v1::ListChannelsResponse { channels: vec![channel], ..Default::default() };
