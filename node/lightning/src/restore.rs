@@ -28,7 +28,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::commit::kv::BufferedKv;
+use crate::commit::{kv::BufferedKv, queue::CommitLock};
 
 /// The rule that refuses requests while the node is held.
 const DATABASE_BEHIND: &str = "database-behind";
@@ -140,9 +140,8 @@ impl Restore {
         self.state().ahead.as_ref().map(indexes)
     }
 
-    /// Lets the node continue with these `open` channels. Returns whether it was held. Call it under the commit queue's
-    /// mutex.
-    pub fn accept(&self, open: impl IntoIterator<Item = ChannelId>) -> bool {
+    /// Lets the node continue with these `open` channels. Returns whether it was held.
+    pub fn accept(&self, _: &CommitLock<'_>, open: impl IntoIterator<Item = ChannelId>) -> bool {
         let mut state = self.state();
         if state.behind().is_none() {
             return false;
@@ -362,6 +361,7 @@ mod tests {
 
     #[test]
     fn p7_a_takeover_at_any_step_of_a_report_does_not_hold_the_node() {
+        let locked = &CommitLock::for_test();
         let kv = empty();
         let leader = Restore::load(kv.clone(), Progress::default());
         assert_eq!(leader.advance([0, 0]), None, "an idle node writes nothing");
@@ -371,12 +371,13 @@ mod tests {
         for (database, signers) in [(before_commit, first), (dump(&kv), first), (dump(&kv), second)] {
             let next = Restore::load(database, signers);
             assert_eq!((next.admit(), next.resumes(IDLE, false), next.ignores(&IDLE)), (Ok(()), Resume, false));
-            assert!(!next.accept([IDLE]) && next.doubt(&IDLE).is_none());
+            assert!(!next.accept(locked, [IDLE]) && next.doubt(&IDLE).is_none());
         }
     }
 
     #[test]
     fn p6_an_old_copy_is_held_through_takeovers_until_an_operator_accepts_the_loss() {
+        let locked = &CommitLock::for_test();
         let newest = empty();
         let (leader, old) = (Restore::load(newest.clone(), Progress::default()), dump(&newest));
         let signers = leader.advance([60, 3]).unwrap();
@@ -389,7 +390,7 @@ mod tests {
         }
         assert_eq!(Restore::load(newest.clone(), signers).behind(), None, "the newest copy still works");
 
-        assert!(Restore::load(old.clone(), signers).accept([IDLE, BUSY]));
+        assert!(Restore::load(old.clone(), signers).accept(locked, [IDLE, BUSY]));
         let next = Restore::load(old, signers);
         assert_eq!((next.resumes(IDLE, false), next.resumes(BUSY, true)), (Resume, AskToClose));
         assert_eq!((next.admit(), next.doubt(&IDLE), next.doubt(&BUSY)), (Ok(()), None, Some(Doubt::GivenUp)));
@@ -398,6 +399,7 @@ mod tests {
 
     #[test]
     fn p6_a_channel_that_has_moved_on_holds_the_node_even_if_the_counts_agree() {
+        let locked = &CommitLock::for_test();
         let kv = empty();
         let first = Restore::load(kv.clone(), Progress::default());
         assert_eq!((first.resumes(IDLE, false), first.resumes(BUSY, true)), (Resume, Wait));
@@ -405,7 +407,7 @@ mod tests {
         let next = Restore::load(kv, Progress::default());
         next.keep(&[]);
         assert!(next.admit().is_err() && next.has_moved_on(&BUSY));
-        assert!(next.accept([IDLE, BUSY]));
+        assert!(next.accept(locked, [IDLE, BUSY]));
         assert_eq!(next.resumes(BUSY, true), AskToClose);
         next.keep(&[IDLE]);
         assert_eq!(next.doubt(&BUSY), None);

@@ -9,7 +9,7 @@ use std::{
 use bitcoin::hashes::{Hash, sha256};
 use tokio::sync::watch;
 
-use crate::commit::queue::CommitQueue;
+use crate::commit::queue::{CommitLock, CommitQueue};
 
 /// The waiting calls, by payment id or by the name of a channel.
 #[derive(Default)]
@@ -36,8 +36,8 @@ impl Outcomes {
         *tokio::time::timeout(patience, over.wait_for(Option::is_some)).await.ok()?.ok()?
     }
 
-    /// Wakes the waiting calls. Call this under the queue's mutex, so that the next commit contains the outcome.
-    pub fn notify(&self, id: &[u8; 32], queue: &CommitQueue) {
+    /// Wakes the waiting calls.
+    pub fn notify(&self, _: &CommitLock<'_>, id: &[u8; 32], queue: &CommitQueue) {
         let commit = queue.next_commit();
         if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id) {
             sender.send_replace(Some(commit));
@@ -51,10 +51,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_waiters_for_an_id_are_woken() {
+        let locked = &CommitLock::for_test();
         let outcomes = Outcomes::default();
         let (a, b, c) = (outcomes.watch([1; 32]), outcomes.watch([1; 32]), outcomes.watch([2; 32]));
         let queue = CommitQueue::default();
-        outcomes.notify(&[1; 32], &queue);
+        outcomes.notify(locked, &[1; 32], &queue);
         // The commit may begin before they wake up.
         let (commit, _) = queue.pending().take();
         for (over, expected) in [(a, Some(commit)), (b, Some(commit)), (c, None)] {

@@ -1,4 +1,4 @@
-//! The records of withdrawals that have waited for approval. Change them under the commit queue's mutex.
+//! The records of withdrawals that have waited for approval.
 
 use holdfast_model::Effect;
 use holdfast_proto::{
@@ -9,7 +9,7 @@ use holdfast_proto::{
 use serde::{Deserialize, Serialize};
 
 use super::idempotency::fingerprint;
-use crate::commit::kv::BufferedKv;
+use crate::commit::{kv::BufferedKv, queue::CommitLock};
 
 /// A trigger in the database turns each new state into an event.
 const WITHDRAWALS: &str = "withdrawals";
@@ -65,7 +65,7 @@ impl Withdrawal {
     }
 
     /// Deletes the record, unless it is unfinished.
-    pub fn prune(&self, kv: &BufferedKv) {
+    pub fn prune(&self, _: &CommitLock<'_>, kv: &BufferedKv) {
         if kv.get(NAMESPACE, &name(&self.key)).is_none() {
             kv.delete(WITHDRAWALS, &name(&self.key));
             kv.put(PRUNED.0, PRUNED.1, (pruned(kv) + 1).to_string().into_bytes());
@@ -106,7 +106,7 @@ impl Withdrawal {
         }
     }
 
-    pub fn put(&self, kv: &BufferedKv) {
+    pub fn put(&self, _: &CommitLock<'_>, kv: &BufferedKv) {
         // Cannot fail: it has only texts and numbers.
         let (name, bytes) = (name(&self.key), serde_json::to_vec(self).expect("a withdrawal is valid JSON"));
         if kv.get(WITHDRAWALS, &name).as_ref() != Some(&bytes) {
@@ -175,13 +175,13 @@ impl WaitingWithdrawal {
         Self::read(kv, &name(key)).transpose()
     }
 
-    pub fn put(&self, kv: &BufferedKv) {
+    pub fn put(&self, _: &CommitLock<'_>, kv: &BufferedKv) {
         let request = self.request.encode_to_vec();
         let bytes = [&self.awaited.to_be_bytes()[..], &self.amount_sat.to_be_bytes()[..], &request[..]].concat();
         kv.put(NAMESPACE, &name(&self.request.idempotency_key), bytes);
     }
 
-    pub fn delete(kv: &BufferedKv, key: &str) {
+    pub fn delete(_: &CommitLock<'_>, kv: &BufferedKv, key: &str) {
         kv.delete(NAMESPACE, &name(key));
     }
 

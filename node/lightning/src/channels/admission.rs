@@ -20,7 +20,7 @@ use super::{
     screeners::Requested,
     user_id,
 };
-use crate::peers::gate::fee_rates;
+use crate::{commit::queue::CommitLock, peers::gate::fee_rates};
 
 impl ChannelEvents {
     pub(super) fn requested(&self, asked: Requested) {
@@ -41,7 +41,7 @@ impl ChannelEvents {
     pub async fn follow_screeners(&self) {
         loop {
             for (asked, verdict) in self.screeners.decided().await {
-                let answer = || match verdict {
+                let answer = |_: &CommitLock<'_>| match verdict {
                     // Other channels may have opened meanwhile.
                     Ok(()) => self.answer(&asked, self.judge(&asked)),
                     Err(why) => {

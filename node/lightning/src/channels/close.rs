@@ -17,7 +17,7 @@ use super::{
     Channels,
     open::{misuse, sat_per_kw},
 };
-use crate::calls::parse;
+use crate::{calls::parse, commit::queue::CommitLock};
 
 /// The signer's rule for the destination of a cooperative close. The node checks it first, because a close that has begun
 /// cannot change its destination.
@@ -94,7 +94,7 @@ impl Channels {
             true => self.manager.force_close_broadcasting_latest_txn(&id, &peer, "closed by the operator".to_owned()),
             false => self.manager.close_channel_with_feerate_and_script(&id, &peer, feerate, script.clone()),
         };
-        let begin = || {
+        let begin = |_: &CommitLock<'_>| {
             self.calls.must_run()?;
             match close() {
                 Err(error) if is_busy(&error) => return Ok(false),
@@ -126,8 +126,8 @@ impl Channels {
     }
 
     /// The signed closing transactions that no block has yet. The wallet learns of them even if bitcoind refuses them, so that
-    /// an operator can raise their fee. Call it under the commit queue's mutex.
-    pub(crate) fn unconfirmed_closes(&self) -> Vec<Transaction> {
+    /// an operator can raise their fee.
+    pub(crate) fn unconfirmed_closes(&self, _: &CommitLock<'_>) -> Vec<Transaction> {
         let is_unconfirmed = |id: &ChannelId| {
             let balances = self.monitors.get_monitor(*id).map(|monitor| monitor.get_claimable_balances());
             balances.is_ok_and(|all| all.iter().any(|one| matches!(one, Balance::ClaimableOnChannelClose { .. })))

@@ -24,14 +24,14 @@ use super::{
     unfunded::Unfunded,
 };
 use crate::{
-    commit::queue::CommitQueue,
+    commit::queue::{CommitLock, CommitQueue},
     ldk::{ChainMonitor, ChannelManager, Router, Sweeper},
     metrics::NodeMetrics,
     peers::dialer::Dialer,
     restore::Restore,
 };
 
-/// Handles events under the commit queue's mutex, so that their effects are committed with LDK's state.
+/// Handles LDK's events about channels.
 pub struct ChannelEvents {
     pub manager: Arc<ChannelManager>,
     pub monitors: Arc<ChainMonitor>,
@@ -57,13 +57,19 @@ pub struct ChannelEvents {
 }
 
 impl ChannelEvents {
-    pub fn handle(&self, event: Event) {
+    pub fn handle(&self, locked: &CommitLock<'_>, event: Event) {
         match event {
             Event::FundingGenerationReady { temporary_channel_id, output_script, user_channel_id, .. } => {
-                self.fundings.accepted(user_channel_id, temporary_channel_id, output_script, self.exposure().reserve());
+                self.fundings.accepted(
+                    locked,
+                    user_channel_id,
+                    temporary_channel_id,
+                    output_script,
+                    self.exposure().reserve(),
+                );
             }
             Event::FundingTxBroadcastSafe { channel_id, user_channel_id, .. } => {
-                self.fundings.held(user_channel_id, channel_id);
+                self.fundings.held(locked, user_channel_id, channel_id);
             }
             // `ChannelClosed` comes with it.
             Event::DiscardFunding { .. } => {}
@@ -103,15 +109,15 @@ impl ChannelEvents {
                     None if !self.wallet.knows(funding_txo.txid) => self.unfunded.abandoned(&channel_id),
                     None => {}
                 }
-                self.prices.level(&counterparty_node_id);
+                self.prices.level(locked, &counterparty_node_id);
                 self.dialer.has_channel(counterparty_node_id);
-                self.backups.refresh();
+                self.backups.refresh(locked);
             }
             Event::ChannelReady { channel_id, user_channel_id, counterparty_node_id, .. } => {
                 tracing::info!(channel = %channel_id, peer = %counterparty_node_id, "a channel is ready");
                 self.queue.effect(Effect::ChannelReady { channel_id: channel_id.0, user_channel_id });
                 // A splice changes the funding output.
-                self.backups.refresh();
+                self.backups.refresh(locked);
             }
             Event::ChannelClosed {
                 channel_id,
@@ -130,8 +136,8 @@ impl ChannelEvents {
                 tracing::info!(channel = %channel_id, %reason, "a channel closed");
                 self.metrics.channel_closed();
                 self.unfunded.closed(&channel_id);
-                self.prices.forget(user_channel_id);
-                counterparty_node_id.iter().for_each(|peer| self.prices.level(peer));
+                self.prices.forget(locked, user_channel_id);
+                counterparty_node_id.iter().for_each(|peer| self.prices.level(locked, peer));
                 // If the signer refuses our newest commitment, LDK asks for no round, and only a round sends the one before.
                 if channel_funding_txo.is_some() {
                     self.fee_bumper.claims.wake();
@@ -142,13 +148,13 @@ impl ChannelEvents {
                     counterparty: counterparty_node_id.map(|id| id.serialize()),
                     reason: reason.to_string(),
                 });
-                self.backups.refresh();
+                self.backups.refresh(locked);
                 if let Some(peer) = counterparty_node_id
                     && self.manager.list_channels_with_counterparty(&peer).is_empty()
                 {
                     self.dialer.has_no_channel(&peer);
                 }
-                self.fundings.closed(user_channel_id, channel_id, &reason.to_string());
+                self.fundings.closed(locked, user_channel_id, channel_id, &reason.to_string());
             }
 
             Event::SpendableOutputs { outputs, channel_id } => self.sweep(outputs, channel_id),

@@ -112,7 +112,9 @@ impl Channels {
     /// answers, the last limits stay.
     pub(crate) fn follow_bound(&self) {
         let Ok(loss) = self.keys.try_loss() else { return };
-        self.calls.queue().with_state(|| self.cap_forwards(loss.max_forward_sat.map(|sat| sat.saturating_mul(1000))));
+        self.calls
+            .queue()
+            .with_state(|locked| self.cap_forwards(locked, loss.max_forward_sat.map(|sat| sat.saturating_mul(1000))));
         let ours = self.manager.list_channels().into_iter().filter(|channel| channel.is_outbound);
         let rates: Vec<_> = ours.map(|channel| channel.feerate_sat_per_1000_weight.unwrap_or(0)).collect();
         let slots = self.manager.get_current_config().channel_handshake_config.our_max_accepted_htlcs;

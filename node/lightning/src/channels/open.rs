@@ -114,13 +114,13 @@ impl Channels {
         }
         approved?;
         block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|locked| {
                 self.calls.must_run()?;
                 let is_taken = || self.manager.list_channels().iter().any(|channel| channel.user_channel_id == id);
                 if !is_repeated && (self.fundings.get(id).is_some() || is_taken()) {
                     return Err(Error::misuse("funding_id", "was used for another request"));
                 }
-                self.fundings.begin(id, source, channels).map_err(|error| blame(misuse("node_id", error)))?;
+                self.fundings.begin(locked, id, source, channels).map_err(|error| blame(misuse("node_id", error)))?;
                 if let Some(key) = key {
                     self.calls.queue().effect(key.stands_for(user_id::to_name(id)));
                 }

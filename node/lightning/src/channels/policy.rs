@@ -12,7 +12,7 @@ use lightning::{
 };
 
 use super::{Channels, message::forward_limits_msat, open::misuse};
-use crate::{calls::limits, peers::restriction::Restriction};
+use crate::{calls::limits, commit::queue::CommitLock, peers::restriction::Restriction};
 
 /// In parts per million. A fee above the payment itself must be a mistake.
 const MAX_FEE_PPM: u32 = 1_000_000;
@@ -25,9 +25,9 @@ impl Channels {
         let update = parse(&request)?;
         let channel = self.find(&request.channel_id)?;
         tokio::task::block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|locked| {
                 self.calls.must_run()?;
-                self.prices.set(&channel, &update).map_err(|error| misuse("channel_id", error))
+                self.prices.set(locked, &channel, &update).map_err(|error| misuse("channel_id", error))
             })
         })?;
         self.calls.committed().await?;
@@ -35,7 +35,7 @@ impl Channels {
     }
 
     pub async fn restrict(&self, request: v1::RestrictChannelRequest) -> Result<v1::Channel, Error> {
-        tokio::task::block_in_place(|| self.calls.queue().with_state(|| self.restrict_now(&request)))?;
+        tokio::task::block_in_place(|| self.calls.queue().with_state(|_| self.restrict_now(&request)))?;
         self.calls.committed().await?;
         Ok(self.message(&self.find(&request.channel_id)?))
     }
@@ -77,8 +77,8 @@ impl Channels {
         self.announce_again(&channel).map_err(|error| misuse("channel_id", error))
     }
 
-    /// Announces no larger forwards than the signers would agree to. Call it under the commit queue's mutex.
-    pub(super) fn cap_forwards(&self, cap_msat: Option<u64>) {
+    /// Announces no larger forwards than the signers would agree to.
+    pub(super) fn cap_forwards(&self, _: &CommitLock<'_>, cap_msat: Option<u64>) {
         let before_msat = Restriction::cap_msat(&self.prices.kv);
         if cap_msat == before_msat {
             return;

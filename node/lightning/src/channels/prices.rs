@@ -12,12 +12,14 @@ use lightning::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{commit::kv::BufferedKv, ldk::ChannelManager};
+use crate::{
+    commit::{kv::BufferedKv, queue::CommitLock},
+    ldk::ChannelManager,
+};
 
 /// The namespace of each [`Raised`], by the channel's user id.
 const NAMESPACE: &str = "raised-prices";
 
-/// Call its methods under the commit queue's mutex.
 pub struct Prices {
     pub manager: Arc<ChannelManager>,
     pub kv: Arc<BufferedKv>,
@@ -38,7 +40,12 @@ struct Raised {
 
 impl Prices {
     /// Changes a channel's own policy.
-    pub fn set(&self, channel: &ChannelDetails, update: &ChannelConfigUpdate) -> Result<(), APIError> {
+    pub fn set(
+        &self,
+        locked: &CommitLock<'_>,
+        channel: &ChannelDetails,
+        update: &ChannelConfigUpdate,
+    ) -> Result<(), APIError> {
         let (peer, cltv_expiry_delta) = (channel.counterparty.node_id, update.cltv_expiry_delta);
         let mut channels = self.with_own(self.manager.list_channels_with_counterparty(&peer));
         for (_, own) in channels.iter_mut().filter(|(one, _)| one.channel_id == channel.channel_id) {
@@ -48,25 +55,25 @@ impl Prices {
         // In one step, because LDK honours only the one policy before the newest for a while.
         let update = ChannelConfigUpdate { cltv_expiry_delta, ..highest(&channels).update() };
         self.manager.update_partial_channel_config(&peer, &[channel.channel_id], &update)?;
-        self.apply(&channels);
+        self.apply(locked, &channels);
         Ok(())
     }
 
     /// Call it when a peer has gained or lost a channel.
-    pub fn level(&self, peer: &PublicKey) {
-        self.apply(&self.with_own(self.manager.list_channels_with_counterparty(peer)));
+    pub fn level(&self, locked: &CommitLock<'_>, peer: &PublicKey) {
+        self.apply(locked, &self.with_own(self.manager.list_channels_with_counterparty(peer)));
     }
 
     /// Call it at the start: the last leader may have been of a release that did not level.
-    pub fn level_all(&self) {
+    pub fn level_all(&self, locked: &CommitLock<'_>) {
         let mut by_peer = BTreeMap::<_, Vec<_>>::new();
         for channel in self.manager.list_channels() {
             by_peer.entry(channel.counterparty.node_id).or_default().push(channel);
         }
-        by_peer.into_values().for_each(|parallel| self.apply(&self.with_own(parallel)));
+        by_peer.into_values().for_each(|parallel| self.apply(locked, &self.with_own(parallel)));
     }
 
-    pub fn forget(&self, user_channel_id: u128) {
+    pub fn forget(&self, _: &CommitLock<'_>, user_channel_id: u128) {
         if self.kv.get(NAMESPACE, &name(user_channel_id)).is_some() {
             self.kv.delete(NAMESPACE, &name(user_channel_id));
         }
@@ -81,7 +88,7 @@ impl Prices {
         channels.into_iter().map(with_own).collect()
     }
 
-    fn apply(&self, channels: &[(ChannelDetails, Price)]) {
+    fn apply(&self, locked: &CommitLock<'_>, channels: &[(ChannelDetails, Price)]) {
         let to = highest(channels);
         for (channel, own) in channels {
             if Price::of(channel) != to {
@@ -92,7 +99,7 @@ impl Prices {
             }
             match serde_json::to_vec(&Raised { own: *own, to }) {
                 Ok(record) if *own != to => self.kv.put(NAMESPACE, &name(channel.user_channel_id), record),
-                _ => self.forget(channel.user_channel_id),
+                _ => self.forget(locked, channel.user_channel_id),
             }
         }
     }

@@ -10,6 +10,7 @@ pub mod close_records;
 pub mod close_watch;
 pub mod committer;
 pub(crate) mod encode;
+pub mod events;
 mod fold;
 pub mod held_messages;
 pub mod kv;

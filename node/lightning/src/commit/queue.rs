@@ -45,6 +45,23 @@ pub struct CommitQueue {
     pub(crate) unrevoked: UnrevokedHtlcs,
 }
 
+/// Proof that this thread holds the commit mutex, so that no commit is taken meanwhile. All that changes under one lock is
+/// committed together, or not at all.
+///
+/// A function that relies on this takes a reference to it. You get one from [`CommitQueue::with_state`]. It is not `Send`,
+/// so a spawned task cannot keep it across an `await`.
+pub struct CommitLock<'a> {
+    _guard: MutexGuard<'a, ()>,
+}
+
+#[cfg(test)]
+impl CommitLock<'static> {
+    /// For the unit tests of parts that have no commit loop.
+    pub(crate) fn for_test() -> Self {
+        Self { _guard: Box::leak(Box::new(Mutex::new(()))).lock().unwrap() }
+    }
+}
+
 /// Everything that waits for the next commit, in the order in which it was pushed.
 #[derive(Default)]
 pub(crate) struct Pending {
@@ -171,9 +188,9 @@ impl CommitQueue {
     /// with the next one.
     ///
     /// Not reentrant. `change` must not call the hub: a thread that holds its locks may be waiting for this mutex.
-    pub fn with_state<R>(&self, change: impl FnOnce() -> R) -> R {
-        let _state = self.lock_state();
-        let result = change();
+    pub fn with_state<R>(&self, change: impl FnOnce(&CommitLock<'_>) -> R) -> R {
+        let locked = self.lock_state();
+        let result = change(&locked);
         let span = Span::current();
         if !span.is_none() {
             self.pending().spans.push(span);
@@ -262,9 +279,9 @@ impl CommitQueue {
         }
     }
 
-    pub(crate) fn lock_state(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn lock_state(&self) -> CommitLock<'_> {
         // It guards no data of its own, and a panic ends the process anyway.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        CommitLock { _guard: self.state.lock().unwrap_or_else(PoisonError::into_inner) }
     }
 
     /// Held while messages are completed. Lock it to wait until they have left.

@@ -6,13 +6,16 @@
 
 use std::mem;
 
-use super::{committer::MonitorAcks, queue::CommitQueue};
+use super::{
+    committer::MonitorAcks,
+    queue::{CommitLock, CommitQueue},
+};
 
 /// Acknowledges the revocations that have arrived.
 ///
-/// Call this under [`CommitQueue::with_state`], and so never between the steps of a commit: the manager would be encoded
-/// without a revocation in flight that the batch does not have.
-pub fn acknowledge(queue: &CommitQueue, monitors: &impl MonitorAcks) {
+/// It must not run between the steps of a commit: the manager would be encoded without a revocation in flight
+/// that the batch does not have.
+pub fn acknowledge(_: &CommitLock<'_>, queue: &CommitQueue, monitors: &impl MonitorAcks) {
     let arrived = mem::take(&mut queue.pending().revocations);
     for (channel_id, update_id) in arrived {
         monitors.monitor_updated(channel_id, update_id);

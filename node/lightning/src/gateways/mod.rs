@@ -129,7 +129,8 @@ impl Gateways {
         Ok(v1::RevokeTokenResponse {})
     }
 
-    /// Call it under the commit queue's mutex before money leaves. Then nothing begins after a revocation has returned.
+    /// The steps that let money leave check this with a [`CommitLock`](crate::commit::queue::CommitLock), so nothing
+    /// begins after a revocation has returned.
     pub fn must_not_be_revoked(&self, token: Option<&str>) -> Result<(), Error> {
         match token.filter(|token| self.kv.get(REVOKED, token).is_some()) {
             Some(token) => Err(Error::refused("token-revoked", format!("the token {token} was revoked"))),

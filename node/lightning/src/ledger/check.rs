@@ -21,10 +21,7 @@ use holdfast_proto::{
     error::Error,
     node::{count, timestamp, v1, v1::LedgerAccountState as State},
 };
-use lightning::{
-    events::{EventHandler, EventsProvider},
-    ln::types::ChannelId,
-};
+use lightning::{events::EventsProvider, ln::types::ChannelId};
 use tokio::{
     sync::{Notify, watch},
     task::block_in_place,
@@ -38,7 +35,7 @@ use super::{
 use crate::{
     channels::recovery::record,
     clock::since_epoch,
-    commit::{encode::encode, revocations},
+    commit::{encode::encode, events::LockedEventHandler, queue::CommitLock, revocations},
 };
 
 const EVERY: Duration = Duration::from_secs(10);
@@ -159,7 +156,7 @@ impl Ledger {
     }
 
     /// Runs until dropped.
-    pub async fn keep_checking<E: EventHandler + Send + Sync>(self: Arc<Self>, events: Arc<E>) {
+    pub async fn keep_checking<E: LockedEventHandler + Send + Sync>(self: Arc<Self>, events: Arc<E>) {
         let (mut verdicts, mut wait) = (BTreeMap::new(), FIRST);
         loop {
             let _ = timeout(wait, self.checks.wanted.notified()).await;
@@ -176,7 +173,11 @@ impl Ledger {
     }
 
     /// Updates the verdicts, and returns how many invoices were paid twice. `None` if nothing can be compared now.
-    async fn compare(&self, events: &impl EventHandler, verdicts: &mut BTreeMap<Account, Verdict>) -> Option<u64> {
+    async fn compare(
+        &self,
+        events: &impl LockedEventHandler,
+        verdicts: &mut BTreeMap<Account, Verdict>,
+    ) -> Option<u64> {
         let mut passes = 0;
         loop {
             let (figures, paid_twice) = self.pass(events).await?;
@@ -186,9 +187,9 @@ impl Ledger {
             };
             let mut next: BTreeMap<_, _> = figures.into_iter().map(judge).collect();
             block_in_place(|| {
-                self.parts.queue.with_state(|| {
+                self.parts.queue.with_state(|locked| {
                     for (account, verdict) in &mut next {
-                        self.act(account, verdict, verdicts.get(account));
+                        self.act(locked, account, verdict, verdicts.get(account));
                     }
                 });
             });
@@ -203,12 +204,12 @@ impl Ledger {
     }
 
     /// Takes the four steps of the module's documentation.
-    async fn pass(&self, events: &impl EventHandler) -> Option<(BTreeMap<Account, Figures>, u64)> {
+    async fn pass(&self, events: &impl LockedEventHandler) -> Option<(BTreeMap<Account, Figures>, u64)> {
         let LedgerParts { queue, reader, manager, monitors, .. } = &self.parts;
         let look = || {
-            let _state = queue.lock_state();
-            self.follow();
-            self.holdings()
+            let locked = &queue.lock_state();
+            self.follow(locked);
+            self.holdings(locked)
         };
         let before = block_in_place(look)?;
         let is_open = |id: &ChannelId| matches!(before.get(&Account::Channel(id.0)), Some(Holding::Open(_)));
@@ -217,10 +218,10 @@ impl Ledger {
         for _ in 0..2 {
             queue.acknowledged().await.then_some(())?;
             block_in_place(|| {
-                queue.with_state(|| {
-                    revocations::acknowledge(queue, &**monitors);
-                    manager.process_pending_events(events);
-                    monitors.process_pending_events(events);
+                queue.with_state(|locked| {
+                    revocations::acknowledge(locked, queue, &**monitors);
+                    manager.process_pending_events(&events.under(locked));
+                    monitors.process_pending_events(&events.under(locked));
                 });
             });
         }
@@ -249,9 +250,8 @@ impl Ledger {
         Some((accounts.into_iter().map(figures).collect(), balances.paid_twice))
     }
 
-    /// Books a difference that is an opening balance or the cost of a close, and logs any other. Call it under the commit
-    /// queue's mutex.
-    fn act(&self, account: &Account, verdict: &mut Verdict, before: Option<&Verdict>) {
+    /// Books a difference that is an opening balance or the cost of a close, and logs any other.
+    fn act(&self, _: &CommitLock<'_>, account: &Account, verdict: &mut Verdict, before: Option<&Verdict>) {
         let Verdict { figures: Figures { held, .. }, is_compared: true, difference_msat: excess_msat, .. } = *verdict
         else {
             return;

@@ -17,6 +17,7 @@ use lightning::{
 };
 
 use super::{Books, Ledger, LedgerParts, coin};
+use crate::commit::queue::CommitLock;
 
 /// An account is at rest while this does not change.
 #[derive(Clone, Debug, PartialEq)]
@@ -77,9 +78,8 @@ impl OpenChannel {
 }
 
 impl Ledger {
-    /// `None` in the middle of a reorganisation, or while transactions wait to be booked. Call it under the commit queue's
-    /// mutex.
-    pub(super) fn holdings(&self) -> Option<BTreeMap<Account, Holding>> {
+    /// `None` in the middle of a reorganisation, or while transactions wait to be booked.
+    pub(super) fn holdings(&self, _: &CommitLock<'_>) -> Option<BTreeMap<Account, Holding>> {
         let LedgerParts { manager, monitors, sweeper, wallet, spends, unfunded, .. } = &self.parts;
         let tip = manager.current_best_block();
         let mut open: HashMap<_, _> = manager.list_channels().into_iter().map(|one| (one.channel_id, one)).collect();

@@ -44,7 +44,10 @@ use crate::{
         spends::{ChannelSpends, outpoints},
         unfunded::Unfunded,
     },
-    commit::{kv::BufferedKv, queue::CommitQueue},
+    commit::{
+        kv::BufferedKv,
+        queue::{CommitLock, CommitQueue},
+    },
     gossip::scid,
     ldk::{ChainMonitor, ChannelManager, Sweeper},
 };
@@ -56,7 +59,6 @@ const SHORT_IDS: &str = "ledger-short-ids";
 
 pub struct Ledger {
     parts: LedgerParts,
-    /// Lock it under the commit queue's mutex, so that entries are committed with the records of them.
     books: Mutex<Books>,
     checks: Checks,
 }
@@ -89,23 +91,21 @@ impl Ledger {
         let channels = parts.kv.names(CHANNELS).into_iter().filter_map(book).collect();
         let journal = Journal::load(parts.kv.clone(), journal, parts.wallet.best_block().height);
         let this = Self { parts, books: Mutex::new(Books { journal, channels }), checks: Checks::default() };
-        this.parts.queue.with_state(|| this.follow());
+        this.parts.queue.with_state(|locked| this.follow(locked));
         this
     }
 
-    /// Call it under the commit queue's mutex, before LDK sees the block: afterwards, it no longer tells the dust of a
-    /// channel that the block closes.
-    pub fn before_block(&self, block: &Block) {
+    /// Call it before LDK sees the block: afterwards, it no longer tells the dust of a channel that the block closes.
+    pub fn before_block(&self, locked: &CommitLock<'_>, block: &Block) {
         let fundings: HashSet<_> = self.books().channels.values().map(|book| book.funding).collect();
         if block.txdata.iter().flat_map(|tx| &tx.input).any(|input| fundings.contains(&input.previous_output)) {
-            self.note_channels();
+            self.note_channels(locked);
         }
     }
 
-    /// Books the transactions that the chain has gained, and reverses those that it has lost. Call it under the commit
-    /// queue's mutex.
-    pub fn follow(&self) {
-        self.note_channels();
+    /// Books the transactions that the chain has gained, and reverses those that it has lost.
+    pub fn follow(&self, locked: &CommitLock<'_>) {
+        self.note_channels(locked);
         let mut books = self.books();
         if books.journal.is_current(&self.parts.wallet) {
             return;
@@ -116,16 +116,16 @@ impl Ledger {
         self.book(journal.follow(&self.parts.wallet, || self.channel_outputs(channels, &swept)));
     }
 
-    /// Opens the account of a new channel. Call it under the commit queue's mutex.
-    pub fn channel_pending(&self, id: ChannelId, is_external: bool) {
-        self.note_channels();
+    /// Opens the account of a new channel.
+    pub fn channel_pending(&self, locked: &CommitLock<'_>, id: ChannelId, is_external: bool) {
+        self.note_channels(locked);
         if let Some(channel) = self.parts.manager.list_channels().iter().find(|channel| channel.channel_id == id) {
             self.change(&mut self.books(), id, |book| self.book(book.begin(channel, is_external)));
         }
     }
 
-    /// Records what LDK forgets when a channel closes. Call it under the commit queue's mutex.
-    pub fn note_channels(&self) {
+    /// Records what LDK forgets when a channel closes.
+    pub fn note_channels(&self, _: &CommitLock<'_>) {
         let LedgerParts { manager, monitors, kv, unfunded, .. } = &self.parts;
         let open: HashMap<_, _> = manager.list_channels().into_iter().map(|one| (one.channel_id, one)).collect();
         let mut books = self.books();

@@ -36,6 +36,7 @@ use crate::{
     },
     channels::reserve::RESERVE_UNCONFIRMED,
     clock::unix_now,
+    commit::queue::CommitLock,
 };
 
 const LOOK: Duration = Duration::from_secs(1);
@@ -106,7 +107,7 @@ impl Onchain {
                 // A leader of release d57b3a5 has sent it.
                 Asked::Before(txid) => {
                     let sent = this.sent_before(Txid::from_byte_array(txid), &payees)?;
-                    let mark = || this.mark_sent(&request.idempotency_key, None, &sent);
+                    let mark = |locked: &CommitLock<'_>| this.mark_sent(locked, &request.idempotency_key, None, &sent);
                     block_in_place(|| this.calls.queue().with_state(mark))
                 }
             }
@@ -144,13 +145,15 @@ impl Onchain {
             ..Withdrawal::default()
         };
         note(&mut new, pending);
-        let store = || {
+        let store = |locked: &CommitLock<'_>| {
             match Withdrawal::get(&self.kv, &request.idempotency_key)? {
                 Some(it) if !it.may_be_sent() => return Err(it.error()),
                 Some(_) => {}
-                None => Withdrawal { sequence: count(Withdrawal::count(&self.kv) + 1).into(), ..new }.put(&self.kv),
+                None => {
+                    Withdrawal { sequence: count(Withdrawal::count(&self.kv) + 1).into(), ..new }.put(locked, &self.kv)
+                }
             }
-            waiting.put(&self.kv);
+            waiting.put(locked, &self.kv);
             Ok(())
         };
         block_in_place(|| self.calls.queue().with_state(store))

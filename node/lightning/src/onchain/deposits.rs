@@ -50,14 +50,14 @@ async fn look(bitcoind: &Bitcoind, wallet: &Wallet, queue: &CommitQueue, backlog
     let known = block_in_place(|| wallet.unread_deposits());
     for txids in known.chunks(AT_ONCE) {
         let transactions = bitcoind.unconfirmed(txids).await?;
-        block_in_place(|| transactions.iter().for_each(|tx| queue.with_state(|| wallet.saw_in_mempool(tx))));
+        block_in_place(|| transactions.iter().for_each(|tx| queue.with_state(|_| wallet.saw_in_mempool(tx))));
     }
     while !backlog.unread.is_empty() && Instant::now() < due {
         let next: Vec<Txid> = backlog.unread.iter().take(AT_ONCE).copied().collect();
         let transactions = bitcoind.unconfirmed(&next).await?;
         block_in_place(|| {
             let ours = transactions.iter().filter(|tx| wallet.is_affected_by(tx));
-            ours.for_each(|tx| queue.with_state(|| wallet.saw_in_mempool(tx)));
+            ours.for_each(|tx| queue.with_state(|_| wallet.saw_in_mempool(tx)));
             backlog.read(next.len(), &transactions);
         });
     }

@@ -84,7 +84,7 @@ impl Onchain {
             return Err(Error::refused("address-gap", why));
         }
         let index = block_in_place(|| {
-            self.calls.queue().with_state(|| -> Result<u32, Error> {
+            self.calls.queue().with_state(|_| -> Result<u32, Error> {
                 let index = match form {
                     Form::P2wpkh => self.wallet.new_address().index,
                     Form::Taproot => self.wallet.new_taproot_address().map_err(wallet_error)?.index,

@@ -81,9 +81,9 @@ impl Onchain {
     ) -> Result<(), Error> {
         let txid = tx.compute_txid();
         block_in_place(|| {
-            self.calls.queue().with_state(|| -> Result<(), Error> {
+            self.calls.queue().with_state(|locked| -> Result<(), Error> {
                 if let Some((key, (token, sent))) = key.as_ref().zip(withdrawal) {
-                    self.mark_sent(&key.key, token, sent)?;
+                    self.mark_sent(locked, &key.key, token, sent)?;
                 }
                 coins.keep();
                 if let Some(old) = replaces {

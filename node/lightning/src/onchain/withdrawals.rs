@@ -19,6 +19,7 @@ use super::{Onchain, approval::order, batch::show_all};
 use crate::{
     calls::waiting::{State, WaitingWithdrawal, Withdrawal},
     clock::unix_now,
+    commit::queue::CommitLock,
 };
 
 /// Every replica holds the records in memory.
@@ -65,17 +66,20 @@ impl Onchain {
         // Only a leader of release d57b3a5 can have used the key of an open record.
         let used_for = self.calls.reader().payment_key(key).await?.map(|known| hex::encode(known.request));
         block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|locked| {
                 let Some(it) = failing()? else { return Ok(()) };
                 if used_for.is_none() {
                     self.calls.queue().effect(it.close_key());
                 }
-                self.store_withdrawal(&if used_for.as_ref() == Some(&it.request) {
-                    let reason = "an earlier release has sent it: repeat the request to see its transaction".into();
-                    Withdrawal { state: State::Unknown, rule: String::new(), reason, ..it }
-                } else {
-                    Withdrawal { state: State::Failed, ..it }
-                });
+                self.store_withdrawal(
+                    locked,
+                    &if used_for.as_ref() == Some(&it.request) {
+                        let reason = "an earlier release has sent it: repeat the request to see its transaction".into();
+                        Withdrawal { state: State::Unknown, rule: String::new(), reason, ..it }
+                    } else {
+                        Withdrawal { state: State::Failed, ..it }
+                    },
+                );
                 Ok(())
             })
         })
@@ -87,7 +91,7 @@ impl Onchain {
         self.calls.must_sign()?;
         let payees = request.more_payouts.len() as u32 + 1;
         show_all(0..payees, |index| self.calls.drop_order(order(&request, index))).await?;
-        block_in_place(|| self.calls.queue().with_state(|| WaitingWithdrawal::delete(&self.kv, key)));
+        block_in_place(|| self.calls.queue().with_state(|locked| WaitingWithdrawal::delete(locked, &self.kv, key)));
         Ok(())
     }
 
@@ -108,60 +112,62 @@ impl Onchain {
                 && it.created_ms / 1000 + KEPT_S < unix_now()
                 && self.calls.reader().payment_key(&it.key).await?.is_some()
             {
-                block_in_place(|| self.calls.queue().with_state(|| it.prune(&self.kv)));
+                block_in_place(|| self.calls.queue().with_state(|locked| it.prune(locked, &self.kv)));
             }
         }
         Ok(())
     }
 
-    /// Sends none of those that wait, because lost commits may have ended them. Needs the commit queue's mutex.
-    pub(crate) fn give_up_withdrawals(&self, open: Vec<Withdrawal>) {
+    /// Sends none of those that wait, because lost commits may have ended them.
+    pub(crate) fn give_up_withdrawals(&self, locked: &CommitLock<'_>, open: Vec<Withdrawal>) {
         let reason = "the database has lost commits that may have sent it: see `holdfast-signer journal`";
         for it in open.into_iter().filter(Withdrawal::may_be_sent) {
-            self.store_withdrawal(&Withdrawal { state: State::Unknown, reason: reason.into(), ..it });
+            self.store_withdrawal(locked, &Withdrawal { state: State::Unknown, reason: reason.into(), ..it });
         }
     }
 
-    /// The last check before a transaction is published. Needs the commit queue's mutex.
-    pub(super) fn mark_sent(&self, key: &str, token: Option<&str>, sent: &v1::SendCoinsResponse) -> Result<(), Error> {
+    /// The last check before a transaction is published.
+    pub(super) fn mark_sent(
+        &self,
+        locked: &CommitLock<'_>,
+        key: &str,
+        token: Option<&str>,
+        sent: &v1::SendCoinsResponse,
+    ) -> Result<(), Error> {
         self.gateways.must_not_be_revoked(token)?;
         let Some(it) = Withdrawal::get(&self.kv, key)? else { return Ok(()) };
         if !it.may_be_sent() {
             return Err(it.error());
         }
         let (txid, amount_sat, fee_sat) = (sent.txid.clone(), sent.amount_sat, sent.fee_sat);
-        self.store_withdrawal(&Withdrawal {
-            state: State::Sent,
-            reason: String::new(),
-            txid,
-            amount_sat,
-            fee_sat,
-            ..it
-        });
+        self.store_withdrawal(
+            locked,
+            &Withdrawal { state: State::Sent, reason: String::new(), txid, amount_sat, fee_sat, ..it },
+        );
         Ok(())
     }
 
     /// Does nothing unless a withdrawal waits under the key.
     pub(super) fn change_withdrawal(&self, key: &str, change: impl FnOnce(&mut Withdrawal)) -> Result<(), Error> {
         block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|locked| {
                 if let Some(mut it) = Withdrawal::get(&self.kv, key)?.filter(Withdrawal::may_be_sent) {
                     change(&mut it);
-                    self.store_withdrawal(&it);
+                    self.store_withdrawal(locked, &it);
                 }
                 Ok(())
             })
         })
     }
 
-    fn store_withdrawal(&self, it: &Withdrawal) {
-        it.put(&self.kv);
+    fn store_withdrawal(&self, locked: &CommitLock<'_>, it: &Withdrawal) {
+        it.put(locked, &self.kv);
         if it.is_open() {
             return;
         }
         tracing::info!(key = ?it.key, state = ?it.state, reason = it.reason, "a withdrawal has ended its wait");
         if it.state != State::Failed {
-            WaitingWithdrawal::delete(&self.kv, &it.key);
+            WaitingWithdrawal::delete(locked, &self.kv, &it.key);
         }
         let cost_sat = if it.state == State::Failed { 0 } else { it.amount_sat + it.fee_sat };
         self.gateways.charge_withdrawal(it.token.as_deref(), &it.key, cost_sat);

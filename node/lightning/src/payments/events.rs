@@ -35,13 +35,13 @@ use super::{
 use crate::{
     calls::outcomes::{Outcomes, inbound_id},
     clock::unix_now,
-    commit::queue::CommitQueue,
+    commit::queue::{CommitLock, CommitQueue},
     gossip::payment_router::is_filler,
     ldk::{ChannelManager, Router},
     metrics::NodeMetrics,
 };
 
-/// Handles events under the commit queue's mutex, so that their effects are committed with LDK's state.
+/// Handles LDK's events about payments.
 pub struct PaymentEvents {
     pub manager: Arc<ChannelManager>,
     pub queue: Arc<CommitQueue>,
@@ -60,17 +60,17 @@ pub struct PaymentEvents {
 }
 
 impl PaymentEvents {
-    pub fn handle(&self, event: Event) {
+    pub fn handle(&self, locked: &CommitLock<'_>, event: Event) {
         match event {
             Event::PaymentClaimable { payment_hash, .. } => {
-                self.arrivals.add(payment_hash.0, event, self.manager.current_best_block().height);
+                self.arrivals.add(locked, payment_hash.0, event, self.manager.current_best_block().height);
             }
             Event::PaymentClaimed { payment_hash, purpose, amount_msat, htlcs, payment_id, .. } => {
                 if self.fresh_claims.take(&payment_hash) {
                     tracing::info!(%payment_hash, amount_msat, "received a payment");
                     self.metrics.received(amount_msat);
                 }
-                self.arrivals.end(payment_hash.0);
+                self.arrivals.end(locked, payment_hash.0);
                 let preimage = self.holds.claimed(payment_hash.0).or(purpose.preimage());
                 self.queue.effect(Effect::Payment(PaymentChange {
                     amount_msat: Some(amount_msat),
@@ -80,11 +80,11 @@ impl PaymentEvents {
                 for part in records::inbound_parts(payment_hash, payment_id, &htlcs) {
                     self.queue.effect(Effect::PaymentPart(part));
                 }
-                self.outcomes.notify(&inbound_id(payment_hash.0), &self.queue);
+                self.outcomes.notify(locked, &inbound_id(payment_hash.0), &self.queue);
             }
 
             Event::InvoiceReceived { payment_id, invoice, context, .. } => {
-                self.pay_invoice_of_offer(payment_id, &invoice, context.as_ref());
+                self.pay_invoice_of_offer(locked, payment_id, &invoice, context.as_ref());
             }
             Event::PaymentSent { payment_id, payment_hash, payment_preimage, amount_msat, fee_paid_msat, .. } => {
                 let ldk_id = payment_id.unwrap_or(PaymentId(payment_hash.0));
@@ -98,12 +98,15 @@ impl PaymentEvents {
                     tracing::info!(%payment_hash, amount_msat, "a payment succeeded");
                     self.metrics.sent(amount_msat);
                 }
-                self.accepted.end(PaymentChange {
-                    amount_msat,
-                    fee_msat,
-                    preimage: Some(payment_preimage.0),
-                    ..outbound(payment_id, Some(payment_hash), PaymentStatus::Succeeded)
-                });
+                self.accepted.end(
+                    locked,
+                    PaymentChange {
+                        amount_msat,
+                        fee_msat,
+                        preimage: Some(payment_preimage.0),
+                        ..outbound(payment_id, Some(payment_hash), PaymentStatus::Succeeded)
+                    },
+                );
             }
             // The failures of its paths were its result.
             Event::PaymentFailed { payment_id, payment_hash: Some(hash), .. } if is_probe(&payment_id, &hash) => {}
@@ -112,7 +115,7 @@ impl PaymentEvents {
                 self.offers.answered(&payment_id.0);
                 let failure = records::payment_failure(reason, payment_hash.is_some());
                 let id = owner(payment_id, payment_hash);
-                self.accepted.all_failed(id, payment_id, payment_hash.map(|hash| hash.0), failure);
+                self.accepted.all_failed(locked, id, payment_id, payment_hash.map(|hash| hash.0), failure);
             }
 
             Event::PaymentPathSuccessful { payment_id, payment_hash, path, hold_times } => {
@@ -153,7 +156,8 @@ impl PaymentEvents {
                 if is_probe(&ldk_id, &payment_hash) {
                     let result = if payment_failed_permanently { Ok(()) } else { Err(short_channel_id) };
                     self.probe_results.ended(&ldk_id.0, result);
-                    let Some(probed) = self.accepted.probe_ended(ldk_id, result.is_err()).filter(|_| result.is_err())
+                    let Some(probed) =
+                        self.accepted.probe_ended(locked, ldk_id, result.is_err()).filter(|_| result.is_err())
                     else {
                         return;
                     };
@@ -165,7 +169,7 @@ impl PaymentEvents {
                         path.hops.iter().skip(1).position(|hop| Some(hop.short_channel_id) == short_channel_id);
                     self.router.setbacks.add(&path, reported.map(|it| it.hop).or(blamed).unwrap_or(0));
                 }
-                self.accepted.part_failed(payment_id, ldk_id, &path, payment_failed_permanently);
+                self.accepted.part_failed(locked, payment_id, ldk_id, &path, payment_failed_permanently);
                 let ended = EndedPart {
                     payment_id,
                     path: &path,
@@ -187,11 +191,11 @@ impl PaymentEvents {
             } => {
                 if let (Some(incoming), Some(amount), Some(fee)) = (prev_channel_id, amount_msat, total_fee_earned_msat)
                 {
-                    self.closed.reported_with_fee(incoming, amount + fee);
+                    self.closed.reported_with_fee(locked, incoming, amount + fee);
                 }
                 // Without a fee, the incoming channel has closed, and LDK may have reported this forward before.
-                let fee_msat =
-                    total_fee_earned_msat.or_else(|| self.closed.fee_of_new_forward(prev_channel_id?, amount_msat?));
+                let fee_msat = total_fee_earned_msat
+                    .or_else(|| self.closed.fee_of_new_forward(locked, prev_channel_id?, amount_msat?));
                 if let Some(fee_msat) = fee_msat {
                     tracing::info!(amount_msat, fee_msat, "forwarded a payment");
                     self.metrics.forwarded(fee_msat);
@@ -217,7 +221,13 @@ impl PaymentEvents {
 
     /// Pays the invoice that an offer's payee sent at our request, unless another invoice came first. If LDK refuses
     /// the invoice, it reports that with another event.
-    fn pay_invoice_of_offer(&self, payment_id: PaymentId, invoice: &Bolt12Invoice, context: Option<&OffersContext>) {
+    fn pay_invoice_of_offer(
+        &self,
+        locked: &CommitLock<'_>,
+        payment_id: PaymentId,
+        invoice: &Bolt12Invoice,
+        context: Option<&OffersContext>,
+    ) {
         let max_fee_msat = self.offers.answered(&payment_id.0);
         if let Err(error) = self.approve_invoice(invoice, max_fee_msat) {
             tracing::warn!(%payment_id, %error, "the signer refused to approve a BOLT 12 invoice");
@@ -226,7 +236,7 @@ impl PaymentEvents {
         // LDK checks the invoice, and the driver pays it like any other.
         let (sent, route) = self.router.decline(|| self.manager.send_payment_for_bolt12_invoice(invoice, context));
         match route {
-            Some(route) => self.accepted.invoiced(payment_id.0, invoice.payment_hash().0, &route),
+            Some(route) => self.accepted.invoiced(locked, payment_id.0, invoice.payment_hash().0, &route),
             None => tracing::info!(%payment_id, ?sent, "did not pay a BOLT 12 invoice"),
         }
         if is_of_payment(&sent) {

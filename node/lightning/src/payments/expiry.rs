@@ -14,7 +14,7 @@ use std::{
 use holdfast_model::{PaymentRow, ReadError, Reader};
 use lightning_invoice::{Bolt11Invoice, DEFAULT_EXPIRY_TIME, ExpiryTime, SignedRawBolt11Invoice};
 
-use crate::commit::kv::BufferedKv;
+use crate::commit::{kv::BufferedKv, queue::CommitLock};
 
 const NAMESPACE: &str = "invoice-expiry";
 const KEY: &str = "through";
@@ -25,7 +25,7 @@ const AT_LEAST_EVERY_S: u64 = 10;
 /// If the stored time is further ahead than this, a clock was wrong. Keeping the time would expire every new invoice.
 const MAX_SKEW_S: u64 = 60;
 
-/// All times are seconds since the Unix epoch. Call its methods under the commit queue's mutex.
+/// All times are seconds since the Unix epoch.
 pub struct Expiry {
     kv: Arc<BufferedKv>,
     state: Mutex<State>,
@@ -85,12 +85,12 @@ impl Expiry {
         Self { kv, state: Mutex::new(State { expired, ..State::default() }) }
     }
 
-    pub fn created(&self, invoice: &Bolt11Invoice) {
+    pub fn created(&self, _: &CommitLock<'_>, invoice: &Bolt11Invoice) {
         self.state().due_s.insert(invoice.expires_at().map_or(u64::MAX, |at| at.as_secs()));
     }
 
     /// `sequence` is that of the invoice's row.
-    pub fn has_expired(&self, sequence: u64, expires_s: u64, now_s: u64) -> bool {
+    pub fn has_expired(&self, _: &CommitLock<'_>, sequence: u64, expires_s: u64, now_s: u64) -> bool {
         expires_s <= now_s || self.state().expired.covers(sequence, expires_s)
     }
 
@@ -100,7 +100,7 @@ impl Expiry {
     }
 
     /// `newest` is the sequence of the newest payment, with all rows committed.
-    pub fn go_back(&self, now_s: u64, newest: u64) {
+    pub fn go_back(&self, _: &CommitLock<'_>, now_s: u64, newest: u64) {
         let expired = &mut self.state().expired;
         let before_s = expired.through_s;
         expired.reversals.push([newest, before_s]);
@@ -108,12 +108,12 @@ impl Expiry {
         expired.store(&self.kv);
     }
 
-    pub fn claims(&self, hash: [u8; 32], expires_s: u64) {
+    pub fn claims(&self, _: &CommitLock<'_>, hash: [u8; 32], expires_s: u64) {
         self.state().claimed_s.insert(hash, expires_s);
     }
 
     /// Moves the time on, but not past an invoice for which `is_being_claimed` is still true.
-    pub fn advance(&self, now_s: u64, is_being_claimed: impl Fn(&[u8; 32]) -> bool) {
+    pub fn advance(&self, _: &CommitLock<'_>, now_s: u64, is_being_claimed: impl Fn(&[u8; 32]) -> bool) {
         let mut state = self.state();
         state.claimed_s.retain(|hash, _| is_being_claimed(hash));
         let through_s = state.claimed_s.values().map(|expires_s| expires_s.saturating_sub(1)).fold(now_s, u64::min);
@@ -153,40 +153,43 @@ mod tests {
 
     #[test]
     fn an_invoice_that_is_being_claimed_does_not_expire() {
+        let locked = &CommitLock::for_test();
         let kv = Arc::new(BufferedKv::new(Arc::default(), []));
         let expiry = Expiry::load(kv.clone());
-        expiry.claims([1; 32], 1000);
-        expiry.advance(2000, |_| true);
+        expiry.claims(locked, [1; 32], 1000);
+        expiry.advance(locked, 2000, |_| true);
         assert_eq!(stored_s(&kv), 999);
-        expiry.advance(2000, |_| false);
+        expiry.advance(locked, 2000, |_| false);
         assert_eq!(stored_s(&kv), 2000);
     }
 
     #[test]
     fn a_leader_with_a_slow_clock_keeps_invoices_expired_but_a_wrong_time_does_not_last() {
+        let locked = &CommitLock::for_test();
         let kv = Arc::new(BufferedKv::new(Arc::default(), []));
-        Expiry::load(kv.clone()).advance(2000, |_| false);
+        Expiry::load(kv.clone()).advance(locked, 2000, |_| false);
         let next = Expiry::load(kv.clone());
-        next.advance(1990, |_| false);
-        assert!(next.has_expired(1, 2000, 1990) && !next.has_expired(1, 2001, 1990));
+        next.advance(locked, 1990, |_| false);
+        assert!(next.has_expired(locked, 1, 2000, 1990) && !next.has_expired(locked, 1, 2001, 1990));
         assert!(!next.is_ahead(1990) && next.is_ahead(1000));
-        next.go_back(1000, 7);
-        assert!(!next.is_ahead(1000) && !next.has_expired(8, 1001, 1000));
+        next.go_back(locked, 1000, 7);
+        assert!(!next.is_ahead(1000) && !next.has_expired(locked, 8, 1001, 1000));
     }
 
     #[test]
     fn an_invoice_stays_expired_when_the_clock_is_corrected() {
+        let locked = &CommitLock::for_test();
         let kv = Arc::new(BufferedKv::new(Arc::default(), []));
         let expiry = Expiry::load(kv.clone());
         for (wrong_s, newest) in [(9000, 7), (5000, 9)] {
-            expiry.advance(wrong_s, |_| false);
-            expiry.go_back(1000, newest);
+            expiry.advance(locked, wrong_s, |_| false);
+            expiry.go_back(locked, 1000, newest);
         }
         let next = Expiry::load(kv.clone());
         let rows = [(7, 9000), (7, 9001), (9, 5000), (9, 5001), (10, 1001)];
-        assert_eq!(rows.map(|(row, at)| next.has_expired(row, at, 1000)), [true, false, true, false, false]);
+        assert_eq!(rows.map(|(row, at)| next.has_expired(locked, row, at, 1000)), [true, false, true, false, false]);
         assert_eq!((kv.names(NAMESPACE)[0].as_str(), stored_s(&kv)), (KEY, 1000), "as earlier releases read it");
-        next.advance(9000, |_| false);
+        next.advance(locked, 9000, |_| false);
         assert_eq!(Expiry::load(kv).state().expired.reversals.len(), 0);
     }
 }

@@ -79,7 +79,7 @@ impl Payments {
         let offer = builder.build().map_err(not_made)?;
         let offer_id = offer.id().0;
         block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|_| {
                 self.calls.queue().effect(Effect::OfferCreated {
                     offer_id,
                     offer: offer.to_string(),
@@ -106,7 +106,7 @@ impl Payments {
         // LDK derives a key for each offer that it creates.
         let key = offer.issuer_signing_pubkey().ok_or_else(|| Error::Internal("an offer without a key".into()))?;
         block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|_| {
                 self.offers.disable(id, key);
                 self.calls.queue().effect(Effect::OfferDisabled { offer_id: id });
             });

@@ -127,7 +127,7 @@ impl Payments {
         }
         self.peers_are_back().await;
         let payment_hash = block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|_| {
                 self.calls.must_run()?;
                 let invoice = self.manager.request_refund_payment(&refund).map_err(|e| not_begun("refund", e))?;
                 let hash = invoice.payment_hash().0;

@@ -78,7 +78,7 @@ impl Blocklist {
         }
         self.router.set_blocked(node, change.blocked);
         // One commit must have both records.
-        self.calls.queue().with_state(|| {
+        self.calls.queue().with_state(|_| {
             let channels = self.manager.list_channels_with_counterparty(&node);
             for unfunded in channels.iter().filter(|channel| change.blocked && channel.funding_txo.is_none()) {
                 let why = "this node takes no channels now".to_owned();

@@ -36,7 +36,11 @@ use self::{
     search::{STREAK_S, TRIAL, Verdict},
 };
 pub use self::{search::Crash, suspect::Suspect};
-use crate::{clock::unix_now, commit::kv::BufferedKv, metrics::NodeMetrics};
+use crate::{
+    clock::unix_now,
+    commit::{kv::BufferedKv, queue::CommitLock},
+    metrics::NodeMetrics,
+};
 
 /// Has an [`Entry`] under the name of each suspect that is set aside.
 const NAMESPACE: &str = "quarantine";
@@ -197,8 +201,8 @@ impl Quarantine {
         self.follows_crashes && !self.holds(&Suspect::All)
     }
 
-    /// Stores the event and returns true, if its suspect is held back. Call it under the commit queue's mutex.
-    pub fn parks(&self, suspect: &Suspect, event: &Event) -> bool {
+    /// Stores the event and returns true, if its suspect is held back.
+    pub fn parks(&self, _: &CommitLock<'_>, suspect: &Suspect, event: &Event) -> bool {
         let mut state = self.state();
         let is_parked = state.singles_out(suspect) || state.parked.has(suspect);
         if is_parked {
@@ -207,8 +211,8 @@ impl Quarantine {
         is_parked
     }
 
-    /// Takes out the parked events that are due. Handle them before you release the commit queue's mutex.
-    pub fn unpark(&self) -> Vec<(Suspect, Event)> {
+    /// Takes out the parked events that are due. Handle them under the same lock.
+    pub fn unpark(&self, _: &CommitLock<'_>) -> Vec<(Suspect, Event)> {
         let mut state = self.state();
         let held: HashSet<_> = state.parked.suspects().filter(|suspect| state.singles_out(suspect)).cloned().collect();
         state.parked.take(|suspect| !held.contains(suspect))

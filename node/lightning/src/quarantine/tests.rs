@@ -54,27 +54,29 @@ fn p9_strangers_cannot_escape_with_new_identities() {
 
 #[test]
 fn p9_a_payment_stays_held_until_its_parked_events_are_handled() {
+    let locked = &CommitLock::for_test();
     let kv = after(&vec![vec![PAYMENT]; 3]);
     let event = Event::PaymentFailed { payment_id: PaymentId([1; 32]), payment_hash: None, reason: None };
     let first = leader(&kv, 4);
-    assert!(first.parks(&PAYMENT, &event) && !first.parks(&Suspect::Payment([9; 32]), &event));
+    assert!(first.parks(locked, &PAYMENT, &event) && !first.parks(locked, &Suspect::Payment([9; 32]), &event));
     assert!(matches!(first.must_admit(&PAYMENT), Err(Error::Refused { .. })));
 
     let next = leader(&kv, 5);
-    assert!(next.unpark().is_empty() && !next.distrusts_stored_htlcs());
+    assert!(next.unpark(locked).is_empty() && !next.distrusts_stored_htlcs());
     next.release(&PAYMENT.to_string()).unwrap();
     assert!(next.holds(&PAYMENT), "the driver would pay it again");
-    assert_eq!(next.unpark(), [(PAYMENT, event)]);
+    assert_eq!(next.unpark(locked), [(PAYMENT, event)]);
     assert!(!next.holds(&PAYMENT) && names(&leader(&kv, 6)).is_empty());
 }
 
 #[test]
 fn p9_without_a_cause_everything_waits_but_operators_and_the_books() {
+    let locked = &CommitLock::for_test();
     let quarantine = leader(&after(&vec![vec![]; 3]), 4);
     assert_eq!(names(&quarantine), ["all"]);
     assert!(!quarantine.admits(peer(1), Relation::Channel) && quarantine.holds(&Suspect::Task("gossip".into())));
     let event = Event::PaymentFailed { payment_id: PaymentId([1; 32]), payment_hash: None, reason: None };
-    assert!(quarantine.must_admit(&REQUEST).is_ok() && !quarantine.parks(&PAYMENT, &event));
+    assert!(quarantine.must_admit(&REQUEST).is_ok() && !quarantine.parks(locked, &PAYMENT, &event));
     quarantine.release("all").unwrap();
     assert!(quarantine.admits(peer(1), Relation::Channel));
 }
@@ -93,18 +95,20 @@ async fn p9_the_quarantine_ends_by_itself() {
 /// Four fatal payments cost three crashes each. The next leader meets their events before it follows the chain.
 #[test]
 fn p9_a_leader_that_gives_up_the_search_does_not_handle_the_fatal_event() {
+    let locked = &CommitLock::for_test();
     let event = Event::PaymentFailed { payment_id: PaymentId([1; 32]), payment_hash: None, reason: None };
     for crashes in [12, 13, 30] {
         let quarantine = leader(&after(&vec![vec![PAYMENT]; crashes]), crashes as u64 + 1);
-        assert!(quarantine.parks(&PAYMENT, &event), "it crashes again after {crashes} crashes");
+        assert!(quarantine.parks(locked, &PAYMENT, &event), "it crashes again after {crashes} crashes");
     }
 }
 
 #[test]
 fn p9_a_leader_that_gives_up_the_search_keeps_fatal_events_parked() {
+    let locked = &CommitLock::for_test();
     let kv = after(&vec![vec![PAYMENT]; 3]);
     let event = Event::PaymentFailed { payment_id: PaymentId([1; 32]), payment_hash: None, reason: None };
-    assert!(leader(&kv, 4).parks(&PAYMENT, &event));
+    assert!(leader(&kv, 4).parks(locked, &PAYMENT, &event));
     for term in 4..7 {
         let crash = Crash { term, unix_s: unix_now(), cause: "a panic".into(), suspects: vec![], in_trial: false };
         let (key, value) = crash.record();
@@ -112,7 +116,7 @@ fn p9_a_leader_that_gives_up_the_search_keeps_fatal_events_parked() {
     }
     let quarantine = leader(&kv, 7);
     assert!(quarantine.holds(&Suspect::All));
-    assert!(quarantine.unpark().is_empty(), "it crashes on the event that was parked");
+    assert!(quarantine.unpark(locked).is_empty(), "it crashes on the event that was parked");
 }
 
 #[test]

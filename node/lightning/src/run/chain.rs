@@ -25,7 +25,7 @@ use crate::{
         fee_bumper::reorganised,
         spends::{ChannelSpends, watched},
     },
-    commit::{broadcaster::BufferedBroadcaster, queue::CommitQueue},
+    commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitQueue},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
 };
 
@@ -63,15 +63,15 @@ impl Chain {
         channels.fee_bumper.claims.wake();
         self.monitors.archive_fully_resolved_channel_monitors();
         channels.unfunded.keep(&self.monitors.list_monitors());
-        block_in_place(|| self.queue.with_state(|| channels.backups.refresh()));
+        block_in_place(|| self.queue.with_state(|locked| channels.backups.refresh(locked)));
     }
 }
 
 impl Listen for Chain {
     fn block_connected(&self, block: &bitcoin::Block, height: u32) {
         block_in_place(|| {
-            self.queue.with_state(|| {
-                self.events.ledger.before_block(block);
+            self.queue.with_state(|locked| {
+                self.events.ledger.before_block(locked, block);
                 self.wallet.block_connected(block, height);
                 FeeEstimates::without_demands(|| self.manager.block_connected(block, height));
                 self.events.payments.holds.saw_block(block.header.time);
@@ -83,11 +83,11 @@ impl Listen for Chain {
                 }
                 let (open, history) = (self.manager.list_channels(), &self.events.channels.history);
                 history.saw_open(&open);
-                self.events.payments.closed.saw_blocks(open);
+                self.events.payments.closed.saw_blocks(locked, open);
                 self.events.channels.unfunded.saw_block(|| self.manager.list_channels());
                 // This must happen now. Otherwise, an output that has left its monitor and has not reached the sweeper
                 // would be missing from the balance.
-                self.monitors.process_pending_events(&*self.events);
+                self.monitors.process_pending_events(&self.events.under(locked));
                 self.spends.block_connected(&block.txdata, height, &watched(&self.monitors));
                 self.spends.each_confirmed(|tx, height| history.saw_spend(tx, height));
                 for (channel, outputs) in self.spends.found_again(&self.monitors) {
@@ -96,7 +96,7 @@ impl Listen for Chain {
                 }
                 self.sweeper.block_connected(block, height);
                 sweep(&self.sweeper);
-                self.events.ledger.follow();
+                self.events.ledger.follow(locked);
                 // Through the commit queue, because the wallet knows a payment before the store does (P2).
                 for package in self.wallet.unconfirmed_packages() {
                     self.broadcaster.broadcast_transactions(&package.iter().collect::<Vec<_>>());
@@ -117,7 +117,7 @@ impl Listen for Chain {
         height: u32,
     ) {
         block_in_place(|| {
-            self.queue.with_state(|| {
+            self.queue.with_state(|_| {
                 self.wallet.filtered_block_connected(header, txdata, height);
                 self.manager.filtered_block_connected(header, txdata, height);
                 self.monitors.filtered_block_connected(header, txdata, height);
@@ -129,7 +129,7 @@ impl Listen for Chain {
     fn blocks_disconnected(&self, fork: BestBlock) {
         tracing::info!(height = fork.height, "the chain was reorganised above this height");
         block_in_place(|| {
-            self.queue.with_state(|| {
+            self.queue.with_state(|_| {
                 self.wallet.blocks_disconnected(fork);
                 self.manager.blocks_disconnected(fork);
                 if let Some((header, height)) = self.catch_up.take_skipped() {

@@ -26,7 +26,7 @@ pub async fn watch(node: Arc<LightningNode>) {
             if seen.replace(tip) == Some(tip) {
                 return;
             }
-            let lost = node.calls.queue().with_state(|| {
+            let lost = node.calls.queue().with_state(|_| {
                 let (oversized, lost) = (wallet.forget_oversized(), wallet.double_spent());
                 for txid in &oversized {
                     tracing::warn!(%txid, "gave up a transaction that is too large to be relayed: its coins are free");

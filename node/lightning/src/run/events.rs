@@ -1,15 +1,12 @@
 //! Passes each of LDK's events to the group that handles it.
-//!
-//! Events are handled under the commit queue's mutex. So everything that an event changes, its rows for operators, and
-//! its removal from LDK's list are committed together. After a crash before that commit, LDK repeats the event and
-//! nothing of its first handling is left, so handlers need no memory of their own.
 
 use std::sync::Arc;
 
-use lightning::events::{Event, EventHandler, ReplayEvent};
+use lightning::events::Event;
 
 use crate::{
     channels::events::ChannelEvents,
+    commit::{events::LockedEventHandler, queue::CommitLock},
     ledger::Ledger,
     payments::{events::PaymentEvents, sending::parts::owner},
     peers::{dialer::Dialer, handlers::OnionMessenger},
@@ -25,37 +22,39 @@ pub struct Events {
     pub quarantine: Arc<Quarantine>,
 }
 
-impl EventHandler for Events {
-    fn handle_event(&self, event: Event) -> Result<(), ReplayEvent> {
+impl LockedEventHandler for Events {
+    fn handle_event(&self, locked: &CommitLock<'_>, event: Event) {
         match suspect(&event) {
-            Some(suspect) if self.quarantine.parks(&suspect, &event) => {}
-            Some(suspect) => blame(suspect, || self.dispatch(event)),
-            None => self.dispatch(event),
+            Some(suspect) if self.quarantine.parks(locked, &suspect, &event) => {}
+            Some(suspect) => blame(suspect, || self.dispatch(locked, event)),
+            None => self.dispatch(locked, event),
         }
-        Ok(())
     }
 }
 
 impl Events {
-    /// Handles the events that the quarantine has released. Call it under the commit queue's mutex.
-    pub(super) fn handle_released(&self) {
-        for (suspect, event) in self.quarantine.unpark() {
-            blame(suspect, || self.dispatch(event));
+    /// Handles the events that the quarantine has released.
+    pub(super) fn handle_released(&self, locked: &CommitLock<'_>) {
+        for (suspect, event) in self.quarantine.unpark(locked) {
+            blame(suspect, || self.dispatch(locked, event));
         }
     }
 
-    fn dispatch(&self, event: Event) {
+    fn dispatch(&self, locked: &CommitLock<'_>, event: Event) {
         match event {
             Event::ChannelPending { channel_id, user_channel_id, counterparty_node_id, .. } => {
-                self.ledger
-                    .channel_pending(channel_id, self.channels.fundings.is_external(user_channel_id, channel_id));
+                self.ledger.channel_pending(
+                    locked,
+                    channel_id,
+                    self.channels.fundings.is_external(user_channel_id, channel_id),
+                );
                 let with_peer = self.payments.manager.list_channels_with_counterparty(&counterparty_node_id);
                 self.channels.history.saw_open(&with_peer);
             }
             // It has a short id now, under which its payments are booked.
-            Event::ChannelReady { .. } => self.ledger.note_channels(),
+            Event::ChannelReady { .. } => self.ledger.note_channels(locked),
             Event::ChannelClosed { channel_id, .. } => {
-                self.payments.closed.closed(channel_id, &self.payments.manager.list_channels())
+                self.payments.closed.closed(locked, channel_id, &self.payments.manager.list_channels())
             }
             _ => {}
         }
@@ -68,7 +67,7 @@ impl Events {
             | Event::ChannelReady { .. }
             | Event::ChannelClosed { .. }
             | Event::SpendableOutputs { .. }
-            | Event::BumpTransaction(_) => self.channels.handle(event),
+            | Event::BumpTransaction(_) => self.channels.handle(locked, event),
 
             Event::PaymentClaimable { .. }
             | Event::PaymentClaimed { .. }
@@ -79,7 +78,7 @@ impl Events {
             | Event::PaymentPathFailed { .. }
             | Event::PaymentForwarded { .. }
             | Event::HTLCHandlingFailed { .. }
-            | Event::HTLCIntercepted { .. } => self.payments.handle(event),
+            | Event::HTLCIntercepted { .. } => self.payments.handle(locked, event),
 
             Event::ConnectionNeeded { node_id, addresses } => {
                 let addresses = addresses.iter().map(|address| address.to_string()).collect();

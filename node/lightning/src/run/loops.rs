@@ -67,9 +67,9 @@ impl Background {
         }
         node.payments.holds.saw_block(synced.tip.header.time);
         // Writes entries that the last leader did not get to.
-        queue.with_state(|| events.channels.backups.refresh());
+        queue.with_state(|locked| events.channels.backups.refresh(locked));
         node.finish_updates(&*events).await;
-        block_in_place(|| queue.with_state(|| node.channels.prices.level_all()));
+        block_in_place(|| queue.with_state(|locked| node.channels.prices.level_all(locked)));
         let mut tasks = JoinSet::new();
         tasks.spawn(on_own_thread("ldk-events", handle_events(node.clone(), events.clone(), onion_messenger.clone())));
         tasks.spawn(on_own_thread("ldk-messages", send_messages(node.clone(), process_messages)));
@@ -142,7 +142,7 @@ async fn follow_quarantine(node: Arc<LightningNode>, events: Arc<Events>) {
     let hub = node.hub();
     loop {
         block_in_place(|| {
-            node.calls.queue().with_state(|| events.handle_released());
+            node.calls.queue().with_state(|locked| events.handle_released(locked));
             for PeerInfo { node_id, .. } in hub.peers() {
                 if !node.quarantine.admits(node_id, hub.node().relation(&node_id)) {
                     hub.disconnect(&node_id);
@@ -245,7 +245,7 @@ async fn repeat_deferred(node: Arc<LightningNode>) {
         }
         tracing::info!("repeating the calls that the signer refused for now");
         block_in_place(|| {
-            node.calls.queue().with_state(|| {
+            node.calls.queue().with_state(|_| {
                 node.manager.signer_unblocked(None);
                 node.monitors.signer_unblocked(None);
             });

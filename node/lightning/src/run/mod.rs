@@ -190,7 +190,7 @@ impl LightningNode {
         block_in_place(|| {
             self.payments.forwards.stop();
             // Waits for requests that passed the check before the handover began.
-            queue.with_state(|| ());
+            queue.with_state(|_| ());
             self.hub().close();
         });
         queue.committed().await;

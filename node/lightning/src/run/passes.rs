@@ -1,15 +1,12 @@
 //! One pass of each loop that changes the state of channels. [`loops`](super::loops) repeats them as tasks, and the crash
 //! harness calls them in the order that a seed chooses.
 
-use lightning::{
-    chain::chaininterface::BroadcasterInterface,
-    events::{EventHandler, EventsProvider},
-};
+use lightning::{chain::chaininterface::BroadcasterInterface, events::EventsProvider};
 use tokio::task::block_in_place;
 
 use super::{LightningNode, chain::sweep, events::Events};
 use crate::{
-    commit::{policy_signatures::without_opening_onions, revocations},
+    commit::{events::LockedEventHandler, policy_signatures::without_opening_onions, revocations},
     peers::handlers::OnionMessenger,
     quarantine::Suspect,
 };
@@ -20,14 +17,14 @@ impl LightningNode {
     /// The stored manager may still owe a `revoke_and_ack` or a `commitment_signed` that the last leader has sent. LDK 0.2
     /// forgets that only if the channel's updates complete while its peer is offline. Otherwise, it sends the message
     /// twice, and the peer force-closes.
-    pub async fn finish_updates(&self, events: &impl EventHandler) {
+    pub async fn finish_updates(&self, events: &impl LockedEventHandler) {
         let queue = self.calls.queue();
         loop {
             block_in_place(|| {
-                queue.with_state(|| {
-                    revocations::acknowledge(queue, &*self.monitors);
-                    self.manager.process_pending_events(events);
-                    self.channels.fundings.resume();
+                queue.with_state(|locked| {
+                    revocations::acknowledge(locked, queue, &*self.monitors);
+                    self.manager.process_pending_events(&events.under(locked));
+                    self.channels.fundings.resume(locked);
                 });
             });
             if !queue.take_updated() || !queue.acknowledged().await {
@@ -41,19 +38,24 @@ impl LightningNode {
     }
 
     /// Handles LDK's events and forwards HTLCs. Then it calls `send` for the messages that follow from that. Blocks.
-    pub fn handle_events(&self, events: &impl EventHandler, onion_messenger: &OnionMessenger, send: impl FnOnce()) {
+    pub fn handle_events(
+        &self,
+        events: &impl LockedEventHandler,
+        onion_messenger: &OnionMessenger,
+        send: impl FnOnce(),
+    ) {
         let queue = self.calls.queue();
         let followed = queue.followed();
-        queue.with_state(|| {
-            revocations::acknowledge(queue, &*self.monitors);
-            followed.in_scope(|| self.manager.process_pending_events(events));
-            self.monitors.process_pending_events(events);
-            onion_messenger.process_pending_events(events);
+        queue.with_state(|locked| {
+            revocations::acknowledge(locked, queue, &*self.monitors);
+            followed.in_scope(|| self.manager.process_pending_events(&events.under(locked)));
+            self.monitors.process_pending_events(&events.under(locked));
+            onion_messenger.process_pending_events(&events.under(locked));
             queue.events_handled();
         });
         if !self.quarantine.holds(&Suspect::All) && self.payments.forwards.process(&self.manager, self.dialer()) {
             // A failed forward and an incoming payment are events.
-            queue.with_state(|| self.manager.process_pending_events(events));
+            queue.with_state(|locked| self.manager.process_pending_events(&events.under(locked)));
         }
         followed.in_scope(send);
         queue.follow_no_more(&followed);
@@ -62,10 +64,10 @@ impl LightningNode {
     /// Broadcasts claims, sweeps and closes again, with current fee rates. Blocks.
     pub fn repeat_claims(&self, events: &Events) {
         let bumper = &events.channels.fee_bumper;
-        self.calls.queue().with_state(|| {
-            bumper.round(&self.monitors, events, self.manager.current_best_block().height);
+        self.calls.queue().with_state(|locked| {
+            bumper.round(locked, &self.monitors, events, self.manager.current_best_block().height);
             sweep(&self.sweeper);
-            for close in self.channels.unconfirmed_closes() {
+            for close in self.channels.unconfirmed_closes(locked) {
                 bumper.broadcaster.broadcast_transactions(&[&close]);
             }
         });

@@ -8,6 +8,7 @@ use tokio::task::block_in_place;
 use super::LightningNode;
 use crate::{
     calls::waiting::Withdrawal,
+    commit::queue::CommitLock,
     gateways::{Spending, Subject},
     restore::Restore,
 };
@@ -34,7 +35,7 @@ impl LightningNode {
     }
 
     pub async fn accept_database_loss(&self) -> Result<v1::AcceptDatabaseLossResponse, Error> {
-        let was_behind = block_in_place(|| self.calls.queue().with_state(|| self.accept_loss()))?;
+        let was_behind = block_in_place(|| self.calls.queue().with_state(|locked| self.accept_loss(locked)))?;
         self.calls.committed().await?;
         if was_behind {
             tracing::warn!("an operator has accepted that the database lost commits");
@@ -45,18 +46,18 @@ impl LightningNode {
         Ok(v1::AcceptDatabaseLossResponse { was_behind })
     }
 
-    fn accept_loss(&self) -> Result<bool, Error> {
+    fn accept_loss(&self, locked: &CommitLock<'_>) -> Result<bool, Error> {
         self.calls.must_run()?;
         let withdrawals = Withdrawal::open(&self.onchain.kv)?;
         if let Some(indexes) = self.restore().lost_indexes() {
             self.onchain.wallet.skip_to(indexes);
         }
-        if !self.restore().accept(self.manager.list_channels().iter().map(|channel| channel.channel_id)) {
+        if !self.restore().accept(locked, self.manager.list_channels().iter().map(|channel| channel.channel_id)) {
             return Ok(false);
         }
         self.calls.queue().effect(Effect::CommitsLost);
-        self.payments.accepted.expire_all();
-        self.onchain.give_up_withdrawals(withdrawals);
+        self.payments.accepted.expire_all(locked);
+        self.onchain.give_up_withdrawals(locked, withdrawals);
         // Denials were lost too.
         self.gateways.deny(Subject::All(Spending::Payments));
         self.gateways.deny(Subject::All(Spending::Withdrawals));

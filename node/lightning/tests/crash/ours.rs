@@ -8,13 +8,17 @@ use holdfast_hub::{Incoming, Node};
 use holdfast_lightning::{
     Announcement, Assembled, LightningNode, NodeParts, Phases, Sources,
     channels::{acceptance::Acceptance, reserve::ReservePolicy},
-    commit::{persister::Schedule, queue::CommitQueue},
+    commit::{
+        events::LockedEventHandler,
+        persister::Schedule,
+        queue::{CommitLock, CommitQueue},
+    },
     ldk::{ChainMonitor, ChannelManager},
     metrics::NodeMetrics,
     run::{chain::Chain, events::Events},
 };
 use lightning::{
-    events::{Event, EventHandler, ReplayEvent},
+    events::Event,
     ln::{
         channel_state::ChannelDetails,
         msgs::{BaseMessageHandler, Init, MessageSendEvent},
@@ -63,14 +67,13 @@ pub struct Witness {
     pub seen: RefCell<Vec<(Event, bool)>>,
 }
 
-impl EventHandler for Witness {
-    fn handle_event(&self, event: Event) -> Result<(), ReplayEvent> {
+impl LockedEventHandler for Witness {
+    fn handle_event(&self, locked: &CommitLock<'_>, event: Event) {
         let may_count = matches!(event, Event::PaymentForwarded { .. } | Event::PaymentClaimed { .. });
         let count = || may_count.then(|| counted(&self.events.payments.metrics));
         let before = count();
-        self.events.handle_event(event.clone())?;
+        self.events.handle_event(locked, event.clone());
         self.seen.borrow_mut().push((event, count() > before));
-        Ok(())
     }
 }
 

@@ -19,7 +19,7 @@ use lightning::{
 use super::recovery::record;
 use crate::{
     clock::unix_now,
-    commit::kv::BufferedKv,
+    commit::{kv::BufferedKv, queue::CommitLock},
     ldk::{ChainMonitor, ChannelManager},
     peers::{
         dialer::Dialer,
@@ -60,8 +60,8 @@ impl ChannelBackups {
         Mutex::new(channels.iter().copied().collect())
     }
 
-    /// Writes the entries that have changed. Call it under the commit queue's mutex.
-    pub fn refresh(&self) {
+    /// Writes the entries that have changed.
+    pub fn refresh(&self, locked: &CommitLock<'_>) {
         let (now, mut last) = (self.inputs(), self.last.lock().unwrap_or_else(PoisonError::into_inner));
         if last.as_ref() == Some(&now) {
             return;
@@ -90,7 +90,7 @@ impl ChannelBackups {
         for gone in self.kv.names(NAMESPACE).into_iter().filter(|name| !there.contains(name)) {
             self.kv.delete(NAMESPACE, &gone);
         }
-        self.storage.changed(&entries, peers);
+        self.storage.changed(locked, &entries, peers);
         *last = Some(now);
     }
 

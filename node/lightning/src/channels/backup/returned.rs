@@ -51,10 +51,10 @@ impl ReturnedBackups {
         };
         let lost = channels.into_iter().filter(|(id, _)| !known.contains(&id.0)).collect();
         let kept = block_in_place(|| {
-            self.queue.with_state(|| {
+            self.queue.with_state(|locked| {
                 let kept = self.keep(lost);
                 if !kept.is_empty() {
-                    self.backups.refresh();
+                    self.backups.refresh(locked);
                 }
                 kept
             })

@@ -32,7 +32,7 @@ use lightning::{
         chaininterface::{BroadcasterInterface, ConfirmationTarget, FeeEstimator},
         channelmonitor::Balance,
     },
-    events::{EventHandler, EventsProvider, bump_transaction::BumpTransactionEvent},
+    events::{EventsProvider, bump_transaction::BumpTransactionEvent},
     ln::types::ChannelId,
     sign::HTLCDescriptor,
     util::ser::Writeable,
@@ -47,7 +47,7 @@ use self::{
 };
 use super::{spends::ChannelSpends, unfunded::Unfunded};
 use crate::{
-    commit::broadcaster::BufferedBroadcaster,
+    commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitLock},
     ldk::{ChainMonitor, Logger},
 };
 
@@ -122,15 +122,21 @@ impl FeeBumper {
     }
 
     /// Broadcasts all claims again, with the bids that are due at `height`. `events` must pass LDK's requests for coins to
-    /// [`Self::handle`]. Call it under the commit queue's mutex.
-    pub fn round(&self, monitors: &ChainMonitor, events: &impl EventHandler, height: u32) {
+    /// [`Self::handle`].
+    pub fn round(
+        &self,
+        locked: &CommitLock<'_>,
+        monitors: &ChainMonitor,
+        events: &impl LockedEventHandler,
+        height: u32,
+    ) {
         // A request from the blocks that a takeover has replayed may be settled already. Its coins would never become free.
-        monitors.process_pending_events(events);
+        monitors.process_pending_events(&events.under(locked));
         lock(&self.claims.events).clear();
         let broadcaster = NoticesInputs { broadcaster: &self.broadcaster, inputs: RefCell::default() };
         let closing = self.repeat_claims(monitors, &broadcaster);
         let mut outputs = broadcaster.claimed(&self.spends);
-        monitors.process_pending_events(events);
+        monitors.process_pending_events(&events.under(locked));
         let mut events = std::mem::take(&mut *lock(&self.claims.events));
         let served_by_ldk: BTreeSet<ChannelId> = events.values().map(|event| ids(event).1).collect();
         for channel in closing.keys().filter(|channel| !served_by_ldk.contains(*channel)) {

@@ -14,7 +14,7 @@ use lightning_block_sync::{BlockSource, gossip::UtxoSource};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{Funding, NAMESPACE, Source, Stage};
-use crate::channels::Channels;
+use crate::{channels::Channels, commit::queue::CommitLock};
 
 /// Peers forget a channel after 2016 blocks (BOLT 2). The rest is for the transaction to confirm.
 const PUBLISHED_WITHIN_BLOCKS: u32 = 1008;
@@ -49,21 +49,22 @@ impl Channels {
         }
         let tx = proposal.transaction();
         self.calls.must_sign()?;
-        self.change_funding(id, |mut funding| {
+        self.change_funding(id, |locked, mut funding| {
             self.must_match(&funding, "psbt", tx)?;
             if funding.txid.is_none() {
                 funding.outputs().ok_or_else(|| Error::unavailable("the peers have not accepted yet"))?;
                 funding.choose(tx, self.network).map_err(wrong)?;
                 self.must_not_pay("psbt", tx, Funding::has_failed)?;
-                self.fundings.ask_for_signatures(Funding { transaction: Some(tx.clone()), ..funding });
+                self.fundings.ask_for_signatures(locked, Funding { transaction: Some(tx.clone()), ..funding });
             }
             Ok(())
         })?;
         let funding = self.negotiated(id).await?;
         if funding.stage == Stage::Unsent && funding.is_held() {
             let confirmation = hex::encode(self.ask_signers(&funding, false)?);
-            self.change_funding(id, |funding| {
-                self.must_match(&funding, "psbt", tx).map(|()| self.fundings.save(Funding { confirmation, ..funding }))
+            self.change_funding(id, |locked, funding| {
+                self.must_match(&funding, "psbt", tx)
+                    .map(|()| self.fundings.save(locked, Funding { confirmation, ..funding }))
             })?;
         }
         self.committed_funding(id).await
@@ -90,14 +91,14 @@ impl Channels {
                 return Err(wrong(format!("bitcoind would reject it: {why}")));
             }
         }
-        self.change_funding(id, |funding| {
+        self.change_funding(id, |locked, funding| {
             self.must_match(&funding, "transaction", &tx)?;
             if is_wanted(&funding) {
                 if !funding.is_held() || !self.fundings.is_whole(&funding) {
                     return Err(Error::unavailable("a peer has not signed yet, or has just left"));
                 }
                 self.fundings.parts.broadcaster.broadcast_transactions(&[&tx]);
-                self.fundings.save(Funding { stage: Stage::Sent, transaction: Some(tx), ..funding });
+                self.fundings.save(locked, Funding { stage: Stage::Sent, transaction: Some(tx), ..funding });
             }
             Ok(())
         })?;
@@ -113,14 +114,14 @@ impl Channels {
             let sent = self.fundings.parts.bitcoind.send(std::slice::from_ref(tx)).await.map_err(no_bitcoind)?;
             is_alive = matches!(sent[..], [Sent::Accepted]);
         }
-        self.change_funding(id, |funding| match funding.stage {
+        self.change_funding(id, |locked, funding| match funding.stage {
             Stage::Cancelling | Stage::Failed => Ok(()),
             stage if is_alive || stage == Stage::Done => {
                 Err(Error::misuse("funding_id", "its transaction is published: close the channels once they are ready"))
             }
             stage if stage != seen.stage => Err(Error::unavailable("the funding has just changed")),
             _ => {
-                self.fundings.fail(funding, "cancelled by the operator");
+                self.fundings.fail(locked, funding, "cancelled by the operator");
                 Ok(())
             }
         })?;
@@ -134,7 +135,7 @@ impl Channels {
             let tip = block_in_place(|| self.manager.current_best_block());
             if seen.replace(tip) != Some(tip) {
                 // The monitors get a block after the manager, under this mutex.
-                block_in_place(|| self.calls.queue().with_state(|| ()));
+                block_in_place(|| self.calls.queue().with_state(|_| ()));
                 for funding in self.fundings.those(Funding::may_be_signed) {
                     if let Err(error) = self.follow_funding(&funding, tip).await {
                         tracing::debug!(%error, funding = %funding.name(), "cannot follow a funding at this block");
@@ -156,20 +157,20 @@ impl Channels {
             self.calls.committed().await?;
             self.ask_signers(seen, true)?;
         }
-        self.change_funding(seen.id, |funding| {
+        self.change_funding(seen.id, |locked, funding| {
             if let Some(height) = funding.mined_at {
                 if !is_mined {
-                    self.fundings.unconfirm(funding);
+                    self.fundings.unconfirm(locked, funding);
                 } else if tip.height >= height + BURIED_BLOCKS {
-                    self.fundings.save(Funding { transaction: None, mined_at: None, ..funding });
+                    self.fundings.save(locked, Funding { transaction: None, mined_at: None, ..funding });
                 }
             } else if is_mined {
                 funding.channels.iter().for_each(|member| self.unfunded.funded(&funding.channel_id(member)));
                 self.claims.wake();
                 let (stage, mined_at) = (Stage::Done, Some(tip.height));
-                self.fundings.save(Funding { stage, mined_at, failure: String::new(), ..funding });
+                self.fundings.save(locked, Funding { stage, mined_at, failure: String::new(), ..funding });
             } else if is_cancelled {
-                self.fundings.save(Funding { stage: Stage::Failed, ..funding });
+                self.fundings.save(locked, Funding { stage: Stage::Failed, ..funding });
             } else if let (Stage::Sent, Some(tx)) = (funding.stage, funding.signed()) {
                 self.fundings.parts.broadcaster.broadcast_transactions(&[tx]);
             }
@@ -245,9 +246,15 @@ impl Channels {
         })
     }
 
-    fn change_funding(&self, id: u128, change: impl FnOnce(Funding) -> Result<(), Error>) -> Result<(), Error> {
+    fn change_funding(
+        &self,
+        id: u128,
+        change: impl FnOnce(&CommitLock<'_>, Funding) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         block_in_place(|| {
-            self.calls.queue().with_state(|| self.calls.must_run().and_then(|()| change(self.funding(id)?)))
+            self.calls
+                .queue()
+                .with_state(|locked| self.calls.must_run().and_then(|()| change(locked, self.funding(id)?)))
         })
     }
 

@@ -32,14 +32,17 @@ pub use self::record::{Funding, Source, Stage};
 use super::{unfunded::Unfunded, user_id};
 use crate::{
     calls::outcomes::Outcomes,
-    commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv, queue::CommitQueue},
+    commit::{
+        broadcaster::BufferedBroadcaster,
+        kv::BufferedKv,
+        queue::{CommitLock, CommitQueue},
+    },
     ldk::{ChainMonitor, ChannelManager},
 };
 
 const NAMESPACE: &str = "fundings";
 const FORMER_NAMESPACE: &str = "funding";
 
-/// Make all changes under the commit queue's mutex, so that the records are committed with LDK's state.
 pub struct Fundings {
     parts: FundingParts,
     /// Those that can still change. The key-value store has every one.
@@ -87,23 +90,32 @@ impl Fundings {
         for name in kv.names(FORMER_NAMESPACE) {
             let stored = u128::from_str_radix(&name, 16).ok().zip(kv.get(FORMER_NAMESPACE, &name));
             let funding = stored.and_then(|(id, bytes)| Funding::of_former(id, &bytes));
-            this.save(funding.ok_or_else(|| FundingError(name.clone()))?);
-            kv.delete(FORMER_NAMESPACE, &name);
+            let funding = funding.ok_or_else(|| FundingError(name.clone()))?;
+            this.parts.queue.with_state(|locked| {
+                this.save(locked, funding);
+                kv.delete(FORMER_NAMESPACE, &name);
+            });
         }
         Ok(this)
     }
 
     /// Ends the fundings whose channels did not survive the takeover.
-    pub fn resume(&self) {
+    pub fn resume(&self, locked: &CommitLock<'_>) {
         for funding in self.those(|funding| funding.stage == Stage::Unsent) {
             if !self.is_whole(&funding) {
-                self.lose(funding, "the leader changed before every peer had signed");
+                self.lose(locked, funding, "the leader changed before every peer had signed");
             }
         }
     }
 
     /// Asks the peers, and returns the channels' temporary ids. `id` must be the first channel's user id.
-    pub fn begin(&self, id: u128, source: Source, channels: Vec<NewChannel>) -> Result<Vec<ChannelId>, APIError> {
+    pub fn begin(
+        &self,
+        locked: &CommitLock<'_>,
+        id: u128,
+        source: Source,
+        channels: Vec<NewChannel>,
+    ) -> Result<Vec<ChannelId>, APIError> {
         let manager = &self.parts.manager;
         let mut funding = Funding::new(id, source, manager.current_best_block().height);
         let may_wait = source == Source::External || channels.len() > 1;
@@ -117,16 +129,23 @@ impl Fundings {
             funding.channels.push(Member { user_id, temporary_id, peer, capacity_sat, ..Member::default() });
         }
         let temporary = funding.channels.iter().map(|member| ChannelId(member.temporary_id)).collect();
-        self.save(funding);
+        self.save(locked, funding);
         Ok(temporary)
     }
 
     /// Step 1, for one channel.
-    pub fn accepted(&self, user_id: u128, channel: ChannelId, script: ScriptBuf, reserve: Reserve) {
+    pub fn accepted(
+        &self,
+        locked: &CommitLock<'_>,
+        user_id: u128,
+        channel: ChannelId,
+        script: ScriptBuf,
+        reserve: Reserve,
+    ) {
         let Some((mut funding, at)) = self.unsent_of(user_id, channel) else { return };
         funding.channels[at].script = Some(script);
         let (Source::Wallet { sat_per_kw }, Some(outputs)) = (funding.source, funding.outputs()) else {
-            return self.save(funding);
+            return self.save(locked, funding);
         };
         let built = self.attempt(outputs, sat_per_kw, reserve, |spend| self.parts.wallet.build_spend(spend));
         let chosen = built.map_err(|error| error.to_string()).and_then(|psbt| {
@@ -134,13 +153,13 @@ impl Fundings {
             funding.choose(&psbt.unsigned_tx, self.parts.network)
         });
         match chosen {
-            Ok(()) => self.ask_for_signatures(funding),
-            Err(why) => self.fail(funding, &format!("the channel cannot be funded: {why}")),
+            Ok(()) => self.ask_for_signatures(locked, funding),
+            Err(why) => self.fail(locked, funding, &format!("the channel cannot be funded: {why}")),
         }
     }
 
     /// Step 2.
-    fn ask_for_signatures(&self, funding: Funding) {
+    fn ask_for_signatures(&self, locked: &CommitLock<'_>, funding: Funding) {
         let (manager, open) = (&self.parts.manager, self.open_channels(&funding));
         let ask = |member: &Member| {
             let channel = open.iter().find(|channel| channel.user_channel_id == member.user_id)?;
@@ -149,19 +168,19 @@ impl Fundings {
             manager.unsafe_manual_funding_transaction_generated(id, peer, outpoint).ok()
         };
         match funding.channels.iter().try_for_each(ask) {
-            Some(()) => self.save(funding),
-            None => self.fail(funding, "a channel closed before it was funded"),
+            Some(()) => self.save(locked, funding),
+            None => self.fail(locked, funding, "a channel closed before it was funded"),
         }
     }
 
     /// Step 3, for one channel. After the last one, step 4 for our wallet.
-    pub fn held(&self, user_id: u128, channel: ChannelId) {
+    pub fn held(&self, locked: &CommitLock<'_>, user_id: u128, channel: ChannelId) {
         let Some((mut funding, at)) = self.unsent_of(user_id, channel) else { return };
         funding.channels[at].is_held = true;
-        let Some(psbt) = funding.wallet_psbt().filter(|_| funding.is_held()) else { return self.save(funding) };
+        let Some(psbt) = funding.wallet_psbt().filter(|_| funding.is_held()) else { return self.save(locked, funding) };
         let open = self.open_channels(&funding);
         if open.len() < funding.channels.len() {
-            return self.fail(funding, "a channel closed before it was funded");
+            return self.fail(locked, funding, "a channel closed before it was funded");
         }
         let tx = match self.parts.signing_wallet.sign(psbt) {
             Ok(tx) => tx,
@@ -169,7 +188,7 @@ impl Fundings {
                 tracing::error!(%error, %channel, "the signer refuses to fund a channel");
                 let why = error.to_string();
                 *self.refused() = Some((funding.id, error));
-                return self.fail(funding, &why);
+                return self.fail(locked, funding, &why);
             }
         };
         self.parts.wallet.saw_unconfirmed(&tx);
@@ -183,10 +202,10 @@ impl Fundings {
                 funding: outpoint.into_bitcoin_outpoint(),
             });
         }
-        self.save(Funding { stage: Stage::Done, psbt: String::new(), ..funding });
+        self.save(locked, Funding { stage: Stage::Done, psbt: String::new(), ..funding });
     }
 
-    pub fn closed(&self, user_id: u128, channel: ChannelId, reason: &str) {
+    pub fn closed(&self, locked: &CommitLock<'_>, user_id: u128, channel: ChannelId, reason: &str) {
         let Some((funding, at)) = self.of(user_id, channel) else { return };
         if funding.stage != Stage::Done {
             self.write_off(&channel);
@@ -194,37 +213,37 @@ impl Fundings {
         if funding.stage == Stage::Unsent {
             let peer = &funding.channels[at].peer;
             let why = if funding.channels.len() > 1 { format!("peer {peer}: {reason}") } else { reason.to_owned() };
-            self.lose(funding, &why);
+            self.lose(locked, funding, &why);
         }
     }
 
     /// A reorganisation has removed another wallet's transaction. It is public and can confirm again, so the funding
     /// has not failed, even if its channels have closed.
-    fn unconfirm(&self, funding: Funding) {
+    fn unconfirm(&self, locked: &CommitLock<'_>, funding: Funding) {
         let open = self.open_channels(&funding);
         let ids = funding.channels.iter().map(|member| funding.channel_id(member));
         ids.filter(|id| open.iter().all(|channel| channel.channel_id != *id)).for_each(|id| self.write_off(&id));
-        self.save(Funding { stage: Stage::Sent, mined_at: None, ..funding });
+        self.save(locked, Funding { stage: Stage::Sent, mined_at: None, ..funding });
     }
 
     /// One of the channels is gone.
-    fn lose(&self, funding: Funding, why: &str) {
+    fn lose(&self, locked: &CommitLock<'_>, funding: Funding, why: &str) {
         if !funding.may_be_signed() {
-            return self.fail(funding, why);
+            return self.fail(locked, funding, why);
         }
         let failure = format!("{why}; do not broadcast the transaction, and cancel the funding");
-        self.save(Funding { stage: Stage::Broken, failure, ..funding });
+        self.save(locked, Funding { stage: Stage::Broken, failure, ..funding });
     }
 
     /// Closes the channels, and frees the wallet's coins.
-    fn fail(&self, funding: Funding, why: &str) {
+    fn fail(&self, locked: &CommitLock<'_>, funding: Funding, why: &str) {
         tracing::info!(funding = %funding.name(), why, "gave up a funding");
         if let Some(psbt) = funding.wallet_psbt() {
             self.parts.wallet.release(&psbt.unsigned_tx);
         }
         self.close_channels(&funding);
         let stage = if funding.may_be_signed() { Stage::Cancelling } else { Stage::Failed };
-        self.save(Funding { stage, failure: why.to_owned(), psbt: String::new(), ..funding });
+        self.save(locked, Funding { stage, failure: why.to_owned(), psbt: String::new(), ..funding });
     }
 
     fn close_channels(&self, funding: &Funding) {
@@ -322,11 +341,11 @@ impl Fundings {
         serde_json::from_slice(&self.parts.kv.get(NAMESPACE, name)?).ok()
     }
 
-    fn save(&self, funding: Funding) {
+    fn save(&self, locked: &CommitLock<'_>, funding: Funding) {
         // Cannot fail: plain data with string keys.
         let bytes = serde_json::to_vec(&funding).expect("a funding encodes");
         self.parts.kv.put(NAMESPACE, &funding.name().to_string(), bytes);
-        self.parts.outcomes.notify(&user_id::to_name(funding.id), &self.parts.queue);
+        self.parts.outcomes.notify(locked, &user_id::to_name(funding.id), &self.parts.queue);
         match funding.is_followed() {
             true => self.known().insert(funding.id, funding),
             false => self.known().remove(&funding.id),

@@ -35,7 +35,7 @@ impl Recoveries {
         let mut answers = Vec::with_capacity(entries.len());
         let mut begun = HashSet::new();
         block_in_place(|| {
-            calls.queue().with_state(|| {
+            calls.queue().with_state(|locked| {
                 calls.must_run()?;
                 for parsed in &entries {
                     // A search that has found nothing begins again if it may go further back now.
@@ -51,7 +51,7 @@ impl Recoveries {
                         Begin::Nothing => answers.push(self.message(parsed.channel)),
                         Begin::With(entry) => {
                             let recovery = Recovery::new(entry, from_height, unix_now() * 1000);
-                            self.put(parsed.channel, Recovery { former_node: former_node.clone(), ..recovery });
+                            self.put(locked, parsed.channel, Recovery { former_node: former_node.clone(), ..recovery });
                             self.parts.asked.recovers(parsed.channel, parsed.peer);
                             begun.insert(parsed.peer);
                             answers.push(self.message(parsed.channel));

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     calls::Calls,
-    commit::kv::BufferedKv,
+    commit::{kv::BufferedKv, queue::CommitLock},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     peers::{dialer::Dialer, storage},
 };
@@ -101,8 +101,7 @@ impl Recoveries {
         self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Call it under the commit queue's mutex.
-    pub(crate) fn put(&self, channel: ChannelId, recovery: Recovery) {
+    pub(crate) fn put(&self, _: &CommitLock<'_>, channel: ChannelId, recovery: Recovery) {
         self.save(&channel, &recovery);
         self.records().insert(channel, recovery);
     }
@@ -313,7 +312,7 @@ impl Recoveries {
         sweeps: Vec<Sweep>,
     ) {
         block_in_place(|| {
-            self.parts.calls.queue().with_state(|| {
+            self.parts.calls.queue().with_state(|locked| {
                 if self.get(&channel).is_none_or(|now| now.entry != recovery.entry) {
                     return;
                 }
@@ -328,7 +327,7 @@ impl Recoveries {
                         return tracing::error!(%channel, "the sweeper refused the outputs of a lost channel");
                     }
                 }
-                self.put(channel, recovery);
+                self.put(locked, channel, recovery);
             });
         });
         self.look();
@@ -399,7 +398,7 @@ impl Recoveries {
     /// Updates a recovery, and commits it if `saved`. Does nothing if an operator has replaced it meanwhile.
     pub(super) fn change(&self, channel: ChannelId, recovery: Recovery, saved: bool) {
         block_in_place(|| {
-            self.parts.calls.queue().with_state(|| {
+            self.parts.calls.queue().with_state(|_| {
                 let mut records = self.records();
                 let Some(record) = records.get_mut(&channel).filter(|record| record.entry == recovery.entry) else {
                     return;

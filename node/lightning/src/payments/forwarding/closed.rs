@@ -19,13 +19,12 @@ use lightning::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    commit::kv::BufferedKv,
+    commit::{kv::BufferedKv, queue::CommitLock},
     ldk::{ChainMonitor, ChannelManager},
 };
 
 const NAMESPACE: &str = "closed-inbound";
 
-/// Call its methods under the commit queue's mutex.
 pub struct ClosedChannels {
     pub kv: Arc<BufferedKv>,
     pub monitors: Arc<ChainMonitor>,
@@ -42,7 +41,7 @@ struct Unsettled {
 }
 
 impl ClosedChannels {
-    pub fn closed(&self, channel: ChannelId, open: &[ChannelDetails]) {
+    pub fn closed(&self, _: &CommitLock<'_>, channel: ChannelId, open: &[ChannelDetails]) {
         if self.kv.get(NAMESPACE, &channel.to_string()).is_none() {
             let mut htlcs = self.unsettled(channel);
             htlcs.extend(self.forwarded_dust(channel, &htlcs, open).unwrap_or_default());
@@ -60,7 +59,7 @@ impl ClosedChannels {
 
     /// Records the channels that new blocks have closed. Call it after the monitors have the blocks, and before the
     /// manager asks them for events: it learns of a close only then, together with the preimages that the blocks reveal.
-    pub fn saw_blocks(&self, listed: Vec<ChannelDetails>) {
+    pub fn saw_blocks(&self, locked: &CommitLock<'_>, listed: Vec<ChannelDetails>) {
         let is_unspent = |balance: &Balance| matches!(balance, Balance::ClaimableOnChannelClose { .. });
         let has_lost_htlcs = |channel: &ChannelDetails| {
             !channel.pending_inbound_htlcs.is_empty() && !self.balances(channel.channel_id).iter().any(is_unspent)
@@ -69,14 +68,14 @@ impl ClosedChannels {
         let is_open: HashSet<_> = open.iter().map(|channel| channel.channel_id).collect();
         for channel in self.monitors.list_monitors().into_iter().filter(|id| !is_open.contains(id)) {
             if self.kv.get(NAMESPACE, &channel.to_string()).is_none() && !self.unsettled(channel).is_empty() {
-                self.closed(channel, &open);
+                self.closed(locked, channel, &open);
             }
         }
     }
 
     /// The fee of a forward from this closed channel, before the cost of claiming it; zero if its HTLC has no output.
     /// `None` if the forward was reported before, or if the record of the close lacks it.
-    pub fn fee_of_new_forward(&self, incoming: ChannelId, forwarded_msat: u64) -> Option<u64> {
+    pub fn fee_of_new_forward(&self, _: &CommitLock<'_>, incoming: ChannelId, forwarded_msat: u64) -> Option<u64> {
         let sat = forwarded_msat / 1000;
         let htlc = self.take(incoming, |htlc| htlc.amount_sat == sat || htlc.amount_sat > sat && !htlc.is_dust)?;
         Some((htlc.amount_sat * 1000).saturating_sub(forwarded_msat))
@@ -84,7 +83,7 @@ impl ClosedChannels {
 
     /// LDK has reported a forward with its fee. If the manager did not know of the close yet, the record has that HTLC,
     /// which must not account for a repeat of the report.
-    pub fn reported_with_fee(&self, incoming: ChannelId, received_msat: u64) {
+    pub fn reported_with_fee(&self, _: &CommitLock<'_>, incoming: ChannelId, received_msat: u64) {
         self.take(incoming, |htlc| htlc.amount_sat == received_msat / 1000);
     }
 
@@ -103,7 +102,7 @@ impl ClosedChannels {
     }
 
     /// It looks only at the channels of this one's peer.
-    pub fn has_closed(&self, manager: &ChannelManager, channel: ChannelId) -> bool {
+    pub fn has_closed(&self, _: &CommitLock<'_>, manager: &ChannelManager, channel: ChannelId) -> bool {
         let peer = self.monitors.get_monitor(channel).ok().map(|monitor| monitor.get_counterparty_node_id());
         let open = peer.map(|peer| manager.list_channels_with_counterparty(&peer));
         open.unwrap_or_default().iter().all(|open| open.channel_id != channel)
@@ -111,7 +110,7 @@ impl ClosedChannels {
 
     /// Whether claiming a payment of this amount would bring it in whole. A close gives HTLCs that are too small
     /// for an output to the miners.
-    pub fn can_claim(&self, manager: &ChannelManager, hash: [u8; 32], amount_msat: u64) -> bool {
+    pub fn can_claim(&self, _: &CommitLock<'_>, manager: &ChannelManager, hash: [u8; 32], amount_msat: u64) -> bool {
         let open = manager.list_channels();
         let htlcs = open.iter().flat_map(|channel| &channel.pending_inbound_htlcs);
         let open_msat: u64 = htlcs.filter(|htlc| htlc.payment_hash.0 == hash).map(|htlc| htlc.amount_msat).sum();

@@ -95,7 +95,7 @@ impl Screening {
             parked.iter().map(|of| self.onward.of((of.channel, of.htlc_id), &channels, height)).collect();
         let covers = signer.check_forwards_into(&forwards, &onward);
         // While LDK releases an HTLC, it is in none of its lists, and a commit would lose it.
-        queue.with_state(|| {
+        queue.with_state(|_| {
             for ((parked, forward), cover) in parked.into_iter().zip(&forwards).zip(&covers) {
                 match cover {
                     Cover::Covered => parked.release(manager),
@@ -151,7 +151,7 @@ impl Screening {
             let Forward { payment_hash, amount_msat, .. } = forward;
             tracing::debug!(%payment_hash, amount_msat, reason, "refused a forward");
             self.metrics.forward_refused(reason);
-            queue.with_state(|| htlc.fail_temporarily(manager));
+            queue.with_state(|_| htlc.fail_temporarily(manager));
             false
         });
     }

@@ -16,11 +16,10 @@ use lightning::{
 };
 use tokio::sync::Notify;
 
-use crate::commit::queue::CommitQueue;
+use crate::commit::queue::{CommitLock, CommitQueue};
 
 const NAMESPACE: &str = "arrivals";
 
-/// Call the methods that change it under the commit queue's mutex.
 pub struct Arrivals {
     queue: Arc<CommitQueue>,
     /// Each is a `PaymentClaimable`. LDK keeps at most one payment for a hash.
@@ -73,7 +72,7 @@ impl Arrivals {
     }
 
     /// Keeps a payment that has arrived at this block height.
-    pub fn add(&self, hash: [u8; 32], mut event: Event, height: u32) {
+    pub fn add(&self, _: &CommitLock<'_>, hash: [u8; 32], mut event: Event, height: u32) {
         // LDK takes the deadline from the onion. For a blinded path, Core Lightning puts the present height there, so
         // the deadline seems to have passed. The HTLC itself has time, and LDK keeps it until the next block.
         if let Event::PaymentClaimable { purpose, claim_deadline: Some(deadline), .. } = &mut event
@@ -98,14 +97,14 @@ impl Arrivals {
         }
     }
 
-    /// Takes a payment out. Claim, hold or refuse it before you release the commit queue's mutex.
-    pub fn take(&self, hash: [u8; 32]) -> Option<Event> {
+    /// Takes a payment out. Claim, hold or refuse it under the same lock.
+    pub fn take(&self, _: &CommitLock<'_>, hash: [u8; 32]) -> Option<Event> {
         self.queue.pending().kv.push(KvWrite::Remove { key: key(hash) });
         lock(&self.waiting).remove(&hash)
     }
 
     /// Notes that the next commit writes the end of this hash to its row.
-    pub fn end(&self, hash: [u8; 32]) {
+    pub fn end(&self, _: &CommitLock<'_>, hash: [u8; 32]) {
         let commit = self.queue.next_commit();
         lock(&self.ended).insert(hash, commit);
     }
@@ -204,6 +203,7 @@ mod tests {
 
     #[test]
     fn a_blinded_payment_can_be_claimed_until_the_next_block() {
+        let locked = &CommitLock::for_test();
         let keysend = PaymentPurpose::SpontaneousPayment(PaymentPreimage([2; 32]));
         let blinded = PaymentPurpose::Bolt12RefundPayment {
             payment_preimage: None,
@@ -212,22 +212,23 @@ mod tests {
         };
         let arrivals = Arrivals::load(&HashMap::new(), Arc::default());
         for (purpose, reported, deadline) in [(&blinded, 561, 601), (&blinded, 700, 700), (&keysend, 561, 561)] {
-            arrivals.add(HASH, claimable(purpose.clone(), reported), 600);
-            assert_eq!(arrivals.take(HASH), Some(claimable(purpose.clone(), deadline)));
+            arrivals.add(locked, HASH, claimable(purpose.clone(), reported), 600);
+            assert_eq!(arrivals.take(locked, HASH), Some(claimable(purpose.clone(), deadline)));
         }
     }
 
     #[tokio::test]
     async fn p2_the_next_leader_decides_about_a_payment_that_had_just_arrived() {
+        let locked = &CommitLock::for_test();
         let event = claimable(PaymentPurpose::SpontaneousPayment(PaymentPreimage([2; 32])), 700);
         let queue = Arc::new(CommitQueue::default());
         let mut stored = HashMap::from([(key([9; 32]), b"damaged".to_vec())]);
-        Arrivals::load(&stored, queue.clone()).add(HASH, event.clone(), 600);
+        Arrivals::load(&stored, queue.clone()).add(locked, HASH, event.clone(), 600);
         commit(&queue, &mut stored);
 
         let next = Arrivals::load(&stored, queue.clone());
         assert_eq!(next.waiting().await, [HASH]);
-        assert_eq!(next.take(HASH), Some(event));
+        assert_eq!(next.take(locked, HASH), Some(event));
         commit(&queue, &mut stored);
         assert!(stored.is_empty());
     }
@@ -244,11 +245,12 @@ mod tests {
 
     #[tokio::test]
     async fn an_end_is_remembered_until_a_new_query_would_show_it() {
+        let locked = &CommitLock::for_test();
         let queue = Arc::new(CommitQueue::default());
         let arrivals = Arrivals::load(&HashMap::new(), queue.clone());
         let watched = arrivals.watch(HASH);
         assert!(!watched.has_ended());
-        arrivals.end(HASH);
+        arrivals.end(locked, HASH);
         let turn = arrivals.turn().await;
         commit(&queue, &mut HashMap::new());
         assert!(turn.has_ended(&HASH), "the row may have been read before the commit");

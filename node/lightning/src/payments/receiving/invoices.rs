@@ -25,6 +25,7 @@ use crate::{
         limits, parse,
     },
     clock::since_epoch,
+    commit::queue::CommitLock,
     payments::{Payments, bolt11::Draft, expiry::Expired, records::invoice_message},
 };
 
@@ -147,7 +148,7 @@ impl Payments {
         });
         let invoice = invoice.await?;
         let payment_hash = payment_hash.0;
-        let record = || {
+        let record = |locked: &CommitLock<'_>| {
             // Somebody who knows the preimage may have paid the hash while the signer worked.
             if watched.is_some_and(|it| it.has_ended() || self.fresh_claims.contains(&PaymentHash(payment_hash))) {
                 return Err(exists(payment_hash));
@@ -159,7 +160,7 @@ impl Payments {
             if holds && !self.holds.add(payment_hash, made, lasts) {
                 return Err(exists(payment_hash));
             }
-            self.expiry.created(&invoice);
+            self.expiry.created(locked, &invoice);
             let row =
                 PaymentChange::of_hash(payment_hash, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
             self.calls.queue().stateless_effect(Effect::Payment(PaymentChange {

@@ -20,6 +20,7 @@ use tokio::{
 use super::{arrivals::Turn, holds::Arrival};
 use crate::{
     clock::unix_now,
+    commit::queue::CommitLock,
     payments::{Payments, expiry, records::inbound},
     quarantine::{Suspect, trail::blame},
 };
@@ -82,18 +83,20 @@ impl Payments {
         let late = |_| ReadError::Unavailable(format!("no answer in {ANSWER_WITHIN:?}"));
         let rows = timeout(ANSWER_WITHIN, rows).await.map_err(late)?;
         block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|locked| {
                 let mut all = Ok(());
                 for (hash, row) in hashes.iter().zip(rows) {
                     match row {
                         Ok((_, true)) => {
-                            if self.arrivals.take(*hash).is_some() {
+                            if self.arrivals.take(locked, *hash).is_some() {
                                 tracing::info!(payment_hash = %PaymentHash(*hash), "refused a payment: its hash is imported");
                                 self.manager.fail_htlc_backwards(&PaymentHash(*hash));
                             }
                         }
                         Ok((row, false)) => {
-                            blame(Suspect::Payment(*hash), || self.decide(PaymentHash(*hash), row.as_ref(), &turn))
+                            blame(Suspect::Payment(*hash), || {
+                                self.decide(locked, PaymentHash(*hash), row.as_ref(), &turn)
+                            })
                         }
                         Err(error) => all = Err(error),
                     }
@@ -103,7 +106,7 @@ impl Payments {
         })
     }
 
-    fn decide(&self, payment_hash: PaymentHash, row: Option<&PaymentRow>, turn: &Turn<'_>) {
+    fn decide(&self, locked: &CommitLock<'_>, payment_hash: PaymentHash, row: Option<&PaymentRow>, turn: &Turn<'_>) {
         let Some(Event::PaymentClaimable {
             purpose,
             amount_msat,
@@ -111,7 +114,7 @@ impl Payments {
             claim_deadline,
             receiving_channel_ids,
             ..
-        }) = self.arrivals.take(payment_hash.0)
+        }) = self.arrivals.take(locked, payment_hash.0)
         else {
             return;
         };
@@ -126,21 +129,21 @@ impl Payments {
             ..inbound(payment_hash, &purpose, PaymentStatus::Pending)
         };
         let height = self.manager.current_best_block().height;
-        if self.has_just_ended(&payment_hash.0, turn) {
+        if self.has_just_ended(locked, &payment_hash.0, turn) {
             return refuse("its hash has just been paid or cancelled");
         }
         if let Some(why) = row.and_then(|row| conflict(row, arrived.kind)) {
             return refuse(why);
         }
         let expires_s = row.filter(|row| row.status == PaymentStatus::Pending).and_then(expiry::of_row);
-        if row.zip(expires_s).is_some_and(|(row, at)| self.expiry.has_expired(row.sequence, at, unix_now())) {
+        if row.zip(expires_s).is_some_and(|(row, at)| self.expiry.has_expired(locked, row.sequence, at, unix_now())) {
             return refuse("its invoice has expired");
         }
         if claim_deadline.is_some_and(|deadline| height >= deadline) {
             return refuse("its deadline has passed");
         }
-        if receiving_channel_ids.iter().any(|(channel, _)| self.closed.has_closed(&self.manager, *channel))
-            && !self.closed.can_claim(&self.manager, payment_hash.0, amount_msat)
+        if receiving_channel_ids.iter().any(|(channel, _)| self.closed.has_closed(locked, &self.manager, *channel))
+            && !self.closed.can_claim(locked, &self.manager, payment_hash.0, amount_msat)
         {
             return refuse("its channel has closed, and the chain does not hold the whole amount");
         }
@@ -177,22 +180,20 @@ impl Payments {
                 let heights = heights.filter(|_| !arrived.custom_records.is_empty());
                 self.calls.queue().effect(Effect::Payment(PaymentChange { preimage: chosen, heights, ..arrived }));
                 if let Some(expires_s) = expires_s {
-                    self.expiry.claims(payment_hash.0, expires_s);
+                    self.expiry.claims(locked, payment_hash.0, expires_s);
                 }
-                self.claim(payment_hash.0, preimage);
+                self.claim(locked, payment_hash.0, preimage);
             }
             (Arrival::NotHeld, None) => refuse("its preimage is unknown"),
         }
     }
 
-    /// Whether the hash is paid or cancelled although a row that was read during this turn may not show it. Call it under
-    /// the commit queue's mutex.
-    pub(crate) fn has_just_ended(&self, hash: &[u8; 32], turn: &Turn<'_>) -> bool {
+    /// Whether the hash is paid or cancelled although a row that was read during this turn may not show it.
+    pub(crate) fn has_just_ended(&self, _: &CommitLock<'_>, hash: &[u8; 32], turn: &Turn<'_>) -> bool {
         self.fresh_claims.contains(&PaymentHash(*hash)) || turn.has_ended(hash)
     }
 
-    /// Call it under the commit queue's mutex.
-    pub(super) fn claim(&self, payment_hash: [u8; 32], preimage: PaymentPreimage) {
+    pub(super) fn claim(&self, _: &CommitLock<'_>, payment_hash: [u8; 32], preimage: PaymentPreimage) {
         self.fresh_claims.add(PaymentHash(payment_hash));
         // Custom records are for the operator's software, and some apps use even types. LND accepts those too.
         self.manager.claim_funds_with_known_custom_tlvs(preimage);

@@ -24,6 +24,7 @@ use crate::{
         parse,
     },
     clock::unix_now,
+    commit::queue::CommitLock,
     payments::{Payments, expiry},
     quarantine::Suspect,
 };
@@ -57,21 +58,23 @@ impl Payments {
         let held_msat = row.and_then(|row| row.amount_msat).unwrap_or(0);
         let over = self.outcomes.watch(inbound_id(payment_hash));
         block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|locked| {
                 self.calls.must_run()?;
-                if self.holds.is_held(&payment_hash) && !self.closed.can_claim(&self.manager, payment_hash, held_msat) {
+                if self.holds.is_held(&payment_hash)
+                    && !self.closed.can_claim(locked, &self.manager, payment_hash, held_msat)
+                {
                     let why = "cannot be settled: its channel has closed, and the chain does not hold the whole amount; cancel it";
                     return Err(Error::misuse("payment_hash", why));
                 }
                 let height = self.manager.current_best_block().height;
                 match self.holds.settle(payment_hash, preimage, height)? {
-                    Verdict::Claim(Ok(preimage)) => self.claim(payment_hash, preimage),
+                    Verdict::Claim(Ok(preimage)) => self.claim(locked, payment_hash, preimage),
                     Verdict::Claim(Err(secret)) => {
                         let preimage = self.manager.get_payment_preimage(PaymentHash(payment_hash), secret);
                         let preimage = preimage.map_err(|e| Error::Internal(format!("a preimage of ours: {e:?}")))?;
                         // Settles again, so that the preimage is stored with the claim.
                         self.holds.settle(payment_hash, Some(preimage), height)?;
-                        self.claim(payment_hash, preimage);
+                        self.claim(locked, payment_hash, preimage);
                     }
                     Verdict::Fail | Verdict::Nothing => {}
                 }
@@ -96,21 +99,22 @@ impl Payments {
         let unknown = || Error::NotFound(format!("no invoice has the payment hash {}", request.payment_hash));
         let row = row.filter(|row| row.kind == PaymentKind::Bolt11).ok_or_else(unknown)?;
         block_in_place(|| {
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|locked| {
                 self.calls.must_run()?;
                 // Its claim may wait in the quarantine.
                 self.quarantine.must_admit(&Suspect::Payment(payment_hash))?;
                 let is_open = row.status == PaymentStatus::Pending && !self.holds.is_held(&payment_hash);
                 // An invoice that may have been reported as expired stays so.
                 let has_expired = is_open
-                    && expiry::of_row(&row).is_some_and(|at| self.expiry.has_expired(row.sequence, at, unix_now()));
+                    && expiry::of_row(&row)
+                        .is_some_and(|at| self.expiry.has_expired(locked, row.sequence, at, unix_now()));
                 let must_fail = match self.holds.contains(&payment_hash) {
                     true => self.holds.cancel(payment_hash)? == Verdict::Fail,
-                    false => is_open && !self.has_just_ended(&payment_hash, &turn),
+                    false => is_open && !self.has_just_ended(locked, &payment_hash, &turn),
                 };
                 if must_fail {
                     let reason = if has_expired { FailureReason::InvoiceExpired } else { FailureReason::Cancelled };
-                    self.give_back(payment_hash, reason);
+                    self.give_back(locked, payment_hash, reason);
                 }
                 Ok::<_, Error>(())
             })
@@ -141,14 +145,14 @@ impl Payments {
             }
             let height = self.manager.current_best_block().height;
             block_in_place(|| {
-                self.calls.queue().with_state(|| {
+                self.calls.queue().with_state(|locked| {
                     for payment_hash in self.holds.take_due(height) {
                         tracing::warn!(%height, payment_hash = hex::encode(payment_hash), "cancelled a held payment: it was not settled in time");
-                        self.give_back(payment_hash, FailureReason::HoldExpired);
+                        self.give_back(locked, payment_hash, FailureReason::HoldExpired);
                     }
                     self.holds.forget();
                     if !self.quarantine.has_parked_claim() {
-                        self.expiry.advance(unix_now(), |hash| self.fresh_claims.contains(&PaymentHash(*hash)));
+                        self.expiry.advance(locked, unix_now(), |hash| self.fresh_claims.contains(&PaymentHash(*hash)));
                     }
                 });
             });
@@ -157,18 +161,17 @@ impl Payments {
 
     async fn correct_expiry(&self) -> Result<(), Error> {
         // An invoice that was made just before the clock went back may still be entering the queue.
-        block_in_place(|| self.calls.queue().with_state(|| self.calls.committed())).await?;
+        block_in_place(|| self.calls.queue().with_state(|_| self.calls.committed())).await?;
         let newest = self.calls.reader().newest_payment().await?;
         tracing::warn!("a clock was ahead: the invoices that have expired by it stay expired");
-        block_in_place(|| self.calls.queue().with_state(|| self.expiry.go_back(unix_now(), newest)));
+        block_in_place(|| self.calls.queue().with_state(|locked| self.expiry.go_back(locked, unix_now(), newest)));
         Ok(())
     }
 
-    /// Call it under the commit queue's mutex.
-    fn give_back(&self, payment_hash: [u8; 32], reason: FailureReason) {
+    fn give_back(&self, locked: &CommitLock<'_>, payment_hash: [u8; 32], reason: FailureReason) {
         // Does nothing if LDK has given it back already, or if nobody has paid.
         self.manager.fail_htlc_backwards(&PaymentHash(payment_hash));
-        self.arrivals.end(payment_hash);
+        self.arrivals.end(locked, payment_hash);
         let row = PaymentChange::of_hash(payment_hash, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Failed);
         self.calls.queue().effect(Effect::Payment(PaymentChange { failure: Some(reason.word()), ..row }));
     }

@@ -33,7 +33,10 @@ use super::{
 use crate::{
     calls::{backlog::Place, outcomes::Outcomes},
     clock::{since_epoch, unix_now},
-    commit::{kv::BufferedKv, queue::CommitQueue},
+    commit::{
+        kv::BufferedKv,
+        queue::{CommitLock, CommitQueue},
+    },
     gateways::Gateways,
     ldk::{ChannelManager, Router},
     metrics::NodeMetrics,
@@ -153,7 +156,6 @@ impl Entry {
 #[error("the record of payment `{0}` does not parse")]
 pub struct RecordError(String);
 
-/// Change it under the commit queue's mutex.
 pub struct Accepted {
     pub kv: Arc<BufferedKv>,
     pub queue: Arc<CommitQueue>,
@@ -172,7 +174,7 @@ pub struct Accepted {
 
 impl Accepted {
     /// Reads the records of earlier leaders. Call it before LDK's events are handled.
-    pub fn inherit(&self) -> Result<(), RecordError> {
+    pub fn inherit(&self, locked: &CommitLock<'_>) -> Result<(), RecordError> {
         let in_ldk: HashSet<_> = self.manager.list_recent_payments().iter().map(id_of).collect();
         for name in self.kv.names(NAMESPACE) {
             let record = self.kv.get(NAMESPACE, &name).and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
@@ -193,7 +195,7 @@ impl Accepted {
         for name in self.kv.names(WITHOUT_REQUEST) {
             self.kv.delete(WITHOUT_REQUEST, &name);
             if let Some(id) = <[u8; 32]>::from_hex(&name).ok().filter(|id| !in_ldk.contains(id)) {
-                self.fail(id, None, FailureReason::Timeout);
+                self.fail(locked, id, None, FailureReason::Timeout);
             }
         }
         Ok(())
@@ -204,7 +206,7 @@ impl Accepted {
     }
 
     /// Requests no commit, so that a new record can share that of its first attempt.
-    pub fn put(&self, id: [u8; 32], mut entry: Entry) {
+    pub fn put(&self, _: &CommitLock<'_>, id: [u8; 32], mut entry: Entry) {
         entry.record.progress = hex::encode(self.router.pathfinder().progress(PaymentId(id)));
         // Cannot fail: a record has no map, and its paths are written as text.
         let (name, bytes) = (hex::encode(id), serde_json::to_vec(&entry.record).expect("a record is valid JSON"));
@@ -245,7 +247,7 @@ impl Accepted {
     }
 
     /// Makes the invoice of an offer or a refund the payment's job. The signers have approved its hash.
-    pub fn invoiced(&self, id: [u8; 32], hash: [u8; 32], route: &RouteParameters) {
+    pub fn invoiced(&self, locked: &CommitLock<'_>, id: [u8; 32], hash: [u8; 32], route: &RouteParameters) {
         let job = Job::Send(Transfer::new(hash, &RecipientOnionFields::spontaneous_empty(), route));
         let (stage, amount_msat) = (Stage::Approved, route.final_value_msat);
         let entry = match self.get(&id) {
@@ -258,26 +260,40 @@ impl Accepted {
                 Entry::new(Record::new(job, stage, amount_msat, Budget { max_fee_msat, timeout: DEFAULT_RETRY_FOR }))
             }
         };
-        self.wake(id, entry);
+        self.wake(locked, id, entry);
     }
 
     /// Notes the failure of an HTLC. After a restart, LDK can report one again that the record no longer has.
-    pub fn part_failed(&self, id: [u8; 32], ldk_id: PaymentId, path: &Path, is_rejected: bool) {
+    pub fn part_failed(
+        &self,
+        locked: &CommitLock<'_>,
+        id: [u8; 32],
+        ldk_id: PaymentId,
+        path: &Path,
+        is_rejected: bool,
+    ) {
         let Some(mut entry) = self.get(&id) else { return };
         if let Some(at) = entry.record.parts.iter().position(|part| part.ldk_id == ldk_id.0 && part.path == *path) {
             entry.record.parts.remove(at);
             if is_rejected {
                 entry.record.failure = Some(FailureReason::Rejected.word());
             }
-            self.wake(id, entry);
+            self.wake(locked, id, entry);
         }
     }
 
     /// LDK has no HTLC left under one of the payment's ids.
-    pub fn all_failed(&self, id: [u8; 32], ldk_id: PaymentId, hash: Option<[u8; 32]>, failure: FailureReason) {
+    pub fn all_failed(
+        &self,
+        locked: &CommitLock<'_>,
+        id: [u8; 32],
+        ldk_id: PaymentId,
+        hash: Option<[u8; 32]>,
+        failure: FailureReason,
+    ) {
         let Some(mut entry) = self.get(&id) else {
             if ldk_id.0 == id {
-                self.fail(id, hash, failure);
+                self.fail(locked, id, hash, failure);
             }
             return;
         };
@@ -292,33 +308,40 @@ impl Accepted {
             record.failure.get_or_insert_with(|| failure.word());
         }
         match record.verdict() {
-            Some(reason) if record.parts.is_empty() && ldk_id.0 == id => self.fail(id, hash, reason),
-            _ => self.wake(id, entry),
+            Some(reason) if record.parts.is_empty() && ldk_id.0 == id => self.fail(locked, id, hash, reason),
+            _ => self.wake(locked, id, entry),
         }
     }
 
     /// Returns the payment whose part the probe has tried out, if any.
-    pub fn probe_ended(&self, probe: PaymentId, has_failed: bool) -> Option<[u8; 32]> {
+    pub fn probe_ended(&self, locked: &CommitLock<'_>, probe: PaymentId, has_failed: bool) -> Option<[u8; 32]> {
         let id = self.entries().iter().find(|(_, entry)| entry.record.probe == Some(probe.0)).map(|(id, _)| *id)?;
         let mut entry = self.get(&id)?;
         if has_failed {
             entry.record.stage = Stage::Begun;
         }
-        self.wake(id, entry);
+        self.wake(locked, id, entry);
         Some(id)
     }
 
-    fn wake(&self, id: [u8; 32], entry: Entry) {
-        self.put(id, Entry { due: Some(Instant::now()), ..entry });
+    fn wake(&self, locked: &CommitLock<'_>, id: [u8; 32], entry: Entry) {
+        self.put(locked, id, Entry { due: Some(Instant::now()), ..entry });
         self.woken.notify_one();
     }
 
     /// Ends a payment of which LDK has no HTLC.
-    pub fn fail(&self, id: [u8; 32], hash: Option<[u8; 32]>, reason: FailureReason) {
-        self.fail_with(id, hash, reason, None);
+    pub fn fail(&self, locked: &CommitLock<'_>, id: [u8; 32], hash: Option<[u8; 32]>, reason: FailureReason) {
+        self.fail_with(locked, id, hash, reason, None);
     }
 
-    pub fn fail_with(&self, id: [u8; 32], hash: Option<[u8; 32]>, reason: FailureReason, error: Option<&Error>) {
+    pub fn fail_with(
+        &self,
+        locked: &CommitLock<'_>,
+        id: [u8; 32],
+        hash: Option<[u8; 32]>,
+        reason: FailureReason,
+        error: Option<&Error>,
+    ) {
         tracing::info!(payment_id = hex::encode(id), reason = reason.word(), "a payment failed");
         self.metrics.failed();
         self.gateways.note_failure(id);
@@ -328,16 +351,16 @@ impl Accepted {
         // The store keeps the kind with which the payment began.
         let row = PaymentChange::new(id, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Failed);
         let obstacle = error.and_then(stored_refusal);
-        self.end(PaymentChange { payment_hash: hash, failure: Some(reason.word()), obstacle, ..row });
+        self.end(locked, PaymentChange { payment_hash: hash, failure: Some(reason.word()), obstacle, ..row });
     }
 
     /// Writes the final row of a payment. One that an earlier release has begun has no record.
-    pub fn end(&self, mut row: PaymentChange) {
+    pub fn end(&self, locked: &CommitLock<'_>, mut row: PaymentChange) {
         let (id, mut hash) = (row.payment_id, row.payment_hash);
-        self.end_shares(id, row.status);
+        self.end_shares(locked, id, row.status);
         let obstacle = self.router.pathfinder().finish(PaymentId(id)).filter(|_| row.status == PaymentStatus::Failed);
         row.obstacle = row.obstacle.take().or_else(|| serde_json::to_string(&obstacle?).ok());
-        if let Some(Record { job, amount_msat, budget, token, key, probe, .. }) = self.forget(&id) {
+        if let Some(Record { job, amount_msat, budget, token, key, probe, .. }) = self.forget(locked, &id) {
             if let Some(probe) = probe {
                 self.ended.add(probe_results::payment_hash(&PaymentId(probe)).0);
             }
@@ -354,20 +377,20 @@ impl Accepted {
             self.ended.add(hash);
         }
         self.queue.effect(Effect::Payment(row));
-        self.outcomes.notify(&id, &self.queue);
+        self.outcomes.notify(locked, &id, &self.queue);
     }
 
-    pub fn forget(&self, id: &[u8; 32]) -> Option<Record> {
+    pub fn forget(&self, _: &CommitLock<'_>, id: &[u8; 32]) -> Option<Record> {
         self.kv.delete(NAMESPACE, &hex::encode(id));
         self.entries().remove(id).map(|entry| entry.record)
     }
 
     /// Lets no payment begin another round. Commits that the database has lost may have paid it, or have failed it.
-    pub fn expire_all(&self) {
+    pub fn expire_all(&self, locked: &CommitLock<'_>) {
         let entries = self.entries().clone();
         for (id, mut entry) in entries {
             entry.record.since = Duration::ZERO;
-            self.put(id, entry);
+            self.put(locked, id, entry);
         }
     }
 

@@ -25,6 +25,7 @@ use crate::{
         idempotency::{Asked, Key},
         outcomes::{Outcomes, Watch},
     },
+    commit::queue::CommitLock,
     gateways::{Subject, Submission, is_denial},
     payments::{Payments, records::payment_message},
     quarantine::{Suspect, trail::blame},
@@ -161,7 +162,7 @@ impl Payments {
             Ok(None) => return self.calls.committed().await.map(|()| None),
             Err(error) => {
                 if outgoing.submission.is_some() && is_denial(&error) {
-                    place.block(|| queue.with_state(|| self.turn_away(outgoing, &error))).await;
+                    place.block(|| queue.with_state(|_| self.turn_away(outgoing, &error))).await;
                     self.calls.committed().await?;
                 }
                 return Err(error);
@@ -171,9 +172,9 @@ impl Payments {
         let approval = self.approve(&record).await;
         let stepped = place.block(|| {
             let peers = self.peers();
-            queue.with_state(|| {
+            queue.with_state(|locked| {
                 let over = self.outcomes.watch(id);
-                let stepped = blame(Suspect::Payment(id), || self.step(id, approval, peers));
+                let stepped = blame(Suspect::Payment(id), || self.step(locked, id, approval, peers));
                 // The caller can remove the cause, and repeat the call.
                 if let (Err(_), Some(key)) = (&stepped, record.key) {
                     self.accepted.gateways.deny(Subject::Key(&key));
@@ -213,11 +214,16 @@ impl Payments {
         match start {
             Start::Job { job, order } => {
                 let record = outgoing.record(job, Stage::Unapproved { order: hex::encode(order) });
-                let accept = || {
+                let accept = |locked: &CommitLock<'_>| {
                     // Checked only now, because the key may belong to a payment from before an expiry.
                     self.check(&record.job)?;
-                    self.admit(outgoing)?;
-                    self.enter(outgoing, row, Entry { place: Some(place.clone()), ..Entry::new(record.clone()) });
+                    self.admit(locked, outgoing)?;
+                    self.enter(
+                        locked,
+                        outgoing,
+                        row,
+                        Entry { place: Some(place.clone()), ..Entry::new(record.clone()) },
+                    );
                     Ok(Some(record))
                 };
                 place.block(|| queue.with_state(accept)).await
@@ -225,11 +231,11 @@ impl Payments {
             Start::Internal { secret, order } => self.book_both_sides(outgoing, secret, order).await.map(|()| None),
             Start::Refund(create) => {
                 self.peers_are_back().await;
-                let accept = || {
-                    self.admit(outgoing)?;
+                let accept = |locked: &CommitLock<'_>| {
+                    self.admit(locked, outgoing)?;
                     let offer = Some(create(self).inspect_err(|_| self.charge(outgoing, 0))?);
                     let entry = Entry::new(outgoing.record(Job::AwaitInvoice, Stage::Begun));
-                    self.enter(outgoing, PaymentChange { offer, ..row }, entry);
+                    self.enter(locked, outgoing, PaymentChange { offer, ..row }, entry);
                     Ok(None)
                 };
                 place.block(|| queue.with_state(accept)).await
@@ -237,9 +243,9 @@ impl Payments {
         }
     }
 
-    /// The last checks, and the reservation in the token's budget. Call it under the commit queue's mutex, so that neither
-    /// a handover nor a denial comes between it and the payment's row.
-    pub(super) fn admit(&self, outgoing: &Outgoing) -> Result<(), Error> {
+    /// The last checks, and the reservation in the token's budget. Write the payment's row under the same lock, so that
+    /// neither a handover nor a denial comes in between.
+    pub(super) fn admit(&self, _: &CommitLock<'_>, outgoing: &Outgoing) -> Result<(), Error> {
         self.calls.must_run()?;
         self.calls.must_sign()?;
         let Some(call) = &outgoing.submission else { return Ok(()) };
@@ -253,13 +259,13 @@ impl Payments {
         }
     }
 
-    fn enter(&self, outgoing: &Outgoing, row: PaymentChange, entry: Entry) {
+    fn enter(&self, locked: &CommitLock<'_>, outgoing: &Outgoing, row: PaymentChange, entry: Entry) {
         let (id, queue) = (row.payment_id, self.calls.queue());
         queue.stage(Effect::Payment(row));
         if let Some(key) = outgoing.key.clone() {
             queue.stage(key.stands_for(id));
         }
-        self.accepted.put(id, Entry { commit: queue.next_commit(), ..entry });
+        self.accepted.put(locked, id, Entry { commit: queue.next_commit(), ..entry });
     }
 
     /// Makes the refusal of a gateway's call final. Clients keep their users' money frozen until tracking shows a failure.

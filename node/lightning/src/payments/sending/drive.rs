@@ -28,6 +28,7 @@ use super::{
     probe_results::{payment_hash, secret},
 };
 use crate::{
+    commit::queue::CommitLock,
     payments::{Payments, forwarding::forwards::YOUTH},
     quarantine::{Suspect, trail::blamed},
 };
@@ -94,11 +95,11 @@ impl Payments {
         };
         block_in_place(|| {
             let peers = self.peers();
-            self.calls.queue().with_state(|| {
+            self.calls.queue().with_state(|locked| {
                 // An event may have come meanwhile.
                 let is_unchanged = self.accepted.get(&id).is_some_and(|it| it.due.is_some() && it.due == entry.due);
                 let may_step = is_unchanged && !self.quarantine.holds(&Suspect::Payment(id));
-                if may_step && let Err(error) = self.step(id, approval, peers) {
+                if may_step && let Err(error) = self.step(locked, id, approval, peers) {
                     tracing::warn!(payment_id = hex::encode(id), %error, "cannot continue a payment");
                 }
             });
@@ -113,13 +114,13 @@ impl Payments {
             None => self.outbound_row(id).await?,
         };
         if let Some(paid) = self.paid_meanwhile(id, record).await? {
-            block_in_place(|| self.calls.queue().with_state(|| self.accepted.end(paid)));
+            block_in_place(|| self.calls.queue().with_state(|locked| self.accepted.end(locked, paid)));
         }
         let is_open = row.is_some_and(|row| row.status == PaymentStatus::Pending);
         block_in_place(|| {
-            self.calls.queue().with_state(|| match self.accepted.get(&id).filter(|entry| entry.is_inherited) {
-                Some(entry) if is_open => self.accepted.put(id, Entry { is_inherited: false, ..entry }),
-                Some(_) => drop(self.accepted.forget(&id)),
+            self.calls.queue().with_state(|locked| match self.accepted.get(&id).filter(|entry| entry.is_inherited) {
+                Some(entry) if is_open => self.accepted.put(locked, id, Entry { is_inherited: false, ..entry }),
+                Some(_) => drop(self.accepted.forget(locked, &id)),
                 None => {}
             });
         });
@@ -157,13 +158,19 @@ impl Payments {
         }
     }
 
-    /// Call it under the commit queue's mutex. After an error, the payment has failed.
-    pub(super) fn step(&self, id: [u8; 32], approval: Result<(), Error>, peers: Peers) -> Result<(), Error> {
+    /// After an error, the payment has failed.
+    pub(super) fn step(
+        &self,
+        locked: &CommitLock<'_>,
+        id: [u8; 32],
+        approval: Result<(), Error>,
+        peers: Peers,
+    ) -> Result<(), Error> {
         let Some(mut entry) = self.accepted.get(&id) else { return Ok(()) };
         let token = entry.record.token.as_deref().filter(|_| entry.record.parts.is_empty());
         let next = match self.accepted.gateways.must_not_be_revoked(token).and(approval) {
             approval if !entry.probes.is_empty() => self.rehearse(PaymentId(id), &mut entry, approval.is_ok()),
-            Ok(()) => self.try_round(PaymentId(id), &mut entry, peers),
+            Ok(()) => self.try_round(locked, PaymentId(id), &mut entry, peers),
             Err(error) if is_pending(&error) => self.await_approvers(&mut entry),
             Err(error) if lacks_room(&error) && entry.record.age() < entry.record.budget.timeout.min(OLDEST) => {
                 Next::Wait((entry.record.age() / 4).clamp(LOOK, LONGEST_PAUSE))
@@ -184,16 +191,16 @@ impl Payments {
                 (entry.record.stage, entry.record.failure, entry.due) = (Stage::Begun, Some(reason.word()), None);
             }
             Next::Fail(reason) => {
-                self.accepted.fail(id, None, reason);
+                self.accepted.fail(locked, id, None, reason);
                 return Ok(());
             }
             Next::Refuse(reason, error) => {
-                self.accepted.fail_with(id, None, reason, Some(&error));
+                self.accepted.fail_with(locked, id, None, reason, Some(&error));
                 return Err(error);
             }
         }
         let has_probes = !entry.probes.is_empty();
-        self.accepted.put(id, entry);
+        self.accepted.put(locked, id, entry);
         if has_probes {
             self.accepted.woken.notify_one();
         }
@@ -212,7 +219,7 @@ impl Payments {
         Next::Wait(LONGEST_PAUSE)
     }
 
-    fn try_round(&self, id: PaymentId, entry: &mut Entry, peers: Peers) -> Next {
+    fn try_round(&self, locked: &CommitLock<'_>, id: PaymentId, entry: &mut Entry, peers: Peers) -> Next {
         let has_begun = entry.record.stage == Stage::Begun;
         if !has_begun {
             entry.record.stage = Stage::Approved;
@@ -246,7 +253,7 @@ impl Payments {
             return Next::Wait(Duration::ZERO);
         }
         let time = Time { age, left };
-        match self.attempt(id, &mut entry.record, time) {
+        match self.attempt(locked, id, &mut entry.record, time) {
             Ok(None | Some(Step::Send(_))) => {
                 entry.failure = FailureReason::Timeout;
                 Next::InLdk

@@ -11,6 +11,7 @@ use tokio::task::block_in_place;
 use super::begin::Outgoing;
 use crate::{
     clock::unix_now,
+    commit::queue::CommitLock,
     payments::{Payments, expiry, receiving::arrivals::Turn},
 };
 
@@ -34,12 +35,12 @@ impl Payments {
         let row = row.filter(|row| row.kind == PaymentKind::Bolt11).ok_or_else(|| refused("is not in the database"))?;
         let queue = self.calls.queue();
         let preimage = block_in_place(|| {
-            queue.with_state(|| {
-                let preimage = self.preimage_if_payable(&row, &turn, secret)?;
+            queue.with_state(|locked| {
+                let preimage = self.preimage_if_payable(locked, &row, &turn, secret)?;
                 if order.is_some() {
-                    self.must_be_open_until(&row, unix_now() + FOR_RECEIPT_S)?;
+                    self.must_be_open_until(locked, &row, unix_now() + FOR_RECEIPT_S)?;
                     // A payment that cannot be made must not use up the day's orders.
-                    self.admit(outgoing)?;
+                    self.admit(locked, outgoing)?;
                     self.charge(outgoing, 0);
                 }
                 Ok::<_, Error>(preimage)
@@ -51,9 +52,9 @@ impl Payments {
             let payment = Payment { payment_hash: hash.to_vec(), amount_msat: sent.amount_msat.unwrap_or(0) };
             self.calls.approve(&order, Some(What::Internal(payment))).await?;
         }
-        let book = || {
-            self.must_be_open_until(&row, unix_now())?;
-            self.admit(outgoing)?;
+        let book = |locked: &CommitLock<'_>| {
+            self.must_be_open_until(locked, &row, unix_now())?;
+            self.admit(locked, outgoing)?;
             self.charge(outgoing, sent.amount_msat.unwrap_or(0));
             let (status, preimage) = (PaymentStatus::Succeeded, Some(preimage.0));
             let received = PaymentChange::of_hash(hash, Direction::Inbound, PaymentKind::Bolt11, status);
@@ -62,16 +63,16 @@ impl Payments {
             if let Some(key) = outgoing.key.clone() {
                 queue.effect(key.stands_for(hash));
             }
-            self.arrivals.end(hash);
+            self.arrivals.end(locked, hash);
             tracing::info!(payment_hash = hex::encode(hash), "paid an invoice of ours internally");
             Ok(())
         };
         block_in_place(|| queue.with_state(book))
     }
 
-    /// Call it under the commit queue's mutex.
     fn preimage_if_payable(
         &self,
+        locked: &CommitLock<'_>,
         row: &PaymentRow,
         turn: &Turn<'_>,
         secret: PaymentSecret,
@@ -80,7 +81,7 @@ impl Payments {
         if self.holds.contains(&hash) {
             return Err(refused("is a hold invoice, which cannot be paid internally"));
         }
-        if row.status != PaymentStatus::Pending || self.has_just_ended(&hash, turn) {
+        if row.status != PaymentStatus::Pending || self.has_just_ended(locked, &hash, turn) {
             return Err(refused("is paid or cancelled already"));
         }
         let preimage = self.manager.get_payment_preimage(PaymentHash(hash), secret).ok();
@@ -89,8 +90,8 @@ impl Payments {
             .ok_or_else(|| refused("has a preimage that this node does not know"))
     }
 
-    fn must_be_open_until(&self, row: &PaymentRow, until_s: u64) -> Result<(), Error> {
-        match expiry::of_row(row).is_some_and(|at| self.expiry.has_expired(row.sequence, at, until_s)) {
+    fn must_be_open_until(&self, locked: &CommitLock<'_>, row: &PaymentRow, until_s: u64) -> Result<(), Error> {
+        match expiry::of_row(row).is_some_and(|at| self.expiry.has_expired(locked, row.sequence, at, until_s)) {
             true => Err(refused("has expired")),
             false => Ok(()),
         }

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     clock::unix_now,
+    commit::queue::CommitLock,
     gossip::payment_router::{Choice, Request},
     payments::{Payments, offers::not_begun},
 };
@@ -108,9 +109,14 @@ impl Payments {
         }
     }
 
-    /// Sends what the payment lacks, or returns the pathfinder's other advice. `None` if it is LDK's turn. Call it under the
-    /// commit queue's mutex.
-    pub(super) fn attempt(&self, id: PaymentId, record: &mut Record, time: Time) -> Result<Option<Step>, NotSent> {
+    /// Sends what the payment lacks, or returns the pathfinder's other advice. `None` if it is LDK's turn.
+    pub(super) fn attempt(
+        &self,
+        _: &CommitLock<'_>,
+        id: PaymentId,
+        record: &mut Record,
+        time: Time,
+    ) -> Result<Option<Step>, NotSent> {
         let budget = record.budget;
         match &record.job.clone() {
             Job::Send(transfer) => self.transfer(id, record, transfer, time),

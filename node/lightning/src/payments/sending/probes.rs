@@ -138,7 +138,7 @@ impl Payments {
             try_join_all(probes.iter().map(|(id, _)| approve(id))).await?;
             let waiting = block_in_place(|| {
                 // Events are handled under the same mutex, so no probe ends before this call waits for it.
-                self.calls.queue().with_state(|| {
+                self.calls.queue().with_state(|_| {
                     self.calls.must_run()?;
                     Ok::<_, Error>(
                         probes.into_iter().map(|(id, path)| self.begin_probe(series, id, path)).collect::<Vec<_>>(),

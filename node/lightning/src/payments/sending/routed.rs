@@ -26,6 +26,7 @@ use super::{
     unused_orders::Payee,
 };
 use crate::{
+    commit::queue::CommitLock,
     gossip::payment_router::{Choice, Request},
     payments::{
         Payments,
@@ -79,7 +80,7 @@ impl Payments {
         let approval = self.approve_share(id, &entry.record).await;
         block_in_place(|| {
             let peers = self.peers();
-            self.calls.queue().with_state(|| self.step_routed(id, approval, peers));
+            self.calls.queue().with_state(|locked| self.step_routed(locked, id, approval, peers));
         });
     }
 
@@ -101,7 +102,7 @@ impl Payments {
         None
     }
 
-    fn step_routed(&self, id: [u8; 32], mut approval: Option<Approval>, peers: Peers) {
+    fn step_routed(&self, locked: &CommitLock<'_>, id: [u8; 32], mut approval: Option<Approval>, peers: Peers) {
         let entry = self.accepted.get(&id).filter(|entry| matches!(entry.record.job, Job::Routed(_)));
         let Some(mut entry) = entry.filter(|_| self.may_act()) else { return };
         let (shares, mut open, mut refusal) = (entry.record.shares().to_vec(), Vec::new(), None);
@@ -111,12 +112,12 @@ impl Payments {
                 Some((_, answer)) => answer.map(|()| share.stage = Stage::Approved),
                 None => Ok(()),
             };
-            match approved.and_then(|()| self.send_share(&mut entry.record, &mut share, peers)) {
+            match approved.and_then(|()| self.send_share(locked, &mut entry.record, &mut share, peers)) {
                 Ok(()) if !entry.record.has_failed(&share) => open.push(share),
-                Ok(()) => self.accepted.share_failed(id, &share, FailureReason::NotSent),
+                Ok(()) => self.accepted.share_failed(locked, id, &share, FailureReason::NotSent),
                 Err(error) => {
                     tracing::warn!(payment_id = hex::encode(id), %error, "cannot send a part along its route");
-                    self.accepted.share_failed(id, &share, FailureReason::Refused);
+                    self.accepted.share_failed(locked, id, &share, FailureReason::Refused);
                     refusal = Some(error);
                 }
             }
@@ -124,19 +125,25 @@ impl Payments {
         let (is_over, verdict) = (open.is_empty(), entry.record.verdict());
         entry.due = open.iter().any(|share| share.stage != Stage::Begun).then(|| Instant::now() + LOOK);
         entry.record.job = Job::Routed(open);
-        self.accepted.put(id, entry);
+        self.accepted.put(locked, id, entry);
         if is_over {
             let reason = match (&refusal, verdict) {
                 (Some(_), _) => FailureReason::Refused,
                 (None, Some(FailureReason::Rejected)) => FailureReason::Rejected,
                 (None, _) => FailureReason::NoRoute,
             };
-            self.accepted.fail_with(id, Some(id), reason, refusal.as_ref());
+            self.accepted.fail_with(locked, id, Some(id), reason, refusal.as_ref());
         }
     }
 
     /// Begins an approved share, unless its peer is about to come back. It has failed if the record gets no part for it.
-    fn send_share(&self, record: &mut Record, share: &mut Share, peers: Peers) -> Result<(), Error> {
+    fn send_share(
+        &self,
+        _: &CommitLock<'_>,
+        record: &mut Record,
+        share: &mut Share,
+        peers: Peers,
+    ) -> Result<(), Error> {
         if share.stage != Stage::Approved {
             return Ok(());
         }
@@ -192,31 +199,31 @@ impl Payments {
 
 impl Accepted {
     /// Settles the shares that a payment has at its end.
-    pub(super) fn end_shares(&self, id: [u8; 32], status: PaymentStatus) {
+    pub(super) fn end_shares(&self, locked: &CommitLock<'_>, id: [u8; 32], status: PaymentStatus) {
         let Some(record) = self.get(&id).map(|entry| entry.record) else { return };
         for share in record.shares() {
             // A record that release d57b3a5 has outdated has no parts.
             let was_out = share.stage == Stage::Begun && (record.parts.is_empty() || !record.has_failed(share));
             match status == PaymentStatus::Succeeded && was_out {
-                true => self.settle_share(share, share.cost_msat()),
-                false => self.share_failed(id, share, FailureReason::NotSent),
+                true => self.settle_share(locked, share, share.cost_msat()),
+                false => self.share_failed(locked, id, share, FailureReason::NotSent),
             }
         }
     }
 
     /// If LDK has reported the failure, the store keeps that row.
-    fn share_failed(&self, payment_id: [u8; 32], share: &Share, reason: FailureReason) {
+    fn share_failed(&self, locked: &CommitLock<'_>, payment_id: [u8; 32], share: &Share, reason: FailureReason) {
         let (path, failure) = (&share.part.path, Some(reason.word()));
         let ended = EndedPart { payment_id, path, hold_times: &[], failure, failed_channel: None, reported: None };
         self.queue.effect(Effect::PaymentPart(outbound_part(share.part.ldk_id, ended)));
         self.gateways.restore.failed();
         self.note_unused_order(payment_id, share.token.as_deref(), Payee::Hash(payment_id), &share.stage);
-        self.settle_share(share, 0);
+        self.settle_share(locked, share, 0);
     }
 
-    fn settle_share(&self, share: &Share, cost_msat: u64) {
+    fn settle_share(&self, locked: &CommitLock<'_>, share: &Share, cost_msat: u64) {
         self.gateways.charge(share.token.as_deref(), &reservation(&share.key), cost_msat);
-        self.outcomes.notify(&share.part.ldk_id, &self.queue);
+        self.outcomes.notify(locked, &share.part.ldk_id, &self.queue);
     }
 }
 

@@ -33,6 +33,7 @@ use crate::{
         outcomes::Outcomes,
         parse,
     },
+    commit::queue::CommitLock,
     gateways::{Subject, Submission, is_denial},
     payments::{
         Payments,
@@ -109,13 +110,13 @@ impl Payments {
             self.accepted.gateways.make_room(submission).await?;
         }
         let key = share.key.clone();
-        let accept = || {
+        let accept = |locked: &CommitLock<'_>| {
             let entry = match self.accepted.get(&id) {
                 Some(entry) => entry,
                 None if joins => return Err(Error::unavailable("the outcome of the payment's other parts")),
                 None => Entry::new(Record::new(Job::Routed(Vec::new()), Stage::Begun, 0, NO_BUDGET)),
             };
-            self.add_share(outgoing, share, entry).inspect_err(|error| match (is_denial(error), joins) {
+            self.add_share(locked, outgoing, share, entry).inspect_err(|error| match (is_denial(error), joins) {
                 (true, true) => self.accepted.gateways.deny(Subject::Key(&key)),
                 (true, false) => self.turn_away(outgoing, error),
                 (false, _) => {}
@@ -124,7 +125,13 @@ impl Payments {
         place.block(|| self.calls.queue().with_state(accept)).await
     }
 
-    fn add_share(&self, outgoing: &Outgoing, share: Share, mut entry: Entry) -> Result<(), Error> {
+    fn add_share(
+        &self,
+        locked: &CommitLock<'_>,
+        outgoing: &Outgoing,
+        share: Share,
+        mut entry: Entry,
+    ) -> Result<(), Error> {
         let (id, queue, record) = (outgoing.row.payment_id, self.calls.queue(), &entry.record);
         let open: Vec<_> = record.shares().iter().filter(|it| !record.has_failed(it)).chain([&share]).collect();
         let amount_msat = open.iter().map(|it| it.part.path.final_value_msat()).sum::<u64>();
@@ -138,13 +145,13 @@ impl Payments {
             && open.iter().all(|it| target(it) == target(&share));
         let (Job::Routed(shares), true) = (&mut entry.record.job, fits) else { return Err(ordered_before(id)) };
         self.check_route(&share)?;
-        self.admit(outgoing)?;
+        self.admit(locked, outgoing)?;
         shares.push(share);
         queue.stage(Effect::Payment(PaymentChange { amount_msat: Some(amount_msat), ..outgoing.row.clone() }));
         if let Some(key) = outgoing.key.clone() {
             queue.stage(key.stands_for(id));
         }
-        self.accepted.put(id, Entry { commit: queue.next_commit(), due: Some(Instant::now()), ..entry });
+        self.accepted.put(locked, id, Entry { commit: queue.next_commit(), due: Some(Instant::now()), ..entry });
         Ok(())
     }
 

@@ -59,8 +59,10 @@ use super::storage::PeerStorage;
 use crate::commit::{
     close_records::CloseRecords,
     held_messages::{Address, HeldMessages, drop_messages_for},
-    queue::CommitQueue,
+    queue::{CommitLock, CommitQueue},
 };
+
+type OnFunding = Box<dyn Fn(&CommitLock<'_>, Address) + Send + Sync>;
 
 /// The largest backup that LDK keeps for a peer.
 const MAX_PEER_STORAGE: usize = 1024;
@@ -76,7 +78,7 @@ pub struct MessageGate<CM: Deref> {
     close_fees: Option<Box<dyn LimitFees>>,
     dust: Option<Box<dyn LimitDust>>,
     policies: Option<Arc<Policies>>,
-    on_funding: Box<dyn Fn(Address) + Send + Sync>,
+    on_funding: OnFunding,
     /// Whether the manager can park HTLCs. Otherwise, it would fail those with the mark.
     parks: bool,
     /// Messages that have left the manager, and that were not processed yet.
@@ -115,7 +117,7 @@ where
             close_fees: None,
             dust: None,
             policies: None,
-            on_funding: Box::new(drop),
+            on_funding: Box::new(|_, _| ()),
             fresh: Mutex::default(),
             shutdowns: Mutex::default(),
             signatures: Mutex::default(),
@@ -148,9 +150,9 @@ where
         Self { policies: Some(policies), ..self }
     }
 
-    /// Reports each channel whose peer has named a funding output, under the commit queue's mutex. LDK's own event comes only
-    /// after a commit, and never if the channel closes first.
-    pub fn on_funding(self, report: impl Fn(Address) + Send + Sync + 'static) -> Self {
+    /// Reports each channel whose peer has named a funding output. LDK's own event comes only after a commit, and never
+    /// if the channel closes first.
+    pub fn on_funding(self, report: impl Fn(&CommitLock<'_>, Address) + Send + Sync + 'static) -> Self {
         Self { on_funding: Box::new(report), ..self }
     }
 
@@ -225,7 +227,7 @@ where
         // A channel cannot be closed during a monitor update. The manager would complete the update and send the HTLCs that
         // waited for it in one step, and the peer would force-close because of them.
         self.hooks.without_adding(&mut || {
-            self.queue.with_state(|| {
+            self.queue.with_state(|_| {
                 self.manager.complete_updates();
                 self.close_again.run(&*self.manager, self.records());
                 self.fetch_from_manager();
@@ -454,7 +456,7 @@ where
         // LDK can close a channel only after its peer has resumed it, so for a moment this one is open. The peer would
         // force-close if it got another HTLC.
         self.hooks.without_adding(&mut || {
-            self.queue.with_state(|| {
+            self.queue.with_state(|_| {
                 self.manager.handle_channel_reestablish(their_node_id, msg);
                 self.close_again.add(their_node_id, channel);
                 self.close_again.run(&*self.manager, self.records());
@@ -505,7 +507,7 @@ where
         let channel = ChannelId::v1_from_funding_txid(msg.funding_txid.as_ref(), msg.funding_output_index);
         // Only for channels that exist: otherwise a stranger could keep the mutex busy.
         if self.manager.closing_state(&their_node_id, &channel) != ClosingState::Unknown {
-            self.queue.with_state(|| (self.on_funding)((their_node_id, channel)));
+            self.queue.with_state(|locked| (self.on_funding)(locked, (their_node_id, channel)));
         }
     }
 

@@ -35,7 +35,7 @@ use self::{
     book::{Book, Content},
     entry::BackupEntry,
 };
-use crate::commit::queue::CommitQueue;
+use crate::commit::queue::{CommitLock, CommitQueue};
 
 pub use blob::NamedEntry;
 
@@ -60,9 +60,9 @@ impl PeerStorage {
         Self { queue, seal: Seal::new(key, node_id), sends, book, returned, unreadable }
     }
 
-    /// Sets the content of the backup as of the next commit, and the `peers` with an open channel. Call it under the
-    /// commit queue's mutex, after the writes were pushed.
-    pub fn changed(&self, channels: &BTreeMap<ChannelId, BackupEntry>, peers: BTreeSet<PublicKey>) {
+    /// Sets the content of the backup as of the next commit, and the `peers` with an open channel. Call it after the writes
+    /// were pushed.
+    pub fn changed(&self, _: &CommitLock<'_>, channels: &BTreeMap<ChannelId, BackupEntry>, peers: BTreeSet<PublicKey>) {
         let channels = channels.iter().filter_map(|(id, entry)| Channel::of(*id, entry)).collect();
         self.book().changed(Content { channels, peers }, self.queue.next_commit());
     }

@@ -42,10 +42,11 @@ fn sent(storage: &PeerStorage) -> Vec<(PublicKey, Vec<u8>)> {
 
 #[test]
 fn a_peer_gets_the_backup_after_its_commit_and_returns_it_to_a_node_that_lost_the_channel() {
+    let locked = &CommitLock::for_test();
     let ours = storage(true);
     connect(&ours, 2, true);
     connect(&ours, 3, true);
-    ours.changed(&[(ChannelId([7; 32]), entry(2))].into(), [node(2)].into());
+    ours.changed(locked, &[(ChannelId([7; 32]), entry(2))].into(), [node(2)].into());
     assert!(sent(&ours).is_empty(), "P2: it is not committed");
     commit(&ours);
     let sent_out = sent(&ours);
@@ -78,10 +79,11 @@ fn foreign_data_is_ignored() {
 
 #[test]
 fn a_node_that_sends_no_backups_still_reads_returned_ones() {
+    let locked = &CommitLock::for_test();
     let (sending, ours) = (storage(true), storage(false));
     for storage in [&sending, &ours] {
         connect(storage, 2, true);
-        storage.changed(&[(ChannelId([7; 32]), entry(2))].into(), [node(2)].into());
+        storage.changed(locked, &[(ChannelId([7; 32]), entry(2))].into(), [node(2)].into());
         commit(storage);
     }
     assert!(sent(&ours).is_empty());

@@ -36,7 +36,7 @@ impl Common {
         let closed = Arc::new(ClosedChannels { kv: kv.clone(), monitors: chain_monitor.clone() });
         let listed = manager.list_channels();
         let unfunded = Arc::new(Unfunded::load(queue.clone(), records, &listed));
-        block_in_place(|| queue.with_state(|| closed.saw_blocks(listed)));
+        block_in_place(|| queue.with_state(|locked| closed.saw_blocks(locked, listed)));
         let calls = Arc::new(Calls::new(queue.clone(), kv.clone(), reader.clone(), keys.clone()));
         Self { core, term, reader, metrics, quarantine, closed, unfunded, calls, outcomes: Arc::default() }
     }

@@ -44,7 +44,7 @@ pub fn assemble(
         woken: Default::default(),
         scheduled: Default::default(),
     });
-    block_in_place(|| queue.with_state(|| accepted.inherit()))?;
+    block_in_place(|| queue.with_state(|locked| accepted.inherit(locked)))?;
     let events = PaymentEvents {
         manager: manager.clone(),
         queue: queue.clone(),

@@ -74,7 +74,7 @@ impl PeerGroup {
         let gate = gate.with_policies(policies.clone());
         let gate = gate.on_funding({
             let (manager, unfunded) = (manager.clone(), common.unfunded.clone());
-            move |(peer, id)| {
+            move |_, (peer, id)| {
                 let theirs = manager.list_channels_with_counterparty(&peer);
                 theirs.iter().filter(|channel| channel.channel_id == id).for_each(|channel| unfunded.opened(channel));
             }
@@ -141,7 +141,7 @@ fn finish_closes(
     if !signed_for_broadcast.is_empty() {
         // If a monitor has closed its channel, the manager learns that now and drops the channel.
         block_in_place(|| hub.flush());
-        block_in_place(|| queue.with_state(|| finish_force_closes(manager, restore, signed_for_broadcast)));
+        block_in_place(|| queue.with_state(|_| finish_force_closes(manager, restore, signed_for_broadcast)));
         warn_of_broadcasts(signed_for_broadcast, manager.list_channels().iter().map(|c| c.channel_id));
     }
     let open = manager.list_channels();

@@ -68,7 +68,7 @@ impl Run<'_> {
             Party::Ours => {
                 let amount_msat = route.get_total_amount();
                 self.ours.keys.order(What::Payment(Payment { payment_hash: hash.0.to_vec(), amount_msat }));
-                self.ours.queue.with_state(|| self.ours.manager.send_payment_with_route(route, hash, onion, id))
+                self.ours.queue.with_state(|_| self.ours.manager.send_payment_with_route(route, hash, onion, id))
             }
             Party::Peer(role) => {
                 self.peer(role).ldk(|node| node.manager.send_payment_with_route(route, hash, onion, id))?

@@ -124,7 +124,7 @@ impl<'a> Run<'a> {
         self.broadcast();
         self.ours.life().pass(Duration::from_secs(3));
         if self.ours.keys.remote.take_deferred() {
-            self.ours.queue.with_state(|| {
+            self.ours.queue.with_state(|_| {
                 self.ours.manager.signer_unblocked(None);
                 self.ours.monitors.signer_unblocked(None);
             });

@@ -220,7 +220,7 @@ impl Run<'_> {
                     let _ = self
                         .ours
                         .queue
-                        .with_state(|| self.ours.manager.close_channel(&channel_id, &counterparty.node_id));
+                        .with_state(|_| self.ours.manager.close_channel(&channel_id, &counterparty.node_id));
                 }
             }
             CloseWithHtlc => {
@@ -274,7 +274,7 @@ impl Run<'_> {
             ours.keys.order(What::Push(Push { amount_msat: push_msat.max(1) }));
             let channel = NewChannel { peer: self.hostile.node.id, user_id, capacity_sat, push_msat, config };
             let (fundings, source) = (&ours.chain.events.channels.fundings, Source::Wallet { sat_per_kw: None });
-            let _ = ours.queue.with_state(|| fundings.begin(user_id, source, vec![channel]));
+            let _ = ours.queue.with_state(|locked| fundings.begin(locked, user_id, source, vec![channel]));
         } else {
             self.hostile.ldk(|node| node.manager.create_channel(ours.id, capacity_sat, push_msat, user_id, None, None));
         }

@@ -59,7 +59,7 @@ fn begin(world: &mut World, attempt: u128) -> u128 {
         NewChannel { peer: peer.id, user_id, capacity_sat: CAPACITY_SAT, push_msat: 0, config }
     });
     let (fundings, source) = (&ours.chain.events.channels.fundings, Source::Wallet { sat_per_kw: None });
-    let asked = ours.queue.with_state(|| fundings.begin(id, source, channels.collect())).unwrap();
+    let asked = ours.queue.with_state(|locked| fundings.begin(locked, id, source, channels.collect())).unwrap();
     world.asked.extend(asked.iter().map(|temporary| (temporary.0, [CAPACITY_SAT * 1000, 0])));
     id
 }

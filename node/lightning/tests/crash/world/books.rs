@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt;
-use holdfast_lightning::ledger::shares;
+use holdfast_lightning::{commit::queue::CommitLock, ledger::shares};
 use holdfast_model::Direction;
 use lightning::{events::Event, util::ser::Writeable};
 
@@ -32,10 +32,10 @@ impl World {
     }
 
     /// Claims or refuses the payments that have arrived earlier, perhaps before a crash.
-    pub(super) fn decide_arrivals(&self) {
+    pub(super) fn decide_arrivals(&self, locked: &CommitLock<'_>) {
         let payments = &self.ours.chain.events.payments;
         for hash in payments.arrivals.waiting().now_or_never().unwrap_or_default() {
-            payments.arrivals.take(hash);
+            payments.arrivals.take(locked, hash);
             let payment = self.payments.iter().find(|payment| payment.hash.0 == hash).unwrap();
             if payment.claim {
                 payments.fresh_claims.add(payment.hash);

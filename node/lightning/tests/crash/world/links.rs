@@ -140,7 +140,7 @@ impl World {
         // These tasks decide about what an earlier turn has left them, so a crash can come in between.
         node.payments.forwards.screening.decide(&*self.ours.manager, &self.ours.queue, &node.payments.accepted.kv);
         if self.claims_itself {
-            self.ours.queue.with_state(|| self.decide_arrivals());
+            self.ours.queue.with_state(|locked| self.decide_arrivals(locked));
         } else {
             step(pin!(node.payments.receive_ours()));
         }

@@ -40,7 +40,7 @@ impl World {
             ours.keys.order(What::Push(Push { amount_msat: push_msat }));
             let channel = NewChannel { peer: peer.id, user_id, capacity_sat: capacity, push_msat, config };
             let (fundings, source) = (&ours.chain.events.channels.fundings, Source::Wallet { sat_per_kw: None });
-            ours.queue.with_state(|| fundings.begin(user_id, source, vec![channel])).map(|ids| ids[0])
+            ours.queue.with_state(|locked| fundings.begin(locked, user_id, source, vec![channel])).map(|ids| ids[0])
         } else {
             peer.manager.create_channel(ours.id, capacity, push_msat, user_id, None, None)
         };
@@ -69,9 +69,9 @@ impl World {
         let manager = (&self.ours.manager, &self.peers[link].manager);
         let why = || "ordered".to_string();
         let done = match (by_ours, order) {
-            (true, CloseOrder::Cooperative) => self.ours.queue.with_state(|| manager.0.close_channel(&id, &other)),
+            (true, CloseOrder::Cooperative) => self.ours.queue.with_state(|_| manager.0.close_channel(&id, &other)),
             (true, CloseOrder::Forced) => {
-                self.ours.queue.with_state(|| manager.0.force_close_broadcasting_latest_txn(&id, &other, why()))
+                self.ours.queue.with_state(|_| manager.0.force_close_broadcasting_latest_txn(&id, &other, why()))
             }
             (false, CloseOrder::Cooperative) => manager.1.close_channel(&id, &other),
             (false, CloseOrder::Forced) => manager.1.force_close_broadcasting_latest_txn(&id, &other, why()),
@@ -147,7 +147,7 @@ impl World {
         if sender == OURS {
             let queue = self.ours.queue.clone();
             self.ours.keys.order(What::Payment(Paid { payment_hash: hash.0.to_vec(), amount_msat }));
-            let done = queue.with_state(|| self.ours.manager.send_payment_with_route(route, hash, onion, id));
+            let done = queue.with_state(|_| self.ours.manager.send_payment_with_route(route, hash, onion, id));
             done.unwrap();
             self.fresh.push(Fact::Pay(index));
         } else {

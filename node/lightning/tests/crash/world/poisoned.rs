@@ -52,7 +52,10 @@ fn p9_after_two_crashes_a_stored_htlc_is_failed_back_unopened() {
         world.pay_to(ENDS[0], OURS, 5_000_000, 1, true);
         for _ in 0..10 {
             world.exchange();
-            revocations::acknowledge(&world.ours.queue, &*world.ours.monitors);
+            world
+                .ours
+                .queue
+                .with_state(|locked| revocations::acknowledge(locked, &world.ours.queue, &*world.ours.monitors));
             world.commit_all();
         }
         assert!(world.ours.manager.needs_pending_htlc_processing());

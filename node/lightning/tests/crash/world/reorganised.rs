@@ -2,6 +2,7 @@
 
 use super::{CloseOrder, OURS, World};
 use crate::{commits::Order, plan};
+use holdfast_lightning::commit::queue::CommitLock;
 
 impl World {
     fn mine_and_rest(&mut self, blocks: u32) {
@@ -55,7 +56,8 @@ fn a_force_close_goes_on_when_the_block_before_it_is_replaced() {
         let mut world = World::with_anchors(true);
         let channel = world.channels_of(OURS).remove(0);
         let (id, peer) = (channel.channel_id, channel.counterparty.node_id);
-        let close = || world.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, String::new());
+        let close =
+            |_: &CommitLock<'_>| world.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, String::new());
         world.ours.queue.with_state(close).unwrap();
         world.quiesce();
         world.chain.lock().unwrap().reorganise(1, || false);

@@ -56,7 +56,10 @@ fn p7_a_waiting_payment_with_a_paid_hash_can_be_refused_after_a_crash() {
     world.pay_again();
     for _ in 0..10 {
         world.exchange();
-        revocations::acknowledge(&world.ours.queue, &*world.ours.monitors);
+        world
+            .ours
+            .queue
+            .with_state(|locked| revocations::acknowledge(locked, &world.ours.queue, &*world.ours.monitors));
         world.ours.manager.process_pending_htlc_forwards();
         world.commit_all();
     }

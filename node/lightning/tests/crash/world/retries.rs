@@ -156,7 +156,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     let request = fingerprint(&[b"onchain".as_slice(), address.script_pubkey().as_bytes(), &5000u64.to_be_bytes()]);
     let mut failed = Withdrawal { key: "failed".into(), request: hex::encode(request), ..Default::default() };
     failed.fail("wallet", "");
-    failed.put(&node.payments.accepted.kv);
+    world.ours.queue.with_state(|locked| failed.put(locked, &node.payments.accepted.kv));
     node.restore().advance([0; 2]);
     let (address, idempotency_key) = (address.to_string(), "failed".to_owned());
     let again = v1::SendCoinsRequest { address, amount_sat: Some(5000), idempotency_key, ..Default::default() };
@@ -187,7 +187,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     world.call(async move { onchain.cancel_withdrawal(first).await }).unwrap_err();
     // The same, after its cancellation had begun.
     let (onchain, kv) = (node.onchain.clone(), node.payments.accepted.kv.clone());
-    Withdrawal { key: "sent".into(), ..failed }.put(&kv);
+    world.ours.queue.with_state(|locked| Withdrawal { key: "sent".into(), ..failed }.put(locked, &kv));
     let doubt = world.witness(async move { onchain.cancel_withdrawal(cancel).await });
     assert!(matches!(doubt, Err(Error::Internal(_))), "{doubt:?}");
 
@@ -374,8 +374,8 @@ impl World {
     fn keep_withdrawal(&self, key: &str) {
         let kv = &self.ours.node.payments.accepted.kv;
         let request = v1::SendCoinsRequest { idempotency_key: key.into(), ..Default::default() };
-        WaitingWithdrawal { request, awaited: 0, amount_sat: 1 }.put(kv);
-        Withdrawal { key: key.into(), ..Default::default() }.put(kv);
+        self.ours.queue.with_state(|locked| WaitingWithdrawal { request, awaited: 0, amount_sat: 1 }.put(locked, kv));
+        self.ours.queue.with_state(|locked| Withdrawal { key: key.into(), ..Default::default() }.put(locked, kv));
     }
 
     fn order_payment(&self) {

@@ -70,11 +70,11 @@ fn p2_the_invoice_of_a_refund_gets_a_second_attempt_from_the_next_leader() {
     features.set_basic_mpp_optional();
     let params = PaymentParameters::blinded(vec![path]).with_bolt12_features(features).unwrap();
     let (id, accepted) = (bolt12_id([5; 32]), world.ours.node.payments.accepted.clone());
-    world.ours.queue.with_state(|| {
-        accepted.invoiced(id, hash().0, &RouteParameters::from_payment_params_and_value(params, amount_msat));
+    world.ours.queue.with_state(|locked| {
+        accepted.invoiced(locked, id, hash().0, &RouteParameters::from_payment_params_and_value(params, amount_msat));
         let mut entry = accepted.get(&id).unwrap();
         entry.record.budget.timeout = Duration::from_secs(600);
-        accepted.put(id, entry);
+        accepted.put(locked, id, entry);
         let row = PaymentChange::new(id, Direction::Outbound, PaymentKind::Refund, Pending);
         world.ours.queue.effect(Effect::Payment(row));
     });
@@ -144,10 +144,10 @@ fn p7_probes_do_not_use_up_the_attempt_after_an_outage() {
     }
     assert!(world.htlcs() > 1 && world.offered_msat() == 0, "only probes have left");
     let accepted = world.ours.node.payments.accepted.clone();
-    world.ours.queue.with_state(move || {
+    world.ours.queue.with_state(move |locked| {
         let mut entry = accepted.get(&hash().0).unwrap();
         entry.record.since -= entry.record.budget.timeout;
-        accepted.put(hash().0, entry);
+        accepted.put(locked, hash().0, entry);
     });
     world.ours.queue.wake();
     world.commit_all();

@@ -6,6 +6,7 @@ use lightning::ln::types::ChannelId;
 
 use super::{OURS, World};
 use crate::{commits::Order, figures::Plan};
+use holdfast_lightning::commit::queue::CommitLock;
 
 #[test]
 fn money_pushed_with_an_unfunded_channel_does_not_count() {
@@ -30,7 +31,8 @@ fn money_pushed_with_an_unfunded_channel_does_not_count() {
     let withheld = world.chain.lock().unwrap().withhold();
     let id = *channels(&world).difference(&before).next().unwrap();
     let (queue, peer) = (world.ours.queue.clone(), world.peers[0].id);
-    let close = || world.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, "unfunded".into());
+    let close =
+        |_: &CommitLock<'_>| world.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, "unfunded".into());
     queue.with_state(close).unwrap();
     world.quiesce();
     let monitors = world.ours.monitors.clone();
