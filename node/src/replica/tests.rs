@@ -9,16 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bitcoin::{Network, consensus::encode::serialize_hex, constants::genesis_block};
+use bitcoin::{Network, constants::genesis_block};
 use holdfast_config::{COMMENTED_DEFAULT, NodeConfig};
+use holdfast_fake_bitcoind::{Answer, Blocks, FakeBitcoind};
 use holdfast_postgres::server::{Server, until};
 use holdfast_proto::{identity::Role, pki};
-use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpListener,
-    time::timeout,
-};
+use serde_json::json;
+use tokio::time::timeout;
 
 use super::Replica;
 
@@ -46,11 +43,11 @@ async fn a_replica_migrates_nothing_before_the_signer_and_bitcoind_have_answered
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_a_replica_without_fee_estimates_does_not_want_the_lock() {
     let (server, folder) = (Server::quick().await, tempfile::tempdir().unwrap());
-    let (listener, has_fees) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicBool::new(false)));
+    let has_fees = Arc::new(AtomicBool::new(false));
+    let bitcoind = main_network(has_fees.clone()).await;
     let mut config = config(&server, folder.path());
-    config.bitcoind[0].url = listener.local_addr().unwrap().to_string().parse().unwrap();
+    config.bitcoind[0].url = bitcoind.address.to_string().parse().unwrap();
     std::fs::write(folder.path().join(".cookie"), "user:password").unwrap();
-    tokio::spawn(play_bitcoind(listener, has_fees.clone()));
     let replica = Replica::new(config).unwrap();
     tokio::spawn(replica.clone().watch_chain());
     let patience = Duration::from_secs(30);
@@ -74,33 +71,16 @@ fn config(server: &Server, folder: &Path) -> NodeConfig {
 }
 
 /// Its chain ends with the first block.
-async fn play_bitcoind(listener: TcpListener, has_fees: Arc<AtomicBool>) {
-    let genesis = genesis_block(Network::Bitcoin).header;
-    let answer = |call: &Value| {
-        let result = match call["method"].as_str().unwrap() {
-            "getblockchaininfo" => {
-                json!({ "chain": "main", "blocks": 0, "headers": 0, "bestblockhash": genesis.block_hash() })
-            }
-            "getblockhash" => json!(genesis.block_hash()),
-            "getblockheader" => json!(serialize_hex(&genesis)),
-            "getmempoolinfo" | "estimatesmartfee" if has_fees.load(Ordering::Relaxed) => {
-                json!({ "mempoolminfee": 0.00001, "feerate": 0.0001 })
-            }
-            _ => return json!({ "id": call["id"], "error": { "code": -1, "message": "not now" } }),
-        };
-        json!({ "id": call["id"], "result": result })
-    };
-    while let Ok((stream, _)) = listener.accept().await {
-        let (mut stream, mut head) = (BufReader::new(stream), String::new());
-        while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.is_ok_and(|read| read > 0) {}
-        let Some(length) = head.lines().find_map(|line| line.strip_prefix("content-length: ")) else { continue };
-        let mut body = vec![0; length.parse().unwrap()];
-        let Ok(_) = stream.read_exact(&mut body).await else { continue };
-        let reply = match serde_json::from_slice(&body).unwrap() {
-            Value::Array(calls) => calls.iter().map(answer).collect(),
-            call => answer(&call),
-        };
-        // The replica may have given up on this call.
-        let _ = stream.write_all(format!("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{reply}").as_bytes()).await;
-    }
+async fn main_network(has_fees: Arc<AtomicBool>) -> FakeBitcoind {
+    let bitcoind = FakeBitcoind::start().await.unwrap();
+    let genesis = genesis_block(Network::Bitcoin);
+    bitcoind.answer(move |method, params| match method {
+        "getmempoolinfo" | "estimatesmartfee" if has_fees.load(Ordering::Relaxed) => {
+            Some(Answer::Result(json!({ "mempoolminfee": 0.00001, "feerate": 0.0001 })))
+        }
+        "getmempoolinfo" | "estimatesmartfee" => Some(Answer::Error(-1, "not now")),
+        _ => Blocks { network: Network::Bitcoin, best: &[genesis.block_hash()], find: &|_| Some(&genesis) }
+            .answer(method, params),
+    });
+    bitcoind
 }

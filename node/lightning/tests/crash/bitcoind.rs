@@ -9,17 +9,13 @@ use std::{
     time::Duration,
 };
 
-use axum::{Router, routing::post};
-use bitcoin::{
-    BlockHash, Network, Transaction,
-    consensus::encode::{deserialize_hex, serialize_hex},
-};
+use bitcoin::{BlockHash, Network, Transaction, consensus::encode::deserialize_hex};
 use holdfast_chain::{Bitcoind, BitcoindAuth, Endpoint};
+use holdfast_fake_bitcoind::{Answer, Blocks, FakeBitcoind};
 use lightning_block_sync::BlockSource;
 use serde_json::{Value, from_value, json};
 use tempfile::TempDir;
 use tokio::{
-    net::TcpListener,
     runtime::{Builder, Runtime},
     sync::Notify,
     time::timeout,
@@ -36,6 +32,7 @@ pub struct Bitcoinds {
     pub runtime: Runtime,
     /// The tip that the client is known to have.
     followed: Mutex<Option<BlockHash>>,
+    _fake: FakeBitcoind,
     _cookie: TempDir,
 }
 
@@ -57,18 +54,17 @@ impl Bitcoinds {
         let server = Arc::new(Server { chain: chain.clone(), shown, sent, fetched: Mutex::default(), marked });
         aside(|| {
             let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-            let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
-            let url = listener.local_addr().unwrap().to_string().parse().unwrap();
+            let fake = runtime.block_on(FakeBitcoind::start()).unwrap();
+            let url = fake.address.to_string().parse().unwrap();
             let serving = server.clone();
-            let answer = move |body: String| async move { serving.answer(&body.parse().unwrap()).to_string() };
-            runtime.spawn(async { axum::serve(listener, Router::new().fallback(post(answer))).await });
+            fake.answer(move |method, params| serving.answer(method, params));
             let folder = tempfile::tempdir().unwrap();
             let cookie = folder.path().join("cookie");
             fs::write(&cookie, "user:password").unwrap();
             let endpoint = Endpoint { url, auth: BitcoindAuth::Cookie(cookie), ca_file: None };
             let client = Arc::new(Bitcoind::start(Network::Regtest, &[endpoint], runtime.handle()).unwrap());
             client.resume(None);
-            Self { client, server, runtime, followed: Mutex::default(), _cookie: folder }
+            Self { client, server, runtime, followed: Mutex::default(), _fake: fake, _cookie: folder }
         })
     }
 
@@ -91,42 +87,30 @@ impl Bitcoinds {
 }
 
 impl Server {
-    fn answer(&self, call: &Value) -> Value {
-        if let Some(calls) = call.as_array() {
-            return calls.iter().map(|call| self.answer(call)).collect();
+    /// Without `submitpackage`, the client sends a package's transactions one by one.
+    fn answer(&self, method: &str, params: &Value) -> Option<Answer> {
+        match method {
+            "sendrawtransaction" => return Some(self.submit(deserialize_hex(params[0].as_str().unwrap()).unwrap())),
+            "getblock" => self.fetched.lock().unwrap().push(from_value(params[0].clone()).unwrap()),
+            _ => {}
         }
-        match self.result(call["method"].as_str().unwrap(), &call["params"][0]) {
-            Ok(result) => json!({ "id": call["id"], "result": result }),
-            Err((code, message)) => json!({ "id": call["id"], "error": { "code": code, "message": message } }),
-        }
+        let (shown, chain) = (self.shown.lock().unwrap(), self.chain.lock().unwrap());
+        Blocks { network: Network::Regtest, best: &shown, find: &|hash| Some(chain.any_block(hash)) }
+            .answer(method, params)
     }
 
-    fn result(&self, method: &str, first: &Value) -> Result<Value, (i32, &str)> {
-        let (shown, mut chain) = (self.shown.lock().unwrap(), self.chain.lock().unwrap());
-        let (height, hash) = (shown.len() - 1, || from_value(first.clone()).unwrap());
-        Ok(match method {
-            "getblockchaininfo" => {
-                json!({ "chain": "regtest", "blocks": height, "headers": height, "bestblockhash": shown[height] })
-            }
-            "getblockhash" => json!(shown.get(first.as_u64().unwrap() as usize).ok_or((-8, "no such height"))?),
-            "getblockheader" => json!(serialize_hex(&chain.any_block(hash()).header)),
-            "getblock" => {
-                self.fetched.lock().unwrap().push(hash());
-                json!(serialize_hex(chain.any_block(hash())))
-            }
-            "sendrawtransaction" => {
-                let tx: Transaction = deserialize_hex(first.as_str().unwrap()).unwrap();
-                if tx.output.is_empty() {
-                    self.marked.notify_one();
-                    return Err((-26, "it has no outputs"));
-                }
-                if !chain.knows(&tx.compute_txid()) {
-                    self.sent.lock().unwrap().push(tx.clone());
-                }
-                json!(chain.submit(&tx).then(|| tx.compute_txid()).ok_or((-26, "the mempool refuses it"))?)
-            }
-            // Without `submitpackage`, the client sends a package's transactions one by one.
-            _ => return Err((-32601, "no such method")),
-        })
+    fn submit(&self, tx: Transaction) -> Answer {
+        let mut chain = self.chain.lock().unwrap();
+        if tx.output.is_empty() {
+            self.marked.notify_one();
+            return Answer::Error(-26, "it has no outputs");
+        }
+        if !chain.knows(&tx.compute_txid()) {
+            self.sent.lock().unwrap().push(tx.clone());
+        }
+        match chain.submit(&tx) {
+            true => Answer::Result(json!(tx.compute_txid())),
+            false => Answer::Error(-26, "the mempool refuses it"),
+        }
     }
 }
