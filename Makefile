@@ -144,8 +144,9 @@ upgrade-test: bitcoind build
 
 release-fixtures: bitcoind
 	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old $(DEPLOYMENTS) --ignored upgrades::write
-	old=$$($(OLD_SOURCES)) && HOLDFAST_RELEASE=$$old \
-		$(CARGO) test --workspace --test interface -- --ignored
+	old=$$($(OLD_SOURCES)) && \
+		$(CARGO) check --locked --package holdfast-proto --manifest-path $$old/Cargo.toml --target-dir $$old/target && \
+		HOLDFAST_RELEASE=$$old $(CARGO) test --workspace --test interface -- --ignored
 
 # Starts no new history after the time is up. A failure prints its seed.
 histories: system-test bitcoind build

@@ -1,43 +1,61 @@
 //! The public items of the crates that other programs use, read from their sources.
 //!
-//! Types are compared as they are spelled. Items that a macro generates are not seen: those of the `.proto` files have
-//! facts of their own.
+//! Types are compared as they are spelled. The code that is generated from the `.proto` files is seen, but no item that a
+//! macro generates.
+//!
+//! Generated types may grow, because the crates' documentation tells programs how to allow for that.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
 
 use quote::ToTokens;
 use syn::{
-    Attribute, Fields, FnArg, Ident, ImplItem, Item, ItemImpl, ItemTrait, Signature, TraitItem, Type, UseTree,
-    Visibility, parse_quote,
+    Attribute, Fields, FnArg, Ident, ImplItem, Item, ItemImpl, ItemTrait, LitStr, Signature, TraitItem, TraitItemType,
+    Type, UseTree, Visibility, parse_quote,
 };
 
-/// Every feature, and every item under each path by which a program can name it.
-pub fn listing(folder: &Path) -> Vec<String> {
+/// Every feature, and every item under each path by which a program can name it. `out_dir` has the generated code.
+pub fn listing(folder: &Path, out_dir: &Path) -> Vec<String> {
     let manifest: toml::Table = fs::read_to_string(folder.join("Cargo.toml")).unwrap().parse().unwrap();
     let name = manifest["package"]["name"].as_str().unwrap().replace('-', "_");
     let features = manifest.get("features").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys);
     let features = features.filter(|feature| !feature.starts_with('_'));
     let mut found: Vec<_> = features.map(|feature| format!("crate {name}: feature {feature}")).collect();
-    found.extend(Crate::read(&folder.join("src"), items_in(&folder.join("src/lib.rs"))).facts(&[], &name));
+    found.extend(Crate::read(&folder.join("src"), out_dir, items_in(&folder.join("src/lib.rs"))).facts(&[], &name));
     found
 }
 
-/// The items of each module, by its path from the crate's root.
+/// The `OUT_DIR` of `holdfast-proto` in a folder such as `target/debug`. Other features and older builds have left more of
+/// them, but the newest was generated after the last change to the `.proto` files.
+pub fn out_dir(profile: &Path) -> PathBuf {
+    let builds = fs::read_dir(profile.join("build")).unwrap().map(|build| build.unwrap().path().join("out"));
+    let written = |out: PathBuf| Some((out.join("holdfast.signer.v1.rs").metadata().ok()?.modified().ok()?, out));
+    builds.filter_map(written).max().expect("holdfast-proto is built").1
+}
+
 #[derive(Default)]
-struct Crate(BTreeMap<Vec<String>, Vec<Item>>);
+struct Crate {
+    /// The items of each module, by its path from the crate's root.
+    modules: BTreeMap<Vec<String>, Vec<Item>>,
+    /// The modules that include generated code.
+    generated: BTreeSet<Vec<String>>,
+}
 
 impl Crate {
-    fn read(folder: &Path, root: Vec<Item>) -> Self {
+    fn read(folder: &Path, out_dir: &Path, root: Vec<Item>) -> Self {
         let mut all = Self::default();
-        all.add(Vec::new(), folder, root);
+        all.add(Vec::new(), folder, out_dir, root);
         all
     }
 
-    fn add(&mut self, module: Vec<String>, folder: &Path, items: Vec<Item>) {
+    fn add(&mut self, module: Vec<String>, folder: &Path, out_dir: &Path, mut items: Vec<Item>) {
+        if let Some(package) = items.iter().find_map(included_package) {
+            items.extend(items_in(&out_dir.join(format!("{package}.rs"))));
+            self.generated.insert(module.clone());
+        }
         for item in &items {
             let Item::Mod(inner) = item else { continue };
             if attribute(&inner.attrs, "cfg").any(|condition| condition == "test") {
@@ -45,15 +63,19 @@ impl Crate {
             }
             let folder = folder.join(inner.ident.to_string());
             let items = inner.content.as_ref().map_or_else(|| items_in(&file_of(&folder)), |(_, items)| items.clone());
-            self.add(joined(&module, &inner.ident), &folder, items);
+            self.add(joined(&module, &inner.ident), &folder, out_dir, items);
         }
-        self.0.insert(module, items);
+        self.modules.insert(module, items);
+    }
+
+    fn is_generated(&self, module: &[String]) -> bool {
+        self.generated.iter().any(|root| module.starts_with(root))
     }
 
     /// The facts of a module that programs know as `public`.
     fn facts(&self, module: &[String], public: &str) -> Vec<String> {
         let mut found = Vec::new();
-        for item in &self.0[module] {
+        for item in &self.modules[module] {
             match item {
                 Item::Use(import) if is_public(&import.vis) => {
                     for (name, path) in imports(&import.tree, &[]) {
@@ -75,10 +97,10 @@ impl Crate {
         found
     }
 
-    /// The item that `path` means in `module`, with its own module. `None` if it is generated or of another crate.
+    /// The item that `path` means in `module`, with its own module. `None` if it is of a macro or of another crate.
     fn resolve(&self, module: &[String], path: &[String]) -> Option<(Vec<String>, &Item)> {
         let (first, rest) = path.split_first()?;
-        let items = self.0.get(module)?;
+        let items = self.modules.get(module)?;
         let inner = joined(module, first);
         match first.as_str() {
             "crate" => self.resolve(&[], rest),
@@ -121,7 +143,7 @@ impl Crate {
                     facts.push(format!("has only {{ {} }}", all.join(", ")));
                 }
                 facts.extend(all.iter().zip(is_open).filter(|(_, is)| *is).map(|(field, _)| format!("field {field}")));
-                facts.extend(self.implemented(&definition.ident, &definition.attrs));
+                facts.extend(self.implemented(module, &definition.ident, &definition.attrs));
             }
             Item::Enum(definition) => {
                 facts.push(format!("enum{}", text(&definition.generics)));
@@ -133,9 +155,12 @@ impl Crate {
                     facts.push(format!("has only {}", names.join(", ")));
                 }
                 facts.extend(variants.map(|it| format!("variant {}({})", it.ident, fields(&it.fields).join(", "))));
-                facts.extend(self.implemented(&definition.ident, &definition.attrs));
+                facts.extend(self.implemented(module, &definition.ident, &definition.attrs));
             }
             _ => {}
+        }
+        if self.is_generated(module) {
+            facts = facts.into_iter().filter_map(promised_of_generated).collect();
         }
         let mut found: Vec<_> = facts.iter().map(|fact| format!("crate {public}: {fact}")).collect();
         if let Item::Mod(inner) = item {
@@ -144,13 +169,15 @@ impl Crate {
         found
     }
 
-    /// The traits, public methods and public constants of the types with this name, from all modules.
-    fn implemented(&self, name: &Ident, attributes: &[Attribute]) -> Vec<String> {
+    /// The traits, public methods and public constants of the types with this name, from all modules. Generated
+    /// types share names, so generated code counts only in its own module.
+    fn implemented(&self, module: &[String], name: &Ident, attributes: &[Attribute]) -> Vec<String> {
         let mut found = Vec::new();
         for derived in attribute(attributes, "derive") {
             found.extend(derived.split(',').filter_map(|path| path.rsplit("::").next()).map(implements));
         }
-        for item in self.0.values().flatten() {
+        let modules = self.modules.iter().filter(|(other, _)| *other == module || !self.is_generated(other));
+        for item in modules.flat_map(|(_, items)| items) {
             let Item::Impl(block) = item else { continue };
             let is_own = matches!(&*block.self_ty, Type::Path(own) if last(&own.path).ident == *name);
             match &block.trait_ {
@@ -164,6 +191,20 @@ impl Crate {
         }
         found
     }
+}
+
+/// The package that an item `tonic::include_proto!("...")` names.
+fn included_package(item: &Item) -> Option<String> {
+    let Item::Macro(call) = item else { return None };
+    (last(&call.mac.path).ident == "include_proto").then(|| call.mac.parse_body::<LitStr>().unwrap().value())
+}
+
+/// Leaves out the facts that a new field, variant or call may change, and those that others imply.
+fn promised_of_generated(fact: String) -> Option<String> {
+    let may_change = fact.starts_with("has only")
+        || fact.starts_with("requires only")
+        || ["Copy", "Eq", "Hash"].map(implements).contains(&fact);
+    (!may_change && fact != "exists").then(|| fact.replace("::prost::alloc::", "").replace("::core::", ""))
 }
 
 fn members(block: &ItemImpl) -> impl Iterator<Item = String> {
@@ -181,7 +222,10 @@ fn trait_facts(definition: &ItemTrait) -> Vec<String> {
         let (name, fact, has_default) = match member {
             TraitItem::Fn(it) => (&it.sig.ident, signature(&it.sig), it.default.is_some()),
             TraitItem::Const(it) => (&it.ident, format!("const {}: {}", it.ident, text(&it.ty)), it.default.is_some()),
-            TraitItem::Type(it) => (&it.ident, text(it), it.default.is_some()),
+            TraitItem::Type(it) => {
+                let without_docs = TraitItemType { attrs: Vec::new(), ..it.clone() };
+                (&it.ident, text(&without_docs), it.default.is_some())
+            }
             _ => continue,
         };
         facts.push(fact);
@@ -297,7 +341,8 @@ fn only_a_change_that_breaks_programs_loses_a_fact() {
         pub use self::inner::Order;
         pub enum Kind { Push }
         pub trait Payee { fn name(&self); }";
-    let facts = |code: &str| Crate::read(Path::new(""), syn::parse_file(code).unwrap().items).facts(&[], "shop");
+    let nowhere = Path::new("");
+    let facts = |code: &str| Crate::read(nowhere, nowhere, syn::parse_file(code).unwrap().items).facts(&[], "shop");
     for (from, to, breaks) in [
         ("pub use", "use", true),
         ("pub fn sign", "pub(crate) fn sign", true),
@@ -313,6 +358,35 @@ fn only_a_change_that_breaks_programs_loses_a_fact() {
         ("key: u8", "secret: u8,", false),
         ("fn check", "pub fn verify", false),
         ("pub fn unreachable() {}", "", false),
+    ] {
+        let today = facts(&RELEASED.replace(from, to));
+        assert_eq!(facts(RELEASED).iter().any(|fact| !today.contains(fact)), breaks, "{from} -> {to}");
+    }
+}
+
+#[test]
+fn generated_code_may_grow_but_not_change() {
+    const RELEASED: &str = "
+        #[derive(Clone, Copy, ::prost::Message)]
+        pub struct Order { pub amount: u64, pub what: Option<order::What> }
+        pub mod order { pub enum What { Push(super::Push) } }
+        pub trait Shop { fn buy(&self); }";
+    let out_dir = tempfile::tempdir().unwrap();
+    let facts = |code: &str| {
+        fs::write(out_dir.path().join("shop.v1.rs"), code).unwrap();
+        let root = parse_quote! { pub mod v1 { tonic::include_proto!("shop.v1"); } };
+        Crate::read(Path::new(""), out_dir.path(), vec![root]).facts(&[], "shop")
+    };
+    for (from, to, breaks) in [
+        ("pub amount", "pub amount_sat", true),
+        ("Push(super::Push)", "Push(Box<super::Push>)", true),
+        // It implements `Default`, with which programs build messages.
+        (", ::prost::Message", "", true),
+        ("fn buy(&self);", "", true),
+        ("amount: u64", "amount: u64, pub fee: u64", false),
+        ("Copy, ", "", false),
+        ("Push(super::Push)", "Push(super::Push), Payout(u64)", false),
+        ("fn buy(&self);", "fn buy(&self); fn sell(&self);", false),
     ] {
         let today = facts(&RELEASED.replace(from, to));
         assert_eq!(facts(RELEASED).iter().any(|fact| !today.contains(fact)), breaks, "{from} -> {to}");

@@ -1,7 +1,7 @@
 //! The interface only grows: everything in the listing of a release is still there.
 //!
-//! A listing has one fact in each line. It is read from the `.proto` files, from the sources of the client crates, and
-//! from the reference pages and default configurations, which other tests compare with the programs.
+//! A listing has one fact in each line. It is read from the `.proto` files, from the sources of the client crates and
+//! their generated code, and from the reference pages and default configurations, which other tests compare with the programs.
 //! `softhsm-tests/tests/upgrades` checks the JSON keys.
 
 mod crates;
@@ -17,12 +17,14 @@ const NEEDS: &str = ": needs ";
 
 #[test]
 fn the_interface_only_grows() {
-    let today = listing(&root());
+    // This program is in the folder `deps` of its profile.
+    let today = listing(&root(), env::current_exe().unwrap().ancestors().nth(2).unwrap());
     let kinds = ["proto", "crate", "command", "variable", "exit", "setting", "metric", "view"];
     still_has(&today, "a27aec8", &kinds);
     for commit in ["d57b3a5", "059c37d"] {
         still_has(&today, commit, &[&kinds[..], &["route GET /v1", "route GET /holdfast"]].concat());
     }
+    still_has(&today, "059c37d-generated", &["crate holdfast_proto::node::v1::", "crate holdfast_proto::signer::v1::"]);
 }
 
 fn still_has(today: &BTreeSet<String>, commit: &str, kinds: &[&str]) {
@@ -42,28 +44,31 @@ fn still_has(today: &BTreeSet<String>, commit: &str, kinds: &[&str]) {
     assert!(stricter.is_empty(), "released commands need more options now: {stricter:?}");
 }
 
-/// `HOLDFAST_RELEASE` names a folder with the sources of a release, and the listing gets that folder's name.
+/// `HOLDFAST_RELEASE` names a folder with the sources of a release, in which `holdfast-proto` was built. The listing gets
+/// that folder's name.
 #[test]
 #[ignore = "a part of `make release-fixtures`"]
 fn write_the_listing_of_a_release() {
     let release = PathBuf::from(env::var_os("HOLDFAST_RELEASE").expect("HOLDFAST_RELEASE is set"));
     let file = root().join("deploy/local/tests/interface").join(release.file_name().unwrap()).with_extension("txt");
     assert!(!file.exists(), "{} must stay as it is", file.display());
-    fs::write(file, listing(&release).into_iter().map(|line| line + "\n").collect::<String>()).unwrap();
+    let facts = listing(&release, &release.join("target/debug"));
+    fs::write(file, facts.into_iter().map(|line| line + "\n").collect::<String>()).unwrap();
 }
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-fn listing(root: &Path) -> BTreeSet<String> {
+/// `profile` is the folder of a build from `root`, such as `target/debug`.
+fn listing(root: &Path, profile: &Path) -> BTreeSet<String> {
     let read = |file: &str| fs::read_to_string(root.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
     let mut all = BTreeSet::new();
     for file in ["node/v1/node", "signer/v1/signer", "signer/v1/error", "front/v1/front"] {
         all.extend(statements(&read(&format!("proto/proto/holdfast/{file}.proto"))));
     }
     for folder in ["proto", "proto/orders", "signer/client"] {
-        all.extend(crates::listing(&root.join(folder)));
+        all.extend(crates::listing(&root.join(folder), &crates::out_dir(profile)));
     }
     for program in ["holdfast", "holdfast-front", "holdfast-gateway", "holdfast-node", "holdfast-signer"] {
         all.extend(commands(program, &read(&format!("docs/reference/cli/{program}.md"))));
