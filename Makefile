@@ -32,6 +32,7 @@
 #   make cold-test  channels from and to an Electrum wallet, also one that is funded after its cancellation
 #   make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses
 #   make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n, ONLY=clocks; writes a timeline
+#   make day-test  an exchange's day from `holdfast init`: 2,000 payments in 100 channels, of which it funds OURS=40; as root
 #   make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair
 #   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
 #   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
@@ -171,6 +172,10 @@ bench-coins: system-build
 chaos: system-test bitcoind patroni build
 	HOLDFAST_CHAOS_SEED=$(or $(SEED),2) HOLDFAST_CHAOS_MINUTES=$(or $(MINUTES),60) HOLDFAST_CHAOS_ONLY=$(ONLY) \
 		$(DEPLOYMENTS) --nocapture chaos::
+
+.PHONY: day-test
+day-test: system-test bitcoind build
+	HOLDFAST_OUR_CHANNELS=$(or $(OURS),40) $(DEPLOYMENTS) --ignored --nocapture day::p9_a_full_day
 
 database-test: system-test bitcoind patroni build
 	$(DEPLOYMENTS) --include-ignored --nocapture --test-threads 1 database:: --skip ::database:: --skip _database::

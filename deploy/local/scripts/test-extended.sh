@@ -27,6 +27,7 @@ readonly CHECKS=(
   'liveness liveness'
   'quarantine quarantine-test'
   'chaos chaos'
+  'day day-test'
   'adversary adversary'
   'histories histories'
   'cold cold-test'
@@ -40,7 +41,7 @@ obstacle() {
     interop-lnd) peer lnd HOLDFAST_LND ;;
     interop-cln) peer lightningd HOLDFAST_LIGHTNINGD ;;
     interop-eclair) peer eclair-node.sh HOLDFAST_ECLAIR ;;
-    chaos | packages | layout | stack) [ "$(id -u)" -eq 0 ] || echo 'needs root' ;;
+    chaos | day | packages | layout | stack) [ "$(id -u)" -eq 0 ] || echo 'needs root' ;;
     clients) {
       [[ $(python3 --version 2>&1) == 'Python 3.1'[012].* ]] || echo 'LNbits needs Python 3.10, 3.11 or 3.12'
       peer charge-lnd HOLDFAST_CHARGE_LND

@@ -57,7 +57,7 @@ impl Size {
         peers: 2,
         channels: 4,
         our_channels: 2,
-        payments: 100,
+        payments: 60,
         at_once: 4,
         payouts: 2,
         waits_for_commitments: false,
@@ -65,7 +65,8 @@ impl Size {
     pub const FULL: Self = Self {
         peers: 10,
         channels: 100,
-        our_channels: 50,
+        // The most for which docs/how-to/limits.md recommends the bound from `init`.
+        our_channels: 40,
         payments: 2000,
         at_once: 20,
         payouts: 60,

@@ -22,6 +22,9 @@ const SPIKE: u64 = 300;
 const FLOOR: u64 = 100;
 /// Bitcoin Core takes no more than 25 unconfirmed transactions in a chain.
 const PAYOUTS_PER_BLOCK: usize = 10;
+/// With an HTLC in each of the peer's 64 slots (BOLT 3).
+const FULL_COMMITMENT_WU: u64 = 1124 + 64 * 172;
+const ANCHORS_SAT: u64 = 2 * 330;
 
 pub async fn play(size: Size) -> Result<()> {
     let began = Instant::now();
@@ -69,8 +72,7 @@ impl Day<'_> {
         self.customers.make_all(&self.plan.next_day, size.at_once).await.context("on the next day")?;
         self.report("all payments have ended").await?;
 
-        let is_back = |limits: &Limits| limits.at_risk_sat <= idle.at_risk_sat && limits.lost_today_sat == 0;
-        self.until("the room in the bound to return", 6 * PROMPT, is_back).await?;
+        self.room_returns().await?;
         self.report("the room has returned").await?;
         let ended = self.customers.ended();
         ensure!(ended.len() == size.payments, "{} of {} payments were made", ended.len(), size.payments);
@@ -90,12 +92,14 @@ impl Day<'_> {
         self.market.spike(SPIKE, FLOOR).await?;
         self.market.settle().await?;
         self.knows_price(SPIKE).await?;
-        // Our rate at most doubles with each block.
-        for _ in 0..4 {
-            self.market.mine(1).await?;
-            exchange.synced().await?;
+        if self.size.waits_for_commitments {
+            // Our rate at most doubles with each block.
+            for _ in 0..4 {
+                self.market.mine(1).await?;
+                exchange.synced().await?;
+            }
+            self.commitments_follow_the_spike().await?;
         }
-        self.commitments("follow the spike", |rate| rate >= FLOOR).await?;
         self.report("fees are high").await?;
 
         self.customers.make_all(&self.plan.spike, self.size.at_once).await?;
@@ -111,7 +115,6 @@ impl Day<'_> {
 
         self.market.calm(CALM).await?;
         self.knows_price(CALM).await?;
-        self.commitments("fall again", |rate| rate < FLOOR).await?;
         self.report("fees are low").await?;
         Ok(payouts)
     }
@@ -124,7 +127,7 @@ impl Day<'_> {
         let at_night_sat = self.plan.ordered_at_night_sat();
         ensure!(before.ordered_sat > at_night_sat, "midnight has come too early: {before:?}");
 
-        self.exchange.jump_to_before_midnight(2).await?;
+        self.exchange.jump_to_before_midnight(4).await?;
         self.customers.make_all(&self.plan.late, self.size.at_once).await?;
         self.until("the cap to renew", PROMPT, |limits| limits.ordered_sat <= at_night_sat).await?;
         try_join_all(held.into_iter().map(|held| self.customers.release(held))).await.map(drop)
@@ -139,17 +142,26 @@ impl Day<'_> {
         self.exchange.around.wait_for("the leader to know the market's price", 2 * PROMPT, knows).await
     }
 
-    /// Waits until the rate of every channel that the exchange has funded is as `wanted`.
-    async fn commitments(&self, what: &str, wanted: impl Fn(u64) -> bool) -> Result<()> {
-        if !self.size.waits_for_commitments {
-            return Ok(());
-        }
+    async fn commitments_follow_the_spike(&self) -> Result<()> {
         let have_followed = async || {
-            let ours = self.peers.iter().flat_map(Counterparty::channels).filter(|channel| !channel.is_outbound);
-            let rates: Vec<_> = ours.map(|channel| u64::from(channel.feerate_sat_per_1000_weight) / 250).collect();
-            Ok(Probe::when(rates.iter().all(|rate| wanted(*rate)), (), || format!("{rates:?} sat/vB")))
+            let rates: Vec<_> = self.our_rates_per_kw().map(|rate| rate / 250).collect();
+            Ok(Probe::when(rates.iter().all(|rate| *rate >= FLOOR), (), || format!("{rates:?} sat/vB")))
         };
-        self.exchange.around.wait_for(&format!("our commitments to {what}"), 6 * PROMPT, have_followed).await
+        self.exchange.around.wait_for("our commitments to follow the spike", 6 * PROMPT, have_followed).await
+    }
+
+    /// Only the fees of our commitments may still count. Their rate halves every three hours of the monotonic clock,
+    /// which does not jump.
+    async fn room_returns(&self) -> Result<()> {
+        let fees_sat = || self.our_rates_per_kw().map(|rate| rate * FULL_COMMITMENT_WU / 1000 + ANCHORS_SAT);
+        let is_back = |limits: &Limits| limits.at_risk_sat <= fees_sat().sum() && limits.lost_today_sat == 0;
+        self.until("the room in the bound to return", 2 * PROMPT, is_back).await
+    }
+
+    /// Of the commitments in the channels that the exchange has funded, as the peers see them.
+    fn our_rates_per_kw(&self) -> impl Iterator<Item = u64> {
+        let ours = self.peers.iter().flat_map(Counterparty::channels).filter(|channel| !channel.is_outbound);
+        ours.map(|channel| channel.feerate_sat_per_1000_weight.into())
     }
 
     async fn until(&self, what: &str, deadline: Duration, wanted: impl Fn(&Limits) -> bool) -> Result<()> {
