@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use futures::future::try_join_all;
 use holdfast_lightning::{LightningNode, calls::parse};
+use holdfast_model::{Direction, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
@@ -35,12 +37,20 @@ impl Receipts {
             let (keys, missing) = (node.keys().clone(), missing.to_vec());
             let answer = spawn_blocking(move || keys.receipts(&missing)).await;
             let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
-            let new = answer.receipts.into_iter().map(|receipt| ReceiptRow {
-                payment_hash: receipt.payment_hash,
-                amount_msat: signed(receipt.amount_msat),
-                signature: receipt.signature,
-            });
-            let new: Vec<_> = new.collect();
+            let unpaid =
+                try_join_all(answer.receipts.iter().map(|it| self.is_unpaid_invoice(&it.payment_hash))).await?;
+            let mut new = Vec::new();
+            for (receipt, is_unpaid) in answer.receipts.into_iter().zip(unpaid) {
+                if is_unpaid {
+                    awaited_hashes.push(hex::encode(receipt.payment_hash));
+                } else {
+                    new.push(ReceiptRow {
+                        payment_hash: receipt.payment_hash,
+                        amount_msat: signed(receipt.amount_msat),
+                        signature: receipt.signature,
+                    });
+                }
+            }
             if !new.is_empty() && !self.store.keep_receipts(self.term, &new).await? {
                 return Err(Error::unavailable("this replica no longer leads"));
             }
@@ -53,5 +63,15 @@ impl Receipts {
             signature: hex::encode(row.signature),
         });
         Ok(v1::GetReceiptsResponse { receipts: receipts.collect(), awaited_hashes })
+    }
+
+    /// The signers give an internal payment its receipt before the node books it. If the booking then fails, the payer
+    /// is not charged, so the payee must not see the receipt.
+    async fn is_unpaid_invoice(&self, hash: &[u8]) -> Result<bool, Error> {
+        let hash = hash.try_into().map_err(|_| Error::Internal("the hash in a receipt must be 32 bytes".into()))?;
+        let row = self.store.payment_in(hash, Direction::Inbound).await?;
+        Ok(row.is_some_and(|row| {
+            row.kind == PaymentKind::Bolt11 && matches!(row.status, PaymentStatus::Pending | PaymentStatus::Failed)
+        }))
     }
 }
