@@ -105,6 +105,17 @@ async fn p2_offers_and_refunds_are_paid_both_ways() {
     let sent = paid(&scene, |payment| payment.payment_id == id).await.unwrap();
     assert_eq!((sent.kind(), sent.amount_msat, sent.refund), (PaymentKind::Refund, Some(500_000), made.refund));
 
+    // The signers refuse the invoice for a refund above the allowance, and the payment names their rule.
+    let request = v1::CreateRefundRequest { amount_msat: 150_000_000, ..Default::default() };
+    let made = client.create_refund(request).await.unwrap().into_inner();
+    let refund = Refund::from_str(&made.refund).unwrap();
+    let node = alice.node().clone();
+    tokio::task::spawn_blocking(move || node.bolt12_payment().request_refund_payment(&refund)).await.unwrap().unwrap();
+    let id = made.payment.unwrap().payment_id;
+    let failed = ended(&scene, PaymentStatus::Failed, |payment| payment.payment_id == id).await.unwrap();
+    assert_eq!(failed.failure_reason(), v1::FailureReason::Refused);
+    assert!(failed.advice.starts_with("refused by rule payment-covered"), "{failed:?}");
+
     // We claim alice's refund.
     let node = alice.node().clone();
     let refund =
@@ -124,9 +135,13 @@ async fn p2_offers_and_refunds_are_paid_both_ways() {
 
 /// Waits until a matching payment has succeeded, and returns it.
 async fn paid(scene: &Scene, is_it: impl Fn(&v1::Payment) -> bool) -> Result<v1::Payment> {
+    ended(scene, PaymentStatus::Succeeded, is_it).await
+}
+
+async fn ended(scene: &Scene, status: PaymentStatus, is_it: impl Fn(&v1::Payment) -> bool) -> Result<v1::Payment> {
     let found = async || {
         let payments = scene.payments().await?;
-        let found = payments.iter().find(|payment| is_it(payment) && payment.status() == PaymentStatus::Succeeded);
+        let found = payments.iter().find(|payment| is_it(payment) && payment.status() == status);
         Ok(found.map_or_else(|| Probe::Waiting(format!("{payments:?}")), |payment| Probe::Ready(payment.clone())))
     };
     scene.wait_for("a payment", Duration::from_secs(60), found).await

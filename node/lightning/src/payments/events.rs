@@ -231,6 +231,7 @@ impl PaymentEvents {
         let max_fee_msat = self.offers.answered(&payment_id.0);
         if let Err(error) = self.approve_invoice(invoice, max_fee_msat) {
             tracing::warn!(%payment_id, %error, "the signer refused to approve a BOLT 12 invoice");
+            self.accepted.invoice_refused(locked, payment_id.0, &error);
             return self.manager.abandon_payment(payment_id);
         }
         // LDK checks the invoice, and the driver pays it like any other.

@@ -66,6 +66,9 @@ pub struct Record {
     pub probe: Option<[u8; 32]>,
     /// If it is set, no further part leaves, and the payment fails for this reason when the last one is back.
     pub failure: Option<String>,
+    /// The [refusal](stored_refusal) that ends it, kept until LDK reports the failure.
+    #[serde(default)]
+    pub refusal: Option<String>,
     /// What the pathfinder knows about it, in hex.
     #[serde(default)]
     pub progress: String,
@@ -85,6 +88,7 @@ impl Record {
             parts,
             probe: None,
             failure: None,
+            refusal: None,
             progress,
         }
     }
@@ -263,6 +267,15 @@ impl Accepted {
         self.wake(locked, id, entry);
     }
 
+    /// Notes why the signers have refused the invoice of an offer or a refund. LDK's failure will not say it.
+    pub fn invoice_refused(&self, locked: &CommitLock<'_>, id: [u8; 32], error: &Error) {
+        let awaits_invoice = |entry: &Entry| matches!(entry.record.job, Job::RequestInvoice { .. } | Job::AwaitInvoice);
+        if let Some(mut entry) = self.get(&id).filter(awaits_invoice) {
+            entry.record.refusal = stored_refusal(error);
+            self.put(locked, id, entry);
+        }
+    }
+
     /// Notes the failure of an HTLC. After a restart, LDK can report one again that the record no longer has.
     pub fn part_failed(
         &self,
@@ -345,12 +358,13 @@ impl Accepted {
         tracing::info!(payment_id = hex::encode(id), reason = reason.word(), "a payment failed");
         self.metrics.failed();
         self.gateways.note_failure(id);
+        let mut obstacle = error.and_then(stored_refusal);
         if let Some(entry) = self.get(&id) {
             self.note_failed_job(id, &entry.record);
+            obstacle = obstacle.or(entry.record.refusal);
         }
         // The store keeps the kind with which the payment began.
         let row = PaymentChange::new(id, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Failed);
-        let obstacle = error.and_then(stored_refusal);
         self.end(locked, PaymentChange { payment_hash: hash, failure: Some(reason.word()), obstacle, ..row });
     }
 

@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    accepted::{Entry, Record, Stage},
+    accepted::{Entry, Record, Stage, stored_refusal},
     job::{Job, NotSent, damaged, payable},
     probe_results::{payment_hash, secret},
 };
@@ -177,6 +177,10 @@ impl Payments {
             }
             Err(error) => Next::Refuse(FailureReason::Refused, error),
         };
+        // If LDK still has the payment, it fails only with a later event.
+        if let Next::Refuse(_, error) = &next {
+            entry.record.refusal = stored_refusal(error);
+        }
         match next {
             Next::Wait(pause) => entry.due = Some(Instant::now() + pause),
             Next::InLdk => {
