@@ -37,10 +37,10 @@ pub enum Side {
 /// A payment by the peer that has begun.
 pub struct Paying(oneshot::Receiver<Result<Outcome>>);
 
-/// Starts a deployment with these `ldk-node`s. It has the bound of a new node, and a daily allowance of 0.
+/// Starts a deployment with these `ldk-node`s. It has the protections of a new node, and a daily allowance of 0.
 pub async fn scene(counterparties: &[&str]) -> Result<Scene> {
     let builder = Deployment::builder().replicas(2).signers(2).fronts(2).counterparties(counterparties);
-    Scene::start(builder.bounded().durable(false)).await
+    Scene::start(builder.protected().durable(false)).await
 }
 
 impl Stage {

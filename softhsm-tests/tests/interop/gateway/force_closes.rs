@@ -89,14 +89,21 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
     // LND also counts its anchor.
     assert!([0, 330].contains(&(number(&own.body["limbo_balance"]) - balances[0] - HTLC_SAT)));
 
-    let (settler, settle) = (peer.clone(), json!({ "preimage": BASE64_STANDARD.encode(preimage) }));
-    let settled = tokio::spawn(async move { settler.ok("POST /v2/invoices/settle", settle).await });
+    let (settler, request) = (peer.clone(), json!({ "preimage": BASE64_STANDARD.encode(preimage) }));
+    let settle = async move || settler.call("POST /v2/invoices/settle", request.clone()).await;
+    let first = settle.clone();
+    let settled = tokio::spawn(async move { first().await });
     let claim = entry("HTLC", peer, SWEEPS, &|it: &Value| is_output(it, HTLC_SAT)).await?;
     // LND sweeps with the next block.
     for blocks in [1, 1, 6, number(&own.body["blocks_til_maturity"]), 1, 1, 6] {
         stage.mine(blocks.try_into()?).await?;
     }
-    settled.await??;
+    let (status, answer) = settled.await??;
+    // The gateway asks for another call until the claim has its receipt.
+    assert!([200, 503].contains(&status), "{answer}");
+    if status == 503 {
+        stage.until("the claim's receipt", settle, |(status, _)| *status == 200).await?;
+    }
     // On a busy machine, a sweep misses its block.
     let in_limbo = async || {
         let mut pending = 0;

@@ -25,13 +25,6 @@ async fn lnd_gets_channels_from_a_psbt_and_from_a_batch() -> Result<()> {
     stage.connect().await?;
     stage.connect_to(stage.alice().node_id(), stage.alice().address()).await?;
     let (gateway, macaroon) = (stage.start_gateway("gateway", "").await?, stage.folder().join("admin.macaroon"));
-    gateway.stop()?;
-    fs::write(stage.folder().join("pins.toml"), stage.signer().run(&["pins"])?)?;
-    fs::write(
-        gateway.configuration(),
-        format!("pins = 'pins.toml'\n{}", fs::read_to_string(gateway.configuration())?),
-    )?;
-    gateway.start().await?;
     fs::write(&macaroon, hex::decode(gateway.token("admin", &[])?)?)?;
     let lncli = |line: String| {
         let mut command = Command::new(&program);
