@@ -39,6 +39,7 @@ async fn p6_our_balances_are_recovered_after_all_of_postgres_is_lost() {
     lose_everything(&scene).await;
     assert_eq!(scene.channels().await.unwrap().len(), 0);
     wrong_backups_are_refused(&scene, &file);
+    an_unusable_entry_stops_no_other(&scene, &file);
 
     scene.ok(&["channel-backup", "recover", text(&file)]);
     scene.take_over().await.unwrap();
@@ -228,8 +229,6 @@ fn wrong_backups_are_refused(scene: &Scene, file: &Path) {
         (backup[1..].to_owned(), "not a channel backup"),
         (change(&|v| v["node_id"] = "02".repeat(33).into()), "recover it there"),
         (change(&|v| v["network"] = "bitcoin".into()), "this node is on regtest"),
-        (change(&|v| v["channels"][1]["channel_keys_id"] = "11".into()), "channel_keys_id"),
-        (change(&|v| v["channels"][1] = v["channels"][0].clone()), "twice"),
     ] {
         fs::write(&wrong, content).unwrap();
         let output = scene.cli(&["channel-backup", "recover", text(&wrong)]);
@@ -237,6 +236,20 @@ fn wrong_backups_are_refused(scene: &Scene, file: &Path) {
         assert!(said(&output).contains(says), "{says}: {}", said(&output));
     }
     assert_eq!(states_now(scene), [""; 0]);
+}
+
+fn an_unusable_entry_stops_no_other(scene: &Scene, file: &Path) {
+    let mut backup: Value = serde_json::from_str(&fs::read_to_string(file).unwrap()).unwrap();
+    backup["channels"][0]["capacity_sat"] = 0.into();
+    let wrong = file.with_extension("wrong");
+    fs::write(&wrong, backup.to_string()).unwrap();
+    let output = scene.cli(&["channel-backup", "recover", text(&wrong)]);
+    assert_eq!(output.status.code(), Some(65), "{}", said(&output));
+    let skipped = &channels(&json(&output))[0];
+    assert_eq!(skipped["state"], "refused");
+    assert_eq!(skipped["channel_id"], backup["channels"][0]["channel_id"]);
+    let begun = Vec::from_iter(recoveries(scene).iter().map(|recovery| recovery["channel_id"].clone()));
+    assert_eq!(begun, [backup["channels"][1]["channel_id"].clone()]);
 }
 
 async fn reach(scene: &Scene, states: &[&str; 2]) {

@@ -16,7 +16,7 @@ use tokio::task::block_in_place;
 use super::{
     keeper::Recoveries,
     outputs::CloseKind,
-    record::{CONFIRMATIONS, Close, ParsedEntry, Recovery, Takes},
+    record::{CONFIRMATIONS, Close, MOST_ADDRESSES, ParsedEntry, Recovery, Takes},
 };
 use crate::{calls::limits, clock::unix_now, peers::storage::entry::BackupEntry};
 
@@ -37,17 +37,18 @@ impl Recoveries {
         block_in_place(|| {
             calls.queue().with_state(|locked| {
                 calls.must_run()?;
-                for parsed in &entries {
+                for (wire, entry) in request.channels.iter().zip(&entries) {
+                    let parsed = match entry {
+                        Ok(parsed) => parsed,
+                        Err(error) => {
+                            answers.push(refused(wire, error.to_string()));
+                            continue;
+                        }
+                    };
                     // A search that has found nothing begins again if it may go further back now.
                     let was = self.get(&parsed.channel).filter(|was| was.seen || was.from_height <= from_height);
                     match live.refuses(parsed).map_or_else(|| begin(was.as_ref(), parsed), Begin::Refuse) {
-                        Begin::Refuse(why) => {
-                            answers.push(v1::ChannelRecovery {
-                                state: State::Refused.into(),
-                                detail: why,
-                                ..message_of(parsed)
-                            });
-                        }
+                        Begin::Refuse(why) => answers.push(refused(wire, why)),
                         Begin::Nothing => answers.push(self.message(parsed.channel)),
                         Begin::With(entry) => {
                             let recovery = Recovery::new(entry, from_height, unix_now() * 1000);
@@ -103,16 +104,32 @@ fn check_whose(
     Ok(former)
 }
 
-/// Fails if any entry does not parse.
-fn parse(channels: &[v1::ChannelBackupEntry]) -> Result<Vec<ParsedEntry>, Error> {
+/// One result for each entry, so that an unusable one does not stop the recovery of the others.
+fn parse(channels: &[v1::ChannelBackupEntry]) -> Result<Vec<Result<ParsedEntry, Error>>, Error> {
     if channels.len() > AT_ONCE {
         return Err(Error::misuse("channels", format!("must be at most {AT_ONCE}: send the others in another call")));
     }
-    let parsed = channels.iter().map(ParsedEntry::parse).collect::<Result<Vec<_>, _>>()?;
     let mut seen = HashSet::new();
-    match parsed.iter().find(|parsed| !seen.insert(parsed.channel)) {
-        Some(twice) => Err(Error::misuse("channels.channel_id", format!("{} appears twice", twice.channel))),
-        None => Ok(parsed),
+    let parse_once = |wire: &v1::ChannelBackupEntry| {
+        let parsed = ParsedEntry::parse(wire)?;
+        match seen.insert(parsed.channel) {
+            true => Ok(parsed),
+            false => Err(Error::misuse("channels.channel_id", format!("{} appears twice", parsed.channel))),
+        }
+    };
+    Ok(channels.iter().map(parse_once).collect())
+}
+
+fn refused(entry: &v1::ChannelBackupEntry, why: String) -> v1::ChannelRecovery {
+    v1::ChannelRecovery {
+        channel_id: entry.channel_id.clone(),
+        counterparty: entry.counterparty.clone(),
+        funding_outpoint: entry.funding_outpoint.clone(),
+        capacity_sat: entry.capacity_sat,
+        channel_type: entry.channel_type().into(),
+        state: State::Refused.into(),
+        detail: why,
+        ..Default::default()
     }
 }
 
@@ -144,6 +161,7 @@ fn begin(was: Option<&Recovery>, parsed: &ParsedEntry) -> Begin {
     if same {
         let known = old.addresses.iter().filter(|address| !new.addresses.contains(address));
         entry.addresses.extend(known.cloned());
+        entry.addresses.truncate(MOST_ADDRESSES);
     }
     Begin::With(entry)
 }

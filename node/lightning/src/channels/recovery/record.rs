@@ -24,6 +24,9 @@ pub const CONFIRMATIONS: u32 = 6;
 pub const FINAL_AFTER: u32 = 2016;
 /// How many blocks are searched again, in case the chain was reorganised since.
 const REORGANISED: u32 = 24;
+/// Release 0.4 cannot start with a record that has more addresses, or a longer one.
+pub(super) const MOST_ADDRESSES: usize = 32;
+const LONGEST_ADDRESS: usize = 300;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the record of the recovery of channel {0} does not parse")]
@@ -149,19 +152,20 @@ impl ParsedEntry {
         let keys_id = hex::decode(&wire.channel_keys_id).ok().and_then(|id| id.try_into().ok());
         let keys_id: [u8; 32] = keys_id.ok_or_else(|| wrong("channel_keys_id", "must be 64 hex digits"))?;
         let capacity_sat = limits::sat("channels.capacity_sat", wire.capacity_sat)
-            .ok()
-            .filter(|capacity| *capacity > 0)
-            .ok_or_else(|| wrong("capacity_sat", "must be from 1sat to 21 million bitcoin"))?;
+            .map_err(|_| wrong("capacity_sat", "must be from 1sat to 21 million bitcoin"))?;
+        if capacity_sat == 0 {
+            let why = "is 0, so the channel was probably never funded: if it was, correct the entry in your file";
+            return Err(wrong("capacity_sat", why));
+        }
         let channel_type = v1::ChannelType::try_from(wire.channel_type).unwrap_or_default();
         if channel_type == v1::ChannelType::Unspecified {
             return Err(wrong("channel_type", "must be anchors or static-remote-key"));
         }
-        if wire.addresses.len() > 32 || wire.addresses.iter().any(|address| address.len() > 300) {
-            return Err(wrong("addresses", "must be at most 32, with at most 300 bytes each"));
-        }
+        // The peer chooses its addresses, so they must not make the entry unusable.
+        let addresses = wire.addresses.iter().filter(|address| address.len() <= LONGEST_ADDRESS);
         let entry = BackupEntry {
             counterparty: wire.counterparty.clone(),
-            addresses: wire.addresses.clone(),
+            addresses: addresses.take(MOST_ADDRESSES).cloned().collect(),
             funding_outpoint: funding.to_string(),
             capacity_sat,
             channel_type: channel_type.word(),
@@ -301,7 +305,7 @@ mod tests {
             ([0xcd; 32], [0x11; 32], 1)
         );
         type Change = fn(&mut v1::ChannelBackupEntry);
-        let changes: [(&str, Change); 10] = [
+        let changes: [(&str, Change); 8] = [
             ("channel_id", |e| e.channel_id = "cd".into()),
             ("counterparty", |e| e.counterparty = "05".repeat(33)),
             ("funding_outpoint", |e| e.funding_outpoint = "ab:1".into()),
@@ -310,8 +314,6 @@ mod tests {
             ("capacity_sat", |e| e.capacity_sat = i64::MAX),
             ("channel_type", |e| e.channel_type = 99),
             ("channel_keys_id", |e| e.channel_keys_id = String::new()),
-            ("addresses", |e| e.addresses = vec!["x".repeat(301)]),
-            ("addresses", |e| e.addresses = vec![String::new(); 33]),
         ];
         for (wanted, change) in changes {
             let mut entry = wire();
@@ -322,6 +324,13 @@ mod tests {
             assert_eq!(field, format!("channels.{wanted}"));
             assert!(wanted == "channel_id" || why.contains(&"cd".repeat(32)), "{why}");
         }
+    }
+
+    #[test]
+    fn excess_addresses_are_dropped() {
+        let addresses = [vec!["x".repeat(301)], vec!["peer:1".to_owned(); 33]].concat();
+        let parsed = ParsedEntry::parse(&v1::ChannelBackupEntry { addresses, ..wire() }).unwrap();
+        assert_eq!(parsed.entry.addresses, ["peer:1"; 32]);
     }
 
     #[test]

@@ -68,13 +68,14 @@ fn the_backup_of_another_seed_or_network_is_refused() {
 }
 
 #[test]
-fn entries_are_accepted_all_or_none_and_each_once() {
-    assert_eq!(parse(&[wire(1), wire(2)]).unwrap().len(), 2);
-    assert_eq!(field(parse(&[wire(1), wire(2), wire(1)])), "channels.channel_id");
-    assert_eq!(
-        field(parse(&[wire(1), v1::ChannelBackupEntry { capacity_sat: 0, ..wire(2) }])),
-        "channels.capacity_sat"
-    );
+fn an_unusable_or_repeated_entry_is_refused_alone() {
+    let never_funded = v1::ChannelBackupEntry { capacity_sat: 0, ..wire(2) };
+    let entries = parse(&[never_funded, wire(1), wire(1), wire(2)]).unwrap();
+    let [never_funded, first, repeated, corrected] = <[_; 4]>::try_from(entries).unwrap();
+    assert_eq!(field(never_funded), "channels.capacity_sat");
+    assert_eq!(first.unwrap().entry, parsed(1).entry);
+    assert_eq!(field(repeated), "channels.channel_id");
+    assert_eq!(corrected.unwrap().entry, parsed(2).entry);
     assert_eq!(field(parse(&vec![wire(1); AT_ONCE + 1])), "channels");
 }
 
@@ -104,6 +105,14 @@ fn a_repeated_entry_changes_nothing_and_a_corrected_one_replaces_it_until_money_
     was.close = Some(close(&[(Takes::Sweeper, false)], false));
     assert!(matches!(begin(Some(&was), &other_keys), Begin::Refuse(_)));
     assert_eq!(begin(Some(&was), &elsewhere), Begin::Nothing);
+}
+
+#[test]
+fn merged_addresses_stay_within_the_limit_of_a_record() {
+    let mut was = recovery();
+    was.entry.addresses = (0..MOST_ADDRESSES).map(|port| format!("old:{port}")).collect();
+    let Begin::With(entry) = begin(Some(&was), &parsed(1)) else { panic!("the new address is missing") };
+    assert_eq!((entry.addresses.len(), entry.addresses[0].as_str()), (MOST_ADDRESSES, "peer.example:9735"));
 }
 
 #[test]
