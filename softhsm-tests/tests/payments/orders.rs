@@ -14,7 +14,7 @@ use holdfast_proto::{
     error::Error,
     node::v1::{self, PaymentStatus},
     orders,
-    signer::v1::{Payment, SignedOrder, approve_request, order},
+    signer::v1::{Order, Payment, SignedOrder, approve_request, order},
     tls::Credentials,
 };
 use holdfast_softhsm_tests::{PROMPT, Scene};
@@ -94,6 +94,8 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
     }
     assert!(alice.closed().is_empty());
 
+    a_receipt_is_withheld_until_its_internal_payment_is_booked(&scene).await.unwrap();
+
     // The first channel has used up today's money for channels.
     let signer = scene.signer();
     let mut configuration = File::options().append(true).open(signer.configuration()).unwrap();
@@ -104,14 +106,56 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
     let request =
         v1::OpenChannelRequest { node_id: alice.node_id().to_string(), capacity_sat: 200_000, ..Default::default() };
     allow(refused(client.open_channel(request.clone()).await, "funding-max"));
+    a_refused_channel_is_unfunded_and_in_no_backup(&scene).await.unwrap();
     assert_ne!(client.open_channel(request).await.unwrap().into_inner().funding_outpoint, "");
 }
 
+async fn a_receipt_is_withheld_until_its_internal_payment_is_booked(scene: &Scene) -> Result<()> {
+    let invoice = scene.invoice(7000, "internal").await?;
+    let payment = Payment { payment_hash: hex::decode(&invoice.payment_hash)?, amount_msat: 7000 };
+    let terms = Order { what: Some(order::What::Payment(payment.clone())), internal: true, ..Default::default() };
+    let order = sign_terms(scene, terms).await?;
+    // A leader that crashes before the booking has done only this.
+    scene.asker().await?.approve(scene.signer(), order.clone(), approve_request::What::Internal(payment)).await?;
+    let (_, mut client) = scene.leader().await?;
+    let question = v1::GetReceiptsRequest { payment_hashes: vec![invoice.payment_hash] };
+    let answer = client.get_receipts(question.clone()).await?.into_inner();
+    assert_eq!(answer.receipts, []);
+    assert_eq!(answer.awaited_hashes, question.payment_hashes);
+
+    let again = v1::PayInvoiceRequest {
+        invoice: invoice.invoice,
+        order: order.encode_to_vec(),
+        allow_internal_with_receipt: true,
+        ..Default::default()
+    };
+    assert_eq!(client.pay_invoice(again).await?.into_inner().status(), PaymentStatus::Succeeded);
+    assert_eq!(client.get_receipts(question).await?.into_inner().receipts[0].amount_msat, 7000);
+    Ok(())
+}
+
+async fn a_refused_channel_is_unfunded_and_in_no_backup(scene: &Scene) -> Result<()> {
+    let has_closed = async || {
+        let request = v1::ListChannelsRequest { closed: true, ..Default::default() };
+        let closed = scene.leader().await?.1.list_channels(request).await?.into_inner().channels.pop();
+        Ok(closed.map_or_else(|| Probe::Waiting("no channel has closed".into()), Probe::Ready))
+    };
+    let closed = scene.wait_for("the refused channel to close", PROMPT, has_closed).await?;
+    assert_eq!((closed.close_kind(), closed.capacity_sat, closed.initiator), (v1::CloseKind::Unfunded, 200_000, true));
+    let backup = scene.leader().await?.1.export_channel_backup(v1::ExportChannelBackupRequest {}).await?.into_inner();
+    assert_eq!(Vec::from_iter(backup.channels.iter().map(|entry| entry.capacity_sat)), [CAPACITY_SAT as i64]);
+    Ok(())
+}
+
 async fn sign(scene: &Scene, payment: Payment) -> Result<SignedOrder> {
+    sign_terms(scene, Order { what: Some(order::What::Payment(payment)), ..Default::default() }).await
+}
+
+async fn sign_terms(scene: &Scene, terms: Order) -> Result<SignedOrder> {
     let files = scene.operator().credentials();
     let operator = Credentials::load(&files.certificate, &files.key, &files.ca)?;
     let node_id = scene.node_id().await?.serialize();
-    Ok(orders::sign(&operator, &node_id, Duration::from_secs(600), order::What::Payment(payment))?)
+    Ok(orders::sign_terms(&operator, &node_id, Duration::from_secs(600), terms)?)
 }
 
 /// The explanation of a refusal.

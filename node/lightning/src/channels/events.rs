@@ -17,6 +17,7 @@ use super::{
     backup::ChannelBackups,
     fee_bumper::FeeBumper,
     fundings::Fundings,
+    history::Closure,
     open_limiter::OpenLimiter,
     prices::Prices,
     reserve::{Exposure, ReservePolicy},
@@ -68,7 +69,9 @@ impl ChannelEvents {
                     self.exposure().reserve(),
                 );
             }
-            Event::FundingTxBroadcastSafe { channel_id, user_channel_id, .. } => {
+            Event::FundingTxBroadcastSafe { channel_id, user_channel_id, counterparty_node_id, .. } => {
+                // If the signer refuses the funding transaction, the channel closes before `ChannelPending`.
+                self.history.saw_open(&self.manager.list_channels_with_counterparty(&counterparty_node_id));
                 self.fundings.held(locked, user_channel_id, channel_id);
             }
             // `ChannelClosed` comes with it.
@@ -124,15 +127,11 @@ impl ChannelEvents {
                 user_channel_id,
                 reason,
                 counterparty_node_id,
+                channel_capacity_sats,
                 channel_funding_txo,
                 last_local_balance_msat,
                 ..
             } => {
-                if let Some(funding) = channel_funding_txo {
-                    let left =
-                        self.monitors.get_monitor(channel_id).map(|it| it.get_claimable_balances()).unwrap_or_default();
-                    self.history.closed(funding.into_bitcoin_outpoint(), &reason, last_local_balance_msat, &left);
-                }
                 tracing::info!(channel = %channel_id, %reason, "a channel closed");
                 self.metrics.channel_closed();
                 self.unfunded.closed(&channel_id);
@@ -148,13 +147,25 @@ impl ChannelEvents {
                     counterparty: counterparty_node_id.map(|id| id.serialize()),
                     reason: reason.to_string(),
                 });
-                self.backups.refresh(locked);
                 if let Some(peer) = counterparty_node_id
                     && self.manager.list_channels_with_counterparty(&peer).is_empty()
                 {
                     self.dialer.has_no_channel(&peer);
                 }
                 self.fundings.closed(locked, user_channel_id, channel_id, &reason.to_string());
+                // Only now is it known whether the channel was funded.
+                if let Some(funding) = channel_funding_txo {
+                    let left = self.monitors.get_monitor(channel_id).map(|it| it.get_claimable_balances()).ok();
+                    let closure = Closure {
+                        reason: &reason,
+                        capacity_sat: channel_capacity_sats,
+                        local_msat: last_local_balance_msat,
+                        left: left.as_deref().unwrap_or_default(),
+                        is_unfunded: self.unfunded.has_closed(&channel_id),
+                    };
+                    self.history.closed(funding.into_bitcoin_outpoint(), closure);
+                }
+                self.backups.refresh(locked);
             }
 
             Event::SpendableOutputs { outputs, channel_id } => self.sweep(outputs, channel_id),

@@ -25,6 +25,16 @@ pub struct History {
     changing: Mutex<()>,
 }
 
+/// What is known about a channel when it closes.
+pub struct Closure<'a> {
+    pub reason: &'a ClosureReason,
+    pub capacity_sat: Option<u64>,
+    pub local_msat: Option<u64>,
+    /// What its monitor can still claim.
+    pub left: &'a [Balance],
+    pub is_unfunded: bool,
+}
+
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
@@ -34,6 +44,8 @@ struct Record {
     announced: bool,
     /// A `v1::CloseKind`.
     kind: i32,
+    /// Whether no block had its funding transaction at the close.
+    was_unfunded: bool,
     /// With the outbound HTLCs.
     local_msat: u64,
     /// Outbound and inbound, at the close.
@@ -43,6 +55,17 @@ struct Record {
     has_anchors: Option<bool>,
     closed_by_us: Option<bool>,
     closing_fee_sat: u64,
+}
+
+impl Record {
+    /// LDK reports a force-close also for a channel without a funding output. That holds only if the commitment confirms.
+    fn close_kind(&self) -> v1::CloseKind {
+        use v1::CloseKind::{ForcedByPeer, ForcedByUs, Unfunded};
+        match v1::CloseKind::try_from(self.kind).unwrap_or_default() {
+            ForcedByUs | ForcedByPeer if self.was_unfunded && self.closing_height.is_none() => Unfunded,
+            kind => kind,
+        }
+    }
 }
 
 impl History {
@@ -64,9 +87,13 @@ impl History {
         }
     }
 
-    pub fn closed(&self, funding: OutPoint, reason: &ClosureReason, local_msat: Option<u64>, left: &[Balance]) {
+    pub fn closed(&self, funding: OutPoint, closure: Closure<'_>) {
+        let Closure { reason, capacity_sat, local_msat, left, is_unfunded } = closure;
         self.change(funding, |record| {
             let record = record.get_or_insert_default();
+            // A channel can close before anybody has seen it open.
+            record.capacity_sat = capacity_sat.unwrap_or(record.capacity_sat);
+            record.was_unfunded = is_unfunded;
             (record.kind, record.local_msat) = (kind(reason).into(), local_msat.unwrap_or(0));
             record.htlcs_msat = [false, true].map(|inbound| {
                 let htlcs = left.iter().filter_map(htlc_on_chain).filter(|htlc| htlc.inbound == inbound);
@@ -108,7 +135,7 @@ impl History {
             short_channel_id: record.short_id.map(scid::format).unwrap_or_default(),
             initiator: record.initiator,
             announced: record.announced,
-            close_kind: record.kind,
+            close_kind: record.close_kind().into(),
             local_msat: signed(record.local_msat.saturating_sub(outbound_msat)),
             remote_msat: signed((record.capacity_sat * 1000).saturating_sub(record.local_msat + inbound_msat)),
             channel_type: channel_type.into(),
@@ -118,6 +145,10 @@ impl History {
             closing_height: record.closing_height.map(count),
             ..channel
         }
+    }
+
+    pub fn capacity_sat(&self, funding: OutPoint) -> Option<u64> {
+        self.get(&funding.to_string()).map(|record| record.capacity_sat).filter(|sat| *sat > 0)
     }
 
     fn get(&self, funding: &str) -> Option<Record> {
@@ -150,5 +181,26 @@ fn kind(reason: &ClosureReason) -> v1::CloseKind {
         | LocallyCoopClosedUnfundedChannel
         | FundingBatchClosure => v1::CloseKind::Unfunded,
         _ => v1::CloseKind::ForcedByUs,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use v1::CloseKind::{Cooperative, ForcedByPeer, ForcedByUs, Unfunded};
+
+    use super::*;
+
+    #[test]
+    fn a_force_close_without_funding_counts_as_unfunded_until_a_commitment_confirms() {
+        for (kind, was_unfunded, closing_height, shown) in [
+            (ForcedByUs, true, None, Unfunded),
+            (ForcedByPeer, true, None, Unfunded),
+            (ForcedByUs, true, Some(7), ForcedByUs),
+            (ForcedByUs, false, None, ForcedByUs),
+            (Cooperative, true, None, Cooperative),
+        ] {
+            let record = Record { kind: kind.into(), was_unfunded, closing_height, ..Record::default() };
+            assert_eq!(record.close_kind(), shown);
+        }
     }
 }

@@ -112,7 +112,7 @@ impl LightningNode {
         let process_messages = Arc::new(Notify::new());
         let committer = committer(&common.core, outbox.clone(), history.clone(), process_messages.clone());
 
-        let returned_backups = channels::backups(&common, &peers, &channel_keys);
+        let returned_backups = channels::backups(&common, &peers, &history, &channel_keys);
         let recoveries = channels::recoveries(&common, &peers.dialer, asked)?;
         let backups = returned_backups.backups.clone();
         let channel_parts = ChannelParts { acceptance, reserve, ceiling_sat, history, backups, lost };

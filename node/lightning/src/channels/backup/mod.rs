@@ -16,7 +16,7 @@ use lightning::{
     util::ser::{ReadableArgs, Writeable},
 };
 
-use super::recovery::record;
+use super::{history::History, recovery::record, unfunded::Unfunded};
 use crate::{
     clock::unix_now,
     commit::{kv::BufferedKv, queue::CommitLock},
@@ -39,6 +39,8 @@ pub struct ChannelBackups {
     pub dialer: Arc<Dialer>,
     pub keys: Arc<RemoteKeys>,
     pub kv: Arc<BufferedKv>,
+    pub history: Arc<History>,
+    pub unfunded: Arc<Unfunded>,
     /// The keys ids of the channels that existed at the start, and of those that were looked up since.
     pub keys_ids: Mutex<HashMap<ChannelId, [u8; 32]>>,
     /// Sends the entries to peers.
@@ -51,6 +53,10 @@ pub struct ChannelBackups {
 pub struct Inputs {
     open: HashMap<ChannelId, (u64, PublicKey)>,
     fundings: HashMap<ChannelId, (OutPoint, PublicKey)>,
+    /// The capacities of closed channels, which the manager forgets.
+    closed_sat: HashMap<ChannelId, u64>,
+    /// The channels that closed before they were funded.
+    unfunded: HashSet<ChannelId>,
     addresses: HashMap<PublicKey, Vec<String>>,
     returned: BTreeMap<ChannelId, BackupEntry>,
 }
@@ -75,7 +81,14 @@ impl ChannelBackups {
             let old = self.stored(NAMESPACE, &name);
             let open = now.open.get(&channel_id);
             peers.extend(open.map(|(_, peer)| *peer));
-            let entry = match (self.entry(channel_id, open.map(|(capacity_sat, _)| *capacity_sat), old.as_ref()), old) {
+            let listed_sat = old.as_ref().map(|old| old.capacity_sat).filter(|sat| *sat > 0);
+            let capacity_sat = open.map(|(capacity_sat, _)| *capacity_sat).or(listed_sat);
+            // A failed open has no money to recover. A channel that is listed already stays: it may still be funded.
+            if capacity_sat.is_none() && now.unfunded.contains(&channel_id) {
+                continue;
+            }
+            let capacity_sat = capacity_sat.or(now.closed_sat.get(&channel_id).copied());
+            let entry = match (self.entry(channel_id, capacity_sat, old.as_ref()), old) {
                 (Some(entry), Some(old)) if !old.differs_from(&entry) => Some(old),
                 (Some(entry), _) => {
                     self.write(&name, &entry);
@@ -96,7 +109,8 @@ impl ChannelBackups {
 
     fn inputs(&self) -> Inputs {
         let open = self.manager.list_channels().into_iter();
-        let open = open.map(|it| (it.channel_id, (it.channel_value_satoshis, it.counterparty.node_id))).collect();
+        let open: HashMap<_, _> =
+            open.map(|it| (it.channel_id, (it.channel_value_satoshis, it.counterparty.node_id))).collect();
         let monitors = self.monitors.list_monitors().into_iter().filter_map(|id| self.monitors.get_monitor(id).ok());
         let fundings: HashMap<_, _> =
             monitors.map(|it| (it.channel_id(), (it.get_funding_txo(), it.get_counterparty_node_id()))).collect();
@@ -104,7 +118,12 @@ impl ChannelBackups {
         for (_, peer) in fundings.values() {
             addresses.entry(*peer).or_insert_with(|| self.dialer.addresses(peer));
         }
-        Inputs { open, fundings, addresses, returned: self.returned() }
+        let closed = fundings.iter().filter(|(id, _)| !open.contains_key(*id));
+        let closed_sat = closed
+            .filter_map(|(id, (funding, _))| Some((*id, self.history.capacity_sat(funding.into_bitcoin_outpoint())?)))
+            .collect();
+        let unfunded = fundings.keys().copied().filter(|id| self.unfunded.has_closed(id)).collect();
+        Inputs { open, fundings, closed_sat, unfunded, addresses, returned: self.returned() }
     }
 
     /// Whether the database has the channel, and not all of its money is on chain.
@@ -145,8 +164,8 @@ impl ChannelBackups {
             counterparty: peer.to_string(),
             addresses: self.addresses(&peer, old),
             funding_outpoint: monitor.get_funding_txo().into_bitcoin_outpoint().to_string(),
-            // The manager forgets a channel that has closed.
-            capacity_sat: capacity_sat.or(old.map(|old| old.capacity_sat)).unwrap_or_default(),
+            // Unknown if the channel closed before an import. The operator can then complete the entry.
+            capacity_sat: capacity_sat.unwrap_or_default(),
             channel_type: if anchors { "anchors" } else { "static-remote-key" }.into(),
             channel_keys_id: hex::encode(keys_id),
             written_ms: unix_now() * 1000,

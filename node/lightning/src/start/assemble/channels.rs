@@ -138,7 +138,12 @@ fn fee_bumper(common: &Common) -> FeeBumper {
     }
 }
 
-pub fn backups(common: &Common, peers: &PeerGroup, channel_keys: &ChannelKeys) -> ReturnedBackups {
+pub fn backups(
+    common: &Common,
+    peers: &PeerGroup,
+    history: &Arc<History>,
+    channel_keys: &ChannelKeys,
+) -> ReturnedBackups {
     let Core { shared: Shared { keys, queue, kv, .. }, chain_monitor, manager, .. } = &common.core;
     let PeerGroup { dialer, storage, .. } = peers;
     let backups = Arc::new(ChannelBackups {
@@ -147,6 +152,8 @@ pub fn backups(common: &Common, peers: &PeerGroup, channel_keys: &ChannelKeys) -
         dialer: dialer.clone(),
         keys: keys.clone(),
         kv: kv.clone(),
+        history: history.clone(),
+        unfunded: common.unfunded.clone(),
         keys_ids: ChannelBackups::keys_ids(channel_keys),
         last: Mutex::default(),
         storage: storage.clone(),
