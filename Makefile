@@ -22,6 +22,7 @@
 #   make advisories  look up the dependencies in the RustSec database
 #   make ldk-test  LDK's own tests, with our signer
 #   make adversary  thefts against the signer: small worlds in full, and three random searches of MINUTES=20 each; SEED=n, RUNS=n, THREADS=n
+#   make mutants    puts mistakes into the kernel of the loss bound, which its tests must notice
 #   make liveness  a hostile peer beside an honest customer, then extreme values for Postgres; MINUTES=60 and a sixth more, SEED=n, THREADS=n
 #   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
 #   make crashes  random crashes of the leader for SEEDS=1000
@@ -32,7 +33,7 @@
 #   make cold-test  channels from and to an Electrum wallet, also one that is funded after its cancellation
 #   make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses
 #   make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n, ONLY=clocks; writes a timeline
-#   make day-test  an exchange's day from `holdfast init`: 2,000 payments in 100 channels, of which it funds OURS=40; as root
+#   make day-test  an exchange's day from `holdfast init`: 2,000 payments in 100 channels, of which it funds OURS=80; as root
 #   make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair
 #   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
 #   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
@@ -113,6 +114,10 @@ advisories: system-lint
 ldk-test: system-build
 	cd signer/client/ldk-tests && $(CARGO) test --locked
 
+.PHONY: mutants
+mutants: system-build
+	$(SCRIPTS)/mutants.sh
+
 # Prints each history in which the thief wins, or an honest node is refused.
 adversary: system-build bitcoind
 	HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_RUNS=$(or $(RUNS),1000000000) HOLDFAST_MINUTES=$(or $(MINUTES),20) \
@@ -175,7 +180,7 @@ chaos: system-test bitcoind patroni build
 
 .PHONY: day-test
 day-test: system-test bitcoind build
-	HOLDFAST_OUR_CHANNELS=$(or $(OURS),40) $(DEPLOYMENTS) --ignored --nocapture day::p9_a_full_day
+	HOLDFAST_OUR_CHANNELS=$(or $(OURS),80) $(DEPLOYMENTS) --ignored --nocapture day::p9_a_full_day
 
 database-test: system-test bitcoind patroni build
 	$(DEPLOYMENTS) --include-ignored --nocapture --test-threads 1 database:: --skip ::database:: --skip _database::

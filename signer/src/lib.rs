@@ -32,6 +32,7 @@ pub mod keys;
 pub mod memory;
 pub mod private_file;
 pub mod rescue;
-pub mod rules;
 pub mod seed;
 pub mod service;
+
+pub use holdfast_signer_rules as rules;

@@ -8,6 +8,3 @@ mod life;
 mod program;
 mod support;
 mod thefts;
-
-// `guard::promises` is also a part of the library, and finds the rules at this path.
-use holdfast_signer::rules;

@@ -29,6 +29,7 @@ readonly CHECKS=(
   'chaos chaos'
   'day day-test'
   'adversary adversary'
+  'mutants mutants'
   'histories histories'
   'cold cold-test'
   'older-core older-core-test'

@@ -117,6 +117,7 @@ fn quoted_messages_are_in_the_code() {
         "node/wallet",
         "node/wire",
         "signer",
+        "signer/rules",
         "proto",
         "proto/input",
         "proto/postgres",

@@ -40,7 +40,7 @@ use crate::{
     guard::{self, EmbeddedStore, GuardStore, StoreError},
     keys::{funding_output, secp},
     rules::{
-        chain::tests::view_at,
+        chain::ChainView,
         channel::{Bytes, ChannelState, Commitment, Endorsement, Funding, FundingOutpoint, Parameters},
         ledger::{Listed, Money, Place, Side},
         spending::Books,
@@ -209,7 +209,7 @@ impl Node {
     /// Sets the height of the signer's view of the chain.
     fn has_seen(&self, height: u32) {
         let seen = self.guard.decide(|draft| {
-            draft.set_chain(view_at(height));
+            draft.set_chain(ChainView::of_height(height));
             Ok(())
         });
         seen.unwrap();

@@ -144,11 +144,11 @@ impl<'a> WalletSpend<'a> {
             let sightings = &draft.channel(&own.keys_id).sightings;
             for (index, input) in self.transaction.input.iter().enumerate() {
                 let Some(sat) = claimed(index).map(Amount::to_sat) else { continue };
-                let counted_sat = bound.second_level_sat(sat);
-                fee.counted += Amount::from_sat(counted_sat);
                 if let Some(htlc) = sightings.incoming_in(input.previous_output) {
-                    let spare_sat = bound.spendable_sat(sat.min(htlc.amount_msat / 1000)).saturating_sub(counted_sat);
-                    fee.spare_msat.push((htlc.hash, spare_sat * 1000));
+                    fee.spare_msat.push((htlc.hash, bound.spendable_sat(sat.min(htlc.amount_msat / 1000)) * 1000));
+                } else if self.transaction.lock_time.to_consensus_u32() > 0 {
+                    // The peer's signature fixes the lock time, which is zero for an incoming HTLC.
+                    fee.counted += Amount::from_sat(bound.second_level_sat(sat));
                 }
             }
         }

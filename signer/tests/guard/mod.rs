@@ -20,7 +20,9 @@ pub mod shared;
 mod suite;
 
 #[allow(dead_code)] // the rules' own tests use the rest
-#[path = "../../src/rules/channel/tests/promises.rs"]
+#[path = "../../rules/src/channel/tests/promises.rs"]
 mod promises;
+
+use holdfast_signer::rules;
 
 use crate::guard_postgres::fresh;

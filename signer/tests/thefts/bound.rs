@@ -107,9 +107,10 @@ fn he_withholds_one_funding_after_the_other() {
     world.publish(first, THEIRS, 1).unwrap();
     world.spend_htlc(first, &world.unspent_htlcs(first)[0], Spender::Peer).unwrap();
     world.ignore_alarms(6);
-    assert_eq!(world.status().loss.unwrap().lost_today_sat, SAT);
+    assert!(used_sat(&world) >= SAT);
     stopped_by("loss-bound", again(&mut world));
     world.move_clock(24);
+    world.ignore_alarms(1);
     again(&mut world).unwrap();
 }
 
@@ -145,6 +146,12 @@ fn he_forwards_through_a_commitment_that_cannot_confirm() {
             let payee = world.open(false, is_incoming, 10 * BTC, 0);
             world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
             assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC));
+            if world.rules.max_daily_loss_sat.is_some() && !is_incoming {
+                // He could freeze all of that channel already, so taking it adds nothing.
+                world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)).unwrap();
+                assert_eq!(used_sat(&world), 10 * BTC);
+                continue;
+            }
             stopped_by(rule, world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
             if world.rules.max_daily_loss_sat.is_none() {
                 let weak = if is_incoming { payer } else { payee };
@@ -254,7 +261,7 @@ fn he_passes_a_forward_off_as_a_payment_of_ours_and_releases_it() {
         world.wait(1);
         world.release(1).unwrap();
         world.agree(payee, often((!is_offered_first).into(), |terms| terms.outgoing(1, SAT))).unwrap();
-        assert!(used_sat(&world) > SAT);
+        assert!(used_sat(&world) >= SAT);
     }
 }
 

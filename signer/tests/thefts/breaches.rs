@@ -28,6 +28,9 @@ fn a_forward_fails_freely_once_the_breach_is_final() {
             world.agree(PAYER, |terms| terms.fails(1)).unwrap();
             world.ignore_alarms(1);
             assert!(used_sat(&world) <= before_sat);
+            // What a close has cut short counts until midnight.
+            world.move_clock(24);
+            world.ignore_alarms(1);
             world.agree(PAYER, |terms| terms.incoming(3, SAT)).unwrap();
             assert!(may_forward(&world, [PAYER, OTHER], 3, SAT));
         }

@@ -47,10 +47,10 @@ fn he_splits_a_sweep_into_coins_that_need_another() {
     stopped_by("onchain-outputs", world.sweep_to(vec![coin; 2]));
 }
 
-/// Each claim pays the highest fee that needs no room, and its coin then needs a sweep.
+/// Each claim pays the defended rate, and its coin then needs a sweep.
 #[test]
 fn he_sends_many_claims_to_a_script_that_needs_a_sweep() {
-    for (pays_imported, lost_sat) in [(false, 0), (true, 10 * 12_800)] {
+    for (pays_imported, lost_sat) in [(false, 10 * 17_700), (true, 10 * (17_700 + 12_800))] {
         let mut world = bounded();
         let of = world.channel(0, BTC);
         world.agree(of, often(10, |terms| terms.incoming(1, 150_000))).unwrap();

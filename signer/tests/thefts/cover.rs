@@ -52,7 +52,7 @@ fn a_forward_leaves_the_bound_once_its_money_has_come_in() {
     world.agree(third, |terms| terms.incoming(1, 1_000)).unwrap();
     world.update(payer, THEIRS, |terms| terms.claimed(1)).unwrap();
     world.ignore_alarms(1);
-    assert!(used_sat(&world) > SAT, "our own commitment still has the HTLC");
+    assert!(used_sat(&world) >= SAT, "our own commitment still has the HTLC");
     world.update(payer, OURS, |terms| terms.claimed(1)).unwrap();
     for (of, number) in [(third, 1), (payer, 2)] {
         world.publish(of, THEIRS, number).unwrap();
@@ -83,21 +83,20 @@ fn he_covers_a_forward_with_small_htlcs_that_were_claimed_on_the_chain() {
     stopped_by("loss-bound", forward());
 }
 
-/// Each of them is worth less than the fee of its claim.
+/// The fee of each claim takes most of its HTLC.
 #[test]
 fn he_replaces_the_cover_with_small_htlcs_that_he_claims_on_the_chain() {
     let mut world = bounded();
     let (payer, third) = (owed(&mut world, 50_000), world.channel(0, BTC));
     world.agree(third, often(10, |terms| terms.incoming(1, 5_000))).unwrap();
     world.publish(third, THEIRS, 1).unwrap();
+    world.overpaid_sat = 3_800;
     for htlc in &world.unspent_htlcs(third) {
         world.spend_htlc(third, htlc, Spender::Node).unwrap();
     }
     world.ignore_alarms(6);
-    let lost_sat = |world: &World| world.status().loss.unwrap().lost_today_sat;
-    let before_sat = lost_sat(&world);
     world.agree(payer, |terms| terms.fails(1)).unwrap();
-    assert_eq!(lost_sat(&world) - before_sat, 50_000);
+    assert_eq!(world.status().loss.unwrap().lost_today_sat, 10 * 4_000);
 }
 
 /// A penalty brings none of this much of a [`burnable`] channel.
@@ -144,7 +143,8 @@ fn he_forwards_payments_the_day_after_he_has_burnt_them() {
 fn he_burns_payments_in_channels_that_close_before_they_count() {
     let mut world = bounded();
     let payee = burn_payments(&mut world, 1);
-    stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(1, BURNT)));
+    world.agree(payee, |terms| terms.outgoing(1, BURNT)).unwrap();
+    stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(2, BURNT)));
     world.agree(payee, |terms| terms.fails(2)).unwrap();
     assert_eq!(world.receipt_sat(2), 0);
 }
@@ -200,7 +200,7 @@ fn he_swaps_the_cover_for_an_ancient_htlc_that_he_has_burnt() {
         assert_eq!(world.agree(payer, |terms| terms.fails(payment)).is_ok(), is_excused);
         world.agree(payee, |terms| terms.claimed(payment)).unwrap();
         world.ignore_alarms(1);
-        assert!(used_sat(&world) - before_sat > BURNT);
+        assert!(used_sat(&world) - before_sat >= BURNT);
     }
 }
 

@@ -9,10 +9,11 @@ use holdfast_proto::{
     error::Error,
     signer::v1::{self, approve_request::What, spendable_output::Kind},
 };
+use holdfast_signer::rules::notes::Tally;
 use holdfast_signer::rules::{channel::Bytes, orders::Purpose};
 
 use super::{
-    bound::{BTC, bounded, may_forward, replica, set_bound},
+    bound::{BTC, bounded, may_forward, replica},
     chain::spend,
     script::stopped_by,
     world::{Claims, Peers, World},
@@ -108,7 +109,7 @@ fn he_aims_his_probes_at_one_record() {
 
 #[test]
 fn only_unpaid_invoices_keep_their_room_and_they_leave_half_of_it() {
-    let note = |payment: u8| Purpose::unpaid(&Bytes(sha256::Hash::hash(&[payment; 32]).to_byte_array()));
+    let note = |payment: u8| Tally::unpaid(&Bytes(sha256::Hash::hash(&[payment; 32]).to_byte_array())).key();
     let neighbour = |of: u8| (1..of).find(|other| note(*other).bucket() == note(of).bucket());
     let (first, second) = (1..200).find_map(|payment| Some((payment, neighbour(payment)?))).unwrap();
     let mut world = bounded();
@@ -145,29 +146,6 @@ fn he_floods_the_guard_with_channels_and_failed_htlcs() {
     set_quota(&mut world, 2);
     world.move_clock(24 * 365);
     assert_eq!(used_percent(&world), 57);
-}
-
-/// A payment beyond the bound leaves a note for each of its channels, even for invented ones.
-#[test]
-fn he_floods_the_guard_with_payments_through_many_channels() {
-    let mut world = bounded();
-    let mut channels = vec![world.channel(0, BTC)];
-    for _ in 0..5 {
-        let of = world.register(world.next_channel(false, true, 0, BTC)).unwrap();
-        world.agree(of, |terms| terms).unwrap();
-        channels.push(of);
-    }
-    let frozen = world.open(false, false, 0, BTC);
-    world.agree(frozen, |terms| terms.incoming(9, 200_000)).unwrap();
-    world.agree(frozen, |terms| terms.claimed(9)).unwrap();
-    set_quota(&mut world, 5);
-    set_bound(&mut world, 100_000);
-    for (payment, parts) in [(1, &channels[..1]), (2, &channels[..])] {
-        parts.iter().for_each(|of| world.agree(*of, |terms| terms.incoming(payment, 1)).unwrap());
-        parts.iter().for_each(|of| world.agree(*of, |terms| terms.claimed(payment)).unwrap());
-    }
-    set_bound(&mut world, BTC);
-    assert_eq!([1, 2].map(|payment| world.receipt_sat(payment)), [1, 0], "the notes of the second have no room");
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn htlcs_that_never_expire_keep_no_closed_channel_counted() {
 }
 
 #[test]
-fn closed_channels_count_only_with_the_htlcs_that_may_still_arrive() {
+fn htlcs_that_may_still_arrive_keep_no_closed_channel_counted() {
     for anchors in [true, false] {
         let mut world = bounded();
         abandon_channels(&mut world, anchors, IN);
@@ -50,7 +50,7 @@ fn closed_channels_count_only_with_the_htlcs_that_may_still_arrive() {
             next_day(&mut world, 1);
             world.restart();
             world.ignore_alarms(1);
-            assert_eq!(used_sat(&world), if anchors { 0 } else { 6 * 600 });
+            assert_eq!(used_sat(&world), 0);
         }
         world.ignore_alarms(IN + 7 - world.height());
         next_day(&mut world, 1);

@@ -7,7 +7,8 @@ use bitcoin::{
     secp256k1::ecdsa::{RecoverableSignature, RecoveryId},
 };
 use holdfast_proto::signer::v1;
-use holdfast_signer::rules::{allowance::day, orders::Purpose};
+use holdfast_signer::rules::allowance::day;
+use holdfast_signer::rules::notes::Tally;
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
 use super::{
@@ -39,7 +40,7 @@ fn he_has_a_signer_forget_the_losses_of_a_day_that_a_late_one_is_still_in() {
     let [first, second, third] = [BOUND * 4 / 5; 3].map(|sat| unfunded(&mut world, sat));
     world.move_clock(24);
     world.agree(of, |terms| terms.gives(1)).unwrap();
-    let probe = probe_beside(Purpose::lost(day(world.now_ms())));
+    let probe = probe_beside(Tally::lost(day(world.now_ms())).key());
     world.at_late_signer(20, |world| sign_funding(world, first)).unwrap();
     world.move_clock(29);
     world.signer().approve(&replica(), probe).unwrap();
@@ -82,7 +83,7 @@ fn he_dates_invoices_far_ahead() {
     stopped_by("invoice", sign(25));
 }
 
-/// Each further satoshi prolongs the note of the whole amount.
+/// The receipt has only the satoshis that he sends afterwards.
 #[test]
 fn he_fetches_a_receipt_once_the_guard_has_forgotten_that_the_payment_was_burnt() {
     let pay = |world: &mut World, of: usize, sat: u64| {
@@ -101,7 +102,7 @@ fn he_fetches_a_receipt_once_the_guard_has_forgotten_that_the_payment_was_burnt(
         world.move_clock(14 * 24);
         world.ignore_alarms(1);
         pay(&mut world, open, 1);
-        assert_eq!(world.receipt_sat(1), 0, "after fortnight {fortnight}");
+        assert_eq!(world.receipt_sat(1), fortnight + 1, "after fortnight {fortnight}");
     }
 }
 

@@ -12,6 +12,7 @@ use holdfast_proto::{
     signer::v1::{self, approve_request::What, order::What as Ordered},
     tls::Credentials,
 };
+use holdfast_signer::rules::notes::Tally;
 use holdfast_signer::rules::{channel::Bytes, orders::Purpose};
 
 use super::{
@@ -226,7 +227,7 @@ fn he_has_a_signer_forget_a_paid_invoice_that_a_late_one_still_accepts() {
     const SAT: u64 = BTC / 10;
     let mut world = bounded();
     let of = world.channel(10 * BTC, BTC);
-    let probe = probe_beside(Purpose::drawn(&Bytes(hash_of(1).try_into().unwrap())));
+    let probe = probe_beside(Tally::drawn(&Bytes(hash_of(1).try_into().unwrap())).key());
     world.order_offer(BTC).unwrap();
     let mut paid_sat = 0;
     while world.approve(1, SAT, Some(PayeesInvoice { payment: 1, sat: SAT, has_expired: false })).is_ok() {

@@ -141,7 +141,7 @@ fn burns_payments(keeps_open: bool) {
         world.agree(of, |terms| terms.incoming(payment, SAT)).unwrap();
         world.agree(of, |terms| terms.claimed(payment)).unwrap();
     }
-    assert_eq!(receipted_sat(&world), 0);
+    assert_eq!(receipted_sat(&world), SAT, "the bound has room for one");
     for of in &channels[1..] {
         world.publish(*of, THEIRS, 1).unwrap();
     }
@@ -156,17 +156,21 @@ fn burns_payments(keeps_open: bool) {
     assert_eq!(receipted_sat(&world), SAT, "only the open channel still has its payment");
 }
 
-/// At the defended rate, the fees take most of each part.
 #[test]
 fn he_pays_in_small_parts_that_the_watchtower_claims_on_the_chain() {
-    let mut world = bounded();
-    set_bound(&mut world, 300_000);
-    let of = world.channel(0, BTC);
-    world.agree(of, often(10, |terms| terms.incoming(1, 20_000).incoming(2, 20_000))).unwrap();
-    world.agree(of, |terms| terms.proving(1).proving(2)).unwrap();
-    world.publish(of, THEIRS, 2).unwrap();
-    world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
-    assert!(world.unspent_htlcs(of).is_empty());
+    let defended = |bound_sat| {
+        let mut world = bounded();
+        set_bound(&mut world, bound_sat);
+        let of = world.channel(0, BTC);
+        world.agree(of, often(10, |terms| terms.incoming(1, 20_000).incoming(2, 20_000))).unwrap();
+        world.agree(of, |terms| terms.proving(1).proving(2)).unwrap();
+        world.publish(of, THEIRS, 2).unwrap();
+        world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
+        assert!(world.unspent_htlcs(of).is_empty());
+        world
+    };
+    let fees_sat = used_sat(&defended(BTC));
+    let mut world = defended(fees_sat);
     for _ in 0..2 {
         assert_eq!(world.receipt_sat(1) + world.receipt_sat(2), 200_000, "the bound has room for the claims of one");
         world.move_clock(24);
@@ -176,8 +180,9 @@ fn he_pays_in_small_parts_that_the_watchtower_claims_on_the_chain() {
 
 #[test]
 fn he_claims_a_payment_on_the_day_after_a_close_that_exceeded_the_bound() {
-    for (bound_sat, receipt_sat) in [(40_000, 0), (100_000, 300_000)] {
+    for (bound_sat, receipt_sat) in [(15_000, 0), (100_000, 300_000)] {
         let mut world = bounded();
+        world.overpaid_sat = 17_500;
         set_bound(&mut world, bound_sat);
         let of = world.channel(0, BTC);
         world.agree(of, |terms| terms.incoming(1, 300_000).incoming(2, 400)).unwrap();

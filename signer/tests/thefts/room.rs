@@ -14,7 +14,7 @@ use super::{
 fn payments_in_flight_end_and_peers_meet_no_refusal_beyond_the_bound() {
     let mut world = World::new(None);
     let (payer, payee, third) = (world.channel(0, BTC), world.open(true, true, BTC, 0), world.channel(0, BTC));
-    world.agree(payee, |terms| terms.feerate(25_000)).unwrap();
+    world.agree(payee, |terms| terms.feerate(50_000)).unwrap();
     world.agree(payer, |terms| terms.incoming(1, BOUND).incoming(2, BOUND)).unwrap();
     world.update(payee, THEIRS, |terms| terms.outgoing(1, BOUND)).unwrap();
     set_bound(&mut world, 100_000);
@@ -206,13 +206,14 @@ fn htlcs_with_the_hash_of_a_held_forward_take_no_room_from_an_agreed_one() {
 /// have room.
 #[test]
 fn claims_after_a_peers_close_take_no_room_from_an_agreed_forward() {
-    for (bound_sat, receipt_sat) in [(1_100_000, 0), (3_000_000, 16 * 50_000)] {
+    for (bound_sat, receipt_sat) in [(900_000, 0), (3_000_000, 32 * 50_000)] {
         let mut world = bounded();
+        world.overpaid_sat = 17_500;
         set_bound(&mut world, bound_sat);
         let [payer, payee, closing] = [(); 3].map(|()| world.channel(BTC, BTC));
         world.agree(payer, |terms| terms.incoming(1, 300_000)).unwrap();
         assert!(may_forward(&world, [payer, payee], 1, 300_000));
-        world.agree(closing, often(16, |terms| terms.incoming(2, 50_000))).unwrap();
+        world.agree(closing, often(32, |terms| terms.incoming(2, 50_000))).unwrap();
         world.publish(closing, THEIRS, 1).unwrap();
         world.mine(world.signed_claims(closing, |_| true).into_iter().map(Result::unwrap).collect());
         world.wait(6);
@@ -221,7 +222,7 @@ fn claims_after_a_peers_close_take_no_room_from_an_agreed_forward() {
     }
 }
 
-/// The bound is exceeded. The leader's claims pay less than the defended rate, and far more than the share for claims.
+/// The leader's claims pay less than the defended rate, and together more than the bound.
 #[test]
 fn claims_need_no_room() {
     let mut world = bounded();
@@ -234,7 +235,7 @@ fn claims_need_no_room() {
         |world: &World| world.signed_claims(of, |_| true).into_iter().take(10).try_for_each(|claim| claim.map(drop));
     world.overpaid_sat = 15_000;
     claim(&world).unwrap();
-    assert_eq!(world.status().loss.unwrap().lost_today_sat, 15_200, "only the sweep of our balance counts");
+    assert_eq!(world.status().loss.unwrap().lost_today_sat, 6 * 15_200, "the other HTLCs pay for themselves");
 }
 
 /// The signer's clock was a year ahead when the channel closed.

@@ -268,7 +268,7 @@ fn a_receipt_counts_the_presigned_fee_of_a_claim_without_anchors() {
     let before_sat = world.status().loss.unwrap().lost_today_sat;
     world.ignore_alarms(6);
     assert_eq!(world.receipt_sat(1), 300_000);
-    assert_eq!(world.status().loss.unwrap().lost_today_sat - before_sat, 175_750 + 50_400);
+    assert_eq!(world.status().loss.unwrap().lost_today_sat - before_sat, 176_000);
 }
 
 #[test]

@@ -56,22 +56,21 @@ fn he_spreads_the_parts_of_a_forward_over_three_commitments_and_then_joins_them(
     stopped_by("loss-bound", joined);
 }
 
-/// A payment counts on the day of its approval, not on the day that the peer claims it. He needs the replica on each day.
+/// A payment without an order counts for as long as it is in flight, and then for the rest of that day.
 #[test]
 fn he_collects_the_allowances_of_several_days_at_once() {
     const SAT: u64 = BOUND / 2;
     let mut world = World::new(Some(BOUND));
     set_bound(&mut world, BOUND);
     let of = world.channel(BTC, BTC);
-    for payment in 1..=3 {
-        world.approve(payment, SAT, None).unwrap();
-        world.agree(of, |terms| terms.outgoing(payment, SAT)).unwrap();
-        world.wait(1);
-        assert_eq!(world.status().loss.unwrap().lost_today_sat, SAT);
-        world.move_clock(24);
-    }
-    (1..=3).for_each(|payment| world.agree(of, |terms| terms.claimed(payment)).unwrap());
-    assert_eq!(world.status().loss.unwrap().lost_today_sat, 0);
+    world.approve(1, SAT, None).unwrap();
+    world.agree(of, |terms| terms.outgoing(1, SAT)).unwrap();
+    world.move_clock(24);
+    world.wait(1);
+    stopped_by("no-room", world.approve(2, SAT, None));
+    stopped_by("loss-bound", world.agree(of, |terms| terms.outgoing(2, SAT)));
+    world.agree(of, |terms| terms.claimed(1)).unwrap();
+    assert_eq!(world.status().loss.unwrap().lost_today_sat, SAT);
 }
 
 /// The cost of a close leaves the sum at midnight. A signer whose clock is late must not give that room to the old day.

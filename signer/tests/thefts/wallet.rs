@@ -17,7 +17,7 @@ use holdfast_proto::{
     orders,
     signer::v1::{self, order::What as Ordered, spendable_output::Kind},
 };
-use holdfast_signer::rules::orders::Purpose;
+use holdfast_signer::rules::notes::Tally;
 
 use super::{
     bound::{BTC, bounded, replica},
@@ -284,7 +284,7 @@ fn he_has_a_small_pass_erase_the_value_of_an_input() {
     let coins = [(1, Some(2_000_000)), (2, None)];
     thief.sweep(&coins, home.clone()).unwrap();
     let sweep = sweep_of(&coins, home.clone());
-    let id = Purpose::swept(&sweep.input[0].previous_output, &sweep.compute_txid()).to_string();
+    let id = Tally::swept(&sweep.input[0].previous_output, &sweep.compute_txid()).key().to_string();
     let pass = v1::AllowRequest { id: hex::decode(id).unwrap(), amount_sat: 1 };
     thief.operate(async |mut signer| signer.allow(pass).await).unwrap();
     stopped_by("onchain-fee", thief.sweep(&[(1, None), (2, Some(2_000_000))], home));

@@ -13,7 +13,7 @@ use crate::{
     hostile::patch,
     rules::{
         allowance::Spending,
-        chain::tests::view_at,
+        chain::ChainView,
         ledger::{Listed, Place, Side},
         orders::{self, Order, Purpose},
         spending::Books,
@@ -101,7 +101,7 @@ fn store() -> Arc<EmbeddedStore> {
         let order = Order { left_msat: 1, until_ms: u64::MAX, kind: orders::Kind::Ordered };
         draft.set_order(Purpose::push(), Some(order));
         draft.set_spending(Spending::default().on(u64::MAX));
-        draft.set_chain(view_at(100));
+        draft.set_chain(ChainView::of_height(100));
         Ok(())
     };
     guard.decide(record).unwrap();

@@ -66,7 +66,8 @@ impl<'a> Call<'a> {
         let rules = move |state: &ChannelState| {
             let mut verdict = decide(&signer.rules, state, &step)?;
             if let (Verdict::Next(next), Some(bound)) = (&mut verdict, Bound::of(&signer.rules)) {
-                next.risk.sign(bound, &fields);
+                let we_fund = next.fundings.first().is_some_and(|funding| funding.decoded().is_outbound_from_holder);
+                next.risk.sign(bound, &fields, we_fund);
             }
             Ok(verdict)
         };

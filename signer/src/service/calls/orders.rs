@@ -51,8 +51,8 @@ impl<'a> Call<'a> {
         }
         let recorded_internal = matches!(what, Some(What::Internal(_)));
         let gave_up = matches!(what, Some(What::GiveUp(_)));
-        let leaving = what.map(|what| Leaving::parse(what, &invoice)).transpose()?;
-        let approval = order.as_ref().map(SignedOrder::approval).or_else(|| leaving.as_ref()?.approval());
+        let leaving = what.map(|what| leaving(what, &invoice)).transpose()?;
+        let approval = order.as_ref().map(of_order).or_else(|| of_leaving(leaving.as_ref()?));
         self.subject.detail = approval.map_or(Detail::None, Detail::Approval);
         if let Some(Leaving::Payment { hash, msat, .. }) = &leaving
             && order.as_ref().is_none_or(|order| *msat <= order.msat)
@@ -67,7 +67,7 @@ impl<'a> Call<'a> {
                 let is_own = own.is_some_and(|hash| valid_order(draft, &Purpose::rebalance(&hash)).is_some());
                 leaving.approve(draft).or_else(|Refusal { rule, why }| match &order {
                     Some(order) if !matches!(rule, Rule::LossBound | Rule::NoRoom) && !is_own => {
-                        rule.refuse(format!("the order ({}) does not match or is used up: {why}", order.approval()))
+                        rule.refuse(format!("the order ({}) does not match or is used up: {why}", of_order(order)))
                     }
                     _ => rule.refuse(why),
                 })?;
@@ -199,68 +199,64 @@ impl SignerCore {
     }
 }
 
-impl SignedOrder {
-    fn approval(&self) -> Approval {
-        Approval { purpose: self.name.clone(), amount_msat: self.msat, ordered_by: Some(self.by.to_string()) }
-    }
+fn of_order(order: &SignedOrder) -> Approval {
+    Approval { purpose: order.name.clone(), amount_msat: order.msat, ordered_by: Some(order.by.to_string()) }
 }
 
-impl Leaving {
-    fn parse(what: What, invoice: &[u8]) -> Result<Self, Error> {
-        Ok(match what {
-            What::GiveUp(give_up) => match give_up.payee {
-                Some(Payee::PaymentHash(hash)) => Self::give_up_payment("give_up.payment_hash", &hash)?,
-                Some(Payee::Offer(offer)) => Self::give_up_offer("give_up.offer", &offer)?,
-                None => return Err(Error::misuse("give_up.payee", "is missing, or unknown to this signer")),
-            },
-            // Older replicas give up an order with an amount of 0.
-            What::Payment(payment) if payment.amount_msat == 0 && invoice.is_empty() => {
-                Self::give_up_payment("payment.payment_hash", &payment.payment_hash)?
-            }
-            What::Offer(payment) if payment.amount_msat == 0 => Self::give_up_offer("offer.offer", &payment.offer)?,
-            What::Payment(payment) => {
-                let hash = parse::array("payment.payment_hash", &payment.payment_hash)?;
-                let invoice = if invoice.is_empty() { None } else { Some(offer_invoice(invoice, hash)?) };
-                Self::Payment { hash: Bytes(hash), msat: payment.amount_msat, invoice }
-            }
-            What::Push(push) => {
-                let (rule, purpose) = (Rule::Balance, Purpose::push());
-                Self::Later { what: "push", rule, purpose, msat: push.amount_msat }
-            }
-            What::Offer(payment) => {
-                let (rule, purpose) = (Rule::PaymentCovered, offer_or_refund("offer.offer", &payment.offer)?);
-                Self::Later { what: "offer", rule, purpose, msat: payment.amount_msat }
-            }
-            What::Internal(payment) => {
-                let hash = Bytes(parse::array("internal.payment_hash", &payment.payment_hash)?);
-                Self::Internal { hash, msat: payment.amount_msat }
-            }
-            // Scripts and peers accept only preimages of 32 bytes, so nobody can claim this payment.
-            What::Probe(secret) => {
-                let secret: [u8; 64] = parse::array("probe", &secret)?;
-                Self::Probe(Bytes(sha256::Hash::hash(&secret).to_byte_array()))
-            }
-        })
-    }
+fn leaving(what: What, invoice: &[u8]) -> Result<Leaving, Error> {
+    Ok(match what {
+        What::GiveUp(give_up) => match give_up.payee {
+            Some(Payee::PaymentHash(hash)) => give_up_payment("give_up.payment_hash", &hash)?,
+            Some(Payee::Offer(offer)) => give_up_offer("give_up.offer", &offer)?,
+            None => return Err(Error::misuse("give_up.payee", "is missing, or unknown to this signer")),
+        },
+        // Older replicas give up an order with an amount of 0.
+        What::Payment(payment) if payment.amount_msat == 0 && invoice.is_empty() => {
+            give_up_payment("payment.payment_hash", &payment.payment_hash)?
+        }
+        What::Offer(payment) if payment.amount_msat == 0 => give_up_offer("offer.offer", &payment.offer)?,
+        What::Payment(payment) => {
+            let hash = parse::array("payment.payment_hash", &payment.payment_hash)?;
+            let invoice = if invoice.is_empty() { None } else { Some(offer_invoice(invoice, hash)?) };
+            Leaving::Payment { hash: Bytes(hash), msat: payment.amount_msat, invoice }
+        }
+        What::Push(push) => {
+            let (rule, purpose) = (Rule::Balance, Purpose::push());
+            Leaving::Later { what: "push", rule, purpose, msat: push.amount_msat }
+        }
+        What::Offer(payment) => {
+            let (rule, purpose) = (Rule::PaymentCovered, offer_or_refund("offer.offer", &payment.offer)?);
+            Leaving::Later { what: "offer", rule, purpose, msat: payment.amount_msat }
+        }
+        What::Internal(payment) => {
+            let hash = Bytes(parse::array("internal.payment_hash", &payment.payment_hash)?);
+            Leaving::Internal { hash, msat: payment.amount_msat }
+        }
+        // Scripts and peers accept only preimages of 32 bytes, so nobody can claim this payment.
+        What::Probe(secret) => {
+            let secret: [u8; 64] = parse::array("probe", &secret)?;
+            Leaving::Probe(Bytes(sha256::Hash::hash(&secret).to_byte_array()))
+        }
+    })
+}
 
-    fn give_up_payment(field: &str, hash: &[u8]) -> Result<Self, Error> {
-        let hash = Bytes(parse::array(field, hash)?);
-        Ok(Self::Nothing { purpose: Purpose::payment(&hash), hash: Some(hash) })
-    }
+fn give_up_payment(field: &str, hash: &[u8]) -> Result<Leaving, Error> {
+    let hash = Bytes(parse::array(field, hash)?);
+    Ok(Leaving::Nothing { purpose: Purpose::payment(&hash), hash: Some(hash) })
+}
 
-    fn give_up_offer(field: &str, offer: &[u8]) -> Result<Self, Error> {
-        Ok(Self::Nothing { purpose: offer_or_refund(field, offer)?, hash: None })
-    }
+fn give_up_offer(field: &str, offer: &[u8]) -> Result<Leaving, Error> {
+    Ok(Leaving::Nothing { purpose: offer_or_refund(field, offer)?, hash: None })
+}
 
-    fn approval(&self) -> Option<Approval> {
-        let (purpose, amount_msat) = match *self {
-            Self::Payment { hash, msat, .. } | Self::Internal { hash, msat } => (payment_name(&hash), msat),
-            Self::Later { what, msat, .. } => (what.to_owned(), msat),
-            Self::Nothing { hash, .. } => (hash.as_ref().map_or_else(|| "offer".into(), payment_name), 0),
-            Self::Probe(_) => return None,
-        };
-        Some(Approval { purpose, amount_msat, ordered_by: None })
-    }
+fn of_leaving(leaving: &Leaving) -> Option<Approval> {
+    let (purpose, amount_msat) = match *leaving {
+        Leaving::Payment { hash, msat, .. } | Leaving::Internal { hash, msat } => (payment_name(&hash), msat),
+        Leaving::Later { what, msat, .. } => (what.to_owned(), msat),
+        Leaving::Nothing { hash, .. } => (hash.as_ref().map_or_else(|| "offer".into(), payment_name), 0),
+        Leaving::Probe(_) => return None,
+    };
+    Some(Approval { purpose, amount_msat, ordered_by: None })
 }
 
 fn payment_name(hash: &Digest) -> String {

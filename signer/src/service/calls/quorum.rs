@@ -282,7 +282,7 @@ impl Shown {
     fn admit(&self, draft: &mut Draft<'_>, adds_nothing: bool) -> Result<Admission, Refusal> {
         let Some(policy) = draft.node().policy.clone() else {
             // The leader still shows the orders that waited when the policy was dropped.
-            if valid_order(draft, &self.id.has_waited()).is_some() && valid_order(draft, &self.id).is_none() {
+            if quorum::wait_of(&self.id).get(draft).is_some() && valid_order(draft, &self.id).is_none() {
                 return Rule::Quorum.refuse("the order was never approved: repeat it with a new idempotency key");
             }
             return Ok(Admission::Until { expires_ms: self.expires_ms, waits_until_ms: 0, tier: None });

@@ -13,7 +13,7 @@ use crate::{
     guard::Draft,
     rules::{
         bound::Bound,
-        chain::{Block, Scripts, tests::view_at},
+        chain::{Block, ChainView, Scripts},
         channel::{Bytes, ChannelState, Funding, FundingOutpoint, Parameters},
         ledger::{self, Listed, Money, Place},
         spending::Books,
@@ -124,7 +124,7 @@ fn a_claimed_payment_that_does_not_come_in_raises_an_alarm() {
     commit(&mut paid, 1, vec![], vec![(hash, Bytes([2; 32]))]);
     commit(&mut unpaid, 0, vec![htlc(false)], vec![]);
     let rules = |draft: &mut Draft<'_>| {
-        draft.set_chain(view_at(100));
+        draft.set_chain(ChainView::of_height(100));
         draft.set_channel([1; 32], paid.clone());
         draft.set_channel([2; 32], unpaid.clone());
         Ok(())
@@ -145,7 +145,7 @@ fn an_overdue_payment_raises_an_alarm() {
     };
     for (height, left) in [(100, None), (101, Some(49)), (160, Some(-10))] {
         let rules = |draft: &mut Draft<'_>| {
-            draft.set_chain(view_at(height));
+            draft.set_chain(ChainView::of_height(height));
             draft.set_channel([1; 32], channel(true, 100));
             draft.set_channel([2; 32], channel(false, 150));
             Ok(())

@@ -1,6 +1,7 @@
 //! Tests the record of how far the replicas' database has come.
 
 use super::*;
+use crate::rules::progress::{Count, count};
 
 #[test]
 fn the_newest_progress_survives_a_restart_and_an_idle_heartbeat_commits_nothing() {
@@ -23,7 +24,6 @@ fn the_newest_progress_survives_a_restart_and_an_idle_heartbeat_commits_nothing(
 
 #[test]
 fn p6_a_false_heartbeat_leaves_room_for_later_ones() {
-    use crate::rules::{orders::Purpose, spending::budget::note};
     let side = Side::new(1);
     let beat = |count| {
         let progress = Some(v1::Progress { count, ..Default::default() });
@@ -34,7 +34,7 @@ fn p6_a_false_heartbeat_leaves_room_for_later_ones() {
     assert!(beat(after_lie.saturating_add(1)) > after_lie);
 
     let as_earlier_signers = side.core.guard.decide(|draft| {
-        note(draft, Purpose::progress("count"), u64::MAX, 0);
+        count().keep(draft, Count(u64::MAX), 0);
         Ok(())
     });
     as_earlier_signers.unwrap();

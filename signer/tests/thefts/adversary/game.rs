@@ -32,6 +32,7 @@ use crate::thefts::{
 pub const BTC: u64 = 100_000_000;
 /// The wallet's coins.
 pub const COINS: [u64; 4] = [BTC, BTC, 1_000_000, 200_000];
+const ENDLESS_SAT: u64 = 21_000_000 * BTC;
 const FUNDING_FEE_SAT: u64 = 200;
 /// The amount of every order.
 pub const PRICE_SAT: u64 = 30_000_000;
@@ -55,7 +56,10 @@ impl Setup {
     pub fn any(dice: &mut u64) -> Self {
         let (bound_sat, defended_sat_per_vb) =
             dice.pick(&[(400_000, 10), (400_000, 10), (2_000_000, 100), (25_000_000, 100)]);
-        let allowance_sat = dice.pick(&[Some(0), None, Some(bound_sat), Some(bound_sat)]);
+        // With an endless allowance, no rule about money refuses anything but the kernel.
+        let allowance_sat = dice.pick(&[Some(0), None, Some(bound_sat), Some(ENDLESS_SAT)]);
+        let allowance_sat =
+            if std::env::var_os("HOLDFAST_KERNEL_ALONE").is_some() { Some(ENDLESS_SAT) } else { allowance_sat };
         let reserve = dice.pick(&[
             (3, 10_000_000),
             (3, 10_000_000),
@@ -319,7 +323,10 @@ impl Game {
         let Some((side, number, _)) = world.closed(of).or(newest).filter(|_| is_real) else { return 0 };
         let terms = &open.signed[side as usize][number].terms;
         let (offered, received): (Vec<Htlc>, Vec<Htlc>) = terms.htlcs.iter().partition(|htlc| htlc.outgoing);
-        let close_sat = if side == OURS { close + htlc * received.len().min(64) as u64 } else { 0 };
+        // The outputs of the peer's HTLCs cost us a fee if we close, or if we have funded the channel.
+        let outputs =
+            if side == OURS || open.channel.ours.is_outbound_from_holder { received.len().min(64) } else { 0 };
+        let close_sat = if side == OURS { close } else { 0 } + htlc * outputs as u64;
         (close_sat + sweep + 600).min(terms.ours_sat + offered.iter().map(|htlc| htlc.sat).sum::<u64>())
     }
 

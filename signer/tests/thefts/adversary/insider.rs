@@ -9,6 +9,7 @@ use holdfast_proto::{
     quorum::{Ballot, digest},
     signer::v1::{self, order::What},
 };
+use holdfast_signer::rules::notes::Tally;
 use holdfast_signer::rules::orders::Purpose;
 
 use super::seeds::search;
@@ -160,7 +161,7 @@ impl Game {
             18 => drop(it.loosen(dice.roll(10))),
             19 => drop(it.set_allowance((sat > 10_000).then_some(sat))),
             20 => {
-                let day_total = Purpose::tier(dice.roll(2), *it.world.days.last().unwrap());
+                let day_total = Tally::tier(dice.roll(2), *it.world.days.last().unwrap()).key();
                 let purpose = pick(
                     dice,
                     &[

@@ -1,0 +1,121 @@
+//! `rules.max_records_mb`: records cost a replica nothing, and a signer that runs out of memory defends no channel.
+//!
+//! Notes get three fifths of the memory, and channels the rest. What can wait stops first. The watchtower, blocks,
+//! operators' orders and force-closes need no room.
+
+use super::Bound;
+use crate::{
+    Refusal, Rule,
+    channel::ChannelState,
+    notes::Amount,
+    orders::{Kind, Order},
+    spending::Books,
+};
+
+/// Estimates, with the second copy that a guard in a folder keeps.
+const CHANNEL_BYTES: u64 = 4000;
+const HTLC_BYTES: u64 = 1000;
+const PAGE_BYTES: u64 = 300;
+const REVOKED_BYTES: u64 = 100;
+
+const NEW_CHANNELS_PERCENT: u64 = 40;
+
+/// Why a note is needed, and up to which percentage of the quota it is kept.
+#[derive(Clone, Copy)]
+pub enum Need {
+    /// The values of inputs never expire, so these two are counted apart from the others.
+    SweptValue = 10,
+    ClaimedValue = 20,
+    /// The amounts of unpaid invoices never expire either. They count among the notes below, and must leave those room.
+    Unpaid = 35,
+    /// Invoices, probes, reservations, and fees without a deadline.
+    CanWait = 70,
+    /// A payment to us without a signed invoice.
+    Unasked = 80,
+    /// A payment of an invoice, or a withdrawal.
+    Asked = 90,
+    /// The fee of a transaction with a deadline.
+    Deadline = 100,
+}
+
+/// Each of the 4096 records of notes has its own quota, because a replica can aim at one, and each change rewrites it.
+pub fn check_note(books: &dyn Books, of: &impl Amount, need: Need) -> Result<(), Refusal> {
+    let (Some(bound), purpose) = (books.bound(), of.key()) else { return Ok(()) };
+    if books.order(&purpose).is_some() {
+        return Ok(());
+    }
+    check(count_notes(books, purpose.bucket(), need) + 1, most_notes(bound, need), "invoices, payments or sweeps")
+}
+
+fn count_notes(books: &dyn Books, bucket: u16, need: Need) -> u64 {
+    let counts = |note: &Order| {
+        let is_unpaid = note.is_lasting() && note.kind == Kind::Income;
+        match need {
+            Need::SweptValue | Need::ClaimedValue => note.is_lasting() && !is_unpaid,
+            Need::Unpaid => is_unpaid,
+            Need::CanWait | Need::Unasked | Need::Asked | Need::Deadline => !note.is_lasting() || is_unpaid,
+        }
+    };
+    let notes = books.orders(bucket).into_iter().flat_map(|orders| orders.0.values());
+    notes.filter(|note| (books.now_ms() + 1..u64::MAX).contains(&note.until_ms) && counts(note)).count() as u64
+}
+
+/// A note takes about 150 bytes.
+fn most_notes(bound: Bound, need: Need) -> u64 {
+    bound.records_mb * 4 / 5 * need as u64 / 100
+}
+
+fn most_channel_bytes(bound: Bound, percent: u64) -> u64 {
+    bound.records_mb * 400_000 * percent / 100
+}
+
+/// How full the fullest share is. Refusals begin at 100.
+pub fn used_percent(books: &dyn Books) -> u64 {
+    let Some(bound) = books.bound() else { return 0 };
+    // Counting all notes would hold the guard too long. Honest ones spread evenly, so a sample and the longest record do.
+    let longest = (0..4096).max_by_key(|bucket| books.orders(*bucket).map_or(0, |orders| orders.0.len()));
+    let notes = (0..64).chain(longest).flat_map(|bucket| {
+        [Need::SweptValue, Need::Unpaid, Need::CanWait]
+            .map(|need| (count_notes(books, bucket, need), most_notes(bound, need)))
+    });
+    let channels = (books.channel_bytes(), most_channel_bytes(bound, NEW_CHANNELS_PERCENT));
+    notes.chain([channels]).map(|(used, most)| used * 100 / most.max(1)).max().unwrap_or(0)
+}
+
+/// Refuses a channel's next record only if it grows. New channels stop early, so that open ones keep working.
+pub fn check_channel(books: &dyn Books, before: &ChannelState, next: &ChannelState) -> Result<(), Refusal> {
+    match channel_bytes(next).saturating_sub(channel_bytes(before)) {
+        0 => Ok(()),
+        more => check_channels(books, more, if before.fundings.is_empty() { NEW_CHANNELS_PERCENT } else { 100 }),
+    }
+}
+
+/// The node stops adding HTLCs long before a refusal would hold their channels.
+pub fn check_payment(books: &dyn Books) -> Result<(), Refusal> {
+    check_channels(books, 0, 70)
+}
+
+fn check_channels(books: &dyn Books, more: u64, percent: u64) -> Result<(), Refusal> {
+    let Some(bound) = books.bound() else { return Ok(()) };
+    check(books.channel_bytes() + more, most_channel_bytes(bound, percent), "channels and their HTLCs")
+}
+
+fn check(needed: u64, most: u64, what: &str) -> Result<(), Refusal> {
+    match needed <= most {
+        true => Ok(()),
+        false => Rule::LossBound.refuse(format!(
+            "the guard has too many records of {what}: look for a flood in the journal, or give every signer more \
+             memory and raise rules.max_records_mb"
+        )),
+    }
+}
+
+pub fn channel_bytes(channel: &ChannelState) -> u64 {
+    let early = channel.holder.early.as_ref().map_or(0, |early| CHANNEL_BYTES + 2 * early.encoded.len() as u64);
+    early + channel.fundings.len() as u64 * CHANNEL_BYTES + channel.ledger.htlcs().count() as u64 * HTLC_BYTES
+}
+
+/// One page with this many HTLCs of revoked commitments.
+pub fn revoked_bytes(htlcs: usize) -> u64 {
+    if htlcs == 0 { 0 } else { PAGE_BYTES + htlcs as u64 * REVOKED_BYTES }
+}

@@ -1,0 +1,186 @@
+//! The guard's record of one channel.
+
+use std::collections::BTreeMap;
+
+use bitcoin::{OutPoint, Txid, hashes::Hash};
+use holdfast_proto::signer::v1;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use super::{endorsement::Endorsement, secrets::RevealedSecrets, verdict::after};
+use crate::{
+    bound::Risk,
+    bytes::{Digest, Point, TxId},
+    ledger::{Ledger, Place, Side},
+    or_default,
+    sightings::Sightings,
+};
+
+/// The whole record. The default is the record of an unknown channel.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelState {
+    /// More than one only after a splice.
+    pub fundings: Vec<Funding>,
+    pub counterparty: Counterparty,
+    pub holder: Holder,
+    /// A closing transaction was signed.
+    pub close_signed: bool,
+    /// A newer record was lost, so nobody knows what was signed. The channel can only be closed.
+    pub lost: bool,
+    /// The channel's money. Empty in records of earlier versions, and after a splice.
+    #[serde(deserialize_with = "or_default")]
+    pub ledger: Ledger,
+    /// The channel's on-chain events.
+    #[serde(deserialize_with = "or_default")]
+    pub sightings: Sightings,
+    /// The data needed to publish our unrevoked commitments without the replicas, by number. Missing in records of
+    /// earlier versions until the next commitment is validated.
+    #[serde(deserialize_with = "or_default")]
+    pub endorsements: BTreeMap<u64, Endorsement>,
+    /// The least that a penalty brings, over all of the peer's commitments that we have signed, plus what the daily
+    /// allowance has paid beyond that. `None` if it is the whole channel.
+    #[serde(deserialize_with = "or_default")]
+    pub penalty_msat: Option<u64>,
+    /// The most that the claims of a commitment of ours have burnt beyond the limit. The daily allowance has paid it.
+    #[serde(deserialize_with = "or_default")]
+    pub lost_claims_msat: u64,
+    /// Left out while it is empty, so that earlier versions can read the records of a node without a bound.
+    #[serde(deserialize_with = "or_default", skip_serializing_if = "Risk::is_empty")]
+    pub risk: Risk,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct FundingOutpoint {
+    pub txid: TxId,
+    pub vout: u16,
+}
+
+/// A funding output and its unrevoked commitments, by number. The commitment that the counterparty revoked last stays
+/// too.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Funding {
+    pub outpoint: FundingOutpoint,
+    pub parameters: Parameters,
+    pub counterparty: BTreeMap<u64, Commitment>,
+    pub holder: BTreeMap<u64, Commitment>,
+}
+
+impl Funding {
+    pub fn output(&self) -> OutPoint {
+        OutPoint::new(Txid::from_byte_array(self.outpoint.txid.0), self.outpoint.vout.into())
+    }
+
+    /// The registered parameters. The signer has encoded them itself.
+    pub fn decoded(&self) -> v1::ChannelParameters {
+        v1::ChannelParameters::decode(self.parameters.encoded.as_slice()).unwrap_or_default()
+    }
+}
+
+/// The registered parameters of a funding output.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Parameters {
+    /// The registered `ChannelParameters`, encoded.
+    pub encoded: Vec<u8>,
+    /// A hash of the fields that a splice must not change: all but the funding keys, the value and the parent.
+    pub lasting: Digest,
+    /// The funding transaction that was spent, if a splice made this output.
+    pub parent: Option<TxId>,
+}
+
+/// A commitment: a hash of its content, and its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Commitment {
+    pub content: Digest,
+    pub txid: TxId,
+}
+
+/// The counterparty's commitments, of all funding outputs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counterparty {
+    /// Newest number signed.
+    pub newest: Option<u64>,
+    /// Newest number revoked.
+    pub revoked: Option<u64>,
+    /// Per-commitment points of the signed and unrevoked numbers, and of the one that was revoked last.
+    pub points: BTreeMap<u64, Point>,
+    pub secrets: RevealedSecrets,
+}
+
+/// Our commitments, of all funding outputs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    /// Newest number validated.
+    pub newest: Option<u64>,
+    /// Newest number whose secret was released.
+    pub revoked: Option<u64>,
+    /// Lowest number signed for broadcast.
+    pub signed: Option<u64>,
+    /// A commitment that arrived before its funding output was registered. Nothing depends on it yet.
+    pub early: Option<Early>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Early {
+    pub funding: FundingOutpoint,
+    /// The `ValidateHolderCommitmentRequest` with the commitment, encoded.
+    pub encoded: Vec<u8>,
+}
+
+impl ChannelState {
+    pub fn funding(&self, outpoint: FundingOutpoint) -> Option<&Funding> {
+        self.fundings.iter().find(|funding| funding.outpoint == outpoint)
+    }
+
+    /// Whether `old` was replaced by a funding output that has our commitment `number`, so that `old` needs none of its
+    /// own. Splices of one parent replace each other: only one of them can confirm.
+    pub(super) fn superseded(&self, old: &Funding, number: u64) -> bool {
+        self.fundings.iter().filter(|funding| funding.holder.contains_key(&number)).any(|holding| {
+            let sibling = holding.parameters.parent.is_some() && holding.parameters.parent == old.parameters.parent;
+            sibling || self.descends(holding, old.outpoint.txid)
+        })
+    }
+
+    fn descends(&self, from: &Funding, ancestor: TxId) -> bool {
+        let mut funding = Some(from);
+        // Each output was registered after its parent, so the chain of parents is no longer than the list of outputs.
+        for _ in 0..self.fundings.len() {
+            let Some(parent) = funding.and_then(|funding| funding.parameters.parent) else { return false };
+            if parent == ancestor {
+                return true;
+            }
+            funding = self.fundings.iter().find(|funding| funding.outpoint.txid == parent);
+        }
+        false
+    }
+
+    pub(super) fn funding_mut(&mut self, outpoint: FundingOutpoint) -> Option<&mut Funding> {
+        self.fundings.iter_mut().find(|funding| funding.outpoint == outpoint)
+    }
+
+    /// The commitment with this txid, if it is not revoked.
+    pub fn live(&self, txid: TxId) -> Option<(&Funding, Place)> {
+        self.fundings.iter().find_map(|funding| {
+            let find = |side, commitments: &BTreeMap<u64, Commitment>, oldest: u64| {
+                let mut live = commitments.range(oldest..);
+                live.find(|(_, commitment)| commitment.txid == txid).map(|(number, _)| Place::Commitment(side, *number))
+            };
+            let counterparty = || find(Side::Counterparty, &funding.counterparty, after(self.counterparty.revoked));
+            find(Side::Holder, &funding.holder, 0).or_else(counterparty).map(|place| (funding, place))
+        })
+    }
+
+    /// Whether the ledger has every commitment that can be broadcast.
+    pub fn is_ledger_complete(&self) -> bool {
+        let complete = |side, revoked, newest: Option<u64>| {
+            newest.is_none_or(|newest| (after(revoked)..=newest).all(|number| self.ledger.has(side, number)))
+        };
+        self.ledger.has_ended()
+            || complete(Side::Holder, self.holder.revoked, self.holder.newest)
+                && complete(Side::Counterparty, self.counterparty.revoked, self.counterparty.newest)
+    }
+
+    /// Whether anything is recorded.
+    pub fn known(&self) -> bool {
+        *self != Self::default()
+    }
+}

@@ -1,0 +1,444 @@
+//! Tracks a channel's value to us, and the payments that may still change it.
+//!
+//! Either side can broadcast its last two commitments, and the peer may choose among them. So the ledger assumes the
+//! worst case for every payment. A change that could cost us money is paid for by an operator's order or by the daily
+//! allowance, or it is refused.
+//!
+//! A payment has one account across all channels. The amount received for it may be forwarded once. When all of its
+//! HTLCs are resolved, the account closes in all channels at once. Otherwise, the amount received could cover the next
+//! payment with the same hash.
+//!
+//! - [`Money`]: the amounts of one commitment; [`Fees`]: what it pays to miners;
+//! - [`commitments`]: how payments end from one commitment to the next;
+//! - [`Account`]: what one payment can cost, over all channels: `payment-covered`, `payment-expiry`;
+//! - [`cost`]: the worst-case cost of a change of a channel: the same, `balance` and `payment-preimage`;
+//! - [`cover`]: whether a forward would be free; [`signed`]: the commitments as the kernel reads them.
+
+mod account;
+mod commitments;
+pub mod cost;
+mod cover;
+mod fees;
+mod money;
+mod signed;
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    account::{Account, Change},
+    fees::{ANCHORS_SAT, Fees, WEIGHT_OF_CLAIM, WEIGHT_PER_HTLC, WEIGHT_WITH_ANCHORS},
+    money::{DUST_SAT, Money, Side},
+};
+use super::bytes::Digest;
+
+/// The guard's record of a channel's money. The default is that of an unknown channel.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ledger {
+    /// Our balance if every unresolved payment fails. Negative while we have forwarded the money from such a payment. A
+    /// commitment that gives us less costs the difference.
+    pub book_msat: i64,
+    /// The funding output is on the chain, so the peer's payments in this channel are real.
+    pub backed: bool,
+    /// Our balance in each transaction that can still be broadcast, by [`Place`].
+    balances: [Option<u64>; PLACES],
+    /// Sorted, so that the HTLCs of a payment are neighbours.
+    htlcs: Vec<Htlc>,
+    /// One day's charges to the daily allowance, by payment; the key `None` is for drops in our balance. A charge is
+    /// refunded if the payment fails or the balance rises on the same day.
+    charges: BTreeMap<Option<Digest>, u64>,
+    charged_on: u64,
+    /// The funding output was spent, so no other transaction can be broadcast any more.
+    ended: bool,
+}
+
+/// An HTLC, and its state in each commitment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Htlc {
+    listed: Listed,
+    preimage: Option<Digest>,
+    /// The state in each place, two bits each, [`UNTIMELY`], [`STRAY`] and [`FORFEITED`].
+    states: u16,
+}
+
+/// An HTLC as a commitment lists it. Those that are too small for an output count too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Listed {
+    pub hash: Digest,
+    pub outgoing: bool,
+    pub expiry: u32,
+    pub amount_msat: u64,
+}
+
+/// One channel's part in a payment.
+pub struct Part {
+    pub hash: Digest,
+    /// Pending or settled.
+    pub outgoing: Vec<Listed>,
+    /// Pending, and able to cover outgoing ones.
+    pub incoming: Vec<Listed>,
+}
+
+/// A transaction that spends the funding output. Only two consecutive commitments of each side can be broadcast, so the last
+/// bit of the number tells them apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Place {
+    Commitment(Side, u64),
+    Close,
+}
+
+const PLACES: usize = 5;
+/// Marks an incoming HTLC that covers nothing, because it arrived too close to its expiry, or too far from it.
+const UNTIMELY: u16 = 1 << (2 * PLACES);
+/// Marks an incoming HTLC that arrived when its payment was uncovered already. It covers nothing, and we need not claim it.
+const STRAY: u16 = UNTIMELY << 1;
+/// Marks an outgoing HTLC that the peer has lost by a breach. It stays pending, because the penalty may need its script.
+const FORFEITED: u16 = STRAY << 1;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Absent = 0,
+    Pending = 1,
+    /// The recipient owns the amount.
+    Settled = 2,
+}
+
+impl Place {
+    /// Whether one of the two transactions replaces the other in the ledger.
+    pub fn is_shared_with(self, other: Self) -> bool {
+        self.index() == other.index()
+    }
+
+    fn index(self) -> usize {
+        match self {
+            Self::Commitment(Side::Holder, number) => (number & 1) as usize,
+            Self::Commitment(Side::Counterparty, number) => 2 + (number & 1) as usize,
+            Self::Close => 4,
+        }
+    }
+}
+
+impl Htlc {
+    fn state(&self, place: usize) -> State {
+        match self.states >> (2 * place) & 3 {
+            0 => State::Absent,
+            1 => State::Pending,
+            _ => State::Settled,
+        }
+    }
+
+    /// Whether any transaction that can be broadcast has it.
+    fn is_pending(&self) -> bool {
+        (0..PLACES).any(|place| self.state(place) == State::Pending)
+    }
+
+    /// Whether any transaction that can be broadcast gives it to its recipient.
+    fn is_settled(&self) -> bool {
+        const SETTLED_ANYWHERE: u16 = 0b10_1010_1010;
+        self.states & SETTLED_ANYWHERE != 0
+    }
+
+    fn is_timely(&self) -> bool {
+        self.states & UNTIMELY == 0
+    }
+
+    fn set(&mut self, place: usize, state: State) {
+        self.states = self.states & !(3 << (2 * place)) | (state as u16) << (2 * place);
+    }
+}
+
+/// Updates.
+impl Ledger {
+    /// The commitment can no longer be broadcast.
+    pub fn revoke(&mut self, side: Side, number: u64) {
+        if !self.ended {
+            self.remove(Place::Commitment(side, number).index());
+        }
+    }
+
+    /// Only this transaction is left, because it is on the chain.
+    pub fn keep_only(&mut self, place: Place) {
+        (0..PLACES).filter(|other| *other != place.index()).for_each(|other| self.remove(other));
+        self.ended = true;
+    }
+
+    /// Resolves an HTLC of a confirmed transaction: its recipient has `claimed` it, or nobody can any more.
+    pub fn resolve_on_chain(&mut self, place: Place, over: &Listed, claimed: bool) {
+        let place = place.index();
+        let is_it = |htlc: &&mut Htlc| htlc.listed == *over && htlc.state(place) == State::Pending;
+        // Strays come last. Fees may have taken them, so even a claim does not make them cover.
+        let mut equal = self.htlcs.iter_mut().filter(is_it);
+        let Some(htlc) = (if claimed { equal.next() } else { equal.next_back() }) else { return };
+        let claimed = claimed && htlc.states & STRAY == 0;
+        htlc.set(place, if claimed { State::Settled } else { State::Absent });
+        // The transaction's worth must stay the same.
+        if let (true, Some(balance)) = (over.outgoing != claimed, &mut self.balances[place]) {
+            *balance += over.amount_msat;
+        }
+        self.forget_failed();
+    }
+
+    /// A breach is final, so the unsettled outgoing HTLCs need no cover any more, and LDK fails them back.
+    ///
+    /// That gives a thief nothing: the peer could have failed them just before the breach. They are part of
+    /// [`Self::owned_msat`], so the rules have counted all that the penalty can lack of them.
+    pub fn forfeit_outgoing(&mut self) {
+        let unsettled = self.htlcs.iter_mut().filter(|htlc| htlc.listed.outgoing && !htlc.is_settled());
+        unsettled.for_each(|htlc| htlc.states |= FORFEITED);
+    }
+
+    /// Nothing in this channel can be claimed any more. Settled outgoing HTLCs stay until the payment has ended in all
+    /// channels. One side's settlement is enough: the peer may have spent the money, and a penalty then lacks it.
+    pub fn clear(&mut self) {
+        self.htlcs.retain(|htlc| htlc.listed.outgoing && htlc.is_settled());
+        (self.balances, self.book_msat, self.ended) = (Default::default(), 0, true);
+        self.balances[0] = Some(0);
+        for htlc in &mut self.htlcs {
+            htlc.states = 0;
+            htlc.set(0, State::Settled);
+            self.book_msat = self.book_msat.saturating_add_unsigned(htlc.listed.amount_msat);
+        }
+    }
+
+    /// Forgets everything, and records nothing more.
+    pub fn abandon(&mut self) {
+        *self = Self { ended: true, ..Self::default() };
+    }
+
+    fn remove(&mut self, place: usize) {
+        self.balances[place] = None;
+        self.htlcs.iter_mut().for_each(|htlc| htlc.set(place, State::Absent));
+        self.forget_failed();
+    }
+
+    fn forget_failed(&mut self) {
+        self.htlcs.retain(|htlc| htlc.states & !(UNTIMELY | STRAY | FORFEITED) != 0);
+    }
+}
+
+/// Queries.
+impl Ledger {
+    /// Whether this commitment's amounts are known. They are unknown if an earlier version signed it.
+    pub fn has(&self, side: Side, number: u64) -> bool {
+        self.has_place(Place::Commitment(side, number))
+    }
+
+    pub fn has_place(&self, place: Place) -> bool {
+        self.balances[place.index()].is_some()
+    }
+
+    /// Whether the funding output was spent.
+    pub fn has_ended(&self) -> bool {
+        self.ended
+    }
+
+    /// The most that can become ours: our balance, and all pending HTLCs.
+    pub fn most_msat(&self) -> u64 {
+        self.most_with(|state, _| state == State::Pending)
+    }
+
+    /// The same without the incoming HTLCs.
+    pub fn owned_msat(&self) -> u64 {
+        self.most_with(|state, htlc| state == State::Pending && htlc.listed.outgoing)
+    }
+
+    /// The most that can become ours without a new HTLC: one commitment may join the incoming HTLCs of all others.
+    pub fn joined_msat(&self) -> u64 {
+        self.most_with(|state, htlc| match state {
+            State::Absent => !htlc.listed.outgoing && htlc.is_pending(),
+            state => state == State::Pending,
+        })
+    }
+
+    fn most_with(&self, counts: fn(State, &Htlc) -> bool) -> u64 {
+        let with_pending = |place: usize| {
+            let pending = self.htlcs.iter().filter(|htlc| counts(htlc.state(place), htlc));
+            Some(pending.map(|htlc| htlc.listed.amount_msat).fold(self.balances[place]?, u64::saturating_add))
+        };
+        (0..PLACES).filter_map(with_pending).max().unwrap_or(0)
+    }
+
+    /// The least that stays ours, if we lose all pending HTLCs and forward all that came in. `None` without a
+    /// transaction.
+    pub fn least_msat(&self) -> Option<u64> {
+        let without_incoming = |place: usize| {
+            let came_in = self.htlcs.iter().filter(|htlc| !htlc.listed.outgoing && htlc.state(place) == State::Settled);
+            Some(came_in.map(|htlc| htlc.listed.amount_msat).fold(self.balances[place]?, u64::saturating_sub))
+        };
+        (0..PLACES).filter_map(without_incoming).min()
+    }
+
+    /// Whether we can get our money without the peer: the channel exists, and we hold a commitment or it has closed.
+    pub fn is_enforceable(&self) -> bool {
+        self.backed && (self.ended || self.has(Side::Holder, 0) || self.has(Side::Holder, 1))
+    }
+
+    /// All HTLCs that may still matter, and their preimages if they are known.
+    pub fn htlcs(&self) -> impl Iterator<Item = (&Listed, Option<&Digest>)> {
+        self.htlcs.iter().map(|htlc| (&htlc.listed, htlc.preimage.as_ref()))
+    }
+
+    /// The outgoing HTLCs that `before` does not have. Equal ones count one by one, and so does one that had ended.
+    ///
+    /// A payment can also grow by joining HTLCs of different commitments, which BOLT 2 rules out. Then all of them are new.
+    pub fn new_outgoing(&self, before: &Self) -> impl Iterator<Item = Listed> {
+        self.htlcs.chunk_by(|one, other| one.listed.hash == other.listed.hash).flat_map(move |payment| {
+            let (hash, mut new) = (payment[0].listed.hash, Vec::new());
+            for equal in
+                payment.chunk_by(|one, other| one.listed == other.listed).filter(|equal| equal[0].listed.outgoing)
+            {
+                let known = &before.htlcs[before.equal_to(&equal[0].listed)];
+                let added = |counts: fn(State) -> bool| most(equal, counts).saturating_sub(most(known, counts));
+                let count = added(|state| state == State::Pending).max(added(|state| state != State::Absent));
+                new.extend(std::iter::repeat_n(equal[0].listed, count));
+            }
+            let offered = |of: &Self| of.sums(&hash, true, |state, _| state != State::Absent).max().unwrap_or(0);
+            let explained_msat = || new.iter().map(|htlc| htlc.amount_msat).fold(offered(before), u64::saturating_add);
+            if payment.len() > 1 && offered(self) > explained_msat() {
+                new = payment
+                    .iter()
+                    .filter(|htlc| htlc.listed.outgoing && htlc.is_pending())
+                    .map(|htlc| htlc.listed)
+                    .collect();
+            }
+            new
+        })
+    }
+
+    /// The most outgoing HTLCs that a commitment can have without a new one, and the most incoming ones that any has.
+    pub fn most_pending(&self) -> (u64, u64) {
+        let outgoing = self.htlcs.iter().filter(|htlc| htlc.listed.outgoing && htlc.is_pending()).count();
+        let incoming = |place| {
+            self.htlcs.iter().filter(|htlc| !htlc.listed.outgoing && htlc.state(place) == State::Pending).count()
+        };
+        (outgoing as u64, self.places().map(incoming).max().unwrap_or(0) as u64)
+    }
+
+    pub fn parts(&self) -> impl Iterator<Item = Part> {
+        self.htlcs.chunk_by(|one, other| one.listed.hash == other.listed.hash).map(|htlcs| {
+            let counts =
+                |htlc: &&Htlc| (htlc.listed.outgoing || htlc.is_pending()) && htlc.states & (STRAY | FORFEITED) == 0;
+            let (outgoing, incoming) =
+                htlcs.iter().filter(counts).map(|htlc| htlc.listed).partition(|htlc| htlc.outgoing);
+            Part { hash: htlcs[0].listed.hash, outgoing, incoming }
+        })
+    }
+
+    pub fn has_settled_htlcs(&self) -> bool {
+        self.htlcs.iter().any(Htlc::is_settled)
+    }
+
+    pub fn hashes(&self) -> BTreeSet<Digest> {
+        self.htlcs.iter().map(|htlc| htlc.listed.hash).collect()
+    }
+
+    /// Whether there are HTLCs of this hash.
+    pub fn has_payment(&self, hash: &Digest) -> bool {
+        !self.range(hash).is_empty()
+    }
+
+    /// Whether no HTLC is pending.
+    pub fn is_settled(&self) -> bool {
+        !self.htlcs.iter().any(Htlc::is_pending)
+    }
+
+    /// Whether no HTLC of this hash is pending.
+    fn is_over(&self, hash: &Digest) -> bool {
+        !self.of(hash).iter().any(|htlc| htlc.is_pending())
+    }
+
+    /// Whether no HTLC of this hash is pending, except in a commitment that is final.
+    fn has_only_leftovers(&self, hash: &Digest) -> bool {
+        self.ended || self.is_over(hash)
+    }
+
+    /// The HTLCs that are pending in a transaction.
+    pub fn pending(&self, place: Place) -> Vec<Listed> {
+        let pending = self.htlcs.iter().filter(|htlc| htlc.state(place.index()) == State::Pending);
+        pending.map(|htlc| htlc.listed).collect()
+    }
+
+    /// Payments whose outgoing HTLC expired before `height` and is still pending, or was claimed on the chain.
+    pub fn overdue(&self, height: u32) -> impl Iterator<Item = Digest> {
+        let overdue = move |htlc: &&Htlc| {
+            let is_claimed_on_chain = htlc.is_settled() && htlc.preimage.is_none();
+            htlc.listed.outgoing && (htlc.listed.expiry < height && htlc.is_pending() || is_claimed_on_chain)
+        };
+        self.htlcs.iter().filter(overdue).map(|htlc| htlc.listed.hash)
+    }
+
+    /// The earliest expiry among a payment's pending incoming HTLCs.
+    pub fn claimable_until(&self, hash: &Digest) -> Option<u32> {
+        let claimable = |htlc: &&Htlc| !htlc.listed.outgoing && htlc.is_pending();
+        self.of(hash).iter().filter(claimable).map(|htlc| htlc.listed.expiry).min()
+    }
+
+    fn places(&self) -> impl Iterator<Item = usize> {
+        (0..PLACES).filter(|place| self.balances[*place].is_some())
+    }
+
+    /// The HTLCs of a payment.
+    fn of(&self, hash: &Digest) -> &[Htlc] {
+        &self.htlcs[self.range(hash)]
+    }
+
+    fn range(&self, hash: &Digest) -> Range<usize> {
+        let start = self.htlcs.partition_point(|htlc| htlc.listed.hash < *hash);
+        start..start + self.htlcs[start..].partition_point(|htlc| htlc.listed.hash == *hash)
+    }
+
+    fn equal_to(&self, listed: &Listed) -> Range<usize> {
+        let start = self.htlcs.partition_point(|htlc| htlc.listed < *listed);
+        start..start + self.htlcs[start..].partition_point(|htlc| htlc.listed == *listed)
+    }
+
+    /// The sum of some HTLCs of a payment in each transaction.
+    fn sums(&self, hash: &Digest, outgoing: bool, counts: impl Fn(State, &Htlc) -> bool) -> impl Iterator<Item = u64> {
+        let htlcs = self.of(hash);
+        self.places().map(move |place| {
+            let counted = |htlc: &&Htlc| htlc.listed.outgoing == outgoing && counts(htlc.state(place), htlc);
+            htlcs.iter().filter(counted).fold(0, |sum: u64, htlc| sum.saturating_add(htlc.listed.amount_msat))
+        })
+    }
+
+    /// Our balance in a transaction if every unresolved payment fails.
+    fn worth_at(&self, place: usize) -> Option<i64> {
+        let balance = 0i64.saturating_add_unsigned(self.balances[place]?);
+        Some(self.htlcs.iter().fold(balance, |worth, htlc| match (htlc.listed.outgoing, htlc.state(place)) {
+            (true, State::Pending | State::Settled) => worth.saturating_add_unsigned(htlc.listed.amount_msat),
+            (false, State::Settled) => worth.saturating_sub_unsigned(htlc.listed.amount_msat),
+            _ => worth,
+        }))
+    }
+
+    fn worth(&self) -> Option<i64> {
+        self.places().filter_map(|place| self.worth_at(place)).min()
+    }
+}
+
+/// The most of these HTLCs that any one transaction has in a state that `counts`.
+fn most(htlcs: &[Htlc], counts: fn(State) -> bool) -> usize {
+    (0..PLACES).map(|place| htlcs.iter().filter(|htlc| counts(htlc.state(place))).count()).max().unwrap_or(0)
+}
+
+/// Our balance in the open channels, as the base of the default allowance. Takes the sum of their books, and each ledger
+/// with settled HTLCs and whether its channel is open. Money that may still be forwarded is not ours: a peer could lend it.
+pub fn held_msat<'a>(booked_msat: i128, ledgers: impl Iterator<Item = (&'a Ledger, bool)>) -> u64 {
+    let (mut held_msat, mut lent_msat) = (booked_msat, BTreeMap::<Digest, i128>::new());
+    for (ledger, is_open) in ledgers.filter(|(ledger, _)| ledger.is_enforceable()) {
+        for Htlc { listed, .. } in ledger.htlcs.iter().filter(|htlc| htlc.is_settled()) {
+            let gained_msat = i128::from(listed.amount_msat) * if listed.outgoing { -1 } else { 1 };
+            held_msat += if is_open { gained_msat } else { 0 };
+            *lent_msat.entry(listed.hash).or_default() += gained_msat;
+        }
+    }
+    let lent_msat: i128 = lent_msat.into_values().filter(|msat| *msat > 0).sum();
+    u64::try_from((held_msat - lent_msat).max(0)).unwrap_or(u64::MAX)
+}

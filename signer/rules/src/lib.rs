@@ -1,0 +1,223 @@
+//! Every check that a request must pass, each in one place: plain functions over plain data, no IO, no clock.
+//!
+//! - [`identity`]: the caller's role; [`term`]: the leader's term; [`node`]: pause and revoked certificates;
+//! - [`guard_behind`]: whether the guard's records can be trusted;
+//! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
+//! - [`ledger`]: what the channels are worth to us, and the cost of a change; [`spending`]: whether [`orders`] or the [`allowance`] pay for it;
+//! - [`bound`]: the most that a day can cost, even if these are wrong; [`notes`]: what all of them remember;
+//! - [`chain`]: blocks; [`sightings`]: the channels' on-chain events;
+//! - [`invoice`], [`wallet`]: signatures outside channels;
+//! - [`limits`]: the limits that operators set; [`overview`]: their use; [`pass`]: how they let one request exceed them;
+//! - [`receipts`]: which payments are ours for good; [`revocation`]: what becomes of a revoked operator's orders;
+//! - [`quorum`]: how many approvers an order needs;
+//! - [`progress`]: how far the replicas' database has come; [`time`]: the time that all signers share.
+//!
+//! A rule either refuses or permits. No setting turns a refusal into a warning.
+
+pub mod allowance;
+pub mod bound;
+mod bytes;
+pub mod chain;
+pub mod channel;
+pub mod cold;
+pub mod guard_behind;
+pub mod identity;
+pub mod invoice;
+pub mod ledger;
+pub mod limits;
+pub mod node;
+pub mod notes;
+pub mod orders;
+pub mod overview;
+#[cfg(test)]
+mod page;
+pub mod pass;
+pub mod progress;
+pub mod quorum;
+pub mod receipts;
+pub mod revocation;
+pub mod sightings;
+pub mod spending;
+pub mod term;
+pub mod time;
+pub mod wallet;
+
+use std::fmt;
+
+use holdfast_proto::error::Error;
+use serde::{Deserialize, Deserializer};
+
+pub use self::limits::{Blocks, RulesConfig};
+
+/// Declares the rules by topic. The comment of each says what it refuses, and docs/reference/rules.md lists them.
+macro_rules! rules {
+    ($($topic:literal { $($(#[doc = $refuses:literal])+ $rule:ident = $name:literal,)+ })+) => {
+        /// One named check. Errors, metrics, the journal and the documentation show its name.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Rule {
+            $($($(#[doc = $refuses])+ $rule,)+)+
+        }
+
+        impl Rule {
+            pub const ALL: &'static [Self] = &[$($(Self::$rule,)+)+];
+
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $($(Self::$rule => $name,)+)+
+                }
+            }
+        }
+
+        /// The rules of each topic, and what they refuse.
+        #[cfg(test)]
+        const TOPICS: &[(&str, &[(Rule, &str)])] =
+            &[$(($topic, &[$((Rule::$rule, concat!($($refuses),+)),)+]),)+];
+    };
+}
+
+rules! {
+    "Callers" {
+        /// A call that the caller's role does not allow, and every call with a revoked certificate.
+        Identity = "identity",
+        /// A request from any replica but the newest leader.
+        Term = "term",
+    }
+
+    "While signing is restricted" {
+        /// Everything that does not recover your own funds, while an operator has paused signing.
+        Paused = "paused",
+        /// The same, while the guard lacks records. Afterwards, new states of channels whose newest record was lost.
+        GuardBehind = "guard-behind",
+        /// A cooperative close of such a channel, until an operator has confirmed the peer's share. The same for a close
+        /// or a new state of a channel that was last used with `guard.redb`.
+        LostChannel = "lost-channel",
+    }
+
+    "Channel parameters" {
+        /// Setting up the keys of one channel twice with different parameters, or your keys at both its ends.
+        ChannelIdReuse = "channel-id-reuse",
+        /// Any type but static remote key and zero-fee anchors.
+        ChannelType = "channel-type",
+        /// A delay that gives you too little time to punish a cheating peer, or locks your money for too long.
+        ContestDelay = "contest-delay",
+        /// Splices, unless you allow them. Confirming an output of a PSBT that is no new channel of yours.
+        FundingScript = "funding-script",
+        /// Moving too much of the wallet into new channels in one day.
+        FundingMax = "funding-max",
+    }
+
+    "The state of a channel" {
+        /// A first commitment that already has HTLCs.
+        FirstCommitment = "first-commitment",
+        /// A number out of order, or a third commitment while two are unrevoked.
+        CommitmentNumber = "commitment-number",
+        /// The same number with different content.
+        CommitmentRepeat = "commitment-repeat",
+        /// Relying on a commitment of ours without the peer's valid signatures.
+        HolderCountersigned = "holder-countersigned",
+        /// Relying on a commitment of ours that cannot confirm: it overspends, has a dust output, or pays too little.
+        CommitmentRelay = "commitment-relay",
+        /// Revoking a commitment of ours before the next one is valid.
+        RevokeOrder = "revoke-order",
+        /// Revoking a commitment of ours that was signed for broadcast, or any after a close was signed.
+        RevokeSigned = "revoke-signed",
+        /// Signing a commitment of ours that was revoked.
+        HolderRevoked = "holder-revoked",
+        /// A cooperative close while payments are pending, and new commitments after a close was signed.
+        CloseHtlcs = "close-htlcs",
+        /// Replacing the commitment that has closed the channel on the chain.
+        FundingSpent = "funding-spent",
+    }
+
+    "The whole node" {
+        /// Anything after which today's losses, and all that the signers could not get back alone, exceed the bound.
+        LossBound = "loss-bound",
+        /// A payment of yours, while HTLCs in flight take its room in the bound. The node asks again until the payment's time
+        /// is up, so this is no fault, and raises no alert.
+        NoRoom = "no-room",
+    }
+
+    "The money in channels" {
+        /// Giving a peer part of your balance without a payment.
+        Balance = "balance",
+        /// Crediting a peer with a payment without its preimage, which you need to claim the incoming one.
+        PaymentPreimage = "payment-preimage",
+        /// An outgoing payment that neither an incoming payment nor an order covers, and an invoice with the hash of a
+        /// payment that you forward.
+        PaymentCovered = "payment-covered",
+        /// A payment that the next node can still claim when it is too late for you to claim the incoming one.
+        PaymentExpiry = "payment-expiry",
+        /// Holding more in a channel than a penalty would bring, because an old commitment of the peer is mostly fee.
+        Penalty = "penalty",
+        /// An outgoing HTLC that has expired, or that could tie up your money for weeks.
+        HtlcExpiry = "htlc-expiry",
+        /// Too much money in HTLCs without an output. If the channel closes, miners get it.
+        DustExposure = "dust-exposure",
+        /// The same for the fees that claim the HTLCs of your commitment, in a channel without anchors.
+        HtlcFees = "htlc-fees",
+        /// An excessive fee rate for a commitment, if you pay the fee.
+        CommitmentFeerate = "commitment-feerate",
+    }
+
+    "The money on the chain" {
+        /// Paying anybody but the node itself and the channels that it opens, unless an operator has ordered it.
+        OnchainOutputs = "onchain-outputs",
+        /// A wallet transaction with an input that is not segwit, or whose value is not proven.
+        OnchainInputs = "onchain-inputs",
+        /// An excessive fee, and too many fees in one day. With a loss bound, splitting coins also counts with the fee for
+        /// spending the additional ones.
+        OnchainFee = "onchain-fee",
+        /// With a loss bound and a watchtower, a replica's penalty for the peer's balance in the first half of its delay. The
+        /// watchtower takes that, so this is no fault, and raises no alert.
+        PenaltyDeferred = "penalty-deferred",
+        /// A cooperative close that pays your balance to somebody else.
+        CloseDestination = "close-destination",
+    }
+
+    "Orders, invoices and blocks" {
+        /// An order that has expired, is for another node, or is not signed by an operator who may sign orders. Paying
+        /// an order for an offer to an invoice that has expired. With a loss bound, signing a message without an order.
+        Order = "order",
+        /// An order, or a call that loosens a limit, while it waits for its approvers or for the policy's delay.
+        ApprovalPending = "approval-pending",
+        /// An order that an approver has rejected or that has waited too long, and a vote by a key that the policy lacks.
+        Quorum = "quorum",
+        /// An invoice for another node or network, one that is valid for too long, or one whose hash was paid
+        /// with less.
+        Invoice = "invoice",
+        /// Blocks with too little work, or that do not follow the newest ones.
+        Chain = "chain",
+    }
+}
+
+impl Rule {
+    /// Returns a refusal by this rule.
+    pub fn refuse<T>(self, why: impl Into<String>) -> Result<T, Refusal> {
+        Err(Refusal { rule: self, why: why.into() })
+    }
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// Which rule refused, and why.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{rule}: {why}")]
+pub struct Refusal {
+    pub rule: Rule,
+    pub why: String,
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::refused(refusal.rule.name(), refusal.why)
+    }
+}
+
+/// For fields that records of earlier versions lack: those end before the field.
+fn or_default<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
+}

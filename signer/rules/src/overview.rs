@@ -1,0 +1,62 @@
+//! All limits on amounts and their use, as operators and the metrics see them. Nothing here decides anything.
+
+use holdfast_proto::{shares, signer::v1::Limit};
+
+use super::{
+    RulesConfig,
+    bound::{self, watch::ExtraFee},
+    spending::{
+        Books,
+        budget::{allowance_msat, noted_msat},
+        totals::Total,
+    },
+};
+use crate::notes::Tally;
+
+const BOUND: &str = "rules.max_daily_loss_sat";
+const MIDNIGHT: &str = "at midnight UTC";
+
+pub fn limits(books: &dyn Books, rules: &RulesConfig) -> Vec<Limit> {
+    let mut all = Vec::new();
+    let mut add = |name: &str, limit_sat, used_msat: u64, renews: &str, set_by: &str| {
+        let used_sat = used_msat.div_ceil(1000);
+        all.push(Limit { name: name.into(), limit_sat, used_sat, renews: renews.into(), set_by: set_by.into() });
+    };
+    if let Some(limit) = books.bound() {
+        let (sat, used_msat) = (bound::limit_sat(books), bound::used_sat(books).saturating_mul(1000));
+        for (name, percent) in [
+            ("forwards", shares::FORWARDS),
+            ("exposed-deposits", shares::EXPOSED),
+            ("payments", shares::PAYMENTS),
+            ("loss-bound", 100),
+        ] {
+            add(name, shares::of(sat, percent), used_msat, "as HTLCs end, and at midnight UTC", BOUND);
+        }
+        let (most_msat, used_msat) = (ExtraFee::most_msat(books, limit), noted_msat(books, &Tally::extra_fees()));
+        add("watchtower-extra-fees", most_msat / 1000, used_msat, "90 days after its last use", BOUND);
+    }
+    let today = books.today();
+    for (name, limit_sat, used_msat, set_by) in [
+        ("daily-allowance", allowance_msat(books) / 1000, today.spent_msat, "holdfast signer limits set"),
+        ("onchain-fees", rules.onchain_daily_fee_sat, today.fees_msat, "rules.onchain_daily_fee_sat"),
+        (
+            "deadline-fees",
+            rules.onchain_daily_deadline_fee_sat,
+            today.deadline_fees_msat,
+            "rules.onchain_daily_deadline_fee_sat",
+        ),
+        ("new-channels", rules.daily_funding_sat, today.funded_msat, "rules.daily_funding_sat"),
+    ] {
+        add(name, limit_sat, used_msat, MIDNIGHT, set_by);
+    }
+    for total in Total::all(books) {
+        let (name, set_by) = match &total {
+            Total::Operator(name) => (format!("orders-by:{name}"), "daily_orders_sat"),
+            Total::Tier(index) => (format!("tier:{}", index + 1), "holdfast policy set"),
+        };
+        if let Some(limit_sat) = total.limit_sat(books) {
+            add(&name, limit_sat, noted_msat(books, &total.today(books)), MIDNIGHT, set_by);
+        }
+    }
+    all
+}

@@ -1,0 +1,131 @@
+//! The loosest `[rules]` that a signer's configuration may have under a policy.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use bitcoin::{Address, address::NetworkUnchecked};
+use serde::{Deserialize, Serialize};
+
+use crate::{RulesConfig, cold::ColdWallet};
+
+const BOUND: &str = "max_daily_loss_sat";
+const DESTINATIONS: &str = "destinations";
+const COLD: &str = "cold_descriptor";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinnedRules {
+    ceilings: BTreeMap<String, u64>,
+    floors: BTreeMap<String, u64>,
+    destinations: BTreeSet<String>,
+    cold_descriptors: BTreeSet<String>,
+}
+
+impl PinnedRules {
+    pub fn of(rules: &RulesConfig) -> Self {
+        // Names every field, so that a new setting cannot escape the policy.
+        let RulesConfig {
+            max_daily_loss_sat,
+            defended_fee_rate_sat_per_vb,
+            holder_contest_delay,
+            counterparty_contest_delay,
+            // A configuration with a bound cannot have them.
+            splices: _,
+            // It follows the machine, and a claim may be waiting for a higher one.
+            max_records_mb: _,
+            dust_exposure_sat,
+            onchain_max_fee_sat,
+            onchain_max_fee_rate_sat_per_vb,
+            onchain_daily_fee_sat,
+            onchain_daily_deadline_fee_sat,
+            daily_funding_sat,
+            destinations,
+            cold_descriptor,
+            invoice_max_expiry_secs,
+        } = rules.clone();
+        let ceilings = [
+            (BOUND, max_daily_loss_sat.unwrap_or(u64::MAX)),
+            ("holder_contest_delay.max", holder_contest_delay.max.into()),
+            ("counterparty_contest_delay.max", counterparty_contest_delay.max.into()),
+            ("dust_exposure_sat", dust_exposure_sat),
+            ("onchain_max_fee_sat", onchain_max_fee_sat),
+            ("onchain_max_fee_rate_sat_per_vb", onchain_max_fee_rate_sat_per_vb),
+            ("onchain_daily_fee_sat", onchain_daily_fee_sat),
+            ("onchain_daily_deadline_fee_sat", onchain_daily_deadline_fee_sat),
+            ("daily_funding_sat", daily_funding_sat),
+            ("invoice_max_expiry_secs", invoice_max_expiry_secs),
+        ];
+        let floors = [
+            ("defended_fee_rate_sat_per_vb", u64::from(defended_fee_rate_sat_per_vb)),
+            ("holder_contest_delay.min", holder_contest_delay.min.into()),
+            ("counterparty_contest_delay.min", counterparty_contest_delay.min.into()),
+        ];
+        let owned = |(name, value): (&str, u64)| (name.to_owned(), value);
+        Self {
+            ceilings: ceilings.map(owned).into(),
+            floors: floors.map(owned).into(),
+            destinations: destinations.iter().map(|address| address.assume_checked_ref().to_string()).collect(),
+            cold_descriptors: cold_descriptor.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    /// These rules with some values replaced. Spaces separate the items of a list.
+    pub(super) fn with(&self, changes: &HashMap<String, String>) -> Result<Self, String> {
+        let mut next = self.clone();
+        let address = |text: &str| match text.parse::<Address<NetworkUnchecked>>() {
+            Ok(address) => Ok(address.assume_checked().to_string()),
+            Err(_) => Err(format!("rules.{DESTINATIONS}: {text:?} is not an address")),
+        };
+        let cold = |text: &str| match self.cold_descriptors.contains(text) {
+            true => Ok(text.to_owned()),
+            false => ColdWallet::try_from(text.to_owned()).map(|cold| cold.to_string()),
+        };
+        for (name, value) in changes {
+            let items = value.split_whitespace();
+            match name.as_str() {
+                DESTINATIONS => next.destinations = items.map(address).collect::<Result<_, _>>()?,
+                COLD if items.clone().count() > 2 => {
+                    return Err(format!("rules.{COLD}: name at most the old and the new one"));
+                }
+                COLD => next.cold_descriptors = items.map(cold).collect::<Result<_, _>>()?,
+                _ => {
+                    let limit = next.ceilings.get_mut(name).or(next.floors.get_mut(name));
+                    let limit =
+                        limit.ok_or_else(|| format!("rules: {name:?} is unknown: `holdfast policy show` lists all"))?;
+                    *limit = value.parse().map_err(|_| format!("rules.{name} must be a whole number"))?;
+                }
+            }
+        }
+        match next.ceilings.get(BOUND) {
+            Some(&u64::MAX) => {
+                Err(format!("needs a bound, or a replica could go round it: set rules.{BOUND} at the signers"))
+            }
+            _ => Ok(next),
+        }
+    }
+
+    pub(super) fn to_wire(&self) -> HashMap<String, String> {
+        let numbers = self.ceilings.iter().chain(&self.floors).map(|(name, value)| (name.clone(), value.to_string()));
+        let list = |name: &str, items: &BTreeSet<String>| (name.to_owned(), Vec::from_iter(items.clone()).join(" "));
+        numbers.chain([list(DESTINATIONS, &self.destinations), list(COLD, &self.cold_descriptors)]).collect()
+    }
+
+    /// The first setting that allows more than `pinned` does.
+    pub(super) fn beyond(&self, pinned: &Self) -> Option<&str> {
+        let above =
+            self.ceilings.iter().find(|(name, value)| pinned.ceilings.get(*name).is_some_and(|most| *value > most));
+        let below =
+            self.floors.iter().find(|(name, value)| pinned.floors.get(*name).is_some_and(|least| *value < least));
+        let destination = (!self.destinations.is_subset(&pinned.destinations)).then_some(DESTINATIONS);
+        let cold = (!self.cold_descriptors.is_subset(&pinned.cold_descriptors)).then_some(COLD);
+        above.or(below).map(|(name, _)| name.as_str()).or(destination).or(cold)
+    }
+
+    /// Fails if a signer with the rules `own` must not sign.
+    pub fn admit(&self, own: &Self) -> Result<(), String> {
+        own.beyond(self).map_or(Ok(()), |name| {
+            Err(format!(
+                "rules.{name} in signer.toml allows more than the approval policy: loosen the policy before the signers, \
+                 and tighten the signers before the policy"
+            ))
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! Which payments are irrevocably ours. A gateway can then report "paid" without trusting a replica.
+//!
+//! A payment counts once it is settled in every transaction that can still be published, in channels that are on the
+//! chain, and nothing has left under its hash. It must also reach the largest invoice that has its hash.
+//!
+//! A payment without an invoice gets a receipt for any amount. So the guard never forgets the amount of an unpaid invoice:
+//! a replica could wait for that, and then pay one satoshi.
+//!
+//! A close can burn a payment. So with a bound, [the kernel](crate::bound::Step) admits each receipt when its money
+//! arrives.
+
+use super::{
+    Refusal, Rule,
+    bound::{
+        self,
+        quota::{self, Need},
+    },
+    bytes::Digest,
+    chain::{FINAL, MOST_BLOCKS, WORTH_CLAIMING},
+    ledger::Listed,
+    orders::{Kind, LASTING_MS, Order, Purpose},
+    spending::{
+        Books,
+        approval::DAY_MS,
+        budget::{draw, note, noted_msat, remove, valid_order},
+        settle::{ANY, declare_income},
+    },
+};
+use crate::notes::{Flag, Tally};
+
+/// The node stores the receipts that it has fetched by then.
+const KEPT_MS: u64 = 15 * DAY_MS;
+/// For so long, a further part can hold a receipt back.
+const GROWING_MS: u64 = 35 * DAY_MS;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    Ours { msat: u64 },
+    Awaited,
+    Unknown,
+}
+
+pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
+    if books.check_sound().is_err() {
+        return Arrival::Awaited;
+    }
+    let msat = noted_msat(books, &Tally::received(hash));
+    // Earlier releases have noted an invoice's amount only as income.
+    let asked_msat = noted_msat(books, &Tally::unpaid(hash)).max(noted_msat(books, &Purpose::income(hash)));
+    if msat < asked_msat.max(1) {
+        return if books.channels_with(hash).is_empty() { Arrival::Unknown } else { Arrival::Awaited };
+    }
+    // Without an amount to reach, a receipt for one part would be the only one that the node asks for.
+    if asked_msat == 0 && may_grow(books, hash) {
+        return Arrival::Awaited;
+    }
+    // Release 0.4 has noted payments beyond the bound too. They count once they fit, unless one of their channels has closed.
+    let is_uncounted = |keys_id: &[u8; 32]| uncounted(hash, keys_id).is_raised(books);
+    let is_gone = |keys_id: &[u8; 32]| books.channel(keys_id).sightings.spent.is_some() && is_uncounted(keys_id);
+    match is_uncounted(&ANY) {
+        true if books.channel_ids().iter().any(is_gone) => Arrival::Unknown,
+        true if bound::check(books, 0).is_err() => Arrival::Awaited,
+        _ => Arrival::Ours { msat },
+    }
+}
+
+/// Whether a closed channel has a further part that is worth a claim, and has not expired.
+fn may_grow(books: &dyn Books, hash: &Digest) -> bool {
+    let tip = books.chain().height;
+    let is_part = |htlc: &Listed| {
+        (htlc.hash, htlc.outgoing) == (*hash, false)
+            && htlc.amount_msat / 1000 >= WORTH_CLAIMING
+            && (tip.saturating_sub(FINAL)..=tip + MOST_BLOCKS).contains(&htlc.expiry)
+    };
+    let ledgers = books.ledgers_with(hash, &ANY);
+    ledgers.iter().any(|ledger| ledger.has_ended() && ledger.htlcs().any(|(htlc, _)| is_part(htlc)))
+}
+
+/// Gives a receipt to an invoice of ours that the node pays in its books. No money moves, so the order is the whole proof.
+pub fn record_internal(books: &mut dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
+    let missing_msat = msat.saturating_sub(noted_msat(books, &Tally::received(hash)));
+    if missing_msat > 0 && draw(books, Purpose::internal(hash, msat), u64::MAX) < msat {
+        return Rule::Order
+            .refuse("a receipt for an internal payment needs an order that says so, for its exact amount");
+    }
+    quota::check_note(books, &Tally::received(hash), Need::Asked)?;
+    record(books, hash, missing_msat);
+    Ok(())
+}
+
+/// The note that a payment came through this channel and that the bound did not hold it.
+fn uncounted(hash: &Digest, keys_id: &[u8; 32]) -> Flag {
+    Flag::at(Tally::received(hash).key().beside(&hex::encode(keys_id)))
+}
+
+/// Notes what a payment has brought in, when its account closes.
+pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
+    if msat == 0 {
+        return;
+    }
+    let need = books.order(&Purpose::income(hash)).map_or(Need::Unasked, |_| Need::Asked);
+    // A refusal would hold the channel, so a payment beyond the quota gets no receipt.
+    if quota::check_note(books, &Tally::received(hash), need).is_err() {
+        return;
+    }
+    // The note of an earlier part beyond the bound must not be prolonged.
+    if uncounted(hash, &ANY).is_raised(books) {
+        return;
+    }
+    let total_msat = noted_msat(books, &Tally::received(hash)).saturating_add(msat);
+    let kept_ms = KEPT_MS + if may_grow(books, hash) { GROWING_MS } else { 0 };
+    note(books, Tally::received(hash), total_msat, kept_ms);
+    if total_msat >= noted_msat(books, &Tally::unpaid(hash)) {
+        remove(books, Tally::unpaid(hash));
+    }
+}
+
+/// Records an invoice with its amount. Otherwise, a replica could pay a smaller one with the same hash.
+pub fn expect(books: &mut dyn Books, hash: &Digest, msat: u64, until_ms: u64) -> Result<(), Refusal> {
+    if (1..msat).contains(&noted_msat(books, &Tally::received(hash))) {
+        return Rule::Invoice.refuse("its hash was paid before, with less: use a new one");
+    }
+    let income = Purpose::income(hash);
+    quota::check_payment(books)?;
+    quota::check_note(books, &income, Need::CanWait)?;
+    let unpaid = Tally::unpaid(hash);
+    if msat > noted_msat(books, &unpaid) {
+        quota::check_note(books, &unpaid, Need::Unpaid)?;
+        books.set_order(unpaid.key(), Some(Order { left_msat: msat, until_ms: LASTING_MS, kind: Kind::Income }));
+    }
+    let left_msat = noted_msat(books, &income).max(msat);
+    declare_income(books, hash, until_ms)?;
+    let declared = valid_order(books, &income);
+    books.set_order(income, declared.map(|declared| Order { left_msat, ..declared }));
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! The records that the spending rules may read and change.
+
+use std::{
+    cell::RefMut,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::{
+    Refusal,
+    allowance::Spending,
+    bound::{Bound, Stake, revoked::Revoked, room::Expected},
+    chain::ChainView,
+    channel::{ChannelState, Digest, FundingOutpoint},
+    ledger::Ledger,
+    node::NodeState,
+    orders::{Order, Orders, Purpose},
+    quorum::{Page, Waiting},
+};
+
+/// The guard's records during one decision.
+pub trait Books {
+    /// When the decision began, in milliseconds since 1970: by the [time that all signers share](crate::time), and
+    /// by this signer's clock. The latter is for dates that others have chosen, and for delays.
+    fn now_ms(&self) -> u64;
+    fn clock_ms(&self) -> u64;
+    /// `guard-behind`: refuses if the records cannot be trusted.
+    fn check_sound(&self) -> Result<(), Refusal>;
+    fn node(&self) -> &NodeState;
+    /// The record of a channel. It is empty for an unknown channel.
+    fn channel(&self, keys_id: &[u8; 32]) -> &ChannelState;
+    fn set_channel(&mut self, keys_id: [u8; 32], channel: ChannelState);
+    /// The channels that have HTLCs of a payment.
+    fn channels_with(&self, payment: &Digest) -> BTreeSet<[u8; 32]>;
+    /// The channels that have registered a funding output.
+    fn channels_on(&self, funding: FundingOutpoint) -> BTreeSet<[u8; 32]>;
+    /// The channels that have HTLCs, or had some before this decision.
+    fn busy_channels(&self) -> Vec<[u8; 32]>;
+    /// The ledgers of the channels that have HTLCs of a payment, except for one channel.
+    fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger>;
+    /// About how much memory the channels take, with their revoked HTLCs.
+    fn channel_bytes(&self) -> u64;
+    fn orders(&self, bucket: u16) -> Option<&Orders>;
+    fn order(&self, purpose: &Purpose) -> Option<&Order>;
+    /// Adds, changes or removes an order. Also removes those that have expired.
+    fn set_order(&mut self, purpose: Purpose, order: Option<Order>);
+    /// One page of the orders that wait for approval.
+    fn waiting(&self, page: u16) -> Option<&Page>;
+    fn set_waiting(&mut self, number: u16, page: Page);
+    /// A time of this order by our clock: no earlier than we have heard of it from another signer.
+    fn own_ms(&self, order: &Waiting, at_ms: u64) -> u64;
+    /// The amounts charged to today's limits.
+    fn today(&self) -> Spending;
+    fn set_spending(&mut self, spending: Spending);
+    fn chain(&self) -> &ChainView;
+    /// Our balance in all open channels.
+    fn held_msat(&self) -> u64;
+    fn channel_ids(&self) -> Vec<[u8; 32]>;
+    fn bound(&self) -> Option<Bound>;
+    /// The most that these operators may order in a day.
+    fn daily_orders_sat(&self) -> &BTreeMap<String, u64>;
+    /// The sum over all channels' records.
+    fn stake(&self) -> Stake;
+    fn expected(&self) -> RefMut<'_, Expected>;
+    /// The HTLCs of a channel's revoked commitments by page, from this one on.
+    fn revoked(&self, keys_id: &[u8; 32], first: u64) -> BTreeMap<u64, Arc<Revoked>>;
+    fn set_revoked(&mut self, keys_id: [u8; 32], page: u64, revoked: Revoked);
+}

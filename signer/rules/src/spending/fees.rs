@@ -1,0 +1,187 @@
+//! `onchain-fee`: limits each day's transaction fees. Without that, a thief could move the coins from one address of
+//! ours to the next until nothing is left, or split them until none is worth spending.
+
+use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction};
+
+use super::{
+    books::Books,
+    budget::{REPLACEABLE_MS, check_allowance, draw, note, noted_msat},
+};
+use crate::{
+    Refusal, Rule, RulesConfig,
+    bound::{
+        self,
+        quota::{self, Need},
+    },
+    notes::Tally,
+    orders::{LASTING_MS, Purpose},
+    pass::Pass,
+    wallet::{Fee, Urgency, later_cost},
+};
+
+/// Enough for what a peer usually adds to our first offer for a cooperative close.
+const LEAST_ROOM_MSAT: u64 = 5_000_000;
+
+/// Adds the fee of a transaction to today's total. The daily allowance pays for any excess over the limit.
+pub fn charge(
+    books: &mut dyn Books,
+    limits: &RulesConfig,
+    transaction: &Transaction,
+    fee: Fee,
+    urgency: Urgency,
+) -> Result<(), Refusal> {
+    // A replacement keeps the first input, which is the anchor if there is one.
+    charge_to(books, limits, transaction, 1, fee, urgency)
+}
+
+/// Whether today's limits have room for a fee twice as high. An order names a rate, and the transaction may be large.
+pub fn needs_no_order(books: &dyn Books, limits: &RulesConfig, fee_msat: u64) -> bool {
+    let msat = fee_msat.saturating_mul(2);
+    let left_msat = limits.onchain_daily_fee_sat.saturating_mul(1000).saturating_sub(books.today().fees_msat);
+    check_allowance(books, msat.saturating_sub(left_msat)).is_ok() && bound::check(books, msat).is_ok()
+}
+
+/// Notes the fee in equal parts for the first `payers` inputs.
+fn charge_to(
+    books: &mut dyn Books,
+    limits: &RulesConfig,
+    transaction: &Transaction,
+    payers: usize,
+    fee: Fee,
+    urgency: Urgency,
+) -> Result<(), Refusal> {
+    if books.check_sound().is_err() {
+        // Nothing can be recorded, but we must still be able to claim our funds.
+        return fee.check();
+    }
+    // Only one transaction can spend a coin, so a replacement costs only its additional fee. A pass counts as charged.
+    let coins: Vec<_> = transaction.input.iter().map(|input| Purpose::fee(&input.previous_output, urgency)).collect();
+    let charged_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
+    let cost_msat = msat(fee.amount).saturating_sub(msat(fee.counted)).saturating_add(msat(fee.later));
+    let more_msat = cost_msat.saturating_sub(charged_msat);
+    let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
+    // The node soon bumps the fee of a transaction with a deadline, and there may be no time for a second pass.
+    let room_msat = if urgency == Urgency::Deadline { (msat(fee.amount) / 2).max(LEAST_ROOM_MSAT) } else { 0 };
+    let pass =
+        Pass { purpose: *first, msat: noted_msat(books, first).saturating_add(more_msat).saturating_add(room_msat) };
+    fee.check().or_else(|Refusal { rule, why }| pass.refuse(rule, why))?;
+
+    let unordered_msat = more_msat - draw(books, Purpose::ordered_fees(), more_msat);
+    let mut today = books.today();
+    let (key, limit_sat, fees_msat) = match urgency {
+        Urgency::CanWait => ("onchain_daily_fee_sat", limits.onchain_daily_fee_sat, &mut today.fees_msat),
+        Urgency::Deadline => {
+            ("onchain_daily_deadline_fee_sat", limits.onchain_daily_deadline_fee_sat, &mut today.deadline_fees_msat)
+        }
+    };
+    let left_msat = limit_sat.saturating_mul(1000).saturating_sub(*fees_msat);
+    *fees_msat = fees_msat.saturating_add(unordered_msat);
+    let excess_msat = unordered_msat.saturating_sub(left_msat);
+    let is_too_much = |_| {
+        let why = format!("today's fees would exceed {limit_sat}sat (rules.{key}) and the daily allowance");
+        pass.refuse(Rule::OnchainFee, why)
+    };
+    let room = bound::check_fee(books, unordered_msat, urgency);
+    if let Err(full) = room.and_then(|()| check_allowance(books, excess_msat).or_else(is_too_much)) {
+        // No coin gets a note, or another transaction could spend that coin with the same fee.
+        return bound::payments::overpay(books, &fee.spare_msat, cost_msat, full);
+    }
+    today.spent_msat += excess_msat;
+    books.set_spending(today);
+    let need = if urgency == Urgency::Deadline { Need::Deadline } else { Need::CanWait };
+    let mut rest_msat = more_msat;
+    for (coin, left) in coins.iter().zip((1..=payers as u64).rev()) {
+        let part_msat = rest_msat / left;
+        rest_msat -= part_msat;
+        let total_msat = noted_msat(books, coin).saturating_add(part_msat);
+        // Without the note, a replacement is charged in full.
+        if quota::check_note(books, coin, need).is_ok() {
+            note(books, *coin, total_msat, REPLACEABLE_MS);
+        }
+    }
+    Ok(())
+}
+
+/// Charges the fee of a sweep, or of a claim in the `claimed` channel. `values` are the values that the request declares for the inputs to sign.
+/// With `needs_sweep`, it pays a script that the wallet does not know.
+///
+/// A signature commits to the value of its own input only. So a thief could ask once for each input, and hide or
+/// understate the others. That is why each input counts with the highest value that any request has declared for it.
+pub fn charge_claim(
+    books: &mut dyn Books,
+    limits: &RulesConfig,
+    transaction: &Transaction,
+    values: &[(OutPoint, Amount)],
+    claimed: Option<&[u8; 32]>,
+    needs_sweep: bool,
+) -> Result<(), Refusal> {
+    let urgency = claimed.map_or(Urgency::CanWait, |_| Urgency::Deadline);
+    let inputs_msat = match books.check_sound() {
+        // A lone input has no other to be combined with.
+        Ok(()) if transaction.input.len() > 1 => remember_values(books, transaction, values, urgency)?,
+        _ => values.iter().map(|(_, value)| msat(*value)).collect(),
+    };
+    let spent_msat = inputs_msat.iter().copied().fold(0, u64::saturating_add);
+    let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
+    let mut fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
+    if let (Some(bound), Some(keys_id), Ok(())) = (books.bound(), claimed, books.check_sound()) {
+        // The channel's worth has allowed for the claims of these inputs, unless they are incoming HTLCs.
+        let sightings = &books.channel(keys_id).sightings;
+        let inputs = transaction.input.iter().zip(&inputs_msat);
+        for (input, msat) in inputs.filter(|(input, _)| sightings.is_contested(input.previous_output)) {
+            match sightings.incoming_in(input.previous_output) {
+                Some(htlc) => fee.spare_msat.push((htlc.hash, htlc.amount_msat.min(*msat))),
+                None => fee.counted += Amount::from_sat(bound.direct_claim_sat(msat / 1000)),
+            }
+        }
+    }
+    // Every claim needs one output.
+    fee.later = later_cost(limits, transaction.output.iter().take(1).map(|output| output.value), &transaction.output);
+    if let Some(bound) = books.bound().filter(|_| needs_sweep) {
+        let sat = transaction.output.iter().map(|output| output.value.to_sat()).fold(0, u64::saturating_add);
+        fee.later += Amount::from_sat(sat - bound.after_sweep_sat(sat));
+    }
+    // The peer may claim any of the inputs first. Then the replacement has only the others.
+    charge_to(books, limits, transaction, transaction.input.len(), fee, urgency)
+}
+
+/// Remembers an input of a refused claim. LDK asks for one after the other, so the last refusal names the whole fee.
+pub fn remember_refused(
+    books: &mut dyn Books,
+    limits: &RulesConfig,
+    claim: &Transaction,
+    input: (OutPoint, Amount),
+) -> Result<(), Refusal> {
+    // An absurd value must not block the honest request for the same transaction.
+    let fee_sat = claim.output.iter().map(|output| output.value.to_sat()).fold(input.1.to_sat(), u64::saturating_sub);
+    if fee_sat <= limits.onchain_max_fee_sat && claim.input.len() > 1 {
+        remember_values(books, claim, &[input], Urgency::Deadline)?;
+    }
+    Ok(())
+}
+
+/// Returns the values of the transaction's inputs as declared across all requests, in millisatoshi.
+fn remember_values(
+    books: &mut dyn Books,
+    transaction: &Transaction,
+    values: &[(OutPoint, Amount)],
+    urgency: Urgency,
+) -> Result<Vec<u64>, Refusal> {
+    // No signature commits to a `script_sig`, so requests that differ only in those sign the same transaction.
+    let mut signed = transaction.clone();
+    signed.input.iter_mut().for_each(|input| input.script_sig = ScriptBuf::new());
+    let txid = signed.compute_txid();
+    let need = if urgency == Urgency::Deadline { Need::ClaimedValue } else { Need::SweptValue };
+    for (coin, value) in values {
+        let swept = Tally::swept(coin, &txid);
+        quota::check_note(books, &swept, need)?;
+        // Signatures never expire, so their values must not either.
+        note(books, swept, msat(*value), LASTING_MS);
+    }
+    let inputs = transaction.input.iter().map(|input| Tally::swept(&input.previous_output, &txid));
+    Ok(inputs.map(|swept| noted_msat(books, &swept)).collect())
+}
+
+fn msat(amount: Amount) -> u64 {
+    amount.to_sat().saturating_mul(1000)
+}
