@@ -124,6 +124,9 @@ impl FeeEstimator for FeeEstimates {
             ConfirmationTarget::AnchorChannelFee => {
                 (self.least_for_anchors(), self.most_for_anchors.load(Ordering::Relaxed))
             }
+            // Our commitments keep a spike's rate for hours. Above this estimate, their fees would count as dust, and LDK
+            // would add no HTLC to them.
+            ConfirmationTarget::MaximumFeeEstimate => (self.least_for_anchors(), u32::MAX),
             _ => (0, u32::MAX),
         };
         self.market().rate(target).min(most).max(least).clamp(FEERATE_FLOOR_SATS_PER_KW, MAX_FEE_RATE)
@@ -372,6 +375,13 @@ mod tests {
         let least = fees.market().anchors_least;
         let later = [1, 2].map(|halvings| least.at(least.since + Fading::HALF_LIFE * halvings) / 250);
         assert_eq!(later, [12, 6]);
+    }
+
+    #[test]
+    fn after_a_spike_the_fees_of_our_commitments_are_no_dust() {
+        let fees = estimates(&[&[(100, 300)], &[(1, 2)]]);
+        let [ours, highest] = [AnchorChannelFee, MaximumFeeEstimate].map(fees);
+        assert!(ours > sat_per_vb(100) && highest + 1 >= ours, "{ours} and {highest} sat/kw");
     }
 
     #[test]
