@@ -65,8 +65,8 @@ impl Size {
     pub const FULL: Self = Self {
         peers: 10,
         channels: 100,
-        // The most for which docs/how-to/limits.md recommends the bound from `init`.
-        our_channels: 40,
+        // The others give the customers room for their deposits.
+        our_channels: 80,
         payments: 2000,
         at_once: 20,
         payouts: 60,
@@ -132,7 +132,7 @@ impl Plan {
         Self { morning, spike, overnight, late, next_day: all, size }
     }
 
-    /// What the gateway has ordered when the spike is over, if failed payments count nothing.
+    /// What the gateway has ordered by the end of the evening, if failed payments count nothing.
     pub fn ordered_by_evening_sat(&self) -> u64 {
         paid_sat(&self.morning) + paid_sat(&self.spike) + self.size.payouts as u64 * PAYOUT_ORDER_SAT
     }

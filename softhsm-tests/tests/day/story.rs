@@ -22,9 +22,6 @@ const SPIKE: u64 = 300;
 const FLOOR: u64 = 100;
 /// Bitcoin Core takes no more than 25 unconfirmed transactions in a chain.
 const PAYOUTS_PER_BLOCK: usize = 10;
-/// With an HTLC in each of the peer's 64 slots (BOLT 3).
-const FULL_COMMITMENT_WU: u64 = 1124 + 64 * 172;
-const ANCHORS_SAT: u64 = 2 * 330;
 
 pub async fn play(size: Size) -> Result<()> {
     let began = Instant::now();
@@ -86,7 +83,8 @@ impl Day<'_> {
         Ok(())
     }
 
-    /// Returns the addresses of the on-chain withdrawals.
+    /// Returns the addresses of the on-chain withdrawals. The spike lasts into the next day, because mempools and our
+    /// commitments need hours of the monotonic clock to forget it, and that clock does not jump.
     async fn spike(&mut self) -> Result<Vec<Address>> {
         let exchange = self.exchange;
         self.market.spike(SPIKE, FLOOR).await?;
@@ -111,11 +109,7 @@ impl Day<'_> {
             self.market.mine(1).await?;
             exchange.synced().await?;
         }
-        self.report("the spike ends").await?;
-
-        self.market.calm(CALM).await?;
-        self.knows_price(CALM).await?;
-        self.report("fees are low").await?;
+        self.report("the evening is over").await?;
         Ok(payouts)
     }
 
@@ -150,10 +144,9 @@ impl Day<'_> {
         self.exchange.around.wait_for("our commitments to follow the spike", 6 * PROMPT, have_followed).await
     }
 
-    /// Only the fees of our commitments may still count. Their rate halves every three hours of the monotonic clock,
-    /// which does not jump.
+    /// Only the fees of our commitments may still count.
     async fn room_returns(&self) -> Result<()> {
-        let fees_sat = || self.our_rates_per_kw().map(|rate| rate * FULL_COMMITMENT_WU / 1000 + ANCHORS_SAT);
+        let fees_sat = || self.our_rates_per_kw().map(judge::idle_channel_sat);
         let is_back = |limits: &Limits| limits.at_risk_sat <= fees_sat().sum() && limits.lost_today_sat == 0;
         self.until("the room in the bound to return", 2 * PROMPT, is_back).await
     }
