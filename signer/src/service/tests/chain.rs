@@ -105,8 +105,8 @@ fn the_work_for_a_block_is_linear_in_the_channels_that_share_a_hash() {
         };
         core.guard.decide_first(connect).unwrap()
     };
-    let (few, many) = (look_ups(20), look_ups(200));
-    assert!(few < many && many <= 10 * few, "{few} and {many}");
+    let [few, more, many] = [20, 110, 200].map(look_ups);
+    assert!(few < more && many - more <= more - few, "{few}, {more} and {many}");
 }
 
 /// The next node has its money, and the node before could take back what it owes us.

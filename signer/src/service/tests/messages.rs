@@ -31,11 +31,11 @@ fn p4_with_a_bound_a_replica_signs_only_the_messages_that_an_operator_has_ordere
 }
 
 #[test]
-fn p4_receipts_wait_while_the_bound_is_exceeded() {
+fn p9_a_receipt_that_was_admitted_needs_no_room_later() {
     use crate::rules::{bound, channel::Bytes, receipts};
     let (side, rules) = (Side::new(1), RulesConfig { max_daily_loss_sat: Some(1000), ..Default::default() });
     side.core.guard.set_bound(bound::Bound::of(&rules).unwrap()).unwrap();
-    for (lost_msat, expected) in [(0, (1, 0)), (1_001_000, (0, 1))] {
+    for lost_msat in [0, 1_001_000] {
         let recorded = side.core.guard.decide(|draft| {
             receipts::record(draft, &Bytes([1; 32]), 5000);
             bound::lose(draft, lost_msat);
@@ -44,6 +44,6 @@ fn p4_receipts_wait_while_the_bound_is_exceeded() {
         recorded.unwrap();
         let request = v1::SignReceiptsRequest { term: 1, payment_hashes: vec![vec![1; 32]] };
         let answer = side.core.sign_receipts(&side.caller, request).unwrap();
-        assert_eq!((answer.receipts.len(), answer.awaited_hashes.len()), expected);
+        assert_eq!((answer.receipts.len(), answer.awaited_hashes.len()), (1, 0));
     }
 }
