@@ -357,3 +357,22 @@ fn settled_forwards_take_no_room_while_a_small_one_keeps_their_account_open() {
         "only 1,000sat are in flight, but the sum has risen from {idle_sat}sat to {used_sat}sat"
     );
 }
+
+/// Waiting for those HTLCs would free nothing.
+#[test]
+fn a_payment_does_not_wait_for_htlcs_that_a_close_has_cut_short() {
+    let mut world = bounded();
+    set_bound(&mut world, 900_000);
+    let of = world.channel(BTC, 0);
+    world.order_payment(1, 1_000_000).unwrap();
+    world.agree(of, often(10, |terms| terms.outgoing(1, 100_000))).unwrap();
+    world.order_payment(2, 200_000).unwrap();
+    stopped_by("no-room", world.approve(2, 200_000, None));
+    world.publish(of, THEIRS, 1).unwrap();
+    world.ignore_alarms(6);
+    stopped_by("loss-bound", world.approve(2, 200_000, None));
+    world.move_clock(24);
+    world.ignore_alarms(1);
+    world.order_payment(3, 200_000).unwrap();
+    world.approve(3, 200_000, None).unwrap();
+}

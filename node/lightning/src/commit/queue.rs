@@ -58,7 +58,8 @@ pub struct CommitLock<'a> {
 impl CommitLock<'static> {
     /// For the unit tests of parts that have no commit loop.
     pub(crate) fn for_test() -> Self {
-        Self { _guard: Box::leak(Box::new(Mutex::new(()))).lock().unwrap() }
+        let mutex: &Mutex<()> = Box::leak(Box::new(Mutex::new(())));
+        Self { _guard: mutex.lock().unwrap() }
     }
 }
 

@@ -193,7 +193,9 @@ fn in_flight_sat(books: &dyn Books, bound: Bound) -> u64 {
         let costs = outgoing.map(|(htlc, _)| htlc.amount_msat.div_ceil(1000).min(bound.claim_sat()));
         costs.map(|sat| sat + bound.fee_sat(HTLC_OUTPUT)).sum::<u64>()
     };
-    books.busy_channels().into_iter().map(of_channel).fold(books.stake().forwarded_sat, u64::saturating_add)
+    // What a close has cut short counts until midnight, however its HTLCs end.
+    let open = books.busy_channels().into_iter().filter(|keys_id| books.channel(keys_id).sightings.spent.is_none());
+    open.map(of_channel).fold(books.stake().forwarded_sat, u64::saturating_add)
 }
 
 /// Makes room for a forward. `sources` have HTLCs with its hash, and it may leave through any of `onward`.
