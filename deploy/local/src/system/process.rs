@@ -326,7 +326,7 @@ mod tests {
     fn children_end_with_a_killed_parent() {
         let folder = tempfile::tempdir().unwrap();
         let mut parent = Command::new(std::env::current_exe().unwrap())
-            .args(["--ignored", "--exact", "process::tests::parent_to_be_killed"])
+            .args(["--ignored", "--exact", "system::process::tests::parent_to_be_killed"])
             .env("HOLDFAST_TEST_FOLDER", folder.path())
             .stdout(Stdio::null())
             .spawn()
