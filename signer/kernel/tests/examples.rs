@@ -86,3 +86,11 @@ fn the_last_satoshi_of_the_limit_can_be_used() {
     assert_eq!(gap.admit(Change::debit(4), 10), Err(Gap { lost_sat: 7, ..gap }));
     assert_eq!(gap.admit(Change::credit(4), 0), Ok(gap));
 }
+
+#[test]
+fn a_forward_that_has_ended_loses_only_what_has_not_come_in() {
+    let value = |book_sat, worth_sat| Value { book_sat, worth_sat };
+    let (outgoing, incoming) = (Change::of(value(100, 70), value(70, 70)), Change::of(value(10, 10), value(35, 35)));
+    let after = Gap { lost_sat: 1, at_risk_sat: 30 }.after([outgoing, incoming].into_iter().sum());
+    assert_eq!(after, Gap { lost_sat: 6, at_risk_sat: 0 });
+}
