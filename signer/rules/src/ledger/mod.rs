@@ -312,15 +312,6 @@ impl Ledger {
         })
     }
 
-    /// The most outgoing HTLCs that a commitment can have without a new one, and the most incoming ones that any has.
-    pub fn most_pending(&self) -> (u64, u64) {
-        let outgoing = self.htlcs.iter().filter(|htlc| htlc.listed.outgoing && htlc.is_pending()).count();
-        let incoming = |place| {
-            self.htlcs.iter().filter(|htlc| !htlc.listed.outgoing && htlc.state(place) == State::Pending).count()
-        };
-        (outgoing as u64, self.places().map(incoming).max().unwrap_or(0) as u64)
-    }
-
     pub fn parts(&self) -> impl Iterator<Item = Part> {
         self.htlcs.chunk_by(|one, other| one.listed.hash == other.listed.hash).map(|htlcs| {
             let counts =
