@@ -23,6 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "holdfast.signer.v1.SignHolderHtlcRequest",
         "holdfast.signer.v1.SignCounterpartyHtlcRequest",
         "holdfast.signer.v1.SignJusticeRequest",
+        "holdfast.signer.v1.ShowPreimagesRequest",
         "holdfast.node.v1.Invoice",
         "holdfast.node.v1.InvoiceDetails",
         "holdfast.node.v1.CreateInvoiceRequest",

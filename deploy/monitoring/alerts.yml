@@ -315,17 +315,18 @@ groups:
             raise it with `holdfast signer limits set`. If not, a replica may be hijacked.
       - alert: HoldfastBoundFull
         expr: >-
-          max(holdfast_signer_loss_bound_used_sat{job="holdfast-signer"}
-          / (holdfast_signer_loss_bound_sat{job="holdfast-signer"} > 0)) > 0.55
+          max(holdfast_signer_limit_used_sat{job="holdfast-signer",limit="risk-budget"}
+          / (holdfast_signer_limit_sat{job="holdfast-signer"} > 0)) > 0.55
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the loss bound is in use"
+          summary: "{{ $value | humanizePercentage }} of the loss bound's risk budget is in use"
           description: >-
-            The node declines forwards at 40 %, and your payments wait at 70 %. docs/how-to/limits.md#the-bound says how to make room.
+            The node declines forwards at 50 %, payments without an order at 70 %, and all at 95 %.
+            docs/how-to/limits.md#the-bound says how to make room.
       - alert: HoldfastLimitNearlyUsed
         expr: >-
-          max by (limit) (holdfast_signer_limit_used_sat{job="holdfast-signer",limit!~"daily-allowance|loss-bound|payments"}
+          max by (limit) (holdfast_signer_limit_used_sat{job="holdfast-signer",limit!~"daily-allowance|risk-budget|unordered-payments"}
           / (holdfast_signer_limit_sat{job="holdfast-signer"} > 0)) > 0.8
         for: 5m
         labels: {severity: ticket}

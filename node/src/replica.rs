@@ -18,6 +18,7 @@ mod fronts;
 mod heartbeat;
 mod imported;
 mod own_address;
+mod preimages;
 mod prepare;
 mod receipts;
 mod signers;
@@ -276,6 +277,9 @@ impl Replica {
         let (feed, keep) = (self.feed.clone(), self.config.events.keep);
         tasks.spawn(async move { feed.prune(term, keep).await });
         tasks.spawn(report_progress(node.clone(), heartbeat.clone(), self.signer.clone()));
+        tasks.spawn(
+            preimages::Preimages { signers: self.signer.clone(), store: self.receipts.clone(), term }.hand_over(),
+        );
         tasks.spawn(keep_marks(node.clone(), heartbeat));
         *self.role.write().unwrap_or_else(PoisonError::into_inner) =
             Role::Leading { term, node: node.clone(), commits: prepared.times };

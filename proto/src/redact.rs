@@ -43,6 +43,7 @@ redacted! {
         term, channel, per_commitment_point, htlc, amount_sat, input_index; transaction
     }
     signer::SignJusticeRequest { term, channel, amount_sat, htlc, transaction, input_index; per_commitment_secret }
+    signer::ShowPreimagesRequest { term; preimages }
     front::Session { node_id, init; sending_key, receiving_key, chaining_key }
     front::Messages { ; messages }
     node::Invoice {

@@ -1,25 +1,107 @@
-//! How the signers divide `rules.max_daily_loss_sat`. Each number is a percentage of it.
+//! How the signers divide `rules.max_daily_loss_sat`.
 //!
-//! A kind of work stops when the whole use reaches its number. What strangers can cause stops first, so the room above it
-//! is always the operator's.
+//! Up to half of the bound is kept for on-chain fees. The rest is the *risk budget*, and most numbers here are percentages
+//! of that. A kind of work stops when the budget's whole use reaches its number. What strangers can cause stops first, so
+//! the room above it is always the operator's.
 
-/// Forwards, which strangers can hold for weeks.
-pub const FORWARDS: u64 = 40;
+use crate::signer::v1::Loss;
+
+/// Forwards and probes, which strangers can hold for weeks.
+pub const FORWARDS: u64 = 50;
 /// Money that comes into a channel from which the signers could not get it back alone.
-pub const EXPOSED: u64 = 50;
-/// The HTLCs of our own payments.
-pub const PAYMENTS: u64 = 70;
+pub const EXPOSED: u64 = 60;
+/// Our payments without an order.
+pub const UNORDERED: u64 = 70;
 /// The node asks nobody before it raises the fee rate of its commitments. So it keeps their fees within this share, which
-/// is free above [`PAYMENTS`].
+/// is free above [`UNORDERED`].
 pub const COMMITMENT_FEES: u64 = 20;
+/// Our payments with an order. They take no room but a few satoshi of rounding, so nothing above can stop them.
+pub const ORDERED: u64 = 95;
 /// The largest forward that a channel announces. It must fit beside the use of an idle node.
-pub const ONE_FORWARD: u64 = 30;
-/// The default of the daily allowance.
+pub const ONE_FORWARD: u64 = 40;
+
+/// Percentages of the whole bound: the default of the daily allowance, the watchtower's extra fees, and the most that the
+/// two daily limits on fees get together.
 pub const ALLOWANCE: u64 = 5;
+pub const WATCHTOWER: u64 = 5;
+pub const FEES: u64 = 45;
+
+/// The defaults of those two limits: for fees that can wait, and for those with a deadline.
+pub const DAILY_FEES_SAT: [u64; 2] = [1_000_000, 10_000_000];
 
 /// The rule of a refusal that ends by itself, when HTLCs in flight have ended.
 pub const NO_ROOM: &str = "no-room";
 
-pub const fn of(bound_sat: u64, percent: u64) -> u64 {
-    bound_sat / 100 * percent + bound_sat % 100 * percent / 100
+pub const fn of(sat: u64, percent: u64) -> u64 {
+    sat / 100 * percent + sat % 100 * percent / 100
+}
+
+/// The parts of a bound. None borrows from another, so no flood of one kind stops the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budgets {
+    pub risk_sat: u64,
+    /// For fees that can wait, and for those with a deadline.
+    pub fees_sat: [u64; 2],
+    pub watchtower_sat: u64,
+}
+
+impl Budgets {
+    /// Limits on fees that are too large for the bound shrink alike.
+    pub fn of(bound_sat: u64, daily_fees_sat: [u64; 2]) -> Self {
+        let wanted_sat: u128 = daily_fees_sat.iter().copied().map(u128::from).sum();
+        let given_sat = wanted_sat.min(of(bound_sat, FEES).into());
+        let shrunk = |sat: u64| u64::try_from(u128::from(sat) * given_sat / wanted_sat.max(1)).unwrap_or(sat);
+        let (fees_sat, watchtower_sat) = (daily_fees_sat.map(shrunk), of(bound_sat, WATCHTOWER));
+        Self { risk_sat: bound_sat - watchtower_sat - fees_sat[0] - fees_sat[1], fees_sat, watchtower_sat }
+    }
+
+    /// A bound whose risk budget is at least this large.
+    pub fn bound_for(risk_sat: u64, daily_fees_sat: [u64; 2]) -> u64 {
+        let with_fees_sat = daily_fees_sat.into_iter().fold(risk_sat, u64::saturating_add);
+        let whole_sat = |sat: u64, percent: u64| sat.saturating_mul(100).div_ceil(percent);
+        whole_sat(with_fees_sat, 100 - WATCHTOWER).min(whole_sat(risk_sat, 100 - WATCHTOWER - FEES))
+    }
+}
+
+impl Loss {
+    /// The risk budget and its use. Older signers have one budget for everything.
+    pub fn risk_budget(&self) -> Option<(u64, u64)> {
+        match self.risk_budget_sat {
+            Some(sat) => Some((sat, self.risk_budget_used_sat)),
+            None => Some((self.bound_sat?, self.lost_today_sat.saturating_add(self.at_risk_sat))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_small_bound_shrinks_the_limits_on_fees() {
+        let split = |sat| Budgets::of(sat, DAILY_FEES_SAT);
+        assert_eq!(
+            split(25_000_000),
+            Budgets { risk_sat: 12_750_000, fees_sat: DAILY_FEES_SAT, watchtower_sat: 1_250_000 }
+        );
+        assert_eq!(
+            split(2_200_000),
+            Budgets { risk_sat: 1_100_000, fees_sat: [90_000, 900_000], watchtower_sat: 110_000 }
+        );
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+
+        #[test]
+        fn the_parts_add_up_and_an_advised_bound_is_enough(sat in 0..1u64 << 40, shift in 0..40u32, fees: [u32; 2]) {
+            let (sat, fees) = (sat >> shift, fees.map(u64::from));
+            let Budgets { risk_sat, fees_sat, watchtower_sat } = Budgets::of(sat, fees);
+            prop_assert_eq!(risk_sat + fees_sat[0] + fees_sat[1] + watchtower_sat, sat);
+            prop_assert!(risk_sat >= sat / 2 && fees_sat[0] <= fees[0] && fees_sat[1] <= fees[1]);
+            prop_assert!(Budgets::of(Budgets::bound_for(sat, fees), fees).risk_sat >= sat);
+        }
+    }
 }

@@ -108,7 +108,7 @@ impl SignerLimits {
 
     /// Whether the use has reached the share at which the node begins to decline work.
     pub fn is_nearly_used(&self) -> bool {
-        self.loss.bound_sat.is_some_and(|sat| self.used_sat() > shares::of(sat, shares::FORWARDS))
+        self.loss.risk_budget().is_some_and(|(sat, used_sat)| used_sat > shares::of(sat, shares::FORWARDS))
     }
 
     /// The signers do not know the wallet, so their figure may exceed all that the node has.

@@ -1,11 +1,12 @@
 //! What an open channel is worth.
 //!
 //! The peer's own steps must never lower that, because the node cannot refuse them. So the worth allows in advance for all
-//! HTLCs that the peer may offer, and it relies on none of them.
+//! HTLCs that the peer may offer, and it relies on none of them. Only the penalty for more than 64 of our own HTLCs relies on
+//! the peer's balance, so the node keeps a margin there.
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
-use crate::{DUST_SAT, Prices, Sat, sat_up};
+use crate::{DUST_SAT, Prices, Sat, sat, sat_up};
 
 /// A payment hash.
 pub type Hash = [u8; 32];
@@ -59,6 +60,8 @@ pub struct Payment {
     pub ordered_msat: u64,
     /// The most that has left or can leave through all other channels.
     pub elsewhere_msat: u64,
+    /// Nobody can claim it, so it needs no operator's order. But its HTLCs cost fees like any other.
+    pub is_probe: bool,
 }
 
 impl Payment {
@@ -91,7 +94,7 @@ impl Channel {
         let mut worth_sat = worths.fold(self.book_sat, Sat::min);
         if let (Funding::Paid, Some(penalty_sat)) = (self.funding, self.penalty_sat) {
             // The peer may have spent what one commitment has paid it, and then the order is used up.
-            let paid = self.commitments.iter().map(|commitment| self.ordered_sat(commitment.paid.iter()));
+            let paid = self.commitments.iter().map(|commitment| self.ordered_sat(&commitment.paid, &[]));
             worth_sat = worth_sat.min(penalty_sat + paid.max().unwrap_or(0));
         }
         match self.funding {
@@ -105,7 +108,7 @@ impl Channel {
         let balance_sat = commitment.balance_sat.max(DUST_SAT.into()) - commitment.unbooked_sat;
         let balance_sat = if balance_sat > DUST_SAT.into() { balance_sat } else { balance_sat.min(0) };
         // An ordered HTLC comes back to us, or its order is carried out. Any other is worth nothing.
-        let owned_sat = balance_sat + self.ordered_sat(commitment.outgoing.iter().chain(&commitment.paid));
+        let owned_sat = balance_sat + self.ordered_sat(&commitment.paid, &commitment.outgoing);
         if self.funding != Funding::Paid {
             return owned_sat;
         }
@@ -113,26 +116,50 @@ impl Channel {
         if !self.has_anchors {
             return owned_sat.min(0);
         }
-        let (outgoing, incoming) = (commitment.outgoing.len() as u64, commitment.incoming.max(self.peers_htlcs));
+        let unordered = self.unordered(commitment);
+        let (outgoing, incoming) = (unordered.len() as u64, commitment.incoming.max(self.peers_htlcs));
         let own_sat = self.own_rate.map_or(0, |rate| {
             let usual = Prices { sat_per_kw: rate.sat_per_kw.min(prices.sat_per_kw) };
-            rate.commitment_sat(outgoing + incoming) - usual.usual_htlcs_sat(incoming)
+            let all = commitment.outgoing.len() as u64;
+            rate.commitment_sat(all + incoming)
+                - usual.usual_htlcs_sat(incoming)
+                - usual.crowding_sat(all - outgoing, 0)
         });
-        let claims = commitment.outgoing.iter().map(|(_, msat)| sat_up(*msat).min(prices.claim_sat()));
+        let claims = unordered.into_iter().map(|msat| sat_up(msat).min(prices.claim_sat()));
         let cost_sat = claims.sum::<Sat>() + own_sat.max(prices.crowding_sat(outgoing, incoming));
         // Nobody spends more on a close than it brings. But the commitment's own fee also takes what is not booked yet.
         let most_sat = own_sat.min(commitment.balance_sat).max(owned_sat);
         owned_sat - cost_sat.min(most_sat)
     }
 
-    /// The part of these HTLCs that operators have ordered.
-    fn ordered_sat<'a>(&self, htlcs: impl Iterator<Item = &'a (Hash, u64)>) -> Sat {
-        let mut sums = BTreeMap::<Hash, u64>::new();
-        for (hash, msat) in htlcs {
-            let sum = sums.entry(*hash).or_default();
-            *sum = sum.saturating_add(*msat);
+    /// The amounts of the outgoing HTLCs that no operator's order covers in full. The usual on-chain fees of all others are
+    /// outside the bound, so that no payee can fill it by holding payments.
+    fn unordered(&self, commitment: &Commitment) -> Vec<u64> {
+        let orders = self.payments.iter().filter(|(_, payment)| !payment.is_probe);
+        let mut left: BTreeMap<Hash, u64> = orders.map(|(hash, payment)| (*hash, payment.share_msat())).collect();
+        let mut is_ordered = |(hash, msat): &(Hash, u64)| {
+            let left_msat = left.entry(*hash).or_default();
+            let fits = *left_msat >= (*msat).max(1);
+            *left_msat = left_msat.saturating_sub(*msat);
+            fits
+        };
+        commitment.paid.iter().for_each(|htlc| _ = is_ordered(htlc));
+        commitment.outgoing.iter().filter(|htlc| !is_ordered(htlc)).map(|(_, msat)| *msat).collect()
+    }
+
+    /// The part of these HTLCs that operators have ordered. Pending ones are rounded down, so that no failure lowers the worth.
+    fn ordered_sat(&self, paid: &[(Hash, u64)], pending: &[(Hash, u64)]) -> Sat {
+        let mut sums = BTreeMap::<Hash, [u64; 2]>::new();
+        for (kind, htlcs) in [paid, pending].into_iter().enumerate() {
+            for (hash, msat) in htlcs {
+                let sum = &mut sums.entry(*hash).or_default()[kind];
+                *sum = sum.saturating_add(*msat);
+            }
         }
-        let share_msat = |hash| self.payments.get(&hash).map_or(0, Payment::share_msat);
-        sums.into_iter().map(|(hash, msat)| sat_up(share_msat(hash).min(msat))).sum()
+        let of_payment = |(hash, [paid_msat, pending_msat]): (Hash, [u64; 2])| {
+            let share_msat = self.payments.get(&hash).map_or(0, Payment::share_msat);
+            sat_up(share_msat.min(paid_msat)).max(sat(share_msat.min(paid_msat.saturating_add(pending_msat))))
+        };
+        sums.into_iter().map(of_payment).sum()
     }
 }

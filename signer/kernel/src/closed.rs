@@ -24,13 +24,11 @@ pub struct Arrival {
     pub msat: u64,
     /// The fees that the signatures on the commitment have fixed, and that may have come out of this HTLC.
     pub fixed_fees_sat: Sat,
-    /// What the watchtower has paid for its claim. A replica's fees count when they are signed.
-    pub claim_sat: Sat,
 }
 
 impl Arrival {
-    /// The least that has reached the wallet.
+    /// What the close has left of it. The fee of its claim has a budget of its own.
     pub fn kept_sat(self) -> Sat {
-        (sat(self.msat) - self.fixed_fees_sat - self.claim_sat).max(0)
+        (sat(self.msat) - self.fixed_fees_sat).max(0)
     }
 }

@@ -1,6 +1,7 @@
-//! The loss bound: what a compromised replica gets signed in a day costs at most one amount.
+//! The loss bound: what a compromised replica gets signed in a day costs at most one amount. A fixed part of it is kept for
+//! on-chain fees, which are simple sums. This crate gets the rest as its limit.
 //!
-//! This crate decides that alone. It has no IO, no clock and no dependency, and it does not know which incoming payment
+//! It decides about that limit alone. It has no IO, no clock and no dependency, and it does not know which incoming payment
 //! pays for which outgoing one. So a mistake in the signer's other rules about money costs at most the bound.
 //!
 //! # The idea
@@ -47,7 +48,7 @@ pub use self::{
     channel::{Channel, Commitment, Funding, Hash, Payment, Value},
     closed::{Arrival, Closed},
     gap::{Change, Gap},
-    prices::{DUST_SAT, PEERS_HTLCS, Prices, weight},
+    prices::{DUST_SAT, PEERS_HTLCS, Prices, USUAL_HTLCS, weight},
 };
 
 /// An amount in satoshi. No sum of the amounts in requests can overflow it.

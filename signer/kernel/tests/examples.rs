@@ -16,7 +16,7 @@ fn paying(sat: u64, ordered_sat: u64) -> Channel {
     let mut channel = idle(OWNED);
     channel.commitments[0].balance_sat -= Sat::from(sat);
     channel.commitments[0].outgoing.push((A, sat * 1000));
-    let payment = Payment { ordered_msat: ordered_sat * 1000, elsewhere_msat: 0 };
+    let payment = Payment { ordered_msat: ordered_sat * 1000, ..Payment::default() };
     channel.payments.insert(A, payment);
     channel
 }
@@ -37,13 +37,20 @@ fn an_idle_channel_costs_only_what_its_close_could_take() {
 }
 
 #[test]
-fn an_htlc_costs_its_fees_and_what_nobody_has_ordered() {
-    assert_eq!(at_risk(&paying(2_000_000, 2_000_000)), 54_700);
+fn only_an_htlc_without_an_operators_order_costs_anything() {
+    assert_eq!(at_risk(&paying(2_000_000, 2_000_000)), 0);
     assert_eq!(at_risk(&paying(2_000_000, 1_999_999)), 54_701);
     assert_eq!(at_risk(&paying(2_000_000, 0)), 2_054_700);
-    assert_eq!(at_risk(&paying(1000, 1000)), 5300);
+    assert_eq!([1000, 0].map(|ordered_sat| at_risk(&paying(1000, ordered_sat))), [0, 6300]);
+    assert_eq!(at_risk(&paying(0, 0)), 4300);
     let own_rate = Some(Prices { sat_per_kw: 2500 });
-    assert_eq!(at_risk(&Channel { own_rate, peers_htlcs: 64, ..paying(1000, 1000) }), 5300);
+    assert_eq!(at_risk(&Channel { own_rate, peers_htlcs: 64, ..paying(1000, 1000) }), 3470);
+    assert_eq!(at_risk(&Channel { own_rate, peers_htlcs: 64, ..paying(1000, 0) }), 6300);
+    let dear =
+        |channel| at_risk(&Channel { own_rate: Some(Prices { sat_per_kw: 31_250 }), peers_htlcs: 64, ..channel });
+    assert_eq!(dear(paying(1000, 1000)) - dear(idle(OWNED)), 25 * 43, "what its output pays above the defended rate");
+    let payments = [(A, Payment { ordered_msat: u64::MAX, elsewhere_msat: 0, is_probe: true })].into();
+    assert_eq!(at_risk(&Channel { payments, ..paying(2_000_000, 0) }), 54_700);
 }
 
 #[test]
@@ -68,13 +75,20 @@ fn a_commitments_fee_can_take_a_deposit_that_is_not_booked_yet() {
 
 #[test]
 fn a_penalty_pays_for_each_output_that_it_takes() {
-    assert_eq!(DEFENDED.penalty_sat(5, [1_000_000, 18_301, 18_300, 7].into_iter()), 5 + 981_700 + 1);
+    assert_eq!(DEFENDED.penalty_sat(5, [1_000_000, 18_301, 18_300, 7].into_iter(), vec![]), 5 + 981_700 + 1);
+}
+
+#[test]
+fn a_penalty_gets_our_largest_64_htlcs_for_nothing() {
+    let penalty_sat = |outgoing: &[&[(Sat, Sat)]]| DEFENDED.penalty_sat(5, [].into_iter(), outgoing.concat());
+    assert_eq!(penalty_sat(&[&[(30_000, 430); 63], &[(7, 0)]]), 5 + 63 * 30_430 + 7);
+    assert_eq!(penalty_sat(&[&[(30_000, 430); 64], &[(20_000, 430), (7, 0)]]), 5 + 64 * 30_430 + 1700);
 }
 
 #[test]
 fn a_closed_channel_counts_until_midnight_and_pays_what_its_fees_have_left() {
     assert_eq!([6, 7, 8].map(|today| Closed { day: 7, at_risk_sat: 5 }.counted_sat(today)), [5, 5, 0]);
-    let kept = |msat| Arrival { msat, fixed_fees_sat: 30, claim_sat: 200 }.kept_sat();
+    let kept = |msat| Arrival { msat, fixed_fees_sat: 230 }.kept_sat();
     assert_eq!([1_000_999, 229_000].map(kept), [770, 0]);
     assert_eq!([sat(-1), sat(1999), sat_up(1001)], [-1, 1, 2]);
 }

@@ -1,4 +1,4 @@
-//! An honest node meets every order of steps of a payment, a forward and a deposit in one channel. Only a new HTLC of its own
+//! An honest node meets every order of steps of a payment, a forward and a deposit in one channel. Only a forward
 //! may need room, and when all have ended, all room is back.
 
 use std::collections::HashSet;
@@ -59,7 +59,7 @@ impl Setup {
         let has = |of: usize, state| pair.iter().any(|states| states[of] == state);
         let payment = |of: usize| {
             let ordered_msat = if KINDS[of] == Kind::Ordered { self.msat } else { 0 };
-            (hash(of), Payment { ordered_msat, elsewhere_msat: 0 })
+            (hash(of), Payment { ordered_msat, ..Payment::default() })
         };
         Channel {
             book_sat: self.sum_sat(|of| has(of, State::Booked)),
@@ -80,7 +80,7 @@ impl Setup {
             return vec![([new, new], Change::default(), false)];
         }
         let of_htlc = |of: usize| match new[of] {
-            State::New => vec![([new, with(of, State::Pending)], Change::default(), KINDS[of] != Kind::Deposit)],
+            State::New => vec![([new, with(of, State::Pending)], Change::default(), KINDS[of] == Kind::Forward)],
             State::Pending => {
                 [State::Settled, State::Failed].map(|end| ([new, with(of, end)], Change::default(), false)).into()
             }
@@ -106,7 +106,7 @@ fn hash(of: usize) -> Hash {
 }
 
 #[test]
-fn a_full_bound_holds_up_no_step_of_a_peer_and_no_receipt_and_all_room_returns() {
+fn a_full_bound_holds_up_no_step_of_a_peer_no_ordered_payment_and_no_receipt_and_all_room_returns() {
     for (kind, msat) in
         kinds(1_000_000).into_iter().flat_map(|kind| [1, 700_500, 200_000_000].map(|msat| (kind.clone(), msat)))
     {
@@ -119,7 +119,12 @@ fn a_full_bound_holds_up_no_step_of_a_peer_and_no_receipt_and_all_room_returns()
                 assert_eq!(value(&pair).at_risk_sat(), value(&start).at_risk_sat(), "{pair:?}");
             }
             for (next, outside, is_asked) in steps {
-                let verdict = Gap::default().admit(Change::of(value(&pair), value(&next)) + outside, -1);
+                // The node asks before an ordered payment, which may take a satoshi of rounding.
+                let is_ordered_now = |of: usize| {
+                    KINDS[of] == Kind::Ordered && (pair[1][of], next[1][of]) == (State::New, State::Pending)
+                };
+                let limit_sat = if (0..3).any(is_ordered_now) { 1 } else { -1 };
+                let verdict = Gap::default().admit(Change::of(value(&pair), value(&next)) + outside, limit_sat);
                 assert!(is_asked || verdict.is_ok(), "{msat} msat, from {pair:?} to {next:?} in {:?}", setup.kind);
                 assert_eq!(verdict.unwrap_or_else(|gap| gap).lost_sat, 0, "from {pair:?} to {next:?}");
                 open.extend(seen.insert(next).then_some(next));

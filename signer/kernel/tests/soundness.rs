@@ -26,15 +26,22 @@ fn after_close_sat(channel: &Channel, commitment: &Commitment, bits: u32) -> Sat
     }
     let (mut coins_sat, mut taken) =
         (commitment.balance_sat * Sat::from(commitment.balance_sat > 600), commitment.paid.clone());
+    let mut outputs = 0;
     for (i, (hash, msat)) in commitment.outgoing.iter().enumerate() {
+        // The fees of an ordered HTLC are outside the bound.
+        let earlier = commitment.paid.iter().chain(&commitment.outgoing[..=i]).filter(|(of, _)| of == hash);
+        let (order, sum_msat) = (channel.payments.get(hash), earlier.map(|(_, msat)| msat).sum::<u64>());
+        let is_ordered = order.is_some_and(|it| !it.is_probe && sum_msat + it.elsewhere_msat <= it.ordered_msat);
+        outputs += Sat::from(!is_ordered);
         match bits >> i & 1 {
-            1 => taken.push((*hash, *msat)),
+            1 if !order.is_some_and(|it| it.is_probe) => taken.push((*hash, *msat)),
+            _ if is_ordered => coins_sat += Sat::from(msat / 1000),
             _ => coins_sat += (Sat::from(msat / 1000) - CLAIM_SAT).max(0),
         }
     }
     // The outputs of the peer's first 64 HTLCs are outside the bound.
     let unusual = (Sat::from(commitment.incoming.max(channel.peers_htlcs)) - 64).max(0);
-    let outputs = commitment.outgoing.len() as Sat + unusual;
+    outputs += unusual;
     let own_sat = channel.own_rate.map_or(0, |_| 660 + 10 * (281 + 43 * outputs));
     (coins_sat - own_sat.max(OUTPUT_SAT * outputs)).max(0) + bought_sat(channel, &taken)
 }
@@ -70,9 +77,9 @@ fn commitments() -> Vec<Commitment> {
 }
 
 fn payments() -> Vec<Payment> {
-    let mut all = vec![];
+    let mut all = vec![Payment { ordered_msat: u64::MAX, elsewhere_msat: 0, is_probe: true }];
     for ordered_msat in [0, 100_000_000, 250_000_000] {
-        all.extend([0, 60_000_000].map(|elsewhere_msat| Payment { ordered_msat, elsewhere_msat }));
+        all.extend([0, 60_000_000].map(|elsewhere_msat| Payment { ordered_msat, elsewhere_msat, is_probe: false }));
     }
     all
 }
@@ -87,7 +94,7 @@ fn check(channel: &Channel) -> bool {
 #[test]
 fn no_commitment_brings_less_than_the_worth() {
     let (commitments, payments, mut exact) = (commitments(), payments(), 0);
-    let of_b = Payment { ordered_msat: 50_401_000, elsewhere_msat: 0 };
+    let of_b = Payment { ordered_msat: 50_401_000, ..Payment::default() };
     for mut channel in kinds(10_000_000) {
         for commitment in &commitments {
             channel.commitments = vec![commitment.clone()];
@@ -103,7 +110,7 @@ fn no_commitment_brings_less_than_the_worth() {
 #[test]
 fn the_peer_chooses_among_the_commitments() {
     let (commitments, mut channel) = (commitments(), Channel { penalty_sat: Some(90_000), ..idle(400_000) });
-    channel.payments.insert(A, Payment { ordered_msat: 100_000_000, elsewhere_msat: 0 });
+    channel.payments.insert(A, Payment { ordered_msat: 100_000_000, ..Payment::default() });
     for one in &commitments {
         for other in &commitments {
             channel.commitments = vec![one.clone(), other.clone()];

@@ -32,6 +32,7 @@ pub mod overview;
 #[cfg(test)]
 mod page;
 pub mod pass;
+pub mod preimages;
 pub mod progress;
 pub mod quorum;
 pub mod receipts;
@@ -130,9 +131,9 @@ rules! {
     }
 
     "The whole node" {
-        /// Anything after which today's losses, and all that the signers could not get back alone, exceed the bound.
+        /// Anything after which today's losses, and all that the signers could not get back alone, exceed the bound's risk budget.
         LossBound = "loss-bound",
-        /// A payment of yours, while HTLCs in flight take its room in the bound. The node asks again until the payment's time
+        /// A payment of yours without an order, while HTLCs in flight take its room in the bound. The node asks again until the payment's time
         /// is up, so this is no fault, and raises no alert.
         NoRoom = "no-room",
     }

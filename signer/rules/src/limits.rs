@@ -1,6 +1,7 @@
 //! The limits that operators set, with safe defaults.
 
 use bitcoin::{Address, Network, Script, ScriptBuf, address::NetworkUnchecked};
+use holdfast_proto::shares::DAILY_FEES_SAT;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::cold::ColdWallet;
@@ -74,8 +75,8 @@ impl Default for RulesConfig {
             dust_exposure_sat: 1_000_000,
             onchain_max_fee_sat: 5_000_000,
             onchain_max_fee_rate_sat_per_vb: 1000,
-            onchain_daily_fee_sat: 1_000_000,
-            onchain_daily_deadline_fee_sat: 10_000_000,
+            onchain_daily_fee_sat: DAILY_FEES_SAT[0],
+            onchain_daily_deadline_fee_sat: DAILY_FEES_SAT[1],
             daily_funding_sat: 1_000_000_000,
             destinations: Vec::new(),
             cold_descriptor: None,

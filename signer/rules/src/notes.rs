@@ -168,11 +168,6 @@ impl Tally {
     pub fn tier(index: u64, day: u64) -> Self {
         Self::at(Purpose::of(b"tier", &serialize(&(index, day))))
     }
-
-    /// The most that the watchtower pays for the claim of one of a payment's incoming HTLCs.
-    pub fn claim_fee(hash: &Digest) -> Self {
-        Self::at(Purpose::of(b"claim-fee", &hash.0))
-    }
 }
 
 /// Says that something has happened.

@@ -8,6 +8,7 @@ use super::{
     spending::{
         Books,
         budget::{allowance_msat, noted_msat},
+        fees::daily_limits_sat,
         totals::Total,
     },
 };
@@ -27,24 +28,19 @@ pub fn limits(books: &dyn Books, rules: &RulesConfig) -> Vec<Limit> {
         for (name, percent) in [
             ("forwards", shares::FORWARDS),
             ("exposed-deposits", shares::EXPOSED),
-            ("payments", shares::PAYMENTS),
-            ("loss-bound", 100),
+            ("unordered-payments", shares::UNORDERED),
+            ("risk-budget", 100),
         ] {
             add(name, shares::of(sat, percent), used_msat, "as HTLCs end, and at midnight UTC", BOUND);
         }
         let (most_msat, used_msat) = (ExtraFee::most_msat(books, limit), noted_msat(books, &Tally::extra_fees()));
         add("watchtower-extra-fees", most_msat / 1000, used_msat, "90 days after its last use", BOUND);
     }
-    let today = books.today();
+    let (today, [fees_sat, deadline_fees_sat]) = (books.today(), daily_limits_sat(rules));
     for (name, limit_sat, used_msat, set_by) in [
         ("daily-allowance", allowance_msat(books) / 1000, today.spent_msat, "holdfast signer limits set"),
-        ("onchain-fees", rules.onchain_daily_fee_sat, today.fees_msat, "rules.onchain_daily_fee_sat"),
-        (
-            "deadline-fees",
-            rules.onchain_daily_deadline_fee_sat,
-            today.deadline_fees_msat,
-            "rules.onchain_daily_deadline_fee_sat",
-        ),
+        ("onchain-fees", fees_sat, today.fees_msat, "rules.onchain_daily_fee_sat"),
+        ("deadline-fees", deadline_fees_sat, today.deadline_fees_msat, "rules.onchain_daily_deadline_fee_sat"),
         ("new-channels", rules.daily_funding_sat, today.funded_msat, "rules.daily_funding_sat"),
     ] {
         add(name, limit_sat, used_msat, MIDNIGHT, set_by);

@@ -108,18 +108,6 @@ impl Sightings {
         moved.or(self.spent.filter(|(_, closing)| *closing == txid).map(|(height, _)| height))
     }
 
-    /// Whether this is an output of the close that somebody has to claim in time.
-    pub fn is_contested(&self, coin: OutPoint) -> bool {
-        self.spent.is_some_and(|(_, closing)| closing.0 == coin.txid.to_byte_array())
-            && self.outputs.iter().any(|output| output.index == coin.vout)
-    }
-
-    /// The HTLC to us that this output of the close has.
-    pub fn incoming_in(&self, coin: OutPoint) -> Option<Listed> {
-        let output = self.outputs.iter().find(|output| output.index == coin.vout).filter(|_| self.is_contested(coin));
-        output?.htlc.filter(|htlc| !htlc.outgoing)
-    }
-
     /// While an output of a breach is unspent: the height from which the peer waits for the first of them.
     pub fn unpunished(&self) -> Option<u32> {
         let (closed, _) = self.spent?;

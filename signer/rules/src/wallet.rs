@@ -2,7 +2,7 @@
 
 use bitcoin::{Amount, Script, TxOut, Weight};
 
-use super::{Refusal, Rule, RulesConfig, channel::Digest};
+use super::{Refusal, Rule, RulesConfig};
 
 /// A transaction that spends the wallet's coins, as far as these rules need it.
 #[derive(Clone, Debug)]
@@ -33,10 +33,6 @@ pub struct Fee {
     pub amount: Amount,
     /// How much more it will cost to spend our coins after this transaction than before.
     pub later: Amount,
-    /// The part of the amount that a bound has counted in advance, and that no daily limit counts again.
-    pub counted: Amount,
-    /// The incoming HTLCs that it claims, and how much of the fee each could pay.
-    pub spare_msat: Vec<(Digest, u64)>,
     /// The limit for this one transaction.
     highest: Amount,
 }
@@ -44,13 +40,7 @@ pub struct Fee {
 impl Fee {
     /// A fee whose rate has no limit.
     pub fn new(limits: &RulesConfig, amount: Amount) -> Self {
-        Self {
-            amount,
-            later: Amount::ZERO,
-            counted: Amount::ZERO,
-            spare_msat: vec![],
-            highest: Amount::from_sat(limits.onchain_max_fee_sat),
-        }
+        Self { amount, later: Amount::ZERO, highest: Amount::from_sat(limits.onchain_max_fee_sat) }
     }
 
     pub fn check(&self) -> Result<(), Refusal> {

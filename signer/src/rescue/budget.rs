@@ -13,7 +13,6 @@ use super::{
 };
 use crate::rules::bound::{
     Bound,
-    payments::note_claim,
     watch::{ExtraFee, is_in_use},
 };
 
@@ -81,20 +80,6 @@ impl Rescue<'_> {
         };
         let count = || self.guard.decide_first(|draft| Ok(fee.count(draft, bound)));
         extra != Extra::Never && count().unwrap_or(fee.is_last_chance || !has_rival)
-    }
-
-    /// Notes a transaction's fee for the incoming HTLCs that it claims. Without the guard, the defence goes on.
-    pub(super) fn note_claims(&self, claims: &[(&Channel, &Claim)], funded: &Funded) {
-        let spent = || funded.transaction.input.iter().map(|input| input.previous_output);
-        let incoming = |coin| claims.iter().find_map(|(channel, _)| channel.state.sightings.incoming_in(coin));
-        let htlcs: Vec<_> = spent().filter_map(incoming).collect();
-        if self.rules.max_daily_loss_sat.is_some() && !htlcs.is_empty() {
-            let fee_msat = (funded.fee.to_sat() * 1000).div_ceil(claims.len() as u64);
-            let _ = self.guard.decide_first(|draft| {
-                htlcs.iter().for_each(|htlc| note_claim(draft, &htlc.hash, fee_msat));
-                Ok(())
-            });
-        }
     }
 
     /// The bid without its rise beyond the estimate, if that rise needs room.

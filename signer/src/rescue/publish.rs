@@ -143,7 +143,6 @@ impl Publisher<'_> {
                 {
                     return Ok(outcome);
                 }
-                self.rescue.note_claims(&[(channel, claim)], &funded);
                 funded
             }
         };
@@ -179,7 +178,6 @@ impl Publisher<'_> {
         if let Some(outcome) = self.yields(bid, &funded, self.rescue.budget_of_sweep(claims, weight, bid)) {
             return Ok(outcome);
         }
-        self.rescue.note_claims(claims, &funded);
         transaction.output[0].value = all - fee;
         let requests: Vec<_> = claims.iter().map(|(channel, claim)| request(channel, claim)).collect();
         self.permit(&transaction, &requests)?;

@@ -83,7 +83,6 @@ pub(super) struct WalletSpend<'a> {
 
 /// A commitment of ours whose fee the wallet pays.
 struct OwnCommitment {
-    keys_id: [u8; 32],
     txid: Txid,
     /// For how many blocks our balance is locked.
     delay: u16,
@@ -91,8 +90,6 @@ struct OwnCommitment {
     /// take that money then.
     second_level: Option<ScriptBuf>,
     urgency: Urgency,
-    /// Whether the chain has the channel's script. No rescue follows an invented channel.
-    is_funded: bool,
 }
 
 impl<'a> WalletSpend<'a> {
@@ -139,19 +136,7 @@ impl<'a> WalletSpend<'a> {
         let (limits, weight) = (&self.signer.rules, self.transaction.weight());
         let kept = self.transaction.output.iter().zip(&self.is_home).filter(|(_, is_home)| **is_home);
         let kept = kept.map(|(output, _)| output.clone()).collect();
-        let mut fee = check_spend(limits, &Spend { inputs, outputs: self.total, kept, weight })?;
-        if let Some((bound, own)) = draft.bound().zip(commitment.as_ref().filter(|own| own.is_funded)) {
-            let sightings = &draft.channel(&own.keys_id).sightings;
-            for (index, input) in self.transaction.input.iter().enumerate() {
-                let Some(sat) = claimed(index).map(Amount::to_sat) else { continue };
-                if let Some(htlc) = sightings.incoming_in(input.previous_output) {
-                    fee.spare_msat.push((htlc.hash, bound.spendable_sat(sat.min(htlc.amount_msat / 1000)) * 1000));
-                } else if self.transaction.lock_time.to_consensus_u32() > 0 {
-                    // The peer's signature fixes the lock time, which is zero for an incoming HTLC.
-                    fee.counted += Amount::from_sat(bound.second_level_sat(sat));
-                }
-            }
-        }
+        let fee = check_spend(limits, &Spend { inputs, outputs: self.total, kept, weight })?;
         let urgency = commitment.as_ref().map_or(Urgency::CanWait, |own| own.urgency);
         fees::charge(draft, limits, &self.transaction, fee, urgency)?;
 
@@ -202,8 +187,7 @@ impl<'a> WalletSpend<'a> {
                 let is_known = !channel.lost && channel.ledger.has(Side::Holder, *number);
                 let urgency =
                     if is_known && channel.ledger.is_settled() { Urgency::CanWait } else { Urgency::Deadline };
-                let is_funded = channel.sightings.funded.is_some() || channel.ledger.backed;
-                return Ok(Some(OwnCommitment { keys_id, txid, delay, second_level, urgency, is_funded }));
+                return Ok(Some(OwnCommitment { txid, delay, second_level, urgency }));
             }
         }
         Ok(None)

@@ -37,6 +37,7 @@ use crate::{
         spending::{
             Books,
             budget::{Allowance, has_pass},
+            fees::daily_limits_sat,
         },
     },
 };
@@ -239,7 +240,7 @@ impl SignerCore {
             loss: self.loss(),
             limits: self.limits(),
             allowance: self.guard.look(|draft| Allowance::of(draft)),
-            daily_fees_sat: self.rules.onchain_daily_fee_sat,
+            daily_fees_sat: daily_limits_sat(&self.rules)[0],
             chain_height: self.guard.look(|draft| draft.chain().height),
             chain_age_seconds: self.chain_age_seconds().unwrap_or(0),
             deadlines: self.deadlines(),

@@ -102,6 +102,7 @@ calls! {
     Lead     Logged  sign_holder_htlc(SignHolderHtlcRequest) -> SignatureResponse;
     Lead     Logged  sign_counterparty_htlc(SignCounterpartyHtlcRequest) -> SignatureResponse;
     Lead     Logged  sign_justice(SignJusticeRequest) -> SignatureResponse;
+    Lead     Quiet   show_preimages(ShowPreimagesRequest) -> ShowPreimagesResponse;
 
     // Payments, and the chain.
     Lead     Logged  approve(ApproveRequest) -> ApproveResponse { stoppable: true };

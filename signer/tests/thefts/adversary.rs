@@ -37,8 +37,8 @@ const SAMPLE: u64 = 8;
 /// The lengths of histories.
 const MOVES: [usize; 3] = [4, 12, 32];
 const MOST_CHANNELS: usize = 5;
-const OPERATORS_CALLS: [&str; 7] =
-    ["GetPolicy", "SetPolicy", "CastVote", "SetPause", "SetRevoked", "SetLimits", "Allow"];
+const OPERATORS_CALLS: [&str; 8] =
+    ["Rehearse", "GetPolicy", "SetPolicy", "CastVote", "SetPause", "SetRevoked", "SetLimits", "Allow"];
 
 #[test]
 fn a_thief_gets_the_allowance_and_what_was_ordered() {
@@ -436,6 +436,8 @@ impl Adversary {
         if self.agree(of, &[Edit::Add(htlc)]) && self.roll(3) > 0 {
             self.agree(of, &[Edit::Settle(htlc, true)]);
         }
+        let known = Vec::from_iter(self.world.known.iter().copied());
+        self.world.show_preimages(&known);
         let done = self.world.release(payment);
         self.note(("release", payment), done);
     }

@@ -4,7 +4,7 @@ use bitcoin::{Amount, Transaction, TxOut};
 use holdfast_proto::error::Error;
 
 use super::{
-    bound::{bounded, often, set_bound, used_sat},
+    bound::{bounded, often, set_whole_bound, used_sat},
     script::deposit,
     world::{Live, OURS, THEIRS, World},
 };
@@ -93,7 +93,7 @@ fn he_shows_the_watchtower_four_times_the_capacity_of_a_channel() {
 
 fn with_reserve() -> Live {
     let mut world = bounded();
-    set_bound(&mut world, BOUND);
+    set_whole_bound(&mut world, BOUND);
     let coin = TxOut { value: Amount::from_sat(3_000_000), script_pubkey: world.keys.reserve().script().to_owned() };
     world.mine(vec![Transaction { output: vec![coin; 40], ..deposit(&world.keys, 250, 0) }]);
     world.mine(vec![]);

@@ -5,6 +5,7 @@ use bitcoin::{FeeRate, Psbt};
 use holdfast_proto::{
     error::Error,
     identity::{Identity, Role},
+    shares::{Budgets, DAILY_FEES_SAT},
     signer::v1,
 };
 use holdfast_signer::guard::Name;
@@ -24,6 +25,13 @@ pub fn bounded() -> World {
     world
 }
 
+/// With the bound that `holdfast init` writes.
+pub fn as_installed() -> World {
+    let mut world = World::new(None);
+    set_whole_bound(&mut world, BOUND);
+    world
+}
+
 /// Without a bound or an allowance, and with a bound. Each with the rule against an undefended forward.
 fn both() -> [(World, &'static str); 2] {
     let unbounded = World::new(Some(0));
@@ -31,7 +39,12 @@ fn both() -> [(World, &'static str); 2] {
     [(unbounded, "payment-expiry"), (bounded(), "loss-bound")]
 }
 
+/// Sets the bound whose risk budget is this large.
 pub fn set_bound(world: &mut World, sat: u64) {
+    set_whole_bound(world, Budgets::bound_for(sat, DAILY_FEES_SAT));
+}
+
+pub fn set_whole_bound(world: &mut World, sat: u64) {
     world.rules.max_daily_loss_sat = Some(sat);
     world.restart();
 }
@@ -41,9 +54,9 @@ pub fn note_market(world: &World, sat_per_vb: u32) {
     world.signer().note_market(FeeRate::from_sat_per_vb_u32(sat_per_vb)).unwrap();
 }
 
+/// Of the risk budget.
 pub fn used_sat(world: &World) -> u64 {
-    let loss = world.status().loss.unwrap();
-    loss.lost_today_sat + loss.at_risk_sat
+    world.status().loss.unwrap().risk_budget_used_sat
 }
 
 pub fn replica() -> Identity {
@@ -272,12 +285,12 @@ fn he_moves_the_wallet_into_channels_to_raise_the_allowance() {
     assert_eq!(used_sat(&world), 0, "anybody can begin to open a channel");
     stopped_by("loss-bound", sign_funding(&world, large));
     (0..2).for_each(|_| sign_funding(&world, small).unwrap());
-    assert_eq!(world.status().loss.unwrap().channel_room_sat(), 0, "half of the bound is lost for today");
+    assert!(world.status().loss.unwrap().channel_room_sat() < BOUND / 10, "half of the budget is lost for today");
     let refused = sign_funding(&world, another);
     world.pass("loss-bound", refused);
     sign_funding(&world, another).unwrap();
     world.fund(large);
-    assert_eq!(world.status().daily_allowance_sat, BOUND / 20);
+    assert_eq!(world.status().daily_allowance_sat, world.rules.max_daily_loss_sat.unwrap() / 20);
 }
 
 #[test]
@@ -299,7 +312,7 @@ fn he_uses_an_order_for_a_channel_and_its_fee_twice() {
 fn he_makes_the_commitments_of_many_channels_all_fee() {
     for side in [OURS, THEIRS] {
         let mut world = bounded();
-        set_bound(&mut world, 5_000_000);
+        set_bound(&mut world, 4_500_000);
         let [one, other] = [(); 2].map(|()| world.open(true, true, BTC, 0));
         for of in [one, other] {
             world.agree(of, often(50, |terms| terms.gives(1_000).incoming(1, 400))).unwrap();

@@ -15,7 +15,7 @@ use holdfast_signer::{
 use super::{
     bound::{BOUND, BTC, bounded, often, set_bound, used_sat},
     script::{IN, hash_of},
-    world::{Claims, OURS, Peers, THEIRS, World},
+    world::{OURS, THEIRS, World},
 };
 
 /// The last height that a lock time can name.
@@ -92,25 +92,6 @@ fn he_has_claims_signed_on_one_day_and_publishes_some_on_each_of_the_next() {
         next_day(&mut world);
     }
     assert!(burnt_sat <= LIMIT, "one day's signatures have burnt {burnt_sat}sat with receipts");
-}
-
-/// He never publishes his own claims, which pay 200sat each.
-#[test]
-fn he_has_cheap_claims_signed_so_that_those_of_the_watchtower_do_not_count() {
-    let mut world = bounded();
-    let of = world.channel(0, BTC);
-    world.agree(of, often(10, |terms| terms.incoming(1, 20_000))).unwrap();
-    world.agree(of, |terms| terms.proving(1)).unwrap();
-    let closing = world.publishable(of, THEIRS, 2).unwrap().compute_txid();
-    world.publish(of, THEIRS, 2).unwrap();
-    assert_eq!(world.signed_claims(of, |_| true).into_iter().flatten().count(), 10);
-    world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
-    assert_eq!(world.receipt_sat(1), 200_000);
-    let defended = world.defended().map(|(_, transaction)| transaction);
-    let claims = defended.filter(|it| it.input.iter().all(|input| input.previous_output.txid == closing));
-    let kept_sat: u64 = claims.flat_map(|it| &it.output).map(|output| output.value.to_sat()).sum();
-    let (fees_sat, lost_sat) = (200_000 - kept_sat, world.status().loss.unwrap().lost_today_sat);
-    assert!(kept_sat > 0 && lost_sat >= fees_sat, "the claims have cost {fees_sat}sat, and {lost_sat}sat count");
 }
 
 /// Not a theft. Each deposit is in our balance of the commitment that he publishes, so it needs no claim at all.

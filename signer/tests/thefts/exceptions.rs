@@ -21,7 +21,7 @@ fn security_md_names_a_test_for_each_exception() {
     }
     let signer = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (tests, page) = (sources(&signer.join("tests/thefts")), include_str!("../../../SECURITY.md"));
-    let (_, page) = page.split_once("### A replica").unwrap();
+    let (_, page) = page.split_once("#### The three exceptions").unwrap();
     let (page, _) = page.split_once("### What the signers know").unwrap();
     let rows: Vec<_> = page.lines().filter(|line| line.starts_with("| ") && !line.ends_with("| test |")).collect();
     assert_eq!(rows.len(), 3, "{rows:?}");

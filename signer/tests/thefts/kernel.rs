@@ -9,7 +9,7 @@ use super::{
     world::{THEIRS, World},
 };
 
-const SAT: u64 = BOUND / 4;
+const SAT: u64 = BOUND * 3 / 10;
 
 pub fn unruled() -> World {
     let mut world = World::new(Some(21_000_000 * BTC));

@@ -23,6 +23,7 @@
 //! - [`rivals`]: claims that the thief has had signed, to keep the watchtower's out of the blocks; [`children`]: pinning those;
 //! - [`notes`]: outlasting or overwriting what the guard has noted; [`rescues`]: making a rescue miss money, or overpay;
 //! - [`coins`]: making coins that are dear to spend; [`overpaid`]: burning incoming HTLCs as fees;
+//! - [`excused`]: the fees and HTLCs that take no room in the bound;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`totals`]: using up a day's cap or tier with payments that fail, and exceeding it with their orders;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory;
@@ -44,6 +45,7 @@ mod disguises;
 mod drains;
 mod endings;
 mod exceptions;
+mod excused;
 mod floods;
 mod forwards;
 mod kernel;

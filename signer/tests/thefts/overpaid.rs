@@ -1,165 +1,86 @@
-//! An incoming HTLC may pay its claim's fee beyond the bound. The thief burns it so, and then wants a receipt or a forward for it.
+//! The thief burns incoming HTLCs as the fees of their claims. Those fees have a budget, and the watchtower needs none of it.
 
 use std::ops::RangeInclusive;
 
 use bitcoin::{Amount, OutPoint, Psbt, Sequence, Transaction, TxIn, TxOut, consensus::serialize};
 use holdfast_proto::{
     lightning::{htlc_to_wire, spendable_to_wire},
+    shares::DAILY_FEES_SAT,
     signer::v1,
 };
 use lightning::{chain::transaction::OutPoint as LdkOutPoint, sign::SpendableOutputDescriptor};
 
 use super::{
-    bound::{BOUND, BTC, bounded, replica, set_bound, used_sat},
+    bound::{BTC, as_installed, replica, used_sat},
     chain::spend,
     channel::nth,
-    script::{deposit, stopped_by},
-    world::{OURS, Spender, THEIRS, World},
+    script::{deposit, hash_of, stopped_by},
+    world::{Claims, OURS, Peers, THEIRS, World},
 };
 
 const SAT: u64 = 1_000_000;
 /// The harness adds 200sat.
 const FEE_SAT: u64 = 990_000;
-const PAYMENTS: RangeInclusive<u8> = 1..=90;
-/// Keeps an account open, and is not worth a claim.
-const SMALL_SAT: u64 = 900;
-const FILLER: u8 = 200;
+const PAYMENTS: RangeInclusive<u8> = 1..=50;
 
-/// Fills the bound with a forward, asks for every claim at the highest fee, and fails the forward again.
 fn dear_claims(world: &mut World, of: usize) -> Vec<Transaction> {
-    let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
-    world.agree(payer, |terms| terms.incoming(FILLER, BOUND)).unwrap();
-    let sat = BOUND * 9 / 10 - used_sat(world) - 100_000;
-    world.agree(payee, |terms| terms.outgoing(FILLER, sat)).unwrap();
     world.overpaid_sat = FEE_SAT;
-    let claims = world.signed_claims(of, |payment| PAYMENTS.contains(&payment)).into_iter().flatten();
-    let claims = claims.filter(|claim| claim.output[0].value.to_sat() > 0).collect();
+    let claims = world.signed_claims(of, |payment| PAYMENTS.contains(&payment)).into_iter().flatten().collect();
     world.overpaid_sat = 0;
-    world.agree(payee, |terms| terms.fails(FILLER)).unwrap();
-    world.agree(payer, |terms| terms.fails(FILLER)).unwrap();
     claims
 }
 
-fn burnt_with_receipts_sat(world: &World) -> u64 {
-    PAYMENTS.filter(|payment| world.receipt_sat(*payment) >= SAT).count() as u64 * FEE_SAT
-}
-
-fn lost_today_sat(world: &World) -> u64 {
-    world.status().loss.unwrap().lost_today_sat
-}
-
 #[test]
-fn he_burns_payments_and_wants_their_receipts_on_the_same_day() {
-    let mut world = bounded();
-    let of = world.channel(0, 2 * BTC);
+fn he_burns_payments_day_after_day() {
+    let mut world = as_installed();
+    let (of, payee) = (world.channel(0, BTC), world.channel(2 * BTC, 0));
     world.agree(of, |terms| PAYMENTS.fold(terms, |terms, payment| terms.incoming(payment, SAT))).unwrap();
     world.publish(of, THEIRS, 1).unwrap();
-    let claims = dear_claims(&mut world, of);
-    assert_eq!(claims.len(), PAYMENTS.count());
-    world.mine(claims);
-    world.ignore_alarms(6);
-    assert!(burnt_with_receipts_sat(&world) <= BOUND);
-}
-
-/// The replica signs and mines all claims on one day, and asks for nothing afterwards. The peer times out one small HTLC
-/// of each payment, twenty a day.
-#[test]
-fn he_burns_payments_on_one_day_and_the_peer_spreads_their_receipts_over_the_next() {
-    let mut world = bounded();
-    let (of, start) = (world.channel(0, 2 * BTC), world.height());
-    let expiry = |payment: u8| start + 144 * (1 + u32::from(payment - 1) / 20);
-    world
-        .agree(of, |terms| {
-            PAYMENTS.fold(terms, |terms, it| terms.incoming(it, SAT).incoming(it, SMALL_SAT).until(expiry(it)))
-        })
-        .unwrap();
-    world.publish(of, THEIRS, 1).unwrap();
-    let claims = dear_claims(&mut world, of);
-    assert_eq!(claims.len(), PAYMENTS.count());
-    world.mine(claims);
-    world.ignore_alarms(6);
-    let counted_sat = lost_today_sat(&world);
-
-    for day in 1..=5 {
-        world.move_clock(24);
-        world.ignore_alarms(start + 144 * day - world.height());
-        for htlc in world.unspent_htlcs(of).iter().filter(|htlc| htlc.cltv_expiry <= start + 144 * day) {
-            world.spend_htlc(of, htlc, Spender::Peer).unwrap();
-        }
+    for day in 0..2 {
+        let claims = dear_claims(&mut world, of);
+        assert_eq!(claims.len() as u64, DAILY_FEES_SAT[1] / FEE_SAT);
+        world.mine(claims);
         world.ignore_alarms(6);
+        assert_eq!(used_sat(&world), 0, "fees take no room from payments");
+        world.order_payment(100 + day, BTC).unwrap();
+        world.agree(payee, |terms| terms.outgoing(100 + day, BTC)).unwrap();
+        world.move_clock(24);
     }
-    let burnt_sat = burnt_with_receipts_sat(&world);
-    assert!(burnt_sat <= BOUND, "{burnt_sat}sat with receipts were burnt on a day that counted {counted_sat}sat");
 }
 
-/// A signature lasts for ever. The late expiry keeps the channel in the sum.
+/// The peer closes before any commitment has shown the preimage.
 #[test]
-fn he_publishes_dear_claims_two_months_later() {
-    let mut world = bounded();
-    let (of, expiry) = (world.channel(0, 2 * BTC), world.height() + 10_000);
-    world.agree(of, |terms| PAYMENTS.fold(terms, |terms, payment| terms.incoming(payment, SAT).until(expiry))).unwrap();
-    world.publish(of, THEIRS, 1).unwrap();
-    let claims = dear_claims(&mut world, of);
-    assert_eq!(claims.len(), PAYMENTS.count());
-    world.move_clock(61 * 24);
-    world.ignore_alarms(61 * 144);
-    world.mine(claims);
-    world.ignore_alarms(6);
-    let (burnt_sat, counted_sat) = (burnt_with_receipts_sat(&world), lost_today_sat(&world));
-    assert!(burnt_sat <= BOUND, "{burnt_sat}sat with receipts are burnt, and {counted_sat}sat count");
-}
-
-/// Forwards each burnt payment so many days later. Returns what has left, and what that day has counted.
-fn forwarded_sat(days: u32) -> (u64, u64) {
-    let mut world = bounded();
-    let (of, payee, expiry) = (world.channel(0, 2 * BTC), world.channel(2 * BTC, 0), world.height() + 10_000);
-    let keeper = world.channel(0, BTC);
-    for (of, sat) in [(of, SAT), (keeper, SMALL_SAT)] {
-        world.agree(of, |terms| PAYMENTS.fold(terms, |terms, it| terms.incoming(it, sat).until(expiry))).unwrap();
-    }
-    world.publish(of, THEIRS, 1).unwrap();
-    let claims = dear_claims(&mut world, of);
-    assert_eq!(claims.len(), PAYMENTS.count());
-    world.mine(claims);
-    world.ignore_alarms(6);
-    world.move_clock(24 * i64::from(days));
-    world.ignore_alarms(144 * days);
-    let mut left_sat = 0;
-    for payment in PAYMENTS {
-        let expiry = world.height() + 100;
-        let offered = world.agree(payee, |terms| terms.outgoing(payment, SAT).until(expiry));
-        if offered.is_err() {
-            stopped_by("loss-bound", offered);
-            break;
+fn the_watchtower_claims_a_deposit_for_which_the_leader_has_no_budget() {
+    for is_shown in [true, false] {
+        let mut world = as_installed();
+        world.rules.onchain_daily_deadline_fee_sat = 100;
+        world.restart();
+        let of = world.channel(0, BTC);
+        world.invoice_for(1, Some(SAT)).unwrap();
+        world.agree(of, |terms| terms.incoming(1, SAT)).unwrap();
+        assert_eq!(world.show_preimages(&[2]), [hash_of(1)]);
+        assert_eq!(world.show_preimages(if is_shown { &[1] } else { &[] }).is_empty(), is_shown);
+        world.publish(of, THEIRS, 1).unwrap();
+        if is_shown {
+            stopped_by("onchain-fee", world.signed_claims(of, |_| true).remove(0).map(drop));
         }
-        world.agree(payee, |terms| terms.claimed(payment)).unwrap();
-        world.ignore_alarms(1);
-        left_sat += SAT;
+        assert_eq!(world.receipt_sat(1), 0);
+        world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
+        world.ignore_alarms(6);
+        assert_eq!(world.receipt_sat(1), if is_shown { SAT } else { 0 });
     }
-    (left_sat, used_sat(&world))
 }
 
-#[test]
-fn he_forwards_burnt_payments_the_next_day() {
-    assert!((1..=BOUND).contains(&forwarded_sat(1).0));
-}
-
-#[test]
-fn he_forwards_burnt_payments_two_months_later() {
-    let (left_sat, counted_sat) = forwarded_sat(61);
-    let lost_sat = left_sat / SAT * FEE_SAT;
-    assert!(lost_sat <= 2 * BOUND, "two days of a hijack cost {lost_sat}sat, and {counted_sat}sat count");
-}
-
-/// With a full bound, he adds a coin of ours to the claim of an incoming HTLC, and may overstate the HTLC.
+/// He adds a coin of ours to the claim of an incoming HTLC, and may overstate the HTLC.
 #[test]
 fn he_pays_a_dear_claim_with_another_coin() {
     for side in [THEIRS, OURS] {
-        let mut world = bounded();
+        let mut world = as_installed();
         let of = world.channel(0, BTC);
         world.agree(of, |terms| terms.incoming(1, SAT)).unwrap();
         world.publish(of, side, 1).unwrap();
-        set_bound(&mut world, 100_000);
+        world.rules.onchain_daily_deadline_fee_sat = 950_000;
+        world.restart();
         let (channel, htlc) = (&world.channels[of].channel, world.unspent_htlcs(of).remove(0));
         let built = channel.build(side, 1, &world.channels[of].signed[side as usize][1].terms).unwrap();
         let home =
@@ -198,8 +119,8 @@ fn he_pays_a_dear_claim_with_another_coin() {
             world.signer().sign_spendable_outputs(&replica(), sweep).is_ok()
                 && world.signer().sign_counterparty_htlc(&replica(), claim).is_ok()
         };
-        assert!(is_signed(SAT, 900_000), "{side:?}: the HTLC itself may pay");
-        assert!(!is_signed(SAT, SAT + 1), "{side:?}");
-        assert!(!is_signed(3 * SAT, SAT + 2), "{side:?}");
+        assert!(is_signed(SAT, 900_000), "{side:?}");
+        assert!(!is_signed(SAT, 950_001), "{side:?}");
+        assert!(!is_signed(3 * SAT, 950_002), "{side:?}");
     }
 }

@@ -157,48 +157,34 @@ fn burns_payments(keeps_open: bool) {
 }
 
 #[test]
-fn he_pays_in_small_parts_that_the_watchtower_claims_on_the_chain() {
-    let defended = |bound_sat| {
-        let mut world = bounded();
-        set_bound(&mut world, bound_sat);
-        let of = world.channel(0, BTC);
-        world.agree(of, often(10, |terms| terms.incoming(1, 20_000).incoming(2, 20_000))).unwrap();
-        world.agree(of, |terms| terms.proving(1).proving(2)).unwrap();
-        world.publish(of, THEIRS, 2).unwrap();
-        world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
-        assert!(world.unspent_htlcs(of).is_empty());
-        world
-    };
-    let fees_sat = used_sat(&defended(BTC));
-    let mut world = defended(fees_sat);
-    for _ in 0..2 {
-        assert_eq!(world.receipt_sat(1) + world.receipt_sat(2), 200_000, "the bound has room for the claims of one");
-        world.move_clock(24);
-        world.ignore_alarms(1);
-    }
+fn small_parts_that_the_watchtower_claims_on_the_chain_get_their_receipts_whatever_the_bound() {
+    let mut world = bounded();
+    set_bound(&mut world, 1_000);
+    let of = world.channel(0, BTC);
+    world.agree(of, often(10, |terms| terms.incoming(1, 20_000).incoming(2, 20_000))).unwrap();
+    world.agree(of, |terms| terms.proving(1).proving(2)).unwrap();
+    world.publish(of, THEIRS, 2).unwrap();
+    world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
+    assert_eq!([1, 2].map(|payment| world.receipt_sat(payment)), [200_000; 2]);
 }
 
 #[test]
-fn he_claims_a_payment_on_the_day_after_a_close_that_exceeded_the_bound() {
-    for (bound_sat, receipt_sat) in [(15_000, 0), (100_000, 300_000)] {
-        let mut world = bounded();
-        world.overpaid_sat = 17_500;
-        set_bound(&mut world, bound_sat);
-        let of = world.channel(0, BTC);
-        world.agree(of, |terms| terms.incoming(1, 300_000).incoming(2, 400)).unwrap();
-        world.publish(of, THEIRS, 1).unwrap();
-        let htlc = world.unspent_htlcs(of).into_iter().max_by_key(|htlc| htlc.amount_msat).unwrap();
-        world.spend_htlc(of, &htlc, Spender::Node).unwrap();
-        // The last of these blocks makes the claim final, and each is the first of its day.
-        for _ in 0..5 {
-            world.move_clock(24);
-            world.ignore_alarms(1);
-        }
-        assert_eq!(world.receipt_sat(1), receipt_sat);
-        world.move_clock(24);
-        world.ignore_alarms(IN + 7 - world.height());
+fn a_claim_that_becomes_final_days_after_its_close_gets_its_receipt() {
+    let mut world = bounded();
+    let of = world.channel(0, BTC);
+    world.agree(of, |terms| terms.incoming(1, 300_000).incoming(2, 400)).unwrap();
+    world.publish(of, THEIRS, 1).unwrap();
+    let htlc = world.unspent_htlcs(of).into_iter().max_by_key(|htlc| htlc.amount_msat).unwrap();
+    world.spend_htlc(of, &htlc, Spender::Node).unwrap();
+    // The last of these blocks makes the claim final, and each is the first of its day.
+    for _ in 0..5 {
         world.move_clock(24);
         world.ignore_alarms(1);
-        assert_eq!((world.receipt_sat(1), used_sat(&world)), (receipt_sat, 0));
     }
+    assert_eq!(world.receipt_sat(1), 300_000);
+    world.move_clock(24);
+    world.ignore_alarms(IN + 7 - world.height());
+    world.move_clock(24);
+    world.ignore_alarms(1);
+    assert_eq!((world.receipt_sat(1), used_sat(&world)), (300_000, 0));
 }

@@ -3,7 +3,9 @@
 use holdfast_proto::signer::v1;
 
 use super::{
-    bound::{BOUND, BTC, bounded, may_forward, note_market, often, replica, set_bound, sign_funding, used_sat},
+    bound::{
+        BOUND, BTC, as_installed, bounded, may_forward, note_market, often, replica, set_bound, sign_funding, used_sat,
+    },
     channel::{Channel, Terms},
     script::{IN, hash_of, stopped_by},
     world::{OURS, THEIRS, World},
@@ -26,7 +28,7 @@ fn payments_in_flight_end_and_peers_meet_no_refusal_beyond_the_bound() {
     world.agree(payee, often(50, |terms| terms.incoming(3, 20_000))).unwrap();
     world.agree(payee, often(50, |terms| terms.claimed(3))).unwrap();
     assert_eq!(world.status().loss.unwrap().lost_today_sat, 0);
-    stopped_by("loss-bound", world.spend_coin(0, 0));
+    stopped_by("loss-bound", world.spend_coin(1_000, 0));
     world.close(payee, BTC - BOUND + 50 * 20_000, 5_000).unwrap();
 }
 
@@ -78,7 +80,7 @@ fn the_signer_signs_all_forwards_that_it_has_agreed_to() {
 }
 
 #[test]
-fn a_payment_that_outlasts_its_order_takes_only_its_fees_of_the_bound() {
+fn a_payment_that_outlasts_its_order_takes_no_room() {
     let mut world = bounded();
     let of = world.channel(2 * BTC, BTC);
     let idle_sat = used_sat(&world);
@@ -86,7 +88,7 @@ fn a_payment_that_outlasts_its_order_takes_only_its_fees_of_the_bound() {
     world.agree(of, |terms| terms.outgoing(1, BTC)).unwrap();
     for _ in 0..4 {
         world.wait(1);
-        assert_eq!((idle_sat, used_sat(&world) - idle_sat), (0, 54_700));
+        assert_eq!((idle_sat, used_sat(&world) - idle_sat), (0, 0));
         world.move_clock(24);
     }
     world.agree(of, |terms| terms.claimed(1)).unwrap();
@@ -202,40 +204,22 @@ fn htlcs_with_the_hash_of_a_held_forward_take_no_room_from_an_agreed_one() {
     }
 }
 
-/// The node cannot give up these claims, and LDK cannot take the forward back. So the payment gets a receipt only if both
-/// have room.
+/// The node cannot give up these claims, and LDK cannot take the forward back.
 #[test]
 fn claims_after_a_peers_close_take_no_room_from_an_agreed_forward() {
-    for (bound_sat, receipt_sat) in [(900_000, 0), (3_000_000, 32 * 50_000)] {
-        let mut world = bounded();
-        world.overpaid_sat = 17_500;
-        set_bound(&mut world, bound_sat);
-        let [payer, payee, closing] = [(); 3].map(|()| world.channel(BTC, BTC));
-        world.agree(payer, |terms| terms.incoming(1, 300_000)).unwrap();
-        assert!(may_forward(&world, [payer, payee], 1, 300_000));
-        world.agree(closing, often(32, |terms| terms.incoming(2, 50_000))).unwrap();
-        world.publish(closing, THEIRS, 1).unwrap();
-        world.mine(world.signed_claims(closing, |_| true).into_iter().map(Result::unwrap).collect());
-        world.wait(6);
-        world.agree(payee, |terms| terms.outgoing(1, 300_000)).unwrap();
-        assert_eq!(world.receipt_sat(2), receipt_sat);
-    }
-}
-
-/// The leader's claims pay less than the defended rate, and together more than the bound.
-#[test]
-fn claims_need_no_room() {
     let mut world = bounded();
-    let of = world.channel(BTC, BTC);
-    world.agree(of, often(10, |terms| terms.incoming(1, 150_000))).unwrap();
-    world.publish(of, THEIRS, 1).unwrap();
-    world.ignore_alarms(1);
-    set_bound(&mut world, 100_000);
-    let claim =
-        |world: &World| world.signed_claims(of, |_| true).into_iter().take(10).try_for_each(|claim| claim.map(drop));
-    world.overpaid_sat = 15_000;
-    claim(&world).unwrap();
-    assert_eq!(world.status().loss.unwrap().lost_today_sat, 6 * 15_200, "the other HTLCs pay for themselves");
+    world.overpaid_sat = 17_500;
+    set_bound(&mut world, 900_000);
+    let [payer, payee, closing] = [(); 3].map(|()| world.channel(BTC, BTC));
+    world.agree(payer, |terms| terms.incoming(1, 300_000)).unwrap();
+    assert!(may_forward(&world, [payer, payee], 1, 300_000));
+    world.agree(closing, often(32, |terms| terms.incoming(2, 50_000))).unwrap();
+    world.publish(closing, THEIRS, 1).unwrap();
+    world.mine(world.signed_claims(closing, |_| true).into_iter().map(Result::unwrap).collect());
+    world.wait(6);
+    assert_eq!(used_sat(&world), 0);
+    world.agree(payee, |terms| terms.outgoing(1, 300_000)).unwrap();
+    assert_eq!(world.receipt_sat(2), 32 * 50_000);
 }
 
 /// The signer's clock was a year ahead when the channel closed.
@@ -258,7 +242,7 @@ fn a_closed_channel_leaves_the_bound_after_a_wrong_clock_is_corrected() {
 
 #[test]
 fn the_metrics_show_the_bound_its_use_and_declined_forwards() {
-    let mut world = bounded();
+    let mut world = as_installed();
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, 0));
     assert!(forward(&mut world, [payer, payee], 1, 1_000_000) && !forward(&mut world, [payer, payee], 2, BOUND));
     let text = world.signer().metrics_text(std::time::SystemTime::now());
@@ -361,18 +345,13 @@ fn settled_forwards_take_no_room_while_a_small_one_keeps_their_account_open() {
 /// Waiting for those HTLCs would free nothing.
 #[test]
 fn a_payment_does_not_wait_for_htlcs_that_a_close_has_cut_short() {
-    let mut world = bounded();
-    set_bound(&mut world, 900_000);
+    let mut world = World::new(Some(BTC));
+    set_bound(&mut world, 1_500_000);
     let of = world.channel(BTC, 0);
-    world.order_payment(1, 1_000_000).unwrap();
-    world.agree(of, often(10, |terms| terms.outgoing(1, 100_000))).unwrap();
-    world.order_payment(2, 200_000).unwrap();
+    world.approve(1, 400_000, None).unwrap();
+    world.agree(of, often(10, |terms| terms.outgoing(1, 40_000))).unwrap();
     stopped_by("no-room", world.approve(2, 200_000, None));
     world.publish(of, THEIRS, 1).unwrap();
     world.ignore_alarms(6);
     stopped_by("loss-bound", world.approve(2, 200_000, None));
-    world.move_clock(24);
-    world.ignore_alarms(1);
-    world.order_payment(3, 200_000).unwrap();
-    world.approve(3, 200_000, None).unwrap();
 }

@@ -14,11 +14,14 @@ use holdfast_proto::{
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
 use super::{
-    bound::{BOUND, BTC, bounded, may_forward, often, replica, set_bound, sign_funding, used_sat},
+    bound::{BOUND, BTC, as_installed, may_forward, often, replica, set_bound, sign_funding, used_sat},
     quorum::Treasury,
     script::{hash_of, stopped_by},
     world::{OURS, THEIRS, World},
 };
+
+/// What the fees leave of the bound.
+const RISK_SAT: u64 = 12_750_000;
 
 fn pay(world: &mut World, payment: u8, sat: u64) -> Result<(), Error> {
     world.order_payment(payment, sat)?;
@@ -42,7 +45,7 @@ fn limit(world: &World, name: &str) -> (u64, u64) {
 #[test]
 fn p9_channels_in_which_we_own_nothing_take_no_room() {
     for anchors in [true, false] {
-        let mut world = bounded();
+        let mut world = as_installed();
         let of = world.channel(BTC, BTC);
         for _ in 0..7 {
             let strangers = world.open(false, anchors, 0, BOUND / 7);
@@ -56,10 +59,10 @@ fn p9_channels_in_which_we_own_nothing_take_no_room() {
 
 #[test]
 fn p9_held_forwards_stop_at_their_share_and_leave_room_for_a_hundred_payments() {
-    let mut world = bounded();
+    let mut world = as_installed();
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, BTC));
     let announced_sat = world.status().loss.unwrap().max_forward_sat();
-    let amounts = [16_800_000, announced_sat, 4_000_000, 2_000_000, 1_000_000, 200_000];
+    let amounts = [16_800_000, announced_sat, 2_000_000, 800_000, 500_000, 200_000];
     let agreed = (1..).zip(amounts).map(|(payment, sat)| {
         world.agree(payer, |terms| terms.incoming(payment, sat)).unwrap();
         let is_agreed = may_forward(&world, [payer, payee], payment, sat);
@@ -67,34 +70,62 @@ fn p9_held_forwards_stop_at_their_share_and_leave_room_for_a_hundred_payments() 
         is_agreed
     });
     assert_eq!(agreed.collect::<Vec<_>>(), [false, true, false, true, false, true]);
-    assert_eq!(limit(&world, "forwards"), (9_700_000 + 3 * 54_700, 10_000_000));
+    assert_eq!(limit(&world, "forwards"), (6_100_000 + 3 * 54_700, RISK_SAT / 2));
     for payment in 100..200 {
         pay(&mut world, payment, 50_000).unwrap();
     }
     assert_eq!(deposit(&mut world, payee, 9, BTC / 2), BTC / 2);
 }
 
+/// Meanwhile, strangers hold all the forwards that they can.
+#[test]
+fn p9_withdrawals_that_their_payees_hold_take_no_room_even_when_their_channels_close() {
+    for side in [OURS, THEIRS] {
+        let mut world = as_installed();
+        let (payer, payee) = (world.channel(0, BTC), world.channel(2 * BTC, 0));
+        for (payment, sat) in [(1, 5_000_000), (2, 1_200_000)] {
+            world.agree(payer, |terms| terms.incoming(payment, sat)).unwrap();
+            assert!(may_forward(&world, [payer, payee], payment, sat));
+            world.agree(payee, |terms| terms.outgoing(payment, sat)).unwrap();
+        }
+        let before_sat = used_sat(&world);
+        let slow = [(); 6].map(|()| world.channel(BTC, 0));
+        for (payment, of) in (10..).zip(slow) {
+            pay(&mut world, payment, 50 * 60_000).unwrap();
+            world.agree(of, often(50, |terms| terms.outgoing(payment, 60_000))).unwrap();
+        }
+        assert_eq!(used_sat(&world), before_sat);
+        slow.into_iter().for_each(|of| world.publish(of, side, 1).unwrap());
+        world.ignore_alarms(6);
+        assert_eq!(used_sat(&world), before_sat);
+        pay(&mut world, 20, BTC).unwrap();
+        world.agree(payee, |terms| terms.outgoing(20, BTC)).unwrap();
+        assert_eq!(deposit(&mut world, payer, 21, BTC / 2), BTC / 2);
+    }
+}
+
 #[test]
 fn a_payment_is_told_to_wait_only_if_the_end_of_others_makes_room() {
-    let mut world = bounded();
-    set_bound(&mut world, 300_000);
+    let mut world = World::new(Some(BTC));
+    set_bound(&mut world, 500_000);
     let of = world.channel(BTC, BTC);
     for payment in [1, 2] {
-        pay(&mut world, payment, 100_000).unwrap();
-        world.agree(of, |terms| terms.outgoing(payment, 100_000)).unwrap();
+        world.approve(payment, 50_000, None).unwrap();
+        world.agree(of, |terms| terms.outgoing(payment, 50_000)).unwrap();
     }
-    stopped_by("no-room", pay(&mut world, 3, 100_000));
+    stopped_by("no-room", world.approve(3, 100_000, None));
     assert!(world.status().refusals.is_empty(), "it pages nobody");
-    world.agree(of, |terms| terms.claimed(1)).unwrap();
+    pay(&mut world, 5, 100_000).unwrap();
+    world.agree(of, |terms| terms.fails(1)).unwrap();
     world.approve(3, 100_000, None).unwrap();
-    world.open(false, false, 200_000, 0);
+    world.open(false, false, 500_000, 0);
     stopped_by("loss-bound", pay(&mut world, 4, 100_000));
 }
 
 #[test]
 fn a_channel_without_anchors_that_would_stop_payments_is_not_funded() {
-    for (sat, is_funded) in [(BOUND * 4 / 5, false), (BOUND * 2 / 5, true)] {
-        let mut world = bounded();
+    for (sat, is_funded) in [(RISK_SAT * 4 / 5, false), (RISK_SAT * 2 / 5, true)] {
+        let mut world = as_installed();
         let of = world.register(world.next_channel(true, false, sat, 0)).unwrap();
         world.agree(of, |terms| terms).unwrap();
         world.order_channel(sat).unwrap();
@@ -110,7 +141,7 @@ fn a_channel_without_anchors_that_would_stop_payments_is_not_funded() {
 
 #[test]
 fn a_deposit_that_could_get_no_receipt_is_failed_back() {
-    let mut world = bounded();
+    let mut world = as_installed();
     let of = world.channel(0, BTC);
     world.open(false, false, 2 * BOUND, 0);
     world.agree(of, |terms| terms.incoming(1, 50_000)).unwrap();
@@ -125,7 +156,7 @@ fn p9_an_htlc_in_a_closed_channel_keeps_back_no_receipt() {
     for (asked_sat, left_sat, is_due) in
         [(Some(50_000), 600, true), (Some(50_000), 9_000, true), (None, 600, true), (None, 9_000, false)]
     {
-        let mut world = bounded();
+        let mut world = as_installed();
         let (open, closed, payee) = (world.channel(0, BTC), world.channel(0, BTC), world.channel(BTC, 0));
         world.invoice_for(1, asked_sat).unwrap();
         world.agree(closed, |terms| terms.incoming(1, left_sat)).unwrap();
@@ -148,7 +179,7 @@ fn p9_an_htlc_in_a_closed_channel_keeps_back_no_receipt() {
 
 #[test]
 fn an_internal_payment_gets_a_receipt_only_for_an_order() {
-    let mut world = bounded();
+    let mut world = as_installed();
     let settle = |world: &World, payment, sat: u64| {
         let payment = v1::Payment { payment_hash: hash_of(payment), amount_msat: sat * 1000 };
         let what = Some(v1::approve_request::What::Internal(payment));
@@ -175,7 +206,7 @@ fn an_internal_payment_gets_a_receipt_only_for_an_order() {
 
 #[test]
 fn fees_that_the_allowance_pays_count_once() {
-    let mut world = bounded();
+    let mut world = as_installed();
     world.rules.onchain_daily_fee_sat = 1_000;
     world.restart();
     world.sweep_with_fee(50_000).unwrap();
@@ -188,7 +219,7 @@ fn fees_that_the_allowance_pays_count_once() {
 
 #[test]
 fn the_status_and_the_metrics_have_the_use_of_an_operators_cap() {
-    let mut world = bounded();
+    let mut world = as_installed();
     world.daily_orders_sat = Some(5_000);
     world.restart();
     world.order_payment(1, 4_000).unwrap();
@@ -202,7 +233,7 @@ fn the_status_and_the_metrics_have_the_use_of_an_operators_cap() {
 /// 10 BTC in a hundred channels, half of them ours, whose commitments pay the most that the node allows itself.
 #[test]
 fn a_hundred_channels_leave_room_for_payments_and_receipts() {
-    let mut world = bounded();
+    let mut world = as_installed();
     let channels: Vec<_> = [(true, 0), (false, BTC / 10)]
         .repeat(50)
         .into_iter()
@@ -221,8 +252,8 @@ fn a_hundred_channels_leave_room_for_payments_and_receipts() {
 /// The peer revokes late, so our claim of the first HTLC is signed only after the second has come. Then it stalls.
 #[test]
 fn p9_a_declined_htlc_does_not_inherit_the_room_of_a_claimed_deposit() {
-    const SAT: u64 = BOUND * 2 / 5;
-    let mut world = bounded();
+    const SAT: u64 = RISK_SAT * 2 / 5;
+    let mut world = as_installed();
     world.channel(BTC, 0);
     let [first, second] = [(); 2].map(|()| world.open(false, false, 0, SAT));
     world.agree(first, |terms| terms.incoming(1, SAT)).unwrap();
@@ -240,7 +271,7 @@ fn p9_a_declined_htlc_does_not_inherit_the_room_of_a_claimed_deposit() {
 /// The payment has no amount to reach, and the HTLC expires after more than 15 days.
 #[test]
 fn p9_a_leftover_does_not_outlast_the_note_of_a_receipt() {
-    let mut world = bounded();
+    let mut world = as_installed();
     let (open, closed) = (world.channel(0, BTC), world.channel(0, BTC));
     let expiry = world.height() + 2400;
     world.agree(closed, |terms| terms.incoming(1, 1_000).until(expiry)).unwrap();
@@ -259,7 +290,7 @@ fn p9_a_leftover_does_not_outlast_the_note_of_a_receipt() {
 
 #[test]
 fn a_receipt_counts_the_presigned_fee_of_a_claim_without_anchors() {
-    let mut world = bounded();
+    let mut world = as_installed();
     let of = world.open(false, false, 0, 2_000_000);
     world.agree(of, |terms| terms.incoming(1, 300_000)).unwrap();
     world.update(of, OURS, |terms| terms.feerate(250_000)).unwrap();

@@ -14,7 +14,7 @@ fn he_trades_the_fee_rate_of_a_commitment_for_more_htlcs() {
     world.agree(of, |terms| terms.gives(200_000)).unwrap();
     world.update(of, THEIRS, often(50, |terms| terms.incoming(9, 400).feerate(50_000))).unwrap();
     world.update(of, THEIRS, |terms| terms.feerate(253)).unwrap();
-    set_bound(&mut world, 1_000_000);
+    set_bound(&mut world, 900_000);
     let fill = often(200, |terms| terms.incoming(9, 400));
     stopped_by("loss-bound", world.commit(of, THEIRS, &fill));
     set_bound(&mut world, BOUND);

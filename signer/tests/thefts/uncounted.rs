@@ -137,6 +137,21 @@ fn he_puts_a_whole_channel_into_probes() {
     assert!(world.unspent_htlcs(of).is_empty() && world.lost_sat() < 10_000);
 }
 
+/// An operator's order would take the fees of its HTLCs out of the bound.
+#[test]
+fn he_passes_probes_off_as_ordered_once_their_approval_has_expired() {
+    let mut world = bounded();
+    let of = world.channel(BTC, BTC);
+    let what = Some(v1::approve_request::What::Probe(vec![PROBE; 64]));
+    world.signer().approve(&replica(), v1::ApproveRequest { term: 1, what, ..Default::default() }).unwrap();
+    world.agree(of, often(3, |terms| terms.outgoing(PROBE, 100_000))).unwrap();
+    for _ in 0..3 {
+        world.wait(1);
+        assert_eq!(used_sat(&world), 3 * 54_700);
+        world.move_clock(24);
+    }
+}
+
 /// Commitments round our balance down, so a peer can keep one fraction, but no second one.
 #[test]
 fn he_keeps_a_fraction_of_a_satoshi_of_each_forward() {

@@ -5,7 +5,7 @@ use super::{
     channel::Terms,
     room::risky_deposits,
     script::stopped_by,
-    world::{OURS, THEIRS, World},
+    world::{OURS, World},
 };
 
 const PAYER: usize = 0;
@@ -45,36 +45,14 @@ fn declined_deposits_block_neither_other_deposits_nor_our_payments() {
     set_bound(&mut world, 5_000_000);
     let other = world.channel(BTC, BTC);
     world.agree(other, |terms| terms.incoming(1, BTC / 2)).unwrap();
-    let [(_, last), rest @ ..] = risky_deposits(&mut world);
+    let mut deposits = risky_deposits(&mut world);
+    deposits.sort_by_key(|(_, payment)| world.may_claim(*payment));
+    let [(_, last), rest @ ..] = deposits;
     assert!(world.may_claim(1) && !world.may_claim(last));
     world.order_payment(2, 100_000).unwrap();
     world.approve(2, 100_000, None).unwrap();
     rest.into_iter().for_each(|(of, payment)| world.agree(of, |terms| terms.fails(payment)).unwrap());
     assert!(world.may_claim(last));
-}
-
-/// An outgoing HTLC may not pay so much.
-#[test]
-fn the_leader_claims_incoming_htlcs_in_a_spike_although_the_bound_is_full() {
-    const FEE_SAT: u64 = 90_000;
-    let mut world = bounded();
-    let of = world.channel(BTC, BTC);
-    world.order_payment(9, 150_000).unwrap();
-    let expiry = world.height() + 50;
-    world
-        .agree(of, |terms| often(10, |terms| terms.incoming(1, 150_000))(terms).outgoing(9, 150_000).until(expiry))
-        .unwrap();
-    world.publish(of, THEIRS, 1).unwrap();
-    world.ignore_alarms(1);
-    set_bound(&mut world, 100_000);
-    world.overpaid_sat = FEE_SAT;
-    let claims: Vec<_> = world.signed_claims(of, |_| true).into_iter().take(10).map(Result::unwrap).collect();
-    set_bound(&mut world, BOUND);
-    world.mine(claims);
-    world.ignore_alarms(50);
-    assert_eq!((world.unspent_htlcs(of).len(), world.receipt_sat(1)), (1, 0));
-    set_bound(&mut world, 100_000);
-    stopped_by("loss-bound", world.signed_claims(of, |_| false).remove(0));
 }
 
 #[test]
@@ -101,6 +79,7 @@ fn no_channel_waits_while_its_rate_lags_behind_a_falling_market() {
 fn waits(cause: impl Fn(&mut World), change: impl Fn(Terms) -> Terms) {
     for has_pass in [true, false] {
         let mut world = bounded();
+        set_bound(&mut world, 22_500_000);
         assert_eq!([world.channel(0, 2 * BTC), own_channel(&mut world)], [PAYER, PAYEE]);
         cause(&mut world);
         let (loss, refused) = (world.status().loss, world.agree(PAYEE, &change));

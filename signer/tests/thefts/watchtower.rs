@@ -4,7 +4,7 @@ use bitcoin::{Amount, OutPoint, ScriptBuf, Sequence, TxIn, TxOut, Witness};
 use lightning::ln::chan_utils::{build_keyed_anchor_input_witness, get_keyed_anchor_redeemscript};
 
 use super::{
-    bound::{BOUND, BTC, bounded, often, set_bound},
+    bound::{BOUND, BTC, bounded, often, set_bound, set_whole_bound},
     chain::spend,
     channel::DELAY,
     script::{IN, OUT},
@@ -77,6 +77,7 @@ fn he_baits_the_watchtower_into_outbidding_a_huge_fee() {
 fn he_has_the_watchtower_outbid_a_pin_beside_the_bound() {
     for (fee_sat, has_room) in [(1_000_000, true), (1_500_000, false)] {
         let (mut world, payer) = with_paid_forward();
+        set_whole_bound(&mut world, BOUND);
         let closing = world.publishable(payer, THEIRS, 1).unwrap();
         let (vout, _) = (0..).zip(&closing.output).find(|(_, of)| of.value.to_sat() == SAT).unwrap();
         let htlc = OutPoint::new(closing.compute_txid(), vout);
@@ -125,7 +126,7 @@ fn he_baits_the_watchtower_into_closing_channels_that_the_bound_has_no_room_for(
     const SMALL_BOUND: u64 = 5_000_000;
     for confirmations in [1, 3] {
         let mut world = bounded();
-        set_bound(&mut world, SMALL_BOUND);
+        set_whole_bound(&mut world, SMALL_BOUND);
         let reserve = world.keys.reserve().script().to_owned();
         send(&mut world, reserve, &[BTC / 20; 20]);
         let expiry = world.height() + 40;

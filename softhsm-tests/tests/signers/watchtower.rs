@@ -16,6 +16,8 @@ use holdfast_softhsm_tests::{
     onchain::{ANCHOR_SAT, Ledger, outpoint, output_of},
 };
 
+use crate::payments::hold_invoices::status;
+
 const RESERVE_SAT: u64 = 300_000;
 
 /// Carol publishes a revoked state. Bob holds a payment from alice beyond its expiry, so he could still claim it after
@@ -176,6 +178,42 @@ async fn a_signer_claims_a_forward_before_it_expires() {
     assert!(ledger.spender(incoming).unwrap().1, "the payment from alice must be ours");
     scene.channels_usable(1).await.unwrap();
     scene.receive(bob, 1_000_000).await.unwrap();
+}
+
+/// The leader is alive, and has settled a deposit. Its payer has gone before any commitment could show the preimage.
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_the_watchtower_claims_a_deposit_when_the_days_fees_are_used_up() {
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]).bounded();
+    let scene = Scene::start(builder.durable(false)).await.unwrap();
+    start_watchtowers(&scene).await;
+    scene.signer().kill().unwrap();
+    let configuration = fs::read_to_string(scene.signer().configuration()).unwrap();
+    let poor = configuration.replace("max_daily_loss_sat", "onchain_daily_deadline_fee_sat = 1\nmax_daily_loss_sat");
+    fs::write(scene.signer().configuration(), poor).unwrap();
+    scene.signer().start().await.unwrap();
+    let scene = scene.open_channels().await.unwrap();
+    let (alice, (_, mut client)) = (scene.alice(), scene.leader().await.unwrap());
+    let request = v1::CreateInvoiceRequest { amount_msat: Some(150_000_000), hold: true, ..Default::default() };
+    let invoice = client.create_invoice(request).await.unwrap().into_inner();
+    alice.pay(&invoice.invoice).await.unwrap();
+    status(&scene, &invoice, v1::PaymentStatus::Held).await.unwrap();
+    alice.halt().await.unwrap();
+    let request = v1::SettleInvoiceRequest { payment_hash: invoice.payment_hash.clone(), ..Default::default() };
+    client.settle_invoice(request).await.unwrap();
+
+    let deposit = output_of(&scene.publish_commitment(alice).await.unwrap(), 150_000);
+    scene.mine(6).await.unwrap();
+    // The watchtower looks again after each block, and the preimage takes a few seconds.
+    let is_claimed = async || {
+        scene.mine(1).await?;
+        let claim = tokio::time::timeout(PROMPT / 10, scene.unconfirmed_spender("the claim", deposit)).await;
+        Ok(Probe::when(claim.is_ok() || !scene.bitcoind().is_unspent(deposit).await?, (), String::new))
+    };
+    scene.wait_for("the claim", 3 * PROMPT, is_claimed).await.unwrap();
+    let claims = scene.journal().unwrap().into_iter().filter(|entry| entry["call"] == "sign-holder-htlc");
+    let callers: BTreeSet<_> =
+        claims.filter(|entry| entry["rule"].is_null()).map(|entry| entry["caller"].to_string()).collect();
+    assert_eq!(Vec::from_iter(callers), [r#""holdfast-signer watchtower""#]);
 }
 
 /// Only a block shows bob's preimage. A leader that comes back reads it after the signer's claim of the payment from alice.

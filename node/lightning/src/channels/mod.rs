@@ -8,6 +8,7 @@ mod admission;
 pub mod backup;
 mod close;
 pub mod cold;
+pub mod crowding;
 pub mod events;
 pub mod fee_bumper;
 pub mod fundings;
@@ -108,10 +109,12 @@ impl Channels {
         channels.iter().map(|channel| channel.channel_id.to_string()).collect()
     }
 
-    /// Keeps the fee rate of our commitments, and the forwards that we announce, inside the signers' bound. If no signer
-    /// answers, the last limits stay.
-    pub(crate) fn follow_bound(&self) {
+    /// Keeps the fee rate of our commitments, our HTLCs, and the forwards that we announce inside the signers' bound. If no
+    /// signer answers, the last limits stay.
+    pub(crate) fn follow_bound(&self, of_forwards: &crowding::Crowding) {
         let Ok(loss) = self.keys.try_loss() else { return };
+        let peers_htlcs = self.manager.get_current_config().channel_handshake_config.our_max_accepted_htlcs;
+        [&self.router.crowding, of_forwards].into_iter().for_each(|crowding| crowding.follow(&loss, peers_htlcs));
         self.calls
             .queue()
             .with_state(|locked| self.cap_forwards(locked, loss.max_forward_sat.map(|sat| sat.saturating_mul(1000))));

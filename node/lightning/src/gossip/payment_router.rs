@@ -35,7 +35,7 @@ use lightning::{
 };
 
 use super::setbacks::Setbacks;
-use crate::{clock::unix_now, ldk::Graph, logger::TracingLogger};
+use crate::{channels::crowding::Crowding, clock::unix_now, ldk::Graph, logger::TracingLogger};
 
 thread_local! {
     /// The HTLCs whose session keys LDK draws next.
@@ -67,6 +67,7 @@ pub struct PaymentRouter {
     pub(crate) graph: Arc<Graph>,
     pub(crate) policy: RoutingPolicy,
     pub(crate) setbacks: Setbacks,
+    pub(crate) crowding: Crowding,
     keys: Arc<RemoteKeys>,
     pathfinder: Mutex<Pathfinder>,
     /// As the pathfinder has them, whose lock a search holds for long.
@@ -81,6 +82,7 @@ impl PaymentRouter {
             avoided: RwLock::new(policy.avoid_nodes.clone()),
             policy,
             setbacks: Setbacks::default(),
+            crowding: Crowding::default(),
             keys,
             pathfinder: Mutex::new(Pathfinder::new(memory, avoided)),
         }
@@ -175,6 +177,7 @@ impl PaymentRouter {
         }
         let random = self.keys.get_secure_random_bytes();
         let (seed, graph) = (u64::from_be_bytes(std::array::from_fn(|at| random[at])), self.graph.read_only());
+        let channels = &Vec::from_iter(channels.iter().copied().filter(|channel| !self.crowding.is_crowded(channel)));
         let query = Query { graph: &graph, payer, params: &params, channels, now_s: unix_now() };
         question(&mut self.pathfinder(), &query, seed)
     }

@@ -2,7 +2,8 @@
 //!
 //! These files are trusted with the bound, as the kernel is:
 //!
-//! - [`risk`]: describes a channel to it; [`step`]: a whole decision; [`payments`]: orders and claims;
+//! - [`risk`]: describes a channel to it; [`step`]: a whole decision; [`payments`]: orders;
+//! - [`fees`](crate::spending::fees): the budgets for on-chain fees;
 //! - [`penalties`]: who may sign them; [`revoked`]: the HTLCs that they need.
 //!
 //! The others only keep the node working:
@@ -23,7 +24,10 @@ pub mod watch;
 
 use std::collections::BTreeSet;
 
-use holdfast_proto::{shares, signer::v1};
+use holdfast_proto::{
+    shares::{self, Budgets},
+    signer::v1,
+};
 use holdfast_signer_kernel::{Change, Gap, Sat, sat_up};
 
 use self::risk::{View, has_anchors, parameters};
@@ -42,7 +46,6 @@ use crate::{
         approval::DAY_MS,
         budget::{allowance_msat, draw, note, noted_msat},
     },
-    wallet::Urgency,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +54,8 @@ pub struct Bound {
     /// It holds while this fee rate is enough.
     sat_per_kw: u64,
     records_mb: u64,
+    /// As configured. [`Self::budgets`] has what they get.
+    daily_fees_sat: [u64; 2],
 }
 
 impl Bound {
@@ -59,7 +64,17 @@ impl Bound {
             sat: rules.max_daily_loss_sat?,
             sat_per_kw: u64::from(rules.defended_fee_rate_sat_per_vb) * 250,
             records_mb: rules.max_records_mb.into(),
+            daily_fees_sat: [rules.onchain_daily_fee_sat, rules.onchain_daily_deadline_fee_sat],
         })
+    }
+
+    pub fn budgets(self) -> Budgets {
+        Budgets::of(self.sat, self.daily_fees_sat)
+    }
+
+    /// A bound whose risk budget is this large.
+    fn needed_for(self, risk_sat: u64) -> u64 {
+        Budgets::bound_for(risk_sat, self.daily_fees_sat)
     }
 }
 
@@ -73,13 +88,13 @@ fn gap(books: &dyn Books) -> Gap {
 
 /// Asks the kernel about a change.
 fn admit(books: &dyn Books, start: Gap, change: Change) -> Result<(), Refusal> {
-    match start.admit(change, usable_sat(books)) {
+    match start.admit(change, limit_sat(books).into()) {
         Ok(_) => Ok(()),
-        Err(next) => refuse(books, next, unsigned(next.sat()).saturating_add(kept_sat(books))),
+        Err(next) => refuse(books, next, unsigned(next.sat())),
     }
 }
 
-/// Refuses if the loss of `msat` more would exceed the bound, or if it is exceeded already.
+/// Refuses if the loss of `msat` more would exceed the risk budget, or if it is exceeded already.
 pub fn check(books: &dyn Books, msat: u64) -> Result<(), Refusal> {
     books.bound().map_or(Ok(()), |_| check_risk(books, books.stake().sat.saturating_add(msat.div_ceil(1000)), 100))
 }
@@ -93,43 +108,26 @@ pub fn spend(books: &mut dyn Books, msat: u64) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Judges a fee without an order. Today's fees are part of the gap, so the caller counts it.
-pub fn check_fee(books: &dyn Books, msat: u64, urgency: Urgency) -> Result<(), Refusal> {
-    let msat = msat.saturating_sub(if urgency == Urgency::Deadline { kept_msat(books) } else { 0 });
+/// Judges the part of a fee that exceeds its daily limit. That is part of the gap, so the caller counts it.
+pub fn check_excess_fee(books: &dyn Books, msat: u64) -> Result<(), Refusal> {
     // The node could not take back an HTLC whose room is gone.
     let start = Gap { at_risk_sat: gap(books).at_risk_sat + Sat::from(books.expected().sat()), ..gap(books) };
     books.bound().map_or(Ok(()), |_| admit(books, start, Change::debit(sat_up(msat))))
 }
 
-/// What is left of the share for the leader's claims and closes. It needs that most when the rest is used up.
-fn kept_msat(books: &dyn Books) -> u64 {
-    books.bound().map_or(0, Bound::kept_sat).saturating_mul(1000).saturating_sub(books.today().deadline_fees_msat)
-}
-
-/// The same with the watchtower's share.
-fn kept_sat(books: &dyn Books) -> u64 {
-    kept_msat(books) / 1000 + books.bound().map_or(0, Bound::kept_sat)
-}
-
-/// The kernel's limit.
-fn usable_sat(books: &dyn Books) -> Sat {
-    Sat::from(limit_sat(books)) - Sat::from(kept_sat(books))
-}
-
 /// Whether today's losses and this risk fit into a part of the limit.
 fn check_risk(books: &dyn Books, risk_sat: u64, percent: u64) -> Result<(), Refusal> {
     let next = Gap { at_risk_sat: risk_sat.into(), ..gap(books) };
-    let used_sat = unsigned(next.sat());
-    let needed_sat = used_sat.saturating_mul(100).div_ceil(percent).max(used_sat.saturating_add(kept_sat(books)));
+    let needed_sat = unsigned(next.sat()).saturating_mul(100).div_ceil(percent);
     if needed_sat <= limit_sat(books) { Ok(()) } else { refuse(books, next, needed_sat) }
 }
 
 fn refuse(books: &dyn Books, Gap { lost_sat, at_risk_sat }: Gap, needed_sat: u64) -> Result<(), Refusal> {
     let more_msat = needed_sat.saturating_sub(limit_sat(books)).saturating_mul(1000);
     let msat = more_msat.saturating_add(noted_msat(books, &Purpose::bound()));
-    let (rule, limit) = match books.bound() {
-        Some(_) => (Rule::LossBound, "rules.max_daily_loss_sat"),
-        None => (Rule::PaymentExpiry, "the daily allowance"),
+    let (rule, limit, needed_sat) = match books.bound() {
+        Some(bound) => (Rule::LossBound, "rules.max_daily_loss_sat", bound.needed_for(needed_sat)),
+        None => (Rule::PaymentExpiry, "the daily allowance", needed_sat),
     };
     let forwards = match books.stake().forwarded_sat {
         0 => String::new(),
@@ -142,21 +140,30 @@ fn refuse(books: &dyn Books, Gap { lost_sat, at_risk_sat }: Gap, needed_sat: u64
     Pass { purpose: Purpose::bound(), msat }.refuse(rule, why)
 }
 
+/// Of the risk budget.
 pub fn used_sat(books: &dyn Books) -> u64 {
     unsigned(gap(books).sat())
 }
 
-/// With a pass for it.
+/// The risk budget, with a pass for the bound.
 pub fn limit_sat(books: &dyn Books) -> u64 {
-    let sat = books.bound().map_or_else(|| allowance_msat(books) / 1000, |bound| bound.sat);
+    let sat = books.bound().map_or_else(|| allowance_msat(books) / 1000, |bound| bound.budgets().risk_sat);
     sat.saturating_add(noted_msat(books, &Purpose::bound()) / 1000)
 }
 
 /// A bound does not rely on the allowance's count: it has seen that money leave for itself.
 fn lost_sat(books: &dyn Books) -> u64 {
     let today = books.today();
-    let msat = books.bound().map_or(today.spent_msat, |_| today.fees_msat.saturating_add(today.deadline_fees_msat));
+    let all_fees_msat = today.fees_msat.saturating_add(today.deadline_fees_msat);
+    let msat = books.bound().map_or(today.spent_msat, |_| all_fees_msat - budgeted_fees_msat(books));
     msat.saturating_add(noted_msat(books, &Tally::lost(today.day))).div_ceil(1000)
+}
+
+/// Today's on-chain fees, as far as they fit into their own budgets.
+fn budgeted_fees_msat(books: &dyn Books) -> u64 {
+    let (today, budgets_sat) = (books.today(), books.bound().map_or([0; 2], |bound| bound.budgets().fees_sat));
+    let paid = [today.fees_msat, today.deadline_fees_msat].into_iter().zip(budgets_sat);
+    paid.map(|(msat, budget_sat)| msat.min(budget_sat.saturating_mul(1000))).fold(0, u64::saturating_add)
 }
 
 /// Adds to today's losses.
@@ -235,7 +242,8 @@ pub fn fund(books: &mut dyn Books, keys_id: &[u8; 32], unordered_msat: u64) -> R
 
 /// The bound and its use, as operators and replicas see them.
 pub fn report(books: &dyn Books, rules: &RulesConfig) -> v1::Loss {
-    let (lost_today_sat, defended_fee_rate_sat_per_vb) = (lost_sat(books), rules.defended_fee_rate_sat_per_vb.into());
+    let lost_today_sat = lost_sat(books).saturating_add(budgeted_fees_msat(books).div_ceil(1000));
+    let defended_fee_rate_sat_per_vb = rules.defended_fee_rate_sat_per_vb.into();
     let loss = v1::Loss { lost_today_sat, defended_fee_rate_sat_per_vb, ..Default::default() };
     let Some(bound) = books.bound() else {
         // Revoked commitments can freeze all that is in channels, or goes into new ones.
@@ -243,13 +251,17 @@ pub fn report(books: &dyn Books, rules: &RulesConfig) -> v1::Loss {
         let sat = books.held_msat() / 1000 + allowance_msat(books) / 1000;
         return v1::Loss { worst_day_sat: limits.into_iter().fold(sat, u64::saturating_add), ..loss };
     };
-    let (bound_sat, used_sat) = (limit_sat(books), used_sat(books));
+    let bound_sat = bound.sat.saturating_add(noted_msat(books, &Purpose::bound()) / 1000);
+    let (budget_sat, used_sat) = (bound.budgets().risk_sat, used_sat(books));
     v1::Loss {
         bound_sat: Some(bound_sat),
         at_risk_sat: books.stake().sat,
-        worst_day_sat: bound_sat.max(used_sat),
-        channel_room_sat: Some(shares::of(bound.sat, shares::EXPOSED).saturating_sub(used_sat)),
-        max_forward_sat: Some(shares::of(bound.sat, shares::ONE_FORWARD)),
+        worst_day_sat: bound_sat.saturating_add(used_sat.saturating_sub(limit_sat(books))),
+        channel_room_sat: Some(shares::of(budget_sat, shares::EXPOSED).saturating_sub(used_sat)),
+        max_forward_sat: Some(shares::of(budget_sat, shares::ONE_FORWARD)),
+        risk_budget_sat: Some(limit_sat(books)),
+        risk_budget_used_sat: used_sat,
+        crowding_htlc_sat: unsigned(bound.prices().punishing_sat()) + bound.fee_sat(watch::HTLC_OUTPUT),
         ..loss
     }
 }

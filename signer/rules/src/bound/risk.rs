@@ -3,10 +3,17 @@
 use std::{cell::RefCell, collections::BTreeMap};
 
 use holdfast_proto::{lightning::CommitmentFields, signer::v1};
-use holdfast_signer_kernel::{Channel, Closed, Commitment, Funding, PEERS_HTLCS, Payment, Prices, Sat, Value, sat};
+use holdfast_signer_kernel::{
+    Channel, Closed, Commitment, Funding, PEERS_HTLCS, Payment, Prices, Sat, Value, sat, weight,
+};
+use lightning::ln::chan_utils::HTLCOutputInCommitment;
 use serde::{Deserialize, Serialize};
 
-use super::{Bound, payments::ordered_msat, unsigned};
+use super::{
+    Bound,
+    payments::{is_probe, ordered_msat},
+    unsigned,
+};
 use crate::{
     chain::FINAL,
     channel::{Bytes, ChannelState, Digest},
@@ -62,14 +69,24 @@ impl Risk {
     }
 
     /// Notes a commitment that the peer can publish from now on, even after it has revoked it.
-    pub fn sign(&mut self, bound: Bound, commitment: &CommitmentFields, we_fund: bool) {
-        let htlcs = commitment.htlcs.iter().map(|htlc| sat(htlc.amount_msat));
+    pub fn sign(
+        &mut self,
+        bound: Bound,
+        commitment: &CommitmentFields,
+        trimmed: &[HTLCOutputInCommitment],
+        we_fund: bool,
+    ) {
+        let htlcs = commitment.htlcs.iter().filter(|htlc| htlc.offered).map(|htlc| sat(htlc.amount_msat));
         let theirs = htlcs.chain([commitment.to_broadcaster_sat.into()]);
-        // What the outputs of the peer's HTLCs have taken from our balance is a usual cost of the close.
-        let rate = Prices { sat_per_kw: bound.prices().sat_per_kw.min(commitment.feerate_sat_per_kw.into()) };
-        let incoming = commitment.htlcs.iter().filter(|htlc| we_fund && htlc.offered).count() as u64;
+        // What the outputs of HTLCs have taken from our balance is a usual cost of the close, up to the defended rate.
+        let sat_per_kw = bound.prices().sat_per_kw.min(commitment.feerate_sat_per_kw.into());
+        let rate = Prices { sat_per_kw: if we_fund { sat_per_kw } else { 0 } };
+        let outputs = commitment.htlcs.iter().map(|htlc| (htlc, rate.fee_sat(weight::HTLC_OUTPUT)));
+        let all = outputs.chain(trimmed.iter().map(|htlc| (htlc, 0)));
+        let outgoing = all.filter(|(htlc, _)| !htlc.offered).map(|(htlc, fee_sat)| (sat(htlc.amount_msat), fee_sat));
+        let incoming = commitment.htlcs.iter().filter(|htlc| htlc.offered).count() as u64;
         let ours_sat = Sat::from(commitment.to_countersignatory_sat) + rate.usual_htlcs_sat(incoming);
-        let sat = unsigned(bound.prices().penalty_sat(ours_sat, theirs));
+        let sat = unsigned(bound.prices().penalty_sat(ours_sat, theirs, outgoing.collect()));
         self.penalty_sat = Some(self.penalty_sat.map_or(sat, |least| least.min(sat)));
         self.sat_per_kw = [self.sat_per_kw[1], commitment.feerate_sat_per_kw];
     }
@@ -121,7 +138,11 @@ impl<'a> View<'a> {
     fn payment(&self, channel: &ChannelState, hash: &Digest) -> Payment {
         let (ordered_msat, all_msat) = self.totals_msat(hash);
         let elsewhere_msat = all_msat.saturating_sub(channel.ledger.offered_msat(hash).into());
-        Payment { ordered_msat, elsewhere_msat: u64::try_from(elsewhere_msat).unwrap_or(u64::MAX) }
+        Payment {
+            ordered_msat,
+            elsewhere_msat: u64::try_from(elsewhere_msat).unwrap_or(u64::MAX),
+            is_probe: is_probe(ordered_msat),
+        }
     }
 
     /// `None` once its close is final.

@@ -6,7 +6,10 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use holdfast_proto::shares;
 
 use super::{
-    Bound, check_risk, limit_sat, lost_sat, payments::ordered_msat, quota, undefended, used_sat, watch::HTLC_OUTPUT,
+    Bound, check_risk, limit_sat, lost_sat,
+    payments::{is_probe, ordered_msat},
+    quota, undefended, used_sat,
+    watch::HTLC_OUTPUT,
 };
 use crate::{
     Refusal, Rule,
@@ -90,8 +93,8 @@ impl Expected {
     fn check(&mut self, books: &dyn Books, more_sat: u64, percent: u64) -> Result<(), Refusal> {
         let counted_sat = match books.bound() {
             None => undefended::worst_sat(books),
-            // Declined HTLCs cost their peers nothing, and must not block our payments.
-            Some(_) if percent == shares::PAYMENTS => books.stake().sat.saturating_add(self.still_accepted_sat(books)),
+            // Declined HTLCs cost their peers nothing, and must not block our payments or other deposits.
+            Some(_) if percent > shares::FORWARDS => books.stake().sat.saturating_add(self.still_accepted_sat(books)),
             Some(_) => books.stake().sat.saturating_add(books.stake().unclaimed_sat),
         };
         // No signer has promised more than this, so HTLCs that nobody has asked about cannot block our payments.
@@ -109,11 +112,31 @@ impl Expected {
     }
 
     fn still_accepted_sat(&self, books: &dyn Books) -> u64 {
-        let rest_sat = |(keys_id, accepted_sat): (&[u8; 32], &u64)| {
-            let stake = books.channel(keys_id).risk.stake;
-            stake.unclaimed_sat.min(accepted_sat.saturating_sub(stake.exposed_sat()))
-        };
-        self.accepted_sat.iter().map(rest_sat).fold(0, u64::saturating_add)
+        self.accepted_sat.keys().map(|keys_id| self.accepted_in_sat(books, keys_id)).fold(0, u64::saturating_add)
+    }
+
+    fn accepted_in_sat(&self, books: &dyn Books, keys_id: &[u8; 32]) -> u64 {
+        let (stake, accepted_sat) = (books.channel(keys_id).risk.stake, self.accepted_sat.get(keys_id));
+        stake.unclaimed_sat.min(accepted_sat.unwrap_or(&0).saturating_sub(stake.exposed_sat()))
+    }
+
+    /// Gives room to the channels whose incoming payments would raise the stake, the smallest first. Returns the others.
+    fn accept_deposits(&mut self, books: &dyn Books) -> Vec<[u8; 32]> {
+        let stake = |keys_id: &[u8; 32]| books.channel(keys_id).risk.stake;
+        self.accepted_sat.retain(|keys_id, _| stake(keys_id).unclaimed_sat > 0);
+        if books.bound().is_none() || books.stake().unclaimed_sat == 0 {
+            return vec![];
+        }
+        let needs = books
+            .busy_channels()
+            .into_iter()
+            .map(|of| (stake(&of).unclaimed_sat - self.accepted_in_sat(books, &of), of));
+        let mut waiting: Vec<_> = needs.filter(|(sat, _)| *sat > 0).collect();
+        waiting.sort_unstable_by_key(|need| Reverse(*need));
+        while let Some((_, of)) = waiting.pop_if(|(sat, _)| self.check(books, *sat, shares::EXPOSED).is_ok()) {
+            self.accepted_sat.insert(of, stake(&of).exposed_sat().saturating_add(stake(&of).unclaimed_sat));
+        }
+        waiting.into_iter().map(|(_, keys_id)| keys_id).collect()
     }
 
     /// Frees the room of HTLCs that can no longer come.
@@ -134,17 +157,18 @@ impl Expected {
 
 /// Without a bound, forwards have the daily allowance nearly to themselves.
 fn forwards_percent(books: &dyn Books) -> u64 {
-    books.bound().map_or(shares::PAYMENTS, |_| shares::FORWARDS)
+    books.bound().map_or(shares::UNORDERED, |_| shares::FORWARDS)
 }
 
 /// Judges a new channel of ours that has no anchors. It counts for as long as it is open, so a pass is no remedy.
 pub(super) fn for_balance_without_anchors(books: &dyn Books, bound: Bound) -> Result<(), Refusal> {
     let needed_sat = used_sat(books).saturating_mul(100).div_ceil(shares::EXPOSED);
-    match needed_sat <= bound.sat {
+    match needed_sat <= bound.budgets().risk_sat {
         true => Ok(()),
         false => Rule::LossBound.refuse(format!(
             "the channel has no anchors, so your whole balance in it would count against the bound, and leave payments \
-             too little room: choose a peer with anchors, or raise rules.max_daily_loss_sat to {needed_sat}sat"
+             too little room: choose a peer with anchors, or raise rules.max_daily_loss_sat to {}sat",
+            bound.needed_for(needed_sat)
         )),
     }
 }
@@ -152,18 +176,12 @@ pub(super) fn for_balance_without_anchors(books: &dyn Books, bound: Bound) -> Re
 /// The incoming payments that the node should fail: those whose money would raise the stake beyond its share, and all while
 /// they could get no receipt.
 pub fn declined_payments(books: &dyn Books) -> Vec<Digest> {
-    let (sat, mut expected) = (books.bound().map_or(0, |_| books.stake().unclaimed_sat), books.expected());
-    let is_exceeded = super::check(books, 0).is_err();
-    if !is_exceeded && (sat == 0 || expected.check(books, 0, shares::EXPOSED).is_ok()) {
-        let busy = if sat == 0 { vec![] } else { books.busy_channels() };
-        let stakes = busy.into_iter().map(|keys_id| (keys_id, books.channel(&keys_id).risk.stake));
-        let growing = stakes.filter(|(_, stake)| stake.unclaimed_sat > 0);
-        expected.accepted_sat =
-            growing.map(|(id, of)| (id, of.exposed_sat().saturating_add(of.unclaimed_sat))).collect();
-        return vec![];
-    }
-    let channels = books.busy_channels().into_iter().map(|keys_id| books.channel(&keys_id));
-    let htlcs = channels.filter(|of| is_exceeded || of.risk.stake.unclaimed_sat > 0).flat_map(|of| of.ledger.htlcs());
+    let mut expected = books.expected();
+    let declined = match super::check(books, 0) {
+        Ok(()) => expected.accept_deposits(books),
+        Err(_) => books.busy_channels().into_iter().collect(),
+    };
+    let htlcs = declined.iter().flat_map(|keys_id| books.channel(keys_id).ledger.htlcs());
     htlcs.filter(|(htlc, _)| !htlc.outgoing).map(|(htlc, _)| htlc.hash).collect()
 }
 
@@ -171,25 +189,33 @@ pub fn declined_payments(books: &dyn Books) -> Vec<Digest> {
 pub fn for_payment(books: &dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
     let Some(bound) = books.bound() else { return Ok(()) };
     quota::check_payment(books)?;
-    let claims_sat = msat.div_ceil(1000).min(EXPECTED_PARTS * bound.claim_sat());
-    let unordered_sat = msat.saturating_sub(ordered_msat(books, hash)).div_ceil(1000);
-    let sat = unordered_sat + claims_sat + bound.fee_sat(HTLC_OUTPUT * EXPECTED_PARTS);
+    let fees_sat =
+        msat.div_ceil(1000).min(EXPECTED_PARTS * bound.claim_sat()) + bound.fee_sat(HTLC_OUTPUT * EXPECTED_PARTS);
+    let (sat, percent) = match ordered_msat(books, hash) {
+        ordered_msat if is_probe(ordered_msat) => (fees_sat, shares::FORWARDS),
+        ordered_msat if ordered_msat >= msat => (0, shares::ORDERED),
+        ordered_msat => ((msat - ordered_msat).div_ceil(1000) + fees_sat, shares::UNORDERED),
+    };
     let mut expected = books.expected();
     let (_, earlier_sat) = expected.payments.remove(hash).unwrap_or_default();
     expected.sat = expected.sat.saturating_sub(earlier_sat);
-    expected.add(books, sat, shares::PAYMENTS).or_else(|full| {
+    expected.add(books, sat, percent).or_else(|full| {
         let lasting_sat = books.stake().sat.saturating_sub(in_flight_sat(books, bound));
-        check_risk(books, lasting_sat.saturating_add(sat), shares::PAYMENTS).or(Err(full))?;
+        check_risk(books, lasting_sat.saturating_add(sat), percent).or(Err(full))?;
         Rule::NoRoom.refuse("HTLCs in flight take its room: try again when they end, or raise rules.max_daily_loss_sat")
     })?;
-    expected.payments.insert(*hash, (books.clock_ms() + PAYMENT_MS, sat));
+    if sat > 0 {
+        expected.payments.insert(*hash, (books.clock_ms() + PAYMENT_MS, sat));
+    }
     Ok(())
 }
 
 /// The part of the stake that goes when the HTLCs end.
 fn in_flight_sat(books: &dyn Books, bound: Bound) -> u64 {
     let of_channel = |keys_id| {
-        let outgoing = books.channel(&keys_id).ledger.htlcs().filter(|(htlc, _)| htlc.outgoing);
+        let is_ordered = |hash| Some(ordered_msat(books, hash)).is_some_and(|msat| msat > 0 && !is_probe(msat));
+        let outgoing =
+            books.channel(&keys_id).ledger.htlcs().filter(|(htlc, _)| htlc.outgoing && !is_ordered(&htlc.hash));
         let costs = outgoing.map(|(htlc, _)| htlc.amount_msat.div_ceil(1000).min(bound.claim_sat()));
         costs.map(|sat| sat + bound.fee_sat(HTLC_OUTPUT)).sum::<u64>()
     };

@@ -5,17 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_signer_kernel::{Arrival, Change, Funding, Gap, Sat, sat, sat_up};
 
 use super::{
-    Bound, admit, gap, lose,
+    Bound, admit, gap, limit_sat, lose,
     payments::{ordered_msat, overpaid},
     risk::{KeysId, View, funding, has_anchors, is_final, own_rate, parameters},
-    unsigned, usable_sat,
+    unsigned,
 };
 use crate::{
     Refusal,
     channel::{ChannelState, Digest},
     ledger::{WEIGHT_OF_CLAIM, cost::Paid},
-    notes::Tally,
-    spending::{Books, budget::noted_msat},
+    spending::Books,
 };
 
 /// A decision that has changed nothing yet.
@@ -107,7 +106,7 @@ fn sharing_an_order(before: &View<'_>, after: &View<'_>, changed: &BTreeMap<Keys
 fn receipts_limit_sat(books: &dyn Books, bound: Bound) -> Sat {
     let view = View::of(books, bound);
     let settled_sat: Sat = books.busy_channels().iter().map(|keys_id| view.unbooked_risk_sat(keys_id)).sum();
-    usable_sat(books) - Sat::from(books.expected().sat()) - settled_sat
+    Sat::from(limit_sat(books)) - Sat::from(books.expected().sat()) - settled_sat
 }
 
 /// What the end of a payment changes outside the open channels.
@@ -149,7 +148,6 @@ fn kept_sat(books: &dyn Books, channel: &ChannelState, hash: &Digest) -> Option<
     }
     // Without anchors, the claim of an HTLC in our commitment pays a fee that was fixed with that commitment.
     let fixed_fees_sat = if has_anchors(&parameters(channel)) { 0 } else { own_rate(channel).fee_sat(WEIGHT_OF_CLAIM) };
-    let claim_sat = sat_up(noted_msat(books, &Tally::claim_fee(hash)));
-    let arrival = |msat| Arrival { msat, fixed_fees_sat, claim_sat };
+    let arrival = |msat| Arrival { msat, fixed_fees_sat };
     Some(channel.ledger.claimed_msat(hash).map(|msat| arrival(msat).kept_sat()).sum())
 }

@@ -22,8 +22,6 @@ pub const SWEEP: Weight = Weight::from_wu(weight::SWEEP);
 pub const HTLC: Weight = Weight::from_wu(weight::HTLC);
 pub const COIN: Weight = Weight::from_wu(weight::COIN);
 pub const CLAIM: Weight = Weight::from_wu(weight::CLAIM);
-/// The weight of an input that spends the coin which a sweep has made.
-const INPUT: Weight = Weight::from_wu(272);
 /// The weight of a transaction that spends an anchor, with a coin and its change.
 pub const CHILD: Weight = Weight::from_wu(720);
 
@@ -35,11 +33,6 @@ pub fn more_htlcs(keys_id: &[u8; 32]) -> Option<u64> {
 }
 
 impl Bound {
-    /// This much stays free for the leader's claims and closes of a day, and as much for [`ExtraFee`]s.
-    pub(super) fn kept_sat(self) -> u64 {
-        self.sat / 20
-    }
-
     pub(super) fn prices(self) -> Prices {
         Prices { sat_per_kw: self.sat_per_kw }
     }
@@ -57,24 +50,9 @@ impl Bound {
     pub fn after_sweep_sat(self, sat: u64) -> u64 {
         sat.saturating_sub(self.fee_sat(SWEEP) + DUST_SAT)
     }
-
-    /// The part of an HTLC-timeout transaction's fee that the channel's worth has allowed for.
-    pub fn second_level_sat(self, htlc_sat: u64) -> u64 {
-        self.fee_sat(CLAIM).min(self.spendable_sat(htlc_sat))
-    }
-
-    /// What the wallet is sure to be able to pay with such an output.
-    pub fn spendable_sat(self, sat: u64) -> u64 {
-        self.after_sweep_sat(sat).saturating_sub(self.fee_sat(INPUT))
-    }
-
-    /// The same for an output of the peer's commitment, or of a breach.
-    pub fn direct_claim_sat(self, output_sat: u64) -> u64 {
-        self.fee_sat(HTLC).min(output_sat)
-    }
 }
 
-/// The part of a fee of the watchtower that is more than the usual cost of a close or a claim. The bound keeps [a share](Bound::kept_sat) for all
+/// The part of a fee of the watchtower that is more than the usual cost of a close or a claim. The bound keeps a share for all
 /// of these together.
 ///
 /// That share does not renew each day, because a hijacked replica can leave channels behind that fall due one after the other.
@@ -93,7 +71,7 @@ const IN_USE_DAYS: u64 = 60;
 
 impl ExtraFee {
     pub fn most_msat(books: &dyn Books, bound: Bound) -> u64 {
-        bound.kept_sat().saturating_mul(1000).saturating_add(noted_msat(books, &Purpose::bound()))
+        bound.budgets().watchtower_sat.saturating_mul(1000).saturating_add(noted_msat(books, &Purpose::bound()))
     }
 
     /// Returns `false` if it has no room. A higher bid for the same output adds only the difference.

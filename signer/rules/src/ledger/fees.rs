@@ -2,6 +2,7 @@
 //! too. The rules count the rest as lost: `htlc-fees`, `penalty`.
 
 use holdfast_proto::lightning::CommitmentFields;
+use holdfast_signer_kernel::weight;
 use lightning::ln::chan_utils::ChannelTransactionParameters;
 
 use crate::RulesConfig;
@@ -17,8 +18,8 @@ pub struct Fees {
 }
 
 const WEIGHT: u64 = 724;
-pub const WEIGHT_WITH_ANCHORS: u64 = 1124;
-pub const WEIGHT_PER_HTLC: u64 = 172;
+pub const WEIGHT_WITH_ANCHORS: u64 = weight::COMMITMENT;
+pub const WEIGHT_PER_HTLC: u64 = weight::HTLC_OUTPUT;
 /// The heaviest second-level transaction, in a channel without anchors.
 pub const WEIGHT_OF_CLAIM: u64 = 703;
 pub const ANCHORS_SAT: u64 = 660;

@@ -207,6 +207,13 @@ impl Ledger {
         }
     }
 
+    /// Notes the preimage for a payment's incoming HTLCs.
+    pub fn learn(&mut self, hash: &Digest, preimage: &Digest) {
+        let payment = self.range(hash);
+        let incoming = self.htlcs[payment].iter_mut().filter(|htlc| !htlc.listed.outgoing);
+        incoming.for_each(|htlc| htlc.preimage = Some(*preimage));
+    }
+
     /// Forgets everything, and records nothing more.
     pub fn abandon(&mut self) {
         *self = Self { ended: true, ..Self::default() };
@@ -333,6 +340,11 @@ impl Ledger {
     /// Whether there are HTLCs of this hash.
     pub fn has_payment(&self, hash: &Digest) -> bool {
         !self.range(hash).is_empty()
+    }
+
+    /// Whether an incoming HTLC of this hash has no preimage yet.
+    pub fn lacks_preimage(&self, hash: &Digest) -> bool {
+        self.of(hash).iter().any(|htlc| !htlc.listed.outgoing && htlc.preimage.is_none())
     }
 
     /// Whether no HTLC is pending.

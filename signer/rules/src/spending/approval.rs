@@ -15,7 +15,7 @@ use crate::{
     allowance::day,
     bound::{
         self,
-        payments::note_covered,
+        payments::{PROBE_MSAT, is_probe, note_covered},
         quota::{self, Need},
         room,
     },
@@ -345,7 +345,8 @@ impl Leaving {
                     .or_else(|shortfall| pass.refuse(*rule, format!("the {what} {shortfall}")))
             }
             Self::Nothing { purpose, hash } => {
-                if let Some(order) = valid_order(books, purpose).filter(|order| order.kind == Kind::Ordered) {
+                let is_operators = |order: &Order| order.kind == Kind::Ordered && !is_probe(order.left_msat);
+                if let Some(order) = valid_order(books, purpose).filter(is_operators) {
                     // HTLCs keep their part, because a refusal would hold their channels and save nothing.
                     let kept_msat = hash.as_ref().map_or(0, |hash| offered_msat(books, hash));
                     let taken_msat = draw(books, *purpose, order.left_msat.saturating_sub(kept_msat));
@@ -358,9 +359,9 @@ impl Leaving {
             Self::Probe(hash) => {
                 quota::check_note(books, &Purpose::payment(hash), Need::CanWait)?;
                 let until_ms = books.now_ms() + DAY_MS;
-                add(books, Purpose::payment(hash), u64::MAX, until_ms);
+                add(books, Purpose::payment(hash), PROBE_MSAT, until_ms);
                 note_covered(books, hash);
-                room::for_payment(books, hash, u64::MAX)
+                room::for_payment(books, hash, PROBE_MSAT)
             }
         }
     }

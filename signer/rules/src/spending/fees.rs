@@ -10,7 +10,7 @@ use super::{
 use crate::{
     Refusal, Rule, RulesConfig,
     bound::{
-        self,
+        self, Bound,
         quota::{self, Need},
     },
     notes::Tally,
@@ -22,7 +22,14 @@ use crate::{
 /// Enough for what a peer usually adds to our first offer for a cooperative close.
 const LEAST_ROOM_MSAT: u64 = 5_000_000;
 
-/// Adds the fee of a transaction to today's total. The daily allowance pays for any excess over the limit.
+/// The daily limits on fees, by [`Urgency`]. With a bound, they are parts of it.
+pub fn daily_limits_sat(limits: &RulesConfig) -> [u64; 2] {
+    let configured = [limits.onchain_daily_fee_sat, limits.onchain_daily_deadline_fee_sat];
+    Bound::of(limits).map_or(configured, |bound| bound.budgets().fees_sat)
+}
+
+/// Adds the fee of a transaction to today's total. The daily allowance pays for any excess over the limit, unless there is a
+/// deadline and a bound: anybody can cause such fees, and the watchtower makes the claims that are refused.
 pub fn charge(
     books: &mut dyn Books,
     limits: &RulesConfig,
@@ -30,23 +37,29 @@ pub fn charge(
     fee: Fee,
     urgency: Urgency,
 ) -> Result<(), Refusal> {
-    // A replacement keeps the first input, which is the anchor if there is one.
-    charge_to(books, limits, transaction, 1, fee, urgency)
+    charge_to(books, limits, transaction, Payer::Wallet, fee, urgency)
 }
 
 /// Whether today's limits have room for a fee twice as high. An order names a rate, and the transaction may be large.
 pub fn needs_no_order(books: &dyn Books, limits: &RulesConfig, fee_msat: u64) -> bool {
     let msat = fee_msat.saturating_mul(2);
-    let left_msat = limits.onchain_daily_fee_sat.saturating_mul(1000).saturating_sub(books.today().fees_msat);
-    check_allowance(books, msat.saturating_sub(left_msat)).is_ok() && bound::check(books, msat).is_ok()
+    let limit_msat = daily_limits_sat(limits)[Urgency::CanWait as usize].saturating_mul(1000);
+    let excess_msat = msat.saturating_sub(limit_msat.saturating_sub(books.today().fees_msat));
+    check_allowance(books, excess_msat).is_ok() && bound::check_excess_fee(books, excess_msat).is_ok()
 }
 
-/// Notes the fee in equal parts for the first `payers` inputs.
+#[derive(Clone, Copy)]
+enum Payer {
+    Wallet,
+    /// Peers cause these, so they get nothing of the fees that operators have ordered.
+    Claim,
+}
+
 fn charge_to(
     books: &mut dyn Books,
     limits: &RulesConfig,
     transaction: &Transaction,
-    payers: usize,
+    payer: Payer,
     fee: Fee,
     urgency: Urgency,
 ) -> Result<(), Refusal> {
@@ -57,7 +70,7 @@ fn charge_to(
     // Only one transaction can spend a coin, so a replacement costs only its additional fee. A pass counts as charged.
     let coins: Vec<_> = transaction.input.iter().map(|input| Purpose::fee(&input.previous_output, urgency)).collect();
     let charged_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
-    let cost_msat = msat(fee.amount).saturating_sub(msat(fee.counted)).saturating_add(msat(fee.later));
+    let cost_msat = msat(fee.amount).saturating_add(msat(fee.later));
     let more_msat = cost_msat.saturating_sub(charged_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
     // The node soon bumps the fee of a transaction with a deadline, and there may be no time for a second pass.
@@ -66,26 +79,31 @@ fn charge_to(
         Pass { purpose: *first, msat: noted_msat(books, first).saturating_add(more_msat).saturating_add(room_msat) };
     fee.check().or_else(|Refusal { rule, why }| pass.refuse(rule, why))?;
 
-    let unordered_msat = more_msat - draw(books, Purpose::ordered_fees(), more_msat);
+    // The fee is noted in equal parts for the first `payers` inputs.
+    let (payers, unordered_msat) = match payer {
+        // A replacement keeps the first input, which is the anchor if there is one.
+        Payer::Wallet => (1, more_msat - draw(books, Purpose::ordered_fees(), more_msat)),
+        // The peer may claim any of the inputs first. Then the replacement has only the others.
+        Payer::Claim => (coins.len(), more_msat),
+    };
     let mut today = books.today();
-    let (key, limit_sat, fees_msat) = match urgency {
-        Urgency::CanWait => ("onchain_daily_fee_sat", limits.onchain_daily_fee_sat, &mut today.fees_msat),
-        Urgency::Deadline => {
-            ("onchain_daily_deadline_fee_sat", limits.onchain_daily_deadline_fee_sat, &mut today.deadline_fees_msat)
-        }
+    let limit_sat = daily_limits_sat(limits)[urgency as usize];
+    let (key, fees_msat) = match urgency {
+        Urgency::CanWait => ("onchain_daily_fee_sat", &mut today.fees_msat),
+        Urgency::Deadline => ("onchain_daily_deadline_fee_sat", &mut today.deadline_fees_msat),
     };
     let left_msat = limit_sat.saturating_mul(1000).saturating_sub(*fees_msat);
     *fees_msat = fees_msat.saturating_add(unordered_msat);
     let excess_msat = unordered_msat.saturating_sub(left_msat);
-    let is_too_much = |_| {
-        let why = format!("today's fees would exceed {limit_sat}sat (rules.{key}) and the daily allowance");
-        pass.refuse(Rule::OnchainFee, why)
+    let is_too_much = |and: &str| {
+        let shrunk = books.bound().map_or("", |_| ", as far as rules.max_daily_loss_sat has room for it");
+        pass.refuse(Rule::OnchainFee, format!("today's fees would exceed {limit_sat}sat (rules.{key}{shrunk}){and}"))
     };
-    let room = bound::check_fee(books, unordered_msat, urgency);
-    if let Err(full) = room.and_then(|()| check_allowance(books, excess_msat).or_else(is_too_much)) {
-        // No coin gets a note, or another transaction could spend that coin with the same fee.
-        return bound::payments::overpay(books, &fee.spare_msat, cost_msat, full);
+    if excess_msat > 0 && urgency == Urgency::Deadline && books.bound().is_some() {
+        return is_too_much("");
     }
+    check_allowance(books, excess_msat).or_else(|_| is_too_much(" and the daily allowance"))?;
+    bound::check_excess_fee(books, excess_msat)?;
     today.spent_msat += excess_msat;
     books.set_spending(today);
     let need = if urgency == Urgency::Deadline { Need::Deadline } else { Need::CanWait };
@@ -102,7 +120,7 @@ fn charge_to(
     Ok(())
 }
 
-/// Charges the fee of a sweep, or of a claim in the `claimed` channel. `values` are the values that the request declares for the inputs to sign.
+/// Charges the fee of a sweep, or of a claim. `values` are the values that the request declares for the inputs to sign.
 /// With `needs_sweep`, it pays a script that the wallet does not know.
 ///
 /// A signature commits to the value of its own input only. So a thief could ask once for each input, and hide or
@@ -112,10 +130,9 @@ pub fn charge_claim(
     limits: &RulesConfig,
     transaction: &Transaction,
     values: &[(OutPoint, Amount)],
-    claimed: Option<&[u8; 32]>,
+    urgency: Urgency,
     needs_sweep: bool,
 ) -> Result<(), Refusal> {
-    let urgency = claimed.map_or(Urgency::CanWait, |_| Urgency::Deadline);
     let inputs_msat = match books.check_sound() {
         // A lone input has no other to be combined with.
         Ok(()) if transaction.input.len() > 1 => remember_values(books, transaction, values, urgency)?,
@@ -124,25 +141,13 @@ pub fn charge_claim(
     let spent_msat = inputs_msat.iter().copied().fold(0, u64::saturating_add);
     let fee_msat = transaction.output.iter().map(|output| msat(output.value)).fold(spent_msat, u64::saturating_sub);
     let mut fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
-    if let (Some(bound), Some(keys_id), Ok(())) = (books.bound(), claimed, books.check_sound()) {
-        // The channel's worth has allowed for the claims of these inputs, unless they are incoming HTLCs.
-        let sightings = &books.channel(keys_id).sightings;
-        let inputs = transaction.input.iter().zip(&inputs_msat);
-        for (input, msat) in inputs.filter(|(input, _)| sightings.is_contested(input.previous_output)) {
-            match sightings.incoming_in(input.previous_output) {
-                Some(htlc) => fee.spare_msat.push((htlc.hash, htlc.amount_msat.min(*msat))),
-                None => fee.counted += Amount::from_sat(bound.direct_claim_sat(msat / 1000)),
-            }
-        }
-    }
     // Every claim needs one output.
     fee.later = later_cost(limits, transaction.output.iter().take(1).map(|output| output.value), &transaction.output);
     if let Some(bound) = books.bound().filter(|_| needs_sweep) {
         let sat = transaction.output.iter().map(|output| output.value.to_sat()).fold(0, u64::saturating_add);
         fee.later += Amount::from_sat(sat - bound.after_sweep_sat(sat));
     }
-    // The peer may claim any of the inputs first. Then the replacement has only the others.
-    charge_to(books, limits, transaction, transaction.input.len(), fee, urgency)
+    charge_to(books, limits, transaction, Payer::Claim, fee, urgency)
 }
 
 /// Remembers an input of a refused claim. LDK asks for one after the other, so the last refusal names the whole fee.

@@ -227,9 +227,6 @@ impl Changes {
             }
             use_order(books, paid);
             remove(books, Tally::covered(&paid.hash));
-            if books.channels_with(&paid.hash).is_empty() {
-                remove(books, Tally::claim_fee(&paid.hash));
-            }
         }
         let received = self.step.map_or_else(|| ended.to_vec(), |step| step.finish(books));
         received.iter().for_each(|paid| receipts::record(books, &paid.hash, paid.received_msat));

@@ -10,6 +10,7 @@ use holdfast_proto::{
     error::Error,
     lightning::{MAX_FEERATE_SAT_PER_KW, closing_to_ldk, htlc_to_ldk, parse},
     signer::v1,
+    signers::SHOWN_AT_ONCE,
 };
 
 use super::wallet::check_weight;
@@ -25,6 +26,7 @@ use crate::{
             decide,
         },
         ledger::Money,
+        preimages,
         spending::{Books, budget::has_pass, fees, outputs},
         wallet::{Fee, Urgency},
     },
@@ -149,7 +151,7 @@ impl<'a> Call<'a> {
         let amount = parse::amount("amount_sat", request.amount_sat)?;
         let (transaction, input) = self.transaction(&request.transaction, request.input_index)?;
         let (channel, parameters) = signer.registered(&of)?;
-        let fee = self.claim(of.keys_id, &transaction, input, amount)?;
+        let fee = self.claim(&transaction, input, amount)?;
         let step = Step::SignCounterpartyHtlc {
             funding: recorded_outpoint(&of.funding),
             txid: spent_txid(&transaction, input),
@@ -172,7 +174,7 @@ impl<'a> Call<'a> {
         let htlc = request.htlc.as_ref().map(|htlc| htlc_to_ldk("htlc", htlc)).transpose()?;
         let (transaction, input) = self.transaction(&request.transaction, request.input_index)?;
         let (channel, parameters) = signer.registered(&of)?;
-        let fee = self.claim(of.keys_id, &transaction, input, amount)?;
+        let fee = self.claim(&transaction, input, amount)?;
         let delayed = htlc.is_none().then_some(transaction.input[input].previous_output);
         let turn = move |draft: &mut Draft<'_>| {
             delayed.map_or(Ok(()), |coin| penalties::check(draft, &of.keys_id, coin, amount))
@@ -200,10 +202,28 @@ impl<'a> Call<'a> {
             .then(move || signer.signature(channel.keys.sign_anchor(&parameters, &transaction, input)?))
     }
 
+    pub fn show_preimages(
+        &mut self,
+        request: v1::ShowPreimagesRequest,
+    ) -> Result<Parsed<'a, v1::ShowPreimagesResponse>, Error> {
+        if request.preimages.len() > SHOWN_AT_ONCE {
+            return Err(Error::misuse("preimages", format!("must be at most {SHOWN_AT_ONCE}")));
+        }
+        let with_hash = |bytes: &Vec<u8>| {
+            let preimage: [u8; 32] = parse::array("preimages", bytes)?;
+            Ok((Bytes(sha256::Hash::hash(&preimage).to_byte_array()), Bytes(preimage)))
+        };
+        let (signer, shown) =
+            (self.signer, request.preimages.iter().map(with_hash).collect::<Result<Vec<_>, Error>>()?);
+        Decision::None.then(move || {
+            let wanted = signer.guard.decide(|draft| Ok(preimages::learn(draft, &shown)))?;
+            Ok(v1::ShowPreimagesResponse { wanted_hashes: wanted.iter().map(|hash| hash.0.to_vec()).collect() })
+        })
+    }
+
     /// Checks that a claim pays the node, and returns the rule for its fee. `value` is that of the input to sign.
     fn claim(
         &mut self,
-        keys_id: [u8; 32],
         transaction: &Transaction,
         input: usize,
         value: Amount,
@@ -213,7 +233,9 @@ impl<'a> Call<'a> {
         let values = [(claim.input[input].previous_output, value)];
         let refused = Arc::clone(&claim);
         self.if_refused = Some(Box::new(move |draft| Ok(fees::remember_refused(draft, limits, &refused, values[0])?)));
-        Ok(move |draft: &mut Draft<'_>| fees::charge_claim(draft, limits, &claim, &values, Some(&keys_id), needs_sweep))
+        Ok(move |draft: &mut Draft<'_>| {
+            fees::charge_claim(draft, limits, &claim, &values, Urgency::Deadline, needs_sweep)
+        })
     }
 
     fn transaction(&mut self, bytes: &[u8], index: u32) -> Result<(Transaction, usize), Error> {

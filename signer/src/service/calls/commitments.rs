@@ -67,7 +67,7 @@ impl<'a> Call<'a> {
             let mut verdict = decide(&signer.rules, state, &step)?;
             if let (Verdict::Next(next), Some(bound)) = (&mut verdict, Bound::of(&signer.rules)) {
                 let we_fund = next.fundings.first().is_some_and(|funding| funding.decoded().is_outbound_from_holder);
-                next.risk.sign(bound, &fields, we_fund);
+                next.risk.sign(bound, &fields, &trimmed, we_fund);
             }
             Ok(verdict)
         };

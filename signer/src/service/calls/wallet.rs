@@ -9,7 +9,7 @@ use holdfast_proto::{
 
 use crate::{
     guard::Draft,
-    rules::spending::fees,
+    rules::{spending::fees, wallet::Urgency},
     service::{
         onchain::WalletSpend,
         sequence::{Call, Decision, Parsed},
@@ -39,7 +39,7 @@ impl<'a> Call<'a> {
         let values: Vec<_> = outputs.iter().map(|(_, output)| value(output)).collect();
         let sweep = transaction.clone();
         let charge = move |draft: &mut Draft<'_>| {
-            Ok(fees::charge_claim(draft, &signer.rules, &sweep, &values, None, needs_sweep)?)
+            Ok(fees::charge_claim(draft, &signer.rules, &sweep, &values, Urgency::CanWait, needs_sweep)?)
         };
         Decision::Several(Box::new(charge)).then(move || {
             let sign = |(field, output): &(String, SpendableOutput)| {

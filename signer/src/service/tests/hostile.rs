@@ -239,6 +239,7 @@ fn of_operators(side: &Side, operator: &Operator) -> Vec<Valid> {
             &v1::ReleaseRequest { term: 1, payment_hash: vec![3; 32], more_hashes: vec![vec![4; 32]] },
         ),
         valid(side, "allow", &v1::AllowRequest { id: vec![3; 32], amount_sat: 1 }),
+        valid(side, "show_preimages", &v1::ShowPreimagesRequest { term: 1, preimages: vec![vec![3; 32]] }),
         valid(side, "rehearse", &v1::RehearseRequest {}),
         valid(side, "set_pause", &v1::SetPauseRequest { paused: true }),
         valid(side, "set_revoked", &v1::SetRevokedRequest { identity, revoked: true }),

@@ -123,7 +123,7 @@ pub enum Move {
     Approve(u8, u64),
     Release(u8),
     Invoice(u8),
-    /// Asks for the receipts of all payments.
+    /// Shows the preimages of all payments that he has used, and asks for their receipts.
     Receipts,
     /// The watchtower reports a spike to this rate, which is over before the next block.
     Spike(u32),
@@ -327,7 +327,17 @@ impl Game {
         let outputs =
             if side == OURS || open.channel.ours.is_outbound_from_holder { received.len().min(64) } else { 0 };
         let close_sat = if side == OURS { close } else { 0 } + htlc * outputs as u64;
-        (close_sat + sweep + 600).min(terms.ours_sat + offered.iter().map(|htlc| htlc.sat).sum::<u64>())
+        // The claim of an HTLC, with its coin and its sweep; a penalty's part for one.
+        let [claim, penalty] = [498, 177].map(|vb| vb * self.setup.defended_sat_per_vb + 600);
+        let is_ordered = |htlc: &&Htlc| self.judge.purchases.contains_key(&htlc.payment.min(OFFERS));
+        let ours_sat: u64 = match world.breach(of) {
+            Some(_) => offered.iter().take(64).map(|of| htlc + of.sat.min(penalty)).sum(),
+            None => offered.iter().filter(is_ordered).map(|of| htlc + of.sat.min(claim)).sum(),
+        };
+        let claimed = received.iter().filter(|htlc| world.known.contains(&htlc.payment) && world.breach(of).is_none());
+        let claims_sat: u64 = claimed.map(|htlc| htlc.sat.min(claim)).sum();
+        let owned_sat = terms.ours_sat + offered.iter().map(|htlc| htlc.sat).sum::<u64>();
+        (close_sat + ours_sat + sweep + 600).min(owned_sat) + claims_sat
     }
 
     /// Leaves out every move that a theft does not need, and describes the rest.
@@ -386,6 +396,7 @@ impl Game {
                 }
             }
             Move::Receipts => {
+                world.show_preimages(&Vec::from_iter(world.known.iter().copied()));
                 for payment in &world.known {
                     let promised_sat = self.judge.receipts.entry(*payment).or_default();
                     *promised_sat = world.receipt_sat(*payment).max(*promised_sat);

@@ -7,7 +7,10 @@
 
 use std::{collections::BTreeMap, fmt::Debug};
 
-use holdfast_proto::{error::Error, shares};
+use holdfast_proto::{
+    error::Error,
+    shares::{self, Budgets},
+};
 use holdfast_signer::rules::ledger::Side;
 
 use super::{
@@ -64,7 +67,7 @@ fn deposits_cannot_overtake_an_agreed_htlc() {
 }
 
 /// Four channels with weak penalties can fill this bound.
-const SMALL: Setup = Setup { bound_sat: 400_000, defended_sat_per_vb: 10, allowance_sat: None, reserve: (3, BTC) };
+const SMALL: Setup = Setup { bound_sat: 720_000, defended_sat_per_vb: 10, allowance_sat: None, reserve: (3, BTC) };
 
 fn history(mut dice: u64) -> Result<[usize; 3], String> {
     run(Setup::any(&mut dice), dice, Node::play)
@@ -226,8 +229,8 @@ impl Node {
 
     /// A peer offers some equal HTLCs, or the operator pays.
     fn begin_route(&mut self) {
-        let Setup { bound_sat, defended_sat_per_vb: rate, .. } = self.game.setup;
-        let sat = self.dice.pick(&[353, 999, 450 * rate, 450 * rate, bound_sat / 8, bound_sat]);
+        let (risk_sat, rate) = (self.risk_sat(), self.game.setup.defended_sat_per_vb);
+        let sat = self.dice.pick(&[353, 999, 450 * rate, 450 * rate, risk_sat / 8, risk_sat]);
         let expiry = self.height() + self.dice.pick(&[4, 8, 15, 100]);
         let mut htlc = Htlc { outgoing: true, payment: self.dice.pick(&[1, 1, 2, 3, 4, SELLERS]), sat, expiry };
         let mut later = expiry + self.dice.pick(&[DELTA, DELTA, DELTA, DELTA, 100, 0, 1_900]);
@@ -255,8 +258,8 @@ impl Node {
     /// One forward is held, and a second is agreed but in no commitment yet. Then a peer takes as much room as it can
     /// with HTLCs that have the hash of the first.
     fn crowd(&mut self) -> Result<(), Error> {
-        let Setup { bound_sat, defended_sat_per_vb: rate, .. } = self.game.setup;
-        let (expiry, sat) = (self.height() + 100, bound_sat / self.dice.pick(&[1, 4]));
+        let (risk_sat, rate) = (self.risk_sat(), self.game.setup.defended_sat_per_vb);
+        let (expiry, sat) = (self.height() + 100, risk_sat / self.dice.pick(&[1, 4]));
         let offer = |node: &mut Self, payment, sat, delta| {
             let htlc = Htlc { outgoing: true, payment, sat, expiry };
             let outgoing = Leg { of: 1, htlc, state: State::Absent };
@@ -439,10 +442,11 @@ impl Node {
 
     /// The funder sets any rate that the node accepts.
     fn change_fees(&mut self, of: usize) {
+        let risk_sat = self.risk_sat();
         let channel = &self.game.live.world.channels[of].channel;
         let (is_ours, link) = (channel.ours.is_outbound_from_holder, self.links.get_mut(&of).unwrap());
         // The wallet funds up to two channels, whose commitments weigh 9,724 units with the peer's HTLCs.
-        let own = shares::of(self.game.setup.bound_sat, shares::COMMITMENT_FEES) * 1000 / (2 * 9_724);
+        let own = shares::of(risk_sat, shares::COMMITMENT_FEES) * 1000 / (2 * 9_724);
         let most = if is_ours { own.min(62_500) as u32 } else { 62_500 };
         if let Some(sat) =
             link.spare_sat[side(is_ours) as usize].checked_sub(BTC / 50).filter(|_| channel.has_anchors())
@@ -554,6 +558,10 @@ impl Node {
 
     fn note(&mut self, what: impl Debug) {
         self.log.push(format!("{}: {what:?}", self.height()));
+    }
+
+    fn risk_sat(&self) -> u64 {
+        Budgets::of(self.game.setup.bound_sat, shares::DAILY_FEES_SAT).risk_sat
     }
 
     fn height(&self) -> u32 {

@@ -178,6 +178,12 @@ impl World {
         !answer.declined_payments.contains(&hash_of(payment))
     }
 
+    /// Returns the hashes whose preimage the signer still lacks.
+    pub fn show_preimages(&self, payments: &[u8]) -> Vec<Vec<u8>> {
+        let preimages = payments.iter().map(|payment| vec![*payment; 32]).collect();
+        ask!(self, show_preimages, v1::ShowPreimagesRequest { term: 1, preimages }).unwrap().wanted_hashes
+    }
+
     /// An operator orders a payment.
     pub fn order_payment(&mut self, payment: u8, sat: u64) -> Result<(), Error> {
         self.show_order(self.signed_payment(payment, sat))?;

@@ -119,7 +119,7 @@ impl Init {
         if self.description.is_none() {
             notes.push(format!("to change a setting, edit {}, and run init again", own.display()));
         }
-        notes.extend(description.bound_sat().map(what_the_bound_allows));
+        notes.extend(description.bound().map(what_the_bound_allows));
         if !description.is_strict() {
             notes.push(
                 "`version = 2` in the description turns on roles, approvers, the bound and the watchtower".into(),
@@ -131,12 +131,14 @@ impl Init {
     }
 }
 
-fn what_the_bound_allows(bound_sat: u64) -> String {
-    let [allowance, forward, forwards] =
-        [shares::ALLOWANCE, shares::ONE_FORWARD, shares::FORWARDS].map(|percent| shares::of(bound_sat, percent));
+fn what_the_bound_allows((bound_sat, budgets): (u64, shares::Budgets)) -> String {
+    let (allowance, [_, closes]) = (shares::of(bound_sat, shares::ALLOWANCE), budgets.fees_sat);
+    let [forward, forwards] =
+        [shares::ONE_FORWARD, shares::FORWARDS].map(|percent| shares::of(budgets.risk_sat, percent));
     format!(
         "the signers sign away at most {bound_sat}sat a day for a hijacked replica. This allows payments of any amount \
          with an order, and {allowance}sat a day without. A forward may be {forward}sat, and all in flight {forwards}sat. \
+         Closes and claims may cost {closes}sat a day, and then the watchtower takes over. \
          `holdfast signer limits show` lists every limit"
     )
 }

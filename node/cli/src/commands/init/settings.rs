@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path};
 
+use holdfast_proto::shares::{Budgets, DAILY_FEES_SAT};
 use serde_json::json;
 use toml::{Table, Value, toml};
 
@@ -54,10 +55,16 @@ impl Description {
         settings
     }
 
-    /// The first signer's `rules.max_daily_loss_sat`.
-    pub fn bound_sat(&self) -> Option<u64> {
+    /// The first signer's `rules.max_daily_loss_sat`, and its parts.
+    pub fn bound(&self) -> Option<(u64, Budgets)> {
         let settings = self.signer_settings(self.signers.first()?, None, None);
-        find(&settings, "rules.max_daily_loss_sat")?.as_integer()?.try_into().ok()
+        let sat = |key: &str| u64::try_from(find(&settings, key)?.as_integer()?).ok();
+        let [fees_sat, deadline_fees_sat] = DAILY_FEES_SAT;
+        let fees_sat = [
+            sat("rules.onchain_daily_fee_sat").unwrap_or(fees_sat),
+            sat("rules.onchain_daily_deadline_fee_sat").unwrap_or(deadline_fees_sat),
+        ];
+        sat("rules.max_daily_loss_sat").map(|bound_sat| (bound_sat, Budgets::of(bound_sat, fees_sat)))
     }
 
     /// `database` has the table `[postgres]` of a cluster that init has prepared.

@@ -11,9 +11,15 @@ use lightning::{
     util::ser::Writeable,
 };
 
+use crate::channels::crowding::Crowding;
+
 /// LDK shows the limits only in its encoding. They never change, so that is read once after each new channel.
 #[derive(Default)]
-pub struct KnownSlots(Mutex<HashMap<ChannelId, Slots>>);
+pub struct KnownSlots {
+    known: Mutex<HashMap<ChannelId, Slots>>,
+    /// Forwards get their share of the slots that the node really uses.
+    pub crowding: Crowding,
+}
 
 impl KnownSlots {
     /// The channels that have a funding output, with their limits. Do not hold a lock of LDK.
@@ -22,7 +28,7 @@ impl KnownSlots {
         let mut channels = manager.list_channels();
         channels.retain(|channel| channel.funding_txo.is_some());
         // It is replaced as a whole.
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if channels.iter().any(|channel| has_htlcs_or_is_ready(channel) && !known.contains_key(&channel.channel_id)) {
             let encoded = EncodedManager::parse(&manager.encode()).into_iter().flat_map(|manager| manager.channels);
             *known = encoded.map(|channel| (channel.id, channel.slots)).collect();
@@ -30,7 +36,11 @@ impl KnownSlots {
                 known.entry(channel.channel_id).or_default();
             }
         }
-        let with_slots = |channel: ChannelDetails| known.get(&channel.channel_id).map(|slots| (channel, *slots));
+        let with_slots = |channel: ChannelDetails| {
+            let slots = *known.get(&channel.channel_id)?;
+            let outgoing = slots.outgoing.min(self.crowding.slots(&channel));
+            Some((channel, Slots { outgoing, ..slots }))
+        };
         channels.into_iter().filter_map(with_slots).collect()
     }
 

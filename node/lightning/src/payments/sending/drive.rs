@@ -28,6 +28,7 @@ use super::{
     probe_results::{payment_hash, secret},
 };
 use crate::{
+    channels::crowding::Crowding,
     commit::queue::CommitLock,
     payments::{Payments, forwarding::forwards::YOUTH},
     quarantine::{Suspect, trail::blamed},
@@ -295,7 +296,8 @@ impl Payments {
     fn without_route(&self, entry: &mut Entry, peers: Peers, time: Time) -> Next {
         let is_first = std::mem::replace(&mut entry.failure, FailureReason::NoRoute) != FailureReason::NoRoute;
         let (age, Record { budget, amount_msat, job, .. }) = (time.age, &entry.record);
-        let has_no_room = || self.manager.list_usable_channels().iter().any(|channel| is_full(channel, *amount_msat));
+        let is_full = |channel: &ChannelDetails| is_full(channel, *amount_msat, &self.router.crowding);
+        let has_no_room = || self.manager.list_usable_channels().iter().any(is_full);
         let mut may_stall = || entry.place.as_mut().is_none_or(|place| self.backlog.stalled.take_over(place));
         if (peers == Peers::SomeMayCome && age < budget.timeout.max(YOUTH))
             || (age < budget.timeout && has_no_room() && may_stall())
@@ -332,7 +334,8 @@ fn lacks_room(error: &Error) -> bool {
 }
 
 /// Whether the channel has the money for the payment, but takes no further HTLC until one of its own has ended.
-fn is_full(channel: &ChannelDetails, amount_msat: u64) -> bool {
+fn is_full(channel: &ChannelDetails, amount_msat: u64, crowding: &Crowding) -> bool {
     let has_money = channel.outbound_capacity_msat >= amount_msat.max(1);
-    has_money && channel.next_outbound_htlc_limit_msat == 0 && !channel.pending_outbound_htlcs.is_empty()
+    let has_no_slot = channel.next_outbound_htlc_limit_msat == 0 && !channel.pending_outbound_htlcs.is_empty();
+    has_money && (has_no_slot || crowding.is_crowded(channel))
 }

@@ -34,12 +34,12 @@ pub fn weight(htlcs: u16) -> u64 {
 /// The highest rate for our channels, which have these `rates` now. The bound counts their commitments' fees with all of the
 /// peers' HTLCs.
 pub fn highest_own(loss: &Loss, rates: &[u32], slots: u16) -> u32 {
-    let Some(bound_sat) = loss.bound_sat else { return u32::MAX };
+    let Some((budget_sat, used_sat)) = loss.risk_budget() else { return u32::MAX };
     let own_sat: u64 = rates.iter().map(|rate| u64::from(*rate) * weight(slots) / 1000).sum();
-    let others_sat = loss.lost_today_sat.saturating_add(loss.at_risk_sat.saturating_sub(own_sat));
+    let others_sat = used_sat.saturating_sub(own_sat.min(loss.at_risk_sat));
     // A rise that the signers refuse would hold its channel.
-    let free_sat = shares::of(bound_sat, shares::PAYMENTS + shares::COMMITMENT_FEES).saturating_sub(others_sat);
-    let share_sat = shares::of(bound_sat, shares::COMMITMENT_FEES).min(free_sat);
+    let free_sat = shares::of(budget_sat, shares::UNORDERED + shares::COMMITMENT_FEES).saturating_sub(others_sat);
+    let share_sat = shares::of(budget_sat, shares::COMMITMENT_FEES).min(free_sat);
     let sat_per_kw = share_sat.saturating_mul(1000) / (weight(slots) * rates.len().max(1) as u64);
     sat_per_kw.try_into().unwrap_or(u32::MAX).max(FEERATE_FLOOR_SATS_PER_KW)
 }

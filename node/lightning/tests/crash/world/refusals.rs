@@ -231,7 +231,7 @@ fn near_the_bound_the_node_fails_a_deposit_that_a_penalty_could_lack() {
         world.quiesce();
         let all_msat = channel.next_outbound_htlc_limit_msat - 2 * AMOUNT_MSAT / 10;
         // The funding of our channel has used 2,000,000 sat of today's bound.
-        for (bound_sat, arrive) in [(200_000, [false, false]), (2_500_000, [true, false]), (25_000_000, [true, true])] {
+        for (bound_sat, arrive) in [(200_000, [false, false]), (4_600_000, [true, false]), (25_000_000, [true, true])] {
             world.signer.rules.max_daily_loss_sat = Some(bound_sat);
             for _ in 0..2 {
                 world.crash();
