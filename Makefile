@@ -9,6 +9,7 @@
 #   make system  install the Debian packages that all targets need
 #   make packages  Debian packages, archives and checksums of this commit, into target/release-files
 #   make release  the same, with images and SBOMs
+#   make sealed-image CONFIG=folder KEYS=folder GENERATION=1 OUT=folder  a sealed signer's signed image; uses sudo
 #   make release-fixtures FROM=commit  record the interface and the stored data of that release, for the tests
 #   make man  man pages and shell completions of all programs, into target/man and target/completions
 #
@@ -38,6 +39,7 @@
 #   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
 #   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
 #   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the chart upgrades FROM=commit
+#   make sealed-test  boot sealed images under QEMU: attestation, upgrade, tampering, restore; as root; PROGRAMS=folder if they are built already
 #   make layout-test  install `holdfast init --example` with a container for each machine, and run a drill; as root
 #   make year-test FROM=commit  install that release from packages, upgrade, rotate everything, lose the machine, retire; as root
 
@@ -51,13 +53,13 @@ ifneq ($(shell printf '6.7\n%s\n' "$$(uname -r)" | sort --version-sort | head -n
 export HOLDFAST_SIGNER__CONFINEMENT__REQUIRE := false
 endif
 
-.PHONY: help adversary chaos crashes fuzz histories system system-build system-lint system-fuzz system-demo system-bench system-test bitcoind moto p11-kit patroni database-test build demo test bench lint man clean
+.PHONY: help adversary chaos crashes fuzz histories system system-build system-lint system-fuzz system-demo system-bench system-test system-sealed bitcoind moto p11-kit patroni database-test build demo test bench lint man clean
 
 help:
 	@sed -n '/^$$/q; s/^# \?//p' Makefile
 
 # Installs the missing Debian packages for a target. Lists them first, and asks if there is a terminal.
-system-build system-lint system-fuzz system-demo system-bench system-test:
+system-build system-lint system-fuzz system-demo system-bench system-test system-sealed:
 	@$(SCRIPTS)/system.sh $(@:system-%=%)
 
 # The packages for all targets.
@@ -207,6 +209,26 @@ helm-test: bitcoind build
 aws-test: bitcoind moto build
 	deploy/aws/check.sh $(BUILT)/debug
 
+.PHONY: sealed-image sealed-test
+SEALED := $(BUILT)/sealed
+AS_ROOT = $(if $(filter 0,$(shell id -u)),,sudo --preserve-env=MIRROR)
+LEAN_PROGRAMS = deploy/release/programs.sh --lean holdfast-signer holdfast-warden
+
+# Each image gets today's packages.
+sealed-image: system-sealed
+	$(foreach name,CONFIG KEYS GENERATION OUT,$(if $($(name)),,$(error $(name) is missing: see docs/how-to/sealed-signer.md)))
+	$(AS_ROOT) rm -rf --one-file-system $(SEALED)/base
+	$(AS_ROOT) deploy/sealed/base.sh $(SEALED)/base
+	programs=$$($(LEAN_PROGRAMS)) && $(AS_ROOT) deploy/sealed/tools.sh deploy/sealed/image.sh \
+		$(SEALED)/base "$$programs" '$(CONFIG)' '$(KEYS)' '$(GENERATION)' '$(OUT)'
+
+$(SEALED)/test-base: | system-sealed
+	deploy/sealed/base.sh $@
+
+sealed-test: system-test system-sealed bitcoind build $(SEALED)/test-base
+	programs=$$($(if $(PROGRAMS),echo '$(PROGRAMS)',$(LEAN_PROGRAMS))) && PATH=$(abspath $(BUILT))/debug:$$PATH \
+		python3 -B deploy/sealed/check/story.py $(SEALED)/test-base "$$programs" "$$($(SCRIPTS)/bitcoind.sh)"
+
 .PHONY: gateway-test
 gateway-test: system-test bitcoind build
 	HOLDFAST_KILLS=$(or $(KILLS),20) $(DEPLOYMENTS) --include-ignored --nocapture gateways::clients:: gateways::schema:: gateways::whole_graph::
@@ -260,7 +282,8 @@ lint: system-lint clippy
 	$(SCRIPTS)/cargo-deny.sh
 	shellcheck $(filter-out %/python.sh,$(wildcard $(SCRIPTS)/*.sh deploy/pkcs11/*/*.sh deploy/postgres/*.sh)) deploy/postgres/holdfast-postgres
 	shellcheck --external-sources --check-sourced node/cli/src/commands/init/*.sh
-	shellcheck $(wildcard $(patsubst %,deploy/%/*.sh,aws aws/* helm/check images release release/test) deploy/release/debian/p*)
+	shellcheck $(wildcard $(patsubst %,deploy/%/*.sh,aws aws/* helm/check images release release/test sealed) deploy/release/debian/p*)
+	shellcheck deploy/sealed/root/usr/lib/holdfast/open-state
 	cd deploy/monitoring && promtool check rules alerts.yml && promtool test rules *_test.yml
 	@echo 'checking that ring, a second cryptography library, is only in the tests'
 	@! $(CARGO) tree --quiet --locked --package holdfast-node --package holdfast-cli --package holdfast-signer --edges normal --invert ring 2>/dev/null | grep .

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# programs.sh PACKAGE...: builds the programs of these Cargo packages for a release, and prints the folder that has them.
-# The result does not depend on where the sources, Cargo's home or the toolchain are.
+# programs.sh [--lean] PACKAGE...: builds the programs of these Cargo packages for a release, and prints the folder that has them.
+# The result does not depend on where the sources, Cargo's home or the toolchain are. --lean leaves out their features.
 set -euo pipefail
 
 [ $# -gt 0 ] || { echo "usage: $0 PACKAGE..., such as holdfast-signer" >&2; exit 64; }
@@ -21,6 +21,11 @@ done
 unset CARGO_ENCODED_RUSTFLAGS
 export RUSTFLAGS="${rust_flags[*]}" CFLAGS="${c_flags[*]}"
 
+if [ "$1" = --lean ]; then
+  shift
+  "${CARGO:-cargo}" build --release --locked --no-default-features "${@/#/--package=}" --bins >&2
+  set --
+fi
 # One call for each package. In a common call, Cargo would give the signer's dependencies the features that the others ask for.
 for package; do
   "${CARGO:-cargo}" build --release --locked --package "$package" --bins >&2

@@ -18,7 +18,7 @@ use std::{
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
+    PKCS_ECDSA_P256_SHA256, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
 use zeroize::Zeroizing;
@@ -94,6 +94,38 @@ pub fn issue_for_hosts(
     make_dir(out)?;
 
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let pem = leaf_params(&ca, &identity, hosts, lifetime)?.signed_by(&pair, &ca.issuer)?.pem();
+
+    // The holder will load the files in the same way. This fails if ca.key does not belong to ca.pem.
+    let key_pem = Zeroizing::new(pair.serialize_pem());
+    Credentials::from_pem(pem.as_bytes(), key_pem.as_bytes(), ca.pem.as_bytes()).map_err(PkiError::Unusable)?;
+
+    let beside = copy_ca(&ca.pem, out)?;
+    write_pair(&certificate, &pem, &key, &pair)?;
+    Ok(Issued { identity: Some(identity), certificate, key, ca: beside })
+}
+
+/// Returns a signer's certificate for a key that stays on its own machine. `public_key` is a SubjectPublicKeyInfo in DER.
+pub fn certify_signer(dir: &Path, name: &str, public_key: &[u8], lifetime: Duration) -> Result<String, PkiError> {
+    let ca = Authority::load(dir)?;
+    let params = leaf_params(&ca, &Identity::new(&ca.domain, Role::Signer, name)?, vec![], lifetime)?;
+    Ok(params.signed_by(&SubjectPublicKeyInfo::from_der(public_key)?, &ca.issuer)?.pem())
+}
+
+/// Returns a certificate that no authority has issued, for a signer in the trust domain of `ca`.
+pub(crate) fn self_signed(key: &Path, key_pem: &[u8], ca: &Path) -> Result<String, PkiError> {
+    let pair = std::str::from_utf8(key_pem).ok().and_then(|pem| KeyPair::from_pem(pem).ok());
+    let pair = pair.ok_or_else(|| TlsError::Pem { file: key.to_owned(), wants: "private key" })?;
+    Ok(params("uncertified signer", &format!("{}/signer/uncertified", show(ca)?.uri))?.self_signed(&pair)?.pem())
+}
+
+fn leaf_params(
+    ca: &Authority,
+    identity: &Identity,
+    hosts: Vec<SanType>,
+    lifetime: Duration,
+) -> Result<CertificateParams, PkiError> {
+    let Identity { role, name, .. } = identity.clone();
     let mut params = params(&format!("{role} {name}"), &identity.to_string())?;
     let now = now()?;
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + now.saturating_add(lifetime).min(ca.not_after);
@@ -106,15 +138,7 @@ pub fn issue_for_hosts(
         params.subject_alt_names.extend(hosts);
     }
     params.use_authority_key_identifier_extension = true;
-    let pem = params.signed_by(&pair, &ca.issuer)?.pem();
-
-    // The holder will load the files in the same way. This fails if ca.key does not belong to ca.pem.
-    let key_pem = Zeroizing::new(pair.serialize_pem());
-    Credentials::from_pem(pem.as_bytes(), key_pem.as_bytes(), ca.pem.as_bytes()).map_err(PkiError::Unusable)?;
-
-    let beside = copy_ca(&ca.pem, out)?;
-    write_pair(&certificate, &pem, &key, &pair)?;
-    Ok(Issued { identity: Some(identity), certificate, key, ca: beside })
+    Ok(params)
 }
 
 /// A certificate's contents, for people.

@@ -17,7 +17,11 @@ use crate::{
     bitcoind::BitcoindConfig,
     guard::GuardConfig,
     harden::{Allowed, ConfineError, ConfinementConfig, enclosing},
-    rules::RulesConfig,
+    rules::{
+        RulesConfig,
+        quorum::{pinned::PinnedRules, policy::Policy},
+    },
+    sealed::SealedConfig,
 };
 
 /// Explains every key. `holdfast-signer config` prints it.
@@ -56,6 +60,8 @@ pub struct SignerConfig {
     pub telemetry: TelemetryConfig,
     #[serde(default)]
     pub confinement: ConfinementConfig,
+    /// Only in a sealed image.
+    pub sealed: Option<SealedConfig>,
 }
 
 impl Config for SignerConfig {
@@ -82,6 +88,10 @@ impl Config for SignerConfig {
         }
         if self.approvers.is_some() && self.operators.is_none() {
             return Err("`approvers` needs `operators` too, or every operator could raise the daily allowance".into());
+        }
+        if let Some(sealed) = &self.sealed {
+            let policy = || Policy::parse(&sealed.policy(), &PinnedRules::of(&self.rules));
+            sealed.check().and_then(|()| policy()).map_err(|why| format!("[sealed] {why}"))?;
         }
         let may_operate = |name: &&String| self.operators.as_ref().is_none_or(|operators| operators.contains(name));
         if let Some(name) = self.daily_orders_sat.keys().find(may_operate) {

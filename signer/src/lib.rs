@@ -32,6 +32,7 @@ pub mod keys;
 pub mod memory;
 pub mod private_file;
 pub mod rescue;
+pub mod sealed;
 pub mod seed;
 pub mod service;
 

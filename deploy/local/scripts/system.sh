@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# system.sh build|lint|fuzz|demo|bench|test
+# system.sh build|lint|fuzz|demo|bench|test|sealed
 #
 # Installs the Debian packages that this `make` target needs and that are missing. Lists them first, and asks if there is a
 # terminal. Stops the services that Debian starts with them. If no package is missing, it does nothing.
@@ -84,13 +84,22 @@ to_test() {
   need p11-kit 'serves a token from another process' p11-kit
   need iproute2 'gives each part a network that a test can cut' ip
   need libfaketime "shifts one program's clock" '/usr/lib/*/faketime/libfaketimeMT.so.1'
+  need swtpm "a sealed signer's TPM, in software" swtpm
+  need tpm2-tools 'asks that TPM for quotes' tpm2_quote
+  need age "encrypts a sealed signer's shares" age age-keygen
+  need jq "reads a sealed signer's TPM policy" jq
   need chromium 'shows the status page' chromium
+}
+
+to_sealed() {
+  to_build
+  need mmdebstrap "installs Debian 13 into a sealed signer's image" mmdebstrap
 }
 
 purpose=${1:-}
 case $purpose in
-  build | lint | fuzz | demo | bench | test) "to_$purpose" ;;
-  *) echo "usage: system.sh build|lint|fuzz|demo|bench|test" >&2; exit 64 ;;
+  build | lint | fuzz | demo | bench | test | sealed) "to_$purpose" ;;
+  *) echo "usage: system.sh build|lint|fuzz|demo|bench|test|sealed" >&2; exit 64 ;;
 esac
 [ ${#packages[@]} -gt 0 ] || exit 0
 

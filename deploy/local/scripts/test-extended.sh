@@ -23,6 +23,7 @@ readonly CHECKS=(
   "year year-test FROM=$FROM"
   "chart helm-test FROM=$FROM"
   'stack aws-test'
+  'sealed sealed-test PROGRAMS='
   'crashes crashes'
   'liveness liveness'
   'quarantine quarantine-test'
@@ -42,7 +43,7 @@ obstacle() {
     interop-lnd) peer lnd HOLDFAST_LND ;;
     interop-cln) peer lightningd HOLDFAST_LIGHTNINGD ;;
     interop-eclair) peer eclair-node.sh HOLDFAST_ECLAIR ;;
-    chaos | day | packages | layout | stack) [ "$(id -u)" -eq 0 ] || echo 'needs root' ;;
+    chaos | day | packages | layout | stack | sealed) [ "$(id -u)" -eq 0 ] || echo 'needs root' ;;
     clients) {
       [[ $(python3 --version 2>&1) == 'Python 3.1'[012].* ]] || echo 'LNbits needs Python 3.10, 3.11 or 3.12'
       peer charge-lnd HOLDFAST_CHARGE_LND

@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use crate::{
     commands::{
         channel, channel_backup, database, doctor, forward, front, funding, graph, invoice, leader,
-        manual::ManualCommand, offer, order, payment, peer, pki, policy, refund, signer, wallet, watch,
+        manual::ManualCommand, offer, order, payment, peer, pki, policy, refund, sealed, signer, wallet, watch,
     },
     settings::Connection,
 };
@@ -100,6 +100,9 @@ pub enum Command {
     /// Create and claim BOLT 12 refunds
     #[command(subcommand)]
     Refund(refund::Command),
+    /// Check and operate a sealed signer, which has no shell
+    #[command(subcommand)]
+    Sealed(sealed::Command),
     /// Show the signers, pause signing, and limit daily spending
     Signer(signer::Args),
     /// Use the on-chain wallet

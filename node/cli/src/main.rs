@@ -118,6 +118,7 @@ async fn run(args: Args) -> Result<Output, Failure> {
         Command::Peer(command) => command.run(&cluster()?).await,
         Command::Quarantine(command) => command.run(&cluster()?).await,
         Command::Refund(command) => command.run(&cluster()?).await,
+        Command::Sealed(command) => command.run(connection, !json).await,
         Command::Signer(args) => signer::run(connection, args, !json).await,
         Command::Order(command) => command.run(connection, !json).await,
         Command::Policy(command) => command.run(connection).await,

@@ -75,15 +75,20 @@ impl Settings {
 
     /// A file that the user names must exist; the one in the default place need not.
     pub fn load(args: Connection) -> Result<Self, Failure> {
-        Self::find(args, None)
+        Self::find(args, None, true)
     }
 
     /// Also finds the signers, unless they are `given`. Without a replica, they must be configured.
     pub fn load_for_signers(args: Connection, given: Vec<HostPort>) -> Result<Self, Failure> {
-        Self::find(args, Some(given))
+        Self::find(args, Some(given), true)
     }
 
-    fn find(args: Connection, signers: Option<Vec<HostPort>>) -> Result<Self, Failure> {
+    /// For commands that call nobody, and so work before the node exists.
+    pub fn load_offline(args: Connection) -> Result<Self, Failure> {
+        Self::find(args, Some(vec![]), false)
+    }
+
+    fn find(args: Connection, signers: Option<Vec<HostPort>>, needs_server: bool) -> Result<Self, Failure> {
         let named = args.config.or_else(|| variable("HOLDFAST_CONFIG"));
         let place = named.clone().or_else(default_place);
         let file = match &place {
@@ -106,7 +111,7 @@ impl Settings {
             Some(given) => first(given, "HOLDFAST_SIGNERS", file.signers)?,
             None => vec![],
         };
-        if endpoints.is_empty() && signers.is_empty() {
+        if needs_server && endpoints.is_empty() && signers.is_empty() {
             return Err(missing("no replica is configured", "--endpoint HOST:PORT", "HOLDFAST_ENDPOINTS", "endpoints"));
         }
         let need = |flag: Option<PathBuf>, name, file: Option<PathBuf>, what, option, key| {

@@ -15,7 +15,7 @@ pub mod outage;
 #[cfg(feature = "service")]
 pub mod service;
 pub mod strangers;
-#[cfg(feature = "telemetry")]
+#[cfg(feature = "logs")]
 pub mod telemetry;
 pub mod token_bucket;
 pub mod trace;

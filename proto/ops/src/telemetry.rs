@@ -4,20 +4,14 @@
 //! [`TARGET`], which log lines leave out. The W3C header `traceparent` carries it from process to process. No span
 //! contains an amount, a hash, an invoice or a key.
 
-use std::{collections::HashMap, fmt, io::IsTerminal, str::FromStr, time::Duration};
+#[cfg(feature = "telemetry")]
+mod traces;
 
-use opentelemetry::{KeyValue, propagation::TextMapPropagator, trace::TracerProvider};
-use opentelemetry_otlp::{SpanExporter, WithTonicConfig};
-use opentelemetry_sdk::{
-    Resource,
-    propagation::TraceContextPropagator,
-    trace::{Sampler, SdkTracerProvider},
-};
+use std::{fmt, io::IsTerminal, str::FromStr};
+
 use serde::{Deserialize, Deserializer, de::Error as _};
-use tokio::runtime::{Builder, Runtime};
-use tonic::transport::{Endpoint, Uri};
-use tracing::{Metadata, Span, Subscriber};
-use tracing_opentelemetry::OpenTelemetrySpanExt;
+use tonic::transport::Uri;
+use tracing::{Metadata, Subscriber};
 use tracing_subscriber::{
     EnvFilter, Layer,
     filter::{FilterExt, filter_fn},
@@ -27,7 +21,9 @@ use tracing_subscriber::{
     util::SubscriberInitExt,
 };
 
-use crate::trace::{TARGET, TRACEPARENT};
+#[cfg(feature = "telemetry")]
+pub use self::traces::{continue_trace, traceparent};
+use crate::trace::TARGET;
 
 /// The default of `RUST_LOG`. It silences the PKCS#11 wrapper, which logs an error at every start if the module lacks
 /// functions of newer versions of the standard; we log failures ourselves.
@@ -120,12 +116,14 @@ impl TryFrom<String> for OtlpEndpoint {
 pub struct TelemetryError(String);
 
 /// Stops tracing when dropped, after spending at most two seconds on sending the last spans.
-pub struct Telemetry(Option<Traces>);
+pub struct Telemetry {
+    _traces: Option<Box<dyn Send + Sync>>,
+}
 
-struct Traces {
-    provider: SdkTracerProvider,
-    /// A runtime of its own, so that a slow collector delays nothing else.
-    _runtime: Runtime,
+impl fmt::Debug for Telemetry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Telemetry").field("traces", &self._traces.is_some()).finish()
+    }
 }
 
 /// Starts logging and tracing. A program calls this once. The collector shows `program` and `name`, such as
@@ -136,90 +134,24 @@ pub fn start(
     program: &str,
     name: &str,
 ) -> Result<Telemetry, TelemetryError> {
-    let traces = match &config.otlp_endpoint {
-        Some(endpoint) => Some(Traces::start(endpoint, config.sample_ratio, program, name)?),
-        None => None,
-    };
-    subscriber(format, traces.as_ref()).try_init().map_err(|error| TelemetryError(error.to_string()))?;
-    Ok(Telemetry(traces))
-}
-
-fn subscriber(format: LogFormat, traces: Option<&Traces>) -> impl Subscriber + Send + Sync + use<> {
-    let layer = traces.map(|traces| {
-        tracing_opentelemetry::layer()
-            .with_tracer(traces.provider.tracer("holdfast"))
-            .with_location(false)
-            .with_threads(false)
-            .with_target(false)
-            .with_tracked_inactivity(false)
-            .with_filter(filter_fn(of_traces))
-    });
-    // A layer that is `None` has no filter, and so would have every span of every library recorded.
-    let layers: Vec<_> = [log_lines(format)].into_iter().chain(layer.map(Layer::boxed)).collect();
-    tracing_subscriber::registry().with(layers)
-}
-
-/// Returns the current thread's trace, to send along with a call to another process.
-pub fn traceparent() -> Option<String> {
-    let span = Span::current();
-    if span.is_none() {
-        return None;
-    }
-    let mut headers = HashMap::new();
-    TraceContextPropagator::new().inject_context(&span.context(), &mut headers);
-    headers.remove(TRACEPARENT)
-}
-
-/// Adds a new span to its caller's trace. If the header is malformed, the span starts a new trace.
-pub fn continue_trace(span: &Span, traceparent: &str) {
-    let headers = HashMap::from([(TRACEPARENT.to_owned(), traceparent.to_owned())]);
-    // This fails only if tracing is off.
-    let _ = span.set_parent(TraceContextPropagator::new().extract(&headers));
-}
-
-impl Traces {
-    fn start(endpoint: &OtlpEndpoint, ratio: f64, program: &str, name: &str) -> Result<Self, TelemetryError> {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("traces")
-            .enable_all()
-            .build()
-            .map_err(|error| TelemetryError(error.to_string()))?;
-        let channel = {
-            let _inside = runtime.enter();
-            Endpoint::from(endpoint.0.clone()).connect_timeout(PATIENCE).timeout(PATIENCE).connect_lazy()
-        };
-        let exporter = SpanExporter::builder()
-            .with_tonic()
-            .with_channel(channel)
-            .build()
-            .map_err(|error| TelemetryError(error.to_string()))?;
-        let about = [KeyValue::new("service.instance.id", name.to_owned())];
-        let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(exporter)
-            .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(ratio))))
-            .with_resource(Resource::builder().with_service_name(program.to_owned()).with_attributes(about).build())
-            .build();
-        Ok(Self { provider, _runtime: runtime })
-    }
-}
-
-impl Drop for Telemetry {
-    fn drop(&mut self) {
-        if let Some(traces) = &self.0 {
-            // If the collector cannot be reached, we lose the last spans and nothing else.
-            let _ = traces.provider.shutdown_with_timeout(PATIENCE);
+    let lines = log_lines(format);
+    let (layers, telemetry) = match &config.otlp_endpoint {
+        None => (vec![lines], Telemetry { _traces: None }),
+        #[cfg(feature = "telemetry")]
+        Some(endpoint) => {
+            let traces = traces::Traces::start(endpoint, config.sample_ratio, program, name)?;
+            (vec![lines, traces.layer()], Telemetry { _traces: Some(Box::new(traces)) })
         }
-    }
+        #[cfg(not(feature = "telemetry"))]
+        Some(_) => {
+            return Err(TelemetryError(format!(
+                "this build of {program} sends no traces: remove [telemetry] of {name}"
+            )));
+        }
+    };
+    tracing_subscriber::registry().with(layers).try_init().map_err(|error| TelemetryError(error.to_string()))?;
+    Ok(telemetry)
 }
-
-impl fmt::Debug for Telemetry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Telemetry").field("traces", &self.0.is_some()).finish()
-    }
-}
-
-const PATIENCE: Duration = Duration::from_secs(2);
 
 fn log_lines<S>(format: LogFormat) -> Box<dyn Layer<S> + Send + Sync>
 where
@@ -270,24 +202,7 @@ mod tests {
 
     #[test]
     fn spans_that_nobody_reads_are_not_recorded() {
-        let finest = subscriber(LogFormat::Text, None).max_level_hint();
+        let finest = tracing_subscriber::registry().with(vec![log_lines(LogFormat::Text)]).max_level_hint();
         assert!(finest.is_some_and(|level| level < tracing::Level::TRACE), "{finest:?}");
-    }
-
-    #[test]
-    fn a_trace_is_continued_from_its_header() {
-        let provider = SdkTracerProvider::builder().build();
-        let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
-        let _default = tracing_subscriber::registry().with(layer).set_default();
-        let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        assert_eq!(traceparent(), None);
-        let span = tracing::info_span!(target: TARGET, "answer");
-        continue_trace(&span, header);
-        let inner = span.in_scope(traceparent).unwrap();
-        assert_eq!(inner[..36], header[..36], "{inner}");
-        assert_ne!(inner[36..52], header[36..52], "a span of its own: {inner}");
-        let other = tracing::info_span!(target: TARGET, "answer");
-        continue_trace(&other, "nonsense");
-        assert_ne!(other.in_scope(traceparent).unwrap()[..36], header[..36]);
     }
 }

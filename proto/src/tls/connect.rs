@@ -13,7 +13,7 @@ use tokio::{io::AsyncBufReadExt, net::TcpStream, time};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint};
 
-use super::{coalesce::Coalescing, credentials::Credentials};
+use super::{coalesce::Coalescing, credentials::Credentials, uncertified::FirstKey};
 use crate::{error::Error, identity::Role};
 
 /// Connects to `endpoint` (host:port). The server must have the role `expect` in our trust domain, also when the
@@ -35,6 +35,28 @@ pub async fn reach(
     endpoint: &str,
     credentials: &Credentials,
     expect: Role,
+    timeout: Duration,
+) -> Result<Channel, ConnectError> {
+    reach_as(endpoint, credentials, expect.into(), timeout).await
+}
+
+/// Which servers a client accepts.
+#[derive(Clone)]
+pub(super) enum Expect {
+    Role(Role),
+    Key(Arc<FirstKey>),
+}
+
+impl From<Role> for Expect {
+    fn from(role: Role) -> Self {
+        Self::Role(role)
+    }
+}
+
+pub(super) async fn reach_as(
+    endpoint: &str,
+    credentials: &Credentials,
+    expect: Expect,
     timeout: Duration,
 ) -> Result<Channel, ConnectError> {
     let connector = Connector::new(endpoint, credentials, expect, timeout);
@@ -61,7 +83,7 @@ pub fn connect_lazy_with(
     expect: Role,
     settings: impl FnOnce(Endpoint) -> Endpoint,
 ) -> Channel {
-    let connector = Connector::new(endpoint, credentials, expect, CONNECT_DEADLINE);
+    let connector = Connector::new(endpoint, credentials, expect.into(), CONNECT_DEADLINE);
     settings(http2()).connect_with_connector_lazy(tower::service_fn(move |_| connector.clone().open()))
 }
 
@@ -162,12 +184,12 @@ pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(3);
 struct Connector {
     endpoint: Arc<str>,
     credentials: Credentials,
-    expect: Role,
+    expect: Expect,
     deadline: Duration,
 }
 
 impl Connector {
-    fn new(endpoint: &str, credentials: &Credentials, expect: Role, deadline: Duration) -> Self {
+    fn new(endpoint: &str, credentials: &Credentials, expect: Expect, deadline: Duration) -> Self {
         Self { endpoint: endpoint.into(), credentials: credentials.clone(), expect, deadline }
     }
 
@@ -175,7 +197,7 @@ impl Connector {
         let opened = time::timeout(self.deadline, async {
             let tcp = TcpStream::connect(&*self.endpoint).await?;
             tcp.set_nodelay(true)?;
-            let connector = TlsConnector::from(self.credentials.client_config(self.expect));
+            let connector = TlsConnector::from(self.credentials.client_config(self.expect.clone()));
             let mut stream = connector.connect(unused_name(), tcp).await?;
             // In TLS 1.3, the server judges our certificate after our handshake has ended. So we wait for its HTTP/2
             // settings or its alert: if we wrote first, a broken pipe could hide the alert.

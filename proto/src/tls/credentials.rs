@@ -10,7 +10,7 @@ use std::{
 use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
 use rustls::{
     ClientConfig, Error, ServerConfig,
-    client::{ResolvesClientCert, Resumption},
+    client::{ResolvesClientCert, Resumption, danger::ServerCertVerifier},
     pki_types::{CertificateDer, UnixTime},
     server::danger::ClientCertVerifier,
 };
@@ -18,16 +18,13 @@ use webpki::EndEntityCert;
 use zeroize::Zeroizing;
 
 use super::{
-    connect::explain_certificate,
+    connect::{Expect, explain_certificate},
     error::TlsError,
     files::Files,
     loaded::{ALPN, Loaded, Pem},
     verify,
 };
-use crate::{
-    identity::{Identity, Role},
-    quorum::ApprovalKey,
-};
+use crate::{identity::Identity, quorum::ApprovalKey};
 
 /// A certificate, its key and the trusted authority, checked against each other. Cheap to clone.
 ///
@@ -54,7 +51,7 @@ impl Credentials {
         Ok(Self::holding(identity, loaded, Some(files)))
     }
 
-    fn holding(identity: Identity, loaded: Loaded, files: Option<Files>) -> Self {
+    pub(super) fn holding(identity: Identity, loaded: Loaded, files: Option<Files>) -> Self {
         Self(Arc::new(Held { identity, current: RwLock::new(Arc::new(loaded)), files: files.map(Mutex::new) }), None)
     }
 
@@ -139,20 +136,23 @@ impl Credentials {
         Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(super) fn client_config(&self, expect: Role) -> Arc<ClientConfig> {
+    pub(super) fn client_config(&self, expect: impl Into<Expect>) -> Arc<ClientConfig> {
         let inner = self.current();
-        let verifier = verify::ServerOfRole::new(
-            inner.roots.clone(),
-            inner.revoked.clone(),
-            inner.provider.clone(),
-            self.0.identity.domain.clone(),
-            expect,
-        );
+        let verifier: Arc<dyn ServerCertVerifier> = match expect.into() {
+            Expect::Role(role) => Arc::new(verify::ServerOfRole::new(
+                inner.roots.clone(),
+                inner.revoked.clone(),
+                inner.provider.clone(),
+                self.0.identity.domain.clone(),
+                role,
+            )),
+            Expect::Key(first) => first,
+        };
         let mut config = inner
             .client
             .clone()
             .dangerous() // because the verifier is ours: it verifies the chain and then the identity
-            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(inner.own.clone());
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.resumption = Resumption::disabled();

@@ -36,8 +36,23 @@ pub(super) struct Loaded {
     pub(super) server: Arc<ServerConfig>,
 }
 
+/// Who vouches for our own key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Vouched {
+    ByAuthority,
+    Otherwise,
+}
+
 impl Loaded {
     pub(super) fn new(pem: &Pem, certificate: &Path, key: &Path, ca: &Path) -> Result<(Identity, Self), TlsError> {
+        Self::vouched(pem, [certificate, key, ca], Vouched::ByAuthority)
+    }
+
+    pub(super) fn vouched(
+        pem: &Pem,
+        [certificate, key, ca]: [&Path; 3],
+        by: Vouched,
+    ) -> Result<(Identity, Self), TlsError> {
         let chain = certificates(&pem.certificate, certificate)?;
         let leaf = &chain[0];
         let identity = verify::identity_of(leaf)
@@ -62,14 +77,16 @@ impl Loaded {
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
             .map_err(|e| TlsError::Unusable { file: ca.to_owned(), why: e.to_string() })?;
-        clients.verify_client_cert(leaf, &chain[1..], UnixTime::now()).map_err(|e| match e {
-            rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-                TlsError::OtherAuthority { file: certificate.to_owned(), ca: ca.to_owned() }
+        if by == Vouched::ByAuthority {
+            clients.verify_client_cert(leaf, &chain[1..], UnixTime::now()).map_err(|e| match e {
+                rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+                    TlsError::OtherAuthority { file: certificate.to_owned(), ca: ca.to_owned() }
+                }
+                e => unusable(e),
+            })?;
+            if identity.role != Role::Operator {
+                verify::verify_server(leaf, &chain[1..], &roots, &provider, UnixTime::now()).map_err(unusable)?;
             }
-            e => unusable(e),
-        })?;
-        if identity.role != Role::Operator {
-            verify::verify_server(leaf, &chain[1..], &roots, &provider, UnixTime::now()).map_err(unusable)?;
         }
 
         let private = PrivateKeyDer::from_pem_slice(&pem.key)

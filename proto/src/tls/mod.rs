@@ -6,7 +6,8 @@
 //!
 //! - [`credentials`]: our own certificate; [`files`]: notices when it is renewed; [`loaded`]: ready for rustls;
 //! - [`connect()`]: the client's side; [`serve`]: the server's; [`verify`]: the other side's certificate;
-//! - [`revoked`]: the certificates that are no longer valid; [`coalesce`]: one packet for a request.
+//! - [`revoked`]: the certificates that are no longer valid; [`coalesce`]: one packet for a request;
+//! - [`uncertified`]: a server for whose key something else vouches.
 
 mod coalesce;
 mod connect;
@@ -18,6 +19,7 @@ mod revoked;
 mod serve;
 #[cfg(test)]
 mod tests;
+mod uncertified;
 mod verify;
 
 pub use self::{
@@ -25,6 +27,7 @@ pub use self::{
     credentials::Credentials,
     error::{IdentityProblem, TlsError, read_private},
     serve::{PeerIdentity, TlsIncoming, incoming, peer_identity, server},
+    uncertified::{reach_uncertified, serve_uncertified},
 };
 pub(crate) use self::{
     revoked::Revoked,

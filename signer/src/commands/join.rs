@@ -29,6 +29,9 @@ pub struct Args {
     /// The signer's configuration
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
     config: PathBuf,
+    /// Fail unless the guard and the keys are of this node
+    #[arg(long, value_name = "ID")]
+    expect_node_id: Option<PublicKey>,
 }
 
 pub fn run(args: &Args) -> Result<(), Failure> {
@@ -45,6 +48,9 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     let confined = confine(directory.may_go(config.allowed_with_keys()?))?;
     let store = guard::place::look(&config.guard, &config.data_dir)?;
     let node_id = claimed_node(&*store)?;
+    if let Some(expected) = args.expect_node_id.filter(|expected| *expected != node_id) {
+        return Err(Failure::new(Exit::Config, format!("the guard is of node {node_id}, and not of {expected}")));
+    }
     let keys = keys::prove(&config, &node_id)?;
     // The node id was unverified until now: these keys authenticate it.
     let node = guard::verified_node(&*store, &keys.guard_key)?.ok_or_else(no_node)?;

@@ -74,6 +74,9 @@ pub(super) fn open(config: &SignerConfig, node_id: &PublicKey) -> Result<SignerC
     let guard = place::open(&config.guard, &config.data_dir)?;
     let core = SignerCore::new(custody, config.network, guard, config.rules.clone())?;
     core.show_mark(&mark::read(&config.data_dir)?)?;
+    if let Some(sealed) = &config.sealed {
+        core.begin_with(&sealed.policy())?;
+    }
     let core = core.with_operators(config.operators.clone()).with_approvers(config.approvers.clone());
     Ok(core.with_daily_orders(config.daily_orders_sat.clone()))
 }

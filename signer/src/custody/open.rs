@@ -4,11 +4,12 @@ use std::{path::Path, sync::Arc};
 
 use bitcoin::{Network, secp256k1::PublicKey};
 
+#[cfg(feature = "aws")]
+use super::aws::{
+    kms,
+    secrets_manager::{self, Missing},
+};
 use super::{
-    aws::{
-        kms,
-        secrets_manager::{self, Missing},
-    },
     backend::{Custody, IdentityPlace},
     config::CustodyConfig,
     file,
@@ -30,10 +31,14 @@ pub fn open(
     Ok(match config {
         CustodyConfig::File(config) => Arc::new(file::open(config, network, node_id)?),
         CustodyConfig::Pkcs11(config) => Arc::new(Pkcs11Backend::open(config, network, data_dir, node_id)?),
+        #[cfg(feature = "aws")]
         CustodyConfig::AwsKms(config) => Arc::new(kms::open(config, network, data_dir, node_id)?),
+        #[cfg(feature = "aws")]
         CustodyConfig::AwsSecretsManager(config) => {
             Arc::new(secrets_manager::open(config, network, data_dir, node_id, Missing::Reported)?)
         }
+        #[cfg(not(feature = "aws"))]
+        _ => return Err(super::aws::left_out()),
     })
 }
 
@@ -45,6 +50,7 @@ pub fn open_new(
     node_id: &PublicKey,
 ) -> Result<Arc<dyn Custody>, CustodyError> {
     match config {
+        #[cfg(feature = "aws")]
         CustodyConfig::AwsSecretsManager(config) => {
             Ok(Arc::new(secrets_manager::open(config, network, data_dir, node_id, Missing::Awaited)?))
         }
@@ -75,8 +81,12 @@ pub fn init_with_identity(
     Ok(match config {
         CustodyConfig::File(config) => Arc::new(file::init(config, network)?),
         CustodyConfig::Pkcs11(config) => Arc::new(Pkcs11Backend::init(config, network, data_dir, place)?),
+        #[cfg(feature = "aws")]
         CustodyConfig::AwsKms(config) => Arc::new(kms::init(config, network, data_dir)?),
+        #[cfg(feature = "aws")]
         CustodyConfig::AwsSecretsManager(config) => Arc::new(secrets_manager::init(config, network, data_dir)?),
+        #[cfg(not(feature = "aws"))]
+        _ => return Err(super::aws::left_out()),
     })
 }
 
@@ -90,8 +100,12 @@ pub fn import(
     Ok(match config {
         CustodyConfig::File(config) => Arc::new(file::import(config, network, seed)?),
         CustodyConfig::Pkcs11(config) => Arc::new(Pkcs11Backend::import(config, network, data_dir, seed)?),
+        #[cfg(feature = "aws")]
         CustodyConfig::AwsKms(config) => Arc::new(kms::import(config, network, data_dir, seed)?),
+        #[cfg(feature = "aws")]
         CustodyConfig::AwsSecretsManager(config) => Arc::new(secrets_manager::import(config, network, data_dir, seed)?),
+        #[cfg(not(feature = "aws"))]
+        _ => return Err(super::aws::left_out()),
     })
 }
 

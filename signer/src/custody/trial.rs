@@ -12,7 +12,9 @@ use std::{
 use bitcoin::{Network, secp256k1::SecretKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Custody, CustodyConfig, IdentityPlace, aws::secrets_manager, init_with_identity, open, pkcs11::throwaway};
+#[cfg(feature = "aws")]
+use super::aws::secrets_manager;
+use super::{Custody, CustodyConfig, IdentityPlace, init_with_identity, open, pkcs11::throwaway};
 use crate::{
     error::CustodyError,
     keys::{NodeIdentity, random, same_seed, secp},
@@ -75,6 +77,7 @@ impl<'a> Trial<'a> {
     /// Calls `started` at the point where a signer has finished its start.
     pub fn run(mut self, measures: bool, started: impl FnOnce() -> Result<(), CustodyError>) -> Findings {
         self.findings.qualified = match self.config.clone() {
+            #[cfg(feature = "aws")]
             CustodyConfig::AwsSecretsManager(secret) => {
                 self.check("secret", secrets_manager::inspect(&secret), String::clone).is_some()
             }

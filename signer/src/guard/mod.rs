@@ -17,6 +17,7 @@
 mod config;
 mod embedded;
 mod fingerprint;
+#[cfg(feature = "former-guard")]
 mod former;
 mod index;
 mod inspect;
@@ -45,10 +46,11 @@ use std::{
 use holdfast_proto::{error::Error, identity::Identity};
 use zeroize::Zeroizing;
 
+#[cfg(feature = "former-guard")]
+pub use self::former::upgrade;
 pub use self::{
     config::{Copies, GuardConfig, PostgresGuard},
     embedded::EmbeddedStore,
-    former::upgrade,
     inspect::{Inspection, claimed_node, inspect, verified_node},
     journal::{Approval, Detail, Entry, Journal, JournalEntry, JournalSummary, Subject},
     loss::accept_loss,
@@ -71,6 +73,19 @@ use crate::rules::{
     node::NodeState,
     spending::Books,
 };
+
+/// Refuses a guard of release 0.1, which must not pass for a missing one (P8).
+#[cfg(not(feature = "former-guard"))]
+pub fn upgrade(
+    former: &std::path::Path,
+    _: &std::path::Path,
+    _: &Zeroizing<[u8; 32]>,
+    _: Point,
+    _: &str,
+) -> Result<(), StoreError> {
+    let why = "this build cannot convert the guard of release 0.1: start the signer from the packages once";
+    if former.exists() { Err(StoreError::Unavailable(format!("{}: {why}", former.display()))) } else { Ok(()) }
+}
 
 /// The guard of one node.
 pub struct Guard {

@@ -19,6 +19,7 @@ impl SignerCore {
         self.data_dir = Some(config.data_dir.clone());
         self.setup = Some(v1::Setup {
             unconfined_reason: confined.lack().map(ToString::to_string).unwrap_or_default(),
+            sealed: config.sealed.is_some(),
             has_bitcoind: config.bitcoind.is_some(),
             guard_has_one_copy: matches!(&config.guard, GuardConfig::Postgres(guard) if guard.copies == Copies::One),
             rules_digest: sha256::Hash::hash(format!("{:?}", self.rules).as_bytes()).to_byte_array().into(),

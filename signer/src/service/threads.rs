@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_ops::{telemetry, trace};
+use holdfast_ops::trace;
 use holdfast_proto::{error::Error, identity::Identity, tls};
 use tokio::{sync::Semaphore, task};
 use tonic::{Request, Response, Status};
@@ -39,12 +39,7 @@ impl Threads {
         A: Send + 'static,
     {
         let caller = tls::peer_identity(&request)?;
-        // Only calls that belong to their caller's trace get a span. The others would be traces of one span each.
-        let span = trace::parent(&request).map_or_else(Span::none, |parent| {
-            let span = tracing::info_span!(target: trace::TARGET, "answer", otel.name = name, otel.kind = "server");
-            telemetry::continue_trace(&span, parent);
-            span
-        });
+        let span = span_of(name, &request);
         let places = if kind == Kind::Token { &self.token_calls } else { &self.calls };
         // The semaphore is never closed.
         let permit = Arc::clone(places).acquire_owned().await.map_err(|_| Status::unavailable("shutting down"))?;
@@ -59,4 +54,14 @@ impl Threads {
             Err(_) => Err(Error::Internal("the call panicked".into()).into()),
         }
     }
+}
+
+/// Only calls that belong to their caller's trace get a span. The others would be traces of one span each.
+fn span_of<Q>(name: &'static str, request: &Request<Q>) -> Span {
+    trace::parent(request).map_or_else(Span::none, |_parent| {
+        let span = tracing::info_span!(target: trace::TARGET, "answer", otel.name = name, otel.kind = "server");
+        #[cfg(feature = "telemetry")]
+        holdfast_ops::telemetry::continue_trace(&span, _parent);
+        span
+    })
 }

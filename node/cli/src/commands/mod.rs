@@ -24,6 +24,7 @@ pub mod policy;
 pub mod quarantine;
 pub mod recover;
 pub mod refund;
+pub mod sealed;
 pub mod signer;
 pub mod wallet;
 pub mod watch;

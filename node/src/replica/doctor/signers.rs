@@ -40,6 +40,17 @@ pub(super) fn judge(signers: &[Answer<Info>], us: &str) -> Vec<Finding> {
     if let Some(info) = infos().find(|info| !info.paused_by.is_empty()) {
         all.push(PAUSED.found("signers", format!("{} has paused signing", info.paused_by)));
     }
+    let is_sealed = |signer: &&Answer<Info>| {
+        signer.result.as_ref().is_ok_and(|info| info.setup.as_ref().is_some_and(|it| it.sealed))
+    };
+    if signers.iter().any(|signer| is_sealed(&signer)) {
+        for signer in signers.iter().filter(|signer| signer.result.is_ok()) {
+            all.push(match is_sealed(&signer) {
+                true => SEALED.found(&signer.subject, "it says that it is sealed"),
+                false => UNSEALED.found(&signer.subject, "it is not sealed, although another signer is"),
+            });
+        }
+    }
     if signers.len() == 1 {
         all.push(SINGLE.found("signers", "the replicas know only one"));
     }
@@ -101,6 +112,18 @@ const UNCONFINED: Check = Check {
     severity: Risk,
     risk: "an attacker who takes over the process can reach more of its machine",
     remedy: "use a newer kernel: docs/explanation/hardening.md",
+};
+const SEALED: Check = Check {
+    name: "signer-sealed",
+    severity: Note,
+    risk: "a replica can lie about that, and only the machine's TPM can prove it",
+    remedy: "run `holdfast sealed attest`: docs/how-to/sealed-signer.md",
+};
+const UNSEALED: Check = Check {
+    name: "signer-unsealed",
+    severity: Risk,
+    risk: "root on its machine can take the seed, which defeats the sealed signers",
+    remedy: "replace it with a sealed one: docs/how-to/sealed-signer.md",
 };
 const GUARD: Check = Check {
     name: "guard-copies",
@@ -182,6 +205,14 @@ mod tests {
             damage(&mut info);
             assert_eq!(found(vec![Ok(well()), Ok(info)]), check);
         }
+    }
+
+    #[test]
+    fn each_sealed_signer_is_named_and_an_unsealed_one_beside_it_is_a_risk() {
+        let mut sealed = well();
+        setup(&mut sealed).sealed = true;
+        assert_eq!(found(vec![Ok(sealed.clone()), Ok(sealed.clone())]), "signer-sealed signer-sealed");
+        assert_eq!(found(vec![Ok(sealed), Ok(well())]), "signer-sealed signer-unsealed");
     }
 
     #[test]

@@ -7,16 +7,29 @@
 //! - [`value`]: the formats of a secret; [`pinned`]: which version of it is in use;
 //! - [`confinement`]: the files and ports that a confined signer needs for this.
 
+// Without the SDK, only the configuration is read.
+#![cfg_attr(not(feature = "aws"), allow(dead_code))]
+
 mod account;
 mod config;
 mod confinement;
+#[cfg(feature = "aws")]
 mod error;
 mod key;
+#[cfg(feature = "aws")]
 pub(super) mod kms;
 pub(super) mod pinned;
+#[cfg(feature = "aws")]
 pub(super) mod secrets_manager;
+#[cfg(feature = "aws")]
 mod session;
+#[cfg(feature = "aws")]
 mod value;
 
 pub use self::config::{AwsKmsCustody, AwsSecretsManagerCustody};
 pub(super) use self::confinement::allow_start;
+
+#[cfg(not(feature = "aws"))]
+pub(super) fn left_out() -> crate::error::CustodyError {
+    crate::error::CustodyError::Wrong("this build has no AWS backends: use the signer from the packages".into())
+}

@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+#[cfg(feature = "former-guard")]
 pub(super) use self::disk::sync_folder;
 use self::{
     disk::{Disk, Folder, Nowhere},

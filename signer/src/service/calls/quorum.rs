@@ -317,7 +317,13 @@ impl Shown {
 impl SignerCore {
     /// Fails while this signer's configuration allows more than the policy.
     pub(in crate::service) fn check_rules(&self, node: &NodeState) -> Result<(), String> {
-        node.policy.as_ref().map_or(Ok(()), |policy| policy.rules.admit(&self.pinned))
+        match &node.policy {
+            Some(policy) => policy.rules.admit(&self.pinned),
+            None if self.setup.as_ref().is_some_and(|setup| setup.sealed) => {
+                Err("the guard of this sealed signer has no approval policy: a restart sets the image's".into())
+            }
+            None => Ok(()),
+        }
     }
 
     /// Makes the changes whose delay is over.
@@ -366,6 +372,18 @@ impl SignerCore {
         let kept = node.policy.as_ref().map_or(&self.pinned, |policy| &policy.rules);
         let policy = Policy::parse(wire, kept).and_then(|policy| policy.rules.admit(&self.pinned).map(|()| policy));
         policy.map_err(|why| Error::misuse("policy", why))
+    }
+
+    /// Sets a policy unless the guard has one. A guard that has lost records permits no payment anyway.
+    pub fn begin_with(&self, policy: &v1::Policy) -> Result<(), Error> {
+        self.guard.decide(|draft| {
+            if draft.node().policy.is_none() && draft.check_sound().is_ok() {
+                let policy = self.parse_policy(draft.node(), policy)?;
+                replace_policy(draft, Some(policy));
+                draft.enter(Entry::of_command("set-policy"));
+            }
+            Ok(())
+        })
     }
 
     /// For `guard drop-policy`. No call over the network leads here.
