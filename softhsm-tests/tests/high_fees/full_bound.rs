@@ -6,7 +6,7 @@ use bitcoin::Amount;
 use holdfast_local::market::Market;
 use holdfast_softhsm_tests::{Scene, onchain::output_of};
 
-use super::{builder, knows_price};
+use super::{builder, knows_price, mine_until_spent};
 
 /// The market asks three times the defended rate.
 #[tokio::test(flavor = "multi_thread")]
@@ -27,7 +27,7 @@ async fn p6_a_claim_pays_the_market_while_the_risk_budget_is_full() {
     let mut market = Market::open(&scene, 300).await.unwrap();
     knows_price(&scene, 300.0).await.unwrap();
     let commitment = scene.publish_commitment(alice).await.unwrap();
-    market.mine(1).await.unwrap();
+    mine_until_spent(&scene, &mut market, commitment.input[0].previous_output).await.unwrap();
 
     // Larger by our fee of 1 sat.
     let claim = scene.unconfirmed_spender("the claim", output_of(&commitment, held.amount_sat + 1)).await.unwrap();
