@@ -49,6 +49,7 @@ fn only_an_htlc_without_an_operators_order_costs_anything() {
     let dear =
         |channel| at_risk(&Channel { own_rate: Some(Prices { sat_per_kw: 31_250 }), peers_htlcs: 64, ..channel });
     assert_eq!(dear(paying(1000, 1000)) - dear(idle(OWNED)), 25 * 43, "what its output pays above the defended rate");
+    assert_eq!(dear(paying(1000, 0)) - dear(idle(OWNED)), 2000 + 125 * 43);
     let payments = [(A, Payment { ordered_msat: u64::MAX, elsewhere_msat: 0, is_probe: true })].into();
     assert_eq!(at_risk(&Channel { payments, ..paying(2_000_000, 0) }), 54_700);
 }
