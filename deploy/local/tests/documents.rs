@@ -1,5 +1,8 @@
 //! Checks that the documentation matches the code, and that its links work.
 
+#[path = "documents/output/mod.rs"]
+mod output;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -119,6 +122,7 @@ fn quoted_messages_are_in_the_code() {
         "signer",
         "signer/rules",
         "proto",
+        "proto/bitcoind",
         "proto/input",
         "proto/postgres",
     ];
