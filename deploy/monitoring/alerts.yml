@@ -171,7 +171,7 @@ groups:
           summary: The records of signer {{ $labels.instance }} take {{ $value }} % of their limit
           description: >-
             At 100 %, new channels, invoices, payments or sweeps stop. Look for a flood in the journal. Give every signer
-            more memory and raise `rules.max_records_mb`, or close the channels that have carried the most HTLCs.
+            more memory and raise `rules.max_records_mb`. Their logs say if they cannot write the guard's archive.
       - alert: HoldfastSignerSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, le) (rate(holdfast_signer_call_seconds_bucket{job="holdfast-signer",call!="get-node-info"}[10m]))) > 0.5

@@ -5,6 +5,7 @@
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
 //! - [`ledger`]: what the channels are worth to us, and the cost of a change; [`spending`]: whether [`orders`] or the [`allowance`] pay for it;
 //! - [`bound`]: the most that a day can cost, even if these are wrong; [`notes`]: what all of them remember;
+//! - [`archive`]: which records leave the memory;
 //! - [`chain`]: blocks; [`sightings`]: the channels' on-chain events;
 //! - [`invoice`], [`wallet`]: signatures outside channels;
 //! - [`limits`]: the limits that operators set; [`overview`]: their use; [`pass`]: how they let one request exceed them;
@@ -15,6 +16,7 @@
 //! A rule either refuses or permits. No setting turns a refusal into a warning.
 
 pub mod allowance;
+pub mod archive;
 pub mod bound;
 mod bytes;
 pub mod chain;

@@ -22,6 +22,9 @@ use super::{
 pub struct Purpose(Digest);
 
 impl Purpose {
+    /// How many records hold the orders.
+    pub const BUCKETS: u16 = 4096;
+
     /// A Lightning payment.
     pub fn payment(hash: &Digest) -> Self {
         Self::of(b"payment", &hash.0)
@@ -185,6 +188,12 @@ impl Purpose {
         Self(Bytes(sha256::Hash::from_engine(engine).to_byte_array()))
     }
 
+    /// A key like this one in a chosen record.
+    pub(crate) fn in_bucket(mut self, bucket: u16) -> Self {
+        self.0.0[..2].copy_from_slice(&(bucket << 4).to_be_bytes());
+        self
+    }
+
     /// The record that has this order. There are many, so that each stays small.
     pub fn bucket(&self) -> u16 {
         u16::from_be_bytes([self.0.0[0], self.0.0[1]]) >> 4
@@ -217,6 +226,11 @@ impl Order {
     pub fn is_lasting(&self) -> bool {
         // The database's progress has `u64::MAX`, and begins again after a loss.
         (LASTING_MS..u64::MAX).contains(&self.until_ms)
+    }
+
+    /// Whether it is [the amount of an unpaid invoice](crate::notes::Tally::unpaid).
+    pub fn is_unpaid(&self) -> bool {
+        self.is_lasting() && self.kind == Kind::Income
     }
 }
 

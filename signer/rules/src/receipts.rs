@@ -4,13 +4,14 @@
 //! chain, and nothing has left under its hash. It must also reach the largest invoice that has its hash.
 //!
 //! A payment without an invoice gets a receipt for any amount. So the guard never forgets the amount of an unpaid invoice:
-//! a replica could wait for that, and then pay one satoshi.
+//! a replica could wait for that, and then pay one satoshi. Those of expired invoices move to the [`archive`].
 //!
 //! A close can burn a payment. So with a bound, [the kernel](crate::bound::Step) admits each receipt when its money
 //! arrives.
 
 use super::{
     Refusal, Rule,
+    archive::{self, Section},
     bound::{
         self,
         quota::{self, Need},
@@ -32,10 +33,15 @@ use crate::notes::{Flag, Tally};
 const KEPT_MS: u64 = 15 * DAY_MS;
 /// For so long, a further part can hold a receipt back.
 const GROWING_MS: u64 = 35 * DAY_MS;
+/// Filling the guard with larger payments than this gives us many bitcoin.
+const TINY_MSAT: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    Ours { msat: u64 },
+    /// Unless its [`section`] of the archive has a larger invoice.
+    Ours {
+        msat: u64,
+    },
     Awaited,
     Unknown,
 }
@@ -62,6 +68,25 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
         true if bound::check(books, 0).is_err() => Arrival::Awaited,
         _ => Arrival::Ours { msat },
     }
+}
+
+/// Where the archive would have the amount of an unpaid invoice.
+pub fn section(hash: &Digest) -> Section {
+    Section::Unpaid(Tally::unpaid(hash).key().bucket())
+}
+
+/// The notes of the invoices in this record that have expired unpaid over a day ago.
+pub(crate) fn long_unpaid(books: &dyn Books, bucket: u16) -> Vec<(Purpose, Order)> {
+    let notes = books.orders(bucket).into_iter().flat_map(|orders| &orders.0);
+    let expired = notes.filter(|(_, note)| note.is_unpaid() && note.until_ms - LASTING_MS + DAY_MS < books.now_ms());
+    expired.take(archive::MOST).map(|(key, note)| (*key, *note)).collect()
+}
+
+/// Whether the guard has room for the receipt of this HTLC.
+pub(crate) fn has_room(books: &dyn Books, htlc: &Listed) -> bool {
+    let fits = |need| quota::check_note(books, &Tally::received(&htlc.hash), need).is_ok();
+    let is_invoiced = || books.order(&Purpose::income(&htlc.hash)).is_some();
+    fits(if htlc.amount_msat < TINY_MSAT { Need::Tiny } else { Need::Unasked }) || is_invoiced() && fits(Need::Asked)
 }
 
 /// Whether a closed channel has a further part that is worth a claim, and has not expired.
@@ -98,7 +123,7 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     if msat == 0 {
         return;
     }
-    let need = books.order(&Purpose::income(hash)).map_or(Need::Unasked, |_| Need::Asked);
+    let need = books.order(&Purpose::income(hash)).map_or(Need::Arrived, |_| Need::Asked);
     // A refusal would hold the channel, so a payment beyond the quota gets no receipt.
     if quota::check_note(books, &Tally::received(hash), need).is_err() {
         return;
@@ -126,7 +151,9 @@ pub fn expect(books: &mut dyn Books, hash: &Digest, msat: u64, until_ms: u64) ->
     let unpaid = Tally::unpaid(hash);
     if msat > noted_msat(books, &unpaid) {
         quota::check_note(books, &unpaid, Need::Unpaid)?;
-        books.set_order(unpaid.key(), Some(Order { left_msat: msat, until_ms: LASTING_MS, kind: Kind::Income }));
+        // The note lasts for ever. Its time beyond that is the invoice's expiry.
+        let until_ms = LASTING_MS + until_ms.min(LASTING_MS);
+        books.set_order(unpaid.key(), Some(Order { left_msat: msat, until_ms, kind: Kind::Income }));
     }
     let left_msat = noted_msat(books, &income).max(msat);
     declare_income(books, hash, until_ms)?;

@@ -107,6 +107,7 @@ async fn serve(
 
     let marks = MarkFile::keep(&config.data_dir, &core)
         .map_err(|e| Failure::new(Exit::Software, format!("no thread for the guard's mark: {e}")))?;
+    tokio::spawn(service::keep_archiving(Arc::clone(&core)));
     let watch = config.bitcoind.as_ref().map(|bitcoind| Watch::start(&core, bitcoind)).transpose()?;
     let mut serving = std::pin::pin!(service::serve(Arc::clone(&core), listener, credentials, until_stopped()));
     tokio::select! {

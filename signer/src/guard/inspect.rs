@@ -5,6 +5,7 @@ use std::sync::Arc;
 use zeroize::Zeroizing;
 
 use super::{
+    archive,
     fingerprint::Fingerprint,
     journal::{self, JournalSummary},
     records::{Record, channel_count},
@@ -24,10 +25,11 @@ pub struct Inspection {
     pub journal: JournalSummary,
 }
 
-/// Verifies every record, that none is old or missing, and the whole journal.
+/// Verifies every record, that none is old or missing, the archive, and the whole journal.
 pub fn inspect(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>) -> Result<Inspection, StoreError> {
     let sealer = Sealer::new(key)?;
     let Some(snapshot) = Snapshot::read(store, &sealer)? else { return Ok(Inspection::default()) };
+    archive::verify(store, &sealer, &archive::sections(&snapshot.node, &snapshot.records))?;
     Ok(Inspection {
         channels: channel_count(&snapshot.records),
         newest_term: snapshot.node.term.newest,

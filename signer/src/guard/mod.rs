@@ -8,12 +8,13 @@
 //! - [`store`]: the trait of all stores; [`embedded`]: the store in the signer's own process; [`postgres`]: the one that
 //!   several signers share;
 //! - [`records`]: the records in memory; [`memory`]: decisions that wait for their commit; [`writer`]: commits them;
-//! - [`priority`]: lets the defence decide first;
+//! - [`priority`]: lets the defence decide first; [`archive`]: the records that leave the memory;
 //! - [`seal`]: how records are authenticated; [`fingerprint`], [`journal`]: what each commit adds;
 //! - [`loss`]: continuing after records were lost; [`former`]: the format of earlier versions;
 //! - [`config`], [`place`]: where the store is; [`relocate`]: moves the guard to another one;
 //! - [`metrics`]: commit metrics; [`inspect()`]: verifies a store without changing it.
 
+mod archive;
 mod config;
 mod embedded;
 mod fingerprint;
@@ -38,7 +39,7 @@ mod writer;
 mod tests;
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicU16},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -58,7 +59,7 @@ pub use self::{
     postgres::{PostgresStore, schema},
     records::Draft,
     relocate::{Located, Relocation},
-    store::{Changes, Commit, GuardStore, Name, Page, StoreError},
+    store::{Archive, Changes, Commit, GuardStore, Name, Page, StoreError},
     writer::found,
 };
 use self::{
@@ -98,6 +99,8 @@ pub struct Guard {
     searching: Mutex<()>,
     /// Short searches wait for each other, so that they fill neither the memory nor the database's connections.
     short_search: Mutex<()>,
+    /// Where the next search for notes to archive begins.
+    next_bucket: AtomicU16,
 }
 
 /// How long a call waits for the store before it reports it as unavailable. The commit itself continues.
@@ -134,6 +137,7 @@ impl Guard {
             writer: Some(writer),
             searching: Mutex::default(),
             short_search: Mutex::default(),
+            next_bucket: AtomicU16::default(),
         })
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use zeroize::Zeroizing;
 
 use super::{
+    archive,
     fingerprint::Fingerprint,
     inspect::Snapshot,
     journal::{ARRIVES, Entry, LEAVES},
@@ -36,7 +37,7 @@ pub struct Relocation<'a> {
 }
 
 impl<'a> Relocation<'a> {
-    /// Verifies both stores, and proves that the new one can be written. Returns `None` if the move was completed
+    /// Verifies both stores, copies the archive, and proves that the new one can be written. Returns `None` if the move was completed
     /// before.
     pub fn prepare(from: Located<'a>, to: Located<'a>, key: &Zeroizing<[u8; 32]>) -> Result<Option<Self>, StoreError> {
         let sealer = Sealer::new(key)?;
@@ -67,6 +68,9 @@ impl<'a> Relocation<'a> {
                 return refused(format!("{name} has records that {} lacks: use an empty store", from.name));
             }
         }
+
+        // If a signer adds to it meanwhile, it commits too, and the old store then refuses its last commit.
+        archive::copy(from.store, to.store, &archive::sections(&source.node, &source.records))?;
 
         let (mut after, mut page_before) = source.head;
         let mut last = None;

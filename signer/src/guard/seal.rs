@@ -31,6 +31,8 @@ pub(super) enum Kind<'a> {
     Page,
     /// A proof that the guard has reached a commit.
     Mark,
+    /// A batch in this section of the archive. Its number links it to the batch before.
+    Batch(&'a [u8]),
 }
 
 /// An authentic record or page.
@@ -116,6 +118,11 @@ impl Sealer {
                 add(b"holdfast guard mark");
                 add(&[format]);
             }
+            Kind::Batch(section) => {
+                add(b"holdfast guard batch");
+                add(&[format]);
+                add(section);
+            }
         }
         add(&number.to_be_bytes());
         add(content);
@@ -144,6 +151,7 @@ impl std::fmt::Display for Kind<'_> {
             Self::Record(name) => name.fmt(f),
             Self::Page => f.write_str("journal"),
             Self::Mark => f.write_str("mark"),
+            Self::Batch(section) => write!(f, "archive/{}", hex::encode(section)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The trait of all stores. A store keeps one history of commits, and the newest version of each record. Of the bytes,
 //! it reads only numbers, and the MACs that link the pages.
 
-use std::{fmt, time::Duration};
+use std::{fmt, ops::ControlFlow, time::Duration};
 
 use holdfast_proto::error::Error;
 
@@ -28,6 +28,22 @@ pub trait GuardStore: Send + Sync {
     fn lock_out_others(&self, _lease: Duration) -> Result<Box<dyn Send>, StoreError> {
         Ok(Box::new(()))
     }
+
+    /// Without one, all records stay in memory.
+    fn archive(&self) -> Option<&dyn Archive> {
+        None
+    }
+}
+
+/// Sealed batches of records that are seldom read, in sections. No commit waits for it. Every call may block.
+pub trait Archive: Send + Sync {
+    /// They are durable when this returns. A batch that is added twice may be read twice.
+    fn add(&self, section: &[u8], batches: &[Vec<u8>]) -> Result<(), StoreError>;
+
+    /// Calls `each` with the batches in any order, and holds only a few in memory.
+    fn read(&self, section: &[u8], each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<(), StoreError>;
+
+    fn delete(&self, section: &[u8]) -> Result<(), StoreError>;
 }
 
 /// One read of the journal ends after about this much, because a replica chooses the size of the pages.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    ops::ControlFlow,
 };
 
 use bitcoin::{
@@ -30,9 +30,8 @@ use super::{
 use crate::{
     keys::Secret,
     rules::{
-        bound::revoked::Revoked,
         channel::{Bytes, Digest},
-        ledger::{Listed, Place, Side},
+        ledger::{DUST_SAT, Listed, Place, Side},
     },
 };
 
@@ -90,8 +89,8 @@ pub struct Claims {
 /// By payment hash.
 pub type Preimages = BTreeMap<Digest, [u8; 32]>;
 
-/// Returns the HTLCs that have ended since the peer's commitment with this number.
-type History<'a> = &'a dyn Fn(u64) -> BTreeMap<u64, Arc<Revoked>>;
+/// Calls its argument with the HTLCs of the peer's revoked commitments, until that breaks.
+type History<'a> = &'a dyn Fn(&mut dyn FnMut(&[Listed]) -> ControlFlow<()>);
 
 /// A smaller output is not worth waiting for.
 const WORTH_WAITING: Amount = Amount::from_sat(1000);
@@ -341,13 +340,20 @@ impl Search<'_> {
         let our_balance = self.found.claims.first().map(|claim| claim.outpoint);
         let others = self.unspent.iter().filter(|(of, _)| of.txid == self.txid && Some(**of) != our_balance);
         let mut unknown: BTreeSet<&TxOut> = others.map(|(_, (output, _))| output).collect();
-        unknown.retain(|output| output.script_pubkey != delayed.to_p2wsh());
-        for page in (self.history)(number).values() {
+        // The guard keeps no smaller HTLC, and a search for one would read its whole archive.
+        unknown.retain(|output| output.script_pubkey != delayed.to_p2wsh() && output.value.to_sat() >= DUST_SAT);
+        for payment in &payments {
+            unknown.remove(&payment.output);
+        }
+        if !unknown.is_empty() {
             let values: BTreeSet<u64> = unknown.iter().map(|output| output.value.to_sat()).collect();
-            let listed: Vec<_> =
-                page.0.iter().filter(|htlc| values.contains(&(htlc.amount_msat / 1000))).copied().collect();
-            let ended = self.payments(Side::Counterparty, &listed, keys);
-            payments.extend(ended.into_iter().filter(|payment| unknown.remove(&payment.output)));
+            (self.history)(&mut |htlcs| {
+                let listed: Vec<_> =
+                    htlcs.iter().filter(|htlc| values.contains(&(htlc.amount_msat / 1000))).copied().collect();
+                let ended = self.payments(Side::Counterparty, &listed, keys);
+                payments.extend(ended.into_iter().filter(|payment| unknown.remove(&payment.output)));
+                if unknown.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
         }
         let mut later = Amount::ZERO;
         let unspent = std::mem::take(&mut self.unspent);

@@ -24,7 +24,7 @@ use crate::{
     bitcoind::Tip,
     keys::funding_output,
     rules::{
-        bound::{penalties, revoked::page_of, undefended::note_market},
+        bound::{penalties, undefended::note_market},
         channel::ChannelState,
         ledger::{Place, Side},
         spending::Books,
@@ -262,8 +262,12 @@ impl<'a> Survey<'a> {
         let mut guarded = vec![];
         for record in self.records.iter().filter(|record| self.concerns(record)) {
             if let Some((closing, channel)) = self.closed(record, chain)? {
-                let revoked = |number| guard.look_first(|draft| draft.revoked(&record.id, page_of(number)));
-                let claims = channel.claims(closing, chain, &payments.preimages, &revoked);
+                let claims = channel.claims(closing, chain, &payments.preimages, &|each| {
+                    // The other outputs and channels must not wait for these.
+                    if let Err(error) = guard.revoked_htlcs(&record.id, each) {
+                        tracing::error!(%error, "cannot read all HTLCs of a revoked commitment");
+                    }
+                });
                 outlook.add_closed(&Rc::new(channel), claims, &payments, *scope, home, feerate);
             } else if self.open.contains(&record.id) {
                 let stake = payments.stake(&record.state, *scope, self.tip.height, feerate);

@@ -11,6 +11,7 @@
 //! - [`watch`]: with a bitcoind of its own, the signer [`follow`]s the chain and is its own watchtower.
 
 mod alarms;
+mod archiving;
 mod calls;
 mod channels;
 mod door;
@@ -35,6 +36,7 @@ mod tests;
 
 pub(crate) use self::channels::recorded_parameters;
 pub use self::{
+    archiving::keep_archiving,
     server::serve,
     signer::{SignerCore, StartError},
     watch::Watch,

@@ -1,6 +1,8 @@
 //! The conformance suite for all stores.
 
 use std::{
+    fs,
+    ops::ControlFlow,
     sync::{Arc, Barrier},
     thread,
 };
@@ -58,6 +60,45 @@ impl Place for Folder {
 #[test]
 fn p5_embedded_store() {
     run(&|| Box::new(Folder(tempfile::tempdir().unwrap())));
+    the_archive_keeps_each_section_until_it_is_deleted(&Folder(tempfile::tempdir().unwrap()));
+}
+
+#[test]
+fn the_archive_continues_after_a_torn_write() {
+    let folder = Folder(tempfile::tempdir().unwrap());
+    let (store, file) = (folder.open(), folder.0.path().join("guard/archive-61-0"));
+    let batches = [1, 2, 3].map(|number| page(0, number, b"batch"));
+    store.archive().unwrap().add(b"a", &batches[..2]).unwrap();
+    let whole = fs::read(&file).unwrap();
+    fs::write(&file, &whole[..whole.len() - 9]).unwrap();
+    store.archive().unwrap().add(b"a", &batches[2..]).unwrap();
+    assert_eq!(archived(&*store, b"a"), [batches[0].clone(), batches[2].clone()]);
+}
+
+fn archived(store: &dyn GuardStore, section: &[u8]) -> Vec<Vec<u8>> {
+    let mut all = vec![];
+    let mut each = |batch: &[u8]| {
+        all.push(batch.to_vec());
+        ControlFlow::Continue(())
+    };
+    store.archive().unwrap().read(section, &mut each).unwrap();
+    all.sort();
+    all.dedup();
+    all
+}
+
+/// More than one file, one read and one deletion take.
+fn the_archive_keeps_each_section_until_it_is_deleted(place: &dyn Place) {
+    let (store, batches) = (place.open(), Vec::from_iter((1..=1100).map(|number| page(0, number, &[7; 5000]))));
+    store.append(&commit(0, 1, &[Name::Node])).unwrap();
+    let archive = store.archive().unwrap();
+    batches.chunks(300).for_each(|some| archive.add(b"a", some).unwrap());
+    (0..2).for_each(|_| archive.add(b"ab", &batches[..1]).unwrap());
+    drop(store);
+    let store = place.open();
+    assert!(archived(&*store, b"a") == batches);
+    store.archive().unwrap().delete(b"a").unwrap();
+    assert_eq!((archived(&*store, b"a").len(), archived(&*store, b"ab").len()), (0, 1));
 }
 
 impl Place for Arc<Shared> {
@@ -87,7 +128,7 @@ fn p5_postgres_store() {
     let admin = runtime.block_on(server.admin());
     runtime.block_on(admin.batch_execute("CREATE ROLE holdfast_signer LOGIN")).unwrap();
     let count = std::cell::Cell::new(0);
-    run(&|| {
+    let empty = || -> Box<dyn Place> {
         count.set(count.get() + 1);
         let name = format!("guard_{}", count.get());
         runtime.block_on(async {
@@ -96,7 +137,20 @@ fn p5_postgres_store() {
         });
         let servers = PgConfig { user: "holdfast_signer".into(), ..server.config_of(&name) };
         Box::new(Database(PostgresGuard { servers, copies: Copies::One }))
-    });
+    };
+    run(&empty);
+    the_archive_keeps_each_section_until_it_is_deleted(&*empty());
+
+    // As release 0.4 has prepared it.
+    let store = empty().open();
+    let owner = runtime.block_on(server.admin_of(&format!("guard_{}", count.get())));
+    let without = "DROP TABLE guard.archive; DROP FUNCTION guard.add_to_archive, guard.delete_from_archive";
+    runtime.block_on(owner.batch_execute(without)).unwrap();
+    let add = || store.archive().unwrap().add(b"a", &[page(0, 1, b"batch")]);
+    assert!(add().unwrap_err().to_string().contains("`holdfast-signer guard schema` again"));
+    assert_eq!(archived(&*store, b"a").len(), 0);
+    runtime.block_on(owner.batch_execute(&schema("holdfast_signer"))).unwrap();
+    add().unwrap();
 }
 
 fn name(n: u8) -> Name {

@@ -359,12 +359,12 @@ fn he_publishes_a_revoked_commitment_that_is_all_htlcs() {
         let records = world.store.read(0).unwrap().records.into_iter();
         records.filter(|(name, _)| matches!(name, Name::Revoked(..))).map(|(_, sealed)| sealed.len()).sum::<usize>()
     };
-    // Two records, and 42 bytes for each HTLC.
-    assert_eq!(stored(&world), 2 * 42 + 20 * 42);
+    // One record, and 42 bytes for each HTLC.
+    assert_eq!(stored(&world), 42 + 20 * 42);
     world.restart();
     world.publish(of, THEIRS, 1).unwrap();
     world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
-    assert_eq!((world.unspent_htlcs(of).len(), world.deadline("breach"), stored(&world)), (0, None, 2 * 42));
+    assert_eq!((world.unspent_htlcs(of).len(), world.deadline("breach"), stored(&world)), (0, None, 42));
 }
 
 /// He would publish them after the spike.

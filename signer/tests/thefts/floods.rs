@@ -19,7 +19,7 @@ use super::{
     world::{Claims, Peers, World},
 };
 
-fn set_quota(world: &mut World, mb: u32) {
+pub fn set_quota(world: &mut World, mb: u32) {
     world.rules.max_records_mb = mb;
     world.restart();
 }
@@ -31,7 +31,7 @@ fn is_full<T>(result: Result<T, Error>) {
     stopped_by::<()>("loss-bound", Err(error));
 }
 
-fn used_percent(world: &World) -> u64 {
+pub fn used_percent(world: &World) -> u64 {
     let text = world.signer().metrics_text(std::time::UNIX_EPOCH);
     text.lines().find_map(|line| line.strip_prefix("holdfast_signer_records_used_percent ")).unwrap().parse().unwrap()
 }

@@ -31,6 +31,7 @@
 
 mod adversary;
 mod aftermath;
+mod archive;
 mod balances;
 mod bound;
 mod breaches;

@@ -1,14 +1,14 @@
 //! `rules.max_records_mb`: records cost a replica nothing, and a signer that runs out of memory defends no channel.
 //!
 //! Notes get three fifths of the memory, and channels the rest. What can wait stops first. The watchtower, blocks,
-//! operators' orders and force-closes need no room.
+//! operators' orders and force-closes need no room. When the [`archive`] is full, its records stay in memory.
 
 use super::Bound;
 use crate::{
-    Refusal, Rule,
+    Refusal, Rule, archive,
     channel::ChannelState,
     notes::Amount,
-    orders::{Kind, Order},
+    orders::{Order, Purpose},
     spending::Books,
 };
 
@@ -20,18 +20,25 @@ const REVOKED_BYTES: u64 = 100;
 
 const NEW_CHANNELS_PERCENT: u64 = 40;
 
+/// How many times the quota the archive may take on the disk.
+const ARCHIVE_TIMES: u64 = 4;
+
 /// Why a note is needed, and up to which percentage of the quota it is kept.
 #[derive(Clone, Copy)]
 pub enum Need {
     /// The values of inputs never expire, so these two are counted apart from the others.
     SweptValue = 10,
     ClaimedValue = 20,
-    /// The amounts of unpaid invoices never expire either. They count among the notes below, and must leave those room.
+    /// Anybody can send payments without an invoice, so those stop first, and leave room for all that follows.
+    Tiny = 25,
+    /// The amounts of unpaid invoices, until they move to the archive. They count among the notes below.
     Unpaid = 35,
+    /// A larger payment without an invoice, when it comes.
+    Unasked = 50,
+    /// The same when it has arrived. Others may have arrived meanwhile.
+    Arrived = 60,
     /// Invoices, probes, reservations, and fees without a deadline.
     CanWait = 70,
-    /// A payment to us without a signed invoice.
-    Unasked = 80,
     /// A payment of an invoice, or a withdrawal.
     Asked = 90,
     /// The fee of a transaction with a deadline.
@@ -44,16 +51,22 @@ pub fn check_note(books: &dyn Books, of: &impl Amount, need: Need) -> Result<(),
     if books.order(&purpose).is_some() {
         return Ok(());
     }
-    check(count_notes(books, purpose.bucket(), need) + 1, most_notes(bound, need), "invoices, payments or sweeps")
+    let most = most_notes(bound, need);
+    if (books.orders(purpose.bucket()).map_or(0, |orders| orders.0.len()) as u64) < most {
+        return Ok(());
+    }
+    check(count_notes(books, purpose.bucket(), need) + 1, most, "invoices, payments or sweeps")
 }
 
 fn count_notes(books: &dyn Books, bucket: u16, need: Need) -> u64 {
     let counts = |note: &Order| {
-        let is_unpaid = note.is_lasting() && note.kind == Kind::Income;
+        let is_unpaid = note.is_unpaid();
         match need {
             Need::SweptValue | Need::ClaimedValue => note.is_lasting() && !is_unpaid,
             Need::Unpaid => is_unpaid,
-            Need::CanWait | Need::Unasked | Need::Asked | Need::Deadline => !note.is_lasting() || is_unpaid,
+            Need::Tiny | Need::Unasked | Need::Arrived | Need::CanWait | Need::Asked | Need::Deadline => {
+                !note.is_lasting() || is_unpaid
+            }
         }
     };
     let notes = books.orders(bucket).into_iter().flat_map(|orders| orders.0.values());
@@ -69,17 +82,30 @@ fn most_channel_bytes(bound: Bound, percent: u64) -> u64 {
     bound.records_mb * 400_000 * percent / 100
 }
 
+fn most_archive_bytes(bound: Bound) -> u64 {
+    bound.records_mb * 1_000_000 * ARCHIVE_TIMES
+}
+
+/// Without a bound, nothing limits the records.
+pub fn has_archive_room(books: &dyn Books) -> bool {
+    books.bound().is_none_or(|bound| archive::bytes(books) < most_archive_bytes(bound))
+}
+
 /// How full the fullest share is. Refusals begin at 100.
 pub fn used_percent(books: &dyn Books) -> u64 {
     let Some(bound) = books.bound() else { return 0 };
     // Counting all notes would hold the guard too long. Honest ones spread evenly, so a sample and the longest record do.
-    let longest = (0..4096).max_by_key(|bucket| books.orders(*bucket).map_or(0, |orders| orders.0.len()));
+    let longest = (0..Purpose::BUCKETS).max_by_key(|bucket| books.orders(*bucket).map_or(0, |orders| orders.0.len()));
     let notes = (0..64).chain(longest).flat_map(|bucket| {
         [Need::SweptValue, Need::Unpaid, Need::CanWait]
             .map(|need| (count_notes(books, bucket, need), most_notes(bound, need)))
     });
     let channels = (books.channel_bytes(), most_channel_bytes(bound, NEW_CHANNELS_PERCENT));
-    notes.chain([channels]).map(|(used, most)| used * 100 / most.max(1)).max().unwrap_or(0)
+    notes
+        .chain([channels, (archive::bytes(books), most_archive_bytes(bound))])
+        .map(|(used, most)| used * 100 / most.max(1))
+        .max()
+        .unwrap_or(0)
 }
 
 /// Refuses a channel's next record only if it grows. New channels stop early, so that open ones keep working.

@@ -16,6 +16,7 @@ use crate::{
     channel::{ChannelState, Digest},
     ledger::Listed,
     orders::Purpose,
+    receipts,
     spending::{Books, budget::valid_order, settle::ANY},
 };
 
@@ -181,8 +182,11 @@ pub fn declined_payments(books: &dyn Books) -> Vec<Digest> {
         Ok(()) => expected.accept_deposits(books),
         Err(_) => books.busy_channels().into_iter().collect(),
     };
-    let htlcs = declined.iter().flat_map(|keys_id| books.channel(keys_id).ledger.htlcs());
-    htlcs.filter(|(htlc, _)| !htlc.outgoing).map(|(htlc, _)| htlc.hash).collect()
+    let incoming =
+        |keys_id: &[u8; 32]| books.channel(keys_id).ledger.htlcs().map(|(htlc, _)| htlc).filter(|htlc| !htlc.outgoing);
+    let busy = books.busy_channels();
+    let without_note = busy.iter().flat_map(incoming).filter(|htlc| !receipts::has_room(books, htlc));
+    declined.iter().flat_map(incoming).chain(without_note).map(|htlc| htlc.hash).collect()
 }
 
 /// Makes room for the HTLCs of a payment of ours.

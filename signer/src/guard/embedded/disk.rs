@@ -8,7 +8,11 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use super::LOG;
+use super::{
+    LOG,
+    archive::{Files, InMemory},
+};
+use crate::guard::store::Archive;
 
 /// Every write is durable when its method returns `Ok`.
 pub(super) trait Disk: Send {
@@ -25,6 +29,10 @@ pub(super) trait Disk: Send {
     /// The log, if another process has changed it since the last call.
     fn news(&mut self) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
+    }
+    /// It has no part in the log, so that neither waits for the other.
+    fn archive(&self) -> Box<dyn Archive> {
+        Box::<InMemory>::default()
     }
 }
 
@@ -153,6 +161,10 @@ impl Disk for Folder {
         self.seen = seen;
         Ok(Some(log))
     }
+
+    fn archive(&self) -> Box<dyn Archive> {
+        Box::new(Files(self.path.clone()))
+    }
 }
 
 /// A disk that stores nothing.
@@ -184,7 +196,7 @@ impl Disk for Nowhere {
     }
 }
 
-fn options() -> OpenOptions {
+pub(super) fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).mode(0o600);
     options

@@ -6,6 +6,7 @@
 //! The log is read once, at start. From then on, the records in memory are authoritative. After a failed write or flush,
 //! Linux may serve cached pages that never reached the disk, so reading the file again would prove nothing.
 
+mod archive;
 mod disk;
 mod frame;
 
@@ -28,7 +29,7 @@ use self::{
 };
 use super::{
     seal,
-    store::{Changes, Commit, GuardStore, Name, Page, READ_BYTES, StoreError},
+    store::{Archive, Changes, Commit, GuardStore, Name, Page, READ_BYTES, StoreError},
 };
 
 const LOG: &str = "log";
@@ -39,7 +40,7 @@ const LOG_RECORDS: usize = 4;
 const KEPT: (Duration, u64) = (Duration::from_secs(90 * 24 * 3600), 4 << 30);
 
 /// Records in a folder. Only one process can use it.
-pub struct EmbeddedStore(Mutex<Inner>);
+pub struct EmbeddedStore(Mutex<Inner>, Box<dyn Archive>);
 
 struct Inner {
     disk: Box<dyn Disk>,
@@ -72,7 +73,8 @@ impl EmbeddedStore {
         fs::metadata(path.join(LOG)).map_err(|error| at(path, error))?;
         let mut inner = Inner::new(Box::new(Folder::look(path)));
         inner.refresh()?;
-        Ok(Self(Mutex::new(inner)))
+        let archive = inner.disk.archive();
+        Ok(Self(Mutex::new(inner), archive))
     }
 
     /// Creates a store without files, for tests.
@@ -87,7 +89,8 @@ impl EmbeddedStore {
         }
         // If the last process ended after a failed flush, what was just read may never have reached the disk.
         inner.replace_log().map_err(|error| StoreError::Unavailable(format!("its log cannot be written: {error}")))?;
-        Ok(Self(Mutex::new(inner)))
+        let archive = inner.disk.archive();
+        Ok(Self(Mutex::new(inner), archive))
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -135,6 +138,10 @@ impl GuardStore for EmbeddedStore {
 
     fn is_shared(&self) -> bool {
         false
+    }
+
+    fn archive(&self) -> Option<&dyn Archive> {
+        Some(&*self.1)
     }
 }
 

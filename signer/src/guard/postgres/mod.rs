@@ -4,6 +4,8 @@
 //! the server has confirmed it without a warning: otherwise it may be missing on the synchronous standby, and be lost in
 //! a failover.
 
+mod archive;
+
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
     thread,
@@ -22,7 +24,7 @@ use tokio_postgres::{
 
 use super::{
     config::{Copies, PostgresGuard},
-    store::{Changes, Commit, GuardStore, Name, Page, READ_BYTES, StoreError},
+    store::{Archive, Changes, Commit, GuardStore, Name, Page, READ_BYTES, StoreError},
 };
 
 /// How often to look for a newer primary.
@@ -240,6 +242,10 @@ impl GuardStore for PostgresStore {
         let connections = Arc::clone(&self.connections);
         let session = self.wait_for(async move { connections.lock(lease).await })?;
         Ok(Box::new((session, Arc::clone(&self.locks))))
+    }
+
+    fn archive(&self) -> Option<&dyn Archive> {
+        Some(self)
     }
 }
 

@@ -92,11 +92,39 @@ BEGIN
     RETURN FOUND;
 END
 $$;
-COMMENT ON FUNCTION guard.append IS 'Adds one commit. The only way for signers to write.';
+COMMENT ON FUNCTION guard.append IS 'Adds one commit. The only way for signers to write the journal and the records.';
 
-REVOKE ALL ON FUNCTION guard.append FROM PUBLIC;
+CREATE TABLE IF NOT EXISTS guard.archive (
+    section bytea,
+    mac bytea,
+    batch bytea NOT NULL,
+    PRIMARY KEY (section, mac)
+);
+COMMENT ON TABLE guard.archive IS 'Records that the signers need only for a penalty or a receipt. Never delete any.';
+
+-- A repeat writes the row again, so that it waits for the synchronous standby too.
+CREATE OR REPLACE FUNCTION guard.add_to_archive(p_section bytea, p_batches bytea[]) RETURNS void
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+    INSERT INTO guard.archive (section, mac, batch)
+        SELECT DISTINCT p_section, substring(batch FROM length(batch) - 31), batch FROM unnest(p_batches) AS batch
+        ON CONFLICT (section, mac) DO UPDATE SET batch = EXCLUDED.batch
+$$;
+
+-- Deletes some rows of a section, and returns whether there were any.
+CREATE OR REPLACE FUNCTION guard.delete_from_archive(p_section bytea) RETURNS boolean
+    LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+AS $$
+    WITH deleted AS (
+        DELETE FROM guard.archive WHERE section = p_section
+            AND mac = ANY (ARRAY(SELECT mac FROM guard.archive WHERE section = p_section LIMIT 1000))
+            RETURNING 1)
+    SELECT count(*) > 0 FROM deleted
+$$;
+
+REVOKE ALL ON FUNCTION guard.append, guard.add_to_archive, guard.delete_from_archive FROM PUBLIC;
 GRANT USAGE ON SCHEMA guard TO "holdfast_signer";
-GRANT SELECT ON guard.journal, guard.record TO "holdfast_signer";
-GRANT EXECUTE ON FUNCTION guard.append TO "holdfast_signer";
+GRANT SELECT ON guard.journal, guard.record, guard.archive TO "holdfast_signer";
+GRANT EXECUTE ON FUNCTION guard.append, guard.add_to_archive, guard.delete_from_archive TO "holdfast_signer";
 
 COMMIT;

@@ -17,10 +17,11 @@ use holdfast_proto::{
 use lightning_invoice::SignedRawBolt11Invoice;
 
 use crate::{
-    guard::Draft,
+    guard::{Draft, StoreError},
     keys::secp,
     rules::{
         Refusal, Rule,
+        archive::Link,
         channel::Bytes,
         invoice::{check_date, check_invoice, expires_ms},
         node::NodeState,
@@ -210,12 +211,13 @@ impl<'a> Call<'a> {
         let hashes: Vec<[u8; 32]> = hashes.collect::<Result<_, _>>()?;
         Decision::None.then(move || {
             // A decision waits until the records that it has read are durable.
-            let arrivals: Vec<Arrival> = signer
-                .guard
-                .decide(|draft| Ok(hashes.iter().map(|hash| receipts::arrival(draft, &Bytes(*hash))).collect()))?;
+            let arrivals: Vec<_> = signer.guard.decide(|draft| {
+                let of = |hash| (receipts::arrival(draft, &hash), receipts::section(&hash).newest(draft));
+                Ok(hashes.iter().copied().map(Bytes).map(of).collect())
+            })?;
             let mut answer = v1::SignReceiptsResponse::default();
-            for (hash, arrival) in hashes.iter().zip(arrivals) {
-                match arrival {
+            for (hash, (arrival, archived)) in hashes.iter().zip(arrivals) {
+                match signer.check_archive(&Bytes(*hash), arrival, archived)? {
                     Arrival::Ours { msat } => {
                         let (_, signature) =
                             signer.sign_as_node(&digest(signer.network, hash, msat))?.serialize_compact();
@@ -232,6 +234,20 @@ impl<'a> Call<'a> {
 }
 
 impl SignerCore {
+    /// Withholds the receipt of a payment that falls short of an invoice in the archive.
+    fn check_archive(&self, hash: &Bytes<32>, arrival: Arrival, newest: Option<Link>) -> Result<Arrival, Error> {
+        let (Arrival::Ours { msat }, Some(newest)) = (arrival, newest) else { return Ok(arrival) };
+        match self.guard.archived_invoice_msat(hash, newest) {
+            Ok(asked_msat) => Ok(if msat < asked_msat { Arrival::Unknown } else { arrival }),
+            // Payments in other sections still get theirs.
+            Err(error @ StoreError::Damaged(_)) => {
+                tracing::error!(%error, ?hash, "cannot sign a receipt");
+                Ok(Arrival::Awaited)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
     /// Services take a signed message for the owner's consent. Nodes without a bound may have clients that sign no order.
     fn check_message_order(&self, request: &v1::SignMessageRequest) -> Result<Option<Identity>, Refusal> {
         if self.rules.max_daily_loss_sat.is_none() {

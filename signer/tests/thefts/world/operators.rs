@@ -127,13 +127,22 @@ impl World {
         live.all(|signed| signed.terms.htlcs.is_empty())
     }
 
-    /// Reduces the records of channels to the fields that the conversion of `guard.redb` fills.
-    pub fn upgrade(&mut self) {
+    /// Opens the guard while the signer is stopped.
+    pub fn with_guard(&mut self, change: impl FnOnce(&Guard)) {
         let node_id = Bytes(self.status().node_id.try_into().unwrap());
         self.while_stopped(|world| {
-            let guard = Guard::open(Arc::clone(&world.store), &world.keys.guard_records_key(), node_id, "regtest");
-            let forgotten = guard.unwrap().decide(|draft| {
-                for keys_id in world.channels.iter().map(|open| open.channel.keys_id) {
+            change(
+                &Guard::open(Arc::clone(&world.store), &world.keys.guard_records_key(), node_id, "regtest").unwrap(),
+            );
+        });
+    }
+
+    /// Reduces the records of channels to the fields that the conversion of `guard.redb` fills.
+    pub fn upgrade(&mut self) {
+        let channels: Vec<_> = self.channels.iter().map(|open| open.channel.keys_id).collect();
+        self.with_guard(|guard| {
+            let forgotten = guard.decide(|draft| {
+                for keys_id in channels.iter().copied() {
                     let ChannelState { fundings, counterparty, holder, close_signed, .. } =
                         draft.channel(&keys_id).clone();
                     let former = ChannelState { fundings, counterparty, holder, close_signed, ..Default::default() };

@@ -1,0 +1,102 @@
+//! The archive of a store in a folder. A section is a row of files, and a batch is added to the end of the last one.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Write},
+    iter,
+    ops::ControlFlow,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use super::{
+    disk::options,
+    frame::{self, Frame},
+};
+use crate::guard::store::{Archive, StoreError};
+
+/// A file is read whole, so the next one begins after this size.
+const FILE_BYTES: u64 = 4 << 20;
+
+pub(super) struct Files(pub(super) PathBuf);
+
+impl Files {
+    fn file(&self, section: &[u8], number: usize) -> PathBuf {
+        self.0.join(format!("archive-{}-{number}", hex::encode(section)))
+    }
+
+    fn files(&self, section: &[u8]) -> io::Result<Vec<PathBuf>> {
+        let mut files = vec![];
+        while let file = self.file(section, files.len())
+            && file.try_exists()?
+        {
+            files.push(file);
+        }
+        Ok(files)
+    }
+
+    fn append(&self, section: &[u8], frames: &[u8]) -> io::Result<()> {
+        let files = self.files(section)?;
+        let path = match files.last() {
+            Some(last) if fs::metadata(last)?.len() < FILE_BYTES => last.clone(),
+            _ => self.file(section, files.len()),
+        };
+        let mut file = options().append(true).create(true).open(path)?;
+        // A write that fails leaves a part of a frame, which readers skip.
+        file.write_all(frames)?;
+        file.sync_data()?;
+        // An earlier attempt may have created the file, and failed before this.
+        File::open(&self.0)?.sync_all()
+    }
+}
+
+impl Archive for Files {
+    fn add(&self, section: &[u8], batches: &[Vec<u8>]) -> Result<(), StoreError> {
+        let frames = batches.iter().flat_map(|batch| Frame::encode(frame::number(batch), batch, iter::empty()));
+        self.append(section, &frames.collect::<Vec<_>>()).map_err(|error| failed(&self.0, error))
+    }
+
+    fn read(&self, section: &[u8], each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<(), StoreError> {
+        for path in self.files(section).map_err(|error| failed(&self.0, error))? {
+            let file = fs::read(&path).map_err(|error| failed(&path, error))?;
+            if frame::read(&file).try_for_each(|frame| each(frame.page)).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn delete(&self, section: &[u8]) -> Result<(), StoreError> {
+        // The last one first, so that the next attempt finds the others after a crash.
+        let deleted = self.files(section).and_then(|files| files.iter().rev().try_for_each(fs::remove_file));
+        deleted.map_err(|error| failed(&self.0, error))
+    }
+}
+
+fn failed(path: &Path, error: io::Error) -> StoreError {
+    StoreError::Unavailable(format!("archive: {}: {error}", path.display()))
+}
+
+/// The archive of a store without files.
+#[derive(Default)]
+pub(super) struct InMemory(Mutex<BTreeMap<Vec<u8>, Vec<Vec<u8>>>>);
+
+impl Archive for InMemory {
+    fn add(&self, section: &[u8], batches: &[Vec<u8>]) -> Result<(), StoreError> {
+        let mut sections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        sections.entry(section.to_vec()).or_default().extend_from_slice(batches);
+        Ok(())
+    }
+
+    fn read(&self, section: &[u8], each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<(), StoreError> {
+        let batches = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(section).cloned();
+        let _ = batches.iter().flatten().try_for_each(|batch| each(batch));
+        Ok(())
+    }
+
+    fn delete(&self, section: &[u8]) -> Result<(), StoreError> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(section);
+        Ok(())
+    }
+}

@@ -1,0 +1,44 @@
+//! Keeps moving the guard's old records out of the memory.
+
+use std::{sync::Arc, time::Duration};
+
+use holdfast_ops::outage::Outage;
+use holdfast_proto::error::Error;
+use tokio::{task, time};
+use tracing::{info, warn};
+
+use super::signer::SignerCore;
+
+const PAUSE: Duration = Duration::from_secs(2);
+const AFTER_FAILURE: Duration = Duration::from_secs(30);
+
+impl SignerCore {
+    /// Does one round of that, and returns whether more is due.
+    pub fn archive(&self) -> Result<bool, Error> {
+        self.guard.archive()
+    }
+}
+
+/// Never ends.
+pub async fn keep_archiving(core: Arc<SignerCore>) {
+    let outage = Outage::default();
+    loop {
+        let core = Arc::clone(&core);
+        let result = task::spawn_blocking(move || core.archive()).await;
+        let pause = match result.unwrap_or_else(|_| Err(Error::Internal("it panicked".into()))) {
+            Ok(is_more_due) => {
+                if outage.over().is_some() {
+                    info!("the guard's archive works again");
+                }
+                if is_more_due { Duration::ZERO } else { PAUSE }
+            }
+            Err(error) => {
+                if outage.failed() {
+                    warn!(%error, "cannot archive the guard's old records, so they fill the memory");
+                }
+                AFTER_FAILURE
+            }
+        };
+        time::sleep(pause).await;
+    }
+}

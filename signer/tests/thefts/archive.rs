@@ -1,0 +1,252 @@
+//! A long history leaves the signer's memory, and still protects the money.
+
+use std::{fs, ops::ControlFlow, sync::Arc, time::Instant};
+
+use bitcoin::hashes::{Hash, sha256};
+use holdfast_signer::{
+    guard::{EmbeddedStore, GuardStore, Located, Name, Relocation, inspect},
+    rules::{
+        archive::{LEAST, Section},
+        bound::revoked::Revoked,
+        channel::{Bytes, Digest},
+        ledger::Listed,
+        notes::Tally,
+        orders::{Kind, LASTING_MS, Order, Purpose},
+        receipts,
+        spending::Books,
+    },
+};
+use tempfile::TempDir;
+
+use super::{
+    bound::{BTC, bounded},
+    channel::Terms,
+    floods::{set_quota, used_percent},
+    script::HEIGHT,
+    world::{Claims, Peers, THEIRS, World},
+};
+
+const PART_SAT: u64 = BTC / 2;
+
+fn hash(payment: u8) -> Digest {
+    Bytes(sha256::Hash::hash(&[payment; 32]).to_byte_array())
+}
+
+/// Enough rounds to search every record of notes.
+fn archive(world: &World) {
+    for _ in 0..64 {
+        while world.signer().archive().unwrap() {}
+    }
+}
+
+fn batches(world: &World, section: Section) -> usize {
+    let mut count = 0;
+    let mut each = |_: &[u8]| {
+        count += 1;
+        ControlFlow::Continue(())
+    };
+    world.store.archive().unwrap().read(&section.key(), &mut each).unwrap();
+    count
+}
+
+/// The number of records with revoked HTLCs, and their size.
+fn pages(world: &World) -> (usize, usize) {
+    let records = world.store.read(0).unwrap().records.into_iter();
+    let sizes: Vec<_> = records.filter(|(name, _)| matches!(name, Name::Revoked(..))).map(|(_, it)| it.len()).collect();
+    (sizes.len(), sizes.iter().sum())
+}
+
+/// Moves the guard into a folder.
+fn relocate(world: &mut World) -> TempDir {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let to: Arc<dyn GuardStore> = Arc::new(EmbeddedStore::create(&folder.path().join("guard")).unwrap());
+    world.while_stopped(|world| {
+        let (old, new) = (Located { store: &*world.store, name: "old" }, Located { store: &*to, name: "new" });
+        let relocation = Relocation::prepare(old, new, &world.keys.guard_records_key()).unwrap().unwrap();
+        relocation.leave().unwrap();
+        relocation.arrive().unwrap();
+        world.store = Arc::clone(&to);
+    });
+    folder
+}
+
+/// The peer's commitment 1 is all HTLCs, which it has paid us since.
+fn pay_us_everything(world: &mut World, of: usize) {
+    let add = |terms: Terms, payment| terms.incoming(payment, PART_SAT).until(HEIGHT + 100);
+    world.agree(of, |terms| (1..=20).fold(terms, add)).unwrap();
+    world.agree(of, |terms| (1..=20).fold(terms, Terms::claimed)).unwrap();
+}
+
+fn fail_htlcs(world: &mut World, of: usize, count: u8) -> Result<(), holdfast_proto::error::Error> {
+    world.agree(of, |terms| (101..101 + count).fold(terms, |terms, id| terms.incoming(id, 5_000)))?;
+    world.agree(of, |terms| (101..101 + count).fold(terms, Terms::fails))
+}
+
+/// Adds HTLCs that a penalty cannot tell from the real ones by their amount. Release 0.4 has numbered its pages like this.
+fn age(world: &mut World, of: usize, thousands: std::ops::Range<u32>) {
+    let keys_id = world.channels[of].channel.keys_id;
+    let htlc = |expiry| Listed { hash: hash(0), outgoing: false, expiry, amount_msat: PART_SAT * 1000 };
+    world.with_guard(|guard| {
+        for thousand in thousands {
+            let written = guard.decide(|draft| {
+                let htlcs = (0..1000).map(|at| htlc(thousand * 1000 + at));
+                draft.set_revoked(keys_id, u64::from(thousand % 4), Revoked(htlcs.collect()));
+                Ok(())
+            });
+            written.unwrap();
+            while guard.archive().unwrap() {}
+        }
+    });
+}
+
+fn breach_is_punished(world: &mut World, of: usize) {
+    world.publish(of, THEIRS, 1).unwrap();
+    assert_eq!(world.unspent_htlcs(of).len(), 20);
+    world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
+    assert_eq!((world.unspent_htlcs(of).len(), world.deadline("breach")), (0, None));
+}
+
+#[test]
+fn p9_failed_htlcs_fill_neither_the_memory_nor_the_records() {
+    let mut world = bounded();
+    let of = world.channel(0, BTC);
+    set_quota(&mut world, 1);
+    let mut after_each = vec![];
+    for _ in 0..5 {
+        fail_htlcs(&mut world, of, 70).unwrap();
+        assert!(pages(&world).1 > 70 * 40);
+        archive(&world);
+        after_each.push((pages(&world), used_percent(&world)));
+    }
+    assert_eq!(after_each, [((1, 42), 2); 5], "one empty record, and the channel's part of the quota");
+    assert_eq!(batches(&world, Section::Revoked(world.channels[of].channel.keys_id)), 5);
+}
+
+#[test]
+fn he_publishes_a_commitment_whose_htlcs_are_in_the_archive() {
+    let mut world = bounded();
+    let of = world.channel(0, 10 * BTC + 1_000_000);
+    let section = Section::Revoked(world.channels[of].channel.keys_id);
+    age(&mut world, of, 0..5);
+    pay_us_everything(&mut world, of);
+    fail_htlcs(&mut world, of, 20).unwrap();
+    archive(&world);
+    assert_eq!((pages(&world), batches(&world, section)), ((5, 5 * 42), 6));
+
+    let _folder = relocate(&mut world);
+    inspect(&*world.store, &world.keys.guard_records_key()).unwrap();
+    world.publish(of, THEIRS, 1).unwrap();
+    archive(&world);
+    world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
+    assert_eq!((world.unspent_htlcs(of).len(), world.deadline("breach")), (0, None));
+    archive(&world);
+    assert_eq!(batches(&world, section), 0, "the channel has ended");
+}
+
+#[test]
+fn he_floods_the_archive() {
+    let mut world = bounded();
+    let of = world.channel(0, 10 * BTC + 1_000_000);
+    let section = Section::Revoked(world.channels[of].channel.keys_id);
+    age(&mut world, of, 0..100);
+    set_quota(&mut world, 1);
+    pay_us_everything(&mut world, of);
+    fail_htlcs(&mut world, of, 20).unwrap();
+    archive(&world);
+    assert_eq!((batches(&world, section), used_percent(&world) >= 100), (100, true));
+    breach_is_punished(&mut world, of);
+    archive(&world);
+    assert!(used_percent(&world) < 10, "its room returns");
+}
+
+/// Adds notes to the record that has this one.
+fn add_neighbours(world: &mut World, of: Purpose, count: u8, order: Order) {
+    world.with_guard(|guard| {
+        let added = guard.decide(|draft| {
+            (0..count).for_each(|index| draft.set_order(of.beside(&index.to_string()), Some(order)));
+            Ok(())
+        });
+        added.unwrap();
+    });
+}
+
+/// The archive has the amount of the invoice for payment 1, which is 50,000 sat. Returns a channel to pay it through.
+fn with_archived_invoice() -> (World, usize) {
+    let mut world = bounded();
+    let (of, note) = (world.channel(0, BTC), Tally::unpaid(&hash(1)).key());
+    world.invoice_for(1, Some(50_000)).unwrap();
+    add_neighbours(&mut world, note, LEAST as u8, Order { left_msat: 1, until_ms: LASTING_MS, kind: Kind::Income });
+    world.move_clock(20 * 24);
+    archive(&world);
+    world.with_guard(|guard| assert_eq!(guard.look(|draft| draft.order(&note).copied()), None));
+    (world, of)
+}
+
+fn pay(world: &mut World, of: usize, payment: u8, sat: u64) {
+    world.agree(of, |terms| terms.incoming(payment, sat)).unwrap();
+    world.agree(of, |terms| terms.claimed(payment)).unwrap();
+}
+
+#[test]
+fn he_pays_a_little_to_an_invoice_in_the_archive() {
+    for (invoiced_sat, paid_sat, receipt_sat) in [(None, 1_000, 0), (Some(1_000), 1_000, 0), (None, 50_000, 50_000)] {
+        let (mut world, of) = with_archived_invoice();
+        let _folder = relocate(&mut world);
+        invoiced_sat.into_iter().for_each(|sat| world.invoice_for(1, Some(sat)).unwrap());
+        pay(&mut world, of, 1, paid_sat);
+        assert_eq!(world.receipt_sat(1), receipt_sat, "{invoiced_sat:?}, {paid_sat}");
+    }
+}
+
+#[test]
+fn p8_a_missing_part_of_the_archive_allows_nothing() {
+    let (mut world, of) = with_archived_invoice();
+    world.store.archive().unwrap().delete(&receipts::section(&hash(1)).key()).unwrap();
+    (1..=2).for_each(|payment| pay(&mut world, of, payment, 1_000));
+    assert_eq!([1, 2].map(|payment| world.receipt_sat(payment)), [0, 1_000]);
+    let found = inspect(&*world.store, &world.keys.guard_records_key()).unwrap_err();
+    assert!(found.to_string().contains("a part is missing or damaged"), "{found}");
+    world.accept_loss();
+    inspect(&*world.store, &world.keys.guard_records_key()).unwrap();
+}
+
+/// Each record has room for ten notes.
+#[test]
+fn p9_keysends_stop_before_they_take_the_room_of_invoices() {
+    for (notes, may_claim) in [(1, [true, true]), (2, [false, true]), (5, [false, false])] {
+        for (sat, may_claim) in [999, 1_000].into_iter().zip(may_claim) {
+            let mut world = bounded();
+            let of = world.channel(0, BTC);
+            set_quota(&mut world, 13);
+            let received = Order { left_msat: 1, until_ms: world.now_ms() + 1_000_000, kind: Kind::Ordered };
+            for record in [Tally::received(&hash(1)).key(), Purpose::income(&hash(1))] {
+                add_neighbours(&mut world, record, notes, received);
+            }
+            world.agree(of, |terms| terms.incoming(1, sat)).unwrap();
+            assert_eq!(world.may_claim(1), may_claim, "{sat}sat after {notes} notes");
+            world.invoice(1).unwrap();
+            assert!(world.may_claim(1));
+            world.agree(of, |terms| terms.claimed(1)).unwrap();
+            assert_eq!(world.receipt_sat(1), sat);
+        }
+    }
+}
+
+#[test]
+#[ignore = "a benchmark: run `make bench ONLY=history`"]
+fn measure_a_long_history() {
+    let status = || fs::read_to_string("/proc/self/status").unwrap();
+    let memory = || status().lines().find_map(|line| Some(line.strip_prefix("RssAnon:")?.trim().to_owned())).unwrap();
+    for thousands in [100, 1_000, 10_000] {
+        let mut world = bounded();
+        let _folder = relocate(&mut world);
+        let of = world.channel(0, 10 * BTC + 1_000_000);
+        age(&mut world, of, 0..thousands);
+        pay_us_everything(&mut world, of);
+        fail_htlcs(&mut world, of, 20).unwrap();
+        archive(&world);
+        let (memory, began) = (memory(), Instant::now());
+        breach_is_punished(&mut world, of);
+        println!("{thousands},000 HTLCs: {memory} of memory, and {:.1?} to punish a breach", began.elapsed());
+    }
+}
