@@ -96,6 +96,7 @@ pub struct Replica {
     /// The node id that the signer reports. It never changes.
     node_id: Mutex<Option<[u8; 33]>>,
     health: Mutex<Health>,
+    trends: Mutex<doctor::Trends>,
     /// How many losses of the guard's records operators had accepted before this replica took over. A leader compares
     /// its channels with the records only at its start, so another loss needs another leader.
     accepted_losses: AtomicU64,
@@ -171,6 +172,7 @@ impl Replica {
             metrics: OnceLock::new(),
             node_id: Mutex::default(),
             health: Mutex::default(),
+            trends: Mutex::default(),
             accepted_losses: AtomicU64::default(),
             role: RwLock::new(Role::StandingBy),
             credentials,

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use holdfast_ops::memory;
 use holdfast_proto::node::{Word, unix_ms};
 use prometheus_client::{
     collector::Collector,
@@ -223,7 +224,7 @@ fn values(s: &Snapshot) -> Vec<Value> {
             put("htlc_nearest_deadline_blocks", &[], blocks as f64);
         }
     }
-    if let Some(bytes) = resident_bytes() {
+    if let Some(bytes) = memory::resident_bytes() {
         put("process_resident_memory_bytes", &[], bytes as f64);
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
@@ -253,14 +254,6 @@ fn seconds_until(moment: SystemTime) -> f64 {
         Ok(left) => left.as_secs_f64(),
         Err(gone) => -gone.duration().as_secs_f64(),
     }
-}
-
-/// The memory of this process according to /proc, if there is one.
-fn resident_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kilobytes * 1024)
 }
 
 fn cpu_seconds() -> Option<f64> {

@@ -65,6 +65,17 @@ pub fn certificate(subject: &str, expires: SystemTime, now: SystemTime) -> Optio
     (days < CERTIFICATE_DAYS).then(|| CERTIFICATE.found(subject, finding()))
 }
 
+/// An amount of a forecast, for people. A newer replica may use a unit that this program does not know.
+pub fn quantity(amount: i64, unit: &str) -> String {
+    match (unit, amount.unsigned_abs()) {
+        ("bytes", 1_000_000_000..) => format!("{:.1} GB", amount as f64 / 1e9),
+        ("bytes", 1_000_000..) => format!("{} MB", amount / 1_000_000),
+        ("bytes", 1000..) => format!("{} kB", amount / 1000),
+        ("percent", _) => format!("{amount} %"),
+        _ => format!("{amount} {unit}"),
+    }
+}
+
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(10);
 /// As in the alert HoldfastCertificateExpires.
 const CERTIFICATE_DAYS: u64 = 14;

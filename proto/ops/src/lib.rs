@@ -4,6 +4,7 @@
 //! - [`telemetry`]: log lines and traces; [`trace`]: how a call carries its trace to the next process;
 //! - [`outage`], [`strangers`]: how to report what happens over and over without flooding the log;
 //! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
+//! - [`memory`]: how much the process uses, and may use; [`trend`]: how fast something grows;
 //! - [`host`]: which requests a plain HTTP listener answers; [`exit`]: exit codes;
 //! - [`manual`]: shell completions, man pages and the command line's reference page.
 
@@ -11,6 +12,8 @@ pub mod exit;
 pub mod host;
 #[cfg(feature = "manual")]
 pub mod manual;
+#[cfg(feature = "service")]
+pub mod memory;
 pub mod outage;
 #[cfg(feature = "service")]
 pub mod service;
@@ -19,3 +22,4 @@ pub mod strangers;
 pub mod telemetry;
 pub mod token_bucket;
 pub mod trace;
+pub mod trend;

@@ -7,7 +7,7 @@
 //! - [`onchain`]: tells the rules who owns a transaction's inputs and outputs;
 //! - [`server`]: the network; [`door`]: rejects unauthorised callers; [`threads`]: answers the others;
 //! - [`self_test`]: keeps proving that custody and guard work; [`rehearsal`]: paces the dry runs;
-//! - [`alarms`]: warns operators of losses that no rule can prevent;
+//! - [`alarms`]: warns operators of losses that no rule can prevent; [`growth`]: measures what fills up;
 //! - [`watch`]: with a bitcoind of its own, the signer [`follow`]s the chain and is its own watchtower.
 
 mod alarms;
@@ -16,6 +16,7 @@ mod calls;
 mod channels;
 mod door;
 mod follow;
+mod growth;
 mod leader;
 mod method;
 mod metrics;

@@ -41,6 +41,7 @@ impl SignerCore {
             certificate_expires_ms,
             watchtower: self.metrics.watch.describe(),
             rehearsals: self.rehearsals().map(Rehearsal::describe).collect(),
+            growth: Some(self.growth()),
             ..self.setup.clone()?
         })
     }

@@ -14,6 +14,7 @@ use lightning::ln::chan_utils::ChannelTransactionParameters;
 
 use super::{
     channels::{Channel, Channels},
+    growth::Growth,
     leader::Heard,
     method::{Kind, Method},
     metrics::{Metrics, Now},
@@ -62,6 +63,7 @@ pub struct SignerCore {
     pub(super) approvers: Option<Vec<String>>,
     pub(super) setup: Option<v1::Setup>,
     pub(super) data_dir: Option<PathBuf>,
+    pub(super) growth: Mutex<Growth>,
     pub(super) restart: Option<(Restart, Rehearsal)>,
     /// Set if it has a watchtower.
     pub(super) defence: OnceLock<Rehearsal>,
@@ -116,6 +118,7 @@ impl SignerCore {
             approvers: None,
             setup: None,
             data_dir: None,
+            growth: Mutex::default(),
             restart: None,
             defence: OnceLock::new(),
             channels: Channels::default(),

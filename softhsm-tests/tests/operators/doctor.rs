@@ -41,6 +41,11 @@ async fn the_doctor_finds_what_is_broken() {
     finds(78, &["channel-backup"]).await;
     scene.ok(&["channel-backup", "export", "--out", &file]);
     finds(78, &[]).await;
+    // The signers measure while they are confined.
+    let report: Value = serde_json::from_slice(&scene.cli(&["doctor"]).stdout).unwrap();
+    let forecasts = report["forecasts"].as_array().unwrap();
+    let measured = |name| forecasts.iter().filter(|it| it["name"] == name && it["used"].as_i64() > Some(0)).count();
+    assert_eq!(["replica-memory", "signer-disk", "signer-memory"].map(measured), [2; 3], "{report:#}");
     let health = scene.leader().await.unwrap().0.health();
     let metrics = web::get(&health, "/metrics").await.unwrap().body;
     let archive = r#"holdfast_doctor_findings{check="postgres-archive",severity="risk"}"#;

@@ -113,6 +113,7 @@ struct Report {
     findings: Vec<(Finding, Vec<String>)>,
     replicas: Vec<String>,
     rehearsals: Vec<v1::Rehearsal>,
+    forecasts: Vec<v1::Forecast>,
 }
 
 impl Report {
@@ -135,6 +136,11 @@ impl Report {
                 self.rehearsals.push(new);
             }
         }
+        for new in answer.forecasts {
+            if !self.forecasts.iter().any(|known| (&known.name, &known.subject) == (&new.name, &new.subject)) {
+                self.forecasts.push(new);
+            }
+        }
         self.replicas.push(name);
     }
 
@@ -154,6 +160,11 @@ impl Report {
         if !rehearsals.is_empty() {
             text += &format!("Rehearsals:\n{}\n", shown::table(&rehearsals, &["name", "subject", "success_time"], ""));
         }
+        if !self.forecasts.is_empty() {
+            let rows: Vec<_> = self.forecasts.iter().map(forecast_row).collect();
+            let columns = ["subject", "name", "used", "limit", "growth_per_day", "days_left"];
+            text += &format!("Growth:\n{}\n", shown::table(&rows, &columns, ""));
+        }
         text += &format!("outages: {outages}, risks: {risks}, notes: {notes}");
         let entry = |(finding, replicas): &(Finding, Vec<String>)| {
             let mut entry = shown::json(finding);
@@ -167,7 +178,12 @@ impl Report {
             _ => Exit::Unavailable,
         };
         Output {
-            json: json!({ "findings": findings, "replicas": self.replicas, "rehearsals": rehearsals }),
+            json: json!({
+                "findings": findings,
+                "replicas": self.replicas,
+                "rehearsals": rehearsals,
+                "forecasts": shown::all(&self.forecasts),
+            }),
             text,
             exit,
         }
@@ -182,6 +198,24 @@ impl Report {
         lines.extend([format!("  risk:    {risk}"), format!("  remedy:  {remedy}")]);
         lines.iter().map(|line| printable(line) + "\n").collect::<String>() + "\n"
     }
+}
+
+/// Says why a figure is missing.
+fn forecast_row(forecast: &v1::Forecast) -> Value {
+    let quantity = |amount| doctor::quantity(amount, &forecast.unit);
+    let days_left = match (forecast.days_left, forecast.growth_per_day) {
+        (Some(days), _) => days.to_string(),
+        (None, Some(..=0)) => "not growing".into(),
+        (None, _) => "unknown".into(),
+    };
+    json!({
+        "subject": forecast.subject,
+        "name": forecast.name,
+        "used": quantity(forecast.used),
+        "limit": forecast.limit.map_or("not set".into(), quantity),
+        "growth_per_day": forecast.growth_per_day.map_or("measuring".into(), quantity),
+        "days_left": days_left,
+    })
 }
 
 const RENEW: &str = "renew its certificate, with `holdfast init` and its install.sh: docs/how-to/operators.md";

@@ -16,7 +16,7 @@ fn replica(name: &str, leading: bool, ahead: u64, severities: &[v1::FindingSever
         replica: name.into(),
         leading,
         answer_time: Some((SystemTime::now() + Duration::from_secs(ahead)).into()),
-        rehearsals: vec![],
+        ..Default::default()
     };
     Fake::leading().answers("diagnose", &answer)
 }
@@ -71,4 +71,45 @@ async fn a_refused_certificate_is_named_instead_of_a_restart() {
         [2, 2],
         "{text}"
     );
+}
+
+#[tokio::test]
+async fn each_forecast_is_shown_once_and_says_why_it_lacks_a_figure() {
+    let forecast = |subject: &str, limit, growth_per_day, days_left| v1::Forecast {
+        name: "disk".into(),
+        subject: subject.into(),
+        unit: "bytes".into(),
+        used: 1_500_000_000,
+        limit,
+        growth_per_day,
+        days_left,
+    };
+    let forecasts = vec![
+        forecast("busy", Some(2_000_000_000), Some(5_000_000), Some(100)),
+        forecast("new", Some(2_000_000_000), None, None),
+        forecast("idle", Some(2_000_000_000), Some(-4000), None),
+        forecast("unlimited", None, Some(12), None),
+    ];
+    let answer = |name: &str| {
+        let answer = v1::DiagnoseResponse { replica: name.into(), forecasts: forecasts.clone(), ..Default::default() };
+        Fake::leading().answers("diagnose", &answer)
+    };
+    let trust = Trust::new();
+    let (a, _stop) = trust.start(answer("a")).await;
+    let (b, _stop) = trust.start(answer("b")).await;
+    let (older, _stop) = trust.start(replica("older", true, 0, &[])).await;
+    let output = operate(&trust, &[&a, &b, &older], &["doctor"]).await.unwrap();
+    let rows = output.text.lines().filter(|line| line.contains(" disk "));
+    assert_eq!(
+        rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>(),
+        [
+            "busy disk 1.5 GB 2.0 GB 5 MB 100",
+            "new disk 1.5 GB 2.0 GB measuring unknown",
+            "idle disk 1.5 GB 2.0 GB -4 kB not growing",
+            "unlimited disk 1.5 GB not set 12 bytes unknown",
+        ]
+    );
+    assert_eq!(output.json["forecasts"][0]["days_left"], 100);
+    assert!(output.json["forecasts"][1]["days_left"].is_null());
+    assert!(!operate(&trust, &[&older], &["doctor"]).await.unwrap().text.contains("Growth"));
 }

@@ -3,6 +3,7 @@
 //! This file asks, and gives up after a few seconds. The others judge the answers, as plain functions over plain data.
 
 mod bitcoinds;
+mod growth;
 mod leader;
 mod loss;
 mod postgres;
@@ -11,12 +12,13 @@ mod signers;
 
 use std::{
     sync::{Arc, PoisonError},
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use futures::future::{OptionFuture, join_all};
 use holdfast_api::Backend;
 use holdfast_doctor::{self as doctor, Asked, Check};
+use holdfast_ops::memory;
 use holdfast_proto::{
     error::Error,
     node::v1::{self, FindingSeverity},
@@ -28,6 +30,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+pub(super) use self::growth::Trends;
 use self::rehearsals::{Attempt, Problem};
 use super::{Replica, Role};
 
@@ -86,13 +89,14 @@ impl Replica {
             )
         });
         let recheck = OptionFuture::from(self.node().is_none().then(|| timeout(PATIENCE, self.rechecks.ask())));
-        let (_, servers, signers, leading, audits, export) = tokio::join!(
+        let (_, servers, signers, leading, audits, export, histories) = tokio::join!(
             recheck,
             join_all(servers),
             join_all(signers),
             self.examine_lead(),
             self.bitcoind.audit(),
-            self.rehearse_export()
+            self.rehearse_export(),
+            timeout(PATIENCE, self.reader.large_histories(growth::NOTABLE_BYTES))
         );
         let earlier = self.health.lock().unwrap_or_else(PoisonError::into_inner).rehearsals.clone();
         let mut attempts = Attempt::of_signers(&signers);
@@ -110,6 +114,10 @@ impl Replica {
         findings.extend(audits.iter().flat_map(bitcoinds::judge_audit));
         findings.extend(attempts.iter().filter_map(|attempt| attempt.judge(now)));
         findings.extend(leading.iter().flat_map(leader::judge));
+        let mut forecasts = self.forecast(&us, leading.is_some());
+        forecasts.extend(growth::of_signers(&signers));
+        // If Postgres does not answer, another finding says so.
+        findings.extend(growth::judge(&forecasts, &histories.ok().and_then(Result::ok).unwrap_or_default()));
         findings.extend(doctor::certificate(&us, self.credentials.expires(), now));
         let tls = &self.config.tls;
         findings.extend(
@@ -129,10 +137,23 @@ impl Replica {
         v1::DiagnoseResponse {
             rehearsals,
             findings,
+            forecasts,
             replica: self.name.clone(),
             leading: leading.is_some(),
             answer_time: Some(now.into()),
         }
+    }
+
+    /// Adds a measurement to this replica's trends.
+    fn forecast(&self, us: &str, is_leading: bool) -> Vec<v1::Forecast> {
+        let facts = growth::Facts {
+            is_leading,
+            memory: memory::resident_bytes(),
+            memory_limit: memory::limit_bytes(),
+            database: self.health.lock().unwrap_or_else(PoisonError::into_inner).database_bytes,
+            database_limit: self.config.doctor.database_space_gb.map(|gb| u64::from(gb.get()) * 1_000_000_000),
+        };
+        self.trends.lock().unwrap_or_else(PoisonError::into_inner).note(facts, us, Instant::now())
     }
 
     /// All that a standby can check without raising the term.

@@ -42,7 +42,7 @@ pub use events::{EventRow, EventSpan};
 pub use follow::PgFollower;
 pub use imported::PageOutcome;
 pub use migrate::migrate;
-pub use read::{LeaderRow, LeadershipView, PgReader, Reach, TakeoverRow};
+pub use read::{ChannelHistory, LeaderRow, LeadershipView, PgReader, Reach, TakeoverRow};
 pub use receipts::ReceiptRow;
 pub use servers::ServerFacts;
 

@@ -44,6 +44,13 @@ pub struct LeadershipView {
     pub history: Vec<TakeoverRow>,
 }
 
+/// The size of a channel's monitor, which keeps every old state of the channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChannelHistory {
+    pub channel_id: [u8; 32],
+    pub bytes: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderRow {
     pub replica: String,
@@ -207,6 +214,18 @@ impl PgReader {
             .copied()
             .map(from_bigint)
             .ok_or_else(|| ReadError::Broken("Postgres gave no database size".into()))
+    }
+
+    /// The channels that have not closed, and whose monitor had at least this size at its last full write. Largest first.
+    pub async fn large_histories(&self, least_bytes: u64) -> Result<Vec<ChannelHistory>, ReadError> {
+        // Postgres knows the length without reading the value.
+        let sql = "SELECT channel_id, octet_length(bytes)::bigint FROM holdfast.monitors m
+            WHERE archived_at IS NULL AND octet_length(bytes) >= $1::bigint
+                AND NOT EXISTS (SELECT FROM holdfast.channels c WHERE c.channel_id = m.channel_id AND state = 'closed')
+            ORDER BY 2 DESC, 1";
+        let decode =
+            |row: &Row| Ok(ChannelHistory { channel_id: array(row.try_get(0)?)?, bytes: from_bigint(row.try_get(1)?) });
+        self.rows(sql, &[&i64::try_from(least_bytes).unwrap_or(i64::MAX)], decode).await
     }
 
     /// Runs a query. If the connection broke, tries once more on a new one.

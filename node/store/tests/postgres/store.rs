@@ -46,6 +46,24 @@ async fn a_full_monitor_replaces_its_updates_and_a_new_manager_its_chunks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn large_histories_are_listed_until_their_channels_close() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let full = |(id, bytes)| MonitorWrite::Full { key: MonitorKey([id; 32]), update_id: 0, bytes: vec![7; bytes] };
+    let monitors = [(1, 9999), (2, 10_000), (3, 30_000), (4, 40_000), (5, 50_000)].map(full).into();
+    store.commit(&Batch { manager: Some(vec![1]), monitors, ..Batch::default() }).await.unwrap();
+    let monitors = vec![MonitorWrite::Archive { key: MonitorKey([5; 32]) }];
+    store.commit(&Batch { monitors, ..Batch::default() }).await.unwrap();
+    let admin = server.admin().await;
+    for (id, state) in [(3u8, "ready"), (4, "closed")] {
+        let insert = "INSERT INTO holdfast.channels (channel_id, user_channel_id, state) VALUES ($1, $2, $3)";
+        admin.execute(insert, &[&vec![id; 32], &vec![id; 16], &state]).await.unwrap();
+    }
+    let large = PgReader::new(server.config()).large_histories(10_000).await.unwrap();
+    assert_eq!(large.iter().map(|it| (it.channel_id[0], it.bytes)).collect::<Vec<_>>(), [(3, 30_000), (2, 10_000)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_has_written_a_large_monitor_is_replaced_if_the_server_allows() {
     let server = Server::quick().await;
     let (_leadership, store) = open(&server.config()).await;

@@ -3,6 +3,7 @@
 mod away;
 mod chain;
 mod dance;
+mod growth;
 mod hostile;
 mod messages;
 mod network;

@@ -1,0 +1,99 @@
+//! Measures how much something has grown within the last day, from one sample an hour.
+
+use std::{collections::VecDeque, time::Instant};
+
+/// The recent history of one quantity, such as the bytes on a disk.
+///
+/// It compares now with the same hour of yesterday, so a daily cycle is not growth. Each end is the median of three
+/// samples, so neither is a peak that lasts an hour.
+#[derive(Clone, Debug, Default)]
+pub struct Trend {
+    start: Option<Instant>,
+    samples: VecDeque<Sample>,
+}
+
+impl Trend {
+    /// Call this every few minutes. It ignores the first hour, in which a program fills its caches.
+    pub fn note(&mut self, used: u64, now: Instant) {
+        let second = now.saturating_duration_since(*self.start.get_or_insert(now)).as_secs();
+        if second / HOUR <= self.samples.back().map_or(0, |last| last.second / HOUR) {
+            return;
+        }
+        if self.samples.len() == SAMPLES {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(Sample { used, second });
+    }
+
+    /// Negative if the quantity shrinks. `None` for the first 27 hours.
+    pub fn per_day(&self) -> Option<i64> {
+        if self.samples.len() < SAMPLES {
+            return None;
+        }
+        let [old, new] = [0, SAMPLES - 3].map(|first| {
+            let mut three = [0, 1, 2].map(|offset| self.samples[first + offset]);
+            three.sort_unstable();
+            three[1]
+        });
+        let grown = i128::from(new.used) - i128::from(old.used);
+        i64::try_from(grown * i128::from(24 * HOUR) / i128::from(new.second - old.second)).ok()
+    }
+}
+
+/// Ordered by `used`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Sample {
+    used: u64,
+    /// Since the start.
+    second: u64,
+}
+
+const HOUR: u64 = 3600;
+/// The first three are a day older than the last three.
+const SAMPLES: usize = 24 + 3;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Notes `used(hour)` every ten minutes, and skips the hours in which that is `None`.
+    fn per_day(hours: u64, used: impl Fn(u64) -> Option<u64>) -> Option<i64> {
+        let start = Instant::now();
+        let mut trend = Trend::default();
+        for second in (0..=hours * HOUR).step_by(600) {
+            if let Some(used) = used(second / HOUR) {
+                trend.note(used, start + Duration::from_secs(second));
+            }
+        }
+        trend.per_day()
+    }
+
+    #[test]
+    fn a_trend_needs_more_than_a_day() {
+        assert_eq!(per_day(26, |hour| Some(10 * hour)), None);
+        assert_eq!(per_day(27, |hour| Some(10 * hour)), Some(240));
+        assert_eq!(per_day(27, |hour| Some(1000 - hour)), Some(-24));
+    }
+
+    #[test]
+    fn a_trend_ignores_a_warm_up_a_peak_and_a_daily_cycle() {
+        for hours in 27..80 {
+            assert_eq!(per_day(hours, |hour| Some(400 * hour.min(2))), Some(0), "warm-up, at {hours}");
+            assert_eq!(per_day(hours, |hour| Some(if hour == 30 { 1400 } else { 900 })), Some(0), "peak, at {hours}");
+            assert_eq!(per_day(hours, |hour| Some(hour % 24)), Some(0), "cycle, at {hours}");
+        }
+    }
+
+    #[test]
+    fn a_trend_follows_the_last_day_and_counts_a_nightly_batch() {
+        assert_eq!(per_day(100, |hour| Some(1000 * hour.min(70) + hour)), Some(24));
+        assert_eq!(per_day(60, |hour| Some(hour / 24 * 500)), Some(500));
+    }
+
+    #[test]
+    fn a_trend_allows_for_hours_without_a_sample() {
+        assert_eq!(per_day(60, |hour| (!(20..50).contains(&hour)).then_some(10 * hour)), Some(240));
+    }
+}

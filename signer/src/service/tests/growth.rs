@@ -1,0 +1,28 @@
+//! Tests what the signer tells the doctor about its disk, memory and records.
+
+use std::time::{Duration, Instant};
+
+use super::*;
+use crate::rules::bound::Bound;
+
+#[test]
+fn the_signer_reports_its_usage_at_once_and_its_growth_after_a_day() {
+    let mut core = core(1, Arc::new(EmbeddedStore::in_memory().unwrap()));
+    core.data_dir = Some(std::env::temp_dir());
+    let start = Instant::now();
+    core.measure(start);
+    let first = core.growth();
+    assert_eq!(first.records_percent, None);
+    for usage in [first.disk_bytes.unwrap(), first.memory_bytes.unwrap()] {
+        assert!(usage.used < usage.limit && usage.growth_per_day.is_none(), "{usage:?}");
+    }
+
+    let rules = toml::from_str("max_daily_loss_sat = 10000000").unwrap();
+    core.guard.set_bound(Bound::of(&rules).unwrap()).unwrap();
+    for hour in 1..=28 {
+        core.measure(start + Duration::from_secs(hour * 3600));
+    }
+    let later = core.growth();
+    assert_eq!(later.records_percent, Some(v1::Usage { used: 0, limit: 100, growth_per_day: Some(0) }));
+    assert!([later.disk_bytes, later.memory_bytes].iter().all(|usage| usage.unwrap().growth_per_day.is_some()));
+}
