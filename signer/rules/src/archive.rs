@@ -3,6 +3,8 @@
 //! A batch is first stored, and only then [removed here](moved). So look in the records first, and then in the archive.
 //! Each batch names the one before it, and a note names the newest, so that a missing one shows.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -33,7 +35,7 @@ pub enum Batch {
     Unpaid(Vec<(Purpose, Order)>),
 }
 
-/// Identifies a batch. The first one of a section follows zero, and so does the first after a loss of records.
+/// Identifies a batch. The first one of a section follows zero, and so does the first after a loss of some.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Link(pub u64);
 
@@ -129,6 +131,11 @@ pub fn deleted(books: &mut dyn Books, section: Section) {
     total().set(books, left, CURRENT);
     section.size().remove(books);
     section.link().remove(books);
+}
+
+/// The notes that outlast a loss of records, if these sections are whole.
+pub fn notes(whole: &[Section]) -> BTreeSet<Purpose> {
+    whole.iter().flat_map(|section| [section.link().key(), section.size().key()]).chain([total().key()]).collect()
 }
 
 /// The size of all sections.

@@ -3,7 +3,11 @@
 //! A compromised replica can replay orders, but not change them, and each is carried out once. What the rules only
 //! remember is a [`Note`](crate::notes::Note), and shares these records.
 
-use std::{collections::BTreeMap, fmt, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::RangeInclusive,
+};
 
 use bitcoin::{
     OutPoint, Script,
@@ -248,9 +252,9 @@ pub enum Kind {
 
 impl Orders {
     /// After a loss of records, nobody knows which orders were carried out. They stay, so that none can be replayed.
-    pub fn use_up(&mut self) {
-        let used = self.0.values_mut().filter(|order| !order.is_lasting());
-        used.for_each(|order| order.left_msat = 0);
+    pub fn use_up(&mut self, except: &BTreeSet<Purpose>) {
+        let used = self.0.iter_mut().filter(|(key, order)| !order.is_lasting() && !except.contains(key));
+        used.for_each(|(_, order)| order.left_msat = 0);
     }
 
     /// Removes expired orders.

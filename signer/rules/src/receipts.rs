@@ -9,6 +9,8 @@
 //! A close can burn a payment. So with a bound, [the kernel](crate::bound::Step) admits each receipt when its money
 //! arrives.
 
+use std::collections::BTreeMap;
+
 use super::{
     Refusal, Rule,
     archive::{self, Section},
@@ -82,11 +84,21 @@ pub(crate) fn long_unpaid(books: &dyn Books, bucket: u16) -> Vec<(Purpose, Order
     expired.take(archive::MOST).map(|(key, note)| (*key, *note)).collect()
 }
 
-/// Whether the guard has room for the receipt of this HTLC.
-pub(crate) fn has_room(books: &dyn Books, htlc: &Listed) -> bool {
-    let fits = |need| quota::check_note(books, &Tally::received(&htlc.hash), need).is_ok();
-    let is_invoiced = || books.order(&Purpose::income(&htlc.hash)).is_some();
-    fits(if htlc.amount_msat < TINY_MSAT { Need::Tiny } else { Need::Unasked }) || is_invoiced() && fits(Need::Asked)
+/// Those of these incoming HTLCs for whose receipts the guard has no room.
+pub(crate) fn without_room<'a>(books: &dyn Books, htlcs: impl Iterator<Item = &'a Listed>) -> Vec<&'a Listed> {
+    // By record, because a payer can aim many at one.
+    let mut admitted = BTreeMap::<u16, u64>::new();
+    let mut admit = |htlc: &Listed| {
+        let received = Tally::received(&htlc.hash);
+        let others = admitted.entry(received.key().bucket()).or_default();
+        let fits = |need| quota::check_note_after(books, &received, need, *others).is_ok();
+        let is_invoiced = || books.order(&Purpose::income(&htlc.hash)).is_some();
+        let has_room = fits(if htlc.amount_msat < TINY_MSAT { Need::Tiny } else { Need::Unasked })
+            || is_invoiced() && fits(Need::Asked);
+        *others += u64::from(has_room);
+        has_room
+    };
+    htlcs.filter(|htlc| !admit(htlc)).collect()
 }
 
 /// Whether a closed channel has a further part that is worth a claim, and has not expired.

@@ -68,11 +68,12 @@ impl Guard {
     pub fn revoked_htlcs(
         &self,
         keys_id: &[u8; 32],
+        only_memory: bool,
         each: &mut dyn FnMut(&[Listed]) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let section = Section::Revoked(*keys_id);
         let (pages, newest) = self.look_first(|draft| (draft.revoked(keys_id, 0), section.newest(draft)));
-        if pages.values().try_for_each(|page| each(&page.0)).is_break() {
+        if pages.values().try_for_each(|page| each(&page.0)).is_break() || only_memory {
             return Ok(());
         }
         read(&*self.store, &self.sealer, section, newest.unwrap_or_default(), |batch| match batch {
@@ -141,6 +142,19 @@ pub(super) fn verify(store: &dyn GuardStore, sealer: &Sealer, sections: &[(Secti
     sections
         .iter()
         .try_for_each(|(section, newest)| read(store, sealer, *section, *newest, |_| ControlFlow::Continue(())))
+}
+
+/// Those of the sections that have all their batches.
+pub(super) fn whole(
+    store: &dyn GuardStore,
+    sealer: &Sealer,
+    sections: &[(Section, Link)],
+) -> Result<Vec<Section>, StoreError> {
+    let if_whole = |section: &(Section, Link)| match verify(store, sealer, &[*section]) {
+        Err(StoreError::Damaged(_)) => None,
+        verified => Some(verified.map(|()| section.0)),
+    };
+    sections.iter().filter_map(if_whole).collect()
 }
 
 /// Replaces these sections of `to`.

@@ -8,13 +8,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use zeroize::Zeroizing;
 
 use super::{
+    archive,
     journal::{self, Entry},
     records::Record,
     seal::{Kind, Mac, Sealer, mac_of},
     store::{GuardStore, Name, StoreError},
     writer::begin,
 };
-use crate::rules::channel::ChannelState;
+use crate::rules::{self, channel::ChannelState};
 
 /// After an accepted loss, commit numbers continue at the next multiple of this, so that marks of lost commits are
 /// recognised.
@@ -39,10 +40,6 @@ pub fn accept_loss(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>, seen: &[u8
         match (name, Record::open(&sealer, name, &sealed)) {
             (_, Ok((Record::Channel(keys_id, channel), _))) => drop(channels.insert(keys_id, (*channel).clone())),
             (Name::Node, Ok((record, _))) => node = Some(record),
-            (_, Ok((Record::Orders(bucket, mut orders), _))) => {
-                Arc::make_mut(&mut orders).use_up();
-                others.push(Record::Orders(bucket, orders));
-            }
             // Their rejections may be among the lost commits.
             (Name::Waiting(page), _) => others.push(Record::Waiting(page, Arc::default())),
             (_, Ok((record, _))) => others.push(record),
@@ -56,6 +53,18 @@ pub fn accept_loss(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>, seen: &[u8
         }
     }
     let node = node.ok_or_else(|| StoreError::Damaged("node: is missing".into()))?;
+    // The check for missing batches begins anew only in the sections that have lost some.
+    let mut kept = rules::archive::notes(&[]);
+    if let Record::Node(node) = &node {
+        let known = channels.iter().map(|(keys_id, channel)| Record::Channel(*keys_id, Arc::new(channel.clone())));
+        let sections = archive::sections(node, &known.chain(others.iter().cloned()).collect::<Vec<_>>());
+        kept = rules::archive::notes(&archive::whole(store, &sealer, &sections)?);
+    }
+    for record in &mut others {
+        if let Record::Orders(_, orders) = record {
+            Arc::make_mut(orders).use_up(&kept);
+        }
+    }
     let lost = channels.into_iter().map(|(keys_id, mut channel)| {
         (channel.lost, channel.ledger.backed) = (true, false);
         Record::Channel(keys_id, Arc::new(channel))

@@ -63,7 +63,7 @@ impl Rescue<'_> {
         let _round = self.guard.round();
         let mut outlook = Outlook::default();
         match self.guard.with_priority(|| self.guard.catch_up()) {
-            // The records in memory are enough for a penalty.
+            // The records in memory are enough for a penalty. Only the HTLCs in the archive have to wait.
             Err(Error::Unavailable { .. }) if self.scope == Scope::Deadlines => outlook.is_guard_away = true,
             caught_up => caught_up?,
         }
@@ -264,7 +264,7 @@ impl<'a> Survey<'a> {
             if let Some((closing, channel)) = self.closed(record, chain)? {
                 let claims = channel.claims(closing, chain, &payments.preimages, &|each| {
                     // The other outputs and channels must not wait for these.
-                    if let Err(error) = guard.revoked_htlcs(&record.id, each) {
+                    if let Err(error) = guard.revoked_htlcs(&record.id, outlook.is_guard_away, each) {
                         tracing::error!(%error, "cannot read all HTLCs of a revoked commitment");
                     }
                 });

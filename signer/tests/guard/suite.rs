@@ -64,15 +64,21 @@ fn p5_embedded_store() {
 }
 
 #[test]
-fn the_archive_continues_after_a_torn_write() {
+fn the_archive_continues_after_a_torn_write_and_a_lost_file() {
     let folder = Folder(tempfile::tempdir().unwrap());
-    let (store, file) = (folder.open(), folder.0.path().join("guard/archive-61-0"));
-    let batches = [1, 2, 3].map(|number| page(0, number, b"batch"));
+    let (store, batches) = (folder.open(), [1, 2, 3, 4].map(|number| page(0, number, b"batch")));
     store.archive().unwrap().add(b"a", &batches[..2]).unwrap();
+    let mut files = fs::read_dir(folder.0.path().join("guard")).unwrap().map(|entry| entry.unwrap());
+    let file = files.find(|entry| entry.file_name().to_str().unwrap().starts_with("archive-61-")).unwrap().path();
     let whole = fs::read(&file).unwrap();
     fs::write(&file, &whole[..whole.len() - 9]).unwrap();
-    store.archive().unwrap().add(b"a", &batches[2..]).unwrap();
+    store.archive().unwrap().add(b"a", &batches[2..3]).unwrap();
     assert_eq!(archived(&*store, b"a"), [batches[0].clone(), batches[2].clone()]);
+
+    fs::remove_file(&file).unwrap();
+    store.archive().unwrap().add(b"a", &batches[3..]).unwrap();
+    fs::write(&file, whole).unwrap();
+    assert_eq!(archived(&*store, b"a"), [0, 1, 3].map(|at| batches[at].clone()), "a backup replaces nothing newer");
 }
 
 fn archived(store: &dyn GuardStore, section: &[u8]) -> Vec<Vec<u8>> {

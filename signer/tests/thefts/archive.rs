@@ -200,7 +200,10 @@ fn he_pays_a_little_to_an_invoice_in_the_archive() {
 
 #[test]
 fn p8_a_missing_part_of_the_archive_allows_nothing() {
-    let (mut world, of) = with_archived_invoice();
+    let (mut world, _) = with_archived_invoice();
+    // An earlier loss of other records must not end the check.
+    world.accept_loss();
+    let of = world.channel(0, BTC);
     world.store.archive().unwrap().delete(&receipts::section(&hash(1)).key()).unwrap();
     (1..=2).for_each(|payment| pay(&mut world, of, payment, 1_000));
     assert_eq!([1, 2].map(|payment| world.receipt_sat(payment)), [0, 1_000]);
@@ -230,6 +233,19 @@ fn p9_keysends_stop_before_they_take_the_room_of_invoices() {
             assert_eq!(world.receipt_sat(1), sat);
         }
     }
+}
+
+#[test]
+fn p9_keysends_in_flight_count_against_their_share() {
+    let record = |payment| Tally::received(&hash(payment)).key().bucket();
+    let pairs = (1..200).flat_map(|one| (1..one).map(move |other| [one, other]));
+    let pair = pairs.into_iter().find(|[one, other]| record(*one) == record(*other)).unwrap();
+    let mut world = bounded();
+    let of = world.channel(0, BTC);
+    // Each record has room for one tiny keysend.
+    set_quota(&mut world, 7);
+    world.agree(of, |terms| pair.into_iter().fold(terms, |terms, payment| terms.incoming(payment, 999))).unwrap();
+    assert_eq!(pair.into_iter().filter(|payment| world.may_claim(*payment)).count(), 1);
 }
 
 #[test]

@@ -47,11 +47,16 @@ pub enum Need {
 
 /// Each of the 4096 records of notes has its own quota, because a replica can aim at one, and each change rewrites it.
 pub fn check_note(books: &dyn Books, of: &impl Amount, need: Need) -> Result<(), Refusal> {
+    check_note_after(books, of, need, 0)
+}
+
+/// The same if so many other notes come into its record first.
+pub fn check_note_after(books: &dyn Books, of: &impl Amount, need: Need, others: u64) -> Result<(), Refusal> {
     let (Some(bound), purpose) = (books.bound(), of.key()) else { return Ok(()) };
     if books.order(&purpose).is_some() {
         return Ok(());
     }
-    let most = most_notes(bound, need);
+    let most = most_notes(bound, need).saturating_sub(others);
     if (books.orders(purpose.bucket()).map_or(0, |orders| orders.0.len()) as u64) < most {
         return Ok(());
     }

@@ -185,7 +185,7 @@ pub fn declined_payments(books: &dyn Books) -> Vec<Digest> {
     let incoming =
         |keys_id: &[u8; 32]| books.channel(keys_id).ledger.htlcs().map(|(htlc, _)| htlc).filter(|htlc| !htlc.outgoing);
     let busy = books.busy_channels();
-    let without_note = busy.iter().flat_map(incoming).filter(|htlc| !receipts::has_room(books, htlc));
+    let without_note = receipts::without_room(books, busy.iter().flat_map(incoming));
     declined.iter().flat_map(incoming).chain(without_note).map(|htlc| htlc.hash).collect()
 }
 

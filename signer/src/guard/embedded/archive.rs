@@ -1,4 +1,4 @@
-//! The archive of a store in a folder. A section is a row of files, and a batch is added to the end of the last one.
+//! The archive of a store in a folder. A section has several files, and a batch is added to the end of one that has room.
 
 use std::{
     collections::BTreeMap,
@@ -9,6 +9,8 @@ use std::{
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
+
+use bitcoin::hashes::{Hash, sha256};
 
 use super::{
     disk::options,
@@ -22,26 +24,22 @@ const FILE_BYTES: u64 = 4 << 20;
 pub(super) struct Files(pub(super) PathBuf);
 
 impl Files {
-    fn file(&self, section: &[u8], number: usize) -> PathBuf {
-        self.0.join(format!("archive-{}-{number}", hex::encode(section)))
-    }
-
     fn files(&self, section: &[u8]) -> io::Result<Vec<PathBuf>> {
-        let mut files = vec![];
-        while let file = self.file(section, files.len())
-            && file.try_exists()?
-        {
-            files.push(file);
+        let (prefix, mut files) = (prefix(section), vec![]);
+        for entry in fs::read_dir(&self.0)? {
+            let entry = entry?;
+            if entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()) {
+                files.push(entry.path());
+            }
         }
         Ok(files)
     }
 
     fn append(&self, section: &[u8], frames: &[u8]) -> io::Result<()> {
-        let files = self.files(section)?;
-        let path = match files.last() {
-            Some(last) if fs::metadata(last)?.len() < FILE_BYTES => last.clone(),
-            _ => self.file(section, files.len()),
-        };
+        let has_room = |file: &PathBuf| fs::metadata(file).is_ok_and(|metadata| metadata.len() < FILE_BYTES);
+        // Named by its first content, so that a new file never takes the name of a lost one, which a backup may bring back.
+        let new = || self.0.join(format!("{}{:.16}", prefix(section), sha256::Hash::hash(frames)));
+        let path = self.files(section)?.into_iter().find(has_room).unwrap_or_else(new);
         let mut file = options().append(true).create(true).open(path)?;
         // A write that fails leaves a part of a frame, which readers skip.
         file.write_all(frames)?;
@@ -68,10 +66,13 @@ impl Archive for Files {
     }
 
     fn delete(&self, section: &[u8]) -> Result<(), StoreError> {
-        // The last one first, so that the next attempt finds the others after a crash.
-        let deleted = self.files(section).and_then(|files| files.iter().rev().try_for_each(fs::remove_file));
+        let deleted = self.files(section).and_then(|files| files.iter().try_for_each(fs::remove_file));
         deleted.map_err(|error| failed(&self.0, error))
     }
+}
+
+fn prefix(section: &[u8]) -> String {
+    format!("archive-{}-", hex::encode(section))
 }
 
 fn failed(path: &Path, error: io::Error) -> StoreError {
