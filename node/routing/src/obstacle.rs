@@ -12,6 +12,8 @@ pub enum Obstacle {
     Balance {
         sendable_msat: u64,
     },
+    /// A channel has the money, but takes no further HTLC.
+    Slots,
     FeeLimit {
         fee_msat: u64,
     },
@@ -45,6 +47,11 @@ impl fmt::Display for Obstacle {
                 f,
                 "the node can send {sendable_msat}msat now, and too little of it towards the payee for the amount and \
                  its fees: open a channel, or rebalance"
+            ),
+            Self::Slots => write!(
+                f,
+                "the channels that have the money already carry as many payments as they may: try again when those \
+                 have ended, or open another channel"
             ),
             Self::FeeLimit { fee_msat } => write!(f, "the cheapest route costs {fee_msat}msat: raise the fee limit"),
             Self::ExpiryLimit { blocks } => write!(

@@ -138,6 +138,15 @@ impl Pathfinder {
         self.payments.get(&id)?.obstacle
     }
 
+    /// A search sees no balance in a channel without a free slot. Call this if one of those has the money.
+    pub fn blame_slots(&mut self, id: PaymentId) {
+        if let Some(obstacle @ (Obstacle::NoChannel | Obstacle::Balance { .. })) =
+            self.payments.get_mut(&id).and_then(|payment| payment.obstacle.as_mut())
+        {
+            *obstacle = Obstacle::Slots;
+        }
+    }
+
     /// Lets a payment go on without the probes that it has asked for.
     pub fn skip_probes(&mut self, id: PaymentId) {
         self.payments.entry(id).or_default().rehearsal.give_up();

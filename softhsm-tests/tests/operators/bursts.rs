@@ -68,7 +68,9 @@ async fn a_payment_waits_for_a_full_channel(scene: &Scene) -> Result<()> {
     let request = scene.ordered(&alice.invoice(500_000, "one too many").await?).await?;
     // If the channel stays full, the payment fails when its time is up.
     let hasty = v1::PayInvoiceRequest { retry_for: Some(duration(Duration::from_secs(1))), ..request.clone() };
-    assert_eq!(pay(hasty).await?.get_ref().failure_reason(), v1::FailureReason::NoRoute);
+    let failed = pay(hasty).await?.into_inner();
+    assert_eq!(failed.failure_reason(), v1::FailureReason::NoRoute);
+    assert!(failed.advice.contains("already carry as many payments as they may"), "{}", failed.advice);
     let are_held =
         async || Ok(Probe::when(hashes.iter().all(|hash| alice.holds(*hash)), (), || "some are under way".into()));
     scene.wait_for("alice to hold all payments", PROMPT, are_held).await?;

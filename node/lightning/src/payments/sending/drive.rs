@@ -273,7 +273,7 @@ impl Payments {
                 entry.failure = if has_no_route { FailureReason::NoRoute } else { FailureReason::Timeout };
                 Next::Wait(pause)
             }
-            Ok(Some(Step::Stuck)) | Err(NotSent::NoRoute) => self.without_route(entry, peers, time),
+            Ok(Some(Step::Stuck)) | Err(NotSent::NoRoute) => self.without_route(id, entry, peers, time),
             Err(expired @ NotSent::Expired(_)) => Next::Refuse(FailureReason::InvoiceExpired, expired.into()),
             Err(NotSent::Invalid(error)) => Next::Refuse(FailureReason::Other, error),
         }
@@ -293,14 +293,17 @@ impl Payments {
     }
 
     /// Waits while a route may come. No peer must be able to hold a payment for ever.
-    fn without_route(&self, entry: &mut Entry, peers: Peers, time: Time) -> Next {
+    fn without_route(&self, id: PaymentId, entry: &mut Entry, peers: Peers, time: Time) -> Next {
         let is_first = std::mem::replace(&mut entry.failure, FailureReason::NoRoute) != FailureReason::NoRoute;
         let (age, Record { budget, amount_msat, job, .. }) = (time.age, &entry.record);
         let is_full = |channel: &ChannelDetails| is_full(channel, *amount_msat, &self.router.crowding);
-        let has_no_room = || self.manager.list_usable_channels().iter().any(is_full);
+        let has_no_room = self.manager.list_usable_channels().iter().any(is_full);
+        if has_no_room {
+            self.router.pathfinder().blame_slots(id);
+        }
         let mut may_stall = || entry.place.as_mut().is_none_or(|place| self.backlog.stalled.take_over(place));
         if (peers == Peers::SomeMayCome && age < budget.timeout.max(YOUTH))
-            || (age < budget.timeout && has_no_room() && may_stall())
+            || (age < budget.timeout && has_no_room && may_stall())
         {
             return Next::Wait((age / 4).clamp(LOOK, LONGEST_PAUSE));
         }
