@@ -15,8 +15,9 @@ const STALE: Duration = Duration::from_secs(3 * 3600);
 
 pub(super) fn judge(status: &Status, tip_age: Option<Duration>, network: Network) -> Vec<Finding> {
     let Status { endpoints, trouble, .. } = status;
+    let check = if endpoints.iter().any(|one| one.trouble.is_none()) { ONE_DOWN } else { DOWN };
     let down =
-        endpoints.iter().filter_map(|one| Some(DOWN.found(&format!("bitcoind {}", one.name), one.trouble.as_ref()?)));
+        endpoints.iter().filter_map(|one| Some(check.found(&format!("bitcoind {}", one.name), one.trouble.as_ref()?)));
     let mut all: Vec<_> = down.collect();
     if all.is_empty() {
         all.extend(trouble.iter().map(|why| DOWN.found("bitcoinds", why)));
@@ -68,6 +69,8 @@ const DOWN: Check = Check {
     risk: "without a bitcoind, the node cannot claim its money in time, and no replica can take over",
     remedy: "start or repair it: docs/how-to/bitcoinds.md",
 };
+const ONE_DOWN: Check =
+    Check { severity: Risk, risk: "the node works, but has one bitcoind less to fall back on", ..DOWN };
 const ISOLATED: Check = Check {
     name: "bitcoind-stale",
     severity: Outage,
@@ -100,6 +103,21 @@ mod tests {
         assert_eq!(found(Audit { forbidden: vec!["submitpackage"], ..Audit::default() }), "bitcoind-rights");
         assert_eq!(found(Audit { is_before_30: true, ..Audit::default() }), "bitcoind-old");
         assert_eq!(found(Audit { has_no_estimator: true, ..Audit::default() }), "bitcoind-fees");
+    }
+
+    #[test]
+    fn only_the_last_bitcoind_makes_an_outage() {
+        let one = |is_down: bool| EndpointStatus {
+            name: "a".into(),
+            trouble: is_down.then(|| "refused".into()),
+            took: None,
+            height: None,
+            pruned_below: None,
+        };
+        for (are_down, severity) in [([true, false], Risk), ([true, true], Outage)] {
+            let status = Status { endpoints: are_down.map(one).into(), ..Status::default() };
+            assert_eq!(judge(&status, None, Network::Bitcoin)[0].severity(), severity);
+        }
     }
 
     #[test]
