@@ -127,6 +127,55 @@ async fn a_taproot_deposit_during_a_rollback_is_found_after_it() {
     assert_eq!(scene.ok(&["wallet", "consolidate"])["coin_count"], 2);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of a release: `make upgrade-test`"]
+async fn p8_a_guard_with_a_bound_continues_with_payments_in_flight() {
+    let (old, new) = (Programs::in_folder(&crate::upgrades::release()), Programs::find().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let installed = Programs::in_folder(folder.path());
+    install(&old.signer, &installed.signer);
+    install_node(&old, &installed);
+    // Earlier releases have no bound, and get it with the upgrade.
+    let had_bound = crate::upgrades::release().ends_with("059c37d");
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]).durable(false);
+    let scene = Scene::install(builder, installed.clone()).await.unwrap();
+    crate::upgrades::configure_as_released(&scene);
+    scene.create_keys().await.unwrap();
+    let file = scene.signer().configuration().to_owned();
+    let unbounded = fs::read_to_string(&file).unwrap();
+    let bound = || fs::write(&file, format!("{unbounded}[rules]\nmax_daily_loss_sat = 25000000\n"));
+    if had_bound {
+        bound().unwrap();
+    }
+    scene.start_holdfast().await.unwrap();
+    let scene = scene.open_channels().await.unwrap();
+    let (alice, bob) = (scene.alice(), scene.bob());
+    let held = [scene.hold_ordered(alice, 50_000).await.unwrap(), scene.hold(bob, alice, 40_000).await.unwrap()];
+
+    install(&new.signer, &installed.signer);
+    install_node(&new, &installed);
+    bound().unwrap();
+    scene.signer().stop().unwrap();
+    scene.explain(scene.signer().start().await).unwrap();
+    scene.replicas()[0].stop().unwrap();
+    scene.explain(scene.replicas()[0].start().await).unwrap();
+    scene.channels_usable(2).await.unwrap();
+    let counted = || {
+        let limits = scene.ok(&["signer", "limits", "show"]);
+        ["at_risk_sat", "lost_today_sat"].map(|key| limits[key].as_u64().unwrap())
+    };
+    let [_, lost_sat] = counted();
+    for held in held {
+        alice.claim(held.preimage, held.amount_sat * 1000).await.unwrap();
+    }
+    scene.in_flight(0).await.unwrap();
+    scene.whole_payment(&held[0].hash.to_string()).await.unwrap();
+    assert!(matches!(bob.outcome(held[1].hash, PROMPT).await.unwrap(), Outcome::Succeeded { .. }));
+    scene.pay(&alice.invoice(3_000_000, "after the upgrade").await.unwrap()).await.unwrap();
+    assert_eq!(scene.signer().run(&["journal", "tail", "--refused", "--json"]).unwrap().trim(), "");
+    assert!(matches!(counted(), [..5_000, sat] if sat == lost_sat), "{:?}, after {lost_sat}sat", counted());
+}
+
 fn install_node(programs: &Programs, installed: &Programs) {
     install(&programs.node, &installed.node);
     install(&programs.front, &installed.front);
