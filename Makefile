@@ -241,10 +241,11 @@ interop: bitcoind build
 	$(CARGO) test --workspace --test interop -- --ignored --nocapture --test-threads 1 --skip comparison:: $(ONLY)
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
-# signatures, custody, aged, gateway, routing, light, trace or others. The last six run only if you name them. `light` needs LND,
-# `trace` also tcpdump and root, and `others` also Eclair. `aged` takes SIZES in percent, STEPS, LOAD in seconds, and its RATE.
+# signatures, custody, aged, gateway, history, routing, light, steady, trace or others. The last eight run only if you name them.
+# `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES and RATE.
+# `aged` takes SIZES in percent, STEPS, LOAD in seconds, and its RATE.
 bench: $(if $(filter routing,$(ONLY)),system-build,system-bench bitcoind moto)
-ifeq ($(filter signatures custody gateway routing light trace others,$(ONLY)),)
+ifeq ($(filter signatures custody gateway history routing light steady trace others,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON))) \
 		$(if $(SIZES),--sizes $(SIZES)) $(if $(STEPS),--steps $(STEPS)) $(if $(LOAD),--load $(LOAD)) $(if $(RATE),--load-rate $(RATE))
@@ -260,14 +261,18 @@ ifeq ($(ONLY),gateway)
 	$(CARGO) build --release --workspace --bins
 	@$(CARGO) test --quiet --release --workspace --test deployments -- --ignored --nocapture gateways::figures::
 endif
+ifeq ($(ONLY),history)
+	@$(CARGO) test --quiet --release --workspace --test signer -- --ignored --nocapture measure_a_long_history
+endif
 ifeq ($(ONLY),routing)
 	@HOLDFAST_GRAPH='$(if $(GRAPH),$(shell realpath -m -- '$(GRAPH)'))' HOLDFAST_SEED='$(SEED)' HOLDFAST_PAYMENTS='$(PAYMENTS)' \
 		HOLDFAST_PAYERS='$(PAYERS)' $(CARGO) test --quiet --workspace --test routing -- --ignored --nocapture
 endif
-ifneq ($(filter light trace others,$(ONLY)),)
+ifneq ($(filter light steady trace others,$(ONLY)),)
 	$(CARGO) build --release --workspace --bins
-	@$(CARGO) test --quiet --release --workspace --test interop -- --ignored --nocapture --test-threads 1 \
-		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip trace::,comparison::$(ONLY))
+	@$(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) HOLDFAST_RATE=$(RATE) \
+		$(CARGO) test --quiet --release --workspace --test interop -- --ignored --nocapture --test-threads 1 \
+		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip trace::,comparison::$(ONLY))
 endif
 
 clippy: system-build

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use holdfast_local::{Custody, Deployment, Gateway, process::Process, used::Used};
+use holdfast_local::{Builder, Custody, Deployment, Gateway, process::Process, used::Used};
 use holdfast_softhsm_tests::{Scene, rest::Rest};
 use serde_json::{Value, json};
 
@@ -84,9 +84,12 @@ async fn beside_lnd() -> Result<()> {
 
 /// Our node with a channel from the hub. The node key is in the signer's memory, as with every backend but PKCS#11.
 pub async fn start() -> Result<(Stage, Gateway)> {
+    start_with(Deployment::builder().bounded()).await
+}
+
+pub async fn start_with(builder: Builder) -> Result<(Stage, Gateway)> {
     Kind::Lnd.program()?;
-    let scene =
-        Scene::start(Deployment::builder().custody(Custody::File).replicas(1).counterparties(&[]).bounded()).await?;
+    let scene = Scene::start(builder.custody(Custody::File).replicas(1).counterparties(&[])).await?;
     let hub = Kind::Lnd.create(&scene, "hub").await?;
     hub.daemon().configure(TUNED)?;
     let stage = Stage::with(Kind::Lnd, scene, hub).await?;
@@ -143,17 +146,20 @@ pub async fn pay(from: &Rest, to: &Rest, amount_msat: u64) -> Result<Duration> {
 
 /// With pins and receipts.
 async fn gateway(scene: &Scene) -> Result<Gateway> {
-    fs::write(scene.folder().join("pins.toml"), scene.signer().run(&["pins"])?)?;
     let gateway = scene.start_gateway("gateway", "[limits]\ncalls_per_second = 100000\n").await?;
-    gateway.stop()?;
     let plain = fs::read_to_string(gateway.configuration())?;
+    if plain.contains("receipts = true") {
+        return Ok(gateway);
+    }
+    gateway.stop()?;
+    fs::write(scene.folder().join("pins.toml"), scene.signer().run(&["pins"])?)?;
     fs::write(gateway.configuration(), format!("pins = 'pins.toml'\nreceipts = true\n{plain}"))?;
     gateway.start().await?;
     Ok(gateway)
 }
 
 /// An LND with a channel from the hub.
-async fn lnd(stage: &Stage, name: &str, settings: &str) -> Result<Arc<dyn Peer>> {
+pub async fn lnd(stage: &Stage, name: &str, settings: &str) -> Result<Arc<dyn Peer>> {
     let lnd = Kind::Lnd.create(stage, name).await?;
     lnd.daemon().configure(&format!("{TUNED}{settings}"))?;
     let id = peer::start(&*lnd).await?.node_id;

@@ -3,6 +3,7 @@
 
 mod light;
 mod node;
+mod steady;
 mod throughput;
 mod trace;
 

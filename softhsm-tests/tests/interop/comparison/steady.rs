@@ -1,0 +1,95 @@
+//! An hour of steady payments: Holdfast and LND at the same time, each over one channel to the same LND.
+
+use std::{
+    env, fs,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result};
+use futures::future::try_join_all;
+use holdfast_local::{Deployment, process::Process, used::Used};
+use holdfast_softhsm_tests::rest::Rest;
+use tokio::time::sleep;
+
+use super::{
+    light::{fill, lnd, pay, rest, start_with},
+    node::AMOUNT_MSAT,
+};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// `HOLDFAST_RATE` is each node's payments a second. Every other one is sent.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark: run `make bench ONLY=steady`"]
+async fn beside_lnd() -> Result<()> {
+    let (minutes, rate) = (setting("HOLDFAST_MINUTES", 60)?, setting("HOLDFAST_RATE", 15)?);
+    let (stage, gateway) = start_with(Deployment::builder().protected()).await?;
+    let other = lnd(&stage, "lnd", "").await?;
+    let (hub, nodes) = (rest(&*stage.peer)?, [Rest::with_role(&gateway, "spend", &[])?, rest(&*other)?]);
+    for node in &nodes {
+        fill(&stage, node).await?;
+    }
+    let (leader, postgres) = (stage.leader().await?.0, stage.postgres());
+    let programs = [leader.process(), stage.signer().process(), gateway.process(), &other.daemon().process];
+    let seconds = || -> Result<Vec<f64>> {
+        programs.into_iter().chain([postgres.process()]).map(Used::cpu_seconds_with_children).collect()
+    };
+    let client = postgres.client().await?;
+    println!("minute | processor ms for a payment: ours [leader, signer, gateway], Postgres', LND's, ours / LND's");
+    println!("       | median and slowest ms: ours, LND's | memory MB: ours, LND's | stored MB: Postgres, guard, LND");
+    for minute in 1..=minutes {
+        let before = seconds()?;
+        let delays = try_join_all([0, 1].map(|at| one_minute(&hub, &nodes[at], rate, at as u32))).await?;
+        let each = seconds()?.into_iter().zip(before).map(|(now, before)| (now - before) * 1e3 / f64::from(60 * rate));
+        let each: Vec<_> = each.collect();
+        let (ours, theirs) = (each[..3].iter().sum::<f64>(), each[3]);
+        let memory = programs.map(megabytes).into_iter().collect::<Result<Vec<_>>>()?;
+        let database: i64 = client.query_one("SELECT pg_database_size(current_database())", &[]).await?.get(0);
+        let stored = [database.unsigned_abs(), size(stage.signer().data())?, size(&other.daemon().home.join("data"))?];
+        println!(
+            "{minute:6} | {ours:.1} {:.1?}, {:.1}, {theirs:.1}, {:.2} | {delays:?} | {:?}, {} | {:?}",
+            &each[..3],
+            each[4],
+            ours / theirs,
+            &memory[..3],
+            memory[3],
+            stored.map(|bytes| bytes / 1_000_000),
+        );
+    }
+    Ok(())
+}
+
+/// Begins each payment at its time, however slow the others are. Returns the median and the longest, in milliseconds.
+async fn one_minute(hub: &Rest, node: &Rest, rate: u32, turn: u32) -> Result<[u128; 2]> {
+    let (began, count) = (Instant::now(), 60 * rate);
+    let payment = async |index: u32| {
+        // The two nodes take turns.
+        sleep((MINUTE * (2 * index + turn) / (2 * count)).saturating_sub(began.elapsed())).await;
+        let (from, to) = if index.is_multiple_of(2) { (hub, node) } else { (node, hub) };
+        pay(from, to, AMOUNT_MSAT).await
+    };
+    let mut delays = try_join_all((0..count).map(payment)).await?;
+    delays.sort();
+    Ok([delays.len() / 2, delays.len() - 1].map(|at| delays[at].as_millis()))
+}
+
+fn setting(name: &str, default: u32) -> Result<u32> {
+    let value = env::var(name).ok().filter(|value| !value.is_empty());
+    value
+        .map_or(Some(default), |value| value.parse().ok().filter(|number| *number > 0))
+        .with_context(|| format!("{name} must be a whole number above 0"))
+}
+
+fn megabytes(process: &Process) -> Result<u64> {
+    Ok(Used::by(process)?.megabytes())
+}
+
+/// The bytes in a folder. A file may be replaced meanwhile.
+fn size(folder: &Path) -> Result<u64> {
+    let of = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => size(&entry.path()),
+        metadata => Ok(metadata.map_or(0, |metadata| metadata.len())),
+    };
+    fs::read_dir(folder)?.map(|entry| of(entry?)).sum()
+}
