@@ -31,9 +31,9 @@ use holdfast_proto::{
     tls::{self, Credentials},
 };
 use holdfast_signer::{
-    custody::{Custody, CustodyError, NodeIdentity, Seed},
+    custody::SeedOnly,
     guard::EmbeddedStore,
-    keys::{NodeKeys, SeedIdentity},
+    keys::NodeKeys,
     rules::RulesConfig,
     service::{SignerCore, serve},
 };
@@ -52,29 +52,8 @@ const PEER_SAT: u64 = 1_000_000;
 const HTLC_SAT: u64 = 1_000;
 const FEERATE_SAT_PER_KW: u32 = 253;
 
-/// Custody with a fixed seed.
-struct Known(Arc<SeedIdentity>);
-
-impl Custody for Known {
-    fn backend(&self) -> &'static str {
-        "file"
-    }
-
-    fn identity(&self) -> Arc<dyn NodeIdentity> {
-        self.0.clone()
-    }
-
-    fn identity_in_token(&self) -> bool {
-        false
-    }
-
-    fn unseal(&self) -> Result<Seed, CustodyError> {
-        Ok(Zeroizing::new(SEED))
-    }
-
-    fn self_test(&self) -> Result<(), CustodyError> {
-        Ok(())
-    }
+fn custody() -> Arc<SeedOnly> {
+    Arc::new(SeedOnly::new("file", &SEED.into()).unwrap())
 }
 
 #[tokio::main]
@@ -86,8 +65,7 @@ async fn main() {
     let folder = tempfile::tempdir().unwrap();
     pki::init(&folder.path().join("ca"), "bench").unwrap();
     let store = Arc::new(EmbeddedStore::create(&folder.path().join("guard")).unwrap());
-    let identity = Arc::new(SeedIdentity::new(&Zeroizing::new(SEED)).unwrap());
-    let core = SignerCore::new(Arc::new(Known(identity)), Network::Regtest, store, RulesConfig::default()).unwrap();
+    let core = SignerCore::new(custody(), Network::Regtest, store, RulesConfig::default()).unwrap();
     let operator = Identity::new("bench", Role::Operator, "one").unwrap();
     let limits = v1::SetLimitsRequest { daily_allowance_sat: Some(1000 * CHANNEL_SAT) };
     core.set_limits(&operator, limits).unwrap();

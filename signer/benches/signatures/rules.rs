@@ -27,14 +27,14 @@ use holdfast_proto::{
 };
 use holdfast_signer::{
     guard::{Changes, Commit, GuardStore, Name, Page, StoreError},
-    keys::{ChannelKeys, NodeKeys, SeedIdentity},
+    keys::{ChannelKeys, NodeKeys},
     rules::RulesConfig,
     service::SignerCore,
 };
 use lightning::chain::transaction::OutPoint;
 use zeroize::Zeroizing;
 
-use crate::{CHANNEL_SAT, FEERATE_SAT_PER_KW, HTLC_SAT, Known, SEED, credentials};
+use crate::{CHANNEL_SAT, FEERATE_SAT_PER_KW, HTLC_SAT, SEED, credentials, custody};
 
 /// The most come first, while the process has no freed memory to reuse.
 const CHANNELS: [u64; 3] = [1000, 100, 1];
@@ -134,9 +134,8 @@ struct Channel {
 impl Bench {
     fn new(max_daily_loss_sat: Option<u64>) -> Self {
         let rules = RulesConfig { max_daily_loss_sat, ..RulesConfig::default() };
-        let custody = Known(Arc::new(SeedIdentity::new(&Zeroizing::new(SEED)).unwrap()));
         let store = Arc::new(Sizes::default());
-        let signer = SignerCore::new(Arc::new(custody), Network::Regtest, store.clone(), rules).unwrap();
+        let signer = SignerCore::new(custody(), Network::Regtest, store.clone(), rules).unwrap();
         let replica = Identity::new("bench", Role::Replica, "one").unwrap();
         signer.announce_term(&replica, v1::AnnounceTermRequest { term: 1 }).unwrap();
         let [keys, peer] = [SEED, [7; 32]].map(|seed| NodeKeys::new(Zeroizing::new(seed), Network::Regtest).unwrap());

@@ -26,6 +26,7 @@ pub use self::{
     open::{change_secret, import, init, init_with_identity, open, open_new, restore},
     pkcs11::Pkcs11Custody,
     restart::Restart,
+    seed_only::SeedOnly,
 };
 pub use crate::{
     error::CustodyError,

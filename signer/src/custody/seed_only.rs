@@ -20,7 +20,7 @@ pub struct SeedOnly {
 }
 
 impl SeedOnly {
-    pub(super) fn new(backend: &'static str, seed: &Seed) -> Result<Self, CustodyError> {
+    pub fn new(backend: &'static str, seed: &Seed) -> Result<Self, CustodyError> {
         let identity = Arc::new(SeedIdentity::new(seed)?);
         Ok(Self { backend, seed: Locked::copy(seed)?, identity })
     }

@@ -19,9 +19,9 @@ use holdfast_proto::{
     tls::{self, Credentials},
 };
 use holdfast_signer::{
-    custody::{Custody, CustodyError, NodeIdentity, Seed},
+    custody::SeedOnly,
     guard::{EmbeddedStore, GuardStore},
-    keys::{NodeKeys, SeedIdentity},
+    keys::NodeKeys,
     rules::{RulesConfig, ledger::Side},
     service::{SignerCore, serve},
 };
@@ -391,33 +391,7 @@ pub fn try_core_with(
     store: Arc<dyn GuardStore>,
     rules: RulesConfig,
 ) -> Result<SignerCore, holdfast_signer::service::StartError> {
-    let identity = Arc::new(SeedIdentity::new(&Zeroizing::new(SEED)).unwrap());
-    SignerCore::new(Arc::new(Known(identity)), Network::Regtest, store, rules)
-}
-
-/// Custody with a seed that the test knows.
-struct Known(Arc<SeedIdentity>);
-
-impl Custody for Known {
-    fn backend(&self) -> &'static str {
-        "file"
-    }
-
-    fn identity(&self) -> Arc<dyn NodeIdentity> {
-        self.0.clone()
-    }
-
-    fn identity_in_token(&self) -> bool {
-        false
-    }
-
-    fn unseal(&self) -> Result<Seed, CustodyError> {
-        Ok(Zeroizing::new(SEED))
-    }
-
-    fn self_test(&self) -> Result<(), CustodyError> {
-        Ok(())
-    }
+    SignerCore::new(Arc::new(SeedOnly::new("file", &SEED.into()).unwrap()), Network::Regtest, store, rules)
 }
 
 /// A transaction that pays the node's wallet. Each channel's funding transaction spends one.

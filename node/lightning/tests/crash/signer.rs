@@ -21,13 +21,7 @@ use holdfast_proto::{
     signer::v1::order::What,
     tls::Credentials,
 };
-use holdfast_signer::{
-    custody::{Custody, CustodyError, NodeIdentity, Seed},
-    guard::EmbeddedStore,
-    keys::SeedIdentity,
-    rules::RulesConfig,
-    service::SignerCore,
-};
+use holdfast_signer::{custody::SeedOnly, guard::EmbeddedStore, rules::RulesConfig, service::SignerCore};
 use holdfast_signer_client::{
     Error, Options, RemoteKeys, Transport, for_each_call,
     v1::{self, step::Call},
@@ -198,8 +192,7 @@ impl Signer {
 }
 
 fn start(seed: [u8; 32], guard: Arc<EmbeddedStore>, rules: RulesConfig, clocks: Arc<Clocks>) -> Arc<SignerCore> {
-    let identity = Arc::new(SeedIdentity::new(&Seed::from(seed)).unwrap());
-    let custody = Arc::new(Known { seed, identity });
+    let custody = Arc::new(SeedOnly::new("test", &seed.into()).unwrap());
     // Any thread may ask, and some have a shifted clock.
     let (began, at) = (Instant::now(), aside(SystemTime::now).duration_since(UNIX_EPOCH).unwrap());
     let clock = move || (at + began.elapsed()).as_millis() as i64 + 1000 * clocks.signer.load(Ordering::Relaxed);
@@ -227,33 +220,6 @@ static CERTIFICATES: LazyLock<[Credentials; 2]> = LazyLock::new(|| {
         })
     })
 });
-
-struct Known {
-    seed: [u8; 32],
-    identity: Arc<SeedIdentity>,
-}
-
-impl Custody for Known {
-    fn backend(&self) -> &'static str {
-        "test"
-    }
-
-    fn identity(&self) -> Arc<dyn NodeIdentity> {
-        self.identity.clone()
-    }
-
-    fn identity_in_token(&self) -> bool {
-        false
-    }
-
-    fn unseal(&self) -> Result<Seed, CustodyError> {
-        Ok(self.seed.into())
-    }
-
-    fn self_test(&self) -> Result<(), CustodyError> {
-        Ok(())
-    }
-}
 
 struct InProcess {
     core: Arc<SignerCore>,

@@ -42,9 +42,9 @@ use holdfast_proto::{
     lightning::{ChannelRef, CommitmentFields, CommitmentNumber, htlc_to_ldk, parameters_to_ldk, parse},
 };
 use holdfast_signer::{
-    custody::{Custody, CustodyError, NodeIdentity, Seed},
+    custody::SeedOnly,
     guard::EmbeddedStore,
-    keys::{ChannelKeys, HolderHtlc, NodeKeys, SeedIdentity},
+    keys::{ChannelKeys, HolderHtlc, NodeKeys},
     rules::{Blocks, RulesConfig},
     service::SignerCore,
 };
@@ -172,7 +172,7 @@ impl TestSignerFactory for Factory {
 }
 
 fn core(seed: [u8; 32]) -> SignerCore {
-    let custody = Arc::new(Known(seed, Arc::new(SeedIdentity::new(&Zeroizing::new(seed)).unwrap())));
+    let custody = Arc::new(SeedOnly::new("file", &seed.into()).unwrap());
     let any = Blocks { min: 0, max: u16::MAX };
     let rules = RulesConfig { holder_contest_delay: any, counterparty_contest_delay: any, ..Default::default() };
     let guard = Arc::new(EmbeddedStore::in_memory().unwrap());
@@ -534,27 +534,6 @@ fn answered(signature: Signature) -> Result<v1::SignatureResponse, Error> {
 
 fn transaction(bytes: &[u8]) -> Transaction {
     deserialize(bytes).unwrap()
-}
-
-/// Custody with a seed that the test knows.
-struct Known([u8; 32], Arc<SeedIdentity>);
-
-impl Custody for Known {
-    fn backend(&self) -> &'static str {
-        "file"
-    }
-    fn identity(&self) -> Arc<dyn NodeIdentity> {
-        self.1.clone()
-    }
-    fn identity_in_token(&self) -> bool {
-        false
-    }
-    fn unseal(&self) -> Result<Seed, CustodyError> {
-        Ok(Zeroizing::new(self.0))
-    }
-    fn self_test(&self) -> Result<(), CustodyError> {
-        Ok(())
-    }
 }
 
 /// `RemoteKeys`, with LDK's own keys for the features that Holdfast does not have: phantom nodes (which bring their own

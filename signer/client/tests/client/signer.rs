@@ -18,9 +18,8 @@ use holdfast_proto::{
     tls::Credentials,
 };
 use holdfast_signer::{
-    custody::{Custody, CustodyError, NodeIdentity, Seed},
+    custody::SeedOnly,
     guard::{EmbeddedStore, GuardStore},
-    keys::SeedIdentity,
     rules::RulesConfig,
     service::{SignerCore, serve},
 };
@@ -28,36 +27,14 @@ use holdfast_signer_client::{
     ClientConfig, Destinations, Error, Fatal, Options, RemoteKeys, Transport, for_each_call, v1,
 };
 use tokio::sync::oneshot;
-use zeroize::Zeroizing;
 
 pub const SEED: [u8; 32] = [42; 32];
 pub const TERM: u64 = 3;
 
-/// Custody with a seed that the test knows.
-struct Known(Arc<SeedIdentity>);
-
-impl Custody for Known {
-    fn backend(&self) -> &'static str {
-        "file"
-    }
-    fn identity(&self) -> Arc<dyn NodeIdentity> {
-        self.0.clone()
-    }
-    fn identity_in_token(&self) -> bool {
-        false
-    }
-    fn unseal(&self) -> Result<Seed, CustodyError> {
-        Ok(Zeroizing::new(SEED))
-    }
-    fn self_test(&self) -> Result<(), CustodyError> {
-        Ok(())
-    }
-}
-
 /// A signer whose operator allows more than these tests pay.
 pub fn core(guard: impl GuardStore + 'static) -> Arc<SignerCore> {
-    let identity = Arc::new(SeedIdentity::new(&Zeroizing::new(SEED)).unwrap());
-    let core = SignerCore::new(Arc::new(Known(identity)), Network::Regtest, Arc::new(guard), RulesConfig::default());
+    let custody = Arc::new(SeedOnly::new("file", &SEED.into()).unwrap());
+    let core = SignerCore::new(custody, Network::Regtest, Arc::new(guard), RulesConfig::default());
     let core = Arc::new(core.unwrap());
     allow(&core, 21_000_000 * 100_000_000);
     core

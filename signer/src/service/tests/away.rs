@@ -8,16 +8,19 @@ use std::{
 use tokio::time::{self, Instant};
 
 use super::*;
-use crate::service::{
-    method::Method,
-    self_test::{Pace, keep_testing},
-    sequence::Decision,
-    table::method_of,
+use crate::{
+    custody::{Custody, CustodyError, NodeIdentity, Seed},
+    service::{
+        method::Method,
+        self_test::{Pace, keep_testing},
+        sequence::Decision,
+        table::method_of,
+    },
 };
 
 #[derive(Clone)]
 struct Leaving {
-    at_home: Arc<TestCustody>,
+    at_home: Arc<SeedOnly>,
     away: Arc<AtomicBool>,
 }
 
@@ -49,9 +52,8 @@ impl Custody for Leaving {
 /// Without the failed call, the next self-test would be an hour away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_custody_is_noticed_at_the_first_failed_call_and_its_return_without_any() {
-    let identity = Arc::new(SeedIdentity::new(&Zeroizing::new([1; 32])).unwrap());
     let away = Arc::new(AtomicBool::new(false));
-    let custody = Leaving { at_home: Arc::new(TestCustody { seed: [1; 32], identity }), away: away.clone() };
+    let custody = Leaving { at_home: custody(1), away: away.clone() };
     let store = Arc::new(EmbeddedStore::in_memory().unwrap());
     let core = SignerCore::new(Arc::new(custody), Network::Regtest, store, RulesConfig::default()).unwrap();
     let core = Arc::new(core);

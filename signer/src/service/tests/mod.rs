@@ -25,48 +25,21 @@ use holdfast_proto::{
     signer::v1,
 };
 use lightning::ln::chan_utils::{ChannelTransactionParameters, CommitmentTransaction};
-use zeroize::Zeroizing;
 
 use super::SignerCore;
 use crate::{
-    custody::{Custody, CustodyError, NodeIdentity, Seed},
+    custody::SeedOnly,
     guard::{EmbeddedStore, GuardStore},
-    keys::{SeedIdentity, secp},
+    keys::secp,
     rules::RulesConfig,
 };
 
-/// Custody with a fixed seed.
-struct TestCustody {
-    seed: [u8; 32],
-    identity: Arc<SeedIdentity>,
-}
-
-impl Custody for TestCustody {
-    fn backend(&self) -> &'static str {
-        "file"
-    }
-
-    fn identity(&self) -> Arc<dyn NodeIdentity> {
-        Arc::clone(&self.identity) as Arc<dyn NodeIdentity>
-    }
-
-    fn identity_in_token(&self) -> bool {
-        false
-    }
-
-    fn unseal(&self) -> Result<Seed, CustodyError> {
-        Ok(Zeroizing::new(self.seed))
-    }
-
-    fn self_test(&self) -> Result<(), CustodyError> {
-        Ok(())
-    }
+fn custody(seed: u8) -> Arc<SeedOnly> {
+    Arc::new(SeedOnly::new("file", &[seed; 32].into()).unwrap())
 }
 
 fn core(seed: u8, store: Arc<dyn GuardStore>) -> SignerCore {
-    let identity = Arc::new(SeedIdentity::new(&Zeroizing::new([seed; 32])).unwrap());
-    let custody = TestCustody { seed: [seed; 32], identity };
-    SignerCore::new(Arc::new(custody), Network::Regtest, store, RulesConfig::default()).unwrap()
+    SignerCore::new(custody(seed), Network::Regtest, store, RulesConfig::default()).unwrap()
 }
 
 fn caller(role: Role) -> Identity {

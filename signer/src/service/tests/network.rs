@@ -18,10 +18,12 @@ use holdfast_proto::{
 };
 use tokio::{net::TcpListener, sync::oneshot, task::JoinSet, time::timeout};
 use tonic::transport::Channel;
+use zeroize::Zeroizing;
 
 use super::*;
 use crate::{
-    custody::SharedSecret,
+    custody::{Custody, CustodyError, NodeIdentity, Seed, SharedSecret},
+    keys::SeedIdentity,
     service::{serve, server::serve_with},
 };
 

@@ -194,10 +194,8 @@ impl GuardStore for Termless {
 #[test]
 fn p8_a_missing_term_is_not_a_first_start() {
     let side = Side::new(1);
-    let identity = Arc::new(SeedIdentity::new(&Zeroizing::new([1; 32])).unwrap());
-    let custody = Arc::new(TestCustody { seed: [1; 32], identity });
     let store = Arc::new(Termless(Arc::clone(&side.store)));
-    let started = SignerCore::new(custody, Network::Regtest, store, RulesConfig::default()).map(drop);
+    let started = SignerCore::new(custody(1), Network::Regtest, store, RulesConfig::default()).map(drop);
     assert!(started.unwrap_err().to_string().contains("node: is missing"));
 }
 
