@@ -25,7 +25,7 @@ use super::{
     spending::{
         Books,
         approval::DAY_MS,
-        budget::{draw, note, noted_msat, remove, valid_order},
+        budget::{draw, noted_msat, remove, valid_order},
         settle::{ANY, declare_income},
     },
 };
@@ -36,7 +36,7 @@ const KEPT_MS: u64 = 15 * DAY_MS;
 /// For so long, a further part can hold a receipt back.
 const GROWING_MS: u64 = 35 * DAY_MS;
 /// Filling the guard with larger payments than this gives us many bitcoin.
-const TINY_MSAT: u64 = 1_000_000;
+pub(crate) const TINY_MSAT: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
@@ -59,7 +59,7 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
         return if books.channels_with(hash).is_empty() { Arrival::Unknown } else { Arrival::Awaited };
     }
     // Without an amount to reach, a receipt for one part would be the only one that the node asks for.
-    if asked_msat == 0 && may_grow(books, hash) {
+    if asked_msat == 0 && paid_invoice(books, hash).is_none() && may_grow(books, hash) {
         return Arrival::Awaited;
     }
     // Release 0.4 has noted payments beyond the bound too. They count once they fit, unless one of their channels has closed.
@@ -72,12 +72,22 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
     }
 }
 
+/// Whether an invoice of ours has this hash, and an HTLC for it can still be in flight.
+pub fn is_invoiced(books: &dyn Books, hash: &Digest) -> bool {
+    valid_order(books, &Purpose::income(hash)).or_else(|| paid_invoice(books, hash)).is_some()
+}
+
+/// Once an invoice has got its amount, the note of that amount stands for the invoice too.
+fn paid_invoice(books: &dyn Books, hash: &Digest) -> Option<Order> {
+    valid_order(books, &Tally::received(hash).key()).filter(|note| note.kind == Kind::Income)
+}
+
 /// Where the archive would have the amount of an unpaid invoice.
 pub fn section(hash: &Digest) -> Section {
     Section::Unpaid(Tally::unpaid(hash).key().bucket())
 }
 
-/// The notes of the invoices in this record that have expired unpaid over a day ago.
+/// The notes of the invoices in this record that nobody has paid, and for which no HTLC can be in flight any more.
 pub(crate) fn long_unpaid(books: &dyn Books, bucket: u16) -> Vec<(Purpose, Order)> {
     let notes = books.orders(bucket).into_iter().flat_map(|orders| &orders.0);
     let expired = notes.filter(|(_, note)| note.is_unpaid() && note.until_ms - LASTING_MS + DAY_MS < books.now_ms());
@@ -92,9 +102,8 @@ pub(crate) fn without_room<'a>(books: &dyn Books, htlcs: impl Iterator<Item = &'
         let received = Tally::received(&htlc.hash);
         let others = admitted.entry(received.key().bucket()).or_default();
         let fits = |need| quota::check_note_after(books, &received, need, *others).is_ok();
-        let is_invoiced = || books.order(&Purpose::income(&htlc.hash)).is_some();
-        let has_room = fits(if htlc.amount_msat < TINY_MSAT { Need::Tiny } else { Need::Unasked })
-            || is_invoiced() && fits(Need::Asked);
+        let has_room = fits(Need::Unasked) && (htlc.amount_msat >= TINY_MSAT || fits(Need::Tiny))
+            || is_invoiced(books, &htlc.hash) && fits(Need::Asked);
         *others += u64::from(has_room);
         has_room
     };
@@ -146,8 +155,17 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     }
     let total_msat = noted_msat(books, &Tally::received(hash)).saturating_add(msat);
     let kept_ms = KEPT_MS + if may_grow(books, hash) { GROWING_MS } else { 0 };
-    note(books, Tally::received(hash), total_msat, kept_ms);
-    if total_msat >= noted_msat(books, &Tally::unpaid(hash)) {
+    let is_paid = total_msat >= noted_msat(books, &Tally::unpaid(hash));
+    let income = valid_order(books, &Purpose::income(hash));
+    let income = income.filter(|income| is_paid && (1..=total_msat).contains(&income.left_msat));
+    let kind = income.or(paid_invoice(books, hash)).map_or(Kind::Ordered, |_| Kind::Income);
+    let known_ms = Tally::received(hash).until_ms(books).max(income.map_or(0, |income| income.until_ms));
+    let until_ms = known_ms.max(books.now_ms() + kept_ms);
+    books.set_order(Tally::received(hash).key(), Some(Order { left_msat: total_msat, until_ms, kind }));
+    if income.is_some() {
+        remove(books, Purpose::income(hash));
+    }
+    if is_paid {
         remove(books, Tally::unpaid(hash));
     }
 }

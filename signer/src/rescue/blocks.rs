@@ -1,6 +1,7 @@
 //! Follows closed channels through the blocks: which transaction has closed each, and what became of its outputs.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
@@ -11,7 +12,7 @@ use bitcoin::{
 };
 use holdfast_proto::error::Error;
 
-use super::reserve::Coins;
+use super::{claims::Recalled, reserve::Coins};
 use crate::{
     bitcoind::Bitcoind,
     rules::channel::{Bytes, Digest},
@@ -39,6 +40,8 @@ pub struct Chain {
     seconds: BTreeSet<u32>,
     /// Carries [`super::Outlook::due_since`] to the next round.
     pub(super) due_since: BTreeMap<OutPoint, u32>,
+    /// By revoked commitment.
+    pub(super) recalled: RefCell<HashMap<Txid, Recalled>>,
 }
 
 /// What to look for in a block.

@@ -89,8 +89,15 @@ pub struct Claims {
 /// By payment hash.
 pub type Preimages = BTreeMap<Digest, [u8; 32]>;
 
-/// Calls its argument with the HTLCs of the peer's revoked commitments, until that breaks.
-type History<'a> = &'a dyn Fn(&mut dyn FnMut(&[Listed]) -> ControlFlow<()>);
+/// Calls its argument with the HTLCs of the peer's revoked commitments, until that breaks. `false` if some were out of reach.
+type History<'a> = &'a dyn Fn(&mut dyn FnMut(&[Listed]) -> ControlFlow<()>) -> bool;
+
+/// What the [`History`] has said about a revoked commitment's outputs. Reading it can take seconds, too long for each round.
+#[derive(Default)]
+pub(super) struct Recalled {
+    htlcs: Vec<Listed>,
+    absent: BTreeSet<TxOut>,
+}
 
 /// A smaller output is not worth waiting for.
 const WORTH_WAITING: Amount = Amount::from_sat(1000);
@@ -118,8 +125,8 @@ impl Channel {
     /// Finds our claims after the transaction `closing` has spent the funding output.
     pub fn claims(&self, closing: &Mined, chain: &Chain, preimages: &Preimages, history: History<'_>) -> Claims {
         let txid = closing.transaction.compute_txid();
-        let unspent = chain.unspent(closing);
-        let mut search = Search { channel: self, closing, txid, unspent, preimages, history, found: Claims::default() };
+        let (unspent, found) = (chain.unspent(closing), Claims::default());
+        let mut search = Search { channel: self, chain, closing, txid, unspent, preimages, history, found };
         let recorded = Bytes(txid.to_byte_array());
         let ours = self.funding.holder.iter().find(|(_, commitment)| commitment.txid == recorded);
         let ours = ours.and_then(|(number, _)| CommitmentNumber::new("number", *number).ok());
@@ -157,6 +164,7 @@ impl Channel {
 
 struct Search<'a> {
     channel: &'a Channel,
+    chain: &'a Chain,
     closing: &'a Mined,
     txid: Txid,
     unspent: BTreeMap<OutPoint, (TxOut, u32)>,
@@ -345,16 +353,7 @@ impl Search<'_> {
         for payment in &payments {
             unknown.remove(&payment.output);
         }
-        if !unknown.is_empty() {
-            let values: BTreeSet<u64> = unknown.iter().map(|output| output.value.to_sat()).collect();
-            (self.history)(&mut |htlcs| {
-                let listed: Vec<_> =
-                    htlcs.iter().filter(|htlc| values.contains(&(htlc.amount_msat / 1000))).copied().collect();
-                let ended = self.payments(Side::Counterparty, &listed, keys);
-                payments.extend(ended.into_iter().filter(|payment| unknown.remove(&payment.output)));
-                if unknown.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            });
-        }
+        payments.extend(self.recall(unknown, keys));
         let mut later = Amount::ZERO;
         let unspent = std::mem::take(&mut self.unspent);
         for (outpoint, (output, height)) in unspent {
@@ -391,6 +390,33 @@ impl Search<'_> {
                 later.to_sat()
             ));
         }
+    }
+
+    /// The HTLCs that have ended, as far as they explain these outputs.
+    fn recall(&self, mut unknown: BTreeSet<&TxOut>, keys: &TxCreationKeys) -> Vec<Payment> {
+        let mut recalled = self.chain.recalled.borrow_mut();
+        let Recalled { htlcs, absent } = recalled.entry(self.txid).or_default();
+        let mut payments = self.payments(Side::Counterparty, htlcs, keys);
+        unknown.retain(|output| !absent.contains(output) && payments.iter().all(|known| known.output != **output));
+        if unknown.is_empty() {
+            return payments;
+        }
+        let values: BTreeSet<u64> = unknown.iter().map(|output| output.value.to_sat()).collect();
+        let is_whole = (self.history)(&mut |ended| {
+            let listed: Vec<_> =
+                ended.iter().filter(|htlc| values.contains(&(htlc.amount_msat / 1000))).copied().collect();
+            for (payment, htlc) in self.payments(Side::Counterparty, &listed, keys).into_iter().zip(listed) {
+                if unknown.remove(&payment.output) {
+                    htlcs.push(htlc);
+                    payments.push(payment);
+                }
+            }
+            if unknown.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        if is_whole {
+            absent.extend(unknown.into_iter().cloned());
+        }
+        payments
     }
 
     /// All HTLCs that a commitment of the peer may have.

@@ -50,7 +50,7 @@ impl Rescue<'_> {
     /// Finds our claims as if the commitment were in a block, and signs the sweep of our balance.
     fn check_claims(&self, channel: &Channel, newest: &HalfSigned) -> Result<(), String> {
         let closing = Mined { height: 0, transaction: newest.unsigned().clone() };
-        let claims = channel.claims(&closing, &Chain::default(), &Preimages::new(), &|_| Default::default()).claims;
+        let claims = channel.claims(&closing, &Chain::default(), &Preimages::new(), &|_| true).claims;
         let outgoing = newest.commitment.nondust_htlcs().iter().filter(|htlc| htlc.offered).count();
         let ours = outgoing + usize::from(newest.commitment.to_broadcaster_value_sat() > 0);
         if claims.len() != ours {

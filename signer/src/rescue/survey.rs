@@ -264,9 +264,9 @@ impl<'a> Survey<'a> {
             if let Some((closing, channel)) = self.closed(record, chain)? {
                 let claims = channel.claims(closing, chain, &payments.preimages, &|each| {
                     // The other outputs and channels must not wait for these.
-                    if let Err(error) = guard.revoked_htlcs(&record.id, outlook.is_guard_away, each) {
-                        tracing::error!(%error, "cannot read all HTLCs of a revoked commitment");
-                    }
+                    let read = guard.revoked_htlcs(&record.id, outlook.is_guard_away, each);
+                    read.inspect_err(|error| tracing::error!(%error, "cannot read all HTLCs of a revoked commitment"))
+                        .is_ok_and(|()| !outlook.is_guard_away)
                 });
                 outlook.add_closed(&Rc::new(channel), claims, &payments, *scope, home, feerate);
             } else if self.open.contains(&record.id) {

@@ -2,9 +2,14 @@
 
 use std::{fs, ops::ControlFlow, sync::Arc, time::Instant};
 
-use bitcoin::hashes::{Hash, sha256};
+use bitcoin::{
+    FeeRate,
+    hashes::{Hash, sha256},
+};
+use holdfast_proto::signer::v1;
 use holdfast_signer::{
     guard::{EmbeddedStore, GuardStore, Located, Name, Relocation, inspect},
+    rescue::{Chain, Scope},
     rules::{
         archive::{LEAST, Section},
         bound::revoked::Revoked,
@@ -22,7 +27,8 @@ use super::{
     bound::{BTC, bounded},
     channel::Terms,
     floods::{set_quota, used_percent},
-    script::HEIGHT,
+    quorum::operator,
+    script::{HEIGHT, stopped_by},
     world::{Claims, Peers, THEIRS, World},
 };
 
@@ -144,6 +150,34 @@ fn he_publishes_a_commitment_whose_htlcs_are_in_the_archive() {
 }
 
 #[test]
+fn p9_a_breach_makes_the_watchtower_read_the_archive_only_once() {
+    let mut world = bounded();
+    let of = world.channel(0, 10 * BTC + 1_000_000);
+    let section = Section::Revoked(world.channels[of].channel.keys_id);
+    pay_us_everything(&mut world, of);
+    fail_htlcs(&mut world, of, 20).unwrap();
+    archive(&world);
+    world.publish(of, THEIRS, 1).unwrap();
+    let (store, mut batches) = (world.store.archive().unwrap(), vec![]);
+    let mut keep = |batch: &[u8]| {
+        batches.push(batch.to_vec());
+        ControlFlow::Continue(())
+    };
+    store.read(&section.key(), &mut keep).unwrap();
+    let (bitcoind, mut chain) = (world.serve().1, Chain::default());
+    let mut penalties_sat = || {
+        let outlook = world.signer().rescue(&bitcoind, Scope::Deadlines).look(&mut chain, FeeRate::BROADCAST_MIN);
+        outlook.unwrap().tasks.iter().map(|task| task.amount.to_sat()).sum::<u64>()
+    };
+    store.delete(&section.key()).unwrap();
+    let without_htlcs = penalties_sat();
+    store.add(&section.key(), &batches).unwrap();
+    assert_eq!(penalties_sat(), without_htlcs + 20 * PART_SAT, "a search that has failed is repeated");
+    store.delete(&section.key()).unwrap();
+    assert_eq!(penalties_sat(), without_htlcs + 20 * PART_SAT);
+}
+
+#[test]
 fn he_floods_the_archive() {
     let mut world = bounded();
     let of = world.channel(0, 10 * BTC + 1_000_000);
@@ -213,6 +247,39 @@ fn p8_a_missing_part_of_the_archive_allows_nothing() {
     inspect(&*world.store, &world.keys.guard_records_key()).unwrap();
 }
 
+#[test]
+fn p9_a_paid_invoice_leaves_one_note_and_its_hash_still_covers_nothing() {
+    let mut world = bounded();
+    let (of, thief) = (world.channel(0, 2 * BTC), world.channel(BTC, 0));
+    world.invoice_for(1, Some(PART_SAT)).unwrap();
+    for paid_sat in [PART_SAT, 2 * PART_SAT] {
+        pay(&mut world, of, 1, PART_SAT);
+        let keys = [Purpose::income(&hash(1)), Tally::unpaid(&hash(1)).key(), Tally::received(&hash(1)).key()];
+        world.with_guard(|guard| {
+            assert_eq!(guard.look(|draft| keys.map(|key| draft.order(&key).is_some())), [false, false, true]);
+        });
+        assert_eq!(world.receipt_sat(1), paid_sat);
+    }
+    for payment in [1, 2] {
+        world.agree(of, |terms| terms.incoming(payment, 100_000).until(HEIGHT + 200)).unwrap();
+    }
+    world.signer().set_limits(&operator("alice"), v1::SetLimitsRequest { daily_allowance_sat: Some(0) }).unwrap();
+    let mut forward = |payment| world.agree(thief, |terms| terms.outgoing(payment, 100_000).until(HEIGHT + 100));
+    forward(2).unwrap();
+    stopped_by("payment-covered", forward(1));
+}
+
+#[test]
+fn p9_deposits_leave_the_share_of_tiny_keysends() {
+    let mut world = bounded();
+    let of = world.channel(0, BTC);
+    set_quota(&mut world, 13);
+    let deposit = Order { left_msat: 1, until_ms: world.now_ms() + 1_000_000, kind: Kind::Income };
+    add_neighbours(&mut world, Tally::received(&hash(1)).key(), 4, deposit);
+    world.agree(of, |terms| terms.incoming(1, 999)).unwrap();
+    assert!(world.may_claim(1));
+}
+
 /// Each record has room for ten notes.
 #[test]
 fn p9_keysends_stop_before_they_take_the_room_of_invoices() {
@@ -227,6 +294,7 @@ fn p9_keysends_stop_before_they_take_the_room_of_invoices() {
             }
             world.agree(of, |terms| terms.incoming(1, sat)).unwrap();
             assert_eq!(world.may_claim(1), may_claim, "{sat}sat after {notes} notes");
+            assert!(may_claim || used_percent(&world) >= 100, "the alert must come first");
             world.invoice(1).unwrap();
             assert!(world.may_claim(1));
             world.agree(of, |terms| terms.claimed(1)).unwrap();
@@ -252,17 +320,25 @@ fn p9_keysends_in_flight_count_against_their_share() {
 #[ignore = "a benchmark: run `make bench ONLY=history`"]
 fn measure_a_long_history() {
     let status = || fs::read_to_string("/proc/self/status").unwrap();
-    let memory = || status().lines().find_map(|line| Some(line.strip_prefix("RssAnon:")?.trim().to_owned())).unwrap();
-    for thousands in [100, 1_000, 10_000] {
+    let heap = || status().lines().find_map(|line| Some(line.strip_prefix("RssAnon:")?.trim().to_owned())).unwrap();
+    let worlds = [100, 1_000, 10_000].map(|thousands| {
         let mut world = bounded();
-        let _folder = relocate(&mut world);
+        let folder = relocate(&mut world);
         let of = world.channel(0, 10 * BTC + 1_000_000);
+        (world, folder, of, thousands)
+    });
+    // A search leaves freed memory behind, so all histories come first.
+    let worlds = worlds.map(|(mut world, folder, of, thousands)| {
         age(&mut world, of, 0..thousands);
         pay_us_everything(&mut world, of);
         fail_htlcs(&mut world, of, 20).unwrap();
         archive(&world);
-        let (memory, began) = (memory(), Instant::now());
+        println!("{} HTLCs: a heap of {}", thousands * 1000, heap());
+        (world, folder, of, thousands)
+    });
+    for (mut world, _folder, of, thousands) in worlds {
+        let began = Instant::now();
         breach_is_punished(&mut world, of);
-        println!("{thousands},000 HTLCs: {memory} of memory, and {:.1?} to punish a breach", began.elapsed());
+        println!("{} HTLCs: {:.1?} to punish a breach", thousands * 1000, began.elapsed());
     }
 }

@@ -2,6 +2,7 @@
 //! their guard is noticed (P6), and operators can pause signing without helping a thief. With a bitcoind
 //! of their own, they defend the channels by themselves.
 
+mod archive;
 mod database;
 mod losses;
 mod old_guard;

@@ -8,7 +8,8 @@ use crate::{
     Refusal, Rule, archive,
     channel::ChannelState,
     notes::Amount,
-    orders::{Order, Purpose},
+    orders::{Kind, Order, Purpose},
+    receipts::TINY_MSAT,
     spending::Books,
 };
 
@@ -29,11 +30,11 @@ pub enum Need {
     /// The values of inputs never expire, so these two are counted apart from the others.
     SweptValue = 10,
     ClaimedValue = 20,
-    /// Anybody can send payments without an invoice, so those stop first, and leave room for all that follows.
+    /// Anybody can send tiny payments without an invoice. They count among the notes below, and leave room for those.
     Tiny = 25,
     /// The amounts of unpaid invoices, until they move to the archive. They count among the notes below.
     Unpaid = 35,
-    /// A larger payment without an invoice, when it comes.
+    /// Any payment without an invoice, when it comes.
     Unasked = 50,
     /// The same when it has arrived. Others may have arrived meanwhile.
     Arrived = 60,
@@ -69,7 +70,8 @@ fn count_notes(books: &dyn Books, bucket: u16, need: Need) -> u64 {
         match need {
             Need::SweptValue | Need::ClaimedValue => note.is_lasting() && !is_unpaid,
             Need::Unpaid => is_unpaid,
-            Need::Tiny | Need::Unasked | Need::Arrived | Need::CanWait | Need::Asked | Need::Deadline => {
+            Need::Tiny => !note.is_lasting() && note.kind == Kind::Ordered && (1..TINY_MSAT).contains(&note.left_msat),
+            Need::Unasked | Need::Arrived | Need::CanWait | Need::Asked | Need::Deadline => {
                 !note.is_lasting() || is_unpaid
             }
         }
@@ -102,7 +104,7 @@ pub fn used_percent(books: &dyn Books) -> u64 {
     // Counting all notes would hold the guard too long. Honest ones spread evenly, so a sample and the longest record do.
     let longest = (0..Purpose::BUCKETS).max_by_key(|bucket| books.orders(*bucket).map_or(0, |orders| orders.0.len()));
     let notes = (0..64).chain(longest).flat_map(|bucket| {
-        [Need::SweptValue, Need::Unpaid, Need::CanWait]
+        [Need::SweptValue, Need::Unpaid, Need::Tiny, Need::Unasked]
             .map(|need| (count_notes(books, bucket, need), most_notes(bound, need)))
     });
     let channels = (books.channel_bytes(), most_channel_bytes(bound, NEW_CHANNELS_PERCENT));

@@ -15,9 +15,8 @@ use crate::{
     Refusal, Rule,
     channel::{ChannelState, Digest},
     ledger::Listed,
-    orders::Purpose,
     receipts,
-    spending::{Books, budget::valid_order, settle::ANY},
+    spending::{Books, settle::ANY},
 };
 
 const EXPECTED_PARTS: u64 = 2;
@@ -74,7 +73,7 @@ impl Expected {
             let waiting = found.into_iter().filter_map(|(hash, (mut parts, outgoing))| {
                 parts.sort_by_key(|sat| Reverse(*sat));
                 parts.truncate(parts.len().saturating_sub(outgoing + self.forwards.get(&hash).map_or(0, Vec::len)));
-                (!parts.is_empty() && valid_order(books, &Purpose::income(&hash)).is_none()).then_some((hash, parts))
+                (!parts.is_empty() && !receipts::is_invoiced(books, &hash)).then_some((hash, parts))
             });
             waiting.collect()
         })

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{
     approval::DAY_MS,
     books::Books,
-    budget::{draw, note, noted_msat, valid_order},
+    budget::{draw, note, noted_msat},
     settle::offered_msat,
 };
 use crate::{
@@ -18,6 +18,7 @@ use crate::{
     ledger::{DUST_SAT, Part, cost::EXPIRED},
     notes::Tally,
     orders::Purpose,
+    receipts,
 };
 
 /// For each channel and payment: the cover, and the part of it that fees may take.
@@ -44,10 +45,7 @@ impl Covers {
             if left_msat > cover_msat {
                 // A late claim must not make it count twice.
                 draw(books, Tally::lapsed(&hash), left_msat - cover_msat);
-            } else if left_msat < cover_msat
-                && channel.ledger.has_ended()
-                && valid_order(books, &Purpose::income(&hash)).is_none()
-            {
+            } else if left_msat < cover_msat && channel.ledger.has_ended() && !receipts::is_invoiced(books, &hash) {
                 // Only the HTLCs that have gone in these blocks, so that each counts once.
                 let part = channel.ledger.parts().find(|part| part.hash == hash);
                 let fees_msat = fees_msat.saturating_sub(part.map_or(0, |part| claims_msat(books, &part)));

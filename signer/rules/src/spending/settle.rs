@@ -328,7 +328,7 @@ impl Payments for OtherChannels<'_> {
     }
 
     fn is_income(&self, hash: &Digest) -> bool {
-        valid_order(self.books, &Purpose::income(hash)).is_some()
+        receipts::is_invoiced(self.books, hash)
     }
 
     fn asked_msat(&self, hash: &Digest) -> u64 {

@@ -163,7 +163,7 @@ impl Disk for Folder {
     }
 
     fn archive(&self) -> Box<dyn Archive> {
-        Box::new(Files(self.path.clone()))
+        Box::new(Files::new(self.path.clone()))
     }
 }
 

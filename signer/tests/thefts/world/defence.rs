@@ -101,7 +101,7 @@ impl World {
     }
 
     /// Gives this chain to the thread's bitcoind.
-    pub(super) fn serve(&self) -> (Arc<Mutex<bitcoind::World>>, Bitcoind) {
+    pub fn serve(&self) -> (Arc<Mutex<bitcoind::World>>, Bitcoind) {
         let (node, address) = SERVED.with(Clone::clone);
         node.clear_poison();
         *node.lock().unwrap() = self.as_bitcoind();

@@ -154,7 +154,9 @@ impl Payments {
         }
         let is_held = row.is_some_and(|row| row.status == PaymentStatus::Held);
         if !is_held && self.calls.queue().signer().is_some_and(|signer| signer.is_declined(&payment_hash)) {
-            return refuse("rules.max_daily_loss_sat has no room for it: see `holdfast signer limits show`");
+            return refuse(
+                "the signers have no room for it: see `holdfast signer limits show`, and the records in `holdfast doctor`",
+            );
         }
         let peer_of = |channel| self.closed.monitors.get_monitor(channel).map(|it| it.get_counterparty_node_id());
         let mut peers = receiving_channel_ids.iter().filter_map(|(channel, _)| peer_of(*channel).ok());

@@ -1,0 +1,30 @@
+//! Running signers move a channel's history out of their memory by themselves.
+
+use anyhow::Result;
+use bitcoin::Amount;
+use holdfast_local::{Deployment, Probe};
+use holdfast_softhsm_tests::{PROMPT, Scene};
+
+/// A few more than a batch of the archive needs.
+const PAYMENTS: usize = 36;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p9_two_signers_share_one_archive() -> Result<()> {
+    let builder = Deployment::builder().replicas(1).signers(2).counterparties(&["alice"]).durable(false).bounded();
+    let scene = Scene::start(builder).await?;
+    scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
+    scene.open_channel_from(scene.alice(), 2_000_000).await?;
+    for _ in 0..PAYMENTS {
+        scene.receive(scene.alice(), 10_000_000).await?;
+    }
+    let guard = scene.guard().client().await?;
+    let is_archived = async || {
+        let batches: i64 = guard.query_one("SELECT count(*) FROM guard.archive", &[]).await?.get(0);
+        Ok(Probe::when(batches > 0, (), || "the archive is empty".into()))
+    };
+    scene.wait_for("a batch in the archive", PROMPT, is_archived).await?;
+    scene.signer().stop()?;
+    scene.receive(scene.alice(), 10_000_000).await?;
+    assert!(scene.signer().run(&["check"])?.contains("every record is authentic"));
+    Ok(())
+}
