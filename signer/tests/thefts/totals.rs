@@ -164,3 +164,23 @@ fn failed_payments_leave_the_whole_tier_and_a_retry_needs_room_but_no_votes() {
     it.edit(|policy| policy.tiers.clear()).unwrap();
     stopped_by("payment-covered", pay(&mut it.world, of, 9, 60_000));
 }
+
+#[test]
+fn an_order_beyond_the_cap_asks_no_approver_and_keeps_no_approval() {
+    let mut it = Treasury::new(0);
+    it.world.daily_orders_sat = Some(70_000);
+    it.world.restart();
+    stopped_by("order", order(&it, 1, 70_001));
+    assert_eq!(it.waiting().len(), 0);
+
+    let withdrawal = it.order("gateway", terms::once("key", payout(60_000)));
+    stopped_by(PENDING, it.show(&withdrawal));
+    order(&it, 2, 20_000).unwrap();
+    stopped_by(PENDING, it.show(&withdrawal));
+    it.approve(&["alice", "bob"]);
+    stopped_by("order", it.show(&withdrawal));
+    assert_eq!(it.waiting().len(), 0);
+    it.world.daily_orders_sat = Some(BTC);
+    it.world.restart();
+    stopped_by("quorum", it.show(&withdrawal));
+}

@@ -148,7 +148,7 @@ impl SignedOrder {
     /// The order that it raises. The replica knows the preimages of our invoices, and could keep the money. So the
     /// allowance has to lend it.
     fn raised(&self, books: &dyn Books) -> Purpose {
-        let own = self.payment.filter(|hash| valid_order(books, &Purpose::income(hash)).is_some());
+        let own = self.payment.filter(|hash| receipts::is_invoiced(books, hash));
         own.map_or(self.purpose, |hash| Purpose::rebalance(&hash))
     }
 
@@ -157,29 +157,41 @@ impl SignedOrder {
         self.key.filter(|_| self.is_payout).unwrap_or_else(|| self.raised(books))
     }
 
+    /// The part of the amount that its key has not contributed already.
+    fn added_msat(&self, books: &dyn Books) -> u64 {
+        self.owed_msat(books).map_or(self.msat, |msat| msat.saturating_sub(noted_msat(books, &self.purpose)))
+    }
+
+    /// Fails if it exceeds the rest of its operator's cap. Otherwise returns what counts against that, without its fee.
     /// A repetition adds nothing to an unused order, so it does not count what that has counted today.
-    fn charge_its_operator(&self, books: &mut dyn Books, msat: u64) -> Result<(), Refusal> {
+    pub fn check_cap(&self, books: &dyn Books) -> Result<Option<u64>, Refusal> {
         if !books.daily_orders_sat().contains_key(&self.by.name) {
-            return Ok(());
+            return Ok(None);
         }
-        let (total, counted_as) = (Total::Operator(self.by.name.clone()), self.counted_as(books));
+        let total = Total::Operator(self.by.name.clone());
         let repeated_msat = match valid_order(books, &self.raised(books)) {
             Some(Order { kind: Kind::Ordered, left_msat, .. }) if self.key.is_none() && self.may_be_repeated(books) => {
-                left_msat.min(total.assigned_msat(books, &counted_as))
+                left_msat.min(total.assigned_msat(books, &self.counted_as(books)))
             }
             _ => 0,
         };
-        let ordered_msat = msat.saturating_sub(repeated_msat);
-        let msat = ordered_msat.saturating_add(self.onchain_fee_msat);
-        let left_msat = total.left_msat(books);
+        let ordered_msat = self.added_msat(books).saturating_sub(repeated_msat);
+        let (msat, left_msat) = (ordered_msat.saturating_add(self.onchain_fee_msat), total.left_msat(books));
         if msat > left_msat {
             let (name, sat, left_sat) = (&self.by.name, msat.div_ceil(1000), left_msat / 1000);
             return Rule::Order.refuse(format!(
                 "it is for {sat}sat, and {name} may order {left_sat}sat more today: see `daily_orders_sat` in signer.toml"
             ));
         }
-        total.add(books, msat);
-        total.assign(books, &counted_as, ordered_msat);
+        Ok(Some(ordered_msat))
+    }
+
+    fn charge_its_operator(&self, books: &mut dyn Books) -> Result<(), Refusal> {
+        if let Some(ordered_msat) = self.check_cap(books)? {
+            let (total, counted_as) = (Total::Operator(self.by.name.clone()), self.counted_as(books));
+            total.add(books, ordered_msat.saturating_add(self.onchain_fee_msat));
+            total.assign(books, &counted_as, ordered_msat);
+        }
         Ok(())
     }
 
@@ -203,9 +215,8 @@ impl SignedOrder {
             return Ok(());
         }
         check_expiry(books, *expires_ms)?;
-        let owed_msat = self.owed_msat(books);
-        let added_msat = owed_msat.map_or(*msat, |msat| msat.saturating_sub(noted_msat(books, purpose)));
-        self.charge_its_operator(books, added_msat)?;
+        let (owed_msat, added_msat) = (self.owed_msat(books), self.added_msat(books));
+        self.charge_its_operator(books)?;
         if let Some(tier) = tier {
             let counted_as = self.counted_as(books);
             Total::Tier(tier).assign(books, &counted_as, *msat);

@@ -174,8 +174,9 @@ impl<'a> Call<'a> {
             // Approvers need not be asked for a fee that the node may pay without any order.
             let is_small_fee = shown.only_fee_msat.is_some_and(|msat| needs_no_order(draft, rules, msat));
             let adds_nothing = is_small_fee || order.adds_nothing(draft);
-            let (expires_ms, waits_until_ms, tier) = match shown.admit(draft, adds_nothing)? {
-                Admission::Waits(answer) => return Ok(Some(answer)),
+            let cap = order.check_cap(draft).map(drop);
+            let (expires_ms, waits_until_ms, tier) = match shown.admit(draft, adds_nothing, cap)? {
+                Admission::Answer(answer) => return Ok(Some(answer)),
                 Admission::Needless => return Ok(None),
                 Admission::Until { expires_ms, waits_until_ms, tier } => (expires_ms, waits_until_ms, tier),
             };
@@ -188,8 +189,8 @@ impl<'a> Call<'a> {
     /// The same for the order of a message, which counts as 1 sat.
     pub(super) fn approve_message(&mut self, signed: &v1::SignedOrder, by: &Identity) -> Result<(), Error> {
         let shown = Shown::new(signed, "message".into(), 1000, by)?;
-        self.gate = Some(Box::new(move |draft| match shown.admit(draft, false)? {
-            Admission::Waits(answer) => Ok(Some(answer)),
+        self.gate = Some(Box::new(move |draft| match shown.admit(draft, false, Ok(()))? {
+            Admission::Answer(answer) => Ok(Some(answer)),
             Admission::Until { .. } if draft.node().policy.is_some() => {
                 note(draft, shown.id, 0, 2 * DAY_MS);
                 Ok(None)
@@ -240,7 +241,8 @@ enum Admission {
     },
     /// The records allow all that it asks for already.
     Needless,
-    Waits(Refusal),
+    /// It waits, or has just stopped waiting. Unlike an error, this keeps the changes to the records.
+    Answer(Refusal),
 }
 
 impl Shown {
@@ -279,7 +281,8 @@ impl Shown {
         }
     }
 
-    fn admit(&self, draft: &mut Draft<'_>, adds_nothing: bool) -> Result<Admission, Refusal> {
+    /// `cap` says whether its operator may still order that much today.
+    fn admit(&self, draft: &mut Draft<'_>, adds_nothing: bool, cap: Result<(), Refusal>) -> Result<Admission, Refusal> {
         let Some(policy) = draft.node().policy.clone() else {
             // The leader still shows the orders that waited when the policy was dropped.
             if quorum::wait_of(&self.id).get(draft).is_some() && valid_order(draft, &self.id).is_none() {
@@ -290,6 +293,15 @@ impl Shown {
         if valid_order(draft, &self.id).is_some_and(|known| known.kind == Kind::Ordered) {
             return Ok(Admission::Needless);
         }
+        let is_due = |(id, it): (&Purpose, &Waiting)| *id == self.id && it.due(draft, &policy).is_some();
+        if let Err(refusal) = &cap
+            && quorum::on_page(draft, self.order.page()).any(is_due)
+        {
+            // Its caller hears that it has failed, so no replica may carry it out tomorrow.
+            quorum::edit(draft, self.order.page(), |page| drop(page.remove(&self.id)));
+            draft.enter(entry(self.order.by.clone(), "order-dropped", &self.order));
+            return Ok(Admission::Answer(refusal.clone()));
+        }
         let (outcome, is_new) = match quorum::resume(draft, &policy, self.id, self.order.page())? {
             Some(outcome) => (outcome, false),
             None => {
@@ -298,6 +310,7 @@ impl Shown {
                     note(draft, self.id, 0, 2 * DAY_MS);
                     return Ok(Admission::Needless);
                 }
+                cap?;
                 (quorum::begin(draft, &policy, self.id, &self.order)?, true)
             }
         };
@@ -306,7 +319,7 @@ impl Shown {
                 self.check_delay(draft, &policy)?;
                 draft.enter(entry(self.order.by.clone(), "order-waits", &self.order));
             }
-            return Ok(Admission::Waits(quorum::pending(draft, &self.order)));
+            return Ok(Admission::Answer(quorum::pending(draft, &self.order)));
         };
         draft.enter(approval(&policy, &approved));
         let expires_ms = self.expires_ms.max(draft.clock_ms() + TO_BEGIN_MS);
