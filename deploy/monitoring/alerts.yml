@@ -170,7 +170,7 @@ groups:
         annotations:
           summary: The records of signer {{ $labels.instance }} take {{ $value }} % of their limit
           description: >-
-            At 100 %, new channels, invoices, payments or sweeps stop. Look for a flood in the journal. Give every signer
+            At 100 %, small keysends, new channels, invoices or sweeps stop. Look for a flood in the journal. Give every signer
             more memory and raise `rules.max_records_mb`. Their logs say if they cannot write the guard's archive.
       - alert: HoldfastSignerSlow
         expr: >-
@@ -364,17 +364,27 @@ groups:
             The leader should have closed the channel and claimed the payment on the chain. If neither it nor the watchtower
             acts, run `holdfast-signer rescue`. The signer's log names the channel.
       - alert: HoldfastRefusals
-        # Other alerts report payments, a pause and a guard that is behind.
+        # Other alerts report payments, approvals, a pause and a guard that is behind.
         expr: >-
-          sum by (instance, rule) (increase(holdfast_signer_refusals_total{job="holdfast-signer",rule!~"term|identity|paused|guard-behind|balance|payment-.*|onchain-outputs"}[10m]) > 0
-          or holdfast_signer_refusals_total{job="holdfast-signer",rule!~"term|identity|paused|guard-behind|balance|payment-.*|onchain-outputs"} > 0
-          unless holdfast_signer_refusals_total{job="holdfast-signer",rule!~"term|identity|paused|guard-behind|balance|payment-.*|onchain-outputs"} offset 10m)
+          sum by (instance, rule) (increase(holdfast_signer_refusals_total{job="holdfast-signer",rule!~"term|identity|quorum|paused|guard-behind|balance|payment-.*|onchain-outputs"}[10m]) > 0
+          or holdfast_signer_refusals_total{job="holdfast-signer",rule!~"term|identity|quorum|paused|guard-behind|balance|payment-.*|onchain-outputs"} > 0
+          unless holdfast_signer_refusals_total{job="holdfast-signer",rule!~"term|identity|quorum|paused|guard-behind|balance|payment-.*|onchain-outputs"} offset 10m)
         labels: {severity: page}
         annotations:
           summary: The signer refused a request under rule {{ $labels.rule }}
           description: >-
             An operator may have asked for more than a limit allows. Otherwise a replica is broken or hijacked. The signer's log
             says which replica asked, and why it was refused.
+      - alert: HoldfastOrderNotApproved
+        expr: >-
+          sum by (instance) (increase(holdfast_signer_refusals_total{job="holdfast-signer",rule="quorum"}[10m]) > 0
+          or holdfast_signer_refusals_total{job="holdfast-signer",rule="quorum"} > 0
+          unless holdfast_signer_refusals_total{job="holdfast-signer",rule="quorum"} offset 10m)
+        labels: {severity: ticket}
+        annotations:
+          summary: An order was rejected or has expired, or a vote was not valid
+          description: >-
+            The signer's log says which. If nobody knows that order, `holdfast-signer journal tail` shows who signed it.
       - alert: HoldfastForeignCalls
         expr: >-
           sum by (instance) (increase(holdfast_signer_refusals_total{job="holdfast-signer",rule="identity"}[10m]) > 0

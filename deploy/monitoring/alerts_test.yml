@@ -159,13 +159,15 @@ tests:
       - {series: 'holdfast_signer_refusals_total{job="holdfast-signer",instance="s",rule="onchain-fee"}', values: '_x100 1x140'}
       - {series: 'holdfast_signer_refusals_total{job="holdfast-signer",instance="s",rule="close-destination"}', values: '2x240'}
       - {series: 'holdfast_signer_refusals_total{job="holdfast-signer",instance="s",rule="identity"}', values: '_x100 1x140'}
+      - {series: 'holdfast_signer_refusals_total{job="holdfast-signer",instance="s",rule="quorum"}', values: '_x100 1x140'}
     promql_expr_test:
-      - expr: count by (alertname, rule) (ALERTS{alertname=~"HoldfastRefusals|HoldfastForeignCalls"})
+      - expr: count by (alertname, rule) (ALERTS{alertname=~"HoldfastRefusals|HoldfastForeignCalls|HoldfastOrderNotApproved"})
         eval_time: 18m
         exp_samples:
           - {labels: '{alertname="HoldfastRefusals",rule="onchain-fee"}', value: 1}
           - {labels: '{alertname="HoldfastForeignCalls"}', value: 1}
-      - expr: count by (alertname, rule) (ALERTS{alertname=~"HoldfastRefusals|HoldfastForeignCalls"})
+          - {labels: '{alertname="HoldfastOrderNotApproved"}', value: 1}
+      - expr: count by (alertname, rule) (ALERTS{alertname=~"HoldfastRefusals|HoldfastForeignCalls|HoldfastOrderNotApproved"})
         eval_time: 35m
         exp_samples: []
 
