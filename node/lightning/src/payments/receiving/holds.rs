@@ -8,7 +8,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
 };
 
@@ -37,6 +37,10 @@ pub struct Holds {
     holds: Mutex<HashMap<[u8; 32], Hold>>,
     /// The highest block time in this term. 0 before the first block.
     chain_time_s: AtomicU64,
+    /// These two spare most looks a search of all invoices. No payment is due below this height.
+    first_due: AtomicU32,
+    /// The chain's time when expired invoices were last forgotten.
+    forgotten_s: AtomicU64,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,7 +101,8 @@ impl Holds {
             entry.ok_or_else(|| HoldError(key.key.clone()))
         };
         let holds = loaded.iter().filter(|(key, _)| key.primary == NAMESPACE).map(parse).collect::<Result<_, _>>()?;
-        Ok(Self { kv, holds: Mutex::new(holds), chain_time_s: AtomicU64::new(0) })
+        let (chain_time_s, first_due, forgotten_s) = Default::default();
+        Ok(Self { kv, holds: Mutex::new(holds), chain_time_s, first_due, forgotten_s })
     }
 
     /// Notes the time of a new block, in seconds since the Unix epoch. LDK decides by block times whether an invoice
@@ -209,6 +214,9 @@ impl Holds {
     /// Ends and returns the hold invoices whose payments must be failed back at this height.
     pub fn take_due(&self, height: u32) -> Vec<[u8; 32]> {
         let mut holds = self.lock();
+        if self.first_due.fetch_max(height.saturating_add(1), Ordering::Relaxed) > height {
+            return Vec::new();
+        }
         let is_due =
             |hold: &Hold| matches!(hold.state, State::Accepted { cancel_height, .. } if height >= cancel_height);
         let due: Vec<_> =
@@ -222,6 +230,9 @@ impl Holds {
     /// Forgets invoices that nobody can pay any more, by block time.
     pub fn forget(&self) {
         let now_s = self.chain_time_s.load(Ordering::Relaxed);
+        if self.forgotten_s.swap(now_s, Ordering::Relaxed) == now_s {
+            return;
+        }
         let mut holds = self.lock();
         let is_over = |hold: &Hold| {
             let at_rest = matches!(hold.state, State::Open | State::Ended { .. });
@@ -238,6 +249,9 @@ impl Holds {
         match serde_json::to_vec(&hold) {
             Ok(bytes) => self.kv.put(NAMESPACE, &hex::encode(hash), bytes),
             Err(error) => tracing::error!(%error, "cannot encode a hold invoice"),
+        }
+        if let State::Accepted { cancel_height, .. } = hold.state {
+            self.first_due.fetch_min(cancel_height, Ordering::Relaxed);
         }
         holds.insert(hash, hold);
     }
@@ -318,6 +332,15 @@ mod tests {
         assert!(holds.take_due(cancel_height).is_empty());
         assert!(holds.settle(HASH, Some(PREIMAGE), 100).is_err());
         assert_eq!(holds.arrived(HASH, &of_invoice(None), Some(300), 200), Arrival::Refuse);
+    }
+
+    #[test]
+    fn a_payment_that_arrives_during_a_reorganisation_is_cancelled_at_a_height_that_was_seen() {
+        let (_, holds) = holds();
+        assert!(holds.take_due(200).is_empty());
+        holds.arrived(HASH, &of_invoice(None), Some(200 + MARGIN_BLOCKS), 199);
+        assert!(holds.take_due(199).is_empty());
+        assert_eq!(holds.take_due(200), [HASH]);
     }
 
     #[test]
