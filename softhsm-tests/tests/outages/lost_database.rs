@@ -56,8 +56,10 @@ async fn p6_our_balances_are_recovered_after_all_of_postgres_is_lost() {
     scene.bitcoind().reorganise(6).await.unwrap();
     scene.synced().await.unwrap();
     reach(&scene, &["taken-back", "taken-back"]).await;
+    assert_eq!(scene.balance().await.unwrap().closing_sat, 0);
     scene.mine(1).await.unwrap();
     reach(&scene, &["closed", "closed"]).await;
+    let closing_sat = scene.balance().await.unwrap().closing_sat;
     scene.mine(5).await.unwrap();
     reach_any(&scene, &["sweeping", "recovered"]).await;
     scene.take_over().await.unwrap();
@@ -72,6 +74,7 @@ async fn p6_our_balances_are_recovered_after_all_of_postgres_is_lost() {
     // To the satoshi. We opened the channel with alice, so we paid the fee of its commitment.
     let found: i64 = recoveries(&scene).iter().map(|channel| channel["recovered_sat"].as_i64().unwrap()).sum();
     assert_eq!(found + fee(&with_alice, &closings[0]), before.lightning_sat);
+    assert_eq!(found, closing_sat);
     let swept = scene.balance().await.unwrap();
     let fees = found - swept.onchain_confirmed_sat;
     assert!(fees < 5_000, "{fees} sat of fees");

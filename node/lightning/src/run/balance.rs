@@ -58,7 +58,8 @@ impl LightningNode {
             }
         }
         let unswept_sat: u64 = self.sweeper.tracked_spendable_outputs().iter().map(|o| self.unswept_sat(o)).sum();
-        let closing_sat = claimable_sat(&of_closed, &of_open) + unswept_sat;
+        let found_sat: u64 = self.recoveries.all().iter().map(|(_, recovery)| recovery.found_sat()).sum();
+        let closing_sat = claimable_sat(&of_closed, &of_open) + unswept_sat + found_sat;
         let usable = || channels.iter().filter(|channel| channel.is_usable);
         let reserve = self.channels.reserve_state();
         v1::GetBalanceResponse {

@@ -234,6 +234,12 @@ impl Recovery {
         self.close.as_ref().is_some_and(|close| close.given && close.htlcs.is_empty() && close.outputs.iter().all(home))
     }
 
+    /// Our outputs in a close that wait for their confirmations, before the sweeper gets them.
+    pub fn found_sat(&self) -> u64 {
+        let outputs = self.close.iter().filter(|close| !close.given).flat_map(|close| &close.outputs);
+        outputs.filter(|ours| ours.takes == Takes::Sweeper).map(|ours| ours.value_sat).sum()
+    }
+
     /// Records the sweeps that are in a block. Returns whether anything changed.
     pub fn note_sweeps(&mut self, sweeper: &Sweeper) -> bool {
         use lightning::util::sweep::OutputSpendStatus::PendingThresholdConfirmations;
