@@ -10,12 +10,25 @@ use std::{
 pub use holdfast_client::{Answer, Client, Seen};
 use holdfast_client::{Cause, Mismatch, Node, Patience, Pins, Problem};
 use holdfast_ops::exit::Exit;
-use holdfast_proto::{error::Error, node::v1, quorum::PENDING, tls::Credentials};
+use holdfast_proto::{
+    Message,
+    error::Error,
+    node::v1,
+    quorum::{PENDING, digest, request_id},
+    signer::v1::{Order, SignedOrder},
+    signers::Signers,
+    tls::Credentials,
+};
 use serde_json::json;
-use tokio::{sync::OnceCell, time::sleep};
+use tokio::{
+    sync::OnceCell,
+    time::{sleep, timeout},
+};
 use tonic::{Response, Status};
 
-use crate::{failure::Failure, idempotency::Key, lookup::Lookups, settings::Settings, shown::printable};
+use crate::{
+    commands::policy, failure::Failure, idempotency::Key, lookup::Lookups, settings::Settings, shown::printable,
+};
 
 #[derive(Debug)]
 pub struct Cluster {
@@ -85,6 +98,40 @@ impl Cluster {
             // Each attempt shows the signers all orders of a batch again.
             sleep((4 * began.elapsed()).clamp(Duration::from_secs(1), Duration::from_secs(10))).await;
         }
+    }
+
+    /// Makes a call that pays with this signed `order`. The node answers only with an outcome, so this asks the signers
+    /// whether a slow payment waits for approvers.
+    pub async fn pay(
+        &self,
+        key: &Key,
+        order: &[u8],
+        call: impl AsyncFn(Client) -> Result<Response<v1::Payment>, Status>,
+    ) -> Result<v1::Payment, Failure> {
+        let tell = async || {
+            if let Ok(Some(id)) = timeout(TELL_AFTER, self.waiting_id(order)).await {
+                let why = format!("the order waits: approvers run `holdfast order approve {id}`");
+                // If this cannot be written, there is nowhere left to report it.
+                let _ = writeln!(io::stderr(), "{}", waiting(&why, Some(key), self.interactive));
+            }
+        };
+        let mut payment = pin!(self.on_leader(Call::Patient(Some(key)), call));
+        let Ok(early) = timeout(TELL_AFTER, &mut payment).await else { return tokio::join!(payment, tell()).0 };
+        if early.as_ref().is_ok_and(|payment| payment.status() == v1::PaymentStatus::Pending) {
+            tell().await;
+        }
+        early
+    }
+
+    /// The id under which this signed order waits. `None` also if no signer answers.
+    async fn waiting_id(&self, order: &[u8]) -> Option<String> {
+        let id = |order: &[u8]| Order::decode(order).ok().map(|order| order.id);
+        let ours = id(&SignedOrder::decode(order).ok()?.order)?;
+        let signers = Signers::new(self.info().await.ok()?.signers.clone(), self.credentials().clone());
+        let all = policy::get(&signers).await.ok()?.waiting.into_iter();
+        let digests: Vec<_> =
+            all.filter(|it| id(&it.order).as_ref() == Some(&ours)).map(|it| digest(&it.order)).collect();
+        (!digests.is_empty()).then(|| request_id(digests))
     }
 
     async fn attempt<A: 'static>(

@@ -59,7 +59,6 @@ pub struct Settings {
     /// Empty if only the replicas know them.
     pub signers: Vec<HostPort>,
     pub credentials: Credentials,
-    pub approval_key: Option<Arc<OwnKey>>,
     /// How long to look for a leader, and to wait for answers that the command may give up on.
     pub patience: Duration,
     pub lookups: Lookups,
@@ -75,27 +74,22 @@ impl Settings {
 
     /// A file that the user names must exist; the one in the default place need not.
     pub fn load(args: Connection) -> Result<Self, Failure> {
-        Self::find(args, None, true)
+        Self::find(args, None)
     }
 
     /// Also finds the signers, unless they are `given`. Without a replica, they must be configured.
     pub fn load_for_signers(args: Connection, given: Vec<HostPort>) -> Result<Self, Failure> {
-        Self::find(args, Some(given), true)
+        Self::find(args, Some(given))
     }
 
-    /// For commands that call nobody, and so work before the node exists.
-    pub fn load_offline(args: Connection) -> Result<Self, Failure> {
-        Self::find(args, Some(vec![]), false)
+    /// Needs no server and no certificate, and so works before the node exists.
+    pub fn approval_key(args: Connection) -> Result<Option<OwnKey>, Failure> {
+        Ok(File::find(args.config)?.0.take_approval_key(args.approval_key))
     }
 
-    fn find(args: Connection, signers: Option<Vec<HostPort>>, needs_server: bool) -> Result<Self, Failure> {
-        let named = args.config.or_else(|| variable("HOLDFAST_CONFIG"));
-        let place = named.clone().or_else(default_place);
-        let file = match &place {
-            Some(path) if named.is_some() || path.exists() => File::load(path)?,
-            _ => File::without_file()?,
-        };
-        let place = place.map_or("the file given with --config".to_owned(), |path| path.display().to_string());
+    fn find(args: Connection, signers: Option<Vec<HostPort>>) -> Result<Self, Failure> {
+        let (mut file, place) = File::find(args.config)?;
+        let approval_key = file.take_approval_key(args.approval_key).map(Arc::new);
         let missing = |what: &str, option: &str, variable: &str, key: &str| {
             Failure::new(Exit::Usage, what).hint(format!("pass {option}, set {variable}, or set `{key}` in {place}"))
         };
@@ -111,7 +105,7 @@ impl Settings {
             Some(given) => first(given, "HOLDFAST_SIGNERS", file.signers)?,
             None => vec![],
         };
-        if needs_server && endpoints.is_empty() && signers.is_empty() {
+        if endpoints.is_empty() && signers.is_empty() {
             return Err(missing("no replica is configured", "--endpoint HOST:PORT", "HOLDFAST_ENDPOINTS", "endpoints"));
         }
         let need = |flag: Option<PathBuf>, name, file: Option<PathBuf>, what, option, key| {
@@ -129,11 +123,9 @@ impl Settings {
             return Err(Failure::new(Exit::NoPermission, message)
                 .hint("`holdfast pki issue --dir DIR operator NAME` creates an operator's certificate"));
         }
-        let approval_key = args.approval_key.or(file.approval_key).map(OwnKey::File);
-        let approval_key = approval_key.or(file.approval_token.map(OwnKey::Token)).map(Arc::new);
-        let credentials = credentials.with_approval_key(approval_key.clone().map(|key| key as _));
+        let credentials = credentials.with_approval_key(approval_key.map(|key| key as _));
         let patience = args.timeout.unwrap_or(DEFAULT_PATIENCE);
-        Ok(Self { endpoints, signers, credentials, approval_key, patience, lookups: file.lookup.into(), pins })
+        Ok(Self { endpoints, signers, credentials, patience, lookups: file.lookup.into(), pins })
     }
 }
 
@@ -172,6 +164,21 @@ struct File {
 }
 
 impl File {
+    /// Also returns its place, for messages.
+    fn find(named: Option<PathBuf>) -> Result<(Self, String), Failure> {
+        let named = named.or_else(|| variable("HOLDFAST_CONFIG"));
+        let place = named.clone().or_else(default_place);
+        let file = match &place {
+            Some(path) if named.is_some() || path.exists() => Self::load(path)?,
+            _ => Self::without_file()?,
+        };
+        Ok((file, place.map_or("the file given with --config".to_owned(), |path| path.display().to_string())))
+    }
+
+    fn take_approval_key(&mut self, flag: Option<PathBuf>) -> Option<OwnKey> {
+        flag.or(self.approval_key.take()).map(OwnKey::File).or(self.approval_token.take().map(OwnKey::Token))
+    }
+
     fn load(path: &Path) -> Result<Self, Failure> {
         config::load(path).map_err(|error| match error {
             ConfigError::Read { error, .. } => Failure::new(Exit::NoInput, format!("{}: {error}", path.display())),

@@ -159,3 +159,11 @@ fn the_yearly_renewal_keeps_every_edit() {
     let ran = Command::new(script).args(years).arg(env!("CARGO_BIN_EXE_holdfast")).output().unwrap();
     assert!(ran.status.success(), "{}", stderr(&ran));
 }
+
+#[test]
+fn an_approval_key_needs_no_certificate() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("approval.key");
+    let made = holdfast(&["policy", "key", "--new", "--approval-key", file.to_str().unwrap()], &[]);
+    assert!(made.status.success() && made.stdout.starts_with(b"04"), "{}", stderr(&made));
+}

@@ -56,7 +56,7 @@ impl Command {
                 let Some(path) = out else { return Ok(Output::ok(json, text)) };
                 replace(&path, &text)
                     .map_err(|error| Failure::new(Exit::Io, format!("{}: {error}", path.display())))?;
-                let text = format!("wrote {count} channels to {}", path.display());
+                let text = format!("wrote {count} channel{} to {}", if count == 1 { "" } else { "s" }, path.display());
                 Ok(Output::ok(json!({ "file": path, "channels": count }), text))
             }
             Self::Recover { file, from_height } => {

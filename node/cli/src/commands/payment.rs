@@ -197,7 +197,7 @@ impl Command {
                 let call = async |mut c: Client| {
                     c.send_keysend(v1::SendKeysendRequest { wait: wait.left(), ..request.clone() }).await
                 };
-                Ok(outcome(&cluster.on_leader(Call::Patient(Some(&key)), call).await?))
+                Ok(outcome(&cluster.pay(&key, &request.order, call).await?))
             }
             Self::Quote { invoice, amount } => {
                 let amount_msat = amount.map_or(0, |amount| amount.msat);
@@ -297,7 +297,7 @@ impl Send {
             };
             let call =
                 async |mut c: Client| c.pay_offer(v1::PayOfferRequest { wait: wait.left(), ..request.clone() }).await;
-            cluster.on_leader(Call::Patient(Some(&key)), call).await?
+            cluster.pay(&key, &request.order, call).await?
         } else {
             if !self.note.is_empty() {
                 return Err(Failure::new(
@@ -323,7 +323,7 @@ impl Send {
             let call = async |mut c: Client| {
                 c.pay_invoice(v1::PayInvoiceRequest { wait: wait.left(), ..request.clone() }).await
             };
-            cluster.on_leader(Call::Patient(Some(&key)), call).await?
+            cluster.pay(&key, &request.order, call).await?
         };
         Ok(outcome(&payment))
     }

@@ -54,7 +54,7 @@ impl Command {
     pub async fn run(self, connection: Connection) -> Result<Output, Failure> {
         let signers = match self {
             Self::Key { new } => {
-                let key = Settings::load_offline(connection)?.approval_key.ok_or_else(no_key)?;
+                let key = Settings::approval_key(connection)?.ok_or_else(no_key)?;
                 if new {
                     key.create().map_err(|why| Failure::new(Exit::CannotCreate, why))?;
                 }

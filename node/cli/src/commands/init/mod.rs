@@ -125,7 +125,8 @@ impl Init {
                 "`version = 2` in the description turns on roles, approvers, the bound and the watchtower".into(),
             );
         } else if description.alertmanagers.is_empty() {
-            notes.push("alerts reach nobody until the description has `monitor` and `alertmanagers`".into());
+            let monitor = if description.monitor.is_none() { "`monitor` and " } else { "" };
+            notes.push(format!("alerts reach nobody until the description has {monitor}`alertmanagers`"));
         }
         Ok(output(&self.out, &steps, &notes))
     }

@@ -158,7 +158,7 @@ impl Approve {
             )
             .hint("pass --new-machine with the fingerprint that you have seen on that machine's console"));
         }
-        let key = Settings::load_offline(connection)?.approval_key.ok_or_else(no_key)?;
+        let key = Settings::approval_key(connection)?.ok_or_else(no_key)?;
         let node =
             task.node_id.parse::<PublicKey>().map_or_else(|_| "no running node".into(), |id| format!("node {id}"));
         let text = format!("machine {machine}, with {node}, shall {}\n", what.describe());
@@ -167,7 +167,7 @@ impl Approve {
         } else if !self.yes {
             return Err(Failure::new(Exit::Usage, format!("not confirmed:\n{text}")).hint("pass --yes to approve this"));
         }
-        request.approve(&*key).map_err(|why| Failure::new(Exit::Config, why))?;
+        request.approve(&key).map_err(|why| Failure::new(Exit::Config, why))?;
         fs::write(&self.file, request.to_text()).map_err(|error| cannot_write(&self.file, &error))?;
         let approvals = request.voters().len();
         let json = json!({ "machine": machine, "node": node, "task": what.describe(), "approvals": approvals });
