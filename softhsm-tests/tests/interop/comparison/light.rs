@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use holdfast_local::{Builder, Custody, Deployment, Gateway, process::Process, used::Used};
+use holdfast_local::{Custody, Deployment, Gateway, process::Process, used::Used};
 use holdfast_softhsm_tests::{Scene, rest::Rest};
 use serde_json::{Value, json};
 
@@ -82,19 +82,17 @@ async fn beside_lnd() -> Result<()> {
     Ok(())
 }
 
-/// Our node with a channel from the hub. The node key is in the signer's memory, as with every backend but PKCS#11.
+/// Our node with a channel from the hub, and all that `holdfast init` turns on. The node key is in the signer's memory, as
+/// with every backend but PKCS#11.
 pub async fn start() -> Result<(Stage, Gateway)> {
-    start_with(Deployment::builder().bounded()).await
-}
-
-pub async fn start_with(builder: Builder) -> Result<(Stage, Gateway)> {
     Kind::Lnd.program()?;
-    let scene = Scene::start(builder.custody(Custody::File).replicas(1).counterparties(&[])).await?;
+    let builder = Deployment::builder().protected().custody(Custody::File).replicas(1).counterparties(&[]);
+    let scene = Scene::start(builder).await?;
     let hub = Kind::Lnd.create(&scene, "hub").await?;
     hub.daemon().configure(TUNED)?;
     let stage = Stage::with(Kind::Lnd, scene, hub).await?;
     stage.open(Side::Theirs).await?;
-    let gateway = gateway(&stage).await?;
+    let gateway = stage.start_gateway("gateway", "[limits]\ncalls_per_second = 100000\n").await?;
     Ok((stage, gateway))
 }
 
@@ -142,20 +140,6 @@ pub async fn pay(from: &Rest, to: &Rest, amount_msat: u64) -> Result<Duration> {
     let answer: Value = from.ok("POST /v2/router/send", request).await?;
     ensure!(answer["result"]["status"] == "SUCCEEDED", "{answer}");
     Ok(began.elapsed())
-}
-
-/// With pins and receipts.
-async fn gateway(scene: &Scene) -> Result<Gateway> {
-    let gateway = scene.start_gateway("gateway", "[limits]\ncalls_per_second = 100000\n").await?;
-    let plain = fs::read_to_string(gateway.configuration())?;
-    if plain.contains("receipts = true") {
-        return Ok(gateway);
-    }
-    gateway.stop()?;
-    fs::write(scene.folder().join("pins.toml"), scene.signer().run(&["pins"])?)?;
-    fs::write(gateway.configuration(), format!("pins = 'pins.toml'\nreceipts = true\n{plain}"))?;
-    gateway.start().await?;
-    Ok(gateway)
 }
 
 /// An LND with a channel from the hub.

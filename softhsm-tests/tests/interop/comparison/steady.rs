@@ -8,12 +8,12 @@ use std::{
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
-use holdfast_local::{Deployment, process::Process, used::Used};
+use holdfast_local::{process::Process, used::Used};
 use holdfast_softhsm_tests::rest::Rest;
 use tokio::time::sleep;
 
 use super::{
-    light::{fill, lnd, pay, rest, start_with},
+    light::{fill, lnd, pay, rest, start},
     node::AMOUNT_MSAT,
 };
 
@@ -24,7 +24,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[ignore = "a benchmark: run `make bench ONLY=steady`"]
 async fn beside_lnd() -> Result<()> {
     let (minutes, rate) = (setting("HOLDFAST_MINUTES", 60)?, setting("HOLDFAST_RATE", 15)?);
-    let (stage, gateway) = start_with(Deployment::builder().protected()).await?;
+    let (stage, gateway) = start().await?;
     let other = lnd(&stage, "lnd", "").await?;
     let (hub, nodes) = (rest(&*stage.peer)?, [Rest::with_role(&gateway, "spend", &[])?, rest(&*other)?]);
     for node in &nodes {
