@@ -99,7 +99,9 @@ pub async fn start() -> Result<(Stage, Gateway)> {
 /// Moves half of the hub's channel to this node.
 pub async fn fill(stage: &Stage, node: &Rest) -> Result<Duration> {
     let hub = rest(&*stage.peer)?;
-    stage.until("half of the channel", async || pay(&hub, node, CAPACITY_SAT * 500).await, |_| true).await
+    stage.until("half of the channel", async || pay(&hub, node, CAPACITY_SAT * 500).await, |_| true).await?;
+    // The payer reports success before the payee can spend the money.
+    stage.until("a payment back", async || pay(node, &hub, AMOUNT_MSAT).await, |_| true).await
 }
 
 impl Sums {

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result};
-use futures::future::try_join_all;
+use anyhow::{Context, Result, ensure};
+use futures::future::{join_all, try_join_all};
 use holdfast_local::{process::Process, used::Used};
 use holdfast_softhsm_tests::rest::Rest;
 use tokio::time::sleep;
@@ -69,7 +69,11 @@ async fn one_minute(hub: &Rest, node: &Rest, rate: u32, turn: u32) -> Result<[u1
         let (from, to) = if index.is_multiple_of(2) { (hub, node) } else { (node, hub) };
         pay(from, to, AMOUNT_MSAT).await
     };
-    let mut delays = try_join_all((0..count).map(payment)).await?;
+    let outcomes = join_all((0..count).map(payment)).await.into_iter();
+    // One failure must not cost the figures of a whole hour.
+    let report = |error: &anyhow::Error| println!("a payment has failed: {error}");
+    let mut delays: Vec<_> = outcomes.filter_map(|outcome| outcome.inspect_err(report).ok()).collect();
+    ensure!(!delays.is_empty(), "no payment has succeeded for a minute");
     delays.sort();
     Ok([delays.len() / 2, delays.len() - 1].map(|at| delays[at].as_millis()))
 }
