@@ -1,4 +1,4 @@
-//! Visits every state of a small world: two channels, one payment that takes most of the bound, and a few moments around
+//! Visits every state of a small world: two channels, one payment that takes most of the risk budget, and a few moments around
 //! its expiries. In each state, the thief takes what is left of the bound from a third channel, and keeps the watchtower's
 //! claims out of the blocks. Then the judge counts.
 //!
@@ -25,8 +25,8 @@ const OUT: u32 = HEIGHT + 12;
 const IN: u32 = OUT + 40;
 /// By channel.
 const HTLCS: [Htlc; 2] = [
-    Htlc { outgoing: false, payment: 1, sat: 240_000, expiry: IN },
-    Htlc { outgoing: true, payment: 1, sat: 240_000, expiry: OUT },
+    Htlc { outgoing: false, payment: 1, sat: 120_000, expiry: IN },
+    Htlc { outgoing: true, payment: 1, sat: 120_000, expiry: OUT },
 ];
 const PAYER: [Move; 3] =
     [Move::Market(10), Move::Open { funder: Funder::Peer(BTC), anchors: true }, Move::In(0, Act::Confirm(3))];
