@@ -64,7 +64,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
         println!("backend     {}", keys.backend);
         println!("node key    {identity}; a signature and an ECDH match the node id");
         println!("seed        unsealed, keys derive from it");
-        println!("guard       every record is authentic and newest; channels: {channels}, newest term: {newest_term}");
+        println!("guard       every record is authentic and newest; channels: {channels}, newest term {newest_term}");
         println!("journal     every page is authentic; entries: {}, refusals: {}", journal.entries, journal.refusals);
     }
     Ok(())
