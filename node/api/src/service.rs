@@ -338,7 +338,7 @@ handlers! {
         let rows = Rows::of(q.page_size, &q.page_token)?;
         let answer = s.backend.forwards(rows, q).await?;
         let (forwards, next) = rows.page(answer.forwards);
-        Ok(v1::ListForwardsResponse { forwards, next_page_token: query.token(&next), totals: answer.totals })
+        Ok(v1::ListForwardsResponse { forwards, next_page_token: query.token(&next), ..answer })
     };
     describe_graph DescribeGraphRequest -> DescribeGraphResponse |s, mut q| {
         let query = Query::of(&mut q)?;

@@ -101,6 +101,16 @@ pub struct PaymentFilter {
     pub since_ms: Option<u64>,
     /// Created before this time.
     pub until_ms: Option<u64>,
+    /// Only pending payments to us whose invoices have not expired.
+    pub payable: Option<ExpiredInvoices>,
+}
+
+/// Says which BOLT 11 invoices have expired, by their expiry in seconds since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExpiredInvoices {
+    pub through_s: u64,
+    /// Payments up to the first number's sequence have also expired through the second.
+    pub earlier: Vec<[u64; 2]>,
 }
 
 /// One HTLC of a payment that has succeeded or failed.
@@ -159,6 +169,8 @@ pub struct ForwardFilter {
     pub until_ms: Option<u64>,
     /// The incoming or outgoing channel.
     pub channel: Option<[u8; 32]>,
+    /// Lists the oldest first, and leaves out this many of them. Sums ignore it.
+    pub from_oldest: Option<u64>,
 }
 
 /// Sums over forwards. Unknown amounts and fees count as zero.

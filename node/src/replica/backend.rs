@@ -199,17 +199,19 @@ impl Backend for Replica {
                 (PaymentOrder::SettledAfter(number("after_settle_sequence", last)?), None)
             }
         };
+        let direction = direction(request.direction)?;
+        let expired = self.expired(direction).await?;
         let filter = PaymentFilter {
             order,
-            direction: direction(request.direction)?,
+            direction,
             kind: None,
             status: status(request.status)?,
             label: Some(request.label).filter(|label| !label.is_empty()),
             scope: scope(&request.scope)?,
             since_ms: time("since", request.since)?,
             until_ms: time("until", request.until)?,
+            payable: request.only_payable.then(|| expired.invoices()),
         };
-        let expired = self.expired(filter.direction).await?;
         let rows = self.reader.payments(rows.limit, rows.before.or(before), &filter).await?;
         let mut parts = std::collections::HashMap::<_, Vec<_>>::new();
         if request.include_parts {
@@ -265,6 +267,7 @@ impl Backend for Replica {
             scope: scope(&request.scope)?,
             since_ms: time("since", request.since)?,
             until_ms: time("until", request.until)?,
+            payable: None,
         };
         let expired = Expired::read(&*self.reader).await?;
         let rows = self.reader.payments(rows.limit, rows.before, &filter).await?;

@@ -48,6 +48,7 @@ impl Command {
             Self::Enable => return switch(cluster, true).await,
         };
         let request = v1::ListForwardsRequest {
+            from_oldest: None,
             page_size: limit,
             page_token,
             since: since.map(|when| when.0),

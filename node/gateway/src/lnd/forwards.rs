@@ -16,8 +16,6 @@ use super::{
 use crate::{gateway::Call, leader::ask, methods::Answers};
 
 const DAY_S: u64 = 24 * 3600;
-/// LND counts from the oldest forward, and the node lists from the newest, so the gateway reads the whole period.
-const MOST_IN_PERIOD: usize = 200_000;
 
 pub async fn fee_report(call: Call, _: lnrpc::FeeReportRequest) -> Result<lnrpc::FeeReportResponse, Status> {
     let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
@@ -45,28 +43,31 @@ pub async fn history(
 ) -> Result<lnrpc::ForwardingHistoryResponse, Status> {
     let ids = short_ids(&call).await?;
     let (since, until) = (timestamp(request.start_time), timestamp(request.end_time));
-    let (mut period, mut all) =
-        (v1::ListForwardsRequest { page_size: 1000, since, until, ..Default::default() }, Vec::new());
-    loop {
+    let most = if request.num_max_events == 0 { 100 } else { request.num_max_events.min(50_000) } as usize;
+    let is_among = |wanted: &[u64], id: &u64| wanted.is_empty() || wanted.contains(id);
+    let is_wanted = |it: &lnrpc::ForwardingEvent| {
+        is_among(&request.incoming_chan_ids, &it.chan_id_in) && is_among(&request.outgoing_chan_ids, &it.chan_id_out)
+    };
+    // The offset counts only the wanted ones.
+    let wants_all = request.incoming_chan_ids.is_empty() && request.outgoing_chan_ids.is_empty();
+    let (skipped, mut to_skip) = if wants_all { (request.index_offset, 0) } else { (0, request.index_offset as usize) };
+    let from_oldest = Some(skipped.into());
+    let mut period = v1::ListForwardsRequest { page_size: 1000, since, until, from_oldest, ..Default::default() };
+    let mut forwarding_events = Vec::new();
+    while forwarding_events.len() < most {
         let page = ask!(call, list_forwards, period.clone()).await?;
-        all.extend(page.forwards.iter().map(|forward| forwarding_event(forward, &ids)));
+        if !page.oldest_first {
+            return Err(Status::unimplemented("the leader is older than this gateway: upgrade the replicas"));
+        }
+        let wanted: Vec<_> = page.forwards.iter().map(|it| forwarding_event(it, &ids)).filter(is_wanted).collect();
+        let still_to_skip = to_skip.saturating_sub(wanted.len());
+        forwarding_events.extend(wanted.into_iter().skip(to_skip));
         if page.next_page_token.is_empty() {
             break;
         }
-        if all.len() >= MOST_IN_PERIOD {
-            return Err(Status::invalid_argument(format!(
-                "the period has more than {MOST_IN_PERIOD} forwards: ask for a shorter one"
-            )));
-        }
-        period.page_token = page.next_page_token;
+        (period.page_token, to_skip) = (page.next_page_token, still_to_skip);
     }
-    let is_among = |wanted: &[u64], id: &u64| wanted.is_empty() || wanted.contains(id);
-    all.retain(|it| {
-        is_among(&request.incoming_chan_ids, &it.chan_id_in) && is_among(&request.outgoing_chan_ids, &it.chan_id_out)
-    });
-    let most = if request.num_max_events == 0 { 100 } else { request.num_max_events.min(50_000) };
-    let forwarding_events: Vec<_> =
-        all.into_iter().rev().skip(request.index_offset as usize).take(most as usize).collect();
+    forwarding_events.truncate(most);
     let last_offset_index = request.index_offset.saturating_add(unsigned(forwarding_events.len()));
     Ok(lnrpc::ForwardingHistoryResponse { forwarding_events, last_offset_index })
 }

@@ -84,6 +84,8 @@ impl Page {
                 until,
                 start,
                 include_parts: direction == v1::PaymentDirection::Inbound,
+                // LND lists an invoice that has expired as cancelled.
+                only_payable: direction == v1::PaymentDirection::Inbound && *status == v1::PaymentStatus::Pending,
                 ..Default::default()
             };
             let enough = all.len() + length;

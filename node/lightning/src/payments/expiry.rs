@@ -52,6 +52,11 @@ impl Expired {
             || self.reversals.iter().any(|[newest, through_s]| sequence <= *newest && expires_s <= *through_s)
     }
 
+    /// What [`Self::covers`] decides, for a query.
+    pub fn invoices(&self) -> holdfast_model::ExpiredInvoices {
+        holdfast_model::ExpiredInvoices { through_s: self.through_s, earlier: self.reversals.clone() }
+    }
+
     /// An unreadable record only delays expiries until the leader replaces it.
     fn parse(record: impl Fn(&str) -> Option<Vec<u8>>) -> Self {
         let [through_s, reversals] = [KEY, REVERSALS].map(|key| {

@@ -355,7 +355,9 @@ pub async fn forwards(
         id => Some(parse::hash("channel_id", id)?),
     };
     let (since_ms, until_ms) = (parse::time("since", request.since)?, parse::time("until", request.until)?);
-    let filter = ForwardFilter { since_ms, until_ms, channel };
+    let from_oldest = request.from_oldest.map(u64::try_from).transpose();
+    let from_oldest = from_oldest.map_err(|_| Error::misuse("from_oldest", "must not be negative"))?;
+    let filter = ForwardFilter { since_ms, until_ms, channel, from_oldest };
     let totals = match request.include_totals {
         true => {
             // There may be many millions, so the default covers only the last day.
@@ -373,7 +375,7 @@ pub async fn forwards(
         false => None,
     };
     let forwards = reader.forwards(limit, before, filter).await?.into_iter().map(forward_message).collect();
-    Ok(v1::ListForwardsResponse { forwards, totals, ..Default::default() })
+    Ok(v1::ListForwardsResponse { forwards, totals, oldest_first: from_oldest.is_some(), ..Default::default() })
 }
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;

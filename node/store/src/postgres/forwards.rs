@@ -8,7 +8,7 @@ use super::from_bigint;
 use super::read::{PgReader, array, period, unsigned};
 
 impl PgReader {
-    /// Up to `limit` forwards that precede the one with sequence `before`, newest first.
+    /// Up to `limit` forwards that follow the one with sequence `before`, in the filter's order.
     pub async fn forwards(
         &self,
         limit: u32,
@@ -17,16 +17,20 @@ impl PgReader {
     ) -> Result<Vec<ForwardRow>, ReadError> {
         let before = before.map(|before| to_bigint("before", before).unwrap_or(i64::MAX));
         let (since, until, channel) = parameters(&filter);
+        let (page, order) = if filter.from_oldest.is_some() { (PAGE_UPWARDS, OLDEST) } else { (PAGE, NEWEST) };
+        let skipped =
+            to_bigint("skip", filter.from_oldest.filter(|_| before.is_none()).unwrap_or(0)).unwrap_or(i64::MAX);
+        let enough = skipped.saturating_add(limit.into());
         // Two queries, because each has an index by time.
-        let newest =
-            |whose| format!("(SELECT * FROM holdfast.forwards WHERE {whose} AND {PERIOD} AND {PAGE} {NEWEST})");
+        let first =
+            |whose| format!("(SELECT * FROM holdfast.forwards WHERE {whose} AND {PERIOD} AND {page} {order} LIMIT $5)");
         let rows = match channel {
-            None => newest("$3::bytea IS NULL"),
-            Some(_) => [newest("incoming_channel = $3"), newest("outgoing_channel = $3 AND incoming_channel <> $3")]
+            None => first("$3::bytea IS NULL"),
+            Some(_) => [first("incoming_channel = $3"), first("outgoing_channel = $3 AND incoming_channel <> $3")]
                 .join(" UNION ALL "),
         };
-        let sql = format!("SELECT {COLUMNS} FROM ({rows}) AS f {NEWEST}");
-        self.rows(&sql, &[&since, &until, &channel, &before, &i64::from(limit)], forward).await
+        let sql = format!("SELECT {COLUMNS} FROM ({rows}) AS f {order} LIMIT $6 OFFSET $7");
+        self.rows(&sql, &[&since, &until, &channel, &before, &enough, &i64::from(limit), &skipped], forward).await
     }
 
     pub async fn forward_totals(&self, filter: ForwardFilter) -> Result<ForwardTotals, ReadError> {
@@ -58,7 +62,11 @@ const PERIOD: &str = "at >= to_timestamp($1) AND at < to_timestamp($2)";
 const PAGE: &str = "($4::bigint IS NULL OR (at, sequence) <
     (SELECT at, $4 FROM holdfast.forwards WHERE sequence <= $4 ORDER BY sequence DESC LIMIT 1))";
 
-const NEWEST: &str = "ORDER BY at DESC, sequence DESC LIMIT $5";
+const PAGE_UPWARDS: &str = "($4::bigint IS NULL OR (at, sequence) >
+    (SELECT at, $4 FROM holdfast.forwards WHERE sequence >= $4 ORDER BY sequence LIMIT 1))";
+
+const NEWEST: &str = "ORDER BY at DESC, sequence DESC";
+const OLDEST: &str = "ORDER BY at, sequence";
 
 fn forward(row: &Row) -> Result<ForwardRow, Failure> {
     Ok(ForwardRow {

@@ -51,6 +51,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (27, "any_text", include_str!("../../migrations/0027_any_text.sql")),
     (28, "imported_history", include_str!("../../migrations/0028_imported_history.sql")),
     (29, "channel_totals", include_str!("../../migrations/0029_channel_totals.sql")),
+    (30, "payable_invoices", include_str!("../../migrations/0030_payable_invoices.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.

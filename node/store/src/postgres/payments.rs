@@ -1,8 +1,8 @@
 //! Queries for payments and their parts, idempotency keys, and offers.
 
 use holdfast_model::{
-    Direction, KeyRow, OfferRow, PartHop, PartRow, PaymentFilter, PaymentKind, PaymentOrder, PaymentRow, PaymentStatus,
-    ReadError, to_bigint,
+    Direction, ExpiredInvoices, KeyRow, OfferRow, PartHop, PartRow, PaymentFilter, PaymentKind, PaymentOrder,
+    PaymentRow, PaymentStatus, ReadError, to_bigint,
 };
 use holdfast_postgres::Failure;
 use tokio_postgres::Row;
@@ -29,7 +29,7 @@ impl PgReader {
             PaymentOrder::CreatedAfter(after) => (PAGE_UPWARDS.to_owned(), before.or(Some(bigint(after)))),
             PaymentOrder::SettledAfter(after) => (page_of_settled(bigint(after)), before),
         };
-        let sql = format!("{PAYMENT} FROM holdfast.payments WHERE {} AND {page}", conditions(filter));
+        let sql = format!("{PAYMENT} FROM {} WHERE {} AND {page}", source(filter), conditions(filter));
         let label = filter.label.as_deref().map(|label| text(label).into_bytes());
         self.rows(&sql, &[&since, &until, &label, &before, &i64::from(limit)], payment).await
     }
@@ -105,6 +105,15 @@ impl PgReader {
         let sql = format!("{OFFER} WHERE offer_id = $1");
         Ok(self.rows(&sql, &[&&offer_id[..]], offer).await?.pop())
     }
+}
+
+/// `OFFSET` makes the planner find the payable ones first, by their own index, rather than test each row of an ordered list.
+fn source(filter: &PaymentFilter) -> String {
+    let Some(ExpiredInvoices { through_s, earlier }) = &filter.payable else { return "holdfast.payments".to_owned() };
+    let later = |at_s| format!("holdfast.expires_s(invoice) > {at_s}");
+    let mut all = vec!["direction = 'inbound' AND status = 'pending'".to_owned(), later(through_s)];
+    all.extend(earlier.iter().map(|[newest, at_s]| format!("(sequence > {newest} OR {})", later(at_s))));
+    format!("(SELECT * FROM holdfast.payments WHERE {} OFFSET 0) AS payments", all.join(" AND "))
 }
 
 /// Writes names into the SQL instead of passing them as parameters, so that the planner can use partial indexes.

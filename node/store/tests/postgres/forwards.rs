@@ -41,6 +41,12 @@ async fn forwards_are_found_by_time_and_channel_and_summed_up() {
     assert_eq!(sums(channel(9)).await, (0, 0, 0));
     let page = reader.forwards(1, Some(rows[0].sequence), channel(1)).await.unwrap();
     assert_eq!(page, rows[2..]);
+
+    let from = |skipped, filter| ForwardFilter { from_oldest: Some(skipped), ..filter };
+    assert_eq!(list(from(0, everything)).await, Vec::from_iter(rows.iter().rev().cloned()));
+    assert_eq!(reader.forwards(1, None, from(1, everything)).await.unwrap(), rows[1..2]);
+    assert_eq!(reader.forwards(1, Some(rows[1].sequence), from(1, everything)).await.unwrap(), rows[..1]);
+    assert_eq!(reader.forwards(1, None, from(1, channel(1))).await.unwrap(), rows[..1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

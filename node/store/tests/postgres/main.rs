@@ -18,6 +18,7 @@ mod measure;
 mod model;
 mod opening;
 mod outside;
+mod payable;
 mod payments;
 mod refusals;
 mod server;

@@ -109,6 +109,7 @@ async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_i
         DROP FUNCTION holdfast.number_settlement CASCADE;
         DROP FUNCTION holdfast.skip_numbers, holdfast.current_incarnation, holdfast.skip_events_of_copy CASCADE;
         DROP FUNCTION holdfast.apply_row_effect;
+        DROP FUNCTION holdfast.expires_s CASCADE;
         DROP TABLE holdfast.imports, holdfast.imported_versions, holdfast.earlier_totals CASCADE;
         DROP FUNCTION holdfast.import_page, holdfast.count_on_above, holdfast.is_htlc;
         ALTER TABLE holdfast.events_pruned DROP incarnation;

@@ -1,6 +1,6 @@
 //! Runs every query whose parameters or rows come from outside.
 
-use holdfast_model::{ForwardFilter, PaymentFilter, PaymentOrder, ReadError};
+use holdfast_model::{ExpiredInvoices, ForwardFilter, PaymentFilter, PaymentOrder, ReadError};
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 use holdfast_store::postgres::PgReader;
 use tokio_postgres::Client;
@@ -24,6 +24,7 @@ pub async fn ask(reader: &PgReader, values: &mut Values) -> Result<(), ReadError
         scope: values.0.bool().then(|| scope.clone()),
         since_ms: time(values),
         until_ms: time(values),
+        payable: values.maybe(|it| ExpiredInvoices { through_s: it.number(u64::MAX), earlier: vec![[cursor; 2]] }),
     };
     reader.payments(limit, before, &filter).await?;
     reader.payment(id).await?;
@@ -37,7 +38,12 @@ pub async fn ask(reader: &PgReader, values: &mut Values) -> Result<(), ReadError
     reader.owner(kind, id).await?;
     reader.owned(&scope, kind, &[id, id]).await?;
     reader.offers(limit, before).await?;
-    let filter = ForwardFilter { since_ms: time(values), until_ms: time(values), channel: values.maybe(Values::id) };
+    let filter = ForwardFilter {
+        since_ms: time(values),
+        until_ms: time(values),
+        channel: values.maybe(Values::id),
+        from_oldest: values.maybe(|it| it.number(u64::MAX)),
+    };
     reader.forwards(limit, before, filter).await?;
     reader.forward_totals(filter).await?;
     reader.channel(&values.bytes(512)).await?;
