@@ -12,7 +12,7 @@ FROM base AS holdfast-node
 LABEL org.opencontainers.image.title=holdfast-node
 COPY programs/holdfast-node programs/holdfast /usr/bin/
 # holdfast-node.service says why.
-ENV GLIBC_TUNABLES=glibc.malloc.arena_max=2:glibc.malloc.mxfast=0
+ENV GLIBC_TUNABLES=glibc.malloc.arena_max=1:glibc.malloc.mxfast=0:glibc.malloc.hugetlb=1
 EXPOSE 9735 9736 9737 9738
 ENTRYPOINT ["/usr/bin/holdfast-node"]
 CMD ["run"]

@@ -24,7 +24,7 @@ use crate::{
 
 const START: Duration = Duration::from_secs(60);
 /// As in the systemd unit and the image.
-const GLIBC_TUNABLES: &str = "glibc.malloc.arena_max=2:glibc.malloc.mxfast=0";
+const GLIBC_TUNABLES: &str = "glibc.malloc.arena_max=1:glibc.malloc.mxfast=0:glibc.malloc.hugetlb=1";
 
 #[derive(Debug)]
 pub struct Replica {
