@@ -12,7 +12,7 @@ pub(super) struct Method {
     /// Its request may hold many transactions.
     pub(super) large: bool,
     /// An operator's pause stops it, and so does a guard that has lost records. The others recover our own funds, or
-    /// commit the node to nothing.
+    /// commit the node to nothing. The wallet's call also pays for claims, so the rules stop it by its outputs.
     pub(super) stoppable: bool,
     /// An approver's signature authorises it, so the caller need not be among the configured `operators`.
     pub(super) signed: bool,

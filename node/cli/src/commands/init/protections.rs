@@ -138,7 +138,9 @@ impl Change<'_> {
             ["api", "listen" | "advertise"] | ["fronts", "listen" | "timeout_ms"] => true,
             ["routing", "probes_per_hour" | "max_probe_sat"] => true,
             ["bitcoind", .., "cookie_file" | "user" | "password_file"] => true,
-            ["bitcoind", .., "url"] | ["gossip", "rapid_sync_url"] => self.keeps_https(),
+            // Each of several bitcoinds checks the others.
+            ["bitcoind", _, "url"] => self.after.is_some() && self.keeps_https(),
+            ["bitcoind", "url"] | ["gossip", "rapid_sync_url"] => self.keeps_https(),
             ["operators", "unlisted"] | ["operators", "roles", _] => {
                 let role = |value: Option<&Value>| value?.clone().try_into::<OperatorRole>().ok();
                 role(self.before).zip(role(self.after)).is_some_and(|(before, after)| after <= before)
@@ -305,6 +307,8 @@ mod tests {
             ("node", "peers.leave_backup = true", "peers.leave_backup = false"),
             ("node", "health.listen = '[::1]:9737'", "health.listen = '0.0.0.0:9737'"),
             ("node", "[[bitcoind]]\nurl = 'https://a:1'", "[[bitcoind]]\nurl = 'a:1'"),
+            ("node", "bitcoind = [{ url = 'a:1' }, { url = 'b:1' }]", "bitcoind = [{ url = 'a:1' }]"),
+            ("node", "bitcoind = [{ url = 'a:1' }, { url = 'b:1' }]", "bitcoind.url = 'a:1'"),
             ("node", "postgres.url = 'postgres://a/b'", "postgres.url = 'postgres://a/b?sslmode=require'"),
             ("node", "postgres.tls = 'require'", "postgres.tls = 'verify-ca'"),
             ("node", "postgres.copies = 'standby'", "postgres.copies = 'one'"),

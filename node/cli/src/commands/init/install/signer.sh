@@ -92,6 +92,10 @@ install_signer() {
     exit
   elif [ -e "$data/node_id" ]; then
     echo "the keys exist already"
+  elif would_create_keys && [ "$(setting /etc/holdfast/signer.toml guard.backend)" = postgres ] &&
+    signer_command join &>/dev/null; then
+    # A custody without a sealed seed, such as Secrets Manager, leaves no sign on a new machine that the node exists.
+    echo "joined the node in the guard's database"
   elif would_create_keys; then
     local node_id
     node_id=$(signer_command init) ||
