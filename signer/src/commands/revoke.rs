@@ -74,9 +74,9 @@ fn consequences(identity: &Identity) -> String {
     };
     format!(
         "revoked: all signers of the node refuse {identity}\n\
-         - New certificates with this name are refused as well: use another name.\n\
+         - New certificates with this name are refused as well.\n\
          - {also}.\n\
-         - To accept it again, repeat the command with --undo."
+         - To accept it again, revoke its certificates with `holdfast pki revoke`, and repeat the command with --undo."
     )
 }
 

@@ -1,6 +1,7 @@
 //! `holdfast pki`: issues and shows certificates. It needs no connection to a replica.
 
 use std::{
+    fs,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -9,6 +10,7 @@ use holdfast_ops::exit::Exit;
 use holdfast_proto::{
     identity::Role,
     pki::{self, Issued, PkiError, Shown},
+    tls::TlsError,
 };
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -46,7 +48,7 @@ pub enum Command {
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Revoke certificates, in the CA's ca.pem; then copy that file to every machine and operator
+    /// Revoke certificates, and those of the same name that `init` has replaced, in the CA's ca.pem; then copy that file to every machine and operator
     Revoke {
         /// The CA's folder
         #[arg(long, value_name = "DIR")]
@@ -83,9 +85,18 @@ pub fn run(command: Command) -> Result<Output, Failure> {
             let said: String = all.iter().map(|issued| issued_text(issued, role)).collect();
             Ok(Output::ok(json!({ "issued": all.iter().map(files).collect::<Vec<_>>() }), said))
         }
-        Command::Revoke { dir, certificates } => {
+        Command::Revoke { dir, mut certificates } => {
             let ca = pki::revoke(&dir, &certificates).map_err(failure)?;
-            let said = format!(
+            let mut said = String::new();
+            for earlier in replaced(&dir, &certificates)? {
+                match pki::revoke(&dir, std::slice::from_ref(&earlier)) {
+                    Err(PkiError::File(TlsError::OtherAuthority { .. })) => continue,
+                    revoked => revoked.map_err(failure)?,
+                };
+                said += &format!("also revoked {}, an earlier certificate of that name\n", earlier.display());
+                certificates.push(earlier);
+            }
+            said += &format!(
                 "revoked in {}: copy it over the ca.pem of every machine and operator\n\
                  open connections stay: restart the programs that may have one with a thief\n",
                 ca.display()
@@ -102,6 +113,21 @@ pub fn run(command: Command) -> Result<Output, Failure> {
             Ok(Output::ok(json!({ "certificates": json }), text.join("\n")))
         }
     }
+}
+
+/// The other certificates of these names that `init` has replaced. They are still valid, and a thief may have any of them.
+fn replaced(dir: &Path, certificates: &[PathBuf]) -> Result<Vec<PathBuf>, Failure> {
+    let named: Vec<_> = certificates.iter().map(|file| pki::show(file).map_err(failure)).collect::<Result<_, _>>()?;
+    let is_replaced = |file: &PathBuf| {
+        pki::show(file).is_ok_and(|shown| {
+            file.to_string_lossy().ends_with(&format!(".{}.pem", shown.serial))
+                && named.iter().any(|it| it.identity == shown.identity)
+                && named.iter().all(|it| it.serial != shown.serial)
+        })
+    };
+    // Only `init` makes this folder.
+    let issued = fs::read_dir(dir.join("issued")).into_iter().flatten().flatten();
+    Ok(issued.map(|entry| entry.path()).filter(is_replaced).collect())
 }
 
 pub fn failure(error: PkiError) -> Failure {

@@ -178,6 +178,26 @@ fn accepts([_, _, ca]: &[String; 3], [certificate, key, _]: &[String; 3]) -> boo
 }
 
 #[test]
+fn a_revocation_ends_the_earlier_certificates_of_that_name() {
+    let folder = tempfile::tempdir().unwrap();
+    init(&folder, ONE_MACHINE).unwrap();
+    let dir = folder.path().join("out/authority");
+    let signers = || {
+        ["signer-localhost.pem", "signer-localhost.key", "ca.pem"]
+            .map(|file| read(&folder, &format!("localhost/signer/{file}")))
+    };
+    let (first, other) = (credentials(&folder), signers());
+    run(&folder, "@/machines.toml --rotate certificates").unwrap();
+    let second = credentials(&folder);
+    assert!(accepts(&second, &first));
+    let certificates = vec![dir.join("issued/replica-localhost.pem")];
+    crate::commands::pki::run(crate::commands::pki::Command::Revoke { dir, certificates }).unwrap();
+    run(&folder, "@/machines.toml").unwrap();
+    let now = credentials(&folder);
+    assert_eq!([&first, &second, &now, &other].map(|it| accepts(&now, it)), [false, false, true, true]);
+}
+
+#[test]
 fn machines_one_step_apart_accept_each_other_while_the_authority_rotates() {
     let folder = tempfile::tempdir().unwrap();
     init(&folder, ONE_MACHINE).unwrap();
