@@ -7,11 +7,12 @@ use std::{fs, path::PathBuf, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_signer::{
-    config::SignerConfig,
+    config::{CustodyConfig, SignerConfig},
     custody::{self, Seed},
     guard::{Entry, Guard, GuardStore, Subject, accept_loss, claimed_node, place},
     harden::confine,
     keys::NodeKeys,
+    private_file,
     rules::{
         channel::{Bytes, Point},
         node::NodeState,
@@ -77,6 +78,10 @@ pub fn run(args: &Args) -> Result<(), Failure> {
         }
         (Err(why), None) => return Err(why.and("mend that, or name the shares of the seed's backup")),
     };
+    if let (Some(_), CustodyConfig::File(file)) = (to_seal, &config.custody) {
+        private_file::read_line(&file.passphrase_file, "passphrase file")
+            .map_err(|why| Failure::from(why).and("if the passphrase is lost, write a new one into that file"))?;
+    }
     let remains = Remains::examine(&config, &node, key)?;
     println!("{}", remains.outlook(&node));
     if to_seal.is_some() || remains.loss.is_some() || remains.owner != point(&node.id) {

@@ -28,6 +28,8 @@ fn a_lost_passphrase_costs_no_channel() {
     let site = Site::new();
     let id = site.init("file");
     let [a, b] = used_and_backed_up(&site, "file");
+    std::fs::remove_file(site.path("file.pass")).unwrap();
+    refused(&site, &["recover", "--config", "file.toml", &a, &b, "--yes"], 69, "write a new one into that file");
     site.secret("file.pass", b"a new one");
     site.fails(&["recover", "--config", "file.toml"], 77, "name the shares");
     refused(&site, &["recover", "--config", "file.toml", &a, &b], 64, "not confirmed");

@@ -56,7 +56,8 @@ impl Onchain {
         let owner = self.calls.reader().owner(v1::OwnedKind::Transaction, txid.to_byte_array()).await?;
         if !self.wallet.knows(txid) {
             return Err(Error::NotFound(format!(
-                "the wallet has no transaction {txid}, or another one has replaced it"
+                "the wallet has no transaction {txid}, or another one has replaced it. A force-close is none of the \
+                 wallet's: the node chooses its fee"
             )));
         }
         let is_ours = |txid: &Txid| self.kv.get(SENDS, &txid.to_string()).is_some();
