@@ -73,14 +73,18 @@ impl Section {
 /// The next batch for a section, if it has enough, and the archive has room.
 pub fn due(books: &dyn Books, section: Section) -> Option<Batch> {
     let batch = match section {
-        Section::Revoked(keys_id) => Batch::Revoked(enough(revoked::oldest(books, &keys_id))?),
-        Section::Unpaid(bucket) => Batch::Unpaid(enough(receipts::long_unpaid(books, bucket))?),
+        Section::Revoked(keys_id) => Batch::Revoked(enough(revoked::oldest(books, &keys_id), LEAST)?),
+        Section::Unpaid(bucket) => {
+            // With a small quota, the record would be full before it had enough.
+            let least = quota::most_unpaid(books).map_or(LEAST, |most| (most / 4).clamp(1, LEAST as u64) as usize);
+            Batch::Unpaid(enough(receipts::long_unpaid(books, bucket), least)?)
+        }
     };
     (books.check_sound().is_ok() && quota::has_archive_room(books)).then_some(batch)
 }
 
-fn enough<T>(entries: Vec<T>) -> Option<Vec<T>> {
-    (entries.len() >= LEAST).then_some(entries)
+fn enough<T>(entries: Vec<T>, least: usize) -> Option<Vec<T>> {
+    (entries.len() >= least).then_some(entries)
 }
 
 /// A batch that the archive has stored durably.

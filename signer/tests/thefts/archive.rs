@@ -280,6 +280,47 @@ fn p9_deposits_leave_the_share_of_tiny_keysends() {
     assert!(world.may_claim(1));
 }
 
+#[test]
+fn p9_a_flood_of_keysends_raises_the_alert_before_any_is_refused_and_aiming_at_one_record_does_not() {
+    let mut world = bounded();
+    // Each record has room for 20 tiny payments.
+    set_quota(&mut world, 100);
+    let tiny = Order { left_msat: 1, until_ms: world.now_ms() + 1_000_000, kind: Kind::Ordered };
+    add_neighbours(&mut world, Tally::received(&hash(1)).key(), 20, tiny);
+    assert!(used_percent(&world) < 40, "{}", used_percent(&world));
+
+    let mut world = bounded();
+    set_quota(&mut world, 100);
+    world.with_guard(|guard| {
+        let added = guard.decide(|draft| {
+            (0..25_000u32).for_each(|it| {
+                draft.set_order(
+                    Purpose::income(&Bytes(sha256::Hash::hash(&it.to_be_bytes()).to_byte_array())),
+                    Some(tiny),
+                )
+            });
+            Ok(())
+        });
+        added.unwrap();
+        let longest = |draft: &dyn Books| (0..Purpose::BUCKETS).filter_map(|it| Some(draft.orders(it)?.0.len())).max();
+        assert!(guard.look(|draft| longest(draft)) < Some(20));
+    });
+    assert!((60..100).contains(&used_percent(&world)), "{}", used_percent(&world));
+}
+
+#[test]
+fn p9_expired_invoices_leave_a_record_with_a_small_quota() {
+    let mut world = bounded();
+    // Each record has room for three unpaid invoices.
+    set_quota(&mut world, 13);
+    let unpaid = Order { left_msat: 1, until_ms: LASTING_MS, kind: Kind::Income };
+    add_neighbours(&mut world, Tally::unpaid(&hash(1)).key(), 3, unpaid);
+    assert!(world.invoice_for(1, Some(5_000)).is_err());
+    world.move_clock(20 * 24);
+    archive(&world);
+    world.invoice_for(1, Some(5_000)).unwrap();
+}
+
 /// Each record has room for ten notes.
 #[test]
 fn p9_keysends_stop_before_they_take_the_room_of_invoices() {
@@ -294,7 +335,6 @@ fn p9_keysends_stop_before_they_take_the_room_of_invoices() {
             }
             world.agree(of, |terms| terms.incoming(1, sat)).unwrap();
             assert_eq!(world.may_claim(1), may_claim, "{sat}sat after {notes} notes");
-            assert!(may_claim || used_percent(&world) >= 100, "the alert must come first");
             world.invoice(1).unwrap();
             assert!(world.may_claim(1));
             world.agree(of, |terms| terms.claimed(1)).unwrap();

@@ -21,6 +21,9 @@ const REVOKED_BYTES: u64 = 100;
 
 const NEW_CHANNELS_PERCENT: u64 = 40;
 
+/// How many records of notes [`used_percent`] counts. It is the root of their number, so that each has its turn.
+const SAMPLE: u16 = 64;
+
 /// How many times the quota the archive may take on the disk.
 const ARCHIVE_TIMES: u64 = 4;
 
@@ -85,6 +88,11 @@ fn most_notes(bound: Bound, need: Need) -> u64 {
     bound.records_mb * 4 / 5 * need as u64 / 100
 }
 
+/// How many unpaid invoices a record may keep.
+pub(crate) fn most_unpaid(books: &dyn Books) -> Option<u64> {
+    books.bound().map(|bound| most_notes(bound, Need::Unpaid))
+}
+
 fn most_channel_bytes(bound: Bound, percent: u64) -> u64 {
     bound.records_mb * 400_000 * percent / 100
 }
@@ -103,10 +111,18 @@ pub fn used_percent(books: &dyn Books) -> u64 {
     let Some(bound) = books.bound() else { return 0 };
     // Counting all notes would hold the guard too long. Honest ones spread evenly, so a sample and the longest record do.
     let longest = (0..Purpose::BUCKETS).max_by_key(|bucket| books.orders(*bucket).map_or(0, |orders| orders.0.len()));
-    let notes = (0..64).chain(longest).flat_map(|bucket| {
-        [Need::SweptValue, Need::Unpaid, Need::Tiny, Need::Unasked]
-            .map(|need| (count_notes(books, bucket, need), most_notes(bound, need)))
-    });
+    let first = (books.now_ms() % u64::from(SAMPLE)) as u16;
+    let sample = || (first..Purpose::BUCKETS).step_by(usize::from(Purpose::BUCKETS / SAMPLE));
+    let fullest = |need| sample().chain(longest).map(|bucket| count_notes(books, bucket, need)).max().unwrap_or(0);
+    // Anybody can fill one record with keysends, which stops hardly any others. So this is how full chance makes the fullest.
+    let by_chance = |need| {
+        let mean = sample().map(|bucket| count_notes(books, bucket, need)).sum::<u64>() / u64::from(SAMPLE);
+        mean + (14 * mean).isqrt()
+    };
+    let notes = [Need::SweptValue, Need::Unpaid, Need::CanWait]
+        .map(|need| (fullest(need), most_notes(bound, need)))
+        .into_iter()
+        .chain([Need::Tiny, Need::Unasked].map(|need| (by_chance(need), most_notes(bound, need))));
     let channels = (books.channel_bytes(), most_channel_bytes(bound, NEW_CHANNELS_PERCENT));
     notes
         .chain([channels, (archive::bytes(books), most_archive_bytes(bound))])
