@@ -2,10 +2,11 @@
 
 use anyhow::{Result, ensure};
 use holdfast_proto::node::{signed, v1};
+use holdfast_softhsm_tests::Scene;
 
 use crate::{
     peer::Kind,
-    stage::{Side, Stage, hash, scene},
+    stage::{Side, Stage, hash, unprotected},
 };
 
 const MOST: usize = 483;
@@ -13,7 +14,8 @@ const MOST: usize = 483;
 const AMOUNT_MSAT: u64 = 1_000_000;
 
 pub async fn p4_a_channel_carries_483_htlcs(kind: Kind) -> Result<()> {
-    let scene = scene(&[]).await?;
+    // With a loss bound, the peer would have to own about 0.2 BTC to get so many.
+    let scene = Scene::start(unprotected(&[])).await?;
     let peer = kind.create(&scene, "peer").await?;
     peer.daemon().configure(peer.most_htlcs())?;
     let stage = &Stage::with(kind, scene, peer).await?;

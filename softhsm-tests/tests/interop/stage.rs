@@ -39,8 +39,11 @@ pub struct Paying(oneshot::Receiver<Result<Outcome>>);
 
 /// Starts a deployment with these `ldk-node`s. It has the protections of a new node, and a daily allowance of 0.
 pub async fn scene(counterparties: &[&str]) -> Result<Scene> {
-    let builder = Deployment::builder().replicas(2).signers(2).fronts(2).counterparties(counterparties);
-    Scene::start(builder.protected().durable(false)).await
+    Scene::start(unprotected(counterparties).protected()).await
+}
+
+pub fn unprotected(counterparties: &[&str]) -> holdfast_local::Builder {
+    Deployment::builder().replicas(2).signers(2).fronts(2).counterparties(counterparties).durable(false)
 }
 
 impl Stage {
