@@ -48,7 +48,8 @@ pub async fn p7_kills_under_load_lose_nothing(kind: Kind) -> Result<()> {
     let [a, b, c, d] = LANES.map(|lane| Box::pin(load.run(lane)));
     stage.step("payments in four directions", async { tokio::try_join!(a, b, c, d, load.kill()) }).await?;
     stage.step("the books", load.check_books(before)).await?;
-    stage.check_journal(&[])
+    // A killed leader's last request can reach a signer after the next term.
+    stage.check_journal(&["term"])
 }
 
 async fn open(stage: &Stage) -> Result<()> {
