@@ -70,9 +70,11 @@ async fn p6_payments_continue_after_a_restore_and_the_operator_sees_which_channe
     // Bob's channel was only resumed, which may repeat a request to the signer.
     assert!(["current", "unsure"].contains(&states[&with_bob].as_str()), "{states:?}");
 
-    // The node comes to the same verdict.
+    // The node comes to the same verdict. The loss is of less than a second, so it may see that only when alice connects.
     scene.start_replicas().await.unwrap();
-    assert!(scene.info().await.unwrap().database_behind.contains("has lost commits"));
+    let is_behind =
+        async || Ok(Probe::when(scene.info().await?.database_behind.contains("has lost commits"), (), String::new));
+    scene.wait_for("the node to notice the loss", PROMPT, is_behind).await.unwrap();
     assert_eq!(scene.ok(&["database", "accept-loss", "--yes"])["was_behind"], true);
     let closed = async || Ok(Probe::when(!alice.closed().is_empty(), (), String::new));
     scene.wait_for("alice to close her channel", PROMPT, closed).await.unwrap();
