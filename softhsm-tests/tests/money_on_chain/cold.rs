@@ -169,6 +169,8 @@ async fn a_funding_that_the_cold_wallet_has_sent_can_be_published_after_a_reorga
     lists(&scene, 0).await?;
     scene.bitcoind().reorganise(1).await?;
     lists(&scene, 1).await?;
+    // `ldk-node` panics if bitcoind stops while it follows a reorganisation.
+    scene.mine(0).await?;
     scene.bitcoind().forget_mempool().await?;
     scene.mine(1).await?;
     scene.ok(&["funding", "publish", &id, &save(&scene, &signed)?]);
