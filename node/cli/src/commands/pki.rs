@@ -90,7 +90,13 @@ pub fn run(command: Command) -> Result<Output, Failure> {
             let mut said = String::new();
             for earlier in replaced(&dir, &certificates)? {
                 match pki::revoke(&dir, std::slice::from_ref(&earlier)) {
-                    Err(PkiError::File(TlsError::OtherAuthority { .. })) => continue,
+                    Err(PkiError::File(TlsError::OtherAuthority { .. })) => {
+                        said += &format!(
+                            "cannot revoke {}, which another CA has issued: it is valid until `init --rotate authority` has dropped that CA\n",
+                            earlier.display()
+                        );
+                        continue;
+                    }
                     revoked => revoked.map_err(failure)?,
                 };
                 said += &format!("also revoked {}, an earlier certificate of that name\n", earlier.display());

@@ -198,6 +198,22 @@ fn a_revocation_ends_the_earlier_certificates_of_that_name() {
 }
 
 #[test]
+fn a_revocation_names_the_earlier_certificate_that_it_cannot_reach() {
+    let folder = tempfile::tempdir().unwrap();
+    init(&folder, ONE_MACHINE).unwrap();
+    let first = credentials(&folder);
+    for _ in 0..2 {
+        run(&folder, "@/machines.toml --rotate authority").unwrap();
+    }
+    let dir = folder.path().join("out/authority");
+    let certificates = vec![dir.join("issued/replica-localhost.pem")];
+    let said = crate::commands::pki::run(crate::commands::pki::Command::Revoke { dir, certificates }).unwrap().text;
+    assert!(said.contains("cannot revoke") && said.contains("init --rotate authority"), "{said}");
+    run(&folder, "@/machines.toml --rotate authority").unwrap();
+    assert!(!accepts(&credentials(&folder), &first));
+}
+
+#[test]
 fn machines_one_step_apart_accept_each_other_while_the_authority_rotates() {
     let folder = tempfile::tempdir().unwrap();
     init(&folder, ONE_MACHINE).unwrap();
