@@ -194,10 +194,15 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
     scene.wait_for("only the shop's orders to wait", PROMPT, is_dropped).await?;
 
     let invoice = alice.invoice(210_000_000, "").await?;
-    let told = run_as(&scene, "ann", &["pay", &invoice, "--yes", "--wait", "0s"]).unwrap_err().to_string();
-    let order = waiting(&scene, 210_000).await?;
-    assert!(told.contains(&format!("holdfast order approve {}", text(&order["id"]))), "{told}");
-    run_as(&scene, "ben", &["order", "reject", text(&order["id"])])?;
+    let payee = alice.node_id().to_string();
+    for (command, sat) in
+        [(["pay", &invoice, "--yes"].as_slice(), 210_000), (&["payment", "keysend", &payee, "220000sat"], 220_000)]
+    {
+        let told = run_as(&scene, "ann", &[command, &["--wait", "0s"]].concat()).unwrap_err().to_string();
+        let order = waiting(&scene, sat).await?;
+        assert!(told.contains(&format!("holdfast order approve {}", text(&order["id"]))), "{told}");
+        run_as(&scene, "ben", &["order", "reject", text(&order["id"])])?;
+    }
 
     // From now on, the only coin holds a reserve, and its division needs a block.
     scene.open_channel_from(alice, 1_000_000).await?;
