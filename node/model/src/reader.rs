@@ -58,11 +58,11 @@ pub trait Reader: Send + Sync {
         &self,
         limit: u32,
         before: Option<u64>,
-        filter: ForwardFilter,
+        filter: ForwardFilter<'_>,
     ) -> Result<Vec<ForwardRow>, ReadError>;
 
     /// Sums over all forwards that `filter` selects.
-    async fn forward_totals(&self, filter: ForwardFilter) -> Result<ForwardTotals, ReadError>;
+    async fn forward_totals(&self, filter: ForwardFilter<'_>) -> Result<ForwardTotals, ReadError>;
 
     /// The sums of the ledger's accounts.
     async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError>;

@@ -162,13 +162,17 @@ pub struct ForwardRow {
 
 /// Selects forwards; by default, all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ForwardFilter {
+pub struct ForwardFilter<'a> {
     /// Settled at or after this time, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
     /// Settled before this time.
     pub until_ms: Option<u64>,
     /// The incoming or outgoing channel.
     pub channel: Option<[u8; 32]>,
+    /// The incoming channel is one of these, unless there are none.
+    pub incoming: &'a [[u8; 32]],
+    /// The outgoing channel is one of these, unless there are none.
+    pub outgoing: &'a [[u8; 32]],
     /// Lists the oldest first, and leaves out this many of them. Sums ignore it.
     pub from_oldest: Option<u64>,
 }

@@ -1,51 +1,70 @@
-//! LND's lists on a node with a past.
+//! LND's lists on a node with a past. The gateway asks for what it needs, and does not page through the rest.
 
 use anyhow::Result;
-use holdfast_local::{Deployment, Probe};
+use holdfast_local::{Probe, web};
 use holdfast_softhsm_tests::{
-    PROMPT,
-    rest::{Rest, number},
+    PROMPT, Scene,
+    rest::{Rest, number, text},
 };
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwards_are_paged_from_the_oldest_and_expired_invoices_are_not_pending() -> Result<()> {
-    let node = Deployment::builder().replicas(1).durable(false).start().await?;
-    let gateway = node.start_gateway("gateway", "").await?;
+    let scene = Scene::with_channels().await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
     let rest = Rest::with_role(&gateway, "spend", &[])?;
-    // Each one's fee is its number.
-    let forwards = "SET session_replication_role = replica;
+    let calls = async |method: &str| {
+        let page = web::get(&scene.leader().await?.0.health(), "/metrics").await?.body;
+        let name = format!("holdfast_api_requests_total{{method=\"{method}\",outcome=\"ok\"}}");
+        anyhow::Ok(web::metric(&page, &name).unwrap_or(0.0))
+    };
+    let channel = &rest.get("/holdfast/v1/channels").await?["channels"][0];
+    let channels = rest.get("/v1/channels").await?;
+    let is_it = |it: &&Value| it["channel_point"] == channel["funding_outpoint"];
+    let short_id = &channels["channels"].as_array().unwrap().iter().find(is_it).unwrap()["chan_id"];
+    // Each one's fee is its number. The last 500 came in by the channel.
+    let forwards = format!(
+        "SET session_replication_role = replica;
         INSERT INTO holdfast.forwards (event_id, incoming_channel, outgoing_channel, amount_msat, fee_msat, at)
-        SELECT sha256(int4send(n)), sha256('a'), sha256('b'), 1000, n, now() - make_interval(secs => 2600 - n / 3)
-        FROM generate_series(1, 2500) AS n";
-    node.postgres().administer(forwards).await?;
+        SELECT sha256(int4send(n)), CASE WHEN n > 2000 THEN decode('{}', 'hex') ELSE sha256('a') END, sha256('b'),
+               1000, n, now() - make_interval(secs => 2600 - n / 3)
+        FROM generate_series(1, 2500) AS n",
+        text(&channel["channel_id"])
+    );
+    scene.postgres().administer(&forwards).await?;
     let all = |list: &Value, field: &str| Vec::from_iter(list.as_array().unwrap().iter().map(|it| number(&it[field])));
-    // The node knows neither channel, so their number is 0.
-    for channels in [json!([]), json!(["0"])] {
-        for (offset, most, expected) in
-            [(0, 0, 1..101), (1100, 1200, 1101..2301), (2490, 50, 2491..2501), (2500, 5, 0..0)]
-        {
-            let request = json!({ "index_offset": offset, "num_max_events": most, "incoming_chan_ids": channels });
-            let page = rest.ok("POST /v1/switch", request).await?;
-            let fees = all(&page["forwarding_events"], "fee_msat");
-            assert_eq!(number(&page["last_offset_index"]) as usize, offset + fees.len());
-            assert_eq!(fees, Vec::from_iter(expected), "from {offset}, of {channels}");
-        }
+    for (mut request, offset, most, expected, pages) in [
+        (json!({}), 0, 0, 1..101, 1.0),
+        (json!({}), 1100, 1200, 1101..2301, 2.0),
+        (json!({}), 2490, 50, 2491..2501, 1.0),
+        (json!({}), 2500, 5, 0..0, 1.0),
+        (json!({ "incoming_chan_ids": [short_id, "7"] }), 450, 0, 2451..2501, 1.0),
+        (json!({ "outgoing_chan_ids": [short_id] }), 0, 0, 0..0, 1.0),
+        (json!({ "incoming_chan_ids": ["7"] }), 0, 0, 0..0, 0.0),
+    ] {
+        (request["index_offset"], request["num_max_events"]) = (offset.into(), most.into());
+        let before = calls("ListForwards").await?;
+        let page = rest.ok("POST /v1/switch", request.clone()).await?;
+        let fees = all(&page["forwarding_events"], "fee_msat");
+        assert_eq!(number(&page["last_offset_index"]) as usize, offset + fees.len());
+        assert_eq!((fees, calls("ListForwards").await? - before), (Vec::from_iter(expected), pages), "{request}");
     }
-    let of_another = rest.ok("POST /v1/switch", json!({ "outgoing_chan_ids": ["7"] })).await?;
-    assert_eq!(of_another["forwarding_events"], json!([]));
 
+    // More of them expire than fit a page.
     let mut indexes = Vec::new();
-    for expiry in [600, 1, 600] {
+    for expiry in [[600].as_slice(), &[1; 101], &[600]].concat() {
         indexes
             .push(number(&rest.ok("POST /v1/invoices", json!({ "value": 1, "expiry": expiry })).await?["add_index"]));
     }
-    let has_expired = async || {
+    let (first, last) = (indexes[0], indexes[102]);
+    let have_expired = async || {
         let own = rest.get("/holdfast/v1/payments?only_payable=true").await?;
-        Ok(Probe::when(all(&own["payments"], "sequence") == [indexes[2], indexes[0]], (), || own.to_string()))
+        Ok(Probe::when(all(&own["payments"], "sequence") == [last, first], (), || own.to_string()))
     };
-    node.wait_for("the second invoice to expire", PROMPT, has_expired).await?;
+    scene.wait_for("the invoices in between to expire", PROMPT, have_expired).await?;
+    let before = calls("ListPayments").await?;
     let pending = rest.get("/v1/invoices?pending_only=true").await?;
-    assert_eq!(all(&pending["invoices"], "add_index"), [indexes[0], indexes[2]]);
+    assert_eq!(all(&pending["invoices"], "add_index"), [first, last]);
+    assert_eq!(calls("ListPayments").await? - before, 2.0, "one for the open invoices, and one for the held ones");
     Ok(())
 }

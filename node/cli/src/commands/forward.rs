@@ -48,13 +48,13 @@ impl Command {
             Self::Enable => return switch(cluster, true).await,
         };
         let request = v1::ListForwardsRequest {
-            from_oldest: None,
             page_size: limit,
             page_token,
             since: since.map(|when| when.0),
             until: until.map(|when| when.0),
             channel_id: channel.map(|channel| channel.0).unwrap_or_default(),
             include_totals: true,
+            ..Default::default()
         };
         let list = cluster.on_any(async |mut c| c.list_forwards(request.clone()).await).await?;
         let totals = shown::json(&list.totals.unwrap_or_default());

@@ -1,6 +1,9 @@
 //! Forwarding: its fees, its history and its events.
 
-use std::{collections::HashMap, time::SystemTime};
+use std::{
+    collections::{HashMap, HashSet},
+    time::SystemTime,
+};
 
 use holdfast_client::v1::{self, event::Subject};
 use tonic::Status;
@@ -44,28 +47,31 @@ pub async fn history(
     let ids = short_ids(&call).await?;
     let (since, until) = (timestamp(request.start_time), timestamp(request.end_time));
     let most = if request.num_max_events == 0 { 100 } else { request.num_max_events.min(50_000) } as usize;
-    let is_among = |wanted: &[u64], id: &u64| wanted.is_empty() || wanted.contains(id);
-    let is_wanted = |it: &lnrpc::ForwardingEvent| {
-        is_among(&request.incoming_chan_ids, &it.chan_id_in) && is_among(&request.outgoing_chan_ids, &it.chan_id_out)
-    };
-    // The offset counts only the wanted ones.
-    let wants_all = request.incoming_chan_ids.is_empty() && request.outgoing_chan_ids.is_empty();
-    let (skipped, mut to_skip) = if wants_all { (request.index_offset, 0) } else { (0, request.index_offset as usize) };
-    let from_oldest = Some(skipped.into());
-    let mut period = v1::ListForwardsRequest { page_size: 1000, since, until, from_oldest, ..Default::default() };
     let mut forwarding_events = Vec::new();
+    let (Some(incoming_channel_ids), Some(outgoing_channel_ids)) =
+        (among(&ids, &request.incoming_chan_ids), among(&ids, &request.outgoing_chan_ids))
+    else {
+        return Ok(lnrpc::ForwardingHistoryResponse { forwarding_events, last_offset_index: request.index_offset });
+    };
+    let mut period = v1::ListForwardsRequest {
+        page_size: 1000,
+        since,
+        until,
+        from_oldest: Some(request.index_offset.into()),
+        incoming_channel_ids,
+        outgoing_channel_ids,
+        ..Default::default()
+    };
     while forwarding_events.len() < most {
         let page = ask!(call, list_forwards, period.clone()).await?;
         if !page.oldest_first {
             return Err(Status::unimplemented("the leader is older than this gateway: upgrade the replicas"));
         }
-        let wanted: Vec<_> = page.forwards.iter().map(|it| forwarding_event(it, &ids)).filter(is_wanted).collect();
-        let still_to_skip = to_skip.saturating_sub(wanted.len());
-        forwarding_events.extend(wanted.into_iter().skip(to_skip));
+        forwarding_events.extend(page.forwards.iter().map(|it| forwarding_event(it, &ids)));
         if page.next_page_token.is_empty() {
             break;
         }
-        (period.page_token, to_skip) = (page.next_page_token, still_to_skip);
+        period.page_token = page.next_page_token;
     }
     forwarding_events.truncate(most);
     let last_offset_index = request.index_offset.saturating_add(unsigned(forwarding_events.len()));
@@ -113,6 +119,13 @@ pub async fn subscribe(call: Call, _: routerrpc::SubscribeHtlcEventsRequest, ans
 async fn short_ids(call: &Call) -> Result<HashMap<String, u64>, Status> {
     let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
     Ok(open.into_iter().chain(closed).map(|channel| (channel.channel_id, chan_id(&channel.short_channel_id))).collect())
+}
+
+/// The ids of the channels with these short ids, as a filter. `None` if no forward can match it.
+fn among(ids: &HashMap<String, u64>, wanted: &[u64]) -> Option<Vec<String>> {
+    let wanted: HashSet<_> = wanted.iter().collect();
+    let found: Vec<_> = ids.iter().filter(|(_, short)| wanted.contains(short)).map(|(id, _)| id.clone()).collect();
+    (wanted.is_empty() || !found.is_empty()).then_some(found)
 }
 
 fn forwarding_event(forward: &v1::Forward, ids: &HashMap<String, u64>) -> lnrpc::ForwardingEvent {

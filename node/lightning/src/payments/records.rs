@@ -357,7 +357,10 @@ pub async fn forwards(
     let (since_ms, until_ms) = (parse::time("since", request.since)?, parse::time("until", request.until)?);
     let from_oldest = request.from_oldest.map(u64::try_from).transpose();
     let from_oldest = from_oldest.map_err(|_| Error::misuse("from_oldest", "must not be negative"))?;
-    let filter = ForwardFilter { since_ms, until_ms, channel, from_oldest };
+    let ids = |field, ids: &[String]| ids.iter().map(|id| parse::hash(field, id)).collect::<Result<Vec<_>, _>>();
+    let incoming = &ids("incoming_channel_ids", &request.incoming_channel_ids)?;
+    let outgoing = &ids("outgoing_channel_ids", &request.outgoing_channel_ids)?;
+    let filter = ForwardFilter { since_ms, until_ms, channel, incoming, outgoing, from_oldest };
     let totals = match request.include_totals {
         true => {
             // There may be many millions, so the default covers only the last day.

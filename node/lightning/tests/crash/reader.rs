@@ -118,11 +118,11 @@ impl Reader for Invoices {
         unserved()
     }
 
-    async fn forwards(&self, _: u32, _: Option<u64>, _: ForwardFilter) -> Result<Vec<ForwardRow>, ReadError> {
+    async fn forwards(&self, _: u32, _: Option<u64>, _: ForwardFilter<'_>) -> Result<Vec<ForwardRow>, ReadError> {
         unserved()
     }
 
-    async fn forward_totals(&self, _: ForwardFilter) -> Result<ForwardTotals, ReadError> {
+    async fn forward_totals(&self, _: ForwardFilter<'_>) -> Result<ForwardTotals, ReadError> {
         unserved()
     }
 

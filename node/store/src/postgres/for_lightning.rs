@@ -69,12 +69,12 @@ impl Reader for PgReader {
         &self,
         limit: u32,
         before: Option<u64>,
-        filter: ForwardFilter,
+        filter: ForwardFilter<'_>,
     ) -> Result<Vec<ForwardRow>, ReadError> {
         PgReader::forwards(self, limit, before, filter).await
     }
 
-    async fn forward_totals(&self, filter: ForwardFilter) -> Result<ForwardTotals, ReadError> {
+    async fn forward_totals(&self, filter: ForwardFilter<'_>) -> Result<ForwardTotals, ReadError> {
         PgReader::forward_totals(self, filter).await
     }
 

@@ -13,39 +13,50 @@ impl PgReader {
         &self,
         limit: u32,
         before: Option<u64>,
-        filter: ForwardFilter,
+        filter: ForwardFilter<'_>,
     ) -> Result<Vec<ForwardRow>, ReadError> {
         let before = before.map(|before| to_bigint("before", before).unwrap_or(i64::MAX));
         let (since, until, channel) = parameters(&filter);
+        let [incoming, outgoing] = ends(&filter);
         let (page, order) = if filter.from_oldest.is_some() { (PAGE_UPWARDS, OLDEST) } else { (PAGE, NEWEST) };
         let skipped =
             to_bigint("skip", filter.from_oldest.filter(|_| before.is_none()).unwrap_or(0)).unwrap_or(i64::MAX);
         let enough = skipped.saturating_add(limit.into());
         // Two queries, because each has an index by time.
-        let first =
-            |whose| format!("(SELECT * FROM holdfast.forwards WHERE {whose} AND {PERIOD} AND {page} {order} LIMIT $5)");
+        let first = |whose| {
+            format!(
+                "(SELECT * FROM holdfast.forwards WHERE {whose} AND {ENDS} AND {PERIOD} AND {page} {order} LIMIT $7)"
+            )
+        };
         let rows = match channel {
             None => first("$3::bytea IS NULL"),
             Some(_) => [first("incoming_channel = $3"), first("outgoing_channel = $3 AND incoming_channel <> $3")]
                 .join(" UNION ALL "),
         };
-        let sql = format!("SELECT {COLUMNS} FROM ({rows}) AS f {order} LIMIT $6 OFFSET $7");
-        self.rows(&sql, &[&since, &until, &channel, &before, &enough, &i64::from(limit), &skipped], forward).await
+        let sql = format!("SELECT {COLUMNS} FROM ({rows}) AS f {order} LIMIT $8 OFFSET $9");
+        let limit = i64::from(limit);
+        self.rows(&sql, &[&since, &until, &channel, &incoming, &outgoing, &before, &enough, &limit, &skipped], forward)
+            .await
     }
 
-    pub async fn forward_totals(&self, filter: ForwardFilter) -> Result<ForwardTotals, ReadError> {
+    pub async fn forward_totals(&self, filter: ForwardFilter<'_>) -> Result<ForwardTotals, ReadError> {
         let (since, until, channel) = parameters(&filter);
+        let [incoming, outgoing] = ends(&filter);
         let whose = match channel {
             None => "$3::bytea IS NULL",
             Some(_) => "(incoming_channel = $3 OR outgoing_channel = $3)",
         };
-        let sql = format!("{TOTALS} WHERE {whose} AND {PERIOD}");
-        let totals = self.rows(&sql, &[&since, &until, &channel], totals).await?;
+        let sql = format!("{TOTALS} WHERE {whose} AND {ENDS} AND {PERIOD}");
+        let totals = self.rows(&sql, &[&since, &until, &channel, &incoming, &outgoing], totals).await?;
         totals.first().copied().ok_or_else(|| ReadError::Broken("a sum returned no row".into()))
     }
 }
 
-fn parameters(filter: &ForwardFilter) -> (f64, f64, Option<&[u8]>) {
+fn ends<'a>(filter: &ForwardFilter<'a>) -> [Option<Vec<&'a [u8]>>; 2] {
+    [filter.incoming, filter.outgoing].map(|ids| (!ids.is_empty()).then(|| ids.iter().map(|id| &id[..]).collect()))
+}
+
+fn parameters<'a>(filter: &'a ForwardFilter<'_>) -> (f64, f64, Option<&'a [u8]>) {
     let (since, until) = period(filter.since_ms, filter.until_ms);
     (since, until, filter.channel.as_ref().map(|channel| &channel[..]))
 }
@@ -59,11 +70,14 @@ const TOTALS: &str = "SELECT count(*), holdfast.capped(sum(amount_msat)), holdfa
 
 const PERIOD: &str = "at >= to_timestamp($1) AND at < to_timestamp($2)";
 
-const PAGE: &str = "($4::bigint IS NULL OR (at, sequence) <
-    (SELECT at, $4 FROM holdfast.forwards WHERE sequence <= $4 ORDER BY sequence DESC LIMIT 1))";
+const ENDS: &str = "($4::bytea[] IS NULL OR incoming_channel = ANY($4))
+    AND ($5::bytea[] IS NULL OR outgoing_channel = ANY($5))";
 
-const PAGE_UPWARDS: &str = "($4::bigint IS NULL OR (at, sequence) >
-    (SELECT at, $4 FROM holdfast.forwards WHERE sequence >= $4 ORDER BY sequence LIMIT 1))";
+const PAGE: &str = "($6::bigint IS NULL OR (at, sequence) <
+    (SELECT at, $6 FROM holdfast.forwards WHERE sequence <= $6 ORDER BY sequence DESC LIMIT 1))";
+
+const PAGE_UPWARDS: &str = "($6::bigint IS NULL OR (at, sequence) >
+    (SELECT at, $6 FROM holdfast.forwards WHERE sequence >= $6 ORDER BY sequence LIMIT 1))";
 
 const NEWEST: &str = "ORDER BY at DESC, sequence DESC";
 const OLDEST: &str = "ORDER BY at, sequence";

@@ -47,6 +47,11 @@ async fn forwards_are_found_by_time_and_channel_and_summed_up() {
     assert_eq!(reader.forwards(1, None, from(1, everything)).await.unwrap(), rows[1..2]);
     assert_eq!(reader.forwards(1, Some(rows[1].sequence), from(1, everything)).await.unwrap(), rows[..1]);
     assert_eq!(reader.forwards(1, None, from(1, channel(1))).await.unwrap(), rows[..1]);
+
+    let from_two = ForwardFilter { incoming: &[[1; 32], [3; 32]], ..everything };
+    let across = ForwardFilter { outgoing: &[[2; 32], [3; 32]], ..from_two };
+    assert_eq!((sums(from_two).await, sums(across).await), ((2, 2_000_000, 17), (1, 1_000_000, 10)));
+    assert_eq!((list(from(1, from_two)).await, list(across).await), (rows[..1].to_vec(), rows[2..].to_vec()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

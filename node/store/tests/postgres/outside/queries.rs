@@ -42,6 +42,8 @@ pub async fn ask(reader: &PgReader, values: &mut Values) -> Result<(), ReadError
         since_ms: time(values),
         until_ms: time(values),
         channel: values.maybe(Values::id),
+        incoming: &Vec::from_iter(values.maybe(Values::id)),
+        outgoing: &Vec::from_iter(values.maybe(Values::id)),
         from_oldest: values.maybe(|it| it.number(u64::MAX)),
     };
     reader.forwards(limit, before, filter).await?;
