@@ -23,8 +23,8 @@ pub trait Reader: Send + Sync {
     /// The outcome of the request for the channel with this user id; none while it is undecided.
     async fn opening(&self, user_channel_id: u128) -> Result<Option<Opening>, ReadError>;
 
-    /// The ids in `channel_ids` that are or were in the store.
-    async fn known_channels(&self, channel_ids: &[[u8; 32]]) -> Result<HashSet<[u8; 32]>, ReadError>;
+    /// Takes the ids of channels with their peers, and returns those that are or were in the store with the same peer.
+    async fn known_channels(&self, channels: &[([u8; 32], [u8; 33])]) -> Result<HashSet<[u8; 32]>, ReadError>;
 
     /// All small records of one namespace, by key.
     async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError>;

@@ -18,7 +18,7 @@ use holdfast_lightning::{
         offers,
         records::{self, current_payment_message, invoice_message, payment_message},
     },
-    peers::storage::{self, entry},
+    peers::storage,
 };
 use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus};
 use holdfast_proto::{
@@ -286,16 +286,10 @@ impl Backend for Replica {
         let Some((node_id, network)) = self.reader.node().await? else {
             return Err(Error::unavailable("the database belongs to no node yet"));
         };
-        let mut stored = self.reader.records(backup::NAMESPACE).await?;
-        stored.extend(self.reader.records(storage::NAMESPACE).await?);
-        let channels = stored.into_iter().map(|(channel, bytes)| entry::message(channel, &bytes));
-        let mut channels: Vec<_> = channels.collect::<Result<_, _>>().map_err(Error::Internal)?;
-        // Channels under recovery are in no other list, unless a peer returned their backup.
-        for entry in record::unfinished(self.reader.records(record::NAMESPACE).await?) {
-            if !channels.iter().any(|other: &v1::ChannelBackupEntry| other.channel_id == entry.channel_id) {
-                channels.push(entry);
-            }
-        }
+        let own = self.reader.records(backup::NAMESPACE).await?;
+        let returned = self.reader.records(storage::NAMESPACE).await?;
+        let recoveries = self.reader.records(record::NAMESPACE).await?;
+        let channels = backup::export(own, returned, recoveries).map_err(Error::Internal)?;
         let network = v1::Network::from_word(&network).unwrap_or_default().into();
         Ok(v1::ChannelBackup { node_id: hex::encode(node_id), network, channels })
     }

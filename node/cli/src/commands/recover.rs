@@ -180,13 +180,16 @@ impl Survey {
         let mut lists: Vec<_> = [export(cluster).await?].into_iter().chain(file.cloned()).collect();
         let (open, closed) = (channels(cluster, false).await?, channels(cluster, true).await?);
         let recoveries = channel_backup::status(cluster).await?;
-        let mut known: HashSet<_> = open.iter().chain(&closed).map(|channel| channel.channel_id.clone()).collect();
-        let is_new = known.is_empty();
+        // A stranger's channel can have the id of a lost one, so the peer must match too.
+        let ours: HashSet<_> = open.iter().chain(&closed).map(|it| (&it.channel_id, &it.counterparty)).collect();
+        let is_new = ours.is_empty();
         // An earlier run may have begun its search too late.
         let followed = recoveries.iter().filter(|recovery| recovery.state() != State::NotFound);
-        known.extend(followed.map(|recovery| recovery.channel_id.clone()));
+        let mut known: HashSet<_> = followed.map(|recovery| recovery.channel_id.clone()).collect();
         for list in lists.iter_mut().rev() {
-            list.channels.retain(|entry| known.insert(entry.channel_id.clone()));
+            list.channels.retain(|entry| {
+                !ours.contains(&(&entry.channel_id, &entry.counterparty)) && known.insert(entry.channel_id.clone())
+            });
         }
         let behind = Some(info.database_behind.clone()).filter(|why| !why.is_empty());
         Ok(Self { behind, is_new, open, recoveries, lists, skipped: Vec::new() })

@@ -74,6 +74,21 @@ async fn a_channel_in_the_database_does_not_hide_the_wallets_lost_coins() {
 }
 
 #[tokio::test]
+async fn a_strangers_channel_with_the_same_id_does_not_hide_a_lost_one() {
+    let entry = v1::ChannelBackupEntry { channel_id: "ab".into(), counterparty: NODE.into(), ..Default::default() };
+    let list = v1::ChannelBackup { channels: vec![entry], ..Default::default() };
+    let trust = Trust::new();
+    for (peer, lost) in [(NODE, 0), ("03", 1)] {
+        let channel = v1::Channel { channel_id: "ab".into(), counterparty: peer.into(), ..Default::default() };
+        let channels = v1::ListChannelsResponse { channels: vec![channel], ..Default::default() };
+        let fake = Fake::leading().answers("list_channels", &channels).answers("export_channel_backup", &list);
+        let (endpoint, _stop) = trust.start(fake).await;
+        let said = operate(&trust, &[&endpoint], &["recover", "--dry-run"]).await.unwrap();
+        assert_eq!(said.json["channels"].as_array().unwrap().len(), lost, "{}", said.text);
+    }
+}
+
+#[tokio::test]
 async fn without_a_signer_or_a_leader_it_names_the_step_that_comes_first() {
     let severity = v1::FindingSeverity::Outage.into();
     let down = v1::Finding { check: "signer-down".into(), severity, finding: "no token".into(), ..Default::default() };

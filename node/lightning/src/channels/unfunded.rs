@@ -79,6 +79,11 @@ impl Unfunded {
         }
     }
 
+    /// Whether the channel is open or closed, and no block has had its funding transaction.
+    pub fn has(&self, channel: &ChannelId) -> bool {
+        self.lock().contains_key(channel)
+    }
+
     /// Whether the channel closed before its funding transaction was in a block.
     pub fn has_closed(&self, channel: &ChannelId) -> bool {
         self.lock().get(channel) == Some(&Stage::Closed)

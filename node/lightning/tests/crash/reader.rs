@@ -87,7 +87,7 @@ impl Reader for Invoices {
         unserved()
     }
 
-    async fn known_channels(&self, _: &[[u8; 32]]) -> Result<HashSet<[u8; 32]>, ReadError> {
+    async fn known_channels(&self, _: &[([u8; 32], [u8; 33])]) -> Result<HashSet<[u8; 32]>, ReadError> {
         unserved()
     }
 

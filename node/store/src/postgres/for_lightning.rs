@@ -33,8 +33,8 @@ impl Reader for PgReader {
         PgReader::opening(self, user_channel_id).await
     }
 
-    async fn known_channels(&self, channel_ids: &[[u8; 32]]) -> Result<HashSet<[u8; 32]>, ReadError> {
-        PgReader::known_channels(self, channel_ids).await
+    async fn known_channels(&self, channels: &[([u8; 32], [u8; 33])]) -> Result<HashSet<[u8; 32]>, ReadError> {
+        PgReader::known_channels(self, channels).await
     }
 
     async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError> {

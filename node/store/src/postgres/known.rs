@@ -5,14 +5,17 @@ use std::collections::HashSet;
 use super::read::{PgReader, array};
 use holdfast_model::ReadError;
 
-const KNOWN: &str = "SELECT channel_id FROM holdfast.channels WHERE channel_id = ANY($1)
-    UNION SELECT channel_id FROM holdfast.monitors WHERE channel_id = ANY($1)";
+const KNOWN: &str = "SELECT id FROM unnest($1::bytea[], $2::bytea[]) AS asked (id, peer)
+    LEFT JOIN holdfast.channels AS c ON c.channel_id = id
+    WHERE COALESCE(c.counterparty = peer,
+                   c.channel_id IS NOT NULL OR EXISTS (SELECT FROM holdfast.monitors WHERE channel_id = id))";
 
 impl PgReader {
-    /// The ids in `channel_ids` that are or were in this database.
-    pub async fn known_channels(&self, channel_ids: &[[u8; 32]]) -> Result<HashSet<[u8; 32]>, ReadError> {
-        let asked: Vec<&[u8]> = channel_ids.iter().map(<[u8; 32]>::as_slice).collect();
-        let known = self.rows(KNOWN, &[&asked], |row| array(row.try_get(0)?)).await?;
+    /// Takes the ids of channels with their peers, and returns those that are or were in this database, and not with
+    /// another peer.
+    pub async fn known_channels(&self, channels: &[([u8; 32], [u8; 33])]) -> Result<HashSet<[u8; 32]>, ReadError> {
+        let (ids, peers): (Vec<&[u8]>, Vec<&[u8]>) = channels.iter().map(|(id, peer)| (&id[..], &peer[..])).unzip();
+        let known = self.rows(KNOWN, &[&ids, &peers], |row| array(row.try_get(0)?)).await?;
         Ok(known.into_iter().collect())
     }
 }

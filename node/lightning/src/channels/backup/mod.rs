@@ -9,6 +9,7 @@ use std::{
 };
 
 use bitcoin::{BlockHash, secp256k1::PublicKey};
+use holdfast_proto::node::v1;
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
 use lightning::{
     chain::{channelmonitor::ChannelMonitor, transaction::OutPoint},
@@ -31,6 +32,19 @@ pub use keys_id::{ChannelKeys, KeysIdRecorder};
 
 /// The namespace of the entries, by channel id in hex.
 pub const NAMESPACE: &str = "channel-backup";
+
+/// Makes the operator's list of channels from three namespaces: ours, that of returned entries, and that of recoveries.
+/// If a stranger's channel has the id of a lost one, the list has the lost one.
+pub fn export(own: Records, returned: Records, recoveries: Records) -> Result<Vec<v1::ChannelBackupEntry>, String> {
+    let parse = |records: Records| -> Result<Vec<_>, String> {
+        records.into_iter().map(|(channel, bytes)| storage::entry::message(channel, &bytes)).collect()
+    };
+    let all = parse(own)?.into_iter().chain(record::unfinished(recoveries)).chain(parse(returned)?);
+    Ok(BTreeMap::from_iter(all.map(|entry| (entry.channel_id.clone(), entry))).into_values().collect())
+}
+
+/// A namespace's records, by key.
+type Records = Vec<(String, Vec<u8>)>;
 
 /// Keeps an entry for each channel that has a monitor, which is until all the channel's money is on chain.
 pub struct ChannelBackups {
@@ -96,7 +110,9 @@ impl ChannelBackups {
                 }
                 (None, old) => old,
             };
-            entries.extend(entry.map(|entry| (channel_id, entry)));
+            if let Some(entry) = entry {
+                entries.entry(channel_id).or_insert(entry);
+            }
             there.insert(name);
         }
         // These channels have no monitor any more, because all their money is on chain.
@@ -127,8 +143,9 @@ impl ChannelBackups {
     }
 
     /// Whether the database has the channel, and not all of its money is on chain.
-    pub fn knows(&self, channel_id: &ChannelId) -> bool {
-        self.monitors.get_monitor(*channel_id).is_ok()
+    pub fn knows(&self, channel_id: &ChannelId, entry: &BackupEntry) -> bool {
+        let monitor = self.monitors.get_monitor(*channel_id);
+        monitor.is_ok_and(|monitor| monitor.get_counterparty_node_id().to_string() == entry.counterparty)
     }
 
     /// Whether the channel is or was being recovered. Then the record of its recovery replaces the entry.

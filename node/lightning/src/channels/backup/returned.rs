@@ -36,10 +36,12 @@ impl ReturnedBackups {
     }
 
     async fn check(&self, peer: &PublicKey, channels: Vec<NamedEntry>) {
-        let ids: Vec<[u8; 32]> = channels.iter().map(|(id, _)| id.0).collect();
+        let with_peer =
+            |(id, entry): &NamedEntry| Some((id.0, entry.counterparty.parse::<PublicKey>().ok()?.serialize()));
+        let named: Vec<_> = channels.iter().filter_map(with_peer).collect();
         // The database also knows channels that closed long ago, so an old backup raises no false alarm.
         let known = loop {
-            match self.reader.known_channels(&ids).await {
+            match self.reader.known_channels(&named).await {
                 Ok(known) => break known,
                 // The outage is logged elsewhere.
                 Err(ReadError::Unavailable(_)) => tokio::time::sleep(RETRY).await,
@@ -81,7 +83,7 @@ impl ReturnedBackups {
             let name = hex::encode(id.0);
             // Another peer may have returned it meanwhile, or the channel may have been opened.
             let is_kept = self.kv.get(NAMESPACE, &name).is_some();
-            if is_kept || self.backups.knows(&id) || self.backups.is_recovered(&name) {
+            if is_kept || self.backups.knows(&id, &entry) || self.backups.is_recovered(&name) {
                 continue;
             }
             match serde_json::to_vec(&entry) {

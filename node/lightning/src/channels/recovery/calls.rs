@@ -14,7 +14,7 @@ use lightning::ln::types::ChannelId;
 use tokio::task::block_in_place;
 
 use super::{
-    keeper::Recoveries,
+    keeper::{Recoveries, RecoveryParts},
     outputs::CloseKind,
     record::{CONFIRMATIONS, Close, MOST_ADDRESSES, ParsedEntry, Recovery, Takes},
 };
@@ -167,30 +167,37 @@ fn begin(was: Option<&Recovery>, parsed: &ParsedEntry) -> Begin {
 }
 
 /// The channels of the database. They cannot be recovered, because they are not lost.
-struct Live {
-    channels: HashSet<ChannelId>,
-    fundings: HashSet<OutPoint>,
+struct Live(Vec<LiveChannel>);
+
+struct LiveChannel {
+    id: ChannelId,
+    funding: Option<OutPoint>,
+    peer: PublicKey,
+    is_funded: bool,
 }
 
 impl Live {
+    /// A stranger can open a channel that names a lost one's funding output, and so has its id. That costs nothing, and
+    /// never confirms.
     fn refuses(&self, parsed: &ParsedEntry) -> Option<String> {
-        let known = self.channels.contains(&parsed.channel) || self.fundings.contains(&parsed.funding);
+        let mut alike = self.0.iter().filter(|live| live.id == parsed.channel || live.funding == Some(parsed.funding));
+        let known = alike.any(|live| live.is_funded || live.peer == parsed.peer);
         known.then(|| "the database has this channel, so it is not lost".into())
     }
 }
 
 impl Recoveries {
     fn live(&self) -> Live {
-        let monitors = self.parts.monitors.list_monitors();
-        let funding = |id: &ChannelId| Some(self.parts.monitors.get_monitor(*id).ok()?.get_funding_txo());
-        let mut fundings: HashSet<OutPoint> =
-            monitors.iter().filter_map(funding).map(|outpoint| outpoint.into_bitcoin_outpoint()).collect();
-        let mut channels: HashSet<ChannelId> = monitors.into_iter().collect();
-        for channel in self.parts.manager.list_channels() {
-            channels.insert(channel.channel_id);
-            fundings.extend(channel.funding_txo.map(|outpoint| outpoint.into_bitcoin_outpoint()));
-        }
-        Live { channels, fundings }
+        let RecoveryParts { monitors, manager, unfunded, .. } = &self.parts;
+        let watched = monitors.list_monitors().into_iter().filter_map(|id| monitors.get_monitor(id).ok());
+        let watched = watched.map(|it| (it.channel_id(), Some(it.get_funding_txo()), it.get_counterparty_node_id()));
+        let open =
+            manager.list_channels().into_iter().map(|it| (it.channel_id, it.funding_txo, it.counterparty.node_id));
+        let live = watched.chain(open).map(|(id, funding, peer)| {
+            let funding = funding.map(|outpoint| outpoint.into_bitcoin_outpoint());
+            LiveChannel { id, funding, peer, is_funded: funding.is_some() && !unfunded.has(&id) }
+        });
+        Live(live.collect())
     }
 
     fn message(&self, channel: ChannelId) -> v1::ChannelRecovery {

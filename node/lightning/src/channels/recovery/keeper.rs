@@ -31,6 +31,7 @@ use super::{
 };
 use crate::{
     calls::Calls,
+    channels::unfunded::Unfunded,
     commit::{kv::BufferedKv, queue::CommitLock},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     peers::{dialer::Dialer, storage},
@@ -56,6 +57,7 @@ pub struct RecoveryParts {
     pub dialer: Arc<Dialer>,
     pub bitcoind: Arc<Bitcoind>,
     pub asked: Arc<Asked>,
+    pub unfunded: Arc<Unfunded>,
 }
 
 /// The channels that are being recovered.

@@ -388,6 +388,11 @@ mod tests {
         let stored = |recovery: &Recovery| vec![("cd".repeat(32), serde_json::to_vec(recovery).unwrap())];
         let mut recovery = recovery();
         assert_eq!(unfinished(stored(&recovery)).collect::<Vec<_>>(), [wire()]);
+        let named = |entry: &BackupEntry| vec![(wire().channel_id, serde_json::to_vec(entry).unwrap())];
+        let strangers = named(&BackupEntry { counterparty: "03".repeat(33), ..recovery.entry.clone() });
+        for (returned, recoveries) in [(named(&recovery.entry), vec![]), (vec![], stored(&recovery))] {
+            assert_eq!(crate::channels::backup::export(strangers.clone(), returned, recoveries), Ok(vec![wire()]));
+        }
         for given in [false, true] {
             recovery.close = Some(close(given));
             assert_eq!(unfinished(stored(&recovery)).count(), 1);

@@ -160,7 +160,7 @@ fn rank(peer: &PublicKey, other: &PublicKey) -> [u8; 32] {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Channel {
     pub id: ChannelId,
-    peer: PublicKey,
+    pub peer: PublicKey,
     address: String,
     funding: OutPoint,
     capacity_sat: u64,

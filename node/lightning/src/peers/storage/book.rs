@@ -99,7 +99,9 @@ impl Book {
     /// Takes in a backup that the peer returned. Returns whether there is something to look up.
     pub fn gave_back(&mut self, peer: &PublicKey, content: Packed, channels: Vec<NamedEntry>) -> bool {
         let newest = self.newest();
-        let is_known = |channel: &NamedEntry| newest.channels.iter().any(|known| known.id == channel.0);
+        let is_known = |(id, entry): &NamedEntry| {
+            newest.channels.iter().any(|known| known.id == *id && known.peer.to_string() == entry.counterparty)
+        };
         let unknown: Vec<NamedEntry> = channels.into_iter().filter(|channel| !is_known(channel)).collect();
         let Some(peer) = self.peers.get_mut(peer) else { return false };
         peer.holds = Some(content);

@@ -182,6 +182,7 @@ pub fn recoveries(common: &Common, dialer: &Arc<Dialer>, asked: Arc<Asked>) -> R
         dialer: dialer.clone(),
         bitcoind: bitcoind.clone(),
         asked,
+        unfunded: common.unfunded.clone(),
     };
     Ok(Arc::new(Recoveries::load(records, parts)?))
 }

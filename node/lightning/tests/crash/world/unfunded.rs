@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_proto::node::v1::{self, ChannelRecoveryState};
 use lightning::ln::types::ChannelId;
 
 use super::{OURS, World};
@@ -50,6 +51,36 @@ fn money_pushed_with_an_unfunded_channel_does_not_count() {
     world.quiesce();
     let monitor = monitors.get_monitor(id).unwrap();
     assert!(!world.ours.chain.events.channels.unfunded.left_in(&monitor).is_empty(), "the balance counts now");
+}
+
+/// Anybody can name the funding output of a lost channel as their own.
+#[test]
+fn only_a_funded_channel_or_one_with_the_same_peer_stops_a_recovery() {
+    let mut world = World::with_anchors(true);
+    let funded = world.ours.manager.list_channels_with_counterparty(&world.peers[0].id).remove(0);
+    world.open(0, false);
+    world.quiesce();
+    let unfunded = world.ours.manager.list_channels().into_iter().find(|it| it.confirmations == Some(0)).unwrap();
+    for (channel, peer, is_refused) in [(&funded, 1, true), (&unfunded, 0, true), (&unfunded, 1, false)] {
+        let entry = v1::ChannelBackupEntry {
+            channel_id: channel.channel_id.to_string(),
+            counterparty: world.peers[peer].id.to_string(),
+            funding_outpoint: channel.funding_txo.unwrap().to_string(),
+            capacity_sat: 100_000,
+            channel_type: v1::ChannelType::Anchors.into(),
+            channel_keys_id: "11".repeat(32),
+            ..Default::default()
+        };
+        let request = v1::RecoverChannelsRequest {
+            node_id: world.ours.id.to_string(),
+            network: v1::Network::Regtest.into(),
+            channels: vec![entry],
+            ..Default::default()
+        };
+        let recoveries = world.ours.node.recoveries.clone();
+        let answer = world.call(async move { recoveries.recover(request).await }).unwrap().channels.remove(0);
+        assert_eq!(answer.state() == ChannelRecoveryState::Refused, is_refused, "{answer:?}");
+    }
 }
 
 #[test]

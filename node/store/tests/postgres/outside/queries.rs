@@ -50,7 +50,7 @@ pub async fn ask(reader: &PgReader, values: &mut Values) -> Result<(), ReadError
     reader.forward_totals(filter).await?;
     reader.channel(&values.bytes(512)).await?;
     reader.opening(values.user_channel_id()).await?;
-    reader.known_channels(&[id]).await?;
+    reader.known_channels(&[(id, [2; 33])]).await?;
     reader.receipts(&[id]).await?;
     reader.ledger(limit, before).await?;
     reader.events(cursor, limit).await.map(drop)

@@ -82,7 +82,8 @@ fn an_unusable_or_repeated_entry_is_refused_alone() {
 #[test]
 fn a_channel_that_the_database_has_is_left_alone() {
     let (by_id, by_funding) = (parsed(1), parsed(2));
-    let live = Live { channels: [by_id.channel].into(), fundings: [by_funding.funding].into() };
+    let channel = |id, funding| LiveChannel { id, funding, peer: by_id.peer, is_funded: true };
+    let live = Live(vec![channel(by_id.channel, None), channel(ChannelId([9; 32]), Some(by_funding.funding))]);
     for known in [by_id, by_funding] {
         assert!(live.refuses(&known).is_some_and(|why| why.contains("the database has this channel")));
     }

@@ -125,6 +125,14 @@ fn a_returned_backup_is_not_replaced_before_it_is_checked_and_committed() {
 }
 
 #[test]
+fn a_channel_with_the_same_id_and_another_peer_hides_no_returned_one() {
+    let mut book = book(&[3]);
+    resumed(&mut book, 2, Instant::now());
+    assert!(book.gave_back(&node(2), Packed::of(&node(2), &[]), vec![named(1, 2)]));
+    assert_eq!(book.take_unknown(), [(node(2), vec![named(1, 2)])]);
+}
+
+#[test]
 fn a_peer_that_returns_the_newest_backup_is_not_sent_it_again() {
     let (mut book, now) = (book(&[2]), Instant::now());
     resumed(&mut book, 2, now);
