@@ -13,8 +13,8 @@ use super::{examples, replay, repository};
 
 /// The examples' operators, and the prefix of all metrics. The words of an example's commands count as values too.
 const NAMES: &str = "ann ben cem gateway me holdfast";
-/// Phrases that no literal has: those of the operating system, of psql, of the sealed signer's boot script, and a name
-/// that a macro makes.
+/// Phrases that no literal has: those of the operating system, of psql, of the sealed signer's boot script, the levels
+/// of a log, and a name that a macro makes.
 const OTHER_PHRASES: &[&str] = &[
     "Connection refused",
     "No such file or directory",
@@ -22,6 +22,8 @@ const OTHER_PHRASES: &[&str] = &[
     "ALTER DATABASE",
     "ANALYZE",
     "the state is created, generation",
+    "INFO",
+    "WARN",
     "temporary_channel_failure",
 ];
 /// Commands whose output is not Holdfast's.
