@@ -95,9 +95,11 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
     let settled = tokio::spawn(async move { first().await });
     let claim = entry("HTLC", peer, SWEEPS, &|it: &Value| is_output(it, HTLC_SAT)).await?;
     // LND sweeps with the next block.
-    for blocks in [1, 1, 6, number(&own.body["blocks_til_maturity"]), 1, 1, 6] {
+    for blocks in [1, 1, 6, number(&own.body["blocks_til_maturity"]) - 8] {
         stage.mine(blocks.try_into()?).await?;
     }
+    // LND's sweeper may still be many blocks behind. It gives up on a sweep that confirms in a block that it has not seen.
+    confirm(1).await?;
     let (status, answer) = settled.await??;
     // The gateway asks for another call until the claim has its receipt.
     assert!([200, 503].contains(&status), "{answer}");
