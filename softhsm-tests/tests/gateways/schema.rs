@@ -32,7 +32,10 @@ async fn schemathesis_finds_no_server_error() -> Result<()> {
         gateway.certificate().display(),
         gateway.token("admin", &[])?
     );
-    fs::write(scene.folder().join("schemathesis.toml"), settings)?;
+    // It would pass the node its own refunds and offers, and each such call waits for a payment that never comes.
+    let no_reuse = "[[operations]]\ninclude-operation-id-regex = '^(ClaimRefund|Pay)'\n\
+        phases.fuzzing.extra-data-sources.responses = false\n";
+    fs::write(scene.folder().join("schemathesis.toml"), settings + no_reuse)?;
     let mut run = Command::new(program);
     run.current_dir(scene.folder()).arg("run").arg(Path::new(REPOSITORY).join("docs/reference/openapi.json"));
     run.args(["--checks", "not_a_server_error,response_schema_conformance,status_code_conformance"]);
