@@ -120,11 +120,12 @@ ldk-test: system-build
 mutants: system-build
 	$(SCRIPTS)/mutants.sh
 
-# Prints each history in which the thief wins, or an honest node is refused.
+# Prints each history in which the thief wins, or an honest node is refused. Optimised, because it repeats each history often.
 adversary: system-build bitcoind
 	HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_RUNS=$(or $(RUNS),1000000000) HOLDFAST_MINUTES=$(or $(MINUTES),20) \
 		HOLDFAST_THREADS=$(or $(THREADS),$$(nproc)) \
-		$(CARGO) test --workspace --test signer -- --include-ignored --nocapture --test-threads 1 thefts::adversary::
+		$(CARGO) test $(foreach crate,signer signer-rules,--config profile.dev.package.holdfast-$(crate).opt-level=2) \
+		--workspace --test signer -- --include-ignored --nocapture --test-threads 1 thefts::adversary::
 
 fuzz: system-fuzz
 	$(SCRIPTS)/fuzz.sh '$(or $(MINUTES),10)' '$(ONLY)'
