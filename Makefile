@@ -22,7 +22,7 @@
 #   make test-extended  all that CI leaves out, with a table of the results; ONLY=names chooses some
 #   make advisories  look up the dependencies in the RustSec database
 #   make ldk-test  LDK's own tests, with our signer
-#   make adversary  thefts against the signer: small worlds in full, and three random searches of MINUTES=20 each; SEED=n, RUNS=n, THREADS=n
+#   make adversary  thefts against the signer: small worlds in full, and random searches of MINUTES=20 each; SEED=n, RUNS=n, THREADS=n
 #   make mutants    puts mistakes into the kernel of the loss bound, which its tests must notice
 #   make liveness  a hostile peer beside an honest customer, then extreme values for Postgres; MINUTES=60 and a sixth more, SEED=n, THREADS=n
 #   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
