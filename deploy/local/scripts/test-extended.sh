@@ -14,7 +14,7 @@ readonly CHECKS=(
   'interop-lnd interop ONLY=lnd'
   'interop-cln interop ONLY=cln'
   'interop-eclair interop ONLY=eclair'
-  "upgrades upgrade-test FROM=${FROM:=059c37d}"
+  "upgrades upgrade-test FROM=${FROM:=67d0f5f}"
   'database database-test'
   'recoveries recoveries'
   'clients gateway-test'
