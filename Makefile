@@ -3,12 +3,13 @@
 #   make build   all programs, into target/debug
 #   make check   format, clippy, and the unit tests of the crates that differ from SINCE=HEAD
 #   make test    all tests that CI runs, or those with ONLY=text in their name
-#   make lint    format, clippy, shellcheck, ruff, mypy, dependencies, alert rules
+#   make lint    format, clippy, shellcheck, actionlint, ruff, mypy, dependencies, alert rules
+#   make ci      lint, and then test: what each change must pass
 #
 # Set up and package:
 #   make system  install the Debian packages that all targets need
 #   make packages  Debian packages, archives and checksums of this commit, into target/release-files
-#   make release  the same, with images and SBOMs
+#   make release  the same, with images and SBOMs; names each check that has not passed on this commit
 #   make sealed-image CONFIG=folder KEYS=folder GENERATION=1 OUT=folder  a sealed signer's signed image; uses sudo
 #   make release-fixtures FROM=commit  record the interface and the stored data of that release, for the tests
 #   make man  man pages and shell completions of all programs, into target/man and target/completions
@@ -19,10 +20,11 @@
 #
 # Longer tests:
 #   make test-long  the slow variants that `make test` leaves out
-#   make test-extended  all that CI leaves out, with a table of the results; ONLY=names chooses some
+#   make test-extended  all checks for a release, except those that have passed on this commit; ONLY=names chooses some
+#   make extended-results  the table of those checks for this commit; runs none
 #   make advisories  look up the dependencies in the RustSec database
 #   make ldk-test  LDK's own tests, with our signer
-#   make adversary  thefts against the signer: small worlds in full, and random searches of MINUTES=20 each; SEED=n, RUNS=n, THREADS=n
+#   make adversary  thefts against the signer: exhaustive and random searches of up to MINUTES=20 each; SEED=n, RUNS=n, THREADS=n
 #   make mutants    puts mistakes into the kernel of the loss bound, which its tests must notice
 #   make liveness  a hostile peer beside an honest customer, then extreme values for Postgres; MINUTES=60 and a sixth more, SEED=n, THREADS=n
 #   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
@@ -102,12 +104,24 @@ test: system-test
 test-long:
 	@$(MAKE) --no-print-directory test ONLY='$(LONG_TESTS)'
 
-.PHONY: check clippy test-extended advisories ldk-test
+.PHONY: ci runner
+ci:
+	.ci/run
+
+# Prepares the container of a workflow. Its Rust lacks two components, and the checkout belongs to another user.
+runner:
+	rustup component add clippy rustfmt
+	git config --system --add safe.directory '$(CURDIR)'
+
+.PHONY: check clippy test-extended extended-results advisories ldk-test
 check: clippy system-test
 	$(SCRIPTS)/check.sh '$(or $(SINCE),HEAD)'
 
 test-extended:
 	@MAKE='$(MAKE)' $(SCRIPTS)/test-extended.sh '$(ONLY)'
+
+extended-results:
+	@$(SCRIPTS)/test-extended.sh --results '$(ONLY)'
 
 advisories: system-lint
 	$(SCRIPTS)/patches.sh --strict
@@ -285,11 +299,12 @@ lint: system-lint clippy
 	$(SCRIPTS)/patches.sh
 	$(CARGO) tree --quiet --locked --depth 0 --manifest-path signer/client/ldk-tests/Cargo.toml
 	$(SCRIPTS)/lint-python.sh
+	$(SCRIPTS)/actionlint.sh
 	$(SCRIPTS)/cargo-deny.sh
 	shellcheck $(filter-out %/python.sh,$(wildcard $(SCRIPTS)/*.sh deploy/pkcs11/*/*.sh deploy/postgres/*.sh)) deploy/postgres/holdfast-postgres
 	shellcheck --external-sources --check-sourced node/cli/src/commands/init/*.sh
 	shellcheck $(wildcard $(patsubst %,deploy/%/*.sh,aws aws/* helm/check images release release/test sealed) deploy/release/debian/p*)
-	shellcheck deploy/sealed/root/usr/lib/holdfast/open-state
+	shellcheck .ci/run deploy/sealed/root/usr/lib/holdfast/open-state
 	cd deploy/monitoring && promtool check rules alerts.yml && promtool test rules *_test.yml
 	@echo 'checking that ring, a second cryptography library, is only in the tests'
 	@! $(CARGO) tree --quiet --locked --package holdfast-node --package holdfast-cli --package holdfast-signer --edges normal --invert ring 2>/dev/null | grep .

@@ -15,6 +15,7 @@ main() {
   cd "$repository"
   commit=$(git rev-parse HEAD) || die 66 "$repository is no git checkout: make a release from a clone"
   refuse_changes
+  [ $# -eq 1 ] || show_checks
   need dpkg-dev dpkg-shlibdeps
   need xz-utils xz
   [ $# -eq 1 ] || deploy/images/build.sh --check || die 69 "cannot build images: 'make packages' needs none"
@@ -43,6 +44,8 @@ main() {
   mv "$files" target/release-files
   echo "Holdfast $version is in target/release-files:"
   ls -1 target/release-files
+  # The build has pushed the first table off the screen.
+  [ $# -eq 1 ] || show_checks
   $complete || die 70 "the packages are there, but the images failed: see above, and run this again"
 }
 
@@ -51,6 +54,11 @@ refuse_changes() {
   changes=$(git status --porcelain --untracked-files=normal)
   [ -z "$changes" ] || die 65 "a release must match a commit: commit or remove these changes"$'\n'"$changes"
   [ "$(git rev-parse HEAD)" = "$commit" ] || die 65 "the checkout is no longer at $commit: run this again"
+}
+
+show_checks() {
+  deploy/local/scripts/test-extended.sh --results ||
+    echo "warning: this commit has not passed all checks: run 'make test-extended' before you publish it" >&2
 }
 
 archive() { # archive <program>

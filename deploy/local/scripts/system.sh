@@ -32,7 +32,7 @@ to_lint() {
   need shellcheck 'checks the shell scripts' shellcheck
   need prometheus 'checks metrics, alerts and dashboards' prometheus promtool
   python3 -c 'import ensurepip' 2>/dev/null || missing python3-venv 'installs ruff and mypy'
-  local fetch='fetches cargo-deny, cargo-nextest and p11-kit'
+  local fetch='fetches actionlint, cargo-deny, cargo-nextest and p11-kit'
   need curl "$fetch" curl
   need unzip "$fetch" unzip
   need zstd "$fetch" zstd

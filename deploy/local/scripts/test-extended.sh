@@ -1,93 +1,190 @@
 #!/usr/bin/env bash
-# test-extended.sh [NAME...]
+# test-extended.sh [--results] [NAME...]
 #
-# Runs the checks that CI leaves out, or the named ones, and prints a table. Exits with 0 only if all of them passed.
-# `interop` names all three peers. Variables of the targets, such as MINUTES and FROM, reach them.
+# Runs the checks that a release should pass, or the named ones, and prints a table. Exits with 0 only if all of them have
+# passed. `interop` names all three peers. With --results, it runs nothing, and only prints the table.
+#
+# Each attempt adds a line to target/extended/COMMIT/NAME.results, so the next call repeats no check that has passed.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
-# Each has a name, and the arguments of make.
-readonly CHECKS=(
-  'advisories advisories'
-  'long test-long'
-  'ldk ldk-test'
-  'interop-lnd interop ONLY=lnd'
-  'interop-cln interop ONLY=cln'
-  'interop-eclair interop ONLY=eclair'
-  "upgrades upgrade-test FROM=${FROM:=67d0f5f}"
-  'database database-test'
-  'recoveries recoveries'
-  'clients gateway-test'
-  'packages package-test'
-  "layout layout-test"
-  "year year-test FROM=$FROM"
-  "chart helm-test FROM=$FROM"
-  'stack aws-test'
-  'sealed sealed-test PROGRAMS='
-  'crashes crashes'
-  'liveness liveness'
-  'quarantine quarantine-test'
-  'chaos chaos'
-  'day day-test'
-  'adversary adversary'
-  'mutants mutants'
-  'histories histories'
-  'cold cold-test'
-  'older-core older-core-test'
-  'fuzz fuzz'
-)
+readonly LAST_RELEASE=${FROM:-67d0f5f}
+readonly RUSTSEC=https://github.com/RustSec/advisory-db
 
-# Prints why a check cannot run here. The targets install everything else themselves, or fail.
-obstacle() {
+names=()
+declare -A arguments variables
+check() { # check <name> <arguments of make> <variable that changes what it tests>...
+  names+=("$1")
+  arguments[$1]=$2 variables[$1]=${*:3}
+}
+check ci 'ci CI=true'
+check advisories advisories
+check long 'test-long CI=true'
+check ldk ldk-test
+check interop-lnd 'interop ONLY=lnd'
+check interop-cln 'interop ONLY=cln'
+check interop-eclair 'interop ONLY=eclair'
+check upgrades "upgrade-test FROM=$LAST_RELEASE" FROM PROGRAMS
+check database database-test
+check recoveries recoveries
+check clients gateway-test KILLS ROUNDS
+check packages package-test
+check layout layout-test
+check year "year-test FROM=$LAST_RELEASE" FROM PROGRAMS
+check chart "helm-test FROM=$LAST_RELEASE" FROM PROGRAMS
+check stack aws-test
+check sealed 'sealed-test PROGRAMS='
+check crashes crashes SEEDS
+check liveness liveness MINUTES SEED
+check quarantine quarantine-test PEERS
+check chaos chaos MINUTES SEED
+check day day-test OURS
+check adversary adversary MINUTES SEED RUNS
+check mutants mutants
+check histories histories MINUTES SEED
+check cold cold-test
+check older-core older-core-test
+check fuzz fuzz MINUTES
+
+main() {
+  local only_results=false
+  if [ "${1:-}" = --results ]; then only_results=true; shift; fi
+  choose "$*"
+  commit=$(clean_commit)
+  folder=${CARGO_TARGET_DIR:-target}/extended/${commit:-uncommitted}
+  # Nothing says which files the results of an earlier call without a commit were for.
+  [ -n "$commit" ] || rm -f "$folder"/*.results
+  $only_results || run_all
+  print_table
+}
+
+choose() { # choose <names, separated by commas or spaces>
+  local wanted name
+  IFS=', ' read -ra wanted <<<"$1"
+  [ ${#wanted[@]} -gt 0 ] || wanted=("${names[@]}")
+  for name in "${wanted[@]}"; do
+    [[ " interop ${names[*]} " == *" $name "* ]] || { echo "no check is called '$name': choose from ${names[*]}" >&2; exit 64; }
+  done
+  chosen=()
+  for name in "${names[@]}"; do
+    if [[ " ${wanted[*]} " == *" $name "* || " ${wanted[*]} " == *" ${name%-*} "* ]]; then chosen+=("$name"); fi
+  done
+}
+
+# Prints the commit that is checked out, or nothing if the files differ from it.
+clean_commit() {
+  local changes
+  if changes=$(git status --porcelain --untracked-files=normal) && [ -z "$changes" ]; then git rev-parse HEAD; fi
+}
+
+run_all() {
+  local name untried=() failed=() stopped=false
+  [ -n "$commit" ] || echo 'the files match no commit, so no result is kept: commit your changes first' >&2
+  mkdir -p "$folder"
+  for name in "${chosen[@]}"; do
+    read_result "$name"
+    case $result in
+      passed) [ "$settings" = "$(settings_of "$name")" ] || untried+=("$name") ;;
+      failed) failed+=("$name") ;;
+      *) untried+=("$name") ;;
+    esac
+  done
+  trap 'stopped=true' INT
+  # Failed checks come last. Otherwise, a slow one could keep every call from reaching the others.
+  for name in "${untried[@]}" "${failed[@]}"; do
+    $stopped || run "$name"
+  done
+}
+
+run() {
+  local name=$1 began=$SECONDS result note log words cuts
+  note=$(lacks "$name")
+  if [ -n "$note" ]; then
+    result='cannot run' note="needs ${note//$'\n'/; }"
+  else
+    echo "== make ${arguments[$name]}"
+    read -ra words <<<"${arguments[$name]}"
+    log=$folder/$name-$(($(failures "$name") + 1)).log
+    # The ONLY that chose the checks must not reach a target that has its own.
+    if ! "${MAKE:-make}" --no-print-directory ONLY= "${words[@]}" 2>&1 | tee "$log"; then
+      result=failed note=$log
+    # Cargo succeeds if a filter matches no test. nextest, which prints a summary, does not.
+    elif grep -q '^test result:' "$log" && ! grep -qE '^test result: ok. [1-9]|^ *Summary \[' "$log"; then
+      result=failed note="no test matched: $log"
+    else
+      result=passed
+      if cuts=$(grep -c 'CUT SHORT' "$log"); then note="searches cut short: $cuts"; fi
+    fi
+  fi
+  if [[ -n $commit && $(clean_commit) != "$commit" ]]; then
+    echo "the files have changed during '$name', so its result does not count: run this again" >&2
+    stopped=true
+  fi
+  $stopped || echo "$result|$((SECONDS - began))|$(settings_of "$name")|$note" >>"$folder/$name.results"
+}
+
+# Prints all that a check needs and this machine lacks. The targets install everything else themselves, or fail.
+lacks() {
   case $1 in
-    interop-lnd) peer lnd HOLDFAST_LND ;;
-    interop-cln) peer lightningd HOLDFAST_LIGHTNINGD ;;
-    interop-eclair) peer eclair-node.sh HOLDFAST_ECLAIR ;;
-    chaos | day | packages | layout | stack | sealed) [ "$(id -u)" -eq 0 ] || echo 'needs root' ;;
-    clients) {
-      [[ $(python3 --version 2>&1) == 'Python 3.1'[012].* ]] || echo 'LNbits needs Python 3.10, 3.11 or 3.12'
-      peer charge-lnd HOLDFAST_CHARGE_LND
-      peer chromium HOLDFAST_CHROMIUM
-      [ -n "${HOLDFAST_RTL:-}" ] || echo "needs Ride The Lightning's rtl.js in HOLDFAST_RTL"
-    } | sed -n 1p ;;
-    upgrades) [ -n "${PROGRAMS:-}" ] || git cat-file -e "$FROM" 2>/dev/null || echo "needs the commit $FROM, or PROGRAMS" ;;
-    year | chart) { obstacle packages; obstacle upgrades; } | sed -n 1p ;;
+    ci) lacks_root; lacks_python ;;
+    advisories) GIT_TERMINAL_PROMPT=0 timeout 30 git ls-remote "$RUSTSEC" HEAD &>/dev/null || echo "access to $RUSTSEC" ;;
+    interop-lnd) lacks_program lnd HOLDFAST_LND ;;
+    interop-cln) lacks_program lightningd HOLDFAST_LIGHTNINGD ;;
+    interop-eclair)
+      lacks_program eclair-node.sh HOLDFAST_ECLAIR
+      # The bitcoind that we build has neither a wallet nor ZMQ.
+      lacks_program bitcoind HOLDFAST_BITCOIND ;;
+    clients)
+      lacks_python
+      lacks_program lnd HOLDFAST_LND
+      lacks_program charge-lnd HOLDFAST_CHARGE_LND
+      [ -f "${HOLDFAST_RTL:-}" ] || echo "Ride The Lightning's rtl.js in HOLDFAST_RTL" ;;
+    upgrades) [ -n "${PROGRAMS:-}" ] || lacks_release ;;
+    long | chaos | day | packages | layout | stack) lacks_root ;;
+    year) lacks_root; lacks_release ;;
+    chart) lacks_root; lacks_release; lacks_x86 ;;
+    sealed) lacks_root; lacks_x86 ;;
   esac
 }
 
-peer() { [ -n "${!2:-}" ] || command -v "$1" >/dev/null || echo "needs $1 on PATH, or $2"; }
+lacks_program() { command -v "${!2:-$1}" >/dev/null || echo "$1 on PATH or in $2"; }
+lacks_python() { [[ $(python3 --version 2>&1) == 'Python 3.1'[012].* ]] || echo 'Python 3.10, 3.11 or 3.12 for LNbits'; }
+lacks_release() { git cat-file -e "$LAST_RELEASE" 2>/dev/null || echo "the commit $LAST_RELEASE"; }
+lacks_root() { unshare --mount --net true 2>/dev/null || echo 'root, with the right to create namespaces'; }
+lacks_x86() { [ "$(uname -m)" = x86_64 ] || echo 'an x86-64 machine'; }
 
-names=("${CHECKS[@]%% *}")
-IFS=', ' read -ra chosen <<<"$*"
-[ ${#chosen[@]} -gt 0 ] || chosen=("${names[@]}")
-for name in "${chosen[@]}"; do
-  [[ " interop ${names[*]} " == *" $name "* ]] || { echo "no check is called '$name': choose from ${names[*]}" >&2; exit 64; }
-done
+# Prints those of a check's variables that the caller has set, such as MINUTES=1.
+settings_of() {
+  local variable given=()
+  for variable in ${variables[$1]}; do
+    [ -z "${!variable:-}" ] || given+=("$variable=${!variable}")
+  done
+  echo "${given[*]}"
+}
 
-logs=${CARGO_TARGET_DIR:-target}/extended
-mkdir -p "$logs"
-status=0 stopped='' table=(check result seconds note)
-trap 'stopped=interrupted' INT
-for check in "${CHECKS[@]}"; do
-  read -ra words <<<"$check"
-  name=${words[0]} began=$SECONDS
-  [[ " ${chosen[*]} " == *" $name "* || " ${chosen[*]} " == *" ${name%-*} "* ]] || continue
-  result='not run' note=${stopped:-$(obstacle "$name")}
-  if [ -z "$note" ]; then
-    echo "== make ${words[*]:1}"
-    result=failed note=$logs/$name.log
-    # The ONLY that chose the checks must not reach a target that has its own.
-    if "${MAKE:-make}" --no-print-directory ONLY= "${words[@]:1}" 2>&1 | tee "$note"; then
-      result=passed
-      # Cargo succeeds if a filter matches no test.
-      if grep -q '^test result:' "$note" && ! grep -q '^test result: ok. [1-9]' "$note"; then
-        result='not run' note="no test matched: $note"
-      fi
-    fi
-  fi
-  [ "$result" = passed ] || status=1
-  table+=("$name" "$result" $((SECONDS - began)) "$note")
-done
-echo
-printf '%-15s %-8s %7s  %s\n' "${table[@]}"
-exit "$status"
+# Sets result, seconds, settings and note to those of a check's latest attempt.
+read_result() {
+  result='not run' seconds='' settings='' note=''
+  [ ! -s "$folder/$1.results" ] || IFS='|' read -r result seconds settings note <<<"$(tail -n 1 "$folder/$1.results")"
+}
+
+failures() { grep -sc '^failed|' "$folder/$1.results" || true; }
+
+print_table() {
+  local name count missing=() table=(check result seconds note) subject=${commit:0:8}
+  for name in "${chosen[@]}"; do
+    read_result "$name"
+    count=$(failures "$name")
+    [ -z "$settings" ] || note="with $settings${note:+; }$note"
+    [[ $result == failed || $count -eq 0 ]] || note+="${note:+; }earlier failures: $count"
+    [ "$result" = passed ] || missing+=("$name")
+    table+=("$name" "$result" "$seconds" "$note")
+  done
+  echo
+  printf '%-15s %-10s %7s  %s\n' "${table[@]}"
+  echo
+  echo "$((${#chosen[@]} - ${#missing[@]})) of ${#chosen[@]} checks have passed on ${subject:-uncommitted files}"
+  [ ${#missing[@]} -eq 0 ] || { echo "not passed: ${missing[*]}"; return 1; }
+}
+
+main "$@"

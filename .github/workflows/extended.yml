@@ -1,0 +1,56 @@
+# Runs the checks of `make test-extended` each night. actionlint checks this file, but no hosted runner has run it.
+name: Extended checks
+
+on:
+  schedule:
+    - cron: 17 2 * * *
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    # The checks need Debian's packages, and root with the right to create namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    strategy:
+      fail-fast: false
+      matrix:
+        # `ci` has its own workflow. `interop` and `clients` need other Lightning nodes, which no target installs.
+        check:
+          - advisories
+          - long
+          - ldk
+          - upgrades
+          - database
+          - recoveries
+          - packages
+          - layout
+          - year
+          - chart
+          - stack
+          - sealed
+          - crashes
+          - liveness
+          - quarantine
+          - chaos
+          - day
+          - adversary
+          - mutants
+          - histories
+          - cold
+          - older-core
+          - fuzz
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrade tests build the last release from its commit.
+          fetch-depth: 0
+          persist-credentials: false
+      - run: make runner
+      # Some checks have many searches, and GitHub ends a job after six hours. Each night tries other seeds.
+      - run: make test-extended ONLY=${{ matrix.check }} MINUTES=10 SEED=${{ github.run_number }}000000
