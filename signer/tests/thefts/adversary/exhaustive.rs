@@ -3,15 +3,20 @@
 //! claims out of the blocks. Then the judge counts.
 //!
 //! A signer cannot be copied, so the search reaches each state by repeating its moves. It goes breadth first, and so finds
-//! a shortest theft.
+//! a shortest theft. If `HOLDFAST_MINUTES` ends a search early, it prints `CUT SHORT` and how deep it got.
+//! `make test-extended` counts those lines.
 
-use std::collections::{HashSet, VecDeque};
+use std::{
+    collections::{HashSet, VecDeque},
+    time::Instant,
+};
 
 use bitcoin::hashes::{Hash, sha256};
 
 use super::{
     Edit,
     game::{Act, BTC, Funder, Game, Move, Reach, Setup},
+    seeds::setting,
 };
 use crate::thefts::{
     channel::Htlc,
@@ -106,7 +111,11 @@ impl Small<'_> {
         assert!(first.history.iter().all(|(_, done)| done.is_ok()), "{}", first.describe());
         let (mut seen, mut queue) = (HashSet::from([state(&first)]), VecDeque::from([vec![]]));
         let (mut most_sat, mut defended) = (0, 0);
-        while let Some(moves) = queue.pop_front() {
+        let minutes = setting("HOLDFAST_MINUTES", u64::MAX);
+        let started = Instant::now();
+        while started.elapsed().as_secs() / 60 < minutes
+            && let Some(moves) = queue.pop_front()
+        {
             let mut game = replay(&moves);
             let before = state(&game);
             for next in self.moves(&game, &first) {
@@ -128,7 +137,11 @@ impl Small<'_> {
             assert!(!verdict.is_theft(), "among {} states: {verdict:?}\n{}", seen.len(), game.describe());
             most_sat = most_sat.max(verdict.lost_sat);
         }
-        println!("{} states; the watchtower acts in {defended}; the worst costs {most_sat}sat", seen.len());
+        if let Some(next) = queue.front() {
+            println!("CUT SHORT after {minutes} min: complete only for histories of fewer than {} moves", next.len());
+        }
+        let judged = seen.len() - queue.len();
+        println!("{judged} states; the watchtower acts in {defended}; the worst costs {most_sat}sat");
         assert!(defended > 0, "no forward has begun");
     }
 
