@@ -1,6 +1,6 @@
 //! A long history leaves the signer's memory, and still protects the money.
 
-use std::{fs, ops::ControlFlow, sync::Arc, time::Instant};
+use std::{fs, ops::ControlFlow, process::Command, sync::Arc, time::Instant};
 
 use bitcoin::{
     FeeRate,
@@ -381,4 +381,21 @@ fn measure_a_long_history() {
         breach_is_punished(&mut world, of);
         println!("{} HTLCs: {:.1?} to punish a breach", thousands * 1000, began.elapsed());
     }
+}
+
+/// `upgrade/67d0f5f.tar.gz` is the guard's folder as version 0.5 has left it after the same steps and a round of archiving.
+#[test]
+fn p8_a_penalty_reads_the_archive_of_version_0_5() {
+    let mut world = bounded();
+    let of = world.channel(0, 11 * BTC);
+    pay_us_everything(&mut world, of);
+    fail_htlcs(&mut world, of, 40).unwrap();
+
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/thefts/upgrade/67d0f5f.tar.gz");
+    let unpacked = Command::new("tar").args(["-xpzf", fixture, "--no-same-owner", "-C"]).arg(folder.path()).status();
+    assert!(unpacked.unwrap().success());
+    world.while_stopped(|world| world.store = Arc::new(EmbeddedStore::open(&folder.path().join("guard")).unwrap()));
+    assert_eq!(batches(&world, Section::Revoked(world.channels[of].channel.keys_id)), 1);
+    breach_is_punished(&mut world, of);
 }

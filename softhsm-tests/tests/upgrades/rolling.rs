@@ -136,7 +136,8 @@ async fn p8_a_guard_with_a_bound_continues_with_payments_in_flight() {
     install(&old.signer, &installed.signer);
     install_node(&old, &installed);
     // Earlier releases have no bound, and get it with the upgrade.
-    let had_bound = crate::upgrades::release().ends_with("059c37d");
+    let had_bound =
+        !["88b5f24", "a27aec8", "d57b3a5"].iter().any(|commit| crate::upgrades::release().ends_with(commit));
     let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]).durable(false);
     let scene = Scene::install(builder, installed.clone()).await.unwrap();
     crate::upgrades::configure_as_released(&scene);

@@ -34,6 +34,12 @@ async fn p8_a_node_of_059c37d_continues() {
     continues("059c37d").await;
 }
 
+/// Schema 30.
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_a_node_of_67d0f5f_continues() {
+    continues("67d0f5f").await;
+}
+
 async fn continues(commit: &str) {
     let scene = fixture::install(Programs::find().unwrap()).await;
     unpack(&scene, commit).await;
