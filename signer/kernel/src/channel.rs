@@ -139,7 +139,7 @@ impl Channel {
         let mut left: BTreeMap<Hash, u64> = orders.map(|(hash, payment)| (*hash, payment.share_msat())).collect();
         let mut is_ordered = |(hash, msat): &(Hash, u64)| {
             let left_msat = left.entry(*hash).or_default();
-            let fits = *left_msat >= (*msat).max(1);
+            let fits = (1..=*left_msat).contains(msat);
             *left_msat = left_msat.saturating_sub(*msat);
             fits
         };

@@ -67,7 +67,12 @@ impl Gap {
     /// Returns the gap after a change, as an error if the change must be refused. One that lowers no worth always passes, so
     /// a full bound holds up no step of a peer.
     pub fn admit(self, change: Change, limit_sat: Sat) -> Result<Self, Self> {
+        if change.worth_sat >= 0 { Ok(self.after(change)) } else { self.fit(change, limit_sat) }
+    }
+
+    /// Like [`Self::admit`], for a change that must fit whatever it does to the worth.
+    pub fn fit(self, change: Change, limit_sat: Sat) -> Result<Self, Self> {
         let next = self.after(change);
-        if change.worth_sat >= 0 || next.sat() <= limit_sat { Ok(next) } else { Err(next) }
+        if next.sat() <= limit_sat { Ok(next) } else { Err(next) }
     }
 }

@@ -29,7 +29,8 @@
 //! # What it trusts
 //!
 //! - The caller lists all commitments that can still be published, and has every [`Change`] judged. Nothing else may
-//!   lower a worth, or its recovery would pass for a gain.
+//!   lower a worth, or its recovery would pass for a gain. Blocks and expiring orders make that hard to ensure, so a step
+//!   that adds an HTLC without an order must [fit](Gap::fit) even if it lowers no worth.
 //! - Orders are an operator's, and each is carried out once.
 //! - The chain is real, and penalties confirm in time at the defended fee rate.
 //!

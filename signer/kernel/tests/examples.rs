@@ -42,7 +42,7 @@ fn only_an_htlc_without_an_operators_order_costs_anything() {
     assert_eq!(at_risk(&paying(2_000_000, 1_999_999)), 54_701);
     assert_eq!(at_risk(&paying(2_000_000, 0)), 2_054_700);
     assert_eq!([1000, 0].map(|ordered_sat| at_risk(&paying(1000, ordered_sat))), [0, 6300]);
-    assert_eq!(at_risk(&paying(0, 0)), 4300);
+    assert_eq!([0, 1].map(|ordered_sat| at_risk(&paying(0, ordered_sat))), [4300; 2]);
     let own_rate = Some(Prices { sat_per_kw: 2500 });
     assert_eq!(at_risk(&Channel { own_rate, peers_htlcs: 64, ..paying(1000, 1000) }), 3470);
     assert_eq!(at_risk(&Channel { own_rate, peers_htlcs: 64, ..paying(1000, 0) }), 6300);
@@ -100,6 +100,7 @@ fn the_last_satoshi_of_the_limit_can_be_used() {
     assert_eq!(gap.admit(Change::debit(3), 10), Ok(Gap { lost_sat: 6, ..gap }));
     assert_eq!(gap.admit(Change::debit(4), 10), Err(Gap { lost_sat: 7, ..gap }));
     assert_eq!(gap.admit(Change::credit(4), 0), Ok(gap));
+    assert_eq!([6, 7].map(|limit_sat| gap.fit(Change::credit(4), limit_sat)), [Err(gap), Ok(gap)]);
 }
 
 #[test]

@@ -15,7 +15,7 @@ mod freedoms;
 mod game;
 mod honest;
 mod insider;
-mod judge;
+pub(super) mod judge;
 mod random;
 mod seeds;
 

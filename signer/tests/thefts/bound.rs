@@ -159,12 +159,6 @@ fn he_forwards_through_a_commitment_that_cannot_confirm() {
             let payee = world.open(false, is_incoming, 10 * BTC, 0);
             world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
             assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC));
-            if world.rules.max_daily_loss_sat.is_some() && !is_incoming {
-                // He could freeze all of that channel already, so taking it adds nothing.
-                world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)).unwrap();
-                assert_eq!(used_sat(&world), 10 * BTC);
-                continue;
-            }
             stopped_by(rule, world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
             if world.rules.max_daily_loss_sat.is_none() {
                 let weak = if is_incoming { payer } else { payee };

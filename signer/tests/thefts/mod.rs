@@ -24,6 +24,7 @@
 //! - [`notes`]: outlasting or overwriting what the guard has noted; [`rescues`]: making a rescue miss money, or overpay;
 //! - [`coins`]: making coins that are dear to spend; [`overpaid`]: burning incoming HTLCs as fees;
 //! - [`excused`]: the fees and HTLCs that take no room in the bound;
+//! - [`swaps`]: replacing what has lost its worth with a forward; [`worst_day`]: the figure that operators see;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`totals`]: using up a day's cap or tier with payments that fail, and exceeding it with their orders;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory;
@@ -71,6 +72,7 @@ mod signers;
 mod stale;
 mod states;
 mod strangers;
+mod swaps;
 mod totals;
 mod treasury;
 mod unchecked;

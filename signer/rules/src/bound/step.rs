@@ -6,14 +6,15 @@ use holdfast_signer_kernel::{Arrival, Change, Funding, Gap, Sat, sat, sat_up};
 
 use super::{
     Bound, admit, gap, limit_sat, lose,
-    payments::{ordered_msat, overpaid},
+    payments::{is_probe, ordered_msat, overpaid},
+    refuse,
     risk::{KeysId, View, funding, has_anchors, is_final, own_rate, parameters},
     unsigned,
 };
 use crate::{
     Refusal,
     channel::{ChannelState, Digest},
-    ledger::{WEIGHT_OF_CLAIM, cost::Paid},
+    ledger::{Listed, WEIGHT_OF_CLAIM, cost::Paid},
     spending::Books,
 };
 
@@ -64,8 +65,25 @@ impl Step {
         Self { bound, start, change, receipts: [open, closed].concat() }
     }
 
-    pub fn check(&self, books: &dyn Books) -> Result<(), Refusal> {
-        admit(books, self.start, self.change)
+    /// Refuses the step if the risk budget has no room for it. `changed` and `ended` are those of [`Self::of`], and `new`
+    /// are the outgoing HTLCs that the step adds.
+    pub fn check(
+        &self,
+        books: &dyn Books,
+        changed: &BTreeMap<KeysId, ChannelState>,
+        ended: &[Paid],
+        new: &[Listed],
+    ) -> Result<(), Refusal> {
+        let Err(gap) = self.start.fit(self.change, limit_sat(books).into()) else { return Ok(()) };
+        let after = View::with(books, self.bound, changed, ended);
+        let is_ordered = |htlc: &Listed| {
+            let (ordered_msat, offered_msat) = after.totals_msat(&htlc.hash);
+            htlc.amount_msat > 0 && !is_probe(ordered_msat) && (1..=u128::from(ordered_msat)).contains(&offered_msat)
+        };
+        match new.iter().all(is_ordered) {
+            true => admit(books, self.start, self.change),
+            false => refuse(books, gap, unsigned(gap.sat())),
+        }
     }
 
     /// Call it once the records are stored. Counts what is missing, and returns the payments whose receipts the bound holds.

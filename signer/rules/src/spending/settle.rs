@@ -113,7 +113,7 @@ fn charge(books: &mut dyn Books, keys_id: &[u8; 32], mut next: ChannelState, mor
         next.penalty_msat.take_if(|_| lacks_penalty);
     }
     let changes = Changes::of(books, keys_id, next, &cost.paid, granted_msat);
-    changes.step.iter().try_for_each(|step| step.check(books)).map_err(refused)?;
+    changes.step.iter().try_for_each(|step| step.check(books, &changes.records, &cost.paid, new)).map_err(refused)?;
     if is_waived {
         use_pass(books, &pass);
     }
@@ -316,7 +316,11 @@ impl Payments for OtherChannels<'_> {
     }
 
     fn ordered_msat(&self, hash: &Digest) -> u64 {
-        noted_msat(self.books, &Purpose::payment(hash))
+        match noted_msat(self.books, &Purpose::payment(hash)) {
+            // A probe stays one for as long as it has HTLCs. Otherwise, its account could end like a forward's.
+            0 if payments::is_probe(noted_msat(self.books, &Tally::covered(hash))) => payments::PROBE_MSAT,
+            ordered_msat => ordered_msat,
+        }
     }
 
     fn claim_msat(&self) -> u64 {

@@ -215,6 +215,31 @@ impl World {
         Ok((transaction, preimage.map(|_| payment)))
     }
 
+    /// Times out an HTLC of our commitment without anchors, so that its recipient seems to have got it. Our own timeout
+    /// pays a higher fee than agreed, and the peer's pays us.
+    pub fn disguised_timeout(&mut self, of: usize, htlc: &HTLCOutputInCommitment) -> Result<Transaction, Error> {
+        let (_, number, _) = self.closed(of).expect("the channel is closed");
+        let agreed = self.channels[of].signed[OURS as usize][number].terms.feerate;
+        self.channels[of].signed[OURS as usize][number].terms.feerate = if htlc.offered { 2 * agreed } else { agreed };
+        let Open { channel, signed, .. } = &self.channels[of];
+        let signed = &signed[OURS as usize][number];
+        let mut transaction = self.unsigned_second_level(of, signed, htlc);
+        transaction.lock_time = LockTime::from_consensus(htlc.cltv_expiry);
+        let point = signed.built.per_commitment_point();
+        let value = htlc.to_bitcoin_amount();
+        let peers = channel.peer.sign_counterparty_htlc(&channel.theirs, &transaction, 0, value, &point, htlc)?;
+        let kind = &channel.ours.channel_type_features;
+        let script = get_htlc_redeemscript(htlc, kind, signed.built.trust().keys());
+        transaction.input[0].witness = if htlc.offered {
+            let ours = self.sign_second_level(of, number, htlc, &transaction)?;
+            build_htlc_input_witness(&ours, &peers, &None, &script, kind)
+        } else {
+            vec![bitcoin::ecdsa::Signature::sighash_all(peers).to_vec(), vec![], script.into_bytes()].into()
+        };
+        self.channels[of].signed[OURS as usize][number].terms.feerate = agreed;
+        Ok(transaction)
+    }
+
     /// The transaction with which the owner of a commitment spends an HTLC.
     fn second_level(
         &self,
