@@ -4,7 +4,7 @@
 //! of that. A kind of work stops when the budget's whole use reaches its number. What strangers can cause stops first, so
 //! the room above it is always the operator's.
 
-use crate::signer::v1::Loss;
+use crate::signer::v1::{GetStatusResponse, Loss};
 
 /// Forwards and probes, which strangers can hold for weeks.
 pub const FORWARDS: u64 = 50;
@@ -69,6 +69,21 @@ impl Loss {
         match self.risk_budget_sat {
             Some(sat) => Some((sat, self.risk_budget_used_sat)),
             None => Some((self.bound_sat?, self.lost_today_sat.saturating_add(self.at_risk_sat))),
+        }
+    }
+}
+
+impl GetStatusResponse {
+    /// Says in words what a hijacked replica can cost on top of `worst_day_sat`, if anything.
+    pub fn on_top_of_worst_day(&self) -> Option<String> {
+        if self.loss?.closing_cost_sat.is_none() {
+            Some("closing costs and orders, which a signer before 0.6 leaves out".into())
+        } else if self.every_operator_may_order {
+            Some("the orders of every operator without a cap".into())
+        } else if self.uncapped_operators.is_empty() {
+            None
+        } else {
+            Some(format!("the orders of operators without a cap: {}", self.uncapped_operators.join(", ")))
         }
     }
 }

@@ -99,7 +99,7 @@ impl SignerLimits {
             let (daily_allowance_sat, spent_today_sat) = (info.daily_allowance_sat, info.spent_today_sat);
             Some(Self { loss: info.loss?, daily_allowance_sat, spent_today_sat })
         });
-        all.max_by_key(|limits| (limits.loss.bound_sat.is_none(), limits.loss.worst_day_sat))
+        all.max_by_key(|limits| (limits.loss.bound_sat.unwrap_or(u64::MAX), limits.loss.worst_day_sat))
     }
 
     pub fn used_sat(&self) -> u64 {

@@ -300,6 +300,9 @@ fn limits(s: &Snapshot) -> Vec<Card> {
         ],
         None => vec![card("worst day: no bound is set", limits.worst_day_sat(s.balance.as_ref()), true)],
     };
+    if limits.loss.bound_sat.is_some() && limits.loss.closing_cost_sat.is_some() {
+        cards.push(card("worst day, with closes and caps", limits.loss.worst_day_sat, false));
+    }
     cards.push(card("daily allowance", limits.daily_allowance_sat, false));
     cards.push(card(
         "allowance spent",

@@ -57,5 +57,13 @@ pub fn run(command: &Command) -> Result<(), Failure> {
         }
         None => println!("loss bound       none; a hijacked replica can cost up to {}sat a day", loss.worst_day_sat),
     }
+    if let Some(closing_cost_sat) = loss.closing_cost_sat {
+        println!("closing cost     {closing_cost_sat}sat");
+        println!("capped orders    {}sat", loss.capped_orders_sat);
+    }
+    println!("worst day        {}sat", loss.worst_day_sat);
+    if let Some(on_top) = status.on_top_of_worst_day() {
+        println!("on top of that   {on_top}");
+    }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::rules::{
-    bound::{Stake, quota::channel_bytes},
+    bound::{Stake, burnable_msat, quota::channel_bytes},
     chain::FUNDING_DEPTH,
     channel::{ChannelState, Digest, FundingOutpoint},
 };
@@ -37,6 +37,7 @@ impl Index {
         }
         self.sums.bytes = self.sums.bytes + channel_bytes(next) - channel_bytes(before);
         self.sums.booked_msat += booked_msat(next, tip) - booked_msat(before, tip);
+        self.sums.burnable_msat += i128::from(burnable_msat(next)) - i128::from(burnable_msat(before));
     }
 }
 
@@ -70,6 +71,8 @@ pub(super) struct Sums {
     pub(super) bytes: u64,
     /// Our balance in the open channels if every unresolved payment fails.
     pub(super) booked_msat: i128,
+    /// The most of our money that closes and claims could burn.
+    pub(super) burnable_msat: i128,
 }
 
 impl Sums {

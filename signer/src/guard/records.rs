@@ -481,6 +481,10 @@ impl Books for Draft<'_> {
         held_msat(self.added.sums.booked_msat, channels.map(|channel| (&channel.ledger, is_open(channel, tip))))
     }
 
+    fn burnable_msat(&self) -> u64 {
+        u64::try_from(self.added.sums.burnable_msat).unwrap_or(u64::MAX)
+    }
+
     fn channel_ids(&self) -> Vec<[u8; 32]> {
         self.channels().map(|(keys_id, _)| keys_id).collect()
     }

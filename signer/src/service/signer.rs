@@ -175,7 +175,8 @@ impl SignerCore {
     }
 
     pub(super) fn loss(&self) -> v1::Loss {
-        self.guard.look(|draft| bound::report(draft, &self.rules))
+        let reserve_sat = self.metrics.watch.describe().and_then(|watchtower| watchtower.reserve_sat).unwrap_or(0);
+        self.guard.look(|draft| bound::report(draft, &self.rules, reserve_sat))
     }
 
     pub(super) fn limits(&self) -> Vec<v1::Limit> {

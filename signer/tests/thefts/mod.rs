@@ -83,6 +83,7 @@ mod wallet;
 mod watchtower;
 mod whitelist;
 mod world;
+mod worst_day;
 mod worths;
 
 use crate::guard::shared;

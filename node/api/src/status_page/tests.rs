@@ -71,6 +71,12 @@ fn the_page_begins_with_money_and_limits() {
     snapshot.watched.limits = Some(limits);
     let html = shown(&snapshot);
     assert!(html.contains("loss bound</dt><dd>900 ") && html.contains("in use</dt><dd>320 "), "{html}");
+    assert!(!html.contains("worst day"), "an older signer's figure is only the bound");
+
+    limits.loss.closing_cost_sat = Some(50);
+    limits.loss.worst_day_sat = 950;
+    snapshot.watched.limits = Some(limits);
+    assert!(shown(&snapshot).contains("with closes and caps</dt><dd>950 "));
 }
 
 #[test]

@@ -126,6 +126,7 @@ async fn limits(signers: &Signers, command: LimitsCommand) -> Result<Output, Fai
     let get = signers.on_any(GetStatusRequest {}, async |mut c, request| c.get_status(request).await);
     let status = get.await.map_err(failure)?;
     let bounded = status.loss.filter(|loss| loss.bound_sat.is_some());
+    let itemised = status.loss.filter(|loss| loss.closing_cost_sat.is_some());
     let describe = |Limit { name, limit_sat, used_sat, renews, set_by }: &Limit| json!({ "name": name, "used_sat": used_sat, "limit_sat": limit_sat, "renews": renews, "set_by": set_by });
     let limits: Vec<Value> = status.limits.iter().map(describe).collect();
     let json = json!({
@@ -137,7 +138,10 @@ async fn limits(signers: &Signers, command: LimitsCommand) -> Result<Output, Fai
         "at_risk_sat": bounded.map(|loss| loss.at_risk_sat),
         "in_use_sat": bounded.map(|loss| loss.lost_today_sat.saturating_add(loss.at_risk_sat)),
         "defended_fee_rate_sat_per_vb": bounded.map(|loss| loss.defended_fee_rate_sat_per_vb),
+        "closing_cost_sat": itemised.and_then(|loss| loss.closing_cost_sat),
+        "capped_orders_sat": itemised.map(|loss| loss.capped_orders_sat),
         "worst_day_sat": status.loss.map(|loss| loss.worst_day_sat),
+        "on_top_of_that": status.on_top_of_worst_day(),
         "limits": limits,
     });
     let of_loss = [
@@ -146,7 +150,10 @@ async fn limits(signers: &Signers, command: LimitsCommand) -> Result<Output, Fai
         "at_risk_sat",
         "in_use_sat",
         "defended_fee_rate_sat_per_vb",
+        "closing_cost_sat",
+        "capped_orders_sat",
         "worst_day_sat",
+        "on_top_of_that",
     ];
     let text =
         fields(&json, &[&["daily_allowance_sat", "default_allowance", "spent_today_sat"][..], &of_loss].concat());
@@ -332,6 +339,22 @@ mod tests {
         }
         let shown = holdfast(&trust, &[], &format!("signer --signer {endpoint} limits show")).await.unwrap();
         assert!(shown.text.contains("100000sat"), "{}", shown.text);
+    }
+
+    #[tokio::test]
+    async fn the_limits_show_the_parts_of_the_worst_day_or_that_an_older_signer_leaves_them_out() {
+        let trust = Trust::new();
+        let older = v1::Loss { bound_sat: Some(11), worst_day_sat: 11, ..Default::default() };
+        let newer = v1::Loss { closing_cost_sat: Some(22), capped_orders_sat: 33, worst_day_sat: 66, ..older };
+        for (loss, expected) in [
+            (newer, "closing cost 22sat capped orders 33sat worst day 66sat"),
+            (older, "worst day 11sat on top of that closing costs and orders"),
+        ] {
+            let endpoint = start(&trust, FakeSigner { loss: Some(loss), ..Default::default() }).await;
+            let shown = holdfast(&trust, &[], &format!("signer --signer {endpoint} limits show")).await.unwrap();
+            let words: Vec<_> = shown.text.split_whitespace().collect();
+            assert!(words.join(" ").contains(expected), "{}", shown.text);
+        }
     }
 
     #[tokio::test]

@@ -9,12 +9,13 @@
 //! The others only keep the node working:
 //!
 //! - [`room`]: keeps an honest node well inside the bound; [`watch`]: what the watchtower pays;
-//! - [`quota`]: how many records a replica may create;
+//! - [`quota`]: how many records a replica may create; [`mod@report`]: the figures that operators see;
 //! - [`undefended`]: the limit on forwards for a node without a bound.
 
 pub mod payments;
 pub mod penalties;
 pub mod quota;
+mod report;
 pub mod revoked;
 mod risk;
 pub mod room;
@@ -24,14 +25,12 @@ pub mod watch;
 
 use std::collections::BTreeSet;
 
-use holdfast_proto::{
-    shares::{self, Budgets},
-    signer::v1,
-};
+use holdfast_proto::shares::Budgets;
 use holdfast_signer_kernel::{Change, Gap, Sat, sat_up};
 
 use self::risk::{View, has_anchors, parameters};
 pub use self::{
+    report::{burnable_msat, report},
     risk::{Risk, Stake},
     step::Step,
 };
@@ -238,30 +237,4 @@ pub fn fund(books: &mut dyn Books, keys_id: &[u8; 32], unordered_msat: u64) -> R
         lose(books, unordered_msat);
     }
     check(books, 0)
-}
-
-/// The bound and its use, as operators and replicas see them.
-pub fn report(books: &dyn Books, rules: &RulesConfig) -> v1::Loss {
-    let lost_today_sat = lost_sat(books).saturating_add(budgeted_fees_msat(books).div_ceil(1000));
-    let defended_fee_rate_sat_per_vb = rules.defended_fee_rate_sat_per_vb.into();
-    let loss = v1::Loss { lost_today_sat, defended_fee_rate_sat_per_vb, ..Default::default() };
-    let Some(bound) = books.bound() else {
-        // Revoked commitments can freeze all that is in channels, or goes into new ones.
-        let limits = [rules.daily_funding_sat, rules.onchain_daily_fee_sat, rules.onchain_daily_deadline_fee_sat];
-        let sat = books.held_msat() / 1000 + allowance_msat(books) / 1000;
-        return v1::Loss { worst_day_sat: limits.into_iter().fold(sat, u64::saturating_add), ..loss };
-    };
-    let bound_sat = bound.sat.saturating_add(noted_msat(books, &Purpose::bound()) / 1000);
-    let (budget_sat, used_sat) = (bound.budgets().risk_sat, used_sat(books));
-    v1::Loss {
-        bound_sat: Some(bound_sat),
-        at_risk_sat: books.stake().sat,
-        worst_day_sat: bound_sat.saturating_add(used_sat.saturating_sub(limit_sat(books))),
-        channel_room_sat: Some(shares::of(budget_sat, shares::EXPOSED).saturating_sub(used_sat)),
-        max_forward_sat: Some(shares::of(budget_sat, shares::ONE_FORWARD)),
-        risk_budget_sat: Some(limit_sat(books)),
-        risk_budget_used_sat: used_sat,
-        crowding_htlc_sat: unsigned(bound.prices().punishing_sat()) + bound.fee_sat(watch::HTLC_OUTPUT),
-        ..loss
-    }
 }

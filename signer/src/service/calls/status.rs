@@ -138,7 +138,11 @@ impl SignerCore {
         let not_ready = self.not_ready();
         let node = self.guard.node();
         let (allowance, chain_height) = self.guard.look(|draft| (Allowance::of(draft), draft.chain().height));
+        let mut uncapped_operators = self.approvers.clone().unwrap_or_default();
+        self.guard.look(|draft| uncapped_operators.retain(|name| !draft.daily_orders_sat().contains_key(name)));
         v1::GetStatusResponse {
+            uncapped_operators,
+            every_operator_may_order: self.approvers.is_none(),
             daily_allowance_sat: allowance.daily_sat,
             spent_today_sat: allowance.spent_sat,
             default_allowance: node.limits.daily_allowance_sat.is_none(),

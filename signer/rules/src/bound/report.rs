@@ -1,0 +1,68 @@
+//! The bound, its use and the worst day, as operators and replicas see them. Nothing here decides anything.
+
+use holdfast_proto::{shares, signer::v1};
+
+use super::{budgeted_fees_msat, limit_sat, lost_sat, unsigned, used_sat, watch};
+use crate::{
+    RulesConfig,
+    channel::ChannelState,
+    orders::Purpose,
+    spending::{
+        Books,
+        budget::{allowance_msat, noted_msat},
+    },
+};
+
+/// Describes the bound and the worst day. `reserve_sat` is what the watchtower has for its fees.
+pub fn report(books: &dyn Books, rules: &RulesConfig, reserve_sat: u64) -> v1::Loss {
+    let closing_cost_sat = books.burnable_msat().div_ceil(1000).saturating_add(reserve_sat);
+    let capped_orders_sat = books.daily_orders_sat().values().copied().fold(0, u64::saturating_add);
+    let on_top_sat = closing_cost_sat.saturating_add(capped_orders_sat);
+    let worst_day_sat = |limits_sat: &[u64]| limits_sat.iter().copied().fold(on_top_sat, u64::saturating_add);
+    let loss = v1::Loss {
+        lost_today_sat: lost_sat(books).saturating_add(budgeted_fees_msat(books).div_ceil(1000)),
+        defended_fee_rate_sat_per_vb: rules.defended_fee_rate_sat_per_vb.into(),
+        closing_cost_sat: Some(closing_cost_sat),
+        capped_orders_sat,
+        ..Default::default()
+    };
+    let Some(bound) = books.bound() else {
+        // Revoked commitments can freeze all that goes into new channels.
+        let limits_sat = [
+            allowance_msat(books) / 1000,
+            rules.daily_funding_sat,
+            rules.onchain_daily_fee_sat,
+            rules.onchain_daily_deadline_fee_sat,
+        ];
+        return v1::Loss { worst_day_sat: worst_day_sat(&limits_sat), ..loss };
+    };
+    let bound_sat = bound.sat.saturating_add(noted_msat(books, &Purpose::bound()) / 1000);
+    let budget_sat = bound.budgets().risk_sat;
+    let used_sat = used_sat(books);
+    v1::Loss {
+        bound_sat: Some(bound_sat),
+        at_risk_sat: books.stake().sat,
+        worst_day_sat: worst_day_sat(&[bound_sat]),
+        channel_room_sat: Some(shares::of(budget_sat, shares::EXPOSED).saturating_sub(used_sat)),
+        max_forward_sat: Some(shares::of(budget_sat, shares::ONE_FORWARD)),
+        risk_budget_sat: Some(limit_sat(books)),
+        risk_budget_used_sat: used_sat,
+        crowding_htlc_sat: unsigned(bound.prices().punishing_sat()) + bound.fee_sat(watch::HTLC_OUTPUT),
+        ..loss
+    }
+}
+
+/// Returns how much of our money in a channel a hijacked replica could burn as fees.
+///
+/// In an open channel, that is all of it. No rule limits the number of channels, so the replica can forward our balance
+/// into ones that are too small to be worth a close. After a close, only the HTLCs are still at stake.
+pub fn burnable_msat(channel: &ChannelState) -> u64 {
+    let ledger = &channel.ledger;
+    if !channel.risk.is_funded && !ledger.is_enforceable() {
+        0
+    } else if ledger.has_ended() {
+        ledger.htlcs().map(|(htlc, _)| htlc.amount_msat).fold(0, u64::saturating_add)
+    } else {
+        ledger.owned_msat()
+    }
+}
