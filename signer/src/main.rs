@@ -116,11 +116,17 @@ fn main() -> ExitCode {
             return ExitCode::from(if e.use_stderr() { Exit::Usage as u8 } else { 0 });
         }
     };
-    match command(cli.command) {
+    let result = command(cli.command);
+    harden::stop::prepare_exit();
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("holdfast-signer: {failure}");
-            ExitCode::from(&failure)
+            if failure.exit() == Exit::Unavailable {
+                // A token's library may be stuck in a call, and its exit handlers would wait for that.
+                signal_hook::low_level::exit(Exit::Unavailable as i32);
+            }
+            ExitCode::from(failure.exit() as u8)
         }
     }
 }

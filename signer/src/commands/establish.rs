@@ -4,7 +4,7 @@ use std::{io, path::Path, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_signer::{
-    config::SignerConfig,
+    config::{CustodyConfig, SignerConfig},
     custody::{self, Custody, CustodyError, Seed, describe},
     guard::{self, place},
     harden::confine,
@@ -77,8 +77,7 @@ pub fn establish_with(config: &SignerConfig, seed: &Seed) -> Result<PublicKey, F
         match prove(config, &custody.identity().public_key(), seed) {
             Ok(()) => Ok(custody),
             Err(error) => {
-                let made = describe::backend(&config.custody, &config.data_dir).holds.join(", ");
-                let why = format!("{error}; remove what was created: {made}");
+                let why = format!("{error}; {}", how_to_start_over(config));
                 Err(match error {
                     CustodyError::Unavailable(_) => CustodyError::Unavailable(why),
                     CustodyError::Wrong(_) => CustodyError::Wrong(why),
@@ -86,6 +85,16 @@ pub fn establish_with(config: &SignerConfig, seed: &Seed) -> Result<PublicKey, F
             }
         }
     })
+}
+
+/// Says what stands in the way of another attempt to store a seed. A passphrase, a KMS key or a secret does not, and may
+/// be in use elsewhere.
+pub fn how_to_start_over(config: &SignerConfig) -> String {
+    let label = if matches!(config.custody, CustodyConfig::Pkcs11(_)) { ", and configure another label" } else { "" };
+    match describe::backend(&config.custody, &config.data_dir).sealed {
+        Some(sealed) => format!("to start over, remove {}{label}", sealed.display()),
+        None => "mend that, and run this command again".into(),
+    }
 }
 
 /// Opens the configured backend as `run` will, and compares its seed with `seed`.

@@ -1,6 +1,6 @@
 //! The error of a command.
 
-use std::{fmt, path::Path, process::ExitCode};
+use std::{fmt, path::Path};
 
 pub use holdfast_ops::exit::Exit;
 use holdfast_proto::{error::Error, tls::TlsError};
@@ -34,6 +34,10 @@ impl Failure {
         Self::new(Exit::CannotCreate, format!("{}: {why}", path.display()))
     }
 
+    pub fn exit(&self) -> Exit {
+        self.exit
+    }
+
     /// Appends `more` to the message.
     pub fn and(self, more: impl fmt::Display) -> Self {
         Self { why: format!("{}; {more}", self.why), ..self }
@@ -43,12 +47,6 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.why)
-    }
-}
-
-impl From<&Failure> for ExitCode {
-    fn from(failure: &Failure) -> Self {
-        Self::from(failure.exit as u8)
     }
 }
 

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use holdfast_signer::{
-    config::{CustodyConfig, SignerConfig},
-    custody::{self, CustodyError, NodeIdentity, Seed, describe},
+    config::SignerConfig,
+    custody::{self, CustodyError, Holding, NodeIdentity, Seed, describe},
     guard::{GuardConfig, place},
     harden::confine,
     keys::SeedIdentity,
@@ -13,7 +13,7 @@ use holdfast_signer::{
 
 use super::{
     directory::Directory,
-    establish::{prove, refuse_existing},
+    establish::{how_to_start_over, prove, refuse_existing},
     failure::{Exit, Failure},
     node_id, pair,
     reseal::reseal,
@@ -75,41 +75,39 @@ pub fn run(args: &Args) -> Result<(), Failure> {
         let why = format!("the seed of {} does not belong to node {node_id}", args.from.display());
         return Err(CustodyError::Wrong(why).into());
     }
+    // The target may replace the files that name the source's keys.
+    let mut unused = Holding::all(&from.custody, &from.data_dir)?;
     let at_the_target = |e: Failure| e.and(format!("{} is unchanged and stays in use", args.from.display()));
     let import = |to: &SignerConfig| -> Result<(), Failure> {
-        Ok(custody::import(&to.custody, to.network, &to.data_dir, seed.clone()).map(drop)?)
+        Ok(match has_shared_guard(&from) {
+            // Another signer may have moved to the same token already.
+            true => custody::restore(&to.custody, to.network, &to.data_dir, &node_id, &seed),
+            false => custody::import(&to.custody, to.network, &to.data_dir, seed.clone()).map(drop),
+        }?)
     };
     let kept = if args.in_place {
         reseal(&to, &node_id, &seed, import).map_err(at_the_target)?
     } else {
         import(&to).map_err(at_the_target)?;
-        prove(&to, &node_id, &seed).map_err(|e| {
-            let made = describe::backend(&to.custody, &to.data_dir).holds.join(", ");
-            at_the_target(e.into()).and(format!("remove what was created at the target: {made}"))
-        })?;
+        prove(&to, &node_id, &seed).map_err(|e| at_the_target(e.into()).and(how_to_start_over(&to)))?;
         None
     };
+    unused.retain(|holding| !holding.may_be_needed_by(&to.custody, &to.data_dir));
+    let unused: Vec<_> = kept.map(Holding::SealedSeed).into_iter().chain(unused).collect();
     confined.seal()?;
     if own_directory {
         node_id::record(&to.data_dir, &node_id).map_err(at_the_target)?;
     }
     directory.keep();
     println!("{node_id}");
-    eprint!("{}", next_steps(args, &from, &to, own_directory, kept));
+    eprint!("{}", next_steps(args, &from, &to, own_directory, &unused));
     Ok(())
 }
 
 /// The steps that remain for the operator. In this order, no signer ever runs without its guard, and no two signers run
 /// with one seed.
-fn next_steps(
-    args: &Args,
-    from: &SignerConfig,
-    to: &SignerConfig,
-    own_directory: bool,
-    kept: Option<PathBuf>,
-) -> String {
-    let (source, target) =
-        (describe::backend(&from.custody, &from.data_dir), describe::backend(&to.custody, &to.data_dir));
+fn next_steps(args: &Args, from: &SignerConfig, to: &SignerConfig, own_directory: bool, unused: &[Holding]) -> String {
+    let target = describe::backend(&to.custody, &to.data_dir);
     let mut steps = vec![format!("stop the signer that runs with {}", args.from.display())];
     let (old, new) = (place::describe(&from.guard, &from.data_dir), place::describe(&to.guard, &to.data_dir));
     match (&from.guard, &to.guard) {
@@ -127,16 +125,7 @@ fn next_steps(
     }
     let file = args.to.display();
     steps.push(format!("holdfast-signer check --config {file}, then holdfast-signer run --config {file}"));
-    // The target may use the same file, passphrase or key, and the two may spell a path differently.
-    let replaced = source.sealed.as_ref().zip(target.sealed.as_ref()).is_some_and(|(old, new)| is_same(old, new));
-    let mut holds = source.holds;
-    if keeps_passphrase(&from.custody, &to.custody) {
-        // Leaves only the sealed seed.
-        holds.truncate(1);
-    }
-    let unused = holds.into_iter().skip(replaced.into()).filter(|item| !target.holds.contains(item));
-    let unused: Vec<_> = kept.map(|old| old.display().to_string()).into_iter().chain(unused).collect();
-    steps.push(format!("when the replicas work with the new signer, retire the source: remove {}", unused.join("; ")));
+    steps.push(retirement(unused, has_shared_guard(from)));
     let steps: Vec<_> = (1..).zip(steps).map(|(number, step)| format!("  {number}. {step}\n")).collect();
     format!(
         "backend {} now holds the seed as well, and has passed its self-test. Next steps:\n{}",
@@ -145,13 +134,29 @@ fn next_steps(
     )
 }
 
-/// Whether the target needs the source's passphrase file, as its passphrase or its PIN.
-fn keeps_passphrase(from: &CustodyConfig, to: &CustodyConfig) -> bool {
-    match (from, to) {
-        (CustodyConfig::File(old), CustodyConfig::File(new)) => is_same(&old.passphrase_file, &new.passphrase_file),
-        (CustodyConfig::File(old), CustodyConfig::Pkcs11(new)) => is_same(&old.passphrase_file, &new.pin_file),
-        _ => false,
+/// The last step. Each signer has a sealed seed of its own, but signers may share everything else.
+fn retirement(unused: &[Holding], may_have_others: bool) -> String {
+    let (own, shared): (Vec<_>, Vec<_>) =
+        unused.iter().partition(|holding| !may_have_others || matches!(holding, Holding::SealedSeed(_)));
+    let list = |holdings: &[&Holding]| holdings.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+    let mut sentences = vec![];
+    if !own.is_empty() {
+        sentences.push(format!("when the replicas work with the new signer, retire the source: remove {}", list(&own)));
     }
+    if !shared.is_empty() {
+        sentences.push(format!(
+            "other signers may still need the source, so wait until no signer uses it before you remove {}",
+            list(&shared)
+        ));
+    }
+    match sentences.is_empty() {
+        true => "keep the source, because the new configuration uses it too".into(),
+        false => sentences.join(". But "),
+    }
+}
+
+fn has_shared_guard(config: &SignerConfig) -> bool {
+    matches!(config.guard, GuardConfig::Postgres(_))
 }
 
 fn is_same(a: &Path, b: &Path) -> bool {

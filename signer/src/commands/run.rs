@@ -4,15 +4,15 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_ops::{
-    service::{Signals, report_ready, report_stopping},
+    service::{report_ready, report_stopping},
     telemetry::{self, LogFormat},
 };
 use holdfast_proto::{identity::Role, tls::Credentials};
 use holdfast_signer::{
     config::SignerConfig,
-    custody,
+    custody::{self, Custody, CustodyError},
     guard::{self, GuardConfig, place},
-    harden::{Confined, confine},
+    harden::{Confined, confine, stop},
     health,
     keys::NodeKeys,
     memory::on_clean_stack,
@@ -48,17 +48,22 @@ pub fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
     let _telemetry = telemetry::start(log_format, &config.telemetry, "holdfast-signer", name)
         .map_err(|e| Failure::new(Exit::Software, e))?;
     let node_id = node_id::read(&config.data_dir)?;
-    let core = on_clean_stack(|| open(&config, &node_id))?.with_credentials(credentials.clone());
+    let custody = on_clean_stack(|| custody::open(&config.custody, config.network, &config.data_dir, &node_id))?;
+    let core =
+        on_clean_stack(|| open_with(&config, &node_id, Arc::clone(&custody)))?.with_credentials(credentials.clone());
     let core = core.with_setup(&config, &confined)?;
     runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .map_err(|e| Failure::new(Exit::Software, format!("no runtime: {e}")))?
-        .block_on(serve(&config, Arc::new(core), credentials, confined))
+        .block_on(serve(&config, Arc::new(core), &*custody, credentials, confined))
 }
 
 pub(super) fn open(config: &SignerConfig, node_id: &PublicKey) -> Result<SignerCore, Failure> {
-    let custody = custody::open(&config.custody, config.network, &config.data_dir, node_id)?;
+    open_with(config, node_id, custody::open(&config.custody, config.network, &config.data_dir, node_id)?)
+}
+
+fn open_with(config: &SignerConfig, node_id: &PublicKey, custody: Arc<dyn Custody>) -> Result<SignerCore, Failure> {
     custody.self_test()?;
     let former = place::former(&config.data_dir);
     if former.exists() && matches!(config.guard, GuardConfig::Embedded) {
@@ -84,10 +89,11 @@ pub(super) fn open(config: &SignerConfig, node_id: &PublicKey) -> Result<SignerC
 async fn serve(
     config: &SignerConfig,
     core: Arc<SignerCore>,
+    custody: &dyn Custody,
     credentials: Credentials,
     confined: Confined,
 ) -> Result<(), Failure> {
-    let mut signals = Signals::new().map_err(|e| Failure::new(Exit::Software, format!("signals: {e}")))?;
+    let mut signals = stop::requests().map_err(|e| Failure::new(Exit::Software, format!("signals: {e}")))?;
     let (stop, stopped) = watch::channel(());
     let until_stopped = || {
         let mut stopped = stopped.clone();
@@ -110,10 +116,14 @@ async fn serve(
     tokio::spawn(service::keep_archiving(Arc::clone(&core)));
     let watch = config.bitcoind.as_ref().map(|bitcoind| Watch::start(&core, bitcoind)).transpose()?;
     let mut serving = std::pin::pin!(service::serve(Arc::clone(&core), listener, credentials, until_stopped()));
-    tokio::select! {
+    let outcome = tokio::select! {
         served = &mut serving => return ended(served),
-        signal = signals.next() => info!(signal, "shutting down: finishing the calls in progress"),
-    }
+        signal = signals.recv() => {
+            info!(signal, "shutting down: finishing the calls in progress");
+            Ok(())
+        }
+        error = until_stuck(custody) => Err(error),
+    };
     report_stopping();
     // Fails if both servers have ended already.
     let _ = stop.send(());
@@ -122,6 +132,7 @@ async fn serve(
     if let Err(error) = marks.write(&core) {
         warn!(%error, "cannot write the guard's mark");
     }
+    outcome?;
     match served {
         Ok(served) => ended(served),
         Err(_) => {
@@ -129,6 +140,13 @@ async fn serve(
             Ok(())
         }
     }
+}
+
+async fn until_stuck(custody: &dyn Custody) -> CustodyError {
+    while !custody.needs_new_process() {
+        time::sleep(Duration::from_secs(1)).await;
+    }
+    CustodyError::Unavailable("the token's library is stuck in a call: start the signer again".into())
 }
 
 fn ended(served: Result<(), impl std::fmt::Display>) -> Result<(), Failure> {

@@ -19,6 +19,10 @@ pub trait Custody: Send + Sync {
     fn unseal(&self) -> Result<Seed, CustodyError>;
     /// Proves with a signature and an ECDH that the backend works now.
     fn self_test(&self) -> Result<(), CustodyError>;
+    /// Whether the backend has hung for so long that only a new process can use it again.
+    fn needs_new_process(&self) -> bool {
+        false
+    }
 }
 
 /// Where the node key is.

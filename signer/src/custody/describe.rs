@@ -12,28 +12,23 @@ pub struct Backend {
     pub facts: Vec<Fact>,
     /// The file with the sealed seed, if the backend has one.
     pub sealed: Option<PathBuf>,
-    /// Everything that contains the seed or can decrypt it. An operator removes it after the seed has moved to another
-    /// backend.
-    pub holds: Vec<String>,
 }
 
 pub fn backend(config: &CustodyConfig, data_dir: &Path) -> Backend {
     let in_data_dir = data_dir.join("seed.sealed");
     let mut facts = vec![];
     let mut say = |name, value: &dyn ToString| facts.push((name, value.to_string()));
-    let (name, sealed, mut holds) = match config {
+    let (name, sealed) = match config {
         CustodyConfig::File(file) => {
             say("passphrase file", &file.passphrase_file.display());
-            let passphrase = format!("its passphrase in {}", file.passphrase_file.display());
-            ("file", Some(file.path.clone()), vec![passphrase])
+            ("file", Some(file.path.clone()))
         }
         CustodyConfig::Pkcs11(token) => {
             say("module", &token.module.display());
             say("token", &token.token);
             say("PIN file", &token.pin_file.display());
             say("label", &token.label);
-            let key = format!("key {}-seal of token {}", token.label, token.token);
-            ("pkcs11", Some(in_data_dir), vec![key])
+            ("pkcs11", Some(in_data_dir))
         }
         CustodyConfig::AwsKms(kms) => {
             say("key", &kms.key.as_str());
@@ -41,8 +36,7 @@ pub fn backend(config: &CustodyConfig, data_dir: &Path) -> Backend {
                 .into_iter()
                 .filter_map(|(name, value)| Some((name, value.as_ref()?)))
                 .for_each(|(name, value)| say(name, value));
-            let key = format!("KMS key {}, if it encrypts nothing else", kms.key.as_str());
-            ("aws-kms", Some(in_data_dir), vec![key])
+            ("aws-kms", Some(in_data_dir))
         }
         CustodyConfig::AwsSecretsManager(secrets) => {
             say("secret", &secrets.secret.as_str());
@@ -58,11 +52,8 @@ pub fn backend(config: &CustodyConfig, data_dir: &Path) -> Backend {
                 Ok(None) => say("pinned version", &"none: it was never read"),
                 Err(error) => say("pinned version", &format!("UNREADABLE: {error}")),
             }
-            ("aws-secretsmanager", None, vec![format!("secret {}, all its versions", secrets.secret.as_str())])
+            ("aws-secretsmanager", None)
         }
     };
-    if let Some(sealed) = &sealed {
-        holds.insert(0, sealed.display().to_string());
-    }
-    Backend { name, facts, sealed, holds }
+    Backend { name, facts, sealed }
 }

@@ -10,6 +10,7 @@ use super::aws::{
     secrets_manager::{self, Missing},
 };
 use super::{
+    aws::pinned::PinnedVersion,
     backend::{Custody, IdentityPlace},
     config::CustodyConfig,
     file,
@@ -109,7 +110,7 @@ pub fn import(
     })
 }
 
-/// Stores the seed of `node_id` after its sealed copy was lost. A token keeps the keys that it has.
+/// Stores the seed of `node_id` in a backend that may have held it before. A token keeps the keys that it has.
 pub fn restore(
     config: &CustodyConfig,
     network: Network,
@@ -128,6 +129,7 @@ pub fn restore(
              token or a clone. If none is left, --as-another-node recovers the money"
         )));
     }
+    PinnedVersion::remove_if_unusable(data_dir, network, node_id)?;
     import(config, network, data_dir, seed.clone()).map(drop)
 }
 

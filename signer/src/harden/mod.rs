@@ -3,13 +3,15 @@
 //!
 //! - [`process()`]: forbids core dumps and new privileges, before the process touches a secret;
 //! - [`confine()`]: forbids everything else ([`landlock`]: files and ports, [`seccomp`]: system calls) that is not
-//!   [`Allowed`].
+//!   [`Allowed`];
+//! - [`stop`]: keeps a signal from ending the process while it writes to a token.
 
 mod allowed;
 mod confine;
 mod landlock;
 mod process;
 mod seccomp;
+pub mod stop;
 
 pub use self::{
     allowed::{Allowed, ConfineError, ConfinementConfig, enclosing},

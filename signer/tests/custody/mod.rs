@@ -10,6 +10,7 @@ mod pkcs11_outages;
 mod pkcs11_p11_kit;
 mod pkcs11_processes;
 mod pkcs11_sealed;
+mod pkcs11_stops;
 mod qualify;
-mod softhsm;
+pub mod softhsm;
 mod suite;

@@ -159,9 +159,37 @@ fn a_hanging_token_is_unavailable() {
         for _ in 0..2 {
             assert_unavailable(identity.sign(&[1; 32]), "a hanging signature");
         }
-        assert_unavailable(identity.ecdh(&point), "all sessions hang");
+        wait_for("a new session", || identity.ecdh(&point).is_ok());
         hsm.untell("hang");
         recovers(&*custody);
+    });
+}
+
+/// A network HSM was cut off. The calls of that time never return, but later ones would.
+#[test]
+fn p7_new_sessions_replace_those_that_are_stuck() {
+    in_its_own_process(|hsm| {
+        let mut token = hsm.wrapped_token("one");
+        token.config.timeout = Duration::from_secs(1);
+        token.config.sessions = 2;
+        let custody = token.subject().init().unwrap();
+        hsm.tell("stuck", "");
+        for _ in 0..4 {
+            assert_unavailable(custody.identity().sign(&[1; 32]), "a stuck signature");
+        }
+        assert!(!custody.needs_new_process());
+        hsm.untell("stuck");
+        recovers(&*custody);
+    });
+}
+
+#[test]
+fn one_failed_decryption_is_not_taken_for_a_changed_file() {
+    in_its_own_process(|hsm| {
+        let custody = hsm.wrapped_token("one").subject().init().unwrap();
+        hsm.tell("fail-decrypt", "");
+        custody.unseal().unwrap();
+        assert!(!hsm.signal("fail-decrypt").exists());
     });
 }
 

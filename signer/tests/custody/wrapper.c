@@ -3,6 +3,9 @@
  * in each line. device.c has more.
  *
  *   hang           C_Sign does not return while it exists
+ *   stuck          a C_Sign that begins while it exists never returns
+ *   hang-login     C_Login waits while it exists; `logins-done`, written here, has a byte for each that has returned
+ *   fail-decrypt   the next C_DecryptInit fails, and removes this file
  *   fail           C_Sign and C_DeriveKey return the value that it holds (hexadecimal)
  *   removed        the token is pulled out: its sessions are gone, nothing finds it
  *   logins         written here: a byte for each C_Login
@@ -40,7 +43,7 @@ struct list {
 };
 enum {
   FINALIZE = 1, SLOT_LIST = 4, TOKEN_INFO = 6, MECHANISM_LIST = 7, OPEN_SESSION = 12, CLOSE_SESSION = 13,
-  LOGIN = 18, ATTRIBUTES = 24, ENCRYPT_INIT = 29, SIGN = 43, GENERATE_PAIR = 59, DERIVE = 62
+  LOGIN = 18, ATTRIBUTES = 24, ENCRYPT_INIT = 29, DECRYPT_INIT = 33, SIGN = 43, GENERATE_PAIR = 59, DERIVE = 62
 };
 struct attribute { ulong type; void *value; ulong length; };
 struct mechanism { ulong type; void *parameter; ulong length; };
@@ -171,7 +174,16 @@ static rv login(ulong session, ulong user, unsigned char *pin, ulong length) {
   rv away = lost(session);
   if (away) return away;
   note("logins", ".", O_APPEND);
-  return REAL(LOGIN, ulong, ulong, unsigned char *, ulong)(session, user, pin, length);
+  while (is_told("hang-login")) usleep(2000);
+  rv result = REAL(LOGIN, ulong, ulong, unsigned char *, ulong)(session, user, pin, length);
+  note("logins-done", ".", O_APPEND);
+  return result;
+}
+static rv decrypt_init(ulong session, struct mechanism *mechanism, ulong key) {
+  char file[4096];
+  path(file, "fail-decrypt");
+  if (is_told("fail-decrypt") && !unlink(file)) return GENERAL_ERROR;
+  return REAL(DECRYPT_INIT, ulong, struct mechanism *, ulong)(session, mechanism, key);
 }
 
 static rv one_attribute(ulong session, ulong object, struct attribute *wanted) {
@@ -214,6 +226,7 @@ static const unsigned char order[32] = {
   0xba, 0xae, 0xdc, 0xe6, 0xaf, 0x48, 0xa0, 0x3b, 0xbf, 0xd2, 0x5e, 0x8c, 0xd0, 0x36, 0x41, 0x41};
 static rv sign(ulong session, void *data, ulong length, unsigned char *signature, ulong *signature_length) {
   ulong failure;
+  if (is_told("stuck")) for (;;) sleep(1);
   while (is_told("hang")) usleep(2000);
   rv away = lost(session);
   if (away) return away;
@@ -270,6 +283,7 @@ rv C_GetFunctionList(struct list **out) {
   f[LOGIN] = (function)login;
   f[ATTRIBUTES] = (function)attributes;
   f[ENCRYPT_INIT] = (function)encrypt_init;
+  f[DECRYPT_INIT] = (function)decrypt_init;
   f[SIGN] = (function)sign;
   f[GENERATE_PAIR] = (function)generate_pair;
   f[DERIVE] = (function)derive;

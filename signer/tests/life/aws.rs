@@ -65,7 +65,7 @@ fn a_seed_moves_from_key_to_key_and_backend_to_backend() {
         ("file", "kms-a", "file.pass"),
         ("kms-a", "kms-b", "KMS key"),
         ("kms-b", "secret", "KMS key"),
-        ("secret", "last", "secret holdfast/secret"),
+        ("secret", "last", ":secret:holdfast/secret-"),
     ] {
         let moved = site.output(&["rewrap", "--from", &format!("{from}.toml"), "--to", &format!("{to}.toml")]);
         assert!(moved.status.success(), "{from} to {to}: {}", stderr(&moved));

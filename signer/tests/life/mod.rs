@@ -6,6 +6,7 @@ mod folders;
 mod import;
 mod look;
 mod loss;
+mod moves;
 mod recover;
 mod rewrap;
 mod secrets;

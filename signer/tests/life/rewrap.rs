@@ -145,4 +145,10 @@ fn a_passphrase_that_the_target_needs_is_not_listed_for_removal() {
     site.init("first");
     let said = stderr(&site.output(&["rewrap", "--in-place", "--from", "first.toml", "--to", "./first.toml"]));
     assert!(said.contains("seed.sealed.old-1") && !said.contains("first.pass"), "{said}");
+
+    // `install.sh --move-seed` names a temporary copy.
+    site.file("next", "data", "seed");
+    fs::copy(site.path("first.pass"), site.path("next.pass")).unwrap();
+    let said = stderr(&site.output(&["rewrap", "--in-place", "--from", "first.toml", "--to", "next.toml"]));
+    assert!(said.contains("seed.sealed.old-2") && !said.contains("first.pass"), "{said}");
 }

@@ -236,7 +236,7 @@ fn prove_keys(site: &Site, name: &str, id: &PublicKey) -> String {
 }
 
 /// Repeats a call as a replica does. On a busy machine, a signer gives up on its guard or its token after a few seconds.
-fn patiently<T>(call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+pub fn patiently<T>(call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         match call() {

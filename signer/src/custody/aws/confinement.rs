@@ -9,7 +9,7 @@ use crate::harden::Allowed;
 const PORTS: [u16; 2] = [443, 80];
 
 /// Environment variables with URLs, which may name other ports.
-const URLS: [&str; 11] = [
+const URLS: [&str; 12] = [
     "AWS_ENDPOINT_URL",
     "AWS_ENDPOINT_URL_KMS",
     "AWS_ENDPOINT_URL_SECRETS_MANAGER",
@@ -21,10 +21,12 @@ const URLS: [&str; 11] = [
     "HTTP_PROXY",
     "http_proxy",
     "ALL_PROXY",
+    "all_proxy",
 ];
 
 /// Environment variables that name files. The file of a web identity token is replaced while the signer runs.
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
+    "AWS_CA_BUNDLE",
     "AWS_CONFIG_FILE",
     "AWS_SHARED_CREDENTIALS_FILE",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
@@ -39,14 +41,25 @@ pub fn allow_start(allowed: &mut Allowed, access: &AwsAccess) {
     PORTS.into_iter().for_each(|port| allowed.connect_at_start(port));
     let urls = URLS.into_iter().filter_map(|name| env::var(name).ok()).chain(access.endpoint.clone());
     urls.filter_map(|url| port(&url)).for_each(|port| allowed.connect_at_start(port));
-    for file in FILES.into_iter().filter_map(env::var_os).map(PathBuf::from) {
+    for file in FILES.into_iter().filter_map(path_in) {
         allowed.read_replaceable(&file);
+        // It may be a link to another folder.
+        allowed.read.insert(file);
     }
     if let Some(home) = env::var_os("HOME") {
         allowed.read.insert(PathBuf::from(home).join(".aws"));
     }
     // Fedora's certificates of public authorities.
     allowed.read.insert("/etc/pki".into());
+}
+
+/// The path in an environment variable. As for the SDK, `~` is the home directory.
+pub fn path_in(variable: &str) -> Option<PathBuf> {
+    let path = PathBuf::from(env::var_os(variable).filter(|value| !value.is_empty())?);
+    match (path.strip_prefix("~"), env::var_os("HOME")) {
+        (Ok(rest), Some(home)) => Some(PathBuf::from(home).join(rest)),
+        _ => Some(path),
+    }
 }
 
 /// The port, if the URL names one.

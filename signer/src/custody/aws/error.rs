@@ -116,7 +116,13 @@ where
     }
 }
 
-/// Errors that all services have in common.
+/// An answer of AWS about the key or secret `name` lacks a field. A proxy may have answered in its place.
+pub fn incomplete(name: &str, what: &str) -> CustodyError {
+    CustodyError::Unavailable(format!("the answer for {name} lacks {what}"))
+}
+
+/// Errors that all services have in common. Nothing restarts the signer after a permanent error, so an unknown one counts
+/// as temporary.
 fn common<E>(subject: &str, call: &str, error: SdkError<E>) -> CustodyError
 where
     E: Error + ProvideErrorMetadata + 'static,
@@ -132,7 +138,7 @@ where
         SdkError::TimeoutError(_) => return unavailable(format!("{call} was not answered: {}", one_line(&error))),
         SdkError::DispatchFailure(_) => return unavailable(format!("AWS cannot be reached: {}", one_line(&error))),
         SdkError::ResponseError(_) => return unavailable(format!("an answer was cut off: {}", one_line(&error))),
-        _ => return wrong(format!("{call} could not be sent: {}", one_line(&error))),
+        _ => return unavailable(format!("{call} could not be sent: {}", one_line(&error))),
     };
     match code {
         "ThrottlingException"
@@ -152,13 +158,12 @@ where
         | "MissingAuthenticationToken"
         | "MissingAuthenticationTokenException"
         | "SignatureDoesNotMatch" => unavailable(format!("AWS refuses the credentials ({code}): {says}")),
+        "ValidationException" | "InvalidParameterException" | "InvalidArnException" => {
+            wrong(format!("{call} was refused: {code} {says}"))
+        }
         _ => {
             let status = error.raw_response().map_or(0, |response| response.status().as_u16());
-            match status {
-                // A refusal without a code may come from IAM or a proxy, and may be temporary.
-                401 | 403 | 500.. => unavailable(format!("{call} failed with HTTP {status}: {code} {says}")),
-                _ => wrong(format!("{call} was refused: {code} {says}")),
-            }
+            unavailable(format!("{call} failed with HTTP {status}: {code} {says}"))
         }
     }
 }

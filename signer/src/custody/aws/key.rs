@@ -44,17 +44,13 @@ impl KeyArn {
         &self.0
     }
 
-    pub fn region(&self) -> &str {
-        self.part(3)
-    }
-
     fn id(&self) -> &str {
         self.part(5).trim_start_matches("key/")
     }
 
     /// Replicas of a multi-Region key share the id, the partition and the account, and decrypt each other's
     /// ciphertexts.
-    fn is_key_or_replica_of(&self, other: &Self) -> bool {
+    pub fn is_key_or_replica_of(&self, other: &Self) -> bool {
         let same = |part| self.part(part) == other.part(part);
         self == other || (self.id().starts_with("mrk-") && same(1) && same(4) && same(5))
     }
@@ -107,6 +103,11 @@ impl TryFrom<String> for KeyName {
     }
 }
 
+/// The region in the name of a key, an alias or a secret, if that name is an ARN.
+pub fn region_of(name: &str) -> Option<&str> {
+    name.strip_prefix("arn:")?.split(':').nth(2)
+}
+
 fn is_plain(part: &str) -> bool {
     !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
@@ -123,7 +124,7 @@ impl SecretName {
 
     /// The region of an ARN. A name has none.
     pub fn region(&self) -> Option<&str> {
-        self.0.strip_prefix("arn:").and_then(|rest| rest.split(':').nth(2))
+        region_of(&self.0)
     }
 }
 
@@ -164,7 +165,7 @@ mod tests {
     fn keys_are_named_as_kms_names_them() {
         assert_eq!(name(KEY), KeyName::Arn(KEY.parse().unwrap()));
         assert_eq!(name(KEY).as_str(), KEY);
-        assert_eq!(KEY.parse::<KeyArn>().unwrap().region(), "eu-central-1");
+        assert_eq!(region_of(KEY), Some("eu-central-1"));
         assert!(matches!(name("1234abcd-12ab-34cd-56ef-1234567890ab"), KeyName::Id(_)));
         for alias in ["alias/holdfast", "arn:aws:kms:eu-central-1:111122223333:alias/holdfast"] {
             assert_eq!(name(alias), KeyName::Alias(alias.into()));

@@ -51,8 +51,7 @@ pub fn open(
         fail(&path, &format!("was sealed by KMS key {}, and the configuration names {named}", lock.key))
     })?;
     let context = encryption_context(network, node_id);
-    let data_key = session::run(SERVICE, &config.access(), async |session| {
-        session.check_region(&format!("KMS key {key}"), key.region())?;
+    let data_key = session::run(SERVICE, &config.access(), key.as_str(), async |session| {
         decrypt(session, &key, &lock.data_key, context).await
     })?;
     let seed = sealed.open(&data_key).ok_or_else(|| fail(&path, "does not open: the file was changed"))?;
@@ -75,10 +74,7 @@ pub fn import(config: &AwsKmsCustody, network: Network, data_dir: &Path, seed: S
     let account = config.account().map_err(CustodyError::Wrong)?;
     let backend = SeedOnly::new(NAME, &seed)?;
     let context = encryption_context(network, &backend.node_id());
-    let (lock, data_key) = session::run(SERVICE, &config.access(), async |session| {
-        if let KeyName::Arn(arn) = &config.key {
-            session.check_region(&format!("KMS key {arn}"), arn.region())?;
-        }
+    let (lock, data_key) = session::run(SERVICE, &config.access(), config.key.as_str(), async |session| {
         let (key, lock, data_key) = generate(session, &config.key, &account, context.clone()).await?;
         let decrypted = decrypt(session, &key, &lock.data_key, context).await?;
         match decrypted.as_slice().ct_eq(data_key.as_slice()).into() {
@@ -118,7 +114,7 @@ async fn generate(
         .await
         .map_err(|e| error::kms("GenerateDataKey", key.as_str(), e))?;
     let open = data_key(key.as_str(), made.plaintext.take())?;
-    let answer = |what: &str| CustodyError::Wrong(format!("the answer for KMS key {} lacks {what}", key.as_str()));
+    let answer = |what: &str| error::incomplete(key.as_str(), what);
     let arn = made.key_id.take().ok_or_else(|| answer("its ARN"))?;
     account.check(&arn)?;
     let sealed = made.ciphertext_blob.take().ok_or_else(|| answer("an encrypted data key"))?.into_inner();
@@ -152,7 +148,7 @@ async fn decrypt(
 
 /// Moves a key out of the SDK's answer, so that its copy is overwritten.
 fn data_key(key: &str, plaintext: Option<Blob>) -> Result<Zeroizing<[u8; 32]>, CustodyError> {
-    let bytes = Zeroizing::new(plaintext.map(Blob::into_inner).unwrap_or_default());
+    let bytes = Zeroizing::new(plaintext.ok_or_else(|| error::incomplete(key, "a data key"))?.into_inner());
     let mut data_key = Zeroizing::new([0; 32]);
     match bytes.len() == data_key.len() {
         true => data_key.copy_from_slice(&bytes),

@@ -2,7 +2,7 @@
 //!
 //! - [`kms`]: a file that a key of KMS decrypts; [`secrets_manager`]: a secret of Secrets Manager;
 //! - [`session`]: region, credentials, retries and the deadline of a start; [`error`]: turns failed calls into errors
-//!   that say what to do;
+//!   that say what to do; [`environment`]: variables that the SDK lacks;
 //! - [`config`]: the configuration; [`key`]: names of keys and secrets; [`account`]: which account may receive a seed;
 //! - [`value`]: the formats of a secret; [`pinned`]: which version of it is in use;
 //! - [`confinement`]: the files and ports that a confined signer needs for this.
@@ -14,8 +14,10 @@ mod account;
 mod config;
 mod confinement;
 #[cfg(feature = "aws")]
+mod environment;
+#[cfg(feature = "aws")]
 mod error;
-mod key;
+pub(super) mod key;
 #[cfg(feature = "aws")]
 pub(super) mod kms;
 pub(super) mod pinned;

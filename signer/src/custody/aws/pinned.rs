@@ -1,7 +1,7 @@
 //! A small file in the data directory that names the version of the secret in use. Nothing in it is secret.
 
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -36,7 +36,7 @@ const PREAMBLE: &str = "\
 
 ";
 
-pub fn path(data_dir: &Path) -> PathBuf {
+fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("secret.pinned")
 }
 
@@ -76,6 +76,15 @@ impl PinnedVersion {
             return Err(wrong(&format!("belongs to node {}, not {node_id}", document.node_id)));
         }
         Ok(Some(Self { secret_arn: document.secret_arn, version_id: document.version_id }))
+    }
+
+    /// Removes a file that would keep this node from starting, such as a damaged one.
+    pub fn remove_if_unusable(data_dir: &Path, network: Network, node_id: &PublicKey) -> Result<(), CustodyError> {
+        let path = path(data_dir);
+        match Self::read(data_dir, network, node_id) {
+            Ok(_) => Ok(()),
+            Err(_) => fs::remove_file(&path).map_err(|e| wrong(&path, &format!("cannot be removed: {e}"))),
+        }
     }
 
     /// Replaces the file. Durable when this returns.

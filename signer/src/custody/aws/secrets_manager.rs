@@ -20,8 +20,8 @@ use super::{
     account::AccountId,
     config::AwsSecretsManagerCustody,
     error,
-    key::SecretName,
-    pinned::{self, PinnedVersion},
+    key::{KeyArn, KeyName, SecretName},
+    pinned::PinnedVersion,
     session::{self, Session},
     value::Value,
 };
@@ -71,8 +71,7 @@ pub fn open(
     missing: Missing,
 ) -> Result<SeedOnly, CustodyError> {
     let pinned = PinnedVersion::read(data_dir, network, node_id)?;
-    let secret = session::run(SERVICE, &config.access(), async |session| {
-        check_region(&config.secret, session)?;
+    let secret = session::run(SERVICE, &config.access(), config.secret.as_str(), async |session| {
         read(session, &config.secret, None, missing).await
     })?;
     let backend = secret.backend_of(network, node_id).map_err(|why| refused(&secret.pin, pinned.as_ref(), &why))?;
@@ -103,8 +102,7 @@ pub fn import(
 /// Checks as much as possible without writing, because a secret takes only one seed. Returns what it has found.
 pub fn inspect(config: &AwsSecretsManagerCustody) -> Result<String, CustodyError> {
     let account = config.account().map_err(CustodyError::Wrong)?;
-    session::run(SERVICE, &config.access(), async |session| {
-        check_region(&config.secret, session)?;
+    session::run(SERVICE, &config.access(), config.secret.as_str(), async |session| {
         let (client, name) = (session.secrets_manager(), config.secret.as_str());
         let state = match describe(session, &config.secret, &account).await? {
             Some(described) if has_value(&described) => {
@@ -118,6 +116,17 @@ pub fn inspect(config: &AwsSecretsManagerCustody) -> Result<String, CustodyError
             _ => Ok(format!("{name} {state}, and its KMS key")),
         }
     })
+}
+
+/// Whether Secrets Manager may need `key` to decrypt the secret. If it names an alias, that may stand for any key.
+pub fn may_be_encrypted_by(config: &AwsSecretsManagerCustody, key: &KeyArn) -> Result<bool, CustodyError> {
+    let name = config.secret.as_str();
+    let described = session::run(SERVICE, &config.access(), name, async |session| {
+        let request = session.secrets_manager().describe_secret().secret_id(name);
+        request.send().await.map_err(|e| error::secrets_manager("DescribeSecret", name, e))
+    })?;
+    let named = described.kms_key_id.map(KeyName::try_from).transpose().map_err(CustodyError::Wrong)?;
+    Ok(named.is_some_and(|named| named.for_seed_of(key).is_some()))
 }
 
 /// How to treat a secret that already has a value. It is never overwritten.
@@ -134,18 +143,14 @@ fn place(
     seed: Seed,
     found: Found,
 ) -> Result<SeedOnly, CustodyError> {
-    let pin = pinned::path(data_dir);
-    if pin.symlink_metadata().is_ok() {
-        let why = format!("pinned version {} already exists; init never replaces one", pin.display());
-        return Err(CustodyError::Wrong(why));
-    }
     let account = config.account().map_err(CustodyError::Wrong)?;
     let backend = SeedOnly::new(NAME, &seed)?;
     let node_id = backend.node_id();
+    // The same node may move to another secret, but the pin of another node stays.
+    PinnedVersion::read(data_dir, network, &node_id)?;
     let document = Value::document(network, &node_id, &seed);
     let is_written = AtomicBool::new(false);
-    let secret = session::run(SERVICE, &config.access(), async |session| {
-        check_region(&config.secret, session)?;
+    let secret = session::run(SERVICE, &config.access(), config.secret.as_str(), async |session| {
         let written = write(session, config, &account, &document, found).await?;
         is_written.store(written.is_some(), Ordering::Relaxed);
         read(session, &config.secret, written.as_deref(), Missing::Awaited).await
@@ -200,7 +205,7 @@ async fn read(
     // Moved out of the SDK's answer, so that its copy is overwritten.
     let text = got.secret_string.take().map(Zeroizing::new);
     let bytes = got.secret_binary.take().map(|blob| Zeroizing::new(Blob::into_inner(blob)));
-    let answer = |what: &str| CustodyError::Wrong(format!("the answer for secret {} lacks {what}", secret.as_str()));
+    let answer = |what: &str| error::incomplete(secret.as_str(), what);
     let secret_arn = got.arn.take().ok_or_else(|| answer("its ARN"))?;
     let version_id = got.version_id.take().ok_or_else(|| answer("its version"))?;
     let value = match (text, bytes) {
@@ -252,7 +257,7 @@ async fn describe(
         Err(e) if is_not_found(&e) && secret.region().is_none() => return Ok(None),
         Err(e) => return Err(error::secrets_manager("DescribeSecret", name, e)),
     };
-    account.check(described.arn.as_deref().unwrap_or_default())?;
+    account.check(described.arn.as_deref().ok_or_else(|| error::incomplete(name, "its ARN"))?)?;
     if described.deleted_date.is_some() {
         return Err(CustodyError::Unavailable(format!(
             "secret {name} is marked for deletion: restore it (aws secretsmanager restore-secret --secret-id {name}), \
@@ -274,7 +279,7 @@ async fn put(
     arn: Option<String>,
     document: &str,
 ) -> Result<String, CustodyError> {
-    let arn = arn.unwrap_or_default();
+    let arn = arn.ok_or_else(|| error::incomplete(name, "its ARN"))?;
     account.check(&arn)?;
     let request = session.secrets_manager().put_secret_value().secret_id(arn).secret_string(document);
     // The SDK's own traces contain the bodies of requests.
@@ -314,12 +319,5 @@ fn not_read_back(error: CustodyError, found: Found) -> CustodyError {
     match error {
         CustodyError::Unavailable(why) => CustodyError::Unavailable(why + and),
         CustodyError::Wrong(why) => CustodyError::Wrong(why + and),
-    }
-}
-
-fn check_region(secret: &SecretName, session: &Session) -> Result<(), CustodyError> {
-    match secret.region() {
-        Some(region) => session.check_region(&format!("secret {}", secret.as_str()), region),
-        None => Ok(()),
     }
 }

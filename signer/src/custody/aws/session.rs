@@ -31,7 +31,9 @@ use tokio::{runtime, time};
 
 use super::{
     config::AwsAccess,
+    environment,
     error::{check_endpoint, one_line},
+    key::region_of,
 };
 use crate::error::CustodyError;
 
@@ -45,14 +47,14 @@ const LONGEST_ATTEMPT: Duration = Duration::from_secs(10);
 pub struct Session {
     config: SdkConfig,
     endpoint: Option<String>,
-    region: String,
     last_failure: LastFailure,
 }
 
-/// Runs `work` in a session with `service`, for as long as `access` allows.
+/// Runs `work` in a session with `service`, for as long as `access` allows. `resource` is the key or secret that it uses.
 pub fn run<T: Send>(
     service: &str,
     access: &AwsAccess,
+    resource: &str,
     work: impl AsyncFnOnce(&Session) -> Result<T, CustodyError> + Send,
 ) -> Result<T, CustodyError> {
     let last_failure = LastFailure::default();
@@ -63,7 +65,7 @@ pub fn run<T: Send>(
             .map_err(|e| CustodyError::Unavailable(format!("no runtime for {service}: {e}")))?;
         let done = runtime.block_on(async {
             let conversation = async {
-                let session = Session::start(access, last_failure.clone()).await?;
+                let session = Session::start(access, resource, last_failure.clone()).await?;
                 work(&session).await
             };
             time::timeout(access.timeout, conversation).await
@@ -86,13 +88,14 @@ pub fn run<T: Send>(
 }
 
 impl Session {
-    async fn start(access: &AwsAccess, last_failure: LastFailure) -> Result<Self, CustodyError> {
-        let region = region(access).await?;
+    async fn start(access: &AwsAccess, resource: &str, last_failure: LastFailure) -> Result<Self, CustodyError> {
+        let profile = access.profile.clone().or_else(environment::profile);
+        let region = region(access, resource, profile.as_deref()).await?;
         let attempt = LONGEST_ATTEMPT.min(access.timeout / 3);
         // Pinned, so that an update of the SDK does not change its behaviour.
         let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12())
             .app_name(AppName::new("holdfast-signer").map_err(|e| CustodyError::Wrong(e.to_string()))?)
-            .region(Region::new(region.clone()))
+            .region(Region::new(region))
             .retry_config(
                 RetryConfig::standard()
                     .with_max_attempts(MAX_ATTEMPTS)
@@ -100,14 +103,17 @@ impl Session {
                     .with_max_backoff(LONGEST_BACKOFF),
             )
             .timeout_config(TimeoutConfig::builder().operation_attempt_timeout(attempt).build());
-        if let Some(profile) = &access.profile {
+        if let Some(profile) = profile {
             loader = loader.profile_name(profile);
+        }
+        if let Some(client) = environment::http_client()? {
+            loader = loader.http_client(client);
         }
         let config = loader.load().await;
         // Fetched once, before any call, so that an error here can only be about credentials.
         let credentials = credentials(&config).await?;
         let config = config.into_builder().credentials_provider(SharedCredentialsProvider::new(credentials)).build();
-        Ok(Self { config, endpoint: access.endpoint.clone(), region, last_failure })
+        Ok(Self { config, endpoint: access.endpoint.clone(), last_failure })
     }
 
     pub fn kms(&self) -> aws_sdk_kms::Client {
@@ -129,41 +135,38 @@ impl Session {
         }
         aws_sdk_secretsmanager::Client::from_conf(config.build())
     }
-
-    /// Refuses a `subject` in another region, because the service in this session's region does not know it.
-    pub fn check_region(&self, subject: &str, region: &str) -> Result<(), CustodyError> {
-        match region == self.region {
-            true => Ok(()),
-            false => Err(CustodyError::Wrong(format!(
-                "{subject} is in region {region}, but the signer uses {}: set region = \"{region}\"",
-                self.region
-            ))),
-        }
-    }
 }
 
-async fn region(access: &AwsAccess) -> Result<String, CustodyError> {
-    if let Some(region) = &access.region {
-        return Ok(region.clone());
+/// An ARN decides the region, because the service in any other does not know the resource.
+async fn region(access: &AwsAccess, resource: &str, profile: Option<&str>) -> Result<String, CustodyError> {
+    let named = match (region_of(resource), access.region.as_deref()) {
+        (Some(region), Some(configured)) if region != configured => {
+            return Err(CustodyError::Wrong(format!(
+                "{resource} is in region {region}, but the signer uses {configured}: set region = \"{region}\""
+            )));
+        }
+        (region, configured) => region.or(configured),
+    };
+    if let Some(region) = named.map(str::to_owned).or_else(environment::region) {
+        return Ok(region);
     }
     let mut chain = DefaultRegionChain::builder();
-    if let Some(profile) = &access.profile {
+    if let Some(profile) = profile {
         chain = chain.profile_name(profile);
     }
     let found = chain.build().region().await.map(|region| region.to_string()).filter(|region| !region.is_empty());
     found.ok_or_else(|| {
         let why = "no AWS region: set region in the backend's table, AWS_REGION, or region in the profile";
-        CustodyError::Wrong(why.into())
+        // Instance metadata may answer at the next start.
+        CustodyError::Unavailable(why.into())
     })
 }
 
 async fn credentials(config: &SdkConfig) -> Result<Credentials, CustodyError> {
     let provider = config.credentials_provider().ok_or_else(|| no_credentials("no provider"))?;
     provider.provide_credentials().await.map_err(|error| match &error {
-        CredentialsError::InvalidConfiguration(_) => {
-            CustodyError::Wrong(format!("AWS credentials are misconfigured: {}", one_line(&error)))
-        }
         CredentialsError::CredentialsNotLoaded(_) => no_credentials(one_line(&error)),
+        // Even the SDK's `InvalidConfiguration` may pass: it includes a role that the instance may not assume yet.
         _ => CustodyError::Unavailable(format!("AWS credentials could not be loaded: {}", one_line(&error))),
     })
 }

@@ -18,6 +18,7 @@ use super::{
     uri::TokenUri,
 };
 use crate::{
+    harden::stop::{self, Delay},
     memory::on_clean_stack,
     private_file::{self, SecretText},
 };
@@ -33,8 +34,19 @@ pub fn find_token(library: &Pkcs11, uri: &TokenUri) -> Result<(Slot, TokenInfo),
         (Some(_), others) => {
             Err(CallError::refused(format!("{} tokens have the address {uri}: add serial= to it", others + 1)))
         }
+        (None, _) if library.get_library_info().is_ok_and(|info| info.manufacturer_id() == "SoftHSM") => {
+            Err(CallError::away(format!(
+                "no token has the address {uri}; check SOFTHSM2_CONF. If a kill or a power cut has damaged the token, \
+                 restore its folder from your copy"
+            )))
+        }
         (None, _) => Err(CallError::away(format!("no token has the address {uri}"))),
     }
+}
+
+/// Keeps the process from ending during a write to the token. A login is one, even with a wrong PIN.
+pub fn begin_write() -> Result<Delay, CallError> {
+    stop::delay().map_err(|e| CallError::away(format!("cannot handle signals: {e}")))
 }
 
 pub struct Pin {
@@ -75,6 +87,7 @@ impl Pin {
             if is_marked {
                 must_have_tries(&library.get_token_info(slot)?)?;
             }
+            let _writing = begin_write()?;
             // The library gets a copy, which is overwritten after the call, as is what the library leaves on the stack.
             match on_clean_stack(|| session.login(UserType::User, Some(&AuthPin::from(pin.as_str())))) {
                 Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => {

@@ -41,7 +41,7 @@ use self::{
     ecdh::Pace,
     error::CallError,
     identity::TokenIdentity,
-    login::{Pin, find_token},
+    login::{Pin, begin_write, find_token},
     module::Module,
     probe::Probe,
     provision::NodeKey,
@@ -139,7 +139,7 @@ impl Pkcs11Backend {
             node_id: *node_id,
             connected: Arc::default(),
         };
-        let workers = Arc::new(Workers::start(access, config.timeout)?);
+        let workers = Workers::start(access, config.timeout)?;
         let uri = config.token.clone();
         let limit = workers.call(move |_, entered| {
             let (slot, token) = find_token(&entered.library, &uri)?;
@@ -147,6 +147,7 @@ impl Pkcs11Backend {
             // p11-kit's server answers one call at a time. If it dies during several, its client can hang for ever.
             Ok(if entered.is_p11_kit() { Limit::Max(1) } else { token.max_session_count() })
         })?;
+        let workers = Arc::new(workers.with_limit(sessions(u8::MAX, limit)));
         let in_token = ids.identity_id.is_some();
         let identity: Arc<dyn NodeIdentity> = match in_token {
             true => {
@@ -185,6 +186,10 @@ impl Custody for Pkcs11Backend {
     fn self_test(&self) -> Result<(), CustodyError> {
         prove(&*self.identity)
     }
+
+    fn needs_new_process(&self) -> bool {
+        self.in_token && self.workers.are_stuck_for_good()
+    }
 }
 
 fn unseal(workers: &Workers, sealed: &SealedSeed) -> Result<Seed, CustodyError> {
@@ -217,7 +222,7 @@ fn sealed_path(data_dir: &Path) -> PathBuf {
     data_dir.join("seed.sealed")
 }
 
-/// A call into a PKCS#11 library may hang, so the caller's thread only waits.
+/// Runs `work`, which may write to the token. A call into a PKCS#11 library may hang, so the caller's thread only waits.
 fn on_own_thread<T: Send + 'static>(
     timeout: Duration,
     work: impl FnOnce(Instant) -> Result<T, CallError> + Send + 'static,
@@ -228,7 +233,7 @@ fn on_own_thread<T: Send + 'static>(
         .name("token-init".into())
         .spawn(move || {
             // The caller may have given up.
-            let _ = answer.send(work(deadline));
+            let _ = answer.send(begin_write().and_then(|_writing| work(deadline)));
         })
         .map_err(|e| CustodyError::Unavailable(format!("no thread for the token: {e}")))?;
     match answered.recv_timeout(timeout) {

@@ -96,11 +96,12 @@ pub fn unseal(session: &Session, key: ObjectHandle, sealed: &SealedSeed) -> Resu
 }
 
 /// Tokens report a changed ciphertext with the same errors as a lost connection. To tell the two apart, this tries the
-/// key on a sample.
+/// key on a sample, and then the seed again, because the connection may just have come back.
 fn unseal_aes(session: &Session, key: ObjectHandle, aad: &[u8], sealed: &SealedSeed) -> Result<Seed, CallError> {
-    decrypt(session, key, aad, &sealed.nonce, &sealed.ciphertext).map_err(|failure| match works(session, key) {
-        true => does_not_open(),
-        false => failure,
+    let open = || decrypt(session, key, aad, &sealed.nonce, &sealed.ciphertext);
+    open().or_else(|failure| match works(session, key) {
+        true => open().map_err(|_| does_not_open()),
+        false => Err(failure),
     })
 }
 

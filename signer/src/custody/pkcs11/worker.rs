@@ -4,9 +4,12 @@
 //! deadline. If a job fails, the worker tries it again with a new session, and then with a restarted library. If it
 //! still fails, the token is unavailable. The next job starts over, so a token that comes back is used again without an
 //! operator.
+//!
+//! Nothing can cancel a call. If every worker is stuck in one, as on connections that a firewall has forgotten, a new
+//! worker with a new session replaces one of them.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError, mpsc},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -58,9 +61,35 @@ pub struct Workers {
     access: Arc<Access>,
     queue: Arc<Queue<Worker>>,
     timeout: Duration,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Mutex<Vec<Thread>>,
+    /// The most threads that may exist, including those that are stuck. Each holds a session.
+    limit: usize,
+    /// When the first call failed after the last one that succeeded.
+    failing_since: Mutex<Option<Instant>>,
 }
 
+struct Thread {
+    handle: JoinHandle<()>,
+    activity: Arc<Mutex<Activity>>,
+}
+
+#[derive(Default)]
+struct Activity {
+    busy_since: Option<Instant>,
+    /// A worker that was replaced ends when its call returns.
+    is_replaced: bool,
+}
+
+impl Thread {
+    fn is_busy_for(&self, time: Duration) -> bool {
+        lock(&self.activity).busy_since.is_some_and(|since| since.elapsed() >= time)
+    }
+}
+
+/// How many timeouts pass before the signer gives up on a library that hangs: by default 20 minutes, which is longer
+/// than Linux takes to end a dead connection. It waits so long because a running signer still defends the channels,
+/// whereas a new one cannot start without the token.
+const TIMEOUTS_UNTIL_RESTART: u32 = 240;
 /// How long a shutdown waits for calls in progress.
 const FAREWELL: Duration = Duration::from_secs(2);
 /// How long a worker without a session leaves the work to the others.
@@ -70,9 +99,29 @@ pub type Answer<T> = mpsc::Receiver<Result<T, CallError>>;
 
 impl Workers {
     pub fn start(access: Access, timeout: Duration) -> Result<Self, CustodyError> {
-        let workers = Self { access: Arc::new(access), queue: Arc::default(), timeout, threads: Mutex::default() };
-        workers.spawn(|worker, queue| worker.run(queue))?;
+        let workers = Self {
+            access: Arc::new(access),
+            queue: Arc::default(),
+            timeout,
+            threads: Mutex::default(),
+            limit: 1,
+            failing_since: Mutex::default(),
+        };
+        lock(&workers.threads).push(workers.spawn(Worker::run)?);
         Ok(workers)
+    }
+
+    /// Allows replacing stuck workers, with up to `sessions` sessions in all.
+    pub fn with_limit(mut self, sessions: usize) -> Self {
+        self.limit = sessions;
+        self
+    }
+
+    /// Whether a call has hung for a long time, in which no other has succeeded.
+    pub fn are_stuck_for_good(&self) -> bool {
+        let long = self.timeout * TIMEOUTS_UNTIL_RESTART;
+        let is_failing = lock(&self.failing_since).is_some_and(|since| since.elapsed() >= long);
+        is_failing && lock(&self.threads).iter().any(|thread| thread.is_busy_for(long))
     }
 
     /// Adds threads, each with its own session. A thread without one ends: a token may allow fewer sessions than it
@@ -80,26 +129,54 @@ impl Workers {
     pub fn add(&self, count: usize) -> Result<(), CustodyError> {
         let timeout = self.timeout;
         (0..count).try_for_each(|_| {
-            self.spawn(move |mut worker, queue| {
-                match worker.attempt(Rung::Kept, Instant::now() + timeout, &|_, _| Ok(())) {
+            let thread = self.spawn(move |mut worker, queue| {
+                match worker.busy(|worker| worker.attempt(Rung::Kept, Instant::now() + timeout, &|_, _| Ok(()))) {
                     Ok(()) => worker.run(queue),
                     Err(failure) => {
                         warn!(token = %worker.access.uri, why = %failure.error, "running with one session fewer")
                     }
                 }
-            })
+            })?;
+            lock(&self.threads).push(thread);
+            Ok(())
         })
     }
 
-    fn spawn(&self, run: impl FnOnce(Worker, &Queue<Worker>) + Send + 'static) -> Result<(), CustodyError> {
-        let worker = Worker { access: self.access.clone(), connection: None, generation: 0, away: false };
+    /// Replaces only one worker, so that a long outage costs one session for each timeout, and no more.
+    fn replace_one_if_all_are_stuck(&self) {
+        let mut threads = lock(&self.threads);
+        threads.retain(|thread| !thread.handle.is_finished());
+        let serving = || threads.iter().filter(|thread| !lock(&thread.activity).is_replaced);
+        if threads.len() >= self.limit || !serving().all(|thread| thread.is_busy_for(self.timeout)) {
+            return;
+        }
+        warn!(token = %self.access.uri, stuck = threads.len(), "all sessions are stuck in calls: opening another");
+        match self.spawn(Worker::run) {
+            Ok(thread) => {
+                if let Some(oldest) = serving().next() {
+                    lock(&oldest.activity).is_replaced = true;
+                }
+                threads.push(thread);
+            }
+            Err(error) => warn!(%error, "cannot open another session"),
+        }
+    }
+
+    fn spawn(&self, run: impl FnOnce(Worker, &Queue<Worker>) + Send + 'static) -> Result<Thread, CustodyError> {
+        let worker = Worker {
+            access: self.access.clone(),
+            activity: Arc::default(),
+            connection: None,
+            generation: 0,
+            away: false,
+        };
+        let activity = Arc::clone(&worker.activity);
         let place = Membership::take(&self.queue);
-        let thread = thread::Builder::new()
+        let handle = thread::Builder::new()
             .name("token".into())
             .spawn(move || run(worker, &place.0))
             .map_err(|e| CustodyError::Unavailable(format!("no thread for the token: {e}")))?;
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner).push(thread);
-        Ok(())
+        Ok(Thread { handle, activity })
     }
 
     /// Runs `work` on a connection and waits for the answer. It may run several times, each on a new connection.
@@ -145,6 +222,7 @@ impl Workers {
                 Outcome::Answered
             }
         });
+        self.replace_one_if_all_are_stuck();
         self.queue.push(Job { deadline, run });
         answered
     }
@@ -154,13 +232,16 @@ impl Workers {
             CustodyError::Unavailable(what) => CustodyError::Unavailable(format!("{}: {what}", self.access.uri)),
             wrong => wrong,
         };
-        match answer.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        let result = match answer.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(result) => result.map_err(|failure| named(failure.error)),
             Err(_) => {
                 let why = format!("no answer within {} ms", self.timeout.as_millis());
                 Err(named(CustodyError::Unavailable(why)))
             }
-        }
+        };
+        let mut failing_since = lock(&self.failing_since);
+        *failing_since = result.is_err().then(|| failing_since.unwrap_or_else(Instant::now));
+        result
     }
 }
 
@@ -171,7 +252,8 @@ impl Drop for Workers {
         // before that.
         let threads = self.threads.get_mut().unwrap_or_else(PoisonError::into_inner);
         let us = thread::current().id();
-        for thread in threads.drain(..).filter(|t| t.thread().id() != us && (ended || t.is_finished())) {
+        let handles = threads.drain(..).map(|thread| thread.handle);
+        for thread in handles.filter(|t| t.thread().id() != us && (ended || t.is_finished())) {
             // A panic was reported already.
             let _ = thread.join();
         }
@@ -180,6 +262,7 @@ impl Drop for Workers {
 
 pub struct Worker {
     access: Arc<Access>,
+    activity: Arc<Mutex<Activity>>,
     connection: Option<Connection>,
     /// The library's generation when it was last entered.
     generation: u64,
@@ -198,14 +281,24 @@ enum Rung {
 impl Worker {
     fn run(mut self, queue: &Queue<Worker>) {
         while let Some(mut job) = queue.pop() {
-            match crate::memory::on_clean_stack(|| (job.run)(&mut self)) {
+            match crate::memory::on_clean_stack(|| self.busy(&mut job.run)) {
                 Outcome::Answered => {}
                 Outcome::ForAnother => queue.stand_aside(job, ASIDE),
+            }
+            if lock(&self.activity).is_replaced {
+                break;
             }
         }
         if let Ok(entered) = self.access.module.clone().enter(Instant::now()) {
             self.disconnect(&entered);
         }
+    }
+
+    fn busy<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        lock(&self.activity).busy_since = Some(Instant::now());
+        let result = work(self);
+        lock(&self.activity).busy_since = None;
+        result
     }
 
     fn climb<T>(
@@ -307,4 +400,8 @@ impl Connection {
             }
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

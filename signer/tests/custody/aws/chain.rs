@@ -23,7 +23,7 @@ use tokio::{net::TcpListener, runtime::Runtime};
 use super::{
     moto::{Moto, REGION},
     proxy::{Call, Proxy},
-    suite::{NETWORK, assert_unavailable, assert_wrong},
+    suite::{NETWORK, assert_unavailable},
     world::{World, in_its_own_process, keys},
 };
 
@@ -50,7 +50,9 @@ fn an_instance_gives_credentials_and_region() {
         let moto = Moto::start();
         let free = crate::support::free_port();
         let world = World::before(directory, moto, free);
-        let calls = calls_of_a_start(world.kms(&world.moto.key()), &world.directory("data"), &world.proxy);
+        let key = world.moto.key();
+        let calls =
+            calls_of_a_start(world.kms(key.rsplit('/').next().unwrap()), &world.directory("data"), &world.proxy);
         assert_eq!(calls.iter().map(|call| &*call.name).collect::<Vec<_>>(), ["Decrypt"]);
         assert_eq!(calls[0].signer.as_deref(), Some("ASIAINSTANCE"));
         let asked = instance.asked.lock().unwrap();
@@ -181,7 +183,7 @@ fn a_profile_gives_region_credentials_and_role() {
         assert!(calls[1].signer.as_ref().unwrap().starts_with("ASIA"));
 
         let missing = AwsKmsCustody { profile: Some("nobody".into()), region: Some(REGION.into()), ..world.kms(&key) };
-        let why = assert_wrong(custody::init(&CustodyConfig::AwsKms(missing), NETWORK, directory), "no profile");
+        let why = assert_unavailable(custody::init(&CustodyConfig::AwsKms(missing), NETWORK, directory), "no profile");
         assert!(why.contains("profile `nobody` was not defined"), "{why}");
     });
 }
@@ -203,9 +205,9 @@ fn without_a_region_nothing_is_asked() {
     let variables = |_: &Path, _: u16| keys().into_iter().filter(|(name, _)| *name != "AWS_REGION").collect();
     in_its_own_process(variables, |directory, port| {
         let world = World::new(directory, port);
-        let key = world.moto.key();
+        let key = world.moto.key().rsplit('/').next().unwrap().to_owned();
         let init = |config| custody::init(&CustodyConfig::AwsKms(config), NETWORK, &world.directory("data"));
-        let why = assert_wrong(init(world.kms(&key)), "no region");
+        let why = assert_unavailable(init(world.kms(&key)), "no region");
         assert!(why.contains("no AWS region: set region"), "{why}");
         assert!(world.proxy.calls().is_empty());
         init(AwsKmsCustody { region: Some(REGION.into()), ..world.kms(&key) }).unwrap();

@@ -189,6 +189,7 @@ fn errors_of_kms_are_explained() {
             refusal
         };
         for (code, message, says) in [
+            ("SomethingNewException", "of tomorrow", "SomethingNewException of tomorrow"),
             ("DisabledException", "", "is disabled: enable it"),
             ("KMSInvalidStateException", "arn:aws:kms:r:1:key/1 is pending deletion.", "cancel-key-deletion"),
             ("KMSInvalidStateException", "arn:aws:kms:r:1:key/1 is pending import.", "pending import"),
@@ -204,17 +205,15 @@ fn errors_of_kms_are_explained() {
             ("IncorrectKeyException", "", "another key did"),
             ("InvalidCiphertextException", "", "does not open the sealed seed"),
             ("InvalidKeyUsageException", "", "not a symmetric key"),
-            ("SomethingNewException", "of tomorrow", "SomethingNewException of tomorrow"),
+            ("ValidationException", "too short", "ValidationException too short"),
         ] {
             assert!(matches!(ask(code, message, says), CustodyError::Wrong(_)), "{code}");
         }
-        // The signer sends nothing without TLS. Nobody would answer at this address.
-        let clear = AwsKmsCustody { endpoint: Some("http://192.0.2.1:5000".into()), ..config.clone() };
+        // The signer sends nothing without TLS. It does not take this spelling of the proxy's address for loopback.
+        let url = format!("http://127.1:{}", world.proxy.port);
+        let clear = AwsKmsCustody { endpoint: Some(url.clone()), ..config.clone() };
         let why = open(&clear, &data_dir, &node_id).map(|_| ()).unwrap_err();
-        assert!(
-            matches!(&why, CustodyError::Wrong(why) if why.contains("http://192.0.2.1:5000 is not https")),
-            "{why}"
-        );
+        assert!(matches!(&why, CustodyError::Wrong(why) if why.contains(&format!("{url} is not https"))), "{why}");
         open(&config, &data_dir, &node_id).unwrap();
     });
 }

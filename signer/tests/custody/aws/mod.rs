@@ -3,6 +3,7 @@
 
 mod chain;
 mod deployed;
+mod environment;
 mod http;
 mod kms;
 pub mod moto;

@@ -58,7 +58,16 @@ fn a_signer_with_kms_starts_with_one_decrypt() {
         assert_eq!(run.status.code(), Some(exit), "{}", stderr(&run));
         world.proxy.heal();
     }
+    unknown_errors_are_temporary(&site, &world, "Decrypt");
     start(&site, &world);
+}
+
+fn unknown_errors_are_temporary(site: &Site, world: &World, call: &'static str) {
+    for status in [200, 400, 404, 408, 429] {
+        world.proxy.fail_call(call, Fault::Bare(status));
+        site.fails(&["run", "--config", "signer.toml"], 69, "custody unavailable");
+    }
+    world.proxy.heal();
 }
 
 #[test]
@@ -75,6 +84,7 @@ fn a_signer_with_a_secret_starts_with_one_read() {
     assert_eq!(calls, ["AssumeRoleWithWebIdentity", "GetSecretValue"]);
     assert!(!(stderr(&init) + &running.log()).contains(&seed));
     assert_eq!(site.files_with(&[&hex::decode(&seed).unwrap()]), [""; 0], "the seed is on the disk");
+    unknown_errors_are_temporary(&site, &world, "GetSecretValue");
 }
 
 fn qualify(site: &Site) -> serde_json::Value {

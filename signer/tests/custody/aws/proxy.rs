@@ -23,6 +23,8 @@ use super::http;
 pub enum Fault {
     /// An error in the form that AWS returns.
     Answer { status: u16, code: &'static str, message: &'static str },
+    /// An HTTP status without a body, as from a load balancer.
+    Bare(u16),
     /// No answer, ever.
     Silence,
     /// The connection ends in the middle of the answer.
@@ -126,6 +128,7 @@ async fn handle(
         Some(Fault::Changed { field, value }) => {
             forward(shared.moto, method, uri, headers, body, Some((field, value))).await
         }
+        Some(Fault::Bare(status)) => Response::builder().status(status).body(Body::empty()).unwrap(),
         Some(Fault::Silence) => std::future::pending().await,
         Some(Fault::CutOff) => {
             let pieces = [Ok("{\"Plaintext\":"), Err(io::Error::other("cut off"))];

@@ -256,7 +256,7 @@ fn an_imported_seed_keeps_its_node_and_a_secret_that_holds_it_is_taken_as_it_is(
         import(&config, &data_dir, &seed).unwrap();
         let opened = open(&config, &data_dir, &node_of(&seed)).unwrap();
         assert_eq!(*opened.unseal().unwrap(), *seed);
-        assert_wrong(import(&config, &data_dir, &seed), "a second import");
+        assert_wrong(import(&world.secret("other"), &data_dir, &seed_of(7)), "another node in the same folder");
 
         world.proxy.calls();
         let elsewhere = world.directory("elsewhere");

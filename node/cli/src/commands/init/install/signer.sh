@@ -33,6 +33,8 @@ review_signer() {
   if has_option --move-seed; then
     [[ $used == signer.toml && -e $data/node_id ]] ||
       die "--move-seed needs a signer with keys, and a signer.toml without edits: see 'holdfast init --adopt'"
+    # The new passphrase would replace the old one's file, which `rewrap` lists for removal.
+    ! changes_passphrase || die "a new passphrase needs no --move-seed: run this again without it"
     echo "will move the seed to $(setting signer.toml custody.backend)"
   fi
 }

@@ -1,0 +1,93 @@
+//! Tests how the program ends while it uses a token.
+
+use std::{
+    fs,
+    os::unix::process::ExitStatusExt,
+    thread,
+    time::{Duration, Instant},
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::suite::wait_for;
+use crate::support::{Running, Site, compile};
+
+/// `signer.toml`, with keys in a token behind `wrapper.c`.
+fn wrapped() -> Site {
+    let site = Site::with_tokens(&["one"]);
+    compile("custody/wrapper.c", &site.path("softhsm-wrapper.so"));
+    configure(&site, "signer", "");
+    site.init("signer");
+    site
+}
+
+fn configure(site: &Site, name: &str, more: &str) {
+    let module = site.path("softhsm-wrapper.so");
+    let token = format!("module = {module:?}\ntoken = 'pkcs11:token=one'\npin_file = 'pin'\nlabel = '{name}'\n{more}");
+    site.configure(name, name, "regtest", &format!("backend = 'pkcs11'\n[custody.pkcs11]\n{token}"));
+}
+
+/// Starts the program with these options of `env`, and sends it `signal` in the middle of its login.
+fn signal_during_login(site: &Site, options: &str, command: &str, signal: Signal) -> Running {
+    for file in ["hang-login", "logins", "logins-done"] {
+        fs::write(site.path(file), "").unwrap();
+    }
+    let mut program = site.program("env", &[options, env!("CARGO_BIN_EXE_holdfast-signer")]);
+    let running = Running::start(program.args(command.split(' ')));
+    wait_for("the login", || !fs::read(site.path("logins")).unwrap().is_empty());
+    kill_process(Pid::from_child(&running.0), signal).unwrap();
+    fs::remove_file(site.path("hang-login")).unwrap();
+    running
+}
+
+#[test]
+fn a_signal_takes_effect_after_the_login() {
+    let site = wrapped();
+    configure(&site, "new", "");
+    for (command, signal) in [
+        ("run --config signer.toml", Signal::TERM),
+        ("check --config signer.toml", Signal::INT),
+        ("pins --config signer.toml", Signal::QUIT),
+        ("init --config new.toml", Signal::HUP),
+    ] {
+        let status = signal_during_login(&site, "--default-signal", command, signal).0.wait().unwrap();
+        assert!(!fs::read(site.path("logins-done")).unwrap().is_empty(), "{command} ended in its login");
+        // On a busy machine, the command may get further before the thread for signals runs.
+        assert!(status.signal() == Some(signal.as_raw()) || status.success(), "{command}: {status}");
+    }
+    assert!(site.path("new/seed.sealed").exists(), "`init` has left keys without their sealed seed");
+
+    let mut under_nohup = signal_during_login(&site, "--ignore-signal=HUP", "run --config signer.toml", Signal::HUP);
+    site.wait_until("signer", &mut under_nohup, 200, "");
+    under_nohup.stop();
+}
+
+#[test]
+fn the_error_for_a_damaged_softhsm_token_names_the_remedy() {
+    let site = Site::with_tokens(&["one"]);
+    site.token("signer", "one");
+    let id = site.init("signer");
+    let file = fs::read_dir(site.path("tokens")).unwrap().next().unwrap().unwrap().path().join("token.object");
+    let copy = fs::read(&file).unwrap();
+    fs::write(&file, "").unwrap();
+    site.fails(&["run", "--config", "signer.toml"], 69, "restore its folder from your copy");
+    fs::write(&file, copy).unwrap();
+    site.is_node("signer", &id);
+}
+
+/// It waits for the next self-test and then for 240 timeouts, which takes a minute.
+#[test]
+fn a_signer_whose_library_stays_stuck_exits_to_be_started_again() {
+    let site = wrapped();
+    configure(&site, "signer", "timeout_ms = 100\n");
+    let mut running = site.run("signer");
+    fs::write(site.path("stuck"), "").unwrap();
+    let began = Instant::now();
+    while running.0.try_wait().unwrap().is_none() {
+        assert!(began.elapsed() < Duration::from_secs(120), "{}", running.log());
+        thread::sleep(Duration::from_millis(100));
+    }
+    assert!(began.elapsed() >= Duration::from_secs(24));
+    assert_eq!(running.0.wait().unwrap().code(), Some(69));
+    assert!(running.log().contains("the token's library is stuck in a call"));
+}
