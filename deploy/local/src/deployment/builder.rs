@@ -11,6 +11,7 @@ use super::{Deployment, Folder, Settings, protections::Wanted, saved};
 use crate::{
     bitcoind::Bitcoind,
     counterparty::{Counterparty, Habits},
+    moto::Moto,
     postgres::{Contents, Postgres, Site},
     programs::Programs,
     signer::Custody,
@@ -234,7 +235,7 @@ impl Builder {
         let authority = folder.path().join("pki-authority");
         pki::init(&authority, DOMAIN)?;
 
-        progress("Postgres, bitcoind and a SoftHSM token");
+        progress("Postgres and bitcoind");
         let site = Site { folder: folder.path(), logs: &logs, durable, distance: self.database_distance };
         let (mut postgres, guard, (bitcoind, bitcoinds)) = tokio::try_join!(
             Postgres::create(Contents::Node, site),
@@ -243,6 +244,11 @@ impl Builder {
         )?;
         let custody = custody.unwrap_or(if signers > 1 { Custody::File } else { Custody::Pkcs11 });
         let token = SoftHsm::create(folder.path())?;
+        let moto = match custody {
+            Custody::AwsKms => Some(Moto::with_key(&logs).await?),
+            Custody::AwsSecretsManager => Some(Moto::with_secret(&logs).await?),
+            Custody::Pkcs11 | Custody::File => None,
+        };
         if let Some(saved) = &self.saved {
             saved::restore(saved, &mut postgres, &bitcoind, &token).await?;
         }
@@ -273,6 +279,7 @@ impl Builder {
             bitcoind,
             bitcoinds,
             token,
+            moto,
             settings: Settings {
                 replicas,
                 signers,

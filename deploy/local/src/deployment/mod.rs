@@ -35,6 +35,7 @@ use crate::{
     counterparty::Counterparty,
     front::Front,
     host::Host,
+    moto::Moto,
     operator::{Client, Operator},
     postgres::Postgres,
     process::{Launch, Process},
@@ -68,6 +69,7 @@ pub struct Deployment {
     bitcoind: Bitcoind,
     bitcoinds: Vec<Bitcoind>,
     token: SoftHsm,
+    moto: Option<Moto>,
     settings: Settings,
     folder: Folder,
     _memory: Option<TempDir>,
@@ -138,8 +140,13 @@ impl Deployment {
         if self.bitcoinds.is_empty() { std::slice::from_ref(&self.bitcoind) } else { &self.bitcoinds }
     }
 
+    /// The first signer's token.
     pub fn token(&self) -> &SoftHsm {
         &self.token
+    }
+
+    pub fn moto(&self) -> &Moto {
+        self.moto.as_ref().expect("only custody at AWS starts moto: see Builder::custody")
     }
 
     pub fn counterparty(&self, name: &str) -> &Counterparty {
@@ -327,6 +334,7 @@ impl Deployment {
     fn processes(&self) -> Vec<&Process> {
         let mut processes = vec![self.postgres.process(), self.bitcoind.process()];
         processes.extend(self.bitcoinds.iter().map(Bitcoind::process));
+        processes.extend(self.moto.iter().map(Moto::process));
         processes.extend(self.guard.iter().map(Postgres::process));
         if let Some(holdfast) = &self.holdfast {
             processes.extend(holdfast.signers.iter().map(Signer::process));
@@ -347,14 +355,17 @@ impl Deployment {
         let guard: Vec<&Postgres> = self.guard.iter().collect();
         let signers = (1..=*signers)
             .map(|number| {
+                let name = format!("signer-{number}");
+                let token = if number == 1 { self.token.clone() } else { SoftHsm::at(&folder.join(&name))? };
                 let blueprint = crate::signer::Blueprint {
-                    name: &format!("signer-{number}"),
+                    name: &name,
                     folder,
                     logs,
                     programs: &programs,
                     authority,
                     custody: *custody,
-                    token: &self.token,
+                    token: &token,
+                    moto: self.moto.as_ref(),
                     guard: &guard,
                     distance: *distance,
                     protections: &protections.signer,

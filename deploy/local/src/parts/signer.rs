@@ -2,11 +2,13 @@
 
 use std::{
     fs,
+    net::TcpStream,
     path::{Path, PathBuf},
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use holdfast_proto::{identity::Role, pki};
 use rustix::process::Signal;
 
@@ -15,6 +17,7 @@ use crate::{
     distance::Distance,
     files::{quoted, random_hex, write_secret},
     host::Host,
+    moto::Moto,
     ports::Port,
     postgres::Postgres,
     process::{Launch, Process},
@@ -28,10 +31,14 @@ const START: Duration = Duration::from_secs(60);
 /// The signers' custody backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Custody {
-    /// The node key is in a SoftHSM token, which also seals the seed. Several signers share the token.
+    /// The node key is in a SoftHSM token, which also seals the seed. Each further signer has a clone.
     Pkcs11,
     /// An encrypted file.
     File,
+    /// A key of AWS KMS seals the seed. [`Moto`] emulates AWS.
+    AwsKms,
+    /// AWS Secrets Manager holds the seed.
+    AwsSecretsManager,
 }
 
 #[derive(Debug)]
@@ -46,6 +53,7 @@ pub struct Signer {
     /// The configuration of a fresh host.
     content: String,
     custody: Custody,
+    token: SoftHsm,
     /// `holdfast-signer`, without arguments.
     program: Launch,
     authority: PathBuf,
@@ -61,6 +69,7 @@ pub(crate) struct Blueprint<'a> {
     pub authority: &'a Path,
     pub custody: Custody,
     pub token: &'a SoftHsm,
+    pub moto: Option<&'a Moto>,
     /// The servers of a shared guard. The signer's own folder holds the guard if there is none.
     pub guard: &'a [&'a Postgres],
     /// The round-trip time to the replicas.
@@ -71,7 +80,7 @@ pub(crate) struct Blueprint<'a> {
 impl Signer {
     /// Prepares a host in `<folder>/<name>`, which has no keys yet.
     pub(crate) fn new(blueprint: &Blueprint<'_>, host: Host) -> Result<Self> {
-        let Blueprint { name, folder, logs, programs, authority, custody, token, guard, distance, protections } =
+        let Blueprint { name, folder, logs, programs, authority, custody, token, moto, guard, distance, protections } =
             *blueprint;
         let home = folder.join(name);
         let (configuration, data) = (home.join("signer.toml"), home.join("data"));
@@ -86,11 +95,12 @@ impl Signer {
             quoted(&identity.with_extension("pem")),
             quoted(&identity.with_extension("key")),
             quoted(&home.join("ca.pem")),
-            custody_table(custody, token, &home),
+            custody_table(custody, token, moto, &home)?,
             guard_table(guard),
         );
-        let program =
+        let mut program =
             Launch::new(&programs.signer, [""; 0]).env("SOFTHSM2_CONF", token.configuration().display().to_string());
+        program.environment.extend(moto.into_iter().flat_map(Moto::environment));
         let process = Process::new(name, host.launch_with_clock(with(&program, &["run"], &configuration), &home), logs);
         let distance = distance.map(|round_trip| Distance::to(endpoint.number(), round_trip)).transpose()?;
         let authority = authority.to_owned();
@@ -104,6 +114,7 @@ impl Signer {
             data,
             content,
             custody,
+            token: token.clone(),
             program,
             authority,
             host,
@@ -143,6 +154,11 @@ impl Signer {
         &self.data
     }
 
+    /// The token that this signer uses with [`Custody::Pkcs11`].
+    pub fn token(&self) -> &SoftHsm {
+        &self.token
+    }
+
     pub fn host(&self) -> &Host {
         &self.host
     }
@@ -174,8 +190,14 @@ impl Signer {
         Ok(web::metric(&web::get(&self.health(), "/metrics").await?.body, &format!("holdfast_signer_{name}")))
     }
 
-    /// `kill -9`.
+    /// `kill -9`. A signer on SoftHSM first gets the time to log in: SoftHSM empties and rewrites a file of the token at
+    /// each login, so a kill at that moment would destroy the token.
     pub fn kill(&self) -> Result<()> {
+        let deadline = Instant::now() + START;
+        while self.custody == Custody::Pkcs11 && self.is_starting() {
+            ensure!(Instant::now() < deadline, "{} is still starting after {START:?}", self.name());
+            thread::sleep(Duration::from_millis(10));
+        }
         self.process.kill()
     }
 
@@ -199,9 +221,13 @@ impl Signer {
     /// Joins `other`'s node as an additional signer, after copying the files that unlock the keys, as an operator
     /// would.
     pub(crate) fn join(&self, other: &Self) -> Result<()> {
+        if self.custody == Custody::Pkcs11 {
+            self.token.copy_from(&other.token)?;
+        }
         let brought: &[&str] = match self.custody {
-            Custody::Pkcs11 => &["data/seed.sealed"],
+            Custody::Pkcs11 | Custody::AwsKms => &["data/seed.sealed"],
             Custody::File => &["passphrase", "seed.sealed"],
+            Custody::AwsSecretsManager => &[],
         };
         for file in brought {
             // Keeps the permissions.
@@ -215,6 +241,11 @@ impl Signer {
         self.kill()?;
         fs::remove_dir_all(&self.home)?;
         self.prepare_host()
+    }
+
+    /// A signer listens only after it has opened its keys. The kernel accepts a connection even for a frozen one.
+    fn is_starting(&self) -> bool {
+        self.process.is_running() && TcpStream::connect_timeout(&self.health.address(), START).is_err()
     }
 
     fn prepare_host(&self) -> Result<()> {
@@ -231,8 +262,8 @@ fn with(program: &Launch, command: &[&str], configuration: &Path) -> Launch {
     Launch { arguments, ..program.clone() }
 }
 
-fn custody_table(custody: Custody, token: &SoftHsm, home: &Path) -> String {
-    match custody {
+fn custody_table(custody: Custody, token: &SoftHsm, moto: Option<&Moto>, home: &Path) -> Result<String> {
+    Ok(match custody {
         Custody::Pkcs11 => format!(
             "[custody]\nbackend = \"pkcs11\"\n[custody.pkcs11]\nmodule = {}\ntoken = \"pkcs11:token={}\"\n\
              pin_file = {}\nlabel = \"holdfast\"\n",
@@ -245,7 +276,11 @@ fn custody_table(custody: Custody, token: &SoftHsm, home: &Path) -> String {
             quoted(&home.join("seed.sealed")),
             quoted(&home.join("passphrase"))
         ),
-    }
+        Custody::AwsKms => moto.context("KMS needs moto")?.custody_table("aws-kms", "key"),
+        Custody::AwsSecretsManager => {
+            moto.context("Secrets Manager needs moto")?.custody_table("aws-secretsmanager", "secret")
+        }
+    })
 }
 
 /// Nothing if the guard is not shared.

@@ -1,4 +1,4 @@
-//! HTTP GET, for health checks and metrics.
+//! Plain HTTP, for health checks, metrics and moto.
 
 use std::time::Duration;
 
@@ -20,15 +20,20 @@ pub struct Answer {
 
 /// Gets `path` from `host:port`, without TLS. Gives up after two seconds.
 pub async fn get(address: &str, path: &str) -> Result<Answer> {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    send(address, &request, Duration::from_secs(2)).await
+}
+
+/// Sends a whole request, after which the server must close the connection.
+pub(crate) async fn send(address: &str, request: &str, deadline: Duration) -> Result<Answer> {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await?;
         anyhow::Ok(answer)
     };
-    let answer = timeout(Duration::from_secs(2), exchange).await.context("no answer within two seconds")??;
+    let answer = timeout(deadline, exchange).await.with_context(|| format!("no answer within {deadline:?}"))??;
     let (head, body) = answer.split_once("\r\n\r\n").context("not an HTTP answer")?;
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).context("no HTTP status")?;
     Ok(Answer { status, body: body.to_owned() })
