@@ -1,13 +1,15 @@
-//! Shows what Holdfast is for: payments continue when the leader is killed, and when a signer is.
+//! Shows what Holdfast is for: the node key stays in a PKCS#11 token, and payments continue when the leader is killed,
+//! and when a signer is.
 
 mod narrator;
 mod sandbox;
 mod story;
+mod token;
 
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use holdfast_local::Deployment;
+use holdfast_local::{Custody, Deployment, programs::Programs};
 
 use crate::narrator::say;
 
@@ -23,6 +25,9 @@ struct Arguments {
     /// Seconds of payments before and after each kill
     #[arg(long, default_value_t = 3)]
     seconds: u64,
+    /// Only check that a token refuses to reveal the node key. The demo runs itself with this option
+    #[arg(long, hide = true, num_args = 2, value_names = ["MODULE", "PIN_FILE"])]
+    check_token: Vec<PathBuf>,
 }
 
 #[tokio::main]
@@ -37,10 +42,14 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
+    if let [module, pin_file] = arguments.check_token.as_slice() {
+        return token::check(module, pin_file);
+    }
     say("setting up from an empty folder");
     let mut builder = Deployment::builder()
         .replicas(2)
         .signers(2)
+        .custody(Custody::Pkcs11)
         .fronts(2)
         .bitcoinds(2)
         .counterparties(&["alice", "bob"])
@@ -49,7 +58,10 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     if let Some(folder) = arguments.folder {
         builder = builder.folder(folder);
     }
-    let deployment = builder.start().await?;
+    let deployment = builder.install(Programs::find()?).await?;
+    deployment.create_keys().await?;
+    token::show(&deployment)?;
+    deployment.start_holdfast().await?;
     say(&format!("everything is in {}, logs in logs/", deployment.folder().display()));
     tokio::select! {
         told = story::tell(&deployment, arguments.seconds) => told?,

@@ -13,6 +13,10 @@ use crate::narrator::{detail, say};
 pub async fn keep_running(deployment: &Deployment) -> Result<()> {
     let gateway = &deployment.start_gateway("gateway", "").await?;
     start_again(deployment, gateway)?;
+    // The commands include `kill -9`, which can destroy a SoftHSM token while its signer logs in.
+    for signer in deployment.signers() {
+        signer.ready().await?;
+    }
     print_commands(deployment, gateway).await?;
     let mut blocks = interval(Duration::from_secs(20));
     blocks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -90,6 +94,7 @@ async fn print_commands(deployment: &Deployment, gateway: &Gateway) -> Result<()
         postgres.port()
     );
     println!("tail -f {}/*.log\n", deployment.logs().display());
+    detail("do not kill -9 a signer while it starts: that can destroy its SoftHSM token");
     detail("a program that ends is started again within 2 seconds; there is a new block every 20 seconds");
     Ok(())
 }
