@@ -68,15 +68,20 @@ impl Guard {
     pub fn revoked_htlcs(
         &self,
         keys_id: &[u8; 32],
-        only_memory: bool,
+        is_store_away: bool,
         each: &mut dyn FnMut(&[Listed]) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let section = Section::Revoked(*keys_id);
         let (pages, newest) = self.look_first(|draft| (draft.revoked(keys_id, 0), section.newest(draft)));
-        if pages.values().try_for_each(|page| each(&page.0)).is_break() || only_memory {
+        if pages.values().try_for_each(|page| each(&page.0)).is_break() {
             return Ok(());
         }
-        read(&*self.store, &self.sealer, section, newest.unwrap_or_default(), |batch| match batch {
+        let archive = match self.mirror.get() {
+            _ if !is_store_away => self.store.archive(),
+            Some(mirror) => Some(&mirror.files as &dyn Archive),
+            None => return Ok(()),
+        };
+        read(archive, &self.sealer, section, newest.unwrap_or_default(), |batch| match batch {
             Batch::Revoked(htlcs) => each(&htlcs),
             Batch::Unpaid(_) => ControlFlow::Continue(()),
         })
@@ -85,7 +90,7 @@ impl Guard {
     /// The largest invoice with this hash that the archive has. `newest` must be from the decision that read the records.
     pub fn archived_invoice_msat(&self, hash: &Digest, newest: Link) -> Result<u64, StoreError> {
         let (wanted, mut msat) = (Tally::unpaid(hash).key(), 0);
-        read(&*self.store, &self.sealer, receipts::section(hash), newest, |batch| {
+        read(self.store.archive(), &self.sealer, receipts::section(hash), newest, |batch| {
             if let Batch::Unpaid(notes) = batch {
                 msat = notes.iter().filter(|(key, _)| *key == wanted).map(|(_, it)| it.left_msat).fold(msat, u64::max);
             }
@@ -97,14 +102,14 @@ impl Guard {
 
 /// Calls `each` with every authentic batch. If it never breaks, fails unless `newest` and all before it were among them.
 fn read(
-    store: &dyn GuardStore,
+    archive: Option<&dyn Archive>,
     sealer: &Sealer,
     section: Section,
     newest: Link,
     mut each: impl FnMut(Batch) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     let (key, mut follows, mut flow) = (section.key(), HashMap::new(), ControlFlow::Continue(()));
-    if let Some(archive) = store.archive() {
+    if let Some(archive) = archive {
         archive.read(&key, &mut |sealed| {
             if let Ok(opened) = sealer.open(Kind::Batch(&key), sealed)
                 && follows.insert(link_of(sealed), Link(opened.number)).is_none()
@@ -116,17 +121,19 @@ fn read(
     }
     let mut link = newest;
     while flow.is_continue() && link != Link::default() {
-        link = follows.remove(&link).ok_or_else(|| {
-            let name = Kind::Batch(&key);
-            StoreError::Damaged(format!(
-                "{name}: a part is missing or damaged: add it from a backup: see docs/explanation/signer.md#the-archive"
-            ))
-        })?;
+        link = follows.remove(&link).ok_or_else(|| missing(&key))?;
     }
     Ok(())
 }
 
-fn link_of(sealed: &[u8]) -> Link {
+pub(super) fn missing(section: &[u8]) -> StoreError {
+    let name = Kind::Batch(section);
+    StoreError::Damaged(format!(
+        "{name}: a part is missing or damaged: add it from a backup: see docs/explanation/signer.md#the-archive"
+    ))
+}
+
+pub(super) fn link_of(sealed: &[u8]) -> Link {
     Link(mac_of(sealed).and_then(|mac| mac.first_chunk()).map_or(0, |first| u64::from_be_bytes(*first)))
 }
 
@@ -139,9 +146,9 @@ pub(super) fn sections(node: &NodeState, all: &[Record]) -> Vec<(Section, Link)>
 }
 
 pub(super) fn verify(store: &dyn GuardStore, sealer: &Sealer, sections: &[(Section, Link)]) -> Result<(), StoreError> {
-    sections
-        .iter()
-        .try_for_each(|(section, newest)| read(store, sealer, *section, *newest, |_| ControlFlow::Continue(())))
+    sections.iter().try_for_each(|(section, newest)| {
+        read(store.archive(), sealer, *section, *newest, |_| ControlFlow::Continue(()))
+    })
 }
 
 /// Those of the sections that have all their batches.

@@ -26,6 +26,7 @@ mod journal;
 mod loss;
 mod memory;
 mod metrics;
+mod mirror;
 pub mod place;
 mod postgres;
 mod priority;
@@ -39,7 +40,7 @@ mod writer;
 mod tests;
 
 use std::{
-    sync::{Arc, Mutex, atomic::AtomicU16},
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicU16},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -64,6 +65,7 @@ pub use self::{
 };
 use self::{
     memory::Memory,
+    mirror::Mirror,
     seal::{Kind, Mac, Sealer},
     writer::Writer,
 };
@@ -101,6 +103,7 @@ pub struct Guard {
     short_search: Mutex<()>,
     /// Where the next search for notes to archive begins.
     next_bucket: AtomicU16,
+    mirror: OnceLock<Mirror>,
 }
 
 /// How long a call waits for the store before it reports it as unavailable. The commit itself continues.
@@ -138,6 +141,7 @@ impl Guard {
             searching: Mutex::default(),
             short_search: Mutex::default(),
             next_bucket: AtomicU16::default(),
+            mirror: OnceLock::new(),
         })
     }
 

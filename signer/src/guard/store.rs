@@ -5,6 +5,9 @@ use std::{fmt, ops::ControlFlow, time::Duration};
 
 use holdfast_proto::error::Error;
 
+use super::archive::link_of;
+use crate::rules::archive::Link;
+
 /// A durable history. Several signers may write to one store: the first commit after `commit.after` wins, and the
 /// others have to read it and decide again. Every call may block.
 pub trait GuardStore: Send + Sync {
@@ -42,6 +45,16 @@ pub trait Archive: Send + Sync {
 
     /// Calls `each` with the batches in any order, and holds only a few in memory.
     fn read(&self, section: &[u8], each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<(), StoreError>;
+
+    /// Returns the batch with this link, which is the beginning of its MAC.
+    fn find(&self, section: &[u8], link: Link) -> Result<Option<Vec<u8>>, StoreError> {
+        let mut found = None;
+        self.read(section, &mut |batch| {
+            found = (link_of(batch) == link).then(|| batch.to_vec());
+            if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(found)
+    }
 
     fn delete(&self, section: &[u8]) -> Result<(), StoreError>;
 }

@@ -63,7 +63,7 @@ impl Rescue<'_> {
         let _round = self.guard.round();
         let mut outlook = Outlook::default();
         match self.guard.with_priority(|| self.guard.catch_up()) {
-            // The records in memory are enough for a penalty. Only the HTLCs in the archive have to wait.
+            // The records in memory and the copy of the archive are enough for a penalty.
             Err(Error::Unavailable { .. }) if self.scope == Scope::Deadlines => outlook.is_guard_away = true,
             caught_up => caught_up?,
         }

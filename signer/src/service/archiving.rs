@@ -1,4 +1,4 @@
-//! Keeps moving the guard's old records out of the memory.
+//! Keeps moving the guard's old records out of the memory, and copying those that a penalty needs.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,10 +21,19 @@ impl SignerCore {
 
 /// Never ends.
 pub async fn keep_archiving(core: Arc<SignerCore>) {
+    let mirror = |core: &SignerCore| Ok(core.guard.update_mirror().map(|()| false)?);
+    tokio::join!(
+        repeat(&core, SignerCore::archive, "cannot archive the guard's old records, so they fill the memory"),
+        repeat(&core, mirror, "cannot copy the guard's archive, so a penalty may have to wait for Postgres"),
+    );
+}
+
+/// Calls `round` for ever, and pauses unless it returns that more is due.
+async fn repeat(core: &Arc<SignerCore>, round: fn(&SignerCore) -> Result<bool, Error>, warning: &str) {
     let outage = Outage::default();
     loop {
-        let core = Arc::clone(&core);
-        let result = task::spawn_blocking(move || core.archive()).await;
+        let core = Arc::clone(core);
+        let result = task::spawn_blocking(move || round(&core)).await;
         let pause = match result.unwrap_or_else(|_| Err(Error::Internal("it panicked".into()))) {
             Ok(is_more_due) => {
                 if outage.over().is_some() {
@@ -34,7 +43,7 @@ pub async fn keep_archiving(core: Arc<SignerCore>) {
             }
             Err(error) => {
                 if outage.failed() {
-                    warn!(%error, "cannot archive the guard's old records, so they fill the memory");
+                    warn!(%error, "{warning}");
                 }
                 AFTER_FAILURE
             }

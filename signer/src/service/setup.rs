@@ -17,6 +17,9 @@ impl SignerCore {
         rehearsal.end(Instant::now(), Ok(true));
         self.restart = Some((restart, rehearsal));
         self.data_dir = Some(config.data_dir.clone());
+        if config.bitcoind.is_some() && matches!(config.guard, GuardConfig::Postgres(_)) {
+            self.guard.mirror_in(config.data_dir.join("archive-copy"));
+        }
         self.setup = Some(v1::Setup {
             unconfined_reason: confined.lack().map(ToString::to_string).unwrap_or_default(),
             sealed: config.sealed.is_some(),

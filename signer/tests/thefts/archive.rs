@@ -24,13 +24,14 @@ use holdfast_signer::{
 use tempfile::TempDir;
 
 use super::{
-    bound::{BTC, bounded},
+    bound::{BOUND, BTC, bounded, set_bound},
     channel::Terms,
     floods::{set_quota, used_percent},
     quorum::operator,
     script::{HEIGHT, stopped_by},
     world::{Claims, Peers, THEIRS, World},
 };
+use crate::guard_postgres::fresh;
 
 const PART_SAT: u64 = BTC / 2;
 
@@ -398,4 +399,37 @@ fn p8_a_penalty_reads_the_archive_of_version_0_5() {
     world.while_stopped(|world| world.store = Arc::new(EmbeddedStore::open(&folder.path().join("guard")).unwrap()));
     assert_eq!(batches(&world, Section::Revoked(world.channels[of].channel.keys_id)), 1);
     breach_is_punished(&mut world, of);
+}
+
+#[test]
+fn p7_a_penalty_takes_archived_htlcs_while_postgres_is_down() {
+    let postgres = fresh::postgres();
+    let mut world = World::new(None);
+    world.while_stopped(|world| world.store = Arc::new(postgres.store()));
+    set_bound(&mut world, BOUND);
+    let of = world.channel(0, 11 * BTC);
+    pay_us_everything(&mut world, of);
+    let folder = tempfile::tempdir().unwrap();
+    // The first batch is older than the copy, and the others come one by one.
+    for round in 0..3 {
+        fail_htlcs(&mut world, of, 40).unwrap();
+        archive(&world);
+        if round > 0 {
+            let (_, client) = world.serve();
+            let guard = world.signer().rescue(&client, Scope::Deadlines).guard;
+            guard.mirror_in(folder.path().join("copy"));
+            guard.update_mirror().unwrap();
+        }
+    }
+    world.publish(of, THEIRS, 1).unwrap();
+    world.ignore_alarms(12);
+    drop(postgres);
+
+    let (node, client) = world.serve();
+    let watchtower = world.signer().rescue(&client, Scope::Deadlines);
+    let feerate = FeeRate::from_sat_per_vb_u32(4);
+    let outlook = watchtower.look(&mut Chain::default(), feerate).unwrap();
+    watchtower.carry_out(&outlook, feerate, |_, _| ()).unwrap();
+    let taken_sat: u64 = node.lock().unwrap().mempool.iter().map(|penalty| penalty.output[0].value.to_sat()).sum();
+    assert!(taken_sat > 11 * BTC - 100_000, "the penalties take {taken_sat}sat");
 }

@@ -12,6 +12,8 @@ const PAYMENTS: usize = 36;
 async fn p9_two_signers_share_one_archive() -> Result<()> {
     let builder = Deployment::builder().replicas(1).signers(2).counterparties(&["alice"]).durable(false).bounded();
     let scene = Scene::start(builder).await?;
+    let watchtower = &scene.signers()[1];
+    scene.explain(watchtower.use_bitcoind(scene.bitcoind(), "127.0.0.1").await)?;
     scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
     scene.open_channel_from(scene.alice(), 2_000_000).await?;
     for _ in 0..PAYMENTS {
@@ -23,6 +25,11 @@ async fn p9_two_signers_share_one_archive() -> Result<()> {
         Ok(Probe::when(batches > 0, (), || "the archive is empty".into()))
     };
     scene.wait_for("a batch in the archive", PROMPT, is_archived).await?;
+    let is_copied = async || {
+        let files = std::fs::read_dir(watchtower.data().join("archive-copy"))?.count();
+        Ok(Probe::when(files > 0, (), || "the folder is empty".into()))
+    };
+    scene.wait_for("the watchtower's copy of it", PROMPT, is_copied).await?;
     scene.signer().stop()?;
     scene.receive(scene.alice(), 10_000_000).await?;
     assert!(scene.signer().run(&["check"])?.contains("every record is authentic"));

@@ -24,14 +24,14 @@ const FILE_BYTES: u64 = 4 << 20;
 /// Of the coarsest file system's times.
 const RESOLUTION: Duration = Duration::from_secs(2);
 
-pub(super) struct Files {
+pub struct Files {
     folder: PathBuf,
     /// The folder's names, and when it had last changed. Each receipt reads a section, and there can be thousands.
     listed: Mutex<Option<(SystemTime, BTreeSet<String>)>>,
 }
 
 impl Files {
-    pub(super) fn new(folder: PathBuf) -> Self {
+    pub fn new(folder: PathBuf) -> Self {
         Self { folder, listed: Mutex::default() }
     }
 

@@ -21,6 +21,7 @@ use std::{
     time::Duration,
 };
 
+pub(super) use self::archive::Files;
 #[cfg(feature = "former-guard")]
 pub(super) use self::disk::sync_folder;
 use self::{

@@ -5,11 +5,15 @@ use std::ops::ControlFlow;
 use tokio_postgres::{Row, types::Type};
 
 use super::{Parameter, PostgresStore, column, unavailable};
-use crate::guard::store::{Archive, StoreError};
+use crate::{
+    guard::store::{Archive, StoreError},
+    rules::archive::Link,
+};
 
 /// A database that was prepared for release 0.4 has none.
 const EXISTS: &str = "SELECT to_regclass('guard.archive') IS NOT NULL";
 const READ: &str = "SELECT mac, batch FROM guard.archive WHERE section = $1 AND mac > $2 ORDER BY mac LIMIT 128";
+const FIND: &str = "SELECT batch FROM guard.archive WHERE section = $1 AND mac BETWEEN $2 AND $3 LIMIT 1";
 
 impl Archive for PostgresStore {
     fn add(&self, section: &[u8], batches: &[Vec<u8>]) -> Result<(), StoreError> {
@@ -28,6 +32,13 @@ impl Archive for PostgresStore {
             }
         }
         Ok(())
+    }
+
+    fn find(&self, section: &[u8], link: Link) -> Result<Option<Vec<u8>>, StoreError> {
+        let first = link.0.to_be_bytes();
+        let last = [&first[..], &[u8::MAX; 24]].concat();
+        let rows = self.query(FIND, vec![bytes(section), bytes(&first), bytes(&last)])?;
+        rows.first().map(|row| column(row, 0)).transpose()
     }
 
     fn delete(&self, section: &[u8]) -> Result<(), StoreError> {
