@@ -6,6 +6,7 @@
 //! never announce it ([`early_signatures`]). Incoming HTLCs are marked, so that they wait for the signer's consent
 //! ([`parking`]). A burst of [`policies`] is signed in the background. The signer learns of a peer's [`claims`].
 //! The gate resumes [`pending_channels`] itself if their peer does not, and fails HTLCs whose [`final_hop`] would panic LDK.
+//! It disconnects a peer that proposes a fee rate below LDK's floor, over which LDK would close the channel.
 
 mod claims;
 mod close_again;
@@ -33,6 +34,7 @@ use std::{
 
 use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
 use lightning::{
+    chain::chaininterface::FEERATE_FLOOR_SATS_PER_KW,
     ln::{
         msgs::{self, BaseMessageHandler, ChannelMessageHandler, ErrorAction, MessageSendEvent},
         types::ChannelId,
@@ -96,6 +98,8 @@ pub struct MessageGate<CM: Deref> {
     live: Mutex<BTreeSet<Address>>,
     /// The connected peers for whom the hooks have seen each of our `channel_reestablish`.
     checked: Mutex<BTreeSet<PublicKey>>,
+    /// The peers that we are disconnecting because of a message that LDK has not seen.
+    dismissed: Mutex<BTreeSet<PublicKey>>,
 }
 
 impl<CM: Deref> MessageGate<CM>
@@ -128,6 +132,7 @@ where
             finished_closes: FinishedCloses::default(),
             live: Mutex::default(),
             checked: Mutex::default(),
+            dismissed: Mutex::default(),
         }
     }
 
@@ -190,10 +195,17 @@ where
         !due.is_empty()
     }
 
+    /// Ends the connection instead of passing a message on. The peer's later updates build on that message, and LDK would
+    /// close the channel over them. So they are dropped too, as if the connection had ended already.
     fn disconnect(&self, (node_id, channel_id): Address, why: &str) {
+        self.dismissed().insert(node_id);
         let msg = msgs::WarningMessage { channel_id, data: why.to_owned() };
         let action = ErrorAction::DisconnectPeerWithWarning { msg };
         self.fresh().push(MessageSendEvent::HandleError { node_id, action });
+    }
+
+    fn is_dismissed(&self, peer: &PublicKey) -> bool {
+        self.dismissed().contains(peer)
     }
 
     fn show_commitment(&self, peer: PublicKey, msg: &msgs::CommitmentSigned) {
@@ -265,6 +277,11 @@ where
     fn checked(&self) -> MutexGuard<'_, BTreeSet<PublicKey>> {
         // Each change is a single insert or remove.
         self.checked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn dismissed(&self) -> MutexGuard<'_, BTreeSet<PublicKey>> {
+        // Each change is a single insert or remove.
+        self.dismissed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn fresh(&self) -> MutexGuard<'_, Vec<MessageSendEvent>> {
@@ -349,6 +366,7 @@ where
         self.policies.iter().for_each(|policies| policies.disconnected(&their_node_id));
         self.close_again.disconnected(&their_node_id);
         self.checked().remove(&their_node_id);
+        self.dismissed().remove(&their_node_id);
         self.live().retain(|(peer, _)| *peer != their_node_id);
         self.manager.peer_disconnected(their_node_id);
         if !self.manager.channels_with(&their_node_id).is_empty() {
@@ -382,7 +400,9 @@ where
 macro_rules! pass {
     ($($name:ident($message:ty)),* $(,)?) => {
         $(fn $name(&self, their_node_id: PublicKey, msg: $message) {
-            self.manager.$name(their_node_id, msg);
+            if !self.is_dismissed(&their_node_id) {
+                self.manager.$name(their_node_id, msg);
+            }
         })*
     };
 }
@@ -467,12 +487,18 @@ where
     /// After a reconnection, an LDK peer repeats its `shutdown` before the HTLCs that preceded it, and our LDK force-closes
     /// because of that. So a `shutdown` waits until the peer must have repeated everything.
     fn handle_shutdown(&self, their_node_id: PublicKey, msg: &msgs::Shutdown) {
+        if self.is_dismissed(&their_node_id) {
+            return;
+        }
         self.shutdowns().defer(their_node_id, msg);
         self.show_shutdowns();
     }
 
     /// All HTLCs of the peer are resolved, so its `shutdown` need not wait any longer.
     fn handle_closing_signed(&self, their_node_id: PublicKey, msg: &msgs::ClosingSigned) {
+        if self.is_dismissed(&their_node_id) {
+            return;
+        }
         // It has crossed our last one. LDK would answer with an error, and the peer would force-close.
         if self.manager.closing_state(&their_node_id, &msg.channel_id) == ClosingState::Unknown {
             return;
@@ -525,6 +551,9 @@ where
 
     /// The hook asks the signer about the HTLC, so a peer must not reach it with channels that do not exist.
     fn handle_update_add_htlc(&self, their_node_id: PublicKey, msg: &msgs::UpdateAddHTLC) {
+        if self.is_dismissed(&their_node_id) {
+            return;
+        }
         let mut spoiled = None;
         if self.is_live(their_node_id, msg.channel_id) {
             self.hooks.htlc_arrived(msg);
@@ -536,6 +565,9 @@ where
     }
 
     fn handle_update_fulfill_htlc(&self, their_node_id: PublicKey, msg: msgs::UpdateFulfillHTLC) {
+        if self.is_dismissed(&their_node_id) {
+            return;
+        }
         if self.is_live(their_node_id, msg.channel_id) {
             self.claims().add((their_node_id, msg.channel_id), msg.htlc_id);
         }
@@ -543,8 +575,19 @@ where
     }
 
     fn handle_update_fee(&self, their_node_id: PublicKey, msg: &msgs::UpdateFee) {
+        if self.is_dismissed(&their_node_id) {
+            return;
+        }
         // Only for channels that exist: otherwise a peer could fill our memory.
         if self.is_live(their_node_id, msg.channel_id) {
+            // LND before 0.21.5 proposes such a rate in a cheap market. It never signs it, and forgets it with the connection.
+            if msg.feerate_per_kw < FEERATE_FLOOR_SATS_PER_KW {
+                tracing::warn!(
+                    peer = %their_node_id, channel = %msg.channel_id, sat_per_kw = msg.feerate_per_kw,
+                    "disconnecting a peer that proposes less than 1 sat/vB; if the channel stays unusable, force-close it"
+                );
+                return self.disconnect((their_node_id, msg.channel_id), "update_fee must be at least 253 sat/kw");
+            }
             self.fee_changes().proposed((their_node_id, msg.channel_id));
             self.dust.iter().for_each(|dust| dust.propose(their_node_id, msg));
         }
@@ -552,6 +595,9 @@ where
     }
 
     fn handle_commitment_signed(&self, their_node_id: PublicKey, msg: &msgs::CommitmentSigned) {
+        if self.is_dismissed(&their_node_id) {
+            return;
+        }
         self.fee_changes().signed((their_node_id, msg.channel_id));
         match self.dust.as_ref().and_then(|dust| Some((dust, dust.take_proposed(their_node_id, msg.channel_id)?))) {
             Some((dust, feerate)) => self.hooks.without_adding(&mut || {

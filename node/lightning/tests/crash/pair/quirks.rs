@@ -3,7 +3,7 @@
 use lightning::{
     ln::{
         channelmanager::{PaymentId, RecipientOnionFields},
-        msgs::{AnnouncementSignatures, PeerStorage},
+        msgs::{AnnouncementSignatures, ErrorAction, PeerStorage, UpdateFee},
     },
     routing::router::{Path, Route, RouteHop},
     types::{
@@ -73,6 +73,16 @@ impl Pair {
         (signatures.unwrap(), others)
     }
 
+    fn reconnect(&self) {
+        let [ours, peer] = &self.nodes;
+        for (node, other) in [(ours, peer), (peer, ours)] {
+            node.handler.peer_disconnected(other.id);
+            let features = other.handler.provided_init_features(node.id);
+            let init = Init { features, networks: None, remote_network_address: None };
+            node.handler.peer_connected(other.id, &init, true).unwrap();
+        }
+    }
+
     fn hear(&mut self, signatures: &AnnouncementSignatures, then: Vec<Message>) {
         let [ours, peer] = &self.nodes;
         ours.handler.handle_announcement_signatures(peer.id, signatures);
@@ -93,6 +103,38 @@ fn p7_a_new_fee_rate_closes_no_channel_that_is_full_of_dust() {
         let mut pair = Pair::calm(anchors);
         assert!(pair.survives(htlcs, sat, feerate), "{htlcs} HTLCs at {feerate}: {:?}", pair.closed);
     }
+}
+
+#[test]
+fn p7_a_fee_rate_below_the_floor_ends_the_connection_and_not_the_channel() {
+    for (anchors, feerate_per_kw) in [(true, 125), (true, 252), (false, 0)] {
+        let mut pair = Pair::calm(anchors);
+        pair.mine(6);
+        let [ours, peer] = &pair.nodes;
+        let channel_id = ours.channels()[0].channel_id;
+        ours.handler.handle_update_fee(peer.id, &UpdateFee { channel_id, feerate_per_kw });
+        let events = ours.handler.get_and_clear_pending_msg_events();
+        let [MessageSendEvent::HandleError { action, .. }] = &events[..] else { panic!("{events:?}") };
+        assert!(matches!(action, ErrorAction::DisconnectPeerWithWarning { .. }), "{action:?}");
+        pair.reconnect();
+        assert!(pair.survives(1, 5000, 253), "{:?}", pair.closed);
+    }
+}
+
+/// Without the fee rate that it covers, LDK would find the signature invalid.
+#[test]
+fn p7_a_signature_that_follows_a_refused_fee_rate_closes_no_channel() {
+    let mut pair = Pair::calm(true);
+    pair.mine(6);
+    let [ours, peer] = &pair.nodes;
+    pair.their_fees.0.lock().unwrap().usual = 253;
+    peer.manager.timer_tick_occurred();
+    let events = peer.handler.get_and_clear_pending_msg_events();
+    let [MessageSendEvent::UpdateHTLCs { channel_id, updates, .. }] = &events[..] else { panic!("{events:?}") };
+    ours.handler.handle_update_fee(peer.id, &UpdateFee { channel_id: *channel_id, feerate_per_kw: 125 });
+    ours.handler.handle_commitment_signed(peer.id, &updates.commitment_signed[0]);
+    pair.reconnect();
+    assert!(pair.survives(1, 5000, 253), "{:?}", pair.closed);
 }
 
 #[test]
@@ -118,14 +160,8 @@ fn a_peer_that_has_not_seen_the_channel_confirm_is_not_asked_for_its_signatures(
     (0..6).for_each(|_| pair.chain.lock().unwrap().mine());
     pair.sync(0);
     pair.settle();
+    pair.reconnect();
     let [ours, peer] = &pair.nodes;
-    for (node, other) in [(ours, peer), (peer, ours)] {
-        node.handler.peer_disconnected(other.id);
-        let features = other.handler.provided_init_features(node.id);
-        node.handler
-            .peer_connected(other.id, &Init { features, networks: None, remote_network_address: None }, true)
-            .unwrap();
-    }
     let mut events = ours.handler.get_and_clear_pending_msg_events();
     pair.committer.release(pair.committer.take_and_encode());
     events.extend(ours.handler.get_and_clear_pending_msg_events());
