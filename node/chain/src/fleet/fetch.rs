@@ -254,13 +254,39 @@ fn is_whole(block: &Block, hash: BlockHash, network: Network, height: Option<u32
     // Without its witnesses a block has the same hash, but shows no preimages.
     let scripts = || coinbase.output.iter().map(|output| output.script_pubkey.as_bytes());
     let has_segwit = network != Network::Bitcoin || height.is_some_and(|height| height >= SEGWIT_HEIGHT);
-    let is_stripped = has_segwit
-        && scripts().any(|script| script.len() >= 38 && script.starts_with(&COMMITMENT))
-        && coinbase.input.iter().all(|input| input.witness.is_empty());
+    let needs_witnesses = has_segwit && scripts().any(|script| script.len() >= 38 && script.starts_with(&COMMITMENT));
+    let has_witnesses = block.txdata.iter().flat_map(|tx| &tx.input).any(|input| !input.witness.is_empty());
     block.block_hash() == hash
         && root == Some(block.header.merkle_root.to_raw_hash())
         // Repeating the last transactions does not change the root.
         && txids.iter().collect::<HashSet<_>>().len() == txids.len()
-        && block.check_witness_commitment()
-        && !is_stripped
+        // The library does not know the height, so it cannot judge a block without witnesses.
+        && if has_witnesses { block.check_witness_commitment() } else { !needs_witnesses }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitcoin::{Amount, TxOut, Witness, constants::genesis_block};
+
+    use super::*;
+
+    #[test]
+    fn a_witness_commitment_needs_its_witnesses_only_since_segwit() {
+        let mut block = genesis_block(Network::Bitcoin);
+        let before_and_since = |block: &Block| {
+            [SEGWIT_HEIGHT - 1, SEGWIT_HEIGHT].map(|at| is_whole(block, block.block_hash(), Network::Bitcoin, Some(at)))
+        };
+        assert_eq!(before_and_since(&block), [true, true]);
+
+        let commitment = Block::compute_witness_commitment(&block.witness_root().unwrap(), &[0; 32]);
+        let script = [&[0x6a, 0x24, 0xaa, 0x21, 0xa9, 0xed][..], &commitment[..]].concat();
+        block.txdata[0].output.push(TxOut { value: Amount::ZERO, script_pubkey: script.into() });
+        block.header.merkle_root = block.compute_merkle_root().unwrap();
+        assert_eq!(before_and_since(&block), [true, false]);
+
+        for (byte, is_committed) in [(0_u8, true), (1, false)] {
+            block.txdata[0].input[0].witness = Witness::from_slice(&[[byte; 32]]);
+            assert_eq!(before_and_since(&block), [is_committed; 2]);
+        }
+    }
 }
