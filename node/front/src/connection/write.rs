@@ -1,7 +1,8 @@
 //! Writes to a peer: the leader's messages first, and gossip when nothing else is queued.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use holdfast_ops::token_bucket::{Bucket, Rate};
 use holdfast_wire::{
     bolt8::Writer,
     message::{decode, encode},
@@ -17,12 +18,15 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// After this many bytes of gossip, we ping the peer and wait for its pong. A proxy such as Tor takes megabytes from our
 /// socket at once, and payments and pongs would wait behind them.
 const GOSSIP_WINDOW: usize = 64 << 10;
+/// The main network's graph takes hundreds of pings, and LND hangs up beyond 200 at once and ten a second.
+const PINGS: Rate = Rate { at_once: 120, within: Duration::from_secs(15) };
 
 /// Returns when the peer is gone, or when its mailbox is closed and empty.
 pub async fn run(shared: &Shared, state: &State, mut writer: Writer) -> Option<()> {
     let mut may_ask = decode::<Init>(&state.init)?.features.supports_gossip_queries();
     let mut gossip = Subscription::new(&shared.graph);
     let mut unconfirmed = 0;
+    let mut pings = Bucket::full(PINGS, Instant::now());
     loop {
         let ask = async {
             shared.graph.complete().await;
@@ -45,6 +49,7 @@ pub async fn run(shared: &Shared, state: &State, mut writer: Writer) -> Option<(
                 }
                 if unconfirmed >= GOSSIP_WINDOW {
                     writer.push(&encode(&Ping { ponglen: 0, byteslen: 0 })).ok()?;
+                    gossip.pause(pings.borrow(1, PINGS, Instant::now()));
                 }
                 yield_now().await;
                 drop(turn);

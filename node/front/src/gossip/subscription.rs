@@ -53,6 +53,11 @@ impl<'a> Subscription<'a> {
         self.graph.turns.acquire().await.ok()
     }
 
+    /// Delays the next turn by at least this long.
+    pub fn pause(&mut self, time: Duration) {
+        self.not_before = self.not_before.max(Instant::now() + time);
+    }
+
     pub fn next(&mut self) -> Vec<Arc<[u8]>> {
         let (step, now) = (self.graph.step(&mut self.feed), Instant::now());
         self.not_before = now + self.bucket.borrow(step.cost, OF_PEER, now);

@@ -1,6 +1,10 @@
 //! Gossip on its way from a peer through the leader to other peers.
 
-use std::{collections::BTreeMap, sync::Arc, time::UNIX_EPOCH};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Instant, UNIX_EPOCH},
+};
 
 use bitcoin::constants::ChainHash;
 use holdfast_hub::{ChannelMessage, DialReason, Graph, Incoming};
@@ -99,6 +103,23 @@ async fn gossip_waits_for_a_pong_and_the_leaders_messages_do_not() {
     for _ in messages..900 {
         let kind = kind::of(&soon(peer.receive()).await.unwrap());
         assert!(matches!(kind, Some(kind::CHANNEL_ANNOUNCEMENT | kind::CHANNEL_UPDATE)));
+    }
+}
+
+/// LND hangs up beyond 200 pings at once and ten a second. A small graph, sent again and again, stands for a large one.
+#[tokio::test]
+async fn a_long_download_pings_at_most_eight_times_a_second_after_a_burst() {
+    let ((rig, leader, _), nodes) = (start().await, [Keypair::random(), Keypair::random()]);
+    (0..300).flat_map(|id| Channel::new(id, nodes.clone()).gossip(now())).for_each(|one| leader.node.publish(one));
+    let front = rig.front("two", &[&leader]).await;
+    let mut peer = rig.connect(&partner(&[&leader]), &front).await;
+    let began = Instant::now();
+    for earlier_pings in 0..150 {
+        peer.ask_for_gossip().await.unwrap();
+        while kind::of(&soon(peer.reader.read()).await.unwrap()) != Some(kind::PING) {}
+        let seconds = began.elapsed().as_secs_f64();
+        assert!(f64::from(earlier_pings) <= 120.0 + 8.0 * seconds, "{earlier_pings} pings in {seconds} s");
+        peer.send(&msgs::Pong { byteslen: 0 }).await.unwrap();
     }
 }
 
