@@ -57,7 +57,7 @@ pub struct Report {
     pub asked: Option<Instant>,
     /// Its last false answer.
     pub lie: Option<(Instant, String)>,
-    /// Its tip, if others call that invalid, and their reason.
+    /// Its tip, if others call that invalid or fail to check it, and their reason.
     pub disputed: Option<(BlockHash, String)>,
 }
 

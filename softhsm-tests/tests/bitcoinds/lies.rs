@@ -4,7 +4,8 @@ use bitcoin::{
     Amount, Block, BlockHash, CompactTarget, OutPoint, Witness,
     consensus::encode::{deserialize_hex, serialize_hex},
 };
-use holdfast_local::Bitcoind;
+use holdfast_local::{Bitcoind, Probe};
+use holdfast_softhsm_tests::PROMPT;
 use lightning_block_sync::{BlockSource, gossip::UtxoSource};
 use serde_json::json;
 
@@ -102,6 +103,43 @@ async fn p7_a_liar_hides_no_block_no_witness_and_no_spend() {
     honest.mine(1).await.unwrap();
     network.follows(&client).await;
     network.says(&client, 0, "is behind").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p7_a_check_that_a_proxy_refuses_is_no_approval() {
+    let network = Network::start(1).await;
+    let (miner, judge) = (network.bitcoind(), &network.bitcoinds()[0]);
+    let proxy = Proxy::start(judge, None).await;
+    let client = network.client(&[endpoint(judge, proxy.address), direct(miner)]).await;
+    let limit_requests = |bytes: usize| {
+        proxy.answer(move |_, params| (params[0].as_str()?.len() > bytes).then_some(Answer::Status(413)));
+    };
+
+    // The default of nginx.
+    limit_requests(1 << 20);
+    let is_found = async || {
+        let audits = client.audit().await;
+        let failed = audits.iter().map(|audit| audit.large_request_failure.is_some());
+        Ok(Probe::when(failed.eq([true, false]), (), || format!("{audits:?}")))
+    };
+    network.wait_for("the audit to find the proxy's limit", PROMPT, is_found).await.unwrap();
+
+    // Even an empty block is larger.
+    limit_requests(100);
+    let height = miner.height().await.unwrap();
+    judge.disconnect().await.unwrap();
+    miner.mine(1).await.unwrap();
+    network.says(&client, 1, "cannot check its block: answered submitblock with HTTP 413").await;
+    assert_eq!(client.height().await.unwrap(), height);
+
+    // The judge gets the block in another way.
+    judge.rpc("submitblock", &[serialize_hex(&miner.block(height + 1).await.unwrap()).into()]).await.unwrap();
+    network.all_well(&client).await;
+    network.follows(&client).await;
+
+    // Work decides in the end.
+    miner.mine(6).await.unwrap();
+    network.follows(&client).await;
 }
 
 /// A block on top of the tip with proof of work, which no bitcoind has.

@@ -3,15 +3,17 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use holdfast_bitcoind::{Failure, Method};
+use holdfast_bitcoind::{Failure, Method, Rpc};
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{self, timeout_at};
 
 use super::{Fleet, Member};
 
 const PATIENCE: Duration = Duration::from_secs(3);
 /// JSON-RPC's code for an internal error.
 const INTERNAL: i64 = -32603;
+/// The length of the largest block in hex.
+const LARGEST_BLOCK: usize = 8_000_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Audit {
@@ -21,13 +23,21 @@ pub struct Audit {
     pub is_before_30: bool,
     /// It refuses to estimate fees, as with `blocksonly`.
     pub has_no_estimator: bool,
+    /// Why a request with the size of a full block fails, although small ones succeed.
+    pub large_request_failure: Option<String>,
 }
 
 impl Fleet {
     /// Leaves out the bitcoinds that do not answer in time.
     pub async fn audit(&self) -> Vec<Audit> {
         let sources = self.view().sources(None, Instant::now());
-        let audits = self.members(&sources).into_iter().map(|member| timeout(PATIENCE, audit(member)));
+        let deadline = time::Instant::now() + PATIENCE;
+        let audits = self.members(&sources).into_iter().map(|member| async move {
+            let audit = timeout_at(deadline, audit(member.clone())).await.ok()?;
+            // A slow link must not hide the other findings.
+            let large_request_failure = timeout_at(deadline, send_large_request(&member.rpc)).await.ok().flatten();
+            Some(Audit { large_request_failure, ..audit })
+        });
         join_all(audits).await.into_iter().flatten().collect()
     }
 }
@@ -51,5 +61,13 @@ async fn audit(Member { name, rpc, .. }: Member) -> Audit {
         forbidden,
         is_before_30,
         has_no_estimator: matches!(estimate, Err(Failure::Refused { code: INTERNAL, .. })),
+        large_request_failure: None,
     }
+}
+
+/// Returns why the request has not reached bitcoind. If it does, bitcoind refuses it because it is no block.
+async fn send_large_request(rpc: &Rpc) -> Option<String> {
+    let answer = rpc.call::<Value>(Method::SubmitBlock, &["x".repeat(LARGEST_BLOCK).into()]).await;
+    let Err(Failure::Away(why) | Failure::Lie(why)) = answer else { return None };
+    rpc.call::<Value>(Method::GetBlockchainInfo, &[]).await.is_ok().then_some(why)
 }

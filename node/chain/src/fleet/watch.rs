@@ -32,6 +32,8 @@ const DECISIVE_LEAD: u32 = 6;
 enum Verdict {
     Valid,
     Invalid(String),
+    /// The judge is up, but the block did not reach it, as behind a proxy that limits the size of requests.
+    Failed(String),
     Unknown,
 }
 
@@ -46,9 +48,10 @@ impl Fleet {
                 look = self.look(member).await;
             }
             self.update(|view| {
+                let best = look.as_ref().ok().map(|(info, _)| info.best);
+                let is_followed = best.is_some_and(|best| view.is_in_chain(best));
                 if let Some(report) = view.reports.get_mut(&member.id) {
-                    let best = look.as_ref().ok().map(|(info, _)| info.best);
-                    report.disputed.take_if(|(block, _)| best.is_some_and(|best| best != *block));
+                    report.disputed.take_if(|(block, _)| is_followed || best.is_some_and(|best| best != *block));
                     (report.look, report.asked) = (Some(look.map_err(|failure| failure.to_string())), None);
                 }
             });
@@ -143,6 +146,7 @@ impl Fleet {
         let judges = self.members(&claim.judges);
         let mut verdicts: FuturesUnordered<_> = judges.iter().map(|judge| verdict(judge, &blocks)).collect();
         let mut objections = Vec::new();
+        let mut failures = Vec::new();
         while let Some(verdict) = verdicts.next().await {
             match verdict {
                 Verdict::Valid => {
@@ -151,13 +155,14 @@ impl Fleet {
                     return Ok(());
                 }
                 Verdict::Invalid(why) => objections.push(why),
+                Verdict::Failed(why) => failures.push(why),
                 Verdict::Unknown => {}
             }
         }
         match objections.len() {
-            0 => Ok(()),
-            1 if claim.lead >= DECISIVE_LEAD => Ok(()),
-            _ => Err(objections.join("; ")),
+            0 if failures.is_empty() => Ok(()),
+            0 | 1 if claim.lead >= DECISIVE_LEAD => Ok(()),
+            _ => Err([objections, failures].concat().join("; ")),
         }
     }
 }
@@ -188,7 +193,17 @@ async fn verdict(judge: &Member, blocks: &[Arc<Block>]) -> Verdict {
         }
         Ok::<_, Failure>(verdict)
     };
-    timeout(VERDICT, submit).await.ok().and_then(Result::ok).unwrap_or(Verdict::Unknown)
+    let why = match timeout(VERDICT, submit).await {
+        Ok(Ok(verdict)) => return verdict,
+        Ok(Err(failure)) => failure.to_string(),
+        Err(_) => format!("no verdict in {} s", VERDICT.as_secs()),
+    };
+    tracing::warn!(bitcoind = judge.name, "a bitcoind cannot check another's block: {why}");
+    // One that has gone down meanwhile must delay nothing. Its own status reports it.
+    match judge.rpc.call_within::<Info>(SLOW, Method::GetBlockchainInfo, &[]).await {
+        Ok(_) => Verdict::Failed(format!("{} cannot check its block: {why}", judge.name)),
+        Err(_) => Verdict::Unknown,
+    }
 }
 
 fn unlinked(why: Unlinked) -> Failure {

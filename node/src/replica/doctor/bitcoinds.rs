@@ -39,6 +39,10 @@ pub(super) fn judge_audit(audit: &Audit) -> impl Iterator<Item = Finding> {
     let rights = format!("it does not allow {}", audit.forbidden.join(","));
     let rows = [
         (!audit.forbidden.is_empty()).then(|| RIGHTS.found(&subject, rights)),
+        audit
+            .large_request_failure
+            .as_ref()
+            .map(|why| PROXY.found(&subject, format!("a full block does not reach it: {why}"))),
         audit.has_no_estimator.then(|| FEES.found(&subject, "it does not estimate fees")),
         audit.is_before_30.then(|| OLD.found(&subject, "it is older than Bitcoin Core 30")),
     ];
@@ -50,6 +54,12 @@ const RIGHTS: Check = Check {
     severity: Risk,
     risk: "a close, a claim or a recovery may fail when you need it",
     remedy: "add these calls to its rpcwhitelist: docs/how-to/bitcoinds.md",
+};
+const PROXY: Check = Check {
+    name: "bitcoind-proxy",
+    severity: Risk,
+    risk: "it cannot check the blocks of your other bitcoinds, so the node may follow the chain late",
+    remedy: "let its proxy pass requests of 16 MB: docs/how-to/bitcoinds.md",
 };
 const FEES: Check = Check {
     name: "bitcoind-fees",
@@ -103,6 +113,7 @@ mod tests {
         assert_eq!(found(Audit { forbidden: vec!["submitpackage"], ..Audit::default() }), "bitcoind-rights");
         assert_eq!(found(Audit { is_before_30: true, ..Audit::default() }), "bitcoind-old");
         assert_eq!(found(Audit { has_no_estimator: true, ..Audit::default() }), "bitcoind-fees");
+        assert_eq!(found(Audit { large_request_failure: Some("413".into()), ..Audit::default() }), "bitcoind-proxy");
     }
 
     #[test]
