@@ -22,6 +22,8 @@ pub struct ClaimCoin {
     pub utxo: Utxo,
     /// The claim for which it is reserved.
     pub holder: Option<ClaimId>,
+    /// The bid of a child that still spends the coin, although its commitment has confirmed without it.
+    pub stale_bid: Option<Bid>,
     /// Its transaction, if that is unconfirmed.
     pub parent: Option<Arc<Transaction>>,
     /// That transaction and its unconfirmed ancestors.
@@ -36,6 +38,7 @@ impl Wallet {
         let describe = |coin: &LocalOutput| ClaimCoin {
             utxo: utxo(coin),
             holder: inner.reservations.holder(&coin.outpoint),
+            stale_bid: inner.reservations.stale_bid(&coin.outpoint),
             parent: unconfirmed.get(coin.outpoint.txid).cloned(),
             ancestors: unconfirmed.below([coin.outpoint.txid], FeeRate::MAX),
         };

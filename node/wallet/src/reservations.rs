@@ -3,7 +3,7 @@
 //! Until a claim is confirmed, LDK keeps replacing its transaction with one that pays more from the same coins. So the coins
 //! stay reserved until none of the claim's transactions can confirm any more.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 use bitcoin::{Block, OutPoint, Transaction};
 use holdfast_model::KvKey;
@@ -31,6 +31,9 @@ struct Claim {
     spent_at: Option<u32>,
     #[serde(default)]
     bid: Option<Bid>,
+    /// The last bid, if a block has taken only the commitment. Its transaction is useless then, but stays in mempools.
+    #[serde(default)]
+    stale_bid: Option<Bid>,
 }
 
 /// What a claim's transaction takes from the wallet.
@@ -76,6 +79,11 @@ impl Reservations {
         self.0.get(id)?.bid.clone()
     }
 
+    /// The bid of a child that still spends the coin, although its commitment has confirmed without it.
+    pub fn stale_bid(&self, coin: &OutPoint) -> Option<Bid> {
+        self.0.get(&self.holder(coin)?)?.stale_bid.clone()
+    }
+
     pub fn record_bid(&mut self, kv: &Kv, id: ClaimId, bid: Bid) {
         self.change(kv, id, |claim| claim.bid = Some(bid));
     }
@@ -87,6 +95,7 @@ impl Reservations {
             claim.needs.clone_from(needs);
             claim.coins.extend(coins);
             claim.spent_at = None;
+            claim.stale_bid = None;
         });
     }
 
@@ -116,11 +125,17 @@ impl Reservations {
         if self.0.is_empty() {
             return;
         }
-        let spent: HashSet<_> =
-            block.txdata.iter().flat_map(|tx| &tx.input).map(|input| input.previous_output).collect();
-        let settled = self.0.iter().filter(|(_, claim)| claim.needs.iter().any(|output| spent.contains(output)));
+        let spenders: HashMap<_, _> =
+            block.txdata.iter().flat_map(|tx| tx.input.iter().map(move |input| (input.previous_output, tx))).collect();
+        let settled = self.0.iter().filter(|(_, claim)| claim.needs.iter().any(|output| spenders.contains_key(output)));
         for id in settled.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.change(kv, id, |claim| (claim.spent_at, claim.bid) = (Some(height), None));
+            self.change(kv, id, |claim| {
+                let mut mined = claim.needs.iter().filter_map(|output| Some(spenders.get(output)?.compute_txid()));
+                let is_only_parent = mined.all(|txid| claim.needs.iter().any(|output| output.txid == txid));
+                let bid = claim.bid.take();
+                claim.stale_bid = if is_only_parent { bid } else { None };
+                claim.spent_at = Some(height);
+            });
         }
         let is_over = |claim: &Claim| claim.spent_at.is_some_and(|spent_at| height + 1 >= spent_at + ANTI_REORG_DELAY);
         for id in self.0.iter().filter(|(_, claim)| is_over(claim)).map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -157,7 +172,7 @@ impl Reservations {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{collections::HashSet, sync::Arc};
 
     use bitcoin::{Amount, Txid, hashes::Hash};
     use lightning::chain::Listen;
@@ -244,6 +259,24 @@ mod tests {
         wallet.recalled(&recall);
         let next = open(&kv);
         assert_eq!((holders(&next), free(&next), next.unconfirmed()), (vec![None], COIN - 9000, vec![recall]));
+    }
+
+    #[test]
+    fn a_child_stays_known_as_stale_only_while_it_can_confirm() {
+        let ours = spending(&[output(100)]);
+        let theirs = pay(Default::default(), 2000, 100);
+        let anchor = OutPoint { txid: ours.compute_txid(), vout: 0 };
+        for (mined, is_stale) in
+            [(vec![ours.clone()], true), (vec![theirs], false), (vec![ours, spending(&[anchor])], false)]
+        {
+            let kv = Arc::new(Memory::default());
+            let (wallet, coins) = funded(&kv, 1);
+            assert!(wallet.reserve_for(CLOSE, &[output(100), anchor].into(), &coins));
+            let bid = Bid { rate: 5000, height: 1, deadline: None, weight: 1400, coins, fee_sat: 9000, pieces: 1 };
+            wallet.record_bid(CLOSE, bid.clone());
+            mine(&wallet, mined);
+            assert_eq!(open(&kv).claim_coins()[0].stale_bid, is_stale.then_some(bid));
+        }
     }
 
     #[test]

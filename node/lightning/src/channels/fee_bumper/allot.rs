@@ -7,7 +7,7 @@ use holdfast_wallet::{Bid, ClaimCoin};
 use lightning::chain::ClaimId;
 
 use super::{
-    rates::{Claim, MAX_FEE_SAT, REPLACEMENT_RATE, fee_of, rate_of},
+    rates::{Claim, MAX_FEE_SAT, REPLACEMENT_RATE, fee_of, fee_to_replace, rate_of},
     weights,
 };
 
@@ -61,6 +61,8 @@ struct Round<'a> {
 enum Tier {
     Own,
     Free,
+    /// Taking it replaces a child whose commitment has confirmed without it.
+    Stale,
     /// Taking it replaces the transaction of a claim that can wait longer.
     Taken,
     /// Nodes before Bitcoin Core 30 relay its child only if the commitment pays enough by itself.
@@ -117,7 +119,7 @@ impl<'a> Round<'a> {
         let mut coins: Vec<_> = allowed.filter_map(|coin| Some((self.tier(request, coin)?, *coin))).collect();
         coins.sort_by_key(|(_, coin)| (Reverse(value(coin)), coin.utxo.outpoint));
         let suffices = |coins: &[&ClaimCoin]| total(coins) >= self.fee_sat(request, coins, 1);
-        for tier in [Tier::Own, Tier::Free, Tier::Taken, Tier::Unconfirmed, Tier::Stuck] {
+        for tier in [Tier::Own, Tier::Free, Tier::Stale, Tier::Taken, Tier::Unconfirmed, Tier::Stuck] {
             let coins: Vec<&ClaimCoin> = coins.iter().filter(|(its, _)| *its <= tier).map(|(_, coin)| *coin).collect();
             let smallest = coins.rchunks(1).find(|coin| suffices(coin));
             let largest =
@@ -141,6 +143,7 @@ impl<'a> Round<'a> {
             Some(holder) if request.rank() < holder.rank() => Tier::Taken,
             // One that is served already has chosen other coins, but its old transaction may still be in the mempool.
             Some(_) => return None,
+            None if coin.stale_bid.is_some() => Tier::Stale,
             None => Tier::Free,
         };
         Some(match coin.ancestors.shortfall(FeeRate::from_sat_per_kwu(request.rate.into())).to_sat() {
@@ -174,6 +177,8 @@ impl<'a> Round<'a> {
         rivals.dedup();
         let bids = rivals.iter().filter_map(|id| self.by_id.get(id)?.last.as_ref());
         let replaced: u64 = bids.map(|bid| bid.fee_sat + fee_of(REPLACEMENT_RATE, weight)).sum();
+        let stale: HashMap<_, _> = coins.iter().filter_map(|coin| coin.holder.zip(coin.stale_bid.as_ref())).collect();
+        let replaced = replaced + stale.values().map(|child| fee_to_replace(child, weight)).sum::<u64>();
         let for_pieces = fee_of(*rate, weights::CHANGE * (pieces - 1));
         at_rate.max(replaced).min(claim.budget_sat() + for_pieces).min(MAX_FEE_SAT)
     }

@@ -11,6 +11,9 @@ pub const MAX_FEE_SAT: u64 = 5_000_000;
 /// A replacement must pay this much more, for its own weight: 1 sat/vB (BIP 125).
 pub const REPLACEMENT_RATE: u32 = 253;
 
+/// A child's fee includes its anchor.
+pub const ANCHOR_SAT: u64 = 330;
+
 /// A bid reaches its ceiling this many blocks before the deadline.
 const SPARE_BLOCKS: u32 = 2;
 /// Even a late claim takes this many blocks to reach its ceiling, because a lower bid may well confirm.
@@ -77,6 +80,17 @@ pub fn halves(bid: &Bid, last_rate: u32) -> Vec<Bid> {
     let halves = (1..=3).map(|times| Bid { rate: bid.rate >> times, fee_sat: bid.fee_sat >> times, ..bid.clone() });
     // Without change, the coins set the fee.
     halves.filter(|half| half.pieces > 0 && half.rate >= last_rate + REPLACEMENT_RATE).collect()
+}
+
+/// The fee with which a transaction of this weight replaces an anchor's child. It must exceed the child's fee, and also its
+/// rate, which is high because the child was meant to pay for a commitment too.
+pub fn fee_to_replace(child: &Bid, weight: u64) -> u64 {
+    let most_weight =
+        weights::FRAME + weights::ANCHOR + weights::COIN * child.coins.len() as u64 + weights::CHANGE * child.pieces;
+    let fee_sat = child.fee_sat + ANCHOR_SAT;
+    // Signatures may be shorter than planned, and much shorter for a taproot coin.
+    let rate = rate_of(fee_sat, most_weight * 9 / 10).min(MAX_FEE_RATE / 100 * 98);
+    fee_sat.max(fee_of(rate, weight)) + fee_of(REPLACEMENT_RATE, weight)
 }
 
 pub fn rate_of(fee_sat: u64, weight: u64) -> u32 {

@@ -12,12 +12,9 @@ use holdfast_wallet::ClaimCoin;
 
 use super::{
     allot::{Allotment, Request, total},
-    rates::{REPLACEMENT_RATE, fee_of, rate_of},
+    rates::{ANCHOR_SAT, REPLACEMENT_RATE, fee_of, rate_of},
     weights,
 };
-
-/// A child's fee includes its anchor.
-const ANCHOR_SAT: u64 = 330;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Recall {

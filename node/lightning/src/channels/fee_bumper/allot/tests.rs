@@ -17,10 +17,16 @@ fn request(number: u8, sat_per_vb: u32, blocks_left: u32) -> Request {
     Request { id: ClaimId([number; 32]), claim, rate: sat_per_vb * 250, is_outbid: false, is_child: true, last: None }
 }
 
+fn timeout(number: u8, sat_per_vb: u32, blocks_left: u32) -> Request {
+    let child = request(number, sat_per_vb, blocks_left);
+    let claim = Claim { weight: weights::FRAME + weights::htlc(false), paid_sat: 0, ..child.claim };
+    Request { claim, is_child: false, ..child }
+}
+
 fn coin(vout: u32, sat: u64) -> ClaimCoin {
     let outpoint = OutPoint { txid: Txid::all_zeros(), vout };
     let utxo = Utxo::new_v0_p2wpkh(outpoint, Amount::from_sat(sat), &WPubkeyHash::all_zeros());
-    ClaimCoin { utxo, holder: None, parent: None, ancestors: Ancestors::NONE }
+    ClaimCoin { utxo, holder: None, stale_bid: None, parent: None, ancestors: Ancestors::NONE }
 }
 
 fn unconfirmed(vout: u32, sat: u64, fee_sat: u64) -> ClaimCoin {
@@ -120,6 +126,18 @@ fn a_replacement_adds_an_unconfirmed_coin_only_when_the_others_are_used_up() {
         request.last = only(&request, &coins).bid;
         assert_eq!(request.last.as_ref().map(|bid| (vouts(bid), bid.rate / 250)), Some(expected));
     }
+}
+
+#[test]
+fn a_claim_avoids_the_coin_of_a_stale_child_or_beats_its_fee_and_its_rate() {
+    let close = request(1, 100, 30);
+    let child = only(&close, &[coin(0, 500_000)]).bid.unwrap();
+    let stale = ClaimCoin { holder: Some(close.id), stale_bid: Some(child.clone()), ..coin(0, 500_000) };
+    let htlc = timeout(2, 100, 30);
+    assert_eq!(vouts(&only(&htlc, &[stale.clone(), coin(1, 900_000)]).bid.unwrap()), [1]);
+    let bid = only(&htlc, &[stale]).bid.unwrap();
+    // The child has 179 vB, and the claim 266.
+    assert!(bid.fee_sat / 266 > (child.fee_sat + 330) / 179 && bid.fee_sat < 2 * child.fee_sat, "{bid:?}");
 }
 
 proptest! {

@@ -1,0 +1,43 @@
+//! The claims of HTLCs get their fees from a wallet with few coins.
+
+use bitcoin::consensus::encode::serialize_hex;
+use holdfast_softhsm_tests::{
+    Scene,
+    onchain::{outpoint, output_of},
+};
+use serde_json::json;
+
+use super::{CUSTOMER, builder, deposit, fund};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_claim_replaces_the_child_that_its_commitment_did_not_need() {
+    let scene = one_channel_and_one_coin().await;
+    scene.hold_ordered(scene.alice(), 50_000).await.unwrap();
+    scene.alice().halt().await.unwrap();
+    let channel = scene.channel_with(scene.alice()).await.unwrap();
+    let coin = outpoint(&scene.utxos().await.unwrap()[0].outpoint).unwrap();
+    pass_until(&scene, channel.htlcs[0].expiry_height.try_into().unwrap()).await;
+
+    scene.force_close(&channel).await.unwrap();
+    let child = scene.unconfirmed_spender("the anchor's child", coin).await.unwrap();
+    let commitment = scene.bitcoind().unconfirmed(child.input[0].previous_output.txid).await.unwrap();
+    scene.bitcoind().rpc("generateblock", &[json!(CUSTOMER), json!([serialize_hex(&commitment)])]).await.unwrap();
+    let claim = scene.unconfirmed_spender("the claim", output_of(&commitment, 50_000)).await.unwrap();
+    assert!(claim.input.iter().any(|input| input.previous_output == coin));
+}
+
+async fn one_channel_and_one_coin() -> Scene {
+    let builder = builder(&["alice"]).replicas(1).node_tables("[wallet]\nreserve_per_channel_sat = 0\n");
+    let scene = Scene::start(builder).await.unwrap();
+    deposit(&scene, 100_000_000).await.unwrap();
+    fund(&scene, scene.alice()).await.unwrap();
+    scene.mine(1).await.unwrap();
+    scene.open_channel_to(scene.alice(), 5_000_000).await.unwrap();
+    scene
+}
+
+/// Mines empty blocks up to this height.
+async fn pass_until(scene: &Scene, height: u32) {
+    scene.bitcoind().mine_empty(height - scene.bitcoind().height().await.unwrap()).await.unwrap();
+    scene.synced().await.unwrap();
+}
