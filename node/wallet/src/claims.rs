@@ -80,6 +80,21 @@ impl Wallet {
         self.saw_unconfirmed(tx);
     }
 
+    /// Builds a transaction that pays a free coin back to the wallet, as these pieces and the rest. Promises the coin to it
+    /// until it is broadcast or you call [`Wallet::release`].
+    pub fn build_split(&self, coin: OutPoint, pieces: &[Amount], fee: Amount) -> Result<Psbt, WalletError> {
+        let mut inner = self.lock();
+        let free = inner.wallet.get_utxo(coin).filter(|found| inner.may_pay(found));
+        let value = free.ok_or(WalletError::Coin(coin, "is spent or promised"))?.txout.value;
+        let rest = value.checked_sub(pieces.iter().copied().sum::<Amount>() + fee).unwrap_or_default();
+        let script = inner.own_script();
+        let outputs = pieces.iter().chain([&rest]).map(|value| TxOut { value: *value, script_pubkey: script.clone() });
+        let height = inner.wallet.latest_checkpoint().height();
+        let psbt = assemble(&mut inner, &[coin], outputs.collect(), height)?;
+        inner.wallet.lock_outpoint(coin);
+        Ok(psbt)
+    }
+
     /// Frees the coins of the claims that need an output which no block will ever spend: it was never created, or is gone.
     pub fn release_claims(&self, output: OutPoint) {
         self.lock().reservations.release(self.kv(), output);

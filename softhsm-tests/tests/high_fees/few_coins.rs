@@ -7,7 +7,7 @@ use holdfast_softhsm_tests::{
 };
 use serde_json::json;
 
-use super::{CUSTOMER, builder, deposit, fund};
+use super::{CUSTOMER, builder, deposit, fund, metric};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_a_claim_replaces_the_child_that_its_commitment_did_not_need() {
@@ -24,6 +24,34 @@ async fn p6_a_claim_replaces_the_child_that_its_commitment_did_not_need() {
     scene.bitcoind().rpc("generateblock", &[json!(CUSTOMER), json!([serialize_hex(&commitment)])]).await.unwrap();
     let claim = scene.unconfirmed_spender("the claim", output_of(&commitment, 50_000)).await.unwrap();
     assert!(claim.input.iter().any(|input| input.previous_output == coin));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p9_more_claims_than_coins_are_all_funded_and_hold_up_no_withdrawal() {
+    let scene = one_channel_and_one_coin().await;
+    deposit(&scene, 50_000_000).await.unwrap();
+    for amount_sat in 50_000..50_004 {
+        scene.mine(1).await.unwrap();
+        scene.hold_ordered(scene.alice(), amount_sat).await.unwrap();
+    }
+    scene.alice().halt().await.unwrap();
+    let mut channel = scene.channel_with(scene.alice()).await.unwrap();
+    let coins = scene.utxos().await.unwrap();
+    let smaller = outpoint(&coins.iter().min_by_key(|coin| coin.amount_sat).unwrap().outpoint).unwrap();
+    scene.force_close(&channel).await.unwrap();
+    let child = scene.unconfirmed_spender("the anchor's child", smaller).await.unwrap();
+    let commitment = scene.bitcoind().unconfirmed(child.input[0].previous_output.txid).await.unwrap();
+    scene.bitcoind().mine(1).await.unwrap();
+
+    channel.htlcs.sort_by_key(|htlc| htlc.expiry_height);
+    for htlc in &channel.htlcs {
+        pass_until(&scene, htlc.expiry_height.try_into().unwrap()).await;
+        let output = output_of(&commitment, (htlc.amount_msat / 1000).try_into().unwrap());
+        scene.unconfirmed_spender("a claim", output).await.unwrap();
+    }
+    metric(&scene, "holdfast_claims_underfunded", |claims| claims == 0.0).await.unwrap();
+    let sent = scene.ok(&["wallet", "send", CUSTOMER, "50000000sat"]);
+    assert!(scene.bitcoind().mempool().await.unwrap().contains(&sent["txid"].as_str().unwrap().parse().unwrap()));
 }
 
 async fn one_channel_and_one_coin() -> Scene {

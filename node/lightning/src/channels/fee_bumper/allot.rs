@@ -32,7 +32,7 @@ pub struct Request {
 #[derive(Clone, Debug, Default)]
 pub struct Allotment {
     pub bid: Option<Bid>,
-    /// Whether no confirmed coins pay for the rate that the claim wants.
+    /// Whether the coins do not pay for the rate that the claim wants, or a full mempool may refuse them.
     pub is_short: bool,
 }
 
@@ -103,15 +103,23 @@ impl<'a> Round<'a> {
             self.fund(request, is_allowed).filter(|bid| bid.rate == request.rate || is_better(last, bid))
         });
         let fresh = relayed.or_else(|| self.fund(request, |_| true));
-        // A full mempool may take neither an unconfirmed coin's ancestors, nor a replacement that needs them.
-        let is_unconfirmed =
-            |bid: &Bid| self.coins.iter().any(|coin| coin.parent.is_some() && bid.coins.contains(&coin.utxo.outpoint));
-        let is_short = fresh.as_ref().is_none_or(|bid| bid.rate < request.rate || is_unconfirmed(bid));
+        let is_short = fresh.as_ref().is_none_or(|bid| bid.rate < request.rate || !self.is_relayed(request, bid));
         let bid = match standing {
             Some(last) if !fresh.as_ref().is_some_and(|bid| is_better(last, bid)) => Some(last.clone()),
             _ => fresh,
         };
         Allotment { bid, is_short }
+    }
+
+    /// Whether full mempools take the bid. They take one unconfirmed parent together with its child, but no more ancestors,
+    /// and before Bitcoin Core 31 no replacement that adds such a parent.
+    fn is_relayed(&self, request: &Request, bid: &Bid) -> bool {
+        let is_chosen = |coin: &ClaimCoin| bid.coins.contains(&coin.utxo.outpoint);
+        let involved = self.coins.iter().filter(|coin| is_chosen(coin) || coin.holder == Some(request.id));
+        let may_have_parent = !request.is_child && involved.count() == 1;
+        self.coins.iter().filter(|coin| is_chosen(coin)).all(|coin| {
+            coin.parent.as_ref().is_none_or(|parent| may_have_parent && coin.ancestors.weight <= parent.weight())
+        })
     }
 
     fn fund(&self, request: &Request, is_allowed: impl Fn(&ClaimCoin) -> bool) -> Option<Bid> {

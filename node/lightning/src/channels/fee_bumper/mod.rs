@@ -4,7 +4,7 @@
 //! collected, and a *round* decides about all of them: [`stakes`] says what each claim is worth and when it is due, [`rates`]
 //! what it bids, [`allot`] with which coins, and [`package`] builds its transactions. [`refused`] adds the
 //! commitments that LDK cannot ask for, and [`reorganised`] those that it forgets. [`recall`] moves a coin from one
-//! claim to another.
+//! claim to another, and [`mod@split`] keeps the claims from holding all coins.
 
 mod allot;
 mod package;
@@ -12,6 +12,7 @@ mod rates;
 mod recall;
 pub mod refused;
 pub mod reorganised;
+mod split;
 mod stakes;
 pub(super) mod weights;
 
@@ -43,6 +44,7 @@ use self::{
     allot::{Allotment, Request, allot},
     rates::{Estimates, rate_of},
     recall::{Recall, recalls},
+    split::{Split, split},
     stakes::Closing,
 };
 use super::{spends::ChannelSpends, unfunded::Unfunded};
@@ -167,6 +169,12 @@ impl FeeBumper {
         }
         let mut coins = if requests.is_empty() { Vec::new() } else { self.wallet.claim_coins() };
         let mut allotments = allot(&requests, &coins, height);
+        let upcoming = closing.values().map(|closing| closing.expiries.range(height + 1..).count()).sum();
+        if let Some(split) = split(&requests, &allotments, &coins, upcoming, height) {
+            self.split(&split);
+            coins = self.wallet.claim_coins();
+            allotments = allot(&requests, &coins, height);
+        }
         let recalls = recalls(&requests, &allotments, &coins);
         if !recalls.is_empty() {
             recalls.iter().for_each(|recall| self.recall(recall));
@@ -198,7 +206,11 @@ impl FeeBumper {
                 false => None,
             };
             let balance_sat = on_close.map(Balance::claimable_amount_satoshis).sum();
-            Some((id, Closing { balance_sat, has_htlcs, offered }))
+            let expiries = balances.iter().filter_map(|balance| match balance {
+                Balance::MaybeTimeoutClaimableHTLC { claimable_height, .. } => Some(*claimable_height),
+                _ => None,
+            });
+            Some((id, Closing { balance_sat, has_htlcs, offered, expiries: expiries.collect() }))
         };
         monitors.list_monitors().into_iter().filter_map(repeat).collect()
     }
@@ -316,6 +328,24 @@ impl FeeBumper {
                 self.broadcaster.broadcast_transactions(&[&tx]);
             }
             Err(error) => tracing::warn!(%error, ?coins, "cannot recall coins for a more urgent claim"),
+        }
+    }
+
+    /// If this fails, a claim takes the whole coin.
+    fn split(&self, &Split { coin, pieces, piece_sat, fee_sat }: &Split) {
+        let built =
+            self.wallet.build_split(coin, &vec![Amount::from_sat(piece_sat); pieces], Amount::from_sat(fee_sat));
+        let signed = built.map_err(|error| error.to_string()).and_then(|psbt| {
+            let signed = self.signing_wallet.sign(psbt.clone());
+            signed.inspect_err(|_| self.wallet.release(&psbt.unsigned_tx)).map_err(|error| error.to_string())
+        });
+        match signed {
+            Ok(tx) => {
+                tracing::info!(txid = %tx.compute_txid(), fee_sat, %coin, pieces, "splitting a coin for claims");
+                self.wallet.saw_unconfirmed(&tx);
+                self.broadcaster.broadcast_transactions(&[&tx]);
+            }
+            Err(error) => tracing::warn!(%error, %coin, "cannot split a coin for claims"),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Reads from LDK's events what a claim is worth, and when it is due.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use holdfast_chain::{MAX_FEE_RATE, unhurried_budget_sat};
 use holdfast_encoding::OfferedHtlc;
@@ -28,6 +28,8 @@ pub struct Closing {
     pub has_htlcs: bool,
     /// Our HTLCs in each of the peer's commitments, if they could be read.
     pub offered: Option<Vec<Vec<OfferedHtlc>>>,
+    /// The heights at which our unsettled HTLCs expire.
+    pub expiries: BTreeSet<u32>,
 }
 
 impl Closing {
@@ -133,7 +135,9 @@ mod tests {
             payment_hash: PaymentHash([1; 32]),
             transaction_output_index: Some(2),
         };
-        let worth = |offered| Closing { balance_sat: 1_000_000, has_htlcs: true, offered }.worth_sat(&[&ours]);
+        let worth = |offered| {
+            Closing { balance_sat: 1_000_000, has_htlcs: true, offered, ..Closing::default() }.worth_sat(&[&ours])
+        };
         let (same, unanswered) = (([1; 32], 2_000_000), ([2; 32], 700_000_000));
         assert_eq!(worth(Some(vec![vec![same]])), 52_000);
         assert_eq!(worth(Some(vec![vec![same], vec![same, same, unanswered]])), 754_000);

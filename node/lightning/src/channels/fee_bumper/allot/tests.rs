@@ -7,7 +7,10 @@ use holdfast_wallet::Ancestors;
 use lightning::events::bump_transaction::Utxo;
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 
-use super::{super::recall::recalls, *};
+use super::{
+    super::{recall::recalls, split::split},
+    *,
+};
 
 const HEIGHT: u32 = 1000;
 const WEIGHT: u64 = weights::COMMITMENT + weights::FRAME + weights::ANCHOR;
@@ -138,6 +141,22 @@ fn a_claim_avoids_the_coin_of_a_stale_child_or_beats_its_fee_and_its_rate() {
     let bid = only(&htlc, &[stale]).bid.unwrap();
     // The child has 179 vB, and the claim 266.
     assert!(bid.fee_sat / 266 > (child.fee_sat + 330) / 179 && bid.fee_sat < 2 * child.fee_sat, "{bid:?}");
+}
+
+#[test]
+fn the_last_large_coin_is_split_for_the_claims_that_lack_one() {
+    let planned = |requests: &[Request], coins: &[ClaimCoin]| {
+        split(requests, &allot(requests, coins, HEIGHT), coins, 2, HEIGHT).map(|split| split.pieces)
+    };
+    let requests: Vec<_> = (0..12).map(|number| timeout(number, 5, 24 + u32::from(number))).collect();
+    let coins: Vec<_> = (0..8).map(|vout| coin(vout, 100_000_000)).collect();
+    assert_eq!([7, 8, 12].map(|claims| planned(&requests[..claims], &coins)), [None, Some(3), Some(7)]);
+
+    assert_eq!(planned(&requests[..1], &coins[..1]), None, "a single claim");
+    assert_eq!(planned(&requests, &[coin(0, 1_000_000)]), None, "a small coin");
+    assert_eq!(planned(&requests, &[unconfirmed(0, 100_000_000, 1000)]), None, "the rest of a split");
+    assert_eq!(planned(&[timeout(0, 5, 10), timeout(1, 5, 30)], &coins[..1]), None, "an urgent claim");
+    assert_eq!(planned(&[request(0, 5, 24), timeout(1, 5, 30)], &coins[..1]), None, "an anchor's child");
 }
 
 proptest! {
