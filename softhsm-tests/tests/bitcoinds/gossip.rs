@@ -22,8 +22,8 @@ async fn a_pruned_bitcoind_checks_channels_of_any_age() {
     let old = fund(&scene).await;
     assert!(u64::from(prune(&scene, pruned).await) > old.id >> 40);
     let new = fund(&scene).await;
-    // A new leader reads the last 36 blocks whole, to find closed channels.
-    scene.mine(40).await.unwrap();
+    // A new leader reads the last 96 blocks whole, to find closed channels.
+    scene.mine(100).await.unwrap();
     let proxy = Proxy::start(pruned, None).await;
     replica.stop().unwrap();
     replica.use_bitcoinds(&proxy.table(pruned)).unwrap();

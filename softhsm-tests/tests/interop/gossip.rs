@@ -109,7 +109,7 @@ async fn missed_close(stage: &Stage, far: &str) -> Result<()> {
     stage.stop_replicas()?;
     bob.close_channel(bob.channels()[0].user_channel_id, alice.node_id(), false).await?;
     stage.unconfirmed_transaction("the close").await?;
-    stage.bitcoind().mine(20).await?;
+    stage.bitcoind().mine(80).await?;
     stage.start_replicas().await?;
     let is_current =
         |graph: &Vec<v1::GraphChannel>| graph.len() == 2 && graph.iter().all(|channel| channel.short_channel_id != far);

@@ -15,7 +15,9 @@ const LOOK: Duration = Duration::from_secs(10);
 /// A new leader reconnects to its peers before it reads old blocks.
 const PEERS_FIRST: Duration = Duration::from_secs(3);
 /// We route through a closed channel for this many blocks, because a splice may continue it (BOLT 7).
-const DELAY: u32 = 12;
+const DELAY: u32 = 72;
+/// How many blocks we read again after a reorganisation.
+const REREAD: u32 = 12;
 /// How many blocks a new leader reads again at least. Its graph was saved up to an hour ago.
 const CATCH_UP: u32 = 24 + DELAY;
 /// The same at most: two weeks. LDK forgets a channel that was closed earlier, because its policies are that old.
@@ -39,7 +41,7 @@ pub async fn remove(bitcoind: Arc<Bitcoind>, intake: Arc<Intake>) {
             {
                 if last.take().is_some_and(|last| last != (*next - 1, block.header.prev_blockhash)) {
                     // A reorganisation has replaced blocks that we have read.
-                    *next = next.saturating_sub(DELAY).max(bitcoind.oldest_block());
+                    *next = next.saturating_sub(REREAD).max(bitcoind.oldest_block());
                     continue;
                 }
                 block_in_place(|| {
@@ -77,7 +79,7 @@ mod tests {
     fn a_new_leader_reads_the_blocks_that_its_graph_has_missed() {
         let tip = 900_000;
         let blocks = |newest| tip - first_block(newest, tip);
-        assert_eq!([None, Some(tip - 6), Some(tip - 500), Some(1)].map(blocks), [36, 36, 512, 2016]);
+        assert_eq!([None, Some(tip - 6), Some(tip - 500), Some(1)].map(blocks), [96, 96, 572, 2016]);
         assert_eq!(first_block(Some(5), 20), 0);
     }
 }
