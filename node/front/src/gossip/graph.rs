@@ -83,7 +83,7 @@ impl Graph {
         let chain_hash = self.node.get()?.1;
         let is_whole =
             self.whole_graphs.lock().unwrap_or_else(PoisonError::into_inner).take(WHOLE_GRAPHS, Instant::now());
-        let first_timestamp = ago(if is_whole { TWO_WEEKS } else { HOUR });
+        let first_timestamp = self.ago(if is_whole { TWO_WEEKS } else { HOUR });
         let filter = encode(&GossipTimestampFilter { chain_hash, first_timestamp, timestamp_range: u32::MAX });
         Some([filter].into_iter().chain(is_whole.then(|| download.begin(chain_hash))).collect())
     }
@@ -166,7 +166,8 @@ impl Graph {
             self.stored.notified().await;
             if pruned.elapsed().as_secs() > HOUR.into() {
                 pruned = Instant::now();
-                self.store_mut().prune(ago(TWO_WEEKS));
+                let oldest = self.ago(TWO_WEEKS);
+                self.store_mut().prune(oldest);
                 self.offers().prune(pruned);
             }
             let end = self.store().end();
@@ -209,6 +210,12 @@ impl Graph {
         self.stored.notify_one();
     }
 
+    /// The timestamp of that many seconds ago.
+    fn ago(&self, seconds: u32) -> u32 {
+        let clock = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        self.store().now(clock.try_into().unwrap_or(u32::MAX)).saturating_sub(seconds)
+    }
+
     // Nothing panics in the middle of a change, so we ignore poisoned locks.
 
     fn store(&self) -> RwLockReadGuard<'_, GossipStore> {
@@ -222,10 +229,4 @@ impl Graph {
     fn offers(&self) -> MutexGuard<'_, Offers> {
         self.offers.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// The timestamp of that many seconds ago.
-fn ago(seconds: u32) -> u32 {
-    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    u32::try_from(now).unwrap_or(u32::MAX).saturating_sub(seconds)
 }

@@ -18,6 +18,7 @@ pub struct GossipStore {
     /// The nodes of each channel, and its funding script.
     channels: BTreeMap<u64, ([NodeId; 2], WScriptHash)>,
     end: u64,
+    newest_policy: Option<u32>,
 }
 
 pub struct Entry {
@@ -48,6 +49,7 @@ impl GossipStore {
                 self.channels.insert(channel, (nodes, funding_script(announcement)));
             }
             (_, Subject::Policy(channel, _)) => {
+                self.newest_policy = self.newest_policy.max(gossip.timestamp());
                 let Some(announcement) = self.get_mut(Subject::Channel(channel)) else { return };
                 let was_skipped = announcement.timestamp.is_none();
                 announcement.timestamp = announcement.timestamp.max(gossip.timestamp());
@@ -117,6 +119,12 @@ impl GossipStore {
 
     pub fn len(&self) -> usize {
         self.log.len()
+    }
+
+    /// The time from which the age of gossip counts. It is never later than the newest policy, because a clock that is ahead
+    /// would make us forget all channels, and ask peers only for gossip from the future.
+    pub fn now(&self, clock: u32) -> u32 {
+        self.newest_policy.map_or(clock, |newest| newest.min(clock))
     }
 
     /// Call this before a leader sends its graph.

@@ -78,6 +78,19 @@ async fn a_peer_that_sends_no_history_is_queried_for_its_graph() {
     until(|| theirs.values().flatten().all(|gossip| leader.node.gossip.lock().unwrap().contains(gossip))).await;
 }
 
+/// The filter lasts as long as the connection, also after the clock is corrected.
+#[tokio::test]
+async fn a_front_whose_clock_is_ahead_asks_for_current_gossip() {
+    let (rig, leader, _) = start().await;
+    let true_time = now() - 30 * 24 * 3600;
+    channel(1).gossip(true_time).into_iter().for_each(|gossip| leader.node.publish(gossip));
+    let front = rig.front("two", &[&leader]).await;
+    let socket = TcpStream::connect(front.address).await.unwrap();
+    let mut peer = soon(Peer::dial(socket, &partner(&[&leader]), &rig.key.public)).await.unwrap();
+    let filter: msgs::GossipTimestampFilter = soon(peer.expect()).await.unwrap();
+    assert_eq!(filter.first_timestamp, true_time - 14 * 24 * 3600);
+}
+
 /// A proxy such as Tor takes megabytes at once, so only the peer's pong shows what has arrived.
 #[tokio::test]
 async fn gossip_waits_for_a_pong_and_the_leaders_messages_do_not() {

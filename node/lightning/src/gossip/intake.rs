@@ -145,6 +145,12 @@ impl Intake {
         }
     }
 
+    /// Removes the channels whose policies are two weeks old, both by the clock and by the newest block's time. Peers do not
+    /// repeat their gossip, so a clock that is ahead must not empty the graph. Blocks.
+    pub fn prune(&self, now_s: u64, tip_time: u32) {
+        self.exclusively(|| self.graph.remove_stale_channels_and_tracking_with_time(now_s.min(tip_time.into())));
+    }
+
     /// Keeps the order, so that a policy finds its channel.
     async fn take_offers(&self, mut offered: mpsc::Receiver<Gossip>) {
         let offered = stream::poll_fn(|context| offered.poll_recv(context));
@@ -443,6 +449,18 @@ mod tests {
         graph.add_channel_from_partial_announcement(7, Some(1000), now.into(), known.features, first, second).unwrap();
         graph.update_channel_unsigned(&channel.policy(0, now).contents).unwrap();
         offer_among_lies(&intake, &channel, now).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_clock_that_is_ahead_of_the_chain_prunes_nothing() {
+        let (intake, channel, now) = start();
+        offer_among_lies(&intake, &channel, now).await;
+        let next_month = now + 30 * 24 * 3600;
+        let messages_left = |tip_time| {
+            intake.prune(next_month.into(), tip_time);
+            intake.messages().count()
+        };
+        assert_eq!([now, next_month].map(messages_left), [4, 0]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
