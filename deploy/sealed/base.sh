@@ -6,14 +6,17 @@ out=${1:?usage: base.sh OUT}
 
 packages=linux-image-amd64,dracut,zstd,systemd,systemd-sysv,systemd-cryptsetup,systemd-timesyncd,udev,cryptsetup-bin
 packages+=,e2fsprogs,tpm2-tools,jq,openssl,age
+# For the network cards of Realtek, Broadcom, QLogic and Intel.
+packages+=,firmware-realtek,firmware-bnx2,firmware-bnx2x,firmware-misc-nonfree,firmware-qlogic,firmware-intel-misc
 modules='systemd systemd-initrd systemd-journald systemd-udevd systemd-veritysetup'
-drivers='dm-verity erofs virtio_pci virtio_blk virtio_scsi nvme ahci sd_mod xhci_pci usb-storage uas'
+drivers='dm-verity erofs virtio_pci virtio_blk virtio_scsi nvme vmd ahci sd_mod xhci_pci usb-storage uas'
 unused=(/usr/share/{doc,info,locale,man}/'*' '/usr/lib/modules/*/kernel/'{sound,drivers/{gpu,media,bluetooth,staging,net/wireless}}/'*')
 
 rm -rf --one-file-system "$out.new"
 mkdir -p "$out.new"
 # With INITRD, the kernel's package builds no initrd of its own.
-INITRD=No mmdebstrap --variant=essential --include="$packages" "${unused[@]/#/--dpkgopt=path-exclude=}" \
+INITRD=No mmdebstrap --variant=essential --components=main,non-free-firmware \
+  --include="$packages" "${unused[@]/#/--dpkgopt=path-exclude=}" \
   --customize-hook="chroot \"\$1\" dracut --no-hostonly --reproducible --zstd --no-early-microcode --modules '$modules' \
     --drivers '$drivers' --kver \"\$(ls \"\$1/usr/lib/modules\")\" /boot/initrd" \
   trixie "$out.new/root" ${MIRROR:+"$MIRROR"}
