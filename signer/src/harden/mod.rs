@@ -8,6 +8,7 @@
 
 mod allowed;
 mod confine;
+mod environment;
 mod landlock;
 mod process;
 mod seccomp;

@@ -7,7 +7,10 @@ use aws_smithy_http_client::{
     proxy::ProxyConfig,
     tls::{Provider, TlsContext, TrustStore, rustls_provider::CryptoMode},
 };
-use aws_smithy_runtime_api::client::http::{SharedHttpClient, SharedHttpConnector, http_client_fn};
+use aws_smithy_runtime_api::client::{
+    http::{HttpConnector, HttpConnectorFuture, SharedHttpClient, SharedHttpConnector, http_client_fn},
+    orchestrator::HttpRequest,
+};
 use holdfast_input::file;
 use rustls::{
     RootCertStore,
@@ -17,6 +20,9 @@ use rustls::{
 use super::confinement::path_in;
 use crate::error::CustodyError;
 
+/// The base of `AWS_CONTAINER_CREDENTIALS_RELATIVE_URI`.
+const ECS_CREDENTIALS: &str = "http://169.254.170.2/";
+
 pub fn profile() -> Option<String> {
     first_of(["AWS_PROFILE", "AWS_DEFAULT_PROFILE"])
 }
@@ -25,9 +31,26 @@ pub fn region() -> Option<String> {
     first_of(["AWS_REGION", "AWS_DEFAULT_REGION"])
 }
 
-/// Returns a client that trusts only the CAs in `AWS_CA_BUNDLE`, if that is set.
-pub fn http_client() -> Result<Option<SharedHttpClient>, CustodyError> {
-    let Some(path) = path_in("AWS_CA_BUNDLE") else { return Ok(None) };
+/// Returns a client with the proxy and the CAs that the environment names.
+pub fn http_client() -> Result<SharedHttpClient, CustodyError> {
+    let tls = tls()?;
+    Ok(http_client_fn(move |settings, components| {
+        let [direct, proxied] = [ProxyConfig::disabled(), ProxyConfig::from_env()].map(|proxy| {
+            let mut connector = Connector::builder()
+                .tls_provider(Provider::Rustls(CryptoMode::AwsLc))
+                .tls_context(tls.clone())
+                .proxy_config(proxy)
+                .connector_settings(settings.clone());
+            connector.set_sleep_impl(components.sleep_impl());
+            connector.build()
+        });
+        SharedHttpConnector::new(Routes { direct, proxied })
+    }))
+}
+
+/// Trusts only the CAs in `AWS_CA_BUNDLE` if that is set, and otherwise those of the system.
+fn tls() -> Result<TlsContext, CustodyError> {
+    let Some(path) = path_in("AWS_CA_BUNDLE") else { return Ok(TlsContext::default()) };
     let fail = |why: String| CustodyError::Unavailable(format!("AWS_CA_BUNDLE {}: {why}", path.display()));
     let pem = file::text(&path, file::CONFIGURATION).map_err(|e| fail(e.to_string()))?;
     // The SDK panics at a certificate that it cannot parse.
@@ -37,16 +60,26 @@ pub fn http_client() -> Result<Option<SharedHttpClient>, CustodyError> {
         return Err(fail("must contain valid certificates in PEM format".into()));
     }
     let trusted = TrustStore::empty().with_pem_certificate(pem.as_bytes());
-    let tls = TlsContext::builder().with_trust_store(trusted).build().map_err(|e| fail(e.to_string()))?;
-    Ok(Some(http_client_fn(move |settings, components| {
-        let mut connector = Connector::builder()
-            .tls_provider(Provider::Rustls(CryptoMode::AwsLc))
-            .tls_context(tls.clone())
-            .proxy_config(ProxyConfig::from_env())
-            .connector_settings(settings.clone());
-        connector.set_sleep_impl(components.sleep_impl());
-        SharedHttpConnector::new(connector.build())
-    })))
+    TlsContext::builder().with_trust_store(trusted).build().map_err(|e| fail(e.to_string()))
+}
+
+/// Asks for a container's credentials directly, because a proxy cannot reach them and must not see them.
+#[derive(Debug)]
+struct Routes {
+    direct: Connector,
+    proxied: Connector,
+}
+
+impl HttpConnector for Routes {
+    fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
+        let uri = request.uri().trim_end_matches('/');
+        let is_named =
+            env::var("AWS_CONTAINER_CREDENTIALS_FULL_URI").is_ok_and(|full| full.trim_end_matches('/') == uri);
+        match is_named || uri.starts_with(ECS_CREDENTIALS) {
+            true => self.direct.call(request),
+            false => self.proxied.call(request),
+        }
+    }
 }
 
 fn first_of(names: [&str; 2]) -> Option<String> {

@@ -96,6 +96,7 @@ impl Session {
         let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12())
             .app_name(AppName::new("holdfast-signer").map_err(|e| CustodyError::Wrong(e.to_string()))?)
             .region(Region::new(region))
+            .http_client(environment::http_client()?)
             .retry_config(
                 RetryConfig::standard()
                     .with_max_attempts(MAX_ATTEMPTS)
@@ -105,9 +106,6 @@ impl Session {
             .timeout_config(TimeoutConfig::builder().operation_attempt_timeout(attempt).build());
         if let Some(profile) = profile {
             loader = loader.profile_name(profile);
-        }
-        if let Some(client) = environment::http_client()? {
-            loader = loader.http_client(client);
         }
         let config = loader.load().await;
         // Fetched once, before any call, so that an error here can only be about credentials.

@@ -60,6 +60,7 @@ fn the_variables_of_the_aws_command_work() {
         assert_eq!(works("init", service, keys), "AKIATEST");
         works("check", service, &format!("{keys} AWS_REGION=us-west-2"));
         works("check", service, &format!("{keys} {https} AWS_ENDPOINT_URL_{service}={url}"));
+        works("check", service, &format!("{keys} AWS_ENDPOINT_URL_{service}="));
         works("check", service, &format!("{keys} {https} AWS_CA_BUNDLE=~/ca.pem"));
     }
 
@@ -77,6 +78,15 @@ fn the_variables_of_the_aws_command_work() {
         assert!(said.contains("custody unavailable: AWS_CA_BUNDLE"), "{said}");
     }
 
+    fs::write(home.path().join("token"), "eyJhbGciOiJub25lIn0.eyJzdWIiOiJob2xkZmFzdCJ9.").unwrap();
+    let token = format!("AWS_WEB_IDENTITY_TOKEN_FILE={}/token", home.path().display());
+    works("check", "KMS", &format!("{token} AWS_ROLE_ARN=arn:aws:iam::{ACCOUNT}:role/signer AWS_ENDPOINT_URL_STS="));
+
+    // This proxy serves only tunnels, so it would fail a request for the container's credentials.
+    let proxy = format!("{https} AWS_CA_BUNDLE=~/ca.pem HTTP_PROXY=http://127.0.0.1:{}", private.port);
+    let container = format!("AWS_CONTAINER_CREDENTIALS_FULL_URI={}", serve_credentials(&private.runtime));
+    assert_eq!(works("check", "KMS", &format!("{proxy} {container}")), "ASIACONTAINER");
+
     configure("named", "aws-secretsmanager", &format!("secret = 'seed'\naccount = '{ACCOUNT}'"));
     for region in ["AWS_REGION", "AWS_DEFAULT_REGION", "AWS_REGION= AWS_DEFAULT_REGION"] {
         works("check", "named", &format!("{keys} {region}={REGION}"));
@@ -87,12 +97,22 @@ fn the_variables_of_the_aws_command_work() {
     }
 }
 
+/// Acts as a container's agent, and returns its URL.
+fn serve_credentials(runtime: &Runtime) -> String {
+    const CREDENTIALS: &str =
+        r#"{"AccessKeyId":"ASIACONTAINER","SecretAccessKey":"s","Token":"t","Expiration":"2099-01-01T00:00:00Z"}"#;
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+    let url = format!("http://{}/v1/credentials", listener.local_addr().unwrap());
+    runtime.spawn(axum::serve(listener, axum::Router::new().fallback(|| async { CREDENTIALS })).into_future());
+    url
+}
+
 /// Serves another port over TLS, with a certificate that no public CA has issued. It also acts as its own HTTP proxy.
 struct PrivateEndpoint {
     port: u16,
     certificate: String,
     tunnels: Arc<AtomicUsize>,
-    _runtime: Runtime,
+    runtime: Runtime,
 }
 
 impl PrivateEndpoint {
@@ -115,7 +135,7 @@ impl PrivateEndpoint {
                 tokio::spawn(relay(client, acceptor.clone(), behind, Arc::clone(&counted)));
             }
         });
-        Self { port, certificate: issued.cert.pem(), tunnels, _runtime: runtime }
+        Self { port, certificate: issued.cert.pem(), tunnels, runtime }
     }
 }
 
