@@ -10,7 +10,7 @@ use std::{
 use holdfast_signer::{
     config::{CustodyConfig, SignerConfig},
     custody,
-    harden::confine,
+    harden::{confine, stop},
     private_file,
 };
 
@@ -53,6 +53,8 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     })?;
 
     let confined = confine(old.allowed_with_keys()?.and(new.allowed_with_keys()?))?;
+    // The signer cannot start between the change of the secret and that of its file.
+    let _uninterrupted = stop::delay().map_err(Failure::of_signals)?;
     custody::change_secret(&old.custody, old.network, &node_id, new_file)?;
     if let Some(file) = rewritten {
         rewrite(file, secret.as_str()).map_err(|error| {

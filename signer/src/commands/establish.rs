@@ -7,7 +7,7 @@ use holdfast_signer::{
     config::{CustodyConfig, SignerConfig},
     custody::{self, Custody, CustodyError, Seed, describe},
     guard::{self, place},
-    harden::confine,
+    harden::{confine, stop},
     keys::{NodeKeys, same_seed},
     rules::channel::Bytes,
 };
@@ -51,6 +51,8 @@ pub fn establish(
     refuse_existing(config)?;
     let directory = Directory::make(&config.data_dir)?;
     let confined = confine(directory.may_go(config.allowed_with_keys()?))?;
+    // With keys but no recorded node id, the signer would not start, and this command could not be repeated.
+    let _uninterrupted = stop::delay().map_err(Failure::of_signals)?;
     // Before the keys: a guard without keys is harmless, but keys must never be used without a guard.
     let guard = place::create(&config.guard, &config.data_dir)?;
     let custody = make().inspect_err(|_| place::remove_empty(&config.guard, &config.data_dir))?;

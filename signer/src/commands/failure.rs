@@ -1,6 +1,6 @@
 //! The error of a command.
 
-use std::{fmt, path::Path};
+use std::{fmt, io, path::Path};
 
 pub use holdfast_ops::exit::Exit;
 use holdfast_proto::{error::Error, tls::TlsError};
@@ -32,6 +32,11 @@ impl Failure {
     /// A file cannot be written.
     pub fn cannot_write(path: &Path, why: impl fmt::Display) -> Self {
         Self::new(Exit::CannotCreate, format!("{}: {why}", path.display()))
+    }
+
+    /// The process cannot install its signal handlers.
+    pub fn of_signals(error: io::Error) -> Self {
+        Self::new(Exit::Software, format!("cannot handle signals: {error}"))
     }
 
     pub fn exit(&self) -> Exit {
@@ -104,7 +109,13 @@ impl From<StartError> for Failure {
 
 impl From<ConfineError> for Failure {
     fn from(error: ConfineError) -> Self {
-        let exit = match error {
+        let exit = match &error {
+            // These files come and go with a device or a daemon, so the next start may find them.
+            ConfineError::Absent(path)
+                if ["/dev", "/sys", "/run", "/var/run"].iter().any(|top| path.starts_with(top)) =>
+            {
+                Exit::Unavailable
+            }
             ConfineError::Absent(_) => Exit::Config,
             ConfineError::Landlock(_) | ConfineError::Seccomp(_) => Exit::Unavailable,
         };

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use holdfast_signer::{
-    config::SignerConfig,
+    config::{CustodyConfig, SignerConfig},
     custody::{self, CustodyError, Holding, NodeIdentity, Seed, describe},
     guard::{GuardConfig, place},
-    harden::confine,
+    harden::{confine, enclosing, stop},
     keys::SeedIdentity,
     seed::summary::SealedFile,
 };
@@ -15,7 +15,7 @@ use super::{
     directory::Directory,
     establish::{how_to_start_over, prove, refuse_existing},
     failure::{Exit, Failure},
-    node_id, pair,
+    keys, node_id, pair,
     reseal::reseal,
 };
 
@@ -65,7 +65,19 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     // The folder must exist before the process can be allowed to write to it.
     let directory = Directory::make(&to.data_dir)?;
     let confined = confine(directory.may_go(from.allowed_with_keys()?.and(to.allowed_with_keys()?)))?;
-    let source = custody::open(&from.custody, from.network, &from.data_dir, &node_id)?;
+    let source = match custody::open(&from.custody, from.network, &from.data_dir, &node_id) {
+        Err(error) if args.in_place && may_have_moved(&from, &to, &error) && keys::prove(&to, &node_id).is_ok() => {
+            confined.seal()?;
+            println!("{node_id}");
+            eprintln!(
+                "the seed has moved already, so nothing was changed. Next steps:\n  1. restart the signer with {}\n  \
+                 2. remove only what the earlier run has listed",
+                args.to.display()
+            );
+            return Ok(());
+        }
+        source => source?,
+    };
     source.self_test()?;
     if source.identity_in_token() {
         return Err(stays());
@@ -85,6 +97,8 @@ pub fn run(args: &Args) -> Result<(), Failure> {
             false => custody::import(&to.custody, to.network, &to.data_dir, seed.clone()).map(drop),
         }?)
     };
+    // Once the seed has moved, the operator needs the next steps.
+    let _uninterrupted = stop::delay().map_err(Failure::of_signals)?;
     let kept = if args.in_place {
         reseal(&to, &node_id, &seed, import).map_err(at_the_target)?
     } else {
@@ -102,6 +116,17 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     println!("{node_id}");
     eprint!("{}", next_steps(args, &from, &to, own_directory, &unused));
     Ok(())
+}
+
+/// Whether the source may fail with `error` because an earlier run has replaced its sealed seed.
+fn may_have_moved(from: &SignerConfig, to: &SignerConfig, error: &CustodyError) -> bool {
+    let [old, new] = [from, to].map(|config| describe::backend(&config.custody, &config.data_dir).sealed);
+    let fits = match (&from.custody, &to.custody) {
+        // A token without the key counts as unavailable. A refusal may be of the PIN, which must not be tried again.
+        (CustodyConfig::Pkcs11(_), CustodyConfig::Pkcs11(_)) => matches!(error, CustodyError::Unavailable(_)),
+        _ => matches!(error, CustodyError::Wrong(_)),
+    };
+    fits && old.zip(new).is_some_and(|(old, new)| is_same(&old, &new))
 }
 
 /// The steps that remain for the operator. In this order, no signer ever runs without its guard, and no two signers run
@@ -125,7 +150,7 @@ fn next_steps(args: &Args, from: &SignerConfig, to: &SignerConfig, own_directory
     }
     let file = args.to.display();
     steps.push(format!("holdfast-signer check --config {file}, then holdfast-signer run --config {file}"));
-    steps.push(retirement(unused, has_shared_guard(from)));
+    steps.push(retirement(unused, from));
     let steps: Vec<_> = (1..).zip(steps).map(|(number, step)| format!("  {number}. {step}\n")).collect();
     format!(
         "backend {} now holds the seed as well, and has passed its self-test. Next steps:\n{}",
@@ -134,10 +159,11 @@ fn next_steps(args: &Args, from: &SignerConfig, to: &SignerConfig, own_directory
     )
 }
 
-/// The last step. Each signer has a sealed seed of its own, but signers may share everything else.
-fn retirement(unused: &[Holding], may_have_others: bool) -> String {
-    let (own, shared): (Vec<_>, Vec<_>) =
-        unused.iter().partition(|holding| !may_have_others || matches!(holding, Holding::SealedSeed(_)));
+/// The last step. Each signer has a data directory of its own, but signers may share everything else.
+fn retirement(unused: &[Holding], from: &SignerConfig) -> String {
+    let is_own =
+        |holding: &Holding| matches!(holding, Holding::SealedSeed(path) if is_same(&enclosing(path), &from.data_dir));
+    let (own, shared): (Vec<_>, Vec<_>) = unused.iter().partition(|holding| !has_shared_guard(from) || is_own(holding));
     let list = |holdings: &[&Holding]| holdings.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     let mut sentences = vec![];
     if !own.is_empty() {

@@ -63,6 +63,57 @@ fn a_signal_takes_effect_after_the_login() {
 }
 
 #[test]
+fn an_interrupted_init_leaves_a_signer_that_starts() {
+    let site = wrapped();
+    configure(&site, "new", "");
+    signal_during_login(&site, "--default-signal", "init --config new.toml", Signal::INT).0.wait().unwrap();
+    site.ok(&["check", "--config", "new.toml"]);
+}
+
+#[test]
+fn an_interrupted_change_of_the_pin_leaves_a_signer_that_starts() {
+    let site = wrapped();
+    for round in 0..5 {
+        site.secret("new", format!("PIN number {round}").as_bytes());
+        let command = "change-secret --config signer.toml --new-file new";
+        signal_during_login(&site, "--default-signal", command, Signal::INT).0.wait().unwrap();
+        site.ok(&["check", "--config", "signer.toml"]);
+    }
+}
+
+#[test]
+fn an_interrupted_move_into_a_token_is_completed() {
+    let site = wrapped();
+    let id = site.init("file");
+    configure(&site, "new", "");
+    let mut rewrap =
+        signal_during_login(&site, "--default-signal", "rewrap --from file.toml --to new.toml", Signal::INT);
+    rewrap.0.wait().unwrap();
+    assert!(rewrap.log().contains("mv file/guard new/guard"));
+    fs::rename(site.path("file/guard"), site.path("new/guard")).unwrap();
+    site.is_node("new", &id);
+}
+
+#[test]
+fn a_token_that_fails_to_describe_its_mechanisms_is_unavailable() {
+    let site = wrapped();
+    for (code, exit, says) in [("30", 69, "DeviceError"), ("70", 77, "lacks CKM_ECDSA")] {
+        fs::write(site.path("fail-info"), code).unwrap();
+        site.refuses(&["run", "--config", "signer.toml"], exit, says);
+    }
+}
+
+/// An unplugged token has no device file, and a stopped daemon has no socket.
+#[test]
+fn a_missing_device_file_is_no_permanent_error() {
+    let site = Site::new();
+    for (path, exit) in [("/dev/holdfast-test-token", 69), ("/run/holdfast-test-token", 69), ("misspelt", 78)] {
+        configure(&site, "signer", &format!("[confinement]\nread_paths = ['{path}']"));
+        site.fails(&["run", "--config", "signer.toml"], exit, "no such file or folder");
+    }
+}
+
+#[test]
 fn the_error_for_a_damaged_softhsm_token_names_the_remedy() {
     let site = Site::with_tokens(&["one"]);
     site.token("signer", "one");

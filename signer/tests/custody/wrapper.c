@@ -6,6 +6,7 @@
  *   stuck          a C_Sign that begins while it exists never returns
  *   hang-login     C_Login waits while it exists; `logins-done`, written here, has a byte for each that has returned
  *   fail-decrypt   the next C_DecryptInit fails, and removes this file
+ *   fail-info      C_GetMechanismInfo returns the value that it holds (hexadecimal)
  *   fail           C_Sign and C_DeriveKey return the value that it holds (hexadecimal)
  *   removed        the token is pulled out: its sessions are gone, nothing finds it
  *   logins         written here: a byte for each C_Login
@@ -42,8 +43,9 @@ struct list {
   function functions[68];
 };
 enum {
-  FINALIZE = 1, SLOT_LIST = 4, TOKEN_INFO = 6, MECHANISM_LIST = 7, OPEN_SESSION = 12, CLOSE_SESSION = 13,
-  LOGIN = 18, ATTRIBUTES = 24, ENCRYPT_INIT = 29, DECRYPT_INIT = 33, SIGN = 43, GENERATE_PAIR = 59, DERIVE = 62
+  FINALIZE = 1, SLOT_LIST = 4, TOKEN_INFO = 6, MECHANISM_LIST = 7, MECHANISM_INFO = 8, OPEN_SESSION = 12,
+  CLOSE_SESSION = 13, LOGIN = 18, ATTRIBUTES = 24, ENCRYPT_INIT = 29, DECRYPT_INIT = 33, SIGN = 43, GENERATE_PAIR = 59,
+  DERIVE = 62
 };
 struct attribute { ulong type; void *value; ulong length; };
 struct mechanism { ulong type; void *parameter; ulong length; };
@@ -150,6 +152,11 @@ static rv mechanism_list(ulong slot, ulong *list, ulong *count) {
       if (list[i] != lacking) list[kept++] = list[i];
     *count = kept;
   }
+}
+static rv mechanism_info(ulong slot, ulong type, void *info) {
+  ulong failure;
+  if (number("fail-info", 16, &failure)) return failure;
+  return REAL(MECHANISM_INFO, ulong, ulong, void *)(slot, type, info);
 }
 static rv open_session(ulong slot, ulong flags, void *a, void *b, ulong *session) {
   ulong limit;
@@ -278,6 +285,7 @@ rv C_GetFunctionList(struct list **out) {
   f[SLOT_LIST] = (function)slot_list;
   f[TOKEN_INFO] = (function)token_info;
   f[MECHANISM_LIST] = (function)mechanism_list;
+  f[MECHANISM_INFO] = (function)mechanism_info;
   f[OPEN_SESSION] = (function)open_session;
   f[CLOSE_SESSION] = (function)close_session;
   f[LOGIN] = (function)login;

@@ -103,6 +103,33 @@ fn rewrap_never_lists_a_key_that_the_target_needs_under_another_name() {
     });
 }
 
+#[test]
+fn the_draft_of_an_abandoned_move_does_not_choose_the_key() {
+    in_its_own_process(|hsm| {
+        let (mut node, old) = Node::start(hsm, Kms);
+        fs::create_dir(node.site.path("first/resealing")).unwrap();
+        fs::copy(node.site.path("first/seed.sealed"), node.site.path("first/resealing/seed.sealed")).unwrap();
+        let new = node.key(Kms);
+        assert_eq!(node.rewrap("first", &new), Some(old.name));
+        assert!(node.site.ok(&["list", "--config", "first.toml"]).contains(&new.name));
+    });
+}
+
+#[test]
+fn a_sealed_seed_that_signers_share_stays_until_the_last_has_moved() {
+    in_its_own_process(|hsm| {
+        let (mut node, mut shared) = Node::start(hsm, File);
+        fs::rename(node.site.path("first/seed.sealed"), node.site.path("shared.sealed")).unwrap();
+        shared.table = shared.table.replace("DATA/seed", "shared");
+        SIGNERS.iter().for_each(|signer| node.configure(signer, signer, &shared));
+        let new = node.key(Token);
+        node.configure("new", "first", &new);
+        let said = stderr(&node.site.output(&["rewrap", "--in-place", "--from", "first.toml", "--to", "new.toml"]));
+        let (at_once, later) = said.split_once("until no signer uses it").unwrap();
+        assert!(!at_once.contains("shared.sealed") && later.contains("shared.sealed"), "{said}");
+    });
+}
+
 /// A passphrase, key or secret that both signers use.
 struct Key {
     backend: Backend,

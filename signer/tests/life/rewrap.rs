@@ -152,3 +152,25 @@ fn a_passphrase_that_the_target_needs_is_not_listed_for_removal() {
     let said = stderr(&site.output(&["rewrap", "--in-place", "--from", "first.toml", "--to", "next.toml"]));
     assert!(said.contains("seed.sealed.old-2") && !said.contains("first.pass"), "{said}");
 }
+
+/// `install.sh --move-seed` repeats the command if it was stopped before it installed the new configuration.
+#[test]
+fn a_move_in_place_can_be_repeated() {
+    let site = Site::with_tokens(&["one", "two"]);
+    site.token("token", "one");
+    let token = fs::read_to_string(site.path("token.toml")).unwrap();
+    fs::write(site.path("other.toml"), token.replace("token=one", "token=two")).unwrap();
+    site.file("first", "token", "seed");
+    site.file("last", "token", "seed");
+    let id = site.init("first");
+    let in_place = |from, to| [&rewrap(from, to)[..], &["--in-place"]].concat();
+    for (from, to) in [("first.toml", "token.toml"), ("token.toml", "other.toml"), ("other.toml", "last.toml")] {
+        site.ok(&in_place(from, to));
+        let before = site.files();
+        let again = site.output(&in_place(from, to));
+        assert!(again.status.success() && stderr(&again).contains("has moved already"), "{}", stderr(&again));
+        assert!(site.files() == before);
+    }
+    site.fails(&in_place("first.toml", "token.toml"), 77, "the passphrase is wrong");
+    site.is_node("last", &id);
+}

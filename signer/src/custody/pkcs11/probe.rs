@@ -5,7 +5,10 @@ use cryptoki::{
     slot::Slot,
 };
 
-use super::{error::CallError, module::Entered};
+use super::{
+    error::{CallError, Cure},
+    module::Entered,
+};
 use crate::seed::sealed::{TokenCipher, TokenKeys};
 
 /// The mechanisms of one token.
@@ -13,6 +16,8 @@ pub struct Probe {
     label: String,
     through_p11_kit: bool,
     known: Vec<(MechanismType, MechanismInfo)>,
+    /// Why the token has not described one of the mechanisms that it lists, if that may pass.
+    outage: Option<CallError>,
 }
 
 struct Need {
@@ -59,10 +64,17 @@ pub enum SealKind {
 impl Probe {
     pub fn of(entered: &Entered<'_>, slot: Slot) -> Result<Self, CallError> {
         let library = &entered.library;
-        let info = |mechanism| library.get_mechanism_info(slot, mechanism).ok().map(|info| (mechanism, info));
-        let known = library.get_mechanism_list(slot)?.into_iter().filter_map(info).collect();
+        let mut known = vec![];
+        let mut outage = None;
+        for mechanism in library.get_mechanism_list(slot)? {
+            match library.get_mechanism_info(slot, mechanism).map_err(CallError::from) {
+                Ok(info) => known.push((mechanism, info)),
+                Err(failure) if failure.cure == Cure::Reconnect => outage = Some(failure),
+                Err(_) => {}
+            }
+        }
         let label = library.get_token_info(slot)?.label().to_owned();
-        Ok(Self { label, through_p11_kit: entered.is_p11_kit(), known })
+        Ok(Self { label, through_p11_kit: entered.is_p11_kit(), known, outage })
     }
 
     /// Refuses a token that lacks a mechanism for these keys.
@@ -112,6 +124,9 @@ impl Probe {
     }
 
     fn refusal(&self, lacking: &[&str], hint: &str) -> CallError {
+        if let Some(outage) = &self.outage {
+            return outage.clone();
+        }
         let (label, lacking) = (&self.label, lacking.join(", "));
         CallError::refused(match self.through_p11_kit && self.lacking([&ECDH, &UNSEAL_AES]).len() == 2 {
             true => format!(
