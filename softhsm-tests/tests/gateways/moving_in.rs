@@ -12,12 +12,13 @@ use holdfast_softhsm_tests::{
 };
 use serde_json::{Value, json};
 
-use super::tracking::hash;
+use super::{clients::ln_service::LnService, installed, tracking::hash};
 
 const PAYMENTS: &str = "/v1/payments?include_incomplete=true";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lookups_and_streams_continue_and_no_imported_hash_is_paid_twice() -> Result<()> {
+    let packages = installed("npm.sh", "lightning");
     let old = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
     let new = Deployment::builder().replicas(1).durable(false).start().await?;
     let (from, to) = (old.start_gateway("old", "").await?, new.start_gateway("new", "").await?);
@@ -111,6 +112,12 @@ async fn lookups_and_streams_continue_and_no_imported_hash_is_paid_twice() -> Re
         assert_eq!(stream.result().await?["memo"], memo);
     }
     assert_eq!(ours.get("/holdfast/v1/ledger").await?["entries"], json!([]));
+
+    let client = LnService::start(&old, &to, "lightning", &packages).await?;
+    client.call("getInvoices", json!({})).await?;
+    let id = hash(text(&invoices[0]["payment_request"])).to_string();
+    let imported = client.call("getInvoice", json!({ "id": id })).await?;
+    assert_eq!(imported["payments"][0]["created_height"], lnd.get(&settled).await?["htlcs"][0]["accept_height"]);
     Ok(())
 }
 

@@ -107,7 +107,8 @@ impl Listed for lnrpc::Invoice {
 
     fn unproven(self) -> Self {
         let Self { r_hash, add_index, creation_date, .. } = self;
-        Self { r_hash, add_index, creation_date, ..Self::default() }
+        // Clients reject a whole list if an entry other than a keysend lacks its payment request.
+        Self { r_hash, add_index, creation_date, is_keysend: true, ..Self::default() }
     }
 }
 
@@ -233,5 +234,6 @@ mod tests {
         assert!(opened(unpaid.clone().into_record(&key)).r_preimage.is_empty());
         let forged = opened(v1::ImportedRecord { body: paid.encode_to_vec(), ..unpaid.into_record(&key) });
         assert_eq!((forged.state(), forged.amt_paid_msat, forged.add_index), (InvoiceState::Open, 0, 7));
+        assert!(forged.is_keysend && forged.payment_request.is_empty());
     }
 }

@@ -11,6 +11,7 @@ use holdfast_client::{
     },
 };
 use holdfast_proto::node::{count, signed};
+use lightning::chain::channelmonitor::HTLC_FAIL_BACK_BUFFER;
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, SignedRawBolt11Invoice};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -448,7 +449,7 @@ fn htlcs(payment: &v1::Payment, state: InvoiceState, short_ids: &ShortIds) -> Ve
     let parts = payment.parts.iter().filter(|part| part.succeeded && part.amount_msat > 0);
     let sum_msat = parts.clone().map(|part| part.amount_msat).fold(0, i64::saturating_add);
     if state != InvoiceState::Settled || Some(sum_msat) != payment.amount_msat {
-        return Vec::from_iter(payment.arrival_height.is_some().then_some(whole));
+        return vec![whole];
     }
     let of_part = |part: &v1::PaymentPart| lnrpc::InvoiceHtlc {
         chan_id: short_ids.get(&part.channel_id).map_or(0, |id| convert::chan_id(id)),
@@ -458,7 +459,10 @@ fn htlcs(payment: &v1::Payment, state: InvoiceState, short_ids: &ShortIds) -> Ve
     parts.map(of_part).collect()
 }
 
-/// Stands for the whole payment. If that was held or has records, its expiry is the node's last block to settle it.
+/// Returns one HTLC for the whole payment. While that is held, its expiry is the block at which the node cancels it.
+///
+/// Clients reject an HTLC without block heights, but accept an invoice without HTLCs. So this returns `None` if the node
+/// has no heights: for an internal payment, and for most payments that arrived before version 0.6.
 fn htlc(payment: &v1::Payment, state: InvoiceState) -> Option<lnrpc::InvoiceHtlc> {
     let (changed_s, amt_msat) = (seconds(payment.update_time), unsigned(payment.amount_msat?));
     let (state, resolve_time) = match state {
@@ -467,12 +471,13 @@ fn htlc(payment: &v1::Payment, state: InvoiceState) -> Option<lnrpc::InvoiceHtlc
         InvoiceState::Settled => (lnrpc::InvoiceHtlcState::Settled, changed_s),
         InvoiceState::Canceled => (lnrpc::InvoiceHtlcState::Canceled, changed_s),
     };
+    let expiry_height = payment.deadline_height?.saturating_add_unsigned(HTLC_FAIL_BACK_BUFFER);
     let records = payment.custom_records.iter().filter_map(|(kind, value)| Some((kind.parse().ok()?, bytes(value))));
     Some(lnrpc::InvoiceHtlc {
         amt_msat,
         mpp_total_amt_msat: amt_msat,
-        accept_height: payment.arrival_height.unwrap_or(0),
-        expiry_height: payment.cancel_height.or(payment.deadline_height).unwrap_or(0),
+        accept_height: payment.arrival_height?,
+        expiry_height: payment.cancel_height.unwrap_or(expiry_height),
         accept_time: changed_s,
         resolve_time,
         state: state.into(),

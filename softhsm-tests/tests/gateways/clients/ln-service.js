@@ -1,13 +1,14 @@
-// ln-service.js LOGIN_FILE PORT: `POST /NAME` calls that function of ln-service. `GET /seen` has what its subscription saw.
+// ln-service.js LIBRARY LOGIN_FILE PORT: `POST /NAME` calls that function of the library.
+// `GET /seen` has what its subscription saw.
 'use strict';
 
 const { readFileSync } = require('node:fs');
 const { createServer } = require('node:http');
 const { json } = require('node:stream/consumers');
 const { inspect } = require('node:util');
-const library = require('ln-service');
 
-const [loginFile, port] = process.argv.slice(2);
+const [name, loginFile, port] = process.argv.slice(2);
+const library = require(name);
 const { lnd } = library.authenticatedLndGrpc(JSON.parse(readFileSync(loginFile, 'utf8')));
 const seen = { invoices: [], errors: [] };
 

@@ -1,4 +1,4 @@
-//! The library ln-service, in the process of `ln-service.js`.
+//! The library ln-service, or the library `lightning` that it wraps, in the process of `ln-service.js`.
 
 use std::{collections::BTreeSet, fs};
 
@@ -42,14 +42,14 @@ pub struct LnService {
 }
 
 impl LnService {
-    pub async fn start(scene: &Scene, gateway: &Gateway, packages: &str) -> Result<Self> {
-        let (port, file) = (Port::lease()?, scene.folder().join("ln-service.json"));
+    /// Starts `library`, which `npm.sh` has installed in the folder `packages`.
+    pub async fn start(scene: &Scene, gateway: &Gateway, library: &str, packages: &str) -> Result<Self> {
+        let (port, file) = (Port::lease()?, scene.folder().join(format!("{library}.json")));
         let cert = hex::encode(fs::read(gateway.certificate())?);
         let login = json!({ "socket": gateway.address(), "cert": cert, "macaroon": gateway.token("spend", &[])? });
         fs::write(&file, login.to_string())?;
-        let launch = Launch::new("node", [SCRIPT, &file.display().to_string(), &port.number().to_string()]);
-        let process =
-            Process::new("ln-service", launch.env("NODE_PATH", format!("{packages}/node_modules")), scene.logs());
+        let launch = Launch::new("node", [SCRIPT, library, &file.display().to_string(), &port.number().to_string()]);
+        let process = Process::new(library, launch.env("NODE_PATH", format!("{packages}/node_modules")), scene.logs());
         let rest = Rest::plain(&port.address().to_string())?;
         process.start()?;
         let is_subscribed = async || {
@@ -61,7 +61,18 @@ impl LnService {
         Ok(Self { process, rest, _port: port })
     }
 
-    async fn call(&self, function: &str, arguments: Value) -> Result<Value> {
+    /// Waits until the subscription has reported this invoice as paid, and returns that report.
+    pub async fn confirmed(&self, scene: &Scene, hash: &str) -> Result<Value> {
+        let is_confirmed = async || {
+            let seen = self.rest.get("/seen").await?;
+            let mut invoices = seen["invoices"].as_array().into_iter().flatten();
+            let found = invoices.find(|it| it["id"] == hash && it["is_confirmed"] == true).cloned();
+            Ok(found.map_or_else(|| Probe::Waiting(seen.to_string()), Probe::Ready))
+        };
+        scene.wait_for("the subscription to report a deposit", PROMPT, is_confirmed).await
+    }
+
+    pub async fn call(&self, function: &str, arguments: Value) -> Result<Value> {
         self.rest.ok(&format!("POST /{function}"), arguments).await
     }
 }

@@ -2,7 +2,8 @@
 
 mod bos;
 mod charge_lnd;
-mod ln_service;
+mod deposits;
+pub mod ln_service;
 mod lnbits;
 mod nutshell;
 mod rtl;
@@ -47,7 +48,7 @@ async fn ln_service_notices_no_takeover() -> Result<()> {
     let folder = crate::gateways::installed("npm.sh", "ln-service");
     let scene = Scene::with_channels().await?;
     let gateway = scene.start_gateway("gateway", "").await?;
-    notice_no_takeover(&scene, &[&LnService::start(&scene, &gateway, &folder).await?]).await
+    notice_no_takeover(&scene, &[&LnService::start(&scene, &gateway, "ln-service", &folder).await?]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,7 +13,7 @@ const EQUAL: &str = "failure.code failure_source_index \
 /// The gateway does not know these, and leaves them empty.
 const UNKNOWN: &str = "num_updates dust_limit_sat max_accepted_htlcs \
     remote_constraints.csv_delay attempt_id hops.chan_capacity hops.chan_id \
-    hops.expiry total_time_lock accept_height expiry_height htlc_index funding_expiry_blocks bytes_recv \
+    hops.expiry total_time_lock htlc_index funding_expiry_blocks bytes_recv \
     bytes_sent ping_time flap_count last_flap_ns num_forwarding_packages";
 /// The node forgets these when a channel closes, and LND when the close confirms.
 const FORGOTTEN: &str = "local_chan_reserve_sat remote_chan_reserve_sat";

@@ -178,8 +178,6 @@ impl Payments {
             (Arrival::NotHeld, Some(preimage)) => {
                 // LDK does not report a preimage that it has not derived. The claim is in the same commit.
                 let chosen = purpose.preimage().is_none().then_some(preimage.0);
-                // They cost a second write of the row, which other payments are spared.
-                let heights = heights.filter(|_| !arrived.custom_records.is_empty());
                 self.calls.queue().effect(Effect::Payment(PaymentChange { preimage: chosen, heights, ..arrived }));
                 if let Some(expires_s) = expires_s {
                     self.expiry.claims(locked, payment_hash.0, expires_s);
