@@ -11,5 +11,5 @@ mod monitor;
 mod scanner;
 pub mod update;
 
-pub use manager::{Confirmation, EncodedChannel, EncodedManager, Slots};
+pub use manager::{CommitmentNumbers, Confirmation, EncodedChannel, EncodedManager, Slots};
 pub use monitor::{EncodedMonitor, OfferedHtlc, Preimage};

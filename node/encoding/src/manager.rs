@@ -27,6 +27,7 @@ impl EncodedManager {
 
 pub struct EncodedChannel {
     pub id: ChannelId,
+    pub numbers: CommitmentNumbers,
     /// Our share, which changes only when both sides have removed an HTLC.
     pub share_msat: u64,
     /// `None` if we have sent `channel_ready`, or if the funding was never confirmed.
@@ -46,8 +47,13 @@ impl EncodedChannel {
         // Half of the user's id, and zeros.
         rest.skip(&[Version(4), Bytes(8 + 8)])?;
         let (id, state_at, state) = (rest.read()?, rest.since(manager).len(), rest.read::<u32>()?);
-        // The capacity, the newest update, a key, our destination and two commitment numbers.
-        rest.skip(&[Bytes(8 + 8 + 33), Script, Bytes(8 + 8)])?;
+        // The capacity, the newest update, a key and our destination.
+        rest.skip(&[Bytes(8 + 8 + 33), Script])?;
+        let numbers = CommitmentNumbers {
+            next_holder: FIRST_COMMITMENT.saturating_sub(rest.read()?),
+            next_revocation: (FIRST_COMMITMENT - 1).saturating_sub(rest.read()?),
+            awaits_revocation: state & AWAITING_REVOCATION != 0,
+        };
         let share_msat = rest.read()?;
         let mut settled: Option<Vec<_>> = None;
         let mut adds = Vec::new();
@@ -91,7 +97,7 @@ impl EncodedChannel {
         let slots = Slots { incoming, outgoing };
         let early = block.zip(short_id).filter(|_| state & (READY | SENT_READY) == 0);
         let early_confirmation = early.map(|(block, short_id)| Confirmation { block, height, short_id, fields });
-        Some(Self { id, share_msat, early_confirmation, settled, slots, adds, state, state_at })
+        Some(Self { id, numbers, share_msat, early_confirmation, settled, slots, adds, state, state_at })
     }
 
     /// The incoming HTLCs that wait for the peer's revocation, from the parsed bytes.
@@ -114,6 +120,17 @@ impl EncodedChannel {
 fn position(part: &[u8], whole: &[u8]) -> Range<usize> {
     let start = part.as_ptr().addr() - whole.as_ptr().addr();
     start..start + part.len()
+}
+
+/// How far a channel has come. The numbers count from zero, as in `channel_reestablish` (BOLT 2).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommitmentNumbers {
+    /// The number of the next commitment that the peer signs for us.
+    pub next_holder: u64,
+    /// The number of the next commitment that the peer revokes.
+    pub next_revocation: u64,
+    /// Whether we have built the peer's commitment that follows `next_revocation`.
+    pub awaits_revocation: bool,
 }
 
 /// How many HTLCs each side accepts at a time (`max_accepted_htlcs`).
@@ -146,12 +163,16 @@ impl Confirmation {
     }
 }
 
+/// LDK counts commitments down from this number.
+const FIRST_COMMITMENT: u64 = (1 << 48) - 1;
+
 /// The type of a TLV record.
 const OUR_MAX_ACCEPTED_HTLCS: u64 = 28;
 
 // Flags of a channel's state.
 const SENT_READY: u32 = 1 << 5;
 const READY: u32 = 1 << 6;
+const AWAITING_REVOCATION: u32 = 1 << 9;
 const SHUTDOWN: u32 = 1 << 10 | 1 << 11;
 
 /// The state `LocalRemoved` of an inbound HTLC, or `AwaitingRemovedRemoteRevoke` of an outbound one.

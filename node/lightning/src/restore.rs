@@ -9,6 +9,7 @@
 //!
 //! While the node is held, it resumes no channel and the count stays, so that the operator can still put back a newer copy.
 //! A channel whose state is older than the signers' holds the node too. That covers the last second before the loss.
+//! A new leader compares every channel before it answers a call.
 //!
 //! The signers can be the ones that have lost a channel. That holds only this channel: see [`Restore::forgotten`].
 //!
@@ -158,15 +159,23 @@ impl Restore {
         true
     }
 
+    /// Notes that the signers have a newer state of the channel. That holds the node, unless the loss is accepted already.
+    pub fn note_stale(&self, channel: ChannelId) {
+        let mut state = self.state();
+        let doubt = match state.channels.get(&channel) {
+            None | Some(Doubt::Stale) => Doubt::Stale,
+            Some(Doubt::Unchecked | Doubt::GivenUp) => Doubt::GivenUp,
+        };
+        self.set_doubt(&mut state, channel, Some(doubt));
+    }
+
     /// Decides about a channel whose peer has connected. `is_stale` says whether the signers have a newer state.
     pub fn resumes(&self, channel: ChannelId, is_stale: bool) -> Resumption {
+        if is_stale {
+            self.note_stale(channel);
+        }
         let mut state = self.state();
-        let doubt = match (state.channels.get(&channel).copied(), is_stale) {
-            (None, true) => Some(Doubt::Stale),
-            (Some(Doubt::Unchecked), true) => Some(Doubt::GivenUp),
-            (Some(Doubt::Unchecked), false) => None,
-            (doubt, _) => doubt,
-        };
+        let doubt = state.channels.get(&channel).copied().filter(|doubt| *doubt != Doubt::Unchecked);
         self.set_doubt(&mut state, channel, doubt);
         let forgotten = state.forgotten.get(&channel).copied();
         if state.behind().is_none() && doubt.is_none() && forgotten.is_none() {

@@ -70,7 +70,7 @@ async fn p6_payments_continue_after_a_restore_and_the_operator_sees_which_channe
     // Bob's channel was only resumed, which may repeat a request to the signer.
     assert!(["current", "unsure"].contains(&states[&with_bob].as_str()), "{states:?}");
 
-    // The node comes to the same verdict. The loss is of less than a second, so it may see that only when alice connects.
+    // The node comes to the same verdict.
     scene.start_replicas().await.unwrap();
     let is_behind =
         async || Ok(Probe::when(scene.info().await?.database_behind.contains("has lost commits"), (), String::new));

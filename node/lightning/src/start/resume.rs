@@ -1,5 +1,5 @@
-//! Compares each channel with the signer's record before it resumes (P6). Also asks the signer for shared secrets before LDK
-//! needs them.
+//! Compares each channel with the signer's record when the term begins, and before it resumes (P6). Also asks the signer for
+//! shared secrets before LDK needs them.
 //!
 //! The signer's record is never behind: the last leader stored the facts that the signer did not know yet, and the
 //! signer has received those that can go ([`stored_facts`]). If the record is ahead of the database, the database has lost
@@ -22,6 +22,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_encoding::{CommitmentNumbers, EncodedChannel};
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{RemoteKeys, v1};
 use lightning::ln::{
@@ -111,6 +112,17 @@ impl Resume {
     /// The channels that can only be closed, because an operator has accepted that the signer lost their records.
     pub fn lost(&self) -> BTreeSet<ChannelId> {
         self.states.iter().filter(|(_, state)| state.lost).map(|(channel, _)| *channel).collect()
+    }
+
+    /// Finds the `stored` channels of which the signer has a newer state, without waiting for their peers. Otherwise, the
+    /// node could repeat a lost payment through another channel.
+    pub fn find_stale(&self, stored: &[EncodedChannel], restore: &Restore) {
+        for channel in stored {
+            if let Some(why) = self.states.get(&channel.id).and_then(|state| stale(state, channel.numbers)) {
+                tracing::error!(channel = %channel.id, why, "database behind signer: this channel is suspended");
+                restore.note_stale(channel.id);
+            }
+        }
     }
 
     /// Finds the channels that the signer has no record of, without waiting for their peers.
@@ -249,6 +261,18 @@ fn behind(signer: &v1::GetChannelStateResponse, next_holder: u64, next_revocatio
         ));
     }
     None
+}
+
+/// Like [`behind`], and also notices a signed commitment that the peer has not answered yet. The node commits each one
+/// before it asks for the signature (P2), but `channel_reestablish` does not show that.
+fn stale(signer: &v1::GetChannelStateResponse, stored: CommitmentNumbers) -> Option<String> {
+    let built = stored.next_revocation + u64::from(stored.awaits_revocation);
+    match signer.counterparty_number {
+        Some(signed) if signed > built => {
+            Some(format!("the peer's commitment {signed} is signed, but the database has none after {built}"))
+        }
+        _ => behind(signer, stored.next_holder, stored.next_revocation),
+    }
 }
 
 /// Whether a sound guard says that nothing was ever signed for the channel.

@@ -4,6 +4,7 @@ use std::{panic::resume_unwind, sync::Arc};
 
 use bitcoin::Network;
 use holdfast_chain::{Bitcoind, BlockCache, CachedBlocks, FeeEstimates, HeaderCache};
+use holdfast_encoding::EncodedManager;
 use holdfast_model::{Caches, Loaded};
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys, v1::Progress};
 use holdfast_wallet::{Destinations, Wallet};
@@ -163,12 +164,16 @@ impl NodeState {
             keys.get_peer_storage_key(),
         ));
         let recent = CachedBlocks { source: &*shared.bitcoind, cache: &blocks };
+        let encoded = loaded.manager.as_deref().and_then(EncodedManager::parse);
         let stored = loaded.manager.map(|bytes| (bytes, &monitors[..], &recent));
         let manager =
             Arc::new(channel_manager(&shared, &routing, &chain_monitor, restore.clone(), config, stored, tip).await?);
         phases.end("read-manager");
         // Before a block can make a monitor sign its commitment.
         let resume = asking.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
+        if let Some(encoded) = encoded {
+            resume.find_stale(&encoded.channels, &restore);
+        }
         resume.find_forgotten(&manager, &restore);
         phases.end("ask-signer");
         until_caught_up(&shared.bitcoind, [manager.current_best_block()]).await;

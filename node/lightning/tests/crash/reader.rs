@@ -21,6 +21,11 @@ pub struct Invoices {
 }
 
 impl Invoices {
+    pub fn back_up(&self) -> Self {
+        let rows = Mutex::new(self.rows.lock().unwrap().clone());
+        Self { rows, keys: Mutex::new(self.keys.lock().unwrap().clone()), ..Self::default() }
+    }
+
     pub fn sent(&self, payment_id: [u8; 32]) -> Option<PaymentRow> {
         self.rows.lock().unwrap().get(&(payment_id, true)).cloned()
     }

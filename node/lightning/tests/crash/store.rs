@@ -46,7 +46,7 @@ pub struct Forward {
     pub fee_msat: Option<u64>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Monitor {
     full: Vec<u8>,
     /// The commit that wrote it, and its newest update.
@@ -56,6 +56,19 @@ struct Monitor {
 }
 
 impl Memory {
+    /// Copies what a leader loads, and the rows of the payments.
+    pub fn back_up(&self) -> Self {
+        Self {
+            manager: self.manager.clone(),
+            monitors: self.monitors.clone(),
+            kv: self.kv.clone(),
+            shelves: self.shelves.clone(),
+            invoices: Arc::new(self.invoices.back_up()),
+            commits: self.commits,
+            ..Self::default()
+        }
+    }
+
     pub fn compact(&mut self, snapshot: Snapshot) {
         let written = self.monitors[&snapshot.key].written;
         self.compacting.push((snapshot, written));

@@ -29,7 +29,7 @@ use lightning::{
 };
 
 use super::{ENDS, OURS, Payment, World};
-use crate::{commits::Order, plan};
+use crate::{commits::Order, plan, store::Memory};
 
 const PREIMAGE: PaymentPreimage = PaymentPreimage([7; 32]);
 const AMOUNT_MSAT: i64 = 5_000_000;
@@ -109,6 +109,31 @@ fn p6_a_payment_that_waits_in_an_old_database_is_never_sent() {
     assert_eq!((world.drive(), world.htlcs()), (Some(Failed), 0));
     let withdrawal = Withdrawal::get(&payments.accepted.kv, "on chain").unwrap().unwrap();
     assert!(!withdrawal.is_open() && matches!(withdrawal.error(), Error::Internal(_)), "it may have been sent");
+}
+
+/// The signers have no newer count here, so only the channel shows the loss.
+#[test]
+fn p6_a_leader_notices_a_lost_payment_before_any_peer_connects() {
+    for has_peer_answered in [true, false] {
+        let mut world = World::with_payee();
+        world.order_payment();
+        let backup = world.store.back_up();
+        assert_eq!((world.keysend(world.request("once")).1, world.htlcs()), (Some(Pending), 1));
+        world.fetch_our_messages();
+        if has_peer_answered {
+            world.quiesce();
+            assert_eq!(world.status(), Some(Succeeded));
+        }
+        world.crash();
+        assert_eq!(world.ours.node.restore().admit(), Ok(()));
+
+        world.restore(backup);
+        let node = world.ours.node.clone();
+        assert!(node.restore().admit().is_err(), "it would pay again; the peer has answered: {has_peer_answered}");
+        let inquiry = v1::FenceRequest { subject: Some(Subject::PaymentId(hash().to_string())) };
+        let answer = world.call(async move { node.fence(inquiry).await });
+        assert!(matches!(answer, Err(Error::Refused { rule, .. }) if rule == "database-behind"));
+    }
 }
 
 #[test]
@@ -369,6 +394,12 @@ impl World {
             parts: 1,
         });
         world
+    }
+
+    fn restore(&mut self, backup: Memory) {
+        self.store = backup;
+        self.standby = Default::default();
+        self.crash();
     }
 
     fn keep_withdrawal(&self, key: &str) {
