@@ -72,6 +72,9 @@ pub struct Record {
     /// What the pathfinder knows about it, in hex.
     #[serde(default)]
     pub progress: String,
+    /// Whether commits that the database has lost may have paid it. It can then still succeed, but it never fails.
+    #[serde(default)]
+    pub may_be_paid: bool,
 }
 
 impl Record {
@@ -90,6 +93,7 @@ impl Record {
             failure: None,
             refusal: None,
             progress,
+            may_be_paid: false,
         }
     }
 
@@ -342,7 +346,7 @@ impl Accepted {
         self.woken.notify_one();
     }
 
-    /// Ends a payment of which LDK has no HTLC.
+    /// Ends a payment of which LDK has no HTLC, unless lost commits may have paid it.
     pub fn fail(&self, locked: &CommitLock<'_>, id: [u8; 32], hash: Option<[u8; 32]>, reason: FailureReason) {
         self.fail_with(locked, id, hash, reason, None);
     }
@@ -355,6 +359,12 @@ impl Accepted {
         reason: FailureReason,
         error: Option<&Error>,
     ) {
+        if let Some(entry) = self.get(&id)
+            && (entry.record.may_be_paid || self.gateways.restore.behind().is_some())
+        {
+            tracing::warn!(payment_id = hex::encode(id), "a payment stays pending: the database has lost its outcome");
+            return self.put(locked, id, Entry { due: None, ..entry });
+        }
         tracing::info!(payment_id = hex::encode(id), reason = reason.word(), "a payment failed");
         self.metrics.failed();
         self.gateways.note_failure(id);
@@ -400,9 +410,18 @@ impl Accepted {
     }
 
     /// Lets no payment begin another round. Commits that the database has lost may have paid it, or have failed it.
+    ///
+    /// Only an HTLC in a channel that has not moved on proves that its payment was still open, and will bring its outcome.
     pub fn expire_all(&self, locked: &CommitLock<'_>) {
+        let mut channels = self.manager.list_channels();
+        channels.retain(|channel| !self.gateways.restore.has_moved_on(&channel.channel_id));
+        let htlcs = channels.iter().flat_map(|channel| &channel.pending_outbound_htlcs);
+        // An HTLC without an id is in no commitment yet.
+        let open: HashSet<_> = htlcs.filter(|htlc| htlc.htlc_id.is_some()).map(|htlc| htlc.payment_hash.0).collect();
         let entries = self.entries().clone();
         for (id, mut entry) in entries {
+            let hash = if let Job::Send(transfer) = &entry.record.job { transfer.hash } else { id };
+            entry.record.may_be_paid |= !open.contains(&hash);
             entry.record.since = Duration::ZERO;
             self.put(locked, id, entry);
         }

@@ -106,7 +106,7 @@ fn p6_a_payment_that_waits_in_an_old_database_is_never_sent() {
     assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0));
     let node = world.ours.node.clone();
     world.call(async move { node.accept_database_loss().await }).unwrap();
-    assert_eq!((world.drive(), world.htlcs()), (Some(Failed), 0));
+    assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0), "it may have been paid");
     let withdrawal = Withdrawal::get(&payments.accepted.kv, "on chain").unwrap().unwrap();
     assert!(!withdrawal.is_open() && matches!(withdrawal.error(), Error::Internal(_)), "it may have been sent");
 }
@@ -134,6 +134,41 @@ fn p6_a_leader_notices_a_lost_payment_before_any_peer_connects() {
         let answer = world.call(async move { node.fence(inquiry).await });
         assert!(matches!(answer, Err(Error::Refused { rule, .. }) if rule == "database-behind"));
     }
+}
+
+#[test]
+fn p6_a_payment_that_was_paid_after_the_backup_never_fails() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    world.crash();
+    assert_eq!(world.keysend(world.request("waits")).1, Some(Pending));
+    let backup = world.store.back_up();
+    world.quiesce();
+    world.drive();
+    world.quiesce();
+    assert_eq!(world.status(), Some(Succeeded));
+
+    world.restore(backup);
+    let node = world.ours.node.clone();
+    assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
+    for leader in ["the same", "the next"] {
+        assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0), "{leader} leader");
+        world.crash();
+    }
+}
+
+#[test]
+fn p6_a_payment_in_a_channel_that_has_not_moved_on_can_still_fail() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    assert_eq!((world.keysend(world.request("in flight")).1, world.htlcs()), (Some(Pending), 1));
+    world.crash();
+    let node = world.ours.node.clone();
+    node.restore().note_stale(ChannelId([0; 32]));
+    assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
+    world.stumbles = true;
+    world.quiesce();
+    assert_eq!((world.drive(), world.htlcs()), (Some(Failed), 0));
 }
 
 #[test]
