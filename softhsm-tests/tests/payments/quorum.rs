@@ -23,6 +23,7 @@ use holdfast_softhsm_tests::{
     cli::answer,
     rest::{Rest, text},
 };
+use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
 use serde_json::{Value, json};
 
 const SEND: &str = "POST /holdfast/v1/wallet/transactions";
@@ -42,6 +43,11 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
         shop.open("POST /v2/router/send", request).await
     };
     let mut small = pay(5_000).await?;
+    let description = Bolt11InvoiceDescription::Direct(Description::empty());
+    let brief = tokio::task::block_in_place(|| alice.node().bolt11_payment().receive(190_000_000, &description, 12))?;
+    let request = json!({ "payment_request": brief.to_string() });
+    let mut expiring = shop.open("POST /v2/router/send", request).await?;
+    let unanswered = waiting(&scene, 190_000).await?;
 
     let addresses = [alice.new_address().await?.to_string(), alice.new_address().await?.to_string()];
     let [first, second] = addresses.each_ref().map(|address| format!("{address}=2000000sat"));
@@ -96,7 +102,9 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     assert_eq!(sent["txid"], txid.to_string());
     assert_eq!(withdrawal(&scene, &key, "sent").await?["txid"], sent["txid"]);
     assert!(scene.fails(&["wallet", "cancel", &key]).contains("already-sent"));
-    for (updates, end) in [(&mut small, "SUCCEEDED"), (&mut large, "SUCCEEDED"), (&mut unwanted, "FAILED")] {
+    for (updates, end) in
+        [(&mut small, "SUCCEEDED"), (&mut large, "SUCCEEDED"), (&mut unwanted, "FAILED"), (&mut expiring, "FAILED")]
+    {
         let mut update = updates.result().await?;
         while update["status"] == "IN_FLIGHT" {
             update = updates.result().await?;
@@ -104,6 +112,7 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
         assert_eq!(update["status"], end, "{update}");
     }
     event(&scene, EventKind::OrderEnded, &order).await?;
+    unlisted(&scene, &unanswered).await?;
 
     scene.mine(1).await?;
     scene.ok(&["signer", "pause"]);

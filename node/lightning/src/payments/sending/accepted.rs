@@ -370,7 +370,7 @@ impl Accepted {
         self.gateways.note_failure(id);
         let mut obstacle = error.and_then(stored_refusal);
         if let Some(entry) = self.get(&id) {
-            self.note_failed_job(id, &entry.record);
+            self.note_failed_job(id, &entry.record, reason);
             obstacle = obstacle.or(entry.record.refusal);
         }
         // The store keeps the kind with which the payment began.

@@ -2,11 +2,14 @@
 //!
 //! The signers know no tokens, and a failure alone drops nothing, because a retry uses the same approval. So each failure
 //! leaves a record until its order has expired.
+//!
+//! If an invoice expires while its order waits for approvers, no retry can use that order, so it is dropped at once.
 
 use std::{sync::Arc, time::Duration};
 
 use holdfast_proto::{
     error::Error,
+    node::v1::FailureReason,
     signer::v1::{GiveUp, approve_request::What, give_up},
 };
 use lightning::{offers::offer::Offer, util::ser::Writeable};
@@ -37,6 +40,9 @@ struct Unused {
     /// In hex, if it may still wait for approvers.
     order: String,
     until_s: u64,
+    /// Whether the order is dropped even if its token stays valid.
+    #[serde(default)]
+    has_invoice_expired: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -47,13 +53,23 @@ pub(super) enum Payee {
 }
 
 impl Accepted {
-    pub(super) fn note_failed_job(&self, id: [u8; 32], record: &Record) {
+    pub(super) fn note_failed_job(&self, id: [u8; 32], record: &Record, reason: FailureReason) {
         let payee = match &record.job {
             Job::Send(transfer) => Payee::Hash(transfer.hash),
             Job::RequestInvoice { offer, .. } => Payee::Offer(offer.clone()),
             Job::AwaitInvoice | Job::Routed(_) => return,
         };
-        self.note_unused_order(id, record.token.as_deref(), payee, &record.stage);
+        match &record.stage {
+            Stage::Unapproved { order } if reason == FailureReason::InvoiceExpired => {
+                let token = record.token.clone().unwrap_or_default();
+                let until_s = unix_now() + KEPT_S;
+                self.keep_unused(
+                    id,
+                    &Unused { token, payee, order: order.clone(), until_s, has_invoice_expired: true },
+                );
+            }
+            stage => self.note_unused_order(id, record.token.as_deref(), payee, stage),
+        }
     }
 
     pub(super) fn note_unused_order(&self, id: [u8; 32], token: Option<&str>, payee: Payee, stage: &Stage) {
@@ -63,13 +79,21 @@ impl Accepted {
             Stage::Unapproved { order } if is_revoked => order.clone(),
             _ => String::new(),
         };
-        let name = hex::encode(fingerprint(&[id.as_slice(), token.as_bytes(), order.as_bytes()]));
-        let unused = Unused { token: token.to_owned(), payee, order, until_s: unix_now() + KEPT_S };
+        let until_s = unix_now() + KEPT_S;
+        self.keep_unused(id, &Unused { token: token.to_owned(), payee, order, until_s, has_invoice_expired: false });
+    }
+
+    fn keep_unused(&self, id: [u8; 32], unused: &Unused) {
+        let name = hex::encode(fingerprint(&[id.as_slice(), unused.token.as_bytes(), unused.order.as_bytes()]));
         // Cannot fail: it has only texts and numbers.
-        self.kv.stage(NAMESPACE, &name, serde_json::to_vec(&unused).expect("the record is valid JSON"));
-        if is_revoked {
+        self.kv.stage(NAMESPACE, &name, serde_json::to_vec(unused).expect("the record is valid JSON"));
+        if self.must_drop(unused) {
             self.gateways.revoked.notify_one();
         }
+    }
+
+    fn must_drop(&self, unused: &Unused) -> bool {
+        unused.has_invoice_expired || self.gateways.must_not_be_revoked(Some(&unused.token)).is_err()
     }
 }
 
@@ -92,14 +116,14 @@ impl Payments {
                 kv.delete(NAMESPACE, &name);
                 return None;
             };
-            self.accepted.gateways.must_not_be_revoked(Some(unused.token.as_str())).is_err().then_some((name, unused))
+            self.accepted.must_drop(&unused).then_some((name, unused))
         };
         let due: Vec<_> = block_in_place(|| kv.names(NAMESPACE).into_iter().filter_map(revoked).collect());
         for (name, unused) in due {
             match self.give_up_order(&unused).await {
                 Ok(()) => kv.delete(NAMESPACE, &name),
                 Err(error) => {
-                    tracing::debug!(%error, token = unused.token, "cannot drop the order of a revoked token yet");
+                    tracing::debug!(%error, token = unused.token, "cannot drop an unused order yet");
                     is_done = false;
                 }
             }
