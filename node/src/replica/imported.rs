@@ -38,7 +38,9 @@ fn check(record: &v1::ImportedRecord) -> Result<(), Error> {
     if record.direction() == PaymentDirection::Unspecified || record.status() == PaymentStatus::Unspecified {
         return Err(Error::misuse("records", "must each have a direction and a status"));
     }
-    if !(1..LARGEST_INDEX).contains(&record.index) || !(0..LARGEST_INDEX).contains(&record.settle_index) {
+    // A payment to an AMP invoice has only a settle index.
+    let lowest = i64::from(record.settle_index == 0);
+    if !(lowest..LARGEST_INDEX).contains(&record.index) || !(0..LARGEST_INDEX).contains(&record.settle_index) {
         return Err(Error::misuse("records.index", format!("must be from 1 to {LARGEST_INDEX}")));
     }
     Ok(())

@@ -12,6 +12,7 @@ mod inquiries;
 mod long_lists;
 mod moving_in;
 mod node_calls;
+mod odd_imports;
 mod receipts;
 mod restores;
 mod routes;

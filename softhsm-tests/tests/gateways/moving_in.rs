@@ -56,9 +56,10 @@ async fn lookups_and_streams_continue_and_no_imported_hash_is_paid_twice() -> Re
 
     let report = import(&from, &from, &macaroon)?;
     let in_flight = held.hash.to_string();
+    let payable = [1, 2].map(|at| hash(text(&invoices[at]["payment_request"])).to_string());
     let expected = json!({
         "invoices": 3, "payments": 2, "payments_in_flight": [in_flight], "held_invoices": [], "payable_invoices": 2,
-        "deleted_in_flight": []
+        "payable_invoice_hashes": payable, "deleted_in_flight": [], "skipped": []
     });
     assert_eq!(report, expected);
     let track =

@@ -2,9 +2,10 @@
 //!
 //! The node stores each as LND's message. A seal under the gateways' key keeps a replica from inventing a paid invoice.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, mem, time::SystemTime};
 
 use aws_lc_rs::hmac;
+use bitcoin::hashes::{Hash, sha256};
 use holdfast_client::v1::{
     self, PaymentDirection,
     PaymentDirection::{Inbound, Outbound},
@@ -23,6 +24,10 @@ use crate::{contract::decode, gateway::Call, leader::ask, token::TokenKey};
 
 /// What the node accepts.
 const LARGEST_BODY: usize = 131_072;
+/// The node accepts only indexes below this one.
+const INDEX_LIMIT: u64 = 1 << 50;
+/// LND gives an invoice this long if it names no expiry.
+const DEFAULT_EXPIRY_S: i64 = 3600;
 
 /// An entry of one of LND's two lists.
 pub trait Listed: Message + Default + Clone {
@@ -44,6 +49,37 @@ pub trait Listed: Message + Default + Clone {
         self
     }
 
+    /// Returns the entry as LND would show it at this time, if nobody has paid it since the import.
+    fn as_of(self, _now_s: i64) -> Self {
+        self
+    }
+
+    /// Returns a record for each payment that has a settle index of its own.
+    fn settlements(&self, _key: &hmac::Key) -> Vec<v1::ImportedRecord> {
+        Vec::new()
+    }
+
+    /// Returns all records for this entry, or the reason why the node would refuse them.
+    fn into_records(self, key: &hmac::Key) -> Result<Vec<v1::ImportedRecord>, &'static str> {
+        if !(1..INDEX_LIMIT).contains(&self.index()) {
+            return Err("its index is out of range");
+        }
+        let mut records = self.settlements(key);
+        records.push(self.into_record(key));
+        for record in &records {
+            if bytes(&record.payment_hash).len() != 32 {
+                return Err("its hash is not 32 bytes long");
+            }
+            if record.settle_index >= signed(INDEX_LIMIT) {
+                return Err("its settle index is out of range");
+            }
+            if record.body.len() > LARGEST_BODY {
+                return Err("it is larger than 128 KiB");
+            }
+        }
+        Ok(records)
+    }
+
     fn into_record(mut self, key: &hmac::Key) -> v1::ImportedRecord {
         self.trim();
         let seal = hmac::sign(key, &self.sealed()).as_ref().to_vec();
@@ -53,6 +89,18 @@ pub trait Listed: Message + Default + Clone {
 
 pub fn key(of_tokens: &TokenKey) -> hmac::Key {
     of_tokens.derive("holdfast imported history")
+}
+
+/// Whether LND no longer accepts a payment for the invoice at this time.
+pub fn has_expired(invoice: &lnrpc::Invoice, at_s: i64) -> bool {
+    // A spontaneous payment has no expiry, and nothing is left to wait for once it is settled.
+    let is_default = invoice.expiry == 0 && invoice.state() == InvoiceState::Open;
+    invoice.creation_date.saturating_add(if is_default { DEFAULT_EXPIRY_S } else { invoice.expiry }) <= at_s
+}
+
+/// The node stores records by hash, but LND lists none for a spontaneous AMP invoice, or for one payment to an AMP invoice.
+fn substitute_hash(kind: &str, index: u64) -> String {
+    sha256::Hash::hash(format!("imported AMP {kind} {index}").as_bytes()).to_string()
 }
 
 impl Listed for lnrpc::Invoice {
@@ -73,7 +121,10 @@ impl Listed for lnrpc::Invoice {
         };
         v1::ImportedRecord {
             direction: Inbound.into(),
-            payment_hash: hex::encode(&self.r_hash),
+            payment_hash: match self.is_amp && self.r_hash.is_empty() {
+                true => substitute_hash("invoice", self.add_index),
+                false => hex::encode(&self.r_hash),
+            },
             status: status.into(),
             index: signed(self.add_index),
             settle_index: signed(self.settle_index),
@@ -87,17 +138,61 @@ impl Listed for lnrpc::Invoice {
         plain.features.clear();
         let records = plain.htlcs.iter_mut().map(|htlc| BTreeMap::from_iter(htlc.custom_records.drain()));
         let records = serde_json::json!(records.collect::<Vec<_>>()).to_string();
-        [b"invoice", &plain.encode_length_delimited_to_vec()[..], records.as_bytes()].concat()
+        let sets = BTreeMap::from_iter(plain.amp_invoice_state.drain());
+        let mut sealed = [b"invoice", &plain.encode_length_delimited_to_vec()[..], records.as_bytes()].concat();
+        for (id, set) in sets {
+            sealed.extend(id.encode_length_delimited_to_vec());
+            sealed.extend(set.encode_length_delimited_to_vec());
+        }
+        sealed
     }
 
     fn trim(&mut self) {
-        self.amp_invoice_state.clear();
         if self.state() != InvoiceState::Settled {
             self.r_preimage.clear();
         }
         if self.encoded_len() > LARGEST_BODY {
             self.htlcs.clear();
         }
+        // The settlements still have each payment.
+        if self.encoded_len() > LARGEST_BODY {
+            self.amp_invoice_state.clear();
+        }
+    }
+
+    fn as_of(mut self, now_s: i64) -> Self {
+        if self.state() == InvoiceState::Open && has_expired(&self, now_s) {
+            self.set_state(InvoiceState::Canceled);
+        }
+        self
+    }
+
+    /// LND's stream repeats an AMP invoice for each payment, with only that payment's HTLCs. Index 0 keeps these out of lists.
+    fn settlements(&self, key: &hmac::Key) -> Vec<v1::ImportedRecord> {
+        let mut bare = self.clone();
+        let mut htlcs = BTreeMap::<_, Vec<_>>::new();
+        for htlc in mem::take(&mut bare.htlcs) {
+            if let Some(amp) = &htlc.amp {
+                htlcs.entry(hex::encode(&amp.set_id)).or_default().push(htlc);
+            }
+        }
+        let sets = mem::take(&mut bare.amp_invoice_state).into_iter().filter(|(_, set)| set.settle_index > 0);
+        let record = |(id, set): (String, lnrpc::AmpInvoiceState)| {
+            let invoice = Self {
+                settle_index: set.settle_index,
+                settle_date: set.settle_time,
+                htlcs: htlcs.remove(&id).unwrap_or_default(),
+                amp_invoice_state: [(id, set)].into(),
+                ..bare.clone()
+            };
+            v1::ImportedRecord {
+                payment_hash: substitute_hash("payment", invoice.settle_index),
+                status: PaymentStatus::Succeeded.into(),
+                index: 0,
+                ..invoice.into_record(key)
+            }
+        };
+        sets.map(record).collect()
     }
 
     fn fail(&mut self) {
@@ -182,7 +277,8 @@ pub async fn ask<T: Listed>(call: &Call, query: v1::FindImportedRequest) -> Resu
 fn open<T: Listed>(record: v1::ImportedRecord, key: Option<&hmac::Key>) -> Result<T, Status> {
     let entry: T = decode(record.body.into())?;
     let is_proven = key.is_none_or(|key| hmac::verify(key, &entry.sealed(), &record.seal).is_ok());
-    Ok(if is_proven { entry } else { entry.unproven() })
+    let now_s = signed(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+    Ok(if is_proven { entry.as_of(now_s) } else { entry.unproven() })
 }
 
 pub async fn by_hash<T: Listed>(call: &Call, hash: &str) -> Result<Option<T>, Status> {
@@ -199,9 +295,9 @@ pub async fn list<T: Listed>(
 ) -> Result<Found<T>, Status> {
     let mut all = Vec::new();
     loop {
-        query.limit = count(length - all.len());
+        query.limit = count((length - all.len()).max(100));
         let mut page = ask::<T>(call, query.clone()).await?;
-        let before = all.len();
+        let before = query.start;
         // A replica could repeat a sealed entry.
         for entry in page.entries.drain(..) {
             query.start = Some(match (query.start, signed(entry.index())) {
@@ -209,9 +305,12 @@ pub async fn list<T: Listed>(
                 (Some(Start::AfterIndex(last)), index) if index > last => Start::AfterIndex(index),
                 _ => continue,
             });
-            all.push(entry);
+            // An invoice may have expired since it was stored as pending.
+            if query.statuses.is_empty() || query.statuses.contains(&entry.head().status) {
+                all.push(entry);
+            }
         }
-        if all.len() == before || all.len() >= length {
+        if query.start == before || all.len() >= length {
             all.truncate(length);
             return Ok(Found { entries: all, ..page });
         }
@@ -221,6 +320,25 @@ pub async fn list<T: Listed>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_seal_covers_each_amp_payment_and_no_number_of_them_is_too_large() {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, b"the gateways' key");
+        let set =
+            |index: u64| (format!("{index:064}"), lnrpc::AmpInvoiceState { settle_index: index, ..Default::default() });
+        let invoice = |payments: u64| lnrpc::Invoice {
+            add_index: 1,
+            is_amp: true,
+            state: InvoiceState::Settled.into(),
+            amp_invoice_state: (1..=payments).map(set).collect(),
+            ..Default::default()
+        };
+        let opened = |record| open::<lnrpc::Invoice>(record, Some(&key)).unwrap();
+        assert_eq!(opened(invoice(20).into_record(&key)), invoice(20));
+        let forged = v1::ImportedRecord { body: invoice(21).encode_to_vec(), ..invoice(20).into_record(&key) };
+        assert!(opened(forged).amp_invoice_state.is_empty());
+        assert_eq!(invoice(3000).into_records(&key).unwrap().len(), 3001);
+    }
 
     #[test]
     fn an_invoice_that_a_replica_has_changed_is_shown_as_unpaid() {

@@ -65,11 +65,12 @@ impl PgReader {
     ) -> Result<v1::FindImportedResponse, ReadError> {
         let is_inbound = query.direction() == PaymentDirection::Inbound;
         let direction = if is_inbound { PaymentDirection::Inbound } else { PaymentDirection::Outbound };
+        // A record with index 0 is listed only by its settle index.
         let (range, order) = match query.start {
-            Some(Start::BeforeIndex(index)) => (format!("index < {index}"), "index DESC"),
+            Some(Start::BeforeIndex(index)) => (format!("index > 0 AND index < {index}"), "index DESC"),
             Some(Start::AfterIndex(index)) => (format!("index > {index}"), "index"),
             Some(Start::AfterSettleIndex(index)) => (format!("settle_index > {}", index.max(0)), "settle_index"),
-            None => ("true".into(), "index"),
+            None => ("index > 0".into(), "index"),
         };
         let statuses: Vec<_> = query.statuses().map(|status| format!("'{}'", status.word())).collect();
         let conditions = [

@@ -22,7 +22,7 @@ use tonic::Code;
 
 use self::{
     progress::Progress,
-    report::{InFlight, Open, Report},
+    report::{InFlight, Open, Report, Skipped},
     source::{Lnd, Source},
 };
 use super::{ConfigFile, Failure, block_on, replicas, wrong_config};
@@ -33,6 +33,7 @@ use crate::{
 
 /// Half of what a replica accepts in one call.
 const MOST_BYTES: usize = 2 << 20;
+const MOST_RECORDS: usize = 1000;
 /// LND's clock may be behind ours.
 const CLOCK_MARGIN_S: i64 = 60;
 
@@ -70,14 +71,15 @@ impl Import {
             let began_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed() - CLOCK_MARGIN_S;
             let unseen = Open::read(&node, began_s).await?.in_flight;
             let page = v1::ImportHistoryRequest { node_id, ..Default::default() };
-            let mut copy = Copy { node: &node, key, page, unseen };
+            let mut copy = Copy { node: &node, key, page, unseen, skipped: Vec::new() };
             let invoices = copy.list::<lnrpc::Invoice>(&lnd).await?;
             let payments = copy.list::<lnrpc::Payment>(&lnd).await?;
             self.failed.iter().try_for_each(|hash| copy.fail(hash))?;
             copy.page.last = true;
             copy.send().await?;
             let deleted = copy.unseen.into_keys().map(|(_, hash)| hash).collect();
-            Ok(Report { invoices, payments, open: Open::read(&node, began_s).await?, deleted }.text(self.json))
+            let open = Open::read(&node, began_s).await?;
+            Ok(Report { invoices, payments, open, deleted, skipped: copy.skipped }.text(self.json))
         })
     }
 }
@@ -88,41 +90,60 @@ struct Copy<'a> {
     page: v1::ImportHistoryRequest,
     /// What was in flight at the last import, and LND has not listed yet.
     unseen: InFlight,
+    skipped: Vec<Skipped>,
 }
 
 impl Copy<'_> {
-    /// Returns the length of the list.
+    /// Returns how many entries it has imported.
     async fn list<T: Source>(&mut self, lnd: &Lnd) -> Result<u64, Failure> {
         let newest = T::page(lnd, None).await?.last().map_or(0, T::index);
         let (mut progress, mut after, mut length) = (Progress::new(T::NAME, newest), 0, 0);
         let mut entries = T::page(lnd, Some(after)).await?;
         while !entries.is_empty() {
-            for entry in &entries {
-                if entry.index() <= after {
-                    return Err((Exit::Data, format!("LND lists its {} out of order; nothing has changed", T::NAME)));
-                }
-                (after, length) = (entry.index(), length + 1);
+            let last = entries.iter().map(T::index).max().unwrap_or(0);
+            if last <= after {
+                return Err((Exit::Data, format!("LND lists its {} out of order; nothing has changed", T::NAME)));
             }
+            after = last;
             // A busy LND always has a few more.
             let next = async { if after < newest { T::page(lnd, Some(after)).await } else { Ok(vec![]) } };
-            (entries, ()) = tokio::try_join!(next, self.store(entries))?;
+            let (following, stored) = tokio::try_join!(next, self.store(entries))?;
+            entries = following;
+            length += stored;
             progress.show(after, length);
         }
         Ok(length)
     }
 
-    async fn store<T: Source>(&mut self, entries: Vec<T>) -> Result<(), Failure> {
+    /// Returns how many of the entries it has stored.
+    async fn store<T: Source>(&mut self, entries: Vec<T>) -> Result<u64, Failure> {
+        let mut records = Vec::new();
+        let mut stored = 0;
+        for entry in entries {
+            let index = entry.index();
+            let hash = entry.head().payment_hash;
+            match entry.into_records(&self.key) {
+                Ok(more) => {
+                    records.extend(more);
+                    stored += 1;
+                }
+                Err(reason) => self.skipped.push(Skipped { list: T::NAME, index, hash, reason }),
+            }
+        }
         let mut bytes = 0;
-        for record in entries.into_iter().map(|entry| entry.into_record(&self.key)).collect::<Vec<_>>() {
+        for record in records {
             self.unseen.remove(&(record.direction(), record.payment_hash.clone()));
             bytes += record.encoded_len();
             self.page.records.push(record);
-            if bytes > MOST_BYTES {
+            if bytes > MOST_BYTES || self.page.records.len() >= MOST_RECORDS {
                 self.send().await?;
                 bytes = 0;
             }
         }
-        self.send().await
+        if !self.page.records.is_empty() {
+            self.send().await?;
+        }
+        Ok(stored)
     }
 
     fn fail(&mut self, hash: &str) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Tells what an import has left open.
+//! Tells what an import has skipped or left open.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,13 @@ use holdfast_client::{
     Node,
     v1::{self, PaymentDirection, PaymentStatus, find_imported_request::Start},
 };
+use holdfast_input::value::printable;
 use prost::Message;
+use serde::Serialize;
 use serde_json::json;
 
 use super::{Failure, of_node};
-use crate::lnd::proto::lnrpc;
+use crate::lnd::{imported::has_expired, proto::lnrpc};
 
 /// Of the hashes in each list.
 const MOST_NAMED: usize = 20;
@@ -22,7 +24,8 @@ pub type InFlight = BTreeMap<(PaymentDirection, String), v1::ImportedRecord>;
 #[derive(Default)]
 pub struct Open {
     pub in_flight: InFlight,
-    payable: u64,
+    /// The hashes of the invoices that can still be paid.
+    payable: Vec<String>,
 }
 
 impl Open {
@@ -48,10 +51,11 @@ impl Open {
     }
 
     fn add(&mut self, record: v1::ImportedRecord, at_s: i64) {
-        let is_payable = |it: lnrpc::Invoice| it.creation_date.saturating_add(it.expiry) > at_s;
+        let is_payable = |it: lnrpc::Invoice| !has_expired(&it, at_s);
         match (record.direction(), record.status()) {
             (PaymentDirection::Inbound, PaymentStatus::Pending) => {
-                self.payable += u64::from(Message::decode(&record.body[..]).is_ok_and(is_payable));
+                self.payable
+                    .extend(Message::decode(&record.body[..]).is_ok_and(is_payable).then_some(record.payment_hash));
             }
             (direction, _) => _ = self.in_flight.insert((direction, record.payment_hash.clone()), record),
         }
@@ -62,17 +66,27 @@ impl Open {
     }
 }
 
+/// An entry of LND that the node cannot store.
+#[derive(Serialize)]
+pub struct Skipped {
+    pub list: &'static str,
+    pub index: u64,
+    pub hash: String,
+    pub reason: &'static str,
+}
+
 pub struct Report {
     pub invoices: u64,
     pub payments: u64,
     pub open: Open,
     /// The hashes in flight that LND no longer has.
     pub deleted: Vec<String>,
+    pub skipped: Vec<Skipped>,
 }
 
 impl Report {
     pub fn text(&self, as_json: bool) -> String {
-        let Self { invoices, payments, open, deleted } = self;
+        let Self { invoices, payments, open, deleted, skipped } = self;
         let [sent, held] = [PaymentDirection::Outbound, PaymentDirection::Inbound].map(|it| open.hashes(it));
         if as_json {
             let report = json!({
@@ -80,8 +94,10 @@ impl Report {
                 "payments": payments,
                 "payments_in_flight": sent,
                 "held_invoices": held,
-                "payable_invoices": open.payable,
+                "payable_invoices": open.payable.len(),
+                "payable_invoice_hashes": open.payable,
                 "deleted_in_flight": deleted,
+                "skipped": skipped,
             });
             return format!("{report:#}\n");
         }
@@ -92,14 +108,18 @@ impl Report {
         let advice = if !deleted.is_empty() {
             list("of these, deleted at LND", deleted.iter().collect())
                 + "if you know that one has failed, add --failed HASH"
-        } else if open.in_flight.is_empty() && open.payable == 0 {
+        } else if open.in_flight.is_empty() && open.payable.is_empty() {
             "nothing is open at LND: if your software has stopped using it, switch now".to_owned()
         } else {
             "these end at LND: run this command again when they have".to_owned()
         };
+        let line = |Skipped { list, index, hash, reason }: &Skipped| {
+            format!("skipped number {index} of the {list}, with the hash {}: {reason}\n", printable(hash))
+        };
         format!(
-            "imported {invoices} invoices and {payments} payments\ninvoices that can still be paid: {}\n{}{}{advice}\n",
-            open.payable,
+            "imported {invoices} invoices and {payments} payments\n{}{}{}{}{advice}\n",
+            skipped.iter().map(line).collect::<String>(),
+            list("invoices that can still be paid", open.payable.iter().collect()),
             list("payments in flight", sent),
             list("invoices with a held payment", held)
         )

@@ -1,0 +1,118 @@
+//! The import takes invoices that only LND makes. A second node plays LND, and lists them from its own imported history.
+
+use std::{fs, time::UNIX_EPOCH};
+
+use anyhow::Result;
+use holdfast_local::Deployment;
+use holdfast_proto::{Message, node::v1};
+use holdfast_softhsm_tests::{
+    Scene,
+    rest::{Rest, number},
+};
+use serde_json::{Value, json};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn amp_payments_are_streamed_in_order_and_an_odd_invoice_is_named() -> Result<()> {
+    let builder = || Deployment::builder().replicas(1).counterparties(&[]).durable(false);
+    let old = Scene::start(builder()).await?;
+    let new = builder().start().await?;
+    let now_s = UNIX_EPOCH.elapsed()?.as_secs();
+    let invoices = [
+        // Nobody has paid this one in time.
+        [bytes(R_HASH, &[1; 32]), integer(EXPIRY, 60)].concat(),
+        [bytes(R_HASH, &[2; 32]), integer(EXPIRY, 86_400), amp_payment(2, 3100), amp_payment(4, 3200)].concat(),
+        [bytes(R_HASH, &[3; 32]), integer(STATE, SETTLED), integer(SETTLE_INDEX, 3)].concat(),
+        // A spontaneous payment has no hash.
+        amp_payment(5, 1),
+        bytes(R_HASH, &[5; 2]),
+    ];
+    let record = |(index, fields): (u8, Vec<u8>)| v1::ImportedRecord {
+        direction: v1::PaymentDirection::Inbound.into(),
+        status: v1::PaymentStatus::Pending.into(),
+        payment_hash: hex::encode([index; 32]),
+        index: index.into(),
+        body: [fields, integer(ADD_INDEX, index.into()), integer(CREATION_DATE, now_s - 600)].concat(),
+        ..Default::default()
+    };
+    let records = (1..).zip(invoices).map(record).collect();
+    let node_id = new.node_id().await?.to_string();
+    old.leader()
+        .await?
+        .1
+        .import_history(v1::ImportHistoryRequest { node_id, sent_count: 0, records, last: true })
+        .await?;
+
+    let from = old.start_gateway("old", "").await?;
+    let lnd = Rest::with_role(&from, "read", &[])?;
+    assert_eq!(lnd.get(&format!("/v1/invoice/{}", hex::encode([1; 32]))).await?["state"], "CANCELED");
+    let pending = lnd.get("/v1/invoices?pending_only=true&num_max_invoices=1").await?;
+    assert_eq!(number(&pending["first_index_offset"]), 2);
+
+    let to = new.start_gateway("new", "").await?;
+    let macaroon = old.folder().join("readonly.macaroon");
+    fs::write(&macaroon, from.token("read", &[])?)?;
+    let [certificate, macaroon] = [from.certificate(), macaroon].map(|file| file.display().to_string());
+    let address = from.address();
+    let line = ["import-lnd", "--address", &address, "--tls-cert", &certificate, "--macaroon", &macaroon];
+    let import = |flags: &[&str]| tokio::task::block_in_place(|| to.command(&[&line[..], flags].concat()).run());
+    let said = import(&[])?;
+    assert!(said.contains("with the hash 0505") && said.contains(&hex::encode([2; 32])), "{said}");
+    let report: Value = serde_json::from_str(&import(&["--json"])?)?;
+    assert_eq!(report["invoices"], 4);
+    assert_eq!(report["payable_invoice_hashes"], json!([hex::encode([2; 32])]));
+    let skipped = json!({ "list": "invoices", "index": 5, "hash": "0505", "reason": "its hash is not 32 bytes long" });
+    assert_eq!(report["skipped"], json!([skipped]));
+
+    let ours = Rest::with_role(&to, "read", &[])?;
+    for list in ["/v1/invoices", "/v1/invoices?reversed=true"] {
+        assert_eq!(ours.get(list).await?, lnd.get("/v1/invoices?num_max_invoices=4").await?, "{list}");
+    }
+    let settlements = [(2, vec![3_100_000]), (3, vec![]), (4, vec![3_200_000]), (5, vec![1000])];
+    for after in [1, 2] {
+        let mut stream = ours.open(&format!("GET /v1/invoices/subscribe?settle_index={after}"), Value::Null).await?;
+        for (index, paid_msat) in &settlements[after - 1..] {
+            let invoice = stream.result().await?;
+            assert_eq!(number(&invoice["settle_index"]), *index);
+            let sets = invoice["amp_invoice_state"].as_object().into_iter().flatten();
+            assert_eq!(sets.map(|(_, set)| number(&set["amt_paid_msat"])).collect::<Vec<_>>(), *paid_msat);
+            let htlcs = invoice["htlcs"].as_array().into_iter().flatten();
+            assert_eq!(htlcs.map(|htlc| number(&htlc["amt_msat"])).collect::<Vec<_>>(), *paid_msat);
+        }
+    }
+    Ok(())
+}
+
+// The numbers of the fields in LND's `Invoice`.
+const R_HASH: u64 = 4;
+const CREATION_DATE: u64 = 7;
+const EXPIRY: u64 = 11;
+const ADD_INDEX: u64 = 16;
+const SETTLE_INDEX: u64 = 17;
+const STATE: u64 = 21;
+const HTLCS: u64 = 22;
+const IS_AMP: u64 = 27;
+const AMP_INVOICE_STATE: u64 = 28;
+
+const SETTLED: u64 = 1;
+
+/// Encodes the fields that a settled AMP payment adds to its invoice.
+fn amp_payment(settle_index: u8, sat: u64) -> Vec<u8> {
+    let set_id = [settle_index; 32];
+    let htlc = [integer(3, sat * 1000), integer(8, SETTLED), bytes(11, &bytes(2, &set_id))].concat();
+    let set = [integer(1, SETTLED), integer(2, settle_index.into()), integer(5, sat * 1000)].concat();
+    let entry = [bytes(1, hex::encode(set_id).as_bytes()), bytes(2, &set)].concat();
+    [integer(IS_AMP, 1), integer(STATE, SETTLED), bytes(HTLCS, &htlc), bytes(AMP_INVOICE_STATE, &entry)].concat()
+}
+
+fn integer(field: u64, value: u64) -> Vec<u8> {
+    [varint(field * 8), varint(value)].concat()
+}
+
+fn bytes(field: u64, value: &[u8]) -> Vec<u8> {
+    [varint(field * 8 + 2), varint(value.len() as u64), value.to_vec()].concat()
+}
+
+/// Prost encodes a number other than zero as a key of one byte and a varint.
+fn varint(value: u64) -> Vec<u8> {
+    value.encode_to_vec().split_off(1)
+}
