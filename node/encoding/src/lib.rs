@@ -11,5 +11,5 @@ mod monitor;
 mod scanner;
 pub mod update;
 
-pub use manager::{CommitmentNumbers, Confirmation, EncodedChannel, EncodedManager, Slots};
+pub use manager::{CommitmentNumbers, Confirmation, EncodedChannel, EncodedManager, FIRST_COMMITMENT, Slots};
 pub use monitor::{EncodedMonitor, OfferedHtlc, Preimage};

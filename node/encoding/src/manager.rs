@@ -164,7 +164,7 @@ impl Confirmation {
 }
 
 /// LDK counts commitments down from this number.
-const FIRST_COMMITMENT: u64 = (1 << 48) - 1;
+pub const FIRST_COMMITMENT: u64 = (1 << 48) - 1;
 
 /// The type of a TLV record.
 const OUR_MAX_ACCEPTED_HTLCS: u64 = 28;

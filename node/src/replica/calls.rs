@@ -11,7 +11,7 @@ use holdfast_lightning::{
 use holdfast_model::LazyList;
 use holdfast_proto::{
     error::Error,
-    node::{duration, v1},
+    node::{duration, signed, v1},
     scope::Scope,
 };
 use tokio::task::block_in_place;
@@ -329,7 +329,9 @@ impl NodeOps for ApiCalls {
         for channel in channels {
             let [sent_msat, received_msat] = sums.get(&channel.channel_id).copied().unwrap_or_default();
             let [watched_time, usable_time] = self.0.channels.uptime(&channel.channel_id).map(|it| Some(duration(it)));
-            channel.totals = Some(v1::ChannelTotals { sent_msat, received_msat, watched_time, usable_time });
+            let update_count = signed(self.0.channels.update_count(&channel.channel_id));
+            channel.totals =
+                Some(v1::ChannelTotals { sent_msat, received_msat, watched_time, usable_time, update_count });
         }
         Ok(())
     }

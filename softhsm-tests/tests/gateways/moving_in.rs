@@ -129,6 +129,7 @@ async fn no_figure_is_a_false_zero(scene: &Scene, rest: &Rest, settled: &str) ->
     };
     let channel = scene.wait_for("the channel's uptime", PROMPT, has_uptime).await?;
     assert_eq!([&channel["total_satoshis_sent"], &channel["total_satoshis_received"]].map(number), [100_000, 2_000]);
+    assert!(number(&channel["num_updates"]) >= 4, "after four HTLCs in turn: {channel}");
     let peer = rest.get("/v1/peers").await?["peers"][0].take();
     assert_eq!([&peer["sat_sent"], &peer["sat_recv"]].map(number), [100_000, 2_000]);
     assert_eq!(rest.get(settled).await?["htlcs"][0]["chan_id"], channel["chan_id"]);

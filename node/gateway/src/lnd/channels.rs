@@ -278,6 +278,7 @@ fn channel(channel: &v1::Channel) -> lnrpc::Channel {
         active: channel.usable,
         total_satoshis_sent: totals.sent_msat / 1000,
         total_satoshis_received: totals.received_msat / 1000,
+        num_updates: unsigned(totals.update_count),
         lifetime: totals.watched_time.map_or(0, |time| time.seconds),
         uptime: totals.usable_time.map_or(0, |time| time.seconds),
         remote_pubkey: channel.counterparty.clone(),

@@ -1,4 +1,4 @@
-//! Measures for how long each channel is usable. A new leader starts from zero.
+//! Reports each channel's activity: how often it was updated, and for how long it was usable under this leader.
 
 use std::{
     collections::HashMap,
@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use hex::FromHex;
+use lightning::ln::types::ChannelId;
 use tokio::{
     task::block_in_place,
     time::{Instant, sleep},
@@ -29,6 +31,11 @@ impl Uptimes {
 impl Channels {
     pub fn uptime(&self, channel_id: &str) -> [Duration; 2] {
         self.uptimes.lock().get(channel_id).copied().unwrap_or_default()
+    }
+
+    /// Returns how often the peer has replaced our commitment.
+    pub fn update_count(&self, channel_id: &str) -> u64 {
+        <[u8; 32]>::from_hex(channel_id).map_or(0, |id| self.calls.queue().update_counts.get(&ChannelId(id)))
     }
 
     /// Runs until dropped.

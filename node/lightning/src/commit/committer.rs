@@ -239,6 +239,7 @@ impl<M: Machine> Committer<M> {
             }
         });
         self.queue.unrevoked.answered(&updates.asks);
+        self.queue.update_counts.committed(&updates.asks);
         self.queue.mark_acknowledged(updates.commit);
     }
 }

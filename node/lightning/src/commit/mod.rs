@@ -23,3 +23,4 @@ pub mod revocations;
 mod trace;
 pub mod unrevoked;
 mod upcoming;
+mod update_counts;

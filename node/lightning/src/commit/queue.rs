@@ -22,6 +22,7 @@ use super::{
     close_records::{CloseRecordError, CloseRecords},
     linger::Linger,
     unrevoked::UnrevokedHtlcs,
+    update_counts::UpdateCounts,
 };
 
 /// Collects everything that a commit must write, and everything that must wait for one.
@@ -43,6 +44,7 @@ pub struct CommitQueue {
     /// The commit loop sets it, unless the channels' keys are in this process.
     pub(super) signer: OnceLock<Arc<Steps>>,
     pub(crate) unrevoked: UnrevokedHtlcs,
+    pub(crate) update_counts: UpdateCounts,
 }
 
 /// Proof that this thread holds the commit mutex, so that no commit is taken meanwhile. All that changes under one lock is
@@ -114,6 +116,7 @@ impl Default for CommitQueue {
             followed: Mutex::default(),
             signer: OnceLock::new(),
             unrevoked: UnrevokedHtlcs::default(),
+            update_counts: UpdateCounts::default(),
         }
     }
 }

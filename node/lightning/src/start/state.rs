@@ -173,6 +173,7 @@ impl NodeState {
         let resume = asking.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
         if let Some(encoded) = encoded {
             resume.find_stale(&encoded.channels, &restore);
+            queue.update_counts.load(&encoded.channels);
         }
         resume.find_forgotten(&manager, &restore);
         phases.end("ask-signer");

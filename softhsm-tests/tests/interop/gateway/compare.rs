@@ -11,7 +11,7 @@ const EQUAL: &str = "failure.code failure_source_index \
     total_amt_msat amt_to_forward_msat is_keysend synced_to_chain commitment_type close_type close_initiator \
     incoming stage pending_htlcs.amount chan_status_flags";
 /// The gateway does not know these, and leaves them empty.
-const UNKNOWN: &str = "num_updates dust_limit_sat max_accepted_htlcs \
+const UNKNOWN: &str = "dust_limit_sat max_accepted_htlcs \
     remote_constraints.csv_delay attempt_id hops.chan_capacity hops.chan_id \
     hops.expiry total_time_lock htlc_index funding_expiry_blocks bytes_recv \
     bytes_sent ping_time flap_count last_flap_ns num_forwarding_packages";

@@ -407,6 +407,21 @@ fn a_payment_cannot_take_the_key_of_a_waiting_withdrawal() {
     assert_eq!(world.keysend(world.request("another")).1, Some(Pending));
 }
 
+#[test]
+fn a_payment_counts_as_two_updates_of_its_channel_under_any_leader() {
+    let mut world = World::with_payee();
+    let updates = |world: &World| -> u64 {
+        world.ours.channels().iter().map(|it| world.ours.node.channels.update_count(&it.channel_id.to_string())).sum()
+    };
+    let before = updates(&world);
+    world.order_payment();
+    assert_eq!(world.keysend(world.request("counts")).1, Some(Pending));
+    world.quiesce();
+    assert_eq!(updates(&world), before + 2);
+    world.crash();
+    assert_eq!(updates(&world), before + 2);
+}
+
 pub(super) fn hash() -> PaymentHash {
     PREIMAGE.into()
 }
