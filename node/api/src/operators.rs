@@ -18,13 +18,20 @@ use serde::Deserialize;
 pub struct Operators {
     unlisted: OperatorRole,
     roles: BTreeMap<String, OperatorRole>,
+    /// These operators may screen channels without being admins.
+    screeners: BTreeSet<String>,
     revoked: Arc<RwLock<BTreeSet<String>>>,
 }
 
 /// Without the table, every operator certificate has all rights.
 impl Default for Operators {
     fn default() -> Self {
-        Self { unlisted: OperatorRole::Admin, roles: BTreeMap::new(), revoked: Arc::default() }
+        Self {
+            unlisted: OperatorRole::Admin,
+            roles: BTreeMap::new(),
+            screeners: BTreeSet::new(),
+            revoked: Arc::default(),
+        }
     }
 }
 
@@ -34,12 +41,14 @@ struct Table {
     unlisted: Option<OperatorRole>,
     #[serde(default)]
     roles: BTreeMap<String, OperatorRole>,
+    #[serde(default)]
+    screeners: BTreeSet<String>,
 }
 
 impl TryFrom<Table> for Operators {
     type Error = String;
 
-    fn try_from(Table { unlisted, roles }: Table) -> Result<Self, String> {
+    fn try_from(Table { unlisted, roles, screeners }: Table) -> Result<Self, String> {
         for name in roles.keys() {
             Identity::new("domain", Role::Operator, name).map_err(|error| format!("operators.roles: {error}"))?;
         }
@@ -48,7 +57,11 @@ impl TryFrom<Table> for Operators {
         if unlisted == OperatorRole::None && roles.values().all(|role| *role == OperatorRole::None) {
             return Err("[operators] lets nobody in: give somebody a role in [operators.roles], or set unlisted".into());
         }
-        Ok(Self { unlisted, roles, revoked: Arc::default() })
+        let operators = Self { unlisted, roles, screeners, revoked: Arc::default() };
+        if let Some(name) = operators.screeners.iter().find(|name| !operators.roles.contains_key(*name)) {
+            return Err(format!("operators.screeners: `{name}` has no role: give it one in [operators.roles]"));
+        }
+        Ok(operators)
     }
 }
 
@@ -74,6 +87,12 @@ impl Operators {
                 "{method} is missing from the table of required roles, so nobody may call it"
             )));
         };
+        if method == "ScreenChannels" && caller.role == Role::Operator {
+            return match self.screeners.contains(&caller.name) {
+                true => self.admit(caller, method, OperatorRole::Read, false),
+                false => self.admit(caller, "without an entry in operators.screeners, ScreenChannels", needed, false),
+            };
+        }
         self.admit(caller, method, needed, REPLICAS.contains(&method))
     }
 
@@ -166,11 +185,24 @@ mod tests {
             ("[roles]\na = \"root\"", "root"),
             ("[roles]\n\"A b\" = \"read\"", "A b"),
             ("unlisted = \"everything\"", "everything"),
+            ("screeners = ['b']\nroles.a = 'read'", "`b` has no role"),
             ("surprise = 1", "surprise"),
         ] {
             let error = table(text).unwrap_err();
             assert!(error.contains(says), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn a_screener_gains_the_right_to_screen_and_no_other() {
+        let roles = "roles = { gateway = 'invoice', shop = 'invoice', lost = 'none', ann = 'admin' }";
+        let operators = table(&format!("screeners = ['gateway', 'lost']\n{roles}")).unwrap();
+        let may = |name: &str, method: &str| operators.authorise(&caller(Role::Operator, name), method).is_ok();
+        let calls = holdfast_proto::roles::CALLS.iter().map(|(method, _)| *method);
+        let gained: Vec<_> = calls.filter(|method| may("gateway", method) != may("shop", method)).collect();
+        assert_eq!(gained, ["ScreenChannels"]);
+        assert_eq!(["gateway", "ann", "lost"].map(|name| may(name, "ScreenChannels")), [true, true, false]);
+        assert!(operators.authorise(&caller(Role::Front, "gateway"), "ScreenChannels").is_err());
     }
 
     #[test]

@@ -46,17 +46,18 @@ impl Access {
         Self { key, limits, patience, revoked: Default::default(), listed: Default::default(), used: Mutex::default() }
     }
 
-    /// The token of a call that needs `role`. The call counts as open until the permit is dropped.
+    /// The token of the call `name`, which needs `role`. The call counts as open until the permit is dropped.
     pub async fn admit(
         &self,
         headers: &HeaderMap,
+        name: &str,
         role: OperatorRole,
     ) -> Result<(Token, OwnedSemaphorePermit), Status> {
         if role == OperatorRole::None {
             return Ok((Token::nobody(), self.count("")?));
         }
         let token = self.token(headers)?;
-        if token.role < role {
+        if !token.may_call(name, role) {
             // LND's clients compare this text.
             return Err(Status::permission_denied("permission denied"));
         }

@@ -142,7 +142,7 @@ impl Method {
         let ticket = gateway.tickets.issue(self.spends);
         let now = Instant::now();
         let arrival = (now, gateway.clock.before(now, Default::default()));
-        let admitted = gateway.access.admit(headers, self.role).await;
+        let admitted = gateway.access.admit(headers, self.descriptor.name(), self.role).await;
         let (token, open) =
             admitted.inspect_err(|status| gateway.metrics.answered(&self.descriptor, status.code(), None))?;
         // LND's clients have no idempotency key with which they could ask again.

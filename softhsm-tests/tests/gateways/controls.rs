@@ -61,6 +61,8 @@ async fn a_channel_acceptor_decides_through_a_takeover_and_a_gateway_reaches_no_
     let (alice, gateway) = (scene.alice(), scene.start_gateway("gateway-1", "").await?);
     for replica in scene.replicas() {
         add_to_configuration(replica.configuration(), "[channels]\naccept_unscreened = false\n")?;
+        let rights = "[operators]\nunlisted = 'admin'\nroles.gateway-1 = 'invoice'\nscreeners = ['gateway-1']\n";
+        add_to_configuration(replica.configuration(), rights)?;
     }
     scene.restart_replicas().await?;
     scene.fund_all(3, Amount::from_sat(5_000_000)).await?;
@@ -138,7 +140,7 @@ impl Acceptor {
     async fn connect(scene: &Scene, gateway: &Gateway) -> Result<Self> {
         let (mut grpc, (replies, unsent)) = (Grpc::new(gateway.connect().await?), mpsc::channel(1));
         let mut request = Request::new(ReceiverStream::new(unsent));
-        request.metadata_mut().insert("macaroon", gateway.token("admin", &[])?.parse()?);
+        request.metadata_mut().insert("macaroon", gateway.token("invoice", &["--screening"])?.parse()?);
         grpc.ready().await?;
         let path = PathAndQuery::from_static("/lnrpc.Lightning/ChannelAcceptor");
         let requests = grpc.streaming(request, path, Raw).await?.into_inner();

@@ -64,6 +64,9 @@ pub struct New {
     /// Show it the preimages of open invoices, as Alby Hub needs. With one, a node on the route can take the payment
     #[arg(long)]
     preimages: bool,
+    /// Let it accept and refuse new channels without the role admin
+    #[arg(long, conflicts_with_all = ["scope", "preimages"])]
+    screening: bool,
     /// Print what this client needs, instead of the bare token
     #[arg(long = "for", value_name = "CLIENT")]
     client: Option<Client>,
@@ -126,6 +129,9 @@ impl New {
         if self.preimages && self.role == OperatorRole::Read {
             return Err(usage("--preimages needs --role invoice or higher"));
         }
+        if self.screening && self.role == OperatorRole::Read {
+            return Err(usage("--screening needs --role invoice or higher"));
+        }
         let expires =
             |left: Duration| OffsetDateTime::now_utc().checked_add(left.try_into().ok()?)?.replace_nanosecond(0).ok();
         let expires = self.expiry.map(|left| expires(left).ok_or_else(|| usage("--expiry is too long: leave it out")));
@@ -133,10 +139,11 @@ impl New {
         let random = holdfast_client::new_key().map_err(|error| (Exit::Software, error.to_string()))?;
         let token = Token {
             id: format!(
-                "{}-{}{}",
+                "{}-{}{}{}",
                 self.name,
                 &random[..RANDOM],
-                if self.preimages { token::WITH_PREIMAGES } else { "" }
+                if self.preimages { token::WITH_PREIMAGES } else { "" },
+                if self.screening { token::FOR_SCREENING } else { "" }
             ),
             role: self.role,
             expires: expires.transpose()?,
@@ -189,7 +196,8 @@ impl New {
 fn id(text: &str) -> Result<String, String> {
     let is_random =
         |end: &str| end.len() == RANDOM && end.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    match text.strip_suffix(token::WITH_PREIMAGES).unwrap_or(text).rsplit_once('-') {
+    let bare = [token::WITH_PREIMAGES, token::FOR_SCREENING].into_iter().find_map(|end| text.strip_suffix(end));
+    match bare.unwrap_or(text).rsplit_once('-') {
         Some((name, end)) if is_random(end) && token::name(name).is_ok() => Ok(text.to_owned()),
         _ => Err("must be the id that `token new` has printed, such as shop-3fa94c07d21e".into()),
     }

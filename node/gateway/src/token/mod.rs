@@ -21,6 +21,10 @@ const DAILY_LIMIT: &str = "daily-limit-msat";
 const SCOPE: &str = "scope";
 /// Ends the id of a token that sees the preimages of open invoices. It is no caveat, because any holder can add those.
 pub const WITH_PREIMAGES: &str = "-preimages";
+/// Ends the id of a token that may screen channels without being an admin's.
+pub const FOR_SCREENING: &str = "-screening";
+/// The calls that screen channels, in LND's API and in ours.
+const SCREENING_CALLS: [&str; 2] = ["ChannelAcceptor", "ScreenChannels"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
@@ -46,6 +50,13 @@ impl Token {
             daily_limit_msat: None,
             scope: None,
         }
+    }
+
+    /// Whether the token may make the call of this name, which needs `role`.
+    pub fn may_call(&self, name: &str, role: OperatorRole) -> bool {
+        // Channels concern all scopes.
+        let screens = self.id.ends_with(FOR_SCREENING) && self.role >= OperatorRole::Invoice && self.scope.is_none();
+        self.role >= role || screens && SCREENING_CALLS.contains(&name)
     }
 
     /// With an open invoice's preimage, a node on the route could take the payment.
@@ -193,6 +204,22 @@ mod tests {
                 assert!(key(1).verify(hex::encode(changed).as_bytes()).ok().is_none_or(|token| token == shop()));
             }
         }
+    }
+
+    #[test]
+    fn a_token_for_screening_gains_only_the_calls_that_screen() {
+        let screener = Token { id: format!("kyc-1{FOR_SCREENING}"), role: OperatorRole::Invoice, ..Token::nobody() };
+        let gained = |token: &Token| {
+            let higher = crate::table::all().iter().filter(|method| method.role > token.role);
+            let allowed = higher.filter(|method| token.may_call(method.descriptor.name(), method.role));
+            allowed.map(|method| method.descriptor.full_name()).collect::<Vec<_>>()
+        };
+        assert_eq!(gained(&screener), ["lnrpc.Lightning.ChannelAcceptor", "holdfast.node.v1.Node.ScreenChannels"]);
+        let text = key(1).issue(&screener).unwrap();
+        for caveat in ["role read", "scope shop"] {
+            assert!(gained(&key(1).verify(narrowed(&text, caveat).as_bytes()).unwrap()).is_empty(), "{caveat}");
+        }
+        assert!(gained(&Token { id: "kyc-screening-1".into(), ..screener }).is_empty());
     }
 
     #[test]

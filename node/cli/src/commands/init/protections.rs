@@ -165,7 +165,7 @@ impl Change<'_> {
                 items(self.before).is_some_and(<[_]>::is_empty)
                     || !items(self.after).is_some_and(<[_]>::is_empty) && self.only_removes()
             }
-            ["channels", "zero_conf_peers"] => self.only_removes(),
+            ["channels", "zero_conf_peers"] | ["operators", "screeners"] => self.only_removes(),
             ["routing", "avoid_nodes"] => is_subset(self.before, self.after),
             ["peers", "leave_backup"] => self.becomes_or_defaults_to(true),
             ["doctor", "acknowledged", _] => self.before.is_some(),
@@ -315,6 +315,7 @@ mod tests {
             ("node", "operators.roles.shop = 'invoice'", "operators.roles.shop = 'spend'"),
             ("node", "operators.roles.shop = 'admin'", ""),
             ("node", "[operators]\nunlisted = 'spend'\nroles.shop = 'read'", "operators.unlisted = 'spend'"),
+            ("node", "[operators]", "operators.screeners = ['shop']"),
             ("front", "tor.mode = 'all'", "tor.mode = 'onion'"),
             ("gateway", "receipts = true", ""),
             ("gateway", "webhooks.shop.scope = 'shop'", ""),
