@@ -6,7 +6,10 @@ use holdfast_proto::shares::{Budgets, DAILY_FEES_SAT};
 use serde_json::json;
 use toml::{Table, Value, toml};
 
-use super::description::{Description, GATEWAY, MONITOR, Machines};
+use super::{
+    description::{Description, GATEWAY, MONITOR, Machines},
+    keys::whole_number,
+};
 
 const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
 const DATA_DIR: &str = "/var/lib/holdfast-signer";
@@ -58,7 +61,7 @@ impl Description {
     /// The first signer's `rules.max_daily_loss_sat`, and its parts.
     pub fn bound(&self) -> Option<(u64, Budgets)> {
         let settings = self.signer_settings(self.signers.first()?, None, None);
-        let sat = |key: &str| u64::try_from(find(&settings, key)?.as_integer()?).ok();
+        let sat = |key: &str| whole_number(find(&settings, key)?);
         let [fees_sat, deadline_fees_sat] = DAILY_FEES_SAT;
         let fees_sat = [
             sat("rules.onchain_daily_fee_sat").unwrap_or(fees_sat),
