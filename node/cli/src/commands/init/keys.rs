@@ -69,6 +69,7 @@ fn check_value(path: &str, key: &str, value: &Value, example: &Value) -> Result<
         wanted.map_or(Ok(()), |wanted| Err(format!("each value of `{key}` in [{path}] must be {wanted}")))
     };
     match (value, example) {
+        _ if path == "signer.daily_orders_sat" && is_unlimited(value) => Ok(()),
         _ if path.ends_with(".postgres") && matches!(key, "host" | "port") => check_items(one_or_many(value)),
         (Value::Array(items), Value::Array(_)) => check_items(items),
         // The operator names the keys of such a table, and all its values have one type.
@@ -106,6 +107,11 @@ fn mismatch(path: &str, key: &str, value: &Value, example: &Value) -> Option<Str
         _ => (value.is_str(), "text in quotes".into()),
     };
     (!fits).then_some(wanted)
+}
+
+/// Whether a cap is the word with which a description waives it. Only `init` reads that word.
+pub fn is_unlimited(cap: &Value) -> bool {
+    cap.as_str() == Some("unlimited")
 }
 
 pub fn whole_number(value: &Value) -> Option<u64> {

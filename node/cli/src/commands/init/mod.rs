@@ -7,6 +7,7 @@ mod disk;
 mod folders;
 mod here;
 mod keys;
+mod operators;
 mod protections;
 mod settings;
 #[cfg(test)]
@@ -30,6 +31,9 @@ use crate::{failure::Failure, output::Output};
 const EXAMPLE: &str = include_str!("example.toml");
 /// The description that `init` writes itself, in its folder.
 const DESCRIPTION: &str = "machines.toml";
+/// Marks the folder of a node for which `init` refuses doubtful rights. Adopted nodes and those from before version 0.6
+/// lack it, and only get a warning, so that their descriptions still install.
+const CHECKS_RIGHTS: &str = "authority/checks-rights";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -99,6 +103,14 @@ impl Init {
         };
         folders::check_files(&description)?;
         let mut records = adopt::records(&self.adopt, &description)?;
+        let doubts = description.doubtful_rights();
+        let is_new = self.adopt.is_empty() && !out.join("authority/ca.pem").exists();
+        if is_new || out.join(CHECKS_RIGHTS).exists() {
+            if let Some(doubt) = doubts.first() {
+                return Err(Failure::new(Exit::Config, doubt.clone()));
+            }
+            records.push((CHECKS_RIGHTS.to_owned(), String::new()));
+        }
         records.extend(text.map(|text| (DESCRIPTION.to_owned(), text)));
         records.extend(from_options.map(|text| (here::UNEDITED.to_owned(), text)));
 
@@ -119,7 +131,12 @@ impl Init {
         if self.description.is_none() {
             notes.push(format!("to change a setting, edit {}, and run init again", own.display()));
         }
-        notes.extend(description.bound().map(what_the_bound_allows));
+        notes.extend(description.bound_sat().map(worst_day));
+        let uncapped = Vec::from_iter(description.uncapped());
+        if !uncapped.is_empty() {
+            notes.push(format!("these operators may order payments without a cap: {}", uncapped.join(", ")));
+        }
+        notes.extend(doubts.iter().map(|doubt| format!("warning: {doubt}")));
         if !description.is_strict() {
             notes.push(
                 "`version = 2` in the description turns on roles, approvers, the bound and the watchtower".into(),
@@ -132,15 +149,12 @@ impl Init {
     }
 }
 
-fn what_the_bound_allows((bound_sat, budgets): (u64, shares::Budgets)) -> String {
-    let (allowance, [_, closes]) = (shares::of(bound_sat, shares::ALLOWANCE), budgets.fees_sat);
-    let [forward, forwards] =
-        [shares::ONE_FORWARD, shares::FORWARDS].map(|percent| shares::of(budgets.risk_sat, percent));
+fn worst_day(bound_sat: u64) -> String {
+    let allowance = shares::of(bound_sat, shares::ALLOWANCE);
     format!(
-        "the signers sign away at most {bound_sat}sat a day for a hijacked replica. This allows payments of any amount \
-         with an order, and {allowance}sat a day without. A forward may be {forward}sat, and all in flight {forwards}sat. \
-         Closes and claims may cost {closes}sat a day, and then the watchtower takes over. \
-         `holdfast signer limits show` lists every limit"
+        "the loss bound is {bound_sat}sat a day, and lets the node pay {allowance}sat a day without an order. \
+         A hijacked replica can cost you more: the cost of closing your channels, and your orders, come on top. \
+         `holdfast signer limits show` has the figures"
     )
 }
 

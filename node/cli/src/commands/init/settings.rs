@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path};
 
-use holdfast_proto::shares::{Budgets, DAILY_FEES_SAT};
 use serde_json::json;
 use toml::{Table, Value, toml};
 
 use super::{
     description::{Description, GATEWAY, MONITOR, Machines},
-    keys::whole_number,
+    keys::{is_unlimited, whole_number},
 };
 
 const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
@@ -55,19 +54,16 @@ impl Description {
             merge(&mut settings, guard);
         }
         merge(&mut settings, &own);
+        if let Some(Value::Table(caps)) = settings.get_mut("daily_orders_sat") {
+            caps.retain(|_, cap| !is_unlimited(cap));
+        }
         settings
     }
 
-    /// The first signer's `rules.max_daily_loss_sat`, and its parts.
-    pub fn bound(&self) -> Option<(u64, Budgets)> {
+    /// The first signer's `rules.max_daily_loss_sat`.
+    pub fn bound_sat(&self) -> Option<u64> {
         let settings = self.signer_settings(self.signers.first()?, None, None);
-        let sat = |key: &str| whole_number(find(&settings, key)?);
-        let [fees_sat, deadline_fees_sat] = DAILY_FEES_SAT;
-        let fees_sat = [
-            sat("rules.onchain_daily_fee_sat").unwrap_or(fees_sat),
-            sat("rules.onchain_daily_deadline_fee_sat").unwrap_or(deadline_fees_sat),
-        ];
-        sat("rules.max_daily_loss_sat").map(|bound_sat| (bound_sat, Budgets::of(bound_sat, fees_sat)))
+        whole_number(find(&settings, "rules.max_daily_loss_sat")?)
     }
 
     /// `database` has the table `[postgres]` of a cluster that init has prepared.
@@ -200,12 +196,12 @@ impl Description {
         settings
     }
 
-    fn people(&self) -> impl Iterator<Item = &str> {
+    pub fn people(&self) -> impl Iterator<Item = &str> {
         self.operators.iter().map(String::as_str)
     }
 
     /// All operators, also those that only have a role because you issue their certificates yourself.
-    fn names(&self) -> BTreeSet<&str> {
+    pub fn names(&self) -> BTreeSet<&str> {
         let mut names: BTreeSet<&str> = self.service_operators().into_iter().collect();
         let roles = find(&self.node, "operators.roles").and_then(Value::as_table);
         names.extend(self.people().chain(roles.into_iter().flat_map(Table::keys).map(String::as_str)));
@@ -216,6 +212,7 @@ impl Description {
         match find(&self.node, "operators.roles").and_then(|roles| roles.get(name)?.as_str()) {
             Some(role) => role,
             None if self.is_capped(name) => "spend",
+            None if name == GATEWAY && self.cap(name).is_some_and(is_unlimited) => "spend",
             None if name == GATEWAY => "invoice",
             None if name == MONITOR => "read",
             None => "admin",
@@ -223,7 +220,11 @@ impl Description {
     }
 
     fn is_capped(&self, name: &str) -> bool {
-        self.signer.get("daily_orders_sat").is_some_and(|caps| caps.get(name).is_some())
+        self.cap(name).is_some_and(|cap| !is_unlimited(cap))
+    }
+
+    fn cap(&self, name: &str) -> Option<&Value> {
+        self.signer.get("daily_orders_sat")?.get(name)
     }
 
     fn api_endpoints(&self) -> Vec<String> {

@@ -104,6 +104,8 @@ fn version_2_lets_only_admins_and_capped_gateways_spend() {
     let folder = tempfile::tempdir().unwrap();
     for (more, role, approvers) in [
         ("", "invoice", json!(["admin"])),
+        ("[node.operators]\nscreeners = ['gateway']", "invoice", json!(["admin"])),
+        ("[signer.daily_orders_sat]\ngateway = 'unlimited'", "spend", json!(["admin", "gateway"])),
         ("[signer.daily_orders_sat]\ngateway = 5", "spend", json!(["admin", "gateway"])),
     ] {
         let top = "version = 2\ngateways = ['localhost']\nmonitor = 'localhost'\noperators = ['admin', 'books']";
@@ -116,18 +118,59 @@ fn version_2_lets_only_admins_and_capped_gateways_spend() {
             "us:hunter2"
         );
         let roles = json!({ "admin": "admin", "books": "read", "gateway": role, "monitor": "read" });
-        assert_eq!(
-            settings(&folder, "localhost/node.toml")["operators"],
-            json!({ "unlisted": "none", "roles": roles })
-        );
+        let operators = &settings(&folder, "localhost/node.toml")["operators"];
+        assert_eq!((&operators["unlisted"], &operators["roles"]), (&json!("none"), &roles));
     }
+}
+
+#[test]
+fn a_gateway_without_a_cap_or_an_unknown_name_stops_a_new_node_and_warns_an_older_one() {
+    for (version, more, says) in [
+        (1, "", "add `version = 2`"),
+        (2, "[node.operators.roles]\ngateway = 'admin'", "set a cap"),
+        (2, "[node.operators.roles]\ngateway = 'spend'", "set a cap"),
+        (2, "[machine.localhost.signer]\napprovers = ['gateway']", "set a cap"),
+        (2, "[signer.daily_orders_sat]\ngatway = 5", "names `gatway`"),
+        (2, "[signer]\noperators = ['amdin']", "names `amdin`"),
+        (2, "[signer]\napprovers = ['Admin']", "names `Admin`"),
+        (2, "[node.operators.roles]\namdin = 'read'", "names `amdin`"),
+        (2, "[node.operators]\nscreeners = ['shop']", "names `shop`"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        let doubtful = format!("version = {version}\ngateways = ['localhost']\n{ONE_MACHINE}\n{more}");
+        assert!(init(&folder, &doubtful).unwrap_err().message.contains(says), "{more}");
+        assert!(!folder.path().join("out").exists());
+        init(&folder, ONE_MACHINE).unwrap();
+        assert!(init(&folder, &doubtful).unwrap_err().message.contains(says), "{more}");
+
+        // As version 0.5 has left the folder.
+        fs::remove_file(folder.path().join("out").join(CHECKS_RIGHTS)).unwrap();
+        for _ in 0..2 {
+            assert!(init(&folder, &doubtful).unwrap().text.contains(says), "{more}");
+        }
+    }
+}
+
+#[test]
+fn the_summary_names_what_comes_on_top_of_the_bound_and_each_operator_without_a_cap() {
+    let folder = tempfile::tempdir().unwrap();
+    let top = "version = 2\ngateways = ['localhost']\noperators = ['ann', 'ben', 'payroll']";
+    let signer = "rules.max_daily_loss_sat = '300'\ndaily_orders_sat = { gateway = 'unlimited', payroll = 5 }";
+    let said = init(&folder, &format!("{top}\n{ONE_MACHINE}\n[signer]\n{signer}")).unwrap().text;
+    assert!(said.contains("bound is 300sat") && said.contains("come on top"), "{said}");
+    assert!(said.contains("without a cap: ann, ben, gateway\n") && !said.contains("warning"), "{said}");
+    assert_eq!(settings(&folder, "localhost/signer.toml")["daily_orders_sat"], json!({ "payroll": 5 }));
 }
 
 #[test]
 fn a_gateways_approval_key_is_copied_into_its_folder() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("vote.key"), "the key").unwrap();
-    init(&folder, &format!("gateways = ['localhost']\n{ONE_MACHINE}\n[gateway]\napproval_key = 'vote.key'")).unwrap();
+    init(
+        &folder,
+        &format!("version = 2\ngateways = ['localhost']\n{ONE_MACHINE}\n[gateway]\napproval_key = 'vote.key'"),
+    )
+    .unwrap();
     let path = settings(&folder, "localhost/gateway.toml")["approval_key"].as_str().unwrap().to_owned();
     assert_eq!(read(&folder, &format!("localhost/{path}")), "the key");
 }
