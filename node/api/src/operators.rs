@@ -75,6 +75,11 @@ impl Operators {
         self.unlisted >= OperatorRole::Spend
     }
 
+    /// The listed operators whose role lets them spend money.
+    pub fn spenders(&self) -> impl Iterator<Item = &str> {
+        self.roles.iter().filter(|(_, role)| **role >= OperatorRole::Spend).map(|(name, _)| name.as_str())
+    }
+
     /// Refuses exactly these identities from now on, whatever their role.
     pub fn revoke(&self, identities: BTreeSet<String>) {
         *self.revoked.write().unwrap_or_else(PoisonError::into_inner) = identities;
@@ -173,6 +178,8 @@ mod tests {
         assert_eq!(some.role_of("shop"), OperatorRole::Invoice);
         assert_eq!(some.role_of("lost"), OperatorRole::None);
         assert_eq!(some.role_of("anybody"), OperatorRole::None);
+        let spending = table("roles = { ann = 'admin', payroll = 'spend', shop = 'invoice' }").unwrap();
+        assert_eq!(Vec::from_iter(spending.spenders()), ["ann", "payroll"]);
         let open = table("unlisted = \"read\"\n[roles]\nlost = \"none\"").unwrap();
         assert_eq!((open.role_of("anybody"), open.role_of("lost")), (OperatorRole::Read, OperatorRole::None));
     }

@@ -61,10 +61,12 @@ async fn a_channel_acceptor_decides_through_a_takeover_and_a_gateway_reaches_no_
     let (alice, gateway) = (scene.alice(), scene.start_gateway("gateway-1", "").await?);
     for replica in scene.replicas() {
         add_to_configuration(replica.configuration(), "[channels]\naccept_unscreened = false\n")?;
-        let rights = "[operators]\nunlisted = 'admin'\nroles.gateway-1 = 'invoice'\nscreeners = ['gateway-1']\n";
+        let rights = "[operators]\nunlisted = 'admin'\nroles = { gateway-1 = 'invoice', ann = 'spend' }\nscreeners = ['gateway-1']\n";
         add_to_configuration(replica.configuration(), rights)?;
     }
     scene.restart_replicas().await?;
+    let report = String::from_utf8(scene.cli(&["doctor"]).stdout)?;
+    assert!(report.contains("operator ann") && !report.contains("operator gateway-1"), "{report}");
     scene.fund_all(3, Amount::from_sat(5_000_000)).await?;
     open(&scene, alice).await?;
     is_told(&scene, alice, "takes no channels now").await?;

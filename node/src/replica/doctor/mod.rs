@@ -3,6 +3,7 @@
 //! This file asks, and gives up after a few seconds. The others judge the answers, as plain functions over plain data.
 
 mod bitcoinds;
+mod caps;
 mod growth;
 mod leader;
 mod loss;
@@ -125,6 +126,7 @@ impl Replica {
                 .err()
                 .map(|why| TLS_FILES.found(&us, why.to_string())),
         );
+        findings.extend(caps::judge(&signers, self.operators.spenders()));
         if self.operators.lets_anybody_spend() {
             findings.push(ROLES.found("operators", "every operator's certificate may spend"));
         }
