@@ -55,25 +55,34 @@ async fn the_last_policy_arrives(scene: &Scene) -> Result<()> {
     scene.wait_for("alice to know the last policy", PROMPT, is_known).await
 }
 
-/// Alice accepts 50 HTLCs.
+/// Alice accepts 50 HTLCs, and the node keeps 12 of them for payments of at least 10,000 sat.
 async fn a_payment_waits_for_a_full_channel(scene: &Scene) -> Result<()> {
     let (alice, (_, client)) = (scene.alice(), scene.leader().await?);
-    scene.receive(alice, 90_000_000).await?;
+    for _ in 0..2 {
+        scene.receive(alice, 90_000_000).await?;
+    }
     let pay = async |request: v1::PayInvoiceRequest| client.clone().pay_invoice(request).await;
     let hashes: Vec<_> = (0..50).map(|number| PaymentHash([number; 32])).collect();
-    for hash in &hashes {
-        let request = scene.ordered(&alice.hold_invoice(500_000, *hash).await?).await?;
-        pay(v1::PayInvoiceRequest { wait: Some(duration(Duration::from_millis(1))), ..request }).await?;
-    }
-    let request = scene.ordered(&alice.invoice(500_000, "one too many").await?).await?;
-    // If the channel stays full, the payment fails when its time is up.
-    let hasty = v1::PayInvoiceRequest { retry_for: Some(duration(Duration::from_secs(1))), ..request.clone() };
-    let failed = pay(hasty).await?.into_inner();
-    assert_eq!(failed.failure_reason(), v1::FailureReason::NoRoute);
-    assert!(failed.advice.contains("already carry as many payments as they may"), "{}", failed.advice);
-    let are_held =
-        async || Ok(Probe::when(hashes.iter().all(|hash| alice.holds(*hash)), (), || "some are under way".into()));
-    scene.wait_for("alice to hold all payments", PROMPT, are_held).await?;
+    // Returns the request of a further payment, which has found no slot.
+    let fill = async |hashes: &[PaymentHash], amount_msat: u64| {
+        for hash in hashes {
+            let request = scene.ordered(&alice.hold_invoice(amount_msat, *hash).await?).await?;
+            let wait = Some(duration(Duration::from_millis(1)));
+            pay(v1::PayInvoiceRequest { wait, retry_for: Some(duration(PROMPT)), ..request }).await?;
+        }
+        let are_held =
+            async || Ok(Probe::when(hashes.iter().all(|hash| alice.holds(*hash)), (), || "some are under way".into()));
+        scene.wait_for("alice to hold all payments", PROMPT, are_held).await?;
+        let request = scene.ordered(&alice.invoice(amount_msat, "one too many").await?).await?;
+        // If the channel stays full, the payment fails when its time is up.
+        let hasty = v1::PayInvoiceRequest { retry_for: Some(duration(Duration::from_secs(1))), ..request.clone() };
+        let failed = pay(hasty).await?.into_inner();
+        assert_eq!(failed.failure_reason(), v1::FailureReason::NoRoute);
+        assert!(failed.advice.contains("already carry as many payments as they may"), "{}", failed.advice);
+        anyhow::Ok(request)
+    };
+    fill(&hashes[..38], 10_000).await?;
+    let request = fill(&hashes[38..], 10_000_000).await?;
 
     let retry = v1::PayInvoiceRequest { idempotency_key: "retry".into(), retry_for: Some(duration(PROMPT)), ..request };
     // The call goes on without its caller, so the earlier failure must not show while it waits for the signer.

@@ -53,7 +53,9 @@ async fn p9_waiting_forwards_leave_slots_for_our_own_payments() {
     // The next leader counts the forwards that it inherits.
     scene.take_over().await.unwrap();
     scene.channels_usable(2).await.unwrap();
-    held.extend(forward_and_hold(&scene, 30, 10_000).await.unwrap());
+    held.extend(forward_and_hold(&scene, 10, 10_000).await.unwrap());
+    assert_eq!(held.len(), 30, "four fifths of the 38 slots for small payments");
+    held.extend(forward_and_hold(&scene, 12, 10_000_000).await.unwrap());
     assert_eq!(held.len(), 40, "four fifths of the 50 HTLCs that alice accepts");
     own_payments_pass(&scene, 5_000_000).await.unwrap();
 

@@ -22,6 +22,7 @@ pub mod prices;
 pub mod recovery;
 pub mod reserve;
 pub mod screeners;
+pub mod small_payments;
 pub mod spends;
 pub mod unfunded;
 mod uptime;

@@ -6,7 +6,7 @@
 //! has got a route, on the same thread. So the router is also the manager's source of entropy, and notes those keys.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
     time::Duration,
@@ -35,7 +35,15 @@ use lightning::{
 };
 
 use super::setbacks::Setbacks;
-use crate::{channels::crowding::Crowding, clock::unix_now, ldk::Graph, logger::TracingLogger};
+use crate::{
+    channels::{
+        crowding::Crowding,
+        small_payments::{SmallPayments, is_small},
+    },
+    clock::unix_now,
+    ldk::Graph,
+    logger::TracingLogger,
+};
 
 thread_local! {
     /// The HTLCs whose session keys LDK draws next.
@@ -44,6 +52,7 @@ thread_local! {
     static ANSWER: RefCell<Option<Step>> = const { RefCell::new(None) };
     /// The last question of LDK that got no route for lack of a request.
     static DECLINED: RefCell<Option<RouteParameters>> = const { RefCell::new(None) };
+    static LACKED_SLOT: Cell<bool> = const { Cell::new(false) };
 }
 
 /// No channel has this short id, and LDK does not use it as an alias.
@@ -68,6 +77,7 @@ pub struct PaymentRouter {
     pub(crate) policy: RoutingPolicy,
     pub(crate) setbacks: Setbacks,
     pub(crate) crowding: Crowding,
+    pub(crate) small: SmallPayments,
     keys: Arc<RemoteKeys>,
     pathfinder: Mutex<Pathfinder>,
     /// As the pathfinder has them, whose lock a search holds for long.
@@ -83,6 +93,7 @@ impl PaymentRouter {
             policy,
             setbacks: Setbacks::default(),
             crowding: Crowding::default(),
+            small: SmallPayments::default(),
             keys,
             pathfinder: Mutex::new(Pathfinder::new(memory, avoided)),
         }
@@ -122,7 +133,9 @@ impl PaymentRouter {
         channels: &[&ChannelDetails],
     ) -> Result<Route, Obstacle> {
         match id {
-            Some(id) => self.ask(asked, channels, |pathfinder, query, seed| pathfinder.route(id, query, seed)),
+            Some(id) => self.ask(asked, asked.final_value_msat, channels, |pathfinder, query, seed| {
+                pathfinder.route(id, query, seed)
+            }),
             None => self.quote(asked, channels, &Wishes::default()).map(|(route, _)| route),
         }
     }
@@ -134,7 +147,9 @@ impl PaymentRouter {
         channels: &[&ChannelDetails],
         wishes: &Wishes,
     ) -> Result<(Route, f64), Obstacle> {
-        self.ask(asked, channels, |pathfinder, query, seed| pathfinder.quote(query, wishes, seed))
+        self.ask(asked, asked.final_value_msat, channels, |pathfinder, query, seed| {
+            pathfinder.quote(query, wishes, seed)
+        })
     }
 
     /// Runs a call of LDK that sends a payment. LDK gets a route if the step that this returns is to send.
@@ -160,9 +175,17 @@ impl PaymentRouter {
         result
     }
 
+    /// Whether this thread's last search was short of slots for small payments. A second look at the channels could not
+    /// tell, because a slot may have become free since.
+    pub(crate) fn lacked_small_slot(&self) -> bool {
+        LACKED_SLOT.take()
+    }
+
+    /// `total_msat` is the whole payment, of which `asked` may be the missing part.
     fn ask<R>(
         &self,
         asked: &RouteParameters,
+        total_msat: u64,
         channels: &[&ChannelDetails],
         question: impl FnOnce(&mut Pathfinder, &Query<'_>, u64) -> R,
     ) -> R {
@@ -177,8 +200,10 @@ impl PaymentRouter {
         }
         let random = self.keys.get_secure_random_bytes();
         let (seed, graph) = (u64::from_be_bytes(std::array::from_fn(|at| random[at])), self.graph.read_only());
-        let channels = &Vec::from_iter(channels.iter().copied().filter(|channel| !self.crowding.is_crowded(channel)));
-        let query = Query { graph: &graph, payer, params: &params, channels, now_s: unix_now() };
+        let mut channels =
+            Vec::from_iter(channels.iter().copied().filter(|channel| !self.crowding.is_crowded(channel)));
+        LACKED_SLOT.set(is_small(total_msat) && self.small.restrict(&mut channels, &mut params));
+        let query = Query { graph: &graph, payer, params: &params, channels: &channels, now_s: unix_now() };
         question(&mut self.pathfinder(), &query, seed)
     }
 
@@ -225,9 +250,11 @@ impl Router for PaymentRouter {
         };
         let step = match choice {
             Choice::Given(paths) => Step::Send(paths),
-            Choice::Search(time) => self.ask(params, first_hops.unwrap_or_default(), |pathfinder, query, seed| {
-                pathfinder.step(id, query, time, seed)
-            }),
+            Choice::Search(time) => {
+                self.ask(params, total_msat, first_hops.unwrap_or_default(), |pathfinder, query, seed| {
+                    pathfinder.step(id, query, time, seed)
+                })
+            }
         };
         ANSWER.set(Some(step.clone()));
         let Step::Send(mut paths) = step else { return Err("no route") };

@@ -9,7 +9,10 @@ use futures::{FutureExt, future::BoxFuture};
 use holdfast_hub::PeerInfo;
 use holdfast_net::{Outbound, fetch::Source};
 use lightning::{
-    ln::msgs::{ChannelMessageHandler, OnionMessageHandler},
+    ln::{
+        msgs::{ChannelMessageHandler, OnionMessageHandler},
+        types::ChannelId,
+    },
     util::ser::Writeable,
 };
 use tokio::{
@@ -266,6 +269,8 @@ async fn measure_slots(node: Arc<LightningNode>) {
         // Not at once, because the first look encodes the manager, and a takeover must be fast.
         sleep(Duration::from_secs(5)).await;
         let usage = block_in_place(|| node.slot_usage());
+        let outbound = usage.iter().filter(|usage| usage.direction == "outbound");
+        node.payments.router.small.set_slots(outbound.map(|usage| (ChannelId(usage.channel), usage.slots)).collect());
         for direction in ["inbound", "outbound"] {
             let ratios = usage.iter().filter(|usage| usage.direction == direction).map(|usage| usage.ratio());
             node.payments.accepted.metrics.slots_used(direction, ratios.fold(0.0, f64::max));

@@ -27,7 +27,12 @@ use lightning::{
 };
 use tokio::{sync::Notify, task::block_in_place, time::sleep};
 
-use super::{onward::Onward, share::InFlight, slots::KnownSlots, switch};
+use super::{
+    onward::Onward,
+    share::{InFlight, Next},
+    slots::KnownSlots,
+    switch,
+};
 use crate::{
     commit::{kv::BufferedKv, queue::CommitQueue},
     metrics::NodeMetrics,
@@ -144,7 +149,8 @@ impl Screening {
             if is_blocked(kv, &htlc.peer) || peer.map_or_else(may_be_blocked, |peer| is_blocked(kv, &peer)) {
                 return Some("blocked");
             }
-            (!headroom.admit(id, peer, forward.payment_hash, forward.amount_msat)).then_some("share")
+            let onward = peer.zip(next).map(|(peer, (_, msat))| Next { peer, msat });
+            (!headroom.admit(id, onward, forward.payment_hash, forward.amount_msat)).then_some("share")
         };
         parked.retain(|(htlc, forward)| {
             let Some(reason) = refusal(htlc, forward) else { return true };

@@ -2,6 +2,7 @@
 //!
 //! A forward costs its sender nothing until it settles, and the next node decides when that is. So forwards together get
 //! only a share of the HTLC slots and of the liquidity, both in the channel that they come through and towards the next peer.
+//! Small forwards get the same share of the slots for [small payments](crate::channels::small_payments).
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,6 +12,8 @@ use lightning::{
     ln::{channel_state::ChannelDetails, types::ChannelId},
     types::payment::PaymentHash,
 };
+
+use crate::channels::small_payments::{is_small, small_slots};
 
 /// An incoming HTLC: its channel, and its id there.
 pub type HtlcId = (ChannelId, u64);
@@ -22,9 +25,16 @@ pub struct InFlight(HashMap<HtlcId, Forwarded>);
 #[derive(Clone, Copy)]
 struct Forwarded {
     /// Unknown for an HTLC that the last leader was just about to forward.
-    next: Option<PublicKey>,
+    next: Option<Next>,
     hash: PaymentHash,
     msat: u64,
+}
+
+/// The outgoing HTLC of a forward.
+#[derive(Clone, Copy)]
+pub struct Next {
+    pub peer: PublicKey,
+    pub msat: u64,
 }
 
 impl InFlight {
@@ -39,8 +49,10 @@ impl InFlight {
     ) -> Headroom<'_> {
         let mut next_of_hash = HashMap::new();
         for (channel, _) in channels {
-            let hashes = channel.pending_outbound_htlcs.iter().map(|htlc| htlc.payment_hash);
-            next_of_hash.extend(hashes.map(|hash| (hash, channel.counterparty.node_id)));
+            for htlc in &channel.pending_outbound_htlcs {
+                next_of_hash
+                    .insert(htlc.payment_hash, Next { peer: channel.counterparty.node_id, msat: htlc.amount_msat });
+            }
         }
         let known = std::mem::take(&mut self.0);
         let mut lanes: HashMap<Lane, Tally> = HashMap::new();
@@ -48,7 +60,9 @@ impl InFlight {
             lanes
                 .insert(Lane::From(channel.channel_id), Tally { whole: incoming(channel, *slots), ..Tally::default() });
             if channel.is_usable {
-                lanes.entry(Lane::To(channel.counterparty.node_id)).or_default().whole.add(outgoing(channel, *slots));
+                let peer = channel.counterparty.node_id;
+                lanes.entry(Lane::To(peer)).or_default().whole.add(outgoing(channel, *slots));
+                lanes.entry(Lane::SmallTo(peer)).or_default().whole.add(small_outgoing(channel, *slots, ours));
             }
             for htlc in &channel.pending_inbound_htlcs {
                 let id = (channel.channel_id, htlc.htlc_id);
@@ -71,7 +85,7 @@ impl InFlight {
         let mut counted: HashMap<_, usize> = HashMap::new();
         for (id, forwarded) in headroom.in_flight.0.clone() {
             headroom.count(Lane::of(id, forwarded), forwarded.msat);
-            *counted.entry((forwarded.next, forwarded.hash)).or_default() += 1;
+            *counted.entry((forwarded.next.map(|next| next.peer), forwarded.hash)).or_default() += 1;
         }
         // An outgoing HTLC stays if its incoming channel closes.
         for (channel, _) in channels {
@@ -80,7 +94,7 @@ impl InFlight {
                 match counted.get_mut(&(Some(next), htlc.payment_hash)) {
                     Some(count @ 1..) => *count -= 1,
                     _ if ours.contains(&htlc.payment_hash) => {}
-                    _ => headroom.count([Lane::To(next)], htlc.amount_msat),
+                    _ => headroom.count(Lane::towards(Next { peer: next, msat: htlc.amount_msat }), htlc.amount_msat),
                 }
             }
         }
@@ -96,7 +110,7 @@ pub struct Headroom<'a> {
 
 impl Headroom<'_> {
     /// Counts a forward, unless it exceeds a share.
-    pub fn admit(&mut self, id: HtlcId, next: Option<PublicKey>, hash: PaymentHash, msat: u64) -> bool {
+    pub fn admit(&mut self, id: HtlcId, next: Option<Next>, hash: PaymentHash, msat: u64) -> bool {
         let forwarded = Forwarded { next, hash, msat };
         // LDK fails a forward to a peer without a usable channel by itself.
         let fits = |lane| self.lanes.get(&lane).is_none_or(|tally| tally.takes(msat, self.percent));
@@ -120,11 +134,16 @@ impl Headroom<'_> {
 enum Lane {
     From(ChannelId),
     To(PublicKey),
+    SmallTo(PublicKey),
 }
 
 impl Lane {
     fn of((channel, _): HtlcId, forwarded: Forwarded) -> impl Iterator<Item = Self> {
-        forwarded.next.map(Self::To).into_iter().chain([Self::From(channel)])
+        forwarded.next.into_iter().flat_map(Self::towards).chain([Self::From(channel)])
+    }
+
+    fn towards(Next { peer, msat }: Next) -> impl Iterator<Item = Self> {
+        is_small(msat).then_some(Self::SmallTo(peer)).into_iter().chain([Self::To(peer)])
     }
 }
 
@@ -140,7 +159,8 @@ impl Tally {
         let share = |whole: u64| u128::from(whole) * u128::from(percent) / 100;
         // With the whole channel, LDK's own limits are the exact ones.
         percent == 100
-            || u128::from(self.used.slots) < share(self.whole.slots).max(1)
+            || self.whole.slots > 0
+                && u128::from(self.used.slots) < share(self.whole.slots).max(1)
                 && u128::from(self.used.msat) + u128::from(msat) <= share(self.whole.msat)
     }
 }
@@ -170,17 +190,26 @@ fn outgoing(channel: &ChannelDetails, slots: Slots) -> Capacity {
     Capacity { slots: slots.outgoing.into(), msat: most_msat.min(channel.outbound_capacity_msat + pending_msat) }
 }
 
+/// The slots for small HTLCs that our own payments have left.
+fn small_outgoing(channel: &ChannelDetails, slots: Slots, ours: &HashSet<PaymentHash>) -> Capacity {
+    let small = channel.pending_outbound_htlcs.iter().filter(|htlc| is_small(htlc.amount_msat));
+    let taken = small.filter(|htlc| ours.contains(&htlc.payment_hash)).count();
+    Capacity { slots: small_slots(slots.outgoing).saturating_sub(taken) as u64, msat: u64::MAX }
+}
+
 #[cfg(test)]
 mod tests {
     use bitcoin::secp256k1::{Secp256k1, SecretKey};
     use lightning::{
         ln::channel_state::{ChannelCounterparty, InboundHTLCDetails, OutboundHTLCDetails},
+        routing::router::{PaymentParameters, RouteParameters},
         types::features::InitFeatures,
     };
 
     use super::*;
+    use crate::channels::small_payments::SmallPayments;
 
-    const MSAT: u64 = 1_000_000;
+    const MSAT: u64 = 10_000_000;
     /// The peer through which our own payments leave.
     const HUB: u8 = 9;
 
@@ -250,13 +279,20 @@ mod tests {
 
     /// How many of the first channel's HTLCs may go on to the hub. The hashes from 100 on are ours.
     fn admitted(in_flight: &mut InFlight, channels: &[(ChannelDetails, Slots)]) -> usize {
+        admitted_with(MSAT, in_flight, channels)
+    }
+
+    /// The same if each passes on `msat`.
+    fn admitted_with(msat: u64, in_flight: &mut InFlight, channels: &[(ChannelDetails, Slots)]) -> usize {
         let from = &channels[0].0;
         let id = |htlc: &InboundHTLCDetails| (from.channel_id, htlc.htlc_id);
         let parked = from.pending_inbound_htlcs.iter().map(id).collect();
         let ours = (100..=u8::MAX).map(|n| PaymentHash([n; 32])).collect();
         let mut headroom = in_flight.headroom(channels, &parked, &ours, 80);
         let htlcs = from.pending_inbound_htlcs.iter();
-        htlcs.filter(|htlc| headroom.admit(id(htlc), Some(peer(HUB)), htlc.payment_hash, MSAT)).count()
+        htlcs
+            .filter(|htlc| headroom.admit(id(htlc), Some(Next { peer: peer(HUB), msat }), htlc.payment_hash, MSAT))
+            .count()
     }
 
     #[test]
@@ -268,6 +304,31 @@ mod tests {
         assert_eq!(admitted(&mut in_flight, &[second, first, channel(HUB, 0..0, 0..20)]), 10);
         // Both senders have force-closed, and the payee still holds their HTLCs.
         assert_eq!(admitted(&mut in_flight, &[channel(3, 50..60, 0..0), channel(HUB, 0..0, 0..40)]), 0);
+    }
+
+    #[test]
+    fn p9_small_forwards_share_three_quarters_of_the_slots_with_our_small_payments() {
+        // Of 50 slots, small HTLCs may take 38.
+        for (pending, expected) in [(0..0, 30), (60..80, 10), (100..128, 8), (100..138, 0)] {
+            let mut hub = channel(HUB, 0..0, pending);
+            hub.0.pending_outbound_htlcs.iter_mut().for_each(|htlc| htlc.amount_msat = MSAT - 1);
+            assert_eq!(admitted_with(MSAT - 1, &mut InFlight::default(), &[channel(1, 0..50, 0..0), hub]), expected);
+        }
+    }
+
+    #[test]
+    fn p9_a_small_payment_has_no_more_parts_than_small_slots_are_free() {
+        let small = SmallPayments::default();
+        small.set_slots([(ChannelId([HUB; 32]), 50)].into());
+        for (held, expected) in [(1, (1, 10, false)), (36, (1, 2, false)), (38, (0, 10, true))] {
+            let (mut hub, _) = channel(HUB, 0..0, 0..40);
+            hub.pending_outbound_htlcs[..held].iter_mut().for_each(|htlc| htlc.amount_msat = MSAT - 1);
+            let payee = PaymentParameters::from_node_id(peer(HUB), 40).with_max_path_count(10);
+            let mut route = RouteParameters::from_payment_params_and_value(payee, 100_000);
+            let mut channels = vec![&hub];
+            let waits = small.restrict(&mut channels, &mut route);
+            assert_eq!((channels.len(), route.payment_params.max_path_count, waits), expected);
+        }
     }
 
     #[test]

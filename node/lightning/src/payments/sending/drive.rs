@@ -297,7 +297,7 @@ impl Payments {
         let is_first = std::mem::replace(&mut entry.failure, FailureReason::NoRoute) != FailureReason::NoRoute;
         let (age, Record { budget, amount_msat, job, .. }) = (time.age, &entry.record);
         let is_full = |channel: &ChannelDetails| is_full(channel, *amount_msat, &self.router.crowding);
-        let has_no_room = self.manager.list_usable_channels().iter().any(is_full);
+        let has_no_room = self.router.lacked_small_slot() || self.manager.list_usable_channels().iter().any(is_full);
         if has_no_room {
             self.router.pathfinder().blame_slots(id);
         }
