@@ -2,6 +2,7 @@
 
 use std::{str::FromStr, time::Duration};
 
+use holdfast_input::value;
 use tonic::{Request, Response, Status, transport::Channel};
 
 use crate::{
@@ -112,11 +113,10 @@ impl FromStr for DailyAllowance {
     type Err = String;
 
     fn from_str(s: &str) -> Result<Self, String> {
-        match sat(s) {
-            Some(sat) => Ok(Self { sat: Some(sat) }),
-            None if s == "default" => Ok(Self { sat: None }),
-            None => Err("must be an amount such as 2000000sat, or `default`".to_owned()),
+        if value::pasted(s).eq_ignore_ascii_case("default") {
+            return Ok(Self { sat: None });
         }
+        sat(s).map(|sat| Self { sat: Some(sat) })
     }
 }
 
@@ -158,7 +158,7 @@ pub const ALLOW_COMMAND: &str = "holdfast signer allow";
 
 /// Reads the amount of a pass, as a refusal prints it.
 pub fn pass_amount(text: &str) -> Result<u64, String> {
-    sat(text).ok_or_else(|| "must be an amount such as 150000sat".to_owned())
+    sat(text)
 }
 
 /// Reads the id of a pass, as a refusal prints it.
@@ -166,8 +166,13 @@ pub fn pass_id(text: &str) -> Result<[u8; 32], String> {
     hex::FromHex::from_hex(text).map_err(|_| "must be 64 hex digits: copy them from the refusal".to_owned())
 }
 
-fn sat(text: &str) -> Option<u64> {
-    text.strip_suffix("sat")?.parse().ok()
+fn sat(text: &str) -> Result<u64, String> {
+    // A limit, or the amount in a refusal, may exceed all bitcoin, which no other amount may.
+    if let Some(Ok(sat)) = text.strip_suffix("sat").map(str::parse) {
+        return Ok(sat);
+    }
+    let msat = value::msat(text)?;
+    if msat.is_multiple_of(1000) { Ok(msat / 1000) } else { Err("is not a whole number of satoshi".to_owned()) }
 }
 
 #[cfg(test)]
@@ -180,8 +185,19 @@ mod tests {
         assert_eq!(parse("2000000sat"), Ok(Some(2_000_000)));
         assert_eq!(parse("0sat"), Ok(Some(0)));
         assert_eq!(parse("default"), Ok(None));
-        for bad in ["", "sat", "2000000", "-1sat", "1.5sat", "1 sat", "2000msat", "none"] {
-            assert!(parse(bad).unwrap_err().contains("2000000sat"), "{bad}");
+        for text in ["0.001btc", "100_000 sats", "100000000msat"] {
+            assert_eq!((parse(text), pass_amount(text)), (Ok(Some(100_000)), Ok(100_000)), "{text}");
+        }
+        assert_eq!(pass_amount(&format!("{}sat", u64::MAX)), Ok(u64::MAX));
+        for (bad, says) in [
+            ("", "must be an amount"),
+            ("none", "must be an amount"),
+            ("-1sat", "must be an amount"),
+            ("2000000", "2000000sat"),
+            ("1.5sat", "whole number of satoshi"),
+            ("1,000sat", "ambiguous"),
+        ] {
+            assert!(parse(bad).unwrap_err().contains(says), "{bad}");
         }
     }
 }
