@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de::Error};
 
 use super::{
     account::AccountId,
@@ -19,6 +19,7 @@ pub struct AwsKmsCustody {
     pub account: Option<AccountId>,
     pub region: Option<String>,
     pub profile: Option<String>,
+    #[serde(default, deserialize_with = "endpoint")]
     pub endpoint: Option<String>,
     /// How long a start waits for AWS, including retries.
     #[serde(rename = "timeout_ms", default = "default_timeout", deserialize_with = "milliseconds")]
@@ -35,6 +36,7 @@ pub struct AwsSecretsManagerCustody {
     pub kms_key: Option<KeyName>,
     pub region: Option<String>,
     pub profile: Option<String>,
+    #[serde(default, deserialize_with = "endpoint")]
     pub endpoint: Option<String>,
     /// How long a start waits for AWS, including retries.
     #[serde(rename = "timeout_ms", default = "default_timeout", deserialize_with = "milliseconds")]
@@ -50,6 +52,14 @@ pub struct AwsAccess {
     pub endpoint: Option<String>,
     /// For a whole start: credentials, every retry, and the answer.
     pub timeout: Duration,
+}
+
+fn endpoint<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    let url = String::deserialize(deserializer)?;
+    match url.to_ascii_lowercase().split_once("://") {
+        Some(("https" | "http", _)) => Ok(Some(url)),
+        _ => Err(D::Error::custom("endpoint must begin with https://, or with http:// for this machine")),
+    }
 }
 
 fn default_timeout() -> Duration {

@@ -47,7 +47,8 @@ pub fn allow_start(allowed: &mut Allowed, access: &AwsAccess) {
         allowed.read.insert(file);
     }
     if let Some(home) = env::var_os("HOME") {
-        allowed.read.insert(PathBuf::from(home).join(".aws"));
+        // The two files may be links to another folder.
+        allowed.read.extend([".aws", ".aws/config", ".aws/credentials"].map(|name| PathBuf::from(&home).join(name)));
     }
     // Fedora's certificates of public authorities.
     allowed.read.insert("/etc/pki".into());

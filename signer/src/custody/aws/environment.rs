@@ -31,6 +31,15 @@ pub fn region() -> Option<String> {
     first_of(["AWS_REGION", "AWS_DEFAULT_REGION"])
 }
 
+/// Refuses half an access key. The SDK would skip it, and continue with other credentials.
+pub fn require_whole_key() -> Result<(), CustodyError> {
+    if first_of(["AWS_ACCESS_KEY_ID"]).is_some() && first_of(["AWS_SECRET_ACCESS_KEY", "SECRET_ACCESS_KEY"]).is_none() {
+        let why = "AWS_ACCESS_KEY_ID is set without AWS_SECRET_ACCESS_KEY: set both, or neither";
+        return Err(CustodyError::Unavailable(why.into()));
+    }
+    Ok(())
+}
+
 /// Returns a client with the proxy and the CAs that the environment names.
 pub fn http_client() -> Result<SharedHttpClient, CustodyError> {
     let tls = tls()?;
@@ -82,6 +91,6 @@ impl HttpConnector for Routes {
     }
 }
 
-fn first_of(names: [&str; 2]) -> Option<String> {
+fn first_of<const N: usize>(names: [&str; N]) -> Option<String> {
     names.into_iter().filter_map(|name| env::var(name).ok()).find(|value| !value.is_empty())
 }

@@ -1,13 +1,18 @@
 //! Turns failed AWS calls into errors that say what to do.
 
-use std::{error::Error, iter, net::IpAddr};
+use std::{error::Error, io, iter, net::IpAddr};
 
 use aws_sdk_kms::error::{ProvideErrorMetadata, SdkError};
+use aws_smithy_runtime_api::http::HttpError;
 
 use crate::error::CustodyError;
 
 /// Longer messages are cut off after this many characters.
 const LONGEST: usize = 400;
+
+const ENDPOINT_HINT: &str = "an endpoint in AWS_ENDPOINT_URL* or the profile must begin with https://";
+const SANDBOX_HINT: &str =
+    "; the signer's sandbox may forbid this: see connect_ports, read_paths and allow_exec in [confinement]";
 
 /// The endpoint that a call would have reached without TLS. The seed, and the key that decrypts it, leave the machine
 /// over TLS only.
@@ -39,19 +44,24 @@ fn in_the_clear<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a InTheClear> 
     iter::successors(Some(error), |&error| error.source()).find_map(|error| error.downcast_ref())
 }
 
-/// An error and its causes on one line.
+/// An error and its causes on one line, with a hint if the sandbox may be the cause.
 pub fn one_line(error: &dyn Error) -> String {
     let mut parts: Vec<String> = Vec::new();
     let mut next = Some(error);
     while let Some(error) = next {
-        let part = printable(&error.to_string());
+        // The SDK's message for an unusable endpoint quotes the whole request, which may contain a secret.
+        let may_quote_request = error.source().is_some_and(|cause| cause.is::<HttpError>());
+        let part = if may_quote_request { ENDPOINT_HINT.into() } else { printable(&error.to_string()) };
         // Many errors repeat their cause.
         if !part.is_empty() && !parts.last().is_some_and(|last| last.contains(&part)) {
             parts.push(part);
         }
         next = error.source();
     }
-    shortened(parts.join(": "))
+    let is_denied = iter::successors(error.source(), |&cause| cause.source())
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
+    shortened(parts.join(": ")) + if is_denied { SANDBOX_HINT } else { "" }
 }
 
 /// Why KMS refused `call` with `key`.

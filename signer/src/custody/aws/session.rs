@@ -108,6 +108,7 @@ impl Session {
             loader = loader.profile_name(profile);
         }
         let config = loader.load().await;
+        environment::require_whole_key()?;
         // Fetched once, before any call, so that an error here can only be about credentials.
         let credentials = credentials(&config).await?;
         let config = config.into_builder().credentials_provider(SharedCredentialsProvider::new(credentials)).build();

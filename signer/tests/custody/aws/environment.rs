@@ -95,6 +95,38 @@ fn the_variables_of_the_aws_command_work() {
         let variables = format!("{profile}=ours AWS_CONFIG_FILE=~/config AWS_SHARED_CREDENTIALS_FILE=~/credentials");
         assert_eq!(works("check", "named", &variables), "AKIAPROFILE");
     }
+
+    fs::create_dir(home.path().join(".aws")).unwrap();
+    for file in ["config", "credentials"] {
+        std::os::unix::fs::symlink(home.path().join(file), home.path().join(".aws").join(file)).unwrap();
+    }
+    let defaults = || {
+        let mut command = site.command(&["check", "--config", "named.toml"]);
+        command.env("HOME", home.path()).env("AWS_PROFILE", "ours").env("AWS_ENDPOINT_URL", &url);
+        command
+    };
+    let linked = defaults().output().unwrap();
+    assert!(linked.status.success(), "{}", stderr(&linked));
+
+    let bare = url.trim_start_matches("http://");
+    configure("bare", "aws-secretsmanager", &format!("secret = 'seed'\nendpoint = '{bare}'"));
+    for (name, variables, exit, says) in [
+        ("bare", keys.to_owned(), 78, "endpoint must begin with https://"),
+        ("KMS", format!("{keys} AWS_ENDPOINT_URL={bare}"), 69, "must begin with https://"),
+        ("KMS", format!("{keys} AWS_ENDPOINT_URL_KMS={bare}"), 69, "must begin with https://"),
+        ("KMS", "AWS_ACCESS_KEY_ID=AKIATEST".to_owned(), 69, "without AWS_SECRET_ACCESS_KEY"),
+    ] {
+        let output = run("check", name, &variables);
+        assert!(output.status.code() == Some(exit) && stderr(&output).contains(says), "{output:?}");
+        assert!(!stderr(&output).contains("SdkBody"), "{output:?}");
+    }
+
+    // The region is in the same file as the endpoint, so the signer cannot call anything without that endpoint.
+    fs::write(home.path().join("config"), format!("[profile ours]\nregion = {REGION}\nendpoint_url = {url}\n"))
+        .unwrap();
+    configure("named", "aws-secretsmanager", "secret = 'seed'\ntimeout_ms = 4000");
+    let said = stderr(&defaults().env_remove("AWS_ENDPOINT_URL").output().unwrap());
+    assert!(said.contains("sandbox") && said.contains("connect_ports"), "{said}");
 }
 
 /// Acts as a container's agent, and returns its URL.
