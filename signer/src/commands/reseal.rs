@@ -34,18 +34,12 @@ pub fn reseal(
         file.path.clone_from(&draft);
     }
     let _removed_if_empty = Directory::make(&staged.data_dir)?;
-    // An interrupted run may have left a draft. A token keeps the key of that run, and would refuse to make another.
-    // Any other draft is made again, because an alias may name another key by now.
-    if draft.exists() && !matches!(config.custody, CustodyConfig::Pkcs11(_)) {
+    // An interrupted run may have left a draft. It is made again, because the configuration may name another key by now.
+    if draft.exists() {
         fs::remove_file(&draft).map_err(|error| Failure::cannot_write(&draft, error))?;
     }
-    if !draft.exists() {
-        seal(&staged)?;
-    }
-    prove(&staged, node_id, seed).map_err(|error| {
-        Failure::from(error)
-            .and(format!("mend that and repeat this command, or remove {} to use another key", draft.display()))
-    })?;
+    seal(&staged)?;
+    prove(&staged, node_id, seed).map_err(|error| Failure::from(error).and("mend that and repeat this command"))?;
     swap(&draft, &path).map(Some).map_err(|error| Failure::cannot_write(&path, error))
 }
 

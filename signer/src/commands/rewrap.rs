@@ -91,11 +91,8 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     let mut unused = Holding::all(&from.custody, &from.data_dir)?;
     let at_the_target = |e: Failure| e.and(format!("{} is unchanged and stays in use", args.from.display()));
     let import = |to: &SignerConfig| -> Result<(), Failure> {
-        Ok(match has_shared_guard(&from) {
-            // Another signer may have moved to the same token already.
-            true => custody::restore(&to.custody, to.network, &to.data_dir, &node_id, &seed),
-            false => custody::import(&to.custody, to.network, &to.data_dir, seed.clone()).map(drop),
-        }?)
+        // A token may have the key already, from an earlier move or from another signer.
+        Ok(custody::restore(&to.custody, to.network, &to.data_dir, &node_id, &seed)?)
     };
     // Once the seed has moved, the operator needs the next steps.
     let _uninterrupted = stop::delay().map_err(Failure::of_signals)?;

@@ -44,7 +44,9 @@ impl Holding {
             (CustodyConfig::AwsKms(_), Lock::Kms(lock)) => Self::KmsKey(lock.key.parse().map_err(CustodyError::Wrong)?),
             _ => return Err(CustodyError::Wrong(format!("sealed seed {} is of another backend", path.display()))),
         };
-        Ok(vec![Self::SealedSeed(path), key])
+        // Removing or replacing a link leaves the file that it leads to.
+        let target = if path.is_symlink() { path.canonicalize().ok() } else { None };
+        Ok([path].into_iter().chain(target).map(Self::SealedSeed).chain([key]).collect())
     }
 
     /// Whether another backend, which has just been opened, may need this too. In doubt, it does.
@@ -76,7 +78,7 @@ impl fmt::Display for Holding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SealedSeed(path) => write!(f, "{}", path.display()),
-            Self::Passphrase(path) => write!(f, "its passphrase in {}", path.display()),
+            Self::Passphrase(path) => write!(f, "its passphrase in {}, if nothing else uses it", path.display()),
             Self::TokenKey { token, label, id } => {
                 write!(f, "key {label}-seal with id {} of token {token}, if it encrypts nothing else", hex::encode(id))
             }

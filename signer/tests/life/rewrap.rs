@@ -136,6 +136,24 @@ fn a_seed_moves_in_place_beside_a_running_signer() {
     site.is_node("last", &id);
     fs::rename(site.path("token/seed.sealed.old-1"), site.path("token/seed.sealed")).unwrap();
     site.is_node("first", &id);
+
+    // The token still has the key of the first move.
+    site.ok(&in_place("first.toml", "token.toml"));
+    site.is_node("token", &id);
+}
+
+#[test]
+fn the_removal_list_follows_a_link_and_warns_of_a_shared_passphrase() {
+    let site = Site::new();
+    site.file("first", "data", "seed");
+    site.file("next", "data", "seed");
+    let id = site.init("first");
+    fs::rename(site.path("data/seed.sealed"), site.path("linked")).unwrap();
+    std::os::unix::fs::symlink("../linked", site.path("data/seed.sealed")).unwrap();
+    let said = stderr(&site.output(&["rewrap", "--in-place", "--from", "first.toml", "--to", "next.toml"]));
+    assert!(said.contains("/linked; ") && said.contains("first.pass, if nothing else uses it"), "{said}");
+    fs::remove_file(site.path("linked")).unwrap();
+    site.is_node("next", &id);
 }
 
 #[test]
