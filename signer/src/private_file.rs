@@ -47,14 +47,16 @@ impl SecretText {
 
 /// Reads a passphrase or PIN: one line of text, without its line end, from any editor.
 pub fn read_line(path: &Path, what: &str) -> Result<SecretText, CustodyError> {
-    line(&read(path, what)?, path, what)
+    line(&read(path, what)?, path, what)?.ok_or_else(|| wrong(path, what, "is empty"))
 }
 
 /// Like [`read_line`]. A second entry is what earlier releases read in the file, if that differs: they kept a byte order
 /// mark. A seed may be sealed with it, or a token may have it in its PIN.
 pub fn readings(path: &Path, what: &str) -> Result<Vec<SecretText>, CustodyError> {
     let saved = read(path, what)?;
-    let plain = line(&saved, path, what)?;
+    // A program that rewrites the file empties it first, so the next start may succeed.
+    let empty = || CustodyError::Unavailable(format!("{what} {} is empty", path.display()));
+    let plain = line(&saved, path, what)?.ok_or_else(empty)?;
     let former = std::str::from_utf8(&saved).unwrap_or(plain.as_str());
     let former = former.strip_suffix('\n').unwrap_or(former);
     let former = former.strip_suffix('\r').unwrap_or(former);
@@ -65,14 +67,14 @@ pub fn readings(path: &Path, what: &str) -> Result<Vec<SecretText>, CustodyError
     Ok(vec![plain, former])
 }
 
-fn line(saved: &[u8], path: &Path, what: &str) -> Result<SecretText, CustodyError> {
+fn line(saved: &[u8], path: &Path, what: &str) -> Result<Option<SecretText>, CustodyError> {
     let text = text(saved, path, what)?;
     let text = text.as_str().trim_matches('\n');
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     // Spaces are part of the secret, even if it has nothing else.
     match (lines.next().unwrap_or(text), lines.next()) {
-        ("", _) => Err(wrong(path, what, "is empty")),
-        (line, None) if !line.contains(['\n', '\0']) => SecretText::joined(&[line]),
+        ("", _) => Ok(None),
+        (line, None) if !line.contains(['\n', '\0']) => SecretText::joined(&[line]).map(Some),
         _ => Err(wrong(path, what, "has more than one line")),
     }
 }
@@ -121,7 +123,7 @@ pub fn read(path: &Path, what: &str) -> Result<LockedBytes, CustodyError> {
                 Err(e) => return Err(unavailable(e)),
             }
         }
-        Err(wrong(path, what, "grew while it was read"))
+        Err(unavailable(io::Error::other("grew while it was read")))
     })
 }
 

@@ -32,5 +32,9 @@ fn passphrase_and_pin_change_beside_a_running_signer_and_after_an_interruption()
         site.fails(&change(&["--new-file", "guess"]), 77, "wrong");
         site.ok(&change(&["--new-file", "third"]));
         site.is_node(name, &id);
+
+        site.mode(file, 0o600);
+        fs::write(site.path(file), "").unwrap();
+        site.fails(&["run", "--config", &config], 69, "is empty");
     }
 }
