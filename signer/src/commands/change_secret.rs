@@ -55,7 +55,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     let confined = confine(old.allowed_with_keys()?.and(new.allowed_with_keys()?))?;
     // The signer cannot start between the change of the secret and that of its file.
     let _uninterrupted = stop::delay().map_err(Failure::of_signals)?;
-    custody::change_secret(&old.custody, old.network, &node_id, new_file)?;
+    let lock = custody::change_secret(&old.custody, old.network, &node_id, new_file)?;
     if let Some(file) = rewritten {
         rewrite(file, secret.as_str()).map_err(|error| {
             Failure::cannot_write(&configured, error)
@@ -63,6 +63,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
         })?;
     }
     keys::prove(&new, &node_id)?;
+    drop(lock);
     confined.seal()?;
     match (&args.old_file, &args.new_file) {
         (Some(_), Some(_)) => {

@@ -14,7 +14,7 @@ use super::{
     backend::{Custody, IdentityPlace},
     config::CustodyConfig,
     file,
-    pkcs11::Pkcs11Backend,
+    pkcs11::{Pkcs11Backend, TokenLock},
 };
 use crate::{
     error::CustodyError,
@@ -133,15 +133,16 @@ pub fn restore(
     import(config, network, data_dir, seed.clone()).map(drop)
 }
 
-/// Replaces the configured passphrase or PIN with the one in the file `new`, unless that has happened already.
+/// Replaces the configured passphrase or PIN with the one in the file `new`, unless that has happened already. Keep
+/// the result until the configured file has the new PIN, so that no other process tries the old one.
 pub fn change_secret(
     config: &CustodyConfig,
     network: Network,
     node_id: &PublicKey,
     new: &Path,
-) -> Result<(), CustodyError> {
+) -> Result<Option<TokenLock>, CustodyError> {
     match config {
-        CustodyConfig::File(config) => file::change_passphrase(config, network, node_id, new),
+        CustodyConfig::File(config) => file::change_passphrase(config, network, node_id, new).map(|()| None),
         CustodyConfig::Pkcs11(config) => Pkcs11Backend::change_pin(config, new),
         CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) => {
             Err(CustodyError::Wrong("AWS has no passphrase or PIN".into()))

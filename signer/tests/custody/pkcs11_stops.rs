@@ -82,6 +82,47 @@ fn an_interrupted_change_of_the_pin_leaves_a_signer_that_starts() {
 }
 
 #[test]
+fn no_command_uses_softhsm_during_the_login_of_another() {
+    let site = wrapped();
+    configure(&site, "signer", "timeout_ms = 60000");
+    configure(&site, "other", "");
+    site.secret("new", b"the new PIN");
+    for file in ["hang-login", "logins"] {
+        fs::write(site.path(file), "").unwrap();
+    }
+    let check = ["check", "--config", "signer.toml"];
+    let change = ["change-secret", "--config", "signer.toml", "--new-file", "new"];
+    let mut holder = Running::start(&mut site.command(&check));
+    wait_for("the login", || !fs::read(site.path("logins")).unwrap().is_empty());
+    let began = Instant::now();
+    let others = [&check[..], &change, &["init", "--config", "other.toml"]];
+    for mut other in others.map(|args| Running::start(&mut site.command(args))) {
+        while other.0.try_wait().unwrap().is_none() {
+            assert_eq!(fs::read(site.path("logins")).unwrap().len(), 1, "two logins overlap");
+            assert!(began.elapsed() < Duration::from_secs(50), "it waits for good");
+            thread::sleep(Duration::from_millis(20));
+        }
+        assert_eq!(other.0.wait().unwrap().code(), Some(69));
+        assert!(other.log().contains("another process holds the lock"));
+    }
+
+    holder.0.kill().unwrap();
+    holder.0.wait().unwrap();
+    fs::remove_file(site.path("hang-login")).unwrap();
+    site.ok(&change);
+    site.ok(&check);
+}
+
+#[test]
+fn the_old_pin_stays_in_its_file_unless_the_token_has_stored_the_new_one() {
+    let site = wrapped();
+    site.secret("new", b"the new PIN");
+    fs::write(site.path("forget-pin"), "").unwrap();
+    site.refuses(&["change-secret", "--config", "signer.toml", "--new-file", "new"], 69, "keep both PINs");
+    site.ok(&["check", "--config", "signer.toml"]);
+}
+
+#[test]
 fn an_interrupted_move_into_a_token_is_completed() {
     let site = wrapped();
     let id = site.init("file");

@@ -5,6 +5,7 @@
  *   hang           C_Sign does not return while it exists
  *   stuck          a C_Sign that begins while it exists never returns
  *   hang-login     C_Login waits while it exists; `logins-done`, written here, has a byte for each that has returned
+ *   forget-pin     C_SetPIN succeeds, but changes nothing
  *   fail-decrypt   the next C_DecryptInit fails, and removes this file
  *   fail-info      C_GetMechanismInfo returns the value that it holds (hexadecimal)
  *   fail           C_Sign and C_DeriveKey return the value that it holds (hexadecimal)
@@ -45,7 +46,7 @@ struct list {
 enum {
   FINALIZE = 1, SLOT_LIST = 4, TOKEN_INFO = 6, MECHANISM_LIST = 7, MECHANISM_INFO = 8, OPEN_SESSION = 12,
   CLOSE_SESSION = 13, LOGIN = 18, ATTRIBUTES = 24, ENCRYPT_INIT = 29, DECRYPT_INIT = 33, SIGN = 43, GENERATE_PAIR = 59,
-  DERIVE = 62
+  DERIVE = 62, SET_PIN = 11
 };
 struct attribute { ulong type; void *value; ulong length; };
 struct mechanism { ulong type; void *parameter; ulong length; };
@@ -186,6 +187,10 @@ static rv login(ulong session, ulong user, unsigned char *pin, ulong length) {
   note("logins-done", ".", O_APPEND);
   return result;
 }
+static rv set_pin(ulong session, void *old, ulong old_length, void *pin, ulong length) {
+  if (is_told("forget-pin")) return 0;
+  return REAL(SET_PIN, ulong, void *, ulong, void *, ulong)(session, old, old_length, pin, length);
+}
 static rv decrypt_init(ulong session, struct mechanism *mechanism, ulong key) {
   char file[4096];
   path(file, "fail-decrypt");
@@ -288,6 +293,7 @@ rv C_GetFunctionList(struct list **out) {
   f[MECHANISM_INFO] = (function)mechanism_info;
   f[OPEN_SESSION] = (function)open_session;
   f[CLOSE_SESSION] = (function)close_session;
+  f[SET_PIN] = (function)set_pin;
   f[LOGIN] = (function)login;
   f[ATTRIBUTES] = (function)attributes;
   f[ENCRYPT_INIT] = (function)encrypt_init;

@@ -32,7 +32,7 @@ pub fn adopt(
     deadline: Instant,
 ) -> Result<bool, CallError> {
     let module = Module::of(&config.module);
-    let entered = module.enter(deadline)?;
+    let entered = module.enter(deadline)?.exclusive(deadline)?;
     let (slot, _) = find_token(&entered.library, &config.token)?;
     let session = entered.library.open_rw_session(slot)?;
     Pin::new(config.pin_file.clone()).log_in(&entered.library, slot, &session)?;

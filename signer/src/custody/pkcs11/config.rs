@@ -60,10 +60,19 @@ impl Pkcs11Custody {
         if self.has_folder() {
             allowed.read_replaceable(&self.module);
         }
-        if self.module.file_name().is_some_and(|name| name.to_string_lossy().contains("softhsm")) {
+        if is_softhsm(&self.module) {
             allow_softhsm(allowed);
         }
     }
+}
+
+/// The folder in which `module` keeps its tokens, if it is SoftHSM.
+pub(super) fn softhsm_tokens(module: &Path) -> Option<PathBuf> {
+    is_softhsm(module).then(softhsm_configurations)?.iter().find_map(|file| tokens_folder(file))
+}
+
+fn is_softhsm(module: &Path) -> bool {
+    module.file_name().is_some_and(|name| name.to_string_lossy().contains("softhsm"))
 }
 
 /// SoftHSM reads its configuration, and keeps its tokens in a folder that may be moved away and back.

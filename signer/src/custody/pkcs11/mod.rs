@@ -2,7 +2,7 @@
 //!
 //! - [`config`]: the configuration; [`uri`]: the token's address; [`login`]: finding it and logging in;
 //! - [`module`]: the library; [`worker`]: the threads that own the sessions and reconnect; [`queue`]: the calls that
-//!   wait for them;
+//!   wait for them; [`lock`]: taking turns with other processes;
 //! - [`probe`]: the token's capabilities; [`objects`]: its keys; [`provision`]: creating them;
 //!   [`throwaway`]: removing those of a trial; [`adopt`]: using them after a loss; [`pin`]: changing the PIN;
 //! - [`identity`]: signatures; [`ecdh`], [`batch`], [`point`]: ECDH; [`seal`]: the seed.
@@ -13,6 +13,7 @@ mod config;
 mod ecdh;
 mod error;
 mod identity;
+mod lock;
 mod login;
 mod module;
 mod objects;
@@ -36,7 +37,7 @@ use std::{
 use bitcoin::{Network, secp256k1::PublicKey};
 use cryptoki::slot::Limit;
 
-pub use self::config::Pkcs11Custody;
+pub use self::{config::Pkcs11Custody, lock::TokenLock};
 use self::{
     ecdh::Pace,
     error::CallError,
@@ -97,9 +98,11 @@ impl Pkcs11Backend {
         on_own_thread(INIT_TIMEOUT, move |deadline| adopt::adopt(&config, network, &path, node_id, &seed, deadline))
     }
 
-    pub fn change_pin(config: &Pkcs11Custody, new: &Path) -> Result<(), CustodyError> {
+    pub fn change_pin(config: &Pkcs11Custody, new: &Path) -> Result<Option<TokenLock>, CustodyError> {
+        let lock = TokenLock::acquire(&config.module, Instant::now() + INIT_TIMEOUT)?;
         let (config, new) = (config.clone(), new.to_owned());
-        on_own_thread(INIT_TIMEOUT, move |deadline| pin::change(&config, &new, deadline))
+        on_own_thread(INIT_TIMEOUT, move |deadline| pin::change(&config, &new, deadline))?;
+        Ok(lock)
     }
 
     fn provision(

@@ -16,7 +16,7 @@ use cryptoki::{
     error::{Error, RvError},
 };
 
-use super::error::CallError;
+use super::{error::CallError, lock::TokenLock};
 
 /// Restarts are at least this far apart: each costs every session of the process.
 const BETWEEN_RESTARTS: Duration = Duration::from_millis(300);
@@ -43,6 +43,7 @@ pub struct Entered<'a> {
     module: &'a Module,
     pub library: Pkcs11,
     pub generation: u64,
+    token_lock: Option<TokenLock>,
 }
 
 impl Module {
@@ -68,13 +69,16 @@ impl Module {
                 state.library.insert(library).clone()
             }
         };
+        let mut token_lock = None;
         if !state.initialized {
+            // SoftHSM reads the PIN only now, so the lock must last until the login.
+            token_lock = TokenLock::acquire(&self.path, deadline)?;
             initialize(&library).map_err(|e| self.not_started(e))?;
             state.initialized = true;
             state.generation += 1;
         }
         state.inside += 1;
-        Ok(Entered { module: self, library, generation: state.generation })
+        Ok(Entered { module: self, library, generation: state.generation, token_lock })
     }
 
     /// Finalises the library, so that the next call initialises it again. Does nothing if that happened since
@@ -148,6 +152,12 @@ impl Module {
 }
 
 impl Entered<'_> {
+    /// Keeps our other processes away from the token. Call it before you look for the token or log in.
+    pub fn exclusive(mut self, deadline: Instant) -> Result<Self, CallError> {
+        self.token_lock = TokenLock::acquire(&self.module.path, deadline)?;
+        Ok(self)
+    }
+
     /// Whether the library is p11-kit's client. It reports the name of the library behind its server as its own.
     pub fn is_p11_kit(&self) -> bool {
         self.module.path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("p11-kit-client"))

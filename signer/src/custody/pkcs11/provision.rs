@@ -48,7 +48,7 @@ pub fn provision(
 ) -> Result<PublicKey, CallError> {
     sealed::refuse_existing(path)?;
     let module = Module::of(&config.module);
-    let entered = module.enter(deadline)?;
+    let entered = module.enter(deadline)?.exclusive(deadline)?;
     let (slot, token) = find_token(&entered.library, &config.token)?;
     let kind = Probe::of(&entered, slot)?.can_make(matches!(node_key, NodeKey::InToken))?;
     let session = entered.library.open_rw_session(slot)?;

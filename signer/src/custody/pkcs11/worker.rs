@@ -345,10 +345,11 @@ impl Worker {
         if rung == Rung::RestartedLibrary {
             module.restart(self.generation, deadline)?;
         }
-        let entered = module.enter(deadline)?;
+        let mut entered = module.enter(deadline)?;
         self.generation = entered.generation;
         let kept = self.connection.as_ref().is_some_and(|c| c.generation == entered.generation);
         if rung != Rung::Kept || !kept {
+            entered = entered.exclusive(deadline)?;
             self.disconnect(&entered);
         }
         let connection = match self.connection.take() {
