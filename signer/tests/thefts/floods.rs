@@ -103,6 +103,7 @@ fn he_aims_his_probes_at_one_record() {
     is_full(world.approve(1, 1_000, None));
     world.order_payment(1, 1_000).unwrap();
     world.approve(1, 1_000, None).unwrap();
+    world.release(1).unwrap();
     world.move_clock(72);
     probe(&world).unwrap();
 }

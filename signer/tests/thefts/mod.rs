@@ -27,6 +27,7 @@
 //! - [`swaps`]: replacing what has lost its worth with a forward; [`worst_day`]: the figure that operators see;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`totals`]: using up a day's cap or tier with payments that fail, and exceeding it with their orders;
+//! - [`returned`]: the orders of refused withdrawals; [`outlived`]: those of payments that take days;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory;
 //! - [`whitelist`]: a watchtower whose bitcoind does not allow it to act.
 
@@ -54,6 +55,7 @@ mod kernel;
 mod leftovers;
 mod notes;
 mod orders;
+mod outlived;
 mod overpaid;
 mod passengers;
 mod passes;
@@ -63,6 +65,7 @@ mod receipts;
 mod repeats;
 mod replacing;
 mod rescues;
+mod returned;
 mod rivals;
 mod room;
 mod schemes;

@@ -10,13 +10,13 @@ use holdfast_proto::{
 
 use super::{
     bound::{BTC, replica, set_bound},
-    quorum::{Treasury, payout},
+    quorum::{Treasury, operator, payout},
     script::{hash_of, stopped_by},
     world::{FEE_LIMIT_SAT, PayeesInvoice, World},
 };
 
 /// The operator may order 1 BTC a day, and there is no allowance.
-fn capped() -> (World, usize) {
+pub fn capped() -> (World, usize) {
     let mut world = World::new(Some(0));
     world.daily_orders_sat = Some(BTC);
     set_bound(&mut world, BTC);
@@ -31,15 +31,21 @@ fn fail(world: &mut World, of: usize, payment: u8, sat: u64) {
     world.release(payment).unwrap();
 }
 
-fn pay(world: &mut World, of: usize, payment: u8, sat: u64) -> Result<(), Error> {
+pub fn pay(world: &mut World, of: usize, payment: u8, sat: u64) -> Result<(), Error> {
     world.agree(of, |terms| terms.outgoing(payment, sat))?;
     world.agree(of, |terms| terms.claimed(payment))?;
     world.release(payment)
 }
 
+/// Revokes or readmits the operator who signs the orders.
+pub fn set_revoked(world: &World, revoked: bool) {
+    let request = v1::SetRevokedRequest { identity: operator("one").to_string(), revoked };
+    world.signer().set_revoked(&operator("security"), request).unwrap();
+}
+
 /// Uses up the rest of the day.
 #[track_caller]
-fn assert_left(world: &mut World, sat: u64) {
+pub fn assert_left(world: &mut World, sat: u64) {
     stopped_by("order", world.order_payment(100, sat + 1));
     world.order_payment(100, sat).unwrap();
 }

@@ -6,7 +6,7 @@ use super::{
     books::Books,
     budget::{check_allowance, draw, note, noted_msat, take_allowance, valid_order},
     forward::check_own_payment,
-    repeats,
+    in_use, repeats,
     settle::offered_msat,
     totals::{self, Total},
 };
@@ -91,6 +91,17 @@ pub struct SignedOrder {
     pub expires_ms: u64,
 }
 
+/// How the approval policy has admitted an order. The default stands for a node without a policy.
+#[derive(Clone, Copy, Default)]
+pub struct Admitted {
+    /// A payout outlasts this time, because the rest of its batch may wait for approval until then.
+    pub waits_until_ms: u64,
+    /// The tier that has counted the order.
+    pub tier: Option<usize>,
+    /// Whether the order has waited for votes or a delay. The policy would not admit it a second time.
+    pub has_waited: bool,
+}
+
 impl SignedOrder {
     pub fn check_author(&self, books: &dyn Books) -> Result<(), Refusal> {
         books.node().admit(&self.by).or_else(|revoked| Rule::Order.refuse(revoked.why))
@@ -129,15 +140,17 @@ impl SignedOrder {
         self.may_be_repeated(books)
             && valid_order(books, &self.purpose).is_some_and(covers)
             && self.funding_sat == 0
-            && self.onchain_fee_msat <= noted_msat(books, &Purpose::ordered_fees())
+            && self.added_fee_msat(books) == 0
     }
 
     /// A payment is known by its hash, and a payout by its key, or else by its address and amount.
     fn may_be_repeated(&self, books: &dyn Books) -> bool {
-        match self.key {
-            Some(_) => self.contributed_msat(books) > 0,
-            None => self.payment.is_some() || noted_msat(books, &self.purpose.with_amount(self.msat)) > 0,
-        }
+        self.payment.is_some() || noted_msat(books, &self.unpaid_mark()) > 0
+    }
+
+    /// The note by which the repetition of a payout is recognised.
+    pub(super) fn unpaid_mark(&self) -> Purpose {
+        self.key.map_or(self.purpose.with_amount(self.msat), |key| key.contribution())
     }
 
     /// The part of the amount that is certainly unpaid, if its key has had an order before.
@@ -153,13 +166,19 @@ impl SignedOrder {
     }
 
     /// What its part in the [`totals`] is noted for. A payout is taken back by its key.
-    fn counted_as(&self, books: &dyn Books) -> Purpose {
+    pub(super) fn counted_as(&self, books: &dyn Books) -> Purpose {
         self.key.filter(|_| self.is_payout).unwrap_or_else(|| self.raised(books))
     }
 
     /// The part of the amount that its key has not contributed already.
     fn added_msat(&self, books: &dyn Books) -> u64 {
         self.owed_msat(books).map_or(self.msat, |msat| msat.saturating_sub(noted_msat(books, &self.purpose)))
+    }
+
+    /// Most transactions pay less than their fee limit. If the limits added up, a replica could later burn all that is
+    /// left. So an order only tops up the ordered fees, and only that much counts against its cap.
+    fn added_fee_msat(&self, books: &dyn Books) -> u64 {
+        self.onchain_fee_msat.saturating_sub(noted_msat(books, &Purpose::ordered_fees()))
     }
 
     /// Fails if it exceeds the rest of its operator's cap. Otherwise returns what counts against that, without its fee.
@@ -176,7 +195,7 @@ impl SignedOrder {
             _ => 0,
         };
         let ordered_msat = self.added_msat(books).saturating_sub(repeated_msat);
-        let (msat, left_msat) = (ordered_msat.saturating_add(self.onchain_fee_msat), total.left_msat(books));
+        let (msat, left_msat) = (ordered_msat.saturating_add(self.added_fee_msat(books)), total.left_msat(books));
         if msat > left_msat {
             let (name, sat, left_sat) = (&self.by.name, msat.div_ceil(1000), left_msat / 1000);
             return Rule::Order.refuse(format!(
@@ -186,11 +205,21 @@ impl SignedOrder {
         Ok(Some(ordered_msat))
     }
 
-    fn charge_its_operator(&self, books: &mut dyn Books) -> Result<(), Refusal> {
+    /// Charges its operator's cap, and notes its parts of that and of the `tier`, which has counted it already.
+    fn count(&self, books: &mut dyn Books, tier: Option<usize>) -> Result<(), Refusal> {
+        let mut parts = Vec::from_iter(tier.map(|tier| (Total::Tier(tier), self.msat, self.cost_msat())));
         if let Some(ordered_msat) = self.check_cap(books)? {
-            let (total, counted_as) = (Total::Operator(self.by.name.clone()), self.counted_as(books));
-            total.add(books, ordered_msat.saturating_add(self.onchain_fee_msat));
-            total.assign(books, &counted_as, ordered_msat);
+            let cap = Total::Operator(self.by.name.clone());
+            let with_fee_msat = ordered_msat.saturating_add(self.added_fee_msat(books));
+            cap.add(books, with_fee_msat);
+            parts.push((cap, ordered_msat, with_fee_msat));
+        }
+        let counted_as = self.counted_as(books);
+        for (total, msat, with_fee_msat) in parts {
+            total.assign(books, &counted_as, msat);
+            if self.is_payout {
+                total.assign(books, &self.itself, with_fee_msat);
+            }
         }
         Ok(())
     }
@@ -198,6 +227,7 @@ impl SignedOrder {
     /// Takes back what its key has added for an address and has certainly not paid, and returns how much. The order
     /// stays recorded, so nobody can replay it.
     pub fn take_back(&self, books: &mut dyn Books) -> u64 {
+        self.forbid_undo(books);
         let Some((key, owed_msat)) = self.key.zip(self.owed_msat(books)) else { return 0 };
         // A revocation may have taken it already.
         let share_msat = noted_msat(books, &self.purpose.share_of(&self.by.to_string()));
@@ -207,20 +237,17 @@ impl SignedOrder {
         taken_msat
     }
 
-    /// A payout outlasts `waits_until_ms`, because the rest of its batch may wait for approval until then. `tier` has
-    /// admitted the order, and counted it.
-    pub fn record(&self, books: &mut dyn Books, waits_until_ms: u64, tier: Option<usize>) -> Result<(), Refusal> {
+    pub fn record(&self, books: &mut dyn Books, admitted: Admitted) -> Result<(), Refusal> {
+        let Admitted { waits_until_ms, tier, has_waited } = admitted;
         let Self { by, itself, purpose, payment, msat, fee_limit_msat, expires_ms, .. } = self;
         if valid_order(books, itself).is_some() {
             return Ok(());
         }
         check_expiry(books, *expires_ms)?;
         let (owed_msat, added_msat) = (self.owed_msat(books), self.added_msat(books));
-        self.charge_its_operator(books)?;
-        if let Some(tier) = tier {
-            let counted_as = self.counted_as(books);
-            Total::Tier(tier).assign(books, &counted_as, *msat);
-        }
+        let is_first = owed_msat.is_none() && !self.may_be_repeated(books);
+        let fee_msat = self.added_fee_msat(books);
+        self.count(books, tier)?;
         if let Some(key) = self.key {
             repeats::remember(books, purpose, key);
         }
@@ -246,9 +273,11 @@ impl SignedOrder {
             note_covered(books, hash);
         }
         if self.is_payout && *msat > 0 && *msat == self.msat {
-            let mark = self.key.map_or(purpose.with_amount(*msat), |key| key.contribution());
             let for_ms = until_ms - books.now_ms();
-            note(books, mark, *msat, for_ms);
+            note(books, self.unpaid_mark(), *msat, for_ms);
+            if is_first && !has_waited && self.funding_sat == 0 {
+                self.allow_undo(books, fee_msat, for_ms);
+            }
         }
         let (open, mut funding_msat) = (Purpose::open(self.funding_sat), self.funding_sat.saturating_mul(1000));
         if let Some(key) = self.funding_key {
@@ -257,8 +286,6 @@ impl SignedOrder {
             }
             repeats::remember(books, &open, key);
         }
-        // Most transactions pay less than was ordered. If orders added up, a replica could later burn all that is left.
-        let fee_msat = self.onchain_fee_msat.saturating_sub(noted_msat(books, &Purpose::ordered_fees()));
         for (purpose, msat) in [(open, funding_msat), (Purpose::ordered_fees(), fee_msat)] {
             if msat > 0 {
                 add(books, purpose, msat, until_ms);
@@ -347,6 +374,7 @@ impl Leaving {
         match self {
             Self::Payment { hash, msat, invoice } => {
                 reserve(books, hash, *msat, invoice.as_ref())?;
+                in_use::begin(books, &Purpose::payment(hash));
                 note_covered(books, hash);
                 room::for_payment(books, hash, *msat)
             }
@@ -363,6 +391,7 @@ impl Leaving {
                     let taken_msat = draw(books, *purpose, order.left_msat.saturating_sub(kept_msat));
                     totals::refund(books, purpose, taken_msat);
                     draw(books, Purpose::fee_limit(purpose), u64::MAX);
+                    in_use::end(books, purpose);
                 }
                 Ok(())
             }
@@ -420,6 +449,7 @@ fn add(books: &mut dyn Books, purpose: Purpose, msat: u64, until_ms: u64) {
     let order =
         Order { left_msat: left_msat.saturating_add(msat), until_ms: until_ms.max(known_ms), kind: Kind::Ordered };
     books.set_order(purpose, Some(order));
+    in_use::renew(books, &purpose, until_ms);
 }
 
 /// Returns a payment's reservation to the daily allowance, less the amount that its HTLCs can still cost.

@@ -36,10 +36,14 @@ pub fn paid_msat(books: &dyn Books, payee: &Purpose, key: &Purpose) -> Option<u6
 }
 
 pub fn remember(books: &mut dyn Books, payee: &Purpose, key: Purpose) {
+    remember_for(books, payee, key, REMEMBERED_MS);
+}
+
+pub fn remember_for(books: &mut dyn Books, payee: &Purpose, key: Purpose, for_ms: u64) {
     let key = Note::at(key);
     let before = key.get(books).unwrap_or(Before(Some(noted_msat(books, &payee.total()))));
-    key.keep(books, before, REMEMBERED_MS);
-    note(books, payee.total(), 0, REMEMBERED_MS);
+    key.keep(books, before, for_ms);
+    note(books, payee.total(), 0, for_ms);
 }
 
 pub fn count_payment(books: &mut dyn Books, payee: &Purpose, msat: u64) {

@@ -9,7 +9,7 @@ use super::{
     approval::refund,
     books::Books,
     budget::{allowance_left_msat, draw, has_pass, noted_msat, remove, use_pass, valid_order},
-    lapsed, repeats, totals,
+    in_use, lapsed, repeats, totals,
 };
 use crate::{
     Refusal, Rule,
@@ -248,6 +248,7 @@ fn use_order(books: &mut dyn Books, Paid { hash, offered_msat, came_in_msat, .. 
         // Its preimage is known now, so a further order for it could go to anybody.
         Some(order @ Order { kind: Kind::Ordered, .. }) => {
             books.set_order(Purpose::payment(hash), Some(Order { kind: Kind::Income, ..order }));
+            in_use::end(books, &Purpose::payment(hash));
         }
         Some(reservation) if back_msat > 0 => refund(books, reservation, back_msat),
         _ => {}

@@ -6,6 +6,7 @@
 //! 1. What is taken out of an order for good is [refunded](refund).
 //! 2. The order of a failed payment is [suspended](suspend), because a retry needs no new votes. It counts no more, and
 //!    [`resume`] comes before any use of it: the order then counts again, or is void.
+//! 3. The order of a refused withdrawal is [undone](undo), and counts anew if a replica shows it again.
 
 use super::{
     approval::DAY_MS,
@@ -86,6 +87,16 @@ pub fn refund(books: &mut dyn Books, order: &Purpose, msat: u64) {
     for (total, msat) in unassign(books, order, msat) {
         let today = total.today(books);
         draw(books, today, msat);
+    }
+}
+
+/// Frees all that one admission has counted. `msat` of that were also assigned to `shared`, which other orders can join.
+pub fn undo(books: &mut dyn Books, admission: &Purpose, shared: &Purpose, msat: u64) {
+    for (total, counted_msat) in unassign(books, admission, u64::MAX) {
+        let today = total.today(books);
+        draw(books, today, counted_msat);
+        let part = total.part(books, shared);
+        draw(books, part, msat);
     }
 }
 

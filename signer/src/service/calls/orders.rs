@@ -27,6 +27,7 @@ use crate::{
             Books,
             approval::{DAY_MS, Leaving, OfferInvoice, SignedOrder, give_back, verify},
             budget::{allowance_msat, give_pass, valid_order},
+            in_use,
             outputs::payee,
             totals,
         },
@@ -43,11 +44,12 @@ impl<'a> Call<'a> {
         let v1::ApproveRequest { order: signed, what, invoice, .. } = request;
         let order = signed.as_ref().map(|signed| self.signer.signed_order(signed)).transpose()?;
         if let Some((signed, order)) = signed.zip(order.clone()) {
-            // An empty probe says that the order's request has failed for good.
-            if matches!(&what, Some(What::Probe(secret)) if secret.is_empty()) {
-                return self.drop_order(&signed, order);
+            match &what {
+                // An empty probe says that the order's request has failed for good.
+                Some(What::Probe(secret)) if secret.is_empty() => return self.drop_order(&signed, order),
+                Some(What::GiveUp(v1::GiveUp { payee: None })) => return self.undo_order(&signed, order),
+                _ => self.record_order(&signed, order)?,
             }
-            self.record_order(&signed, order)?;
         }
         let recorded_internal = matches!(what, Some(What::Internal(_)));
         let gave_up = matches!(what, Some(What::GiveUp(_)));
@@ -88,6 +90,7 @@ impl<'a> Call<'a> {
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             for hash in &hashes {
                 give_back(draft, hash);
+                in_use::end(draft, &Purpose::payment(hash));
                 totals::suspend(draft, hash);
                 draft.expected().remove(hash);
             }

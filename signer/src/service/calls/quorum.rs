@@ -23,7 +23,7 @@ use crate::{
         quorum::{self, CHANGES, Class, Outcome, Waiting, policy::Policy},
         spending::{
             Books,
-            approval::{DAY_MS, SignedOrder, check_expiry},
+            approval::{Admitted, DAY_MS, SignedOrder, check_expiry},
             budget::{note, valid_order},
             fees::needs_no_order,
             totals,
@@ -175,12 +175,12 @@ impl<'a> Call<'a> {
             let is_small_fee = shown.only_fee_msat.is_some_and(|msat| needs_no_order(draft, rules, msat));
             let adds_nothing = is_small_fee || order.adds_nothing(draft);
             let cap = order.check_cap(draft).map(drop);
-            let (expires_ms, waits_until_ms, tier) = match shown.admit(draft, adds_nothing, cap)? {
+            let (expires_ms, admitted) = match shown.admit(draft, adds_nothing, cap)? {
                 Admission::Answer(answer) => return Ok(Some(answer)),
                 Admission::Needless => return Ok(None),
-                Admission::Until { expires_ms, waits_until_ms, tier } => (expires_ms, waits_until_ms, tier),
+                Admission::Until { expires_ms, admitted } => (expires_ms, admitted),
             };
-            SignedOrder { expires_ms, ..order.clone() }.record(draft, waits_until_ms, tier)?;
+            SignedOrder { expires_ms, ..order.clone() }.record(draft, admitted)?;
             Ok(None)
         }));
         Ok(())
@@ -218,6 +218,23 @@ impl<'a> Call<'a> {
         };
         Decision::Several(Box::new(decide)).then(|| Ok(v1::ApproveResponse::default()))
     }
+
+    /// Undoes the admission of an order whose withdrawal was refused. Unlike a dropped order, it can be shown again.
+    pub(super) fn undo_order(
+        &self,
+        signed: &v1::SignedOrder,
+        order: SignedOrder,
+    ) -> Result<Parsed<'a, v1::ApproveResponse>, Error> {
+        let shown = Shown::new(signed, order.name.clone(), order.cost_msat(), &order.by)?;
+        let by = self.caller.to_string();
+        let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
+            if order.undo(draft) {
+                draft.enter(entry(by.clone(), "order-returned", &shown.order));
+            }
+            Ok(())
+        };
+        Decision::Several(Box::new(decide)).then(|| Ok(v1::ApproveResponse { gave_up: true, ..Default::default() }))
+    }
 }
 
 /// An order that a replica has shown.
@@ -232,13 +249,8 @@ struct Shown {
 }
 
 enum Admission {
-    /// It counts, with this expiry. The policy would have let it wait until the second time.
-    Until {
-        expires_ms: u64,
-        waits_until_ms: u64,
-        /// The tier whose daily total has paid for it.
-        tier: Option<usize>,
-    },
+    /// It counts, with this expiry.
+    Until { expires_ms: u64, admitted: Admitted },
     /// The records allow all that it asks for already.
     Needless,
     /// It waits, or has just stopped waiting. Unlike an error, this keeps the changes to the records.
@@ -288,7 +300,7 @@ impl Shown {
             if quorum::wait_of(&self.id).get(draft).is_some() && valid_order(draft, &self.id).is_none() {
                 return Rule::Quorum.refuse("the order was never approved: repeat it with a new idempotency key");
             }
-            return Ok(Admission::Until { expires_ms: self.expires_ms, waits_until_ms: 0, tier: None });
+            return Ok(Admission::Until { expires_ms: self.expires_ms, admitted: Admitted::default() });
         };
         if valid_order(draft, &self.id).is_some_and(|known| known.kind == Kind::Ordered) {
             return Ok(Admission::Needless);
@@ -323,7 +335,10 @@ impl Shown {
         };
         draft.enter(approval(&policy, &approved));
         let expires_ms = self.expires_ms.max(draft.clock_ms() + TO_BEGIN_MS);
-        Ok(Admission::Until { expires_ms, waits_until_ms: approved.until_ms, tier: release.tier })
+        // A new order without a key can take the approval of an equal one that has waited.
+        let has_waited = !is_new || approved.digest != self.order.digest;
+        let admitted = Admitted { waits_until_ms: approved.until_ms, tier: release.tier, has_waited };
+        Ok(Admission::Until { expires_ms, admitted })
     }
 }
 

@@ -18,6 +18,7 @@ use crate::{
     thefts::{
         bound::{BOUND, BTC},
         quorum::{TIERS_SAT, Treasury, add_destination, operator, pass, payout},
+        returned::give_back,
         script::hash_of,
         wallet::stranger,
         world::THEIRS,
@@ -134,7 +135,11 @@ impl Game {
                 drop(it.show(orders.last().unwrap()));
             }
             9..=11 => drop(it.cast(it.ballot(key, Ballot::Approve, &it.waiting()))),
-            12..=14 => orders.iter().for_each(|order| drop(it.show(order))),
+            12 => {
+                orders.iter().for_each(|order| give_back(&it.world, order));
+                orders.iter().for_each(|order| drop(it.show(order)));
+            }
+            13 | 14 => orders.iter().for_each(|order| drop(it.show(order))),
             // The thief is a customer too, and the others approve a withdrawal.
             15 => {
                 let order = it.order("alice", terms::once(&orders.len().to_string(), payout(500_000)));
