@@ -1,6 +1,6 @@
 //! Builds payments, which may use chosen coins or send everything.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use bdk_wallet::{KeychainKind, error::CreateTxError};
 use bitcoin::{
@@ -177,7 +177,7 @@ fn plan<'a>(inner: &Inner, purse: &Purse, spend: &'a Spend, payments: &'a [TxOut
     let draft = Draft { payments, ..Draft::new(spend.feerate) };
     match &spend.pays {
         Pays::Everything(script) => drain(purse, Draft { rest_to: Some(script), ..draft }, named),
-        Pays::Amount(..) | Pays::Several(_) => pay(purse, draft, named),
+        Pays::Amount(..) | Pays::Several(_) => pay(purse, draft, named, &inner.avoided_coins()),
     }
 }
 
@@ -199,13 +199,33 @@ fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), W
     Ok(())
 }
 
-fn pay<'a>(purse: &Purse, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Result<Plan<'a>, WalletError> {
-    let plan = named.map_or_else(|| select(purse, draft), |coins| draft.with(coins))?;
+fn pay<'a>(
+    purse: &Purse,
+    draft: Draft<'a>,
+    named: Option<Vec<Usable>>,
+    avoided: &HashSet<OutPoint>,
+) -> Result<Plan<'a>, WalletError> {
+    let plan = match named {
+        Some(coins) => draft.with(coins)?,
+        None => avoid(purse, select(purse, draft)?, avoided),
+    };
     let Some(kept) = plan.rest.and_then(|change| purse.to_separate(&outpoints(&plan.coins), change)) else {
         return Ok(plan);
     };
     // If the change does not pay for one more output, it stays whole.
     Ok(Draft { kept: Some(kept.max(SMALLEST_OUTPUT)), ..draft }.with(plan.coins.clone()).unwrap_or(plan))
+}
+
+/// Replaces a plan that takes avoided coins, if other free coins can pay without many more inputs.
+fn avoid<'a>(purse: &Purse, plan: Plan<'a>, avoided: &HashSet<OutPoint>) -> Plan<'a> {
+    if plan.coins.iter().all(|coin| !avoided.contains(&coin.outpoint)) {
+        return plan;
+    }
+    let set_aside = purse.set_aside();
+    let others = purse.those(|coin| {
+        coin.cluster <= RELAYED_CLUSTER && !set_aside.contains(&coin.outpoint) && !avoided.contains(&coin.outpoint)
+    });
+    plan.draft.choose(&others).ok().filter(|other| other.coins.len() <= plan.coins.len() + EXTRA_COINS).unwrap_or(plan)
 }
 
 /// Prefers confirmed coins, then short chains of change, then long ones. The last attempt may take the reserve's coins;

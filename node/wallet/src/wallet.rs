@@ -51,9 +51,15 @@ pub(crate) struct Inner {
     pub(crate) reservations: Reservations,
     pub(crate) deposits: DepositTracker,
     pub(crate) taproot: Taproot,
+    /// The coins that [`Wallet::avoid_coins`] has named.
+    avoided: HashMap<String, Vec<OutPoint>>,
 }
 
 impl Inner {
+    pub(crate) fn avoided_coins(&self) -> HashSet<OutPoint> {
+        self.avoided.values().flatten().copied().collect()
+    }
+
     /// Whether the next block may spend the coin. A block reward matures after a hundred blocks.
     pub(crate) fn is_mature(&self, coin: &LocalOutput) -> bool {
         let is_deep = |height: u32| self.wallet.latest_checkpoint().height() + 1 >= height + COINBASE_MATURITY;
@@ -228,7 +234,7 @@ impl Wallet {
         let (reservations, deposits) = (Reservations::load(loaded)?, DepositTracker::new(1));
         let signs_taproot = Arc::new(AtomicBool::new(false));
         let taproot = Taproot::load(loaded, &wallet.latest_checkpoint(), signs_taproot.clone());
-        let inner = Mutex::new(Inner { wallet, records, reservations, deposits, taproot });
+        let inner = Mutex::new(Inner { wallet, records, reservations, deposits, taproot, avoided: HashMap::new() });
         let this = Self { inner, kv, tell: None, lookahead: Mutex::default(), signs_taproot };
         this.record(&mut this.lock());
         Ok(this)
@@ -311,6 +317,17 @@ impl Wallet {
             inner.wallet.unlock_outpoint(input.previous_output);
         }
         self.record(&mut inner);
+    }
+
+    /// Makes payments prefer other coins, and keeps these out of consolidations. They replace the coins that were given
+    /// under the same name before. The wallet does not store this.
+    pub fn avoid_coins(&self, name: String, coins: Vec<OutPoint>) {
+        let mut inner = self.lock();
+        if coins.is_empty() {
+            inner.avoided.remove(&name);
+        } else {
+            inner.avoided.insert(name, coins);
+        }
     }
 
     /// Frees all promised coins except these. A previous leader may have died before it sent their transactions.

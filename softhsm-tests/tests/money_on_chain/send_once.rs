@@ -84,15 +84,14 @@ async fn p2_a_repeated_send_returns_the_transaction_with_the_raised_fee() {
 #[tokio::test(flavor = "multi_thread")]
 async fn p2_a_send_is_broadcast_only_after_its_commit() {
     let scene = funded().await;
-    // The lost transaction uses up the order, and the signer cannot know that nobody will broadcast it.
-    scene.ok(&["signer", "limits", "set", "--daily-allowance", "default"]);
     let to = address(&scene).await;
     let mut postgres = scene.postgres().client().await.unwrap();
 
-    // This lock stops all commits. The leader builds and signs the transaction, and keeps it in its wallet.
+    // This row stops the commit with the key. The leader builds and signs the transaction, and keeps it in its wallet.
     let held = postgres.transaction().await.unwrap();
-    held.execute("SELECT FROM holdfast.last_batch FOR UPDATE", &[]).await.unwrap();
-    let waiting_send = begin(&scene, &to, "60000sat");
+    let same_key = "INSERT INTO holdfast.payment_keys (key, request, payment_id) VALUES ($1, sha256(''), sha256(''))";
+    held.execute(same_key, &[&KEY]).await.unwrap();
+    let mut waiting_send = begin(&scene, &to, "60000sat");
     let lost = built(&scene).await.unwrap();
     // At each block, the wallet broadcasts its unconfirmed transactions again. This one must wait for its commit.
     scene.bitcoind().mine(1).await.unwrap();
@@ -107,20 +106,43 @@ async fn p2_a_send_is_broadcast_only_after_its_commit() {
         .unwrap();
     assert_eq!(waiting(&scene).await, [], "the transaction was broadcast before its commit");
 
-    // The leader dies. The command repeats its call at the next leader, which does not know the transaction and sends
-    // anew.
+    // The leader dies, and the next one does not know the transaction. The signature has used up the order, and there is
+    // no allowance. So the repeated call needs the same coin, although another withdrawal comes first.
+    waiting_send.kill().unwrap();
+    waiting_send.wait().unwrap();
     let (leader, _) = scene.leader().await.unwrap();
     leader.kill().unwrap();
     held.rollback().await.unwrap();
-    let sent = answer(waiting_send).unwrap();
+    let other = scene.ok(&["wallet", "send", &address(&scene).await, "60000sat", "--fee-rate", "2"]);
+    is_broadcast_alone(&scene, txid(&other)).await;
+    scene.mine(1).await.unwrap();
+    let sent = answer(begin(&scene, &to, "60000sat")).unwrap();
     is_broadcast_alone(&scene, txid(&sent)).await;
     assert_eq!(answer(begin(&scene, &to, "60000sat")).unwrap(), sent);
     leader.start().await.unwrap();
     scene.mine(1).await.unwrap();
     assert_eq!(waiting(&scene).await, []);
     println!("{lost} was never committed or broadcast; {} was sent instead", txid(&sent));
-    let spent = 60_000 + sent["fee_sat"].as_i64().unwrap();
+    let spent = 120_000 + sent["fee_sat"].as_i64().unwrap() + other["fee_sat"].as_i64().unwrap();
     assert_eq!(scene.balance().await.unwrap().onchain_confirmed_sat, 3_000_000 - spent);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_send_leaves_no_order_at_the_signers_and_can_be_repeated() {
+    let scene = funded().await;
+    let payees = [address(&scene).await, address(&scene).await];
+    let [first, second] = payees.each_ref().map(|address| format!("{address}=60000sat"));
+    let send = |rate| ["wallet", "send-many", &first, &second, "--fee-rate", rate, "--idempotency-key", KEY];
+    let refused = scene.fails(&send("1500"));
+    assert!(refused.contains("onchain-fee"), "{refused}");
+
+    let (_, mut client) = scene.leader().await.unwrap();
+    for address in payees {
+        let without_order = v1::SendCoinsRequest { address, amount_sat: Some(60_000), ..Default::default() };
+        let refused = client.send_coins(without_order).await.unwrap_err();
+        assert!(refused.message().contains("nobody has ordered"), "{refused}");
+    }
+    is_broadcast_alone(&scene, txid(&scene.ok(&send("2")))).await;
 }
 
 async fn address(scene: &Scene) -> String {

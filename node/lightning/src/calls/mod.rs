@@ -23,7 +23,7 @@ use holdfast_proto::{
     Message,
     error::Error,
     quorum,
-    signer::v1::{SignedOrder, approve_request::What},
+    signer::v1::{GiveUp, SignedOrder, approve_request::What},
 };
 use holdfast_signer_client::RemoteKeys;
 use tokio::{
@@ -144,6 +144,11 @@ impl Calls {
             Err(Error::Refused { rule, .. }) if rule == "order" => Ok(()),
             dropped => dropped,
         }
+    }
+
+    /// Has the signers undo the admission of an unused order, which frees its cap. A retry can show it again.
+    pub async fn return_order(&self, order: &[u8]) -> Result<(), Error> {
+        if order.is_empty() { Ok(()) } else { self.approve(order, Some(What::GiveUp(GiveUp::default()))).await }
     }
 
     /// Equal orders without a key do not add up, so keep these from showing them until the transaction is signed.

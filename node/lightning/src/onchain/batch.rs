@@ -22,7 +22,11 @@ where
         asked.extend(unshown.by_ref().take(room).map(&show));
         match asked.next().await {
             Some(Err(error)) if is_pending(&error) => first = first.or(Some((index, error))),
-            Some(Err(error)) => return Err(error),
+            Some(Err(error)) => {
+                // The caller returns the orders next, so none may still be on its way.
+                while asked.next().await.is_some() {}
+                return Err(error);
+            }
             _ => {}
         }
     }
@@ -41,7 +45,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn orders_share_round_trips_and_only_a_refusal_stops_them() {
         let (waits, refused) = (Error::refused(PENDING, ""), Error::refused(REFUSED, ""));
-        for (rule, expected, round_trips) in [(PENDING, Ok(Some((20, waits))), 250), (REFUSED, Err(refused), 3)] {
+        for (rule, expected, round_trips) in [(PENDING, Ok(Some((20, waits))), 250), (REFUSED, Err(refused), 4)] {
             let began = Instant::now();
             let show = |index| async move {
                 sleep(Duration::from_secs(1)).await;

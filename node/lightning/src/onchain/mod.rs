@@ -18,6 +18,7 @@ mod quote;
 mod rescan;
 mod send;
 mod transactions;
+pub(crate) mod unsent;
 mod withdrawals;
 
 use std::{cmp::Reverse, str::FromStr, sync::Arc};
@@ -32,7 +33,7 @@ use holdfast_proto::{
 use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
 use tokio::task::block_in_place;
 
-use self::{errors::wallet_error, labels::Kind};
+use self::{errors::wallet_error, labels::Kind, unsent::UnsentWithdrawals};
 use super::{
     calls::{
         Calls,
@@ -56,6 +57,7 @@ pub struct Onchain {
     pub(crate) broadcaster: Arc<BufferedBroadcaster>,
     pub(crate) kv: Arc<BufferedKv>,
     pub(crate) gateways: Arc<Gateways>,
+    pub(crate) unsent: UnsentWithdrawals,
     /// Says how much to reserve for the fees of closes.
     pub(crate) channels: Arc<Channels>,
 }

@@ -83,6 +83,8 @@ impl Onchain {
         block_in_place(|| {
             self.calls.queue().with_state(|locked| -> Result<(), Error> {
                 if let Some((key, (token, sent))) = key.as_ref().zip(withdrawal) {
+                    // It is either sent now, or was cancelled or revoked.
+                    self.unsent.set(key, None);
                     self.mark_sent(locked, &key.key, token, sent)?;
                 }
                 coins.keep();

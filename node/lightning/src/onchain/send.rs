@@ -1,12 +1,13 @@
 //! Sends coins, once per idempotency key. A repeated request returns the first transaction, or the one that replaced
 //! it, even from another leader.
 
-use std::{collections::HashSet, str::FromStr, sync::Arc};
+use std::{collections::HashSet, ops::Range, str::FromStr, sync::Arc};
 
-use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxOut, Txid, consensus, hashes::Hash};
+use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxOut, Txid, consensus, hashes::Hash};
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
+    quorum::is_pending,
 };
 use holdfast_wallet::{Pays, Spend};
 use lightning::chain::chaininterface::BroadcasterInterface;
@@ -18,11 +19,15 @@ use super::{
     errors::{CHANGE_UNCONFIRMED, internal, wallet_error},
     labels::{self, Kind},
     publish::{Publishing, ReservedCoins},
+    unsent::Attempt,
 };
-use crate::calls::{
-    idempotency::{Asked, Key},
-    limits, parse,
-    waiting::{WaitingWithdrawal, Withdrawal, failure_mark},
+use crate::{
+    calls::{
+        idempotency::{Asked, Key},
+        limits, parse,
+        waiting::{WaitingWithdrawal, Withdrawal, failure_mark},
+    },
+    clock::unix_now,
 };
 
 impl Onchain {
@@ -94,34 +99,57 @@ impl Onchain {
         token: Option<&str>,
         waiting: Option<&WaitingWithdrawal>,
     ) -> Result<v1::SendCoinsResponse, Error> {
+        self.unsent.wait_for_repeats(key.as_ref()).await;
+        let earlier = key.as_ref().and_then(|key| self.unsent.get(key));
+        let can_wait = waiting.is_some();
+        let last = request.more_payouts.len() as u32;
         // The signers have admitted the orders before the awaited one.
-        let further = waiting.map_or(0, |waiting| waiting.awaited)..payees.more.len() as u32;
-        if waiting.is_some() && !further.is_empty() {
+        let further = waiting.map_or(0, |waiting| waiting.awaited)..last;
+        if can_wait && !further.is_empty() {
             self.calls.show_order(order(request, further.start)).await?;
         }
         let scripts = payees.scripts().map(|script| script.to_hex_string()).collect();
         let turns = self.calls.turns_to_pay(scripts).await;
         if !further.is_empty() {
             let _turn = self.calls.turn_to_pay_out().await;
-            self.choose_within_fee(request, &payees, waiting.is_some())?;
+            self.choose_within_fee(request, &payees, earlier.as_ref(), can_wait)?;
         }
-        // This can take long, so it holds neither coins nor the turn.
-        let pending = show_all(further, |index| self.calls.show_order(order(request, index))).await?;
+        let mut turn = None;
+        let mut is_last_admitted = false;
+        let signing = async {
+            // This can take long, so it holds neither coins nor the turn.
+            let pending = show_all(further, |index| self.calls.show_order(order(request, index))).await?;
 
-        let turn = self.calls.turn_to_pay_out().await;
-        if let Some(waiting) = waiting {
-            self.calls.show_order(order(request, waiting.awaited)).await?;
-            // "Everything" does not include later deposits, which nobody has approved.
-            if payees.amount_sat.is_none()
-                && payees.paid_sat(&self.choose_coins(request, &payees, true)?.psbt.unsigned_tx) > waiting.amount_sat
-            {
-                payees.amount_sat = Some(waiting.amount_sat);
+            turn = Some(self.calls.turn_to_pay_out().await);
+            if let Some(waiting) = waiting {
+                self.calls.show_order(order(request, waiting.awaited)).await?;
+                // "Everything" does not include later deposits, which nobody has approved.
+                if payees.amount_sat.is_none() {
+                    let all = self.choose_coins(request, &payees, earlier.as_ref(), true)?;
+                    if payees.paid_sat(&all.coins.psbt.unsigned_tx) > waiting.amount_sat {
+                        payees.amount_sat = Some(waiting.amount_sat);
+                    }
+                }
             }
-        }
-        let (coins, fee) = self.choose_within_fee(request, &payees, waiting.is_some())?;
-        // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
-        self.show_last_order(request, pending, payees.paid_sat(&coins.psbt.unsigned_tx), token).await?;
-        let tx = self.sign(&coins, None).await?;
+            let chosen = self.choose_within_fee(request, &payees, earlier.as_ref(), can_wait)?;
+            // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
+            self.show_last_order(request, pending, payees.paid_sat(&chosen.coins.psbt.unsigned_tx), token).await?;
+            is_last_admitted = true;
+            Ok::<_, Error>((self.store_and_sign(&chosen, key.as_ref(), earlier).await?, chosen))
+        };
+        let (tx, Chosen { coins, fee, .. }) = match signing.await {
+            // The orders of a withdrawal that has waited are dropped when its record fails.
+            Err(error @ (Error::Refused { .. } | Error::Misuse { .. })) if !can_wait && !is_pending(&error) => {
+                // The last order has the fee, on which the next withdrawal would rely once it has the turn.
+                if is_last_admitted {
+                    self.return_orders(request, last..last + 1).await;
+                }
+                drop(turn);
+                self.return_orders(request, 0..last).await;
+                return Err(error);
+            }
+            signed => signed?,
+        };
         // A handover may have begun meanwhile.
         self.calls.must_run()?;
         labels::set(&*self.kv, Kind::Transaction, &tx.compute_txid().to_string(), labels::check(&request.label)?)?;
@@ -135,30 +163,57 @@ impl Onchain {
         Ok(sent)
     }
 
+    /// Commits the choice of coins, and then has the transaction signed.
+    async fn store_and_sign(
+        &self,
+        chosen: &Chosen<'_>,
+        key: Option<&Key>,
+        earlier: Option<Attempt>,
+    ) -> Result<Transaction, Error> {
+        let Some(key) = key else { return self.sign(&chosen.coins, None).await };
+        let coins = chosen.coins.psbt.unsigned_tx.input.iter().map(|input| input.previous_output).collect();
+        self.unsent.set(key, Some(Attempt { coins, sat_per_kwu: chosen.feerate.to_sat_per_kwu(), at_s: unix_now() }));
+        self.calls.committed().await?;
+        let signed = self.sign(&chosen.coins, None).await;
+        if matches!(signed, Err(Error::Refused { .. })) {
+            self.unsent.set(key, earlier);
+        }
+        signed
+    }
+
+    /// Frees what the orders of a refused request have taken of a cap. The signers keep those that they have signed for.
+    async fn return_orders(&self, request: &v1::SendCoinsRequest, indexes: Range<u32>) {
+        if let Err(error) = show_all(indexes, |index| self.calls.return_order(order(request, index))).await {
+            tracing::info!(%error, "the orders of a refused withdrawal may count against their cap until midnight");
+        }
+    }
+
     fn choose_within_fee(
         &self,
         request: &v1::SendCoinsRequest,
         payees: &Payees,
+        earlier: Option<&Attempt>,
         can_wait: bool,
-    ) -> Result<(ReservedCoins<'_>, Amount), Error> {
-        let coins = self.choose_coins(request, payees, can_wait)?;
-        self.must_spare_other_orders(request, payees, &coins.psbt.unsigned_tx)?;
-        let fee = coins.psbt.fee().map_err(internal)?;
+    ) -> Result<Chosen<'_>, Error> {
+        let chosen = self.choose_coins(request, payees, earlier, can_wait)?;
+        self.must_spare_other_orders(request, payees, &chosen.coins.psbt.unsigned_tx)?;
+        let fee = chosen.fee;
         if let Some(most_sat) = request.max_fee_sat.filter(|most_sat| signed(fee.to_sat()) > *most_sat) {
             return Err(Error::misuse(
                 "max_fee_sat",
                 format!("is {most_sat}, and the fee would be {}sat", fee.to_sat()),
             ));
         }
-        Ok((coins, fee))
+        Ok(chosen)
     }
 
     fn choose_coins(
         &self,
         request: &v1::SendCoinsRequest,
         payees: &Payees,
+        earlier: Option<&Attempt>,
         can_wait: bool,
-    ) -> Result<ReservedCoins<'_>, Error> {
+    ) -> Result<Chosen<'_>, Error> {
         let spend = Spend {
             pays: payees.pays(),
             coins: coins(&request.utxos)?,
@@ -168,7 +223,11 @@ impl Onchain {
         };
         let build = || self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
         let unconfirmed = || Error::refused(CHANGE_UNCONFIRMED, "it needs a coin that is not confirmed yet");
-        let built = match build() {
+        let (built, feerate) = match earlier.and_then(|earlier| self.build_again(&spend, earlier)) {
+            Some((psbt, feerate)) => (Ok(psbt), feerate),
+            None => (build(), spend.feerate),
+        };
+        let built = match built {
             Err(refusal) if can_wait && self.wallet.awaits_enough(&refusal) => return Err(unconfirmed()),
             // The awaited coins may have become free since the refusal.
             Err(_) if can_wait => build(),
@@ -179,7 +238,19 @@ impl Onchain {
         if can_wait && self.wallet.extends_long_chain(&coins.psbt.unsigned_tx) {
             return Err(unconfirmed());
         }
-        Ok(coins)
+        Ok(Chosen { fee: coins.psbt.fee().map_err(internal)?, coins, feerate })
+    }
+
+    /// Builds from the coins of an earlier attempt, unless they are gone or the caller has named coins. If they are too
+    /// small for the new fee rate, the earlier one applies.
+    fn build_again(&self, spend: &Spend, earlier: &Attempt) -> Option<(Psbt, FeeRate)> {
+        if !spend.coins.is_empty() {
+            return None;
+        }
+        [spend.feerate, FeeRate::from_sat_per_kwu(earlier.sat_per_kwu)].into_iter().find_map(|feerate| {
+            let again = Spend { coins: earlier.coins.clone(), feerate, ..spend.clone() };
+            Some((self.wallet.build_spend(&again).ok()?, feerate))
+        })
     }
 
     /// Answers a repeated request. Broadcasts the transaction again, in case it never reached the network.
@@ -211,6 +282,13 @@ impl Onchain {
             None => Err(Error::misuse(field, "add up to more than 21 million bitcoin")),
         }
     }
+}
+
+/// A transaction that the wallet has built for a request.
+struct Chosen<'a> {
+    coins: ReservedCoins<'a>,
+    feerate: FeeRate,
+    fee: Amount,
 }
 
 /// Whom a transaction pays.

@@ -107,6 +107,7 @@ impl Onchain {
 
     /// Deletes the old records whose key answers a repeated request without them.
     pub async fn prune_withdrawals(&self) -> Result<(), Error> {
+        block_in_place(|| self.unsent.prune());
         for it in block_in_place(|| Withdrawal::all(&self.kv))? {
             if matches!(it.state, State::Sent | State::Failed)
                 && it.created_ms / 1000 + KEPT_S < unix_now()

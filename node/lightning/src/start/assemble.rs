@@ -37,7 +37,7 @@ use crate::{
     ldk::{ChainMonitor, ChannelManager},
     ledger::{Ledger, LedgerParts, WarmJournal},
     metrics::NodeMetrics,
-    onchain::Onchain,
+    onchain::{Onchain, unsent::UnsentWithdrawals},
     payments::{
         Payments,
         forwarding::{forwards::Forwards, screening::Screening},
@@ -216,6 +216,7 @@ fn onchain(
         network: *network,
         wallet: wallet.clone(),
         signing_wallet: memory.signing_wallet.clone(),
+        unsent: UnsentWithdrawals::load(kv.clone(), wallet.clone()),
         consolidation_sat_per_vb,
         fees: fees.clone(),
         bitcoind: bitcoind.clone(),

@@ -80,6 +80,26 @@ fn chosen_coins_and_no_others_are_spent() {
 }
 
 #[test]
+fn an_avoided_coin_pays_only_if_it_is_named_or_needed() {
+    let (wallet, coins) = funded(&[COIN; 2]);
+    let taken = |sat, named: &[OutPoint]| {
+        let psbt = wallet.build_spend(&spend(amount(sat), named, 0)).unwrap();
+        wallet.release(&psbt.unsigned_tx);
+        Vec::from_iter(spent(&psbt.unsigned_tx))
+    };
+    for (avoided, other) in [(coins[0], coins[1]), (coins[1], coins[0])] {
+        wallet.avoid_coins("unsent".into(), vec![avoided]);
+        assert_eq!(taken(10_000, &[]), [other]);
+        assert_eq!(taken(10_000, &[avoided]), [avoided]);
+        assert_eq!(taken(COIN, &[]).len(), 2);
+    }
+    let both = crate::Consolidation { least: 2, most: 2, spared: 0, feerate: rate(2) };
+    assert!(wallet.build_consolidation(both, kept(0)).unwrap().is_none());
+    wallet.avoid_coins("unsent".into(), vec![]);
+    assert!(wallet.build_consolidation(both, kept(0)).unwrap().is_some());
+}
+
+#[test]
 fn no_spend_takes_the_reserve() {
     let (wallet, coins) = funded(&[COIN, COIN, 20_000]);
     let refused = send(&wallet, 2 * COIN, 20_000).unwrap_err();
