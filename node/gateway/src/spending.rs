@@ -135,7 +135,7 @@ impl Call {
     }
 }
 
-/// The most that a withdrawal's order includes for a fee that the node estimates: 300 sat/vB for six coins.
+/// Outside a fee spike, a withdrawal with a confirmation target orders 5 % of its amount as its fee, and at most this.
 const ESTIMATED_FEE_SAT: u64 = 150_000;
 
 /// Where a request's fee rate comes from. A replica's quote is never ordered, because it could be any number.
@@ -182,24 +182,47 @@ impl Call {
             }
         };
         let mut total_sat = first_sat;
-        // A token's limits count a fee limit, but not a rate.
-        let rate = from.ordered(request.fee_rate_sat_per_vb).filter(|_| !self.token.is_limited());
-        let max_fee_sat = request.max_fee_sat.map(|sat| amount("max_fee_sat", sat)).transpose()?;
-        // Otherwise, the fees of a busy day would use up the signers' daily limit. A hijacked replica can burn this much.
-        let estimated_sat = (from == RateFrom::Replica).then_some((first_sat / 20).min(ESTIMATED_FEE_SAT));
-        let (what, further) = (payout(&request.address, first_sat)?, request.more_payouts.len());
-        let first = terms::withdrawal(what, further, rate, max_fee_sat.or(estimated_sat));
-        self.sign_terms(with_id(first), &mut request.order).await?;
         for more in &mut request.more_payouts {
             let sat = amount("amount_sat", more.amount_sat)?;
             total_sat = total_sat.saturating_add(sat);
             self.sign_terms(with_id(terms::plain(payout(&more.address, sat)?)), &mut more.order).await?;
         }
+        let first = self.first_order(&request, from, first_sat, total_sat).await?;
+        self.sign_terms(with_id(first), &mut request.order).await?;
         if self.token.is_limited() && request.max_fee_sat.is_none() {
             request.max_fee_sat = Some(self.fee_limit_sat(&request, first_sat, total_sat).await?);
         }
         let most_sat = total_sat.saturating_add(amount("max_fee_sat", request.max_fee_sat.unwrap_or(0))?);
         self.submit(Spend::SendCoins(request), most_sat.saturating_mul(1000)).await?.withdrawal.ok_or_else(no_outcome)
+    }
+
+    /// The first payee's order includes the fee, so that a busy day does not use up the signers' daily limit on fees. A
+    /// hijacked replica can burn that much, so it stays within the token's limits.
+    async fn first_order(
+        &self,
+        request: &v1::SendCoinsRequest,
+        from: RateFrom,
+        first_sat: u64,
+        total_sat: u64,
+    ) -> Result<terms::Order, Status> {
+        let what = payout(&request.address, first_sat)?;
+        let further = request.more_payouts.len();
+        let in_spike = |estimate| terms::spike_fee_limit_sat(total_sat, further, estimate);
+        let limit_sat = match (request.max_fee_sat, request.fee_rate_sat_per_vb) {
+            (Some(sat), _) => Some(amount("max_fee_sat", sat)?),
+            (None, Some(_)) if from == RateFrom::Client => None,
+            (None, Some(estimate)) => in_spike(estimate).or(Some((first_sat / 20).min(ESTIMATED_FEE_SAT))),
+            (None, None) => {
+                // The withdrawal itself waits for a leader for longer than a quote does.
+                let quote = ask!(self.quickly(), quote_fee, v1::QuoteFeeRequest::default()).await;
+                quote.ok().and_then(|quote| in_spike(quote.fee_rate_sat_per_vb))
+            }
+        };
+        let mut order = terms::withdrawal(what, further, from.ordered(request.fee_rate_sat_per_vb), limit_sat);
+        for limit_msat in self.token.payment_limit_msat.into_iter().chain(self.token.daily_limit_msat) {
+            order.onchain_fee_sat = order.onchain_fee_sat.min((limit_msat / 1000).saturating_sub(total_sat));
+        }
+        Ok(order)
     }
 
     /// Twice the quote, as far as the token's limit has room: the wallet may choose other coins.

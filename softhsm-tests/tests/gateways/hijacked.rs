@@ -49,7 +49,7 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
         )
         .answers("filter_owned", &v1::FilterOwnedResponse { ids: vec!["ee".repeat(32)] })
         .answers("bump_transaction", &v1::BumpTransactionResponse::default())
-        .answers("quote_fee", &v1::QuoteFeeResponse { fee_rate_sat_per_vb: 1.0, fee_sat: MUCH });
+        .answers("quote_fee", &v1::QuoteFeeResponse { fee_rate_sat_per_vb: 1e6, fee_sat: MUCH });
     let asked = liar.asked.clone();
     scene.replicas().iter().try_for_each(|replica| replica.kill())?;
     let (replica, stolen) = (&scene.replicas()[0], scene.replicas()[0].identity());
@@ -73,6 +73,22 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
         .await?;
     let script_pubkey = address.script_pubkey().into_bytes();
     assert_eq!(orders(&asked)?, [What::Payout(Payout { script_pubkey, amount_sat: 3000 })]);
+
+    // The ordered fee stays within the token's limits, and does not grow with the replica's estimate.
+    let wealthy = Rest::with_role(&gateway, "spend", &["--max-daily", "600000sat"])?;
+    for (rest, amount, (field, value), fee_sat) in [
+        (&rest, 3000, ("sat_per_vbyte", 2), 1000),
+        (&rest, 3000, ("sat_per_vbyte", 300), 2000),
+        (&rest, 3000, ("target_conf", 0), 0),
+        (&wealthy, 200_000, ("target_conf", 0), 150_000),
+        (&wealthy, 200_000, ("target_conf", 6), 150_000),
+        (&wealthy, 500_000, ("target_conf", 6), 100_000),
+    ] {
+        rest.ok("POST /v1/transactions", json!({ "addr": address.to_string(), "amount": amount, field: value }))
+            .await?;
+        let order = Order::decode(&signed_orders(&asked)?[0].order[..])?;
+        assert_eq!(order.onchain_fee_sat, fee_sat, "{amount}sat with {field} {value}");
+    }
 
     // The signers count the orders of a repeated call once.
     let (node_id, address) = (alice.node_id().to_string(), address.to_string());
