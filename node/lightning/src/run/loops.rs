@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
+use holdfast_chain::Bitcoind;
 use holdfast_hub::PeerInfo;
 use holdfast_net::{Outbound, fetch::Source};
 use lightning::{
@@ -115,7 +116,7 @@ impl Background {
             spawn("rapid-sync", rapid_sync::keep(source, outbound, network, intake, Arc::new(TracingLogger)).boxed());
         }
         spawn("gossip", take_gossip);
-        spawn("graph", keep_gossip(node.routes.router.clone(), node.intake.clone(), saver).boxed());
+        spawn("graph", keep_gossip(node.routes.router.clone(), node.intake.clone(), bitcoind.clone(), saver).boxed());
         spawn("closed-gossip", closed::remove(bitcoind, node.intake.clone()).boxed());
         spawn("probes", node.payments.clone().keep_probing().boxed());
         spawn("announcement", announcer.run().boxed());
@@ -278,20 +279,19 @@ async fn measure_slots(node: Arc<LightningNode>) {
     }
 }
 
-async fn keep_gossip(router: Arc<Router>, intake: Arc<Intake>, mut saver: Saver) {
+async fn keep_gossip(router: Arc<Router>, intake: Arc<Intake>, bitcoind: Arc<Bitcoind>, mut saver: Saver) {
     const PRUNE: Duration = Duration::from_secs(3600);
     let mut tick = tokio::time::interval(Duration::from_secs(5));
     let mut next_prune = Instant::now() + Duration::from_secs(60);
     loop {
         tick.tick().await;
-        if Instant::now() >= next_prune {
+        if Instant::now() >= next_prune
+            && let Some(tip_time) = bitcoind.tip_time()
+        {
             next_prune = Instant::now() + PRUNE;
-            let prune = || {
-                let began = Instant::now();
-                router.graph.remove_stale_channels_and_tracking();
-                began.elapsed()
-            };
-            let took = block_in_place(|| intake.exclusively(prune));
+            let began = Instant::now();
+            block_in_place(|| intake.prune(unix_now(), tip_time));
+            let took = began.elapsed();
             tracing::info!(?took, "pruned the network graph");
         }
         block_in_place(|| intake.exclusively(|| router.renew_map(2 * tick.period())));
