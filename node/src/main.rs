@@ -25,6 +25,7 @@ use holdfast_config::{COMMENTED_DEFAULT, ConfigError, NodeConfig};
 use holdfast_net::Instance;
 use holdfast_ops::{
     exit::Exit,
+    log,
     manual::ManualCommand,
     service::{self, Signals},
     telemetry::{self, LogFormat},
@@ -80,8 +81,7 @@ fn main() -> ExitCode {
         Command::Run { config, log_format } => match run(&config, log_format) {
             Ok(()) => Exit::Ok.into(),
             Err(failure) => {
-                // As above.
-                let _ = writeln!(std::io::stderr(), "holdfast-node: {failure}");
+                log::last_line(format_args!("holdfast-node: {failure}"));
                 failure.exit.into()
             }
         },
@@ -92,8 +92,7 @@ fn main() -> ExitCode {
         Command::Manual(command) => match command.run(Cli::command()) {
             Ok(()) => Exit::Ok.into(),
             Err(error) => {
-                // As above.
-                let _ = writeln!(std::io::stderr(), "holdfast-node: {error}");
+                log::last_line(format_args!("holdfast-node: {error}"));
                 Exit::Io.into()
             }
         },

@@ -370,6 +370,7 @@ fn commit_on_a_thread(
 /// Aborts the process, so that no destructor, exit handler or other thread can act in a term that is over.
 fn end(why: &dyn fmt::Display) -> ! {
     tracing::error!(%why, "stopping at once");
+    holdfast_ops::log::flush();
     process::abort()
 }
 

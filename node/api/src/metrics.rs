@@ -37,6 +37,7 @@ impl Metrics {
             figures: Figures::default(),
         };
         metrics.register(|registry| {
+            holdfast_ops::log::register_metrics(registry);
             registry.register("api_requests", "Operators' calls by outcome", metrics.requests.clone());
             registry.register("api_request_seconds", "Time to answer operators", metrics.request_seconds.clone());
             registry.register_collector(Box::new(metrics.figures.clone()));

@@ -33,6 +33,7 @@ pub async fn serve_health(listener: TcpListener, front: Front, credentials: Cred
 
 fn metrics(front: &Front, credentials: &Credentials) -> String {
     let mut registry = Registry::with_prefix("holdfast_front");
+    holdfast_ops::log::register_metrics(&mut registry);
     front.register(&mut registry);
     let left = credentials.expires().duration_since(SystemTime::now()).unwrap_or_default();
     for (name, help, value) in [

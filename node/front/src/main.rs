@@ -19,6 +19,7 @@ use holdfast_input::config::{self, Config, ConfigError};
 use holdfast_net::{HeldPort, Instance, Outbound};
 use holdfast_ops::{
     exit::Exit,
+    log,
     manual::ManualCommand,
     service::{self, Signals},
     telemetry::{self, LogFormat, TelemetryConfig},
@@ -71,7 +72,7 @@ fn main() -> ExitCode {
         }
     };
     let Err((exit, why)) = result else { return Exit::Ok.into() };
-    let _ = writeln!(io::stderr(), "holdfast-front: {why}");
+    log::last_line(format_args!("holdfast-front: {why}"));
     exit.into()
 }
 

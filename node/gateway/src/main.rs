@@ -46,7 +46,7 @@ use std::{
 };
 
 use clap::{CommandFactory, Parser, Subcommand};
-use holdfast_ops::{exit::Exit, manual::ManualCommand};
+use holdfast_ops::{exit::Exit, log, manual::ManualCommand};
 use zeroizing_alloc::ZeroAlloc;
 
 use crate::commands::Failure;
@@ -91,7 +91,7 @@ fn main() -> ExitCode {
         }
     };
     let Err((exit, why)) = run(command) else { return Exit::Ok.into() };
-    let _ = writeln!(io::stderr(), "holdfast-gateway: {why}");
+    log::last_line(format_args!("holdfast-gateway: {why}"));
     exit.into()
 }
 

@@ -74,6 +74,7 @@ impl Metrics {
     pub fn page(&self, is_ready: bool, left: Duration) -> String {
         let Metrics { calls, seconds, open, connections, deliveries, delay, overdue, unproven } = self;
         let mut registry = Registry::with_prefix("holdfast_gateway");
+        holdfast_ops::log::register_metrics(&mut registry);
         registry.register(
             "ready",
             "1 if the load balancer should send clients here",

@@ -31,6 +31,7 @@ impl CrashReporter {
             // Not the message, which may quote a secret or a peer's text.
             let place = info.location().map(|at| format!(" at {}:{}", short_path(at.file()), at.line()));
             self.record(format!("a panic{}", place.unwrap_or_default()));
+            holdfast_ops::log::flush();
             process::abort();
         }));
     }

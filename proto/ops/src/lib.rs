@@ -2,6 +2,7 @@
 //! contract between the programs.
 //!
 //! - [`telemetry`]: log lines and traces; [`trace`]: how a call carries its trace to the next process;
+//! - [`log`]: how lines reach stderr without blocking the program;
 //! - [`outage`], [`strangers`]: how to report what happens over and over without flooding the log;
 //! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
 //! - [`memory`]: how much the process uses, and may use; [`trend`]: how fast something grows;
@@ -10,6 +11,8 @@
 
 pub mod exit;
 pub mod host;
+#[cfg(feature = "logs")]
+pub mod log;
 #[cfg(feature = "manual")]
 pub mod manual;
 #[cfg(feature = "service")]

@@ -23,7 +23,7 @@ use tracing_subscriber::{
 
 #[cfg(feature = "telemetry")]
 pub use self::traces::{continue_trace, traceparent};
-use crate::trace::TARGET;
+use crate::{log, trace::TARGET};
 
 /// The default of `RUST_LOG`. It silences the PKCS#11 wrapper, which logs an error at every start if the module lacks
 /// functions of newer versions of the standard; we log failures ourselves.
@@ -115,32 +115,43 @@ impl TryFrom<String> for OtlpEndpoint {
 #[error("telemetry: {0}")]
 pub struct TelemetryError(String);
 
-/// Stops tracing when dropped, after spending at most two seconds on sending the last spans.
+/// Stops tracing when dropped, after spending at most two seconds on sending the last spans, and flushes the log.
 pub struct Telemetry {
-    _traces: Option<Box<dyn Send + Sync>>,
+    traces: Option<Box<dyn Send + Sync>>,
+}
+
+impl Drop for Telemetry {
+    fn drop(&mut self) {
+        // The exporter may log while it stops.
+        self.traces = None;
+        log::flush();
+    }
 }
 
 impl fmt::Debug for Telemetry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Telemetry").field("traces", &self._traces.is_some()).finish()
+        f.debug_struct("Telemetry").field("traces", &self.traces.is_some()).finish()
     }
 }
 
 /// Starts logging and tracing. A program calls this once. The collector shows `program` and `name`, such as
 /// `holdfast-node` and `replica-a`.
+///
+/// This starts threads. A program that confines itself must do so first, because Landlock does not bind older threads.
 pub fn start(
     format: LogFormat,
     config: &TelemetryConfig,
     program: &str,
     name: &str,
 ) -> Result<Telemetry, TelemetryError> {
+    log::start().map_err(|error| TelemetryError(format!("cannot start the log's thread: {error}")))?;
     let lines = log_lines(format);
     let (layers, telemetry) = match &config.otlp_endpoint {
-        None => (vec![lines], Telemetry { _traces: None }),
+        None => (vec![lines], Telemetry { traces: None }),
         #[cfg(feature = "telemetry")]
         Some(endpoint) => {
             let traces = traces::Traces::start(endpoint, config.sample_ratio, program, name)?;
-            (vec![lines, traces.layer()], Telemetry { _traces: Some(Box::new(traces)) })
+            (vec![lines, traces.layer()], Telemetry { traces: Some(Box::new(traces)) })
         }
         #[cfg(not(feature = "telemetry"))]
         Some(_) => {
@@ -158,7 +169,7 @@ where
     S: Subscriber + for<'span> LookupSpan<'span>,
 {
     let chosen = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(DEFAULT_LINES));
-    let to_stderr = lines::layer().with_writer(std::io::stderr);
+    let to_stderr = lines::layer().with_writer(|| log::Writer);
     let shown = match format {
         LogFormat::Text => to_stderr.with_ansi(std::io::stderr().is_terminal()).boxed(),
         LogFormat::Json => to_stderr.json().flatten_event(true).with_current_span(false).with_span_list(false).boxed(),

@@ -186,6 +186,7 @@ const SECONDS: [f64; 13] = [0.000_05, 0.000_1, 0.000_2, 0.000_5, 0.001, 0.002, 0
 impl Metrics {
     pub(super) fn new(guard: &GuardMetrics) -> Self {
         let mut registry = Registry::with_prefix("holdfast_signer");
+        holdfast_ops::log::register_metrics(&mut registry);
         let signatures = Counter::default();
         let refusals = Family::<RuleLabel, Counter>::default();
         let calls = Family::<CallLabel, Histogram>::new_with_constructor(|| Histogram::new(SECONDS));

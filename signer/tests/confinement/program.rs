@@ -52,6 +52,7 @@ fn every_thread_is_confined_and_the_keys_are_locked() {
     }
     let locked: u64 = field(&running.proc("status"), "VmLck:").parse().unwrap();
     assert!(locked >= 32, "only {locked} kB are locked");
+    running.stop();
     let log = running.log();
     assert!(log.contains("confined") && !log.contains("NOT CONFINED"), "{log}");
 }

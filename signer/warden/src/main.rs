@@ -25,6 +25,7 @@ use std::{
 use clap::{Parser, ValueEnum};
 use holdfast_ops::{
     exit::Exit,
+    log,
     service::{Signals, harden},
     telemetry::{self, LogFormat, TelemetryConfig},
 };
@@ -88,13 +89,13 @@ enum Disk {
 }
 
 fn main() -> ExitCode {
-    let result = match Command::parse() {
-        Command::Check { config } => check(&config),
-        Command::Run(boot) => run(boot).inspect_err(|_| eprint!("{TO_CONSOLES}")),
+    let (priority, result) = match Command::parse() {
+        Command::Check { config } => ("", check(&config)),
+        Command::Run(boot) => (TO_CONSOLES, run(boot)),
     };
     result.map_or_else(
         |error| {
-            eprintln!("holdfast-warden: {error}");
+            log::last_line(format_args!("{priority}holdfast-warden: {error}"));
             Exit::Config.into()
         },
         |()| ExitCode::SUCCESS,
@@ -123,7 +124,7 @@ async fn serve(boot: Boot) -> Result<(), Box<dyn Error>> {
     let (machine, credentials) = Machine::open(boot).await?;
     let machine = Arc::new(machine);
     // Operators note this while the machine is in their hands.
-    eprintln!("{TO_CONSOLES}holdfast: the fingerprint of this machine is {}", machine.fingerprint);
+    log::line(format_args!("{TO_CONSOLES}holdfast: the fingerprint of this machine is {}", machine.fingerprint));
     let service = WardenServer::new(Calls(Arc::clone(&machine))).max_decoding_message_size(LARGEST_REQUEST);
     // Without the usual pings: deriving the seed's key can keep a small machine busy for longer than they wait.
     let mut server = tonic::transport::Server::builder().max_concurrent_streams(16);

@@ -107,7 +107,7 @@ impl Signer {
     }
 
     fn note(&self, line: String) {
-        eprintln!("{line}");
+        holdfast_ops::log::line(&line);
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         if log.len() == KEPT_LINES {
             log.pop_front();
