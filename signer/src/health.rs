@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use holdfast_ops::host;
+use holdfast_ops::{health, host};
 use holdfast_proto::tls::Credentials;
 use tokio::net::TcpListener;
 
@@ -34,7 +34,7 @@ pub async fn serve(
         .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(readyz))
         .with_state((core, credentials));
-    axum::serve(listener, router).with_graceful_shutdown(shutdown).await
+    health::serve(listener, router, shutdown).await
 }
 
 /// Rejects unknown host names, so that no web page can read the answer through a browser (DNS rebinding).

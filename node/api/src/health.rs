@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use holdfast_ops::host;
+use holdfast_ops::{health, host};
 use tokio::net::TcpListener;
 
 use crate::{Backend, Metrics, snapshot::Observer, status_page};
@@ -32,8 +32,6 @@ pub async fn serve_health(
     names: Vec<String>,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    // Registers the listener with this runtime, because it may have been bound on another one.
-    let listener = TcpListener::from_std(listener.into_std()?)?;
     let observer = Arc::new(Observer::new(backend.clone()));
     let router = Router::new()
         .route("/", get(page))
@@ -44,7 +42,7 @@ pub async fn serve_health(
         .route("/readyz", get(readyz))
         .route("/leader", get(leader))
         .with_state((backend, metrics, observer));
-    axum::serve(listener, router).with_graceful_shutdown(shutdown).await
+    health::serve(listener, router, shutdown).await
 }
 
 type Shared = State<(Arc<dyn Backend>, Arc<Metrics>, Arc<Observer>)>;

@@ -28,7 +28,7 @@ pub async fn serve_health(listener: TcpListener, front: Front, credentials: Cred
         .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(readyz))
         .route("/metrics", get(async move || ([(header::CONTENT_TYPE, OPEN_METRICS)], metrics(&front, &credentials))));
-    axum::serve(listener, router).await
+    holdfast_ops::health::serve(listener, router, std::future::pending()).await
 }
 
 fn metrics(front: &Front, credentials: &Credentials) -> String {

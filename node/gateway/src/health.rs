@@ -24,7 +24,7 @@ pub async fn serve_health(listener: TcpListener, gateway: Arc<Gateway>) -> io::R
         .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(readyz))
         .route("/metrics", get(async move || ([(header::CONTENT_TYPE, OPEN_METRICS)], page(&gateway))));
-    axum::serve(listener, router).await
+    holdfast_ops::health::serve(listener, router, std::future::pending()).await
 }
 
 /// A takeover must not make a load balancer drop all gateways.

@@ -6,10 +6,12 @@
 //! - [`outage`], [`strangers`]: how to report what happens over and over without flooding the log;
 //! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
 //! - [`memory`]: how much the process uses, and may use; [`trend`]: how fast something grows;
-//! - [`host`]: which requests a plain HTTP listener answers; [`exit`]: exit codes;
+//! - [`health`]: the listener for health checks; [`host`]: which requests it answers; [`exit`]: exit codes;
 //! - [`manual`]: shell completions, man pages and the command line's reference page.
 
 pub mod exit;
+#[cfg(feature = "service")]
+pub mod health;
 pub mod host;
 #[cfg(feature = "logs")]
 pub mod log;
