@@ -10,6 +10,7 @@ mod signers;
 use std::{
     future::Future,
     sync::{Arc, LazyLock, mpsc},
+    time::Duration,
 };
 
 use holdfast_proto::{Message, error::Error, for_each_signer_call, signer::v1, tls::Credentials};
@@ -147,6 +148,12 @@ impl OneSigner {
     pub async fn info(&self) -> Result<v1::GetNodeInfoResponse, Error> {
         let Self { signers, number, .. } = self.clone();
         on(&self.runtime, async move { signers.look(number).await }).await
+    }
+
+    /// How much later than the fastest signer this one answers, if the client avoids it for that. The client judges by
+    /// the latest calls of [`Self::info`].
+    pub fn slowness(&self) -> Option<Duration> {
+        self.signers.slowness(self.number)
     }
 
     /// Reports that the leader of a term is alive. Does not retry.

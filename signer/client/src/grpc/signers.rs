@@ -76,6 +76,10 @@ impl Signers {
         &self.all[signer].endpoint
     }
 
+    pub(super) fn slowness(&self, signer: usize) -> Option<Duration> {
+        self.choice().slowness(signer)
+    }
+
     /// Asks until a signer has decided the call. Fails if none does.
     pub(super) async fn ask<Q, A>(
         self: &Arc<Self>,
@@ -109,7 +113,7 @@ impl Signers {
         let work = expected_work(&*request);
         let (order, patience) = {
             let mut choice = self.choice();
-            (choice.order(call.needs), choice.patience(call.patience) + work)
+            (choice.order(call.needs), choice.patience(call.patience, Instant::now()) + work)
         };
         let mut left = order.into_iter();
         let mut next = left.next();
@@ -123,6 +127,7 @@ impl Signers {
             let (signer, since, answer) = tokio::select! {
                 answered = first(&mut asked) => answered,
                 () = tokio::time::sleep(patience), if left.len() > 0 => {
+                    self.choice().hedged(Instant::now());
                     next = left.next();
                     continue;
                 }
@@ -179,7 +184,8 @@ impl Signers {
     /// Asks a signer whether it is ready. If not, it gets calls only after the others.
     pub(super) async fn look(&self, signer: usize) -> Result<v1::GetNodeInfoResponse, Error> {
         static CALL: LazyLock<Call> = LazyLock::new(|| Call::new("get_node_info"));
-        self.choice().looks_at(signer, Instant::now());
+        let asked = Instant::now();
+        self.choice().looks_at(signer, asked);
         let answer = self.all[signer].send(&CALL, Arc::new(v1::GetNodeInfoRequest {}), None);
         if self.count() == 1 {
             return answer.await;
@@ -191,6 +197,7 @@ impl Signers {
         self.all[signer].is_ours.fetch_or(answer.is_ok(), Ordering::Relaxed);
         match &answer {
             Ok(info) if info.not_ready_reason.is_empty() => {
+                self.choice().probed(signer, asked.elapsed());
                 let was_away = self.choice().answers(signer);
                 self.report_back(signer, was_away);
             }
