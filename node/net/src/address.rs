@@ -1,16 +1,14 @@
 //! Addresses of the form `host:port`.
 
 use std::{
-    collections::HashSet,
     fmt, io,
     net::{IpAddr, Ipv6Addr, SocketAddr},
     str::FromStr,
-    time::Duration,
 };
 
 use holdfast_input::secret::hidden;
+use holdfast_ops::connect;
 use serde::Deserialize;
-use tokio::{net::lookup_host, time::timeout};
 
 /// A host name or IP address with a port. The name is resolved anew for each connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
@@ -22,18 +20,11 @@ impl HostPort {
         &self.0
     }
 
-    /// All addresses that the name has now.
+    /// All addresses that the name has now or, while DNS fails, had last.
     pub async fn addresses(&self) -> io::Result<Vec<SocketAddr>> {
-        let found = timeout(LOOKUP, lookup_host(self.as_str())).await;
-        let mut all: Vec<_> = found.map_err(|_| io::Error::other("DNS does not answer"))??.collect();
-        let mut seen = HashSet::new();
-        all.retain(|address| seen.insert(*address));
-        Ok(all)
+        connect::lookup(self.as_str()).await
     }
 }
-
-/// Leaves a resolver the time to ask its second server.
-const LOOKUP: Duration = Duration::from_secs(12);
 
 impl From<SocketAddr> for HostPort {
     fn from(address: SocketAddr) -> Self {

@@ -1,13 +1,10 @@
 //! Connections to peers and gossip servers: direct, or through Tor's SOCKS5 proxy.
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use std::{io, net::IpAddr, time::Duration};
 
+use holdfast_ops::connect::{self, LOOKUP_TIMEOUT, Resolver};
 use serde::Deserialize;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio_socks::tcp::Socks5Stream;
 
 use crate::{
@@ -86,7 +83,7 @@ impl Outbound {
         let (host, port) = split(address)?;
         match self.proxy_for(host)? {
             Some(proxy) => within(PROXY_TIMEOUT, through(proxy, host, port, isolation)).await,
-            None => within(DIRECT_TIMEOUT, direct(self, host, port)).await,
+            None => direct(self, address).await,
         }
     }
 
@@ -96,8 +93,9 @@ impl Outbound {
 
     /// How long a connection to `address` may take to come up.
     pub fn patience(&self, address: &str) -> Duration {
-        match split(address).and_then(|(host, _)| self.proxy_for(host)) {
-            Ok(Some(_)) => PROXY_TIMEOUT,
+        match split(address) {
+            Ok((host, _)) if matches!(self.proxy_for(host), Ok(Some(_))) => PROXY_TIMEOUT,
+            Ok((Host::Name(_), _)) => LOOKUP_TIMEOUT + DIRECT_TIMEOUT,
             _ => DIRECT_TIMEOUT,
         }
     }
@@ -111,32 +109,22 @@ impl Outbound {
     }
 }
 
-/// Resolves a name and tries each of its addresses.
-async fn direct(outbound: &Outbound, host: Host<'_>, port: u16) -> Result<TcpStream, String> {
-    let addresses: Vec<SocketAddr> = match host {
-        Host::Ip(ip) => vec![(ip, port).into()],
-        Host::Name(name) | Host::Onion(name) => {
-            lookup_host((name, port)).await.map_err(|error| error.to_string())?.collect()
-        }
-    };
-    let mut last = "the name has no address".to_owned();
-    for address in addresses {
-        if !outbound.may_reach(address.ip()) {
-            last = "its address is private".into();
-            continue;
-        }
-        match TcpStream::connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error.to_string(),
-        }
+/// Resolves a name, and tries those of its addresses that are allowed.
+async fn direct(outbound: &Outbound, address: &str) -> Result<TcpStream, String> {
+    // Peers and payees choose these names, so they are kept apart from those of the configuration.
+    static OUTSIDE: Resolver = Resolver::system();
+    let mut addresses = OUTSIDE.lookup(address).await.map_err(|error| error.to_string())?;
+    addresses.retain(|address| outbound.may_reach(address.ip()));
+    if addresses.is_empty() {
+        return Err("its address is private".into());
     }
-    Err(last)
+    within(DIRECT_TIMEOUT, async { connect::any(&addresses).await.map_err(|error| error.to_string()) }).await
 }
 
 /// The proxy resolves names, so that no DNS server here learns them.
 async fn through(proxy: &HostPort, host: Host<'_>, port: u16, isolation: &str) -> Result<TcpStream, String> {
     let away = |error: io::Error| format!("the proxy {proxy} is unavailable: {error}");
-    let socket = TcpStream::connect(proxy.as_str()).await.map_err(away)?;
+    let socket = connect::tcp(proxy.as_str()).await.map_err(away)?;
     // Tor accepts any credentials and keeps streams with different ones on different circuits.
     let connected = match host {
         Host::Ip(ip) => Socks5Stream::connect_with_password_and_socket(socket, (ip, port), isolation, isolation).await,

@@ -64,7 +64,7 @@ impl Blocking {
 
 impl Drop for Blocking {
     fn drop(&mut self) {
-        // A plain drop would wait for a name lookup that hangs.
+        // A plain drop panics inside an async task.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_input::trust::explain;
+use holdfast_ops::connect;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::{
     Request, Response, StatusCode, Uri,
@@ -12,12 +13,12 @@ use hyper::{
 };
 use hyper_rustls::HttpsConnector;
 use hyper_util::{
-    client::legacy::{Client, ResponseFuture, connect::HttpConnector},
+    client::legacy::{Client, ResponseFuture},
     rt::{TokioExecutor, TokioIo},
 };
 use rustls::ClientConfig;
 use tokio::{net::TcpStream, time::timeout};
-use tower::{BoxError, ServiceExt, service_fn, util::BoxCloneSyncService};
+use tower::{BoxError, service_fn, util::BoxCloneSyncService};
 use zeroize::Zeroizing;
 
 use crate::{endpoint::BitcoindUrl, message::Failure, method::Method};
@@ -35,7 +36,7 @@ const IDLE: Duration = Duration::from_secs(15);
 impl Http {
     /// Connects to `address`, or else to the URL's host. Keeps up to `most_idle` connections open.
     pub fn new(url: &BitcoindUrl, address: Option<SocketAddr>, tls: Arc<ClientConfig>, most_idle: usize) -> Self {
-        let address = address.map_or_else(|| url.to_string(), |address| address.to_string());
+        let address = address.map_or_else(|| url.address().to_owned(), |address| address.to_string());
         let dialer = Dialer::new(service_fn(move |_: Uri| dial(address.clone())));
         let mut client = Client::builder(TokioExecutor::new());
         client.pool_idle_timeout(IDLE).pool_max_idle_per_host(most_idle);
@@ -52,9 +53,7 @@ impl Http {
 }
 
 async fn dial(address: String) -> Result<TokioIo<TcpStream>, BoxError> {
-    let (mut tcp, uri) = (HttpConnector::new(), format!("http://{address}").parse::<Uri>()?);
-    tcp.set_nodelay(true);
-    Ok(tcp.oneshot(uri).await?)
+    Ok(TokioIo::new(connect::tcp(&address).await?))
 }
 
 /// The `Authorization` header for `user:password`. Its memory is zeroised when the last clone is dropped.

@@ -3,12 +3,14 @@
 //!
 //! - [`telemetry`]: log lines and traces; [`trace`]: how a call carries its trace to the next process;
 //! - [`log`]: how lines reach stderr without blocking the program;
+//! - [`connect`]: how every program looks up names and opens connections;
 //! - [`outage`], [`strangers`]: how to report what happens over and over without flooding the log;
 //! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
 //! - [`memory`]: how much the process uses, and may use; [`trend`]: how fast something grows;
 //! - [`health`]: the listener for health checks; [`host`]: which requests it answers; [`exit`]: exit codes;
 //! - [`manual`]: shell completions, man pages and the command line's reference page.
 
+pub mod connect;
 pub mod exit;
 #[cfg(feature = "service")]
 pub mod health;

@@ -1,7 +1,7 @@
 //! Where the database is and how to reach it: one table of a program's configuration.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use holdfast_input::file;
@@ -260,6 +260,11 @@ impl PgServer {
     /// Whether reaching it takes a lookup of its name.
     pub fn is_name(&self) -> bool {
         !self.is_socket() && self.host.parse::<IpAddr>().is_err()
+    }
+
+    /// `host:port`, with an IPv6 address in brackets.
+    pub(crate) fn address(&self) -> String {
+        self.host.parse().map_or_else(|_| self.to_string(), |ip| SocketAddr::new(ip, self.port).to_string())
     }
 
     fn is_loopback(&self) -> bool {

@@ -13,6 +13,7 @@ mod primary;
 #[cfg(feature = "server")]
 pub mod server;
 mod session;
+mod socket;
 mod timeline;
 mod url;
 mod wait;

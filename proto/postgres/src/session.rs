@@ -1,20 +1,25 @@
 //! One connection to a server: its settings, and what its failures mean.
 
 use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::poll_fn;
+use holdfast_ops::connect;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::{DbError, Severity};
+use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::config::{PgConfig, PgServer};
 use crate::login;
+use crate::socket::{self, Socket};
 
 /// The purpose of a session. It decides the session's timeouts, and which servers are good enough.
 #[derive(Clone, Copy, Debug)]
@@ -70,32 +75,29 @@ pub struct Session {
 impl Session {
     /// Connects to one server. It must accept writes, unless a standby is good enough.
     pub(crate) async fn connect_to(server: &PgServer, config: &PgConfig, purpose: Purpose) -> Result<Self, Failure> {
-        let mut pg = tokio_postgres::Config::new();
-        pg.host(&server.host)
-            .port(server.port)
-            .dbname(&config.database)
-            .user(&config.user)
-            .application_name(format!("holdfast-{}", purpose.name))
-            .options(format!("-c {DIRECT}=on {}", purpose.settings))
-            .connect_timeout(Duration::from_secs(3))
-            .keepalives(true)
-            .keepalives_idle(Duration::from_secs(1))
-            .keepalives_interval(Duration::from_secs(1))
-            .keepalives_retries(3)
-            .tcp_user_timeout(Duration::from_secs(5));
-        if let Some(password) = login::password(config)? {
-            pg.password(&*password);
-        }
-        let tls = login::tls(config)?.map(MakeRustlsConnect::new);
-        // `connect_timeout` covers only the TCP handshake.
+        let login = Login::new(server, config, purpose)?;
+        let connected = match server.is_socket() {
+            true => Self::log_in(&login, None).await,
+            false => match connect::lookup(&server.address()).await {
+                Ok(addresses) => connect::race(&addresses, |address| Self::log_in(&login, Some(address))).await,
+                Err(error) => Err(error.into()),
+            },
+        };
+        connected.map_err(|failure| failure.at(server))
+    }
+
+    async fn log_in(login: &Login, address: Option<SocketAddr>) -> Result<Self, Failure> {
+        let Login { server, purpose, pg, tls } = login;
         let connecting = async {
-            let mut session = match tls {
+            let socket = socket::open(server, address).await?;
+            let mut session = match tls.clone() {
                 None => {
-                    let (client, connection) = pg.ssl_mode(SslMode::Disable).connect(NoTls).await?;
+                    let (client, connection) = pg.connect_raw(socket, NoTls).await?;
                     Self::start(client, connection)
                 }
-                Some(tls) => {
-                    let (client, connection) = pg.ssl_mode(SslMode::Require).connect(tls).await?;
+                Some(mut tls) => {
+                    let Ok(tls) = MakeTlsConnect::<Box<dyn Socket>>::make_tls_connect(&mut tls, &server.host);
+                    let (client, connection) = pg.connect_raw(socket, tls).await?;
                     Self::start(client, connection)
                 }
             };
@@ -116,7 +118,6 @@ impl Session {
         tokio::time::timeout(Duration::from_secs(10), connecting)
             .await
             .unwrap_or_else(|_| Err(Failure::Away("no answer to a connection attempt in 10 s".into())))
-            .map_err(|failure| failure.at(server))
     }
 
     fn start<S, T>(client: Client, mut connection: Connection<S, T>) -> Self
@@ -159,6 +160,30 @@ impl Session {
     }
 }
 
+/// The settings that are the same for all addresses of a server.
+struct Login {
+    server: PgServer,
+    purpose: Purpose,
+    pg: tokio_postgres::Config,
+    tls: Option<MakeRustlsConnect>,
+}
+
+impl Login {
+    fn new(server: &PgServer, config: &PgConfig, purpose: Purpose) -> Result<Self, Failure> {
+        let mut pg = tokio_postgres::Config::new();
+        pg.dbname(&config.database)
+            .user(&config.user)
+            .application_name(format!("holdfast-{}", purpose.name))
+            .options(format!("-c {DIRECT}=on {}", purpose.settings));
+        if let Some(password) = login::password(config)? {
+            pg.password(&*password);
+        }
+        let tls = login::tls(config)?.map(MakeRustlsConnect::new);
+        pg.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
+        Ok(Self { server: server.clone(), purpose, pg, tls })
+    }
+}
+
 /// Why a statement or connection failed, by what to do about it.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -194,6 +219,12 @@ impl Failure {
             _ if error.message().starts_with("unsupported startup parameter") => Self::Away(POOLER.into()),
             _ => Self::Away(text),
         }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::Away(format!("error connecting to server: {error}"))
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use holdfast_ops::connect::{LOOKUP_TIMEOUT, any, lookup};
 use hyper_util::rt::TokioIo;
 use rustls::{AlertDescription, CertificateError, OtherError, pki_types::ServerName};
 use tokio::{io::AsyncBufReadExt, net::TcpStream, time};
@@ -17,7 +18,7 @@ use super::{coalesce::Coalescing, credentials::Credentials, uncertified::FirstKe
 use crate::{error::Error, identity::Role};
 
 /// Connects to `endpoint` (host:port). The server must have the role `expect` in our trust domain, also when the
-/// channel reconnects.
+/// channel reconnects. `timeout` begins after the lookup of the host name, which has a deadline of its own.
 ///
 /// A failure is always [`Error::Unavailable`], even if a certificate is wrong: code that acts on refusals must never
 /// take an expired certificate for one. [`reach`] says what is wrong.
@@ -63,7 +64,7 @@ pub(super) async fn reach_as(
     let failed = |why| ConnectError { endpoint: endpoint.to_owned(), why };
     let http2 = http2();
     let connecting = http2.connect_with_connector(tower::service_fn(move |_| connector.clone().open()));
-    match time::timeout(timeout, connecting).await {
+    match time::timeout(timeout.saturating_add(LOOKUP_TIMEOUT), connecting).await {
         Ok(Ok(channel)) => Ok(channel),
         Ok(Err(error)) => Err(ConnectError::in_chain(&error)
             .unwrap_or_else(|| failed(ConnectFailure::Unreachable(root_cause(&error).to_string())))),
@@ -194,9 +195,10 @@ impl Connector {
     }
 
     async fn open(self) -> Result<TokioIo<Coalescing<TlsStream<TcpStream>>>, ConnectError> {
+        let failed = |why| ConnectError { endpoint: self.endpoint.to_string(), why };
+        let addresses = lookup(&self.endpoint).await.map_err(|error| failed(explain(&error)))?;
         let opened = time::timeout(self.deadline, async {
-            let tcp = TcpStream::connect(&*self.endpoint).await?;
-            tcp.set_nodelay(true)?;
+            let tcp = any(&addresses).await?;
             let connector = TlsConnector::from(self.credentials.client_config(self.expect.clone()));
             let mut stream = connector.connect(unused_name(), tcp).await?;
             // In TLS 1.3, the server judges our certificate after our handshake has ended. So we wait for its HTTP/2
@@ -209,7 +211,7 @@ impl Connector {
             Ok(Err(error)) => explain(&error),
             Err(_) => ConnectFailure::Silent(self.deadline),
         };
-        Err(ConnectError { endpoint: self.endpoint.to_string(), why })
+        Err(failed(why))
     }
 }
 

@@ -11,14 +11,9 @@ use std::{
 use bitcoin::Network;
 use holdfast_bitcoind::{Endpoint, Rpc};
 use holdfast_input::trust;
+use holdfast_ops::connect;
 use rustls::ClientConfig;
-use tokio::{
-    net::lookup_host,
-    runtime::Handle,
-    sync::mpsc,
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use tokio::{runtime::Handle, sync::mpsc, task::JoinSet, time::sleep};
 
 use super::{Fleet, Member};
 use crate::view::Report;
@@ -62,8 +57,8 @@ impl Table {
     async fn follow_addresses(mut self) {
         loop {
             // While the name does not resolve, the known addresses stay.
-            if let Ok(Ok(addresses)) = timeout(RESOLVE, lookup_host(self.endpoint.url.address().to_owned())).await {
-                self.run_at(&machines(addresses.collect()));
+            if let Ok(addresses) = connect::lookup(self.endpoint.url.address()).await {
+                self.run_at(&machines(addresses.into_iter().collect()));
             }
             sleep(RESOLVE).await;
         }

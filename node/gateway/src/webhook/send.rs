@@ -1,22 +1,24 @@
 //! Sends one event in the format of Standard Webhooks. Follows no redirect, so nothing reaches another URL.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use aws_lc_rs::hmac;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_client::v1;
 use holdfast_net::fetch;
+use holdfast_ops::connect;
 use holdfast_proto::{node::Word, tls::read_private};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Request, Uri, body::Bytes, header};
 use hyper_rustls::HttpsConnector;
 use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
+    client::legacy::Client,
+    rt::{TokioExecutor, TokioIo},
 };
 use prost::Message;
 use time::OffsetDateTime;
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
+use tower::{service_fn, util::BoxCloneSyncService};
 use zeroize::Zeroizing;
 
 use crate::{config::WebhookConfig, contract::CONTRACT, serve::json};
@@ -26,8 +28,10 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 pub struct Sender {
     url: Uri,
     key: hmac::Key,
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: Client<HttpsConnector<Dialer>, Full<Bytes>>,
 }
+
+type Dialer = BoxCloneSyncService<Uri, TokioIo<TcpStream>, io::Error>;
 
 impl Sender {
     pub fn new(config: &WebhookConfig) -> Result<Self, String> {
@@ -37,9 +41,7 @@ impl Sender {
         let secret = secret.map(Zeroizing::new).filter(|secret| secret.len() >= 24).ok_or_else(|| {
             format!("secret_file: {} must contain whsec_ and at least 24 random bytes in base64", file.display())
         })?;
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
+        let tcp = Dialer::new(service_fn(connect::http));
         let tls = fetch::tls(url.scheme_str() == Some("https"), config.ca_file.as_deref())?;
         let client = Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls)));
         Ok(Self { url, key: hmac::Key::new(hmac::HMAC_SHA256, &secret), client })

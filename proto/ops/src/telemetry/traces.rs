@@ -16,7 +16,7 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{Layer, Registry, filter::filter_fn};
 
 use super::{OtlpEndpoint, TelemetryError, of_traces};
-use crate::trace::TRACEPARENT;
+use crate::{connect, trace::TRACEPARENT};
 
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -59,7 +59,8 @@ impl Traces {
             .map_err(|error| TelemetryError(error.to_string()))?;
         let channel = {
             let _inside = runtime.enter();
-            Endpoint::from(endpoint.0.clone()).connect_timeout(PATIENCE).timeout(PATIENCE).connect_lazy()
+            let collector = Endpoint::from(endpoint.0.clone()).connect_timeout(PATIENCE).timeout(PATIENCE);
+            collector.connect_with_connector_lazy(tower::service_fn(connect::http))
         };
         let exporter = SpanExporter::builder()
             .with_tonic()
