@@ -1,7 +1,7 @@
 //! Connections to Postgres, for every program that must not lose a commit. This crate knows no tables.
 //!
 //! - [`PgConfig`]: where the servers are, and how to reach them;
-//! - [`Session`]: one connection to the primary, which it finds among several servers;
+//! - [`Session`]: one connection to the primary, which it finds among several servers. It ends if it stalls;
 //! - [`answered`] and [`committed`]: wait for a server until a deadline, and look for a newer primary meanwhile;
 //! - [`Copies`]: how safe a commit must be before it counts;
 //! - [`Failure`]: what to do about an error.
@@ -14,6 +14,7 @@ mod primary;
 pub mod server;
 mod session;
 mod socket;
+mod stall;
 mod timeline;
 mod url;
 mod wait;

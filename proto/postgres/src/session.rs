@@ -19,7 +19,8 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::config::{PgConfig, PgServer};
 use crate::login;
-use crate::socket::{self, Socket};
+use crate::socket;
+use crate::stall::{self, Traffic, Watched};
 
 /// The purpose of a session. It decides the session's timeouts, and which servers are good enough.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +39,7 @@ impl Purpose {
     /// 1. the timeline of a primary, and null on a standby. Aurora has no timelines, and fails when asked for its log. Its
     ///    storage takes only one writer.
     /// 2. whether the session's settings have reached the server.
+    /// 3. the id of the server's process for this session.
     ///
     /// It also raises a `synchronous_commit` that can lose commits, and fixes it, so that no reload can lower it.
     fn first_statement(self) -> String {
@@ -51,6 +53,7 @@ impl Purpose {
                      WHEN to_regproc('aurora_version') IS NOT NULL THEN 1
                      ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint END,
                  current_setting('{DIRECT}', true) IS NOT DISTINCT FROM 'on',
+                 pg_backend_pid(),
                  set_config('synchronous_commit', CASE WHEN level IN ('off', 'local') THEN 'on' ELSE level END, false)
              FROM current_setting('synchronous_commit') AS level"
         )
@@ -76,27 +79,45 @@ impl Session {
     /// Connects to one server. It must accept writes, unless a standby is good enough.
     pub(crate) async fn connect_to(server: &PgServer, config: &PgConfig, purpose: Purpose) -> Result<Self, Failure> {
         let login = Login::new(server, config, purpose)?;
+        let attempt = |address| Self::watched(&login, config, address);
         let connected = match server.is_socket() {
-            true => Self::log_in(&login, None).await,
+            true => attempt(None).await,
             false => match connect::lookup(&server.address()).await {
-                Ok(addresses) => connect::race(&addresses, |address| Self::log_in(&login, Some(address))).await,
+                Ok(addresses) => connect::race(&addresses, |address| attempt(Some(address))).await,
                 Err(error) => Err(error.into()),
             },
         };
         connected.map_err(|failure| failure.at(server))
     }
 
-    async fn log_in(login: &Login, address: Option<SocketAddr>) -> Result<Self, Failure> {
+    /// Opens a session that ends when its connection stalls.
+    async fn watched(login: &Login, config: &PgConfig, address: Option<SocketAddr>) -> Result<Self, Failure> {
+        let traffic = Traffic::default();
+        let (mut session, pid) = Self::log_in(login, address, &traffic).await?;
+        let (server, config, name) = (login.server.clone(), config.clone(), login.purpose.name);
+        session.end_after(async move {
+            let connect = || async {
+                let login = Login::new(&server, &config, stall::CHECK)?;
+                Ok(Self::log_in(&login, address, &Traffic::default()).await?.0)
+            };
+            stall::stalled(traffic, pid, connect).await;
+            tracing::warn!(%server, session = name, "closing a stalled connection to Postgres: check the proxies before it");
+        });
+        Ok(session)
+    }
+
+    /// Returns the session, and the id of its process on the server.
+    async fn log_in(login: &Login, address: Option<SocketAddr>, traffic: &Traffic) -> Result<(Self, i32), Failure> {
         let Login { server, purpose, pg, tls } = login;
         let connecting = async {
-            let socket = socket::open(server, address).await?;
+            let socket = traffic.watch(socket::open(server, address).await?);
             let mut session = match tls.clone() {
                 None => {
                     let (client, connection) = pg.connect_raw(socket, NoTls).await?;
                     Self::start(client, connection)
                 }
                 Some(mut tls) => {
-                    let Ok(tls) = MakeTlsConnect::<Box<dyn Socket>>::make_tls_connect(&mut tls, &server.host);
+                    let Ok(tls) = MakeTlsConnect::<Watched>::make_tls_connect(&mut tls, &server.host);
                     let (client, connection) = pg.connect_raw(socket, tls).await?;
                     Self::start(client, connection)
                 }
@@ -112,7 +133,7 @@ impl Session {
                 None if !purpose.reads_standby => {
                     Err(Failure::Away("the server is a standby, or set to read-only".into()))
                 }
-                _ => Ok(session),
+                _ => Ok((session, row.try_get(2)?)),
             }
         };
         tokio::time::timeout(Duration::from_secs(10), connecting)

@@ -1,4 +1,4 @@
-//! A TCP proxy in front of a server that can cut a connection at the worst moment.
+//! A TCP proxy in front of a server that can cut or stall a connection at the worst moment.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,13 @@ use crate::{PgConfig, PgServer};
 pub struct Proxy {
     port: u16,
     cut_next_answer: Arc<AtomicBool>,
-    cut: watch::Sender<()>,
+    cut: watch::Sender<Cut>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Cut {
+    Close,
+    Stall,
 }
 
 impl Proxy {
@@ -21,7 +27,7 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let cut_next_answer = Arc::new(AtomicBool::new(false));
-        let (cut, was_cut) = watch::channel(());
+        let (cut, was_cut) = watch::channel(Cut::Close);
         let flag = cut_next_answer.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -49,11 +55,16 @@ impl Proxy {
 
     /// Closes all connections. New ones work.
     pub fn cut_all(&self) {
-        self.cut.send_replace(());
+        self.cut.send_replace(Cut::Close);
+    }
+
+    /// Keeps all connections open, but passes no answer on. New ones work.
+    pub fn stall_all(&self) {
+        self.cut.send_replace(Cut::Stall);
     }
 }
 
-async fn relay(client: TcpStream, server: TcpStream, cut: Arc<AtomicBool>, mut cut_all: watch::Receiver<()>) {
+async fn relay(client: TcpStream, server: TcpStream, cut: Arc<AtomicBool>, mut cut_all: watch::Receiver<Cut>) {
     cut_all.mark_unchanged();
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (mut from_client, mut to_client) = client.into_split();
@@ -66,7 +77,10 @@ async fn relay(client: TcpStream, server: TcpStream, cut: Arc<AtomicBool>, mut c
                 Ok(length @ 1..) => length,
                 _ => break,
             },
-            _ = cut_all.changed() => break,
+            _ = cut_all.changed() => {
+                let _ = cut_all.wait_for(|cut| *cut == Cut::Close).await;
+                break;
+            }
         };
         if cut.swap(false, Ordering::SeqCst) || to_client.write_all(&buffer[..length]).await.is_err() {
             break;

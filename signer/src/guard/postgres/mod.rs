@@ -267,7 +267,11 @@ impl Connections {
             if let Some(session) = idle {
                 match self.run(session, sql, parameters).await {
                     // The session may have ended since its last use. Every statement here can be repeated.
-                    Err(Failure::Away(why)) => tracing::info!("trying again with a new connection to the guard: {why}"),
+                    Err(Failure::Away(why)) => {
+                        tracing::info!("trying again with a new connection to the guard: {why}");
+                        // If it has stalled, the others may have too, and each would cost a call several seconds.
+                        self.idle().clear();
+                    }
                     done => return done,
                 }
             }
