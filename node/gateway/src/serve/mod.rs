@@ -1,6 +1,7 @@
 //! The port for clients: TLS, and then gRPC, REST or a WebSocket, by the request's headers.
 
 pub mod certificate;
+mod drain;
 mod graph;
 mod grpc;
 pub mod json;
@@ -35,11 +36,11 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tonic::Status;
 
-use self::certificate::Certificate;
-use crate::{
-    gateway::Gateway,
-    methods::{Admitted, Method},
+use self::{
+    certificate::Certificate,
+    drain::{Counted, OpenCalls},
 };
+use crate::{gateway::Gateway, methods::Method};
 
 /// For a handshake, for the head of a request, and for its body.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -49,6 +50,7 @@ const STRANGERS_TIME: Duration = Duration::from_secs(15);
 /// Serves until the gateway stops, and then until the calls in flight have been answered.
 pub async fn serve(gateway: Arc<Gateway>, listener: TcpListener, certificate: Certificate, most: usize) {
     let (mut connections, outage) = (JoinSet::new(), Outage::default());
+    let calls = OpenCalls::default();
     loop {
         gateway.metrics.connections.set(connections.len() as i64);
         tokio::select! {
@@ -57,7 +59,7 @@ pub async fn serve(gateway: Arc<Gateway>, listener: TcpListener, certificate: Ce
             accepted = listener.accept(), if connections.len() < most => match accepted {
                 Ok((tcp, _)) => {
                     outage.over();
-                    connections.spawn(connection(gateway.clone(), tcp, certificate.acceptor()));
+                    connections.spawn(connection(gateway.clone(), calls.clone(), tcp, certificate.acceptor()));
                 }
                 Err(error) => {
                     // Most likely out of file descriptors, until connections end.
@@ -70,10 +72,10 @@ pub async fn serve(gateway: Arc<Gateway>, listener: TcpListener, certificate: Ce
         }
     }
     drop(listener);
-    while connections.join_next().await.is_some() {}
+    calls.drain(connections).await;
 }
 
-async fn connection(gateway: Arc<Gateway>, tcp: TcpStream, acceptor: TlsAcceptor) {
+async fn connection(gateway: Arc<Gateway>, calls: OpenCalls, tcp: TcpStream, acceptor: TlsAcceptor) {
     // Without these, the connection only answers later, or stays longer after its client has vanished.
     let _ = tcp.set_nodelay(true);
     let keepalive = TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10));
@@ -83,8 +85,12 @@ async fn connection(gateway: Arc<Gateway>, tcp: TcpStream, acceptor: TlsAcceptor
         Ok(Err(error)) => return tracing::debug!(%error, "a handshake failed"),
         Err(_) => return,
     };
-    let client =
-        Arc::new(Connection { gateway: gateway.clone(), has_token: AtomicBool::new(false), session: Mutex::default() });
+    let client = Arc::new(Connection {
+        gateway: gateway.clone(),
+        calls,
+        has_token: AtomicBool::new(false),
+        session: Mutex::default(),
+    });
     let service = service_fn(|request| {
         let client = client.clone();
         async move { Ok::<_, Infallible>(client.answer(request).await) }
@@ -114,6 +120,7 @@ async fn connection(gateway: Arc<Gateway>, tcp: TcpStream, acceptor: TlsAcceptor
 
 struct Connection {
     gateway: Arc<Gateway>,
+    calls: OpenCalls,
     has_token: AtomicBool,
     /// Set once it has become a WebSocket.
     session: Mutex<Option<websocket::Session>>,
@@ -135,11 +142,12 @@ impl Connection {
         let _ = timeout(longest, session.run()).await;
     }
 
-    async fn admit(&self, method: &'static Method, headers: &HeaderMap) -> Result<Admitted, Status> {
+    async fn admit(&self, method: &'static Method, headers: &HeaderMap) -> Result<Counted, Status> {
         // A token whose call waits for a leader is no stranger's either.
         if !self.has_token.load(Ordering::Relaxed) && self.gateway.access.token(headers).is_ok() {
             self.has_token.store(true, Ordering::Relaxed);
         }
-        method.admit(&self.gateway, headers).await
+        let open = (!method.is_subscription()).then(|| self.calls.open());
+        Ok(Counted { admitted: method.admit(&self.gateway, headers).await?, open })
     }
 }

@@ -22,8 +22,8 @@ use tokio::{
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
 use tonic::Status;
 
-use super::{Connection, READ_WITHIN, json, rest};
-use crate::methods::{Admitted, Api, LARGEST_REQUEST, Method};
+use super::{Connection, READ_WITHIN, drain::Counted, json, rest};
+use crate::methods::{Api, LARGEST_REQUEST, Method};
 
 /// From RFC 6455.
 const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -78,7 +78,7 @@ pub async fn answer(client: &Connection, mut request: Request<Incoming>) -> Resp
 pub struct Session {
     upgrade: OnUpgrade,
     method: &'static Method,
-    admitted: Admitted,
+    admitted: Counted,
     head: Parts,
     parameters: Vec<(String, String)>,
 }
