@@ -46,6 +46,10 @@ use crate::{gateway::Gateway, methods::Method};
 const READ_WITHIN: Duration = Duration::from_secs(10);
 /// A connection without a valid token ends after this time, so that strangers cannot keep the places of clients.
 const STRANGERS_TIME: Duration = Duration::from_secs(15);
+/// A client that has been silent for this long gets a ping. That also keeps proxies from ending its connection.
+const PING_AFTER: Duration = Duration::from_secs(30);
+/// A client that does not answer a ping in this time is dropped. A frozen screening program would refuse every channel.
+const PONG_WITHIN: Duration = Duration::from_secs(20);
 
 /// Serves until the gateway stops, and then until the calls in flight have been answered.
 pub async fn serve(gateway: Arc<Gateway>, listener: TcpListener, certificate: Certificate, most: usize) {
@@ -99,6 +103,7 @@ async fn connection(gateway: Arc<Gateway>, calls: OpenCalls, tcp: TcpStream, acc
     // The timeout also ends idle connections, and clients keep theirs for up to a few minutes.
     http.http1().timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(600)).max_buf_size(64 << 10);
     http.http2().timer(TokioTimer::new()).max_concurrent_streams(4096).max_send_buf_size(32 << 10);
+    http.http2().keep_alive_interval(PING_AFTER).keep_alive_timeout(PONG_WITHIN);
     let mut serving = pin!(http.serve_connection_with_upgrades(TokioIo::new(tls), service));
     let is_stranger = async {
         sleep(STRANGERS_TIME).await;

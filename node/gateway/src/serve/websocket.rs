@@ -1,12 +1,13 @@
 //! LND's REST calls over a WebSocket. The parameter `method` names the HTTP method, the client's first message is the body
 //! of a POST, and each answer is one message.
 
-use std::time::Duration;
-
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use axum::body::Body;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use futures::{SinkExt, StreamExt, stream};
+use futures::{
+    SinkExt, StreamExt,
+    stream::{self, BoxStream},
+};
 use hyper::{
     HeaderMap, Request, Response, StatusCode,
     body::{Bytes, Incoming},
@@ -16,21 +17,20 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use tokio::{
+    io::{AsyncRead, AsyncWrite},
     sync::mpsc,
-    time::{sleep, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
 use tonic::Status;
 
-use super::{Connection, READ_WITHIN, drain::Counted, json, rest};
+use super::{Connection, PING_AFTER, PONG_WITHIN, READ_WITHIN, drain::Counted, json, rest};
 use crate::methods::{Api, LARGEST_REQUEST, Method};
 
 /// From RFC 6455.
 const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// A browser can set no header, so it sends its token as a protocol that begins like this.
 const TOKEN_PROTOCOL: &[u8] = b"Grpc-Metadata-Macaroon+";
-/// Proxies end a connection that is silent for long.
-const PING: Duration = Duration::from_secs(30);
 const UNREAD_REPLIES: usize = 256;
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
@@ -93,32 +93,60 @@ impl Session {
         let has_body = head.method == "POST" && !method.descriptor.is_client_streaming();
         let body = if has_body { timeout(READ_WITHIN, receive(&mut socket)).await.ok()?? } else { vec![] };
         let (replies, mut unread) = mpsc::channel(UNREAD_REPLIES);
-        let mut answers = match rest::parse(method, &head, &parameters, &body) {
+        let answers = match rest::parse(method, &head, &parameters, &body) {
             Ok(request) => admitted.with_replies(stream::poll_fn(move |it| unread.poll_recv(it)).boxed()).run(request),
             Err(status) => {
                 drop(admitted);
                 stream::iter([Err(status)]).boxed()
             }
         };
-        loop {
-            let message = tokio::select! {
-                answer = answers.next() => match answer {
-                    Some(answer) => message(method, answer),
-                    None => break,
-                },
-                reply = receive(&mut socket) => {
-                    let reply = reply?;
-                    if method.descriptor.is_client_streaming() {
-                        replies.try_send(rest::parse(method, &head, &parameters, &reply)).ok()?;
-                    }
-                    continue;
-                }
-                () = sleep(PING) => Message::ping(Bytes::new()),
-            };
-            socket.send(message).await.ok()?;
-        }
-        timeout(READ_WITHIN, socket.close()).await.ok()?.ok()
+        let on_reply = |reply: &[u8]| match method.descriptor.is_client_streaming() {
+            true => replies.try_send(rest::parse(method, &head, &parameters, reply)).ok(),
+            false => Some(()),
+        };
+        relay(socket, answers.map(move |answer| message(method, answer)).boxed(), on_reply).await
     }
+}
+
+/// Sends the answers, and passes on the client's messages. `None` if the client has gone or is frozen.
+async fn relay(
+    mut socket: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
+    mut answers: BoxStream<'static, Message>,
+    on_reply: impl Fn(&[u8]) -> Option<()>,
+) -> Option<()> {
+    let mut due = Instant::now() + PING_AFTER;
+    let mut awaits_pong = false;
+    loop {
+        let message = tokio::select! {
+            // A pong that has arrived counts, even if we come to it late.
+            biased;
+            received = socket.next() => {
+                let received = received?.ok()?;
+                due = Instant::now() + PING_AFTER;
+                awaits_pong = false;
+                if received.is_ping() {
+                    timeout(PONG_WITHIN, socket.flush()).await.ok()?.ok()?;
+                } else if received.is_text() || received.is_binary() {
+                    on_reply(received.as_payload())?;
+                }
+                continue;
+            }
+            () = sleep_until(due) => {
+                if awaits_pong {
+                    return None;
+                }
+                due = Instant::now() + PONG_WITHIN;
+                awaits_pong = true;
+                Message::ping(Bytes::new())
+            }
+            answer = answers.next() => match answer {
+                Some(answer) => answer,
+                None => break,
+            },
+        };
+        timeout(PING_AFTER + PONG_WITHIN, socket.send(message)).await.ok()?.ok()?;
+    }
+    timeout(READ_WITHIN, socket.close()).await.ok()?.ok()
 }
 
 /// The next message with data. The socket answers pings and the client's close by itself.
@@ -147,4 +175,46 @@ fn message(method: &Method, answer: Result<Bytes, Status>) -> Message {
         answer => rest::line(method, answer),
     };
     Message::text(String::from_utf8_lossy(text.trim_ascii_end()).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
+        task::JoinHandle,
+        time::sleep,
+    };
+
+    use super::*;
+
+    fn serve(answers: BoxStream<'static, Message>) -> (DuplexStream, JoinHandle<Option<()>>) {
+        let (client, server) = duplex(4096);
+        (client, tokio::spawn(relay(ServerBuilder::new().serve(server), answers, |_| Some(()))))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frozen_client_is_dropped_however_much_it_is_sent() {
+        let flood = || stream::repeat(Message::text("a channel"));
+        let trickle = flood().then(|message| async {
+            sleep(PING_AFTER / 3).await;
+            message
+        });
+        for answers in [stream::pending().boxed(), trickle.boxed(), flood().boxed()] {
+            let (_frozen, relay) = serve(answers);
+            assert_eq!(timeout(2 * PING_AFTER, relay).await.unwrap().unwrap(), None);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_answers_pings_stays() {
+        const PING: u16 = 0x8900;
+        const MASKED_PONG: [u8; 6] = [0x8a, 0x80, 1, 2, 3, 4];
+        let (mut client, relay) = serve(stream::pending().boxed());
+        for _ in 0..5 {
+            assert_eq!(client.read_u16().await.unwrap(), PING);
+            sleep(PONG_WITHIN / 2).await;
+            client.write_all(&MASKED_PONG).await.unwrap();
+        }
+        assert!(!relay.is_finished());
+    }
 }
