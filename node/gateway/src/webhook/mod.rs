@@ -2,11 +2,13 @@
 //!
 //! The node stores a cursor for each webhook, and lets one gateway at a time hold it. That gateway sends one event after the
 //! other, and repeats each until the receiver accepts it. The next holder repeats what was sent since the last stored cursor.
+//! A gateway whose attempts keep failing releases the cursor between them, because another may reach the receiver.
 
+mod retries;
 mod send;
 
 use std::{
-    convert::Infallible,
+    ops::ControlFlow,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -19,7 +21,10 @@ use tokio::{
 };
 use tonic::Status;
 
-use self::send::Sender;
+use self::{
+    retries::{Retries, Retry},
+    send::Sender,
+};
 use crate::{
     config::WebhookConfig,
     confirmed::Confirmed,
@@ -32,8 +37,6 @@ const RENEW: Duration = Duration::from_secs(3);
 const RENEW_WITHIN: Duration = Duration::from_secs(8);
 /// A busy webhook stores its cursor this often.
 const STORE: Duration = Duration::from_millis(500);
-const FIRST_RETRY: Duration = Duration::from_millis(250);
-const LONGEST_RETRY: Duration = Duration::from_secs(60);
 
 pub struct Webhook {
     name: String,
@@ -42,6 +45,13 @@ pub struct Webhook {
     scope: Option<Scope>,
     sender: Sender,
     holder: String,
+}
+
+/// How far this gateway had come at the end of its last turn.
+#[derive(Default)]
+struct Progress {
+    cursor: Option<i64>,
+    retries: Retries,
 }
 
 impl Webhook {
@@ -63,13 +73,14 @@ impl Webhook {
     pub async fn run(self, gateway: Arc<Gateway>) {
         let delivered = watch::Sender::new(None);
         let turns = async {
+            let mut progress = Progress::default();
             loop {
-                if let Err(error) = self.take_turn(&gateway, &delivered).await {
+                let pause = self.take_turn(&gateway, &delivered, &mut progress).await.unwrap_or_else(|error| {
                     tracing::warn!(webhook = self.name, error = error.message(), "cannot deliver events");
-                }
-                delivered.send_replace(None);
-                gateway.metrics.delayed(&self.name, 0);
-                sleep(RENEW).await;
+                    RENEW
+                });
+                progress.cursor = delivered.send_replace(None).or(progress.cursor);
+                sleep(pause).await;
             }
         };
         gateway.stopping.run_until_cancelled(turns).await;
@@ -78,11 +89,22 @@ impl Webhook {
         let _ = timeout(RENEW, self.hold(&gateway, cursor, true)).await;
     }
 
-    /// Delivers for as long as this gateway holds the cursor.
-    async fn take_turn(&self, gateway: &Arc<Gateway>, delivered: &watch::Sender<Option<i64>>) -> Result<(), Status> {
-        let v1::HoldCursorResponse { held: true, cursor } = self.hold(gateway, None, false).await? else {
-            return Ok(());
-        };
+    /// Delivers for as long as this gateway holds the cursor. Returns how long to wait before asking for it again.
+    async fn take_turn(
+        &self,
+        gateway: &Arc<Gateway>,
+        delivered: &watch::Sender<Option<i64>>,
+        progress: &mut Progress,
+    ) -> Result<Duration, Status> {
+        let v1::HoldCursorResponse { held, cursor } = self.hold(gateway, None, false).await?;
+        if cursor != progress.cursor {
+            // Another gateway has got further, so our failures are over.
+            *progress = Progress { cursor, retries: Retries::default() };
+            gateway.metrics.delayed(&self.name, 0);
+        }
+        if !held {
+            return Ok(RENEW);
+        }
         let events = match gateway.feed.subscribe_at(cursor, false).await {
             Err(status) if matches!(Error::from(status.clone()), Error::Misuse { .. }) => {
                 tracing::error!(
@@ -97,13 +119,16 @@ impl Webhook {
         delivered.send_replace(Some(events.cursor()));
         // The wait for the events may have outlasted the lease.
         if !self.hold(gateway, Some(events.cursor()), false).await?.held {
-            return Ok(());
+            return Ok(RENEW);
         }
         tracing::info!(webhook = self.name, cursor = events.cursor(), "delivering events");
-        tokio::select! {
-            lost = self.renew(gateway, delivered.subscribe()) => lost,
-            Err(status) = self.deliver(gateway, Confirmed::new(gateway, events), delivered) => Err(status),
-        }
+        let pause = tokio::select! {
+            lost = self.renew(gateway, delivered.subscribe()) => return lost.map(|()| RENEW),
+            pause = self.deliver(gateway, Confirmed::new(gateway, events), delivered, &mut progress.retries) => pause?,
+        };
+        let cursor = *delivered.borrow();
+        self.hold(gateway, cursor, true).await?;
+        Ok(pause)
     }
 
     async fn renew(&self, gateway: &Gateway, mut delivered: watch::Receiver<Option<i64>>) -> Result<(), Status> {
@@ -118,12 +143,14 @@ impl Webhook {
         }
     }
 
+    /// Delivers until another gateway should try, and returns for how long.
     async fn deliver(
         &self,
         gateway: &Arc<Gateway>,
         mut events: Confirmed<'_>,
         delivered: &watch::Sender<Option<i64>>,
-    ) -> Result<Infallible, Status> {
+        retries: &mut Retries,
+    ) -> Result<Duration, Status> {
         let call = Call {
             gateway: gateway.clone(),
             token: Arc::new(Token { scope: self.scope.clone(), ..Token::nobody() }),
@@ -134,8 +161,11 @@ impl Webhook {
         };
         loop {
             for entry in call.visible(events.next().await?).await? {
-                if self.topics.is_empty() || self.topics.contains(&entry.event.topic()) {
-                    self.until_accepted(gateway, &entry.event).await;
+                let is_wanted = self.topics.is_empty() || self.topics.contains(&entry.event.topic());
+                if is_wanted
+                    && let ControlFlow::Break(pause) = self.until_accepted(gateway, &entry.event, retries).await
+                {
+                    return Ok(pause);
                 }
                 delivered.send_replace(Some(events.cursor().min(entry.event.sequence)));
             }
@@ -143,21 +173,30 @@ impl Webhook {
         }
     }
 
-    async fn until_accepted(&self, gateway: &Gateway, event: &v1::Event) {
-        let mut pause = FIRST_RETRY;
-        while let Some(event) = gateway.still_true(event).await
-            && let Err(error) = self.sender.send(&event).await
-        {
+    /// Breaks with a pause if another gateway should try meanwhile.
+    async fn until_accepted(
+        &self,
+        gateway: &Gateway,
+        event: &v1::Event,
+        retries: &mut Retries,
+    ) -> ControlFlow<Duration> {
+        while let Some(event) = gateway.still_true(event).await {
+            let began = Instant::now();
+            let Err(error) = self.sender.send(&event).await else { break };
             tracing::warn!(webhook = self.name, event = event.sequence, error, "a webhook has not accepted an event");
             let committed = event.commit_time.and_then(|time| SystemTime::try_from(time).ok());
             let age = committed.and_then(|time| time.elapsed().ok()).unwrap_or_default();
             gateway.metrics.delivered(&self.name, false);
             gateway.metrics.delayed(&self.name, age.as_secs().cast_signed());
-            sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_RETRY);
+            match retries.failed(began, Instant::now()) {
+                Retry::Hold(pause) => sleep(pause).await,
+                Retry::Release(pause) => return ControlFlow::Break(pause),
+            }
         }
+        *retries = Retries::default();
         gateway.metrics.delivered(&self.name, true);
         gateway.metrics.delayed(&self.name, 0);
+        ControlFlow::Continue(())
     }
 
     async fn hold(
