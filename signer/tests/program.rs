@@ -1,6 +1,12 @@
 //! Tests the program as operators and service managers see it: real processes, exit codes, signals.
 
-use std::{fs, net::TcpListener, process::Output};
+use std::{
+    fs,
+    io::Write,
+    net::TcpListener,
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    process::Output,
+};
 
 use holdfast_proto::error::Error;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
@@ -36,6 +42,21 @@ fn init_run_status_and_a_graceful_shutdown() {
     assert!(log.contains(&node_id) && !log.contains("the passphrase of file"), "{log}");
     let gone = status_as(&site, "operator-alice");
     assert_eq!(gone.status.code(), Some(69), "{}", stderr(&gone));
+}
+
+/// Stderr is a full socket, as it is when journald hangs.
+#[test]
+fn a_signer_whose_log_is_not_read_starts_answers_and_stops() {
+    let site = Site::new();
+    site.init("file");
+    let (mut log, _reader) = UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while log.write_all(b"unread\n").is_ok() {}
+    log.set_nonblocking(false).unwrap();
+    let mut running = Running(site.command(RUN).stderr(OwnedFd::from(log)).spawn().unwrap());
+    site.wait_until("file", &mut running, 200, "");
+    assert_eq!(site.announce("file", 1), Ok(1));
+    running.stop();
 }
 
 /// The kernel refuses every write to a file, as a disk that is full or broken would.
