@@ -19,7 +19,7 @@ use axum::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
-use holdfast_local::{Gateway, Probe};
+use holdfast_local::{Deployment, Gateway, Probe};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
     Scene,
@@ -165,4 +165,34 @@ async fn webhooks_and_streams_miss_no_event() -> Result<()> {
     let heard = scene.wait_for("the scope's first event", holdfast_softhsm_tests::PROMPT, heard).await?;
     assert_eq!(heard["data"]["payment"]["payment_hash"], own["payment_hash"]);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_cannot_reach_the_receiver_lets_another_deliver() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).durable(false)).await?;
+    let secret = scene.folder().join("shop.secret");
+    fs::write(&secret, format!("whsec_{}\n", BASE64_STANDARD.encode(SECRET)))?;
+    fs::set_permissions(&secret, Permissions::from_mode(0o600))?;
+    let receiver = Arc::<Mutex<Receiver>>::default();
+    let url = serve(&receiver, &scene.folder().join("shop.pem")).await?;
+    let silent = TcpListener::bind("127.0.0.1:0").await?;
+    let table = |url: String| {
+        format!(
+            "[webhooks.shop]\nurl = '{url}'\nca_file = 'shop.pem'\nsecret_file = 'shop.secret'\ntopics = ['payment']\n"
+        )
+    };
+    let cut_off = scene.start_gateway("gateway-1", &table(format!("https://{}/", silent.local_addr()?))).await?;
+    let has_begun = async || Ok(Probe::when(delivers(&cut_off, "shop"), (), || "its log does not say so".into()));
+    scene.wait_for("the first gateway to deliver", holdfast_softhsm_tests::PROMPT, has_begun).await?;
+    let other = scene.start_gateway("gateway-2", &table(url)).await?;
+
+    let invoice = Rest::with_role(&other, "invoice", &[])?.ok("POST /holdfast/v1/invoices", json!({})).await?;
+    let heard = async || Ok(Probe::Ready(receiver.lock().unwrap().accepted.first().cloned().context("no event")?));
+    let heard = scene.wait_for("the other gateway to deliver", Duration::from_secs(60), heard).await?;
+    assert_eq!(heard["data"]["payment"]["payment_hash"], invoice["payment_hash"]);
+    let is_calm = async || {
+        let delay = cut_off.metric("webhook_delay_seconds").await?;
+        Ok(Probe::when(delay < 1.0, (), || format!("it reports {delay} s")))
+    };
+    scene.wait_for("the first gateway to report no delay", holdfast_softhsm_tests::PROMPT, is_calm).await
 }
