@@ -5,7 +5,7 @@ mod commands;
 use std::{alloc::System, path::PathBuf, process::ExitCode};
 
 use clap::{CommandFactory, Parser, Subcommand};
-use holdfast_ops::{manual::ManualCommand, telemetry::LogFormat};
+use holdfast_ops::{log, manual::ManualCommand, telemetry::LogFormat};
 use holdfast_signer::{config::COMMENTED_DEFAULT, custody::IdentityPlace, harden};
 use zeroizing_alloc::ZeroAlloc;
 
@@ -121,7 +121,7 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("holdfast-signer: {failure}");
+            log::last_line(format_args!("holdfast-signer: {failure}"));
             if failure.exit() == Exit::Unavailable {
                 // A token's library may be stuck in a call, and its exit handlers would wait for that.
                 signal_hook::low_level::exit(Exit::Unavailable as i32);
