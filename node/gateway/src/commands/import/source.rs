@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use holdfast_client::v1;
 use holdfast_input::{file, trust::explain, value::printable};
 use holdfast_net::HostPort;
-use holdfast_ops::exit::Exit;
+use holdfast_ops::{connect, exit::Exit};
 use holdfast_proto::encoded::Raw;
 use hyper::{Uri, body::Bytes, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
@@ -16,7 +16,6 @@ use rustls::{
     crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
 };
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::{
     Request, Status,
@@ -50,8 +49,7 @@ impl Lnd {
         let connector = service_fn(move |_: Uri| {
             let (tls, target) = (tls.clone(), target.clone());
             async move {
-                let tcp = TcpStream::connect(target).await?;
-                tcp.set_nodelay(true)?;
+                let tcp = connect::tcp(&target).await?;
                 let name = ServerName::from(tcp.peer_addr()?.ip());
                 Ok::<_, BoxError>(TokioIo::new(tls.connect(name, tcp).await?))
             }
