@@ -110,6 +110,7 @@ impl Replica {
         let tip_age = self.bitcoind.tip_time().and_then(|time| now.duration_since(at_ms(u64::from(time) * 1000)).ok());
         let mut findings = postgres::judge(&servers, config.copies.unwrap_or_default(), &us);
         findings.extend(signers::judge(&signers, &us));
+        findings.extend(self.signer.signers().filter_map(|one| signers::judge_speed(&one, &us)));
         findings.extend(leading.as_ref().and_then(|facts| loss::judge(&signers, facts.balance.as_ref()?)));
         findings.extend(bitcoinds::judge(&self.bitcoind.status(), tip_age, self.config.network));
         findings.extend(audits.iter().flat_map(bitcoinds::judge_audit));

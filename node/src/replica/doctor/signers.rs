@@ -5,7 +5,10 @@ use holdfast_proto::node::v1::{
     Finding,
     FindingSeverity::{Note, Outage, Risk},
 };
-use holdfast_signer_client::v1::{GetNodeInfoResponse as Info, Watchtower};
+use holdfast_signer_client::{
+    OneSigner,
+    v1::{GetNodeInfoResponse as Info, Watchtower},
+};
 
 use super::{Answer, at_ms};
 
@@ -61,6 +64,12 @@ pub(super) fn judge(signers: &[Answer<Info>], us: &str) -> Vec<Finding> {
     all
 }
 
+pub(super) fn judge_speed(signer: &OneSigner, us: &str) -> Option<Finding> {
+    let ms = signer.slowness()?.as_millis();
+    let finding = format!("it answers {ms} ms later than another signer, so {us} asks it last");
+    Some(SLOW.found(&format!("signer {}", signer.endpoint()), finding))
+}
+
 fn of_watchtower(tower: &Watchtower, subject: &str) -> Vec<Finding> {
     let Watchtower { problem, reserve_sat, reserve_needed_sat, stuck_claims } = tower;
     let short_sat = reserve_sat.filter(|sat| sat < reserve_needed_sat);
@@ -100,6 +109,12 @@ const SINGLE: Check = Check {
     severity: Risk,
     risk: "payments wait while it is down. If its disk has the guard and fails, you must close all channels",
     remedy: "add a second one: docs/how-to/several-signers.md",
+};
+const SLOW: Check = Check {
+    name: "signer-slow",
+    severity: Risk,
+    risk: "payments slow down if the faster signers fail",
+    remedy: "check the load on its machine, and the network between it and the replica",
 };
 const DIFFERS: Check = Check {
     name: "signer-differs",
