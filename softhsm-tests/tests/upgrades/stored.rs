@@ -120,9 +120,9 @@ pub fn compare(path: &str, then: &Value, now: &Value, values: bool, found: &mut 
             }
         }
         _ if then == now || is_reworded(path, then, now) => {}
-        // The gateway gave a settled invoice no HTLCs, which was wrong.
+        // Version 0.5 listed HTLCs without block heights, which clients reject.
         (Value::Array(then), Value::Array(now))
-            if path.contains("/invoices/") && path.ends_with("/htlcs") && then.is_empty() && now.len() == 1 => {}
+            if path.ends_with("/htlcs") && now.is_empty() && then.iter().all(|htlc| htlc["accept_height"] == 0) => {}
         // `unpack` has mined a block.
         (Value::Number(_), _) if path.ends_with("/confirmations") && then.as_u64().map(|n| n + 1) == now.as_u64() => {}
         (Value::Null, _) | (_, Value::Null) if !values => {}
