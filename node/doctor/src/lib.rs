@@ -7,7 +7,7 @@ use std::{
 
 use holdfast_proto::node::v1::{Finding, FindingSeverity};
 
-/// One thing that can be wrong. docs/how-to/doctor.md lists them.
+/// One thing that can be wrong. docs/reference/doctor.md lists them.
 pub struct Check {
     pub name: &'static str,
     pub severity: FindingSeverity,

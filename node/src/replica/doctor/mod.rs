@@ -266,7 +266,7 @@ mod testing {
     /// The names of the checks. The manual must list each.
     pub fn checks(findings: &[v1::Finding]) -> String {
         let names: Vec<_> = findings.iter().map(|finding| finding.check.as_str()).collect();
-        let manual = include_str!("../../../../docs/how-to/doctor.md");
+        let manual = include_str!("../../../../docs/reference/doctor.md");
         assert!(names.iter().all(|name| manual.contains(&format!("`{name}`"))), "the manual lacks one of {names:?}");
         names.join(" ")
     }

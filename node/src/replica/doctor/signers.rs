@@ -96,7 +96,7 @@ const DOWN: Check = Check {
     name: "signer-down",
     severity: Outage,
     risk: "payments wait if no other signer works",
-    remedy: "start it; its log says what it lacks: docs/how-to/operate.md",
+    remedy: "start it; its log says what it lacks: docs/how-to/doctor.md",
 };
 const PAUSED: Check = Check {
     name: "signer-paused",
