@@ -50,7 +50,7 @@ pub trait Listed: Message + Default + Clone {
     }
 
     /// Returns the entry as LND would show it at this time, if nobody has paid it since the import.
-    fn as_of(self, _now_s: i64) -> Self {
+    fn shown_at(self, _now_s: i64) -> Self {
         self
     }
 
@@ -160,7 +160,7 @@ impl Listed for lnrpc::Invoice {
         }
     }
 
-    fn as_of(mut self, now_s: i64) -> Self {
+    fn shown_at(mut self, now_s: i64) -> Self {
         if self.state() == InvoiceState::Open && has_expired(&self, now_s) {
             self.set_state(InvoiceState::Canceled);
         }
@@ -278,7 +278,7 @@ fn open<T: Listed>(record: v1::ImportedRecord, key: Option<&hmac::Key>) -> Resul
     let entry: T = decode(record.body.into())?;
     let is_proven = key.is_none_or(|key| hmac::verify(key, &entry.sealed(), &record.seal).is_ok());
     let now_s = signed(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-    Ok(if is_proven { entry.as_of(now_s) } else { entry.unproven() })
+    Ok(if is_proven { entry.shown_at(now_s) } else { entry.unproven() })
 }
 
 pub async fn by_hash<T: Listed>(call: &Call, hash: &str) -> Result<Option<T>, Status> {
