@@ -1,6 +1,7 @@
 use std::{
     env,
     io::{BufRead, BufReader},
+    mem,
     process::{self, Child, Command, Stdio},
     time::Instant,
 };
@@ -25,8 +26,21 @@ fn spawn(program: impl FnOnce(Telemetry)) -> Child {
     command.env(IS_CHILD, "1").env("RUST_LOG", "info").stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
+/// Returns the log of `program`, which must flush it. Stderr is locked meanwhile, so a flush shows by timing out.
 fn log_of(program: impl FnOnce(Telemetry)) -> String {
-    String::from_utf8(spawn(program).wait_with_output().unwrap().stderr).unwrap()
+    let child = spawn(|telemetry| {
+        let queue = STDERR.get().unwrap();
+        let locked = io::stderr().lock();
+        program(telemetry);
+        let has_flushed = mem::take(&mut queue.state().is_stuck);
+        drop(locked);
+        queue.flush(PATIENCE);
+        assert!(has_flushed, "the program has not waited for its lines");
+    });
+    let output = child.wait_with_output().unwrap();
+    let log = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(EXIT_CODE), "{log}");
+    log
 }
 
 fn flood() {
@@ -64,7 +78,6 @@ fn a_stuck_reader_blocks_no_line_no_panic_and_no_exit() {
 #[test]
 fn the_last_line_before_an_exit_arrives() {
     let log = log_of(|telemetry| {
-        flood();
         tracing::info!("drained");
         drop(telemetry);
     });
@@ -75,18 +88,17 @@ fn the_last_line_before_an_exit_arrives() {
 fn the_reason_of_a_failure_arrives() {
     let log = log_of(|telemetry| {
         drop(telemetry);
-        flood();
         last_line("failed");
     });
-    assert!(log.contains("\nfailed\n"));
+    assert!(log.lines().any(|line| line == "failed"));
 }
 
 #[test]
 fn the_report_of_a_panic_arrives() {
-    let log = log_of(|_telemetry| {
-        flood();
+    let log = log_of(|telemetry| {
+        // Dropping it would flush too.
+        mem::forget(telemetry);
         panic_in_a_thread();
-        process::exit(EXIT_CODE);
     });
     assert!(log.contains(concat!("panicked at ", file!())) && log.contains("on purpose\n"));
 }
