@@ -34,7 +34,7 @@ pub struct Resolver {
 
 impl Resolver {
     pub const fn system() -> Self {
-        Self::with(|address| Ok(address.to_socket_addrs()?.collect()))
+        Self::with(ask_system)
     }
 
     const fn with(query: Query) -> Self {
@@ -81,6 +81,15 @@ impl Resolver {
         }
         Ok(name.subscribe())
     }
+}
+
+fn ask_system(address: &str) -> io::Result<Vec<SocketAddr>> {
+    // Only the C library reads an interface's name, as in `[fe80::1%eth0]:8332`, and it takes no brackets.
+    let found = match address.strip_prefix('[').and_then(|rest| rest.split_once("]:")) {
+        Some((host, port)) => (host, port.parse::<u16>().map_err(io::Error::other)?).to_socket_addrs()?,
+        None => address.to_socket_addrs()?,
+    };
+    Ok(found.collect())
 }
 
 struct Name {
@@ -194,6 +203,13 @@ mod tests {
         assert_eq!(after(None, FORGET_AFTER * 3), Err("unknown".into()));
         assert_eq!(after(Some(2), FORGET_AFTER * 4), Ok(at(2)));
         assert_eq!(after(None, FORGET_AFTER * 5), Ok(at(2)));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn an_ipv6_address_may_name_its_interface() {
+        let found = Resolver::system().lookup("[fe80::1%lo]:8332").await.unwrap();
+        assert!(matches!(found[..], [SocketAddr::V6(address)] if address.scope_id() != 0 && address.port() == 8332));
     }
 
     #[tokio::test]
