@@ -1,7 +1,5 @@
 //! Strangers cannot make the signers stop a channel, and an operator can see and close one that a limit has stopped.
 
-use std::fs;
-
 use holdfast_local::{Outcome, Probe};
 use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration, onchain::outpoint};
 use ldk_node::lightning_types::payment::PaymentHash;
@@ -66,6 +64,6 @@ async fn a_stopped_channel_says_so_and_can_be_closed(scene: &Scene) {
     scene.force_close(&channel).await.unwrap();
     let funding = outpoint(&channel.funding_outpoint).unwrap();
     let txid = scene.unconfirmed_spender("our commitment", funding).await.unwrap().compute_txid().to_string();
-    let log = fs::read_to_string(scene.leader().await.unwrap().0.process().log()).unwrap();
-    assert!(log.lines().any(|line| line.contains("closing with the one before") && line.contains(&txid)));
+    let line = scene.leader().await.unwrap().0.process().logged("closing with the one before", PROMPT).await.unwrap();
+    assert!(line.contains(&txid), "{line}");
 }

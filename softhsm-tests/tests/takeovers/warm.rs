@@ -1,7 +1,5 @@
 //! A standby has a copy of the node, and its takeover reads only what has changed.
 
-use std::fs;
-
 use anyhow::Result;
 use bitcoin::Amount;
 use holdfast_local::{Probe, web};
@@ -26,8 +24,7 @@ async fn p2_a_standby_continues_its_copy_with_the_last_commits() -> Result<()> {
     let before = (scene.balances().await?, scene.balance().await?.onchain_confirmed_sat);
     leader.kill()?;
     let (_, mut client) = scene.leader().await?;
-    let log = fs::read_to_string(standby.process().log())?;
-    let read = log.lines().rfind(|line| line.contains("its copy of the node lacked")).unwrap_or_default();
+    let read = standby.process().logged("its copy of the node lacked", PROMPT).await?;
     assert!(read.contains("monitors=0"), "it has read a whole monitor again: {read}");
 
     scene.channels_usable(2).await?;

@@ -132,6 +132,16 @@ impl Process {
         .await
     }
 
+    /// Waits until the log has a line with `text`, and returns the newest. A program writes its log a moment after it acts.
+    pub async fn logged(&self, text: &str, deadline: Duration) -> Result<String> {
+        wait_for(&format!("{} to log `{text}`", self.name), deadline, async || {
+            let log = fs::read_to_string(&self.log)?;
+            let line = log.lines().rfind(|line| line.contains(text));
+            Ok(line.map_or_else(|| Probe::Waiting(self.log_tail(3)), |line| Probe::Ready(line.to_owned())))
+        })
+        .await
+    }
+
     pub fn wait_exit(&self, deadline: Duration) -> Result<ExitStatus> {
         let end = Instant::now() + deadline;
         loop {
