@@ -135,9 +135,6 @@ impl Call {
     }
 }
 
-/// Outside a fee spike, a withdrawal with a confirmation target orders 5 % of its amount as its fee, and at most this.
-const ESTIMATED_FEE_SAT: u64 = 150_000;
-
 /// Where a request's fee rate comes from. A replica's quote is never ordered, because it could be any number.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RateFrom {
@@ -187,7 +184,7 @@ impl Call {
             total_sat = total_sat.saturating_add(sat);
             self.sign_terms(with_id(terms::plain(payout(&more.address, sat)?)), &mut more.order).await?;
         }
-        let first = self.first_order(&request, from, first_sat, total_sat).await?;
+        let first = self.first_order(&request, from, first_sat, total_sat)?;
         self.sign_terms(with_id(first), &mut request.order).await?;
         if self.token.is_limited() && request.max_fee_sat.is_none() {
             request.max_fee_sat = Some(self.fee_limit_sat(&request, first_sat, total_sat).await?);
@@ -198,7 +195,7 @@ impl Call {
 
     /// The first payee's order includes the fee, so that a busy day does not use up the signers' daily limit on fees. A
     /// hijacked replica can burn that much, so it stays within the token's limits.
-    async fn first_order(
+    fn first_order(
         &self,
         request: &v1::SendCoinsRequest,
         from: RateFrom,
@@ -207,16 +204,9 @@ impl Call {
     ) -> Result<terms::Order, Status> {
         let what = payout(&request.address, first_sat)?;
         let further = request.more_payouts.len();
-        let in_spike = |estimate| terms::spike_fee_limit_sat(total_sat, further, estimate);
-        let limit_sat = match (request.max_fee_sat, request.fee_rate_sat_per_vb) {
-            (Some(sat), _) => Some(amount("max_fee_sat", sat)?),
-            (None, Some(_)) if from == RateFrom::Client => None,
-            (None, Some(estimate)) => in_spike(estimate).or(Some((first_sat / 20).min(ESTIMATED_FEE_SAT))),
-            (None, None) => {
-                // The withdrawal itself waits for a leader for longer than a quote does.
-                let quote = ask!(self.quickly(), quote_fee, v1::QuoteFeeRequest::default()).await;
-                quote.ok().and_then(|quote| in_spike(quote.fee_rate_sat_per_vb))
-            }
+        let limit_sat = match request.max_fee_sat {
+            Some(sat) => Some(amount("max_fee_sat", sat)?),
+            None => (from == RateFrom::Replica).then(|| terms::estimated_fee_limit_sat(total_sat, further)),
         };
         let mut order = terms::withdrawal(what, further, from.ordered(request.fee_rate_sat_per_vb), limit_sat);
         for limit_msat in self.token.payment_limit_msat.into_iter().chain(self.token.daily_limit_msat) {

@@ -18,8 +18,6 @@ const FRAME_VB: f64 = 44.0;
 /// The API's default for `max_coins`.
 const CONSOLIDATED_COINS: i32 = 500;
 
-/// Up to this rate, the signers' default limit on fees pays for hundreds of withdrawals a day.
-const CALM_SAT_PER_VB: f64 = 20.0;
 /// For the fixed size, this is enough to send one coin at the highest rate that signers accept by default.
 const SPIKE_SAT_PER_VB: f64 = 300.0;
 /// If smaller withdrawals ordered a spike's fee, a hijacked replica could burn one for each bit of dust.
@@ -72,13 +70,14 @@ pub fn withdrawal(payout: What, further_payees: usize, sat_per_vb: Option<f64>, 
     with_fee(payout, max_fee_sat.unwrap_or_else(|| fee_sat(sat_per_vb, further_payees)))
 }
 
-/// The fee limit for a [`withdrawal`] of `total_sat` at the node's own estimate, if that estimate shows a fee spike.
-/// Without one, a few dozen withdrawals would use up the signers' daily limit on fees.
+/// The fee limit for a [`withdrawal`] of `sat` at a rate that the node estimates. Without one, a few dozen withdrawals in a
+/// fee spike would use up the signers' daily limit on fees.
 ///
-/// A replica could lie about its estimate, so the limit does not grow with it, and never exceeds `total_sat`.
-pub fn spike_fee_limit_sat(total_sat: u64, further_payees: usize, estimated_sat_per_vb: f64) -> Option<u64> {
-    (estimated_sat_per_vb > CALM_SAT_PER_VB && total_sat >= LEAST_SPIKE_WITHDRAWAL_SAT)
-        .then(|| fee_sat(Some(SPIKE_SAT_PER_VB), further_payees).min(total_sat))
+/// It does not depend on the estimate, because a replica could lie about that, and a repeated request must have the same
+/// order to find its approval.
+pub fn estimated_fee_limit_sat(sat: u64, further_payees: usize) -> u64 {
+    let most_sat = if sat < LEAST_SPIKE_WITHDRAWAL_SAT { sat / 20 } else { sat };
+    fee_sat(Some(SPIKE_SAT_PER_VB), further_payees).min(most_sat)
 }
 
 /// An order to sign a message with the node key.

@@ -74,13 +74,14 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
     let script_pubkey = address.script_pubkey().into_bytes();
     assert_eq!(orders(&asked)?, [What::Payout(Payout { script_pubkey, amount_sat: 3000 })]);
 
-    // The ordered fee stays within the token's limits, and does not grow with the replica's estimate.
+    // The ordered fee stays within the token's limits, and does not depend on the replica's estimate.
     let wealthy = Rest::with_role(&gateway, "spend", &["--max-daily", "600000sat"])?;
     for (rest, amount, (field, value), fee_sat) in [
         (&rest, 3000, ("sat_per_vbyte", 2), 1000),
         (&rest, 3000, ("sat_per_vbyte", 300), 2000),
         (&rest, 3000, ("target_conf", 0), 0),
-        (&wealthy, 200_000, ("target_conf", 0), 150_000),
+        (&wealthy, 200_000, ("target_conf", 0), 0),
+        (&wealthy, 99_000, ("target_conf", 6), 4_950),
         (&wealthy, 200_000, ("target_conf", 6), 150_000),
         (&wealthy, 500_000, ("target_conf", 6), 100_000),
     ] {

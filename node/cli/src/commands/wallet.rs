@@ -394,14 +394,7 @@ async fn send(
         Sum::Sat(sat) => (Some(sat), sat),
         Sum::All { most_sat } => (None, most_sat.max(0)),
     };
-    let rate = how.fee_rate.map(|rate| rate.0);
-    let mut max_fee_sat = how.max_fee.map(|fee| fee.msat.unsigned_abs() / 1000);
-    if rate.is_none() && max_fee_sat.is_none() {
-        let call = async |mut c: Client| c.quote_fee(v1::QuoteFeeRequest::default()).await;
-        let estimate = cluster.on_leader(Call::Quick(None), call).await?.fee_rate_sat_per_vb;
-        let total_sat = more_payouts.iter().map(|payout| payout.amount_sat).fold(most_sat, i64::saturating_add);
-        max_fee_sat = terms::spike_fee_limit_sat(total_sat.unsigned_abs(), more_payouts.len(), estimate);
-    }
+    let (rate, max_fee_sat) = (how.fee_rate.map(|rate| rate.0), how.max_fee.map(|fee| fee.msat.unsigned_abs() / 1000));
     let first = orders::payout(&address, most_sat.unsigned_abs());
     let first = first.map(|payout| terms::withdrawal(payout, more_payouts.len(), rate, max_fee_sat));
     let order = orders::sign_terms(cluster, first.map(|it| terms::once(&key.to_string(), it)), LIFETIME).await?;

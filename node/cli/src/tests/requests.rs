@@ -105,7 +105,7 @@ async fn every_command_makes_its_call() {
         ("wallet new-address".into(), "new_address"),
         ("wallet addresses --change".into(), "list_addresses"),
         ("wallet utxos".into(), "list_utxos"),
-        ("wallet send bcrt1qx 5000sat --utxo 00ff:1 --label rent --fee-rate 2".into(), "send_coins"),
+        ("wallet send bcrt1qx 5000sat --utxo 00ff:1 --label rent".into(), "send_coins"),
         ("wallet label bcrt1qx rent".into(), "set_label"),
         ("wallet consolidate --max-coins 20".into(), "consolidate_coins"),
         ("wallet withdrawals --open".into(), "list_withdrawals"),

@@ -35,25 +35,6 @@ async fn opens_chosen_fees_and_messages_come_with_orders() {
 }
 
 #[tokio::test]
-async fn a_withdrawal_in_a_fee_spike_orders_a_fee_limit_that_no_replica_can_raise() {
-    for (fee_rate_sat_per_vb, amount, fee_sat) in [
-        (20.0, "500000sat", 0),
-        (21.0, "500000sat", 150_000),
-        (1e9, "1btc", 150_000),
-        (1e9, "100000sat", 100_000),
-        (1e9, "99999sat", 0),
-    ] {
-        let trust = Trust::new();
-        let fake = Fake::leading().answers("quote_fee", &v1::QuoteFeeResponse { fee_rate_sat_per_vb, fee_sat: 0 });
-        let asked = fake.asked.clone();
-        let (endpoint, _stop) = trust.start(fake).await;
-        operate(&trust, &[&endpoint], &["wallet", "send", ADDRESS, amount]).await.unwrap();
-        let (_, request) = asked.take::<v1::SendCoinsRequest>();
-        assert_eq!((terms(&request.order).onchain_fee_sat, request.max_fee_sat), (fee_sat, None), "{amount}");
-    }
-}
-
-#[tokio::test]
 async fn sending_everything_orders_only_what_the_wallet_has() {
     let balance =
         v1::GetBalanceResponse { onchain_spendable_sat: 9000, onchain_reserve_sat: 2000, ..Default::default() };
