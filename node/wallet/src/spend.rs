@@ -63,6 +63,21 @@ const COINS_FOR_A_BLOCK: usize = 20;
 const WASTED_PART: u64 = 100;
 
 impl Wallet {
+    /// Builds a payment from the coins of an earlier attempt, and adds others if a higher fee needs them. Returns `None` if
+    /// they are gone, or if `spend` names coins itself.
+    pub fn build_spend_again(&self, spend: &Spend, earlier: &[OutPoint]) -> Option<Psbt> {
+        if !spend.coins.is_empty() {
+            return None;
+        }
+        let from = |coins| self.build_spend(&Spend { coins, ..spend.clone() }).ok();
+        from(earlier.to_vec()).or_else(|| {
+            let fresh = self.build_spend(spend).ok()?.unsigned_tx;
+            self.release(&fresh);
+            let others = fresh.input.iter().map(|input| input.previous_output).filter(|coin| !earlier.contains(coin));
+            from(earlier.iter().copied().chain(others).collect())
+        })
+    }
+
     /// Like [`Wallet::build_spend`], with any coins.
     #[cfg(test)]
     pub(crate) fn build_payment(

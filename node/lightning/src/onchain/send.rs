@@ -3,7 +3,7 @@
 
 use std::{collections::HashSet, ops::Range, str::FromStr, sync::Arc};
 
-use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxOut, Txid, consensus, hashes::Hash};
+use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxOut, Txid, consensus, hashes::Hash};
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
@@ -137,7 +137,7 @@ impl Onchain {
             is_last_admitted = true;
             Ok::<_, Error>((self.store_and_sign(&chosen, key.as_ref(), earlier).await?, chosen))
         };
-        let (tx, Chosen { coins, fee, .. }) = match signing.await {
+        let (tx, Chosen { coins, fee }) = match signing.await {
             // The orders of a withdrawal that has waited are dropped when its record fails.
             Err(error @ (Error::Refused { .. } | Error::Misuse { .. })) if !can_wait && !is_pending(&error) => {
                 // The last order has the fee, on which the next withdrawal would rely once it has the turn.
@@ -172,7 +172,7 @@ impl Onchain {
     ) -> Result<Transaction, Error> {
         let Some(key) = key else { return self.sign(&chosen.coins, None).await };
         let coins = chosen.coins.psbt.unsigned_tx.input.iter().map(|input| input.previous_output).collect();
-        self.unsent.set(key, Some(Attempt { coins, sat_per_kwu: chosen.feerate.to_sat_per_kwu(), at_s: unix_now() }));
+        self.unsent.set(key, Some(Attempt { coins, at_s: unix_now() }));
         self.calls.committed().await?;
         let signed = self.sign(&chosen.coins, None).await;
         if matches!(signed, Err(Error::Refused { .. })) {
@@ -223,11 +223,8 @@ impl Onchain {
         };
         let build = || self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
         let unconfirmed = || Error::refused(CHANGE_UNCONFIRMED, "it needs a coin that is not confirmed yet");
-        let (built, feerate) = match earlier.and_then(|earlier| self.build_again(&spend, earlier)) {
-            Some((psbt, feerate)) => (Ok(psbt), feerate),
-            None => (build(), spend.feerate),
-        };
-        let built = match built {
+        let again = earlier.and_then(|earlier| self.wallet.build_spend_again(&spend, &earlier.coins));
+        let built = match again.map_or_else(build, Ok) {
             Err(refusal) if can_wait && self.wallet.awaits_enough(&refusal) => return Err(unconfirmed()),
             // The awaited coins may have become free since the refusal.
             Err(_) if can_wait => build(),
@@ -238,19 +235,7 @@ impl Onchain {
         if can_wait && self.wallet.extends_long_chain(&coins.psbt.unsigned_tx) {
             return Err(unconfirmed());
         }
-        Ok(Chosen { fee: coins.psbt.fee().map_err(internal)?, coins, feerate })
-    }
-
-    /// Builds from the coins of an earlier attempt, unless they are gone or the caller has named coins. If they are too
-    /// small for the new fee rate, the earlier one applies.
-    fn build_again(&self, spend: &Spend, earlier: &Attempt) -> Option<(Psbt, FeeRate)> {
-        if !spend.coins.is_empty() {
-            return None;
-        }
-        [spend.feerate, FeeRate::from_sat_per_kwu(earlier.sat_per_kwu)].into_iter().find_map(|feerate| {
-            let again = Spend { coins: earlier.coins.clone(), feerate, ..spend.clone() };
-            Some((self.wallet.build_spend(&again).ok()?, feerate))
-        })
+        Ok(Chosen { fee: coins.psbt.fee().map_err(internal)?, coins })
     }
 
     /// Answers a repeated request. Broadcasts the transaction again, in case it never reached the network.
@@ -287,7 +272,6 @@ impl Onchain {
 /// A transaction that the wallet has built for a request.
 struct Chosen<'a> {
     coins: ReservedCoins<'a>,
-    feerate: FeeRate,
     fee: Amount,
 }
 

@@ -36,11 +36,10 @@ pub struct UnsentWithdrawals {
     first_withdrawal: OnceLock<Instant>,
 }
 
-/// The choices from which the wallet has built a transaction.
+/// The coins from which the wallet has built a transaction.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Attempt {
     pub coins: Vec<OutPoint>,
-    pub sat_per_kwu: u64,
     pub at_s: u64,
 }
 

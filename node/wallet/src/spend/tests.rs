@@ -100,6 +100,19 @@ fn an_avoided_coin_pays_only_if_it_is_named_or_needed() {
 }
 
 #[test]
+fn a_repeat_keeps_its_coin_and_adds_another_for_a_higher_fee() {
+    let (wallet, coins) = funded(&[COIN, 2 * COIN]);
+    for (sat_per_vb, count) in [(2, 1), (50, 2)] {
+        let repeat = Spend { feerate: rate(sat_per_vb), ..spend(amount(COIN - 300), &[], 0) };
+        let psbt = wallet.build_spend_again(&repeat, &coins[..1]).unwrap();
+        wallet.release(&psbt.unsigned_tx);
+        let taken = spent(&psbt.unsigned_tx);
+        assert!(taken.contains(&coins[0]) && taken.len() == count, "{taken:?}");
+        assert!(psbt.fee().unwrap() >= repeat.feerate * psbt.unsigned_tx.weight());
+    }
+}
+
+#[test]
 fn no_spend_takes_the_reserve() {
     let (wallet, coins) = funded(&[COIN, COIN, 20_000]);
     let refused = send(&wallet, 2 * COIN, 20_000).unwrap_err();
