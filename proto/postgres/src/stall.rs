@@ -57,8 +57,9 @@ where
 }
 
 async fn is_working(connecting: impl Future<Output = Result<Session, Failure>>, pid: i32) -> Result<bool, Failure> {
-    let sql =
-        "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE pid = $1 AND wait_event_type IS DISTINCT FROM 'Client')";
+    // A load balancer may send this connection to a standby, which does not know the primary's processes.
+    let sql = "SELECT pg_is_in_recovery()
+        OR EXISTS (SELECT FROM pg_stat_activity WHERE pid = $1 AND wait_event_type IS DISTINCT FROM 'Client')";
     let session = connecting.await?;
     Ok(session.client.query_typed_one(sql, &[(&pid, Type::INT4)]).await?.try_get(0)?)
 }
