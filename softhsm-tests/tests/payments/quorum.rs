@@ -44,7 +44,7 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     };
     let mut small = pay(5_000).await?;
     let description = Bolt11InvoiceDescription::Direct(Description::empty());
-    let brief = tokio::task::block_in_place(|| alice.node().bolt11_payment().receive(190_000_000, &description, 12))?;
+    let brief = tokio::task::block_in_place(|| alice.node().bolt11_payment().receive(190_000_000, &description, 25))?;
     let request = json!({ "payment_request": brief.to_string() });
     let mut expiring = shop.open("POST /v2/router/send", request).await?;
     let unanswered = waiting(&scene, 190_000).await?;
