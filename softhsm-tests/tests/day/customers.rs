@@ -90,12 +90,12 @@ impl<'a> Customers<'a> {
         Ok(())
     }
 
-    /// Withdraws on-chain at the market's rate, to a new address.
-    pub async fn pay_out(&self) -> Result<Address> {
+    /// Withdraws on-chain at the market's rate, to a new address. Returns that and the txid.
+    pub async fn pay_out(&self) -> Result<(Address, String)> {
         let address = Address::p2wsh(&ScriptBuf::new_op_return(secret().0), Network::Regtest);
         let request = json!({ "addr": address.to_string(), "amount": PAYOUT_SAT, "target_conf": 6 });
-        self.backend.ok("POST /v1/transactions", request).await?;
-        Ok(address)
+        let sent = self.backend.ok("POST /v1/transactions", request).await?;
+        Ok((address, text(&sent["txid"]).to_owned()))
     }
 
     async fn make(&self, payment: Payment) -> Result<()> {

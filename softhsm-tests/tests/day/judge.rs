@@ -65,6 +65,16 @@ pub async fn peers(peers: &[Counterparty], ended: &[Ended]) -> Result<()> {
     Ok(())
 }
 
+/// Waits until a transaction is in the mempool, and returns its fee.
+pub async fn fee_sat(exchange: &Exchange<'_>, txid: &str) -> Result<u64> {
+    let look = async || {
+        let entry = exchange.around.bitcoind().rpc("getmempoolentry", &[json!(txid)]).await;
+        Ok(entry.map_or_else(|error| Probe::Waiting(error.to_string()), Probe::Ready))
+    };
+    let entry = exchange.around.wait_for("a payout in the mempool", PROMPT, look).await?;
+    Ok((entry["fees"]["base"].as_f64().context("a fee")? * 1e8).round() as u64)
+}
+
 /// Blocks pay each address once.
 pub async fn payouts(exchange: &Exchange<'_>, addresses: &[Address]) -> Result<()> {
     let descriptors: Vec<_> = addresses.iter().map(|address| format!("addr({address})")).collect();

@@ -5,8 +5,10 @@ use fastrand::Rng;
 pub const CHANNEL_SAT: u64 = 10_000_000;
 /// On-chain, in the fee spike.
 pub const PAYOUT_SAT: u64 = 2_000_000;
-/// The gateway orders a fee of 5 % with each payout.
-const PAYOUT_ORDER_SAT: u64 = PAYOUT_SAT + PAYOUT_SAT / 20;
+/// The fee limit that the gateway orders with each payout.
+const PAYOUT_FEE_LIMIT_SAT: u64 = 150_000;
+/// Enough for three coins in the spike.
+const HIGHEST_PAYOUT_FEE_SAT: u64 = 100_000;
 /// From dust up to what a peer accepts in one channel, which is a tenth of it.
 const SMALLEST_SAT: f64 = 200.0;
 const LARGEST_SAT: f64 = 900_000.0;
@@ -133,8 +135,11 @@ impl Plan {
     }
 
     /// What the gateway has ordered by the end of the evening, if failed payments count nothing.
-    pub fn ordered_by_evening_sat(&self) -> u64 {
-        paid_sat(&self.morning) + paid_sat(&self.spike) + self.size.payouts as u64 * PAYOUT_ORDER_SAT
+    ///
+    /// Each payout's order only tops up the fee limit. So `earlier_fees_sat` are the fees of all payouts but the last.
+    pub fn ordered_by_evening_sat(&self, earlier_fees_sat: u64) -> u64 {
+        let payouts_sat = self.size.payouts as u64 * PAYOUT_SAT + earlier_fees_sat + PAYOUT_FEE_LIMIT_SAT;
+        paid_sat(&self.morning) + paid_sat(&self.spike) + payouts_sat
     }
 
     /// The most that can count on the next day.
@@ -148,7 +153,8 @@ impl Plan {
         let mut failures: Vec<_> = self.late.iter().filter(fails).map(Payment::order_sat).collect();
         failures.sort_unstable();
         let under_way: u64 = failures.iter().rev().take(self.size.at_once).sum();
-        self.ordered_by_evening_sat() + paid_sat(&self.overnight) + paid_sat(&self.late) + under_way
+        let earlier_fees_sat = (self.size.payouts as u64 - 1) * HIGHEST_PAYOUT_FEE_SAT;
+        self.ordered_by_evening_sat(earlier_fees_sat) + paid_sat(&self.overnight) + paid_sat(&self.late) + under_way
     }
 }
 

@@ -62,8 +62,8 @@ impl Day<'_> {
 
         self.customers.make_all(&self.plan.morning, size.at_once).await.context("in the morning")?;
         self.report("the morning is over").await?;
-        let payouts = self.spike().await.context("in the fee spike")?;
-        let ordered_sat = self.plan.ordered_by_evening_sat();
+        let (payouts, fees_sat) = self.spike().await.context("in the fee spike")?;
+        let ordered_sat = self.plan.ordered_by_evening_sat(fees_sat.iter().rev().skip(1).sum());
         self.until("failed payments to leave the cap", PROMPT, |limits| limits.ordered_sat == ordered_sat).await?;
         self.midnight().await.context("around midnight")?;
         self.customers.make_all(&self.plan.next_day, size.at_once).await.context("on the next day")?;
@@ -83,9 +83,9 @@ impl Day<'_> {
         Ok(())
     }
 
-    /// Returns the addresses of the on-chain withdrawals. The spike lasts into the next day, because mempools and our
+    /// Returns the addresses and fees of the on-chain withdrawals. The spike lasts into the next day, because mempools and our
     /// commitments need hours of the monotonic clock to forget it, and that clock does not jump.
-    async fn spike(&mut self) -> Result<Vec<Address>> {
+    async fn spike(&mut self) -> Result<(Vec<Address>, Vec<u64>)> {
         let exchange = self.exchange;
         self.market.spike(SPIKE, FLOOR).await?;
         self.market.settle().await?;
@@ -104,13 +104,14 @@ impl Day<'_> {
         let mut payouts = Vec::new();
         while payouts.len() < self.size.payouts {
             for _ in 0..PAYOUTS_PER_BLOCK.min(self.size.payouts - payouts.len()) {
-                payouts.push(self.customers.pay_out().await?);
+                let (address, txid) = self.customers.pay_out().await?;
+                payouts.push((address, judge::fee_sat(exchange, &txid).await?));
             }
             self.market.mine(1).await?;
             exchange.synced().await?;
         }
         self.report("the evening is over").await?;
-        Ok(payouts)
+        Ok(payouts.into_iter().unzip())
     }
 
     async fn midnight(&self) -> Result<()> {
