@@ -112,6 +112,8 @@ async fn p2_a_send_is_broadcast_only_after_its_commit() {
     waiting_send.wait().unwrap();
     let (leader, _) = scene.leader().await.unwrap();
     leader.kill().unwrap();
+    // Postgres would still finish the waiting commit, until the next leader has ended that session.
+    scene.leader().await.unwrap();
     held.rollback().await.unwrap();
     let other = scene.ok(&["wallet", "send", &address(&scene).await, "60000sat", "--fee-rate", "2"]);
     is_broadcast_alone(&scene, txid(&other)).await;
