@@ -172,6 +172,10 @@ fn p7_new_sessions_replace_those_that_are_stuck() {
         let mut token = hsm.wrapped_token("one");
         token.config.timeout = Duration::from_secs(1);
         token.config.sessions = 2;
+        // The signer locks the tokens' folder only for a library with this in its name.
+        let module = token.config.module.with_file_name("softhsm-wrapper.so");
+        fs::rename(&token.config.module, &module).unwrap();
+        token.config.module = module;
         let custody = token.subject().init().unwrap();
         hsm.tell("stuck", "");
         for _ in 0..4 {
@@ -180,6 +184,12 @@ fn p7_new_sessions_replace_those_that_are_stuck() {
         assert!(!custody.needs_new_process());
         hsm.untell("stuck");
         recovers(&*custody);
+        let folder = fs::File::open(hsm.tokens()).unwrap();
+        let began = Instant::now();
+        while folder.try_lock().is_err() {
+            assert!(began.elapsed() < Duration::from_secs(10), "a stuck call keeps other processes from the token");
+            thread::sleep(Duration::from_millis(20));
+        }
     });
 }
 

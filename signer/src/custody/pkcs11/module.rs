@@ -158,6 +158,11 @@ impl Entered<'_> {
         Ok(self)
     }
 
+    /// Lets our other processes use the token again, so that a call that hangs after the login does not keep them out.
+    pub fn admit_others(&mut self) {
+        self.token_lock = None;
+    }
+
     /// Whether the library is p11-kit's client. It reports the name of the library behind its server as its own.
     pub fn is_p11_kit(&self) -> bool {
         self.module.path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("p11-kit-client"))

@@ -356,6 +356,7 @@ impl Worker {
             Some(connection) => connection,
             None => Connection::open(&self.access, &entered)?,
         };
+        entered.admit_others();
         work(self.connection.insert(connection), &entered)
     }
 
