@@ -65,14 +65,20 @@ pub async fn peers(peers: &[Counterparty], ended: &[Ended]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a transaction is in the mempool, and returns its fee.
+/// Waits until a payout is in the mempool, and returns its fee. As docs/reference/limits.md says, a transaction that splits
+/// our coins also counts with the fee for spending each additional one.
 pub async fn fee_sat(exchange: &Exchange<'_>, txid: &str) -> Result<u64> {
+    /// A P2WPKH input at the defended rate.
+    const INPUT_SAT: u64 = 68 * 100;
     let look = async || {
         let entry = exchange.around.bitcoind().rpc("getmempoolentry", &[json!(txid)]).await;
         Ok(entry.map_or_else(|error| Probe::Waiting(error.to_string()), Probe::Ready))
     };
     let entry = exchange.around.wait_for("a payout in the mempool", PROMPT, look).await?;
-    Ok((entry["fees"]["base"].as_f64().context("a fee")? * 1e8).round() as u64)
+    let paid_sat = (entry["fees"]["base"].as_f64().context("a fee")? * 1e8).round() as u64;
+    let payout = exchange.around.bitcoind().unconfirmed(txid.parse()?).await?;
+    let added_coins = (payout.output.len() - 1).saturating_sub(payout.input.len());
+    Ok(paid_sat + added_coins as u64 * INPUT_SAT)
 }
 
 /// Blocks pay each address once.
