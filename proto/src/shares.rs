@@ -55,6 +55,11 @@ impl Budgets {
         Self { risk_sat: bound_sat - watchtower_sat - fees_sat[0] - fees_sat[1], fees_sat, watchtower_sat }
     }
 
+    /// Returns the size of the purse for forwards: what the allowance leaves of the risk budget, and at least half of it.
+    pub fn forwards_sat(self, allowance_sat: u64) -> u64 {
+        self.risk_sat.saturating_sub(allowance_sat).max(self.risk_sat / 2)
+    }
+
     /// A bound whose risk budget is at least this large.
     pub fn bound_for(risk_sat: u64, daily_fees_sat: [u64; 2]) -> u64 {
         let with_fees_sat = daily_fees_sat.into_iter().fold(risk_sat, u64::saturating_add);

@@ -1,66 +1,49 @@
-//! The loss bound: what a compromised replica gets signed in a day costs at most one amount. A fixed part of it is kept for
-//! on-chain fees, which are simple sums. This crate gets the rest as its limit.
-//!
-//! It decides about that limit alone. It has no IO, no clock and no dependency, and it does not know which incoming payment
-//! pays for which outgoing one. So a mistake in the signer's other rules about money costs at most the bound.
+//! Counts the money that leaves the node's channels, so that a compromised replica can take no more than its limits.
 //!
 //! # The idea
 //!
-//! A channel's **worth** is the least that we get back if the replica stops now and the peer does its worst. Its **book
-//! value** is what we own if nobody cheats. The difference is *at risk*. What has left the book value today without an
-//! order is *lost*. The two together are the [`Gap`]:
-//!
-//! > No signature lowers the worth if the gap is wider than the limit afterwards.
-//!
-//! For example, a forward of 1,000 sat puts 1,000 sat at risk when it leaves, because a pending HTLC is worth nothing. When
-//! it has ended, one channel's book value falls and another's rises, so nothing is lost. If the incoming HTLC was never
-//! claimed, only the fall happens, and 1,000 sat are lost until midnight.
+//! Money is set aside before it leaves. For example, the node wants to forward 50,000 sat. It gets a [`Grant`] of that
+//! amount for the payment's hash, from the [`Purse`] for forwards. If the forward fails, the amount returns to the purse.
+//! If the next node is paid, the amount counts until midnight, unless the incoming payment has arrived and repaid it.
 //!
 //! # Why it holds
 //!
-//! Call *deficit* the worth that has gone today, less the orders that were carried out, plus the receipts that were given.
+//! 1. Each transaction that can close a channel keeps that channel's [`Book`]. So money leaves only through HTLCs.
+//! 2. The HTLCs of a hash [fit its grant](Kernel::missing_msat), whichever transactions the peers publish.
+//! 3. The open grants and today's spending fit their purse. Midnight clears only the spending.
+//! 4. A grant shrinks only by what no HTLC has, or by what becomes spending.
+//! 5. An arrival counts once: towards a receipt, or as a repayment. Repayments have a daily limit of their own.
 //!
-//! 1. At midnight, the deficit is zero, and the gap is not negative.
-//! 2. [`Gap::after`] widens the gap by at least as much as a change adds to the deficit, whatever the book values are.
-//! 3. [`Gap::admit`] lets the deficit grow only while the gap, and therefore the deficit, stays within the limit.
-//!
-//! So wrong book values can cause refusals, but no loss.
+//! No step earns room by raising the worth of a channel, and nothing here knows which HTLC covers which.
 //!
 //! # What it trusts
 //!
-//! - The caller lists all commitments that can still be published, and has every [`Change`] judged. Nothing else may
-//!   lower a worth, or its recovery would pass for a gain. Blocks and expiring orders make that hard to ensure, so a step
-//!   that adds an HTLC without an order must [fit](Gap::fit) even if it lowers no worth.
-//! - Orders are an operator's, and each is carried out once.
-//! - The chain is real, and penalties confirm in time at the defended fee rate.
+//! The fields of its records are private, so other code can only store them. From its [`World`], it needs:
 //!
-//! Read [`Prices`], then [`Channel`], then [`Gap`].
+//! - all transactions that can still close each channel, with the preimage of each HTLC that counts as paid;
+//! - a call for each new one, and that a refusal undoes the whole step;
+//! - orders that are an operator's, and a date that never goes back;
+//! - the real chain, on which penalties confirm in time.
+//!
+//! The fees of closes are not counted here. They have fixed limits, at [`Prices`].
 
 #![no_std]
 
 extern crate alloc;
 
-mod channel;
-mod closed;
-mod gap;
+mod book;
+mod grants;
 mod prices;
+mod purses;
+mod world;
 
 pub use self::{
-    channel::{Channel, Commitment, Funding, Hash, Payment, Value},
-    closed::{Arrival, Closed},
-    gap::{Change, Gap},
-    prices::{DUST_SAT, PEERS_HTLCS, Prices, USUAL_HTLCS, weight},
+    book::{Book, ROUNDING_MSAT, Sums},
+    grants::{Grant, Kernel, Payer, Purse, Refused},
+    prices::{DUST_SAT, PEERS_HTLCS, Prices, weight},
+    purses::{Full, Limit, Purses},
+    world::{ChannelId, Direction, Funding, Hash, Part, World},
 };
 
 /// An amount in satoshi. No sum of the amounts in requests can overflow it.
 pub type Sat = i128;
-
-/// Rounds down.
-pub fn sat(msat: impl Into<i128>) -> Sat {
-    msat.into().div_euclid(1000)
-}
-
-/// Rounds up.
-pub fn sat_up(msat: u64) -> Sat {
-    msat.div_ceil(1000).into()
-}

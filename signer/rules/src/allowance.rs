@@ -26,7 +26,8 @@ impl Limits {
 pub struct Spending {
     /// Days since 1970.
     pub(super) day: u64,
-    pub spent_msat: u64,
+    /// What the allowance had paid, in the records of versions without purses.
+    pub(crate) former_allowance_msat: u64,
     /// The fees of wallet transactions and sweeps. They have a limit of their own.
     #[serde(deserialize_with = "super::or_default")]
     pub fees_msat: u64,
@@ -61,20 +62,23 @@ mod tests {
 
     #[test]
     fn each_day_begins_with_nothing_spent() {
-        let spent = Spending { day: 1, spent_msat: 5, fees_msat: 7, deadline_fees_msat: 8, funded_msat: 9 };
+        let spent = Spending { day: 1, former_allowance_msat: 5, fees_msat: 7, deadline_fees_msat: 8, funded_msat: 9 };
         assert_eq!(spent.on(2 * DAY_MS - 1), spent);
         assert_eq!(spent.on(2 * DAY_MS), Spending { day: 2, ..Spending::default() });
     }
 
     #[test]
     fn a_signer_whose_clock_is_late_does_not_begin_the_day_again() {
-        let spent = Spending { day: 2, spent_msat: 5, ..Spending::default() };
+        let spent = Spending { day: 2, former_allowance_msat: 5, ..Spending::default() };
         assert_eq!(spent.on(2 * DAY_MS - 1), spent);
-        assert_eq!(spent.on(DAY_MS - 1).spent_msat, 0, "a clock that was far ahead must not stop the days");
+        assert_eq!(spent.on(DAY_MS - 1).former_allowance_msat, 0, "a clock that was far ahead must not stop the days");
     }
 
     #[test]
     fn a_record_without_fees_is_read() {
-        assert_eq!(postcard::from_bytes(&[1, 5]), Ok(Spending { day: 1, spent_msat: 5, ..Spending::default() }));
+        assert_eq!(
+            postcard::from_bytes(&[1, 5]),
+            Ok(Spending { day: 1, former_allowance_msat: 5, ..Spending::default() })
+        );
     }
 }

@@ -3,8 +3,8 @@
 //! - [`identity`]: the caller's role; [`term`]: the leader's term; [`node`]: pause and revoked certificates;
 //! - [`guard_behind`]: whether the guard's records can be trusted;
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
-//! - [`ledger`]: what the channels are worth to us, and the cost of a change; [`spending`]: whether [`orders`] or the [`allowance`] pay for it;
-//! - [`bound`]: the most that a day can cost, even if these are wrong; [`notes`]: what all of them remember;
+//! - [`ledger`]: the money in each channel; [`purses`]: how much of it may leave; [`spending`]: who pays for a request;
+//! - [`bound`]: the other parts of the loss bound; [`orders`], [`notes`]: what the rules remember;
 //! - [`archive`]: which records leave the memory;
 //! - [`chain`]: blocks; [`sightings`]: the channels' on-chain events;
 //! - [`invoice`], [`wallet`]: signatures outside channels;
@@ -36,6 +36,7 @@ mod page;
 pub mod pass;
 pub mod preimages;
 pub mod progress;
+pub mod purses;
 pub mod quorum;
 pub mod receipts;
 pub mod revocation;
@@ -133,10 +134,10 @@ rules! {
     }
 
     "The whole node" {
-        /// Anything after which today's losses, and all that the signers could not get back alone, exceed the bound's risk budget.
+        /// A forward, or anything else without an order, that does not fit into its part of the loss bound.
         LossBound = "loss-bound",
-        /// A payment of yours without an order, while HTLCs in flight take its room in the bound. The node asks again until the payment's time
-        /// is up, so this is no fault, and raises no alert.
+        /// A payment of yours without an order, while forwards in flight take its room in the bound. The node asks again until the
+        /// payment's time is up, so this is no fault, and raises no alert.
         NoRoom = "no-room",
     }
 

@@ -12,6 +12,8 @@ use super::cold::ColdWallet;
 pub struct RulesConfig {
     /// `loss-bound`: the most that what a hijacked replica gets signed in a day may cost.
     pub max_daily_loss_sat: Option<u64>,
+    /// `loss-bound`: how much incoming payments may repay of forwards and rebalances in a day.
+    pub daily_repayments_sat: Option<u64>,
     /// `loss-bound`: the bound holds while this fee rate is enough to confirm a transaction.
     pub defended_fee_rate_sat_per_vb: u32,
     /// `loss-bound`: how much memory replicas may fill with records.
@@ -67,6 +69,7 @@ impl Default for RulesConfig {
     fn default() -> Self {
         Self {
             max_daily_loss_sat: None,
+            daily_repayments_sat: None,
             defended_fee_rate_sat_per_vb: 100,
             max_records_mb: 1280,
             holder_contest_delay: Blocks { min: 72, max: 2016 },

@@ -139,12 +139,12 @@ impl Tally {
         Self::at(Purpose::of(b"lapsed", &hash.0))
     }
 
-    /// The part of a payment in flight that operators have ordered. It outlasts the order.
+    /// The ordered part of a payment in flight, as versions without purses have noted it.
     pub fn covered(hash: &Digest) -> Self {
         Self::at(Purpose::of(b"begun", &hash.0))
     }
 
-    /// One day's losses that no other limit counts.
+    /// One day's losses, as versions without purses have noted them.
     pub fn lost(day: u64) -> Self {
         Self::at(Purpose::of(b"lost", &day.to_be_bytes()))
     }

@@ -1,10 +1,11 @@
 //! All limits on amounts and their use, as operators and the metrics see them. Nothing here decides anything.
 
-use holdfast_proto::{shares, signer::v1::Limit};
+use holdfast_proto::signer::v1;
 
 use super::{
     RulesConfig,
-    bound::{self, watch::ExtraFee},
+    bound::watch::ExtraFee,
+    purses::{self, Limit, sizes::limit_msat},
     spending::{
         Books,
         budget::{allowance_msat, noted_msat},
@@ -17,28 +18,34 @@ use crate::notes::Tally;
 const BOUND: &str = "rules.max_daily_loss_sat";
 const MIDNIGHT: &str = "at midnight UTC";
 
-pub fn limits(books: &dyn Books, rules: &RulesConfig) -> Vec<Limit> {
+pub fn limits(books: &dyn Books, rules: &RulesConfig) -> Vec<v1::Limit> {
     let mut all = Vec::new();
     let mut add = |name: &str, limit_sat, used_msat: u64, renews: &str, set_by: &str| {
         let used_sat = used_msat.div_ceil(1000);
-        all.push(Limit { name: name.into(), limit_sat, used_sat, renews: renews.into(), set_by: set_by.into() });
+        all.push(v1::Limit { name: name.into(), limit_sat, used_sat, renews: renews.into(), set_by: set_by.into() });
     };
+    let used_msat = |limit| purses::today(books).used_msat(limit);
     if let Some(limit) = books.bound() {
-        let (sat, used_msat) = (bound::limit_sat(books), bound::used_sat(books).saturating_mul(1000));
-        for (name, percent) in [
-            ("forwards", shares::FORWARDS),
-            ("exposed-deposits", shares::EXPOSED),
-            ("unordered-payments", shares::UNORDERED),
-            ("risk-budget", 100),
+        let total_sat = limit_msat(books, Limit::Total).unwrap_or(0) / 1000;
+        for (name, purse, used_msat) in [
+            ("forwards", Limit::Forwards, used_msat(Limit::Forwards)),
+            // Deposits need no room, but programs that were written for version 0.5 look for this row.
+            ("exposed-deposits", Limit::Total, 0),
+            ("unordered-payments", Limit::Allowance, used_msat(Limit::Allowance)),
+            ("risk-budget", Limit::Total, used_msat(Limit::Total)),
         ] {
-            add(name, shares::of(sat, percent), used_msat, "as HTLCs end, and at midnight UTC", BOUND);
+            let sat = limit_msat(books, purse).map_or(total_sat, |msat| total_sat.min(msat / 1000));
+            add(name, sat, used_msat, "as HTLCs end, and at midnight UTC", BOUND);
+        }
+        if let Some(sat) = rules.daily_repayments_sat {
+            add("repayments", sat, used_msat(Limit::Repayments), MIDNIGHT, "rules.daily_repayments_sat");
         }
         let (most_msat, used_msat) = (ExtraFee::most_msat(books, limit), noted_msat(books, &Tally::extra_fees()));
         add("watchtower-extra-fees", most_msat / 1000, used_msat, "90 days after its last use", BOUND);
     }
     let (today, [fees_sat, deadline_fees_sat]) = (books.today(), daily_limits_sat(rules));
     for (name, limit_sat, used_msat, set_by) in [
-        ("daily-allowance", allowance_msat(books) / 1000, today.spent_msat, "holdfast signer limits set"),
+        ("daily-allowance", allowance_msat(books) / 1000, used_msat(Limit::Allowance), "holdfast signer limits set"),
         ("onchain-fees", fees_sat, today.fees_msat, "rules.onchain_daily_fee_sat"),
         ("deadline-fees", deadline_fees_sat, today.deadline_fees_msat, "rules.onchain_daily_deadline_fee_sat"),
         ("new-channels", rules.daily_funding_sat, today.funded_msat, "rules.daily_funding_sat"),

@@ -1,32 +1,27 @@
 //! Which payments are irrevocably ours. A gateway can then report "paid" without trusting a replica.
 //!
 //! A payment counts once it is settled in every transaction that can still be published, in channels that are on the
-//! chain, and nothing has left under its hash. It must also reach the largest invoice that has its hash.
+//! chain, unless it repays what has left under its hash. It must also reach the largest invoice that has its hash.
 //!
 //! A payment without an invoice gets a receipt for any amount. So the guard never forgets the amount of an unpaid invoice:
 //! a replica could wait for that, and then pay one satoshi. Those of expired invoices move to the [`archive`].
-//!
-//! A close can burn a payment. So with a bound, [the kernel](crate::bound::Step) admits each receipt when its money
-//! arrives.
 
 use std::collections::BTreeMap;
 
 use super::{
     Refusal, Rule,
     archive::{self, Section},
-    bound::{
-        self,
-        quota::{self, Need},
-    },
+    bound::quota::{self, Need},
     bytes::Digest,
     chain::{FINAL, MOST_BLOCKS, WORTH_CLAIMING},
-    ledger::Listed,
+    ledger::{Ledger, Listed},
     orders::{Kind, LASTING_MS, Order, Purpose},
     spending::{
         Books,
         approval::DAY_MS,
         budget::{draw, noted_msat, remove, valid_order},
-        settle::{ANY, declare_income},
+        forward::lose_cover,
+        settle::ANY,
     },
 };
 use crate::notes::{Flag, Tally};
@@ -37,6 +32,8 @@ const KEPT_MS: u64 = 15 * DAY_MS;
 const GROWING_MS: u64 = 35 * DAY_MS;
 /// Filling the guard with larger payments than this gives us many bitcoin.
 pub(crate) const TINY_MSAT: u64 = 1_000_000;
+/// How many payments may wait in one channel for it to confirm. That is more than its peer can have in flight.
+pub(crate) const MOST_AWAITED: usize = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
@@ -62,14 +59,38 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
     if asked_msat == 0 && paid_invoice(books, hash).is_none() && may_grow(books, hash) {
         return Arrival::Awaited;
     }
-    // Release 0.4 has noted payments beyond the bound too. They count once they fit, unless one of their channels has closed.
+    // Release 0.4 has noted payments beyond the bound too. They count unless one of their channels has closed.
     let is_uncounted = |keys_id: &[u8; 32]| uncounted(hash, keys_id).is_raised(books);
     let is_gone = |keys_id: &[u8; 32]| books.channel(keys_id).sightings.spent.is_some() && is_uncounted(keys_id);
     match is_uncounted(&ANY) {
         true if books.channel_ids().iter().any(is_gone) => Arrival::Unknown,
-        true if bound::check(books, 0).is_err() => Arrival::Awaited,
         _ => Arrival::Ours { msat },
     }
+}
+
+/// Whether all parts of a payment to us have arrived. The node asks for one receipt, so that must have the whole amount.
+pub(crate) fn is_complete(books: &dyn Books, hash: &Digest) -> bool {
+    let ledgers = books.ledgers_with(hash, &ANY);
+    if ledgers.iter().all(|ledger| ledger.has_ended() || ledger.claimable_until(hash).is_none()) {
+        return true;
+    }
+    // Anybody can leave an HTLC pending, and that must not keep back an invoice that has got its amount.
+    let confirmed = ledgers.iter().filter(|ledger| ledger.is_enforceable());
+    let msat = confirmed.map(|ledger| ledger.settled_msat(hash)).fold(0, u64::saturating_add);
+    msat > 0
+        && !ledgers.iter().any(|ledger| ledger.is_settling(hash))
+        && (1..=msat).contains(&noted_msat(books, &Tally::unpaid(hash)))
+}
+
+/// Returns the incoming payments that the node should fail, because the guard has no room for their receipts.
+pub fn declined(books: &dyn Books) -> Vec<Digest> {
+    if books.bound().is_none() {
+        return vec![];
+    }
+    let ledgers: Vec<&Ledger> = books.busy_channels().iter().map(|keys_id| &books.channel(keys_id).ledger).collect();
+    let full = ledgers.iter().filter(|ledger| !ledger.is_enforceable() && ledger.settled_incoming() >= MOST_AWAITED);
+    let without_note = without_room(books, ledgers.iter().flat_map(|ledger| ledger.pending_incoming()));
+    full.flat_map(|ledger| ledger.pending_incoming()).chain(without_note).map(|htlc| htlc.hash).collect()
 }
 
 /// Whether an invoice of ours has this hash, and an HTLC for it can still be in flight.
@@ -95,7 +116,7 @@ pub(crate) fn long_unpaid(books: &dyn Books, bucket: u16) -> Vec<(Purpose, Order
 }
 
 /// Those of these incoming HTLCs for whose receipts the guard has no room.
-pub(crate) fn without_room<'a>(books: &dyn Books, htlcs: impl Iterator<Item = &'a Listed>) -> Vec<&'a Listed> {
+fn without_room<'a>(books: &dyn Books, htlcs: impl Iterator<Item = &'a Listed>) -> Vec<&'a Listed> {
     // By record, because a payer can aim many at one.
     let mut admitted = BTreeMap::<u16, u64>::new();
     let mut admit = |htlc: &Listed| {
@@ -110,16 +131,19 @@ pub(crate) fn without_room<'a>(books: &dyn Books, htlcs: impl Iterator<Item = &'
     htlcs.filter(|htlc| !admit(htlc)).collect()
 }
 
-/// Whether a closed channel has a further part that is worth a claim, and has not expired.
+/// Whether a further part waits for its channel to confirm, or is in a closed channel, worth a claim and not expired.
 fn may_grow(books: &dyn Books, hash: &Digest) -> bool {
     let tip = books.chain().height;
     let is_part = |htlc: &Listed| {
-        (htlc.hash, htlc.outgoing) == (*hash, false)
+        htlc.hash == *hash
             && htlc.amount_msat / 1000 >= WORTH_CLAIMING
             && (tip.saturating_sub(FINAL)..=tip + MOST_BLOCKS).contains(&htlc.expiry)
     };
     let ledgers = books.ledgers_with(hash, &ANY);
-    ledgers.iter().any(|ledger| ledger.has_ended() && ledger.htlcs().any(|(htlc, _)| is_part(htlc)))
+    ledgers.iter().any(|ledger| match ledger.has_ended() {
+        true => ledger.pending_incoming().any(is_part),
+        false => !ledger.is_enforceable() && ledger.settled_msat(hash) > 0,
+    })
 }
 
 /// Gives a receipt to an invoice of ours that the node pays in its books. No money moves, so the order is the whole proof.
@@ -139,7 +163,7 @@ fn uncounted(hash: &Digest, keys_id: &[u8; 32]) -> Flag {
     Flag::at(Tally::received(hash).key().beside(&hex::encode(keys_id)))
 }
 
-/// Notes what a payment has brought in, when its account closes.
+/// Notes what a payment has brought in.
 pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     if msat == 0 {
         return;
@@ -186,8 +210,8 @@ pub fn expect(books: &mut dyn Books, hash: &Digest, msat: u64, until_ms: u64) ->
         books.set_order(unpaid.key(), Some(Order { left_msat: msat, until_ms, kind: Kind::Income }));
     }
     let left_msat = noted_msat(books, &income).max(msat);
-    declare_income(books, hash, until_ms)?;
-    let declared = valid_order(books, &income);
-    books.set_order(income, declared.map(|declared| Order { left_msat, ..declared }));
+    lose_cover(books, hash)?;
+    let until_ms = books.order(&income).map_or(0, |known| known.until_ms).max(until_ms);
+    books.set_order(income, Some(Order { left_msat, until_ms, kind: Kind::Income }));
     Ok(())
 }

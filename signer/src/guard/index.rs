@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::rules::{
-    bound::{Stake, burnable_msat, quota::channel_bytes},
+    bound::{burnable_msat, quota::channel_bytes},
     chain::FUNDING_DEPTH,
     channel::{ChannelState, Digest, FundingOutpoint},
 };
@@ -30,10 +30,6 @@ impl Index {
             } else {
                 set.remove(&keys_id);
             }
-        }
-        let [old, new] = [before, next].map(|of| of.risk.stake).map(|of| [of.sat, of.unclaimed_sat, of.forwarded_sat]);
-        for ((sum, old), new) in self.sums.stake.iter_mut().zip(old).zip(new) {
-            *sum += i128::from(new) - i128::from(old);
         }
         self.sums.bytes = self.sums.bytes + channel_bytes(next) - channel_bytes(before);
         self.sums.booked_msat += booked_msat(next, tip) - booked_msat(before, tip);
@@ -65,8 +61,6 @@ impl<K> Default for ChannelsBy<K> {
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sums {
-    /// Invented channels can exceed 64 bits together. A sum that saturated would forget the real ones.
-    stake: [i128; 3],
     /// The memory of the channels and of their revoked HTLCs.
     pub(super) bytes: u64,
     /// Our balance in the open channels if every unresolved payment fails.
@@ -76,11 +70,6 @@ pub(super) struct Sums {
 }
 
 impl Sums {
-    pub(super) fn stake(&self) -> Stake {
-        let [sat, unclaimed_sat, forwarded_sat] = self.stake.map(|sum| u64::try_from(sum).unwrap_or(u64::MAX));
-        Stake { sat, unclaimed_sat, forwarded_sat }
-    }
-
     /// A new tip can open a channel without a change of its record.
     pub(super) fn rebook<'a>(&mut self, channels: impl Iterator<Item = &'a ChannelState>, tip: u32) {
         self.booked_msat = channels.map(|channel| booked_msat(channel, tip)).sum();
@@ -88,7 +77,7 @@ impl Sums {
 }
 
 fn booked_msat(channel: &ChannelState, tip: u32) -> i128 {
-    if channel.ledger.is_enforceable() && is_open(channel, tip) { channel.ledger.book_msat.into() } else { 0 }
+    if channel.ledger.is_enforceable() && is_open(channel, tip) { channel.ledger.book_msat().into() } else { 0 }
 }
 
 /// A replica can call any channel ours, so one forged block must not be enough.

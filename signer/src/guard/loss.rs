@@ -42,6 +42,9 @@ pub fn accept_loss(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>, seen: &[u8
             (Name::Node, Ok((record, _))) => node = Some(record),
             // Their rejections may be among the lost commits.
             (Name::Waiting(page), _) => others.push(Record::Waiting(page, Arc::default())),
+            // Their sums may be among the lost commits.
+            (Name::Grants(record), _) => others.push(Record::Grants(record, Arc::default())),
+            (_, Ok((Record::Purses(purses), _))) => others.push(Record::Purses(Arc::new(purses.without_grants()))),
             (_, Ok((record, _))) => others.push(record),
             // The record itself is damaged.
             (Name::Channel(keys_id), Err(_)) => drop(channels.insert(keys_id, ChannelState::default())),
@@ -49,6 +52,7 @@ pub fn accept_loss(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>, seen: &[u8
             (Name::Orders(bucket), Err(_)) => others.push(Record::Orders(bucket, Arc::default())),
             (Name::Spending, Err(_)) => others.push(Record::Spending(Arc::default())),
             (Name::Revoked(keys_id, page), Err(_)) => others.push(Record::Revoked(keys_id, page, Arc::default())),
+            (Name::Purses, Err(_)) => others.push(Record::Purses(Arc::default())),
             (Name::Chain, Err(_)) => others.push(Record::Chain(Arc::default())),
         }
     }

@@ -70,7 +70,7 @@ use self::{
     writer::Writer,
 };
 use crate::rules::{
-    bound::{self, Bound},
+    bound::Bound,
     channel::{ChannelState, Point},
     guard_behind,
     node::NodeState,
@@ -200,14 +200,9 @@ impl Guard {
         self.memory.set_daily_orders(daily_orders_sat);
     }
 
-    /// Decides within this bound from now on, and counts the channels' risks by it.
-    pub fn set_bound(&self, bound: Bound) -> Result<(), Error> {
+    /// Decides within this bound from now on.
+    pub fn set_bound(&self, bound: Bound) {
         self.memory.set_bound(bound);
-        let _round = self.round();
-        self.decide_first(|draft| {
-            bound::start(draft);
-            Ok(())
-        })
     }
 
     /// Those of these requests for commitments that the recent journal shows as permitted, with the same transaction.

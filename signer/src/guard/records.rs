@@ -1,7 +1,7 @@
 //! The records in memory, and the changes that a decision makes to them.
 
 use std::{
-    cell::{Cell, RefCell, RefMut},
+    cell::Cell,
     collections::{BTreeMap, BTreeSet, HashMap},
     mem,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -21,13 +21,14 @@ use super::{
 use crate::rules::{
     Refusal,
     allowance::Spending,
-    bound::{Bound, Stake, quota::revoked_bytes, revoked::Revoked, room::Expected},
+    bound::{Bound, quota::revoked_bytes, revoked::Revoked},
     chain::ChainView,
     channel::{ChannelState, Digest, FundingOutpoint},
     guard_behind,
     ledger::{Ledger, held_msat},
     node::NodeState,
     orders::{Order, Orders, Purpose},
+    purses::{Grants, Purses},
     quorum::{Page, Waiting},
     spending::Books,
     time,
@@ -43,12 +44,13 @@ pub(super) struct Records {
     waiting: BTreeMap<u16, Arc<Page>>,
     spending: Arc<Spending>,
     chain: Arc<ChainView>,
+    purses: Option<Arc<Purses>>,
+    grants: BTreeMap<u8, Arc<Grants>>,
     /// Without the empty ones.
     revoked: BTreeMap<([u8; 32], u64), Arc<Revoked>>,
     /// These are the signer's own, and not stored.
     pub(super) bound: Option<Bound>,
     pub(super) daily_orders_sat: Arc<BTreeMap<String, u64>>,
-    expected: RefCell<Expected>,
     /// For each page, when we have loaded the times that other signers gave its orders.
     heard_ms: BTreeMap<u16, BTreeMap<Stamp, u64>>,
 }
@@ -69,6 +71,8 @@ pub(super) enum Record {
     Waiting(u16, Arc<Page>),
     Spending(Arc<Spending>),
     Chain(Arc<ChainView>),
+    Purses(Arc<Purses>),
+    Grants(u8, Arc<Grants>),
     Revoked([u8; 32], u64, Arc<Revoked>),
 }
 
@@ -80,6 +84,8 @@ impl Record {
             Self::Orders(bucket, _) => Name::Orders(*bucket),
             Self::Waiting(number, _) => Name::Waiting(*number),
             Self::Spending(_) => Name::Spending,
+            Self::Purses(_) => Name::Purses,
+            Self::Grants(record, _) => Name::Grants(*record),
             Self::Chain(_) => Name::Chain,
             Self::Revoked(keys_id, page, _) => Name::Revoked(*keys_id, *page),
         }
@@ -103,6 +109,8 @@ impl Record {
             Self::Orders(_, orders) => sealer.seal(kind, number, &**orders),
             Self::Waiting(_, page) => sealer.seal(kind, number, &**page),
             Self::Spending(spending) => sealer.seal(kind, number, &**spending),
+            Self::Purses(purses) => sealer.seal(kind, number, &**purses),
+            Self::Grants(_, grants) => sealer.seal(kind, number, &**grants),
             Self::Chain(chain) => sealer.seal(kind, number, &**chain),
             Self::Revoked(.., revoked) => sealer.seal(kind, number, &**revoked),
         }
@@ -130,6 +138,10 @@ impl Record {
                 content(sealer, &name, sealed).map(|(page, mac)| (Self::Waiting(number, page), mac))?
             }
             Name::Spending => content(sealer, &name, sealed).map(|(spending, mac)| (Self::Spending(spending), mac))?,
+            Name::Purses => content(sealer, &name, sealed).map(|(purses, mac)| (Self::Purses(purses), mac))?,
+            Name::Grants(record) => {
+                content(sealer, &name, sealed).map(|(grants, mac)| (Self::Grants(record, grants), mac))?
+            }
             Name::Chain => content(sealer, &name, sealed).map(|(chain, mac)| (Self::Chain(chain), mac))?,
             Name::Revoked(keys_id, page) => {
                 content(sealer, &name, sealed).map(|(revoked, mac)| (Self::Revoked(keys_id, page, revoked), mac))?
@@ -153,10 +165,11 @@ impl Records {
             waiting: BTreeMap::new(),
             spending: Arc::default(),
             chain: Arc::default(),
+            purses: None,
+            grants: BTreeMap::new(),
             revoked: BTreeMap::new(),
             bound: None,
             daily_orders_sat: Arc::default(),
-            expected: RefCell::default(),
             heard_ms: BTreeMap::new(),
         }
     }
@@ -176,6 +189,8 @@ impl Records {
             Name::Orders(bucket) => Record::Orders(*bucket, Arc::clone(self.orders.get(bucket)?)),
             Name::Waiting(number) => Record::Waiting(*number, Arc::clone(self.waiting.get(number)?)),
             Name::Spending => Record::Spending(Arc::clone(&self.spending)),
+            Name::Purses => Record::Purses(self.purses.clone()?),
+            Name::Grants(record) => Record::Grants(*record, Arc::clone(self.grants.get(record)?)),
             Name::Chain => Record::Chain(Arc::clone(&self.chain)),
             Name::Revoked(keys_id, page) => {
                 Record::Revoked(*keys_id, *page, self.revoked.get(&(*keys_id, *page)).cloned().unwrap_or_default())
@@ -199,6 +214,10 @@ impl Records {
                 self.waiting.insert(number, page).map(|before| Record::Waiting(number, before))
             }
             Record::Spending(spending) => Some(Record::Spending(mem::replace(&mut self.spending, spending))),
+            Record::Purses(purses) => self.purses.replace(purses).map(Record::Purses),
+            Record::Grants(record, grants) => {
+                self.grants.insert(record, grants).map(|before| Record::Grants(record, before))
+            }
             Record::Chain(chain) => {
                 self.index.sums.rebook(self.channels.values().map(|channel| &**channel), chain.height);
                 Some(Record::Chain(mem::replace(&mut self.chain, chain)))
@@ -225,6 +244,8 @@ impl Records {
             }
             Before::None(Name::Orders(bucket)) => drop(self.orders.remove(&bucket)),
             Before::None(Name::Waiting(number)) => drop(self.waiting.remove(&number)),
+            Before::None(Name::Purses) => self.purses = None,
+            Before::None(Name::Grants(record)) => drop(self.grants.remove(&record)),
             // These always exist.
             Before::None(Name::Node | Name::Spending | Name::Chain | Name::Revoked(..)) => {}
         }
@@ -232,9 +253,6 @@ impl Records {
 
     /// Call it before you set a record that another signer has written.
     pub(super) fn hear(&mut self, record: &Record, now_ms: u64) {
-        if let Record::Channel(..) = record {
-            self.expected.get_mut().overtaken();
-        }
         let Record::Waiting(number, page) = record else { return };
         let known: BTreeSet<Stamp> = self.waiting.get(number).map(|page| stamps(page).collect()).unwrap_or_default();
         let before = self.heard_ms.remove(number).unwrap_or_default();
@@ -270,6 +288,8 @@ pub(super) enum Before {
 pub struct Draft<'a> {
     records: &'a Records,
     changed: BTreeMap<Name, Record>,
+    /// During an [attempt](Self::attempt), this has what `changed` had before for each record that the attempt has set.
+    replaced: Option<BTreeMap<Name, Option<Record>>>,
     /// What the changes add to the index of `records`, and the sums with them.
     added: Index,
     entries: Vec<Entry>,
@@ -293,6 +313,7 @@ impl<'a> Draft<'a> {
             records,
             added,
             changed: BTreeMap::new(),
+            replaced: None,
             entries: vec![],
             impairment,
             now_ms: 0,
@@ -314,6 +335,27 @@ impl<'a> Draft<'a> {
             Ok(_) => Err(Error::unavailable("the request takes too long to decide: look for a flood in the journal")),
             Err(panic) => resume_unwind(panic),
         })
+    }
+
+    /// Decides one of several steps, and undoes its changes if it fails. Attempts do not nest.
+    pub fn attempt<T, E>(&mut self, step: impl FnOnce(&mut Self) -> Result<T, E>) -> Result<T, E> {
+        self.replaced = Some(BTreeMap::new());
+        let result = step(self);
+        let replaced = self.replaced.take().unwrap_or_default();
+        if result.is_err() {
+            replaced.into_iter().for_each(|(name, before)| self.undo(name, before));
+        }
+        result
+    }
+
+    fn undo(&mut self, name: Name, before: Option<Record>) {
+        let undone = self.changed.remove(&name);
+        self.changed.extend(before.map(|record| (name, record)));
+        if let Some(Record::Channel(keys_id, undone)) = undone {
+            let mut added = mem::take(&mut self.added);
+            added.replace(keys_id, &undone, self.channel(&keys_id), self.chain().height);
+            self.added = added;
+        }
     }
 
     pub fn set_node(&mut self, node: NodeState) {
@@ -344,7 +386,11 @@ impl<'a> Draft<'a> {
     }
 
     fn set(&mut self, record: Record) {
-        self.changed.insert(record.name(), record);
+        let name = record.name();
+        let before = self.changed.insert(name, record);
+        if let Some(replaced) = &mut self.replaced {
+            replaced.entry(name).or_insert(before);
+        }
     }
 
     /// Adds an entry to the journal.
@@ -497,12 +543,26 @@ impl Books for Draft<'_> {
         &self.records.daily_orders_sat
     }
 
-    fn stake(&self) -> Stake {
-        self.added.sums.stake()
+    fn purses(&self) -> Option<Purses> {
+        match self.changed.get(&Name::Purses) {
+            Some(Record::Purses(purses)) => Some(**purses),
+            _ => self.records.purses.as_deref().copied(),
+        }
     }
 
-    fn expected(&self) -> RefMut<'_, Expected> {
-        self.records.expected.borrow_mut()
+    fn set_purses(&mut self, purses: Purses) {
+        self.set(Record::Purses(Arc::new(purses)));
+    }
+
+    fn grants(&self, record: u8) -> Option<&Grants> {
+        match self.changed.get(&Name::Grants(record)) {
+            Some(Record::Grants(_, grants)) => Some(grants),
+            _ => self.records.grants.get(&record).map(|grants| &**grants),
+        }
+    }
+
+    fn set_grants(&mut self, record: u8, grants: Grants) {
+        self.set(Record::Grants(record, Arc::new(grants)));
     }
 
     fn revoked(&self, keys_id: &[u8; 32], first: u64) -> BTreeMap<u64, Arc<Revoked>> {

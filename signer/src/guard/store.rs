@@ -92,7 +92,7 @@ pub enum Name {
     Channel([u8; 32]),
     /// One bucket of operators' orders.
     Orders(u16),
-    /// Spending from the daily allowance.
+    /// The day, and its fees and fundings.
     Spending,
     /// The newest blocks.
     Chain,
@@ -100,6 +100,10 @@ pub enum Name {
     Revoked([u8; 32], u64),
     /// One page of the orders that wait for approval. Only a node with a policy has these.
     Waiting(u16),
+    /// The use of the purses. Versions before 0.6 do not know this name, and so stop using the guard.
+    Purses,
+    /// One record of grants.
+    Grants(u8),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -129,6 +133,8 @@ impl Name {
             Self::Waiting(page) => [b"waiting/".as_slice(), &page.to_be_bytes()].concat(),
             Self::Spending => b"spending".to_vec(),
             Self::Chain => b"chain".to_vec(),
+            Self::Purses => b"purses".to_vec(),
+            Self::Grants(record) => [b"grants/".as_slice(), &[*record]].concat(),
             Self::Revoked(keys_id, page) => [b"revoked/".as_slice(), keys_id, &page.to_be_bytes()].concat(),
         }
     }
@@ -145,6 +151,8 @@ impl Name {
             b"node" => Some(Self::Node),
             b"spending" => Some(Self::Spending),
             b"chain" => Some(Self::Chain),
+            b"purses" => Some(Self::Purses),
+            [prefix @ .., record] if prefix == b"grants/" => Some(Self::Grants(*record)),
             _ => channel().or_else(orders).or_else(revoked).or_else(waiting),
         }
         .ok_or_else(|| StoreError::Damaged(format!("{}: is not the name of a record", hex::encode(key))))
@@ -159,6 +167,8 @@ impl fmt::Display for Name {
             Self::Orders(bucket) => write!(f, "orders/{bucket}"),
             Self::Waiting(page) => write!(f, "waiting/{page}"),
             Self::Spending => f.write_str("spending"),
+            Self::Purses => f.write_str("purses"),
+            Self::Grants(record) => write!(f, "grants/{record}"),
             Self::Chain => f.write_str("chain"),
             Self::Revoked(keys_id, page) => write!(f, "revoked/{}/{page}", hex::encode(keys_id)),
         }

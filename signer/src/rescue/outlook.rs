@@ -104,7 +104,14 @@ impl Outlook {
     }
 
     /// Adds an open channel, unless it holds nothing for us. The watchtower closes it only if the stake pays for that.
-    pub(super) fn add_open(&mut self, channel: Rc<Channel>, stake: Option<Stake>, scope: Scope, feerate: FeeRate) {
+    pub(super) fn add_open(
+        &mut self,
+        channel: Rc<Channel>,
+        stake: Option<Stake>,
+        scope: Scope,
+        feerate: FeeRate,
+        has_bound: bool,
+    ) {
         let name = channel.outpoint;
         let newest = match channel.newest_commitment() {
             Ok(newest) => newest,
@@ -125,8 +132,8 @@ impl Outlook {
             return;
         }
         // Peers can open channels that the bound has no room for, and fill them with HTLCs of their own.
-        let (risk, owned) = (channel.state.risk, Amount::from_sat(channel.state.ledger.owned_msat() / 1000));
-        if !risk.is_empty() && owned.max(worth) <= fee {
+        let owned = Amount::from_sat(channel.state.ledger.owned_msat() / 1000);
+        if has_bound && owned.max(worth) <= fee {
             self.lost.push(format!("{name}: our part of it is worth less than the fees of a close"));
             return;
         }

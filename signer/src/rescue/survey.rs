@@ -272,7 +272,13 @@ impl<'a> Survey<'a> {
             } else if self.open.contains(&record.id) {
                 let stake = payments.stake(&record.state, *scope, self.tip.height, feerate);
                 if *scope != Scope::Deadlines || stake.is_some() {
-                    outlook.add_open(Rc::new(self.channel(record)?), stake, *scope, feerate);
+                    outlook.add_open(
+                        Rc::new(self.channel(record)?),
+                        stake,
+                        *scope,
+                        feerate,
+                        self.rules.max_daily_loss_sat.is_some(),
+                    );
                 }
                 guarded.push(&*record.state);
             } else {

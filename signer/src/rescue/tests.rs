@@ -310,7 +310,7 @@ impl Scene {
         let (_, wire) = parameters_to_wire(&self.parameters).unwrap();
         let outpoint = FundingOutpoint { txid: Bytes(self.id), vout: 1 };
         let mut state = ChannelState::default();
-        state.ledger.begin_day(crate::rules::allowance::day(crate::clock::now_ms()));
+        state.ledger.changed_on = crate::rules::allowance::day(crate::clock::now_ms());
         let point = |number| Bytes(self.point(Side::Counterparty, number).serialize());
         state.counterparty.points = [(0, point(0)), (1, point(1))].into();
         state.counterparty.secrets.add(0, self.peer.release_commitment_secret(ldk(0)).unwrap());

@@ -27,6 +27,7 @@ use crate::{
         bound::quota,
         channel::{ChannelState, Step, Verdict, decide},
         node::NodeState,
+        purses::upgrade,
         spending::{Books, settle::settle},
     },
 };
@@ -238,6 +239,7 @@ impl<'a> Call<'a> {
         if method.name != method_of::set_pause.name {
             self.signer.check_rules(draft.node()).map_err(Error::unavailable)?;
         }
+        upgrade::ensure(draft)?;
         match self.gate.as_ref().map_or(Ok(None), |gate| gate(draft))? {
             None => decision.apply(draft, false).map(|()| None),
             pending => Ok(pending),

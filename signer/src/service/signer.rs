@@ -99,9 +99,8 @@ impl SignerCore {
         if let Some(policy) = &guard.node().policy {
             policy.rules.admit(&pinned).map_err(StartError::BeyondPolicy)?;
         }
-        // A guard that has lost records cannot be written, and permits no payment either.
-        if let Some(Err(Error::Unavailable { what, .. })) = Bound::of(&rules).map(|bound| guard.set_bound(bound)) {
-            return Err(StoreError::Unavailable(what).into());
+        if let Some(bound) = Bound::of(&rules) {
+            guard.set_bound(bound);
         }
         let core = Self {
             identity: custody.identity(),

@@ -161,25 +161,6 @@ fn an_htlc_in_a_silent_peers_channel_keeps_back_no_receipt() {
     assert_eq!(world.receipt_sat(1), 50_000);
 }
 
-/// At each block, release 0.4 stores the capacity of a channel without anchors as its stake.
-#[test]
-fn he_shows_a_block_to_an_old_signer_just_before_a_frozen_payment_ends() {
-    let mut world = bounded();
-    let of = world.open(false, false, 0, 10 * BTC);
-    world.agree(of, |terms| terms.incoming(1, 9 * BTC)).unwrap();
-    world.update(of, THEIRS, |terms| terms.claimed(1)).unwrap();
-    world.commit(of, OURS, |terms| terms.claimed(1)).unwrap();
-    let channel = &world.channels[of].channel;
-    let (keys_id, capacity_sat) = (channel.keys_id, channel.ours.channel_value_satoshis);
-    at_old_signer(&world, |books| {
-        let mut record = books.channel(&keys_id).clone();
-        record.risk.stake.sat = capacity_sat;
-        books.set_channel(keys_id, record);
-    });
-    world.revoke(of, OURS).unwrap();
-    assert_eq!(world.receipt_sat(1), 0, "all of it can stay frozen");
-}
-
 /// Release 0.4 notes a forward as covered once its money has come in, and then admits the next.
 #[test]
 fn he_has_the_forwards_of_an_old_signer_taken_for_orders() {

@@ -6,9 +6,10 @@
 use super::Bound;
 use crate::{
     Refusal, Rule, archive,
-    channel::ChannelState,
+    channel::{ChannelState, Digest},
     notes::Amount,
     orders::{Kind, Order, Purpose},
+    purses::{self, Grants},
     receipts::TINY_MSAT,
     spending::Books,
 };
@@ -65,6 +66,12 @@ pub fn check_note_after(books: &dyn Books, of: &impl Amount, need: Need, others:
         return Ok(());
     }
     check(count_notes(books, purpose.bucket(), need) + 1, most, "invoices, payments or sweeps")
+}
+
+/// Limits the grants of the allowance. All others need an order or an HTLC, which have their own limits.
+pub fn check_grant(books: &dyn Books, hash: &Digest) -> Result<(), Refusal> {
+    let (Some(bound), None) = (books.bound(), purses::grant(books, hash)) else { return Ok(()) };
+    check(books.grants(hash.0[0]).map_or(0, Grants::count) as u64 + 1, bound.records_mb, "payments in flight")
 }
 
 fn count_notes(books: &dyn Books, bucket: u16, need: Need) -> u64 {

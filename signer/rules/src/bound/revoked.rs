@@ -71,10 +71,13 @@ pub(crate) fn remove(books: &mut dyn Books, keys_id: &[u8; 32], archived: &[List
     }
 }
 
-pub(super) fn forget_if_closed(books: &mut dyn Books, keys_id: &[u8; 32]) {
-    if !is_needed(books.channel(keys_id)) {
-        for page in books.revoked(keys_id, 0).into_keys().take(EMPTIED) {
-            books.set_revoked(*keys_id, page, Revoked::default());
+/// Empties the pages of the channels that have ended. Call it after each block.
+pub fn forget_closed(books: &mut dyn Books) {
+    for keys_id in books.channel_ids() {
+        if !is_needed(books.channel(&keys_id)) {
+            for page in books.revoked(&keys_id, 0).into_keys().take(EMPTIED) {
+                books.set_revoked(keys_id, page, Revoked::default());
+            }
         }
     }
 }

@@ -8,27 +8,26 @@ use std::{
 
 use bitcoin::FeeRate;
 
-use super::{
-    check_risk,
-    risk::{has_anchors, parameters},
-};
 use crate::{
-    Refusal,
+    Refusal, Rule,
     chain::{FUNDING_DEPTH, MOST_BLOCKS},
     channel::{ChannelState, Digest},
-    ledger::{
-        Listed, Part,
-        cost::{Paid, Payments},
-    },
+    ledger::{Listed, Part, cost::Payments},
     notes::Note,
     orders::Purpose,
+    pass::Pass,
+    purses::{self, Limit, Purse},
     spending::{
         Books,
-        budget::noted_msat,
+        budget::{allowance_msat, noted_msat},
+        forward::{OtherChannels, is_forward},
         lapsed::lapsed_msat,
-        settle::{ANY, OtherChannels},
+        settle::{ANY, offered_msat},
     },
 };
+
+/// New forwards stop at this percentage of the allowance, so that their commitments still fit when they come.
+const NEW_FORWARDS_PERCENT: u64 = 70;
 
 /// A watchtower that has been silent for this long defends nothing.
 const SILENCE_MS: u64 = 6 * 3600 * 1000;
@@ -37,34 +36,21 @@ const SILENCE_MS: u64 = 6 * 3600 * 1000;
 /// its payment's account open.
 pub const COUNTED_BLOCKS: u32 = 2 * MOST_BLOCKS;
 
-/// What a step is about to add to today's losses.
-#[derive(Clone, Copy, Debug)]
-pub struct Outlay {
-    /// From the allowance.
-    pub spent_msat: u64,
-    /// What is missing of the payments that it ends. This has counted as a risk so far, so it alone is never refused.
-    pub missing_msat: u64,
-}
-
-impl Outlay {
-    fn sat(self) -> u64 {
-        self.spent_msat.saturating_add(self.missing_msat).div_ceil(1000)
-    }
-}
-
-/// Judges a channel's next record. `offered` are its new outgoing HTLCs.
+/// Judges a channel's next record. `offered` are its new outgoing HTLCs. `paid` has the forwards that it changes, each with
+/// what the allowance is about to pay for it.
 pub fn admit(
     books: &dyn Books,
     keys_id: &[u8; 32],
     next: &mut ChannelState,
     offered: &[Listed],
-    outlay: Outlay,
+    paid: &BTreeMap<Digest, u64>,
 ) -> Result<(), Refusal> {
     let before = books.channel(keys_id);
     let mut covering: BTreeSet<_> = offered.iter().flat_map(|htlc| books.channels_with(&htlc.hash)).collect();
     covering.remove(keys_id);
+    let paid_sat = paid.values().map(|msat| msat.div_ceil(1000)).fold(0, u64::saturating_add);
     let judge = |next: &ChannelState| {
-        let (was, is) = (Forwards::of(books), Forwards::with(books, keys_id, next));
+        let (was, is) = (Forwards::of(books), Forwards { paid: paid.clone(), ..Forwards::with(books, keys_id, next) });
         let touched_sat = |forwards: &Forwards<'_>, changed: &ChannelState| {
             let channels = covering.iter().map(|other| books.channel(other)).chain([changed]);
             let weak = channels.filter(|of| is_unconfirmed(books, of) || pays_too_little(books, of));
@@ -72,35 +58,51 @@ pub fn admit(
         };
         match touched_sat(&is, next) {
             sat if sat == 0 || sat <= touched_sat(&was, before) => Ok(()),
-            _ => check_risk(books, is.total_sat(pays_too_little).saturating_add(outlay.sat()), 100),
+            _ => check_risk(books, is.total_sat(pays_too_little).saturating_add(paid_sat), 100),
         }
     };
     // Anybody can send an HTLC with the hash of a forward. The node cannot prevent that, but need not rely on it.
-    let verdict = judge(next).or_else(|_| {
+    judge(next).or_else(|_| {
         let was = Forwards::of(books);
         next.ledger.mark_strays(&before.ledger, |hash| was.unpaid(hash, false)[0] > 0);
         judge(next)
-    });
-    // The HTLCs of an incomplete ledger are not new.
-    if outlay.spent_msat > 0 || before.is_ledger_complete() { verdict } else { Ok(()) }
+    })
 }
 
-/// What a payment has lost. Call it before it uses up its order.
-pub fn missing_msat(books: &dyn Books, paid: &Paid) -> u64 {
-    let excused = [paid.charged_msat, noted_msat(books, &Purpose::payment(&paid.hash)), lapsed_msat(books, &paid.hash)];
-    excused.into_iter().fold(paid.msat, u64::saturating_sub)
-}
-
-/// The sum over all channels if their funders lower the rates. No record has it, so this takes long.
-pub(super) fn worst_sat(books: &dyn Books) -> u64 {
-    Forwards::of(books).total_sat(may_pay_too_little)
-}
-
-/// What a new forward of `sat` adds to that. `sources` have HTLCs with its hash, and it may leave through any of `onward`.
-pub(super) fn added_sat(books: &dyn Books, sat: u64, sources: &[&ChannelState], onward: &[&ChannelState]) -> u64 {
+/// Judges a new forward as if funders lowered their rates. `sources` have HTLCs with its hash, and it may leave through any
+/// of `onward`.
+pub fn check_forward(
+    books: &dyn Books,
+    incoming: &Listed,
+    sources: &[&ChannelState],
+    onward: &[&ChannelState],
+) -> Result<(), Refusal> {
     let leaves_weakly = onward.iter().any(|of| is_unconfirmed(books, of) || may_pay_too_little(books, of));
     let weak = sources.iter().filter(|of| may_pay_too_little(books, of)).count() as u64 + u64::from(leaves_weakly);
-    sat.saturating_mul(weak)
+    if weak == 0 || books.bound().is_some() {
+        return Ok(());
+    }
+    // Nobody knows through which channels the granted forwards will leave, so they count like this one.
+    let forwards = purses::open_grants(books).filter(|(_, grant)| grant.purse() == Purse::Forwards);
+    let undrawn = forwards.map(|(hash, grant)| grant.msat().saturating_sub(offered_msat(books, &hash)));
+    let new_sat = undrawn.fold(incoming.amount_msat, u64::saturating_add).div_ceil(1000).saturating_mul(weak);
+    check_risk(books, Forwards::of(books).total_sat(may_pay_too_little).saturating_add(new_sat), NEW_FORWARDS_PERCENT)
+}
+
+/// Checks that today's losses and this risk fit into a part of the allowance.
+fn check_risk(books: &dyn Books, risk_sat: u64, percent: u64) -> Result<(), Refusal> {
+    let today = purses::today(books);
+    let lost_sat = today.spent_msat(Limit::Total).saturating_add(today.granted_msat(Limit::Allowance)).div_ceil(1000);
+    let needed_sat = lost_sat.saturating_add(risk_sat).saturating_mul(100).div_ceil(percent);
+    let msat = needed_sat.saturating_sub(allowance_msat(books) / 1000).saturating_mul(1000);
+    if msat <= noted_msat(books, &Purpose::bound()) {
+        return Ok(());
+    }
+    let why = format!(
+        "the signers could not get {risk_sat}sat back alone, and {lost_sat}sat are spent today, for which the daily \
+         allowance would have to be {needed_sat}sat"
+    );
+    Pass { purpose: Purpose::bound(), msat }.refuse(Rule::PaymentExpiry, why)
 }
 
 /// Notes the rate that a transaction needs now, as a watchtower has seen it. All signers read it from the guard.
@@ -123,6 +125,8 @@ fn market_sat_per_kw(books: &dyn Books) -> u64 {
 struct Forwards<'a> {
     others: OtherChannels<'a>,
     next: &'a ChannelState,
+    /// See [`admit`].
+    paid: BTreeMap<Digest, u64>,
     /// A replica can put one hash into thousands of channels, and each would sum up all.
     known: RefCell<BTreeMap<(Digest, bool), [u64; 2]>>,
 }
@@ -133,7 +137,7 @@ impl<'a> Forwards<'a> {
     }
 
     fn with(books: &'a dyn Books, keys_id: &'a [u8; 32], next: &'a ChannelState) -> Self {
-        Self { others: OtherChannels { books, keys_id }, next, known: RefCell::default() }
+        Self { others: OtherChannels { books, keys_id }, next, paid: BTreeMap::new(), known: RefCell::default() }
     }
 
     fn total_sat(&self, is_cheap: IsCheap) -> u64 {
@@ -159,15 +163,16 @@ impl<'a> Forwards<'a> {
         counted_parts(channel, self.others.height()).map(of_part).fold(0, u64::saturating_add)
     }
 
-    /// The outgoing amount of a payment that neither an order nor the allowance has paid for, and the part of it that no
+    /// The outgoing amount of a forward that is not repaid, and the part of it that no
     /// watchtower could save.
     fn unpaid(&self, hash: &Digest, is_in_time: bool) -> [u64; 2] {
         *self.known.borrow_mut().entry((*hash, is_in_time)).or_insert_with(|| {
-            let account = self.others.account(hash, &self.next.ledger);
-            let unpaid_msat = |msat: u64| match msat.saturating_sub(account.charged_msat()) {
-                0 => 0,
-                msat => msat.saturating_sub(self.others.ordered_msat(hash)),
+            let paid_msat = match self.paid.get(hash) {
+                None if !is_forward(self.others.books, hash) => return [0; 2],
+                paid_msat => self.others.repaid_msat(hash).saturating_add(*paid_msat.unwrap_or(&0)),
             };
+            let account = self.others.account(hash, &self.next.ledger);
+            let unpaid_msat = |msat: u64| msat.saturating_sub(paid_msat);
             match unpaid_msat(account.offered_msat()) {
                 msat if msat == 0 || !is_in_time => [msat; 2],
                 msat => {
@@ -190,13 +195,13 @@ type IsCheap = fn(&dyn Books, &ChannelState) -> bool;
 
 /// Whether [`pays_too_little`] can become true during a forward: the funder may lower the rate at any time.
 fn may_pay_too_little(books: &dyn Books, channel: &ChannelState) -> bool {
-    market_sat_per_kw(books) > 0 && !has_anchors(&parameters(channel))
+    market_sat_per_kw(books) > 0 && !channel.has_anchors()
 }
 
 /// Whether our commitment pays less than the market's rate, and has no anchor to add the rest.
 fn pays_too_little(books: &dyn Books, channel: &ChannelState) -> bool {
     let (least, newest) = (market_sat_per_kw(books), channel.endorsements.last_key_value());
-    newest.is_some_and(|(_, ours)| u64::from(ours.feerate_sat_per_kw) < least) && !has_anchors(&parameters(channel))
+    newest.is_some_and(|(_, ours)| u64::from(ours.feerate_sat_per_kw) < least) && !channel.has_anchors()
 }
 
 fn counted_parts(channel: &ChannelState, tip: u32) -> impl Iterator<Item = Part> {

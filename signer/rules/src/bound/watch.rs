@@ -93,5 +93,5 @@ impl ExtraFee {
 
 /// Whether the watchtower may pay extra fees for this channel's HTLCs. No hijack may outlast their renewal.
 pub fn is_in_use(books: &dyn Books, channel: &ChannelState) -> bool {
-    channel.ledger.changed_on() + IN_USE_DAYS >= books.today().day
+    channel.ledger.changed_on + IN_USE_DAYS >= books.today().day
 }

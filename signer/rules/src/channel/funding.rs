@@ -88,8 +88,7 @@ pub(super) fn register(
         holder: BTreeMap::new(),
     });
     match parameters.parent {
-        // At most 21 million bitcoin.
-        None => with_funding.ledger.book_msat = paid_msat as i64,
+        None => with_funding.ledger.fund(paid_msat),
         Some(_) => with_funding.ledger.abandon(),
     }
     // A commitment that arrived before its parameters takes effect now, if it is valid.

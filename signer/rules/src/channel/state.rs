@@ -179,6 +179,15 @@ impl ChannelState {
                 && complete(Side::Counterparty, self.counterparty.revoked, self.counterparty.newest)
     }
 
+    /// Returns the parameters with which the channel was opened.
+    pub fn parameters(&self) -> v1::ChannelParameters {
+        self.fundings.first().map(Funding::decoded).unwrap_or_default()
+    }
+
+    pub fn has_anchors(&self) -> bool {
+        self.parameters().channel_type() == v1::ChannelType::AnchorsZeroFeeHtlc
+    }
+
     /// Whether anything is recorded.
     pub fn known(&self) -> bool {
         *self != Self::default()

@@ -1,10 +1,12 @@
 //! Records new commitments, and whether each removed HTLC was settled or has failed.
 //!
-//! A false outcome gains a thief nothing: settling needs the preimage, and [`cost`](super::cost) charges what the balance lacks.
+//! A false outcome gains a thief nothing: settling needs the preimage, and the book shows what the balance lacks.
 
 use std::{iter, ops::Range};
 
-use super::{Htlc, Ledger, Listed, Money, PLACES, Place, STRAY, Side, State, cost::ROUNDING_MSAT};
+use holdfast_signer_kernel::ROUNDING_MSAT;
+
+use super::{Htlc, Ledger, Listed, Money, PLACES, Place, STRAY, Side, State};
 
 impl Ledger {
     /// An imagined channel with only these HTLCs, to see what they add to an account.

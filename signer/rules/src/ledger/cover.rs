@@ -26,9 +26,12 @@ impl Ledger {
         self.htlcs[self.equal_to(htlc)].iter().any(|htlc| htlc.is_pending() && htlc.is_timely())
     }
 
-    /// How many HTLCs of a payment may be forwarded.
-    pub fn forwardable(&self, hash: &Digest, tip: u32) -> usize {
-        self.of(hash).iter().filter(|htlc| htlc.is_pending() && htlc.listed.may_be_forwarded(tip)).count()
+    /// The sum of a payment's incoming HTLCs that are pending, and whose forward may still be waiting.
+    pub fn forwardable_msat(&self, hash: &Digest, tip: u32) -> u64 {
+        let waits = |htlc: &&Htlc| {
+            !htlc.listed.outgoing && htlc.is_pending() && htlc.is_timely() && htlc.listed.expiry > tip + EXPIRY_DELTA
+        };
+        self.of(hash).iter().filter(waits).map(|htlc| htlc.listed.amount_msat).fold(0, u64::saturating_add)
     }
 
     /// Leaves out the outgoing HTLCs that a close has left, and that are not worth a claim. The close's cost includes them.
@@ -45,12 +48,6 @@ impl Ledger {
     /// Whether any transaction that can be broadcast has paid out a part of a payment.
     pub fn has_paid(&self, hash: &Digest) -> bool {
         self.of(hash).iter().any(|htlc| htlc.listed.outgoing && htlc.is_settled())
-    }
-
-    /// The amounts of a payment's incoming HTLCs that any transaction has settled.
-    pub fn claimed_msat(&self, hash: &Digest) -> impl Iterator<Item = u64> + use<'_> {
-        let claimed = self.of(hash).iter().filter(|htlc| !htlc.listed.outgoing && htlc.is_settled());
-        claimed.map(|htlc| htlc.listed.amount_msat)
     }
 
     /// What this channel has brought in for a payment, or can still claim.

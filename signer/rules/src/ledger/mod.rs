@@ -1,26 +1,23 @@
 //! Tracks a channel's value to us, and the payments that may still change it.
 //!
-//! Either side can broadcast its last two commitments, and the peer may choose among them. So the ledger assumes the
-//! worst case for every payment. A change that could cost us money is paid for by an operator's order or by the daily
-//! allowance, or it is refused.
-//!
-//! A payment has one account across all channels. The amount received for it may be forwarded once. When all of its
-//! HTLCs are resolved, the account closes in all channels at once. Otherwise, the amount received could cover the next
-//! payment with the same hash.
+//! Either side can broadcast its last two commitments, and the peer may choose among them. So the ledger has all four, and
+//! keeps each settled HTLC until the kernel has booked it.
 //!
 //! - [`Money`]: the amounts of one commitment; [`Fees`]: what it pays to miners;
-//! - [`commitments`]: how payments end from one commitment to the next;
-//! - [`Account`]: what one payment can cost, over all channels: `payment-covered`, `payment-expiry`;
-//! - [`cost`]: the worst-case cost of a change of a channel: the same, `balance` and `payment-preimage`;
-//! - [`cover`]: whether a forward would be free; [`signed`]: the commitments as the kernel reads them.
+//! - [`commitments`]: how payments end from one commitment to the next; [`booking`]: what the kernel reads and changes.
+//!
+//! The rest are the *cover rules*, which tell whether an incoming HTLC will repay a forward. A bound does not rely on them.
+//!
+//! - [`Account`]: what one forward can cost, over all channels: `payment-covered`, `payment-expiry`;
+//! - [`cost`]: how a step changes that; [`cover`]: whether a new forward would be free.
 
 mod account;
+mod booking;
 mod commitments;
 pub mod cost;
 mod cover;
 mod fees;
 mod money;
-mod signed;
 
 #[cfg(test)]
 mod tests;
@@ -30,10 +27,11 @@ use std::{
     ops::Range,
 };
 
+use holdfast_signer_kernel::Book;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    account::{Account, Change},
+    account::Account,
     fees::{ANCHORS_SAT, Fees, WEIGHT_OF_CLAIM, WEIGHT_PER_HTLC, WEIGHT_WITH_ANCHORS},
     money::{DUST_SAT, Money, Side},
 };
@@ -42,19 +40,17 @@ use super::bytes::Digest;
 /// The guard's record of a channel's money. The default is that of an unknown channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
-    /// Our balance if every unresolved payment fails. Negative while we have forwarded the money from such a payment. A
-    /// commitment that gives us less costs the difference.
-    pub book_msat: i64,
+    book: Book,
     /// The funding output is on the chain, so the peer's payments in this channel are real.
     pub backed: bool,
     /// Our balance in each transaction that can still be broadcast, by [`Place`].
     balances: [Option<u64>; PLACES],
     /// Sorted, so that the HTLCs of a payment are neighbours.
     htlcs: Vec<Htlc>,
-    /// One day's charges to the daily allowance, by payment; the key `None` is for drops in our balance. A charge is
-    /// refunded if the payment fails or the balance rises on the same day.
-    charges: BTreeMap<Option<Digest>, u64>,
-    charged_on: u64,
+    /// This field only keeps the records of earlier versions readable.
+    former_charges: BTreeMap<Option<Digest>, u64>,
+    /// The day of the channel's last commitment or revocation.
+    pub changed_on: u64,
     /// The funding output was spent, so no other transaction can be broadcast any more.
     ended: bool,
 }
@@ -99,7 +95,8 @@ const PLACES: usize = 5;
 const UNTIMELY: u16 = 1 << (2 * PLACES);
 /// Marks an incoming HTLC that arrived when its payment was uncovered already. It covers nothing, and we need not claim it.
 const STRAY: u16 = UNTIMELY << 1;
-/// Marks an outgoing HTLC that the peer has lost by a breach. It stays pending, because the penalty may need its script.
+/// Marks an outgoing HTLC of a closed channel that draws nothing more: the peer has lost it by a breach, or it was abandoned
+/// and counts as spent. It stays pending, because a claim may need its script.
 const FORFEITED: u16 = STRAY << 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,23 +184,26 @@ impl Ledger {
 
     /// A breach is final, so the unsettled outgoing HTLCs need no cover any more, and LDK fails them back.
     ///
-    /// That gives a thief nothing: the peer could have failed them just before the breach. They are part of
-    /// [`Self::owned_msat`], so the rules have counted all that the penalty can lack of them.
+    /// That gives a thief nothing: the peer could have failed them just before the breach.
     pub fn forfeit_outgoing(&mut self) {
         let unsettled = self.htlcs.iter_mut().filter(|htlc| htlc.listed.outgoing && !htlc.is_settled());
         unsettled.for_each(|htlc| htlc.states |= FORFEITED);
     }
 
-    /// Nothing in this channel can be claimed any more. Settled outgoing HTLCs stay until the payment has ended in all
-    /// channels. One side's settlement is enough: the peer may have spent the money, and a penalty then lacks it.
+    /// Nothing in this channel can be claimed any more. Settled HTLCs stay until they are booked.
+    ///
+    /// For an outgoing one, one side's settlement is enough: the peer may have spent the money, and a penalty then lacks it.
     pub fn clear(&mut self) {
-        self.htlcs.retain(|htlc| htlc.listed.outgoing && htlc.is_settled());
-        (self.balances, self.book_msat, self.ended) = (Default::default(), 0, true);
+        let places: Vec<usize> = self.places().collect();
+        self.htlcs.retain(|htlc| match htlc.listed.outgoing {
+            true => htlc.is_settled(),
+            false => places.iter().all(|place| htlc.state(*place) == State::Settled),
+        });
+        (self.balances, self.ended) = (Default::default(), true);
         self.balances[0] = Some(0);
         for htlc in &mut self.htlcs {
             htlc.states = 0;
             htlc.set(0, State::Settled);
-            self.book_msat = self.book_msat.saturating_add_unsigned(htlc.listed.amount_msat);
         }
     }
 
@@ -254,14 +254,6 @@ impl Ledger {
     /// The same without the incoming HTLCs.
     pub fn owned_msat(&self) -> u64 {
         self.most_with(|state, htlc| state == State::Pending && htlc.listed.outgoing)
-    }
-
-    /// The most that can become ours without a new HTLC: one commitment may join the incoming HTLCs of all others.
-    pub fn joined_msat(&self) -> u64 {
-        self.most_with(|state, htlc| match state {
-            State::Absent => !htlc.listed.outgoing && htlc.is_pending(),
-            state => state == State::Pending,
-        })
     }
 
     fn most_with(&self, counts: fn(State, &Htlc) -> bool) -> u64 {
@@ -352,14 +344,18 @@ impl Ledger {
         !self.htlcs.iter().any(Htlc::is_pending)
     }
 
-    /// Whether no HTLC of this hash is pending.
-    fn is_over(&self, hash: &Digest) -> bool {
-        !self.of(hash).iter().any(|htlc| htlc.is_pending())
+    /// Whether an incoming HTLC of this hash is settled in some transactions, and still pending in others.
+    pub fn is_settling(&self, hash: &Digest) -> bool {
+        self.of(hash).iter().any(|htlc| !htlc.listed.outgoing && htlc.is_pending() && htlc.is_settled())
     }
 
-    /// Whether no HTLC of this hash is pending, except in a commitment that is final.
-    fn has_only_leftovers(&self, hash: &Digest) -> bool {
-        self.ended || self.is_over(hash)
+    /// The sum of a payment's incoming HTLCs that every transaction has settled.
+    pub fn settled_msat(&self, hash: &Digest) -> u64 {
+        self.sums(hash, false, |state, _| state == State::Settled).min().unwrap_or(0)
+    }
+
+    pub fn pending_incoming(&self) -> impl Iterator<Item = &Listed> {
+        self.htlcs.iter().filter(|htlc| !htlc.listed.outgoing && htlc.is_pending()).map(|htlc| &htlc.listed)
     }
 
     /// The HTLCs that are pending in a transaction.
@@ -419,10 +415,6 @@ impl Ledger {
             (false, State::Settled) => worth.saturating_sub_unsigned(htlc.listed.amount_msat),
             _ => worth,
         }))
-    }
-
-    fn worth(&self) -> Option<i64> {
-        self.places().filter_map(|place| self.worth_at(place)).min()
     }
 }
 

@@ -3,13 +3,14 @@
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_proto::lightning::CommitmentFields;
 pub use holdfast_signer_kernel::DUST_SAT;
+use holdfast_signer_kernel::ROUNDING_MSAT;
 use lightning::{
     ln::chan_utils::{ChannelTransactionParameters, HTLCOutputInCommitment},
     types::payment::PaymentPreimage,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Fees, Listed, cost::ROUNDING_MSAT};
+use super::{Fees, Listed};
 use crate::{
     Refusal, Rule, RulesConfig,
     bytes::{Bytes, Digest},

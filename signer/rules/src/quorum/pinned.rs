@@ -24,6 +24,7 @@ impl PinnedRules {
         // Names every field, so that a new setting cannot escape the policy.
         let RulesConfig {
             max_daily_loss_sat,
+            daily_repayments_sat,
             defended_fee_rate_sat_per_vb,
             holder_contest_delay,
             counterparty_contest_delay,
@@ -43,6 +44,7 @@ impl PinnedRules {
         } = rules.clone();
         let ceilings = [
             (BOUND, max_daily_loss_sat.unwrap_or(u64::MAX)),
+            ("daily_repayments_sat", daily_repayments_sat.unwrap_or(u64::MAX)),
             ("holder_contest_delay.max", holder_contest_delay.max.into()),
             ("counterparty_contest_delay.max", counterparty_contest_delay.max.into()),
             ("dust_exposure_sat", dust_exposure_sat),

@@ -4,25 +4,19 @@ use holdfast_proto::{identity::Identity, orders, signer::v1, tls::Credentials};
 
 use super::{
     books::Books,
-    budget::{check_allowance, draw, note, noted_msat, take_allowance, valid_order},
+    budget::{check_allowance, draw, note, noted_msat, valid_order},
     forward::check_own_payment,
-    in_use, repeats,
-    settle::offered_msat,
+    life, repeats,
     totals::{self, Total},
 };
 use crate::{
     Refusal, Rule,
-    allowance::day,
-    bound::{
-        self,
-        payments::{PROBE_MSAT, is_probe, note_covered},
-        quota::{self, Need},
-        room,
-    },
+    bound::quota::{self, Need},
     channel::Digest,
     notes::Tally,
     orders::{Kind, Order, Purpose},
     pass::Pass,
+    purses::{self, Limit, Payer, Purse, probes},
     receipts,
     revocation::{ANY_OPERATOR, attribute},
 };
@@ -255,7 +249,9 @@ impl SignedOrder {
         let until_ms = DAY_MS + if self.is_payout { waits_until_ms.max(*expires_ms) } else { *expires_ms };
         books.set_order(*itself, Some(Order { left_msat: 0, until_ms, kind: Kind::Ordered }));
         if let Some(hash) = payment {
-            give_back(books, hash);
+            if purses::grant(books, hash).is_some_and(|grant| grant.purse() == Purse::Allowance) {
+                purses::release(books, hash);
+            }
         }
         let raised = self.raised(books);
         // The replica may call a payment failed, so that it is ordered again. Its payee must not get both orders.
@@ -264,14 +260,12 @@ impl SignedOrder {
             _ if *msat == 0 => {}
             Some(Order { kind: Kind::Income, .. }) => {}
             Some(Order { kind: Kind::Ordered, left_msat, .. }) => {
-                add(books, raised, msat.saturating_sub(left_msat), until_ms)
+                let granted_msat = payment.and_then(|hash| purses::grant(books, &hash)).map_or(0, |it| it.msat());
+                add(books, raised, msat.saturating_sub(left_msat).saturating_sub(granted_msat), until_ms)
             }
             _ => add(books, raised, added_msat, until_ms),
         }
         attribute(books, raised, &by.to_string(), *msat);
-        if let Some(hash) = payment {
-            note_covered(books, hash);
-        }
         if self.is_payout && *msat > 0 && *msat == self.msat {
             let for_ms = until_ms - books.now_ms();
             note(books, self.unpaid_mark(), *msat, for_ms);
@@ -372,102 +366,68 @@ impl OfferInvoice {
 impl Leaving {
     pub fn approve(&self, books: &mut dyn Books) -> Result<(), Refusal> {
         match self {
-            Self::Payment { hash, msat, invoice } => {
-                reserve(books, hash, *msat, invoice.as_ref())?;
-                in_use::begin(books, &Purpose::payment(hash));
-                note_covered(books, hash);
-                room::for_payment(books, hash, *msat)
-            }
+            Self::Payment { hash, msat, invoice } => reserve(books, hash, *msat, invoice.as_ref()),
             Self::Later { what, rule, purpose, msat } => {
                 let pass = Pass { purpose: *purpose, msat: *msat };
                 check_allowance(books, msat.saturating_sub(noted_msat(books, purpose)))
                     .or_else(|shortfall| pass.refuse(*rule, format!("the {what} {shortfall}")))
             }
             Self::Nothing { purpose, hash } => {
-                let is_operators = |order: &Order| order.kind == Kind::Ordered && !is_probe(order.left_msat);
+                hash.iter().for_each(|hash| purses::release(books, hash));
+                let is_operators = |order: &Order| order.kind == Kind::Ordered && order.left_msat < u64::MAX;
                 if let Some(order) = valid_order(books, purpose).filter(is_operators) {
-                    // HTLCs keep their part, because a refusal would hold their channels and save nothing.
-                    let kept_msat = hash.as_ref().map_or(0, |hash| offered_msat(books, hash));
-                    let taken_msat = draw(books, *purpose, order.left_msat.saturating_sub(kept_msat));
+                    let taken_msat = draw(books, *purpose, order.left_msat);
                     totals::refund(books, purpose, taken_msat);
                     draw(books, Purpose::fee_limit(purpose), u64::MAX);
-                    in_use::end(books, purpose);
                 }
                 Ok(())
             }
             Self::Internal { hash, msat } => receipts::record_internal(books, hash, *msat),
-            Self::Probe(hash) => {
-                quota::check_note(books, &Purpose::payment(hash), Need::CanWait)?;
-                let until_ms = books.now_ms() + DAY_MS;
-                add(books, Purpose::payment(hash), PROBE_MSAT, until_ms);
-                note_covered(books, hash);
-                room::for_payment(books, hash, PROBE_MSAT)
-            }
+            Self::Probe(hash) => probes::record(books, hash),
         }
     }
 }
 
-/// Makes sure that orders for `hash` cover a payment. Any shortfall comes from the order for its offer, and then from
-/// the daily allowance.
+/// Grants a payment: from its order if that covers all of it, and otherwise from the daily allowance.
 fn reserve(books: &mut dyn Books, hash: &Digest, msat: u64, invoice: Option<&OfferInvoice>) -> Result<(), Refusal> {
     check_own_payment(books, hash)?;
+    quota::check_payment(books)?;
     totals::resume(books, hash);
-    let purpose = Purpose::payment(hash);
-    quota::check_note(books, &purpose, Need::CanWait)?;
-    let mut missing_msat = msat.saturating_sub(noted_msat(books, &purpose));
+    let grant = purses::grant(books, hash);
+    let more_msat = msat.saturating_sub(grant.map_or(0, |grant| grant.msat()));
     if let Some(invoice) = invoice {
-        missing_msat -= invoice.draw(books, hash, missing_msat)?;
+        let wanted_msat = more_msat.saturating_sub(life::room_msat(books, hash));
+        invoice.draw(books, hash, wanted_msat)?;
     }
-    if missing_msat == 0 {
+    if grant.map_or(life::room_msat(books, hash) >= msat, |grant| grant.purse() == Purse::Order) {
+        purses::raise(books, hash, Purse::Order, msat, Payer::Purse)?;
+        purses::hold(books, hash, purses::QUEUED_MS);
         return Ok(());
     }
-    take_allowance(books, missing_msat).or_else(|shortfall| {
+    quota::check_grant(books, hash)?;
+    check_allowance(books, more_msat).or_else(|shortfall| {
         // The next attempt to pay an offer has another hash.
-        let pass = Pass { purpose: invoice.map_or(purpose, |invoice| invoice.offer), msat };
+        let pass = Pass { purpose: invoice.map_or(Purpose::payment(hash), |invoice| invoice.offer), msat };
         let own =
             valid_order(books, &Purpose::rebalance(hash)).map_or("", |_| " to this node, for which no order counts,");
         pass.refuse(Rule::PaymentCovered, format!("payment {hash:?}{own} {shortfall}"))
     })?;
-    let fresh = Order { left_msat: 0, until_ms: books.now_ms() + DAY_MS, kind: Kind::Allowed };
-    let order = valid_order(books, &purpose).unwrap_or(fresh);
-    if order.kind != Kind::Allowed {
-        // From now on, the bound cannot tell it from the order.
-        bound::spend(books, missing_msat)?;
+    if let Err(full) = purses::check(books, Limit::Allowance, more_msat)
+        && purses::today(books).spent_msat(full.limit).saturating_add(more_msat) <= full.limit_msat
+    {
+        return Rule::NoRoom
+            .refuse("HTLCs in flight take its room: try again when they end, or raise rules.max_daily_loss_sat");
     }
-    books.set_order(purpose, Some(Order { left_msat: order.left_msat + missing_msat, ..order }));
+    purses::raise(books, hash, Purse::Allowance, msat, Payer::Purse)?;
+    purses::hold(books, hash, DAY_MS);
     Ok(())
 }
 
 /// Increases the ordered amount.
 fn add(books: &mut dyn Books, purpose: Purpose, msat: u64, until_ms: u64) {
-    let known = valid_order(books, &purpose);
+    let known = valid_order(books, &purpose).filter(|known| known.kind != Kind::Allowed);
     let (left_msat, known_ms) = known.map_or((0, 0), |known| (known.left_msat, known.until_ms));
-    if books.bound().is_some() && known.is_some_and(|known| known.kind == Kind::Allowed) {
-        // From now on, the bound cannot tell the reservation from the order.
-        bound::lose(books, left_msat);
-    }
     let order =
         Order { left_msat: left_msat.saturating_add(msat), until_ms: until_ms.max(known_ms), kind: Kind::Ordered };
     books.set_order(purpose, Some(order));
-    in_use::renew(books, &purpose, until_ms);
-}
-
-/// Returns a payment's reservation to the daily allowance, less the amount that its HTLCs can still cost.
-pub fn give_back(books: &mut dyn Books, hash: &Digest) {
-    let purpose = Purpose::payment(hash);
-    let Some(order) = valid_order(books, &purpose).filter(|order| order.kind == Kind::Allowed) else { return };
-    let left_msat = order.left_msat.min(offered_msat(books, hash));
-    if left_msat < order.left_msat {
-        refund(books, order, order.left_msat - left_msat);
-        books.set_order(purpose, (left_msat > 0).then_some(Order { left_msat, ..order }));
-    }
-}
-
-/// Each day has an allowance of its own, so reservations of earlier days are not refunded.
-pub(super) fn refund(books: &mut dyn Books, reservation: Order, msat: u64) {
-    if reservation.kind == Kind::Allowed && day(reservation.until_ms.saturating_sub(DAY_MS)) == day(books.now_ms()) {
-        let mut today = books.today();
-        today.spent_msat = today.spent_msat.saturating_sub(msat);
-        books.set_spending(today);
-    }
 }

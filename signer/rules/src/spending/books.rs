@@ -1,7 +1,6 @@
 //! The records that the spending rules may read and change.
 
 use std::{
-    cell::RefMut,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -9,12 +8,13 @@ use std::{
 use crate::{
     Refusal,
     allowance::Spending,
-    bound::{Bound, Stake, revoked::Revoked, room::Expected},
+    bound::{Bound, revoked::Revoked},
     chain::ChainView,
     channel::{ChannelState, Digest, FundingOutpoint},
     ledger::Ledger,
     node::NodeState,
     orders::{Order, Orders, Purpose},
+    purses::{Grants, Purses},
     quorum::{Page, Waiting},
 };
 
@@ -61,9 +61,11 @@ pub trait Books {
     fn bound(&self) -> Option<Bound>;
     /// The most that these operators may order in a day.
     fn daily_orders_sat(&self) -> &BTreeMap<String, u64>;
-    /// The sum over all channels' records.
-    fn stake(&self) -> Stake;
-    fn expected(&self) -> RefMut<'_, Expected>;
+    /// Returns `None` for a guard that an earlier version has used last.
+    fn purses(&self) -> Option<Purses>;
+    fn set_purses(&mut self, purses: Purses);
+    fn grants(&self, record: u8) -> Option<&Grants>;
+    fn set_grants(&mut self, record: u8, grants: Grants);
     /// The HTLCs of a channel's revoked commitments by page, from this one on.
     fn revoked(&self, keys_id: &[u8; 32], first: u64) -> BTreeMap<u64, Arc<Revoked>>;
     fn set_revoked(&mut self, keys_id: [u8; 32], page: u64, revoked: Revoked);

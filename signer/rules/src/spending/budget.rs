@@ -1,12 +1,12 @@
 //! The ways to pay for a request: the daily allowance, an order, or a pass.
 
-use holdfast_proto::shares;
-
 use super::books::Books;
 use crate::{
+    Refusal,
     notes::Amount,
     orders::{Kind, Order, Purpose},
     pass::Pass,
+    purses::{self, Limit, sizes},
 };
 
 /// For how long a transaction can be replaced by one with a higher fee. Bitcoin nodes forget it after two weeks.
@@ -19,17 +19,11 @@ pub fn allowance_msat(books: &dyn Books) -> u64 {
 
 /// The bound keeps to its own limit, so the allowance need not know that.
 fn own_limit_msat(books: &dyn Books) -> u64 {
-    let limits = &books.node().limits;
-    match books.bound() {
-        Some(bound) => {
-            limits.daily_allowance_sat.unwrap_or(shares::of(bound.sat, shares::ALLOWANCE)).saturating_mul(1000)
-        }
-        None => limits.daily_allowance_msat(|| books.held_msat()),
-    }
+    sizes::limit_msat(books, Limit::Allowance).unwrap_or(u64::MAX)
 }
 
 pub fn allowance_left_msat(books: &dyn Books) -> u64 {
-    own_limit_msat(books).saturating_sub(books.today().spent_msat)
+    own_limit_msat(books).saturating_sub(purses::today(books).used_msat(Limit::Allowance))
 }
 
 /// The daily allowance is too small.
@@ -48,16 +42,9 @@ pub fn check_allowance(books: &dyn Books, msat: u64) -> Result<(), Shortfall> {
     }
 }
 
-/// Charges the daily allowance for an amount that no order covers.
-pub fn take_allowance(books: &mut dyn Books, msat: u64) -> Result<(), Shortfall> {
-    if msat == 0 {
-        return Ok(());
-    }
-    check_allowance(books, msat)?;
-    let mut today = books.today();
-    today.spent_msat += msat;
-    books.set_spending(today);
-    Ok(())
+/// Charges the daily allowance for an amount that no order covers. Call [`check_allowance`] first, for a better refusal.
+pub fn take_allowance(books: &mut dyn Books, msat: u64) -> Result<(), Refusal> {
+    purses::spend(books, Limit::Allowance, msat).or_else(|full| sizes::refuse(books, full))
 }
 
 /// The allowance as operators see it.
@@ -72,7 +59,7 @@ impl Allowance {
         let today = books.today();
         Self {
             daily_sat: allowance_msat(books) / 1000,
-            spent_sat: today.spent_msat.div_ceil(1000),
+            spent_sat: purses::today(books).used_msat(Limit::Allowance).div_ceil(1000),
             fees_sat: today.fees_msat.saturating_add(today.deadline_fees_msat) / 1000,
         }
     }

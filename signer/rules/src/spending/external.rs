@@ -4,7 +4,7 @@ use bitcoin::{OutPoint, Transaction, consensus::serialize};
 use holdfast_proto::fundings::FundingId;
 
 use super::{approval::DAY_MS, books::Books, outputs::fund_channel};
-use crate::{Refusal, Rule, RulesConfig, bound, channel::ChannelState, notes::Flag, orders::Purpose};
+use crate::{Refusal, Rule, RulesConfig, channel::ChannelState, notes::Flag, orders::Purpose};
 
 /// Much longer than any peer waits for a funding transaction.
 const REMEMBERED_MS: u64 = 90 * DAY_MS;
@@ -44,7 +44,6 @@ pub fn cancel(books: &mut dyn Books, transaction: &Transaction, index: usize, ke
     let is_counted = confirmed(transaction, index, &[]).is_raised(books);
     if is_counted && is_unused(&channel) && channel.sightings.funded.is_none() {
         books.set_channel(*keys_id, ChannelState { close_signed: true, ..channel });
-        bound::update(books, [keys_id]);
     }
 }
 

@@ -5,17 +5,18 @@ use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction};
 
 use super::{
     books::Books,
-    budget::{REPLACEABLE_MS, check_allowance, draw, note, noted_msat},
+    budget::{REPLACEABLE_MS, check_allowance, draw, note, noted_msat, take_allowance},
 };
 use crate::{
     Refusal, Rule, RulesConfig,
     bound::{
-        self, Bound,
+        Bound,
         quota::{self, Need},
     },
     notes::Tally,
     orders::{LASTING_MS, Purpose},
     pass::Pass,
+    purses::{self, Limit},
     wallet::{Fee, Urgency, later_cost},
 };
 
@@ -45,7 +46,7 @@ pub fn needs_no_order(books: &dyn Books, limits: &RulesConfig, fee_msat: u64) ->
     let msat = fee_msat.saturating_mul(2);
     let limit_msat = daily_limits_sat(limits)[Urgency::CanWait as usize].saturating_mul(1000);
     let excess_msat = msat.saturating_sub(limit_msat.saturating_sub(books.today().fees_msat));
-    check_allowance(books, excess_msat).is_ok() && bound::check_excess_fee(books, excess_msat).is_ok()
+    purses::check(books, Limit::Allowance, excess_msat).is_ok()
 }
 
 #[derive(Clone, Copy)]
@@ -103,8 +104,7 @@ fn charge_to(
         return is_too_much("");
     }
     check_allowance(books, excess_msat).or_else(|_| is_too_much(" and the daily allowance"))?;
-    bound::check_excess_fee(books, excess_msat)?;
-    today.spent_msat += excess_msat;
+    take_allowance(books, excess_msat)?;
     books.set_spending(today);
     let need = if urgency == Urgency::Deadline { Need::Deadline } else { Need::CanWait };
     let mut rest_msat = more_msat;

@@ -1,22 +1,26 @@
-//! Tells the node whether it may forward an HTLC. LDK cannot take an HTLC back once it is in a commitment, so a refusal at
-//! that point would hold the whole channel.
+//! Grants forwards, and applies the cover rules to each of their steps.
 //!
-//! The answer is advice, and permits nothing: [`settle`](super::settle) judges the commitment all the same.
+//! LDK cannot take an HTLC back once it is in a commitment, so a refusal at that point would hold the whole channel. That
+//! is why the node asks first.
 
 use std::collections::BTreeSet;
 
 use super::{
     books::Books,
-    settle::{ANY, OtherChannels},
+    costs::{Cost, Costs},
+    lapsed,
+    settle::{ANY, offered_msat},
 };
 use crate::{
     Refusal, Rule,
-    bound::room,
+    bound::{quota, undefended},
     channel::{ChannelState, Digest, FundingOutpoint},
     ledger::{
-        Listed,
+        Account, Ledger, Listed,
         cost::{EXPIRY_DELTA, Payments},
     },
+    purses::{self, Payer, Purse},
+    receipts,
 };
 
 /// An HTLC that the node wants to forward.
@@ -31,8 +35,22 @@ pub struct Forward {
 }
 
 impl Forward {
-    /// Succeeds if the forward costs nothing. Neither orders nor the daily allowance pay for other people's payments.
-    pub fn check(&self, books: &dyn Books) -> Result<(), Refusal> {
+    /// Sets the money for a covered forward aside. A refusal changes nothing.
+    pub fn grant(&self, books: &mut dyn Books) -> Result<(), Refusal> {
+        books.check_sound()?;
+        self.check(books)?;
+        quota::check_payment(books)?;
+        let hash = &self.incoming.hash;
+        let granted_msat = purses::grant(books, hash).map_or(0, |grant| grant.msat());
+        // Parts of a payment look alike, so only their sum tells a further part from a repeated question.
+        let most_msat = offered_msat(books, hash).saturating_add(purses::incoming_msat(books, hash));
+        let total_msat = granted_msat.saturating_add(self.incoming.amount_msat).min(most_msat);
+        purses::raise(books, hash, Purse::Forwards, total_msat, Payer::Purse)?;
+        purses::hold(books, hash, purses::QUEUED_MS);
+        Ok(())
+    }
+
+    fn check(&self, books: &dyn Books) -> Result<(), Refusal> {
         let Self { funding, incoming, expiries, onward } = self;
         let (hash, payments) = (&incoming.hash, OtherChannels { books, keys_id: &ANY });
         let channels: Vec<&ChannelState> = books.channels_with(hash).iter().map(|id| books.channel(id)).collect();
@@ -42,13 +60,9 @@ impl Forward {
         if channel.sightings.spent.is_some() {
             return Rule::FundingSpent.refuse("the incoming channel has closed");
         }
-        // Our own payment would lose its order if it took long, and then rely on this HTLC.
         let has_outgoing =
             |channel: &&ChannelState| channel.ledger.htlcs().any(|(of, _)| of.outgoing && of.hash == *hash);
-        if payments.ordered_msat(hash) > 0 && channels.iter().any(has_outgoing) {
-            return Rule::PaymentCovered.refuse("a payment of ours has the same hash");
-        }
-        // The bound keeps a payment's HTLCs until the last has ended, so a peer could send the same money round and round.
+        // The ledgers keep a payment's HTLCs until the last has ended, and a peer could add to them for ever.
         if books.bound().is_some() && channels.iter().any(|channel| channel.ledger.has_paid(hash)) {
             return Rule::LossBound.refuse("a forward with the same hash was paid already");
         }
@@ -71,7 +85,7 @@ impl Forward {
             }
         }
         let onward: Vec<_> = onward.iter().flat_map(|of| books.channels_on(*of)).map(|id| books.channel(&id)).collect();
-        room::for_forward(books, incoming, &channels, &onward)
+        undefended::check_forward(books, incoming, &channels, &onward)
     }
 }
 
@@ -84,4 +98,99 @@ pub(super) fn check_own_payment(books: &dyn Books, hash: &Digest) -> Result<(), 
         return Rule::PaymentCovered.refuse(why);
     }
     Ok(())
+}
+
+/// What a step does to a channel's payments.
+pub(super) struct Step<'a> {
+    pub changed: &'a BTreeSet<Digest>,
+    /// The payments that draw more, each with its purse.
+    pub drawing: &'a [(Digest, Purse)],
+    /// The new outgoing HTLCs.
+    pub offered: Vec<Listed>,
+}
+
+/// Adds what a step leaves uncovered of forwards to its costs.
+pub(super) fn check_cover(
+    books: &dyn Books,
+    keys_id: &[u8; 32],
+    next: &mut ChannelState,
+    step: Step<'_>,
+    costs: &mut Costs,
+) -> Result<(), Refusal> {
+    let before = &books.channel(keys_id).ledger;
+    let others = OtherChannels { books, keys_id };
+    next.ledger.mark_strays(before, |hash| others.account(hash, before).exposed_msat() > others.repaid_msat(hash));
+    let is_forward = |hash: &&Digest| is_forward(books, hash) || step.drawing.contains(&(**hash, Purse::Forwards));
+    let uncovered = |ledger: &Ledger| -> Vec<_> {
+        let forwards = step.changed.iter().filter(is_forward);
+        forwards.map(|hash| (*hash, ledger.uncovered(before, hash, &step.offered, &others))).collect()
+    };
+    let found = uncovered(&next.ledger);
+    found.iter().for_each(|(hash, (rule, msat))| costs.add(*rule, Cost::Uncovered(*hash), *msat));
+    if books.bound().is_none() {
+        let paid = found.iter().map(|(hash, (_, msat))| (*hash, *msat)).collect();
+        undefended::admit(books, keys_id, next, &step.offered, &paid)?;
+        if uncovered(&next.ledger) != found {
+            return Rule::PaymentCovered
+                .refuse("a payment relies on a new incoming HTLC that no watchtower could claim");
+        }
+    }
+    Ok(())
+}
+
+/// Charges for a forward whose hash gets an invoice of ours, because payments to an invoice cover nothing.
+pub(crate) fn lose_cover(books: &mut dyn Books, hash: &Digest) -> Result<(), Refusal> {
+    let before = account(books, &ANY, &books.channel(&ANY).ledger, hash);
+    let after = Account { is_income: true, ledgers: before.ledgers.clone(), ..before };
+    let mut costs = Costs::default();
+    if let Some((rule, msat)) = after.loss_since(&before, OtherChannels { books, keys_id: &ANY }.repaid_msat(hash)) {
+        costs.add(rule, Cost::Uncovered(*hash), msat);
+    }
+    costs.pay(books, &ANY)
+}
+
+pub(crate) fn is_forward(books: &dyn Books, hash: &Digest) -> bool {
+    purses::grant(books, hash).is_some_and(|grant| grant.purse() == Purse::Forwards)
+}
+
+/// Returns the account of a payment, if one channel has this ledger.
+pub(super) fn account<'a>(books: &'a dyn Books, keys_id: &[u8; 32], ledger: &'a Ledger, hash: &Digest) -> Account<'a> {
+    let mut ledgers = books.ledgers_with(hash, keys_id);
+    ledgers.push(ledger);
+    Account { hash: *hash, ledgers, is_income: receipts::is_invoiced(books, hash), height: books.chain().height }
+}
+
+/// The guard's view of payments in all channels but one.
+pub(crate) struct OtherChannels<'a> {
+    pub books: &'a dyn Books,
+    pub keys_id: &'a [u8; 32],
+}
+
+impl Payments for OtherChannels<'_> {
+    fn elsewhere(&self, hash: &Digest) -> Vec<&Ledger> {
+        self.books.ledgers_with(hash, self.keys_id)
+    }
+
+    fn repaid_msat(&self, hash: &Digest) -> u64 {
+        purses::grant(self.books, hash).map_or(0, |grant| match grant.purse() {
+            Purse::Forwards => grant.repaid_msat(),
+            Purse::Order | Purse::Allowance | Purse::Probe => grant.msat(),
+        })
+    }
+
+    fn claim_msat(&self) -> u64 {
+        lapsed::claim_msat(self.books)
+    }
+
+    fn lapsed_msat(&self, hash: &Digest) -> u64 {
+        lapsed::excused_msat(self.books, hash)
+    }
+
+    fn is_income(&self, hash: &Digest) -> bool {
+        receipts::is_invoiced(self.books, hash)
+    }
+
+    fn height(&self) -> u32 {
+        self.books.chain().height
+    }
 }

@@ -17,7 +17,7 @@ use crate::{
     channel::{ChannelState, Digest},
     ledger::{DUST_SAT, Part, cost::EXPIRED},
     notes::Tally,
-    orders::Purpose,
+    purses::{self, Purse},
     receipts,
 };
 
@@ -51,7 +51,8 @@ impl Covers {
                 let fees_msat = fees_msat.saturating_sub(part.map_or(0, |part| claims_msat(books, &part)));
                 let msat = (cover_msat - left_msat).min(channel.sightings.on_chain.map_or(u64::MAX, |_| fees_msat));
                 let most_msat = *forwarded.entry(hash).or_insert_with(|| {
-                    offered_msat(books, &hash).saturating_sub(noted_msat(books, &Purpose::payment(&hash)))
+                    let forward = purses::grant(books, &hash).filter(|grant| grant.purse() == Purse::Forwards);
+                    forward.map_or(0, |grant| offered_msat(books, &hash).saturating_sub(grant.repaid_msat()))
                 });
                 let msat = msat.saturating_add(lapsed_msat(books, &hash)).min(most_msat);
                 note(books, Tally::lapsed(&hash), msat, 60 * DAY_MS);

@@ -5,7 +5,7 @@ use bitcoin::{Address, Network, OutPoint, Script, Transaction, TxOut};
 
 use super::{
     books::Books,
-    budget::{REPLACEABLE_MS, draw, note, noted_msat, take_allowance, use_pass},
+    budget::{REPLACEABLE_MS, check_allowance, draw, note, noted_msat, take_allowance, use_pass},
     repeats,
 };
 use crate::{
@@ -98,11 +98,11 @@ pub fn pay(
     let ordered_msat = draw(books, payout, more_msat);
     draw(books, payout.with_amount(more_msat), more_msat);
     repeats::count_payment(books, &payout, more_msat);
-    take_allowance(books, more_msat - ordered_msat).or_else(|shortfall| {
+    check_allowance(books, more_msat - ordered_msat).or_else(|shortfall| {
         let why = format!("the payment to {} {shortfall}", payee(script, network));
         Pass { purpose: payout, msat: more_msat }.refuse(Rule::OnchainOutputs, why)
     })?;
-    bound::spend(books, more_msat - ordered_msat)?;
+    take_allowance(books, more_msat - ordered_msat)?;
     let total_msat = noted_msat(books, first).saturating_add(more_msat);
     note(books, *first, total_msat, REPLACEABLE_MS);
     Ok(())

@@ -14,7 +14,7 @@ use holdfast_proto::{
 
 use crate::{
     guard::{Draft, Entry, Subject},
-    rules::{Rule, bound::room, channel::Bytes, ledger::Listed, spending::forward::Forward},
+    rules::{Rule, channel::Bytes, ledger::Listed, receipts, spending::forward::Forward},
     service::{
         channels::recorded_outpoint,
         method::Method,
@@ -59,12 +59,12 @@ impl<'a> Call<'a> {
                 };
                 *verdicts.borrow_mut() = steps.iter().map(verdict).collect::<Vec<Result<(), Error>>>();
                 // These are not refusals: strangers can cause them, and must not reach the journal or the alerts.
-                let obstacles: Vec<_> = forwards.iter().map(|forward| forward.check(draft).err()).collect();
+                let obstacles: Vec<_> = forwards.iter().map(|forward| forward.grant(draft).err()).collect();
                 declined.set(obstacles.iter().flatten().filter(|obstacle| obstacle.rule == Rule::LossBound).count());
                 let mut advice = advice.borrow_mut();
                 advice.obstacles =
                     obstacles.iter().map(|of| of.as_ref().map(ToString::to_string).unwrap_or_default()).collect();
-                advice.declined_payments = room::declined_payments(draft).iter().map(|hash| hash.0.to_vec()).collect();
+                advice.declined_payments = receipts::declined(draft).iter().map(|hash| hash.0.to_vec()).collect();
                 Ok(())
             }
         };
@@ -161,7 +161,7 @@ impl Part<'_> {
     fn decide(&self, draft: &mut Draft<'_>, more_to_come: bool) -> Result<(), Error> {
         let decision = self.decision.as_ref().map_err(Clone::clone)?;
         check_pause(draft, self.method)?;
-        decision.apply(draft, more_to_come)?;
+        draft.attempt(|draft| decision.apply(draft, more_to_come))?;
         draft.enter(self.entry.clone());
         Ok(())
     }

@@ -1,7 +1,5 @@
 //! Blocks that the leader shows the signer.
 
-use std::collections::BTreeSet;
-
 use bitcoin::{ScriptBuf, Transaction, consensus, secp256k1::PublicKey};
 use holdfast_proto::{
     error::Error,
@@ -15,11 +13,12 @@ use crate::{
     guard::Draft,
     keys::htlc_scripts,
     rules::{
-        bound,
+        bound::revoked,
         chain::{Block, Scripts},
         channel::{ChannelState, Funding},
         ledger::{Listed, Place, Side},
-        spending::{Books, lapsed::Covers, settle::settle_closed},
+        purses::{Draws, upgrade},
+        spending::{Books, lapsed::Covers},
     },
     service::{
         channels::recorded_parameters,
@@ -64,24 +63,18 @@ impl SignerCore {
     ) -> Result<(), Error> {
         let mut chain = draft.chain().clone();
         let Some(progress) = chain.connect(self.network, height, blocks)? else { return Ok(()) };
+        upgrade::ensure(draft)?;
         let change = |(keys_id, channel): ([u8; 32], &ChannelState)| {
             progress.apply(&keys_id, channel, self).map(|next| (keys_id, next))
         };
         let changed: Vec<_> = draft.channels().filter_map(change).collect();
-        // A block can take a payment's last pending HTLC away, and leave its account in open channels only.
-        let closing = changed.iter().filter(|(_, next)| next.sightings.spent.is_some());
-        let payments: BTreeSet<_> = closing.flat_map(|(keys_id, _)| draft.channel(keys_id).ledger.hashes()).collect();
+        let draws = Draws::before_blocks(draft);
         let covers = Covers::before_blocks(draft);
         changed.into_iter().for_each(|(keys_id, next)| draft.set_channel(keys_id, next));
         draft.set_chain(chain);
         covers.after_blocks(draft);
-        let has_payments =
-            |channel: &ChannelState| channel.ledger.has_ended() && channel.ledger.htlcs().next().is_some();
-        let mut closed: BTreeSet<_> =
-            draft.channels().filter(|(_, channel)| has_payments(channel)).map(|(id, _)| id).collect();
-        closed.extend(payments.iter().flat_map(|hash| draft.channels_with(hash)));
-        settle_closed(draft, &Vec::from_iter(closed));
-        bound::update_all(draft);
+        draws.after_blocks(draft);
+        revoked::forget_closed(draft);
         Ok(())
     }
 }

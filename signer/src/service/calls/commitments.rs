@@ -20,8 +20,7 @@ use crate::{
     keys::{ChannelKeys, CommitmentSignatures, Secret, secp, verify_holder_commitment},
     rules::{
         Rule, RulesConfig,
-        bound::Bound,
-        channel::{Bytes, ChannelState, Commitment, Countersigned, Early, Endorsement, Step, Verdict, decide, relay},
+        channel::{Bytes, ChannelState, Commitment, Countersigned, Early, Endorsement, Step, decide, relay},
         ledger::{Fees, Listed, Money, Side},
         pass::{Pass, Passes},
     },
@@ -61,17 +60,8 @@ impl<'a> Call<'a> {
             penalty_msat: money.penalty_msat(&signer.rules, &parameters, &fields),
             money,
         };
-        let keys_id = of.keys_id;
         self.if_repeated = Some(Rule::CommitmentNumber);
-        let rules = move |state: &ChannelState| {
-            let mut verdict = decide(&signer.rules, state, &step)?;
-            if let (Verdict::Next(next), Some(bound)) = (&mut verdict, Bound::of(&signer.rules)) {
-                let we_fund = next.fundings.first().is_some_and(|funding| funding.decoded().is_outbound_from_holder);
-                next.risk.sign(bound, &fields, &trimmed, we_fund);
-            }
-            Ok(verdict)
-        };
-        Decision::channel(keys_id, rules).then(move || {
+        self.step(of.keys_id, step).then(move || {
             let signatures = channel.keys.sign_counterparty_commitment(&parameters, &commitment)?;
             signer.metrics.signed(1 + signatures.htlcs.len());
             Ok(v1::SignCounterpartyCommitmentResponse {

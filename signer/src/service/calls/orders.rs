@@ -22,12 +22,12 @@ use crate::{
         node::NodeState,
         orders::{Kind, Purpose},
         pass::Pass,
+        purses,
         revocation::attribute,
         spending::{
             Books,
-            approval::{DAY_MS, Leaving, OfferInvoice, SignedOrder, give_back, verify},
+            approval::{DAY_MS, Leaving, OfferInvoice, SignedOrder, verify},
             budget::{allowance_msat, give_pass, valid_order},
-            in_use,
             outputs::payee,
             totals,
         },
@@ -89,10 +89,8 @@ impl<'a> Call<'a> {
         }
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             for hash in &hashes {
-                give_back(draft, hash);
-                in_use::end(draft, &Purpose::payment(hash));
+                purses::release(draft, hash);
                 totals::suspend(draft, hash);
-                draft.expected().remove(hash);
             }
             Ok(())
         };

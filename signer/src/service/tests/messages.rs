@@ -29,21 +29,3 @@ fn p4_with_a_bound_a_replica_signs_only_the_messages_that_an_operator_has_ordere
     side.core.set_revoked(&Identity::new("test", Role::Operator, "security").unwrap(), revoke).unwrap();
     assert_eq!(refused(sign(order(&operator, "yes", 600))), "order");
 }
-
-#[test]
-fn p9_a_receipt_that_was_admitted_needs_no_room_later() {
-    use crate::rules::{bound, channel::Bytes, receipts};
-    let (side, rules) = (Side::new(1), RulesConfig { max_daily_loss_sat: Some(1000), ..Default::default() });
-    side.core.guard.set_bound(bound::Bound::of(&rules).unwrap()).unwrap();
-    for lost_msat in [0, 1_001_000] {
-        let recorded = side.core.guard.decide(|draft| {
-            receipts::record(draft, &Bytes([1; 32]), 5000);
-            bound::lose(draft, lost_msat);
-            Ok(())
-        });
-        recorded.unwrap();
-        let request = v1::SignReceiptsRequest { term: 1, payment_hashes: vec![vec![1; 32]] };
-        let answer = side.core.sign_receipts(&side.caller, request).unwrap();
-        assert_eq!((answer.receipts.len(), answer.awaited_hashes.len()), (1, 0));
-    }
-}

@@ -8,14 +8,9 @@ use std::{
     thread,
 };
 
-use bitcoin::Amount;
 use holdfast_signer::{
     guard::{EmbeddedStore, Guard},
-    rules::{
-        bound::Stake,
-        channel::{Bytes, ChannelState},
-        spending::Books,
-    },
+    rules::channel::Bytes,
 };
 use zeroize::Zeroizing;
 
@@ -56,29 +51,6 @@ fn he_makes_a_payment_a_forward_just_before_its_reservation_expires() {
         world.mine(vec![]);
         assert_eq!(world.status().loss.unwrap().at_risk_sat, admitted_sat);
     }
-}
-
-#[test]
-fn he_overflows_the_stake_so_that_it_forgets_the_real_channels() {
-    let guard = guard();
-    let stake = |sat| Stake { sat, unclaimed_sat: sat, forwarded_sat: sat };
-    let set = |id: u8, sat: u64| {
-        let mut channel = ChannelState::default();
-        channel.risk.stake = stake(sat);
-        let stored = guard.decide(|draft| {
-            draft.set_channel([id; 32], channel.clone());
-            Ok(())
-        });
-        stored.unwrap();
-        guard.look(|draft| draft.stake())
-    };
-    // As much as 5,000 invented channels can have.
-    let invented_sat = 5_000 * Amount::MAX_MONEY.to_sat();
-    set(1, 20_000_000);
-    set(2, invented_sat);
-    assert_eq!(set(3, invented_sat), stake(u64::MAX));
-    set(2, 0);
-    assert_eq!(set(3, 0), stake(20_000_000));
 }
 
 #[test]

@@ -1,0 +1,72 @@
+//! Gives purses to a guard of version 0.5 or earlier, while payments are in flight.
+
+use holdfast_signer_kernel::{Limit, Payer, Purse, Purses};
+
+use super::{book, grant, in_channels, probes::is_probe, raise, with_kernel};
+use crate::{
+    Refusal,
+    allowance::day,
+    channel::Digest,
+    notes::Tally,
+    orders::{Kind, Purpose},
+    receipts,
+    spending::{
+        Books,
+        approval::DAY_MS,
+        budget::{noted_msat, valid_order},
+        life,
+        settle::{ANY, offered_msat},
+    },
+};
+
+/// Creates the purses if the guard has none. Call it before each decision.
+pub fn ensure(books: &mut dyn Books) -> Result<(), Refusal> {
+    if books.purses().is_some() || books.check_sound().is_err() {
+        return Ok(());
+    }
+    books.set_purses(Purses::default());
+    carry_over_spending(books);
+    let hashes = in_channels(books);
+    hashes.iter().try_for_each(|hash| inherit(books, hash))?;
+    book(books, hashes);
+    Ok(())
+}
+
+/// Grants the HTLCs of a hash that an earlier version has signed for, even beyond their purse.
+pub(crate) fn inherit(books: &mut dyn Books, hash: &Digest) -> Result<(), Refusal> {
+    let drawn_msat = offered_msat(books, hash);
+    // This note has the ordered part of HTLCs that have outlasted their order.
+    let covered_msat = noted_msat(books, &Tally::covered(hash));
+    let ordered_msat = life::room_msat(books, hash);
+    let is_reserved = valid_order(books, &Purpose::payment(hash)).is_some_and(|note| note.kind == Kind::Allowed);
+    let has_come_in = books.ledgers_with(hash, &ANY).iter().any(|ledger| ledger.cover_msat(hash, 0) > 0);
+    let purse = match grant(books, hash) {
+        Some(grant) => grant.purse(),
+        None if is_probe(books, hash) || covered_msat == u64::MAX => Purse::Probe,
+        None if is_reserved || receipts::is_invoiced(books, hash) => Purse::Allowance,
+        // Version 0.4 has also noted a forward as covered, once its money had come in.
+        None if has_come_in && ordered_msat < drawn_msat => Purse::Forwards,
+        None if ordered_msat.max(covered_msat) > 0 => Purse::Order,
+        None => Purse::Allowance,
+    };
+    if purse == Purse::Order {
+        // If its cap has no room, the next line grants all of it.
+        let _ = raise(books, hash, purse, drawn_msat.min(ordered_msat), Payer::Purse);
+    }
+    raise(books, hash, purse, drawn_msat, Payer::Upgrade)
+}
+
+/// Reservations of the allowance become grants when their HTLCs show, so they must not count as spent too.
+fn carry_over_spending(books: &mut dyn Books) {
+    let today = books.today();
+    let notes = (0..Purpose::BUCKETS).filter_map(|bucket| books.orders(bucket)).flat_map(|notes| notes.0.values());
+    let reserved = notes.filter(|it| it.kind == Kind::Allowed && day(it.until_ms.saturating_sub(DAY_MS)) == today.day);
+    let allowed_msat = reserved.map(|note| note.left_msat).fold(today.former_allowance_msat, u64::saturating_sub);
+    // With a bound, this note includes what the allowance has paid.
+    let lost_msat =
+        noted_msat(books, &Tally::lost(today.day)).saturating_sub(books.bound().map_or(0, |_| allowed_msat));
+    for (limit, msat) in [(Limit::Allowance, allowed_msat), (Limit::Total, lost_msat)] {
+        // An upgrade is never refused.
+        let _ = with_kernel(books, |kernel| kernel.spend(limit, msat, Payer::Upgrade));
+    }
+}
