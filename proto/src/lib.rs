@@ -2,6 +2,7 @@
 //!
 //! - [`signer`], [`node`], [`front`]: the generated messages; [`lightning`]: conversions to LDK's types and back;
 //! - [`roles`]: who may make which call; [`scid`]: short channel ids as text;
+//! - [`shares`]: the parts of the loss bound; [`closing`]: what closes can cost on top of it;
 //! - [`encoded`]: gRPC with messages that stay encoded;
 //! - [`error`]: why a call failed, and what to do;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
@@ -36,6 +37,7 @@
 // Before the modules, because they use its macros.
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
+pub mod closing;
 pub mod encoded;
 pub mod error;
 pub mod front;

@@ -1,23 +1,18 @@
 //! How the signers divide `rules.max_daily_loss_sat`.
 //!
-//! Up to half of the bound is kept for on-chain fees. The rest is the *risk budget*, and most numbers here are percentages
-//! of that. A kind of work stops when the budget's whole use reaches its number. What strangers can cause stops first, so
-//! the room above it is always the operator's.
+//! Up to half of the bound is kept for on-chain fees. The rest is the *risk budget*, which forwards and the daily allowance
+//! share.
 
 use crate::signer::v1::{GetStatusResponse, Loss};
 
-/// Forwards and probes, which strangers can hold for weeks.
+/// Signers before 0.6 stop each kind of work when the risk budget's use reaches one of these five percentages.
 pub const FORWARDS: u64 = 50;
-/// Money that comes into a channel from which the signers could not get it back alone.
 pub const EXPOSED: u64 = 60;
-/// Our payments without an order.
 pub const UNORDERED: u64 = 70;
-/// The node asks nobody before it raises the fee rate of its commitments. So it keeps their fees within this share, which
-/// is free above [`UNORDERED`].
 pub const COMMITMENT_FEES: u64 = 20;
-/// Our payments with an order. They take no room but a few satoshi of rounding, so nothing above can stop them.
 pub const ORDERED: u64 = 95;
-/// The largest forward that a channel announces. It must fit beside the use of an idle node.
+
+/// A channel announces at most this percentage of the risk budget for one forward.
 pub const ONE_FORWARD: u64 = 40;
 
 /// Percentages of the whole bound: the default of the daily allowance, the watchtower's extra fees, and the most that the
