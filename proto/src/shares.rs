@@ -5,7 +5,8 @@
 
 use crate::signer::v1::{GetStatusResponse, Loss};
 
-/// Signers before 0.6 stop each kind of work when the risk budget's use reaches one of these five percentages.
+/// Signers before 0.6 stop each kind of work when the risk budget's use reaches one of these five percentages. Later
+/// ones use only [`EXPOSED`], for the largest channel without anchors of a node that has no `rules.channel_places`.
 pub const FORWARDS: u64 = 50;
 pub const EXPOSED: u64 = 60;
 pub const UNORDERED: u64 = 70;

@@ -53,6 +53,7 @@ impl<'a> Call<'a> {
             let newest_term = node.term.newest;
             let (leader, silent) = signer.leader().of(newest_term);
             let allowance = signer.guard.look(|draft| Allowance::of(draft));
+            let worst_day = signer.worst_day();
             Ok(v1::GetNodeInfoResponse {
                 node_id: signer.identity.public_key().serialize().to_vec(),
                 network: signer.network.to_string(),
@@ -79,7 +80,8 @@ impl<'a> Call<'a> {
                 revoked: node.revoked.iter().cloned().collect(),
                 setup: signer.setup(),
                 waiting_orders: signer.guard.look(|draft| quorum::request_ids(draft)),
-                loss: Some(signer.loss()),
+                loss: worst_day.loss,
+                on_top_of_worst_day: worst_day.on_top_of_worst_day().unwrap_or_default(),
                 limits: signer.limits(),
             })
         })

@@ -138,16 +138,11 @@ impl SignerCore {
         let not_ready = self.not_ready();
         let node = self.guard.node();
         let (allowance, chain_height) = self.guard.look(|draft| (Allowance::of(draft), draft.chain().height));
-        let mut uncapped_operators = self.approvers.clone().unwrap_or_default();
-        self.guard.look(|draft| uncapped_operators.retain(|name| !draft.daily_orders_sat().contains_key(name)));
         v1::GetStatusResponse {
-            uncapped_operators,
-            every_operator_may_order: self.approvers.is_none(),
             daily_allowance_sat: allowance.daily_sat,
             spent_today_sat: allowance.spent_sat,
             default_allowance: node.limits.daily_allowance_sat.is_none(),
             chain_height,
-            loss: Some(self.loss()),
             limits: self.limits(),
             node_id: self.identity.public_key().serialize().to_vec(),
             network: self.network.to_string(),
@@ -161,6 +156,19 @@ impl SignerCore {
             version: env!("CARGO_PKG_VERSION").into(),
             paused_by: node.pause.as_ref().map(|pause| pause.by.clone()).unwrap_or_default(),
             revoked: node.revoked.iter().cloned().collect(),
+            ..self.worst_day()
+        }
+    }
+
+    /// The part of the status that tells what a day with a hijacked replica can cost.
+    pub(super) fn worst_day(&self) -> v1::GetStatusResponse {
+        let mut uncapped_operators = self.approvers.clone().unwrap_or_default();
+        self.guard.look(|draft| uncapped_operators.retain(|name| !draft.daily_orders_sat().contains_key(name)));
+        v1::GetStatusResponse {
+            loss: Some(self.loss()),
+            uncapped_operators,
+            every_operator_may_order: self.approvers.is_none(),
+            ..Default::default()
         }
     }
 }
