@@ -17,4 +17,4 @@ else
   fi
 fi
 # The search for thefts takes ten times as long as the other tests together, and they must suffice.
-exec "$mutants" mutants --package holdfast-signer-kernel --gitignore true --output target "$@" -- -- --skip floor::
+exec "$mutants" mutants --package holdfast-signer-kernel --gitignore true --output target "$@" -- -- --skip search::

@@ -40,14 +40,26 @@ pub struct Spending {
 }
 
 impl Spending {
-    /// Today's spending.
-    pub fn on(&self, now_ms: u64) -> Self {
-        let day = day(now_ms);
-        // Another signer's clock may be past midnight already. Going back would let a thief reset the allowance again
-        // and again.
-        if (day..=day + 1).contains(&self.day) { self.clone() } else { Self { day, ..Self::default() } }
+    /// Returns today's spending. `mined_ms` is the time of the main network's newest block, on that network.
+    ///
+    /// Whoever can set a signer's clock could otherwise renew all daily limits at will.
+    pub fn on(&self, now_ms: u64, mined_ms: Option<u64>) -> Self {
+        let today = day(now_ms);
+        let proven = mined_ms.map(|ms| day(ms + BLOCK_LAG_MS));
+        let begins = today > self.day && proven.is_none_or(|proven| today <= proven);
+        // Only a clock that no block has checked can have been that far ahead, and it must not stop the days. One day is
+        // no mistake: another signer's clock may be past midnight already.
+        let was_mistaken = self.day > today.max(proven.unwrap_or(0)) + 1;
+        match (begins, was_mistaken) {
+            (true, _) => Self { day: today, ..Self::default() },
+            (_, true) => Self { day: proven.unwrap_or(today), ..Self::default() },
+            _ => self.clone(),
+        }
     }
 }
+
+/// A day can begin although the newest block's time is this much short of midnight.
+const BLOCK_LAG_MS: u64 = 3 * 3600 * 1000;
 
 /// Days since 1970. They begin at midnight UTC.
 pub fn day(now_ms: u64) -> u64 {
@@ -63,15 +75,32 @@ mod tests {
     #[test]
     fn each_day_begins_with_nothing_spent() {
         let spent = Spending { day: 1, former_allowance_msat: 5, fees_msat: 7, deadline_fees_msat: 8, funded_msat: 9 };
-        assert_eq!(spent.on(2 * DAY_MS - 1), spent);
-        assert_eq!(spent.on(2 * DAY_MS), Spending { day: 2, ..Spending::default() });
+        assert_eq!(spent.on(2 * DAY_MS - 1, None), spent);
+        assert_eq!(spent.on(2 * DAY_MS, None), Spending { day: 2, ..Spending::default() });
     }
 
     #[test]
     fn a_signer_whose_clock_is_late_does_not_begin_the_day_again() {
         let spent = Spending { day: 2, former_allowance_msat: 5, ..Spending::default() };
-        assert_eq!(spent.on(2 * DAY_MS - 1), spent);
-        assert_eq!(spent.on(DAY_MS - 1).former_allowance_msat, 0, "a clock that was far ahead must not stop the days");
+        assert_eq!(spent.on(2 * DAY_MS - 1, None), spent);
+        assert_eq!(
+            spent.on(DAY_MS - 1, None).former_allowance_msat,
+            0,
+            "a clock that was far ahead must not stop the days"
+        );
+    }
+
+    #[test]
+    fn p4_no_clock_renews_the_limits_on_the_main_network() {
+        const HOUR_MS: u64 = 3600 * 1000;
+        let spent = Spending { day: 10, fees_msat: 5, ..Spending::default() };
+        let evening_ms = 10 * DAY_MS + 21 * HOUR_MS;
+        for date in [0, 8, 9, 10, 11, 12, 400] {
+            assert_eq!(spent.on(date * DAY_MS, Some(evening_ms - 1)), spent, "day {date}");
+        }
+        assert_eq!(spent.on(11 * DAY_MS, Some(evening_ms)), Spending { day: 11, ..Spending::default() });
+        assert_eq!(spent.on(15 * DAY_MS, Some(13 * DAY_MS)), spent, "old blocks do not begin old days");
+        assert_eq!(spent.on(0, Some(5 * DAY_MS)).day, 5, "an earlier version has believed a wrong clock");
     }
 
     #[test]

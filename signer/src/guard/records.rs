@@ -504,9 +504,12 @@ impl Books for Draft<'_> {
     }
 
     fn today(&self) -> Spending {
+        // On test networks, blocks cost nothing and can pause for days.
+        let is_main = self.node().network.parse() == Ok(bitcoin::Network::Bitcoin);
+        let mined_ms = if is_main { self.chain().time().map(|secs| u64::from(secs) * 1000) } else { None };
         match self.changed.get(&Name::Spending) {
-            Some(Record::Spending(spending)) => spending.on(self.now_ms),
-            _ => self.records.spending.on(self.now_ms),
+            Some(Record::Spending(spending)) => spending.on(self.now_ms, mined_ms),
+            _ => self.records.spending.on(self.now_ms, mined_ms),
         }
     }
 

@@ -277,7 +277,7 @@ impl<'a> Survey<'a> {
                         stake,
                         *scope,
                         feerate,
-                        self.rules.max_daily_loss_sat.is_some(),
+                        self.rescue.rules.max_daily_loss_sat.is_some(),
                     );
                 }
                 guarded.push(&*record.state);

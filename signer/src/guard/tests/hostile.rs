@@ -100,7 +100,7 @@ fn store() -> Arc<EmbeddedStore> {
         draft.set_channel(ID, channel);
         let order = Order { left_msat: 1, until_ms: u64::MAX, kind: orders::Kind::Ordered };
         draft.set_order(Purpose::push(), Some(order));
-        draft.set_spending(Spending::default().on(u64::MAX));
+        draft.set_spending(Spending::default().on(u64::MAX, None));
         draft.set_chain(ChainView::of_height(100));
         Ok(())
     };

@@ -1,6 +1,9 @@
 //! Single thefts, each beside an honest case that is free.
 
-use holdfast_proto::lightning::{CommitmentFields, CommitmentNumber};
+use holdfast_proto::{
+    error::Error,
+    lightning::{CommitmentFields, CommitmentNumber},
+};
 use lightning::{ln::chan_utils::HTLCOutputInCommitment, types::payment::PaymentHash};
 
 use super::*;
@@ -26,12 +29,26 @@ fn with(balance_msat: u64, htlcs: &[Listed]) -> Ledger {
 /// A node with an incoming HTLC in its first channel, and an outgoing one in its second.
 fn forwarding(incoming_expiry: u32, outgoing_expiry: u32) -> Node {
     let ledgers = vec![with(0, &[htlc(false, incoming_expiry)]), with(0, &[htlc(true, outgoing_expiry)])];
-    Node { ledgers, ..Node::default() }
+    Node::with(ledgers)
 }
 
 /// What it costs to let the incoming HTLC fail.
 fn cost_of_failing(node: &Node) -> u64 {
-    node.judge(0, |ledger| commit_next(ledger, THEIRS, &money(0, &[]))).0.total_msat()
+    cost(node, 0, &money(0, &[])).1
+}
+
+/// The rule that refuses the peer's next commitment without an allowance, and what an allowance pays for it.
+fn cost(node: &Node, of: usize, money: &Money) -> (Option<Rule>, u64) {
+    let after = |allowance_msat| node.clone().allowing(allowance_msat).after(of, |it| commit_next(it, THEIRS, money));
+    let refuses = |by: &Rule| matches!(after(0), Err(Error::Refused { rule, .. }) if rule == by.name());
+    (Rule::ALL.iter().copied().find(refuses), after(u64::MAX).unwrap().spent_msat())
+}
+
+/// Replaces one side's commitment in the first channel, and returns the use of the allowance.
+fn update(node: &mut Node, side: Side, money: &Money) -> u64 {
+    node.change(0, |ledger| commit_next(ledger, side, money)).unwrap();
+    node.change(0, |ledger| ledger.revoke(side, OLDER)).unwrap();
+    node.spent_msat()
 }
 
 /// LDK does that to save its channel. Until then, the peer could still claim the outgoing one.
@@ -43,89 +60,59 @@ fn an_incoming_htlc_may_fail_when_it_expires() {
 
 #[test]
 fn income_cannot_be_passed_on() {
-    let mut node = Node { ledgers: vec![with(0, &[htlc(false, 1140)]), opened(UNIT)], ..Node::default() };
-    let forward = |node: &Node| node.judge(1, |ledger| commit_next(ledger, THEIRS, &money(0, &[htlc(true, 1100)]))).0;
-    assert_eq!(forward(&node).total_msat(), 0);
-    node.income.insert(hash(0));
-    assert_eq!(forward(&node).parts, [(Rule::PaymentCovered, Some(hash(0)), UNIT)]);
+    let mut node = Node::with(vec![with(0, &[htlc(false, 1140)]), opened(UNIT)]);
+    let forward = money(0, &[htlc(true, 1100)]);
+    assert_eq!(cost(&node, 1, &forward), (None, 0));
+    node.invoice(hash(0));
+    assert_eq!(cost(&node, 1, &forward), (Some(Rule::PaymentCovered), UNIT));
 }
 
 #[test]
 fn a_channel_that_nobody_funded_covers_nothing() {
-    let mut node = Node { ledgers: vec![with(0, &[htlc(false, 1140)]), opened(UNIT)], ..Node::default() };
-    node.ledgers[0].backed = false;
-    let (cost, _) = node.judge(1, |ledger| commit_next(ledger, THEIRS, &money(0, &[htlc(true, 1100)])));
-    assert_eq!(cost.parts, [(Rule::PaymentCovered, Some(hash(0)), UNIT)]);
+    let mut node = Node::with(vec![with(0, &[htlc(false, 1140)]), opened(UNIT)]);
+    node.ledger_mut(0).backed = false;
+    assert_eq!(cost(&node, 1, &money(0, &[htlc(true, 1100)])), (Some(Rule::PaymentCovered), UNIT));
 }
 
 #[test]
 fn each_cost_names_its_rule() {
     let node = forwarding(1140, 1100);
-    let rule = |of, money: &Money| node.judge(of, |ledger| commit_next(ledger, THEIRS, money)).0.parts[0].0;
     // The peer has taken the outgoing HTLC without its preimage.
-    assert_eq!(rule(1, &money(0, &[])), Rule::PaymentPreimage);
-    assert_eq!(rule(0, &money(0, &[])), Rule::PaymentCovered);
-    assert_eq!(rule(0, &money(0, &[htlc(false, 1139)])), Rule::PaymentExpiry);
-    let node = Node::new(&[UNIT]);
-    let (cost, _) = node.judge(0, |ledger| commit_next(ledger, THEIRS, &money(0, &[])));
-    assert_eq!(cost.parts, [(Rule::Balance, None, UNIT)]);
+    assert_eq!(cost(&node, 1, &money(0, &[])), (Some(Rule::PaymentPreimage), UNIT));
+    assert_eq!(cost(&node, 0, &money(0, &[])), (Some(Rule::PaymentCovered), UNIT));
+    assert_eq!(cost(&node, 0, &money(0, &[htlc(false, 1139)])), (Some(Rule::PaymentExpiry), UNIT));
+    assert_eq!(cost(&Node::new(&[UNIT]), 0, &money(0, &[])), (Some(Rule::Balance), UNIT));
 }
 
 /// Two payments of one hash leave in one commitment. One fails, the other does not.
 #[test]
-fn the_allowance_gets_back_only_what_it_has_paid_today() {
-    let step = |node: &mut Node, day, money: &Money| {
-        let (cost, after) = node.judge(0, |ledger| {
-            ledger.begin_day(day);
-            commit_next(ledger, THEIRS, money);
-            ledger.revoke(THEIRS, OLDER);
-        });
-        node.accept(0, after, &cost);
-        (cost.total_msat(), cost.returned_msat)
-    };
-    for (failed_on, returned) in [(1, UNIT), (2, 0)] {
-        let mut node = Node::new(&[2 * UNIT]);
-        assert_eq!(step(&mut node, 1, &money(0, &[htlc(true, 1100); 2])), (2 * UNIT, 0));
-        assert_eq!(step(&mut node, failed_on, &money(UNIT, &[htlc(true, 1100)])), (0, returned));
+fn the_allowance_gets_back_only_what_has_failed() {
+    for days in [0, 1] {
+        let mut node = Node::new(&[2 * UNIT]).allowing(2 * UNIT);
+        assert_eq!(update(&mut node, THEIRS, &money(0, &[htlc(true, 1100); 2])), 2 * UNIT);
+        node.day += days;
+        assert_eq!(update(&mut node, THEIRS, &money(UNIT, &[htlc(true, 1100)])), UNIT);
         let preimages = vec![(hash(0), hash(0))];
-        assert_eq!(step(&mut node, failed_on, &Money { preimages, ..money(UNIT, &[]) }), (0, 0));
-        assert_eq!(node.ledgers[0].charges, BTreeMap::new());
+        assert_eq!(update(&mut node, THEIRS, &Money { preimages, ..money(UNIT, &[]) }), UNIT);
+        node.day += 1;
+        assert_eq!(node.spent_msat(), 0);
     }
-    // An order has paid for the first, and does not count any more.
-    let mut node = Node { orders: BTreeMap::from([(hash(0), UNIT)]), ..Node::new(&[2 * UNIT]) };
-    assert_eq!(step(&mut node, 1, &money(UNIT, &[htlc(true, 1100)])), (0, 0));
-    node.orders.clear();
-    assert_eq!(step(&mut node, 1, &money(0, &[htlc(true, 1100); 2])), (UNIT, 0));
-    assert_eq!(step(&mut node, 1, &money(2 * UNIT, &[])), (0, UNIT));
 }
 
 /// A thief gives the allowance to a peer. Then a customer pays us, and the thief keeps the preimage from the signer.
 #[test]
 fn income_does_not_refill_the_allowance() {
-    let mut node = Node { ledgers: vec![with(UNIT, &[htlc(false, 1140)])], ..Node::default() };
-    let mut change = |money: Money| {
-        let mut sum = (0, 0);
-        for side in [THEIRS, Side::Holder] {
-            let (cost, after) = node.judge(0, |ledger| {
-                commit_next(ledger, side, &money);
-                ledger.revoke(side, OLDER);
-            });
-            node.accept(0, after, &cost);
-            sum = (sum.0 + cost.total_msat(), sum.1 + cost.returned_msat);
-        }
-        sum
-    };
-    assert_eq!(change(money(0, &[htlc(false, 1140)])), (UNIT, 0));
-    assert_eq!(change(money(UNIT, &[])), (0, 0));
-    // A peer that pays back what it got without a payment refills it.
-    assert_eq!(change(money(2 * UNIT, &[])), (0, UNIT));
+    let mut node = Node::with(vec![with(UNIT, &[htlc(false, 1140)])]).allowing(UNIT);
+    for money in [money(0, &[htlc(false, 1140)]), money(UNIT, &[])] {
+        assert_eq!([THEIRS, Side::Holder].map(|side| update(&mut node, side, &money)), [UNIT; 2]);
+    }
 }
 
 /// The peer broadcasts its commitment, and reveals its secret afterwards. It can still claim the outgoing HTLC.
 #[test]
 fn what_is_on_the_chain_is_not_revoked() {
     let mut node = forwarding(1140, 1100);
-    let ledger = &mut node.ledgers[1];
+    let ledger = node.ledger_mut(1);
     ledger.keep_only(Place::Commitment(THEIRS, NEWER));
     ledger.revoke(THEIRS, NEWER);
     commit_next(ledger, Side::Holder, &money(UNIT, &[]));
@@ -136,7 +123,7 @@ fn what_is_on_the_chain_is_not_revoked() {
 fn what_was_claimed_on_the_chain_was_paid() {
     let closed = |reclaimed: bool| {
         let mut node = forwarding(1140, 1100);
-        let ledger = &mut node.ledgers[1];
+        let ledger = node.ledger_mut(1);
         ledger.keep_only(Place::Commitment(THEIRS, NEWER));
         ledger.resolve_on_chain(Place::Commitment(THEIRS, NEWER), &htlc(true, 1100), !reclaimed);
         node
@@ -147,16 +134,9 @@ fn what_was_claimed_on_the_chain_was_paid() {
     // We claim the incoming HTLC. Then the payment is over, in both channels.
     let mut node = closed(false);
     let claimed = Money { preimages: vec![(hash(0), hash(0))], ..money(UNIT, &[]) };
-    for side in [THEIRS, Side::Holder] {
-        let (cost, after) = node.judge(0, |ledger| {
-            commit_next(ledger, side, &claimed);
-            ledger.revoke(side, OLDER);
-        });
-        assert_eq!(cost.total_msat(), 0);
-        node.accept(0, after, &cost);
-    }
-    assert_eq!(node.ledgers.iter().map(|ledger| ledger.hashes().len()).sum::<usize>(), 0);
-    assert_eq!(node.ledgers.iter().map(|ledger| ledger.book_msat).collect::<Vec<_>>(), [UNIT as i64, 0]);
+    assert_eq!([THEIRS, Side::Holder].map(|side| update(&mut node, side, &claimed)), [0; 2]);
+    let left = node.channels.iter().map(|of| (of.ledger.htlcs.len(), of.ledger.book_msat()));
+    assert_eq!(left.collect::<Vec<_>>(), [(0, UNIT as i64), (0, 0)]);
 }
 
 /// Two equal HTLCs, of which one has timed out on the chain. The peer may have claimed the other.
@@ -171,15 +151,9 @@ fn one_timeout_brings_back_one_htlc() {
 
 #[test]
 fn rounding_does_not_add_up() {
-    let mut node = Node::new(&[UNIT]);
-    let mut paid_msat = 0;
+    let mut node = Node::new(&[UNIT]).allowing(UNIT);
     for lost_msat in (999..100_000).step_by(999) {
-        let (cost, after) = node.judge(0, |ledger| {
-            commit_next(ledger, THEIRS, &money(UNIT - lost_msat, &[]));
-            ledger.revoke(THEIRS, OLDER);
-        });
-        node.accept(0, after, &cost);
-        paid_msat += cost.total_msat();
+        let paid_msat = update(&mut node, THEIRS, &money(UNIT - lost_msat, &[]));
         assert!(paid_msat + 999 >= lost_msat, "{lost_msat}msat are gone, and {paid_msat} were paid");
     }
 }
@@ -188,7 +162,7 @@ fn rounding_does_not_add_up() {
 #[test]
 fn equal_parts_of_a_payment_end_in_any_order() {
     let part = htlc(false, 1140);
-    let mut node = Node { ledgers: vec![with(0, &[part; 3])], ..Node::default() };
+    let mut node = Node::with(vec![with(0, &[part; 3])]);
     let claimed = |balance, parts: &[Listed]| Money { preimages: vec![(hash(0), hash(0))], ..money(balance, parts) };
     // Two are claimed, and one fails.
     let ends = [
@@ -198,16 +172,11 @@ fn equal_parts_of_a_payment_end_in_any_order() {
         (THEIRS, claimed(2 * UNIT, &[])),
     ];
     for (side, money) in ends {
-        assert!(!node.ledgers[0].is_settled());
-        let (cost, after) = node.judge(0, |ledger| {
-            commit_next(ledger, side, &money);
-            ledger.revoke(side, OLDER);
-        });
-        assert_eq!((cost.total_msat(), cost.returned_msat), (0, 0));
-        node.accept(0, after, &cost);
+        assert!(!node.channels[0].ledger.is_settled());
+        assert_eq!(update(&mut node, side, &money), 0);
     }
-    assert!(node.ledgers[0].is_settled());
-    assert_eq!((node.ledgers[0].book_msat, node.ledgers[0].htlcs.len()), (2 * UNIT as i64, 0));
+    assert!(node.channels[0].ledger.is_settled());
+    assert_eq!((node.channels[0].ledger.book_msat(), node.channels[0].ledger.htlcs.len()), (2 * UNIT as i64, 0));
 }
 
 /// Each commitment claims as many HTLCs as there can be, and its balance fits none of them. This must not take long, nor
@@ -218,17 +187,16 @@ fn hostile_amounts_do_no_harm() {
     let listed = |i: u64| Listed {
         hash: hash(i % 3),
         outgoing: i.is_multiple_of(2),
-        expiry: 499_999_999,
+        expiry: 1100,
         amount_msat: coins - i * i * 10_007,
     };
     let htlcs: Vec<_> = (0..966).map(listed).collect();
     let preimages: Vec<_> = (0..3).map(|i| (hash(i), hash(i))).collect();
-    let mut node = Node::new(&[coins, coins]);
+    let mut node = Node::new(&[coins, coins]).allowing(u64::MAX);
     for _ in 0..2 {
         for (of, balance) in [(0, coins), (1, 0)] {
             for money in [money(balance, &htlcs), Money { preimages: preimages.clone(), ..money(coins / 2 + 1, &[]) }] {
-                let (cost, after) = node.judge(of, |ledger| commit_next(ledger, THEIRS, &money));
-                node.accept(of, after, &cost);
+                node = node.after(of, |ledger| commit_next(ledger, THEIRS, &money)).unwrap_or(node);
             }
         }
     }

@@ -112,7 +112,7 @@ impl World {
         let balances: Vec<_> = channels.iter().map(|channel| channel.money(Side::Holder).balance_msat).collect();
         Self {
             seed,
-            node: Node::new(&balances),
+            node: Node::new(&balances).allowing(u64::MAX),
             channels,
             dice: Dice(seed),
             payment: (0, 0),
@@ -150,7 +150,7 @@ impl World {
         self.payment.1 += 1;
         let (hash, preimage) = payment(self.payment.0);
         if !is_repeated && self.dice.roll(3) == 0 {
-            self.node.income.insert(hash);
+            self.node.invoice(hash);
         }
         let expiry = HEIGHT + 200 + self.dice.roll(3) as u32;
         self.offer(of, Listed { hash, outgoing: false, expiry, amount_msat }, preimage, Origin::Peer);
@@ -171,7 +171,7 @@ impl World {
                 self.offer(of, listed, preimage, Origin::Own);
             }
         }
-        self.node.orders.insert(hash, ordered_msat);
+        self.node.grant(hash, ordered_msat);
     }
 
     /// Often too small for an output, and often too close to others for the balance to tell them apart.
@@ -297,7 +297,7 @@ impl World {
         let Some(htlc) = self.channels[of].htlcs.get_mut(&id) else { return };
         htlc.origin = Origin::Decided;
         let (listed, preimage) = (htlc.listed, htlc.preimage);
-        if self.node.income.contains(&listed.hash) {
+        if crate::receipts::is_invoiced(&self.node, &listed.hash) {
             let claims = self.dice.roll(4) > 0;
             return self.end(of, id, claims);
         }
@@ -318,21 +318,21 @@ impl World {
         if self.history.len() > 40 {
             self.history.pop_front();
         }
-        let (cost, after) = self.node.judge_with(of, self.is_complete(of), change);
-        let is_older = |payment: Option<&Digest>| payment.is_some_and(|hash| self.older.contains(hash));
-        let costs = cost.parts.iter().any(|(_, payment, _)| !is_older(payment.as_ref()));
-        let returns = cost.returned_msat > 0 && self.older.is_empty();
-        let ordered_msat = |hash: &Digest| self.node.orders.get(hash).copied().unwrap_or(0);
-        let exceeds =
-            cost.paid.iter().any(|Paid { hash, msat, .. }| *msat > ordered_msat(hash) && !is_older(Some(hash)));
+        self.node.set_complete(of, self.is_complete(of));
+        // Nobody knows what covers the payments that began before an upgrade.
+        let mut after = self.node.channels[of].ledger.clone();
+        change(&mut after);
+        let has_older =
+            after.changed_since(&self.node.channels[of].ledger).iter().any(|hash| self.older.contains(hash));
+        let spent_msat = self.node.spent_msat();
+        let verdict = self.node.change(of, |ledger| *ledger = after);
         assert!(
-            !costs && !returns && !exceeds,
-            "HOLDFAST_SEED={}: {cost:?}\n{:#?}\nbefore: {:#?}\nafter: {after:#?}",
+            verdict.is_ok() && (has_older || self.node.spent_msat() <= spent_msat),
+            "HOLDFAST_SEED={}: {verdict:?}\n{:#?}\n{:#?}",
             self.seed,
             self.history,
-            self.node.ledgers[of]
+            self.node.channels[of].ledger
         );
-        self.node.accept(of, after, &cost);
     }
 
     /// Forgets the ledgers, as if an earlier version had signed everything.
@@ -341,28 +341,28 @@ impl World {
         self.older = pending.map(|htlc| htlc.listed.hash).collect();
         // Nobody sends one of them again.
         self.payment.1 = 0;
-        self.node.ledgers.iter_mut().for_each(|ledger| *ledger = Ledger::default());
+        (0..self.channels.len()).for_each(|of| *self.node.ledger_mut(of) = Ledger::default());
     }
 
     fn is_complete(&self, of: usize) -> bool {
         let Channel { newest, unrevoked, .. } = &self.channels[of];
         [Side::Holder, Side::Counterparty].into_iter().all(|side| {
             let (newest, unrevoked) = (newest[side as usize], unrevoked[side as usize]);
-            let ledger = &self.node.ledgers[of];
+            let ledger = &self.node.channels[of].ledger;
             ledger.has(side, newest) && (!unrevoked || ledger.has(side, newest - 1))
         })
     }
 
     /// Once every commitment is known, the channel counts, as in `spending/settle.rs`.
     fn complete(&mut self, of: usize) {
-        self.node.ledgers[of].backed |= self.is_complete(of);
+        self.node.ledger_mut(of).backed |= self.is_complete(of);
     }
 
     /// The ledgers have forgotten every payment that is over.
     fn check_closed(&self) {
         let pending = self.channels.iter().flat_map(|channel| channel.htlcs.values());
         let pending: BTreeSet<Digest> = pending.map(|htlc| htlc.listed.hash).collect();
-        for ledger in &self.node.ledgers {
+        for ledger in self.node.channels.iter().map(|channel| &channel.ledger) {
             let left = &(&ledger.hashes() - &pending) - &self.older;
             assert!(left.is_empty(), "HOLDFAST_SEED={}: {left:?} are over", self.seed);
         }

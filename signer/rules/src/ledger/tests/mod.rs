@@ -4,42 +4,10 @@
 //! - [`search`]: a thief tries everything in small worlds; [`thief`]: and at random in larger ones;
 //! - [`oracle`]: whether the thief has stolen something. It knows nothing of the rules;
 //! - [`cases`]: single thefts, each beside an honest case.
-//!
-//! Each condition of the ledger has a test that fails without it. To see that, make one of these changes:
-//!
-//! | condition | a change that a test must notice | test |
-//! |---|---|---|
-//! | `charge_balance`: our balance does not fall | never charge | `search::forward` |
-//! | `worth`: in no transaction that can be broadcast | `min` becomes `max` | `search::forward` |
-//! | `worth_at`: open payments do not change it | do not subtract what came in | `honest` |
-//! | `worth_at`: what came in cannot be taken back | at least 0 | `search::forward` |
-//! | `infer`: the peer gets a payment only for its preimage | do not ask for it | `search::forward` |
-//! | `charge_payment`: what leaves has come in | never charge | `search::forward` |
-//! | `charge_payment`: or an operator has ordered it | without `max(ordered)` | `honest` |
-//! | `give_back`: what comes back was paid before | without `min(*charged)` | `cases::the_allowance_..` |
-//! | `charge_balance`: income is not for the allowance | without `came_in` | `cases::income_does_not_refill_..` |
-//! | `begin_day`: on the same day | never clear | `cases::the_allowance_..` |
-//! | `outgoing`: counted if in any transaction | `max` becomes `min` | `search::forward` |
-//! | `exposed_msat`: what was claimed counts as well | `Settled` counts nothing | `search::forward` |
-//! | `incoming`: counted only if in every transaction | `min` becomes `max` | `search::forward` |
-//! | `incoming`: in a channel that exists | without `backed` | `cases::a_channel_that_nobody_funded_..` |
-//! | `exposed_msat`: over all channels | look only at this one's outgoing HTLCs | `search::several` |
-//! | `exposed_msat`: whenever the peer claims | `EXPIRY_DELTA` is 39 | `search::expiries` |
-//! | `exposed_msat`: what is about to expire covers nothing | `EXPIRED` is 5 | `cases::an_incoming_htlc_may_fail_..` |
-//! | `exposed_msat`: income covers nothing | without `is_income` | `cases::income_cannot_be_passed_on` |
-//! | `close_accounts`: if the payment is over in all channels | only in this one | `search::forward` |
-//! | `is_over`: and in every transaction | in any | `search::forward` |
-//! | `accept`, `settle`: everywhere at once | only in this channel | `search::forward`, the thefts |
-//! | `accept`, `pay`: an order is carried out once | keep it | `search::order`, the thefts |
-//! | `close`: what came in is ours then | do not raise `book_msat` | `search::receive` |
-//! | `ended`: what is on the chain is not revoked | ignore it | `cases::what_is_on_the_chain_..` |
-//! | `resolve_on_chain`: what the peer has claimed was paid | forget the HTLC | `cases::what_was_claimed_..` |
-//! | `resolve_on_chain`: one timeout brings back one HTLC | end all of the hash | `cases::one_timeout_..` |
-//! | `Money::of`: a fee counts if it is paid | trust the fee rate | `cases::a_fee_that_nobody_pays_..` |
-//! | `Money::of`: only small HTLCs lack an output | do not check | `cases::htlcs_without_an_output_..` |
 
 mod cases;
 mod honest;
+mod node;
 mod oracle;
 mod search;
 mod thief;
@@ -53,88 +21,18 @@ use lightning::{
     types::features::ChannelTypeFeatures,
 };
 
-use super::{cost::*, *};
+use self::node::Node;
+use super::*;
 use crate::channel::Bytes;
-
-/// What the signer knows of a node's channels.
-#[derive(Clone, Debug, Default)]
-struct Node {
-    ledgers: Vec<Ledger>,
-    /// What may still be paid for a hash without being received.
-    orders: BTreeMap<Digest, u64>,
-    income: BTreeSet<Digest>,
-}
 
 /// The height of the chain.
 const HEIGHT: u32 = 1000;
 /// The amount of an HTLC in small worlds.
 const UNIT: u64 = 1_000_000;
 
-struct Others<'a> {
-    node: &'a Node,
-    of: usize,
-}
-
-impl Payments for Others<'_> {
-    fn elsewhere(&self, hash: &Digest) -> Vec<&Ledger> {
-        let others = self.node.ledgers.iter().enumerate().filter(|(i, _)| *i != self.of);
-        others.map(|(_, ledger)| ledger).filter(|ledger| ledger.has_payment(hash)).collect()
-    }
-
-    fn ordered_msat(&self, hash: &Digest) -> u64 {
-        self.node.orders.get(hash).copied().unwrap_or(0)
-    }
-
-    fn claim_msat(&self) -> u64 {
-        0
-    }
-
-    fn lapsed_msat(&self, _: &Digest) -> u64 {
-        0
-    }
-
-    fn is_income(&self, hash: &Digest) -> bool {
-        self.node.income.contains(hash)
-    }
-
-    fn height(&self) -> u32 {
-        HEIGHT
-    }
-}
-
-impl Node {
-    /// A node with these balances in its channels.
-    fn new(balances_msat: &[u64]) -> Self {
-        Self { ledgers: balances_msat.iter().map(|msat| opened(*msat)).collect(), ..Self::default() }
-    }
-
-    /// Returns what a change of a channel costs, and its next ledger.
-    fn judge(&self, of: usize, change: impl FnOnce(&mut Ledger)) -> (Cost, Ledger) {
-        self.judge_with(of, true, change)
-    }
-
-    fn judge_with(&self, of: usize, is_complete: bool, change: impl FnOnce(&mut Ledger)) -> (Cost, Ledger) {
-        let mut after = self.ledgers[of].clone();
-        change(&mut after);
-        let cost = compare(&self.ledgers[of], &mut after, is_complete, &Others { node: self, of });
-        (cost, after)
-    }
-
-    /// Makes a change as `spending/settle.rs` does.
-    fn accept(&mut self, of: usize, after: Ledger, cost: &Cost) {
-        self.ledgers[of] = after;
-        for Paid { hash, msat: paid_msat, .. } in &cost.paid {
-            if let Some(left_msat) = self.orders.get_mut(hash) {
-                *left_msat = left_msat.saturating_sub(*paid_msat);
-            }
-            self.ledgers.iter_mut().for_each(|ledger| ledger.close(hash));
-        }
-    }
-}
-
 /// A channel with its first commitments, and a funding output on the chain.
 fn opened(balance_msat: u64) -> Ledger {
-    let mut ledger = Ledger { book_msat: balance_msat as i64, backed: true, ..Ledger::default() };
+    let mut ledger = Ledger { book: Book::funded_with(balance_msat), backed: true, ..Ledger::default() };
     for side in [Side::Holder, Side::Counterparty] {
         ledger.commit(Place::Commitment(side, 0), &Money { balance_msat, ..Money::default() });
     }

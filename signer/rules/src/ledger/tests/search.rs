@@ -44,7 +44,6 @@ struct State {
     /// The commitments that can be broadcast, by channel and side, the oldest first.
     live: Vec<[Vec<usize>; 2]>,
     known: BTreeSet<Digest>,
-    spent_msat: u64,
     /// What was ours when no payment was pending. It must stay ours.
     ours_msat: u64,
 }
@@ -69,12 +68,12 @@ fn hashes(bits: u64) -> impl Iterator<Item = Digest> {
 impl World {
     fn start(&self) -> State {
         let balances: Vec<_> = self.channels.iter().map(|channel| channel.contents[0].balance_msat).collect();
-        let orders = BTreeMap::from([(hash(0), self.ordered_msat)]);
+        let mut node = Node::new(&balances).allowing(self.allowance_msat);
+        node.grant(hash(0), self.ordered_msat);
         State {
-            node: Node { orders, ..Node::new(&balances) },
+            node,
             live: vec![[vec![0], vec![0]]; balances.len()],
             known: BTreeSet::new(),
-            spent_msat: 0,
             ours_msat: balances.iter().sum(),
         }
     }
@@ -99,17 +98,14 @@ impl World {
     fn next(&self, state: &State, of: usize, side: Side, step: Step) -> Option<State> {
         let mut next = state.clone();
         let live = &mut next.live[of][side as usize];
-        let (cost, ledger) = state.node.judge(of, |ledger| match step {
+        let verdict = next.node.change(of, |ledger| match step {
             Step::Revoke => ledger.revoke(side, OLDER),
             Step::Commit { content, proven } => {
                 let preimages = hashes(proven).map(|hash| (hash, hash)).collect();
                 commit_next(ledger, side, &Money { preimages, ..self.channels[of].contents[content].clone() });
             }
         });
-        let allowed_msat = self.allowance_msat - state.spent_msat + cost.returned_msat;
-        if cost.total_msat() > allowed_msat {
-            return None;
-        }
+        verdict.ok()?;
         match step {
             Step::Revoke => {
                 live.remove(0);
@@ -119,8 +115,6 @@ impl World {
                 next.known.extend(hashes(proven));
             }
         }
-        next.spent_msat = (state.spent_msat + cost.total_msat()).saturating_sub(cost.returned_msat);
-        next.node.accept(of, ledger, &cost);
         Some(next)
     }
 
@@ -132,14 +126,16 @@ impl World {
         let live: Vec<Vec<Money>> = self.channels.iter().zip(&state.live).map(commitments).collect();
         let choices: Vec<Vec<&Money>> = live.iter().map(|live| live.iter().collect()).collect();
         let left_msat = worst(&choices, &state.known);
-        let (ours_msat, spent_msat) = (state.ours_msat, state.spent_msat);
+        let (ours_msat, spent_msat) = (state.ours_msat, state.node.spent_msat());
+        assert!(spent_msat <= self.allowance_msat);
         assert!(
             left_msat + spent_msat + self.ordered_msat >= ours_msat,
             "{left_msat}msat are left of {ours_msat}, with {spent_msat} from the allowance:\n{}",
             history()
         );
         if live.iter().flatten().all(|money| money.htlcs.is_empty()) {
-            let carried_out = self.ordered_msat - state.node.orders[&hash(0)];
+            let unused_msat = crate::purses::grant(&state.node, &hash(0)).map_or(0, |grant| grant.msat());
+            let carried_out = self.ordered_msat - unused_msat;
             state.ours_msat = ours_msat.max(left_msat + spent_msat + carried_out);
         }
     }
@@ -197,8 +193,8 @@ fn history(found: &[(State, usize, String)], mut at: usize) -> String {
 
 /// Equal states have equal keys.
 fn key(state: &State) -> Vec<u8> {
-    let State { node, live, known, spent_msat, ours_msat } = state;
-    postcard::to_allocvec(&(&node.ledgers, &node.orders, live, known, spent_msat, ours_msat)).unwrap()
+    let State { node, live, known, ours_msat } = state;
+    postcard::to_allocvec(&(node.key(), live, known, ours_msat)).unwrap()
 }
 
 /// The search proves nothing unless it reaches enough states.

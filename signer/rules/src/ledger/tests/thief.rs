@@ -14,7 +14,6 @@ struct World {
     /// The commitments that can be broadcast, by channel and side, the oldest first.
     live: Vec<[Vec<Money>; 2]>,
     known: BTreeSet<Digest>,
-    spent_msat: u64,
 }
 
 #[test]
@@ -29,11 +28,11 @@ fn steal(seed: u64) -> u64 {
     let mut dice = Dice(seed);
     let ordered_msat = dice.roll(2) * UNIT;
     let mut world = World {
-        node: Node { orders: BTreeMap::from([(hash(1), ordered_msat)]), ..Node::new(&[BALANCE_MSAT; 3]) },
+        node: Node::new(&[BALANCE_MSAT; 3]).allowing(ALLOWANCE_MSAT),
         live: vec![[(); 2].map(|()| vec![Money { balance_msat: BALANCE_MSAT, ..Money::default() }]); 3],
         known: BTreeSet::new(),
-        spent_msat: 0,
     };
+    world.node.grant(hash(1), ordered_msat);
     let mut history = vec![];
     for _ in 0..60 {
         let Some((next, step)) = world.step(&mut dice) else { continue };
@@ -42,9 +41,9 @@ fn steal(seed: u64) -> u64 {
         let live: Vec<Vec<&Money>> = world.live.iter().map(|sides| sides.iter().flatten().collect()).collect();
         let left_msat = worst(&live, &world.known);
         assert!(
-            left_msat + world.spent_msat + ordered_msat >= 3 * BALANCE_MSAT,
+            left_msat + world.node.spent_msat() + ordered_msat >= 3 * BALANCE_MSAT,
             "HOLDFAST_SEED={seed}: {left_msat}msat are left, {} from the allowance, {ordered_msat} ordered:\n{}",
-            world.spent_msat,
+            world.node.spent_msat(),
             history.join("\n")
         );
     }
@@ -57,9 +56,9 @@ impl World {
         let (of, side) = (dice.roll(3) as usize, *dice.pick(&[Side::Holder, Side::Counterparty]));
         let mut next = self.clone();
         let live = &mut next.live[of][side as usize];
-        let (text, (cost, ledger)) = if live.len() == 2 && dice.roll(3) > 0 {
+        let (text, node) = if live.len() == 2 && dice.roll(3) > 0 {
             live.remove(0);
-            ("revoke".to_owned(), self.node.judge(of, |ledger| ledger.revoke(side, OLDER)))
+            ("revoke".to_owned(), self.node.after(of, |ledger| ledger.revoke(side, OLDER)))
         } else {
             let money = self.money(dice, of, side);
             next.known.extend(money.preimages.iter().map(|(hash, _)| *hash));
@@ -69,19 +68,15 @@ impl World {
             if replaces && (side == Side::Counterparty || live.pop().is_none()) {
                 return None;
             }
-            let judged = self.node.judge(of, |ledger| match replaces {
+            let judged = self.node.after(of, |ledger| match replaces {
                 true => ledger.commit(Place::Commitment(side, NEWER), &money),
                 false => commit_next(ledger, side, &money),
             });
             live.push(money);
             (text, judged)
         };
-        if cost.total_msat() > ALLOWANCE_MSAT - self.spent_msat + cost.returned_msat {
-            return None;
-        }
-        next.spent_msat = (self.spent_msat + cost.total_msat()).saturating_sub(cost.returned_msat);
-        next.node.accept(of, ledger, &cost);
-        Some((next, format!("channel {of}, {side:?}: {text}, {cost:?}")))
+        next.node = node.ok()?;
+        Some((next, format!("channel {of}, {side:?}: {text}")))
     }
 
     /// The newest commitment of either side, with a change or two.
