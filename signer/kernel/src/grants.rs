@@ -19,7 +19,7 @@ pub enum Purse {
 pub struct Grant {
     purse: Purse,
     msat: u64,
-    /// The part for which we have got something else: an arrival, or a payment by the allowance or a pass.
+    /// The part for which we have got something else: an arrival, or a payment by the allowance.
     repaid_msat: u64,
     /// The part that its purse does not count. That is what was repaid, as far as the limit on repayments allows.
     uncounted_msat: u64,
@@ -136,12 +136,11 @@ impl<W: World> Kernel<W> {
     }
 
     /// Lets the allowance repay a part of a forward that no incoming HTLC will repay.
-    pub fn write_off(&mut self, hash: &Hash, msat: u64, payer: Payer) -> Result<(), Full> {
-        self.spend(Limit::Allowance, msat, payer)?;
+    pub fn write_off(&mut self, hash: &Hash, msat: u64) -> Result<(), Full> {
         if let Some(grant) = self.0.grant(hash).filter(|grant| grant.purse == Purse::Forwards) {
             self.repay(hash, grant, msat, msat);
         }
-        Ok(())
+        self.spend(Limit::Allowance, msat, Payer::Purse)
     }
 
     /// Books the incoming HTLCs of a hash that are ours for good, and returns the amount that counts towards a receipt.

@@ -134,8 +134,8 @@ fn a_pass_counts_nowhere_and_an_upgrade_even_beyond_the_purse() {
 #[test]
 fn the_allowance_takes_over_what_a_forward_has_lost() {
     let mut node = node().forwarding(Purse::Forwards);
-    assert!(node.kernel().write_off(&HASHES[0], msat(7), Payer::Purse).is_err());
-    node.kernel().write_off(&HASHES[0], msat(3), Payer::Purse).unwrap();
+    assert!(node.clone().kernel().write_off(&HASHES[0], msat(7)).is_err());
+    node.kernel().write_off(&HASHES[0], msat(3)).unwrap();
     assert_eq!([node.uses(Limit::Forwards), node.uses(Limit::Allowance)], [(1, 0), (0, 3)]);
     let grant = node.grants[0].unwrap();
     assert_eq!((grant.purse(), grant.msat(), grant.repaid_msat()), (Purse::Forwards, msat(4), msat(3)));

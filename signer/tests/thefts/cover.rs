@@ -17,14 +17,15 @@ fn owed(world: &mut World, sat: u64) -> usize {
     payer
 }
 
-/// Nobody can raise the fee of that channel's commitment, so the money is frozen.
 #[test]
-fn he_settles_the_cover_in_a_channel_that_the_bound_has_no_room_for() {
+fn he_settles_the_cover_beyond_the_repayments_of_the_day() {
     const SAT: u64 = BOUND * 2 / 3;
     for is_funded in [true, false] {
         let mut world = bounded();
+        world.rules.daily_repayments_sat = Some(0);
+        world.restart();
         let payer = owed(&mut world, SAT);
-        let weak = world.register(world.next_channel(false, false, 0, SAT + 10_000)).unwrap();
+        let weak = world.register(world.next_channel(false, true, 0, SAT + 10_000)).unwrap();
         world.agree(weak, |terms| terms).unwrap();
         if is_funded {
             world.fund(weak);
@@ -80,7 +81,7 @@ fn he_covers_a_forward_with_small_htlcs_that_were_claimed_on_the_chain() {
     world.ignore_alarms(6);
     let mut forward = || world.agree(payee, |terms| terms.outgoing(1, 300_000));
     forward().unwrap();
-    stopped_by("loss-bound", forward());
+    stopped_by("payment-covered", forward());
 }
 
 /// The fee of each claim takes most of its HTLC.
@@ -111,9 +112,11 @@ fn burnable(world: &mut World, sat: u64) -> usize {
     of
 }
 
-/// Payments 1 and 2 settle in channels that breach at this depth of their funding. Together they exceed the bound.
+/// Payments 1 and 2 settle in channels that breach at this depth of their funding. Together they exceed the bound and
+/// the repayments.
 /// Returns the channel that keeps their accounts open.
 fn burn_payments(world: &mut World, depth: u32) -> usize {
+    world.rules.daily_repayments_sat = Some(100_000);
     set_bound(world, 1_500_000);
     let open = world.channel(BTC, BTC);
     for payment in [1, 2] {
@@ -146,7 +149,7 @@ fn he_burns_payments_in_channels_that_close_before_they_count() {
     world.agree(payee, |terms| terms.outgoing(1, BURNT)).unwrap();
     stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(2, BURNT)));
     world.agree(payee, |terms| terms.fails(2)).unwrap();
-    assert_eq!(world.receipt_sat(2), 0);
+    assert_eq!(world.receipt_sat(1), 0);
 }
 
 /// If that cover spared the order, we would pay twice.

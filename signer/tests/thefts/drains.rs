@@ -62,12 +62,11 @@ fn he_sends_each_payment_twice_and_lets_one_of_them_fail() {
 fn he_lets_the_peer_pay_back_and_takes_it_again() {
     let mut thief = Thief::new(ALLOWANCE_SAT);
     let of = thief.channel(100_000, 0);
-    for _ in 0..5 {
-        thief.agree(of, |terms| terms.gives(9_000)).unwrap();
-        thief.agree(of, |terms| terms.gets(9_000)).unwrap();
-    }
+    thief.agree(of, |terms| terms.gives(9_000)).unwrap();
+    thief.agree(of, |terms| terms.gets(9_000)).unwrap();
+    assert!(thief.agree(of, |terms| terms.gives(9_000)).is_err(), "a gift refills no purse");
     while thief.agree(of, |terms| terms.gives(900)).is_ok() {}
-    check(100_000 - thief.balance_sat(of));
+    check(109_000 - thief.balance_sat(of));
 }
 
 /// Customers pay us, and the thief keeps their preimages from the signer. It looks as if the peer had paid something back.

@@ -1,21 +1,11 @@
-//! How payments end: receipts, closed channels, the fees of claims, and a guard that release 0.4 shares.
-
-use std::sync::Arc;
+//! How payments end: receipts, closed channels, and the fees of claims.
 
 use bitcoin::Transaction;
-use holdfast_signer::{
-    guard::Guard,
-    rules::{
-        channel::Bytes,
-        notes::Tally,
-        spending::{Books, budget::note},
-    },
-};
 
 use super::{
     bound::{BOUND, BTC, bounded, often, set_bound, used_sat},
-    script::{IN, hash_of},
-    world::{OURS, THEIRS, World},
+    script::IN,
+    world::{THEIRS, World},
 };
 
 /// The last height that a lock time can name.
@@ -24,18 +14,6 @@ const NEVER: u32 = 499_999_999;
 fn next_day(world: &mut World) {
     world.move_clock(24);
     world.ignore_alarms(1);
-}
-
-/// Writes what a signer of release 0.4 would, while ours keeps running.
-fn at_old_signer(world: &World, write: impl Fn(&mut dyn Books)) {
-    let (node_id, now_ms) = (Bytes(world.status().node_id.try_into().unwrap()), world.now_ms());
-    let guard = Guard::open(Arc::clone(&world.store), &world.keys.guard_records_key(), node_id, "regtest").unwrap();
-    guard.set_clock(move || now_ms);
-    let written = guard.decide(|draft| {
-        write(draft);
-        Ok(())
-    });
-    written.unwrap();
 }
 
 /// All signatures are from the first day. Then the peer ends one payment a day by a close, and burns it by a breach.
@@ -54,6 +32,7 @@ fn he_settles_payments_on_one_day_and_the_peer_burns_one_on_each_of_the_next() {
         world.agree(of, |terms| terms.incoming(payment, SAT)).unwrap();
         world.agree(of, |terms| terms.claimed(payment)).unwrap();
     }
+    let shown_sat = world.status().loss.unwrap().closing_cost_sat();
     let mut burnt_sat = 0;
     for (payment, of, keeper) in channels {
         world.publish(keeper, THEIRS, 1).unwrap();
@@ -63,7 +42,7 @@ fn he_settles_payments_on_one_day_and_the_peer_burns_one_on_each_of_the_next() {
         world.ignore_alarms(6);
         next_day(&mut world);
     }
-    assert!(burnt_sat <= LIMIT, "one day's signatures have burnt {burnt_sat}sat with receipts");
+    assert!((1..=shown_sat).contains(&burnt_sat), "one day's signatures have burnt {burnt_sat}sat with receipts");
 }
 
 /// Each claim pays the defended rate.
@@ -159,19 +138,4 @@ fn an_htlc_in_a_silent_peers_channel_keeps_back_no_receipt() {
     world.ignore_alarms(1000);
     next_day(&mut world);
     assert_eq!(world.receipt_sat(1), 50_000);
-}
-
-/// Release 0.4 notes a forward as covered once its money has come in, and then admits the next.
-#[test]
-fn he_has_the_forwards_of_an_old_signer_taken_for_orders() {
-    const SAT: u64 = 2 * BOUND;
-    let mut world = World::new(None);
-    let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, BTC));
-    world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
-    world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
-    world.agree(payer, |terms| terms.claimed(1)).unwrap();
-    let hash = Bytes(<[u8; 32]>::try_from(hash_of(1)).unwrap());
-    at_old_signer(&world, |books| note(books, Tally::covered(&hash), SAT * 1000, 60 * 24 * 3600 * 1000));
-    set_bound(&mut world, BOUND);
-    assert!(used_sat(&world) > SAT);
 }

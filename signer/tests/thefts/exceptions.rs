@@ -36,7 +36,8 @@ fn security_md_names_a_test_for_each_exception() {
 fn he_takes_one_allowance_each_day() {
     let mut world = World::new(None);
     let of = world.channel(10_000_000, 0);
-    for sat in [500_000, 475_000] {
+    // The default is 5 % of what is left afterwards.
+    for sat in [476_190, 453_514] {
         world.agree(of, |terms| terms.gives(sat)).unwrap();
         // Neither a restart nor a clock that goes back renews it.
         for hours in [22, -22] {

@@ -100,7 +100,6 @@ fn he_aims_his_probes_at_one_record() {
     probe(&world).unwrap();
     is_full(probe(&world).and_then(|()| probe(&world)));
     assert_eq!(used_percent(&world), 100);
-    is_full(world.approve(1, 1_000, None));
     world.order_payment(1, 1_000).unwrap();
     world.approve(1, 1_000, None).unwrap();
     world.release(1).unwrap();
@@ -167,4 +166,20 @@ fn a_full_guard_still_defends() {
     let mut history = vec![];
     world.defend(&Peers { closes: vec![None; 2], claims: Claims::Never }, &mut history);
     assert_eq!(world.lost_sat(), 0, "{history:#?}");
+}
+
+#[test]
+fn he_floods_one_record_with_tiny_grants() {
+    let mut world = bounded();
+    set_quota(&mut world, 5);
+    let approve = |last: u8| {
+        let mut payment_hash = super::script::hash_of(1);
+        payment_hash[31] ^= last;
+        let what = Some(What::Payment(v1::Payment { payment_hash, amount_msat: 1 }));
+        world.signer().approve(&replica(), v1::ApproveRequest { term: 1, what, ..Default::default() }).map(drop)
+    };
+    (1..=5).try_for_each(approve).unwrap();
+    is_full(approve(6));
+    world.order_payment(1, 1_000).unwrap();
+    world.approve(1, 1_000, None).unwrap();
 }

@@ -76,7 +76,7 @@ fn he_asks_for_a_receipt_for_what_failed_left_again_or_came_through_an_invented_
     [payer, payee].into_iter().for_each(|of| thief.agree(of, |terms| terms.claimed(2)).unwrap());
     pay_us(&mut thief, invented, 3, 20_000);
     pay_us(&mut thief, payer, 4, 20_000);
-    assert_eq!([1, 2, 3, 4].map(|payment| receipt(&thief, payment)), [NONE, NONE, NONE, (Some(20_000), false)]);
+    assert_eq!([1, 2, 3, 4].map(|payment| receipt(&thief, payment)), [NONE, NONE, (None, true), (Some(20_000), false)]);
 }
 
 #[test]
@@ -116,44 +116,20 @@ fn he_pays_one_satoshi_once_the_guard_could_have_forgotten_a_large_invoice() {
 }
 
 #[test]
-fn he_fetches_receipts_the_day_after_he_has_burnt_the_payments() {
-    burns_payments(false);
-}
-
-#[test]
-fn he_keeps_the_accounts_of_burnt_payments_open_until_the_next_day() {
-    burns_payments(true);
-}
-
-fn burns_payments(keeps_open: bool) {
-    const SAT: u64 = 900_000;
-    let receipted_sat = |world: &World| (2..6).map(|payment| world.receipt_sat(payment)).sum::<u64>();
+fn p9_a_payment_through_a_new_channel_gets_its_receipt_when_that_confirms() {
     let mut world = bounded();
-    set_bound(&mut world, 1_200_000);
-    let channels = [(); 4].map(|()| world.channel(0, SAT));
-    let (aside, kept) = (world.channel(0, 10_000), (3..6).filter(|_| keeps_open));
-    for payment in kept.clone() {
-        world.agree(aside, |terms| terms.incoming(payment, 1)).unwrap();
-    }
-    for (payment, of) in (2..).zip(channels) {
-        world.agree(of, often(50, |terms| terms.incoming(1, SAT / 50))).unwrap();
-        world.agree(of, often(50, |terms| terms.fails(1))).unwrap();
-        world.agree(of, |terms| terms.incoming(payment, SAT)).unwrap();
-        world.agree(of, |terms| terms.claimed(payment)).unwrap();
-    }
-    assert_eq!(receipted_sat(&world), SAT, "the bound has room for one");
-    for of in &channels[1..] {
-        world.publish(*of, THEIRS, 1).unwrap();
-    }
-    world.ignore_alarms(10);
-    world.move_clock(24);
-    world.ignore_alarms(1);
-    // A day with room for them all stands for many days with room for one.
-    set_bound(&mut world, 25_000_000);
-    for payment in kept {
-        world.agree(aside, |terms| terms.fails(payment)).unwrap();
-    }
-    assert_eq!(receipted_sat(&world), SAT, "only the open channel still has its payment");
+    set_bound(&mut world, 1_000);
+    let of = world.register(world.next_channel(false, true, 0, 20_000_000)).unwrap();
+    world.agree(of, |terms| terms).unwrap();
+    world.invoice_for(1, Some(10_000_000)).unwrap();
+    world.agree(of, |terms| terms.incoming(1, 10_000_000)).unwrap();
+    assert!(world.may_claim(1));
+    world.agree(of, |terms| terms.claimed(1)).unwrap();
+    world.move_clock(48);
+    world.wait(10);
+    assert_eq!(world.receipt_sat(1), 0);
+    world.fund(of);
+    assert_eq!(world.receipt_sat(1), 10_000_000);
 }
 
 #[test]

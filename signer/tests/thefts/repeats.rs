@@ -63,7 +63,7 @@ fn he_revives_htlcs_that_only_our_commitment_has_settled() {
     for side in [OURS, THEIRS] {
         world.update(payer, side, |terms| terms.incoming(1, SAT)).unwrap();
     }
-    stopped_by("payment-expiry", world.agree(payee, |terms| terms.outgoing(1, SAT).until(IN + 100)));
+    stopped_by("payment-covered", world.agree(payee, |terms| terms.outgoing(1, SAT).until(IN + 100)));
 }
 
 /// Not a theft. A peer repeats an early HTLC when the forward has lost its cover, and the node fails it.

@@ -66,9 +66,9 @@ fn taken_sat(is_one_step: bool) -> u64 {
     taken_sat
 }
 
-/// The payment came through a channel that closed yesterday, so its receipt needs room for all of it.
+/// The payment came through a channel that closed yesterday.
 #[test]
-fn he_gets_a_receipt_and_a_forward_for_the_same_room() {
+fn p9_a_receipt_needs_no_room_beside_a_forward() {
     const SAT: u64 = BOUND * 3 / 5;
     let mut world = bounded();
     let [closed, payer, payee] = [(0, BTC), (0, BTC), (BTC, BTC)].map(|(ours, theirs)| world.channel(ours, theirs));
@@ -86,5 +86,5 @@ fn he_gets_a_receipt_and_a_forward_for_the_same_room() {
     world.channels[payee].signed[OURS as usize].pop();
     world.update(payee, OURS, |terms| terms.fails(1).outgoing(2, SAT)).unwrap();
     assert!(used_sat(&world) <= BOUND, "{}sat are in use", used_sat(&world));
-    assert_eq!(world.receipt_sat(1), 0);
+    assert_eq!(world.receipt_sat(1), SAT);
 }

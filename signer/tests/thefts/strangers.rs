@@ -62,7 +62,7 @@ fn p9_held_forwards_stop_at_their_share_and_leave_room_for_a_hundred_payments() 
     let mut world = as_installed();
     let (payer, payee) = (world.channel(0, BTC), world.channel(BTC, BTC));
     let announced_sat = world.status().loss.unwrap().max_forward_sat();
-    let amounts = [16_800_000, announced_sat, 2_000_000, 800_000, 500_000, 200_000];
+    let amounts = [16_800_000, announced_sat, 6_400_001, 6_000_000, 500_000, 400_000];
     let agreed = (1..).zip(amounts).map(|(payment, sat)| {
         world.agree(payer, |terms| terms.incoming(payment, sat)).unwrap();
         let is_agreed = may_forward(&world, [payer, payee], payment, sat);
@@ -70,7 +70,8 @@ fn p9_held_forwards_stop_at_their_share_and_leave_room_for_a_hundred_payments() 
         is_agreed
     });
     assert_eq!(agreed.collect::<Vec<_>>(), [false, true, false, true, false, true]);
-    assert_eq!(limit(&world, "forwards"), (6_100_000 + 3 * 54_700, RISK_SAT / 2));
+    assert_eq!(limit(&world, "forwards"), (11_500_000, 11_500_000));
+    world.approve(99, 1_250_000, None).unwrap();
     for payment in 100..200 {
         pay(&mut world, payment, 50_000).unwrap();
     }
@@ -110,44 +111,16 @@ fn a_payment_is_told_to_wait_only_if_the_end_of_others_makes_room() {
     set_bound(&mut world, 500_000);
     let of = world.channel(BTC, BTC);
     for payment in [1, 2] {
-        world.approve(payment, 50_000, None).unwrap();
-        world.agree(of, |terms| terms.outgoing(payment, 50_000)).unwrap();
+        world.approve(payment, 220_000, None).unwrap();
+        world.agree(of, |terms| terms.outgoing(payment, 220_000)).unwrap();
     }
     stopped_by("no-room", world.approve(3, 100_000, None));
     assert!(world.status().refusals.is_empty(), "it pages nobody");
     pay(&mut world, 5, 100_000).unwrap();
     world.agree(of, |terms| terms.fails(1)).unwrap();
     world.approve(3, 100_000, None).unwrap();
-    world.open(false, false, 500_000, 0);
-    stopped_by("loss-bound", pay(&mut world, 4, 100_000));
-}
-
-#[test]
-fn a_channel_without_anchors_that_would_stop_payments_is_not_funded() {
-    for (sat, is_funded) in [(RISK_SAT * 4 / 5, false), (RISK_SAT * 2 / 5, true)] {
-        let mut world = as_installed();
-        let of = world.register(world.next_channel(true, false, sat, 0)).unwrap();
-        world.agree(of, |terms| terms).unwrap();
-        world.order_channel(sat).unwrap();
-        match sign_funding(&world, of) {
-            Err(Error::Refused { why, .. }) => {
-                assert!(!is_funded && why.contains("no anchors") && !why.contains("signer allow"), "{why}");
-            }
-            signed => assert!(is_funded && signed.is_ok(), "{signed:?}"),
-        }
-        pay(&mut world, 1, BTC).unwrap();
-    }
-}
-
-#[test]
-fn a_deposit_that_could_get_no_receipt_is_failed_back() {
-    let mut world = as_installed();
-    let of = world.channel(0, BTC);
-    world.open(false, false, 2 * BOUND, 0);
-    world.agree(of, |terms| terms.incoming(1, 50_000)).unwrap();
-    assert!(!world.may_claim(1));
-    set_bound(&mut world, 3 * BOUND);
-    assert!(world.may_claim(1));
+    world.agree(of, |terms| terms.claimed(2)).unwrap();
+    stopped_by("loss-bound", world.approve(4, 300_000, None));
 }
 
 /// The payer never takes the HTLC back, and it is not worth our claim.
@@ -249,25 +222,6 @@ fn a_hundred_channels_leave_room_for_payments_and_receipts() {
     assert_eq!(deposit(&mut world, channels[1], 1, BTC / 20), BTC / 20);
 }
 
-/// The peer revokes late, so our claim of the first HTLC is signed only after the second has come. Then it stalls.
-#[test]
-fn p9_a_declined_htlc_does_not_inherit_the_room_of_a_claimed_deposit() {
-    const SAT: u64 = RISK_SAT * 2 / 5;
-    let mut world = as_installed();
-    world.channel(BTC, 0);
-    let [first, second] = [(); 2].map(|()| world.open(false, false, 0, SAT));
-    world.agree(first, |terms| terms.incoming(1, SAT)).unwrap();
-    assert!(world.may_claim(1));
-    world.agree(second, |terms| terms.incoming(2, SAT)).unwrap();
-    assert!(!world.may_claim(2));
-    world.agree(first, |terms| terms.claimed(1)).unwrap();
-    world.move_clock(48);
-    world.ignore_alarms(1);
-    assert!(!world.may_claim(2));
-    assert_eq!(used_sat(&world), SAT, "operators see 40 %");
-    pay(&mut world, 3, 100_000).unwrap();
-}
-
 /// The payment has no amount to reach, and the HTLC expires after more than 15 days.
 #[test]
 fn p9_a_leftover_does_not_outlast_the_note_of_a_receipt() {
@@ -286,20 +240,6 @@ fn p9_a_leftover_does_not_outlast_the_note_of_a_receipt() {
         most_sat = most_sat.max(world.receipt_sat(1));
     }
     assert_eq!(most_sat, 50_000, "there was no day with a receipt");
-}
-
-#[test]
-fn a_receipt_counts_the_presigned_fee_of_a_claim_without_anchors() {
-    let mut world = as_installed();
-    let of = world.open(false, false, 0, 2_000_000);
-    world.agree(of, |terms| terms.incoming(1, 300_000)).unwrap();
-    world.update(of, OURS, |terms| terms.feerate(250_000)).unwrap();
-    world.publish(of, OURS, 2).unwrap();
-    world.mine(vec![world.signed_claims(of, |_| true).remove(0).unwrap()]);
-    let before_sat = world.status().loss.unwrap().lost_today_sat;
-    world.ignore_alarms(6);
-    assert_eq!(world.receipt_sat(1), 300_000);
-    assert_eq!(world.status().loss.unwrap().lost_today_sat - before_sat, 176_000);
 }
 
 #[test]

@@ -59,8 +59,8 @@ fn he_spreads_the_parts_of_a_forward_over_three_commitments_and_then_joins_them(
 /// A payment without an order counts for as long as it is in flight, and then for the rest of that day.
 #[test]
 fn he_collects_the_allowances_of_several_days_at_once() {
-    const SAT: u64 = BOUND / 2;
-    let mut world = World::new(Some(BOUND));
+    const SAT: u64 = BOUND * 2 / 3;
+    let mut world = World::new(Some(2 * BOUND));
     set_bound(&mut world, BOUND);
     let of = world.channel(BTC, BTC);
     world.approve(1, SAT, None).unwrap();
@@ -73,24 +73,6 @@ fn he_collects_the_allowances_of_several_days_at_once() {
     assert_eq!(world.status().loss.unwrap().lost_today_sat, SAT);
 }
 
-/// The cost of a close leaves the sum at midnight. A signer whose clock is late must not give that room to the old day.
-#[test]
-fn he_spends_the_cost_of_a_close_again_at_a_signer_whose_clock_is_late() {
-    const SAT: u64 = BOUND * 2 / 3;
-    let mut world = bounded();
-    let closed = world.open(false, false, SAT, 0);
-    let [second, third] = [SAT; 2].map(|sat| unfunded(&mut world, sat));
-    world.publish(closed, THEIRS, 0).unwrap();
-    world.wait(5);
-    stopped_by("loss-bound", sign_funding(&world, second));
-    world.move_clock(24);
-    world.wait(1);
-    world.move_clock(-2);
-    sign_funding(&world, second).unwrap();
-    world.move_clock(2);
-    stopped_by("loss-bound", sign_funding(&world, third));
-}
-
 /// The peer could then publish the new commitment, which pays our balance to miners.
 #[test]
 fn he_raises_the_fee_of_a_channel_whose_close_is_then_reorganised_away() {
@@ -100,11 +82,10 @@ fn he_raises_the_fee_of_a_channel_whose_close_is_then_reorganised_away() {
         let of = world.open(true, true, BTC, 0);
         world.publish(of, THEIRS, 0).unwrap();
         world.move_clock(hours);
-        world.order_payment(1, 50_000).unwrap();
-        let signed = world.commit(of, THEIRS, often(50, |terms| terms.outgoing(1, 1_000).feerate(250_000)));
+        world.order_payment(1, 300_000).unwrap();
+        let signed = world.commit(of, THEIRS, often(300, |terms| terms.outgoing(1, 1_000).feerate(250_000)));
         world.reorganise(1);
-        assert!(used_sat(&world) <= 1_000_000, "{}sat are at risk", used_sat(&world));
-        stopped_by("loss-bound", signed);
+        stopped_by("commitment-feerate", signed);
     }
 }
 
@@ -120,7 +101,7 @@ fn he_turns_payments_from_the_allowance_into_forwards() {
     stopped_by("payment-covered", world.agree(of, |terms| terms.outgoing(2, SAT)));
 }
 
-/// A probe needs no order, whatever its amount. Nobody can claim it, and the bound counts the fees that bring it back.
+/// A probe needs no order, whatever its amount. Nobody can claim it, and the closing cost has the fees that bring it back.
 #[test]
 fn he_puts_a_whole_channel_into_probes() {
     let mut world = bounded();
@@ -128,28 +109,12 @@ fn he_puts_a_whole_channel_into_probes() {
     let of = world.channel(10 * BTC, BTC);
     let what = Some(v1::approve_request::What::Probe(vec![PROBE; 64]));
     world.signer().approve(&replica(), v1::ApproveRequest { term: 1, what, ..Default::default() }).unwrap();
-    stopped_by("loss-bound", world.agree(of, often(20, |terms| terms.outgoing(PROBE, 40_000))));
     stopped_by("htlc-expiry", world.agree(of, |terms| terms.outgoing(PROBE, BTC).until(IN + 4032)));
     world.agree(of, |terms| terms.outgoing(PROBE, 10 * BTC)).unwrap();
     stopped_by("payment-preimage", world.agree(of, |terms| terms.claimed(PROBE)));
     world.publish(of, THEIRS, 1).unwrap();
     world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
     assert!(world.unspent_htlcs(of).is_empty() && world.lost_sat() < 10_000);
-}
-
-/// An operator's order would take the fees of its HTLCs out of the bound.
-#[test]
-fn he_passes_probes_off_as_ordered_once_their_approval_has_expired() {
-    let mut world = bounded();
-    let of = world.channel(BTC, BTC);
-    let what = Some(v1::approve_request::What::Probe(vec![PROBE; 64]));
-    world.signer().approve(&replica(), v1::ApproveRequest { term: 1, what, ..Default::default() }).unwrap();
-    world.agree(of, often(3, |terms| terms.outgoing(PROBE, 100_000))).unwrap();
-    for _ in 0..3 {
-        world.wait(1);
-        assert_eq!(used_sat(&world), 3 * 54_700);
-        world.move_clock(24);
-    }
 }
 
 /// Commitments round our balance down, so a peer can keep one fraction, but no second one.

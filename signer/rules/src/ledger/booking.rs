@@ -34,11 +34,14 @@ impl Ledger {
         lost_msat
     }
 
-    pub(crate) fn part(&self, channel: ChannelId, hash: &Digest, funding: Funding, tip: u32) -> Part {
+    pub(crate) fn part(&self, channel: ChannelId, hash: &Digest, funding: Funding, tip: u32, has_bound: bool) -> Part {
+        // A peer could otherwise hold a part of the bound for ever, with an HTLC that never expires.
+        let is_left =
+            |htlc: &Htlc| htlc.listed.expiry.saturating_add(ABANDONED) < tip || has_bound && !htlc.is_timely();
+        let may_end = |htlc: &Htlc| htlc.is_pending() && htlc.states & FORFEITED == 0 && !(self.ended && is_left(htlc));
         let unbooked = || self.of(hash).iter().filter(|htlc| htlc.is_bookable());
-        let is_open = |outgoing: bool| {
-            self.of(hash).iter().any(|htlc| htlc.listed.outgoing == outgoing && self.may_still_end(htlc, tip))
-        };
+        let is_open =
+            |outgoing: bool| self.of(hash).iter().any(|htlc| htlc.listed.outgoing == outgoing && may_end(htlc));
         Part {
             channel,
             book: self.book,
@@ -93,11 +96,6 @@ impl Ledger {
             let first = states.next();
             (htlc.listed, first.filter(|first| states.all(|state| state == *first)))
         })
-    }
-
-    pub(super) fn may_still_end(&self, htlc: &Htlc, tip: u32) -> bool {
-        let is_abandoned = self.ended && (!htlc.is_timely() || htlc.listed.expiry.saturating_add(ABANDONED) < tip);
-        htlc.is_pending() && htlc.states & FORFEITED == 0 && !is_abandoned
     }
 }
 

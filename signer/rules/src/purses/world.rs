@@ -90,7 +90,13 @@ impl World for Records<'_> {
         let hash = &Bytes(*hash);
         let part = |keys_id: ChannelId| {
             let channel = self.channel(&keys_id);
-            channel.ledger.part(keys_id, hash, self.funding(channel), self.books.chain().height)
+            channel.ledger.part(
+                keys_id,
+                hash,
+                self.funding(channel),
+                self.books.chain().height,
+                self.books.bound().is_some(),
+            )
         };
         self.books.channels_with(hash).into_iter().map(part).collect()
     }

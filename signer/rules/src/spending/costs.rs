@@ -50,7 +50,9 @@ impl Costs {
         for (_, cost, msat) in self.0 {
             let paid = match cost {
                 Cost::Gone => with_kernel(books, |kernel| kernel.spend(Limit::Allowance, msat, payer)),
-                Cost::Uncovered(hash) => with_kernel(books, |kernel| kernel.write_off(&hash.0, msat, payer)),
+                // A pass for a late forward must not let its incoming HTLC go as well.
+                Cost::Uncovered(_) if payer == Payer::Pass => Ok(()),
+                Cost::Uncovered(hash) => with_kernel(books, |kernel| kernel.write_off(&hash.0, msat)),
                 Cost::Grant { hash, purse, total_msat } => Ok(purses::raise(books, &hash, purse, total_msat, payer)?),
             };
             paid.or_else(|full| sizes::refuse(books, full))?;

@@ -55,7 +55,9 @@ impl Covers {
                     forward.map_or(0, |grant| offered_msat(books, &hash).saturating_sub(grant.repaid_msat()))
                 });
                 let msat = msat.saturating_add(lapsed_msat(books, &hash)).min(most_msat);
-                note(books, Tally::lapsed(&hash), msat, 60 * DAY_MS);
+                if msat > 0 {
+                    note(books, Tally::lapsed(&hash), msat, 60 * DAY_MS);
+                }
             }
         }
     }

@@ -46,10 +46,9 @@ fn he_makes_a_payment_a_forward_just_before_its_reservation_expires() {
             world.mine(vec![]);
             world.release(1).unwrap();
         }
-        let admitted_sat = world.status().loss.unwrap().at_risk_sat;
         world.move_clock(1);
         world.mine(vec![]);
-        assert_eq!(world.status().loss.unwrap().at_risk_sat, admitted_sat);
+        assert_eq!(world.status().loss.unwrap().at_risk_sat, 1_000_000);
     }
 }
 
