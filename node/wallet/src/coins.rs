@@ -9,7 +9,7 @@ use bdk_wallet::{
 use bitcoin::{Address, Amount, Block, OutPoint, Transaction, Txid};
 
 use crate::{
-    scripts::{Form, KEYCHAINS, Place},
+    addresses::scripts::{Form, KEYCHAINS, Place},
     wallet::{Inner, Wallet, WalletError},
 };
 

@@ -5,47 +5,30 @@
 //! - [`WarmWallet`] is a standby's copy.
 //! - Coins are *promised* to a transaction that is not sent yet, or *reserved* for the fees of a channel's close.
 
-mod bump;
-mod claims;
+mod addresses;
 mod coins;
-mod conflicts;
-mod consolidation;
-mod deposits;
-mod destinations;
-mod graph;
-mod history;
-mod lookahead;
-mod mempool;
-mod oversized;
-mod receive_scripts;
-mod records;
-mod reservations;
-mod reserve;
-mod scripts;
-mod selection;
-mod signing;
-mod spend;
-mod taproot;
+mod spending;
+mod storage;
 #[cfg(test)]
 mod tests;
-mod unconfirmed;
-mod view;
+mod transactions;
 mod wallet;
-mod warm;
 
-pub use bump::Bump;
-pub use claims::ClaimCoin;
+pub use addresses::{destinations::Destinations, lookahead::MAX_UNPAID, scripts::Form};
 pub use coins::{Coin, GivenAddress};
-pub use conflicts::DoubleSpent;
-pub use consolidation::Consolidation;
-pub use destinations::Destinations;
-pub use history::{History, HistoryVersion, Listed, Mined, Movement};
-pub use lookahead::MAX_UNPAID;
-pub use reservations::Bid;
-pub use reserve::Reserve;
-pub use scripts::Form;
-pub use signing::SigningWallet;
-pub use spend::{Pays, Spend};
-pub use unconfirmed::Ancestors;
+pub use spending::{
+    bump::Bump,
+    claims::ClaimCoin,
+    consolidation::Consolidation,
+    reservations::Bid,
+    reserve::Reserve,
+    signing::SigningWallet,
+    spend::{Pays, Spend},
+};
+pub use storage::warm::WarmWallet;
+pub use transactions::{
+    conflicts::DoubleSpent,
+    history::{History, HistoryVersion, Listed, Mined, Movement},
+    unconfirmed::Ancestors,
+};
 pub use wallet::{Balance, SIGNERS_WINDOW, TellDeposit, Wallet, WalletError};
-pub use warm::WarmWallet;

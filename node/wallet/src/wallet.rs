@@ -17,17 +17,25 @@ use holdfast_model::{Deposit, KvKey};
 use lightning::chain::{BestBlock, Listen};
 
 use crate::{
-    deposits::{DepositTracker, spends},
-    graph::Graph,
-    lookahead::Lookahead,
-    mempool,
-    records::{Kv, Records, RecordsError},
-    reservations::{ReservationError, Reservations},
-    reserve::{Purse, Reserve, Usable},
-    scripts::{Form, KEYCHAINS, Place},
-    taproot::Taproot,
-    unconfirmed::Unconfirmed,
-    warm::WarmWallet,
+    addresses::{
+        lookahead::Lookahead,
+        scripts::{Form, KEYCHAINS, Place},
+        taproot::Taproot,
+    },
+    spending::{
+        reservations::{ReservationError, Reservations},
+        reserve::{Purse, Reserve, Usable},
+    },
+    storage::{
+        records::{Kv, Records, RecordsError},
+        warm::WarmWallet,
+    },
+    transactions::{
+        deposits::{DepositTracker, spends},
+        graph::Graph,
+        mempool,
+        unconfirmed::Unconfirmed,
+    },
 };
 
 /// The node's wallet.

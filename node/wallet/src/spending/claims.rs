@@ -7,12 +7,12 @@ use bitcoin::{Amount, FeeRate, OutPoint, Psbt, Transaction, TxOut};
 use lightning::{chain::ClaimId, events::bump_transaction::Utxo};
 
 use crate::{
-    deposits::spends,
-    reservations::Bid,
-    scripts::Form,
-    selection::input_weight,
-    spend::assemble,
-    unconfirmed::{Ancestors, Unconfirmed},
+    addresses::scripts::Form,
+    spending::{reservations::Bid, selection::input_weight, spend::assemble},
+    transactions::{
+        deposits::spends,
+        unconfirmed::{Ancestors, Unconfirmed},
+    },
     wallet::{Wallet, WalletError},
 };
 

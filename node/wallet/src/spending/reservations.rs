@@ -10,7 +10,7 @@ use holdfast_model::KvKey;
 use lightning::chain::{ClaimId, channelmonitor::ANTI_REORG_DELAY};
 use serde::{Deserialize, Serialize};
 
-use crate::records::Kv;
+use crate::storage::records::Kv;
 
 const NAMESPACE: &str = "bumps";
 

@@ -17,8 +17,8 @@ use bitcoin::{Block, TxOut};
 use holdfast_model::{Deposit, KvKey};
 
 use crate::{
-    records::{Kv, infallible},
-    scripts::Form,
+    addresses::scripts::Form,
+    storage::records::{Kv, infallible},
     wallet::{Inner, Wallet, WalletError},
 };
 

@@ -7,9 +7,8 @@ use holdfast_model::{Deposit, DepositStanding};
 
 use crate::{
     coins::Coin,
-    deposits::DepositTracker,
-    history::Listed,
-    records::Kv,
+    storage::records::Kv,
+    transactions::{deposits::DepositTracker, history::Listed},
     wallet::{Inner, Wallet},
 };
 

@@ -6,7 +6,7 @@ use bdk_wallet::{LocalOutput, error::CreateTxError};
 use bitcoin::{Amount, OutPoint, TxOut};
 
 use crate::{
-    scripts::Form,
+    addresses::scripts::Form,
     wallet::{Wallet, WalletError},
 };
 

@@ -19,9 +19,11 @@ use bdk_wallet::{
 use bitcoin::{Address, Block, Network, OutPoint, Script, Transaction, Txid};
 
 use crate::{
-    conflicts::{DoubleSpent, double_spent},
-    scripts::{Branch, Place, Scripts},
-    view::{Indexed, View},
+    addresses::scripts::{Branch, Place, Scripts},
+    transactions::{
+        conflicts::{DoubleSpent, double_spent},
+        view::{Indexed, View},
+    },
     wallet::WalletError,
 };
 

@@ -6,7 +6,7 @@ use bdk_wallet::KeychainKind;
 use bitcoin::{Block, ScriptBuf};
 
 use crate::{
-    scripts::{Form, Place},
+    addresses::scripts::{Form, Place},
     wallet::{SIGNERS_WINDOW, Wallet},
 };
 

@@ -7,7 +7,7 @@ use std::{
 
 use bitcoin::{ScriptBuf, Transaction, Txid};
 
-use crate::{graph::Graph, wallet::Wallet};
+use crate::{transactions::graph::Graph, wallet::Wallet};
 
 /// What became of a transaction that lost one of its coins, or whose ancestor did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use bdk_wallet::{coin_selection::InsufficientFunds, error::CreateTxError};
 use bitcoin::{Amount, FeeRate, ScriptBuf, TxOut, Weight, policy::MAX_STANDARD_TX_WEIGHT};
 
 use crate::{
-    reserve::{Usable, sum},
-    scripts::Form,
+    addresses::scripts::Form,
+    spending::reserve::{Usable, sum},
     wallet::WalletError,
 };
 

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use bitcoin::Txid;
 
-use crate::{selection::must_be_relayed, wallet::Wallet};
+use crate::{spending::selection::must_be_relayed, wallet::Wallet};
 
 impl Wallet {
     /// Forgets our unconfirmed transactions that no mempool takes, with their descendants, and returns them all.

@@ -9,9 +9,9 @@ use bitcoin::Network;
 use holdfast_model::KvKey;
 
 use crate::{
-    graph::Graph,
-    records::{BLOCKS_KEPT, NAMESPACE, Records},
-    scripts::KEYCHAINS,
+    addresses::scripts::KEYCHAINS,
+    storage::records::{BLOCKS_KEPT, NAMESPACE, Records},
+    transactions::graph::Graph,
     wallet::WalletError,
 };
 

@@ -3,9 +3,11 @@
 use bitcoin::{FeeRate, Psbt};
 
 use crate::{
-    reserve::{Reserve, Usable},
-    selection::{Draft, input_fee},
-    spend::build,
+    spending::{
+        reserve::{Reserve, Usable},
+        selection::{Draft, input_fee},
+        spend::build,
+    },
     wallet::{Wallet, WalletError},
 };
 

@@ -7,7 +7,7 @@ use holdfast_proto::error::Error;
 use holdfast_signer_client::RemoteKeys;
 
 use crate::{
-    graph::Graph,
+    transactions::graph::Graph,
     wallet::{Wallet, WalletError},
 };
 

@@ -18,7 +18,7 @@ use bitcoin::{
     secp256k1::{PublicKey, SECP256K1},
 };
 
-use crate::receive_scripts::ReceiveScripts;
+use crate::addresses::receive_scripts::ReceiveScripts;
 
 pub(crate) const KEYCHAINS: [KeychainKind; 2] = [KeychainKind::External, KeychainKind::Internal];
 

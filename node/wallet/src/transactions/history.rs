@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use bdk_wallet::{KeychainKind, chain::ChainPosition};
 use bitcoin::{BlockHash, OutPoint, Transaction, Txid};
 
-use crate::{graph::Graph, scripts::Scripts, wallet::Wallet};
+use crate::{addresses::scripts::Scripts, transactions::graph::Graph, wallet::Wallet};
 
 /// The wallet as if no unconfirmed transaction existed.
 #[derive(Clone)]

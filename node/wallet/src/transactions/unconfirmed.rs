@@ -7,7 +7,7 @@ use std::{
 
 use bitcoin::{Amount, FeeRate, Transaction, Txid, Weight};
 
-use crate::graph::Graph;
+use crate::transactions::graph::Graph;
 
 pub(crate) struct Unconfirmed<'a> {
     wallet: &'a Graph,

@@ -17,9 +17,11 @@ use bdk_wallet::{
 use bitcoin::{Amount, BlockHash, OutPoint, Transaction, Txid};
 
 use crate::{
-    history::{Mined, MinedLog, Movement},
-    scripts::Scripts,
-    unconfirmed::parents,
+    addresses::scripts::Scripts,
+    transactions::{
+        history::{Mined, MinedLog, Movement},
+        unconfirmed::parents,
+    },
 };
 
 pub(crate) type Indexed = IndexedTxGraph<ConfirmationBlockTime, Scripts>;

@@ -11,11 +11,13 @@ use bitcoin::{
 };
 
 use crate::{
-    reserve::{Purse, Reserve, Usable, sum},
-    scripts::Form,
-    selection::{Draft, Plan, input_fee},
-    signing::describe,
-    unconfirmed::{Unconfirmed, parents},
+    addresses::scripts::Form,
+    spending::{
+        reserve::{Purse, Reserve, Usable, sum},
+        selection::{Draft, Plan, input_fee},
+        signing::describe,
+    },
+    transactions::unconfirmed::{Unconfirmed, parents},
     wallet::{Inner, Wallet, WalletError},
 };
 

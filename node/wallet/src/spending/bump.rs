@@ -4,11 +4,13 @@ use bdk_wallet::{chain::ChainPosition, error::CreateTxError};
 use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxOut, Txid, Weight};
 
 use crate::{
-    reserve::{Purse, Reserve, Usable, sum},
-    scripts::Form,
-    selection::{DUST, Draft, input_fee, input_weight, too_little},
-    spend::{assemble, build, not_held},
-    unconfirmed::{Unconfirmed, parents},
+    addresses::scripts::Form,
+    spending::{
+        reserve::{Purse, Reserve, Usable, sum},
+        selection::{DUST, Draft, input_fee, input_weight, too_little},
+        spend::{assemble, build, not_held},
+    },
+    transactions::unconfirmed::{Unconfirmed, parents},
     wallet::{Inner, Wallet, WalletError},
 };
 

@@ -1,0 +1,4 @@
+//! Storage: writes the wallet's records, and reads them for a leader or a standby.
+
+pub mod records;
+pub mod warm;
