@@ -173,7 +173,7 @@ impl Backend for Replica {
         let id = hash("payment_id", &request.payment_id)?;
         let direction = direction(request.direction)?;
         if let Some(node) = self.node().filter(|_| direction != Some(Direction::Inbound)) {
-            node.payments.has_begun(id).await?;
+            node.payments.sending.has_begun(id).await?;
         }
         let expired = self.expired(direction).await?;
         let row = match direction {
@@ -184,7 +184,7 @@ impl Backend for Replica {
         let parts = self.reader.parts(row.payment_id, row.direction).await?;
         let mut parts: Vec<_> = parts.into_iter().map(records::part_message).collect();
         if let Some(node) = self.node() {
-            node.payments.resolve_last_aliases(&mut parts);
+            node.payments.sending.resolve_last_aliases(&mut parts);
         }
         Ok(v1::Payment { parts, ..current_payment_message(row, &expired) })
     }
@@ -223,7 +223,7 @@ impl Backend for Replica {
         let message = |row: holdfast_model::PaymentRow| {
             let mut parts = parts.remove(&(row.payment_id, row.direction == Direction::Inbound)).unwrap_or_default();
             if let Some(node) = self.node().filter(|_| !parts.is_empty()) {
-                node.payments.resolve_last_aliases(&mut parts);
+                node.payments.sending.resolve_last_aliases(&mut parts);
             }
             v1::Payment { parts, ..current_payment_message(row, &expired) }
         };

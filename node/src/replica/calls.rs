@@ -99,11 +99,11 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn get_forwarding(&self, _: v1::GetForwardingRequest) -> Result<v1::Forwarding, Error> {
-        Ok(self.0.payments.forwarding())
+        Ok(self.0.payments.switch.forwarding())
     }
 
     async fn set_forwarding(&self, request: v1::SetForwardingRequest) -> Result<v1::Forwarding, Error> {
-        self.0.payments.set_forwarding(request).await
+        self.0.payments.switch.set_forwarding(request).await
     }
 
     async fn open_channel(&self, request: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
@@ -146,55 +146,55 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn create_invoice(&self, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.create_invoice(request)).await
+        self.recorded(Suspect::request(&request), self.0.payments.receiving.create_invoice(request)).await
     }
 
     async fn pay_invoice(&self, request: v1::PayInvoiceRequest) -> Result<v1::Payment, Error> {
         let suspect = Suspect::request(&v1::PayInvoiceRequest { wait: None, ..request.clone() });
-        self.recorded(suspect, self.0.payments.pay(request, None)).await
+        self.recorded(suspect, self.0.payments.sending.pay(request, None)).await
     }
 
     async fn pay_offer(&self, request: v1::PayOfferRequest) -> Result<v1::Payment, Error> {
         let suspect = Suspect::request(&v1::PayOfferRequest { wait: None, ..request.clone() });
-        self.recorded(suspect, self.0.payments.pay_offer(request, None)).await
+        self.recorded(suspect, self.0.payments.offers.pay_offer(request, None)).await
     }
 
     async fn send_keysend(&self, request: v1::SendKeysendRequest) -> Result<v1::Payment, Error> {
         let suspect = Suspect::request(&v1::SendKeysendRequest { wait: None, ..request.clone() });
-        self.recorded(suspect, self.0.payments.keysend(request, None)).await
+        self.recorded(suspect, self.0.payments.sending.keysend(request, None)).await
     }
 
     async fn settle_invoice(&self, request: v1::SettleInvoiceRequest) -> Result<v1::Payment, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.settle(request)).await
+        self.recorded(Suspect::request(&request), self.0.payments.receiving.settle(request)).await
     }
 
     async fn cancel_invoice(&self, request: v1::CancelInvoiceRequest) -> Result<v1::Payment, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.cancel(request)).await
+        self.recorded(Suspect::request(&request), self.0.payments.receiving.cancel(request)).await
     }
 
     async fn create_offer(&self, request: v1::CreateOfferRequest) -> Result<v1::Offer, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.create_offer(request)).await
+        self.recorded(Suspect::request(&request), self.0.payments.offers.create_offer(request)).await
     }
 
     async fn disable_offer(&self, request: v1::DisableOfferRequest) -> Result<v1::Offer, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.disable_offer(request)).await
+        self.recorded(Suspect::request(&request), self.0.payments.offers.disable_offer(request)).await
     }
 
     async fn create_refund(&self, request: v1::CreateRefundRequest) -> Result<v1::CreateRefundResponse, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.create_refund(request, None)).await
+        self.recorded(Suspect::request(&request), self.0.payments.offers.create_refund(request, None)).await
     }
 
     async fn claim_refund(&self, request: v1::ClaimRefundRequest) -> Result<v1::Payment, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.claim_refund(request)).await
+        self.recorded(Suspect::request(&request), self.0.payments.offers.claim_refund(request)).await
     }
 
     async fn reset_routing(&self, _: v1::ResetRoutingRequest) -> Result<v1::ResetRoutingResponse, Error> {
-        block_in_place(|| self.0.payments.reset_routing());
+        block_in_place(|| self.0.payments.sending.reset_routing());
         Ok(v1::ResetRoutingResponse {})
     }
 
     async fn probe(&self, request: v1::ProbeRequest) -> Result<v1::ProbeResponse, Error> {
-        self.0.payments.probe(request).await
+        self.0.payments.sending.probe(request).await
     }
 
     async fn set_channel_policy(&self, request: v1::SetChannelPolicyRequest) -> Result<v1::Channel, Error> {
@@ -210,7 +210,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn reveal_preimage(&self, request: v1::RevealPreimageRequest) -> Result<v1::RevealPreimageResponse, Error> {
-        self.0.payments.reveal_preimage(request).await
+        self.0.payments.receiving.reveal_preimage(request).await
     }
 
     async fn sign_message(&self, request: v1::SignMessageRequest) -> Result<v1::SignMessageResponse, Error> {
@@ -345,12 +345,12 @@ impl NodeOps for ApiCalls {
     }
 
     async fn plan_route(&self, request: v1::PlanRouteRequest) -> Result<v1::PlanRouteResponse, Error> {
-        block_in_place(|| self.0.payments.plan_route(&request))
+        block_in_place(|| self.0.payments.sending.plan_route(&request))
     }
 
     async fn find_route(&self, request: v1::FindRouteRequest) -> Result<v1::FindRouteResponse, Error> {
         let amount_msat = Some(request.amount_msat).filter(|msat| *msat != 0);
-        let params = self.0.payments.destination(&request.node_id, &request.invoice, amount_msat)?;
+        let params = self.0.payments.sending.destination(&request.node_id, &request.invoice, amount_msat)?;
         block_in_place(|| self.0.routes.find(&request, params))
     }
 

@@ -24,7 +24,7 @@ pub(super) async fn store(
     }
     request.records.iter().try_for_each(check)?;
     if request.last {
-        node.payments.expect_imported().await?;
+        node.payments.imported.expect_imported().await?;
     }
     match store.import_page(&request).await? {
         PageOutcome::Stored => Ok(v1::ImportHistoryResponse {}),
@@ -51,7 +51,7 @@ pub(super) async fn find(
     store: &PgReader,
     request: v1::FindImportedRequest,
 ) -> Result<v1::FindImportedResponse, Error> {
-    if !node.payments.may_have_imported() {
+    if !node.payments.imported.may_have_imported() {
         return Ok(v1::FindImportedResponse::default());
     }
     let given = Some(&request.payment_hash).filter(|hash| !hash.is_empty());

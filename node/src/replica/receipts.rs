@@ -32,7 +32,7 @@ impl Receipts {
         let (mut rows, mut awaited_hashes) = (self.store.receipts(&hashes).await?, Vec::new());
         let stored: BTreeSet<_> = rows.iter().map(|row| row.payment_hash.clone()).collect();
         hashes.retain(|hash| !stored.contains(&hash[..]));
-        node.payments.receipts_are_due(&hashes).await;
+        node.payments.receiving.receipts_are_due(&hashes).await;
         for missing in hashes.chunks(SIGNED_AT_ONCE) {
             let (keys, missing) = (node.keys().clone(), missing.to_vec());
             let answer = spawn_blocking(move || keys.receipts(&missing)).await;

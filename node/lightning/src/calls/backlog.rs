@@ -22,11 +22,20 @@ pub struct Backlog {
     pub payments: Lane,
     /// Payments that wait for a full channel. One peer can cause them, so other payments do not queue behind them.
     pub stalled: Lane,
-    /// Anybody who visits a shop can cause invoices, so payments do not queue behind them.
-    pub invoices: Lane,
-    pub invoice_bursts: Bursts,
-    pub channels: Listing,
     at_signer: Semaphore,
+}
+
+/// Anybody who visits a shop can cause invoices, so payments do not queue behind them.
+pub struct InvoiceBacklog {
+    pub invoices: Lane,
+    pub bursts: Bursts,
+    pub channels: Listing,
+}
+
+impl Default for InvoiceBacklog {
+    fn default() -> Self {
+        Self { invoices: Lane::new("invoices"), bursts: Bursts::default(), channels: Listing::default() }
+    }
 }
 
 /// Lets a few requests begin at once, and queues the rest of a burst. So a later request overtakes the burst.
@@ -85,9 +94,6 @@ impl Default for Backlog {
         Self {
             payments: Lane::new("payments"),
             stalled: Lane::new("stalled payments"),
-            invoices: Lane::new("invoices"),
-            invoice_bursts: Bursts::default(),
-            channels: Listing::default(),
             at_signer: Semaphore::new(AT_WORK),
         }
     }
@@ -194,7 +200,9 @@ mod tests {
 
     #[test]
     fn few_requests_work_more_wait_and_the_rest_is_refused() {
-        let (Backlog { invoices: backlog, payments, .. }, begun) = (Backlog::default(), Cell::new(0));
+        let backlog = InvoiceBacklog::default().invoices;
+        let payments = Backlog::default().payments;
+        let begun = Cell::new(0);
         let work = async || {
             begun.set(begun.get() + 1);
             pending::<()>().await;

@@ -1,5 +1,6 @@
 //! Explains LDK's errors about offers and refunds. LDK has only debug names for them.
 
+use holdfast_proto::error::Error;
 use lightning::offers::parse::{Bolt12ParseError, Bolt12SemanticError};
 
 /// Why a text is not an offer or a refund.
@@ -40,6 +41,15 @@ pub fn semantic_error(error: Bolt12SemanticError) -> &'static str {
         E::MissingPaymentHash => "has no payment hash",
         E::MissingSignature => "has no signature",
         E::UnexpectedPaymentHash | E::UnexpectedHumanReadableName => "has a field that BOLT 12 does not allow in it",
+    }
+}
+
+pub fn not_begun(field: &str, error: Bolt12SemanticError) -> Error {
+    match error {
+        Bolt12SemanticError::MissingPaths => Error::unavailable(
+            "a path to this node: open a public channel, or one with a peer that forwards onion messages",
+        ),
+        other => Error::misuse(field, semantic_error(other)),
     }
 }
 

@@ -69,7 +69,7 @@ impl Background {
         if node.quarantine.follows_crashes() {
             queue.committed().await;
         }
-        node.payments.holds.saw_block(synced.tip.header.time);
+        node.payments.receiving.holds.saw_block(synced.tip.header.time);
         // Writes entries that the last leader did not get to.
         queue.with_state(|locked| events.channels.backups.refresh(locked));
         node.finish_updates(&*events).await;
@@ -83,9 +83,9 @@ impl Background {
         tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
         let bitcoind = synced.bitcoind.clone();
         tasks.spawn(chain::follow(chain, synced));
-        tasks.spawn(node.payments.clone().cancel_overdue());
-        tasks.spawn(node.payments.clone().follow_revocations());
-        tasks.spawn(node.payments.ended.clone().tell(node.keys.clone()));
+        tasks.spawn(node.payments.receiving.clone().cancel_overdue());
+        tasks.spawn(node.payments.sending.clone().follow_revocations());
+        tasks.spawn(node.payments.sending.accepted.ended.clone().tell(node.keys.clone()));
         tasks.spawn(tick_claims(node.clone(), events.clone()));
         tasks.spawn(node.onchain.clone().divide_on_request());
         tasks.spawn(node.channels.clone().follow_fundings());
@@ -98,7 +98,7 @@ impl Background {
         spawn("policies", self.policies.run().boxed());
         spawn("timers", tick_manager(node.clone()).boxed());
         spawn("onion-timers", tick_onion_messages(node.clone(), onion_messenger).boxed());
-        spawn("receiving", node.payments.clone().receive().boxed());
+        spawn("receiving", node.payments.receiving.clone().receive().boxed());
         spawn("sending", finish_spending(node.clone()).boxed());
         spawn("withdrawals", resume_withdrawals(node.clone()).boxed());
         spawn("old-withdrawals", node.onchain.clone().keep_pruning_withdrawals().boxed());
@@ -118,7 +118,7 @@ impl Background {
         spawn("gossip", take_gossip);
         spawn("graph", keep_gossip(node.routes.router.clone(), node.intake.clone(), bitcoind.clone(), saver).boxed());
         spawn("closed-gossip", closed::remove(bitcoind, node.intake.clone()).boxed());
-        spawn("probes", node.payments.clone().keep_probing().boxed());
+        spawn("probes", node.payments.sending.clone().keep_probing().boxed());
         spawn("announcement", announcer.run().boxed());
         spawn("peer-backups", returned_backups.run().boxed());
         tasks
@@ -159,7 +159,7 @@ async fn follow_quarantine(node: Arc<LightningNode>, events: Arc<Events>) {
 
 /// Brings the payments of this leader and of earlier ones to their end.
 async fn finish_spending(node: Arc<LightningNode>) {
-    tokio::join!(node.payments.drive(), node.gateways.release_lost_withdrawals());
+    tokio::join!(node.payments.sending.drive(), node.gateways.release_lost_withdrawals());
 }
 
 /// Sends the withdrawals that wait, once they are approved.
@@ -260,7 +260,7 @@ async fn repeat_deferred(node: Arc<LightningNode>) {
 
 async fn learn_ages(node: Arc<LightningNode>) {
     loop {
-        block_in_place(|| node.payments.message_router.learn_ages(&node.manager.list_channels()));
+        block_in_place(|| node.payments.offers.message_router.learn_ages(&node.manager.list_channels()));
         sleep(Duration::from_secs(5)).await;
     }
 }
@@ -271,10 +271,14 @@ async fn measure_slots(node: Arc<LightningNode>) {
         sleep(Duration::from_secs(5)).await;
         let usage = block_in_place(|| node.slot_usage());
         let outbound = usage.iter().filter(|usage| usage.direction == "outbound");
-        node.payments.router.small.set_slots(outbound.map(|usage| (ChannelId(usage.channel), usage.slots)).collect());
+        node.payments
+            .sending
+            .router
+            .small
+            .set_slots(outbound.map(|usage| (ChannelId(usage.channel), usage.slots)).collect());
         for direction in ["inbound", "outbound"] {
             let ratios = usage.iter().filter(|usage| usage.direction == direction).map(|usage| usage.ratio());
-            node.payments.accepted.metrics.slots_used(direction, ratios.fold(0.0, f64::max));
+            node.payments.sending.accepted.metrics.slots_used(direction, ratios.fold(0.0, f64::max));
         }
     }
 }

@@ -127,7 +127,7 @@ impl LightningNode {
         info.database_behind = self.restore().behind().unwrap_or_default();
         info.addresses = self.announcement.addresses.iter().map(|address| address.to_string()).collect();
         info.color = format!("#{}", hex::encode(self.announcement.color));
-        info.block_time = Some(timestamp(self.payments.holds.chain_time_s() * 1000));
+        info.block_time = Some(timestamp(self.payments.receiving.holds.chain_time_s() * 1000));
         let bits = self.features.le_flags().iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
         info.feature_bits = (0..).zip(bits).filter_map(|(bit, is_set)| is_set.then_some(bit)).collect();
     }

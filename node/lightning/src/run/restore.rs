@@ -56,7 +56,7 @@ impl LightningNode {
             return Ok(false);
         }
         self.calls.queue().effect(Effect::CommitsLost);
-        self.payments.accepted.expire_all(locked);
+        self.payments.sending.accepted.expire_all(locked);
         self.onchain.give_up_withdrawals(locked, withdrawals);
         // Denials were lost too.
         self.gateways.deny(Subject::All(Spending::Payments));

@@ -36,23 +36,23 @@ impl LightningNode {
         match request.call.take().ok_or_else(|| Error::misuse("call", "is missing, or unknown to this replica"))? {
             Call::PayInvoice(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer.payment = Some(self.payments.pay(call, Some(submission)).await?);
+                answer.payment = Some(self.payments.sending.pay(call, Some(submission)).await?);
             }
             Call::PayOffer(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer.payment = Some(self.payments.pay_offer(call, Some(submission)).await?);
+                answer.payment = Some(self.payments.offers.pay_offer(call, Some(submission)).await?);
             }
             Call::SendKeysend(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer.payment = Some(self.payments.keysend(call, Some(submission)).await?);
+                answer.payment = Some(self.payments.sending.keysend(call, Some(submission)).await?);
             }
             Call::CreateRefund(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer.payment = self.payments.create_refund(call, Some(submission)).await?.payment;
+                answer.payment = self.payments.offers.create_refund(call, Some(submission)).await?.payment;
             }
             Call::SendToRoute(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer = self.payments.send_to_route(call, submission).await?;
+                answer = self.payments.sending.send_to_route(call, submission).await?;
             }
             Call::SendCoins(call) => {
                 let (submission, onchain) = (Submission::parse(&request, &call.idempotency_key)?, self.onchain.clone());
@@ -84,10 +84,16 @@ impl LightningNode {
             Subject::PaymentId(id) => {
                 let id = parse::hash("payment_id", &id)?;
                 // A retry that came while the fence waited has missed its commit.
-                if self.payments.accepted.get(&id).is_some_and(|retry| retry.commit > self.calls.queue().commits()) {
+                if self
+                    .payments
+                    .sending
+                    .accepted
+                    .get(&id)
+                    .is_some_and(|retry| retry.commit > self.calls.queue().commits())
+                {
                     self.calls.committed().await?;
                 }
-                self.payments.outbound_row(id).await?
+                self.payments.sending.outbound_row(id).await?
             }
             Subject::IdempotencyKey(key) => self.calls.reader().attempt(&key).await?,
             Subject::Payments(_) | Subject::Withdrawals(_) | Subject::Failures(_) => None,

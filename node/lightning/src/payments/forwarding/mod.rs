@@ -9,4 +9,4 @@ pub mod onward;
 pub mod screening;
 mod share;
 pub mod slots;
-mod switch;
+pub mod switch;

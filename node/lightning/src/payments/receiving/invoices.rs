@@ -14,6 +14,7 @@ use lightning_invoice::{Bolt11Invoice, CreationError, RouteHint};
 use zeroize::Zeroizing;
 
 use super::{
+    Receiving,
     hints::{parse_hop, route_hints},
     holds::MARGIN_BLOCKS,
 };
@@ -26,7 +27,7 @@ use crate::{
     },
     clock::since_epoch,
     commit::queue::CommitLock,
-    payments::{Payments, bolt11::Draft, expiry::Expired, records::invoice_message},
+    payments::{bolt11::Draft, expiry::Expired, records::invoice_message},
 };
 
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(3600);
@@ -42,11 +43,11 @@ const MAX_METADATA_BYTES: usize = 512;
 /// In all given hints together. More could exceed the length that payers parse.
 const MAX_HINT_HOPS: usize = 20;
 
-impl Payments {
+impl Receiving {
     pub async fn create_invoice(self: &Arc<Self>, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
         let key = key(&request)?;
         let (this, place) = (self.clone(), self.backlog.invoices.enter()?);
-        let _turn = self.backlog.invoice_bursts.admit(|| self.calls.queue().has_traffic()).await;
+        let _turn = self.backlog.bursts.admit(|| self.calls.queue().has_traffic()).await;
         self.calls.must_run()?;
         let made = self.calls.once(key, move |asked| async move {
             let (payment_hash, expired) = match asked {
@@ -215,7 +216,7 @@ impl Payments {
     async fn must_be_unused(&self, payment_hash: [u8; 32]) -> Result<(), Error> {
         match self.calls.reader().payment_in(payment_hash, Direction::Inbound).await? {
             Some(_) => Err(exists(payment_hash)),
-            None => self.must_not_be_imported(payment_hash, Direction::Inbound).await,
+            None => self.imported.must_not_contain(payment_hash, Direction::Inbound).await,
         }
     }
 

@@ -9,3 +9,56 @@ pub mod holds;
 mod invoices;
 mod receive;
 mod settle;
+
+use std::sync::Arc;
+
+use bitcoin::Network;
+use holdfast_model::Direction;
+use holdfast_proto::{error::Error, node::v1};
+use holdfast_signer_client::RemoteKeys;
+
+use self::{arrivals::Arrivals, fresh_claims::FreshClaims, holds::Holds};
+use super::{
+    expiry::Expiry,
+    forwarding::{closed::ClosedChannels, forwards::Forwards},
+    imported::ImportedHashes,
+    offer_gate::KnownOffers,
+    records::payment_message,
+};
+use crate::{
+    calls::{Calls, backlog::InvoiceBacklog, idempotency::Turns, outcomes::Outcomes},
+    commit::kv::BufferedKv,
+    ldk::{ChannelManager, Router},
+    quarantine::Quarantine,
+};
+
+/// The operators' calls for invoices, and the decisions about payments that arrive.
+pub struct Receiving {
+    pub(crate) calls: Arc<Calls>,
+    pub(crate) kv: Arc<BufferedKv>,
+    pub(crate) network: Network,
+    pub(crate) keys: Arc<RemoteKeys>,
+    pub(crate) manager: Arc<ChannelManager>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) outcomes: Arc<Outcomes>,
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) forwards: Arc<Forwards>,
+    pub(crate) closed: Arc<ClosedChannels>,
+    pub(crate) imported: ImportedHashes,
+    pub(crate) offers: Arc<KnownOffers>,
+    pub(crate) arrivals: Arc<Arrivals>,
+    pub(crate) expiry: Expiry,
+    pub(crate) fresh_claims: Arc<FreshClaims>,
+    pub(crate) holds: Arc<Holds>,
+    /// The invoices that were asked for with a given hash, and that are not durable yet.
+    pub(crate) beginning: Turns,
+    pub(crate) backlog: InvoiceBacklog,
+}
+
+impl Receiving {
+    /// The row of one of our invoices, and of its payment if there is one.
+    pub(super) async fn inbound(&self, payment_hash: [u8; 32]) -> Result<v1::Payment, Error> {
+        let row = self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
+        row.map(payment_message).ok_or_else(|| Error::Internal("a committed invoice has no row".into()))
+    }
+}

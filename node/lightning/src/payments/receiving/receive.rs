@@ -17,11 +17,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{arrivals::Turn, holds::Arrival};
+use super::{Receiving, arrivals::Turn, holds::Arrival};
 use crate::{
     clock::unix_now,
     commit::queue::CommitLock,
-    payments::{Payments, expiry, records::inbound},
+    payments::{expiry, records::inbound},
     quarantine::{Suspect, trail::blame},
 };
 
@@ -32,14 +32,12 @@ const RETRY: Duration = Duration::from_millis(200);
 /// How often to look for new payments while one is in quarantine.
 const WHILE_HELD: Duration = Duration::from_millis(10);
 
-impl Payments {
+impl Receiving {
     /// Decides about each payment that arrives, for us or for others. Runs until dropped.
     pub async fn receive(self: Arc<Self>) {
         // A task of its own, because it blocks while it waits for the signer.
         let (this, mut screening) = (self.clone(), JoinSet::new());
-        screening.spawn(async move {
-            this.forwards.screening.run(&*this.manager, this.calls.queue(), &this.accepted.kv).await
-        });
+        screening.spawn(async move { this.forwards.screening.run(&*this.manager, this.calls.queue(), &this.kv).await });
         self.receive_ours().await;
     }
 
@@ -76,7 +74,7 @@ impl Payments {
         let turn = self.arrivals.turn().await;
         let read = |hash: [u8; 32]| async move {
             let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
-            let is_imported = row.is_none() && self.is_imported(hash, Direction::Inbound).await?;
+            let is_imported = row.is_none() && self.imported.contains(hash, Direction::Inbound).await?;
             Ok((row, is_imported))
         };
         let rows = join_all(hashes.iter().copied().map(read));
@@ -160,7 +158,7 @@ impl Payments {
         }
         let peer_of = |channel| self.closed.monitors.get_monitor(channel).map(|it| it.get_counterparty_node_id());
         let mut peers = receiving_channel_ids.iter().filter_map(|(channel, _)| peer_of(*channel).ok());
-        if !is_held && peers.any(|peer| crate::peers::blocklist::is_blocked(&self.accepted.kv, &peer)) {
+        if !is_held && peers.any(|peer| crate::peers::blocklist::is_blocked(&self.kv, &peer)) {
             return refuse("it came through a blocked node");
         }
         let heights = claim_deadline.map(|deadline| [height, deadline]);

@@ -17,7 +17,7 @@ use tokio::{
     time::{MissedTickBehavior, interval, timeout},
 };
 
-use super::holds::Verdict;
+use super::{Receiving, holds::Verdict};
 use crate::{
     calls::{
         outcomes::{Outcomes, inbound_id},
@@ -25,7 +25,7 @@ use crate::{
     },
     clock::unix_now,
     commit::queue::CommitLock,
-    payments::{Payments, expiry},
+    payments::expiry,
     quarantine::Suspect,
 };
 
@@ -36,7 +36,7 @@ const LOOK: Duration = Duration::from_secs(1);
 
 const CORRECTED_WITHIN: Duration = Duration::from_secs(10);
 
-impl Payments {
+impl Receiving {
     pub async fn settle(&self, request: v1::SettleInvoiceRequest) -> Result<v1::Payment, Error> {
         self.calls.must_run()?;
         let preimage = match request.preimage.as_str() {

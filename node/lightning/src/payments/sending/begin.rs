@@ -15,6 +15,7 @@ use lightning::{sign::EntropySource, types::payment::PaymentSecret};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
+    Sending,
     accepted::{Entry, Record, Stage, reservation, stored_refusal},
     budget::Budget,
     job::Job,
@@ -27,7 +28,7 @@ use crate::{
     },
     commit::queue::CommitLock,
     gateways::{Subject, Submission, is_denial},
-    payments::{Payments, records::payment_message},
+    payments::records::payment_message,
     quarantine::{Suspect, trail::blame},
 };
 
@@ -115,9 +116,9 @@ pub enum Start {
     Refund(CreateRefund),
 }
 
-type CreateRefund = Box<dyn FnOnce(&Payments) -> Result<String, Error> + Send>;
+type CreateRefund = Box<dyn FnOnce() -> Result<String, Error> + Send>;
 
-impl Payments {
+impl Sending {
     /// Accepts a payment, and answers when it ends or the wait times out. The payment continues if the caller goes away.
     /// If the payment already exists, a call without a key joins it, and a call with a new key fails.
     pub async fn send(self: &Arc<Self>, outgoing: Outgoing, start: Start) -> Result<v1::Payment, Error> {
@@ -156,7 +157,7 @@ impl Payments {
             // A new key is a new request, and its caller would book the payment a second time.
             return if outgoing.key.is_some() { Err(ordered_before(id)) } else { Ok(None) };
         }
-        self.must_not_be_imported(id, Direction::Outbound).await?;
+        self.imported.must_not_contain(id, Direction::Outbound).await?;
         let record = match self.accept(outgoing, start, place).await {
             Ok(Some(record)) => record,
             Ok(None) => return self.calls.committed().await.map(|()| None),
@@ -233,7 +234,7 @@ impl Payments {
                 self.peers_are_back().await;
                 let accept = |locked: &CommitLock<'_>| {
                     self.admit(locked, outgoing)?;
-                    let offer = Some(create(self).inspect_err(|_| self.charge(outgoing, 0))?);
+                    let offer = Some(create().inspect_err(|_| self.charge(outgoing, 0))?);
                     let entry = Entry::new(outgoing.record(Job::AwaitInvoice, Stage::Begun));
                     self.enter(locked, outgoing, PaymentChange { offer, ..row }, entry);
                     Ok(None)

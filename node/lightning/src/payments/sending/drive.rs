@@ -23,6 +23,7 @@ use tokio::{
 };
 
 use super::{
+    Sending,
     accepted::{Entry, Record, Stage, stored_refusal},
     job::{Job, NotSent, damaged, payable},
     probe_results::{payment_hash, secret},
@@ -30,7 +31,7 @@ use super::{
 use crate::{
     channels::crowding::Crowding,
     commit::queue::CommitLock,
-    payments::{Payments, forwarding::forwards::YOUTH},
+    payments::forwarding::forwards::YOUTH,
     quarantine::{Suspect, trail::blamed},
 };
 
@@ -57,7 +58,7 @@ enum Next {
     Refuse(FailureReason, Error),
 }
 
-impl Payments {
+impl Sending {
     /// Runs until dropped.
     pub async fn drive(&self) {
         loop {
@@ -135,7 +136,7 @@ impl Payments {
         let what = match &record.job {
             _ if record.age() >= OLDEST => return Ok(()),
             Job::Send(transfer) => {
-                self.ended.begins_again(&transfer.hash).await;
+                self.accepted.ended.begins_again(&transfer.hash).await;
                 What::Payment(Payment { payment_hash: transfer.hash.to_vec(), amount_msat })
             }
             Job::RequestInvoice { offer, .. } => {

@@ -16,12 +16,13 @@ use lightning::{
 };
 
 use super::{
+    Sending,
     drive::Peers,
     routing::{RouteLimits, to_node},
 };
 use crate::{
     calls::{limits, parse},
-    payments::{Payments, receiving::hints},
+    payments::receiving::hints,
 };
 
 /// A channel of a route, and the HTLC on it.
@@ -35,7 +36,7 @@ struct Leg {
 /// The legs from the payee back to us and their chance, or why there are none.
 type Plan = Result<(Vec<Leg>, f64), String>;
 
-impl Payments {
+impl Sending {
     pub fn plan_route(&self, request: &v1::PlanRouteRequest) -> Result<v1::PlanRouteResponse, Error> {
         // After a takeover, a part waits for its peer.
         let (peers, mut channels) = (self.peers(), self.manager.list_channels());

@@ -8,11 +8,11 @@ use holdfast_proto::{
 use lightning::types::payment::{PaymentHash, PaymentPreimage, PaymentSecret};
 use tokio::task::block_in_place;
 
-use super::begin::Outgoing;
+use super::{Sending, begin::Outgoing};
 use crate::{
     clock::unix_now,
     commit::queue::CommitLock,
-    payments::{Payments, expiry, receiving::arrivals::Turn},
+    payments::{expiry, receiving::arrivals::Turn},
 };
 
 /// An invoice must not expire between its receipt and the booking.
@@ -22,7 +22,7 @@ fn refused(why: &str) -> Error {
     Error::misuse("invoice", why)
 }
 
-impl Payments {
+impl Sending {
     pub(super) async fn book_both_sides(
         &self,
         outgoing: &Outgoing,
@@ -30,7 +30,7 @@ impl Payments {
         order: Option<Vec<u8>>,
     ) -> Result<(), Error> {
         let (sent, hash) = (outgoing.row.clone(), outgoing.row.payment_id);
-        let turn = self.arrivals.turn().await;
+        let turn = self.receiving.arrivals.turn().await;
         let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
         let row = row.filter(|row| row.kind == PaymentKind::Bolt11).ok_or_else(|| refused("is not in the database"))?;
         let queue = self.calls.queue();
@@ -63,7 +63,7 @@ impl Payments {
             if let Some(key) = outgoing.key.clone() {
                 queue.effect(key.stands_for(hash));
             }
-            self.arrivals.end(locked, hash);
+            self.receiving.arrivals.end(locked, hash);
             tracing::info!(payment_hash = hex::encode(hash), "paid an invoice of ours internally");
             Ok(())
         };
@@ -78,20 +78,21 @@ impl Payments {
         secret: PaymentSecret,
     ) -> Result<PaymentPreimage, Error> {
         let hash = row.payment_id;
-        if self.holds.contains(&hash) {
+        if self.receiving.holds.contains(&hash) {
             return Err(refused("is a hold invoice, which cannot be paid internally"));
         }
-        if row.status != PaymentStatus::Pending || self.has_just_ended(locked, &hash, turn) {
+        if row.status != PaymentStatus::Pending || self.receiving.has_just_ended(locked, &hash, turn) {
             return Err(refused("is paid or cancelled already"));
         }
         let preimage = self.manager.get_payment_preimage(PaymentHash(hash), secret).ok();
         preimage
-            .or_else(|| self.chosen_preimage(row))
+            .or_else(|| self.receiving.chosen_preimage(row))
             .ok_or_else(|| refused("has a preimage that this node does not know"))
     }
 
     fn must_be_open_until(&self, locked: &CommitLock<'_>, row: &PaymentRow, until_s: u64) -> Result<(), Error> {
-        match expiry::of_row(row).is_some_and(|at| self.expiry.has_expired(locked, row.sequence, at, until_s)) {
+        match expiry::of_row(row).is_some_and(|at| self.receiving.expiry.has_expired(locked, row.sequence, at, until_s))
+        {
             true => Err(refused("has expired")),
             false => Ok(()),
         }

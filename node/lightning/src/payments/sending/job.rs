@@ -15,6 +15,7 @@ use lightning::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    Sending,
     accepted::Record,
     budget::NO_RETRY,
     parts::{Part, further_id},
@@ -25,7 +26,7 @@ use crate::{
     clock::unix_now,
     commit::queue::CommitLock,
     gossip::payment_router::{Choice, Request},
-    payments::{Payments, offers::not_begun},
+    payments::bolt12_errors::not_begun,
 };
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -99,7 +100,7 @@ impl From<NotSent> for Error {
     }
 }
 
-impl Payments {
+impl Sending {
     /// Fails if no round could ever begin.
     pub(super) fn check(&self, job: &Job) -> Result<(), NotSent> {
         match job {

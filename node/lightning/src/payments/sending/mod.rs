@@ -19,3 +19,47 @@ mod routed;
 mod routing;
 mod send_to_route;
 mod unused_orders;
+
+use std::sync::Arc;
+
+use bitcoin::Network;
+use holdfast_signer_client::RemoteKeys;
+
+use self::{accepted::Accepted, probe_results::ProbeResults};
+use super::{forwarding::forwards::Forwards, imported::ImportedHashes, offer_gate::KnownOffers, receiving::Receiving};
+use crate::{
+    calls::{Calls, backlog::Backlog, idempotency::Turns, outcomes::Outcomes},
+    ldk::{ChannelManager, Router},
+    peers::dialer::Dialer,
+    quarantine::Quarantine,
+    restore::Restore,
+};
+
+/// The operators' calls that pay or probe, and the driver of accepted payments.
+pub struct Sending {
+    pub(crate) calls: Arc<Calls>,
+    pub(crate) network: Network,
+    pub(crate) keys: Arc<RemoteKeys>,
+    pub(crate) manager: Arc<ChannelManager>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) dialer: Arc<Dialer>,
+    pub(crate) outcomes: Arc<Outcomes>,
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) forwards: Arc<Forwards>,
+    pub(crate) receiving: Arc<Receiving>,
+    pub(crate) imported: ImportedHashes,
+    pub(crate) offers: Arc<KnownOffers>,
+    pub(crate) probe_results: Arc<ProbeResults>,
+    /// The payments that were asked for, and that are not accepted yet.
+    pub(crate) beginning: Turns,
+    pub accepted: Arc<Accepted>,
+    pub restore: Arc<Restore>,
+    pub backlog: Backlog,
+}
+
+impl Sending {
+    /// Waits until payments may begin. Right after a takeover, LDK would find no usable channel.
+    pub(super) async fn peers_are_back(&self) {
+        self.forwards.wait(&self.manager, &self.dialer).await;
+    }
+}

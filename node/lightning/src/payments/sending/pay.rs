@@ -13,6 +13,7 @@ use lightning::{
 };
 
 use super::{
+    Sending,
     begin::{Outgoing, Request, Start},
     budget::{Budget, DEFAULT_RETRY_FOR},
     job::{Job, Transfer},
@@ -21,7 +22,7 @@ use super::{
 use crate::{
     calls::{limits, parse},
     gateways::Submission,
-    payments::{Payments, bolt11},
+    payments::bolt11,
 };
 
 /// What an invoice asks for, whether the payer has its text or only its details.
@@ -83,7 +84,7 @@ impl Bill {
     }
 }
 
-impl Payments {
+impl Sending {
     pub async fn pay(
         self: &Arc<Self>,
         request: v1::PayInvoiceRequest,

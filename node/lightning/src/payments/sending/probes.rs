@@ -22,21 +22,21 @@ use lightning::{
 use tokio::{task::block_in_place, time::Instant};
 
 use super::{
-    destination,
+    Sending, destination,
     probe_results::{ProbeResult, is_probe, payment_hash, secret},
 };
 use crate::{
     calls::{limits, parse},
     clock::unix_now,
     gossip::{routes::FINAL_CLTV_DELTA, scid},
-    payments::{Payments, records},
+    payments::records,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each failure teaches the pathfinder about a channel. After this many, the answer is no.
 const MAX_ATTEMPTS: i32 = 12;
 
-impl Payments {
+impl Sending {
     pub async fn probe(&self, request: v1::ProbeRequest) -> Result<v1::ProbeResponse, Error> {
         let mut params = self.destination(&request.node_id, &request.invoice, request.amount_msat)?;
         if parse::node_id(&request.node_id).is_ok_and(|payee| payee == self.manager.get_our_node_id()) {

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
 
 use super::{
+    Sending,
     accepted::{Accepted, Record, Stage, reservation},
     drive::{LOOK, OLDEST, Peers},
     job::{Job, Transfer, damaged},
@@ -30,7 +31,6 @@ use crate::{
     commit::queue::CommitLock,
     gossip::payment_router::{Choice, Request},
     payments::{
-        Payments,
         forwarding::forwards::YOUTH,
         records::{EndedPart, outbound_part},
     },
@@ -74,7 +74,7 @@ impl Record {
 /// The signers' answer for the share with this id.
 type Approval = ([u8; 32], Result<(), Error>);
 
-impl Payments {
+impl Sending {
     /// Takes a step for each share. The driver and the calls may do so at the same time.
     pub(super) async fn advance_routed(&self, id: [u8; 32]) {
         let Some(entry) = self.accepted.get(&id).filter(|entry| !entry.is_inherited) else { return };
@@ -95,7 +95,7 @@ impl Payments {
             amount_msat = share.cost_msat().saturating_add(amount_msat);
             let Stage::Unapproved { order } = &share.stage else { continue };
             let Ok(order) = hex::decode(order) else { return Some((share.part.ldk_id, Err(damaged()))) };
-            self.ended.begins_again(&hash).await;
+            self.accepted.ended.begins_again(&hash).await;
             let _turn = self.backlog.turn_at_signer().await;
             let what = What::Payment(Payment { payment_hash: hash.to_vec(), amount_msat });
             return Some((share.part.ldk_id, self.calls.approve(&order, Some(what)).await));

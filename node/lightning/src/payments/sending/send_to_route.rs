@@ -18,6 +18,7 @@ use lightning::{
 };
 
 use super::{
+    Sending,
     accepted::{Entry, Record, Stage},
     begin::{Outgoing, ordered_before},
     budget::Budget,
@@ -35,10 +36,7 @@ use crate::{
     },
     commit::queue::CommitLock,
     gateways::{Subject, Submission, is_denial},
-    payments::{
-        Payments,
-        records::{part_message, payment_message},
-    },
+    payments::records::{part_message, payment_message},
 };
 
 /// The routes say what they cost, and nothing is tried again.
@@ -46,7 +44,7 @@ const NO_BUDGET: Budget = Budget { max_fee_msat: 0, timeout: Duration::ZERO };
 /// Each step writes them all.
 const MOST_SHARES: usize = 255;
 
-impl Payments {
+impl Sending {
     /// Answers when the share or the wait has ended. The share goes on if the caller goes away.
     pub async fn send_to_route(
         self: &Arc<Self>,
@@ -105,7 +103,7 @@ impl Payments {
         } else if status.is_some() {
             return Err(ordered_before(id));
         }
-        self.must_not_be_imported(id, Direction::Outbound).await?;
+        self.imported.must_not_contain(id, Direction::Outbound).await?;
         if let Some(submission) = &outgoing.submission {
             self.accepted.gateways.make_room(submission).await?;
         }

@@ -20,10 +20,11 @@ use tokio::{
 };
 
 use super::{
+    Sending,
     accepted::{Accepted, Record, Stage},
     job::{Job, damaged},
 };
-use crate::{calls::idempotency::fingerprint, clock::unix_now, payments::Payments};
+use crate::{calls::idempotency::fingerprint, clock::unix_now};
 
 const NAMESPACE: &str = "unused-orders";
 /// An order expires within a day, and applies for another.
@@ -97,7 +98,7 @@ impl Accepted {
     }
 }
 
-impl Payments {
+impl Sending {
     /// Runs until dropped.
     pub async fn follow_revocations(self: Arc<Self>) {
         loop {

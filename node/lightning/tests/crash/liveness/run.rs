@@ -287,8 +287,12 @@ impl<'a> Run<'a> {
     /// One pass of each of our node's loops. Returns whether they did anything.
     fn work(&mut self) -> bool {
         let (node, events, witness) = (self.ours.node.clone(), self.ours.chain.events.clone(), self.ours.witness());
-        node.payments.forwards.screening.decide(&*self.ours.manager, &self.ours.queue, &node.payments.accepted.kv);
-        step(pin!(node.payments.receive_ours()));
+        node.payments.forwards.screening.decide(
+            &*self.ours.manager,
+            &self.ours.queue,
+            &node.payments.sending.accepted.kv,
+        );
+        step(pin!(node.payments.receiving.receive_ours()));
         if step(pin!(events.channels.fee_bumper.claims.woken())) {
             node.repeat_claims(&events);
         }

@@ -138,11 +138,15 @@ impl World {
     pub(super) fn our_events(&mut self) {
         let (node, events, witness) = (self.ours.node.clone(), self.ours.chain.events.clone(), self.ours.witness());
         // These tasks decide about what an earlier turn has left them, so a crash can come in between.
-        node.payments.forwards.screening.decide(&*self.ours.manager, &self.ours.queue, &node.payments.accepted.kv);
+        node.payments.forwards.screening.decide(
+            &*self.ours.manager,
+            &self.ours.queue,
+            &node.payments.sending.accepted.kv,
+        );
         if self.claims_itself {
             self.ours.queue.with_state(|locked| self.decide_arrivals(locked));
         } else {
-            step(pin!(node.payments.receive_ours()));
+            step(pin!(node.payments.receiving.receive_ours()));
         }
         if self.ours.accepts_peers && step(pin!(events.channels.fee_bumper.claims.woken())) {
             self.repeat_claims();

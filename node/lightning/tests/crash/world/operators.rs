@@ -123,7 +123,7 @@ impl World {
         // Without this row, our node lacks the preimage, and refuses the payment.
         if receiver == OURS && claim {
             let row = PaymentChange::of_hash(hash.0, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
-            let sealed_preimage = Some(self.ours.node.payments.toggle_seal(&hash.0, preimage.0));
+            let sealed_preimage = Some(self.ours.node.payments.receiving.toggle_seal(&hash.0, preimage.0));
             self.store.invoices.apply(&PaymentChange { sealed_preimage, ..row });
         }
         let onion = RecipientOnionFields::secret_only(secret.unwrap());

@@ -151,7 +151,7 @@ fn p9_an_invoice_whose_claim_is_set_aside_cannot_be_cancelled() {
 
     let request = CancelInvoiceRequest { payment_hash: hex::encode(hash) };
     // It then waits for its commit.
-    let _ = world.ours.node.payments.cancel(request).now_or_never();
+    let _ = world.ours.node.payments.receiving.cancel(request).now_or_never();
     world.commit_all();
     assert_eq!(row(&world).status, PaymentStatus::Pending);
     assert!(world.ours.node.quarantine.has_parked_claim(), "the invoice would be reported as expired");
@@ -160,7 +160,7 @@ fn p9_an_invoice_whose_claim_is_set_aside_cannot_be_cancelled() {
 #[test]
 fn p9_a_forward_whose_sender_revokes_only_after_a_takeover_still_keeps_to_the_limits() {
     let mut world = world();
-    let (kv, next) = (world.ours.node.payments.accepted.kv.clone(), world.id(ENDS[1]));
+    let (kv, next) = (world.ours.node.payments.sending.accepted.kv.clone(), world.id(ENDS[1]));
     for channel in world.channels_of(OURS).iter().filter(|channel| channel.counterparty.node_id == next) {
         for id in [channel.short_channel_id, channel.outbound_scid_alias].into_iter().flatten() {
             Restriction { max_msat: Some(1000), ..Restriction::default() }.store(&kv, id).unwrap();

@@ -79,7 +79,7 @@ fn p2_the_record_shares_the_commit_of_the_first_attempt() {
     let mut world = World::with_payee();
     world.order_payment();
     let (payments, request, commits) = (world.ours.node.payments.clone(), world.request("first"), world.store.commits);
-    let call = world.around.bitcoind.runtime.spawn(async move { payments.keysend(request, None).await });
+    let call = world.around.bitcoind.runtime.spawn(async move { payments.sending.keysend(request, None).await });
     let began = Instant::now();
     while world.htlcs() == 0 {
         assert!(began.elapsed() < Duration::from_secs(30), "the attempt waits for a commit of the record");
@@ -102,12 +102,12 @@ fn p6_a_payment_that_waits_in_an_old_database_is_never_sent() {
     world.quiesce();
     let payments = world.ours.node.payments.clone();
     world.keep_withdrawal("on chain");
-    payments.restore.resumes(ChannelId([0; 32]), true);
+    payments.sending.restore.resumes(ChannelId([0; 32]), true);
     assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0));
     let node = world.ours.node.clone();
     world.call(async move { node.accept_database_loss().await }).unwrap();
     assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0), "it may have been paid");
-    let withdrawal = Withdrawal::get(&payments.accepted.kv, "on chain").unwrap().unwrap();
+    let withdrawal = Withdrawal::get(&payments.sending.accepted.kv, "on chain").unwrap().unwrap();
     assert!(!withdrawal.is_open() && matches!(withdrawal.error(), Error::Internal(_)), "it may have been sent");
 }
 
@@ -216,7 +216,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     let request = fingerprint(&[b"onchain".as_slice(), address.script_pubkey().as_bytes(), &5000u64.to_be_bytes()]);
     let mut failed = Withdrawal { key: "failed".into(), request: hex::encode(request), ..Default::default() };
     failed.fail("wallet", "");
-    world.ours.queue.with_state(|locked| failed.put(locked, &node.payments.accepted.kv));
+    world.ours.queue.with_state(|locked| failed.put(locked, &node.payments.sending.accepted.kv));
     node.restore().advance([0; 2]);
     let (address, idempotency_key) = (address.to_string(), "failed".to_owned());
     let again = v1::SendCoinsRequest { address, amount_sat: Some(5000), idempotency_key, ..Default::default() };
@@ -227,7 +227,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
         let progress = leader.next_progress().await;
         let listed = leader.onchain.withdrawals(false).await.unwrap().remove(0);
         // Events follow the stored state.
-        let stored = Withdrawal::get(&leader.payments.accepted.kv, "failed").unwrap().unwrap();
+        let stored = Withdrawal::get(&leader.payments.sending.accepted.kv, "failed").unwrap().unwrap();
         leader.restore().reported(progress);
         while !repeated.is_finished() {
             leader.restore().changed();
@@ -246,7 +246,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     let (onchain, first) = (node.onchain.clone(), cancel.clone());
     world.call(async move { onchain.cancel_withdrawal(first).await }).unwrap_err();
     // The same, after its cancellation had begun.
-    let (onchain, kv) = (node.onchain.clone(), node.payments.accepted.kv.clone());
+    let (onchain, kv) = (node.onchain.clone(), node.payments.sending.accepted.kv.clone());
     world.ours.queue.with_state(|locked| Withdrawal { key: "sent".into(), ..failed }.put(locked, &kv));
     let doubt = world.witness(async move { onchain.cancel_withdrawal(cancel).await });
     assert!(matches!(doubt, Err(Error::Internal(_))), "{doubt:?}");
@@ -287,7 +287,7 @@ fn a_revocation_drops_the_order_of_a_failed_payment_unless_another_needs_it() {
         world.order_payment();
         let drop_orders = |world: &mut World| {
             let payments = world.ours.node.payments.clone();
-            world.call(async move { payments.drop_revoked_orders().await })
+            world.call(async move { payments.sending.drop_revoked_orders().await })
         };
         let unroutable =
             |world: &World, key| v1::SendKeysendRequest { amount_msat: 5_000_000_000, ..world.request(key) };
@@ -369,7 +369,7 @@ fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
         }
     };
     let (payments, unordered) = (node.payments.clone(), world.request("shared"));
-    let payment = world.around.bitcoind.runtime.spawn(async move { payments.keysend(unordered, None).await });
+    let payment = world.around.bitcoind.runtime.spawn(async move { payments.sending.keysend(unordered, None).await });
     await_key_read();
     // Any commit stores the key while the signers decide.
     rows.keys.lock().unwrap().insert("shared".into(), KeyRow { request: [0; 32], payment_id: hash().0 });
@@ -453,7 +453,7 @@ impl World {
     }
 
     fn keep_withdrawal(&self, key: &str) {
-        let kv = &self.ours.node.payments.accepted.kv;
+        let kv = &self.ours.node.payments.sending.accepted.kv;
         let request = v1::SendCoinsRequest { idempotency_key: key.into(), ..Default::default() };
         self.ours.queue.with_state(|locked| WaitingWithdrawal { request, awaited: 0, amount_sat: 1 }.put(locked, kv));
         self.ours.queue.with_state(|locked| Withdrawal { key: key.into(), ..Default::default() }.put(locked, kv));
@@ -479,7 +479,7 @@ impl World {
     /// Returns the call's answer, and the committed status.
     fn keysend(&mut self, request: v1::SendKeysendRequest) -> (Result<v1::Payment, Error>, Option<PaymentStatus>) {
         let payments = self.ours.node.payments.clone();
-        (self.call(async move { payments.keysend(request, None).await }), self.status())
+        (self.call(async move { payments.sending.keysend(request, None).await }), self.status())
     }
 
     fn submit(&mut self, request: v1::SendKeysendRequest, arrived: v1::Moment) -> v1::SubmitResponse {
@@ -506,7 +506,7 @@ impl World {
     pub(super) fn drive(&mut self) -> Option<PaymentStatus> {
         for _ in 0..2 {
             let payments = self.ours.node.payments.clone();
-            self.call(async move { payments.advance(Instant::now() + Duration::from_secs(1)).await });
+            self.call(async move { payments.sending.advance(Instant::now() + Duration::from_secs(1)).await });
         }
         self.status()
     }

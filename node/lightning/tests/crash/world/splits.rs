@@ -69,7 +69,7 @@ fn p2_the_invoice_of_a_refund_gets_a_second_attempt_from_the_next_leader() {
     let mut features = Bolt12InvoiceFeatures::empty();
     features.set_basic_mpp_optional();
     let params = PaymentParameters::blinded(vec![path]).with_bolt12_features(features).unwrap();
-    let (id, accepted) = (bolt12_id([5; 32]), world.ours.node.payments.accepted.clone());
+    let (id, accepted) = (bolt12_id([5; 32]), world.ours.node.payments.sending.accepted.clone());
     world.ours.queue.with_state(|locked| {
         accepted.invoiced(locked, id, hash().0, &RouteParameters::from_payment_params_and_value(params, amount_msat));
         let mut entry = accepted.get(&id).unwrap();
@@ -110,7 +110,7 @@ fn a_replacement_gets_only_the_fee_that_the_other_parts_have_left() {
     // The signer must not be the one who keeps the limit.
     world.ours.keys.order(What::Payment(Ordered { payment_hash: hash().0.to_vec(), amount_msat: 2 * amount_msat }));
     let hints = [100_000, 400_000, 800_001].map(|fee_msat| world.held_hint(fee_msat));
-    world.ours.node.payments.accepted.router.pathfinder().skip_probes(PaymentId(hash().0));
+    world.ours.node.payments.sending.accepted.router.pathfinder().skip_probes(PaymentId(hash().0));
     world.pay_details(PublicKey::from_slice(&[2; 33]).unwrap(), amount_msat, secret, hints.into(), 900_000);
     world.quiesce();
     let fee_msat = |world: &World| world.offered_msat().checked_sub(amount_msat);
@@ -143,7 +143,7 @@ fn p7_probes_do_not_use_up_the_attempt_after_an_outage() {
         assert_eq!(world.drive(), Some(Pending));
     }
     assert!(world.htlcs() > 1 && world.offered_msat() == 0, "only probes have left");
-    let accepted = world.ours.node.payments.accepted.clone();
+    let accepted = world.ours.node.payments.sending.accepted.clone();
     world.ours.queue.with_state(move |locked| {
         let mut entry = accepted.get(&hash().0).unwrap();
         entry.record.since -= entry.record.budget.timeout;
@@ -211,7 +211,7 @@ impl World {
             ..Default::default()
         };
         let payments = self.ours.node.payments.clone();
-        self.call(async move { payments.pay(request, None).await }).unwrap();
+        self.call(async move { payments.sending.pay(request, None).await }).unwrap();
     }
 
     /// Ends when the replacement is committed, but not delivered.

@@ -61,7 +61,7 @@ impl World {
             self.rest();
         }
         let (node, hashes) = (self.ours.node.clone(), [self.payments.last().unwrap().hash.0]);
-        let mut due = pin!(node.payments.receipts_are_due(&hashes));
+        let mut due = pin!(node.payments.receiving.receipts_are_due(&hashes));
         for round in 0..20 {
             let has_receipt = !node.keys().receipts(&hashes).unwrap().receipts.is_empty();
             assert_eq!(step(due.as_mut()), has_receipt, "round {round}");

@@ -8,15 +8,7 @@ use holdfast_proto::{error::Error, node::v1};
 use lightning::{ln::channelmanager::PaymentId, offers::refund::Refund, sign::EntropySource};
 use tokio::task::block_in_place;
 
-use super::{
-    Payments, bolt12,
-    offers::not_begun,
-    sending::{
-        begin::{Outgoing, Start},
-        budget::{Budget, DEFAULT_RETRY_FOR, NO_RETRY},
-        parts::bolt12_id,
-    },
-};
+use super::Offers;
 use crate::{
     calls::{
         idempotency::{Asked, Key},
@@ -26,11 +18,20 @@ use crate::{
     },
     clock::unix_now,
     gateways::Submission,
+    payments::{
+        bolt12,
+        bolt12_errors::not_begun,
+        sending::{
+            begin::{Outgoing, Start},
+            budget::{Budget, DEFAULT_RETRY_FOR, NO_RETRY},
+            parts::bolt12_id,
+        },
+    },
 };
 
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 60 * 60);
 
-impl Payments {
+impl Offers {
     pub async fn create_refund(
         self: &Arc<Self>,
         request: v1::CreateRefundRequest,
@@ -50,7 +51,8 @@ impl Payments {
         let lasts = expiry.as_millis().to_be_bytes();
         let asked = [b"refund".as_slice(), request.description.as_bytes(), &lasts];
         let outgoing = Outgoing::new(row, &request.idempotency_key, &asked, budget, Duration::ZERO)?;
-        let create = move |this: &Self| {
+        let this = self.clone();
+        let create = move || {
             let id = PaymentId(payment_id);
             let route = budget.route();
             let router = this.message_router.for_offer();
@@ -65,7 +67,7 @@ impl Payments {
             }
             match builder.build() {
                 Ok(refund) => {
-                    this.offers.limit_fee(&payment_id, budget.max_fee_msat);
+                    this.known.limit_fee(&payment_id, budget.max_fee_msat);
                     Ok(refund.to_string())
                 }
                 Err(error) => {
@@ -74,11 +76,11 @@ impl Payments {
                 }
             }
         };
-        let mut payment = self.send(outgoing.submitted(submission), Start::Refund(Box::new(create))).await?;
+        let mut payment = self.sending.send(outgoing.submitted(submission), Start::Refund(Box::new(create))).await?;
         // An order names the refund, so it can only come with a later call.
         self.calls.show_order(&request.order).await?;
         // Only this call shows a refund that can still be claimed.
-        let row = self.outbound_row(parse::hash("payment_id", &payment.payment_id)?).await?;
+        let row = self.sending.outbound_row(parse::hash("payment_id", &payment.payment_id)?).await?;
         payment.refund = row.and_then(|row| row.offer).ok_or_else(|| Error::Internal("a refund has no text".into()))?;
         Ok(v1::CreateRefundResponse { refund: payment.refund.clone(), payment: Some(payment) })
     }
@@ -105,11 +107,11 @@ impl Payments {
         let over = self.outcomes.watch(inbound_id(payment_hash));
         // Makes everything before the watch durable, so that the row shows it.
         self.calls.committed().await?;
-        let mut payment = self.inbound(payment_hash).await?;
+        let mut payment = self.receiving.inbound(payment_hash).await?;
         if payment.status() == v1::PaymentStatus::Pending && !patience.is_zero() {
             Outcomes::wait(over, patience).await;
             self.calls.committed().await?;
-            payment = self.inbound(payment_hash).await?;
+            payment = self.receiving.inbound(payment_hash).await?;
         }
         Ok(payment)
     }
@@ -125,7 +127,7 @@ impl Payments {
         if refund.is_expired() {
             return Err(Error::misuse("refund", "has expired"));
         }
-        self.peers_are_back().await;
+        self.sending.peers_are_back().await;
         let payment_hash = block_in_place(|| {
             self.calls.queue().with_state(|_| {
                 self.calls.must_run()?;

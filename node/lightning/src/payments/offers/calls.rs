@@ -17,17 +17,7 @@ use lightning::{
 };
 use tokio::task::block_in_place;
 
-use super::{
-    Payments, bolt12,
-    bolt12_errors::{parse_error, semantic_error},
-    records::offer_message,
-    sending::{
-        begin::{Outgoing, Start},
-        budget::Budget,
-        job::Job,
-        parts::bolt12_id,
-    },
-};
+use super::Offers;
 use crate::{
     calls::{
         idempotency::{Asked, Key},
@@ -35,12 +25,23 @@ use crate::{
     },
     clock::unix_now,
     gateways::Submission,
+    payments::{
+        bolt12,
+        bolt12_errors::{not_begun, parse_error},
+        records::offer_message,
+        sending::{
+            begin::{Outgoing, Start},
+            budget::Budget,
+            job::Job,
+            parts::bolt12_id,
+        },
+    },
 };
 
 /// How long the payee's answer and the payment may take together, unless the payer says otherwise.
 const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(60);
 
-impl Payments {
+impl Offers {
     pub async fn create_offer(self: &Arc<Self>, request: v1::CreateOfferRequest) -> Result<v1::Offer, Error> {
         self.calls.must_run()?;
         let offer = v1::CreateOfferRequest { label: String::new(), idempotency_key: String::new(), ..request.clone() };
@@ -107,7 +108,7 @@ impl Payments {
         let key = offer.issuer_signing_pubkey().ok_or_else(|| Error::Internal("an offer without a key".into()))?;
         block_in_place(|| {
             self.calls.queue().with_state(|_| {
-                self.offers.disable(id, key);
+                self.known.disable(id, key);
                 self.calls.queue().effect(Effect::OfferDisabled { offer_id: id });
             });
         });
@@ -163,7 +164,7 @@ impl Payments {
             .formerly_offer(text, note)
             .submitted(submission);
         let job = Job::RequestInvoice { offer: plain, payer_note };
-        self.send(outgoing, Start::Job { job, order: request.order }).await
+        self.sending.send(outgoing, Start::Job { job, order: request.order }).await
     }
 }
 
@@ -175,14 +176,5 @@ fn not_made(error: Bolt12SemanticError) -> Error {
     match error {
         Bolt12SemanticError::InvalidAmount => Error::misuse("amount_msat", "exceeds 21 million bitcoin"),
         other => not_begun("description", other),
-    }
-}
-
-pub fn not_begun(field: &str, error: Bolt12SemanticError) -> Error {
-    match error {
-        Bolt12SemanticError::MissingPaths => Error::unavailable(
-            "a path to this node: open a public channel, or one with a peer that forwards onion messages",
-        ),
-        other => Error::misuse(field, semantic_error(other)),
     }
 }

@@ -1,0 +1,31 @@
+//! BOLT 12: creates our offers and refunds, and pays or claims those of others.
+//!
+//! Uses `sending` and `receiving`, and neither of them uses this module.
+
+mod calls;
+mod refunds;
+
+use std::sync::Arc;
+
+use bitcoin::Network;
+use holdfast_signer_client::RemoteKeys;
+
+pub use self::calls::no_offer;
+use super::{offer_gate::KnownOffers, receiving::Receiving, sending::Sending};
+use crate::{
+    calls::{Calls, outcomes::Outcomes},
+    ldk::{ChannelManager, MessageRouter},
+};
+
+/// The operators' calls for offers and refunds.
+pub struct Offers {
+    pub(crate) calls: Arc<Calls>,
+    pub(crate) network: Network,
+    pub(crate) keys: Arc<RemoteKeys>,
+    pub(crate) manager: Arc<ChannelManager>,
+    pub(crate) message_router: Arc<MessageRouter>,
+    pub(crate) outcomes: Arc<Outcomes>,
+    pub(crate) known: Arc<KnownOffers>,
+    pub(crate) sending: Arc<Sending>,
+    pub(crate) receiving: Arc<Receiving>,
+}
