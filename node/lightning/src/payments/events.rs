@@ -21,7 +21,7 @@ use lightning::{
 };
 
 use super::{
-    forwarding::closed::ClosedChannels,
+    forwarding::{closed::ClosedChannels, forwards::Forwards},
     offer_gate::KnownOffers,
     receiving::{arrivals::Arrivals, fresh_claims::FreshClaims, holds::Holds},
     records::{self, EndedPart, inbound},
@@ -50,6 +50,7 @@ pub struct PaymentEvents {
     pub outcomes: Arc<Outcomes>,
     pub arrivals: Arc<Arrivals>,
     pub closed: Arc<ClosedChannels>,
+    pub forwards: Arc<Forwards>,
     pub fresh_claims: Arc<FreshClaims>,
     pub holds: Arc<Holds>,
     pub offers: Arc<KnownOffers>,
@@ -184,6 +185,7 @@ impl PaymentEvents {
 
             Event::PaymentForwarded {
                 prev_channel_id,
+                prev_node_id,
                 next_channel_id,
                 total_fee_earned_msat,
                 outbound_amount_forwarded_msat: amount_msat,
@@ -199,6 +201,9 @@ impl PaymentEvents {
                 if let Some(fee_msat) = fee_msat {
                     tracing::info!(amount_msat, fee_msat, "forwarded a payment");
                     self.metrics.forwarded(fee_msat);
+                    if let Some(peer) = prev_node_id {
+                        self.forwards.screening.failures.settled(&peer);
+                    }
                 }
                 self.queue.effect(Effect::Forward {
                     event_id: self.new_name(),

@@ -9,6 +9,7 @@ mod clocks;
 mod closes;
 mod commits;
 mod events;
+mod failed_forwards;
 mod fee_rates;
 mod fees;
 mod imitations;
@@ -94,6 +95,8 @@ pub struct World {
     pub payments: Vec<Payment>,
     /// A peer fails the next payment that it gets, as if it were busy.
     stumbles: bool,
+    /// While it is set, the peers neither claim nor fail the payments that they get.
+    peers_hold: bool,
     /// The next HTLC reaches its peer with a damaged onion.
     garbles: bool,
     /// The HTLCs that a peer holds instead of forwarding them, with their amounts.
@@ -259,6 +262,7 @@ impl World {
             links: [link(), link()],
             payments: vec![],
             stumbles: false,
+            peers_hold: false,
             garbles: false,
             intercepted: vec![],
             failed_ids: BTreeSet::new(),

@@ -4,6 +4,7 @@
 
 mod absent;
 pub mod closed;
+pub mod failures;
 pub mod forwards;
 pub mod onward;
 pub mod screening;

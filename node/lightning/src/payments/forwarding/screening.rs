@@ -28,6 +28,7 @@ use lightning::{
 use tokio::{sync::Notify, task::block_in_place, time::sleep};
 
 use super::{
+    failures::{FailureLimit, HtlcCounts},
     onward::Onward,
     share::{InFlight, Next},
     slots::KnownSlots,
@@ -55,12 +56,13 @@ pub struct Screening {
     senders: Mutex<Option<BTreeSet<PublicKey>>>,
     pub onward: Onward,
     pub slots: KnownSlots,
+    pub failures: FailureLimit,
 }
 
 impl Screening {
     pub fn new(percent: u8, metrics: NodeMetrics) -> Self {
-        let (deciding, due, senders, onward, slots) = Default::default();
-        Self { percent, metrics, deciding, due, senders, onward, slots }
+        let (deciding, due, senders, onward, slots, failures) = Default::default();
+        Self { percent, metrics, deciding, due, senders, onward, slots, failures }
     }
 
     /// Runs until dropped. It begins with the HTLCs that the last leader has left.
@@ -103,7 +105,10 @@ impl Screening {
         queue.with_state(|_| {
             for ((parked, forward), cover) in parked.into_iter().zip(&forwards).zip(&covers) {
                 match cover {
-                    Cover::Covered => parked.release(manager),
+                    Cover::Covered => {
+if parked.enters_crowded_channel { self.failures.charge(parked.peer); }
+parked.release(manager);
+}
                     Cover::Uncovered(why) => {
                         let Forward { payment_hash, amount_msat, .. } = forward;
                         tracing::info!(%payment_hash, amount_msat, why, "failed a forward that the signer would refuse");
@@ -117,7 +122,7 @@ impl Screening {
         !covers.contains(&Cover::Unknown)
     }
 
-    /// Fails and removes the HTLCs that the operator's settings rule out.
+    /// Fails and removes the HTLCs that the operator's settings or the [`FailureLimit`] rule out.
     fn apply_limits(
         &self,
         parked: &mut Vec<(Parked, Forward)>,
@@ -134,7 +139,8 @@ impl Screening {
         }
         let ids = parked.iter().map(|(htlc, _)| (htlc.channel, htlc.htlc_id)).collect();
         let mut headroom = in_flight.headroom(&channels, &ids, &our_hashes(manager), self.percent);
-        let mut refusal = |htlc: &Parked, forward: &Forward| {
+        let mut counts = HtlcCounts::of(channels.iter().map(|(channel, _)| channel));
+        let mut refusal = |htlc: &mut Parked, forward: &Forward| {
             if !switch::is_on(kv) {
                 return Some("disabled");
             }
@@ -149,10 +155,20 @@ impl Screening {
             if is_blocked(kv, &htlc.peer) || peer.map_or_else(may_be_blocked, |peer| is_blocked(kv, &peer)) {
                 return Some("blocked");
             }
+            htlc.enters_crowded_channel = peer.is_some_and(|peer| counts.is_crowded(&peer));
+            if htlc.enters_crowded_channel && !self.failures.allows(&htlc.peer) {
+                return Some("failures");
+            }
             let onward = peer.zip(next).map(|(peer, (_, msat))| Next { peer, msat });
-            (!headroom.admit(id, onward, forward.payment_hash, forward.amount_msat)).then_some("share")
+            if !headroom.admit(id, onward, forward.payment_hash, forward.amount_msat) {
+                return Some("share");
+            }
+            if let Some(peer) = peer {
+                counts.add(peer);
+            }
+            None
         };
-        parked.retain(|(htlc, forward)| {
+        parked.retain_mut(|(htlc, forward)| {
             let Some(reason) = refusal(htlc, forward) else { return true };
             let Forward { payment_hash, amount_msat, .. } = forward;
             tracing::debug!(%payment_hash, amount_msat, reason, "refused a forward");
@@ -205,6 +221,8 @@ struct Parked {
     intercept_id: InterceptId,
     prev_outbound_scid_alias: u64,
     htlc_id: u64,
+    /// Whether its release counts against the sender's [`FailureLimit`].
+    enters_crowded_channel: bool,
 }
 
 impl Parked {
@@ -243,6 +261,7 @@ fn parked(manager: &impl AChannelManager, channels: &[ChannelDetails]) -> Vec<(P
                 intercept_id,
                 prev_outbound_scid_alias,
                 htlc_id,
+                enters_crowded_channel: false,
             },
             forward,
         ))

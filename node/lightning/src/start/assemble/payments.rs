@@ -55,6 +55,7 @@ pub fn assemble(
         outcomes: outcomes.clone(),
         arrivals: arrivals.clone(),
         closed: closed.clone(),
+        forwards: forwards.clone(),
         fresh_claims: fresh_claims.clone(),
         holds: memory.holds.clone(),
         offers: memory.offers.clone(),

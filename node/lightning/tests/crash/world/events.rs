@@ -74,6 +74,7 @@ impl World {
             {
                 self.add_channel(id, funding_txo, [place, OURS]);
             }
+            Event::PaymentClaimable { .. } if self.peers_hold => {}
             Event::PaymentClaimable { payment_hash, .. } if place != OURS && self.stumbles => {
                 self.stumbles = false;
                 let manager = &self.peers[place / 2].manager;
