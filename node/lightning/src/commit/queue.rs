@@ -261,7 +261,7 @@ impl CommitQueue {
     }
 
     /// Completes when there may be something to commit.
-    pub(crate) async fn woken(&self) {
+    pub async fn woken(&self) {
         self.wake.notified().await;
     }
 

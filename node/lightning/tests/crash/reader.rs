@@ -18,6 +18,8 @@ pub struct Invoices {
     rows: Mutex<BTreeMap<([u8; 32], bool), PaymentRow>>,
     pub keys: Mutex<BTreeMap<String, KeyRow>>,
     pub key_reads: Mutex<usize>,
+    /// How many queries of any kind the node has made. Each is one statement in Postgres.
+    pub reads: Mutex<u64>,
 }
 
 impl Invoices {
@@ -44,7 +46,7 @@ impl Invoices {
             preimage: None,
             failure: None,
             obstacle: None,
-            invoice: None,
+            invoice: change.invoice.clone(),
             offer: None,
             label: None,
             metadata: None,
@@ -69,6 +71,7 @@ fn unserved<T>() -> Result<T, ReadError> {
 #[async_trait]
 impl Reader for Invoices {
     async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError> {
+        *self.reads.lock().unwrap() += 1;
         Ok(self.rows.lock().unwrap().get(&(payment_id, direction == Direction::Outbound)).cloned())
     }
 
@@ -101,6 +104,7 @@ impl Reader for Invoices {
     }
 
     async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
+        *self.reads.lock().unwrap() += 1;
         let row = self.keys.lock().unwrap().get(key).copied();
         *self.key_reads.lock().unwrap() += 1;
         Ok(row)
@@ -112,6 +116,7 @@ impl Reader for Invoices {
     }
 
     async fn owner(&self, _: OwnedKind, _: [u8; 32]) -> Result<Option<Scope>, ReadError> {
+        *self.reads.lock().unwrap() += 1;
         Ok(None)
     }
 

@@ -33,6 +33,8 @@ pub struct Memory {
     /// Writes that are wrong, whatever the order of commits.
     pub contradictions: Vec<String>,
     pub commits: u64,
+    /// Whether each batch has carried the manager.
+    pub had_manager: Vec<bool>,
     /// Snapshots that the next batch overtakes, each with the version that it may replace. A crash loses them.
     pub compacting: Vec<(Snapshot, (u64, u64))>,
     pub snapshots: u64,
@@ -76,6 +78,7 @@ impl Memory {
 
     pub fn apply(&mut self, batch: &Batch) {
         self.commits += 1;
+        self.had_manager.push(batch.manager.is_some());
         assert!(is_understood(batch), "LDK has written something that holdfast-encoding cannot read");
         if let Some(manager) = &batch.manager {
             self.manager = Some(manager.clone());

@@ -8,6 +8,7 @@ mod checkpoints;
 mod clocks;
 mod closes;
 mod commits;
+mod costs;
 mod events;
 mod failed_forwards;
 mod fee_rates;

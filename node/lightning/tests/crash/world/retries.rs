@@ -459,11 +459,11 @@ impl World {
         self.ours.queue.with_state(|locked| Withdrawal { key: key.into(), ..Default::default() }.put(locked, kv));
     }
 
-    fn order_payment(&self) {
+    pub(super) fn order_payment(&self) {
         self.ours.keys.order(What::Payment(Ordered { payment_hash: hash().0.to_vec(), amount_msat: 9_000_000_000 }));
     }
 
-    fn request(&self, key: &str) -> v1::SendKeysendRequest {
+    pub(super) fn request(&self, key: &str) -> v1::SendKeysendRequest {
         v1::SendKeysendRequest {
             node_id: self.peers[0].id.to_string(),
             amount_msat: AMOUNT_MSAT,

@@ -88,7 +88,7 @@ impl World {
         paths.expect("no revocation")
     }
 
-    fn commit_and_acknowledge(&mut self) {
+    pub(super) fn commit_and_acknowledge(&mut self) {
         while !matches!(self.commit_step(), Step::Released | Step::Nothing) {}
         while self.ours.commits.acknowledge_step() != Step::Nothing {}
     }

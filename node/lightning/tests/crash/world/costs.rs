@@ -1,0 +1,155 @@
+//! Holds the number of commits, SQL calls and signer calls of a lone payment, from the operator's call to the last message.
+//!
+//! The node commits whenever it asks to, before the next message arrives, and its clock stands still. So the counts do not
+//! depend on the machine. They leave out what a gateway adds: events, lookups and receipts.
+
+use std::{pin::pin, time::Duration};
+
+use bitcoin::hashes::Hash;
+use holdfast_model::PaymentStatus;
+use holdfast_proto::node::{duration, signed, v1};
+use lightning::{
+    ln::channelmanager::{PaymentId, RecipientOnionFields},
+    types::payment::PaymentHash,
+};
+use lightning_invoice::Bolt11Invoice;
+use tokio::task::JoinHandle;
+
+use super::{ENDS, OURS, Payment, World};
+use crate::life::step;
+
+const AMOUNT_MSAT: u64 = 2_000_000;
+/// No row may wait longer than this for its commit.
+const MOMENT: Duration = Duration::from_millis(100);
+
+#[derive(Debug, PartialEq, Eq)]
+struct Costs {
+    commits: u64,
+    with_manager: u64,
+    /// A commit is one call, and so is each query.
+    sql_calls: u64,
+    signer_calls: u64,
+}
+
+#[test]
+fn a_lone_sent_payment_makes_few_commits_and_calls() {
+    let mut world = World::warmed_up();
+    let call = world.begin_keysend();
+    world.exchange_all();
+    assert_eq!(world.ours.life().finish(call).unwrap().status(), v1::PaymentStatus::Succeeded);
+    assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 5, sql_calls: 8, signer_calls: 3 });
+    world.pass_a_moment();
+    assert_eq!(world.take_costs().commits, 0);
+}
+
+#[test]
+fn a_lone_received_payment_makes_few_commits_and_calls() {
+    let mut world = World::warmed_up();
+    let hash = world.begin_deposit();
+    world.exchange_all();
+    assert_eq!(world.store.payments[&(hash.0, false)], PaymentStatus::Succeeded);
+    world.pass_a_moment();
+    assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 4, sql_calls: 7, signer_calls: 5 });
+}
+
+impl World {
+    /// A channel's first payment needs more calls, so each channel has carried one.
+    fn warmed_up() -> Self {
+        let mut world = Self::with_payee();
+        for _ in 0..12 {
+            world.pay_to(OURS, ENDS[0], AMOUNT_MSAT, 1, true);
+            world.quiesce();
+        }
+        world.order_payment();
+        world.take_costs();
+        world
+    }
+
+    /// Returns the costs since the last call.
+    fn take_costs(&mut self) -> Costs {
+        assert!(self.violations.is_empty(), "{:#?}", self.violations);
+        let mut calls = std::mem::take(&mut *self.signer.heard().calls.lock().unwrap());
+        // One such call serves many payments.
+        calls.remove("get_per_commitment_points");
+        println!("{calls:?}");
+        let batches = std::mem::take(&mut self.store.had_manager);
+        let commits = batches.len() as u64;
+        Costs {
+            commits,
+            with_manager: batches.into_iter().map(u64::from).sum(),
+            sql_calls: commits + std::mem::take(&mut *self.store.invoices.reads.lock().unwrap()),
+            signer_calls: calls.values().sum(),
+        }
+    }
+
+    fn begin_keysend(&mut self) -> JoinHandle<v1::Payment> {
+        let sending = self.ours.node.payments.sending.clone();
+        let request = v1::SendKeysendRequest { wait: Some(duration(Duration::from_secs(300))), ..self.request("lone") };
+        self.begin_call(async move { sending.keysend(request, None).await.unwrap() })
+    }
+
+    /// Creates an invoice, and lets the first peer begin to pay it.
+    fn begin_deposit(&mut self) -> PaymentHash {
+        let receiving = self.ours.node.payments.receiving.clone();
+        let request = v1::CreateInvoiceRequest { amount_msat: Some(signed(AMOUNT_MSAT)), ..Default::default() };
+        let call = self.begin_call(async move { receiving.create_invoice(request).await.unwrap() });
+        let invoice: Bolt11Invoice = self.ours.life().finish(call).unwrap().invoice.parse().unwrap();
+        let hash = PaymentHash(invoice.payment_hash().to_byte_array());
+        self.payments.push(Payment {
+            hash,
+            preimage: self.ours.manager.get_payment_preimage(hash, *invoice.payment_secret()).unwrap(),
+            sender: ENDS[0],
+            receiver: OURS,
+            amount_msat: AMOUNT_MSAT,
+            ..self.payments[0]
+        });
+        let route = self.route(ENDS[0], OURS, AMOUNT_MSAT, 1).unwrap();
+        let onion = RecipientOnionFields::secret_only(*invoice.payment_secret());
+        self.peers[0].manager.send_payment_with_route(route, hash, onion, PaymentId(hash.0)).unwrap();
+        self.settle_peer(0);
+        hash
+    }
+
+    /// Runs a call on another thread, and makes the first commit that it asks for.
+    fn begin_call<T: Send + 'static>(&mut self, call: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        let call = self.around.bitcoind.runtime.spawn(call);
+        self.ours.life().finish(self.ours.queue.woken());
+        self.commit_and_acknowledge();
+        call
+    }
+
+    fn exchange_all(&mut self) {
+        self.exchange_until(|world| world.links.iter().all(|link| link.to_end.is_empty() && link.to_ours.is_empty()));
+    }
+
+    fn exchange_until(&mut self, is_done: impl Fn(&Self) -> bool) {
+        for _ in 0..100 {
+            self.commit_on_request();
+            if is_done(self) {
+                return;
+            }
+            self.deliver_one();
+        }
+        panic!("the payment is stuck");
+    }
+
+    fn pass_a_moment(&mut self) {
+        self.ours.life().pass(MOMENT);
+        self.commit_on_request();
+    }
+
+    /// Does all that our node can do without another message.
+    fn commit_on_request(&mut self) {
+        // LDK needs several passes from an acknowledgement to the event that follows from it.
+        let mut idle_passes = 0;
+        while idle_passes < 3 {
+            self.our_events();
+            self.fetch_our_messages();
+            idle_passes += 1;
+            if step(pin!(self.ours.queue.woken())) {
+                self.commit_and_acknowledge();
+                idle_passes = 0;
+            }
+        }
+    }
+}
