@@ -175,6 +175,9 @@ impl Backend for Replica {
         if let Some(node) = self.node().filter(|_| direction != Some(Direction::Inbound)) {
             node.payments.sending.has_begun(id).await?;
         }
+        if let Some(node) = self.node() {
+            node.payments.receiving.row_is_current(&id).await;
+        }
         let expired = self.expired(direction).await?;
         let row = match direction {
             Some(direction) => self.reader.payment_in(id, direction).await?,
@@ -250,6 +253,9 @@ impl Backend for Replica {
 
     async fn invoice(&self, request: v1::GetInvoiceRequest) -> Result<v1::Invoice, Error> {
         let payment_hash = hash("payment_hash", &request.payment_hash)?;
+        if let Some(node) = self.node() {
+            node.payments.receiving.row_is_current(&payment_hash).await;
+        }
         let expired = Expired::read(&*self.reader).await?;
         let row = self.reader.payment_in(payment_hash, Direction::Inbound).await?;
         let row = row.filter(|row| row.kind == PaymentKind::Bolt11);

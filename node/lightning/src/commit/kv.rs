@@ -44,6 +44,11 @@ impl BufferedKv {
         self.delete_at(kv_key(namespace, "", name));
     }
 
+    /// Like [`Self::delete`], but requests no commit. The next one comes within a second.
+    pub fn stage_delete(&self, namespace: &str, name: &str) {
+        self.stage_delete_at(kv_key(namespace, "", name));
+    }
+
     /// The names of a namespace's records, in order.
     pub fn names(&self, namespace: &str) -> Vec<String> {
         self.names_in(namespace, "")
@@ -62,10 +67,19 @@ impl BufferedKv {
     }
 
     fn delete_at(&self, key: KvKey) {
-        let mut records = self.records();
-        if records.remove(&key).is_some() {
-            self.queue.kv(KvWrite::Remove { key });
+        if self.stage_delete_at(key) {
+            self.queue.wake();
         }
+    }
+
+    /// Returns whether the record existed.
+    fn stage_delete_at(&self, key: KvKey) -> bool {
+        let mut records = self.records();
+        let existed = records.remove(&key).is_some();
+        if existed {
+            self.queue.pending().kv.push(KvWrite::Remove { key });
+        }
+        existed
     }
 
     fn names_in(&self, primary: &str, secondary: &str) -> Vec<String> {

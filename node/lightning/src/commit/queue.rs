@@ -25,6 +25,9 @@ use super::{
     update_counts::UpdateCounts,
 };
 
+/// How long the row of a successful payment waits for its channel's next commit. A nearby peer answers sooner.
+const SOON: Duration = Duration::from_millis(50);
+
 /// Collects everything that a commit must write, and everything that must wait for one.
 ///
 /// Pushing never blocks on IO and never fails, because LDK pushes while it holds locks.
@@ -36,6 +39,8 @@ pub struct CommitQueue {
     /// Held while messages that have left the channel manager are completed, however long the signer is unavailable.
     leaving: Mutex<()>,
     wake: Notify,
+    /// Notified when the pending changes get a deadline.
+    scheduled: Notify,
     committed: watch::Sender<u64>,
     /// The last commit whose monitor updates LDK was told about.
     acknowledged: watch::Sender<u64>,
@@ -84,6 +89,8 @@ pub(crate) struct Pending {
     pub updated_at: Option<Instant>,
     /// A commit is due as soon as LDK's events are handled.
     pub awaits_events: bool,
+    /// A commit is due at this time, unless one comes before.
+    deadline: Option<time::Instant>,
     pub kv: Vec<KvWrite>,
     pub effects: Vec<Effect>,
     /// How many of the effects depend on nothing in the channel manager.
@@ -111,6 +118,7 @@ impl Default for CommitQueue {
             state: Mutex::default(),
             leaving: Mutex::default(),
             wake: Notify::new(),
+            scheduled: Notify::new(),
             committed: watch::Sender::new(0),
             acknowledged: watch::Sender::new(0),
             followed: Mutex::default(),
@@ -164,6 +172,17 @@ impl CommitQueue {
     /// Like [`Self::effect`], but requests no commit. The next one comes within a second.
     pub fn stage(&self, effect: Effect) {
         self.add_effect(effect, false);
+    }
+
+    /// Like [`Self::effect`], for a row that a channel's next step is about to commit anyway. It gets a commit of its own
+    /// only if none has begun after [`SOON`], so a silent peer cannot hold it back.
+    pub(crate) fn effect_soon(&self, effect: Effect) {
+        self.stage(effect);
+        let mut pending = self.pending();
+        if pending.deadline.is_none() {
+            pending.deadline = Some(time::Instant::now() + SOON);
+            self.scheduled.notify_one();
+        }
     }
 
     /// Like [`Self::effect`], for a row that depends on nothing in the channel manager, which is costly to encode.
@@ -262,7 +281,21 @@ impl CommitQueue {
 
     /// Completes when there may be something to commit.
     pub async fn woken(&self) {
-        self.wake.notified().await;
+        tokio::select! {
+            biased;
+            () = self.wake.notified() => {}
+            () = self.deadline_passed() => {}
+        }
+    }
+
+    async fn deadline_passed(&self) {
+        loop {
+            let deadline = self.pending().deadline;
+            match deadline {
+                Some(deadline) => return time::sleep_until(deadline).await,
+                None => self.scheduled.notified().await,
+            }
+        }
     }
 
     /// Forgets the requests for a commit. The one that is about to be taken serves them all.
@@ -279,7 +312,7 @@ impl CommitQueue {
     pub(super) async fn linger(&self, since: time::Instant) {
         let until = since + self.linger_time();
         while time::Instant::now() < until && !self.pending().is_urgent() {
-            let _ = time::timeout_at(until, self.woken()).await;
+            let _ = time::timeout_at(until, self.wake.notified()).await;
         }
     }
 
@@ -372,6 +405,7 @@ impl Pending {
             acks: mem::take(&mut self.acks),
             asks: mem::take(&mut self.asks),
             awaits_events: mem::take(&mut self.awaits_events),
+            deadline: self.deadline.take(),
             // They wait for no commit.
             revocations: vec![],
             kv: mem::take(&mut self.kv),
@@ -419,6 +453,23 @@ mod tests {
         assert!(requests());
         queue.pending().take();
         assert!(!requests());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_loop_meets_the_deadline_of_the_first_row_and_a_commit_clears_it() {
+        let queue = CommitQueue::default();
+        let began = time::Instant::now();
+        let rows = async {
+            for _ in 0..2 {
+                time::sleep(Duration::from_millis(10)).await;
+                queue.effect_soon(Effect::CommitsLost);
+            }
+        };
+        let is_woken = async || time::timeout(Duration::from_secs(1), queue.woken()).await.is_ok();
+        assert!(tokio::join!(is_woken(), rows).0);
+        assert_eq!(began.elapsed(), Duration::from_millis(60));
+        queue.pending().take();
+        assert!(!is_woken().await);
     }
 
     #[test]

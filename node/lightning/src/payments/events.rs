@@ -73,13 +73,13 @@ impl PaymentEvents {
                 }
                 self.arrivals.end(locked, payment_hash.0);
                 let preimage = self.holds.claimed(payment_hash.0).or(purpose.preimage());
-                self.queue.effect(Effect::Payment(PaymentChange {
+                self.queue.effect_soon(Effect::Payment(PaymentChange {
                     amount_msat: Some(amount_msat),
                     preimage: preimage.map(|preimage| preimage.0),
                     ..inbound(payment_hash, &purpose, PaymentStatus::Succeeded)
                 }));
                 for part in records::inbound_parts(payment_hash, payment_id, &htlcs) {
-                    self.queue.effect(Effect::PaymentPart(part));
+                    self.queue.effect_soon(Effect::PaymentPart(part));
                 }
                 self.outcomes.notify(locked, &inbound_id(payment_hash.0), &self.queue);
             }
@@ -131,7 +131,7 @@ impl PaymentEvents {
                     failed_channel: None,
                     reported: None,
                 };
-                self.queue.effect(Effect::PaymentPart(records::outbound_part(name, ended)));
+                self.queue.effect_soon(Effect::PaymentPart(records::outbound_part(name, ended)));
             }
             Event::PaymentPathFailed { ref path, .. } if is_filler(path) => {}
             Event::PaymentPathFailed {

@@ -109,6 +109,14 @@ impl Arrivals {
         lock(&self.ended).insert(hash, commit);
     }
 
+    /// Waits until the row of a hash that has just ended shows that. Requests no commit.
+    pub async fn end_is_durable(&self, hash: &[u8; 32]) {
+        let commit = lock(&self.ended).get(hash).copied();
+        if let Some(commit) = commit {
+            self.queue.durable(commit).await;
+        }
+    }
+
     /// Take a turn before you read a row in order to decide about its hash.
     pub async fn turn(&self) -> Turn<'_> {
         let held = self.turn.lock().await;

@@ -64,6 +64,13 @@ impl Receiving {
         }
     }
 
+    /// Waits briefly for the row of a payment that was just claimed. Its payer may have the preimage already, and a shop
+    /// that hears of that should not find the invoice open.
+    pub async fn row_is_current(&self, hash: &[u8; 32]) {
+        const PATIENCE: Duration = Duration::from_millis(500);
+        let _ = timeout(PATIENCE, self.arrivals.end_is_durable(hash)).await;
+    }
+
     /// Waits briefly until the signers can give receipts for these claimed payments.
     pub async fn receipts_are_due(&self, hashes: &[[u8; 32]]) {
         self.calls.queue().unrevoked.gone(hashes).await;

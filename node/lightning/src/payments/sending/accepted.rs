@@ -400,12 +400,16 @@ impl Accepted {
         if let Some(hash) = hash {
             self.ended.add(hash);
         }
-        self.queue.effect(Effect::Payment(row));
+        match row.status {
+            // The peer's `commitment_signed` follows the preimage.
+            PaymentStatus::Succeeded => self.queue.effect_soon(Effect::Payment(row)),
+            _ => self.queue.effect(Effect::Payment(row)),
+        }
         self.outcomes.notify(locked, &id, &self.queue);
     }
 
     pub fn forget(&self, _: &CommitLock<'_>, id: &[u8; 32]) -> Option<Record> {
-        self.kv.delete(NAMESPACE, &hex::encode(id));
+        self.kv.stage_delete(NAMESPACE, &hex::encode(id));
         self.entries().remove(id).map(|entry| entry.record)
     }
 

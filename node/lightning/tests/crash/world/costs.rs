@@ -37,9 +37,12 @@ fn a_lone_sent_payment_makes_few_commits_and_calls() {
     let call = world.begin_keysend();
     world.exchange_all();
     assert_eq!(world.ours.life().finish(call).unwrap().status(), v1::PaymentStatus::Succeeded);
-    assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 5, sql_calls: 8, signer_calls: 3 });
+    assert_eq!(world.take_costs(), Costs { commits: 3, with_manager: 3, sql_calls: 6, signer_calls: 3 });
+    // The route is known only after the last message. Its row needs a commit, unless another payment makes one.
+    let parts = world.store.parts.len();
     world.pass_a_moment();
-    assert_eq!(world.take_costs().commits, 0);
+    assert_eq!(world.store.parts.len(), parts + 1);
+    assert_eq!(world.take_costs(), Costs { commits: 1, with_manager: 1, sql_calls: 1, signer_calls: 0 });
 }
 
 #[test]
@@ -49,7 +52,49 @@ fn a_lone_received_payment_makes_few_commits_and_calls() {
     world.exchange_all();
     assert_eq!(world.store.payments[&(hash.0, false)], PaymentStatus::Succeeded);
     world.pass_a_moment();
+    assert_eq!(world.take_costs(), Costs { commits: 4, with_manager: 3, sql_calls: 6, signer_calls: 5 });
+}
+
+#[test]
+fn with_a_slow_peer_each_row_gets_a_commit_of_its_own() {
+    let mut world = World::warmed_up();
+    let exchange_slowly = |world: &mut World| {
+        for _ in 0..20 {
+            world.deliver_one();
+            world.commit_on_request();
+            world.pass_a_moment();
+        }
+    };
+    let call = world.begin_keysend();
+    exchange_slowly(&mut world);
+    world.ours.life().finish(call).unwrap();
+    assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 5, sql_calls: 8, signer_calls: 3 });
+    world.begin_deposit();
+    exchange_slowly(&mut world);
     assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 4, sql_calls: 7, signer_calls: 5 });
+}
+
+#[test]
+fn p2_a_success_is_answered_after_its_commit_even_if_the_payee_falls_silent() {
+    let mut world = World::warmed_up();
+    let call = world.begin_keysend();
+    world.exchange_until(|world| world.ours.node.payments.sending.accepted.get(&world.payments[0].hash.0).is_none());
+    assert_eq!((world.status(), call.is_finished()), (Some(PaymentStatus::Pending), false));
+    world.pass_a_moment();
+    assert_eq!(world.ours.life().finish(call).unwrap().status(), v1::PaymentStatus::Succeeded);
+}
+
+#[test]
+fn a_lookup_waits_for_the_row_of_a_deposit_even_if_the_payer_falls_silent() {
+    let mut world = World::warmed_up();
+    let hash = world.begin_deposit();
+    world.exchange_until(|world| world.payments.last().unwrap().sent.is_some());
+    let receiving = world.ours.node.payments.receiving.clone();
+    let mut lookup = pin!(receiving.row_is_current(&hash.0));
+    assert!(!step(lookup.as_mut()));
+    world.pass_a_moment();
+    assert!(step(lookup));
+    assert_eq!(world.store.payments[&(hash.0, false)], PaymentStatus::Succeeded);
 }
 
 impl World {
