@@ -94,9 +94,7 @@ impl Peers {
     /// open.
     pub async fn deliver(self: &Arc<Self>, connection: &Arc<Connection>, messages: Vec<Incoming>) -> bool {
         let (this, from) = (self.clone(), connection.clone());
-        // A flush visits every channel. A policy needs no answer, and after a takeover one comes for each channel.
-        let is_policy = |message: &Incoming| matches!(message, Incoming::Channel(ChannelMessage::ChannelUpdate(_)));
-        let is_quiet = connection.is_introduced() && !messages.is_empty() && messages.iter().all(is_policy);
+        let is_quiet = connection.is_introduced() && !messages.is_empty() && messages.iter().all(has_no_answer);
         let deliver = move |peers: &Self| {
             peers.introduce(&from);
             let introduced = peers.introduced.read().unwrap_or_else(PoisonError::into_inner);
@@ -214,6 +212,26 @@ impl Peers {
         // Each change is a single insert or remove.
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether a flush after this message would usually visit every channel for nothing.
+///
+/// A policy needs no answer, and after a takeover one comes for each channel. The steps of a payment are answered only after
+/// a commit. The node flushes by itself then, and also when LDK rejects such a message.
+fn has_no_answer(message: &Incoming) -> bool {
+    use ChannelMessage::{
+        ChannelUpdate, CommitmentSigned, RevokeAndACK, UpdateAddHTLC, UpdateFailHTLC, UpdateFulfillHTLC,
+    };
+    let Incoming::Channel(message) = message else { return false };
+    matches!(
+        message,
+        ChannelUpdate(_)
+            | UpdateAddHTLC(_)
+            | UpdateFulfillHTLC(_)
+            | UpdateFailHTLC(_)
+            | CommitmentSigned(_)
+            | RevokeAndACK(_)
+    )
 }
 
 /// Whether the map has this very connection, and not another one to the same peer.

@@ -38,6 +38,30 @@ async fn ldk_hears_of_a_stranger_only_when_it_is_needed() {
 }
 
 #[tokio::test]
+async fn the_steps_of_a_payment_cause_no_flush_and_other_messages_do() {
+    let (rig, leader, front) = start().await;
+    let key = Keypair::random();
+    let mut peer = rig.connect(&key, &front).await;
+    let flushes = || leader.node.flushes.load(Ordering::SeqCst);
+    peer.send(&numbered(1)).await.unwrap();
+    until(|| flushes() == 1).await;
+
+    // The type and length of `update_add_htlc`, `update_fulfill_htlc`, `update_fail_htlc` and `commitment_signed`.
+    let zeros = |(kind, length)| [vec![0, kind], vec![0; length]].concat();
+    let steps = [(128, 1450), (130, 72), (131, 42), (132, 98)].map(zeros);
+    let revocation = [zeros((133, 64)), key.public.serialize().to_vec()].concat();
+    for step in steps.iter().chain([&revocation]) {
+        let seen = leader.node.seen(&key.public).len();
+        peer.writer.send(step).await.unwrap();
+        until(|| matches!(leader.node.seen(&key.public).get(seen), Some(Message(_)))).await;
+    }
+    assert_eq!(flushes(), 1);
+
+    peer.send(&numbered(2)).await.unwrap();
+    until(|| flushes() == 2).await;
+}
+
+#[tokio::test]
 async fn a_malformed_message_ends_the_connection_and_nothing_after_it_counts() {
     let (rig, leader, front) = start().await;
     for bad in [&[0x80, 2][..], &[0, 133, 1], &[0, 18], &[0]] {

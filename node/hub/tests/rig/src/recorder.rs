@@ -39,6 +39,7 @@ pub struct Recorder {
     /// Write-lock it, and handlers block as they do while the signer is unavailable.
     pub signer: RwLock<()>,
     pub ecdhs: AtomicUsize,
+    pub flushes: AtomicUsize,
     /// All gossip that was offered. This graph accepts everything.
     pub gossip: Arc<Mutex<Vec<Gossip>>>,
     changes: broadcast::Sender<v1::GossipResponse>,
@@ -49,10 +50,10 @@ pub struct Recorder {
 
 impl Recorder {
     pub(crate) fn new(key: Keypair) -> Self {
-        let (channels, outgoing, signer, ecdhs, gossip, seen, has_seen) = Default::default();
+        let (channels, outgoing, signer, ecdhs, flushes, gossip, seen, has_seen) = Default::default();
         let features = Mutex::new(testing::init().features);
         let changes = broadcast::Sender::new(1 << 14);
-        Self { channels, features, outgoing, signer, ecdhs, gossip, changes, seen, has_seen, key }
+        Self { channels, features, outgoing, signer, ecdhs, flushes, gossip, changes, seen, has_seen, key }
     }
 
     /// Everything that LDK would have seen of a peer.
@@ -120,6 +121,7 @@ impl Node for Recorder {
     }
 
     fn outgoing(&self) -> Vec<MessageSendEvent> {
+        self.flushes.fetch_add(1, Ordering::SeqCst);
         mem::take(&mut self.outgoing.lock().unwrap())
     }
 
