@@ -88,6 +88,8 @@ to_test() {
   need tpm2-tools 'asks that TPM for quotes' tpm2_quote
   need age "encrypts a sealed signer's shares" age age-keygen
   need jq "reads a sealed signer's TPM policy" jq
+  need dnsmasq-base 'gives a sealed signer its address' /usr/sbin/dnsmasq
+  need systemd 'asks for that address' /lib/systemd/systemd-networkd
   need chromium 'shows the status page' chromium
 }
 

@@ -1,4 +1,7 @@
-"""A machine under QEMU's software emulation, with Secure Boot and a software TPM. It reaches only the guard."""
+"""A machine under QEMU's software emulation, with Secure Boot and a software TPM. It reaches only the guard.
+
+Its firmware has no id (`-uuid`), so systemd draws a new machine id in each boot, as on bare metal.
+"""
 
 import re
 import shutil
@@ -24,6 +27,8 @@ class Machine:
         self.folder, self.guard_port = Path(name), guard_port
         self.signer_port, self.warden_port = free_port(), free_port()
         self.processes: list[subprocess.Popen[bytes]] = []
+        # Each is a tap device, and gets a further network card.
+        self.cables: list[int] = []
         self.release, self.fingerprint, self.boots = "", "", 0
         (self.folder / "tpm").mkdir(parents=True)
         run(TOOLS, "swtpm_setup", "--tpm2", "--tpmstate", self.folder / "tpm", "--pcr-banks", "sha256")
@@ -53,6 +58,8 @@ class Machine:
             -device virtio-blk-pci,drive=image,bootindex=0
             -drive if=none,id=state,format=raw,file={self.folder}/state.raw -device virtio-blk-pci,drive=state
             -device virtio-net-pci,netdev=net,romfile="""
+        for fd in self.cables:
+            options += f" -netdev tap,id=tap{fd},fd={fd} -device virtio-net-pci,netdev=tap{fd},romfile="
         network = [
             "user,id=net,restrict=on",
             f"hostfwd=tcp:127.0.0.1:{self.signer_port}-:9911",
@@ -60,7 +67,7 @@ class Machine:
             f"guestfwd=tcp:{GUARD_ADDRESS}:5432-cmd:socat - TCP:127.0.0.1:{self.guard_port}",
         ]
         qemu = ["qemu-system-x86_64", *options.split(), "-netdev", ",".join(network)]
-        self.processes.append(spawn(f"{self.folder}/qemu", TOOLS, *qemu))
+        self.processes.append(spawn(f"{self.folder}/qemu", TOOLS, *qemu, fds=self.cables))
 
     @property
     def log(self) -> Path:

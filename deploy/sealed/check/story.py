@@ -16,6 +16,7 @@ from threading import Event
 from typing import Any
 
 from machine import FIRMWARE_REFUSES, GUARD_ADDRESS, OWNER, Machine, enrol
+from router import Router
 from services import Bitcoind, Node, Postgres, command, holdfast, start_shop
 from system import SEALED, TOOLS, attempt, demand, run, spawn, stop_all, until, write
 
@@ -75,6 +76,21 @@ class Story:
             shutil.copy(file, "config")
         for number in "12":
             run(TOOLS, SEALED / "image.sh", self.base, self.programs, "config", "keys", number, f"image-{number}")
+
+    def two_boots_get_the_same_address(self) -> None:
+        machine, router = self.machine("wired"), Router()
+        machine.cables.append(router.cable)
+
+        def boot() -> str:
+            earlier = len(router.leases())
+            machine.boot("image-1")
+            machine.comes_up()
+            address = until("a lease", lambda: router.leases()[earlier:])[-1]
+            machine.cut_power()
+            return address
+
+        addresses = [boot(), boot()]
+        demand(addresses[0] == addresses[1], f"its address has changed: {addresses}")
 
     def first_boot_attestation_channel_and_payment(self) -> None:
         for machine in (self.first, self.second):
@@ -251,6 +267,7 @@ def main(base: str, programs: str, bitcoind: str) -> None:
         story = Story(*paths, bitcoind)
         steps: list[Callable[[], None]] = [
             story.build_two_generations,
+            story.two_boots_get_the_same_address,
             story.first_boot_attestation_channel_and_payment,
             story.a_power_cut_needs_no_person,
             story.one_approver_too_few_gets_no_share_and_loosens_nothing,

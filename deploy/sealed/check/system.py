@@ -3,7 +3,7 @@
 import socket
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
@@ -42,9 +42,9 @@ def run(*command: str | Path, stdin: str = "", user: str | None = None) -> str:
     return done.stdout
 
 
-def spawn(log: str, *command: str | Path, user: str | None = None) -> subprocess.Popen[bytes]:
+def spawn(log: str, *command: str | Path, user: str | None = None, fds: Sequence[int] = ()) -> subprocess.Popen[bytes]:
     with open(f"{log}.log", "ab") as file:
-        process = subprocess.Popen(command, user=user, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+        process = subprocess.Popen(command, user=user, stdin=subprocess.DEVNULL, stdout=file, stderr=file, pass_fds=fds)
     running.append(process)
     return process
 
