@@ -18,7 +18,7 @@ pub use bitcoind::{Bitcoind, Unspent};
 pub use blocks::{BlockCache, CachedBlocks};
 pub use broadcast::Outbox;
 pub use fees::{FeeEstimates, FeeReports, MAX_FEE_RATE, unhurried_budget_sat};
-pub use fleet::{Audit, Sent};
+pub use fleet::{Audit, MOST_UNCHECKED_LAG, Sent};
 pub use headers::{HeaderCache, explain};
 pub use holdfast_bitcoind::{BitcoindAuth, BitcoindUrl, Endpoint};
 pub use position::Position;

@@ -137,8 +137,8 @@ async fn p7_a_check_that_a_proxy_refuses_is_no_approval() {
     network.all_well(&client).await;
     network.follows(&client).await;
 
-    // Work decides in the end.
-    miner.mine(6).await.unwrap();
+    // Claims keep two blocks spare, so the node must never stay that far behind.
+    miner.mine(2).await.unwrap();
     network.follows(&client).await;
 }
 

@@ -30,6 +30,7 @@ use tokio::{
 pub use audit::Audit;
 pub use members::start;
 pub use send::Sent;
+pub use watch::MOST_UNCHECKED_LAG;
 
 use crate::view::{Id, SLOW, View};
 

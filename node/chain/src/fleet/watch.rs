@@ -28,6 +28,8 @@ const VERDICT: Duration = Duration::from_secs(10);
 const CHECKED: usize = 12;
 /// If one bitcoind has a block and one calls it invalid, either may lie. Work decides, once the block has this lead.
 const DECISIVE_LEAD: u32 = 6;
+/// How many blocks the node stays behind at most because checks fail. Nobody has objected then, and claims have deadlines.
+pub const MOST_UNCHECKED_LAG: u32 = 1;
 
 enum Verdict {
     Valid,
@@ -160,8 +162,8 @@ impl Fleet {
             }
         }
         match objections.len() {
-            0 if failures.is_empty() => Ok(()),
-            0 | 1 if claim.lead >= DECISIVE_LEAD => Ok(()),
+            0 if failures.is_empty() || claim.lead > MOST_UNCHECKED_LAG => Ok(()),
+            1 if claim.lead >= DECISIVE_LEAD => Ok(()),
             _ => Err([objections, failures].concat().join("; ")),
         }
     }
@@ -169,8 +171,12 @@ impl Fleet {
 
 async fn verdict(judge: &Member, blocks: &[Arc<Block>]) -> Verdict {
     // A frozen bitcoind delays a block by a second, and only one that answers gets the time for a verdict.
-    let Ok(Info { best, .. }) = judge.rpc.call_within(SLOW, Method::GetBlockchainInfo, &[]).await else {
-        return Verdict::Unknown;
+    let best = match judge.rpc.call_within::<Info>(SLOW, Method::GetBlockchainInfo, &[]).await {
+        Ok(info) => info.best,
+        Err(why) => {
+            tracing::warn!(bitcoind = judge.name, "a bitcoind cannot check another's block: {why}");
+            return Verdict::Unknown;
+        }
     };
     let has = blocks.iter().position(|block| block.block_hash() == best).map_or(0, |at| at + 1);
     let submit = async {

@@ -1,6 +1,6 @@
 //! Decides which fee rate a claim bids. Plain functions over plain data; rates are in satoshi per 1000 weight units.
 
-use holdfast_chain::{MAX_FEE_RATE, unhurried_budget_sat};
+use holdfast_chain::{MAX_FEE_RATE, MOST_UNCHECKED_LAG, unhurried_budget_sat};
 use holdfast_wallet::Bid;
 
 use super::weights;
@@ -16,6 +16,7 @@ pub const ANCHOR_SAT: u64 = 330;
 
 /// A bid reaches its ceiling this many blocks before the deadline.
 const SPARE_BLOCKS: u32 = 2;
+const _: () = assert!(MOST_UNCHECKED_LAG < SPARE_BLOCKS, "a node that lags must still bid its ceiling in time");
 /// Even a late claim takes this many blocks to reach its ceiling, because a lower bid may well confirm.
 const QUICKEST_RISE: u32 = 3;
 
