@@ -57,13 +57,13 @@ pub async fn record(scene: &Scene) -> Result<()> {
     Ok(fs::write(scene.folder().join(CALLS), serde_json::to_vec(&calls)?)?)
 }
 
-pub async fn answers_are_the_same(scene: &Scene) -> Result<()> {
+pub async fn answers_are_the_same(scene: &Scene, commit: &str) -> Result<()> {
     let (gateway, mut found) = (scene.start_gateway("gateway", "").await?, Vec::new());
     for then in serde_json::from_slice::<Vec<Value>>(&fs::read(scene.folder().join(CALLS))?)? {
         let route = text(&then["route"]);
         let (status, now) = Rest::of(&gateway)?.bearer(text(&then["token"])).call(route, then["body"].clone()).await?;
         assert_eq!(then["answer"][0], status, "{route}: {now}");
-        super::stored::compare(route, &then["answer"][1], &now, then["same"] == "values", &mut found);
+        super::compare::compare(commit, route, &then["answer"][1], &now, then["same"] == "values", &mut found);
     }
     assert!(found.is_empty(), "the gateway's answers differ:\n{}", found.join("\n"));
     Ok(())

@@ -1,5 +1,6 @@
 //! Today's programs continue where those of a release stopped, and answer as they did.
 
+mod compare;
 mod fixture;
 mod gateway;
 mod init;

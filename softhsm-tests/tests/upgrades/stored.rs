@@ -8,7 +8,10 @@ use holdfast_softhsm_tests::{PROMPT, Scene};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
 
-use crate::upgrades::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run};
+use crate::upgrades::{
+    compare::compare,
+    fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run},
+};
 
 /// Schema 9, guard format 1, and version 1 of the sealed seed, the shares and the channel backup.
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +55,7 @@ async fn continues(commit: &str) {
 
     answers_are_the_same(&scene, commit);
     if !["88b5f24", "a27aec8"].contains(&commit) {
-        super::gateway::answers_are_the_same(&scene).await.unwrap();
+        super::gateway::answers_are_the_same(&scene, commit).await.unwrap();
         super::init::renews_only_the_certificates(&scene).unwrap();
     }
     payments_in_flight_end_and_new_ones_flow(&scene, commit).await;
@@ -93,52 +96,13 @@ fn answers_are_the_same(scene: &Scene, commit: &str) {
         let command = then["command"].as_str().unwrap();
         let now = run(scene, command);
         let mut found = Vec::new();
-        compare("", &then["answer"], &now, then["same"] == "values", &mut found);
+        compare(commit, "", &then["answer"], &now, then["same"] == "values", &mut found);
         if !found.is_empty() {
             wrong.push(format!("{command}\n  {}\n  in {:.600}", found.join("\n  "), now.to_string()));
         }
     }
     assert!(recorded.matches("--idempotency-key").count() >= 7);
     assert!(wrong.is_empty(), "answers differ from those of {commit}:\n{}", wrong.join("\n"));
-}
-
-/// Today's answer may have more keys. Without `values`, it must only have the same keys, types and exit code.
-pub fn compare(path: &str, then: &Value, now: &Value, values: bool, found: &mut Vec<String>) {
-    match (then, now) {
-        (Value::Object(then), Value::Object(now)) => {
-            for (key, then) in then {
-                let is_refund = key == "offer" && then.as_str().is_some_and(|text| text.starts_with("lnr1"));
-                match now.get(if is_refund { "refund" } else { key }) {
-                    Some(now) => compare(&format!("{path}/{key}"), then, now, values, found),
-                    None => found.push(format!("{path}/{key} is missing")),
-                }
-            }
-        }
-        (Value::Array(then), Value::Array(now)) if !values || then.len() == now.len() => {
-            for (at, (then, now)) in then.iter().zip(now).enumerate() {
-                compare(&format!("{path}/{at}"), then, now, values, found);
-            }
-        }
-        _ if then == now || is_reworded(path, then, now) => {}
-        // Version 0.5 listed HTLCs without block heights, which clients reject.
-        (Value::Array(then), Value::Array(now))
-            if path.ends_with("/htlcs") && now.is_empty() && then.iter().all(|htlc| htlc["accept_height"] == 0) => {}
-        // `unpack` has mined a block.
-        (Value::Number(_), _) if path.ends_with("/confirmations") && then.as_u64().map(|n| n + 1) == now.as_u64() => {}
-        (Value::Null, _) | (_, Value::Null) if !values => {}
-        (Value::Bool(_), Value::Bool(_))
-        | (Value::Number(_), Value::Number(_))
-        | (Value::String(_), Value::String(_))
-            if !values && path != "/exit" => {}
-        _ => found.push(format!("{path} was {then}, is {now}")),
-    }
-}
-
-/// Where a27aec8 has changed a value of 88b5f24. The upgrade guide lists these.
-fn is_reworded(path: &str, then: &Value, now: &Value) -> bool {
-    (then == "accepted" && now == "held")
-        || (then == "" && now.is_null())
-        || (path.ends_with("/failure") && then.is_string() && now.is_string())
 }
 
 async fn payments_in_flight_end_and_new_ones_flow(scene: &Scene, commit: &str) {

@@ -1,30 +1,61 @@
-//! Compares answers field by field. docs/reference/lnd-api.md explains the differences that are allowed here.
+//! Compares our answers with LND's, field by field. [`EXCEPTIONS`] has each field that may differ, and the reason.
 
 use serde_json::Value;
 
 use super::requests::Answer;
 
-/// These are the same at both, because the requests are. Other fields must only be both set, or both empty.
+/// These are the same at both, because the requests are. Other fields have the keys, ids, times and balances of two
+/// different nodes, so they must only be both set, or both empty. `states.rs` compares the figures of one shared channel.
 const EQUAL: &str = "failure.code failure_source_index \
     chain network state settled memo value value_msat amt_paid amt_paid_sat amt_paid_msat amt_msat \
     description_hash expiry num_satoshis num_msat value_sat fee_msat fee_sat status failure_reason capacity active \
     total_amt_msat amt_to_forward_msat is_keysend synced_to_chain commitment_type close_type close_initiator \
-    incoming stage pending_htlcs.amount chan_status_flags";
-/// The gateway does not know these, and leaves them empty.
-const UNKNOWN: &str = "dust_limit_sat max_accepted_htlcs \
-    remote_constraints.csv_delay attempt_id hops.chan_capacity hops.chan_id \
-    hops.expiry total_time_lock htlc_index funding_expiry_blocks bytes_recv \
-    bytes_sent ping_time flap_count last_flap_ns num_forwarding_packages";
-/// The node forgets these when a channel closes, and LND when the close confirms.
-const FORGOTTEN: &str = "local_chan_reserve_sat remote_chan_reserve_sat";
-/// These depend on the node's settings, on its part in the channel, or on chance.
-const OWN: &str = "lifetime uptime total_satoshis_sent total_satoshis_received sat_sent sat_recv \
-    uris initiator inbound output_index fee_per_mil fee_rate address_type";
-/// Further differences, by answer.
-const DIFFERENT: &[(&str, &str)] = &[
-    ("payment without a route", "failure_reason"),
-    ("held invoice", "htlcs.chan_id"),
-    ("cancelled invoice", "amt_paid amt_paid_sat amt_paid_msat htlcs.chan_id"),
+    incoming stage pending_htlcs.amount chan_status_flags accept_height mpp_total_amt_msat";
+
+/// Which difference an exception allows.
+enum May {
+    /// Ours may be empty or absent where LND's is set.
+    BeEmpty,
+    /// The same, only in the answer with this name.
+    BeEmptyIn(&'static str),
+    Differ,
+    /// It may differ in the answer with this name.
+    DifferIn(&'static str),
+}
+
+/// The ends of the fields' paths, what they may do, and why.
+const EXCEPTIONS: &[(&str, May, &str)] = &[
+    ("dust_limit_sat max_accepted_htlcs remote_constraints.csv_delay", May::BeEmpty, "LDK does not report these terms"),
+    ("funding_expiry_blocks", May::BeEmpty, "LDK does not report when a peer may forget an unconfirmed channel"),
+    ("num_forwarding_packages attempt_id", May::BeEmpty, "they count records of LND's database"),
+    ("htlc_index", May::BeEmpty, "LDK does not report the id of an HTLC that pays an invoice"),
+    ("hops.chan_capacity hops.expiry total_time_lock", May::BeEmpty, "the node does not store these with a route"),
+    ("hops.chan_id", May::BeEmpty, "the node records a payment's routes a moment after its success"),
+    ("bytes_recv bytes_sent ping_time", May::BeEmpty, "the fronts hold the connections, and do not report these"),
+    ("flap_count last_flap_ns", May::BeEmpty, "the node keeps no history of connections"),
+    ("features", May::Differ, "each implementation has its own"),
+    ("lifetime uptime", May::Differ, "they are 0 in a channel's first second"),
+    (
+        "total_satoshis_sent total_satoshis_received sat_sent sat_recv",
+        May::Differ,
+        "one node sends what the other gets",
+    ),
+    ("initiator inbound", May::Differ, "only one of the two has opened the channel, or the connection"),
+    ("output_index", May::Differ, "an output is the first by chance"),
+    ("uris fee_per_mil fee_rate address_type", May::Differ, "the nodes' default settings differ"),
+    (
+        "local_chan_reserve_sat remote_chan_reserve_sat",
+        May::BeEmptyIn("own close, unconfirmed"),
+        "the node forgets these when a channel closes, and LND when the close confirms",
+    ),
+    ("failure_reason", May::DifferIn("payment without a route"), "LND blames its balance, and the node the route"),
+    ("htlcs.chan_id", May::BeEmptyIn("held invoice"), "the node records the parts only when it claims them"),
+    ("htlcs.chan_id", May::BeEmptyIn("cancelled invoice"), "the node records the parts only when it claims them"),
+    (
+        "amt_paid amt_paid_sat amt_paid_msat",
+        May::BeEmptyIn("cancelled invoice"),
+        "LND counts money that it has returned",
+    ),
 ];
 
 pub fn differences(ours: &[Answer], lnds: &[Answer]) -> Vec<String> {
@@ -47,19 +78,30 @@ pub fn differences(ours: &[Answer], lnds: &[Answer]) -> Vec<String> {
 
 fn walk(answer: &str, path: &str, ours: &Value, lnds: &Value, found: &mut Vec<String>) {
     let is_in = |fields: &str| fields.split_whitespace().any(|field| path.ends_with(&format!(".{field}")));
-    let is_unknown = is_in(UNKNOWN) || is_in(FORGOTTEN) && answer == "own close, unconfirmed";
-    if is_in(OWN) || is_unknown && !form(ours).1 || DIFFERENT.iter().any(|(to, it)| *to == answer && is_in(it)) {
+    let exception = EXCEPTIONS.iter().filter(|(fields, ..)| is_in(fields)).find(|(_, may, _)| match may {
+        May::BeEmpty => !form(ours).1,
+        May::BeEmptyIn(name) => *name == answer && !form(ours).1,
+        May::Differ => form(ours).0 == form(lnds).0,
+        May::DifferIn(name) => *name == answer,
+    });
+    if let Some((.., reason)) = exception {
+        if ours != lnds {
+            println!("  {answer}: {path} is {:.40}, and LND's {:.40}: {reason}", ours.to_string(), lnds.to_string());
+        }
         return;
     }
     match (ours, lnds) {
-        // Its keys are the features of the node.
-        (Value::Object(_), Value::Object(_)) if is_in("features") => {}
         (Value::Object(ours), Value::Object(lnds)) => {
             for (key, value) in ours {
                 match lnds.get(key) {
                     Some(lnds) => walk(answer, &format!("{path}.{key}"), value, lnds, found),
                     None => found.push(format!("{answer}: LND has no {path}.{key}")),
                 }
+            }
+            // A client reads a field that we lack as empty.
+            let is_set = |value: &Value| form(value).1 && value.as_object().is_none_or(|map| !map.is_empty());
+            for (key, lnds) in lnds.iter().filter(|(key, value)| !ours.contains_key(*key) && is_set(value)) {
+                walk(answer, &format!("{path}.{key}"), &Value::Null, lnds, found);
             }
         }
         (Value::Array(ours), Value::Array(lnds)) if !ours.is_empty() && !lnds.is_empty() => {
