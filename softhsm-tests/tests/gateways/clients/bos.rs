@@ -12,7 +12,6 @@ use serde_json::json;
 use crate::gateways::{installed, tracking::hash};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "installs balanceofsatoshis: make gateway-test"]
 async fn bos_pays_and_rebalances_through_takeovers() -> Result<()> {
     let program = format!("{}/node_modules/balanceofsatoshis/bos", installed("npm.sh", "balanceofsatoshis"));
     let scene = Scene::empty().await?;

@@ -44,11 +44,13 @@ trait Shop {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ln_service_notices_no_takeover() -> Result<()> {
-    let folder = crate::gateways::installed("npm.sh", "ln-service");
+async fn the_oldest_and_the_newest_npm_library_notice_no_takeover() -> Result<()> {
+    let [oldest, newest] = ["lightning", "ln-service"].map(|name| crate::gateways::installed("npm.sh", name));
     let scene = Scene::with_channels().await?;
     let gateway = scene.start_gateway("gateway", "").await?;
-    notice_no_takeover(&scene, &[&LnService::start(&scene, &gateway, "ln-service", &folder).await?]).await
+    let oldest = LnService::start(&scene, &gateway, "lightning", &oldest).await?;
+    let newest = LnService::start(&scene, &gateway, "ln-service", &newest).await?;
+    notice_no_takeover(&scene, &[&oldest, &newest]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,7 +25,6 @@ use crate::gateways::{installed, routes, tracking::hash};
 const COIN_SAT: usize = 1024;
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "installs Nutshell: make gateway-test"]
 async fn nutshell_neither_loses_nor_freezes_a_coin() -> Result<()> {
     let (python, kills) = (installed("python.sh", "nutshell"), super::kills()?);
     let scene = Scene::with_channels().await?;
