@@ -78,6 +78,8 @@ pub struct Replica {
     reader: Arc<PgReader>,
     /// Has its own connection, because its commits may wait for a standby.
     receipts: Arc<PgReader>,
+    /// When a gateway has last demanded receipts.
+    receipts_demanded_at: watch::Sender<Option<tokio::time::Instant>>,
     aside: Arc<Aside>,
     /// Runs the hub and a built-in front, which answer pings while LDK waits for the signer.
     peers_runtime: Aside,
@@ -160,6 +162,7 @@ impl Replica {
             signer: Arc::new(Grpc::new(&endpoints, &credentials)?.with_traceparent(telemetry::traceparent)),
             reader: Arc::new(PgReader::new(config.postgres.clone()).on(aside.handle().clone())),
             receipts: Arc::new(PgReader::of_primary(config.postgres.clone())),
+            receipts_demanded_at: watch::Sender::default(),
             aside,
             peers_runtime: Aside::start("holdfast-peers").map_err(ReplicaError::Thread)?,
             front_calls: Arc::default(),
@@ -282,6 +285,7 @@ impl Replica {
         tasks.spawn(
             preimages::Preimages { signers: self.signer.clone(), store: self.receipts.clone(), term }.hand_over(),
         );
+        tasks.spawn(receipts::Receipts::new(self, term).collect(node.clone()));
         tasks.spawn(keep_marks(node.clone(), heartbeat));
         *self.role.write().unwrap_or_else(PoisonError::into_inner) =
             Role::Leading { term, node: node.clone(), commits: prepared.times };

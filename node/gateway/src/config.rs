@@ -166,8 +166,9 @@ impl TryFrom<String> for Topic {
     type Error = String;
 
     fn try_from(word: String) -> Result<Self, String> {
-        let unknown =
-            || format!("`{word}` must be payment, channel, forward, onchain, deposit, withdrawal, order or leader");
+        let unknown = || {
+            format!("`{word}` must be payment, channel, forward, onchain, deposit, withdrawal, order, import or leader")
+        };
         EventTopic::from_word(&word).map(Self).ok_or_else(unknown)
     }
 }

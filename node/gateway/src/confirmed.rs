@@ -1,9 +1,10 @@
 //! Holds back the event of a payment to us until it has its receipt.
 //!
-//! A peer can delay a receipt for hours, so later events overtake one that is overdue. The cursor stays before it: a
+//! The leader normally writes such an event only with the receipt: see [`demand_receipts`]. A leader of version 0.5 does not,
+//! and a compromised one may not. Later events then overtake the one that is overdue. The cursor stays before it: a
 //! subscriber that starts again gets some events twice, and misses none.
 
-use std::{collections::HashSet, mem, sync::Arc};
+use std::{collections::HashSet, mem, sync::Arc, time::Duration};
 
 use holdfast_client::v1::{self, event::Subject};
 use tokio::time::sleep;
@@ -22,6 +23,7 @@ use crate::{
 const MOST_OVERDUE: usize = 10_000;
 /// How many earlier events a gateway looks at when it starts.
 const LOOK_BACK: i64 = 10_000;
+const DEMAND_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A subscription that reports no payment to us without its receipt, if the gateway needs receipts.
 pub struct Confirmed<'a> {
@@ -99,6 +101,19 @@ impl<'a> Confirmed<'a> {
     }
 }
 
+/// Tells the leader to give each payment its index and its event only with its receipt. Runs until dropped.
+pub async fn demand_receipts(gateway: Arc<Gateway>) {
+    let Some(receipts) = receipts(&gateway) else { return };
+    let request = v1::DemandReceiptsRequest {};
+    loop {
+        let answer = gateway.node.call(&request, |mut client, q| async move { client.demand_receipts(q).await }).await;
+        let at_node = answer.map_or(0, |answer| answer.overdue_count.max(0));
+        let here = holdfast_proto::node::count(receipts.overdue.borrow().len());
+        gateway.metrics.overdue.set(at_node.saturating_add(here.into()));
+        sleep(DEMAND_INTERVAL).await;
+    }
+}
+
 /// Asks for each payment's receipt, so that the node stores it before the signers forget. Runs until dropped.
 pub async fn collect_receipts(gateway: Arc<Gateway>) {
     let Some(receipts) = receipts(&gateway) else { return };
@@ -127,7 +142,6 @@ async fn collect(gateway: &Gateway, receipts: &Receipts) -> Result<(), Status> {
             tracing::warn!(payment_hash = claim.hash, "the signers do not confirm a payment: it stays unpaid");
             gateway.metrics.unproven.inc();
         }
-        gateway.metrics.overdue.set(holdfast_proto::node::count(events.overdue.len()).into());
         receipts.overdue.send_replace(events.overdue.clone());
     }
 }

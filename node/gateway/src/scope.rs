@@ -94,6 +94,7 @@ impl Call {
     pub async fn visible(&self, mut entries: Vec<Arc<Entry>>) -> Result<Vec<Arc<Entry>>, Status> {
         let Some(scope) = &self.token.scope else { return Ok(entries) };
         entries.retain(|entry| !matches!(&entry.event.subject, Some(Subject::Withdrawal(it)) if !is_of(scope, it)));
+        entries.retain(|entry| entry.event.topic() != v1::EventTopic::Import);
         let subject = |entry: &Arc<Entry>| match &entry.event.subject {
             Some(Subject::Payment(it)) => Some(payment(it)),
             Some(Subject::Deposit(it)) => Some(address(&it.address)),

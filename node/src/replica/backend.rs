@@ -38,7 +38,7 @@ impl Backend for Replica {
     fn leading(&self) -> Option<Arc<dyn NodeOps>> {
         let role = self.role.read().unwrap_or_else(PoisonError::into_inner);
         let Role::Leading { term, node, .. } = &*role else { return None };
-        Some(Arc::new(ApiCalls(node.clone(), Receipts { store: self.receipts.clone(), term: *term })))
+        Some(Arc::new(ApiCalls(node.clone(), Receipts::new(self, *term))))
     }
 
     fn readiness(&self) -> Result<(), Vec<String>> {

@@ -217,6 +217,10 @@ impl LeaderCalls for ApiCalls {
         block_in_place(|| self.0.sign_message(request))
     }
 
+    async fn demand_receipts(&self, _: v1::DemandReceiptsRequest) -> Result<v1::DemandReceiptsResponse, Error> {
+        self.1.demand().await
+    }
+
     async fn get_receipts(&self, request: v1::GetReceiptsRequest) -> Result<v1::GetReceiptsResponse, Error> {
         self.1.get(&self.0, request).await
     }

@@ -126,6 +126,7 @@ fn message(row: EventRow) -> v1::Event {
             (EventTopic::Withdrawal, record.map(|it| Subject::Withdrawal(it.into())))
         }
         "order" => (EventTopic::Order, Some(Subject::Order(v1::OrderEvent { order_id: subject.text("order_id") }))),
+        "import" => (EventTopic::Import, Some(Subject::Imported(import(&subject)))),
         // Written by a newer release. Operators still need its cursor.
         _ => (EventTopic::Unspecified, None),
     };
@@ -164,6 +165,7 @@ fn payment(of: &Fields<'_>) -> v1::Payment {
         create_time: of.time("created_ms"),
         update_time: of.time("updated_ms"),
         sequence: of.number("sequence").unwrap_or(0),
+        settle_sequence: of.number("settle_sequence").unwrap_or(0),
         ..Default::default()
     }
 }
@@ -200,6 +202,13 @@ fn deposit(of: &Fields<'_>) -> v1::DepositEvent {
         confirmations: of.small("confirmations"),
         block_height: of.small("block_height"),
         block_hash: of.text("block_hash"),
+    }
+}
+
+fn import(of: &Fields<'_>) -> v1::ImportEvent {
+    v1::ImportEvent {
+        first_settle_index: of.number("first").unwrap_or(0),
+        last_settle_index: of.number("last").unwrap_or(0),
     }
 }
 

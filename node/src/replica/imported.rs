@@ -4,7 +4,7 @@ use holdfast_lightning::{LightningNode, calls::parse};
 use holdfast_proto::{
     Message,
     error::Error,
-    node::v1::{self, PaymentDirection, PaymentStatus},
+    node::v1::{self, PaymentDirection, PaymentStatus, find_imported_request::Start},
 };
 use holdfast_store::postgres::{PageOutcome, PgReader};
 
@@ -53,6 +53,9 @@ pub(super) async fn find(
 ) -> Result<v1::FindImportedResponse, Error> {
     if !node.payments.imported.may_have_imported() {
         return Ok(v1::FindImportedResponse::default());
+    }
+    if let Some(Start::AfterSettleIndex(index)) = request.start {
+        store.follow_imported(index).await?;
     }
     let given = Some(&request.payment_hash).filter(|hash| !hash.is_empty());
     let hash = given.map(|hash| parse::hash("payment_hash", hash)).transpose()?;

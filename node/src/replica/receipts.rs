@@ -1,8 +1,11 @@
-//! Fetches receipts from the signers when somebody asks for them, and stores them, because the signers forget.
+//! Fetches receipts from the signers, and stores them, because the signers forget.
+
+mod collect;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::try_join_all;
+use holdfast_api::EventSource;
 use holdfast_lightning::{LightningNode, calls::parse};
 use holdfast_model::{Direction, PaymentKind, PaymentStatus};
 use holdfast_proto::{
@@ -11,14 +14,29 @@ use holdfast_proto::{
     receipts::{ASKED_AT_ONCE, SIGNED_AT_ONCE},
 };
 use holdfast_store::postgres::{PgReader, ReceiptRow};
-use tokio::task::spawn_blocking;
+use tokio::{sync::watch, task::spawn_blocking, time::Instant};
+
+use super::{Replica, feed::Feed};
 
 pub(super) struct Receipts {
     pub store: Arc<PgReader>,
     pub term: u64,
+    feed: Arc<Feed>,
+    demanded_at: watch::Sender<Option<Instant>>,
 }
 
 impl Receipts {
+    pub fn new(replica: &Replica, term: u64) -> Self {
+        let demanded_at = replica.receipts_demanded_at.clone();
+        Self { store: replica.receipts.clone(), term, feed: replica.feed.clone(), demanded_at }
+    }
+
+    pub async fn demand(&self) -> Result<v1::DemandReceiptsResponse, Error> {
+        // The collector wakes first, because the caller may hang up while the database stores the demand.
+        self.demanded_at.send_replace(Some(Instant::now()));
+        Ok(v1::DemandReceiptsResponse { overdue_count: self.store.demand_receipts(self.term).await? })
+    }
+
     pub async fn get(
         &self,
         node: &LightningNode,
@@ -28,8 +46,25 @@ impl Receipts {
             return Err(Error::misuse("payment_hashes", format!("must be at most {ASKED_AT_ONCE}")));
         }
         let hashes = request.payment_hashes.iter().map(|hash| parse::hash("payment_hashes", hash));
-        let mut hashes = Vec::from_iter(hashes.collect::<Result<BTreeSet<_>, _>>()?);
-        let (mut rows, mut awaited_hashes) = (self.store.receipts(&hashes).await?, Vec::new());
+        let hashes = Vec::from_iter(hashes.collect::<Result<BTreeSet<_>, _>>()?);
+        let (rows, awaited) = self.fetch(node, hashes).await?;
+        let awaited_hashes = awaited.iter().map(hex::encode).collect();
+        let receipts = rows.into_iter().map(|row| v1::Receipt {
+            payment_hash: hex::encode(row.payment_hash),
+            amount_msat: row.amount_msat,
+            signature: hex::encode(row.signature),
+        });
+        Ok(v1::GetReceiptsResponse { receipts: receipts.collect(), awaited_hashes })
+    }
+
+    /// Returns the receipts of these payments, and the hashes of those that may still get one.
+    async fn fetch(
+        &self,
+        node: &LightningNode,
+        mut hashes: Vec<[u8; 32]>,
+    ) -> Result<(Vec<ReceiptRow>, BTreeSet<Vec<u8>>), Error> {
+        let mut rows = self.store.receipts(&hashes).await?;
+        let mut awaited = BTreeSet::new();
         let stored: BTreeSet<_> = rows.iter().map(|row| row.payment_hash.clone()).collect();
         hashes.retain(|hash| !stored.contains(&hash[..]));
         node.payments.receiving.receipts_are_due(&hashes).await;
@@ -42,7 +77,7 @@ impl Receipts {
             let mut new = Vec::new();
             for (receipt, is_unpaid) in answer.receipts.into_iter().zip(unpaid) {
                 if is_unpaid {
-                    awaited_hashes.push(hex::encode(receipt.payment_hash));
+                    awaited.insert(receipt.payment_hash);
                 } else {
                     new.push(ReceiptRow {
                         payment_hash: receipt.payment_hash,
@@ -51,18 +86,23 @@ impl Receipts {
                     });
                 }
             }
-            if !new.is_empty() && !self.store.keep_receipts(self.term, &new).await? {
-                return Err(Error::unavailable("this replica no longer leads"));
+            if !new.is_empty() {
+                // The caller shows these payments as paid now, so they need their settle sequence.
+                let paid: Vec<[u8; 32]> = new.iter().filter_map(|row| row.payment_hash[..].try_into().ok()).collect();
+                self.keep(&new, if node.restore().admit().is_ok() { &paid } else { &[] }).await?;
             }
             rows.extend(new);
-            awaited_hashes.extend(answer.awaited_hashes.iter().map(hex::encode));
+            awaited.extend(answer.awaited_hashes);
         }
-        let receipts = rows.into_iter().map(|row| v1::Receipt {
-            payment_hash: hex::encode(row.payment_hash),
-            amount_msat: row.amount_msat,
-            signature: hex::encode(row.signature),
-        });
-        Ok(v1::GetReceiptsResponse { receipts: receipts.collect(), awaited_hashes })
+        Ok((rows, awaited))
+    }
+
+    async fn keep(&self, receipts: &[ReceiptRow], announced: &[[u8; 32]]) -> Result<(), Error> {
+        if !self.store.keep_receipts(self.term, receipts, announced).await? {
+            return Err(Error::unavailable("this replica no longer leads"));
+        }
+        self.feed.urgent().send_replace(());
+        Ok(())
     }
 
     /// The signers give an internal payment its receipt before the node books it. If the booking then fails, the payer

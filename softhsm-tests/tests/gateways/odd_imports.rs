@@ -7,7 +7,7 @@ use holdfast_local::Deployment;
 use holdfast_proto::{Message, node::v1};
 use holdfast_softhsm_tests::{
     Scene,
-    rest::{Rest, number},
+    rest::{Rest, number, until_state},
 };
 use serde_json::{Value, json};
 
@@ -34,19 +34,18 @@ async fn amp_payments_are_streamed_in_order_and_an_odd_invoice_is_named() -> Res
         body: [fields, integer(ADD_INDEX, index.into()), integer(CREATION_DATE, now_s - 600)].concat(),
         ..Default::default()
     };
-    let records = (1..).zip(invoices).map(record).collect();
     let node_id = new.node_id().await?.to_string();
-    old.leader()
-        .await?
-        .1
-        .import_history(v1::ImportHistoryRequest { node_id, sent_count: 0, records, last: true })
-        .await?;
+    let add_to_lnd = async |records| {
+        let request = v1::ImportHistoryRequest { node_id: node_id.clone(), sent_count: 0, records, last: true };
+        anyhow::Ok(old.leader().await?.1.import_history(request).await?)
+    };
+    add_to_lnd((1..).zip(invoices).map(record).collect()).await?;
 
     let from = old.start_gateway("old", "").await?;
     let lnd = Rest::with_role(&from, "read", &[])?;
-    assert_eq!(lnd.get(&format!("/v1/invoice/{}", hex::encode([1; 32]))).await?["state"], "CANCELED");
-    let pending = lnd.get("/v1/invoices?pending_only=true&num_max_invoices=1").await?;
-    assert_eq!(number(&pending["first_index_offset"]), 2);
+    // No import has seen this invoice unpaid after its expiry, so it may have been paid.
+    let expired = format!("/v1/invoice/{}", hex::encode([1; 32]));
+    assert_eq!(lnd.get(&expired).await?["state"], "OPEN");
 
     let to = new.start_gateway("new", "").await?;
     let macaroon = old.folder().join("readonly.macaroon");
@@ -63,9 +62,14 @@ async fn amp_payments_are_streamed_in_order_and_an_odd_invoice_is_named() -> Res
     let skipped = json!({ "list": "invoices", "index": 5, "hash": "0505", "reason": "its hash is not 32 bytes long" });
     assert_eq!(report["skipped"], json!([skipped]));
 
-    let ours = Rest::with_role(&to, "read", &[])?;
+    let ours = Rest::with_role(&to, "spend", &[])?;
+    assert_eq!(ours.get(&expired).await?["state"], "CANCELED");
+    let pending = ours.get("/v1/invoices?pending_only=true&num_max_invoices=1").await?;
+    assert_eq!(number(&pending["first_index_offset"]), 2);
+    let mut listed = lnd.get("/v1/invoices?num_max_invoices=4").await?;
+    listed["invoices"][0]["state"] = json!("CANCELED");
     for list in ["/v1/invoices", "/v1/invoices?reversed=true"] {
-        assert_eq!(ours.get(list).await?, lnd.get("/v1/invoices?num_max_invoices=4").await?, "{list}");
+        assert_eq!(ours.get(list).await?, listed, "{list}");
     }
     let settlements = [(2, vec![3_100_000]), (3, vec![]), (4, vec![3_200_000]), (5, vec![1000])];
     for after in [1, 2] {
@@ -77,6 +81,33 @@ async fn amp_payments_are_streamed_in_order_and_an_odd_invoice_is_named() -> Res
             assert_eq!(sets.map(|(_, set)| number(&set["amt_paid_msat"])).collect::<Vec<_>>(), *paid_msat);
             let htlcs = invoice["htlcs"].as_array().into_iter().flatten();
             assert_eq!(htlcs.map(|htlc| number(&htlc["amt_msat"])).collect::<Vec<_>>(), *paid_msat);
+        }
+    }
+
+    // After the switch, LND settles two more, each after a deposit at the new node.
+    let resume =
+        async |after: i64| ours.open(&format!("GET /v1/invoices/subscribe?settle_index={after}"), Value::Null).await;
+    let mut live = resume(4).await?;
+    let mut seen = vec![live.result().await?];
+    let plain = [bytes(R_HASH, &[6; 32]), integer(STATE, SETTLED), integer(SETTLE_INDEX, 6)].concat();
+    for (add_index, fields) in [(6, plain), (7, amp_payment(7, 3300))] {
+        let own = ours.ok("POST /v1/invoices", json!({ "value": 5 })).await?;
+        let pay = json!({ "invoice": own["payment_request"], "allow_internal": true });
+        ours.ok("POST /holdfast/v1/payments/invoice", pay).await?;
+        add_to_lnd(vec![record((add_index, fields))]).await?;
+        import(&[])?;
+        for expected in [number(&own["add_index"]), add_index.into()] {
+            let invoice = until_state(&mut live, "SETTLED").await?;
+            assert_eq!(number(&invoice["add_index"]), expected);
+            seen.push(invoice);
+        }
+    }
+    assert_eq!(ours.get(&format!("/v1/invoice/{}", hex::encode([6; 32]))).await?, seen[2]);
+    assert_eq!(seen[4]["amp_invoice_state"][hex::encode([7; 32])]["settle_index"], seen[4]["settle_index"]);
+    for at in 1..seen.len() {
+        let mut stream = resume(number(&seen[at - 1]["settle_index"])).await?;
+        for expected in &seen[at..] {
+            assert_eq!(stream.result().await?, *expected);
         }
     }
     Ok(())

@@ -8,7 +8,8 @@ use std::{
 
 use anyhow::{Context, Result};
 use axum::{Router, routing::post};
-use holdfast_local::{Gateway, Probe};
+use bitcoin::Amount;
+use holdfast_local::{Deployment, Gateway, Probe};
 use holdfast_proto::{
     Message,
     encoded::{self, Answers, NodeServer},
@@ -110,7 +111,7 @@ async fn a_gateway_reports_paid_only_with_the_signers_receipt() -> Result<()> {
         );
     }
 
-    // A late receipt holds up no other payment, and no cursor passes it.
+    // If an event comes before its receipt, it holds up no other event, and no cursor passes it.
     let (before, sequence) = (shop.cursor, shop.cursor + 1000);
     liar.announces(sequence, [&unpaid, &inflated, &late, &paid[1]]);
     assert_eq!(shop.next_paid().await?, paid[1].payment_hash);
@@ -127,6 +128,59 @@ async fn a_gateway_reports_paid_only_with_the_signers_receipt() -> Result<()> {
     assert!(gateway.metric("receipts_missing_total").await? >= 1.0);
 
     it_names_no_payee_and_no_fee(&scene, &rest, &liar, late).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p9_a_late_receipt_delays_no_other_deposit_and_no_client_misses_it() -> Result<()> {
+    let scene =
+        Scene::start(Deployment::builder().replicas(1).counterparties(&["alice", "bob"]).durable(false)).await?;
+    let (gateway, hooks) = start(&scene).await?;
+    scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
+    for peer in [scene.alice(), scene.bob()] {
+        scene.open_channel_from(peer, 2_000_000).await?;
+    }
+    let rest = Rest::with_role(&gateway, "invoice", &[])?;
+    let mut shop = Shop { hooks, events: rest.open("GET /holdfast/v1/events", Value::Null).await?, cursor: 0 };
+    let only_one_after = async |index: i64, hash: &str| {
+        let list = rest.get(&format!("/holdfast/v1/payments?after_settle_sequence={index}")).await?["payments"].take();
+        assert!(list[0]["payment_hash"] == hash && list[1].is_null(), "{list}");
+        anyhow::Ok(number(&list[0]["settle_sequence"]))
+    };
+
+    // Bob leaves before he has heard of our claim.
+    let [preimage, late] = <[_; 2]>::from(secret()).map(hex::encode);
+    let made = rest.ok("POST /holdfast/v1/invoices", json!({ "amount_msat": 900_000, "payment_hash": late })).await?;
+    scene.bob().pay(text(&made["invoice"])).await?;
+    while shop.events.data().await?["event"]["kind"] != "EVENT_KIND_PAYMENT_HELD" {}
+    scene.bob().halt().await?;
+    scene.ok(&["settle", "--preimage", &preimage]);
+
+    let other = scene.invoice(2_000_000, "on time").await?;
+    scene.settle(scene.alice(), &other.invoice).await?;
+    assert_eq!(shop.next_paid().await?, other.payment_hash);
+    let index = only_one_after(0, &other.payment_hash).await?;
+    assert_eq!(shown_as_paid(&rest, &late).await?, [false; 7]);
+    let is_counted = async || Ok(Probe::when(gateway.metric("receipts_overdue").await? == 1.0, (), String::new));
+    scene.wait_for("the gateway to count the late receipt", PROMPT, is_counted).await?;
+
+    // The next leader gets the receipt, although no gateway asks for it.
+    gateway.stop()?;
+    scene.replicas()[0].kill()?;
+    scene.replicas()[0].start().await?;
+    scene.bob().resume().await?;
+    let node_id = scene.node_id().await?;
+    let address = scene.replicas()[0].peer_address().parse().unwrap();
+    tokio::task::block_in_place(|| scene.bob().node().connect(node_id, address, false))?;
+    payment(&scene, &late).await?;
+
+    gateway.start().await?;
+    shop.events = rest.open(&format!("GET /holdfast/v1/events?after={}", shop.cursor), Value::Null).await?;
+    assert_eq!(shop.next_paid().await?, late);
+    let mut invoices = rest.open(&format!("GET /v1/invoices/subscribe?settle_index={index}"), Value::Null).await?;
+    let streamed = invoices.result().await?;
+    assert_eq!(streamed["payment_request"], made["invoice"]);
+    assert_eq!(number(&streamed["settle_index"]), only_one_after(index, &late).await?);
+    Ok(())
 }
 
 async fn it_names_no_payee_and_no_fee(scene: &Scene, rest: &Rest, liar: &Liar, paid: v1::Payment) -> Result<()> {
@@ -193,13 +247,13 @@ async fn settle_a_held_one(scene: &Scene, rest: &Rest) -> Result<String> {
     Ok(hash)
 }
 
-/// The node's own record, once it has succeeded.
+/// The node's own record, once it has succeeded and has its index.
 async fn payment(scene: &Scene, hash: &str) -> Result<v1::Payment> {
     let has_succeeded = async || {
         let (payment_id, direction) = (hash.to_owned(), v1::PaymentDirection::Inbound.into());
         let request = v1::GetPaymentRequest { payment_id, direction, ..Default::default() };
         let payment = scene.leader().await?.1.get_payment(request).await?.into_inner();
-        Ok(Probe::when(payment.status() == v1::PaymentStatus::Succeeded, payment, || "it has not".into()))
+        Ok(Probe::when(payment.settle_sequence > 0, payment, || "it has not".into()))
     };
     scene.wait_for("the payment to succeed", PROMPT, has_succeeded).await
 }

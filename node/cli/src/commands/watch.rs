@@ -27,7 +27,7 @@ pub struct Watch {
     /// Start after the event with this cursor, or with the `oldest` event [default: only new events]
     #[arg(long, value_name = "CURSOR")]
     pub from: Option<From>,
-    /// Show only `payment`, `channel`, `forward`, `onchain`, `deposit`, `withdrawal`, `order` or `leader` events; may be repeated
+    /// Show only `payment`, `channel`, `forward`, `onchain`, `deposit`, `withdrawal`, `order`, `import` or `leader` events; may be repeated
     #[arg(long = "topic", value_name = "TOPIC", value_parser = word::<EventTopic>)]
     pub topics: Vec<EventTopic>,
     /// Exit after this many events
@@ -144,7 +144,8 @@ fn show(message: v1::WatchEventsResponse, json: bool, out: &mut impl Write) -> i
 fn as_json(event: &v1::Event) -> Value {
     let event = shown::json(event);
     let text = |name: &str| event[name].as_str().unwrap_or_default();
-    let subjects = ["payment", "channel", "forward", "transaction", "leader", "deposit", "order", "withdrawal"];
+    let subjects =
+        ["payment", "channel", "forward", "transaction", "leader", "deposit", "order", "withdrawal", "imported"];
     let mut subject = subjects.iter().map(|name| event[name].clone()).find(Value::is_object).unwrap_or_default();
     if let Some(payment) = subject.as_object_mut().filter(|_| event["payment"].is_object()) {
         // Events omit these fields, and `null` would say that they have no value.
@@ -177,6 +178,7 @@ fn as_text(event: &v1::Event) -> String {
         "forward" => format!("{}, earned {}", amount("amount_msat"), amount("fee_msat")),
         "withdrawal" => format!("{}{}{}", text("idempotency_key"), note("txid"), note("reason")),
         "order" => text("order_id").to_owned(),
+        "import" => format!("indexes {} to {}", subject["first_settle_index"], subject["last_settle_index"]),
         "onchain" => text("txid").to_owned(),
         "deposit" => format!(
             "{} to {}{} by {}, {} confirmations",

@@ -14,7 +14,7 @@ use tokio::{net::TcpListener, time::sleep};
 
 use super::{ConfigFile, Failure, block_on, replicas, wrong_config};
 use crate::{
-    confirmed::collect_receipts,
+    confirmed::{collect_receipts, demand_receipts},
     gateway::Gateway,
     health::serve_health,
     native::resolve,
@@ -57,6 +57,7 @@ impl Run {
             let listener = listen("api", config.api.listen)?;
             let health = config.health.map(|health| listen("health", health.listen)).transpose()?;
             let mut health = pin!(OptionFuture::from(health.map(|listener| serve_health(listener, gateway.clone()))));
+            tokio::spawn(demand_receipts(gateway.clone()));
             tokio::spawn(collect_receipts(gateway.clone()));
             for spending in [Spending::Payment, Spending::Withdrawal] {
                 tokio::spawn(gateway.clone().answer_roll_calls(spending));

@@ -2,7 +2,7 @@
 //!
 //! The node stores each as LND's message. A seal under the gateways' key keeps a replica from inventing a paid invoice.
 
-use std::{collections::BTreeMap, mem, time::SystemTime};
+use std::{collections::BTreeMap, mem};
 
 use aws_lc_rs::hmac;
 use bitcoin::hashes::{Hash, sha256};
@@ -49,8 +49,11 @@ pub trait Listed: Message + Default + Clone {
         self
     }
 
-    /// Returns the entry as LND would show it at this time, if nobody has paid it since the import.
-    fn shown_at(self, _now_s: i64) -> Self {
+    /// Cancels an unpaid invoice that had expired by this time. LND must have reported it as unpaid since.
+    fn expire(&mut self, _at_s: i64) {}
+
+    /// Takes the new index that the node gives to an invoice that LND has settled after the switch.
+    fn with_settle_index(self, _index: u64) -> Self {
         self
     }
 
@@ -160,9 +163,17 @@ impl Listed for lnrpc::Invoice {
         }
     }
 
-    fn shown_at(mut self, now_s: i64) -> Self {
-        if self.state() == InvoiceState::Open && has_expired(&self, now_s) {
+    fn expire(&mut self, at_s: i64) {
+        if self.state() == InvoiceState::Open && has_expired(self, at_s) {
             self.set_state(InvoiceState::Canceled);
+        }
+    }
+
+    fn with_settle_index(mut self, index: u64) -> Self {
+        if (1..index).contains(&self.settle_index) {
+            let sets = self.amp_invoice_state.values_mut().filter(|set| set.settle_index == self.settle_index);
+            sets.for_each(|set| set.settle_index = index);
+            self.settle_index = index;
         }
         self
     }
@@ -254,6 +265,7 @@ pub struct Found<T> {
     pub entries: Vec<T>,
     pub last_index: i64,
     pub last_settle_index: i64,
+    pub last_late_settle_index: i64,
     pub payment_count: i64,
 }
 
@@ -270,15 +282,22 @@ pub async fn ask<T: Listed>(call: &Call, query: v1::FindImportedRequest) -> Resu
     };
     let key = call.gateway.receiving.as_ref().map(|_| key(&call.gateway.access.key));
     let entries = found.records.into_iter().map(|record| open(record, key.as_ref())).collect::<Result<_, _>>()?;
-    let v1::FindImportedResponse { last_index, last_settle_index, payment_count, .. } = found;
-    Ok(Found { entries, last_index, last_settle_index, payment_count })
+    let v1::FindImportedResponse { last_index, last_settle_index, last_late_settle_index, payment_count, .. } = found;
+    Ok(Found { entries, last_index, last_settle_index, last_late_settle_index, payment_count })
 }
 
 fn open<T: Listed>(record: v1::ImportedRecord, key: Option<&hmac::Key>) -> Result<T, Status> {
     let entry: T = decode(record.body.into())?;
     let is_proven = key.is_none_or(|key| hmac::verify(key, &entry.sealed(), &record.seal).is_ok());
-    let now_s = signed(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-    Ok(if is_proven { entry.shown_at(now_s) } else { entry.unproven() })
+    Ok(if is_proven { entry.with_settle_index(unsigned(record.settle_index)) } else { entry.unproven() })
+}
+
+/// Returns the cancelled form of an unpaid invoice that LND no longer lists. LND deletes only those that it has cancelled.
+pub fn cancel_deleted(record: &v1::ImportedRecord, key: &hmac::Key, at_s: i64) -> Option<v1::ImportedRecord> {
+    let mut invoice = lnrpc::Invoice::decode(&record.body[..]).ok()?;
+    hmac::verify(key, &invoice.sealed(), &record.seal).ok()?;
+    invoice.expire(at_s);
+    (invoice.state() == InvoiceState::Canceled).then(|| invoice.into_record(key))
 }
 
 pub async fn by_hash<T: Listed>(call: &Call, hash: &str) -> Result<Option<T>, Status> {
@@ -305,10 +324,7 @@ pub async fn list<T: Listed>(
                 (Some(Start::AfterIndex(last)), index) if index > last => Start::AfterIndex(index),
                 _ => continue,
             });
-            // An invoice may have expired since it was stored as pending.
-            if query.statuses.is_empty() || query.statuses.contains(&entry.head().status) {
-                all.push(entry);
-            }
+            all.push(entry);
         }
         if query.start == before || all.len() >= length {
             all.truncate(length);
@@ -338,6 +354,15 @@ mod tests {
         let forged = v1::ImportedRecord { body: invoice(21).encode_to_vec(), ..invoice(20).into_record(&key) };
         assert!(opened(forged).amp_invoice_state.is_empty());
         assert_eq!(invoice(3000).into_records(&key).unwrap().len(), 3001);
+    }
+
+    #[test]
+    fn a_deleted_invoice_is_cancelled_once_it_has_expired_unless_its_seal_is_wrong() {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, b"the gateways' key");
+        let record = lnrpc::Invoice { creation_date: 100, expiry: 60, ..Default::default() }.into_record(&key);
+        assert_eq!(cancel_deleted(&record, &key, 159), None);
+        assert_eq!(cancel_deleted(&record, &key, 160).unwrap().status(), PaymentStatus::Failed);
+        assert_eq!(cancel_deleted(&v1::ImportedRecord { seal: vec![], ..record }, &key, 160), None);
     }
 
     #[test]

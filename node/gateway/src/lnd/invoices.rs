@@ -5,10 +5,7 @@ use std::time::{Duration, SystemTime};
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_client::{
     orders::payee::Payee,
-    v1::{
-        self, PaymentDirection::Inbound, PaymentStatus, find_imported_request::Start as Imported,
-        list_payments_request::Start,
-    },
+    v1::{self, PaymentDirection::Inbound, PaymentStatus},
 };
 use holdfast_proto::node::{count, signed};
 use lightning::chain::channelmonitor::HTLC_FAIL_BACK_BUFFER;
@@ -21,14 +18,13 @@ use super::{
     errors::refuse,
     imported,
     lists::{Page, ends},
-    payments::{about, find, whole},
+    payments::find,
     proto::{
         invoicesrpc::{self, lookup_invoice_msg::InvoiceRef},
         lnrpc::{self, invoice::InvoiceState},
     },
 };
 use crate::{
-    confirmed::Confirmed,
     gateway::{Call, POLL, ShortIds, is_certain, new_key},
     leader::ask,
     methods::Answers,
@@ -224,88 +220,6 @@ pub async fn list(call: Call, request: lnrpc::ListInvoiceRequest) -> Result<lnrp
     Ok(lnrpc::ListInvoiceResponse { invoices, first_index_offset, last_index_offset })
 }
 
-/// Sends each invoice when it is added, and when it is settled. With an index, it first sends those after it.
-pub async fn subscribe(call: Call, request: lnrpc::InvoiceSubscription, answers: Answers) -> Result<(), Status> {
-    // Before the lists, so that nothing falls between them and the events.
-    let mut events = Confirmed::new(&call.gateway, call.gateway.feed.subscribe().await?).with_overdue();
-    let (mut added, mut settled) = (signed(request.add_index), signed(request.settle_index));
-    if added > 0 {
-        added = replay_imported(&call, added, false, &answers).await?;
-        added =
-            replay(&call, Start::AfterSequence(added), &mut events, &answers).await?.map_or(0, |last| last.sequence);
-    }
-    if settled > 0 {
-        settled = replay_imported(&call, settled, true, &answers).await?;
-        let last = replay(&call, Start::AfterSettleSequence(settled), &mut events, &answers).await?;
-        settled = last.map_or(0, |last| last.settle_sequence);
-    }
-    let mut owed = events.awaited_hashes();
-    loop {
-        for entry in call.visible(events.next().await?).await? {
-            let is_added = entry.event.kind() == v1::EventKind::PaymentCreated;
-            if about(&entry, Inbound).is_none() || !is_added && entry.event.kind() != v1::EventKind::PaymentSucceeded {
-                continue;
-            }
-            let payment = whole(&call, &entry).await?;
-            if is_added && payment.sequence > added {
-                let open = v1::Payment { status: PaymentStatus::Pending.into(), expired: false, ..payment.clone() };
-                answers.send(&invoice(&open, &ShortIds::new())).await;
-            } else if !is_added && (owed.remove(&payment.payment_hash) || payment.settle_sequence > settled) {
-                answers.send(&with_channels(&call, payment).await).await;
-            }
-        }
-    }
-}
-
-/// Sends the imported invoices that were added or settled after an index. Returns the index after which the node's own begin.
-async fn replay_imported(call: &Call, mut after: i64, is_by_settling: bool, answers: &Answers) -> Result<i64, Status> {
-    loop {
-        let start = if is_by_settling { Imported::AfterSettleIndex(after) } else { Imported::AfterIndex(after) };
-        let query = v1::FindImportedRequest { start: Some(start), limit: i32::MAX, ..Default::default() };
-        let (page, before) = (imported::ask::<lnrpc::Invoice>(call, query).await?, after);
-        for entry in &page.entries {
-            // An invoice with a wrong seal has no `settle_index`.
-            let index = signed(if is_by_settling { entry.settle_index } else { entry.add_index });
-            if index > after {
-                answers.send(entry).await;
-                after = index;
-            }
-        }
-        if after == before {
-            return Ok(after.max(if is_by_settling { page.last_settle_index } else { page.last_index }));
-        }
-    }
-}
-
-/// Returns the last one that it has sent, or left to `events` for lack of a receipt.
-async fn replay(
-    call: &Call,
-    start: Start,
-    events: &mut Confirmed<'_>,
-    answers: &Answers,
-) -> Result<Option<v1::Payment>, Status> {
-    let mut request = v1::ListPaymentsRequest {
-        direction: Inbound.into(),
-        start: Some(start),
-        include_parts: true,
-        ..Default::default()
-    };
-    let mut last = None;
-    loop {
-        let (page, is_by_settling) = (call.whole_page(&request).await?, matches!(start, Start::AfterSettleSequence(_)));
-        for payment in page.payments {
-            if !is_by_settling || events.replays(&payment) {
-                answers.send(&with_channels(call, &payment).await).await;
-            }
-            last = Some(payment);
-        }
-        if page.next_page_token.is_empty() {
-            return Ok(last);
-        }
-        request.page_token = page.next_page_token;
-    }
-}
-
 /// Sends the invoice now and after each change, until it is final. Like LND, it waits for one that does not exist yet.
 pub async fn subscribe_single(
     call: Call,
@@ -397,7 +311,7 @@ fn state(payment: &v1::Payment) -> InvoiceState {
     }
 }
 
-async fn with_channels(call: &Call, payment: &v1::Payment) -> lnrpc::Invoice {
+pub async fn with_channels(call: &Call, payment: &v1::Payment) -> lnrpc::Invoice {
     invoice(payment, &*call.short_ids(std::slice::from_ref(payment)).await)
 }
 
@@ -406,7 +320,7 @@ async fn all_with_channels(call: &Call, payments: Vec<v1::Payment>) -> Result<Ve
     Ok(payments.iter().map(|payment| invoice(payment, &short_ids)).collect())
 }
 
-fn invoice(payment: &v1::Payment, short_ids: &ShortIds) -> lnrpc::Invoice {
+pub fn invoice(payment: &v1::Payment, short_ids: &ShortIds) -> lnrpc::Invoice {
     let (state, parsed) = (state(payment), payment.invoice.parse().ok().as_ref().map(pay_req));
     let (is_keysend, amount_msat) = (parsed.is_none(), payment.amount_msat.unwrap_or(0));
     let without_text =

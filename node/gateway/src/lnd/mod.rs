@@ -13,6 +13,7 @@ mod forwards;
 mod fundings;
 mod graph;
 pub mod imported;
+mod invoice_stream;
 mod invoices;
 mod lists;
 mod node;
@@ -123,7 +124,7 @@ calls! {
         Invoice AddInvoice unary(invoices::add) "POST /v1/invoices";
         Read    LookupInvoice unary(invoices::lookup) "GET /v1/invoice/{r_hash_str}" "GET /v1/invoice/";
         Read    ListInvoices unary(invoices::list) "GET /v1/invoices";
-        Read    SubscribeInvoices streaming(invoices::subscribe) "GET /v1/invoices/subscribe";
+        Read    SubscribeInvoices streaming(invoice_stream::subscribe) "GET /v1/invoices/subscribe";
         Read    DecodePayReq unary(invoices::decode) "GET /v1/payreq/{pay_req}";
         Spend   SendPaymentSync unary(pay_sync::send) [Payment] "POST /v1/channels/transactions";
         Read    ListPayments unary(payments::list) "GET /v1/payments";

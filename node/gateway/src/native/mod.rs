@@ -259,6 +259,7 @@ mod tests {
             missing,
             [
                 "AnswerRollCall",
+                "DemandReceipts",
                 "Fence",
                 "FilterOwned",
                 "FindImported",

@@ -164,7 +164,13 @@ impl Receiving {
         Mismatch::unless(is_as_asked, "a payment in the other direction").map_err(refuse)?;
         let claims: Vec<_> = payments.iter().map(Claim::of_payment).collect();
         let verdicts = self.judge(node, &claims).await?;
-        for (payment, verdict) in payments.iter_mut().zip(verdicts).filter(|(_, verdict)| *verdict != Verdict::True) {
+        for (payment, verdict) in payments.iter_mut().zip(verdicts) {
+            if verdict == Verdict::True {
+                if self.needs_receipts() && payment.settle_sequence == 0 && Claim::of_payment(payment).is_some() {
+                    payment.settle_sequence = settle_sequence(node, payment).await?;
+                }
+                continue;
+            }
             payment.set_status(PaymentStatus::Pending);
             payment.preimage.clear();
             payment.parts.clear();
@@ -186,7 +192,15 @@ impl Receiving {
     }
 }
 
-/// Whether the node has settled this payment, and its receipt may still come.
+/// Asks for the number of a payment that was read just before it got its receipt.
+async fn settle_sequence(node: &Node, payment: &v1::Payment) -> Result<i64, Status> {
+    let payment_id = payment.payment_id.clone();
+    let request = v1::GetPaymentRequest { payment_id, direction: payment.direction, ..Default::default() };
+    let now = node.call(&request, |mut client, q| async move { client.get_payment(q).await }).await;
+    Ok(now.map_err(|failure| failure.status())?.settle_sequence)
+}
+
+/// Whether the node has given this payment its settle sequence, and its receipt may still come.
 pub fn is_withheld(payment: &v1::Payment) -> bool {
     payment.status() == PaymentStatus::Pending && payment.settle_sequence > 0
 }

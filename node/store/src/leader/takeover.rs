@@ -170,7 +170,8 @@ fn raise_statement() -> String {
     SET term = $2, replica = $3, api_address = $4, peer_address = $5, since = now(), released_at = NULL
     WHERE term = $1 RETURNING term, replica, api_address, peer_address, since
 ), history AS (
-    INSERT INTO holdfast.leadership_history (term, replica, api_address, peer_address, at) SELECT * FROM raised
+    INSERT INTO holdfast.leadership_history (term, replica, api_address, peer_address, at, collects_receipts)
+    SELECT *, true FROM raised
 ), batches AS (
     UPDATE holdfast.last_batch b SET term = r.term, sequence = 0, committed_at = now() FROM raised r
 ), gone AS (

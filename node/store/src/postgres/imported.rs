@@ -58,6 +58,14 @@ impl PgReader {
         Ok(!self.lookup(sql, &[&&hash[..], &(direction == Direction::Inbound)], |_| Ok(())).await?.is_empty())
     }
 
+    /// Notes that a client follows the settlements after this index. From then on, imports give new ones a new index.
+    pub async fn follow_imported(&self, settle_index: i64) -> Result<(), ReadError> {
+        let sql = "INSERT INTO holdfast.import_followed AS f (settle_index) SELECT $1::bigint
+            WHERE NOT EXISTS (SELECT FROM holdfast.import_followed WHERE settle_index <= $1)
+            ON CONFLICT (singleton) DO UPDATE SET settle_index = LEAST(f.settle_index, $1)";
+        self.lookup(sql, &[&settle_index], |_| Ok(())).await.map(drop)
+    }
+
     pub async fn imported(
         &self,
         query: &v1::FindImportedRequest,
@@ -66,27 +74,32 @@ impl PgReader {
         let is_inbound = query.direction() == PaymentDirection::Inbound;
         let direction = if is_inbound { PaymentDirection::Inbound } else { PaymentDirection::Outbound };
         // A record with index 0 is listed only by its settle index.
-        let (range, order) = match query.start {
-            Some(Start::BeforeIndex(index)) => (format!("index > 0 AND index < {index}"), "index DESC"),
-            Some(Start::AfterIndex(index)) => (format!("index > {index}"), "index"),
-            Some(Start::AfterSettleIndex(index)) => (format!("settle_index > {}", index.max(0)), "settle_index"),
-            None => ("index > 0".into(), "index"),
+        let ranges = match query.start {
+            Some(Start::BeforeIndex(index)) => vec![(format!("index > 0 AND index < {index}"), "index DESC")],
+            Some(Start::AfterIndex(index)) => vec![(format!("index > {index}"), "index")],
+            // Those with a new index come last. The client may have seen some of them at the earlier node.
+            Some(Start::AfterSettleIndex(index)) => vec![
+                (format!("settle_index > {} AND settle_sequence IS NULL", index.max(0)), "settle_index"),
+                (
+                    format!(
+                        "settle_sequence > {index} AND imported.settle_index > 0
+                        AND settle_index > (SELECT holdfast.seen_at_earlier_node({index}))"
+                    ),
+                    "settle_sequence",
+                ),
+            ],
+            None => vec![("index > 0".into(), "index")],
         };
         let statuses: Vec<_> = query.statuses().map(|status| format!("'{}'", status.word())).collect();
         let conditions = [
-            Some(format!("direction = '{}' AND {range}", direction.word())),
+            Some(format!("direction = '{}'", direction.word())),
             hash.map(|hash| format!("payment_hash = decode('{}', 'hex')", hex::encode(hash))),
             (hash.is_none() && !is_inbound).then(|| NOT_TRIED_AGAIN.to_owned()),
             (!statuses.is_empty()).then(|| format!("status IN ({})", statuses.join(", "))),
             query.since.map(|time| format!("created_s >= {}", unix_ms(&time) / 1000)),
             query.until.map(|time| format!("created_s < {}", unix_ms(&time) / 1000)),
         ];
-        let sql = format!(
-            "SELECT payment_hash, status, index, settle_index, created_s, body, seal FROM holdfast.imported
-            WHERE {} ORDER BY {order} LIMIT {}",
-            conditions.into_iter().flatten().collect::<Vec<_>>().join(" AND "),
-            query.limit
-        );
+        let conditions = conditions.into_iter().flatten().collect::<Vec<_>>().join(" AND ");
         let record = |row: &Row| {
             let word: &str = row.try_get(1)?;
             Ok(v1::ImportedRecord {
@@ -100,13 +113,31 @@ impl PgReader {
                 seal: row.try_get(6)?,
             })
         };
-        let records = self.rows_typed(&sql, &[], record).await?;
+        let mut records = Vec::new();
+        for (range, order) in ranges {
+            let sql = format!(
+                "SELECT payment_hash, status, index, COALESCE(settle_sequence, settle_index), created_s, body, seal
+                FROM holdfast.imported LEFT JOIN holdfast.imported_late USING (settle_index)
+                WHERE {conditions} AND {range} ORDER BY {order} LIMIT {} - {}",
+                query.limit,
+                records.len()
+            );
+            records.extend(self.rows_typed(&sql, &[], record).await?);
+        }
         let sql = "SELECT COALESCE(max(CASE WHEN $1 THEN last_inbound ELSE last_outbound END), 0),
-            COALESCE(max(last_settle_index), 0), COALESCE(sum(new_payments), 0)::bigint
+            COALESCE(max(last_settle_index), 0), COALESCE(sum(new_payments), 0)::bigint,
+            (SELECT COALESCE(max(settle_sequence), 0) FROM holdfast.imported_late)
             FROM holdfast.imports WHERE finished_at IS NOT NULL";
         let params = [(&is_inbound as _, Type::BOOL)];
-        let ends = self.rows_typed(sql, &params, |row| Ok((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?))).await?;
-        let (last_index, last_settle_index, payment_count) = ends.first().copied().unwrap_or_default();
-        Ok(v1::FindImportedResponse { records, last_index, last_settle_index, payment_count })
+        let ends = |row: &Row| {
+            Ok(v1::FindImportedResponse {
+                records: Vec::new(),
+                last_index: row.try_get(0)?,
+                last_settle_index: row.try_get(1)?,
+                payment_count: row.try_get(2)?,
+                last_late_settle_index: row.try_get(3)?,
+            })
+        };
+        Ok(v1::FindImportedResponse { records, ..self.rows_typed(sql, &params, ends).await?.pop().unwrap_or_default() })
     }
 }

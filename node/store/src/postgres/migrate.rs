@@ -52,6 +52,8 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (28, "imported_history", include_str!("../../migrations/0028_imported_history.sql")),
     (29, "channel_totals", include_str!("../../migrations/0029_channel_totals.sql")),
     (30, "payable_invoices", include_str!("../../migrations/0030_payable_invoices.sql")),
+    (31, "awaited_receipts", include_str!("../../migrations/0031_awaited_receipts.sql")),
+    (32, "late_imports", include_str!("../../migrations/0032_late_imports.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.

@@ -85,6 +85,38 @@ async fn only_a_whole_import_counts_and_a_later_one_undoes_no_success() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_an_invoice_that_the_client_has_not_seen_at_the_earlier_node_gets_a_new_index() {
+    let server = Server::quick().await;
+    let (_node, reader) = (open(&server.config()).await, PgReader::of_primary(server.config()));
+    let direction = PaymentDirection::Inbound.into();
+    let import = async |settle_indexes: &[i64]| {
+        let invoice = |(index, &settle_index): (i64, &i64)| {
+            let status = if settle_index > 0 { Succeeded } else { Pending };
+            v1::ImportedRecord { direction, settle_index, ..payment(index, index, status) }
+        };
+        assert_eq!(send(&reader, "lnd", 0, (1..).zip(settle_indexes).map(invoice).collect(), true).await, Stored);
+    };
+    let settled_after = async |index: i64| -> Vec<_> {
+        let start = Some(Start::AfterSettleIndex(index));
+        let query = v1::FindImportedRequest { direction, start, limit: 10, ..Default::default() };
+        reader.imported(&query, None).await.unwrap().records.iter().map(|record| record.index).collect()
+    };
+    import(&[1, 0, 0, 0]).await;
+    import(&[1, 2, 0, 0]).await;
+    // The client sees the third at LND, and switches. LND settles the fourth just after the import has read it.
+    reader.follow_imported(3).await.unwrap();
+    import(&[1, 2, 3, 0, 5]).await;
+    for _ in 0..2 {
+        import(&[1, 2, 3, 4, 5]).await;
+    }
+    assert_eq!(settled_after(1).await, [2, 3, 5, 4]);
+    assert_eq!(settled_after(1_000_000).await, [5, 4]);
+    assert_eq!(settled_after(4).await, [5], "another client has switched later");
+    let (_, events) = reader.events(0, 10).await.unwrap();
+    assert_eq!(events.iter().filter(|event| event.topic == "import").count(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement"]
 async fn measure_an_import() {
     const PAGE: i64 = 1000;

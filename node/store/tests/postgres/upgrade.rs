@@ -109,6 +109,12 @@ async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_i
         DROP FUNCTION holdfast.number_settlement CASCADE;
         DROP FUNCTION holdfast.skip_numbers, holdfast.current_incarnation, holdfast.skip_events_of_copy CASCADE;
         DROP FUNCTION holdfast.apply_row_effect;
+        DROP TABLE holdfast.receipt_demand, holdfast.awaited_receipts, holdfast.import_followed, holdfast.imported_late;
+        DROP FUNCTION holdfast.payment_subject, holdfast.lock_out_batches, holdfast.announce_payments,
+            holdfast.end_receipt_demand, holdfast.announce_after_rollback, holdfast.seen_at_earlier_node,
+            holdfast.number_late_imports CASCADE;
+        ALTER TABLE holdfast.leadership_history DROP collects_receipts;
+        CREATE OR REPLACE FUNCTION holdfast.payment_event() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
         DROP FUNCTION holdfast.expires_s CASCADE;
         DROP TABLE holdfast.imports, holdfast.imported_versions, holdfast.earlier_totals CASCADE;
         DROP FUNCTION holdfast.import_page, holdfast.count_on_above, holdfast.is_htlc;

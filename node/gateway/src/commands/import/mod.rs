@@ -5,6 +5,7 @@ mod report;
 mod source;
 
 use std::{
+    collections::BTreeMap,
     path::PathBuf,
     time::{Duration, SystemTime},
 };
@@ -69,10 +70,11 @@ impl Import {
             let node_id = lnd.node_id(node.info().await.map_err(of_node)?.network()).await?;
             // An invoice that was open when we read it may have been paid before it expired.
             let began_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed() - CLOCK_MARGIN_S;
-            let unseen = Open::read(&node, began_s).await?.in_flight;
+            let Open { in_flight: unseen, expired, .. } = Open::read(&node, began_s).await?;
             let page = v1::ImportHistoryRequest { node_id, ..Default::default() };
-            let mut copy = Copy { node: &node, key, page, unseen, skipped: Vec::new() };
+            let mut copy = Copy { node: &node, key, page, began_s, unseen, expired, skipped: Vec::new() };
             let invoices = copy.list::<lnrpc::Invoice>(&lnd).await?;
+            copy.cancel_deleted().await?;
             let payments = copy.list::<lnrpc::Payment>(&lnd).await?;
             self.failed.iter().try_for_each(|hash| copy.fail(hash))?;
             copy.page.last = true;
@@ -88,8 +90,11 @@ struct Copy<'a> {
     node: &'a Node,
     key: hmac::Key,
     page: v1::ImportHistoryRequest,
+    began_s: i64,
     /// What was in flight at the last import, and LND has not listed yet.
     unseen: InFlight,
+    /// The invoices that have expired since the last import, and that LND has not listed yet.
+    expired: BTreeMap<String, v1::ImportedRecord>,
     skipped: Vec<Skipped>,
 }
 
@@ -119,9 +124,11 @@ impl Copy<'_> {
     async fn store<T: Source>(&mut self, entries: Vec<T>) -> Result<u64, Failure> {
         let mut records = Vec::new();
         let mut stored = 0;
-        for entry in entries {
+        for mut entry in entries {
+            entry.expire(self.began_s);
             let index = entry.index();
             let hash = entry.head().payment_hash;
+            self.expired.remove(&hash);
             match entry.into_records(&self.key) {
                 Ok(more) => {
                     records.extend(more);
@@ -130,6 +137,17 @@ impl Copy<'_> {
                 Err(reason) => self.skipped.push(Skipped { list: T::NAME, index, hash, reason }),
             }
         }
+        self.send_all(records).await?;
+        Ok(stored)
+    }
+
+    async fn cancel_deleted(&mut self) -> Result<(), Failure> {
+        let cancel = |record| imported::cancel_deleted(record, &self.key, self.began_s);
+        let records = self.expired.values().filter_map(cancel).collect();
+        self.send_all(records).await
+    }
+
+    async fn send_all(&mut self, records: Vec<v1::ImportedRecord>) -> Result<(), Failure> {
         let mut bytes = 0;
         for record in records {
             self.unseen.remove(&(record.direction(), record.payment_hash.clone()));
@@ -143,7 +161,7 @@ impl Copy<'_> {
         if !self.page.records.is_empty() {
             self.send().await?;
         }
-        Ok(stored)
+        Ok(())
     }
 
     fn fail(&mut self, hash: &str) -> Result<(), Failure> {

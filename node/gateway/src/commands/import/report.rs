@@ -26,6 +26,8 @@ pub struct Open {
     pub in_flight: InFlight,
     /// The hashes of the invoices that can still be paid.
     payable: Vec<String>,
+    /// The invoices that were open at their last import and have expired since, by their hashes.
+    pub expired: BTreeMap<String, v1::ImportedRecord>,
 }
 
 impl Open {
@@ -54,8 +56,11 @@ impl Open {
         let is_payable = |it: lnrpc::Invoice| !has_expired(&it, at_s);
         match (record.direction(), record.status()) {
             (PaymentDirection::Inbound, PaymentStatus::Pending) => {
-                self.payable
-                    .extend(Message::decode(&record.body[..]).is_ok_and(is_payable).then_some(record.payment_hash));
+                if Message::decode(&record.body[..]).is_ok_and(is_payable) {
+                    self.payable.push(record.payment_hash);
+                } else {
+                    self.expired.insert(record.payment_hash.clone(), record);
+                }
             }
             (direction, _) => _ = self.in_flight.insert((direction, record.payment_hash.clone()), record),
         }

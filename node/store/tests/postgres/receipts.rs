@@ -1,0 +1,98 @@
+//! While a gateway demands receipts, a payment gets its index and its event when the leader announces it.
+
+use holdfast_model::{Direction, Effect, PaymentFilter, PaymentOrder, PaymentStatus, Store};
+use holdfast_store::postgres::{PgReader, PgStore};
+
+use crate::{
+    events::batch,
+    server::{NODE, Server, lead, open, until},
+    store::payment,
+};
+
+async fn receive(store: &PgStore, status: PaymentStatus, hashes: &[u8]) {
+    let effects = hashes.iter().map(|hash| Effect::Payment(payment(*hash, Direction::Inbound, status)));
+    store.commit(&batch(effects)).await.unwrap();
+}
+
+/// A client that resumes both the list and the events where it has left them.
+#[derive(Default)]
+struct Client {
+    index: u64,
+    cursor: u64,
+}
+
+impl Client {
+    /// Returns the first byte of each new payment's hash. The list and the events must agree.
+    async fn news(&mut self, reader: &PgReader) -> Vec<u8> {
+        let filter = PaymentFilter { order: PaymentOrder::SettledAfter(self.index), ..Default::default() };
+        let listed = reader.payments(100, None, &filter).await.unwrap();
+        let (span, events) = reader.events(self.cursor, 100).await.unwrap();
+        let paid = events.iter().filter(|event| event.subject["status"] == "succeeded");
+        let indexes: Vec<_> = paid.map(|event| event.subject["settle_sequence"].as_u64()).collect();
+        assert_eq!(indexes, listed.iter().map(|row| row.settle_sequence).collect::<Vec<_>>());
+        self.index = indexes.into_iter().flatten().max().unwrap_or(self.index);
+        self.cursor = span.newest;
+        listed.iter().map(|row| row.payment_id[0]).collect()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_sees_each_payment_once_through_the_demand_a_takeover_and_a_rollback() {
+    let server = Server::quick().await;
+    let (first, store) = open(&server.config()).await;
+    let reader = PgReader::of_primary(server.config());
+    let mut client = Client::default();
+    receive(&store, PaymentStatus::Pending, &[1, 2, 3, 5]).await;
+    receive(&store, PaymentStatus::Succeeded, &[1]).await;
+    assert_eq!(client.news(&reader).await, [1]);
+
+    // The fourth payment has no invoice. LDK may repeat its events, and the leader its calls.
+    for _ in 0..2 {
+        reader.demand_receipts(1).await.unwrap();
+        receive(&store, PaymentStatus::Succeeded, &[1, 2, 3, 4]).await;
+        assert!(reader.keep_receipts(1, &[], &[[1; 32], [3; 32], [5; 32]]).await.unwrap());
+    }
+    assert_eq!(client.news(&reader).await, [3]);
+
+    first.release().await;
+    let _second = lead(&server.config(), "second").await;
+    assert!(!reader.keep_receipts(1, &[], &[[2; 32]]).await.unwrap());
+    reader.end_receipt_demand(1).await.unwrap();
+    assert_eq!(reader.awaited_receipts().await.unwrap(), [[2; 32], [4; 32]]);
+    reader.keep_receipts(2, &[], &[[2; 32]]).await.unwrap();
+    assert_eq!(client.news(&reader).await, [2]);
+
+    let election_of_0_5 = "WITH raised AS (
+            UPDATE holdfast.leadership SET term = 3 RETURNING term, replica, api_address, peer_address, since
+        ), history AS (
+            INSERT INTO holdfast.leadership_history (term, replica, api_address, peer_address, at) SELECT * FROM raised
+        ), batches AS (UPDATE holdfast.last_batch b SET term = r.term, sequence = 0 FROM raised r)
+        SELECT term FROM raised";
+    server.admin().await.batch_execute(election_of_0_5).await.unwrap();
+    reader.demand_receipts(2).await.unwrap();
+    receive(&PgStore::open(&server.config(), 3, NODE).await.unwrap(), PaymentStatus::Succeeded, &[5]).await;
+    assert_eq!(client.news(&reader).await, [4, 5]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_batch_overtakes_an_announcement_and_a_lost_one_keeps_its_number() {
+    let server = Server::quick().await;
+    let (first, store) = open(&server.config()).await;
+    let reader = PgReader::of_primary(server.config());
+    reader.demand_receipts(1).await.unwrap();
+    receive(&store, PaymentStatus::Succeeded, &[1, 2]).await;
+
+    let admin = server.admin().await;
+    admin.batch_execute("BEGIN").await.unwrap();
+    admin.execute("SELECT holdfast.announce_payments(1, ARRAY[$1::bytea])", &[&&[1u8; 32][..]]).await.unwrap();
+    tokio::join!(receive(&store, PaymentStatus::Pending, &[3]), async {
+        until(&server.admin().await, "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)").await;
+        let copy = "ROLLBACK; ALTER SEQUENCE holdfast.settle_sequence RESTART;
+            UPDATE holdfast.events_pruned SET incarnation = 'another server'";
+        admin.batch_execute(copy).await.unwrap();
+    });
+    first.release().await;
+    let _second = lead(&server.config(), "second").await;
+    reader.keep_receipts(2, &[], &[[2; 32]]).await.unwrap();
+    assert_eq!(Client { index: 1, cursor: 0 }.news(&reader).await, [2]);
+}
