@@ -19,8 +19,8 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::config::{PgConfig, PgServer};
 use crate::login;
-use crate::socket;
-use crate::stall::{self, Traffic, Watched};
+use crate::socket::{self, Socket};
+use crate::stall::{self, Traffic, WatchedTls};
 
 /// The purpose of a session. It decides the session's timeouts, and which servers are good enough.
 #[derive(Clone, Copy, Debug)]
@@ -110,15 +110,15 @@ impl Session {
     async fn log_in(login: &Login, address: Option<SocketAddr>, traffic: &Traffic) -> Result<(Self, i32), Failure> {
         let Login { server, purpose, pg, tls } = login;
         let connecting = async {
-            let socket = traffic.watch(socket::open(server, address).await?);
+            let socket = socket::open(server, address).await?;
             let mut session = match tls.clone() {
                 None => {
-                    let (client, connection) = pg.connect_raw(socket, NoTls).await?;
+                    let (client, connection) = pg.connect_raw(traffic.watch(socket), NoTls).await?;
                     Self::start(client, connection)
                 }
                 Some(mut tls) => {
-                    let Ok(tls) = MakeTlsConnect::<Watched>::make_tls_connect(&mut tls, &server.host);
-                    let (client, connection) = pg.connect_raw(socket, tls).await?;
+                    let Ok(tls) = MakeTlsConnect::<Socket>::make_tls_connect(&mut tls, &server.host);
+                    let (client, connection) = pg.connect_raw(socket, WatchedTls(tls, traffic.clone())).await?;
                     Self::start(client, connection)
                 }
             };

@@ -7,23 +7,21 @@ use std::time::Duration;
 
 use holdfast_ops::connect;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::UnixStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
+use tokio_util::either::Either;
 
 use crate::config::PgServer;
 
 const TCP_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Socket for T {}
+pub(crate) type Socket = Either<TcpStream, UnixStream>;
 
 /// Connects to one `address` of the server or, without one, to its unix socket.
-pub(crate) async fn open(server: &PgServer, address: Option<SocketAddr>) -> io::Result<Box<dyn Socket>> {
+pub(crate) async fn open(server: &PgServer, address: Option<SocketAddr>) -> io::Result<Socket> {
     let Some(address) = address else {
         let path = Path::new(&server.host).join(format!(".s.PGSQL.{}", server.port));
-        return Ok(Box::new(UnixStream::connect(path).await?));
+        return Ok(Either::Right(UnixStream::connect(path).await?));
     };
     let tcp = timeout(TCP_TIMEOUT, connect::any(&[address])).await??;
     // With these, the kernel notices a machine that has vanished within five seconds.
@@ -32,5 +30,5 @@ pub(crate) async fn open(server: &PgServer, address: Option<SocketAddr>) -> io::
     options.set_tcp_keepalive(&TcpKeepalive::new().with_time(second).with_interval(second).with_retries(3))?;
     #[cfg(target_os = "linux")]
     options.set_tcp_user_timeout(Some(5 * second))?;
-    Ok(Box::new(tcp))
+    Ok(Either::Left(tcp))
 }

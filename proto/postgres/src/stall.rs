@@ -3,6 +3,10 @@
 //! A proxy that sticks still acknowledges our packets, so the kernel sees nothing wrong. A short deadline would end
 //! statements that are only slow. So when an answer is late, we ask the server over a new connection what the session
 //! is doing. If it is gone, or waits for us while we wait for it, the connection has stalled.
+//!
+//! An answer is complete with the server's `ReadyForQuery`. To see that message, we watch the stream inside TLS.
+
+mod framing;
 
 use std::io;
 use std::pin::Pin;
@@ -10,12 +14,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_postgres::types::Type;
 
+use self::framing::Framing;
 use crate::session::{Failure, Purpose, Session};
-use crate::socket::Socket;
 
 /// An answer is late after this time. It is longer than a standby's regular wait for the leader's lock.
 const LATE: Duration = Duration::from_secs(4);
@@ -23,6 +29,9 @@ const LATE: Duration = Duration::from_secs(4);
 const PER_BYTE: Duration = Duration::from_micros(10);
 /// The server may have sent its answer just before we asked.
 const IN_TRANSIT: Duration = Duration::from_secs(1);
+/// The server answers each `Sync` and each `Query` with one `ReadyForQuery`. `COPY FROM` would break that rule.
+const END_OF_REQUEST: &[u8] = b"SQ";
+const END_OF_ANSWER: &[u8] = b"Z";
 
 /// It acts as the login, because another role cannot see what the login's sessions wait for.
 pub(crate) const CHECK: Purpose = Purpose {
@@ -71,15 +80,17 @@ pub(crate) struct Traffic(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     reads: u64,
-    /// When the answer is late, if we have written since the last read.
+    /// How many requests still lack the end of their answer.
+    unanswered: u64,
+    /// When the next bytes are late, if we expect some.
     due: Option<Instant>,
     /// The driver stops reading while its caller does not take the rows. Silence then says nothing.
     is_reading: bool,
 }
 
 impl Traffic {
-    pub(crate) fn watch(&self, socket: Box<dyn Socket>) -> Watched {
-        Watched { socket, traffic: self.clone() }
+    pub(crate) fn watch<S>(&self, socket: S) -> Watched<S> {
+        Watched { socket, traffic: self.clone(), sent: Framing::of_client(), received: Framing::default() }
     }
 
     /// The number of reads so far and, if the driver waits for an answer, when that is late.
@@ -93,30 +104,58 @@ impl Traffic {
     }
 }
 
-/// A socket that records its [`Traffic`].
-pub(crate) struct Watched {
-    socket: Box<dyn Socket>,
-    traffic: Traffic,
+/// Starts TLS, and watches the stream inside it.
+pub(crate) struct WatchedTls<T>(pub T, pub Traffic);
+
+impl<S: 'static, T: TlsConnect<S, Future: Send> + 'static> TlsConnect<S> for WatchedTls<T> {
+    type Stream = Watched<T::Stream>;
+    type Error = T::Error;
+    type Future = BoxFuture<'static, Result<Self::Stream, T::Error>>;
+
+    fn connect(self, socket: S) -> Self::Future {
+        let Self(tls, traffic) = self;
+        tls.connect(socket).map_ok(move |stream| traffic.watch(stream)).boxed()
+    }
 }
 
-impl AsyncRead for Watched {
+/// A socket that records its [`Traffic`].
+pub(crate) struct Watched<S> {
+    socket: S,
+    traffic: Traffic,
+    sent: Framing,
+    received: Framing,
+}
+
+impl<S: TlsStream + Unpin> TlsStream for Watched<S> {
+    fn channel_binding(&self) -> ChannelBinding {
+        self.socket.channel_binding()
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let filled = buf.filled().len();
         let read = Pin::new(&mut self.socket).poll_read(cx, buf);
+        let answers = self.received.count(&buf.filled()[filled..], END_OF_ANSWER);
         let mut state = self.traffic.state();
         state.is_reading = read.is_pending();
         if read.is_ready() {
             state.reads += 1;
-            state.due = None;
+            state.unanswered = state.unanswered.saturating_sub(answers);
+            state.due = if state.unanswered > 0 { state.due.max(Some(Instant::now() + LATE)) } else { None };
         }
         read
     }
 }
 
-impl AsyncWrite for Watched {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.socket).poll_write(cx, buf))?;
         let transfer = PER_BYTE * u32::try_from(written).unwrap_or(u32::MAX);
-        *self.traffic.state().due.get_or_insert_with(|| Instant::now() + LATE) += transfer;
+        let requests = self.sent.count(&buf[..written], END_OF_REQUEST);
+        let mut state = self.traffic.state();
+        state.unanswered += requests;
+        *state.due.get_or_insert_with(|| Instant::now() + LATE) += transfer;
         Poll::Ready(Ok(written))
     }
 
@@ -129,7 +168,7 @@ impl AsyncWrite for Watched {
     }
 }
 
-impl Drop for Watched {
+impl<S> Drop for Watched<S> {
     fn drop(&mut self) {
         self.traffic.state().is_reading = false;
     }
@@ -139,6 +178,27 @@ impl Drop for Watched {
 mod tests {
     use super::*;
     use crate::server::{Proxy, Server};
+
+    #[tokio::test]
+    async fn p10_a_session_that_stalls_in_the_middle_of_an_answer_ends() {
+        let server = Server::quick().await;
+        let proxy = Proxy::to(server.port).await;
+        let purpose = Purpose { name: "test", settings: "", reads_standby: false };
+        let direct = Session::connect(&server.config(), purpose).await.unwrap();
+        let session = Session::connect(&proxy.config(&server), purpose).await.unwrap();
+        direct.client.batch_execute("SELECT pg_advisory_lock(1)").await.unwrap();
+        let sql = "DO $$ BEGIN RAISE WARNING 'the first half'; PERFORM pg_advisory_lock(1); END $$";
+        let stall = async {
+            while !session.warned() {
+                sleep(Duration::from_millis(10)).await;
+            }
+            proxy.stall_all();
+            direct.client.batch_execute("SELECT pg_advisory_unlock(1)").await.unwrap();
+        };
+        let both = futures::future::join(session.client.batch_execute(sql), stall);
+        let (answer, ()) = timeout(Duration::from_secs(30), both).await.unwrap();
+        assert!(matches!(answer.map_err(Failure::from), Err(Failure::Away(_))));
+    }
 
     #[tokio::test]
     async fn a_stalled_session_ends_and_a_slow_or_idle_one_does_not() {
