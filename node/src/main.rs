@@ -177,6 +177,7 @@ async fn serve(config: NodeConfig, credentials: Credentials, name: String) -> Re
         let serving = replica.aside().spawn(serving);
         servers.spawn(async { serving.await.map_err(|e| format!("health: {e}"))?.map_err(|e| format!("health: {e}")) });
     }
+    service::start_watchdog(replica::end_after_hang).map_err(ReplicaError::Thread)?;
     service::report_ready();
 
     let ended = lead_until_told(&replica, &mut signals, &mut servers).await;

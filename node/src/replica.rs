@@ -46,7 +46,7 @@ use holdfast_hub::FollowCalls;
 use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartError, Warm};
 use holdfast_model::{CommitError, Store};
 use holdfast_net::Instance;
-use holdfast_ops::telemetry;
+use holdfast_ops::{progress, telemetry};
 use holdfast_proto::{error::Error, tls::Credentials};
 use holdfast_signer_client::Grpc;
 use holdfast_store::{
@@ -65,6 +65,7 @@ use heartbeat::{Heartbeat, keep_marks, report_progress};
 use warm::Health;
 
 pub use aside::Aside;
+pub use crash::end_after_hang;
 
 /// One replica, standing by or leading.
 pub struct Replica {
@@ -200,7 +201,8 @@ impl Replica {
     /// Boxed to save build time: a program that awaits an unboxed future compiles all of it again, LDK included.
     pub fn run(self: &Arc<Self>) -> BoxFuture<'static, Result<HandedOver, ReplicaError>> {
         let this = self.clone();
-        Box::pin(async move { this.stand_by_and_lead().await })
+        progress::set_loading(true);
+        Box::pin(progress::watched("a takeover or handover", async move { this.stand_by_and_lead().await }))
     }
 
     async fn stand_by_and_lead(self: &Arc<Self>) -> Result<HandedOver, ReplicaError> {
@@ -292,6 +294,7 @@ impl Replica {
         let (handover, mut handovers) = mpsc::channel(1);
         self.handovers.send_replace(Some(handover));
         phases.end("start");
+        progress::set_loading(false);
         tracing::info!(term, node_id = %node.node_id(), channels = node.channel_count(), "leading");
         if let Err(why) = leadership.record_phases(phases.taken()).await {
             tracing::warn!(why, "cannot record the phases of the takeover");
@@ -360,7 +363,7 @@ fn commit_on_a_thread(
         };
         runtime.block_on(async {
             tokio::select! {
-                error = committer.run(&store, on_fatal) => end(&error),
+                error = progress::watched("the commit loop", committer.run(&store, on_fatal)) => end(&error),
                 // Ends as well when the sender is dropped, which happens only with the process.
                 _ = stopped => {}
             }

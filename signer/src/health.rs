@@ -18,7 +18,7 @@ use crate::service::SignerCore;
 
 /// Serves until `shutdown` completes.
 ///
-/// - `/livez`: 200 as long as the event loop runs.
+/// - `/livez`: 200 unless work hangs in this process.
 /// - `/readyz`: 200 if the last self-test of custody and guard passed, or else 503 and the reason.
 /// - `/metrics`: OpenMetrics, or 421 if the `Host` is neither an address, nor `localhost`, nor one of `names`.
 pub async fn serve(
@@ -31,7 +31,7 @@ pub async fn serve(
     let router = Router::new()
         .route("/metrics", get(metrics))
         .route_layer(middleware::from_fn_with_state(Arc::from(names), by_our_name))
-        .route("/livez", get(async || "ok\n"))
+        .route("/livez", get(health::livez))
         .route("/readyz", get(readyz))
         .with_state((core, credentials));
     health::serve(listener, router, shutdown).await

@@ -17,7 +17,7 @@ use crate::{Backend, Metrics, snapshot::Observer, status_page};
 
 /// Serves until `shutdown` completes.
 ///
-/// - `/livez`: 200 while the process runs its event loop.
+/// - `/livez`: 200 unless work hangs in this process.
 /// - `/readyz`: 200 if this replica leads or could take over; else 503, and one line for each part that is unavailable.
 /// - `/leader`: 200 only on the leader; else 503.
 /// - `/metrics`: the [`Metrics`], for Prometheus.
@@ -38,7 +38,7 @@ pub async fn serve_health(
         .route("/metrics", get(render))
         .route_layer(middleware::from_fn_with_state(Arc::from(names), by_our_name))
         .route("/status.css", get(async || status_page::stylesheet()))
-        .route("/livez", get(async || "ok\n"))
+        .route("/livez", get(health::livez))
         .route("/readyz", get(readyz))
         .route("/leader", get(leader))
         .with_state((backend, metrics, observer));

@@ -25,7 +25,7 @@ pub async fn serve_health(listener: TcpListener, front: Front, credentials: Cred
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     };
     let router = Router::new()
-        .route("/livez", get(async || "ok\n"))
+        .route("/livez", get(holdfast_ops::health::livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(async move || ([(header::CONTENT_TYPE, OPEN_METRICS)], metrics(&front, &credentials))));
     holdfast_ops::health::serve(listener, router, std::future::pending()).await

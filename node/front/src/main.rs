@@ -116,6 +116,12 @@ async fn serve(config: FrontConfig, credentials: Credentials, name: String) -> R
     front.find(Replicas { config: replicas, credentials: credentials.clone(), instance });
     tracing::info!(front = name, peers = %peers.listen, "waiting for a leader");
     let health = OptionFuture::from(health.map(|listener| serve_health(listener, front.clone(), credentials)));
+    // A hung front would keep its sockets open, and some peers accept no second connection meanwhile.
+    let end = |_| {
+        holdfast_ops::log::flush();
+        std::process::abort()
+    };
+    service::start_watchdog(end).map_err(|e| (Exit::Software, format!("cannot start the watchdog: {e}")))?;
     service::report_ready();
 
     let drained = async {

@@ -21,7 +21,7 @@ pub async fn serve_health(listener: TcpListener, gateway: Arc<Gateway>) -> io::R
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why),
     };
     let router = Router::new()
-        .route("/livez", get(async || "ok\n"))
+        .route("/livez", get(holdfast_ops::health::livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(async move || ([(header::CONTENT_TYPE, OPEN_METRICS)], page(&gateway))));
     holdfast_ops::health::serve(listener, router, std::future::pending()).await

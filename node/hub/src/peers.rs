@@ -12,6 +12,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_ops::progress::Duty;
 use holdfast_wire::{bolt8::MAX_MESSAGE, message::encode};
 use tokio::{runtime::Handle, sync::Semaphore};
 
@@ -126,7 +127,8 @@ impl Peers {
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Option<T> {
         let (this, thread) = (self.clone(), self.threads.clone().acquire_owned().await.ok()?);
-        self.runtime.spawn_blocking(move || (work(&this), thread).0).await.ok()
+        let duty = Duty::begin("the messages from peers");
+        self.runtime.spawn_blocking(move || (work(&this), thread, duty).0).await.ok()
     }
 
     fn introduce(&self, connection: &Arc<Connection>) {
@@ -179,7 +181,12 @@ impl Peers {
     /// Busy peers can keep a thread flushing for as long as they like, so it must have no other duty.
     fn flush_in_background(self: &Arc<Self>) {
         let this = self.clone();
-        self.runtime.spawn_blocking(move || while this.flush_for_all() {});
+        let duty = Duty::begin("the messages to peers");
+        self.runtime.spawn_blocking(move || {
+            while this.flush_for_all() {
+                duty.beat();
+            }
+        });
     }
 
     fn flush_once(&self) {

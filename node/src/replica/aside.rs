@@ -17,8 +17,9 @@ pub struct Aside {
 }
 
 impl Aside {
-    pub fn start(name: &str) -> io::Result<Self> {
+    pub fn start(name: &'static str) -> io::Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build()?;
+        holdfast_ops::progress::watch_runtime(name, runtime.handle());
         Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
     }
 

@@ -5,16 +5,28 @@
 
 use std::{
     fmt, panic, process,
-    sync::{Once, mpsc},
+    sync::{Once, OnceLock, mpsc},
     thread,
     time::Duration,
 };
 
 use holdfast_lightning::quarantine::Crash;
+use holdfast_ops::progress::Hang;
 use holdfast_store::postgres::{PgConfig, PgStore};
 
 /// A takeover waits at most this long for the record.
 const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The reporter of this process, once it has a term.
+static REPORTER: OnceLock<CrashReporter> = OnceLock::new();
+
+/// Ends a replica whose work hangs. A leader would otherwise keep its lock, and a standby could still win it (P10).
+pub fn end_after_hang(hang: Hang) {
+    if let Some(reporter) = REPORTER.get() {
+        reporter.record(&Crash::of_hang(reporter.term, hang));
+    }
+    super::end(&hang)
+}
 
 #[derive(Clone)]
 pub(super) struct CrashReporter {
@@ -23,14 +35,15 @@ pub(super) struct CrashReporter {
 }
 
 impl CrashReporter {
-    /// From now on, a panic in any thread ends the process.
+    /// From now on, a panic in any thread ends the process, and it is recorded, as is a hang.
     pub fn catch_panics(self) {
+        REPORTER.get_or_init(|| self.clone());
         let print = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             print(info);
             // Not the message, which may quote a secret or a peer's text.
             let place = info.location().map(|at| format!(" at {}:{}", short_path(at.file()), at.line()));
-            self.record(format!("a panic{}", place.unwrap_or_default()));
+            self.record(&Crash::now(self.term, format!("a panic{}", place.unwrap_or_default())));
             holdfast_ops::log::flush();
             process::abort();
         }));
@@ -38,16 +51,16 @@ impl CrashReporter {
 
     /// Operators see `cause` in the quarantine, and `why` only in the log.
     pub fn end(&self, cause: &str, why: &dyn fmt::Display) -> ! {
-        self.record(cause.to_owned());
+        self.record(&Crash::now(self.term, cause.to_owned()));
         super::end(why)
     }
 
     /// Only the first fault counts. Later ones wait for its record.
-    fn record(&self, cause: String) {
+    fn record(&self, crash: &Crash) {
         static FIRST: Once = Once::new();
         FIRST.call_once(|| {
             let (Self { postgres, term }, (done, ended)) = (self.clone(), mpsc::channel());
-            let (key, value) = Crash::now(term, cause).record();
+            let (key, value) = crash.record();
             // With a runtime of its own, because the others may be stuck behind this thread.
             let write = move || {
                 let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };

@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, io, time::Duration};
 
-use axum::Router;
+use axum::{Router, http::StatusCode};
 use hyper::server::conn::http1;
 use hyper_util::{rt::TokioIo, service::TowerToHyperService};
 use tokio::{
@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use crate::outage::Outage;
+use crate::{outage::Outage, progress};
 
 const MAX_CONNECTIONS: usize = 16;
 /// A connection is closed after this time, whether its client is slow to ask or slow to read.
@@ -44,6 +44,14 @@ pub async fn serve(listener: TcpListener, router: Router, shutdown: impl Future<
     tokio::select! {
         never = accepting => never,
         () = shutdown => Ok(()),
+    }
+}
+
+/// The answer to `/livez`. It fails only for a hang, because a restart mends no outage of another part.
+pub async fn livez() -> (StatusCode, String) {
+    match progress::hang() {
+        None => (StatusCode::OK, "ok\n".to_owned()),
+        Some(hang) => (StatusCode::SERVICE_UNAVAILABLE, format!("{hang}\n")),
     }
 }
 

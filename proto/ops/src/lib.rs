@@ -4,6 +4,7 @@
 //! - [`telemetry`]: log lines and traces; [`trace`]: how a call carries its trace to the next process;
 //! - [`log`]: how lines reach stderr without blocking the program;
 //! - [`connect`]: how every program looks up names and opens connections;
+//! - [`progress`]: how a program notices that its work hangs;
 //! - [`outage`], [`strangers`]: how to report what happens over and over without flooding the log;
 //! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
 //! - [`memory`]: how much the process uses, and may use; [`trend`]: how fast something grows;
@@ -22,6 +23,7 @@ pub mod manual;
 #[cfg(feature = "service")]
 pub mod memory;
 pub mod outage;
+pub mod progress;
 #[cfg(feature = "service")]
 pub mod service;
 pub mod strangers;

@@ -1,6 +1,6 @@
 //! Process hardening, signals and service manager notifications for long-running programs.
 
-use std::io;
+use std::{io, thread};
 
 use rustix::{
     process::{DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit},
@@ -8,6 +8,8 @@ use rustix::{
 };
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::progress::{self, Hang};
 
 /// Keeps the process's memory out of core dumps, and from other processes of the same user. Also stops any child process
 /// from gaining privileges. Call it before any thread starts.
@@ -22,6 +24,34 @@ pub fn allow_many_connections() {
     let limit = getrlimit(Resource::Nofile);
     // If this fails, the program works with the lower limit, and logs when it reaches it.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+}
+
+/// Starts the thread that checks the [`progress`] of this process, including that of the caller's runtime. It feeds
+/// systemd's watchdog. When a hang begins, it calls `on_hang`, and then asks systemd for a restart.
+pub fn start_watchdog(on_hang: fn(Hang)) -> io::Result<()> {
+    progress::watch_runtime("the main runtime", &tokio::runtime::Handle::current());
+    let is_supervised = sd_notify::watchdog_enabled().is_some();
+    let watch = move || {
+        let mut was_hung = false;
+        for check in 0u64.. {
+            thread::sleep(progress::CHECK_INTERVAL);
+            let hang = progress::check();
+            if let Some(hang) = hang
+                && !was_hung
+            {
+                tracing::error!("{hang}: this process needs a restart; please report it as a bug");
+                on_hang(hang);
+            }
+            // One check after the log line, so that it is written first.
+            if is_supervised && hang.is_some() && was_hung {
+                report(NotifyState::WatchdogTrigger);
+            } else if is_supervised && hang.is_none() && check.is_multiple_of(4) {
+                report(NotifyState::Watchdog);
+            }
+            was_hung = hang.is_some();
+        }
+    };
+    thread::Builder::new().name("watchdog".into()).spawn(watch).map(drop)
 }
 
 pub fn report_ready() {

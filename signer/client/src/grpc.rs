@@ -13,11 +13,15 @@ use std::{
     time::Duration,
 };
 
+use holdfast_ops::progress;
 use holdfast_proto::{Message, error::Error, for_each_signer_call, signer::v1, tls::Credentials};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use self::{call::Call, signers::Signers};
 use crate::transport::{Answer, Transport};
+
+/// The name under which a hang of the client's own thread is reported.
+const DUTY: &str = "the calls to the signers";
 
 /// A transport over gRPC. Uses all signers of the node, so a call is unavailable only if none of them can answer.
 ///
@@ -44,6 +48,7 @@ impl Grpc {
             .enable_all()
             .build()
             .map_err(|e| Error::Internal(format!("starting the signer client's threads: {e}")))?;
+        progress::watch_runtime(DUTY, runtime.handle());
         let entered = runtime.enter();
         let signers = Arc::new(Signers::new(endpoints, credentials));
         drop(entered);
@@ -103,9 +108,9 @@ impl Grpc {
     {
         let (answer, answered) = mpsc::sync_channel(1);
         let (signers, traceparent) = (self.signers.clone(), (self.traceparent)());
-        self.runtime().spawn(async move {
+        self.runtime().spawn(progress::waiting(DUTY, async move {
             let _ = answer.send(signers.ask(call, request, traceparent.as_deref()).await);
-        });
+        }));
         answered.recv().unwrap_or_else(|_| Err(Error::Internal("the call's task ended without an answer".into())))
     }
 
@@ -116,7 +121,7 @@ impl Grpc {
         A: Message + Default + 'static,
     {
         let signers = self.signers.clone();
-        self.runtime().spawn(async move { answer(signers.ask(call, request, None).await) });
+        self.runtime().spawn(progress::waiting(DUTY, async move { answer(signers.ask(call, request, None).await) }));
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_ops::trace::TARGET;
+use holdfast_ops::{progress, trace::TARGET};
 use holdfast_proto::{error::Error, signer::v1, signers::LIMIT_RULES, tls::Credentials};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tracing::Span;
@@ -218,6 +218,8 @@ impl Session {
                     tracing::warn!(call, %error, "waiting for the signer");
                 }
                 self.metrics.repeated(call);
+                // With a margin, because a loaded machine wakes this thread late.
+                progress::excuse(2 * pause);
                 thread::sleep(pause);
                 pause = (pause * 2).min(LONGEST_PAUSE);
             }

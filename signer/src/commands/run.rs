@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_ops::{
-    service::{report_ready, report_stopping},
+    service::{report_ready, report_stopping, start_watchdog},
     telemetry::{self, LogFormat},
 };
 use holdfast_proto::{identity::Role, tls::Credentials};
@@ -109,6 +109,7 @@ async fn serve(
     let status = core.status();
     let node_id = hex::encode(&status.node_id);
     info!(node_id, network = %config.network, custody = status.custody, listen = %config.listen, "signer is up");
+    start_watchdog(|_| ()).map_err(|e| Failure::new(Exit::Software, format!("cannot start the watchdog: {e}")))?;
     report_ready();
 
     let marks = MarkFile::keep(&config.data_dir, &core)

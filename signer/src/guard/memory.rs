@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_ops::progress::{self, BEAT_INTERVAL};
 use holdfast_proto::error::Error;
 
 use super::{
@@ -410,8 +411,10 @@ impl Memory {
     /// Waits for work. Returns `Read` after `idle`, and `None` when the guard is dropped.
     pub(super) fn take(&self, idle: Option<Duration>) -> Option<Work> {
         let mut state = self.lock();
+        let began = Instant::now();
         let mut idled = false;
         loop {
+            progress::beat();
             // Never extend a damaged history: it would soon look as long as the one that was lost.
             let commits = state.damage.is_none() && (state.next.writes() || !state.refusals.entries.is_empty());
             if commits || state.next.read || idled {
@@ -422,14 +425,9 @@ impl Memory {
             }
             // After damage, each poll reads every record.
             let idle = idle.map(|idle| if state.damage.is_some() { 10 * idle } else { idle });
-            state = match idle {
-                None => self.work.wait(state).unwrap_or_else(PoisonError::into_inner),
-                Some(idle) => {
-                    let (state, waited) = self.work.wait_timeout(state, idle).unwrap_or_else(PoisonError::into_inner);
-                    idled = waited.timed_out();
-                    state
-                }
-            };
+            let left = idle.map_or(Duration::MAX, |idle| idle.saturating_sub(began.elapsed()));
+            state = self.work.wait_timeout(state, left.min(BEAT_INTERVAL)).unwrap_or_else(PoisonError::into_inner).0;
+            idled = idle.is_some_and(|idle| began.elapsed() >= idle);
         }
     }
 
@@ -488,6 +486,8 @@ impl Memory {
     /// The store did not answer. Every waiting caller gets this error. Returns true when it is time to try again, and
     /// false when the guard is dropped.
     pub(super) fn failed(&self, why: &str, pause: Duration) -> bool {
+        // An outage is no hang, and a restart could lose the records that a broken disk lacks.
+        progress::beat();
         let mut state = self.lock();
         state.away = true;
         let State { next, writing, .. } = &mut *state;

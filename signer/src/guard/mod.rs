@@ -130,7 +130,7 @@ impl Guard {
         let metrics = writer.metrics.clone();
         let writer = thread::Builder::new()
             .name("guard-writer".into())
-            .spawn(move || writer.run())
+            .spawn(move || holdfast_ops::progress::watched_blocking("the guard's writer", || writer.run()))
             .map_err(|error| StoreError::Unavailable(error.to_string()))?;
         Ok(Self {
             memory,

@@ -73,6 +73,7 @@ impl Run {
             let mut tasks = vec![tokio::spawn(serve(gateway.clone(), listener, certificate, most))];
             tasks.extend(webhooks.into_iter().map(|webhook| tokio::spawn(webhook.run(gateway.clone()))));
             tracing::info!(api = %config.api.listen, "serving");
+            service::start_watchdog(|_| ()).map_err(|e| (Exit::Software, format!("cannot start the watchdog: {e}")))?;
             service::report_ready();
             let drain = Duration::from_secs(60 * u64::from(config.api.drain_minutes));
             let stopped = async {

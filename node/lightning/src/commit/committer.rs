@@ -34,6 +34,7 @@ use std::{
 
 use bitcoin::{Transaction, Txid, consensus};
 use holdfast_model::{Batch, CommitError, Effect, KvKey, KvWrite, Snapshot, Store};
+use holdfast_ops::progress;
 use holdfast_signer_client::{Ask, Steps};
 use lightning::{
     chain::{
@@ -253,12 +254,13 @@ impl<M: Machine + 'static> Committer<M> {
     pub async fn run(self: &Arc<Self>, store: &dyn Store, on_fatal: impl FnOnce(&CommitError)) -> CommitError {
         let (durable, released) = mpsc::channel();
         let this = self.clone();
-        thread::spawn(move || this.acknowledge_all(&released));
+        thread::spawn(move || progress::watched_blocking("the commit loop", || this.acknowledge_all(&released)));
         let mut began = Instant::now();
         loop {
             let _ = tokio::time::timeout(MAX_PAUSE, self.queue.woken()).await;
             self.queue.linger(began.into()).await;
             began = Instant::now();
+            progress::beat();
             let mut taken = self.take_and_encode();
             let snapshots = std::mem::take(&mut taken.snapshots);
             let next = began + pace(taken.changes, began.elapsed());
@@ -283,7 +285,7 @@ impl<M: Machine + 'static> Committer<M> {
     /// Acknowledges updates until the commit loop ends. One call to the signer serves all that became durable during the
     /// last one.
     fn acknowledge_all(&self, durable: &mpsc::Receiver<Updates>) {
-        while let Ok(first) = durable.recv() {
+        while let Some(first) = progress::recv(durable) {
             let updates: Vec<Updates> = iter::once(first).chain(durable.try_iter()).collect();
             self.fetch(&updates);
             updates.into_iter().for_each(|updates| self.acknowledge(updates));

@@ -1,7 +1,7 @@
 //! Contains a crash that input from outside causes, which would otherwise kill each leader in turn (P9).
 //!
 //! 1. The leader notes whose work it is doing ([`trail`]).
-//! 2. When it crashes, it stores the suspects ([`Crash`]).
+//! 2. When it crashes or hangs, it stores the suspects ([`Crash`]).
 //! 3. If leaders keep crashing, the next ones [`search`] for the cause, and set it aside for an hour.
 //! 4. If they find none, the leader holds everything back for some minutes.
 //!
@@ -20,6 +20,7 @@ use std::{
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_hub::Relation;
+use holdfast_ops::progress;
 use holdfast_proto::{
     error::Error,
     node::{timestamp, v1},
@@ -224,7 +225,11 @@ impl Quarantine {
             {
                 let mut state = self.state();
                 let now = Instant::now();
-                if !state.trials.is_empty() && *state.trial_ends.get_or_insert(now + TRIAL) <= now {
+                // A hang takes longer to notice than a trial lasts, and must not be blamed on the next group.
+                if !state.trials.is_empty()
+                    && *state.trial_ends.get_or_insert(now + TRIAL) <= now
+                    && !progress::is_late()
+                {
                     state.change_trials(|trials| drop(trials.pop_front()));
                     return;
                 }

@@ -9,6 +9,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use holdfast_model::KvKey;
+use holdfast_ops::progress::Hang;
 use serde::{Deserialize, Serialize};
 
 use super::{Suspect, trail};
@@ -43,6 +44,12 @@ impl Crash {
     /// Call it on the thread that has met the fault. Operators see `cause`, so it must contain no secret.
     pub fn now(term: u64, cause: String) -> Self {
         Self::among(trail::suspects(), trail::on_trial().as_ref(), term, cause)
+    }
+
+    /// A hang counts as a crash. Any thread may call this.
+    pub fn of_hang(term: u64, hang: Hang) -> Self {
+        let on_trial = trail::on_trial();
+        Self::among(trail::suspects_of_hang(hang.since, on_trial.as_ref()), on_trial.as_ref(), term, hang.to_string())
     }
 
     /// The group on trial goes first, so the next leader tries it before anybody else. The group before it can have been

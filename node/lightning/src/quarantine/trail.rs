@@ -1,14 +1,14 @@
-//! Remembers whose work the leader is doing, so that it can name suspects when it crashes.
+//! Remembers whose work the leader is doing, so that it can name suspects when it crashes or hangs.
 //!
 //! This is global like the panic hook that reads it. A process leads at most once.
 
 use std::{
-    cell::RefCell,
     cmp::Reverse,
     collections::{HashMap, HashSet},
     future::poll_fn,
     pin::pin,
     sync::{LazyLock, Mutex, MutexGuard, PoisonError},
+    thread::{self, ThreadId},
     time::{Duration, Instant},
 };
 
@@ -19,9 +19,8 @@ const RECENT: Duration = Duration::from_secs(5);
 /// The least size at which the map is pruned.
 const FEW: usize = 1024;
 
-thread_local! {
-    static CURRENT: RefCell<Option<Suspect>> = const { RefCell::new(None) };
-}
+/// For whom each thread is working, and since when.
+static CURRENT: LazyLock<Mutex<HashMap<ThreadId, (Suspect, Instant)>>> = LazyLock::new(Mutex::default);
 
 static LAST_SEEN: LazyLock<Mutex<HashMap<Suspect, Instant>>> = LazyLock::new(Mutex::default);
 
@@ -45,9 +44,13 @@ pub fn blame<T>(suspect: Suspect, work: impl FnOnce() -> T) -> T {
         }
         seen.insert(suspect.clone(), now);
     }
-    let outer = CURRENT.replace(Some(suspect));
+    let thread = thread::current().id();
+    let outer = current().insert(thread, (suspect, Instant::now()));
     let result = work();
-    CURRENT.set(outer);
+    match outer {
+        Some(outer) => current().insert(thread, outer),
+        None => current().remove(&thread),
+    };
     result
 }
 
@@ -59,12 +62,33 @@ pub async fn blamed<F: Future>(suspect: Suspect, work: F) -> F::Output {
 
 /// The one that this thread works for. If there is none, all that were recently active, the latest first.
 pub(super) fn suspects() -> Vec<Suspect> {
-    if let Ok(Some(current)) = CURRENT.try_with(|current| current.borrow().clone()) {
-        return vec![current];
-    }
-    let mut recent: Vec<_> = last_seen().clone().into_iter().filter(|(_, at)| at.elapsed() < RECENT).collect();
+    let own = current().get(&thread::current().id()).cloned();
+    own.map_or_else(|| active_around(Instant::now()), |(suspect, _)| vec![suspect])
+}
+
+/// The suspects of a hang that began at `since`. Unfinished work comes first, beginning with the oldest, because the rest
+/// may only be waiting for its locks. All that were recently active follow, so one can appear twice.
+pub(super) fn suspects_of_hang(since: Instant, on_trial: Option<&HashSet<Suspect>>) -> Vec<Suspect> {
+    let mut unfinished: Vec<_> = current().values().cloned().collect();
+    // Background loops also run during the trials of others, and soon wait behind any hang. If they always counted, no
+    // suspect would ever be alone.
+    unfinished.retain(|(suspect, began)| {
+        suspect.has_later_effects() || on_trial.map_or(*began <= since, |group| group.contains(suspect))
+    });
+    unfinished.sort_by_key(|(_, began)| *began);
+    unfinished.into_iter().map(|(suspect, _)| suspect).chain(active_around(since)).collect()
+}
+
+/// All that were active shortly before `moment` or after it, the latest first.
+fn active_around(moment: Instant) -> Vec<Suspect> {
+    let mut recent: Vec<_> = last_seen().clone().into_iter().filter(|(_, at)| moment < *at + RECENT).collect();
     recent.sort_by_key(|(_, at)| Reverse(*at));
     recent.into_iter().map(|(suspect, _)| suspect).collect()
+}
+
+fn current() -> MutexGuard<'static, HashMap<ThreadId, (Suspect, Instant)>> {
+    // Each change is a single call.
+    CURRENT.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn last_seen() -> MutexGuard<'static, HashMap<Suspect, Instant>> {
@@ -75,6 +99,26 @@ fn last_seen() -> MutexGuard<'static, HashMap<Suspect, Instant>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn p10_a_hang_names_the_oldest_unfinished_work_first_and_no_loop_that_only_waits_for_it() {
+        fn beside<T: Send>(suspect: &Suspect, work: impl FnOnce() -> T + Send) -> T {
+            thread::scope(|scope| scope.spawn(|| blame(suspect.clone(), work)).join().unwrap())
+        }
+        let [stuck, waiting] = ["stuck", "waiting"].map(|name| Suspect::Task(name.into()));
+        let payment = Suspect::Payment([0xf3; 32]);
+        let named = |on_trial: Option<&HashSet<_>>| {
+            let mut named = beside(&stuck, || {
+                let since = Instant::now();
+                beside(&waiting, || beside(&payment, || suspects_of_hang(since, on_trial)))
+            });
+            named.retain(|suspect| [&stuck, &waiting, &payment].contains(&suspect));
+            named.dedup();
+            named
+        };
+        assert_eq!(named(None), [stuck.clone(), payment.clone()]);
+        assert_eq!(named(Some(&HashSet::from([payment.clone()]))), std::slice::from_ref(&payment));
+    }
 
     #[test]
     fn the_innermost_work_is_the_suspect_and_afterwards_the_latest_comes_first() {

@@ -128,6 +128,7 @@ impl Background {
 /// Handles events and forwards HTLCs as soon as LDK has some.
 async fn handle_events(node: Arc<LightningNode>, events: Arc<Events>, onion_messenger: Arc<OnionMessenger>) {
     loop {
+        holdfast_ops::progress::beat();
         block_in_place(|| node.handle_events(&*events, &onion_messenger, || node.hub().flush()));
         tokio::select! {
             () = node.manager.get_event_or_persistence_needed_future() => {}
@@ -171,6 +172,7 @@ async fn resume_withdrawals(node: Arc<LightningNode>) {
 async fn send_messages(node: Arc<LightningNode>, ready: Arc<Notify>) {
     loop {
         ready.notified().await;
+        holdfast_ops::progress::beat();
         block_in_place(|| node.calls.queue().followed().in_scope(|| node.hub().flush()));
     }
 }

@@ -2,16 +2,18 @@
 
 use std::thread::{self, JoinHandle};
 
+use holdfast_ops::progress;
 use tokio::{runtime::Handle, sync::oneshot, task::block_in_place};
 
-/// Runs `work` until it ends. Dropping this stops it at its next `await`, and waits for that.
-pub async fn on_own_thread(name: &str, work: impl Future<Output = ()> + Send + 'static) {
+/// Runs `work` until it ends. Dropping this stops it at its next `await`, and waits for that. The watchdog
+/// watches it, so each pass of its loop must call [`progress::beat`].
+pub async fn on_own_thread(name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
     let (runtime, (mut running, ended)) = (Handle::current(), oneshot::channel());
     let until_dropped = async move {
         tokio::select! {
             biased;
             () = running.closed() => {}
-            () = work => {}
+            () = progress::watched(name, work) => {}
         }
     };
     match thread::Builder::new().name(name.into()).spawn(move || runtime.block_on(until_dropped)) {

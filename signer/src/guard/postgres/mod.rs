@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use holdfast_ops::progress;
 use holdfast_postgres::{Deadline, Failure, Purpose, Session, answered, committed};
 use tokio::{
     runtime::{Builder, Runtime},
@@ -172,12 +173,12 @@ impl PostgresStore {
         // Only drop takes the runtime.
         let Some(runtime) = &self.runtime else { return Err(unavailable("it was closed")) };
         let (answer, answered) = mpsc::sync_channel(1);
-        runtime.spawn(async move {
+        runtime.spawn(progress::waiting("the guard's connections", async move {
             let _ = answer.send(task.await);
-        });
-        match answered.recv() {
-            Ok(answer) => answer.map_err(unavailable),
-            Err(_) => Err(unavailable("the statement's task ended without an answer")),
+        }));
+        match progress::recv(&answered) {
+            Some(answer) => answer.map_err(unavailable),
+            None => Err(unavailable("the statement's task ended without an answer")),
         }
     }
 }

@@ -1,0 +1,161 @@
+//! Notices work that hangs while the rest of its process lives on (P10).
+//!
+//! Each loop or job that payments depend on is a [`Duty`], and gives a sign of progress at least once a second. A
+//! watchdog thread calls [`check`] four times a second. For example, two threads deadlock inside LDK, and the commit loop
+//! waits behind them. Five seconds later, `check` reports a [`Hang`].
+//!
+//! A new process mends neither an outage nor a slow machine, so these are no hangs (P7):
+//!
+//! - A task awaits something. Only a blocked thread counts, so each `await` needs a deadline of its own.
+//! - A thread waits for another part ([`waiting`], [`excuse`]) or for a disk. Any other may be waiting for its locks.
+//! - The whole process stands still. The watchdog counts its own checks, not the time.
+//! - A thread computes, or waits for a processor. That looks like an endless loop, so it may last only a minute.
+//!
+//! The duties are global, because any thread of a process can block any other.
+
+mod duties;
+mod threads;
+
+use std::{
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::{
+        LazyLock, Mutex, MutexGuard, PoisonError,
+        mpsc::{Receiver, RecvTimeoutError},
+    },
+    time::{Duration, Instant},
+};
+
+use tokio::{runtime::Handle, time::sleep};
+
+pub use self::duties::{CHECK_INTERVAL, Hang};
+use self::duties::{Duties, Kind};
+
+/// How often an idle loop gives a sign of progress.
+pub const BEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+static DUTIES: LazyLock<Mutex<Duties>> = LazyLock::new(Mutex::default);
+
+tokio::task_local! {
+    static CURRENT: Duty;
+}
+
+/// Work that must make progress until this value is dropped.
+#[must_use]
+pub struct Duty(u64);
+
+impl Duty {
+    /// Operators see `name` after the words "a hang in".
+    pub fn begin(name: &'static str) -> Self {
+        Self(duties().add(name, Kind::Work))
+    }
+
+    /// Gives a sign of progress.
+    pub fn beat(&self) {
+        duties().beat(self.0);
+    }
+
+    /// `work` is boxed, because this future would otherwise have room for two copies of it.
+    async fn run<F: Future>(self, mut work: Pin<Box<F>>) -> F::Output {
+        let mut timer = pin!(sleep(BEAT_INTERVAL));
+        let beating = poll_fn(|context| {
+            beat();
+            while timer.as_mut().poll(context).is_ready() {
+                timer.set(sleep(BEAT_INTERVAL));
+            }
+            work.as_mut().poll(context)
+        });
+        CURRENT.scope(self, beating).await
+    }
+}
+
+impl Drop for Duty {
+    fn drop(&mut self) {
+        duties().remove(self.0);
+    }
+}
+
+/// Runs `work` as a duty that makes progress whenever it is polled. A loop that may never yield must call [`beat`].
+pub fn watched<F: Future>(name: &'static str, work: F) -> impl Future<Output = F::Output> {
+    Duty::begin(name).run(Box::pin(work))
+}
+
+/// Runs a blocking loop as a duty. The loop must call [`beat`] or [`recv`].
+pub fn watched_blocking<T>(name: &'static str, work: impl FnOnce() -> T) -> T {
+    CURRENT.sync_scope(Duty::begin(name), work)
+}
+
+/// Gives a sign of progress for the duty that the caller runs in, if there is one.
+pub fn beat() {
+    let _ = CURRENT.try_with(Duty::beat);
+}
+
+/// Waits for a message, and beats meanwhile. Returns `None` when all senders are gone.
+pub fn recv<T>(messages: &Receiver<T>) -> Option<T> {
+    loop {
+        let received = messages.recv_timeout(BEAT_INTERVAL);
+        beat();
+        if !matches!(received, Err(RecvTimeoutError::Timeout)) {
+            return received.ok();
+        }
+    }
+}
+
+/// Runs a call to another part, for which some thread blocks. Until it ends, only such calls must make progress.
+pub fn waiting<F: Future>(name: &'static str, call: F) -> impl Future<Output = F::Output> {
+    let id = duties().add(name, Kind::Call);
+    Duty(id).run(Box::pin(call))
+}
+
+/// Treats the pause between two attempts like a call to another part.
+pub fn excuse(pause: Duration) {
+    duties().excuse_until(Instant::now() + pause);
+}
+
+/// Sets whether the process is loading its state. Meanwhile it may compute for any time, or a large node could never start.
+pub fn set_loading(is_loading: bool) {
+    duties().is_loading = is_loading;
+}
+
+/// Makes a duty of each worker of a multi-threaded runtime. It hangs if one task keeps the worker, or if no timer fires.
+pub fn watch_runtime(name: &'static str, runtime: &Handle) {
+    let metrics = runtime.metrics();
+    let mut workers: Vec<_> = (0..metrics.num_workers()).map(|_| (Duty::begin(name), None)).collect();
+    runtime.spawn(async move {
+        loop {
+            for (index, (duty, seen)) in workers.iter_mut().enumerate() {
+                let switches = metrics.worker_park_unpark_count(index);
+                let is_parked = switches % 2 == 1;
+                let now = (switches, metrics.worker_total_busy_duration(index));
+                if seen.replace(now) != Some(now) || is_parked {
+                    duty.beat();
+                }
+            }
+            sleep(BEAT_INTERVAL).await;
+        }
+    });
+}
+
+/// Judges all duties. One thread calls this, and sleeps for [`CHECK_INTERVAL`] between two calls.
+pub fn check() -> Option<Hang> {
+    // Without the lock, because threads that wait for it would look asleep.
+    let activity = is_late().then(threads::activity);
+    let mut duties = duties();
+    duties.check(activity, Instant::now());
+    duties.hang()
+}
+
+/// The hang that the checks have found, unless it has ended since.
+pub fn hang() -> Option<Hang> {
+    duties().hang()
+}
+
+/// Whether a duty has missed its sign of progress, so that a hang may have begun.
+pub fn is_late() -> bool {
+    duties().is_late()
+}
+
+fn duties() -> MutexGuard<'static, Duties> {
+    // No change can panic halfway.
+    DUTIES.lock().unwrap_or_else(PoisonError::into_inner)
+}
