@@ -35,7 +35,7 @@
 #   make older-core-test  the on-chain tests with the replacement rules of Bitcoin Core before 31; builds that bitcoind once
 #   make cold-test  channels from and to an Electrum wallet, also one that is funded after its cancellation
 #   make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses
-#   make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n, ONLY=clocks; writes a timeline
+#   make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n, ONLY=clocks, stalls or none; writes a timeline
 #   make day-test  an exchange's day from `holdfast init`: 2,000 payments in 100 channels, of which it funds OURS=80; as root
 #   make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair
 #   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
@@ -192,7 +192,7 @@ bench-coins: system-build
 	$(CARGO) test --release --package holdfast-wallet --lib -- --include-ignored --nocapture --test-threads 1 twenty_thousand
 
 chaos: system-test bitcoind patroni build
-	HOLDFAST_CHAOS_SEED=$(or $(SEED),2) HOLDFAST_CHAOS_MINUTES=$(or $(MINUTES),60) HOLDFAST_CHAOS_ONLY=$(ONLY) \
+	HOLDFAST_CHAOS_SEED=$(or $(SEED),2) HOLDFAST_CHAOS_MINUTES=$(or $(MINUTES),60) HOLDFAST_CHAOS_ONLY="$(ONLY)" \
 		$(DEPLOYMENTS) --nocapture chaos::
 
 .PHONY: day-test

@@ -11,6 +11,7 @@ pub mod ledger;
 pub mod onchain;
 pub mod rest;
 pub mod signers;
+pub mod stalls;
 pub mod tls;
 mod turn;
 

@@ -21,7 +21,7 @@ mod system;
 mod traffic;
 
 pub use deployment::{gateway, haproxy};
-pub use neighbours::{bitcoind, counterparty, moto, postgres, rapid_sync, softhsm, tor};
+pub use neighbours::{bitcoind, counterparty, dns, moto, postgres, rapid_sync, softhsm, tor};
 pub use parts::{front, operator, replica, signer};
 use system::{distance, files};
 pub use system::{host, ports, process, programs, sockets, used, wait, web};

@@ -130,6 +130,10 @@ impl Machine {
         Ok(())
     }
 
+    pub fn postgres_pids(&self) -> Vec<u32> {
+        self.processes().iter().filter(|process| process.name == "postgres").map(|process| process.id).collect()
+    }
+
     /// Sends a signal to every process of the machine.
     pub fn signal(&self, signal: Signal) {
         self.processes().iter().for_each(|process| process.signal(signal));

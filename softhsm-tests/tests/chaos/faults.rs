@@ -34,6 +34,18 @@ pub enum Harm {
     Mute(Option<Group>),
     /// Packets to it get lost.
     Deafen,
+    /// Its packets to the busy part of this group get lost. All its other links work.
+    StallLink(Group),
+    /// The thread with this name stops.
+    StallThread(&'static str),
+    /// Nobody reads its log.
+    StallLog,
+    /// No flush to its disk ends.
+    StallDisk,
+    /// Its name server is silent.
+    StallResolver,
+    /// It gets less and less time to run.
+    SlowDown,
     FillDisk,
     /// By this many seconds.
     ShiftClock(i64),
@@ -46,12 +58,13 @@ pub enum Fault {
     FeeSpike(u64),
 }
 
-/// One fault, or two that overlap.
+/// Faults that overlap. Without any, payments just flow for a while.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Episode {
     /// Each with the time that passes after it.
     pub faults: Vec<(Fault, Duration)>,
-    /// Whether the repair waits until payments have resumed without it. Otherwise it may fall into a failover.
+    /// Whether the repair waits until payments have resumed without it or, in an outage, until the node must have
+    /// reported that. Otherwise the repair may fall into a failover.
     pub is_held: bool,
     /// Whether the run waits for evidence that each fault has hurt. In a random pair, one may hide the other.
     pub must_hurt: bool,
@@ -83,7 +96,24 @@ impl Group {
             Self::Bitcoinds => vec![],
             Self::Database | Self::Guard => vec![towards(self), FillDisk],
         };
-        [vec![Kill, Stop, Freeze, Vanish, Mute(None), Deafen], own].concat()
+        [vec![Kill, Stop, Freeze, Vanish, Mute(None), Deafen], own, self.stalls()].concat()
+    }
+
+    fn stalls(self) -> Vec<Harm> {
+        use Harm::*;
+        match self {
+            Self::Replicas => {
+                let threads = ["commit", "ldk-events", "ldk-messages", "holdfast-peers", "signer-client"];
+                let links = [Self::Signers, Self::Fronts, Self::Bitcoinds].map(StallLink);
+                [&threads.map(StallThread)[..], &links, &[StallLog, StallResolver, SlowDown]].concat()
+            }
+            Self::Signers => {
+                vec![StallThread("guard-writer"), StallLink(Self::Replicas), StallLog, StallDisk, SlowDown]
+            }
+            Self::Fronts => vec![StallThread("tokio"), StallLink(Self::Replicas), StallLog, StallResolver, SlowDown],
+            Self::Bitcoinds => vec![SlowDown],
+            Self::Database | Self::Guard => vec![StallDisk],
+        }
     }
 }
 
@@ -95,9 +125,41 @@ impl Fault {
         !matches!(
             self,
             Self::Part(_, Victim::All, _)
-                | Self::Part(_, Victim::Busy, Harm::FillDisk)
+                | Self::Part(Group::Database | Group::Guard, Victim::Busy, Harm::FillDisk | Harm::StallDisk)
                 | Self::Part(Group::Replicas | Group::Signers, Victim::Busy, Harm::ShiftClock(_))
         )
+    }
+
+    /// Whether the timers of other software decide the pause, so that P10's deadline does not apply. Patroni waits for the
+    /// lease of a silent primary. An LDK peer refuses a new connection until its ping to a silent front has timed out.
+    pub fn waits_for_others(self) -> bool {
+        match self {
+            Self::Part(Group::Database | Group::Guard, victim, harm) => {
+                victim != Victim::Spare && !matches!(harm, Harm::Kill | Harm::Stop)
+            }
+            Self::Part(Group::Fronts, _, Harm::Freeze | Harm::Vanish | Harm::Mute(None) | Harm::Deafen) => true,
+            _ => false,
+        }
+    }
+
+    /// Whether every program must keep running through it, so that the leader stays (P7).
+    pub fn is_mild(self) -> bool {
+        matches!(
+            self,
+            Self::Part(_, _, Harm::StallLog | Harm::StallResolver | Harm::SlowDown)
+                | Self::Part(Group::Signers, _, Harm::StallDisk)
+                | Self::Part(_, Victim::Spare, Harm::StallDisk)
+                | Self::Part(Group::Replicas, _, Harm::StallLink(Group::Signers | Group::Bitcoinds))
+        )
+    }
+
+    pub fn hangs_the_leader(self) -> bool {
+        matches!(self, Self::Part(Group::Replicas, _, Harm::StallThread(_)))
+    }
+
+    /// How long it takes to reach its full strength.
+    pub fn onset(self) -> Duration {
+        Duration::from_secs(if matches!(self, Self::Part(_, _, Harm::SlowDown)) { 6 } else { 0 })
     }
 
     pub fn is_jump(self) -> bool {
@@ -119,29 +181,50 @@ impl Fault {
             all.extend([Harm::Freeze, Harm::Vanish].map(|harm| Self::Part(group, Victim::Spare, harm)));
             all.push(Self::Part(group, Victim::All, Harm::Vanish));
         }
-        all.extend([Group::Database, Group::Guard].map(|group| Self::Part(group, Victim::Spare, Harm::FillDisk)));
+        for group in [Group::Database, Group::Guard] {
+            all.extend([Harm::FillDisk, Harm::StallDisk].map(|harm| Self::Part(group, Victim::Spare, harm)));
+        }
         all
     }
 }
 
 impl Episode {
-    /// The short run: a takeover, and then a full disk and a lost guard.
-    pub fn fixed() -> [Self; 2] {
+    /// The short run: stalls that must cause no takeover, a hang, two kills, and then a full disk and a lost guard.
+    pub fn fixed() -> [Self; 4] {
         let fault = |group, victim, harm| (Fault::Part(group, victim, harm), Duration::from_secs(1));
         let kills = [Group::Replicas, Group::Signers].map(|group| fault(group, Victim::Busy, Harm::Kill));
         let outages =
             [fault(Group::Database, Victim::Busy, Harm::FillDisk), fault(Group::Guard, Victim::All, Harm::Vanish)];
-        [(kills, false), (outages, true)].map(|(faults, must_hurt)| Self {
-            faults: faults.into(),
+        let mild = vec![
+            fault(Group::Replicas, Victim::Busy, Harm::StallLog),
+            fault(Group::Replicas, Victim::Busy, Harm::StallLink(Group::Bitcoinds)),
+            fault(Group::Database, Victim::Spare, Harm::StallDisk),
+            fault(Group::Signers, Victim::Busy, Harm::SlowDown),
+        ];
+        let hang = vec![
+            fault(Group::Fronts, Victim::Busy, Harm::StallResolver),
+            fault(Group::Replicas, Victim::Busy, Harm::StallThread("commit")),
+        ];
+        [(mild, false), (hang, false), (kills.into(), false), (outages.into(), true)].map(|(faults, must_hurt)| Self {
+            faults,
             is_held: true,
             must_hurt,
         })
     }
 
-    /// Each jump of a clock, once and alone.
-    pub fn clocks() -> impl Iterator<Item = Self> {
-        let jumps = Fault::all().into_iter().filter(|fault| fault.is_jump());
-        jumps.map(|fault| Self { faults: vec![(fault, Duration::from_secs(5))], is_held: true, must_hurt: false })
+    /// Plays some faults once and alone: `clocks`, `stalls`, or those whose description has one of these texts, which
+    /// commas separate.
+    pub fn only(choice: &str) -> impl Iterator<Item = Self> {
+        let chosen = Fault::all().into_iter().filter(move |fault| match choice {
+            "clocks" => fault.is_jump(),
+            "stalls" => matches!(fault, Fault::Part(group, _, harm) if group.stalls().contains(harm)),
+            texts => texts.split(',').any(|text| fault.to_string().contains(text)),
+        });
+        chosen.map(|fault| Self { faults: vec![(fault, Duration::from_secs(5))], is_held: true, must_hurt: false })
+    }
+
+    pub fn calm() -> Self {
+        Self { faults: Vec::new(), is_held: true, must_hurt: false }
     }
 
     pub fn is_survivable(&self) -> bool {
@@ -166,8 +249,9 @@ impl Iterator for Schedule {
         }
         let mut faults = vec![(deck.pop()?, Duration::from_millis(random.u64(500..4_000)))];
         if random.bool() {
-            let others: Vec<_> =
-                Fault::all().into_iter().filter(|other| other.group() != faults[0].0.group()).collect();
+            // After the first fault, the victim may no longer lead, and so lack the thread that should hang.
+            let fits = |other: &Fault| other.group() != faults[0].0.group() && !other.hangs_the_leader();
+            let others: Vec<_> = Fault::all().into_iter().filter(fits).collect();
             faults.push((random.choice(others)?, Duration::ZERO));
         }
         faults.last_mut()?.1 += Duration::from_millis(random.u64(1_000..12_000));
@@ -204,6 +288,12 @@ impl fmt::Display for Fault {
             Harm::Mute(None) => write!(f, "{who} cannot send"),
             Harm::Mute(Some(others)) => write!(f, "{who} cannot send to the {others}"),
             Harm::Deafen => write!(f, "{who} cannot receive"),
+            Harm::StallLink(other) => write!(f, "{who} cannot send to the busy one of the {other}"),
+            Harm::StallThread(name) => write!(f, "the thread {name} of {who} hangs"),
+            Harm::StallLog => write!(f, "nobody reads the log of {who}"),
+            Harm::StallDisk => write!(f, "the disk of {who} stalls"),
+            Harm::StallResolver => write!(f, "the resolver of {who} is silent"),
+            Harm::SlowDown => write!(f, "{who} slows down"),
             Harm::FillDisk => write!(f, "{who} has a full disk"),
             Harm::ShiftClock(seconds) => write!(f, "the clock of {who} jumps by {seconds} s"),
         }

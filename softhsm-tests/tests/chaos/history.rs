@@ -11,8 +11,19 @@ use serde_json::Value;
 
 use crate::chaos::{faults::Fault, finals::States};
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// The fixed faults of `make test`, which must also pass on a loaded machine.
+    Short,
+    /// Faults on an otherwise idle machine, where pauses must meet P10's deadline.
+    Timed,
+    /// No faults, on a machine with any load.
+    Calm,
+}
+
 #[derive(Clone)]
 pub struct History {
+    pub mode: Mode,
     pub began: Instant,
     /// When the payers were told to stop.
     pub ended: Duration,
@@ -22,6 +33,8 @@ pub struct History {
     /// The payer and the payee of each lane.
     pub lanes: Vec<(String, String)>,
     pub sent: Vec<Sent>,
+    /// From question to answer, each time that the node claimed to be well. The run asks during outages.
+    pub claims: Vec<Range<Duration>>,
     pub states: States,
     /// What kept the run from going on, or from reading the records.
     pub errors: Vec<String>,
@@ -68,6 +81,12 @@ impl History {
         gap.end.saturating_sub(repaired.unwrap_or_default().max(gap.start))
     }
 
+    /// The longest gap of any lane that overlaps `time`.
+    pub fn longest_pause(&self, time: &Range<Duration>) -> Duration {
+        let during = self.gaps().into_values().flatten().filter(|gap| overlap(gap, time));
+        during.map(|gap| gap.end - gap.start).max().unwrap_or_default()
+    }
+
     pub fn totals(&self) -> String {
         let succeeded = self.sent.iter().filter(|sent| sent.outcome.is_success()).count();
         let longest = self.gaps().values().flatten().map(|gap| self.unexcused(gap)).max().unwrap_or_default();
@@ -79,4 +98,8 @@ impl History {
             self.sent.len() - succeeded,
         )
     }
+}
+
+pub fn overlap(one: &Range<Duration>, other: &Range<Duration>) -> bool {
+    one.start < other.end && other.start < one.end
 }

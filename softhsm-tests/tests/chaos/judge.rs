@@ -1,17 +1,23 @@
 //! Checks a history. Each violation begins with the name of the invariant.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use anyhow::{Result, bail, ensure};
 use holdfast_softhsm_tests::signers::check_journal;
 
-use crate::chaos::history::{History, Records};
+use crate::chaos::history::{History, Mode, Records, overlap};
 
 /// Whenever enough parts are healthy, each lane pays within this time.
 pub const RESUMES: Duration = Duration::from_secs(60);
+/// The deadline of P10, for payments to flow again and for the node to report an outage.
+pub const PROMISED: Duration = Duration::from_secs(15);
 
 pub fn judge(history: &History) -> Vec<String> {
     let mut verdicts = vec![("run", run(history)), ("progress", progress(history))];
+    verdicts.push(("stability", stability(history)));
+    if history.mode == Mode::Timed {
+        verdicts.extend([("pauses", pauses(history)), ("health", health(history))]);
+    }
     verdicts.push(("finality", none("changed final states", &history.states.reversed())));
     if let Some(records) = &history.records {
         verdicts.extend([
@@ -28,7 +34,7 @@ pub fn judge(history: &History) -> Vec<String> {
 /// A run without faults or payments proves nothing.
 fn run(history: &History) -> Result<()> {
     none("errors", &history.errors)?;
-    ensure!(!history.strikes.is_empty(), "there was no fault");
+    ensure!(history.mode == Mode::Calm || !history.strikes.is_empty(), "there was no fault");
     let paid = history.records.as_ref().is_some_and(|records| !records.books.payments.is_empty());
     ensure!(paid, "the books have no payment");
     Ok(())
@@ -39,6 +45,54 @@ fn progress(history: &History) -> Result<()> {
         if let Some(gap) = gaps.iter().find(|gap| history.unexcused(gap) > RESUMES) {
             bail!("{from} did not pay {to} in {gap:.0?}, although enough parts were healthy");
         }
+    }
+    Ok(())
+}
+
+/// P10: if healthy parts are enough to pay, payments flow again in time. That counts from the latest fault, or from the
+/// end of an outage.
+fn pauses(history: &History) -> Result<()> {
+    let mut late = Vec::new();
+    for ((from, to), gaps) in history.gaps() {
+        for gap in gaps {
+            let mut strikes = history.strikes.iter().filter(|strike| overlap(&strike.time, &gap));
+            let began = strikes.clone().map(|strike| strike.time.start).fold(gap.start, Duration::max);
+            let pause = history.unexcused(&(began..gap.end));
+            if pause > PROMISED && !strikes.any(|strike| strike.fault.waits_for_others()) {
+                late.push(format!("{from} did not pay {to} for {pause:.1?}, until {:.0?}", gap.end));
+            }
+        }
+    }
+    none("enough parts were healthy", &late)
+}
+
+/// P10: while payments cannot flow, the node says so.
+fn health(history: &History) -> Result<()> {
+    let gaps: Vec<_> = history.gaps().into_values().flatten().collect();
+    let mut untrue = Vec::new();
+    for outage in history.strikes.iter().filter(|strike| !strike.fault.is_survivable()) {
+        let is_untrue = |claim: &&Range<Duration>| {
+            let has_lasted = |time: &Range<Duration>| time.start + PROMISED <= claim.start && claim.end <= time.end;
+            has_lasted(&outage.time) && gaps.iter().any(has_lasted)
+        };
+        let first = history.claims.iter().find(is_untrue);
+        untrue.extend(first.map(|claim| format!("at {:.0?}, when {}", claim.start, outage.fault)));
+    }
+    none("payments stood still, and the node claimed to be well", &untrue)
+}
+
+/// P7: without a fault that calls for it, no program ends, and no standby takes over.
+fn stability(history: &History) -> Result<()> {
+    for (at, ended) in &history.restarts {
+        // The faults of an episode are repaired together.
+        let repair = history.strikes.iter().rfind(|strike| strike.time.start <= *at).map(|strike| strike.time.end);
+        let mut episode = history.strikes.iter().filter(|strike| Some(strike.time.end) == repair);
+        ensure!(episode.any(|strike| !strike.fault.is_mild()), "at {at:.0?}, {ended} without need");
+    }
+    if let Some(Records { commits, .. }) = &history.records
+        && history.strikes.iter().all(|strike| strike.fault.is_mild())
+    {
+        ensure!(commits.windows(2).all(|pair| pair[0].0 == pair[1].0), "there was a takeover");
     }
     Ok(())
 }

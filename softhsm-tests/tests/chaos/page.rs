@@ -80,11 +80,9 @@ fn bar(row: usize, at: Duration, lasts: Duration, class: &str, title: &str) -> S
 }
 
 fn table(history: &History) -> String {
-    let gaps: Vec<_> = history.gaps().into_values().flatten().collect();
     let mut table = "<table><tr><th>at<th>fault<th>where<th>repaired after<th>longest pause of a lane".to_owned();
     for strike in &history.strikes {
-        let during = gaps.iter().filter(|gap| gap.start < strike.time.end && gap.end > strike.time.start);
-        let pause = during.map(|gap| gap.end - gap.start).max().unwrap_or_default().as_secs_f64();
+        let pause = history.longest_pause(&strike.time).as_secs_f64();
         let (at, lasts) = (strike.time.start.as_secs(), (strike.time.end - strike.time.start).as_secs());
         let (fault, victims) = (strike.fault, escape(&strike.victims));
         table += &format!("<tr><td>{}:{:02}<td>{fault}<td>{victims}<td>{lasts} s<td>{pause:.1} s\n", at / 60, at % 60);

@@ -1,10 +1,13 @@
 //! Violations that are planted into a real history, to show that the judge finds them.
 
+use std::time::Duration;
+
 use holdfast_local::books::Booked;
 use serde_json::{Value, json};
 
 use crate::chaos::{
-    history::{History, Records},
+    faults::{Fault, Group, Harm, Victim},
+    history::{History, Mode, Records, Strike},
     judge::{RESUMES, judge},
 };
 
@@ -12,12 +15,26 @@ type Plant = fn(&mut History);
 
 /// `history` must be free of violations.
 pub fn all_are_found(history: &History) {
-    let plants: [(&str, &str, Plant); 18] = [
+    let plants: [(&str, &str, Plant); 22] = [
         ("run", "no fault", |history| history.strikes.clear()),
         ("run", "no payment", |history| records(history).books.payments.clear()),
         ("progress", "alice did not pay bob", |history| {
             history.ended += RESUMES * 2;
             history.lanes.retain(|(from, to)| from == "alice" && to == "bob");
+        }),
+        ("pauses", "for 16.0s", |history| stand_still(history, Victim::Busy, Harm::Kill)),
+        ("health", "each of the signers is killed", |history| {
+            stand_still(history, Victim::All, Harm::Kill);
+            history.claims.push(history.ended..history.ended);
+        }),
+        ("stability", "without need", |history| {
+            stand_still(history, Victim::Busy, Harm::SlowDown);
+            history.restarts.push((history.ended, "the leader has ended".into()));
+        }),
+        ("stability", "a takeover", |history| {
+            history.strikes.clear();
+            history.restarts.clear();
+            records(history).commits.push((u64::MAX, 0));
         }),
         ("books", "must report", |history| success(history, "ours", "alice").ends.clear()),
         ("books", "must report", |history| success(history, "ours", "bob").ends = vec![false]),
@@ -38,12 +55,20 @@ pub fn all_are_found(history: &History) {
         ("panics", "panicked", |history| records(history).panics.push("thread 'main' panicked".into())),
     ];
     for (number, (invariant, says, plant)) in plants.into_iter().enumerate() {
-        let mut planted = history.clone();
+        let mut planted = History { mode: Mode::Timed, ..history.clone() };
         plant(&mut planted);
         let found = judge(&planted);
         let is_it = |violation: &String| violation.starts_with(invariant) && violation.contains(says);
         assert!(found.iter().any(is_it), "plant {number} must violate {invariant} with {says:?}, found {found:?}");
     }
+}
+
+/// Appends a fault of the signers, in which nobody pays for 16 seconds.
+fn stand_still(history: &mut History, victim: Victim, harm: Harm) {
+    let began = history.sent.iter().map(|sent| sent.ended - history.began).fold(history.ended, Duration::max);
+    history.ended = began + Duration::from_secs(16);
+    let fault = Fault::Part(Group::Signers, victim, harm);
+    history.strikes.push(Strike { fault, victims: String::new(), time: began..history.ended });
 }
 
 fn records(history: &mut History) -> &mut Records {

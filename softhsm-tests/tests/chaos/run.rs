@@ -16,8 +16,9 @@ use tokio::{sync::mpsc, time::sleep};
 use crate::chaos::{
     faults::{Episode, Group},
     finals::States,
-    history::{History, Records, Strike},
-    judge::RESUMES,
+    health::claims_to_be_well,
+    history::{History, Mode, Records, Strike},
+    judge::{PROMISED, RESUMES},
     world::World,
 };
 
@@ -25,6 +26,8 @@ use crate::chaos::{
 const PACE: Duration = Duration::from_millis(1500);
 /// How soon an ended program starts again, as in the units for systemd.
 const RESTART: Duration = Duration::from_secs(1);
+/// A second hang of a leader within five minutes starts the quarantine's search, which holds payments back on purpose.
+const BETWEEN_HANGS: Duration = Duration::from_secs(300);
 
 const RECORD_COMMITS: &str = "
     CREATE TABLE public.commits (id bigserial, term bigint, sequence bigint);
@@ -42,7 +45,7 @@ pub struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub async fn start(world: World<'a>) -> Result<Self> {
+    pub async fn start(world: World<'a>, mode: Mode) -> Result<Self> {
         let scene = world.scene;
         world.clusters[0].machines[0].run_with(&["sql"], RECORD_COMMITS)?;
         let before = scene.balances().await?;
@@ -51,12 +54,14 @@ impl<'a> Run<'a> {
             channels.map(|channel| channel.funding_txo.context("a funding output")).collect::<Result<_>>()?;
         let lanes = all_directions(scene.alice(), scene.bob());
         let history = History {
+            mode,
             began: Instant::now(),
             ended: Duration::ZERO,
             strikes: Vec::new(),
             restarts: Vec::new(),
             lanes: lanes.iter().map(|lane| (lane.from.name().into(), lane.to.name().into())).collect(),
             sent: Vec::new(),
+            claims: Vec::new(),
             states: States::default(),
             errors: Vec::new(),
             records: None,
@@ -71,6 +76,13 @@ impl<'a> Run<'a> {
         for episode in schedule {
             if self.now() >= time {
                 return;
+            }
+            let last_hang = self.history.strikes.iter().rfind(|strike| strike.fault.hangs_the_leader());
+            if let Some((fault, _)) = episode.faults.iter().find(|(fault, _)| fault.hangs_the_leader())
+                && last_hang.is_some_and(|hang| self.now() < hang.time.end + BETWEEN_HANGS)
+            {
+                println!("{:7.1?} left out, so soon after the last hang: {fault}", self.now());
+                continue;
             }
             if let Err(error) = self.play(&episode).await {
                 return self.history.errors.push(format!("{error:#}"));
@@ -97,13 +109,14 @@ impl<'a> Run<'a> {
         for (fault, _) in &episode.faults {
             aimed.push(self.world.aim(*fault).await?);
         }
+        let struck = self.now();
         let first = self.history.strikes.len();
         for (aimed, (fault, pause)) in aimed.iter().zip(&episode.faults) {
             let began = self.now();
             let victims = self.world.strike(aimed).await.with_context(|| fault.to_string())?;
             println!("{began:7.1?} {fault} ({victims})");
             self.history.strikes.push(Strike { fault: *fault, victims, time: began..began });
-            let until = Instant::now() + *pause;
+            let until = Instant::now() + fault.onset() + *pause;
             while Instant::now() < until || (episode.must_hurt && !self.world.is_hurt(aimed).await?) {
                 ensure!(until.elapsed() < RESUMES, "no part has noticed that {fault}");
                 self.tick().await?;
@@ -114,7 +127,7 @@ impl<'a> Run<'a> {
             self.history.states.observe(self.world.scene).await?;
         }
         // After a stall the repair still follows, so that the judge can read the books.
-        let held = if episode.is_held && episode.is_survivable() { self.all_lanes_pay().await } else { Ok(()) };
+        let held = if episode.is_held { self.hold(episode).await } else { Ok(()) };
         for aimed in &aimed {
             self.world.repair(aimed).await.with_context(|| format!("the repair after {}", aimed.fault))?;
         }
@@ -122,11 +135,49 @@ impl<'a> Run<'a> {
         println!("{repaired:7.1?} repaired");
         self.history.strikes[first..].iter_mut().for_each(|strike| strike.time.end = repaired);
         self.all_lanes_pay().await.context("after the repair")?;
-        println!("{:7.1?} all lanes pay", self.now());
+        println!(
+            "{:7.1?} all lanes pay, after a pause of {:.1?}",
+            self.now(),
+            self.history.longest_pause(&(struck..repaired))
+        );
         held.context("before the repair")?;
         self.recover(aimed.iter().map(|aimed| aimed.fault.group())).await?;
         self.history.states.observe(self.world.scene).await?;
         self.world.mine().await
+    }
+
+    async fn hold(&mut self, episode: &Episode) -> Result<()> {
+        if episode.faults.is_empty() {
+            return self.tick_until(self.now() + Duration::from_secs(30)).await;
+        }
+        if episode.is_survivable() {
+            return self.all_lanes_pay().await;
+        }
+        let struck = self.history.strikes.last().context("a fault")?.time.start;
+        if episode.must_hurt {
+            while claims_to_be_well(self.world.scene).await {
+                ensure!(self.now() < struck + RESUMES, "the node reports no outage");
+                self.tick().await?;
+            }
+            return Ok(());
+        }
+        // Payments in flight may still have ended just after the fault.
+        self.tick_until(struck + PROMISED + PACE).await?;
+        for _ in 0..3 {
+            let asked = self.now();
+            if claims_to_be_well(self.world.scene).await {
+                self.history.claims.push(asked..self.now());
+            }
+            self.tick().await?;
+        }
+        Ok(())
+    }
+
+    async fn tick_until(&mut self, time: Duration) -> Result<()> {
+        while self.now() < time {
+            self.tick().await?;
+        }
+        Ok(())
     }
 
     /// Waits for the groups that were hit, and for the replicas, which may have ended because of that.

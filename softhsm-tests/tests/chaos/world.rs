@@ -11,11 +11,15 @@ use holdfast_local::{
 use holdfast_softhsm_tests::{
     Scene,
     cluster::{Cluster, Layout, PATIENCE},
+    stalls::Stall,
 };
 use rustix::process::Signal;
 use tokio::task::block_in_place;
 
-use crate::chaos::faults::{Fault, Group, Harm, Victim};
+use crate::chaos::{
+    faults::{Fault, Group, Harm, Victim},
+    surroundings::Surroundings,
+};
 
 /// In sat/vB. After the first spike, mempools stay full at the floor.
 const CALM: u64 = 25;
@@ -26,12 +30,16 @@ pub struct World<'a> {
     /// The node's, and the guard's.
     pub clusters: &'a mut [Cluster; 2],
     market: Market<'a>,
+    surroundings: Surroundings,
+    stalls: Vec<(Fault, Stall)>,
 }
 
 /// A fault, with the indices of its victims in their group.
 pub struct Aimed {
     pub fault: Fault,
     victims: Vec<usize>,
+    /// The addresses to which the victims can no longer send.
+    cut_off: Vec<Ipv4Addr>,
 }
 
 /// A signer, replica, front or bitcoind.
@@ -43,7 +51,7 @@ struct Program<'a> {
 }
 
 impl<'a> World<'a> {
-    pub async fn start() -> Result<(Scene, [Cluster; 2])> {
+    pub async fn start() -> Result<(Scene, [Cluster; 2], Surroundings)> {
         let builder = Deployment::builder().replicas(3).signers(2).fronts(2).bitcoinds(2).isolated();
         let builder = builder.counterparties(&["alice", "bob"]).in_memory(&["alice", "bob"]).default_allowance();
         let scene = Scene::install(builder.protected().durable(false), Programs::find()?).await?;
@@ -55,36 +63,49 @@ impl<'a> World<'a> {
             cluster.serve(&scene).await?;
         }
         scene.create_keys().await?;
+        let surroundings = Surroundings::set_up(&scene).await?;
         scene.start_holdfast().await?;
-        Ok((scene.open_channels().await?, clusters))
+        Ok((scene.open_channels().await?, clusters, surroundings))
     }
 
-    pub async fn new(scene: &'a Scene, clusters: &'a mut [Cluster; 2]) -> Result<Self> {
+    pub async fn new(scene: &'a Scene, clusters: &'a mut [Cluster; 2], surroundings: Surroundings) -> Result<Self> {
         let market = Market::open(scene, 2).await?;
         scene.synced().await?;
-        Ok(Self { scene, clusters, market })
+        Ok(Self { scene, clusters, market, surroundings, stalls: Vec::new() })
     }
 
     /// Chooses the victims, while all parts are healthy and payments flow.
     pub async fn aim(&self, fault: Fault) -> Result<Aimed> {
-        let Fault::Part(group, victim, _) = fault else { return Ok(Aimed { fault, victims: Vec::new() }) };
-        let scene = self.scene;
-        let index =
-            |name: &str| self.programs(group).iter().position(|one| one.process.name() == name).context("a name");
-        let busy = match group {
-            Group::Replicas => index(scene.leader().await?.0.name())?,
-            Group::Signers => index(scene.busy_signer().await?.name())?,
-            Group::Fronts => index(scene.front_of(scene.alice().node_id()).await?.name())?,
-            Group::Bitcoinds => 0,
-            Group::Database | Group::Guard => self.clusters[usize::from(group == Group::Guard)].healthy().await?,
+        let Fault::Part(group, victim, harm) = fault else {
+            return Ok(Aimed { fault, victims: Vec::new(), cut_off: Vec::new() });
         };
+        let busy = self.busy(group).await?;
         let size = self.hosts(group).len();
         let victims = match victim {
             Victim::Busy => vec![busy],
             Victim::Spare => vec![(busy + 1) % size],
             Victim::All => (0..size).collect(),
         };
-        Ok(Aimed { fault, victims })
+        let cut_off = match harm {
+            Harm::Mute(Some(others)) => self.addresses(others),
+            Harm::StallLink(others) => vec![self.addresses(others)[self.busy(others).await?]],
+            Harm::StallResolver => vec![self.surroundings.resolver],
+            _ => Vec::new(),
+        };
+        Ok(Aimed { fault, victims, cut_off })
+    }
+
+    async fn busy(&self, group: Group) -> Result<usize> {
+        let scene = self.scene;
+        let index =
+            |name: &str| self.programs(group).iter().position(|one| one.process.name() == name).context("a name");
+        Ok(match group {
+            Group::Replicas => index(scene.leader().await?.0.name())?,
+            Group::Signers => index(scene.busy_signer().await?.name())?,
+            Group::Fronts => index(scene.front_of(scene.alice().node_id()).await?.name())?,
+            Group::Bitcoinds => 0,
+            Group::Database | Group::Guard => self.clusters[usize::from(group == Group::Guard)].healthy().await?,
+        })
     }
 
     /// Returns whom it has hit.
@@ -104,16 +125,34 @@ impl<'a> World<'a> {
             match harm {
                 Harm::Vanish => host.mute().and_then(|()| host.deafen())?,
                 Harm::Mute(None) => host.mute()?,
-                Harm::Mute(Some(others)) => host.mute_towards(&self.addresses(others))?,
                 Harm::Deafen => host.deafen()?,
-                _ => {}
+                _ => host.mute_towards(&aimed.cut_off)?,
             }
+            let stall = self.stall(group, index, harm).await?;
+            self.stalls.extend(stall.map(|stall| (aimed.fault, stall)));
             names.push(block_in_place(|| match group {
                 Group::Database | Group::Guard => self.strike_machine(group, index, harm),
                 _ => self.programs(group)[index].strike(harm),
             })?);
         }
         Ok(names.join(", "))
+    }
+
+    async fn stall(&self, group: Group, index: usize, harm: Harm) -> Result<Option<Stall>> {
+        let process = || self.programs(group)[index].process;
+        let stall = match (group, harm) {
+            (Group::Database | Group::Guard, Harm::StallDisk) => {
+                let machine = &self.clusters[usize::from(group == Group::Guard)].machines[index];
+                return Stall::disk(&machine.postgres_pids()).await.map(Some);
+            }
+            (_, Harm::StallDisk) => Stall::disk(process().pid().as_slice()).await,
+            (_, Harm::StallThread(name)) => Stall::thread(process(), name).await,
+            (_, Harm::StallLog) => self.surroundings.logs[process().name()].stall(),
+            (_, Harm::SlowDown) => Stall::slow_down(process()),
+            _ => return Ok(None),
+        };
+        // The other fault of a pair may have ended it just now.
+        if process().is_running() { stall.map(Some) } else { Ok(None) }
     }
 
     /// Whether the parts themselves report the fault.
@@ -132,6 +171,7 @@ impl<'a> World<'a> {
 
     pub async fn repair(&mut self, aimed: &Aimed) -> Result<()> {
         let Fault::Part(group, _, harm) = aimed.fault else { return self.market.ease(CALM).await };
+        self.stalls.retain(|(fault, _)| *fault != aimed.fault);
         for &index in &aimed.victims {
             self.hosts(group)[index].mend_network()?;
             match group {
@@ -193,7 +233,7 @@ impl<'a> World<'a> {
             Harm::Vanish => machine.power_off(),
             Harm::FillDisk => machine.host.fill_disk(&machine.disk())?,
             Harm::ShiftClock(_) => bail!("a database machine has no clock of its own"),
-            Harm::Mute(_) | Harm::Deafen => {}
+            _ => {}
         }
         Ok(machine.name.clone())
     }
@@ -260,7 +300,7 @@ impl Program<'_> {
             Harm::Freeze => process.freeze().or_else(|_| process.start().and_then(|()| process.freeze()))?,
             Harm::ShiftClock(seconds) => self.shift_clock(seconds)?,
             Harm::FillDisk => bail!("{} has no disk of its own", process.name()),
-            Harm::Mute(_) | Harm::Deafen => {}
+            _ => {}
         }
         Ok(process.name().to_owned())
     }

@@ -3,6 +3,7 @@
 mod cut_off;
 mod frozen;
 mod handover;
+mod hangs;
 mod kill;
 mod lost_answers;
 mod warm;

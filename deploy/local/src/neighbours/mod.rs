@@ -2,6 +2,7 @@
 
 pub mod bitcoind;
 pub mod counterparty;
+pub mod dns;
 pub mod moto;
 pub mod postgres;
 pub mod rapid_sync;

@@ -98,6 +98,12 @@ impl Host {
         namespace.deliver_to(INSIDE)
     }
 
+    /// Makes this address its only name server.
+    pub fn use_resolver(&self, ip: Ipv4Addr) -> Result<()> {
+        let file = "/dev/shm/resolv.conf";
+        self.isolated()?.run(&format!("echo 'nameserver {ip}' >{file}; mount --bind {file} /etc/resolv.conf"))
+    }
+
     /// Gives it an empty disk at this folder. Only programs on this host see the files.
     pub fn mount_disk(&self, folder: &Path) -> Result<()> {
         fs::create_dir_all(folder)?;

@@ -4,7 +4,7 @@ use std::{
     fmt,
     fs::{self, File, OpenOptions},
     io::{Read, Seek, SeekFrom},
-    os::unix::process::CommandExt,
+    os::{fd::OwnedFd, unix::process::CommandExt},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     sync::{Mutex, MutexGuard, OnceLock, PoisonError, mpsc},
@@ -22,6 +22,7 @@ pub struct Process {
     name: String,
     launch: Launch,
     log: PathBuf,
+    redirected: OnceLock<OwnedFd>,
     child: Mutex<Option<Child>>,
 }
 
@@ -39,7 +40,7 @@ impl Process {
     /// Does not start it yet. Its output is appended to `<logs>/<name>.log`.
     pub fn new(name: &str, launch: Launch, logs: &Path) -> Self {
         let log = logs.join(format!("{name}.log"));
-        Self { name: name.to_owned(), launch, log, child: Mutex::new(None) }
+        Self { name: name.to_owned(), launch, log, redirected: OnceLock::new(), child: Mutex::new(None) }
     }
 
     pub fn name(&self) -> &str {
@@ -50,6 +51,15 @@ impl Process {
         &self.log
     }
 
+    pub fn launch(&self) -> &Launch {
+        &self.launch
+    }
+
+    /// From its next start on, its output goes here instead of to its log. Only the first call counts.
+    pub fn redirect(&self, output: OwnedFd) {
+        self.redirected.get_or_init(|| output);
+    }
+
     pub fn start(&self) -> Result<()> {
         let mut child = self.child();
         if let Some(running) = child.as_mut()
@@ -57,7 +67,10 @@ impl Process {
         {
             bail!("{} is already running", self.name);
         }
-        let output = OpenOptions::new().create(true).append(true).open(&self.log)?;
+        let output = match self.redirected.get() {
+            Some(output) => output.try_clone()?,
+            None => OpenOptions::new().create(true).append(true).open(&self.log)?.into(),
+        };
         let mut command = self.launch.command();
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         *child = Some(spawn(command).with_context(|| format!("starting {}", self.name))?);

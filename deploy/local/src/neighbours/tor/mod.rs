@@ -3,7 +3,6 @@
 //! tests.
 
 mod client;
-mod dns;
 
 use std::{
     fs,
@@ -22,8 +21,8 @@ use crate::{
     wait::{Probe, wait_for},
 };
 
+use super::dns::{self, DnsServer};
 pub use client::{Forward, Tor};
-use dns::DnsServer;
 
 /// Authorities vote on the consensus, which takes more than one.
 const AUTHORITIES: usize = 3;
@@ -95,7 +94,7 @@ impl TorNetwork {
         let lines = try_join_all(authorities.iter().map(Relay::become_authority)).await?;
         fs::write(&defaults, format!("{TESTING}{}", lines.concat()))?;
 
-        let dns = DnsServer::start().await?;
+        let dns = DnsServer::start(([127, 0, 0, 1], 0).into()).await?;
         let resolver = folder.join("resolv.conf");
         fs::write(&resolver, format!("nameserver {}\n", dns.address()))?;
         for relay in authorities {

@@ -1,4 +1,4 @@
-//! A small DNS server for the exits.
+//! A small DNS server for Tor's exits, and for isolated hosts.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -19,8 +19,8 @@ pub struct DnsServer {
 }
 
 impl DnsServer {
-    pub async fn start() -> Result<Self> {
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    pub async fn start(address: SocketAddr) -> Result<Self> {
+        let socket = UdpSocket::bind(address).await?;
         let address = socket.local_addr()?;
         let asked = Arc::<Mutex<Vec<String>>>::default();
         let written = asked.clone();
@@ -53,6 +53,8 @@ impl Drop for DnsServer {
 }
 
 /// Parses a query and answers it (RFC 1035): 127.0.0.1 for every name below [`DOMAIN`], "no such name" for others.
+/// A name such as `127.0.0.2.holdfast.test` has that address instead.
+///
 /// Returns the name in lower case as well. The answer repeats the question byte by byte, because Tor changes the case
 /// of letters at random and checks that they come back.
 fn answer(query: &[u8]) -> Option<(String, Vec<u8>)> {
@@ -80,7 +82,8 @@ fn answer(query: &[u8]) -> Option<(String, Vec<u8>)> {
     if has_address {
         // The name of the question, type A, class IN, valid for 60 seconds.
         reply.extend([0xc0, HEADER as u8, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]);
-        reply.extend(Ipv4Addr::LOCALHOST.octets());
+        let address = name.trim_end_matches(DOMAIN).trim_end_matches('.').parse().unwrap_or(Ipv4Addr::LOCALHOST);
+        reply.extend(address.octets());
     }
     Some((name, reply))
 }
