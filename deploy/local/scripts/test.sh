@@ -7,7 +7,7 @@ set -euo pipefail
 
 readonly PACKAGE=cargo-nextest-0.9.132-hb17b654_0:a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1b7ade0e45a1
 readonly NEED_ROOT=(chaos::p2_ confinement::memory:: keys_stay::memory:: operators::init:: takeovers::cut_off::
-  the_doctor_finds_wrong_clocks day::p9_ a_sealed_signer_keeps_its_address)
+  takeovers::hangs:: the_doctor_finds_wrong_clocks day::p9_ a_sealed_signer_keeps_its_address)
 
 skipped=() notes=
 skip() { # skip <reason> <test>...
