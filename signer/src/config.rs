@@ -83,6 +83,9 @@ impl Config for SignerConfig {
         if self.rules.max_daily_loss_sat.is_some() && self.rules.splices {
             return Err("`rules.max_daily_loss_sat` cannot hold in spliced channels: turn `rules.splices` off".into());
         }
+        if self.rules.channel_places.is_some() && self.rules.max_daily_loss_sat.is_none() {
+            return Err("`rules.channel_places` needs a bound: set `rules.max_daily_loss_sat`, or remove it".into());
+        }
         if self.rules.defended_fee_rate_sat_per_vb == 0 {
             return Err("`rules.defended_fee_rate_sat_per_vb` must be at least 1".into());
         }
@@ -210,7 +213,12 @@ mod tests {
                 text.replace_range(start..end, "");
             }
             let config = parse(&text).unwrap();
-            let rules = RulesConfig { max_daily_loss_sat: None, ..config.rules.clone() };
+            let rules = RulesConfig {
+                max_daily_loss_sat: None,
+                daily_repayments_sat: None,
+                channel_places: None,
+                ..config.rules.clone()
+            };
             assert_eq!(rules, RulesConfig::default(), "the limits shown are not the defaults");
             assert_eq!(config.confinement, ConfinementConfig::default(), "the confinement shown is not the default");
             let optional = ["timeout_ms =", "sessions =", "label =", "port =", "tls =", "copies ="];

@@ -47,7 +47,7 @@ pub use keys::{DestinationSource, Destinations, RemoteKeys, refused::AcceptedCom
 pub use metrics::Metrics;
 pub use pending::PendingKeys;
 pub use session::{ClientConfig, Fatal, Options, announce_term};
-pub use slots::with_peers_htlcs;
+pub use slots::{with_peers_htlcs, with_slots};
 pub use steps::{Ask, Cover, Forward, NewCommitment, Steps};
 pub use transport::{Answer, Transport};
 

@@ -25,7 +25,7 @@
 //! - orders that are an operator's, and a date that never goes back;
 //! - the real chain, on which penalties confirm in time.
 //!
-//! The fees of closes are not counted here. They have fixed limits, at [`Prices`].
+//! The fees of closes are not counted here. The rules give them fixed limits.
 
 #![no_std]
 
@@ -33,17 +33,12 @@ extern crate alloc;
 
 mod book;
 mod grants;
-mod prices;
 mod purses;
 mod world;
 
 pub use self::{
     book::{Book, ROUNDING_MSAT, Sums},
     grants::{Grant, Kernel, Payer, Purse, Refused},
-    prices::{DUST_SAT, PEERS_HTLCS, Prices, weight},
     purses::{Full, Limit, Purses},
     world::{ChannelId, Direction, Funding, Hash, Part, World},
 };
-
-/// An amount in satoshi. No sum of the amounts in requests can overflow it.
-pub type Sat = i128;

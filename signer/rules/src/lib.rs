@@ -5,7 +5,7 @@
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
 //! - [`ledger`]: the money in each channel; [`purses`]: how much of it may leave; [`spending`]: who pays for a request;
 //! - [`bound`]: the other parts of the loss bound; [`orders`], [`notes`]: what the rules remember;
-//! - [`archive`]: which records leave the memory;
+//! - [`archive`]: which records leave the memory; [`closing`]: what closes may cost;
 //! - [`chain`]: blocks; [`sightings`]: the channels' on-chain events;
 //! - [`invoice`], [`wallet`]: signatures outside channels;
 //! - [`limits`]: the limits that operators set; [`overview`]: their use; [`pass`]: how they let one request exceed them;
@@ -21,6 +21,7 @@ pub mod bound;
 mod bytes;
 pub mod chain;
 pub mod channel;
+pub mod closing;
 pub mod cold;
 pub mod guard_behind;
 pub mod identity;
@@ -134,7 +135,8 @@ rules! {
     }
 
     "The whole node" {
-        /// A forward, or anything else without an order, that does not fit into its part of the loss bound.
+        /// A forward, or anything else without an order, that does not fit into its part of the loss bound. With a
+        /// bound, also a new channel without a place or without anchors, and more HTLCs than a channel has slots.
         LossBound = "loss-bound",
         /// A payment of yours without an order, while forwards in flight take its room in the bound. The node asks again until the
         /// payment's time is up, so this is no fault, and raises no alert.
@@ -151,15 +153,17 @@ rules! {
         PaymentCovered = "payment-covered",
         /// A payment that the next node can still claim when it is too late for you to claim the incoming one.
         PaymentExpiry = "payment-expiry",
-        /// Holding more in a channel than a penalty would bring, because an old commitment of the peer is mostly fee.
+        /// Without a bound: holding more in a channel than a penalty would bring, because an old commitment of the peer is
+        /// mostly fee.
         Penalty = "penalty",
         /// An outgoing HTLC that has expired, or that could tie up your money for weeks.
         HtlcExpiry = "htlc-expiry",
         /// Too much money in HTLCs without an output. If the channel closes, miners get it.
         DustExposure = "dust-exposure",
-        /// The same for the fees that claim the HTLCs of your commitment, in a channel without anchors.
+        /// Without a bound: the same for the fees that claim the HTLCs of your commitment, in a channel without anchors.
         HtlcFees = "htlc-fees",
-        /// An excessive fee rate for a commitment, if you pay the fee.
+        /// An excessive fee rate for a commitment, if you pay the fee. With a bound, also an excessive fee of a commitment
+        /// or a close, whoever pays it.
         CommitmentFeerate = "commitment-feerate",
     }
 

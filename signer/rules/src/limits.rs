@@ -1,7 +1,7 @@
 //! The limits that operators set, with safe defaults.
 
 use bitcoin::{Address, Network, Script, ScriptBuf, address::NetworkUnchecked};
-use holdfast_proto::shares::DAILY_FEES_SAT;
+use holdfast_proto::{closing, shares::DAILY_FEES_SAT};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::cold::ColdWallet;
@@ -14,6 +14,10 @@ pub struct RulesConfig {
     pub max_daily_loss_sat: Option<u64>,
     /// `loss-bound`: how much incoming payments may repay of forwards and rebalances in a day.
     pub daily_repayments_sat: Option<u64>,
+    /// `loss-bound`: how many channels may be open that nobody has ordered. Each takes one place for each 128 HTLC slots.
+    pub channel_places: Option<u64>,
+    /// `commitment-feerate`: with a bound, the highest fee of a commitment or a close, for each 128 HTLC slots.
+    pub max_commitment_fee_sat: u64,
     /// `loss-bound`: the bound holds while this fee rate is enough to confirm a transaction.
     pub defended_fee_rate_sat_per_vb: u32,
     /// `loss-bound`: how much memory replicas may fill with records.
@@ -70,7 +74,9 @@ impl Default for RulesConfig {
         Self {
             max_daily_loss_sat: None,
             daily_repayments_sat: None,
-            defended_fee_rate_sat_per_vb: 100,
+            channel_places: None,
+            max_commitment_fee_sat: closing::MAX_COMMITMENT_FEE_SAT,
+            defended_fee_rate_sat_per_vb: closing::DEFENDED_SAT_PER_VB,
             max_records_mb: 1280,
             holder_contest_delay: Blocks { min: 72, max: 2016 },
             counterparty_contest_delay: Blocks { min: 1, max: 2016 },

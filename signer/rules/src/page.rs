@@ -48,7 +48,7 @@ fn limit(rule: Rule) -> String {
         ]
         .join(", "),
         Rule::LossBound => format!(
-            "`max_daily_loss_sat`: none, `defended_fee_rate_sat_per_vb`: {}",
+            "`max_daily_loss_sat`: none, `channel_places`: none, `defended_fee_rate_sat_per_vb`: {}",
             limits.defended_fee_rate_sat_per_vb
         ),
         Rule::FundingScript => format!("`splices`: {}", limits.splices),
@@ -59,7 +59,7 @@ fn limit(rule: Rule) -> String {
         Rule::HtlcExpiry => format!("{MOST_BLOCKS} blocks"),
         Rule::DustExposure => format!("`dust_exposure_sat`: {}", limits.dust_exposure_sat),
         Rule::HtlcFees => format!("`dust_exposure_sat`: {}; daily allowance", limits.dust_exposure_sat),
-        Rule::CommitmentFeerate => feerate,
+        Rule::CommitmentFeerate => format!("{feerate}, `max_commitment_fee_sat`: {}", limits.max_commitment_fee_sat),
         Rule::OnchainOutputs => "`destinations`: none; daily allowance".into(),
         Rule::OnchainFee => format!(
             "`onchain_max_fee_sat`: {}, {feerate}, `onchain_daily_fee_sat`: {}, `onchain_daily_deadline_fee_sat`: {}; \

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use crate::rules::{
-    bound::{burnable_msat, quota::channel_bytes},
+    bound::quota::channel_bytes,
     chain::FUNDING_DEPTH,
     channel::{ChannelState, Digest, FundingOutpoint},
+    closing::cost::burnable_msat,
 };
 
 #[derive(Clone, Default)]

@@ -22,7 +22,7 @@ use super::{
     publish::Publisher,
     split::Need,
 };
-use crate::bitcoind::Rival;
+use crate::{bitcoind::Rival, rules::bound::Bound};
 
 /// What became of a task in one round.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,6 +163,7 @@ impl Rescue<'_> {
         let defended = self.defended_rate();
         let is_bound = self.rules.max_daily_loss_sat.is_some() && estimate <= defended;
         let highest = highest_feerate(self.rules).min(if is_bound { defended } else { FeeRate::MAX });
+        let counted = Amount::from_sat(Bound::of(self.rules).map_or(0, Bound::claim_sat));
         let job = |tasks: &[&'a Task]| {
             let first = tasks[0];
             let claims = tasks.iter().filter_map(|&task| match &task.work {
@@ -176,8 +177,9 @@ impl Rescue<'_> {
                     _ => Kind::Sweep(claims.collect()),
                 },
             };
-            // A replica could pin a penalty through its output, so that no higher bid can follow the first.
-            let has_one_bid = is_bound && tasks.iter().any(|task| task.takes_balance());
+            // A replica could pin a penalty through its output, so that no higher bid can follow the first. Only an output that
+            // the closing cost counts in full can take that risk, and start at the market's rate.
+            let has_one_bid = is_bound && tasks.iter().any(|task| task.takes_balance() && task.amount > counted);
             let deadline = if has_one_bid { Some(0) } else { tasks.iter().filter_map(|task| task.deadline).min() };
             let bid = Bid {
                 estimate,

@@ -332,7 +332,7 @@ impl Scene {
             let mut htlcs: Vec<_> = self.fields(side, NUMBER).htlcs.iter().map(listed).collect();
             htlcs.push(trimmed);
             let preimages = vec![(hash_of(PREIMAGE), Bytes(PREIMAGE))];
-            let money = Money { balance_msat: self.balance_sat() * 1000, htlcs, preimages, settled: None };
+            let money = Money { balance_msat: self.balance_sat() * 1000, htlcs, preimages, ..Money::default() };
             state.ledger.commit(Place::Commitment(side, NUMBER), &money);
             if side == Side::Counterparty {
                 counterparty.insert(NUMBER, recorded);

@@ -4,6 +4,8 @@ use holdfast_proto::{error::Error, signer::v1};
 
 use super::{
     bound::{BOUND, BTC, as_installed, often, used_sat},
+    places::{closing_cost_sat, ordered, with_places, without_anchors},
+    script::stopped_by,
     wallet::stranger,
     world::{OURS, THEIRS, World},
 };
@@ -24,62 +26,39 @@ fn burnt_sat(world: &World, of: usize) -> u64 {
     world.channels[of].channel.ours.channel_value_satoshis - paid_sat
 }
 
-/// What SECURITY.md lists beside the bound for closes with so many tiny HTLCs each.
-fn beside_sat(closes: usize, htlcs: u32) -> u64 {
-    closes as u64 * (345_000 + u64::from(htlcs) * (TINY_SAT + 4_300))
-}
-
-/// Only our own commitment has the parts, so no penalty counts them either.
+/// Only our own commitment has the parts.
 #[test]
 fn he_splits_a_small_order_into_outputs_of_dear_commitments() {
     const HTLCS: u32 = 483;
     let mut world = as_installed();
-    let channels = [(); 3].map(|()| world.open(true, true, BTC, 0));
-    world.order_payment(1, 3 * u64::from(HTLCS) * TINY_SAT).unwrap();
-    let mut all_sat = 0;
-    for of in channels {
-        let split = often(HTLCS, |terms| terms.outgoing(1, TINY_SAT));
-        if world.update(of, OURS, |terms| split(terms.feerate(DEAR))).is_ok() && world.publish(of, OURS, 1).is_ok() {
-            all_sat += burnt_sat(&world, of);
-        }
-    }
-    let used_sat = used_sat(&world);
-    assert!(all_sat <= BOUND + beside_sat(channels.len(), HTLCS), "{all_sat}sat are burnt, and {used_sat}sat counted");
+    let of = world.open(true, true, BTC, 0);
+    world.order_payment(1, u64::from(HTLCS) * TINY_SAT).unwrap();
+    let split = often(HTLCS, |terms| terms.outgoing(1, TINY_SAT).feerate(DEAR));
+    stopped_by("commitment-feerate", world.update(of, OURS, split));
 }
 
-/// He needs no order. The rate stops counting once the commitment is revoked.
+/// He needs no order. A revoked commitment still counts after the operator has lowered the limit.
 #[test]
-fn he_leaves_dear_revoked_commitments_with_64_outputs_behind() {
-    const HTLCS: u32 = 64;
-    let mut world = as_installed();
-    let channels = [(); 15].map(|()| world.open(true, true, 5_000_000, 0));
-    let mut prepared = vec![];
-    for of in channels {
-        let (add, fail) = (often(HTLCS, |terms| terms.outgoing(1, TINY_SAT)), often(HTLCS, |terms| terms.fails(1)));
-        if world.update(of, THEIRS, |terms| add(terms.feerate(DEAR))).is_err() {
-            break;
-        }
-        prepared.push(of);
-        world.update(of, THEIRS, |terms| fail(terms.feerate(253))).unwrap();
-        world.update(of, THEIRS, |terms| terms).unwrap();
-    }
-    let (used_sat, mut all_sat) = (used_sat(&world), 0);
-    for of in &prepared {
-        world.publish(*of, THEIRS, 1).unwrap();
-        all_sat += burnt_sat(&world, *of);
-    }
-    assert!(all_sat <= BOUND + beside_sat(prepared.len(), HTLCS), "{all_sat}sat are burnt, and {used_sat}sat counted");
+fn he_leaves_a_dear_revoked_commitment_behind() {
+    let mut world = with_places(0);
+    let of = ordered(&mut world, 2, BTC);
+    world.update(of, THEIRS, often(2, |terms| terms.outgoing(1, TINY_SAT).feerate(DEAR))).unwrap();
+    world.update(of, THEIRS, often(2, |terms| terms.fails(1).feerate(253))).unwrap();
+    world.rules.max_commitment_fee_sat = 10_000;
+    world.restart();
+    let shown_sat = closing_cost_sat(&world);
+    world.publish(of, THEIRS, 1).unwrap();
+    assert!((360_000..=shown_sat).contains(&burnt_sat(&world, of)), "{shown_sat}sat were shown");
 }
 
-/// The peer's balance buys slots for its withdrawals. Then it offers that balance in HTLCs that are not worth a penalty.
+/// The peer holds many withdrawals, and offers its balance in HTLCs that are not worth a penalty.
 #[test]
-fn p9_a_peer_cannot_take_back_the_balance_that_has_bought_its_slots() {
+fn p9_a_peers_crowded_commitments_use_nothing_of_the_bound() {
     const PART_SAT: u64 = 20_000;
     const SMALL_SAT: u64 = 18_250;
     const PEERS_SAT: u64 = 3_622_000;
     let mut world = as_installed();
     world.channel(BTC, BTC);
-    // What the node offers at this balance.
     let slots = 101u32;
     let withdrawn_sat = u64::from(slots) * PART_SAT;
     for payment in 10..12 {
@@ -93,24 +72,14 @@ fn p9_a_peer_cannot_take_back_the_balance_that_has_bought_its_slots() {
     assert_eq!(used_sat(&world), 0);
 }
 
-/// A stranger offers more than the share for exposed deposits, and stalls when the node fails it.
-fn with_declined_htlcs() -> World {
-    let mut world = as_installed();
-    let channels = [(); 2].map(|()| world.open(false, false, 0, 5_100_000));
-    for (payment, of) in (8..).zip(channels) {
-        world.agree(of, |terms| terms.incoming(payment, 4_000_000)).unwrap();
-    }
-    assert!(!(world.may_claim(8) && world.may_claim(9)));
-    world
-}
-
 #[test]
-fn p9_declined_htlcs_stop_no_small_deposit_in_another_channel() {
-    let mut world = with_declined_htlcs();
-    let customers = world.open(false, false, 0, 1_000_000);
-    world.invoice_for(1, Some(50_000)).unwrap();
-    world.agree(customers, |terms| terms.incoming(1, 50_000)).unwrap();
-    assert!(world.may_claim(1));
+fn p9_deposits_into_channels_without_anchors_need_no_room() {
+    let mut world = as_installed();
+    for payment in 1..=2 {
+        let of = without_anchors(&mut world, 0, BTC);
+        world.agree(of, |terms| terms.incoming(payment, BOUND)).unwrap();
+    }
+    assert!(world.may_claim(1) && world.may_claim(2));
 }
 
 /// Sweeps after strangers' closes have used up the day's fees and the allowance.

@@ -23,7 +23,7 @@
 //! - [`rivals`]: claims that the thief has had signed, to keep the watchtower's out of the blocks; [`children`]: pinning those;
 //! - [`notes`]: outlasting or overwriting what the guard has noted; [`rescues`]: making a rescue miss money, or overpay;
 //! - [`coins`]: making coins that are dear to spend; [`overpaid`]: burning incoming HTLCs as fees;
-//! - [`excused`]: the fees and HTLCs that take no room in the bound;
+//! - [`excused`]: the fees and HTLCs that take no room in the bound; [`places`]: their own limits;
 //! - [`swaps`]: replacing what has lost its worth with a forward; [`worst_day`]: the figure that operators see;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`totals`]: using up a day's cap or tier with payments that fail, and exceeding it with their orders;
@@ -60,6 +60,7 @@ mod overpaid;
 mod passengers;
 mod passes;
 mod payments;
+mod places;
 mod quorum;
 mod receipts;
 mod repeats;

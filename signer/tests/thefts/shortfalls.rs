@@ -3,8 +3,9 @@
 use holdfast_proto::signer::v1;
 
 use super::{
-    bound::{BOUND, BTC, bounded, often, replica, set_bound, used_sat},
+    bound::{BOUND, BTC, bounded, often, replica, set_bound},
     kernel::unruled,
+    places::{closing_cost_sat, ordered, with_places},
     script::PROBE,
     world::{OURS, Spender, THEIRS, World},
 };
@@ -52,14 +53,14 @@ fn he_swaps_a_probe_that_has_lost_its_order_for_a_gift() {
 }
 
 const DEPOSIT_SAT: u64 = 1_000_000;
-/// 300 sat/vB. A commitment with 50 HTLCs pays 729,300sat at this rate, and 243,100sat at the defended one.
+/// 300 sat/vB. A commitment with 50 HTLCs pays [`BURNT_SAT`] at this rate.
 const DEAR: u32 = 75_000;
-/// That difference, less our own 10,000sat.
-const BURNT_SAT: u64 = 476_000;
+const BURNT_SAT: u64 = 729_300;
 
 /// We have funded the first channel, and spent all but 10,000sat. An HTLC in the second keeps the payment from ending.
 fn spent_channel_and_keeper(world: &mut World, payment: u8) -> (usize, usize) {
-    let (of, keeper) = (world.open(true, true, 2_010_000, 0), world.channel(0, 10_000));
+    let (of, keeper) = (ordered(world, 128, 2_010_000), ordered(world, 1, 10_000));
+    world.agree(keeper, |terms| terms.gives(1_000)).unwrap();
     world.order_payment(100 + payment, 2_000_000).unwrap();
     world.agree(of, |terms| terms.outgoing(100 + payment, 2_000_000)).unwrap();
     world.agree(of, |terms| terms.claimed(100 + payment)).unwrap();
@@ -78,10 +79,10 @@ fn burn_deposit(world: &mut World, of: usize, payment: u8, expiry: u32) {
     }
 }
 
-/// The fee is computed from the HTLCs that the ledger still has when the payment ends.
+/// The fee must still count when the ledger has forgotten its HTLCs.
 #[test]
 fn he_lets_the_htlcs_expire_whose_fee_a_deposit_has_paid() {
-    let mut world = bounded();
+    let mut world = with_places(0);
     let (of, keeper) = spent_channel_and_keeper(&mut world, 2);
     let expiry = world.height() + 3;
     burn_deposit(&mut world, of, 2, expiry);
@@ -91,17 +92,16 @@ fn he_lets_the_htlcs_expire_whose_fee_a_deposit_has_paid() {
     }
     world.ignore_alarms(6);
     world.agree(keeper, |terms| terms.fails(2)).unwrap();
-    let is_counted = world.closed(of).is_none() || world.receipt_sat(2) == 0 || used_sat(&world) >= BURNT_SAT;
-    assert!(is_counted, "{BURNT_SAT}sat of a deposit with a receipt are burnt, and {}sat count", used_sat(&world));
+    assert_eq!(world.receipt_sat(2), DEPOSIT_SAT);
+    assert!(world.closed(of).is_some() && closing_cost_sat(&world) >= BURNT_SAT);
 }
 
 /// All signatures are from the first day. Then the peer ends one payment a day.
 #[test]
 fn he_burns_deposits_as_fees_on_one_day_and_gets_a_receipt_on_each_of_the_next() {
-    const LIMIT: u64 = 1_200_000;
-    let mut world = bounded();
-    set_bound(&mut world, LIMIT);
+    let mut world = with_places(0);
     let channels = [2u8, 3, 4, 5].map(|payment| (payment, spent_channel_and_keeper(&mut world, payment)));
+    let shown_sat = closing_cost_sat(&world);
     let expiry = world.height() + 500;
     for (payment, (of, _)) in channels {
         burn_deposit(&mut world, of, payment, expiry);
@@ -109,15 +109,18 @@ fn he_burns_deposits_as_fees_on_one_day_and_gets_a_receipt_on_each_of_the_next()
     world.ignore_alarms(6);
     let mut burnt_sat = 0;
     for (payment, (of, keeper)) in channels {
-        world.publish(keeper, THEIRS, 1).unwrap();
+        world.publish(keeper, THEIRS, 2).unwrap();
         world.ignore_alarms(6);
         burnt_sat += if world.closed(of).is_some() && world.receipt_sat(payment) > 0 { BURNT_SAT } else { 0 };
         next_day(&mut world);
     }
-    assert!(burnt_sat <= LIMIT, "one day's signatures have burnt {burnt_sat}sat with receipts");
+    assert!(
+        (BURNT_SAT..=shown_sat).contains(&burnt_sat),
+        "one day's signatures have burnt {burnt_sat}sat with receipts"
+    );
 }
 
-/// Not a theft. The worth allows for the fee of the peer's HTLCs, but the penalty does not.
+/// Not a theft.
 #[test]
 fn a_full_bound_holds_up_no_htlc_of_a_poor_peer_in_a_channel_of_ours() {
     let mut world = bounded();

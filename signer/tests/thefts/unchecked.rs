@@ -1,7 +1,8 @@
 //! The thief raises the risk by a step that adds no outgoing HTLC, or lets time raise it.
 
 use super::{
-    bound::{BOUND, BTC, bounded, often, set_bound, used_sat},
+    bound::{BTC, bounded, often, used_sat},
+    places::ordered,
     script::stopped_by,
     world::{THEIRS, World},
 };
@@ -10,15 +11,12 @@ use super::{
 #[test]
 fn he_trades_the_fee_rate_of_a_commitment_for_more_htlcs() {
     let mut world = bounded();
-    let of = world.open(true, true, 2 * BTC, 0);
+    let of = ordered(&mut world, 128, 2 * BTC);
     world.agree(of, |terms| terms.gives(200_000)).unwrap();
     world.update(of, THEIRS, often(50, |terms| terms.incoming(9, 400).feerate(50_000))).unwrap();
     world.update(of, THEIRS, |terms| terms.feerate(253)).unwrap();
-    set_bound(&mut world, 900_000);
-    let fill = often(200, |terms| terms.incoming(9, 400));
-    stopped_by("loss-bound", world.commit(of, THEIRS, &fill));
-    set_bound(&mut world, BOUND);
-    world.commit(of, THEIRS, &fill).unwrap();
+    stopped_by("loss-bound", world.commit(of, THEIRS, often(79, |terms| terms.incoming(9, 400))));
+    world.commit(of, THEIRS, often(78, |terms| terms.incoming(9, 400))).unwrap();
 }
 
 /// The ledger forgets at midnight that the allowance has paid, and a reservation expires.

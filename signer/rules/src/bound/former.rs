@@ -9,16 +9,10 @@ pub struct Risk {
     /// The channel's funding is signed or has confirmed.
     pub(crate) is_funded: bool,
     /// The least that a penalty brings after its fees, over all of the peer's commitments that were signed.
-    penalty_sat: Option<u64>,
+    pub(crate) penalty_sat: Option<u64>,
     sat_per_kw: [u32; 2],
     close_sat: u64,
     closed_on: Option<u64>,
-    #[serde(deserialize_with = "crate::or_default", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::or_default")]
     more_htlcs: Option<u64>,
-}
-
-impl Risk {
-    pub fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
 }

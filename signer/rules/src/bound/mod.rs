@@ -12,15 +12,11 @@ pub mod revoked;
 pub mod undefended;
 pub mod watch;
 
-use holdfast_proto::shares::Budgets;
-use holdfast_signer_kernel::Sat;
+use holdfast_proto::{closing::Prices, shares::Budgets};
 
-pub use self::{
-    former::Risk,
-    report::{burnable_msat, report},
-};
+pub use self::{former::Risk, report::report};
 use crate::{
-    Refusal, RulesConfig,
+    Refusal, RulesConfig, closing,
     purses::{self, Limit, sizes},
     spending::Books,
 };
@@ -29,8 +25,10 @@ use crate::{
 pub struct Bound {
     pub sat: u64,
     pub(crate) daily_repayments_sat: Option<u64>,
-    /// It holds while this fee rate is enough.
-    sat_per_kw: u64,
+    pub(crate) channel_places: Option<u64>,
+    pub(crate) max_commitment_fee_sat: u64,
+    /// The bound holds while these fees are enough.
+    pub(crate) prices: Prices,
     records_mb: u64,
     /// As configured. [`Self::budgets`] has what they get.
     daily_fees_sat: [u64; 2],
@@ -41,7 +39,9 @@ impl Bound {
         Some(Self {
             sat: rules.max_daily_loss_sat?,
             daily_repayments_sat: rules.daily_repayments_sat,
-            sat_per_kw: u64::from(rules.defended_fee_rate_sat_per_vb) * 250,
+            channel_places: rules.channel_places,
+            max_commitment_fee_sat: rules.max_commitment_fee_sat,
+            prices: Prices::at(rules.defended_fee_rate_sat_per_vb),
             records_mb: rules.max_records_mb.into(),
             daily_fees_sat: [rules.onchain_daily_fee_sat, rules.onchain_daily_deadline_fee_sat],
         })
@@ -52,17 +52,11 @@ impl Bound {
     }
 }
 
-fn unsigned(sat: Sat) -> u64 {
-    u64::try_from(sat.max(0)).unwrap_or(u64::MAX)
-}
-
 /// Counts a channel that the wallet is about to fund. Without an order, its capacity counts as frozen for the day.
 pub fn fund(books: &mut dyn Books, keys_id: &[u8; 32], unordered_msat: u64) -> Result<(), Refusal> {
+    closing::fund(books, keys_id, unordered_msat == 0)?;
     if books.bound().is_none() {
         return Ok(());
     }
-    let mut channel = books.channel(keys_id).clone();
-    channel.risk.is_funded = true;
-    books.set_channel(*keys_id, channel);
     purses::spend(books, Limit::Total, unordered_msat).or_else(|full| sizes::refuse(books, full))
 }

@@ -4,7 +4,7 @@ use holdfast_proto::{shares, signer::v1};
 
 use crate::{
     RulesConfig,
-    channel::ChannelState,
+    closing::{cost, places},
     orders::Purpose,
     purses::{self, Limit, sizes::limit_msat},
     spending::{
@@ -15,7 +15,7 @@ use crate::{
 
 /// Describes the bound and the worst day. `reserve_sat` is what the watchtower has for its fees.
 pub fn report(books: &dyn Books, rules: &RulesConfig, reserve_sat: u64) -> v1::Loss {
-    let closing_cost_sat = books.burnable_msat().div_ceil(1000).saturating_add(reserve_sat);
+    let closing_cost_sat = cost::total_sat(books).saturating_add(reserve_sat);
     let capped_orders_sat = books.daily_orders_sat().values().copied().fold(0, u64::saturating_add);
     let on_top_sat = closing_cost_sat.saturating_add(capped_orders_sat);
     let worst_day_sat = |limits_sat: &[u64]| limits_sat.iter().copied().fold(on_top_sat, u64::saturating_add);
@@ -43,7 +43,11 @@ pub fn report(books: &dyn Books, rules: &RulesConfig, reserve_sat: u64) -> v1::L
         bound_sat: Some(bound_sat),
         at_risk_sat: purses.granted_msat(Limit::Total).div_ceil(1000),
         worst_day_sat: worst_day_sat(&[bound_sat]),
-        channel_room_sat: Some(0),
+        max_commitment_fee_sat: Some(bound.max_commitment_fee_sat),
+        channel_places: bound.channel_places,
+        free_places: places::free(books, bound).unwrap_or(0),
+        places_height: bound.channel_places.map_or(0, |_| books.chain().height),
+        channel_room_sat: Some(places::most_without_anchors_sat(bound)),
         max_forward_sat: Some(shares::of(bound.budgets().risk_sat, shares::ONE_FORWARD)),
         risk_budget_sat: limit_sat(Limit::Total),
         risk_budget_used_sat: purses.used_msat(Limit::Total).div_ceil(1000),
@@ -57,19 +61,4 @@ fn budgeted_fees_msat(books: &dyn Books) -> u64 {
     let budgets_sat = books.bound().map_or([0; 2], |bound| bound.budgets().fees_sat);
     let paid = [today.fees_msat, today.deadline_fees_msat].into_iter().zip(budgets_sat);
     paid.map(|(msat, budget_sat)| msat.min(budget_sat.saturating_mul(1000))).fold(0, u64::saturating_add)
-}
-
-/// Returns how much of our money in a channel a hijacked replica could burn as fees.
-///
-/// In an open channel, that is all of it. No rule limits the number of channels, so the replica can forward our balance
-/// into ones that are too small to be worth a close. After a close, only the HTLCs are still at stake.
-pub fn burnable_msat(channel: &ChannelState) -> u64 {
-    let ledger = &channel.ledger;
-    if !channel.risk.is_funded && !ledger.is_enforceable() {
-        0
-    } else if ledger.has_ended() {
-        ledger.htlcs().map(|(htlc, _)| htlc.amount_msat).fold(0, u64::saturating_add)
-    } else {
-        ledger.owned_msat()
-    }
 }

@@ -1,9 +1,9 @@
 //! What a defence costs, by the weights that the watchtower plans with, and what the watchtower may pay beyond that.
 
 use bitcoin::{OutPoint, Weight};
-use holdfast_signer_kernel::{PEERS_HTLCS, Prices, weight};
+use holdfast_proto::closing::weight;
 
-use super::{Bound, unsigned};
+use super::Bound;
 use crate::{
     channel::ChannelState,
     ledger::DUST_SAT,
@@ -22,33 +22,17 @@ pub const SWEEP: Weight = Weight::from_wu(weight::SWEEP);
 pub const HTLC: Weight = Weight::from_wu(weight::HTLC);
 pub const COIN: Weight = Weight::from_wu(weight::COIN);
 pub const CLAIM: Weight = Weight::from_wu(weight::CLAIM);
-/// The weight of a transaction that spends an anchor, with a coin and its change.
-pub const CHILD: Weight = Weight::from_wu(720);
-
-/// How many HTLCs an operator has allowed the peer beyond the usual number, according to the keys id. A false number only
-/// takes room, or holds the channel.
-pub fn more_htlcs(keys_id: &[u8; 32]) -> Option<u64> {
-    let htlcs = u16::from_be_bytes(*keys_id[16..].strip_prefix(b"htlcs=")?.first_chunk()?);
-    u64::from(htlcs).checked_sub(PEERS_HTLCS)
-}
+pub const CHILD: Weight = Weight::from_wu(weight::CHILD);
 
 impl Bound {
-    pub(super) fn prices(self) -> Prices {
-        Prices { sat_per_kw: self.sat_per_kw }
-    }
-
-    pub(super) fn fee_sat(self, weight: Weight) -> u64 {
-        unsigned(self.prices().fee_sat(weight.to_wu()))
-    }
-
     /// The most that the claim of an HTLC costs. The watchtower may give up a smaller one.
     pub fn claim_sat(self) -> u64 {
-        unsigned(self.prices().claim_sat())
+        self.prices.claim_sat()
     }
 
     /// What is sure to be left of an output that still needs a sweep.
     pub fn after_sweep_sat(self, sat: u64) -> u64 {
-        sat.saturating_sub(self.fee_sat(SWEEP) + DUST_SAT)
+        sat.saturating_sub(self.prices.fee_sat(weight::SWEEP) + DUST_SAT)
     }
 }
 

@@ -97,8 +97,9 @@ mod tests {
     fn records_of_earlier_versions_have_none() {
         let state = ChannelState { close_signed: true, ..ChannelState::default() };
         let mut encoded = postcard::to_allocvec(&state).unwrap();
-        // An empty map and two amounts, at the end.
-        assert_eq!([encoded.pop(), encoded.pop(), encoded.pop()], [Some(0); 3]);
+        let newer = (&state.endorsements, state.penalty_msat, state.lost_claims_msat, state.risk, state.closing);
+        let newer = postcard::to_allocvec(&newer).unwrap();
+        assert_eq!(encoded.split_off(encoded.len() - newer.len()), newer);
         assert_eq!(postcard::from_bytes::<ChannelState>(&encoded).unwrap(), state);
     }
 }

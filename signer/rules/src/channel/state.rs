@@ -11,6 +11,7 @@ use super::{endorsement::Endorsement, secrets::RevealedSecrets, verdict::after};
 use crate::{
     bound::Risk,
     bytes::{Digest, Point, TxId},
+    closing::Closing,
     ledger::{Ledger, Place, Side},
     or_default,
     sightings::Sightings,
@@ -44,9 +45,10 @@ pub struct ChannelState {
     /// The most that the claims of a commitment of ours have burnt beyond the limit. The daily allowance has paid it.
     #[serde(deserialize_with = "or_default")]
     pub lost_claims_msat: u64,
-    /// Left out while it is empty, so that earlier versions can read the records of a node without a bound.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "Risk::is_empty")]
+    #[serde(deserialize_with = "or_default")]
     pub risk: Risk,
+    #[serde(deserialize_with = "or_default")]
+    pub closing: Closing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -22,6 +22,7 @@ pub(super) fn next(state: &ChannelState, change: impl FnOnce(&mut ChannelState))
 
 /// Records the money of a commitment or a close. The ledger cannot follow a splice.
 pub(super) fn record(state: &mut ChannelState, place: Place, money: &Money) {
+    state.closing.note(money);
     if let [_] = state.fundings[..] {
         state.ledger.commit(place, money);
     }

@@ -1,8 +1,10 @@
 //! What a commitment and its second-level transactions pay to miners (BOLT 3), and how much of that honest peers cause
-//! too. The rules count the rest as lost: `htlc-fees`, `penalty`.
+//! too. Without a bound, the rules count the rest as lost: `htlc-fees`, `penalty`.
 
-use holdfast_proto::lightning::CommitmentFields;
-use holdfast_signer_kernel::weight;
+use holdfast_proto::{
+    closing::{ANCHORS_SAT, weight},
+    lightning::CommitmentFields,
+};
 use lightning::ln::chan_utils::ChannelTransactionParameters;
 
 use crate::RulesConfig;
@@ -18,11 +20,8 @@ pub struct Fees {
 }
 
 const WEIGHT: u64 = 724;
-pub const WEIGHT_WITH_ANCHORS: u64 = weight::COMMITMENT;
-pub const WEIGHT_PER_HTLC: u64 = weight::HTLC_OUTPUT;
 /// The heaviest second-level transaction, in a channel without anchors.
 pub const WEIGHT_OF_CLAIM: u64 = 703;
-pub const ANCHORS_SAT: u64 = 660;
 
 impl Fees {
     pub fn of(parameters: &ChannelTransactionParameters, commitment: &CommitmentFields) -> Self {
@@ -36,8 +35,8 @@ impl Fees {
 
     /// The commitment's own fee, and the value of its anchors. The funder pays both.
     pub fn commitment_sat(self) -> u64 {
-        let (weight, anchors_sat) = if self.anchors { (WEIGHT_WITH_ANCHORS, ANCHORS_SAT) } else { (WEIGHT, 0) };
-        anchors_sat + self.sat_per_kw.saturating_mul(weight + WEIGHT_PER_HTLC * self.outputs) / 1000
+        let (weight, anchors_sat) = if self.anchors { (weight::COMMITMENT, ANCHORS_SAT) } else { (WEIGHT, 0) };
+        anchors_sat + self.sat_per_kw.saturating_mul(weight + weight::HTLC_OUTPUT * self.outputs) / 1000
     }
 
     /// The part of an HTLC that its second-level transaction pays as fee. With anchors, other coins pay.

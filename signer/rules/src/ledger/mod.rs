@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     account::Account,
-    fees::{ANCHORS_SAT, Fees, WEIGHT_OF_CLAIM, WEIGHT_PER_HTLC, WEIGHT_WITH_ANCHORS},
+    fees::{Fees, WEIGHT_OF_CLAIM},
     money::{DUST_SAT, Money, Side},
 };
 use super::bytes::Digest;

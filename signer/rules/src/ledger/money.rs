@@ -1,8 +1,8 @@
 //! The amounts of one commitment, from our side.
 
 use bitcoin::hashes::{Hash, sha256};
+pub use holdfast_proto::closing::DUST_SAT;
 use holdfast_proto::lightning::CommitmentFields;
-pub use holdfast_signer_kernel::DUST_SAT;
 use holdfast_signer_kernel::ROUNDING_MSAT;
 use lightning::{
     ln::chan_utils::{ChannelTransactionParameters, HTLCOutputInCommitment},
@@ -30,6 +30,8 @@ pub enum Side {
 pub struct Money {
     /// Includes the fee and the anchors if we pay for them.
     pub balance_msat: u64,
+    /// All that is in no balance and no HTLC: the fee, the anchors, and a balance that is too small for an output.
+    pub fee_sat: u64,
     pub htlcs: Vec<Listed>,
     /// The hash and the preimage of payments that were claimed since the commitment before.
     pub preimages: Vec<(Digest, Digest)>,
@@ -105,7 +107,8 @@ impl Money {
         let proof =
             |preimage: &PaymentPreimage| (Bytes(sha256::Hash::hash(&preimage.0).to_byte_array()), Bytes(preimage.0));
         let htlcs = all().map(|htlc| Listed::of(side, htlc)).collect();
-        Ok(Self { balance_msat, htlcs, preimages: preimages.iter().map(proof).collect(), settled: None })
+        let fee_sat = rest_msat.div_ceil(1000);
+        Ok(Self { balance_msat, fee_sat, htlcs, preimages: preimages.iter().map(proof).collect(), settled: None })
     }
 
     /// What a penalty brings if the peer publishes this commitment of its own after it has revoked it. `None` if that is
@@ -131,7 +134,7 @@ impl Money {
         let own_fee_sat = Self::own_close_fee_sat(limits, we_fund, fee_sat);
         // Our balance may be too small for an output.
         let dust_sat = if ours_sat == 0 { (fee_sat - own_fee_sat).min(DUST_SAT) } else { 0 };
-        Self { balance_msat: (ours_sat + own_fee_sat + dust_sat) * 1000, ..Self::default() }
+        Self { balance_msat: (ours_sat + own_fee_sat + dust_sat) * 1000, fee_sat, ..Self::default() }
     }
 
     /// The part of a cooperative close's fee that we may pay. The rest is the peer's money, or a loss of our balance.

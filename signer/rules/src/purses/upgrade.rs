@@ -7,6 +7,7 @@ use crate::{
     Refusal,
     allowance::day,
     channel::Digest,
+    closing,
     notes::Tally,
     orders::{Kind, Purpose},
     receipts,
@@ -26,6 +27,7 @@ pub fn ensure(books: &mut dyn Books) -> Result<(), Refusal> {
     }
     books.set_purses(Purses::default());
     carry_over_spending(books);
+    closing::inherit(books);
     let hashes = in_channels(books);
     hashes.iter().try_for_each(|hash| inherit(books, hash))?;
     book(books, hashes);

@@ -3,16 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bitcoin::{Address, address::NetworkUnchecked};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{RulesConfig, cold::ColdWallet};
 
 const BOUND: &str = "max_daily_loss_sat";
 const DESTINATIONS: &str = "destinations";
+const UNLIMITED: &str = "unlimited";
 const COLD: &str = "cold_descriptor";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinnedRules {
+    #[serde(deserialize_with = "with_newer_settings")]
     ceilings: BTreeMap<String, u64>,
     floors: BTreeMap<String, u64>,
     destinations: BTreeSet<String>,
@@ -25,6 +27,8 @@ impl PinnedRules {
         let RulesConfig {
             max_daily_loss_sat,
             daily_repayments_sat,
+            channel_places,
+            max_commitment_fee_sat,
             defended_fee_rate_sat_per_vb,
             holder_contest_delay,
             counterparty_contest_delay,
@@ -45,6 +49,8 @@ impl PinnedRules {
         let ceilings = [
             (BOUND, max_daily_loss_sat.unwrap_or(u64::MAX)),
             ("daily_repayments_sat", daily_repayments_sat.unwrap_or(u64::MAX)),
+            ("channel_places", channel_places.unwrap_or(u64::MAX)),
+            ("max_commitment_fee_sat", max_commitment_fee_sat),
             ("holder_contest_delay.max", holder_contest_delay.max.into()),
             ("counterparty_contest_delay.max", counterparty_contest_delay.max.into()),
             ("dust_exposure_sat", dust_exposure_sat),
@@ -92,7 +98,8 @@ impl PinnedRules {
                     let limit = next.ceilings.get_mut(name).or(next.floors.get_mut(name));
                     let limit =
                         limit.ok_or_else(|| format!("rules: {name:?} is unknown: `holdfast policy show` lists all"))?;
-                    *limit = value.parse().map_err(|_| format!("rules.{name} must be a whole number"))?;
+                    let number = if value == UNLIMITED { Ok(u64::MAX) } else { value.parse() };
+                    *limit = number.map_err(|_| format!("rules.{name} must be a whole number"))?;
                 }
             }
         }
@@ -105,7 +112,8 @@ impl PinnedRules {
     }
 
     pub(super) fn to_wire(&self) -> HashMap<String, String> {
-        let numbers = self.ceilings.iter().chain(&self.floors).map(|(name, value)| (name.clone(), value.to_string()));
+        let text = |value: u64| if value == u64::MAX { UNLIMITED.to_owned() } else { value.to_string() };
+        let numbers = self.ceilings.iter().chain(&self.floors).map(|(name, value)| (name.clone(), text(*value)));
         let list = |name: &str, items: &BTreeSet<String>| (name.to_owned(), Vec::from_iter(items.clone()).join(" "));
         numbers.chain([list(DESTINATIONS, &self.destinations), list(COLD, &self.cold_descriptors)]).collect()
     }
@@ -129,5 +137,35 @@ impl PinnedRules {
                  and tighten the signers before the policy"
             ))
         })
+    }
+}
+
+/// A policy that an earlier version has stored pins each newer setting at its default.
+fn with_newer_settings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, u64>, D::Error> {
+    let mut ceilings = PinnedRules::of(&RulesConfig::default()).ceilings;
+    ceilings.append(&mut BTreeMap::deserialize(deserializer)?);
+    Ok(ceilings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_policy_of_version_0_5_can_pin_the_newer_settings() {
+        const NEWER: [&str; 3] = ["daily_repayments_sat", "channel_places", "max_commitment_fee_sat"];
+        let rules = RulesConfig { max_daily_loss_sat: Some(1), ..RulesConfig::default() };
+        let signers = PinnedRules::of(&rules);
+        let mut former = signers.clone();
+        former.ceilings.retain(|name, _| !NEWER.contains(&name.as_str()));
+        let stored: PinnedRules = postcard::from_bytes(&postcard::to_allocvec(&former).unwrap()).unwrap();
+        stored.admit(&signers).unwrap();
+        assert_eq!(stored.with(&stored.to_wire()).unwrap(), stored);
+        let looser = RulesConfig { max_commitment_fee_sat: rules.max_commitment_fee_sat + 1, ..rules };
+        assert_eq!(PinnedRules::of(&looser).beyond(&stored), Some("max_commitment_fee_sat"));
+        for name in NEWER {
+            let tighter = stored.with(&[(name.to_owned(), "32".to_owned())].into()).unwrap();
+            assert_eq!(signers.beyond(&tighter), Some(name));
+        }
     }
 }

@@ -55,7 +55,7 @@ pub trait Books {
     fn chain(&self) -> &ChainView;
     /// Our balance in all open channels.
     fn held_msat(&self) -> u64;
-    /// The sum of [`burnable_msat`](crate::bound::burnable_msat) over all channels.
+    /// The sum of [`burnable_msat`](crate::closing::cost::burnable_msat) over all channels.
     fn burnable_msat(&self) -> u64;
     fn channel_ids(&self) -> Vec<[u8; 32]>;
     fn bound(&self) -> Option<Bound>;

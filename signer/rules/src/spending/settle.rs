@@ -14,6 +14,7 @@ use crate::{
     Refusal, Rule,
     bound::revoked,
     channel::{ChannelState, Digest, close::check_share},
+    closing,
     ledger::Ledger,
     purses::{self, Payer, Purse, probes::is_probe, upgrade, with_kernel},
 };
@@ -35,6 +36,7 @@ pub fn settle(
     if !books.channel(keys_id).is_ledger_complete() {
         adopt(books, books.channel(keys_id), &mut next)?;
     }
+    closing::check(books, keys_id, &mut next)?;
     revoked::keep(books, keys_id, &next);
     let before = books.channel(keys_id);
     // The ledger has no fees, so a new commitment of either side can leave it as it is.
@@ -66,7 +68,8 @@ fn store(
     offered.iter().try_for_each(|htlc| books.chain().check_expiry(&|pass| has_pass(books, pass), htlc))?;
     next.ledger.changed_on = books.today().day;
     next.ledger.mark_untimely(&before.ledger, books.chain().height);
-    let mut costs = fees(before, &mut next);
+    // With a bound, these fees are a part of the closing cost.
+    let mut costs = if books.bound().is_some() { Costs::default() } else { fees(before, &mut next) };
 
     if !before.is_ledger_complete() {
         // An operator has confirmed the balance, and the HTLCs are not new.

@@ -16,6 +16,7 @@ use crate::{
         bound::revoked,
         chain::{Block, Scripts},
         channel::{ChannelState, Funding},
+        closing::places,
         ledger::{Listed, Place, Side},
         purses::{Draws, upgrade},
         spending::{Books, lapsed::Covers},
@@ -75,6 +76,7 @@ impl SignerCore {
         covers.after_blocks(draft);
         draws.after_blocks(draft);
         revoked::forget_closed(draft);
+        places::follow_chain(draft);
         Ok(())
     }
 }

@@ -116,7 +116,7 @@ fn a_claimed_payment_that_does_not_come_in_raises_an_alarm() {
     let hash = Bytes([1; 32]);
     let htlc = |outgoing| Listed { outgoing, amount_msat: 1000, expiry: 200, hash };
     let commit = |channel: &mut ChannelState, number, htlcs, preimages| {
-        let money = Money { balance_msat: 0, htlcs, preimages, settled: None };
+        let money = Money { balance_msat: 0, htlcs, preimages, ..Money::default() };
         channel.ledger.commit(Place::Commitment(ledger::Side::Holder, number), &money);
     };
     let (mut paid, mut unpaid) = (ChannelState::default(), ChannelState::default());
