@@ -107,14 +107,3 @@ pub async fn watchtower(exchange: &Exchange<'_>) -> Result<()> {
     ensure!(published == 0.0, "the watchtower has published {published} transactions");
     Ok(())
 }
-
-/// What an idle channel that we have funded takes of the bound: its commitment's fee and anchors, and what the peer's
-/// HTLCs could pay above the defended rate. The weights are from BOLT 3.
-pub fn idle_channel_sat(rate_per_kw: u64) -> u64 {
-    const COMMITMENT_WU: u64 = 1124;
-    const PEERS_HTLCS_WU: u64 = 64 * 172;
-    const ANCHORS_SAT: u64 = 2 * 330;
-    const DEFENDED_PER_KW: u64 = 100 * 250;
-    let fee_msat = rate_per_kw * COMMITMENT_WU + rate_per_kw.saturating_sub(DEFENDED_PER_KW) * PEERS_HTLCS_WU;
-    fee_msat.div_ceil(1000) + ANCHORS_SAT
-}

@@ -146,10 +146,8 @@ impl Day<'_> {
         self.exchange.around.wait_for("our commitments to follow the spike", 6 * PROMPT, have_followed).await
     }
 
-    /// Only the fees of our commitments may still count.
     async fn room_returns(&self) -> Result<()> {
-        let fees_sat = || self.our_rates_per_kw().map(judge::idle_channel_sat);
-        let is_back = |limits: &Limits| limits.at_risk_sat <= fees_sat().sum() && limits.lost_today_sat == 0;
+        let is_back = |limits: &Limits| limits.at_risk_sat == 0 && limits.lost_today_sat == 0;
         self.until("the room in the bound to return", 2 * PROMPT, is_back).await
     }
 

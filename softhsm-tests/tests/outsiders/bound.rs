@@ -7,7 +7,7 @@ use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene};
 use ldk_node::lightning::routing::gossip::NodeId;
 
-/// Its risk budget would have room for the on-chain fees of two HTLCs.
+/// Its risk budget is smaller than the held withdrawals.
 const BOUND_SAT: u64 = 300_000;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -23,7 +23,7 @@ async fn p9_the_node_announces_what_it_forwards_and_held_withdrawals_take_no_roo
 
     let peer = format!("{}@{}", bob.node_id(), bob.address());
     let refusal = scene.fails(&["channel", "open", &peer, "200000sat"]);
-    assert!(refusal.contains("no anchors") && !refusal.contains("signer allow"), "{refusal}");
+    assert!(refusal.contains("no anchors") && refusal.contains("signer allow 200000sat"), "{refusal}");
 
     let ours = NodeId::from_pubkey(&scene.node_id().await?);
     let announced = async || {

@@ -60,6 +60,7 @@ pub enum Refusal {
     TooOftenByPeer { max: u32 },
     Reserve { spendable_sat: u64, reserve_sat: u64 },
     Bound { room_sat: u64 },
+    Places { needed: u64, free: u64 },
 }
 
 /// Whether a channel is accepted, and whether it may be used before it confirms.
@@ -107,7 +108,7 @@ pub fn decide(policy: &Acceptance, request: &ChannelRequest, holdings: &Holdings
     Ok(if trusted { Confirmations::Zero } else { Confirmations::Awaited })
 }
 
-/// Whether the signers' bound has room for deposits that fill a channel without anchors.
+/// Whether the signers take a channel without anchors that has this capacity.
 pub fn check_bound(loss: &Loss, capacity_sat: u64) -> Result<(), Refusal> {
     match loss.channel_room_sat {
         Some(room_sat) if capacity_sat > room_sat => Err(Refusal::Bound { room_sat }),
@@ -130,11 +131,11 @@ impl Refusal {
             Self::Push { max_sat, .. } => format!("channels that push more than {max_sat}sat to us are not accepted"),
             Self::Announced => "announced channels are not accepted".into(),
             Self::Unannounced => "unannounced channels are not accepted".into(),
-            Self::NoAnchors => "channels without anchors are not accepted".into(),
+            Self::NoAnchors | Self::Bound { room_sat: 0 } => "channels without anchors are not accepted".into(),
             Self::FeeRate { max_sat_per_vb } => format!("fee rates above {max_sat_per_vb} sat/vB are not accepted"),
             Self::TooMany { .. } => "no more channels are accepted".into(),
             Self::TooManyWithPeer { max } => format!("no more than {max} channels with one peer are accepted"),
-            Self::TooOften { .. } => "no more channels are accepted at present".into(),
+            Self::TooOften { .. } | Self::Places { .. } => "no more channels are accepted at present".into(),
             Self::Bound { .. } => "channels of this size are accepted only with anchors".into(),
             Self::TooOftenByPeer { max } => format!("no more than {max} channels of one peer are accepted in an hour"),
             Self::Reserve { .. } => "no more channels with anchors are accepted at present".into(),
@@ -180,7 +181,10 @@ impl fmt::Display for Refusal {
                 write!(f, "the peer has opened channels.max_opens_per_hour_per_peer = {max} in the last hour")
             }
             Self::Bound { room_sat } => {
-                write!(f, "it has no anchors, and rules.max_daily_loss_sat has only {room_sat}sat for such channels")
+                write!(f, "it has no anchors, and the signers' bound allows only {room_sat}sat in such a channel")
+            }
+            Self::Places { needed, free } => {
+                write!(f, "it needs {needed} of the signers' rules.channel_places, and {free} are free for this peer")
             }
             Self::Reserve { spendable_sat, reserve_sat } => write!(
                 f,

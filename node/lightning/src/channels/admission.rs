@@ -6,7 +6,8 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
-use holdfast_signer_client::with_peers_htlcs;
+use holdfast_proto::closing;
+use holdfast_signer_client::with_slots;
 use lightning::{
     ln::types::ChannelId,
     util::config::{ChannelConfigOverrides, ChannelHandshakeConfigUpdate},
@@ -17,6 +18,7 @@ use super::{
     acceptance::{ChannelRequest, Confirmations, Holdings, Refusal, check_bound, decide},
     events::ChannelEvents,
     open_limiter::OpenLimiter,
+    places,
     screeners::Requested,
     user_id,
 };
@@ -83,9 +85,12 @@ impl ChannelEvents {
         })
     }
 
-    fn answer(&self, Requested { temporary, request, .. }: &Requested, decided: Result<Confirmations, Refusal>) {
+    fn answer(&self, Requested { temporary, request, params }: &Requested, decided: Result<Confirmations, Refusal>) {
         let ChannelRequest { peer, capacity_sat, .. } = *request;
-        let fits = |confirmations| self.fits_bound(request).map(|()| confirmations);
+        let most = if has_anchors(request) { u16::MAX } else { fee_rates::HTLCS_WITHOUT_ANCHORS };
+        let slots = self.acceptance.max_htlcs.min(most);
+        let all_slots = slots.saturating_add(params.max_accepted_htlcs);
+        let fits = |confirmations| self.fits_bound(request, all_slots).map(|()| confirmations);
         let confirmations = match decided.and_then(fits) {
             Ok(confirmations) => confirmations,
             Err(refusal) => {
@@ -97,11 +102,9 @@ impl ChannelEvents {
             }
         };
         let id = user_id::new(&*self.keys);
-        let most = if has_anchors(request) { u16::MAX } else { fee_rates::HTLCS_WITHOUT_ANCHORS };
-        let slots = self.acceptance.max_htlcs.min(most);
         let handshake = ChannelHandshakeConfigUpdate { max_accepted_htlcs: Some(slots), ..Default::default() };
         let limits = Some(ChannelConfigOverrides { handshake_overrides: Some(handshake), update_overrides: None });
-        let accepted = with_peers_htlcs(slots, || match confirmations {
+        let accepted = with_slots(params.max_accepted_htlcs, slots, || match confirmations {
             Confirmations::Awaited => self.manager.accept_inbound_channel(temporary, &peer, id, limits),
             Confirmations::Zero => {
                 self.manager.accept_inbound_channel_from_trusted_peer_0conf(temporary, &peer, id, limits)
@@ -116,8 +119,23 @@ impl ChannelEvents {
     }
 
     /// Asks a signer.
-    fn fits_bound(&self, request: &ChannelRequest) -> Result<(), Refusal> {
-        if has_anchors(request) { Ok(()) } else { check_bound(&self.keys.loss(), request.capacity_sat) }
+    fn fits_bound(&self, request: &ChannelRequest, slots: u16) -> Result<(), Refusal> {
+        let loss = self.keys.loss();
+        if !has_anchors(request) {
+            check_bound(&loss, request.capacity_sat)?;
+        }
+        let Some(free) = places::free(&loss, &self.manager, &self.router.close_limits) else { return Ok(()) };
+        let kept = if self.is_named(&request.peer) { 0 } else { places::kept_for_named_peers(&loss) };
+        let free = free.saturating_sub(kept);
+        let needed = closing::places(slots);
+        if needed <= free { Ok(()) } else { Err(Refusal::Places { needed, free }) }
+    }
+
+    /// Whether the settings list the peer, or an operator has added it.
+    fn is_named(&self, peer: &PublicKey) -> bool {
+        self.acceptance.allowed_peers.contains(peer)
+            || self.acceptance.zero_conf_peers.contains(peer)
+            || self.dialer.known().iter().any(|known| known.node_id == *peer && known.persistent)
     }
 
     fn abandon(&self, channel: ChannelId, peer: PublicKey, why: &str) {

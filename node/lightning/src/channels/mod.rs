@@ -7,8 +7,8 @@ pub mod acceptance;
 mod admission;
 pub mod backup;
 mod close;
+pub mod close_limits;
 pub mod cold;
-pub mod crowding;
 pub mod events;
 pub mod fee_bumper;
 pub mod fundings;
@@ -17,6 +17,7 @@ pub mod inbound;
 mod message;
 mod open;
 pub mod open_limiter;
+pub mod places;
 mod policy;
 pub mod prices;
 pub mod recovery;
@@ -112,17 +113,14 @@ impl Channels {
 
     /// Keeps the fee rate of our commitments, our HTLCs, and the forwards that we announce inside the signers' bound. If no
     /// signer answers, the last limits stay.
-    pub(crate) fn follow_bound(&self, of_forwards: &crowding::Crowding) {
+    pub(crate) fn follow_bound(&self, of_forwards: &close_limits::CloseLimits) {
         let Ok(loss) = self.keys.try_loss() else { return };
-        let peers_htlcs = self.manager.get_current_config().channel_handshake_config.our_max_accepted_htlcs;
-        [&self.router.crowding, of_forwards].into_iter().for_each(|crowding| crowding.follow(&loss, peers_htlcs));
+        self.router.close_limits.follow(&loss);
+        of_forwards.follow(&loss);
         self.calls
             .queue()
             .with_state(|locked| self.cap_forwards(locked, loss.max_forward_sat.map(|sat| sat.saturating_mul(1000))));
-        let ours = self.manager.list_channels().into_iter().filter(|channel| channel.is_outbound);
-        let rates: Vec<_> = ours.map(|channel| channel.feerate_sat_per_1000_weight.unwrap_or(0)).collect();
-        let slots = self.manager.get_current_config().channel_handshake_config.our_max_accepted_htlcs;
-        self.fees.limit_anchors(crate::peers::gate::fee_rates::highest_own(&loss, &rates, slots));
+        self.fees.limit_anchors(self.router.close_limits.highest_rate());
     }
 
     /// The channels whose next step the signers refuse.

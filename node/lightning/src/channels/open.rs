@@ -8,19 +8,23 @@ use std::{sync::Arc, time::Duration};
 use bitcoin::{Amount, FeeRate, ScriptBuf, TxOut, secp256k1::PublicKey};
 use holdfast_model::{Effect, Opening};
 use holdfast_proto::{
-    Message,
+    Message, closing,
     error::Error,
     fundings::{FundingId, MOST_CHANNELS},
     node::v1,
     signer::v1::{Push, approve_request::What},
 };
 use holdfast_wallet::WalletError;
-use lightning::util::{config::ChannelHandshakeConfig, errors::APIError};
+use lightning::util::{
+    config::{ChannelHandshakeConfig, UserConfig},
+    errors::APIError,
+};
 use tokio::{task::block_in_place, time::Instant};
 
 use super::{
     Channels,
     fundings::{Funding, NewChannel, Source},
+    places,
     reserve::RESERVE_UNCONFIRMED,
     user_id,
 };
@@ -97,6 +101,7 @@ impl Channels {
         let source =
             if request.external { Source::External } else { Source::Wallet { sat_per_kw: rate.map(sat_per_kw) } };
         self.check_funds(&channels, source)?;
+        block_in_place(|| self.check_places(&channels, &request.channels))?;
         let mut peers = Vec::new();
         for (channel, wanted) in channels.iter().zip(&request.channels) {
             self.reach(channel.peer, &wanted.address, is_repeated).await?;
@@ -139,6 +144,23 @@ impl Channels {
         }
         self.calls.committed().await?;
         Ok(id)
+    }
+
+    /// A channel without an order must not take a place that the node has promised to a peer.
+    fn check_places(&self, channels: &[NewChannel], wanted: &[v1::OpenChannelRequest]) -> Result<(), Error> {
+        let limits = &self.router.close_limits;
+        // If no signer answers, the funding waits for one, which then applies its own limit.
+        let loss = self.keys.try_loss().unwrap_or_default();
+        let Some(free) = places::free(&loss, &self.manager, limits) else { return Ok(()) };
+        let peers_htlcs = |config: &UserConfig| config.channel_handshake_config.our_max_accepted_htlcs;
+        let our_htlcs = limits.new_slots(peers_htlcs(&self.manager.get_current_config()));
+        let unordered = channels.iter().zip(wanted).filter(|(_, wanted)| wanted.order.is_none());
+        let needed: u64 = unordered.map(|(new, _)| closing::places(our_htlcs + peers_htlcs(&new.config))).sum();
+        if needed > free {
+            let why = format!("it needs {needed} of rules.channel_places, and {free} are free: sign an order for it");
+            return Err(Error::refused("loss-bound", why));
+        }
+        Ok(())
     }
 
     fn new_id(&self, request: &v1::OpenChannelsRequest) -> Result<u128, Error> {

@@ -37,7 +37,7 @@ use lightning::{
 use super::setbacks::Setbacks;
 use crate::{
     channels::{
-        crowding::Crowding,
+        close_limits::CloseLimits,
         small_payments::{SmallPayments, is_small},
     },
     clock::unix_now,
@@ -76,7 +76,7 @@ pub struct PaymentRouter {
     pub(crate) graph: Arc<Graph>,
     pub(crate) policy: RoutingPolicy,
     pub(crate) setbacks: Setbacks,
-    pub(crate) crowding: Crowding,
+    pub(crate) close_limits: Arc<CloseLimits>,
     pub(crate) small: SmallPayments,
     keys: Arc<RemoteKeys>,
     pathfinder: Mutex<Pathfinder>,
@@ -92,7 +92,7 @@ impl PaymentRouter {
             avoided: RwLock::new(policy.avoid_nodes.clone()),
             policy,
             setbacks: Setbacks::default(),
-            crowding: Crowding::default(),
+            close_limits: Arc::new(CloseLimits::new(&keys.info().loss.unwrap_or_default())),
             small: SmallPayments::default(),
             keys,
             pathfinder: Mutex::new(Pathfinder::new(memory, avoided)),
@@ -201,7 +201,7 @@ impl PaymentRouter {
         let random = self.keys.get_secure_random_bytes();
         let (seed, graph) = (u64::from_be_bytes(std::array::from_fn(|at| random[at])), self.graph.read_only());
         let mut channels =
-            Vec::from_iter(channels.iter().copied().filter(|channel| !self.crowding.is_crowded(channel)));
+            Vec::from_iter(channels.iter().copied().filter(|channel| !self.close_limits.is_full(channel)));
         LACKED_SLOT.set(is_small(total_msat) && self.small.restrict(&mut channels, &mut params));
         let query = Query { graph: &graph, payer, params: &params, channels: &channels, now_s: unix_now() };
         question(&mut self.pathfinder(), &query, seed)

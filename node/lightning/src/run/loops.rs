@@ -189,7 +189,7 @@ async fn tick_manager(node: Arc<LightningNode>) {
     let mut pause = node.calls.watch_pause();
     loop {
         // Each tick may change the fee rates of our channels.
-        block_in_place(|| node.channels.follow_bound(&node.payments.forwards.screening.slots.crowding));
+        block_in_place(|| node.channels.follow_bound(&node.payments.forwards.screening.slots.close_limits));
         let due = Instant::now();
         if !node.calls.queue().acknowledged().await {
             return;

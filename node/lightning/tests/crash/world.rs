@@ -380,7 +380,7 @@ impl World {
     }
 }
 
-/// The rules that `holdfast init` writes.
+/// The bound that `holdfast init` writes. Places would leave out the runs without anchors.
 pub fn rules() -> RulesConfig {
     RulesConfig { max_daily_loss_sat: Some(25_000_000), ..RulesConfig::default() }
 }

@@ -19,7 +19,7 @@ use bitcoin::{Amount, FeeRate, Network, OutPoint, ScriptBuf, TxOut, secp256k1::P
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
-use holdfast_signer_client::with_peers_htlcs;
+use holdfast_signer_client::with_slots;
 use holdfast_wallet::{Pays, Reserve, SigningWallet, Spend, Wallet, WalletError};
 use lightning::{
     chain::{chaininterface::BroadcasterInterface, transaction},
@@ -29,7 +29,7 @@ use lightning::{
 
 use self::record::Member;
 pub use self::record::{Funding, Source, Stage};
-use super::{unfunded::Unfunded, user_id};
+use super::{close_limits::CloseLimits, unfunded::Unfunded, user_id};
 use crate::{
     calls::outcomes::Outcomes,
     commit::{
@@ -64,6 +64,7 @@ pub struct FundingParts {
     pub broadcaster: Arc<BufferedBroadcaster>,
     pub unfunded: Arc<Unfunded>,
     pub outcomes: Arc<Outcomes>,
+    pub close_limits: Arc<CloseLimits>,
 }
 
 /// A channel to ask a peer for.
@@ -119,10 +120,12 @@ impl Fundings {
         let manager = &self.parts.manager;
         let mut funding = Funding::new(id, source, manager.current_best_block().height);
         let may_wait = source == Source::External || channels.len() > 1;
+        let max_htlcs = manager.get_current_config().channel_handshake_config.our_max_accepted_htlcs;
+        let our_htlcs = self.parts.close_limits.new_slots(max_htlcs);
         for NewChannel { peer, user_id, capacity_sat, push_msat, mut config } in channels {
             // A peer that asks for no confirmation would make its channel ready before the transaction exists.
             config.channel_handshake_limits.trust_own_funding_0conf &= !may_wait;
-            let created = with_peers_htlcs(config.channel_handshake_config.our_max_accepted_htlcs, || {
+            let created = with_slots(our_htlcs, config.channel_handshake_config.our_max_accepted_htlcs, || {
                 manager.create_channel(peer, capacity_sat, push_msat, user_id, None, Some(config))
             });
             let (temporary_id, peer) = (created.inspect_err(|_| self.close_channels(&funding))?.0, peer.to_string());

@@ -11,14 +11,14 @@ use lightning::{
     util::ser::Writeable,
 };
 
-use crate::channels::crowding::Crowding;
+use crate::channels::close_limits::CloseLimits;
 
 /// LDK shows the limits only in its encoding. They never change, so that is read once after each new channel.
 #[derive(Default)]
 pub struct KnownSlots {
     known: Mutex<HashMap<ChannelId, Slots>>,
     /// Forwards get their share of the slots that the node really uses.
-    pub crowding: Crowding,
+    pub close_limits: CloseLimits,
 }
 
 impl KnownSlots {
@@ -38,7 +38,7 @@ impl KnownSlots {
         }
         let with_slots = |channel: ChannelDetails| {
             let slots = *known.get(&channel.channel_id)?;
-            let outgoing = slots.outgoing.min(self.crowding.slots(&channel));
+            let outgoing = slots.outgoing.min(self.close_limits.slots(&channel));
             Some((channel, Slots { outgoing, ..slots }))
         };
         channels.into_iter().filter_map(with_slots).collect()

@@ -29,7 +29,7 @@ use super::{
     probe_results::{payment_hash, secret},
 };
 use crate::{
-    channels::crowding::Crowding,
+    channels::close_limits::CloseLimits,
     commit::queue::CommitLock,
     payments::forwarding::forwards::YOUTH,
     quarantine::{Suspect, trail::blamed},
@@ -297,7 +297,7 @@ impl Sending {
     fn without_route(&self, id: PaymentId, entry: &mut Entry, peers: Peers, time: Time) -> Next {
         let is_first = std::mem::replace(&mut entry.failure, FailureReason::NoRoute) != FailureReason::NoRoute;
         let (age, Record { budget, amount_msat, job, .. }) = (time.age, &entry.record);
-        let is_full = |channel: &ChannelDetails| is_full(channel, *amount_msat, &self.router.crowding);
+        let is_full = |channel: &ChannelDetails| is_full(channel, *amount_msat, &self.router.close_limits);
         let has_no_room = self.router.lacked_small_slot() || self.manager.list_usable_channels().iter().any(is_full);
         if has_no_room {
             self.router.pathfinder().blame_slots(id);
@@ -338,8 +338,8 @@ fn lacks_room(error: &Error) -> bool {
 }
 
 /// Whether the channel has the money for the payment, but takes no further HTLC until one of its own has ended.
-fn is_full(channel: &ChannelDetails, amount_msat: u64, crowding: &Crowding) -> bool {
+fn is_full(channel: &ChannelDetails, amount_msat: u64, close_limits: &CloseLimits) -> bool {
     let has_money = channel.outbound_capacity_msat >= amount_msat.max(1);
     let has_no_slot = channel.next_outbound_htlc_limit_msat == 0 && !channel.pending_outbound_htlcs.is_empty();
-    has_money && (has_no_slot || crowding.is_crowded(channel))
+    has_money && (has_no_slot || close_limits.is_full(channel))
 }

@@ -16,6 +16,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_proto::closing::weight;
 use lightning::{
     chain::chaininterface::{ConfirmationTarget, FeeEstimator},
     ln::{
@@ -37,7 +38,7 @@ const USUAL_EXTRA_SAT: u64 = 1000;
 const DELAY_SAT: u64 = 5000;
 
 /// The weight of a commitment without HTLCs and of the child that pays for it (BOLT 3).
-const COMMITMENT_AND_CHILD: u64 = 1124 + 720;
+const COMMITMENT_AND_CHILD: u64 = weight::COMMITMENT + weight::CHILD;
 /// The weight of the transaction that sweeps our delayed output.
 const SWEEP: u64 = 480;
 

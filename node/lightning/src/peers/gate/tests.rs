@@ -9,6 +9,7 @@ use std::{
 
 use bitcoin::{
     ScriptBuf,
+    constants::ChainHash,
     secp256k1::{Secp256k1, SecretKey, ecdsa::Signature},
 };
 use lightning::{
@@ -18,7 +19,7 @@ use lightning::{
 };
 use tokio::time::Instant;
 
-use super::*;
+use super::{view::ClosingState, *};
 use holdfast_wire::testing::channel_update;
 
 struct Manager {

@@ -107,6 +107,7 @@ fn fundings(common: &Common) -> Result<Arc<Fundings>, StartError> {
     let Core { shared, wallet, memory, chain_monitor, manager, .. } = core;
     let Shared { network, fees, bitcoind, queue, kv, broadcaster, .. } = shared;
     let parts = FundingParts {
+        close_limits: common.core.routing.router.close_limits.clone(),
         network: *network,
         kv: kv.clone(),
         queue: queue.clone(),

@@ -70,6 +70,9 @@ impl PeerGroup {
         let gate = MessageGate::with_hooks(manager.clone(), queue.clone(), Box::new(hooks));
         let gate = gate.with_close_fees(CloseFees::new(manager.clone(), fees.clone()));
         let gate = gate.with_dust_limits(DustLimits::new(manager.clone(), fees.clone()));
+        let limits = routing.router.close_limits.clone();
+        let max_htlcs = manager.get_current_config().channel_handshake_config.our_max_accepted_htlcs;
+        let gate = gate.with_new_slots(move || limits.new_slots(max_htlcs));
         let policies = Arc::new(Policies::new(manager.clone(), keys.clone(), kv.clone()));
         let gate = gate.with_policies(policies.clone());
         let gate = gate.on_funding({

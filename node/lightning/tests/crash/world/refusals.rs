@@ -219,9 +219,58 @@ fn p9_the_channels_of_peers_take_no_room_in_the_bound() {
     });
 }
 
+#[test]
+fn p9_a_strangers_unconfirmed_channels_leave_places_for_a_named_peer() {
+    with_world(2, RulesConfig { channel_places: Some(8), ..super::rules() }, |world, heard| {
+        world.ours.chain.events.channels.dialer.add(world.peers[1].id, "127.0.0.1:1");
+        for (link, channels) in [(0, 6), (1, 8)] {
+            for _ in 0..5 {
+                world.open(link, false);
+                world.quiesce();
+            }
+            assert_eq!(world.channels_of(OURS).len(), channels);
+        }
+        world.mine();
+        world.quiesce();
+        world.open(1, false);
+        world.quiesce();
+        assert_eq!((world.channels_of(OURS).len(), world.ours.keys.remote.loss().free_places), (8, 0));
+        assert!(world.forwards(AMOUNT_MSAT));
+        assert_eq!(*heard.refusals.lock().unwrap(), []);
+    });
+}
+
+#[test]
+fn a_channel_takes_one_place_however_many_htlcs_its_peer_accepts() {
+    with_world(2, RulesConfig { channel_places: Some(32), ..super::rules() }, |world, heard| {
+        let mut config = world.peers[0].manager.get_current_config();
+        config.channel_handshake_config.our_max_accepted_htlcs = 483;
+        world.peers[0].manager.set_current_config(config);
+        for by_ours in [false, true] {
+            world.avoided = world.channels.keys().copied().collect();
+            let free = world.ours.keys.remote.loss().free_places;
+            world.open(0, by_ours);
+            for _ in 0..8 {
+                world.quiesce();
+                world.mine();
+            }
+            world.quiesce();
+            for _ in 0..70 {
+                world.pay_to(OURS, ENDS[0], 1_000_000, 1, true);
+                world.pay_to(ENDS[0], OURS, 1_000_000, 1, true);
+            }
+            let offered = world.channels_of(OURS).iter().map(|channel| channel.pending_outbound_htlcs.len()).max();
+            assert_eq!(offered, Some(64));
+            world.quiesce();
+            assert_eq!(world.ours.keys.remote.loss().free_places, free - 1);
+        }
+        assert_eq!(*heard.refusals.lock().unwrap(), []);
+    });
+}
+
 /// The peer holds a revoked commitment with many outputs that are not worth a penalty, and then pays us all that it has.
 #[test]
-fn near_the_bound_the_node_fails_a_deposit_that_a_penalty_could_lack() {
+fn p9_a_full_bound_stops_no_deposit_that_a_penalty_could_lack() {
     let rules = RulesConfig { defended_fee_rate_sat_per_vb: 10, ..super::rules() };
     with_world(2, rules, |world, heard| {
         let channel = world.channels_of(ENDS[0]).into_iter().find(|channel| !channel.is_outbound).unwrap();
@@ -231,18 +280,16 @@ fn near_the_bound_the_node_fails_a_deposit_that_a_penalty_could_lack() {
         world.quiesce();
         let all_msat = channel.next_outbound_htlc_limit_msat - 2 * AMOUNT_MSAT / 10;
         // The funding of our channel has used 2,000,000 sat of today's bound.
-        for (bound_sat, arrive) in [(200_000, [false, false]), (4_600_000, [true, false]), (25_000_000, [true, true])] {
-            world.signer.rules.max_daily_loss_sat = Some(bound_sat);
-            for _ in 0..2 {
-                world.crash();
-                world.quiesce();
-            }
-            for (msat, arrives) in [AMOUNT_MSAT / 20, all_msat].into_iter().zip(arrive) {
-                let payment = world.payments.len();
-                world.pay_to(ENDS[0], OURS, msat, 1, true);
-                world.quiesce();
-                assert_eq!(world.has_arrived(payment), arrives, "{msat} msat, {:?}", world.ours.keys.remote.loss());
-            }
+        world.signer.rules.max_daily_loss_sat = Some(200_000);
+        for _ in 0..2 {
+            world.crash();
+            world.quiesce();
+        }
+        for msat in [AMOUNT_MSAT / 20, all_msat] {
+            let payment = world.payments.len();
+            world.pay_to(ENDS[0], OURS, msat, 1, true);
+            world.quiesce();
+            assert!(world.has_arrived(payment), "{msat} msat, {:?}", world.ours.keys.remote.loss());
         }
         assert_eq!(*heard.refusals.lock().unwrap(), []);
     });

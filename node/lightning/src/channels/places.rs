@@ -1,0 +1,27 @@
+//! Counts the signers' free places for channels that nobody has ordered (`rules.channel_places`).
+//!
+//! The signers give a peer's channel its place only with the first HTLC, when it is too late to decline the channel. So the
+//! node keeps a place for each channel that it has accepted.
+
+use holdfast_proto::closing::places;
+use holdfast_signer_client::v1::Loss;
+
+use super::close_limits::CloseLimits;
+use crate::ldk::ChannelManager;
+
+/// Returns how many places no channel has or will need, or `None` if the signers have no such limit.
+pub fn free(loss: &Loss, manager: &ChannelManager, limits: &CloseLimits) -> Option<u64> {
+    loss.channel_places?;
+    limits.follow(loss);
+    let unseen_blocks = manager.current_best_block().height.saturating_sub(loss.places_height);
+    let mut unseen = manager.list_channels();
+    unseen.retain(|channel| !channel.is_outbound && channel.confirmations.unwrap_or(0) <= unseen_blocks);
+    let max_htlcs = manager.get_current_config().channel_handshake_config.our_max_accepted_htlcs;
+    let each = places(limits.new_slots(max_htlcs).saturating_add(max_htlcs));
+    Some(loss.free_places.saturating_sub(unseen.len() as u64 * each))
+}
+
+/// Returns how many places strangers must leave free. Asking for a channel costs them nothing.
+pub fn kept_for_named_peers(loss: &Loss) -> u64 {
+    loss.channel_places().div_ceil(4)
+}
