@@ -195,8 +195,11 @@ impl From<v1::Policy> for File {
             let v1::Quorum { approvals, of, delay_s } = quorum.unwrap_or_default();
             Group { approvals, of, delay: (delay_s > 0).then(|| time(delay_s)), max_sat, daily_sat }
         };
-        let value =
-            |text: &str| text.parse().map_or_else(|_| Vec::from_iter(text.split_whitespace()).into(), Value::Integer);
+        let value = |text: &str| match text.parse() {
+            Ok(number) => Value::Integer(number),
+            Err(_) if text == "unlimited" => text.into(),
+            Err(_) => Vec::from_iter(text.split_whitespace()).into(),
+        };
         Self {
             lifetime: Some(time(policy.lifetime_s)),
             approvers: policy.approvers.into_iter().map(|(name, key)| (name, hex::encode(key))).collect(),

@@ -127,6 +127,7 @@ async fn limits(signers: &Signers, command: LimitsCommand) -> Result<Output, Fai
     let status = get.await.map_err(failure)?;
     let bounded = status.loss.filter(|loss| loss.bound_sat.is_some());
     let itemised = status.loss.filter(|loss| loss.closing_cost_sat.is_some());
+    let placed = status.loss.filter(|loss| loss.channel_places.is_some());
     let describe = |Limit { name, limit_sat, used_sat, renews, set_by }: &Limit| json!({ "name": name, "used_sat": used_sat, "limit_sat": limit_sat, "renews": renews, "set_by": set_by });
     let limits: Vec<Value> = status.limits.iter().map(describe).collect();
     let json = json!({
@@ -138,6 +139,8 @@ async fn limits(signers: &Signers, command: LimitsCommand) -> Result<Output, Fai
         "at_risk_sat": bounded.map(|loss| loss.at_risk_sat),
         "in_use_sat": bounded.map(|loss| loss.lost_today_sat.saturating_add(loss.at_risk_sat)),
         "defended_fee_rate_sat_per_vb": bounded.map(|loss| loss.defended_fee_rate_sat_per_vb),
+        "channel_places": placed.and_then(|loss| loss.channel_places),
+        "free_places": placed.map(|loss| loss.free_places),
         "closing_cost_sat": itemised.and_then(|loss| loss.closing_cost_sat),
         "capped_orders_sat": itemised.map(|loss| loss.capped_orders_sat),
         "worst_day_sat": status.loss.map(|loss| loss.worst_day_sat),
@@ -150,6 +153,8 @@ async fn limits(signers: &Signers, command: LimitsCommand) -> Result<Output, Fai
         "at_risk_sat",
         "in_use_sat",
         "defended_fee_rate_sat_per_vb",
+        "channel_places",
+        "free_places",
         "closing_cost_sat",
         "capped_orders_sat",
         "worst_day_sat",

@@ -55,6 +55,9 @@ pub struct Description {
     /// Where relative paths in the programs' tables start.
     #[serde(skip)]
     pub directory: PathBuf,
+    /// Whether the limits on channels and repayments are on by default, which they are for nodes since version 0.6.
+    #[serde(skip)]
+    pub has_new_limits: bool,
 }
 
 #[derive(Debug, Deserialize)]

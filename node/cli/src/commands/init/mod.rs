@@ -12,12 +12,12 @@ mod protections;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod worst_day;
 
 use std::path::{Path, PathBuf};
 
 use holdfast_input::config::{self, ConfigError};
 use holdfast_ops::exit::Exit;
-use holdfast_proto::shares;
 use serde_json::json;
 
 use self::{
@@ -31,8 +31,8 @@ use crate::{failure::Failure, output::Output};
 const EXAMPLE: &str = include_str!("example.toml");
 /// The description that `init` writes itself, in its folder.
 const DESCRIPTION: &str = "machines.toml";
-/// Marks the folder of a node for which `init` refuses doubtful rights. Adopted nodes and those from before version 0.6
-/// lack it, and only get a warning, so that their descriptions still install.
+/// Marks the folder of a node for which `init` refuses doubtful rights, and limits channels and repayments. Adopted nodes
+/// and those from before version 0.6 lack it, and only get a warning, so that their descriptions still install unchanged.
 const CHECKS_RIGHTS: &str = "authority/checks-rights";
 
 #[derive(Debug, clap::Args)]
@@ -93,7 +93,7 @@ impl Init {
             true => from_options.clone(),
             false => Some(adopt::describe(&self.adopt, self.authority.as_deref().unwrap_or(&out.join("authority")))?),
         };
-        let description: Description = match &text {
+        let mut description: Description = match &text {
             Some(text) => config::parse(text, &out, &[]).map_err(|why| Failure::new(Exit::Usage, why))?,
             None if !has_description => {
                 return Err(Failure::new(Exit::Usage, format!("there is no {}", own.display()))
@@ -105,7 +105,8 @@ impl Init {
         let mut records = adopt::records(&self.adopt, &description)?;
         let doubts = description.doubtful_rights();
         let is_new = self.adopt.is_empty() && !out.join("authority/ca.pem").exists();
-        if is_new || out.join(CHECKS_RIGHTS).exists() {
+        description.has_new_limits = is_new || out.join(CHECKS_RIGHTS).exists();
+        if description.has_new_limits {
             if let Some(doubt) = doubts.first() {
                 return Err(Failure::new(Exit::Config, doubt.clone()));
             }
@@ -131,7 +132,9 @@ impl Init {
         if self.description.is_none() {
             notes.push(format!("to change a setting, edit {}, and run init again", own.display()));
         }
-        notes.extend(description.bound_sat().map(worst_day));
+        if let Some(host) = description.signers.first() {
+            notes.extend(worst_day::notes(&description.signer_settings(host, None, None)));
+        }
         let uncapped = Vec::from_iter(description.uncapped());
         if !uncapped.is_empty() {
             notes.push(format!("these operators may order payments without a cap: {}", uncapped.join(", ")));
@@ -147,15 +150,6 @@ impl Init {
         }
         Ok(output(&self.out, &steps, &notes))
     }
-}
-
-fn worst_day(bound_sat: u64) -> String {
-    let allowance = shares::of(bound_sat, shares::ALLOWANCE);
-    format!(
-        "the loss bound is {bound_sat}sat a day, and lets the node pay {allowance}sat a day without an order. \
-         A hijacked replica can cost you more: the cost of closing your channels, and your orders, come on top. \
-         `holdfast signer limits show` has the figures"
-    )
 }
 
 fn load(file: &Path) -> Result<Description, Failure> {

@@ -119,8 +119,10 @@ impl Change<'_> {
             ["custody", _, "passphrase_file" | "pin_file" | "sessions" | "timeout_ms"] => true,
             // Without the list, every operator has the right.
             ["operators" | "approvers"] => self.before.is_none() || self.after.is_some() && self.only_removes(),
-            ["daily_orders_sat", _] | ["rules", "max_daily_loss_sat"] => self.before.is_none() || self.falls(),
-            ["rules", "daily_funding_sat" | "dust_exposure_sat"] => self.falls(),
+            ["daily_orders_sat", _] | ["rules", "max_daily_loss_sat" | "daily_repayments_sat" | "channel_places"] => {
+                self.before.is_none() || self.falls()
+            }
+            ["rules", "daily_funding_sat" | "dust_exposure_sat" | "max_commitment_fee_sat"] => self.falls(),
             ["rules", "defended_fee_rate_sat_per_vb"] => self.rises(),
             ["rules", "destinations"] => self.only_removes(),
             ["confinement", "read_paths" | "write_paths" | "connect_ports"] => self.only_removes(),

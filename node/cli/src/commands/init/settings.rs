@@ -11,6 +11,9 @@ use super::{
 };
 
 const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
+const CHANNEL_PLACES: i64 = 32;
+/// A new node's `daily_repayments_sat` is this many times its bound.
+const REPAID_BOUNDS: u64 = 4;
 const DATA_DIR: &str = "/var/lib/holdfast-signer";
 
 impl Description {
@@ -54,16 +57,19 @@ impl Description {
             merge(&mut settings, guard);
         }
         merge(&mut settings, &own);
+        if self.is_strict()
+            && self.has_new_limits
+            && let Some(Value::Table(rules)) = settings.get_mut("rules")
+            && let Some(bound_sat) = rules.get("max_daily_loss_sat").and_then(whole_number)
+        {
+            let repayments_sat = i64::try_from(bound_sat.saturating_mul(REPAID_BOUNDS)).unwrap_or(i64::MAX);
+            rules.entry("daily_repayments_sat").or_insert(repayments_sat.into());
+            rules.entry("channel_places").or_insert(CHANNEL_PLACES.into());
+        }
         if let Some(Value::Table(caps)) = settings.get_mut("daily_orders_sat") {
             caps.retain(|_, cap| !is_unlimited(cap));
         }
         settings
-    }
-
-    /// The first signer's `rules.max_daily_loss_sat`.
-    pub fn bound_sat(&self) -> Option<u64> {
-        let settings = self.signer_settings(self.signers.first()?, None, None);
-        whole_number(find(&settings, "rules.max_daily_loss_sat")?)
     }
 
     /// `database` has the table `[postgres]` of a cluster that init has prepared.

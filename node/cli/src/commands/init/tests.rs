@@ -163,6 +163,24 @@ fn the_summary_names_what_comes_on_top_of_the_bound_and_each_operator_without_a_
 }
 
 #[test]
+fn only_a_new_node_limits_channels_and_repayments() {
+    let folder = tempfile::tempdir().unwrap();
+    let description =
+        format!("version = 2\ngateways = ['localhost']\n{ONE_MACHINE}\n[signer]\ndaily_orders_sat.gateway = 7\n");
+    let rules = || settings(&folder, "localhost/signer.toml")["rules"].clone();
+    let said = init(&folder, &description).unwrap().text;
+    assert!(said.contains("11500000sat at a time, and 111500000sat in a day"), "{said}");
+    assert!(said.contains("cost 300472007sat: the bound, 275472000sat to close 32 "), "{said}");
+    init(&folder, &format!("{description}rules = {{ max_daily_loss_sat = 5, channel_places = 1 }}")).unwrap();
+    assert_eq!(rules(), json!({ "max_daily_loss_sat": 5, "daily_repayments_sat": 20, "channel_places": 1 }));
+
+    // As version 0.5 has left the folder.
+    fs::remove_file(folder.path().join("out").join(CHECKS_RIGHTS)).unwrap();
+    assert!(init(&folder, &description).unwrap().text.contains("until you set rules.channel_places"));
+    assert_eq!(rules(), json!({ "max_daily_loss_sat": 25_000_000 }));
+}
+
+#[test]
 fn a_gateways_approval_key_is_copied_into_its_folder() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("vote.key"), "the key").unwrap();
