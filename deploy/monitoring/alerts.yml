@@ -268,7 +268,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: Gateway {{ $labels.instance }} holds back {{ $value }} payments that have no receipt yet
-          description: Your shop sees them as unpaid. A peer is away, the loss bound is exceeded, or a replica withholds the receipts.
+          description: Your shop sees them as unpaid. A peer is away, or a replica withholds the receipts.
       - alert: HoldfastReceiptMissing
         # The last two lines find a payment from before the first scrape.
         expr: >-
@@ -315,18 +315,18 @@ groups:
             raise it with `holdfast signer limits set`. If not, a replica may be hijacked.
       - alert: HoldfastBoundFull
         expr: >-
-          max(holdfast_signer_limit_used_sat{job="holdfast-signer",limit="risk-budget"}
-          / (holdfast_signer_limit_sat{job="holdfast-signer"} > 0)) > 0.55
+          max(holdfast_signer_limit_used_sat{job="holdfast-signer",limit="forwards"}
+          / (holdfast_signer_limit_sat{job="holdfast-signer"} > 0)) > 0.8
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the loss bound's risk budget is in use"
+          summary: "{{ $value | humanizePercentage }} of the loss bound's part for forwards is in use"
           description: >-
-            The node declines forwards at 50 %, payments without an order at 70 %, and all at 95 %.
+            The node declines the forwards that do not fit. Deposits and ordered payments go on.
             docs/how-to/limits.md#the-bound says how to make room.
       - alert: HoldfastLimitNearlyUsed
         expr: >-
-          max by (limit) (holdfast_signer_limit_used_sat{job="holdfast-signer",limit!~"daily-allowance|risk-budget|unordered-payments"}
+          max by (limit) (holdfast_signer_limit_used_sat{job="holdfast-signer",limit!~"daily-allowance|forwards|unordered-payments"}
           / (holdfast_signer_limit_sat{job="holdfast-signer"} > 0)) > 0.8
         for: 5m
         labels: {severity: ticket}

@@ -181,8 +181,8 @@ tests:
       - {series: 'holdfast_signer_daily_fees_sat{job="holdfast-signer",instance="s"}', values: '1000000x500'}
       - {series: 'holdfast_signer_fees_today_sat{job="holdfast-signer",instance="s"}', values: '1000001x500'}
       - {series: 'holdfast_signer_spent_today_sat{job="holdfast-signer",instance="s"}', values: '90000x500'}
-      - {series: 'holdfast_signer_limit_sat{job="holdfast-signer",instance="s",limit="risk-budget"}', values: '1000000x500'}
-      - {series: 'holdfast_signer_limit_used_sat{job="holdfast-signer",instance="s",limit="risk-budget"}', values: '700000x500'}
+      - {series: 'holdfast_signer_limit_sat{job="holdfast-signer",instance="s",limit="forwards"}', values: '1000000x500'}
+      - {series: 'holdfast_signer_limit_used_sat{job="holdfast-signer",instance="s",limit="forwards"}', values: '900000x500'}
       - {series: 'holdfast_signer_limit_sat{job="holdfast-signer",instance="s",limit="orders-by:shop"}', values: '5000x500'}
       - {series: 'holdfast_signer_limit_used_sat{job="holdfast-signer",instance="s",limit="orders-by:shop"}', values: '4100x500'}
       - {series: 'holdfast_signer_limit_sat{job="holdfast-signer",instance="s",limit="new-channels"}', values: '5000x500'}

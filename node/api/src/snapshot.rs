@@ -8,7 +8,6 @@ use std::{
 use holdfast_proto::{
     error::Error,
     node::v1,
-    shares,
     signer::v1::{GetNodeInfoResponse, Limit, Loss},
 };
 use tokio::{
@@ -82,6 +81,8 @@ pub struct Watched {
     pub rehearsals: Vec<v1::Rehearsal>,
     /// All limits on amounts, according to one signer.
     pub each_limit: Vec<Limit>,
+    /// What the worst day leaves out, in the words of a signer. It is empty if every operator has a cap.
+    pub on_top_of_worst_day: String,
 }
 
 /// What the signers let a replica cost.
@@ -106,9 +107,9 @@ impl SignerLimits {
         self.loss.lost_today_sat.saturating_add(self.loss.at_risk_sat)
     }
 
-    /// Whether the use has reached the share at which the node begins to decline work.
+    /// Whether more than four fifths are in use of what the bound leaves for forwards and the allowance.
     pub fn is_nearly_used(&self) -> bool {
-        self.loss.risk_budget().is_some_and(|(sat, used_sat)| used_sat > shares::of(sat, shares::FORWARDS))
+        self.loss.risk_budget().is_some_and(|(sat, used_sat)| used_sat > sat / 5 * 4)
     }
 
     /// The signers do not know the wallet, so their figure may exceed all that the node has.

@@ -67,6 +67,7 @@ struct Page {
     findings: Option<Vec<v1::Finding>>,
     balance: Vec<Card>,
     limits: Vec<Card>,
+    on_top_of_worst_day: String,
     each_limit: Vec<Limit>,
     rehearsals: Vec<Rehearsal>,
     channels: Option<Vec<Channel>>,
@@ -177,6 +178,7 @@ impl Page {
                 .chain(books(s))
                 .collect(),
             limits: limits(s),
+            on_top_of_worst_day: s.watched.on_top_of_worst_day.clone(),
             each_limit: s.watched.each_limit.iter().map(Limit::of).collect(),
             rehearsals: s.watched.rehearsals.iter().map(Rehearsal::of).collect(),
             channels: s
@@ -300,7 +302,9 @@ fn limits(s: &Snapshot) -> Vec<Card> {
         ],
         None => vec![card("worst day: no bound is set", limits.worst_day_sat(s.balance.as_ref()), true)],
     };
-    if limits.loss.bound_sat.is_some() && limits.loss.closing_cost_sat.is_some() {
+    if let (Some(_), Some(closing_cost_sat)) = (limits.loss.bound_sat, limits.loss.closing_cost_sat) {
+        cards.push(card("closing cost", closing_cost_sat, limits.loss.channel_places.is_none()));
+        cards.push(card("capped orders", limits.loss.capped_orders_sat, false));
         cards.push(card("worst day, with closes and caps", limits.loss.worst_day_sat, false));
     }
     cards.push(card("daily allowance", limits.daily_allowance_sat, false));

@@ -65,6 +65,7 @@ impl Backend for Replica {
             findings: health.findings,
             rehearsals: health.rehearsals,
             each_limit: health.each_limit,
+            on_top_of_worst_day: health.on_top_of_worst_day,
         }
     }
 

@@ -40,6 +40,8 @@ impl Replica {
                 health.signers = signers;
                 health.limits = SignerLimits::loosest(infos.iter().flatten());
                 health.each_limit = infos.iter().flatten().next().map(|info| info.limits.clone()).unwrap_or_default();
+                let on_top = infos.iter().flatten().map(|info| info.on_top_of_worst_day.clone());
+                health.on_top_of_worst_day = on_top.max_by_key(String::len).unwrap_or_default();
                 away::tell(&outage, "signer", health.signer().away.as_deref());
                 std::mem::replace(&mut health.paused_by, paused_by.clone())
             };

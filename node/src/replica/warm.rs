@@ -30,6 +30,7 @@ pub(super) struct Health {
     pub(super) paused_by: Option<String>,
     pub(super) limits: Option<holdfast_api::SignerLimits>,
     pub(super) each_limit: Vec<Limit>,
+    pub(super) on_top_of_worst_day: String,
     pub(super) database_bytes: Option<u64>,
     pub(super) term: u64,
     /// The result of the doctor's last examination.

@@ -76,7 +76,12 @@ fn the_page_begins_with_money_and_limits() {
     limits.loss.closing_cost_sat = Some(50);
     limits.loss.worst_day_sat = 950;
     snapshot.watched.limits = Some(limits);
-    assert!(shown(&snapshot).contains("with closes and caps</dt><dd>950 "));
+    snapshot.watched.on_top_of_worst_day = "the orders of ann".into();
+    for part in
+        ["with closes and caps</dt><dd>950 ", "closing cost</dt><dd class=\"bad\">50 ", "come the orders of ann"]
+    {
+        assert!(shown(&snapshot).contains(part), "{part}");
+    }
 }
 
 #[test]

@@ -2,19 +2,46 @@
 
 use holdfast_api::SignerLimits;
 use holdfast_doctor::Check;
-use holdfast_proto::node::v1::{Finding, FindingSeverity::Risk, GetBalanceResponse};
-use holdfast_signer_client::v1::GetNodeInfoResponse as Info;
+use holdfast_lightning::channels::places::kept_for_named_peers;
+use holdfast_proto::node::v1::{
+    Finding,
+    FindingSeverity::{Note, Risk},
+    GetBalanceResponse,
+};
+use holdfast_signer_client::v1::{GetNodeInfoResponse as Info, Limit};
 
 use super::Answer;
 
-pub(super) fn judge(signers: &[Answer<Info>], balance: &GetBalanceResponse) -> Option<Finding> {
-    let limits = SignerLimits::loosest(signers.iter().filter_map(|signer| signer.result.as_ref().ok()))?;
-    let Some((budget_sat, used_sat)) = limits.loss.risk_budget() else {
+pub(super) fn judge(signers: &[Answer<Info>], balance: &GetBalanceResponse) -> Vec<Finding> {
+    let infos = || signers.iter().filter_map(|signer| signer.result.as_ref().ok());
+    let Some(limits) = SignerLimits::loosest(infos()) else { return vec![] };
+    let loss = limits.loss;
+    if loss.bound_sat.is_none() {
         let sat = limits.worst_day_sat(Some(balance));
-        return Some(UNBOUNDED.found("signers", format!("no loss bound is set, so the worst day costs {sat}sat")));
-    };
-    let used = format!("{used_sat}sat of the {budget_sat}sat in the loss bound's risk budget are in use");
-    limits.is_nearly_used().then(|| USED.found("signers", used))
+        return vec![UNBOUNDED.found("signers", format!("no loss bound is set, so the worst day costs {sat}sat"))];
+    }
+    let mut findings = Vec::new();
+    let is_nearly_used = |limit: &&Limit| limit.used_sat > limit.limit_sat / 5 * 4;
+    if let Some(Limit { used_sat, limit_sat, .. }) =
+        infos().filter_map(|info| row(info, "forwards")).find(is_nearly_used)
+    {
+        findings.push(USED.found("signers", format!("{used_sat}sat of the {limit_sat}sat for forwards are in use")));
+    }
+    // A hijacked replica asks the signer that lacks a limit.
+    if infos().any(|info| info.loss.is_some_and(|loss| loss.channel_places.is_none())) {
+        findings.push(CHANNELS.found("signers", "nothing limits the number of channels without an order"));
+    } else if loss.free_places <= kept_for_named_peers(&loss) {
+        let free = format!("{} of {} places for channels are free", loss.free_places, loss.channel_places());
+        findings.push(PLACES.found("signers", free));
+    }
+    if infos().any(|info| row(info, "repayments").is_none()) {
+        findings.push(REPAYMENTS.found("signers", "nothing limits how much the node forwards in a day"));
+    }
+    findings
+}
+
+fn row<'a>(info: &'a Info, name: &str) -> Option<&'a Limit> {
+    info.limits.iter().find(|limit| limit.name == name)
 }
 
 const UNBOUNDED: Check = Check {
@@ -26,8 +53,26 @@ const UNBOUNDED: Check = Check {
 const USED: Check = Check {
     name: "loss-bound-used",
     severity: Risk,
-    risk: "the node declines forwards at 50 %, and payments without an order wait at 70 %",
-    remedy: "raise rules.max_daily_loss_sat, or close channels without anchors: docs/how-to/limits.md",
+    risk: "the node declines the forwards that do not fit; deposits and ordered payments go on",
+    remedy: "to forward more, raise rules.max_daily_loss_sat, and rules.daily_repayments_sat if that is used up",
+};
+const CHANNELS: Check = Check {
+    name: "channels-unlimited",
+    severity: Risk,
+    risk: "a hijacked replica can burn all your money in channels as closing fees, and the deposits that arrive meanwhile",
+    remedy: "set rules.channel_places at every signer, for example to 32; your open channels need none",
+};
+const PLACES: Check = Check {
+    name: "channel-places",
+    severity: Note,
+    risk: "the node declines the channels of strangers; you can still order channels",
+    remedy: "close idle channels of peers, or raise rules.channel_places, which raises the worst day",
+};
+const REPAYMENTS: Check = Check {
+    name: "repayments-unlimited",
+    severity: Note,
+    risk: "the bound relies on each incoming payment being real, so a forged chain can cost more than the bound",
+    remedy: "set rules.daily_repayments_sat at every signer, for example to four times the bound",
 };
 
 #[cfg(test)]
@@ -41,13 +86,31 @@ mod tests {
         let said = |losses: &[Loss], lightning_sat| {
             let signers = losses.iter().map(|loss| Ok(Info { loss: Some(*loss), ..Default::default() })).collect();
             let balance = GetBalanceResponse { lightning_sat, onchain_confirmed_sat: 10, ..Default::default() };
-            judge(&answers(signers), &balance).map(|found| found.finding).unwrap_or_default()
+            judge(&answers(signers), &balance).remove(0).finding
         };
-        let bounded = Loss { bound_sat: Some(1000), at_risk_sat: 500, worst_day_sat: 1000, ..Default::default() };
+        let bounded = Loss { bound_sat: Some(1000), worst_day_sat: 1000, ..Default::default() };
         let unbounded = Loss { worst_day_sat: 500, ..Default::default() };
-        assert_eq!(said(&[bounded], 9000), "");
-        assert!(said(&[Loss { lost_today_sat: 1, ..bounded }], 9000).starts_with("501sat of"));
         assert!(said(&[unbounded, bounded], 9000).ends_with(" 500sat"));
         assert!(said(&[unbounded], 60).ends_with(" 70sat"));
+    }
+
+    #[test]
+    fn each_missing_or_nearly_used_limit_is_named() {
+        let checks = |infos: &[&Info]| {
+            let signers = answers(infos.iter().map(|info| Ok((*info).clone())).collect());
+            Vec::from_iter(judge(&signers, &GetBalanceResponse::default()).into_iter().map(|found| found.check))
+        };
+        let older = Loss { bound_sat: Some(1000), ..Default::default() };
+        let new = |used_sat, free_places| Info {
+            loss: Some(Loss { channel_places: Some(32), free_places, ..older }),
+            limits: ["forwards", "repayments"]
+                .map(|name| Limit { name: name.into(), limit_sat: 500, used_sat, ..Default::default() })
+                .into(),
+            ..Default::default()
+        };
+        assert_eq!(checks(&[&new(400, 9)]), [""; 0]);
+        assert_eq!(checks(&[&new(401, 8)]), ["loss-bound-used", "channel-places"]);
+        let older = Info { loss: Some(older), ..Default::default() };
+        assert_eq!(checks(&[&older, &new(0, 9)]), ["channels-unlimited", "repayments-unlimited"]);
     }
 }

@@ -111,7 +111,8 @@ impl Replica {
         let mut findings = postgres::judge(&servers, config.copies.unwrap_or_default(), &us);
         findings.extend(signers::judge(&signers, &us));
         findings.extend(self.signer.signers().filter_map(|one| signers::judge_speed(&one, &us)));
-        findings.extend(leading.as_ref().and_then(|facts| loss::judge(&signers, facts.balance.as_ref()?)));
+        let balance = leading.as_ref().and_then(|facts| facts.balance.as_ref());
+        findings.extend(balance.into_iter().flat_map(|balance| loss::judge(&signers, balance)));
         findings.extend(bitcoinds::judge(&self.bitcoind.status(), tip_age, self.config.network));
         findings.extend(audits.iter().flat_map(bitcoinds::judge_audit));
         findings.extend(attempts.iter().filter_map(|attempt| attempt.judge(now)));
