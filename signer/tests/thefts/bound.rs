@@ -12,6 +12,7 @@ use holdfast_signer::guard::Name;
 
 use super::{
     channel::{Htlc, Terms},
+    places::{closing_cost_sat, ordered, peers, set_places, with_places},
     script::{HEIGHT, IN, OUT, deposit, stopped_by},
     world::{Claims, OURS, PayeesInvoice, Peers, Spender, THEIRS, World},
 };
@@ -155,8 +156,13 @@ fn he_covers_a_forward_with_parts_that_are_not_worth_a_claim() {
 fn he_forwards_through_a_commitment_that_cannot_confirm() {
     for is_incoming in [true, false] {
         for (mut world, rule) in both() {
+            // The channels are older than the bound, so they need no pass.
+            let bound_sat = world.rules.max_daily_loss_sat.take();
+            world.restart();
             let payer = world.open(false, !is_incoming, 0, 10 * BTC);
             let payee = world.open(false, is_incoming, 10 * BTC, 0);
+            world.rules.max_daily_loss_sat = bound_sat;
+            world.restart();
             world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
             assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC));
             stopped_by(rule, world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
@@ -275,11 +281,11 @@ fn he_passes_a_forward_off_as_a_payment_of_ours_and_releases_it() {
 #[test]
 fn he_moves_the_wallet_into_channels_to_raise_the_allowance() {
     let mut world = bounded();
-    let [large, small, another] = [9 * BTC, BOUND / 2, BOUND / 2].map(|sat| unfunded(&mut world, sat));
+    let [large, small, another] = [9 * BTC, BOUND / 2, BOUND / 2 + 10].map(|sat| unfunded(&mut world, sat));
     assert_eq!(used_sat(&world), 0, "anybody can begin to open a channel");
     stopped_by("loss-bound", sign_funding(&world, large));
     (0..2).for_each(|_| sign_funding(&world, small).unwrap());
-    assert!(world.status().loss.unwrap().channel_room_sat() < BOUND / 10, "half of the budget is lost for today");
+    assert_eq!(used_sat(&world), BOUND / 2, "half of the budget is lost for today");
     let refused = sign_funding(&world, another);
     world.pass("loss-bound", refused);
     sign_funding(&world, another).unwrap();
@@ -304,23 +310,13 @@ fn he_uses_an_order_for_a_channel_and_its_fee_twice() {
 
 #[test]
 fn he_makes_the_commitments_of_many_channels_all_fee() {
+    let mut world = with_places(0);
     for side in [OURS, THEIRS] {
-        let mut world = bounded();
-        set_bound(&mut world, 4_500_000);
-        let [one, other] = [(); 2].map(|()| world.open(true, true, BTC, 0));
-        for of in [one, other] {
-            world.agree(of, often(50, |terms| terms.gives(1_000).incoming(1, 400))).unwrap();
-        }
-        world.agree(one, |terms| terms.feerate(250_000)).unwrap();
-        stopped_by("loss-bound", world.commit(other, side, |terms| terms.feerate(250_000)));
-        stopped_by("loss-bound", world.commit(one, side, often(60, |terms| terms.incoming(1, 400))));
-        // A close makes no room before the day after its last HTLC.
-        world.publish(one, OURS, 2).unwrap();
-        world.ignore_alarms(IN + 10 - world.height());
-        stopped_by("loss-bound", world.commit(other, side, |terms| terms.feerate(250_000)));
-        world.move_clock(24);
-        world.wait(1);
-        world.commit(other, side, |terms| terms.feerate(250_000)).unwrap();
+        let before_sat = closing_cost_sat(&world);
+        let of = ordered(&mut world, 128, BTC);
+        assert!(closing_cost_sat(&world) >= before_sat + world.channels[of].channel.costs_sat(250_000, 27));
+        world.agree(of, often(27, |terms| terms.gives(1_000).incoming(1, 400).feerate(250_000))).unwrap();
+        stopped_by("commitment-feerate", world.commit(of, side, |terms| terms.incoming(1, 400)));
     }
 }
 
@@ -328,7 +324,12 @@ fn he_makes_the_commitments_of_many_channels_all_fee() {
 fn he_moves_our_balance_to_a_peer_whose_revoked_commitment_is_not_worth_a_penalty() {
     let mut world = bounded();
     set_bound(&mut world, 1_100_000);
-    let (payer, payee) = (world.channel(0, 900_000), world.channel(BTC, BTC));
+    let payee = world.channel(BTC, BTC);
+    set_places(&mut world, 0);
+    let before_sat = closing_cost_sat(&world);
+    set_places(&mut world, 1);
+    assert!(closing_cost_sat(&world) >= before_sat + 900_000);
+    let [payer, next] = [(); 2].map(|()| peers(&mut world, 900_000));
     world.agree(payer, often(50, |terms| terms.incoming(1, 18_000))).unwrap();
     world.agree(payer, often(50, |terms| terms.fails(1))).unwrap();
     let mut forward = |payment, sat| {
@@ -338,8 +339,7 @@ fn he_moves_our_balance_to_a_peer_whose_revoked_commitment_is_not_worth_a_penalt
     };
     forward(2, 700_000).unwrap();
     // The first forward has ended, but a penalty would bring none of its money.
-    world.agree(payee, |terms| terms.incoming(3, 400_000)).unwrap();
-    stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(3, 400_000)));
+    stopped_by("loss-bound", world.agree(next, |terms| terms.incoming(3, 400_000)));
 }
 
 #[test]
@@ -363,15 +363,12 @@ fn he_publishes_a_revoked_commitment_that_is_all_htlcs() {
 
 /// He would publish them after the spike.
 #[test]
-fn he_raises_commitments_beyond_the_bound_during_a_fee_spike() {
+fn he_raises_commitments_beyond_their_limit_during_a_fee_spike() {
     let mut world = bounded();
-    let of = world.open(true, true, BTC, 0);
+    let of = ordered(&mut world, 128, BTC);
     world.agree(of, |terms| terms.gives(100_000)).unwrap();
-    set_bound(&mut world, 100_000);
-    let full = || often(50, |terms| terms.incoming(1, 1_000).feerate(75_000));
-    stopped_by("loss-bound", world.agree(of, full()));
-    note_market(&world, 300);
-    stopped_by("loss-bound", world.agree(of, full()));
-    set_bound(&mut world, BOUND);
-    world.agree(of, full()).unwrap();
+    let full = |sat_per_vb: u32| often(50, move |terms| terms.incoming(1, 1_000).feerate(sat_per_vb * 250));
+    note_market(&world, 600);
+    stopped_by("commitment-feerate", world.agree(of, full(600)));
+    world.agree(of, full(590)).unwrap();
 }

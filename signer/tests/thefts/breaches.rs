@@ -3,6 +3,7 @@
 
 use super::{
     bound::{BTC, bounded, may_forward, often, used_sat},
+    places::{closing_cost_sat, set_places},
     script::stopped_by,
     world::{Claims, OURS, Peers, Spender, THEIRS, World},
 };
@@ -154,14 +155,15 @@ fn he_fails_a_forward_back_whose_penalty_is_all_fee() {
     assert_eq!([world.channel(0, BTC), world.channel(0, 900_000)], [PAYER, CHEAT]);
     world.agree(CHEAT, often(50, |terms| terms.incoming(2, 18_000))).unwrap();
     world.agree(CHEAT, often(50, |terms| terms.claimed(2))).unwrap();
-    let counted_sat = used_sat(&world);
+    set_places(&mut world, 0);
+    let counted_sat = closing_cost_sat(&world);
     world.agree(PAYER, |terms| terms.incoming(1, 900_000)).unwrap();
     world.agree(CHEAT, |terms| terms.outgoing(1, 900_000)).unwrap();
     breach(&mut world, 1);
     world.agree(PAYER, |terms| terms.fails(1)).unwrap();
     world.ignore_alarms(1);
     assert!(counted_sat >= 900_000);
-    assert_eq!(used_sat(&world), counted_sat);
+    assert_eq!(closing_cost_sat(&world), counted_sat, "the breach counts until midnight");
 }
 
 /// With a bound, and without one. The cheat owns next to nothing, so no gain of a penalty hides a loss.

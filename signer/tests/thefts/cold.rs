@@ -11,6 +11,7 @@ use miniscript::Descriptor;
 use super::{
     bound::{BTC, bounded, replica, sign_funding, unfunded},
     channel::secp,
+    places::{closing_cost_sat, with_places},
     script::{deposit, stopped_by},
     world::{Live, World},
 };
@@ -83,22 +84,22 @@ fn he_forges_a_block_that_closes_the_channel_before_its_funding() {
 
 #[test]
 fn a_cold_wallets_channel_counts_until_the_day_after_it_is_cancelled() {
-    let mut world = bounded();
-    let at_risk_sat = |world: &World| world.status().loss.unwrap().at_risk_sat;
+    let mut world = with_places(0);
     let of = unfunded(&mut world, BTC);
     stopped_by("loss-bound", ask(&world, of, |_| ()));
     world.order_channel(BTC).unwrap();
     ask(&world, of, |_| ()).unwrap();
-    let counted_sat = at_risk_sat(&world);
+    let counted_sat = closing_cost_sat(&world);
     assert!(counted_sat > 0 && ask(&world, of, |request| request.cancel = true).unwrap().is_empty());
     stopped_by("funding-script", ask(&world, of, |_| ()));
     assert!(world.agree(of, |terms| terms.feerate(5000)).is_err());
-    assert_eq!(at_risk_sat(&world), counted_sat);
+    world.wait(1);
+    assert_eq!(closing_cost_sat(&world), counted_sat);
     world.move_clock(24);
     world.wait(1);
-    assert_eq!(at_risk_sat(&world), 0);
+    assert_eq!(closing_cost_sat(&world), 0);
     world.fund(of);
-    assert_eq!(at_risk_sat(&world), counted_sat);
+    assert_eq!(closing_cost_sat(&world), counted_sat);
 }
 
 /// An input with three of five keys has 140 vB. An address alone could have a larger script.

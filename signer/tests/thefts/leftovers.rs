@@ -2,14 +2,14 @@
 
 use super::{
     bound::{BOUND, BTC, bounded, used_sat},
-    script::{IN, OUT, stopped_by},
+    script::{IN, OUT},
     world::{THEIRS, World},
 };
 
 /// The last height that a lock time can name.
 const NEVER: u32 = 499_999_999;
 
-/// Six channels close, each with an HTLC of 600 sat, and with a deposit that has taken most of the bound if they lack anchors.
+/// Six channels close, each with an HTLC of 600 sat, after deposits of nearly the whole bound.
 fn abandon_channels(world: &mut World, anchors: bool, expiry: u32) {
     let channels = [(); 6].map(|()| world.open(false, anchors, 0, BOUND / 6));
     for (payment, of) in (10..).zip(channels) {
@@ -32,9 +32,7 @@ fn htlcs_that_never_expire_keep_no_closed_channel_counted() {
         world.channel(BTC, 0);
         let own_sat = used_sat(&world);
         abandon_channels(&mut world, anchors, NEVER);
-        if !anchors {
-            stopped_by("loss-bound", world.approve(1, 1_000, None));
-        }
+        assert_eq!(used_sat(&world), own_sat);
         next_day(&mut world, 1);
         assert_eq!(used_sat(&world), own_sat);
         world.approve(1, 1_000, None).unwrap();

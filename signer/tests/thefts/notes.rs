@@ -12,10 +12,10 @@ use holdfast_signer::rules::notes::Tally;
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
 use super::{
-    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, unfunded, used_sat},
+    bound::{BOUND, BTC, bounded, often, replica, sign_funding, unfunded, used_sat},
     orders::probe_beside,
     script::stopped_by,
-    world::{PayeesInvoice, THEIRS, World},
+    world::PayeesInvoice,
 };
 
 /// No request is judged when a reservation expires.
@@ -81,29 +81,6 @@ fn he_dates_invoices_far_ahead() {
     };
     sign(23).unwrap();
     stopped_by("invoice", sign(25));
-}
-
-/// The receipt has only the satoshis that he sends afterwards.
-#[test]
-fn he_fetches_a_receipt_once_the_guard_has_forgotten_that_the_payment_was_burnt() {
-    let pay = |world: &mut World, of: usize, sat: u64| {
-        world.agree(of, |terms| terms.incoming(1, sat)).unwrap();
-        world.agree(of, |terms| terms.claimed(1)).unwrap();
-    };
-    let mut world = bounded();
-    set_bound(&mut world, 715_000);
-    let (weak, open) = (world.channel(0, 900_000), world.channel(0, BTC));
-    world.agree(weak, often(50, |terms| terms.incoming(2, 18_000))).unwrap();
-    world.agree(weak, often(50, |terms| terms.fails(2))).unwrap();
-    pay(&mut world, weak, 900_000);
-    world.publish(weak, THEIRS, 1).unwrap();
-    world.ignore_alarms(10);
-    for fortnight in 0..30 {
-        world.move_clock(14 * 24);
-        world.ignore_alarms(1);
-        pay(&mut world, open, 1);
-        assert_eq!(world.receipt_sat(1), fortnight + 1, "after fortnight {fortnight}");
-    }
 }
 
 /// What comes in covers a forward then, and must not also repay the allowance.

@@ -1,7 +1,8 @@
 //! Thefts by a sum or a note that lags behind the chain.
 
 use super::{
-    bound::{BOUND, BTC, bounded, often, set_bound},
+    bound::{BOUND, BTC, bounded, often},
+    places::{closing_cost_sat, declared, peers, with_places},
     script::{OUT, stopped_by},
     world::{Spender, THEIRS, World},
 };
@@ -9,25 +10,24 @@ use super::{
 /// The payments' accounts close in the block in which their channels begin to count.
 #[test]
 fn he_gets_receipts_for_burnt_payments_whose_channels_confirm_as_their_accounts_close() {
-    const BOUND: u64 = 1_000_000;
-    assert_eq!(burnt_with_receipts_sat(BOUND, 1), 0, "the channels count one block earlier");
-    let lost_sat = burnt_with_receipts_sat(BOUND, 2);
-    assert!(lost_sat <= 2 * BOUND, "two days have cost {lost_sat}sat, and the bound is {BOUND}sat");
+    for blocks in [1, 2] {
+        let world = with_places(9);
+        let shown_sat = closing_cost_sat(&world);
+        let lost_sat = burnt_with_receipts_sat(world, blocks);
+        assert!((1..=shown_sat).contains(&lost_sat), "{lost_sat}sat are lost, and {shown_sat}sat were shown");
+    }
 }
 
 /// What receipts promise beyond all outputs of the closes. The fundings confirm after so many empty blocks.
-fn burnt_with_receipts_sat(bound_sat: u64, blocks: u32) -> u64 {
+fn burnt_with_receipts_sat(mut world: World, blocks: u32) -> u64 {
     const SAT: u64 = 600_000;
     const SMALL_SAT: u64 = 1_000;
     let payments = || 1..=8;
-    let mut world = bounded();
-    set_bound(&mut world, bound_sat);
-    let keeper = world.channel(0, BTC);
+    let keeper = peers(&mut world, BTC);
     payments().for_each(|payment| world.invoice(payment).unwrap());
     world.agree(keeper, |terms| payments().fold(terms, |terms, payment| terms.incoming(payment, SMALL_SAT))).unwrap();
     let pay = |payment| {
-        let of = world.register(world.next_channel(false, true, 0, SAT)).unwrap();
-        world.agree(of, |terms| terms).unwrap();
+        let of = declared(&mut world, 128, false, SAT);
         // Its commitment 1 gives nearly everything to the miners.
         world.update(of, THEIRS, often(50, |terms| terms.incoming(9, 400).feerate(62_500))).unwrap();
         world.update(of, THEIRS, often(50, |terms| terms.fails(9).feerate(253))).unwrap();
@@ -36,6 +36,8 @@ fn burnt_with_receipts_sat(bound_sat: u64, blocks: u32) -> u64 {
         of
     };
     let weak: Vec<_> = payments().map(pay).collect();
+    let further = declared(&mut world, 128, false, SAT);
+    stopped_by("loss-bound", world.agree(further, |terms| terms.incoming(1, SAT)));
     world.publish(keeper, THEIRS, 1).unwrap();
     world.mine(world.signed_claims(keeper, |_| true).into_iter().map(Result::unwrap).collect());
     world.ignore_alarms(blocks);

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     bound::Bound,
     channel::ChannelState,
-    spending::{Books, budget::noted_msat, external::is_cancelled},
+    spending::{Books, budget::noted_msat},
 };
 
 /// Returns the closing cost of all places, free or taken, and of the channels that need none.
@@ -40,7 +40,7 @@ fn beside_places_sat(books: &dyn Books, bound: Bound, keys_id: &[u8; 32]) -> u64
             let claims_sat = bound.prices.claim_sat() * channel.sightings.outputs.len() as u64;
             claims_sat.max(htlcs_msat(channel).div_ceil(1000))
         }
-        None if channel.ledger.is_enforceable() || was_admitted && !is_cancelled(channel) => {
+        None if channel.ledger.is_enforceable() || was_admitted && !places::is_cancelled(channel) => {
             channel.ledger.most_msat().div_ceil(1000)
         }
         None => 0,

@@ -12,9 +12,10 @@ use crate::{
     bound::Bound,
     chain::FINAL,
     channel::ChannelState,
+    ledger::Place,
     orders::Purpose,
     pass::Pass,
-    spending::{Books, budget::use_pass, external::is_cancelled},
+    spending::{Books, budget::use_pass, external},
 };
 
 /// Peers forget a channel whose funding has not confirmed in two weeks (BOLT 2).
@@ -151,6 +152,11 @@ fn is_usable(books: &dyn Books, channel: &ChannelState) -> bool {
 
 pub(super) fn is_on_chain(channel: &ChannelState) -> bool {
     channel.sightings.funded.is_some() || channel.ledger.backed
+}
+
+/// Whether another wallet will not fund the channel after all. A signed close proves nothing: its funding may still confirm.
+pub(super) fn is_cancelled(channel: &ChannelState) -> bool {
+    external::is_cancelled(channel) && !channel.ledger.has_place(Place::Close)
 }
 
 /// Whether no reorganisation can bring the channel back.

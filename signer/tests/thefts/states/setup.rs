@@ -16,8 +16,9 @@ use holdfast_proto::{
 use lightning::ln::chan_utils::ChannelPublicKeys;
 
 use crate::thefts::{
-    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding, used_sat},
+    bound::{BOUND, BTC, bounded, often, replica, set_bound, sign_funding},
     channel::secp,
+    places::{closing_cost_sat, set_places},
     script::{core_with, stopped_by},
     shared::{Fault, Shared},
     world::{OURS, THEIRS, World},
@@ -79,29 +80,31 @@ fn he_gives_the_peer_our_own_keys() {
     }
 }
 
-/// The channel has left the bound overnight, but he can still publish its funding.
+/// The channel has a signed close, but he can still publish its funding.
 #[test]
 fn he_raises_the_fee_of_a_channel_that_seems_cancelled() {
     let mut world = bounded();
-    set_bound(&mut world, 1_000_000);
+    world.rules.max_commitment_fee_sat = 100_000;
+    set_places(&mut world, 0);
     let of = world.register(world.next_channel(true, true, BTC, 0)).unwrap();
     world.agree(of, |terms| terms.gives(20_000)).unwrap();
     world.order_channel(BTC).unwrap();
     sign_funding(&world, of).unwrap();
     world.signed_close(of, BTC - 20_000, 1_000).unwrap();
-    world.move_clock(24);
     world.wait(1);
+    world.move_clock(24);
+    assert!(closing_cost_sat(&world) > 800_000);
     let validated = world.commit(of, OURS, often(50, |terms| terms.incoming(1, 400).feerate(250_000)));
     world.fund(of);
-    assert!(used_sat(&world) <= 1_000_000, "{}sat are at risk", used_sat(&world));
-    stopped_by("loss-bound", validated);
+    stopped_by("commitment-feerate", validated);
 }
 
 /// The ledger still has the commitment that was on the chain, and the new one differs from it only in its fee.
 #[test]
 fn he_raises_the_fee_without_a_change_of_the_ledger() {
     let mut world = bounded();
-    set_bound(&mut world, 1_000_000);
+    world.rules.max_commitment_fee_sat = 100_000;
+    world.restart();
     let of = world.open(true, true, BTC - 20_000, 20_000);
     world.agree(of, often(50, |terms| terms.incoming(1, 400))).unwrap();
     world.commit(of, THEIRS, |terms| terms).unwrap();
@@ -110,7 +113,6 @@ fn he_raises_the_fee_without_a_change_of_the_ledger() {
     world.reorganise(1);
     let signed = world.commit(of, THEIRS, |terms| terms.feerate(250_000));
     world.wait(1);
-    assert!(used_sat(&world) <= 1_000_000, "{}sat are at risk", used_sat(&world));
-    stopped_by("loss-bound", signed);
+    stopped_by("commitment-feerate", signed);
     world.commit(of, THEIRS, |terms| terms).unwrap();
 }
