@@ -6,18 +6,49 @@ use std::{collections::VecDeque, time::Instant};
 ///
 /// It compares now with the same hour of yesterday, so a daily cycle is not growth. Each end is the median of three
 /// samples, so neither is a peak that lasts an hour.
+///
+/// Another process can [resume](Self::resume) a trend. Its first sample continues the last saved one, as if no time had
+/// passed and nothing had changed. So the memory that a restart frees is not shrinkage, and no two clocks need to agree.
 #[derive(Clone, Debug, Default)]
 pub struct Trend {
     start: Option<Instant>,
+    /// The hour of this process's last sample, counted from `start`.
+    hour: Option<i64>,
     samples: VecDeque<Sample>,
 }
 
 impl Trend {
+    /// Continues what [`Self::save`] has returned. Begins anew if the text is damaged.
+    pub fn resume(saved: &str) -> Self {
+        let sample = |word: &str| {
+            let (second, used) = word.split_once(':')?;
+            Some(Sample { used: used.parse().ok()?, second: second.parse().ok()? })
+        };
+        if !saved.ends_with(';') {
+            return Self::default();
+        }
+        let samples: Option<_> = saved.split_terminator(';').take(SAMPLES).map(sample).collect();
+        Self { samples: samples.unwrap_or_default(), ..Self::default() }
+    }
+
+    /// Returns the samples as one line, which changes once an hour.
+    pub fn save(&self) -> String {
+        self.samples.iter().map(|Sample { used, second }| format!("{second}:{used};")).collect()
+    }
+
     /// Call this every few minutes. It ignores the first hour, in which a program fills its caches.
     pub fn note(&mut self, used: u64, now: Instant) {
-        let second = now.saturating_duration_since(*self.start.get_or_insert(now)).as_secs();
-        if second / HOUR <= self.samples.back().map_or(0, |last| last.second / HOUR) {
+        let second = now.saturating_duration_since(*self.start.get_or_insert(now)).as_secs().cast_signed();
+        let used = i64::try_from(used).unwrap_or(i64::MAX);
+        if second / HOUR <= self.hour.unwrap_or(0) {
             return;
+        }
+        let is_first = self.hour.replace(second / HOUR).is_none();
+        if is_first && let Some(last) = self.samples.pop_back() {
+            for saved in &mut self.samples {
+                saved.used = saved.used.saturating_sub(last.used).saturating_add(used);
+                saved.second = saved.second.saturating_sub(last.second).saturating_add(second);
+            }
         }
         if self.samples.len() == SAMPLES {
             self.samples.pop_front();
@@ -36,19 +67,20 @@ impl Trend {
             three[1]
         });
         let grown = i128::from(new.used) - i128::from(old.used);
-        i64::try_from(grown * i128::from(24 * HOUR) / i128::from(new.second - old.second)).ok()
+        let seconds = i128::from(new.second) - i128::from(old.second);
+        (grown * i128::from(24 * HOUR)).checked_div(seconds)?.try_into().ok()
     }
 }
 
 /// Ordered by `used`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Sample {
-    used: u64,
-    /// Since the start.
-    second: u64,
+    used: i64,
+    /// Counted from the start, so it is negative for samples of an earlier process.
+    second: i64,
 }
 
-const HOUR: u64 = 3600;
+const HOUR: i64 = 3600;
 /// The first three are a day older than the last three.
 const SAMPLES: usize = 24 + 3;
 
@@ -62,8 +94,8 @@ mod tests {
     fn per_day(hours: u64, used: impl Fn(u64) -> Option<u64>) -> Option<i64> {
         let start = Instant::now();
         let mut trend = Trend::default();
-        for second in (0..=hours * HOUR).step_by(600) {
-            if let Some(used) = used(second / HOUR) {
+        for second in (0..=hours * 3600).step_by(600) {
+            if let Some(used) = used(second / 3600) {
                 trend.note(used, start + Duration::from_secs(second));
             }
         }
@@ -95,5 +127,22 @@ mod tests {
     #[test]
     fn a_trend_allows_for_hours_without_a_sample() {
         assert_eq!(per_day(60, |hour| (!(20..50).contains(&hour)).then_some(10 * hour)), Some(240));
+    }
+
+    #[test]
+    fn a_trend_outlives_restarts_that_free_memory() {
+        let start = Instant::now();
+        let mut trend = Trend::default();
+        for process in 0..9 {
+            trend = Trend::resume(&trend.save());
+            for hour in 0..=10 {
+                trend.note(5000 + 10 * hour, start + Duration::from_secs(hour * 3600));
+                assert!(process < 3 || trend.per_day() == Some(240), "{trend:?}");
+            }
+        }
+        let saved = trend.save();
+        for damaged in [&saved[..saved.len() - 2], &saved.replacen(':', "?", 1), &"1:1;".repeat(99)] {
+            assert_eq!(Trend::resume(damaged).per_day(), None);
+        }
     }
 }
