@@ -152,6 +152,7 @@ const TAKEOVERS: usize = 8;
 impl Page {
     fn of(s: &Snapshot) -> Self {
         let info = s.info.clone().unwrap_or_default();
+        let has_outage = s.watched.findings.iter().flatten().any(|it| it.severity() == v1::FindingSeverity::Outage);
         let (role_class, role) = match (s.leading, s.away.is_empty()) {
             (true, true) => ("good", "leads"),
             (true, false) => ("bad", "leads, and waits"),
@@ -162,7 +163,7 @@ impl Page {
         let newest = s.leader.as_ref().ok().and_then(|leader| leader.takeovers.first());
         Self {
             role,
-            role_class,
+            role_class: if has_outage { "bad" } else { role_class },
             network: info.network().word(),
             at: utc(s.at),
             stale: s.at.elapsed().is_ok_and(|age| age > OLD),

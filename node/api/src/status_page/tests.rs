@@ -57,13 +57,14 @@ fn a_pause_and_each_of_several_signers_are_shown() {
 }
 
 #[test]
-fn the_page_begins_with_money_and_limits() {
+fn the_page_begins_with_findings_money_and_limits() {
     let (mut snapshot, mut limits) = (leading(), snapshot::SignerLimits::default());
     assert!(shown(&snapshot).contains("no signer reports them"));
     limits.loss.worst_day_sat = 1_000_000_000;
     snapshot.watched.limits = Some(limits);
     let html = shown(&snapshot);
-    let places = ["<h2>Balance", "<h2>Limits", "<dt>term", "<h2>Health"].map(|part| html.find(part).unwrap());
+    let places =
+        ["<h2>Doctor", "<h2>Balance", "<h2>Limits", "<dt>term", "<h2>Health"].map(|part| html.find(part).unwrap());
     assert!(places.is_sorted(), "{html}");
     assert!(html.contains(&format!("no bound is set</dt><dd class=\"bad\">{} ", grouped(1_000_500))), "{html}");
 

@@ -17,7 +17,7 @@ pub async fn shows_the_page(scene: &Scene) -> Result<()> {
         ensure!(dom.contains("id=\"takeovers\""), "{who}: the browser sees\n{dom}");
         ensure!(!complaints.contains("Content Security Policy"), "{who}: the browser complains: {complaints}");
         // The whole page, as wide as a desktop and as a phone.
-        for (name, size) in [("wide", "1200,1700"), ("narrow", "480,2600")] {
+        for (name, size) in [("wide", "1200,1700"), ("narrow", "390,2600")] {
             let picture = pictures.join(format!("{who}-{name}.png"));
             let (screenshot, size) = (format!("--screenshot={}", picture.display()), format!("--window-size={size}"));
             run(browser, &pictures, &[&screenshot, &size, &url]).await?;
