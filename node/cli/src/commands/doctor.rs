@@ -63,6 +63,9 @@ impl Doctor {
         }
         for (finding, _) in &mut report.findings {
             explain_signer(cluster, finding).await;
+            if has_leader && finding.check == DOWN.name {
+                finding.set_severity(Risk);
+            }
         }
         let backup = match &self.channel_backup {
             Some(file) => check_backup(cluster, file).await,

@@ -113,3 +113,12 @@ async fn each_forecast_is_shown_once_and_says_why_it_lacks_a_figure() {
     assert!(output.json["forecasts"][1]["days_left"].is_null());
     assert!(!operate(&trust, &[&older], &["doctor"]).await.unwrap().text.contains("Growth"));
 }
+
+#[tokio::test]
+async fn a_dead_standby_is_a_risk() {
+    let trust = Trust::new();
+    let (leader, _stop) = trust.start(replica("a", true, 0, &[])).await;
+    let dead = address(&listen().await);
+    let output = operate(&trust, &[&dead, &leader], &["doctor"]).await.unwrap();
+    assert_eq!((checks(&output)[0], output.exit), ("replica-down", Exit::Config), "{}", output.text);
+}

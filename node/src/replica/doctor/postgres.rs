@@ -24,7 +24,9 @@ pub(super) fn judge(servers: &[Answer<ServerFacts>], copies: Copies, us: &str) -
         let facts = match result {
             Ok(facts) => facts,
             Err(why) => {
-                all.push(DOWN.found(subject, why));
+                // Beside a primary, it is a standby. If commits wait for it, another finding says so.
+                let severity = if timelines.is_empty() { Outage } else { Risk };
+                all.push(Check { severity, ..DOWN }.found(subject, why));
                 continue;
             }
         };
@@ -233,5 +235,16 @@ mod tests {
         ] {
             assert_eq!(found(servers, Copies::Standby), checks);
         }
+    }
+
+    #[test]
+    fn a_dead_standby_is_a_risk_unless_commits_wait_for_it() {
+        let beside = |other| {
+            let found = judge(&answers(vec![Err("refused".into()), Ok(other)]), Copies::Standby, "us");
+            found.iter().map(Finding::severity).collect::<Vec<_>>()
+        };
+        assert_eq!(beside(primary()), [Risk]);
+        assert_eq!(beside(ServerFacts { connected_standbys: 0, ..primary() }), [Risk, Outage]);
+        assert_eq!(beside(ServerFacts { timeline: None, ..primary() }), [Outage, Outage]);
     }
 }

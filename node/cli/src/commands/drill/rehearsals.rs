@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_proto::{
     error::Error,
-    node::v1::{DiagnoseRequest, DiagnoseResponse, FindingSeverity},
+    node::v1::{DiagnoseRequest, DiagnoseResponse, Finding, FindingSeverity},
     signer::v1::{GetNodeInfoRequest, GetNodeInfoResponse, RehearseRequest, Watchtower},
     signers::Signers,
 };
@@ -79,7 +79,7 @@ pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<(), F
                 let result = own.ok_or_else(|| "it needs version 0.5".to_owned());
                 let result = result.and_then(|own| verdict(&own.name, &own.problem));
                 report.add(own.map_or("replica", |own| &own.name), &subject, began, result);
-                for outage in answer.findings.iter().filter(|it| it.severity() == FindingSeverity::Outage) {
+                for outage in answer.findings.iter().filter(|it| is_broken(it)) {
                     if outages.insert((outage.check.clone(), outage.subject.clone())) {
                         report.add("doctor", &outage.subject, began, Err(outage.finding.clone()));
                     }
@@ -98,6 +98,13 @@ pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<(), F
 pub async fn diagnose(cluster: &Cluster, endpoint: &str) -> Result<DiagnoseResponse, String> {
     let ask = cluster.on_one(endpoint, async |mut c: Client| c.diagnose(DiagnoseRequest {}).await);
     ask.await.map_err(|failure| failure.message)
+}
+
+/// Some parts can be down while payments flow. That is only a risk, but a drill must not pass without them.
+fn is_broken(found: &Finding) -> bool {
+    let is_down =
+        ["postgres-down", "guard-down", "screener-none", "webhook-unattended"].contains(&found.check.as_str());
+    found.severity() == FindingSeverity::Outage || (is_down && found.severity() == FindingSeverity::Risk)
 }
 
 fn can_sign(info: &GetNodeInfoResponse) -> Result<String, String> {
