@@ -1,6 +1,9 @@
 //! Waits for one replica to lead, and follows it while it does.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use holdfast_ops::outage::Outage;
 use holdfast_proto::front::v1::{self, follow_response::Kind};
@@ -11,6 +14,8 @@ use tokio_util::sync::CancellationToken;
 use crate::{connection, leader::Leader, shared::Shared};
 
 const RETRY: Duration = Duration::from_millis(250);
+/// The certificate may be renewed while the call lasts.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the replica is `gone`. A leader is followed for as long as it leads, because DNS may drop it earlier.
 pub async fn follow(shared: Arc<Shared>, link: Arc<dyn Link>, gone: CancellationToken) {
@@ -67,14 +72,22 @@ async fn obey(shared: &Arc<Shared>, leader: &Leader, call: &mut Call<v1::FollowR
             sleep(RETRY).await;
         }
     };
-    let drain = async {
-        shared.draining.cancelled().await;
-        // If the call has ended, `dial` ends too.
-        let _ = call.sender.send(v1::FollowRequest { draining: true }).await;
+    let report = async {
+        loop {
+            let draining = shared.draining.is_cancelled();
+            let expires = leader.link.certificate_expires().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            let certificate_expires_s = expires.and_then(|time| time.as_secs().try_into().ok());
+            // If the call has ended, `dial` ends too.
+            let _ = call.sender.send(v1::FollowRequest { draining, certificate_expires_s }).await;
+            if draining {
+                return;
+            }
+            shared.draining.run_until_cancelled(sleep(REPORT_INTERVAL)).await;
+        }
     };
     tokio::select! {
         () = dial => {}
-        ((), ()) = futures::future::join(gossip, drain) => {}
+        ((), ()) = futures::future::join(gossip, report) => {}
     }
 }
 

@@ -18,7 +18,10 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 /// Serves `/livez`, `/readyz` and `/metrics`, until dropped.
 pub async fn serve_health(listener: TcpListener, front: Front, credentials: Credentials) -> io::Result<()> {
     let asked = front.clone();
+    let own = credentials.clone();
     let readyz = async move || match asked.readiness() {
+        // Its open connection to the leader still carries payments.
+        Ok(()) if own.has_expired() => (StatusCode::OK, "ok, but its certificate has expired\n".to_owned()),
         Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
         // HAProxy then sends no new peers, but lets us decide when to close existing connections.
         Err(DRAINING) => (StatusCode::NOT_FOUND, format!("{DRAINING}\n")),

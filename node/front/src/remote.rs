@@ -1,6 +1,9 @@
 //! The link to a replica on another machine: gRPC over mutual TLS.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::SystemTime,
+};
 
 use holdfast_net::{HostPort, Instance};
 use holdfast_ops::outage::Outage;
@@ -101,6 +104,10 @@ impl Link for Remote {
         // Use a new connection, so that this call does not wait behind those that are still failing on the old one.
         *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.call(true, |mut hub, requests| async move { hub.follow(requests).await })
+    }
+
+    fn certificate_expires(&self) -> Option<SystemTime> {
+        Some(self.credentials.expires())
     }
 
     fn relay(&self) -> Call<v1::RelayRequest, v1::RelayResponse> {

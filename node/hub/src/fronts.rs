@@ -6,7 +6,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bitcoin::secp256k1::PublicKey;
@@ -78,7 +78,7 @@ impl Fronts {
             call.send(Kind::Leading(leading)).await?;
             loop {
                 tokio::select! {
-                    request = call.receive() => front.draining.store(request?.draining, Relaxed),
+                    request = call.receive() => front.hear(request?),
                     dial = dials.recv() => call.send(Kind::Dial(dial?)).await?,
                 }
             }
@@ -98,13 +98,20 @@ impl Fronts {
         self.state.borrow().following.get(name).filter(|front| !front.ended.is_cancelled()).cloned()
     }
 
+    /// The fronts that take new peers, each with the time at which it says that its certificate expires.
+    pub fn serving(&self) -> Vec<(String, Option<SystemTime>)> {
+        let state = self.state.borrow();
+        let serving = state.following.values().filter(|front| front.is_serving());
+        serving.map(|front| (front.name.clone(), *front.certificate_expires.borrow())).collect()
+    }
+
     /// Waits for a front that can dial. Chooses at random, so that a front without a route cannot make a peer
     /// unreachable.
     pub async fn any(&self) -> Arc<Front> {
         let mut state = self.state.subscribe();
         loop {
-            let can_dial = |front: &&Arc<Front>| !front.ended.is_cancelled() && !front.draining.load(Relaxed);
-            let able: Vec<_> = state.borrow_and_update().following.values().filter(can_dial).cloned().collect();
+            let able: Vec<_> =
+                state.borrow_and_update().following.values().filter(|it| it.is_serving()).cloned().collect();
             if let Some(front) = fastrand::choice(able) {
                 return front;
             }
@@ -186,6 +193,7 @@ pub struct Front {
     /// A front needs only one `Gossip` call.
     pub gossip_calls: Semaphore,
     draining: AtomicBool,
+    certificate_expires: watch::Sender<Option<SystemTime>>,
     orders: mpsc::Sender<v1::Dial>,
     dials: Mutex<HashMap<u64, Dial>>,
 }
@@ -221,9 +229,20 @@ impl Front {
             outbound_ecdhs: Semaphore::new(OUTBOUND_ECDHS).into(),
             gossip_calls: Semaphore::new(1),
             draining: false.into(),
+            certificate_expires: watch::Sender::default(),
             orders,
             dials: Mutex::default(),
         }
+    }
+
+    fn hear(&self, report: v1::FollowRequest) {
+        self.draining.store(report.draining, Relaxed);
+        let expires = report.certificate_expires_s.map(|seconds| UNIX_EPOCH + Duration::from_secs(seconds.into()));
+        self.certificate_expires.send_replace(expires);
+    }
+
+    fn is_serving(&self) -> bool {
+        !self.ended.is_cancelled() && !self.draining.load(Relaxed)
     }
 
     /// Asks the front to dial a peer, and waits for the result.

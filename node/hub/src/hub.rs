@@ -145,6 +145,11 @@ impl Hub {
         self.fronts.any().await;
     }
 
+    /// The fronts that take new peers, and when their certificates expire. This never waits for the node.
+    pub fn serving_fronts(&self) -> Vec<(String, Option<std::time::SystemTime>)> {
+        self.fronts.serving()
+    }
+
     pub fn fronts(&self) -> Vec<FrontInfo> {
         self.fronts.list(&self.peers())
     }

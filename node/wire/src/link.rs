@@ -10,6 +10,10 @@ use tonic::Streaming;
 /// A front's link to one replica. A call that fails simply ends.
 pub trait Link: Send + Sync {
     fn follow(&self) -> Call<v1::FollowRequest, v1::FollowResponse>;
+    /// When the certificate expires that the front shows on this link. A built-in front has none.
+    fn certificate_expires(&self) -> Option<std::time::SystemTime> {
+        None
+    }
     fn relay(&self) -> Call<v1::RelayRequest, v1::RelayResponse>;
     fn gossip(&self) -> Call<v1::Messages, v1::GossipResponse>;
 }

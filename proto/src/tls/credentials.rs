@@ -92,6 +92,11 @@ impl Credentials {
         self.current().expires
     }
 
+    /// Whether the other side refuses new connections, because that time has passed. Open ones continue.
+    pub fn has_expired(&self) -> bool {
+        self.expires() < SystemTime::now()
+    }
+
     /// Signs a message with the key of our certificate. Returns our certificates, ours first, and the signature.
     pub(crate) fn sign(&self, message: &[u8]) -> Result<(Vec<CertificateDer<'static>>, Vec<u8>), Error> {
         let current = self.current();

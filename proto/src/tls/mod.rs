@@ -28,6 +28,7 @@ pub use self::{
     error::{IdentityProblem, TlsError, read_private},
     serve::{PeerIdentity, TlsIncoming, incoming, peer_identity, server},
     uncertified::{reach_uncertified, serve_uncertified},
+    verify::expires,
 };
 pub(crate) use self::{
     revoked::Revoked,

@@ -90,7 +90,7 @@ pub(super) fn valid_now(certificate: &CertificateDer<'_>, file: &Path) -> Result
 }
 
 /// When the certificate expires.
-pub(super) fn expires(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+pub fn expires(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     let seconds = parse(certificate).ok()?.validity().not_after.timestamp();
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(u64::try_from(seconds).ok()?))
 }
