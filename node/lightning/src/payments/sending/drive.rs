@@ -40,6 +40,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// No round begins later, because the signers keep an approval only for a day.
 pub(super) const OLDEST: Duration = Duration::from_secs(12 * 3600);
 
+const NO_FRONT: &str = "no front follows the leader, so no peer is connected: start a front";
+
 /// Our peers, after a takeover or the loss of a front.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Peers {
@@ -183,6 +185,11 @@ impl Sending {
         if let Next::Refuse(_, error) = &next {
             entry.record.refusal = stored_refusal(error);
         }
+        // The pathfinder would blame the channels, which LND's clients read as a lack of money.
+        if matches!(next, Next::Fail(FailureReason::NoRoute)) && self.lacks_front() {
+            entry.record.refusal = Some(serde_json::Value::from(NO_FRONT).to_string());
+            self.accepted.put(locked, id, entry.clone());
+        }
         match next {
             Next::Wait(pause) => entry.due = Some(Instant::now() + pause),
             Next::InLdk => {
@@ -211,6 +218,10 @@ impl Sending {
             self.accepted.woken.notify_one();
         }
         Ok(())
+    }
+
+    fn lacks_front(&self) -> bool {
+        self.dialer.hub().serving_fronts().is_empty() && self.manager.list_usable_channels().is_empty()
     }
 
     /// The signers end the wait. The payment's own time begins afterwards.
