@@ -19,7 +19,8 @@ use crate::service::SignerCore;
 /// Serves until `shutdown` completes.
 ///
 /// - `/livez`: 200 unless work hangs in this process.
-/// - `/readyz`: 200 if the last self-test of custody and guard passed, or else 503 and the reason.
+/// - `/readyz`: 200 if the last self-test of custody and guard passed and the certificate is valid, or else 503 and
+///   the reason.
 /// - `/metrics`: OpenMetrics, or 421 if the `Host` is neither an address, nor `localhost`, nor one of `names`.
 pub async fn serve(
     core: Arc<SignerCore>,
@@ -47,8 +48,11 @@ async fn by_our_name(State(names): State<Arc<[String]>>, request: Request, next:
     }
 }
 
-async fn readyz(State((core, _)): State<(Arc<SignerCore>, Credentials)>) -> Response {
+async fn readyz(State((core, credentials)): State<(Arc<SignerCore>, Credentials)>) -> Response {
     match core.not_ready() {
+        None if credentials.has_expired() => {
+            (StatusCode::SERVICE_UNAVAILABLE, "its certificate has expired: issue a new one\n").into_response()
+        }
         None => "ok\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, why + "\n").into_response(),
     }

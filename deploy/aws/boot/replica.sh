@@ -41,4 +41,10 @@ listen = "0.0.0.0:9736"
 [health]
 listen = "0.0.0.0:9737"
 END
+# TOML allows a table only once, so an operator who accepts other risks must add this one.
+grep --quiet --extended-regexp '^[^#]*acknowledged|^doctor *=' node.toml || cat >>/etc/holdfast/node.toml <<END
+
+[doctor.acknowledged]
+standby-fronts = "a load balancer sends the fronts to the leader"
+END
 start 9737

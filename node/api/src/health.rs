@@ -5,12 +5,13 @@ use std::{future::Future, io, sync::Arc};
 use axum::{
     Router,
     extract::{Request, State},
-    http::{HeaderValue, StatusCode, header},
+    http::{HeaderValue, StatusCode, Uri, header},
     middleware::{self, Next},
     response::{IntoResponse, Response},
     routing::get,
 };
 use holdfast_ops::{health, host};
+use holdfast_proto::node::v1::FindingSeverity;
 use tokio::net::TcpListener;
 
 use crate::{Backend, Metrics, snapshot::Observer, status_page};
@@ -19,6 +20,7 @@ use crate::{Backend, Metrics, snapshot::Observer, status_page};
 ///
 /// - `/livez`: 200 unless work hangs in this process.
 /// - `/readyz`: 200 if this replica leads or could take over; else 503, and one line for each part that is unavailable.
+///   With 200, it lists the doctor's outages. `/readyz?strict` answers 503 for those too.
 /// - `/leader`: 200 only on the leader; else 503.
 /// - `/metrics`: the [`Metrics`], for Prometheus.
 /// - `/`: the status page. It has no controls.
@@ -55,10 +57,19 @@ async fn by_our_name(State(names): State<Arc<[String]>>, request: Request, next:
     }
 }
 
-async fn readyz(State((backend, ..)): Shared) -> Response {
-    match backend.readiness() {
-        Ok(()) => (StatusCode::OK, "ok\n").into_response(),
-        Err(away) => (StatusCode::SERVICE_UNAVAILABLE, away.join("\n") + "\n").into_response(),
+/// An outage elsewhere must not take this replica out of a load balancer: fronts could then never reach it again, and it
+/// can still send withdrawals. Anybody may ask, so the answer has none of a finding's details.
+async fn readyz(State((backend, ..)): Shared, uri: Uri) -> Response {
+    if let Err(away) = backend.readiness() {
+        return (StatusCode::SERVICE_UNAVAILABLE, away.join("\n") + "\n").into_response();
+    }
+    let findings = backend.watched().findings.unwrap_or_default();
+    let outages = findings.iter().filter(|found| found.severity() == FindingSeverity::Outage);
+    let lines: String = outages.map(|found| format!("outage [{}]: {}\n", found.check, found.risk)).collect();
+    match uri.query() {
+        _ if lines.is_empty() => "ok\n".into_response(),
+        Some("strict") => (StatusCode::SERVICE_UNAVAILABLE, lines).into_response(),
+        _ => format!("ok, but the doctor finds:\n{lines}").into_response(),
     }
 }
 

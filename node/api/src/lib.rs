@@ -45,7 +45,7 @@ pub trait Backend: Send + Sync + 'static {
     fn leading(&self) -> Option<Arc<dyn NodeOps>>;
 
     /// `Ok` if this replica leads or could take over. Otherwise, one line for each part that is unavailable: Postgres,
-    /// signer or bitcoind.
+    /// signer, bitcoind or its certificate.
     fn readiness(&self) -> Result<(), Vec<String>>;
 
     /// More figures for monitoring. Does not wait for the node.
@@ -91,7 +91,10 @@ pub trait Backend: Send + Sync + 'static {
     async fn ledger_entries(&self, rows: Rows) -> Result<Vec<v1::LedgerEntry>, Error>;
 
     /// From the database.
-    async fn revoked_tokens(&self) -> Result<v1::ListRevokedTokensResponse, Error>;
+    async fn revoked_tokens(
+        &self,
+        request: v1::ListRevokedTokensRequest,
+    ) -> Result<v1::ListRevokedTokensResponse, Error>;
 
     /// From the database.
     async fn filter_owned(&self, request: v1::FilterOwnedRequest) -> Result<v1::FilterOwnedResponse, Error>;

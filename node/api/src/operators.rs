@@ -70,6 +70,10 @@ impl Operators {
         self.roles.get(name).copied().unwrap_or(self.unlisted)
     }
 
+    pub fn has_screeners(&self) -> bool {
+        !self.screeners.is_empty()
+    }
+
     /// Whether a certificate needs no entry to spend money.
     pub fn lets_anybody_spend(&self) -> bool {
         self.unlisted >= OperatorRole::Spend

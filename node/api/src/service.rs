@@ -353,7 +353,7 @@ handlers! {
     decode DecodeRequest -> DecodeResponse |s, q| s.backend.decode(q);
 
     filter_owned FilterOwnedRequest -> FilterOwnedResponse |s, q| s.backend.filter_owned(q).await;
-    list_revoked_tokens ListRevokedTokensRequest -> ListRevokedTokensResponse |s, _| s.backend.revoked_tokens().await;
+    list_revoked_tokens ListRevokedTokensRequest -> ListRevokedTokensResponse |s, q| s.backend.revoked_tokens(q).await;
 }
 
 #[cfg(test)]

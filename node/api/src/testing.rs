@@ -105,7 +105,7 @@ impl Backend for Fake {
         Ok(crate::Books { wallet_msat: 7_000, channels_msat: 900_000 })
     }
 
-    async fn revoked_tokens(&self) -> Result<v1::ListRevokedTokensResponse, Error> {
+    async fn revoked_tokens(&self, _: v1::ListRevokedTokensRequest) -> Result<v1::ListRevokedTokensResponse, Error> {
         Ok(v1::ListRevokedTokensResponse::default())
     }
 

@@ -59,8 +59,20 @@ pub fn clock(subject: &str, theirs: SystemTime, asked: Asked, us: &str) -> Optio
     (by > CLOCK_TOLERANCE).then(|| CLOCK.found(subject, format!("its clock is {} s {direction} {us}", by.as_secs())))
 }
 
+/// Blames our own clock if several others have answered, and all of them differ from it in the same direction.
+pub fn own_clock(us: &str, others: &[(SystemTime, Asked)]) -> Option<Finding> {
+    let ahead = others.iter().map(|(theirs, asked)| asked.before.duration_since(*theirs).unwrap_or_default()).min()?;
+    let behind = others.iter().map(|(theirs, asked)| theirs.duration_since(asked.after).unwrap_or_default()).min()?;
+    let (by, direction) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
+    let finding = format!("its clock is {} s {direction} all parts that it has asked", by.as_secs());
+    (others.len() > 1 && by > CLOCK_TOLERANCE).then(|| CLOCK.found(us, finding))
+}
+
 pub fn certificate(subject: &str, expires: SystemTime, now: SystemTime) -> Option<Finding> {
-    let days = expires.duration_since(now).unwrap_or_default().as_secs() / 86_400;
+    let Ok(left) = expires.duration_since(now) else {
+        return Some(EXPIRED.found(subject, "its certificate, or its authority's, has expired"));
+    };
+    let days = left.as_secs() / 86_400;
     let finding = || format!("its certificate, or its authority's, expires in less than {} days", days + 1);
     (days < CERTIFICATE_DAYS).then(|| CERTIFICATE.found(subject, finding()))
 }
@@ -92,6 +104,8 @@ const CERTIFICATE: Check = Check {
     risk: "the other parts will refuse its connections",
     remedy: "issue a new certificate: docs/how-to/operators.md",
 };
+const EXPIRED: Check =
+    Check { severity: FindingSeverity::Outage, risk: "the other parts refuse its new connections", ..CERTIFICATE };
 
 #[cfg(test)]
 mod tests {
@@ -114,5 +128,18 @@ mod tests {
     fn a_certificate_is_reported_in_its_last_two_weeks_and_afterwards() {
         let is_found = |seconds| certificate("a", at(seconds), at(1)).is_some();
         assert_eq!([0, 14 * 86_400, 14 * 86_400 + 1].map(is_found), [true, true, false]);
+        let severity = |seconds| certificate("a", at(seconds), at(1)).unwrap().severity();
+        assert_eq!([0, 2].map(severity), [FindingSeverity::Outage, FindingSeverity::Risk]);
+    }
+
+    #[test]
+    fn our_own_clock_is_wrong_if_all_others_say_so() {
+        let said = |times: &[u64]| {
+            let others: Vec<_> = times.iter().map(|it| (at(*it), Asked { before: at(100), after: at(100) })).collect();
+            own_clock("us", &others).map(|found| found.finding)
+        };
+        assert_eq!([said(&[]), said(&[50]), said(&[50, 90]), said(&[50, 150])], [None, None, None, None]);
+        assert!(said(&[50, 60]).unwrap().contains("40 s ahead"));
+        assert!(said(&[150, 160]).unwrap().contains("50 s behind"));
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use holdfast_client::{Node, v1};
@@ -121,11 +121,12 @@ impl Access {
         });
     }
 
-    /// Runs until dropped. Each answer also sets the `clock`.
-    pub async fn follow_revocations(&self, node: &Node, clock: &LeaderClock) {
+    /// Runs until dropped. Each answer also sets the `clock`, and each call tells the doctor when our certificate
+    /// `expires`.
+    pub async fn follow_revocations(&self, node: &Node, clock: &LeaderClock, expires: impl Fn() -> SystemTime) {
         let outage = Outage::default();
         loop {
-            let request = v1::ListRevokedTokensRequest {};
+            let request = v1::ListRevokedTokensRequest { certificate_expire_time: Some(expires().into()) };
             match node.call(&request, |mut client, q| async move { client.list_revoked_tokens(q).await }).await {
                 Ok(list) => {
                     if outage.over().is_some() {

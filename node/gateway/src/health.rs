@@ -9,14 +9,22 @@ use axum::{
 };
 use tokio::net::TcpListener;
 
-use crate::gateway::Gateway;
+use crate::{gateway::Gateway, serve::certificate::Certificate};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Serves `/livez`, `/readyz` and `/metrics`, until dropped.
-pub async fn serve_health(listener: TcpListener, gateway: Arc<Gateway>) -> io::Result<()> {
+pub async fn serve_health(
+    listener: TcpListener,
+    gateway: Arc<Gateway>,
+    certificate: Arc<Certificate>,
+) -> io::Result<()> {
     let asked = gateway.clone();
     let readyz = async move || match readiness(&asked) {
+        // Open connections still work, and so do clients that pin the certificate.
+        Ok(()) if certificate.first_expiry(&asked.node.replicas().credentials) < SystemTime::now() => {
+            (StatusCode::OK, "ok, but its certificate has expired\n")
+        }
         Ok(()) => (StatusCode::OK, "ok\n"),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, why),
     };

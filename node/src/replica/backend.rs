@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
@@ -44,8 +44,11 @@ impl Backend for Replica {
     fn readiness(&self) -> Result<(), Vec<String>> {
         let bitcoind = self.bitcoind_part(&self.bitcoind.status());
         let parts = self.health.lock().unwrap_or_else(PoisonError::into_inner).parts(bitcoind);
-        let away: Vec<String> =
+        let mut away: Vec<String> =
             parts.into_iter().filter_map(|part| Some(format!("{}: {}", part.name, part.away?))).collect();
+        if self.credentials.has_expired() {
+            away.push("certificate: it has expired: issue a new one".into());
+        }
         if away.is_empty() { Ok(()) } else { Err(away) }
     }
 
@@ -62,7 +65,7 @@ impl Backend for Replica {
             database_bytes: health.database_bytes,
             ledger: self.node().map(|node| node.ledger.latest_check()),
             certificates_expire: Some(self.credentials.expires()),
-            findings: health.findings,
+            findings: health.findings.map(|found| self.with_current_findings(found)),
             rehearsals: health.rehearsals,
             each_limit: health.each_limit,
             on_top_of_worst_day: health.on_top_of_worst_day,
@@ -141,7 +144,14 @@ impl Backend for Replica {
         Ok(v1::HandoverResponse { term: signed(self.hand_over().await?) })
     }
 
-    async fn revoked_tokens(&self) -> Result<v1::ListRevokedTokensResponse, Error> {
+    async fn revoked_tokens(
+        &self,
+        request: v1::ListRevokedTokensRequest,
+    ) -> Result<v1::ListRevokedTokensResponse, Error> {
+        if let Some(expires) = request.certificate_expire_time.and_then(|time| time.try_into().ok()) {
+            let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            health.gateways.hear(holdfast_api::caller(), expires, Instant::now());
+        }
         let list = gateways::revoked_tokens(&*self.reader).await?;
         Ok(v1::ListRevokedTokensResponse { now: self.node().map(|node| node.gateways.now()), ..list })
     }

@@ -14,7 +14,7 @@ use holdfast_proto::{
 };
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::{Replica, away};
+use super::{Replica, away, doctor::GatewayCertificates};
 
 /// Which parts are unavailable, each with the reason.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +36,7 @@ pub(super) struct Health {
     /// The result of the doctor's last examination.
     pub(super) findings: Option<Vec<Finding>>,
     pub(super) rehearsals: Vec<Rehearsal>,
+    pub(super) gateways: GatewayCertificates,
     /// Whether a standby's last look at the stored node has found it sound. `None` before the first.
     pub(super) copy: Option<Result<(), String>>,
 }

@@ -1,6 +1,8 @@
 //! Measures how full the signer's disk, memory and records are, and how fast they grow, for `holdfast doctor`.
 
 use std::{
+    fs,
+    path::Path,
     sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
@@ -14,6 +16,9 @@ use crate::rules::{bound::quota, spending::Books};
 
 /// Replicas ask every second, and counting the records holds the guard. So they get the last measurement.
 const EVERY: Duration = Duration::from_secs(300);
+
+/// The file in `data_dir` that keeps the trends for the next start, one on each line.
+const TRENDS: &str = "trends";
 
 /// Never returns.
 pub(super) async fn keep_measuring(core: Arc<SignerCore>) {
@@ -33,6 +38,20 @@ pub(super) struct Growth {
     records: Resource,
 }
 
+impl Growth {
+    /// Without the file, the forecasts begin anew.
+    pub(super) fn load(data_dir: &Path) -> Self {
+        let saved = fs::read_to_string(data_dir.join(TRENDS)).unwrap_or_default();
+        let mut lines = saved.lines();
+        let mut next = || Resource { trend: Trend::resume(lines.next().unwrap_or_default()), last: None };
+        Self { disk: next(), memory: next(), records: next() }
+    }
+
+    fn save(&self) -> String {
+        [&self.disk, &self.memory, &self.records].map(|it| it.trend.save()).join("\n")
+    }
+}
+
 impl SignerCore {
     pub(super) fn measure(&self, now: Instant) {
         let disk = self.data_dir.as_deref().and_then(|folder| rustix::fs::statvfs(folder).ok()).map(|disk| {
@@ -45,9 +64,19 @@ impl SignerCore {
         let records = self.guard.look(|draft| draft.bound().map(|_| (quota::used_percent(draft), 100)));
 
         let mut growth = self.growth.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = growth.save();
         growth.disk.note(disk, now);
         growth.memory.note(memory, now);
         growth.records.note(records, now);
+        let after = growth.save();
+        // Replicas must not wait for the disk.
+        drop(growth);
+        if after != before
+            && let Some(folder) = &self.data_dir
+            && let Err(error) = fs::write(folder.join(TRENDS), after)
+        {
+            tracing::warn!(%error, "cannot save the doctor's forecasts: check the space in data_dir");
+        }
     }
 
     pub(super) fn growth(&self) -> v1::Growth {

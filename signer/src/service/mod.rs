@@ -17,6 +17,7 @@ mod channels;
 mod door;
 mod follow;
 mod growth;
+mod guard_servers;
 mod leader;
 mod method;
 mod metrics;

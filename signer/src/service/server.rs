@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use super::{
     door::{Door, Places, Size},
     growth::keep_measuring,
+    guard_servers,
     self_test::{Pace, keep_rehearsing, keep_testing},
     signer::SignerCore,
     threads::Threads,
@@ -43,6 +44,7 @@ pub(super) async fn serve_with(
 ) -> Result<(), tonic::transport::Error> {
     let tests = tokio::spawn(keep_testing(Arc::clone(&core), Pace::default()));
     let rehearsals = tokio::spawn(keep_rehearsing(Arc::clone(&core)));
+    let probes = tokio::spawn(guard_servers::keep_probing(Arc::clone(&core)));
     let measurements = tokio::spawn(keep_measuring(Arc::clone(&core)));
     let threads = Arc::new(Threads::new(Arc::clone(&core)));
     let sized = |size: Size| SignerServer::from_arc(Arc::clone(&threads)).max_decoding_message_size(size.bytes());
@@ -55,6 +57,7 @@ pub(super) async fn serve_with(
         .await;
     tests.abort();
     rehearsals.abort();
+    probes.abort();
     measurements.abort();
     served
 }

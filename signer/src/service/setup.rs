@@ -6,7 +6,7 @@ use bitcoin::hashes::{Hash, sha256};
 use holdfast_postgres::Copies;
 use holdfast_proto::signer::v1;
 
-use super::{SignerCore, rehearsal::Rehearsal, self_test::CUSTODY};
+use super::{SignerCore, growth::Growth, guard_servers::GuardServers, rehearsal::Rehearsal, self_test::CUSTODY};
 use crate::{clock, config::SignerConfig, custody::Restart, error::CustodyError, guard::GuardConfig, harden::Confined};
 
 impl SignerCore {
@@ -17,6 +17,8 @@ impl SignerCore {
         rehearsal.end(Instant::now(), Ok(true));
         self.restart = Some((restart, rehearsal));
         self.data_dir = Some(config.data_dir.clone());
+        self.growth = Growth::load(&config.data_dir).into();
+        self.guard_servers = GuardServers::of(&config.guard);
         if config.bitcoind.is_some() && matches!(config.guard, GuardConfig::Postgres(_)) {
             self.guard.mirror_in(config.data_dir.join("archive-copy"));
         }
@@ -45,6 +47,7 @@ impl SignerCore {
             watchtower: self.metrics.watch.describe(),
             rehearsals: self.rehearsals().map(Rehearsal::describe).collect(),
             growth: Some(self.growth()),
+            guard_servers: self.guard_servers.as_ref().map(GuardServers::seen).unwrap_or_default(),
             ..self.setup.clone()?
         })
     }

@@ -15,6 +15,7 @@ use lightning::ln::chan_utils::ChannelTransactionParameters;
 use super::{
     channels::{Channel, Channels},
     growth::Growth,
+    guard_servers::GuardServers,
     leader::Heard,
     method::{Kind, Method},
     metrics::{Metrics, Now},
@@ -64,6 +65,7 @@ pub struct SignerCore {
     pub(super) setup: Option<v1::Setup>,
     pub(super) data_dir: Option<PathBuf>,
     pub(super) growth: Mutex<Growth>,
+    pub(super) guard_servers: Option<GuardServers>,
     pub(super) restart: Option<(Restart, Rehearsal)>,
     /// Set if it has a watchtower.
     pub(super) defence: OnceLock<Rehearsal>,
@@ -118,6 +120,7 @@ impl SignerCore {
             setup: None,
             data_dir: None,
             growth: Mutex::default(),
+            guard_servers: None,
             restart: None,
             defence: OnceLock::new(),
             channels: Channels::default(),

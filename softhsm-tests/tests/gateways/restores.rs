@@ -36,7 +36,8 @@ async fn p6_a_restore_repeats_no_number_and_takes_no_revocation_back() -> Result
     scene.start_replicas().await?;
     gateway.start().await?;
     let is_revoked = async || {
-        let list = scene.leader().await?.1.list_revoked_tokens(v1::ListRevokedTokensRequest {}).await?.into_inner();
+        let list =
+            scene.leader().await?.1.list_revoked_tokens(v1::ListRevokedTokensRequest::default()).await?.into_inner();
         Ok(Probe::when(list.token_ids == [id], (), || format!("{list:?}")))
     };
     scene.wait_for("the revocation to return", PROMPT, is_revoked).await?;

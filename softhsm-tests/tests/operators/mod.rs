@@ -5,6 +5,7 @@ mod doctor;
 mod drill;
 mod errors;
 mod events;
+mod health;
 mod init;
 mod ledger;
 mod monitoring;

@@ -44,7 +44,7 @@ impl Run {
         let _telemetry = telemetry::start(self.log_format, &TelemetryConfig::default(), "holdfast-gateway", &name)
             .map_err(|error| (Exit::Software, error.to_string()))?;
         let key = TokenKey::load(&config.api.token_key).map_err(wrong_config)?;
-        let certificate = Certificate::load(&config.api).map_err(wrong_config)?;
+        let certificate = Arc::new(Certificate::load(&config.api).map_err(wrong_config)?);
         let webhooks = config.webhooks.iter().map(|(name, webhook)| Webhook::new(name, webhook));
         let webhooks: Vec<_> = webhooks.collect::<Result<_, _>>().map_err(wrong_config)?;
         let pins = config.pins.as_deref().map(Pins::load).transpose().map_err(wrong_config)?;
@@ -56,17 +56,20 @@ impl Run {
             let mut signals = Signals::new().map_err(|error| (Exit::Software, format!("signals: {error}")))?;
             let listener = listen("api", config.api.listen)?;
             let health = config.health.map(|health| listen("health", health.listen)).transpose()?;
-            let mut health = pin!(OptionFuture::from(health.map(|listener| serve_health(listener, gateway.clone()))));
+            let health = health.map(|listener| serve_health(listener, gateway.clone(), certificate.clone()));
+            let mut health = pin!(OptionFuture::from(health));
             tokio::spawn(demand_receipts(gateway.clone()));
             tokio::spawn(collect_receipts(gateway.clone()));
             for spending in [Spending::Payment, Spending::Withdrawal] {
                 tokio::spawn(gateway.clone().answer_roll_calls(spending));
             }
             let following = gateway.clone();
+            let reported = certificate.clone();
             tokio::spawn(async move {
+                let expires = || reported.first_expiry(&following.node.replicas().credentials);
                 tokio::join!(
                     following.feed.follow(&following.node),
-                    following.access.follow_revocations(&following.node, &following.clock)
+                    following.access.follow_revocations(&following.node, &following.clock, expires)
                 )
             });
             let most = config.limits.connections.get() as usize;

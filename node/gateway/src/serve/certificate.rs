@@ -6,10 +6,11 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
+    time::SystemTime,
 };
 
 use holdfast_input::file;
-use holdfast_proto::tls::read_private;
+use holdfast_proto::tls::{self, read_private};
 use rustls::{
     ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -20,7 +21,13 @@ use crate::config::ApiConfig;
 
 pub struct Certificate {
     files: [PathBuf; 2],
-    current: Mutex<(Stamps, Arc<ServerConfig>)>,
+    current: Mutex<(Stamps, Loaded)>,
+}
+
+#[derive(Clone)]
+struct Loaded {
+    config: Arc<ServerConfig>,
+    expires: Option<SystemTime>,
 }
 
 /// Changes if a file is written or replaced.
@@ -32,8 +39,17 @@ impl Certificate {
         Ok(Self { current: Mutex::new((stamps(&files), read(&files)?)), files })
     }
 
-    /// With the newest files that are valid.
     pub fn acceptor(&self) -> TlsAcceptor {
+        self.current().config.into()
+    }
+
+    /// When the gateway's first certificate expires: this one, or the one that it shows to the replicas.
+    pub fn first_expiry(&self, own: &tls::Credentials) -> SystemTime {
+        self.current().expires.into_iter().fold(own.expires(), SystemTime::min)
+    }
+
+    /// With the newest files that are valid.
+    fn current(&self) -> Loaded {
         // Each change is a single assignment.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let now = stamps(&self.files);
@@ -43,7 +59,7 @@ impl Certificate {
                 Err(error) => tracing::warn!(error, "the new certificate cannot be used: keeping the old one"),
             }
         }
-        current.1.clone().into()
+        current.1.clone()
     }
 }
 
@@ -56,8 +72,9 @@ pub fn chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     chain.ok_or_else(|| wrong("must contain certificates in PEM".into()))
 }
 
-fn read([certificate, key]: &[PathBuf; 2]) -> Result<Arc<ServerConfig>, String> {
+fn read([certificate, key]: &[PathBuf; 2]) -> Result<Loaded, String> {
     let chain = chain(certificate)?;
+    let expires = chain.first().and_then(tls::expires);
     let pem = read_private(key).map_err(|error| format!("api.key: {error}"))?;
     let key = PrivateKeyDer::from_pem_slice(&pem)
         .map_err(|_| format!("api.key: {} must contain a key in PEM", key.display()))?;
@@ -66,7 +83,7 @@ fn read([certificate, key]: &[PathBuf; 2]) -> Result<Arc<ServerConfig>, String> 
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
         .map_err(|error| format!("api.certificate and api.key do not work together: {error}"))?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    Ok(Loaded { config: Arc::new(config), expires })
 }
 
 fn stamps(files: &[PathBuf; 2]) -> Stamps {

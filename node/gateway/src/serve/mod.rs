@@ -52,7 +52,7 @@ const PING_AFTER: Duration = Duration::from_secs(30);
 const PONG_WITHIN: Duration = Duration::from_secs(20);
 
 /// Serves until the gateway stops, and then until the calls in flight have been answered.
-pub async fn serve(gateway: Arc<Gateway>, listener: TcpListener, certificate: Certificate, most: usize) {
+pub async fn serve(gateway: Arc<Gateway>, listener: TcpListener, certificate: Arc<Certificate>, most: usize) {
     let (mut connections, outage) = (JoinSet::new(), Outage::default());
     let calls = OpenCalls::default();
     loop {

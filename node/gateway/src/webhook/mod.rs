@@ -45,6 +45,8 @@ pub struct Webhook {
     scope: Option<Scope>,
     sender: Sender,
     holder: String,
+    /// What this turn has shown about the receiver, as `HoldCursorRequest` reports it.
+    problem: watch::Sender<Option<String>>,
 }
 
 /// How far this gateway had come at the end of its last turn.
@@ -66,6 +68,7 @@ impl Webhook {
             topics: config.topics.iter().map(|topic| topic.0).collect(),
             sender,
             holder,
+            problem: watch::Sender::default(),
         })
     }
 
@@ -96,6 +99,7 @@ impl Webhook {
         delivered: &watch::Sender<Option<i64>>,
         progress: &mut Progress,
     ) -> Result<Duration, Status> {
+        self.problem.send_replace(None);
         let v1::HoldCursorResponse { held, cursor } = self.hold(gateway, None, false).await?;
         if cursor != progress.cursor {
             // Another gateway has got further, so our failures are over.
@@ -190,10 +194,14 @@ impl Webhook {
             gateway.metrics.delayed(&self.name, age.as_secs().cast_signed());
             match retries.failed(began, Instant::now()) {
                 Retry::Hold(pause) => sleep(pause).await,
-                Retry::Release(pause) => return ControlFlow::Break(pause),
+                Retry::Release(pause) => {
+                    self.problem.send_replace(Some(error));
+                    return ControlFlow::Break(pause);
+                }
             }
         }
         *retries = Retries::default();
+        self.problem.send_replace(Some(String::new()));
         gateway.metrics.delivered(&self.name, true);
         gateway.metrics.delayed(&self.name, 0);
         ControlFlow::Continue(())
@@ -205,7 +213,9 @@ impl Webhook {
         cursor: Option<i64>,
         release: bool,
     ) -> Result<v1::HoldCursorResponse, Status> {
-        let request = v1::HoldCursorRequest { name: self.name.clone(), holder: self.holder.clone(), cursor, release };
+        let problem = self.problem.borrow().clone();
+        let request =
+            v1::HoldCursorRequest { name: self.name.clone(), holder: self.holder.clone(), cursor, release, problem };
         let answer = gateway.node.call(&request, |mut client, q| async move { client.hold_cursor(q).await });
         answer.await.map_err(|failure| failure.status())
     }

@@ -46,6 +46,8 @@ pub struct Screeners {
 #[derive(Default)]
 struct State {
     last_calls: BTreeMap<String, Instant>,
+    /// The screeners that have let a request time out, and have decided none since.
+    late: BTreeSet<String>,
     /// By an id of ours. A peer can use its temporary id again, for other terms.
     waiting: BTreeMap<String, Waiting>,
 }
@@ -61,6 +63,12 @@ impl Screeners {
     pub fn load(kv: Arc<BufferedKv>) -> Self {
         let last_calls = kv.names(NAMES).into_iter().map(|name| (name, Instant::now())).collect();
         Self { kv, state: Mutex::new(State { last_calls, ..State::default() }), changed: watch::Sender::default() }
+    }
+
+    /// The connected screeners, and whether each has left its last request unanswered.
+    pub fn list(&self) -> Vec<(String, bool)> {
+        let state = self.state();
+        state.last_calls.keys().map(|name| (name.clone(), state.late.contains(name))).collect()
     }
 
     /// Returns false if there is no screener.
@@ -93,11 +101,14 @@ impl Screeners {
     }
 
     fn take_decided(&self) -> Vec<(Requested, Verdict)> {
-        let State { last_calls, waiting } = &mut *self.state();
+        let State { last_calls, late, waiting } = &mut *self.state();
         for (name, _) in last_calls.extract_if(.., |_, at| at.elapsed() >= PATIENCE) {
             tracing::warn!(screener = name, "a program that screens channels has gone silent");
             self.kv.delete(NAMES, &name);
         }
+        let overdue = waiting.values().filter(|it| it.since.elapsed() >= PATIENCE);
+        late.extend(overdue.flat_map(|it| it.undecided.clone()));
+        late.retain(|name| last_calls.contains_key(name));
         let is_over = |_: &String, it: &mut Waiting| {
             let is_deserted = it.undecided.iter().any(|name| !last_calls.contains_key(name));
             it.refusal.is_some() || it.undecided.is_empty() || is_deserted || it.since.elapsed() >= PATIENCE
@@ -131,9 +142,11 @@ impl Screeners {
         for verdict in verdicts {
             if let Some(waiting) = state.waiting.get_mut(&verdict.request_id)
                 && waiting.undecided.remove(screener)
-                && !verdict.accept
             {
-                waiting.refusal = Some(verdict.reason.clone());
+                if !verdict.accept {
+                    waiting.refusal = Some(verdict.reason.clone());
+                }
+                state.late.remove(screener);
             }
         }
         if *leave {
@@ -249,5 +262,19 @@ mod tests {
         assert!(next.submit(&requested(), 1));
         assert!(next.decided().await[0].1.is_err());
         assert!(!next.submit(&requested(), 2) && !Screeners::load(kv).submit(&requested(), 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_screener_that_calls_but_does_not_decide_is_late_until_it_does() {
+        let screeners = Screeners::load(Arc::new(BufferedKv::new(Arc::default(), [])));
+        say(&screeners, "a", None, false).await;
+        screeners.submit(&requested(), 1);
+        tokio::time::advance(PATIENCE).await;
+        say(&screeners, "a", None, false).await;
+        assert!(screeners.decided().await[0].1.is_err());
+        assert_eq!(screeners.list(), [("a".into(), true)]);
+        screeners.submit(&requested(), 1);
+        say(&screeners, "a", Some((true, "")), false).await;
+        assert_eq!(screeners.list(), [("a".into(), false)]);
     }
 }

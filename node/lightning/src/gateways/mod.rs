@@ -24,6 +24,7 @@ use tokio::sync::Notify;
 
 pub use self::{
     admission::{Submission, is_denial},
+    cursor::WebhookStatus,
     denials::Subject,
     fence::Spending,
 };
@@ -157,6 +158,16 @@ impl Gateways {
             self.calls.committed().await?;
         }
         Ok(answer)
+    }
+
+    /// Each webhook that a gateway has ever delivered.
+    pub fn webhooks(&self) -> Vec<WebhookStatus> {
+        let status = |name: String| {
+            let cursor: Cursor = serde_json::from_slice(&self.kv.get(CURSORS, &name)?).ok()?;
+            let silence = self.lock().get(&name).unwrap_or(&self.began).elapsed();
+            Some(cursor.status(name, silence))
+        };
+        self.kv.names(CURSORS).into_iter().filter_map(status).collect()
     }
 
     /// Call it under [`Self::lock`]. Requests no commit.

@@ -167,6 +167,16 @@ impl LightningNode {
         KvKey { primary: MARK.0.to_owned(), secondary: String::new(), key: MARK.1.to_owned() }
     }
 
+    /// The namespace of the records that [`Self::keep_trend`] writes.
+    pub const TRENDS: &str = "trends";
+
+    /// Stores one of the doctor's trends for the other replicas, if it has changed.
+    pub fn keep_trend(&self, name: &str, saved: Vec<u8>) {
+        if self.onchain.kv.get(Self::TRENDS, name).unwrap_or_default() != saved {
+            self.onchain.kv.put(Self::TRENDS, name, saved);
+        }
+    }
+
     /// One page of the network graph.
     pub fn describe_graph(&self, request: &v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error> {
         self.intake.describe(request)

@@ -21,11 +21,14 @@ const LARGE_BYTES: u64 = 80_000_000;
 pub(super) const NOTABLE_BYTES: u64 = 10_000_000;
 
 /// What a replica measures itself. The signers keep their own trends.
+///
+/// The leader stores these. Each replica continues them at its start and when it takes over, because all replicas hold
+/// the same channel histories.
 #[derive(Default)]
 pub(in crate::replica) struct Trends {
     memory: Trend,
-    /// The role in which `memory` was measured.
-    is_leading: bool,
+    /// Whether this replica led when it resumed the stored trends. `None` until it has read them.
+    resumed_as_leader: Option<bool>,
     database: Trend,
 }
 
@@ -40,12 +43,27 @@ pub(super) struct Facts {
 }
 
 impl Trends {
-    pub(super) fn note(&mut self, facts: Facts, us: &str, now: Instant) -> Vec<Forecast> {
-        // A leader needs more memory than a standby, which is not growth.
-        if facts.is_leading != self.is_leading {
-            self.is_leading = facts.is_leading;
-            self.memory = Trend::default();
+    /// Continues the `stored` trends, once in each role: a leader needs more memory than a standby, which is not growth.
+    pub(super) fn resume(&mut self, stored: &[(String, Vec<u8>)], is_leading: bool) {
+        if self.resumed_as_leader.replace(is_leading) == Some(is_leading) {
+            return;
         }
+        for (resource, trend) in [(REPLICA_MEMORY, &mut self.memory), (DATABASE, &mut self.database)] {
+            let saved = stored.iter().find(|(name, _)| name == resource.check.name);
+            *trend = Trend::resume(&saved.map_or_else(|| trend.save(), |(_, it)| String::from_utf8_lossy(it).into()));
+        }
+    }
+
+    /// The records to store. A leader that has not read the last one's yet must not replace them.
+    pub(super) fn records(&self) -> Vec<(String, Vec<u8>)> {
+        if self.resumed_as_leader != Some(true) {
+            return Vec::new();
+        }
+        let trends = [(REPLICA_MEMORY, &self.memory), (DATABASE, &self.database)];
+        trends.map(|(resource, trend)| (resource.check.name.into(), trend.save().into())).into()
+    }
+
+    pub(super) fn note(&mut self, facts: Facts, us: &str, now: Instant) -> Vec<Forecast> {
         let mut all = Vec::new();
         if let Some(used) = facts.memory {
             self.memory.note(used, now);
@@ -53,7 +71,7 @@ impl Trends {
         }
         if let Some(used) = facts.database {
             self.database.note(used, now);
-            // Each replica has slightly different figures. A standby keeps its own for the day that it leads.
+            // Each replica has slightly different figures.
             if facts.is_leading {
                 all.push(DATABASE.forecast("postgres", used, facts.database_limit, self.database.per_day()));
             }
@@ -206,7 +224,10 @@ mod tests {
     fn after(hours: u64, facts: impl Fn(u64) -> Facts) -> Vec<Forecast> {
         let start = Instant::now();
         let mut trends = Trends::default();
-        let note = |_, hour| trends.note(facts(hour), "us", start + Duration::from_secs(hour * 3600));
+        let note = |_, hour| {
+            trends.resume(&[], facts(hour).is_leading);
+            trends.note(facts(hour), "us", start + Duration::from_secs(hour * 3600))
+        };
         (0..=hours).fold(Vec::new(), note)
     }
 
@@ -260,7 +281,7 @@ mod tests {
         };
         let growth = |hours| after(hours, facts).iter().map(|it| it.growth_per_day).collect::<Vec<_>>();
         assert_eq!(growth(29), [Some(0)]);
-        assert_eq!(growth(40), [None, Some(24)]);
+        assert_eq!(growth(40), [Some(0), Some(24)]);
         assert_eq!(growth(57), [Some(0), Some(24)]);
     }
 
@@ -277,5 +298,26 @@ mod tests {
         assert_eq!(ample[0].subject, format!("channel {}", "01".repeat(32)));
         assert_eq!(ample[0].finding, "its history takes 80 MB");
         assert_eq!(checks(&found(500 * MB)), "replica-memory channel-history channel-history");
+    }
+
+    #[test]
+    fn a_new_replica_forecasts_at_once_from_what_the_last_leader_has_stored() {
+        let start = Instant::now();
+        let note = |trends: &mut Trends, is_leading, hour| {
+            let facts = Facts { is_leading, memory: Some(2 * hour), database: Some(hour), ..Facts::default() };
+            let forecasts = trends.note(facts, "us", start + Duration::from_secs(hour * 3600));
+            forecasts.iter().map(|it| it.growth_per_day).collect::<Vec<_>>()
+        };
+        let mut last = Trends::default();
+        last.resume(&[], true);
+        (0..30).for_each(|hour| drop(note(&mut last, true, hour)));
+        let mut next = Trends::default();
+        next.resume(&last.records(), false);
+        assert_eq!(note(&mut next, false, 0), [Some(48)]);
+        assert_eq!(next.records(), []);
+        for hour in 0..40 {
+            next.resume(&last.records(), true);
+            assert_eq!(note(&mut next, true, hour), [Some(48), Some(24)]);
+        }
     }
 }

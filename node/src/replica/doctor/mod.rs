@@ -4,7 +4,10 @@
 
 mod bitcoinds;
 mod caps;
+mod clients;
+mod fronts;
 mod growth;
+mod guard;
 mod leader;
 mod loss;
 mod postgres;
@@ -19,10 +22,12 @@ use std::{
 use futures::future::{OptionFuture, join_all};
 use holdfast_api::Backend;
 use holdfast_doctor::{self as doctor, Asked, Check};
+use holdfast_lightning::LightningNode;
 use holdfast_ops::memory;
 use holdfast_proto::{
     error::Error,
     node::v1::{self, FindingSeverity},
+    signer::v1::GetNodeInfoResponse,
     tls::Credentials,
 };
 use holdfast_store::postgres::{PgReader, ServerFacts};
@@ -31,8 +36,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub(super) use self::growth::Trends;
-use self::rehearsals::{Attempt, Problem};
+pub(super) use self::{clients::GatewayCertificates, growth::Trends};
+use self::{
+    clients::Screening,
+    rehearsals::{Attempt, Problem},
+};
 use super::{Replica, Role};
 
 const TLS_FILES: Check = Check {
@@ -90,13 +98,15 @@ impl Replica {
             )
         });
         let recheck = OptionFuture::from(self.node().is_none().then(|| timeout(PATIENCE, self.rechecks.ask())));
-        let (_, servers, signers, leading, audits, export, histories) = tokio::join!(
+        let (_, servers, signers, leading, audits, export, clients, trends, histories) = tokio::join!(
             recheck,
             join_all(servers),
             join_all(signers),
             self.examine_lead(),
             self.bitcoind.audit(),
             self.rehearse_export(),
+            timeout(PATIENCE, self.examine_clients()),
+            timeout(PATIENCE, self.reader.records(LightningNode::TRENDS)),
             timeout(PATIENCE, self.reader.large_histories(growth::NOTABLE_BYTES))
         );
         let earlier = self.health.lock().unwrap_or_else(PoisonError::into_inner).rehearsals.clone();
@@ -109,6 +119,9 @@ impl Replica {
         let now = SystemTime::now();
         let tip_age = self.bitcoind.tip_time().and_then(|time| now.duration_since(at_ms(u64::from(time) * 1000)).ok());
         let mut findings = postgres::judge(&servers, config.copies.unwrap_or_default(), &us);
+        findings.extend(doctor::own_clock(&us, &clocks(&servers, &signers)));
+        findings.extend(guard::judge(&signers));
+        findings.extend(clients.ok().flatten().unwrap_or_default());
         findings.extend(signers::judge(&signers, &us));
         findings.extend(self.signer.signers().filter_map(|one| signers::judge_speed(&one, &us)));
         let balance = leading.as_ref().and_then(|facts| facts.balance.as_ref());
@@ -117,11 +130,10 @@ impl Replica {
         findings.extend(audits.iter().flat_map(bitcoinds::judge_audit));
         findings.extend(attempts.iter().filter_map(|attempt| attempt.judge(now)));
         findings.extend(leading.iter().flat_map(leader::judge));
-        let mut forecasts = self.forecast(&us, leading.is_some());
+        let mut forecasts = self.forecast(&us, leading.is_some(), trends.ok().and_then(Result::ok));
         forecasts.extend(growth::of_signers(&signers));
         // If Postgres does not answer, another finding says so.
         findings.extend(growth::judge(&forecasts, &histories.ok().and_then(Result::ok).unwrap_or_default()));
-        findings.extend(doctor::certificate(&us, self.credentials.expires(), now));
         let tls = &self.config.tls;
         findings.extend(
             Credentials::load(&tls.certificate, &tls.key, &tls.ca)
@@ -132,15 +144,14 @@ impl Replica {
         if self.operators.lets_anybody_spend() {
             findings.push(ROLES.found("operators", "every operator's certificate may spend"));
         }
-        doctor::acknowledge(&mut findings, &self.config.doctor.acknowledged);
-        findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         let rehearsals: Vec<_> = attempts.into_iter().map(|attempt| attempt.rehearsal).collect();
         let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
         health.findings = Some(findings.clone());
         health.rehearsals.clone_from(&rehearsals);
+        drop(health);
         v1::DiagnoseResponse {
             rehearsals,
-            findings,
+            findings: self.with_current_findings(findings),
             forecasts,
             replica: self.name.clone(),
             leading: leading.is_some(),
@@ -148,8 +159,55 @@ impl Replica {
         }
     }
 
-    /// Adds a measurement to this replica's trends.
-    fn forecast(&self, us: &str, is_leading: bool) -> Vec<v1::Forecast> {
+    /// Completes an examination's findings with those that need no question, and so are never out of date.
+    pub(super) fn with_current_findings(&self, mut findings: Vec<v1::Finding>) -> Vec<v1::Finding> {
+        let us = format!("replica {}", self.name);
+        let now = SystemTime::now();
+        findings.extend(doctor::certificate(&us, self.credentials.expires(), now));
+        if let Some(node) = self.node() {
+            findings.extend(self.health.lock().unwrap_or_else(PoisonError::into_inner).gateways.judge(now));
+            if self.config.fronts.listen.is_some() {
+                findings.extend(fronts::judge(&node.hub().serving_fronts(), now));
+            }
+        } else if self.misses_front_calls() {
+            findings.push(fronts::UNREACHED.found(&us, fronts::NO_CALLS));
+        }
+        doctor::acknowledge(&mut findings, &self.config.doctor.acknowledged);
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+        findings
+    }
+
+    fn misses_front_calls(&self) -> bool {
+        self.config.fronts.listen.is_some() && !self.front_calls.are_recent()
+    }
+
+    /// `None` on a standby.
+    async fn examine_clients(&self) -> Option<Vec<v1::Finding>> {
+        let node = self.node()?;
+        let (screeners, webhooks) =
+            spawn_blocking(move || (node.screeners.list(), node.gateways.webhooks())).await.ok()?;
+        let screening = match self.config.channels.accept_unscreened {
+            false => Screening::Required,
+            true if self.operators.has_screeners() => Screening::Expected,
+            true => Screening::Unused,
+        };
+        let mut findings = clients::judge_screeners(&screeners, screening);
+        for webhook in webhooks {
+            findings.extend(clients::judge_webhook(&webhook, self.age_of_event_after(webhook.through).await));
+        }
+        Some(findings)
+    }
+
+    /// `None` if that event has not happened yet, or is deleted already.
+    async fn age_of_event_after(&self, cursor: Option<i64>) -> Option<Duration> {
+        let cursor = u64::try_from(cursor?).ok()?;
+        let (span, events) = self.reader.events(cursor, 1).await.ok()?;
+        let age = at_ms(events.first()?.at_ms).elapsed().unwrap_or_default();
+        (cursor >= span.pruned_through).then_some(age)
+    }
+
+    /// Adds a measurement to this replica's trends. `stored` is absent if Postgres has not answered.
+    fn forecast(&self, us: &str, is_leading: bool, stored: Option<Vec<(String, Vec<u8>)>>) -> Vec<v1::Forecast> {
         let facts = growth::Facts {
             is_leading,
             memory: memory::resident_bytes(),
@@ -157,7 +215,16 @@ impl Replica {
             database: self.health.lock().unwrap_or_else(PoisonError::into_inner).database_bytes,
             database_limit: self.config.doctor.database_space_gb.map(|gb| u64::from(gb.get()) * 1_000_000_000),
         };
-        self.trends.lock().unwrap_or_else(PoisonError::into_inner).note(facts, us, Instant::now())
+        let mut trends = self.trends.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(stored) = stored {
+            trends.resume(&stored, is_leading);
+        }
+        let forecasts = trends.note(facts, us, Instant::now());
+        if let Some(node) = self.node() {
+            let records = trends.records();
+            spawn_blocking(move || records.into_iter().for_each(|(name, saved)| node.keep_trend(&name, saved)));
+        }
+        forecasts
     }
 
     /// All that a standby can check without raising the term.
@@ -168,7 +235,12 @@ impl Replica {
             return Err(Problem::Outage("no server of Postgres lets it write".into()));
         }
         let copy = self.health.lock().unwrap_or_else(PoisonError::into_inner).copy.clone();
-        copy.ok_or_else(|| Problem::Outage("it has not read the node yet".into()))?.map_err(Problem::Fault)
+        copy.ok_or_else(|| Problem::Outage("it has not read the node yet".into()))?.map_err(Problem::Fault)?;
+        // Behind a load balancer, fronts call only the leader. Only the operator can tell that from a fault.
+        if self.misses_front_calls() && !self.config.doctor.acknowledged.contains_key(fronts::UNREACHED.name) {
+            return Err(Problem::Outage(fronts::NO_CALLS.into()));
+        }
+        Ok(())
     }
 
     /// `None` on a standby.
@@ -246,6 +318,14 @@ impl Replica {
         }
         Some(false)
     }
+}
+
+/// The time that each part has told, and when it was asked.
+fn clocks(servers: &[Answer<ServerFacts>], signers: &[Answer<GetNodeInfoResponse>]) -> Vec<(SystemTime, Asked)> {
+    let servers = servers.iter().filter_map(|it| Some((it.result.as_ref().ok()?.now, it.asked)));
+    let signers =
+        signers.iter().filter_map(|it| Some((at_ms(it.result.as_ref().ok()?.setup.as_ref()?.clock_ms), it.asked)));
+    servers.chain(signers).collect()
 }
 
 fn at_ms(unix_ms: u64) -> SystemTime {
