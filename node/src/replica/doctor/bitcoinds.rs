@@ -95,7 +95,7 @@ const ISOLATED: Check = Check {
     name: "bitcoind-stale",
     severity: Outage,
     risk: "the node misses deadlines and breaches",
-    remedy: "check their peers with `bitcoin-cli getconnectioncount`",
+    remedy: "check their peers with `bitcoin-cli getconnectioncount`, and whether the replica's clock is ahead",
 };
 const SINGLE: Check = Check {
     name: "bitcoind-single",
