@@ -24,6 +24,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         "holdfast.signer.v1.SignCounterpartyHtlcRequest",
         "holdfast.signer.v1.SignJusticeRequest",
         "holdfast.signer.v1.ShowPreimagesRequest",
+        "holdfast.signer.v1.ReleaseRequest",
+        "holdfast.signer.v1.OrderOutcome",
         "holdfast.node.v1.Invoice",
         "holdfast.node.v1.InvoiceDetails",
         "holdfast.node.v1.CreateInvoiceRequest",

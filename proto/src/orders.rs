@@ -66,14 +66,17 @@ pub fn id_of_key(key: &str) -> Vec<u8> {
     [KEYED, sha256::Hash::hash(key.as_bytes()).as_byte_array()].concat()
 }
 
+/// Whether an order has the [id of an idempotency key](id_of_key).
+pub fn has_key(order: &Order) -> bool {
+    order.id.starts_with(KEYED)
+}
+
 const KEYED: &[u8] = b"idempotency key\0";
 
 /// The bytes by which signers recognise an order that they have counted.
 pub fn identity(signed: &SignedOrder) -> Vec<u8> {
     match Order::decode(signed.order.as_slice()) {
-        Ok(order) if order.id.starts_with(KEYED) => {
-            Order { expires: 0, invoice: String::new(), ..order }.encode_to_vec()
-        }
+        Ok(order) if has_key(&order) => Order { expires: 0, invoice: String::new(), ..order }.encode_to_vec(),
         _ => signed.order.clone(),
     }
 }

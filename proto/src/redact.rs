@@ -44,6 +44,8 @@ redacted! {
     }
     signer::SignJusticeRequest { term, channel, amount_sat, htlc, transaction, input_index; per_commitment_secret }
     signer::ShowPreimagesRequest { term; preimages }
+    signer::ReleaseRequest { term, payment_hash, more_hashes, no_parts_left; preimages }
+    signer::OrderOutcome { state, paid_msat, payment_hash, txid, coin; preimage }
     front::Session { node_id, init; sending_key, receiving_key, chaining_key }
     front::Messages { ; messages }
     node::Invoice {

@@ -17,6 +17,8 @@ use crate::{
 pub const LARGEST_REQUEST: usize = 32 << 20;
 /// The most payments in one `Release`. All other decisions wait meanwhile.
 pub const RELEASED_AT_ONCE: usize = 64;
+/// The most hashes and orders in one `GetOrderOutcomes`.
+pub const ASKED_AT_ONCE: usize = 1000;
 /// The most preimages in one `ShowPreimages`.
 pub const SHOWN_AT_ONCE: usize = 1000;
 

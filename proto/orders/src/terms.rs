@@ -70,6 +70,12 @@ pub fn withdrawal(payout: What, further_payees: usize, sat_per_vb: Option<f64>, 
     with_fee(payout, max_fee_sat.unwrap_or_else(|| fee_sat(sat_per_vb, further_payees)))
 }
 
+/// The fee limit for a [`withdrawal`] of `total_sat` that says nothing about its fee. It stays within the first payee's
+/// amount, so that it needs no further approver.
+pub fn default_fee_limit_sat(first_sat: u64, total_sat: u64, further_payees: usize) -> u64 {
+    estimated_fee_limit_sat(total_sat, further_payees).min(first_sat)
+}
+
 /// The fee limit for a [`withdrawal`] of `sat` at a rate that the node estimates. Without one, a few dozen withdrawals in a
 /// fee spike would use up the signers' daily limit on fees.
 ///

@@ -1,5 +1,6 @@
 //! LDK's traits for the node's keys: identity, randomness, destinations, and the channels' signers.
 
+mod orders;
 pub(crate) mod refused;
 
 use std::{
@@ -23,7 +24,6 @@ use holdfast_proto::{
     error::Error,
     lightning::{CommitmentNumber, made_after_losses, parameters_to_ldk, parse, spendable_to_wire},
     signer::v1::{self, sign_gossip_request::Message as Gossip},
-    signers::RELEASED_AT_ONCE,
     tls::Credentials,
 };
 use lightning::{
@@ -262,24 +262,6 @@ impl RemoteKeys {
             Ok(answer) if older_form.is_some() && !answer.gave_up => self.approve(None, older_form, vec![]),
             answer => answer.map(drop),
         }
-    }
-
-    /// Tells the signer that a payment is over, so that the daily allowance gets back the unused amount. Blocks.
-    pub fn release(&self, payment_hash: [u8; 32]) -> Result<(), Error> {
-        self.release_all(&[payment_hash])
-    }
-
-    /// The same for many payments, with few calls.
-    pub fn release_all(&self, mut payment_hashes: &[[u8; 32]]) -> Result<(), Error> {
-        // Until the signer knows that their HTLCs are gone, they could still cost us something.
-        self.0.steps.tell_all();
-        while let [first, rest @ ..] = payment_hashes {
-            let more_hashes = rest.iter().take(RELEASED_AT_ONCE - 1).map(|hash| hash.to_vec()).collect();
-            let request = v1::ReleaseRequest { term: self.0.session.term, payment_hash: first.to_vec(), more_hashes };
-            let answer = self.attempt("release", |signer| signer.release(request.clone()))?;
-            payment_hashes = if answer.released_more { &rest[request.more_hashes.len()..] } else { rest };
-        }
-        Ok(())
     }
 
     /// Returns the receipts for payments to us. Blocks.

@@ -13,6 +13,7 @@ macro_rules! method {
     (set_policy $($rest:tt)*) => { method!(@later set_policy $($rest)*); };
     (cast_vote $($rest:tt)*) => { method!(@later cast_vote $($rest)*); };
     (show_preimages $($rest:tt)*) => { method!(@later show_preimages $($rest)*); };
+    (get_order_outcomes $($rest:tt)*) => { method!(@later get_order_outcomes $($rest)*); };
     (@later $call:ident($request:ident) -> $response:ident) => {
         fn $call(&self, _request: v1::$request) -> Result<v1::$response, Error> {
             Err(Error::Internal(format!("this transport does not implement `{}`", stringify!($call))))

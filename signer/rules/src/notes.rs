@@ -129,7 +129,7 @@ impl Tally {
         Self::at(Purpose::of(b"funded", &serialize(output)))
     }
 
-    /// The amount that a BOLT 12 invoice has drawn from the orders for its offer.
+    /// The amount that a BOLT 12 invoice has drawn from the orders for its offer, until version 0.5.
     pub fn drawn(hash: &Digest) -> Self {
         Self::at(Purpose::of(b"drawn", &hash.0))
     }
@@ -159,12 +159,12 @@ impl Tally {
         Self::at(Purpose::of(b"extra-fees", &[]))
     }
 
-    /// The sum of an operator's orders on one day.
+    /// The sum of an operator's orders on one day, until version 0.5.
     pub fn ordered_by(name: &str, day: u64) -> Self {
         Self::at(Purpose::of(b"ordered-by", &[&day.to_be_bytes(), name.as_bytes()].concat()))
     }
 
-    /// The sum of the orders that a tier of the policy has admitted on one day.
+    /// The sum of the orders that a tier of the policy has admitted on one day, until version 0.5.
     pub fn tier(index: u64, day: u64) -> Self {
         Self::at(Purpose::of(b"tier", &serialize(&(index, day))))
     }

@@ -1,12 +1,10 @@
-//! Operators' orders, and reservations from the daily allowance: `order`.
+//! The purposes of orders and passes, and the records of passes and [notes](crate::notes::Note).
 //!
-//! A compromised replica can replay orders, but not change them, and each is carried out once. What the rules only
-//! remember is a [`Note`](crate::notes::Note), and shares these records.
+//! Orders have [records of their own](crate::spending::life). Until version 0.5 they were here, which gave these their name.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    ops::RangeInclusive,
 };
 
 use bitcoin::{
@@ -70,9 +68,9 @@ impl Purpose {
         Self::of(b"rebalance", &hash.0)
     }
 
-    /// A payment of exactly this amount to an invoice of ours, in the node's books. Repeated orders raise no receipt.
-    pub fn internal(hash: &Digest, msat: u64) -> Self {
-        Self::of(b"internal", &serialize(&(hash.0, msat)))
+    /// A payment to an invoice of ours, in the node's books.
+    pub fn internal(hash: &Digest) -> Self {
+        Self::of(b"internal", &hash.0)
     }
 
     /// The amount by which an operator has raised the bound.
@@ -135,23 +133,6 @@ impl Purpose {
         Self::of(b"offer", id)
     }
 
-    /// The amount that one operator has added to this order. It is one of the order's [`Self::shares`].
-    pub fn share_of(&self, operator: &str) -> Self {
-        let mut share = Self::of(b"share-of", &[&self.0.0[..], operator.as_bytes()].concat());
-        share.0.0[..16].copy_from_slice(&self.0.0[..16]);
-        share
-    }
-
-    /// The range with this order and all operators' shares of it.
-    pub fn shares(&self) -> RangeInclusive<Self> {
-        let [first, last] = [0, u8::MAX].map(|byte| {
-            let mut end = *self;
-            end.0.0[16..].fill(byte);
-            end
-        });
-        first..=last
-    }
-
     /// A further note about this one. It is in the same record, which saves a write.
     pub fn beside(&self, what: &str) -> Self {
         let mut note = Self::of(b"share-of", &[&self.0.0[..], what.as_bytes()].concat());
@@ -159,24 +140,9 @@ impl Purpose {
         note
     }
 
-    /// Notes that this payout was ordered with this amount and without a key, and is not paid yet.
-    pub fn with_amount(&self, msat: u64) -> Self {
-        self.beside(&format!("amount {msat}"))
-    }
-
-    /// The sum that this payee has got while an idempotency key for them was remembered.
-    pub fn total(&self) -> Self {
-        self.beside("total paid")
-    }
-
     /// An idempotency key for this payee.
     pub fn keyed(&self, id: &[u8]) -> Self {
         Self::of(b"keyed", &[&self.0.0[..], id].concat())
-    }
-
-    /// The amount that this [key](Self::keyed) has added to the orders for its address. It expires with its order.
-    pub fn contribution(&self) -> Self {
-        self.beside("contribution of a key")
     }
 
     /// The order itself, so that nobody can replay it.

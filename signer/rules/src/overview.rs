@@ -58,7 +58,7 @@ pub fn limits(books: &dyn Books, rules: &RulesConfig) -> Vec<v1::Limit> {
             Total::Tier(index) => (format!("tier:{}", index + 1), "holdfast policy set"),
         };
         if let Some(limit_sat) = total.limit_sat(books) {
-            add(&name, limit_sat, noted_msat(books, &total.today(books)), MIDNIGHT, set_by);
+            add(&name, limit_sat, total.used_msat(books), MIDNIGHT, set_by);
         }
     }
     all

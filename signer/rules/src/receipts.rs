@@ -19,8 +19,9 @@ use super::{
     spending::{
         Books,
         approval::DAY_MS,
-        budget::{draw, noted_msat, remove, valid_order},
+        budget::{noted_msat, remove, valid_order},
         forward::lose_cover,
+        life,
         settle::ANY,
     },
 };
@@ -149,7 +150,7 @@ fn may_grow(books: &dyn Books, hash: &Digest) -> bool {
 /// Gives a receipt to an invoice of ours that the node pays in its books. No money moves, so the order is the whole proof.
 pub fn record_internal(books: &mut dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
     let missing_msat = msat.saturating_sub(noted_msat(books, &Tally::received(hash)));
-    if missing_msat > 0 && draw(books, Purpose::internal(hash, msat), u64::MAX) < msat {
+    if missing_msat > 0 && !life::use_internal(books, hash, msat) {
         return Rule::Order
             .refuse("a receipt for an internal payment needs an order that says so, for its exact amount");
     }

@@ -53,6 +53,8 @@ pub fn accept_loss(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>, seen: &[u8
             (Name::Spending, Err(_)) => others.push(Record::Spending(Arc::default())),
             (Name::Revoked(keys_id, page), Err(_)) => others.push(Record::Revoked(keys_id, page, Arc::default())),
             (Name::Purses, Err(_)) => others.push(Record::Purses(Arc::default())),
+            (Name::Lives(record), Err(_)) => others.push(Record::Lives(record, Arc::default())),
+            (Name::Totals, Err(_)) => others.push(Record::Totals(Arc::default())),
             (Name::Chain, Err(_)) => others.push(Record::Chain(Arc::default())),
         }
     }
@@ -65,8 +67,10 @@ pub fn accept_loss(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>, seen: &[u8
         kept = rules::archive::notes(&archive::whole(store, &sealer, &sections)?);
     }
     for record in &mut others {
-        if let Record::Orders(_, orders) = record {
-            Arc::make_mut(orders).use_up(&kept);
+        match record {
+            Record::Orders(_, orders) => Arc::make_mut(orders).use_up(&kept),
+            Record::Lives(_, lives) => Arc::make_mut(lives).lose(),
+            _ => {}
         }
     }
     let lost = channels.into_iter().map(|(keys_id, mut channel)| {

@@ -30,7 +30,7 @@ use crate::rules::{
     orders::{Order, Orders, Purpose},
     purses::{Grants, Purses},
     quorum::{Page, Waiting},
-    spending::Books,
+    spending::{Books, life::Lives, totals::Totals},
     time,
 };
 
@@ -46,6 +46,8 @@ pub(super) struct Records {
     chain: Arc<ChainView>,
     purses: Option<Arc<Purses>>,
     grants: BTreeMap<u8, Arc<Grants>>,
+    lives: BTreeMap<u16, Arc<Lives>>,
+    totals: Option<Arc<Totals>>,
     /// Without the empty ones.
     revoked: BTreeMap<([u8; 32], u64), Arc<Revoked>>,
     /// These are the signer's own, and not stored.
@@ -73,6 +75,8 @@ pub(super) enum Record {
     Chain(Arc<ChainView>),
     Purses(Arc<Purses>),
     Grants(u8, Arc<Grants>),
+    Lives(u16, Arc<Lives>),
+    Totals(Arc<Totals>),
     Revoked([u8; 32], u64, Arc<Revoked>),
 }
 
@@ -86,6 +90,8 @@ impl Record {
             Self::Spending(_) => Name::Spending,
             Self::Purses(_) => Name::Purses,
             Self::Grants(record, _) => Name::Grants(*record),
+            Self::Lives(record, _) => Name::Lives(*record),
+            Self::Totals(_) => Name::Totals,
             Self::Chain(_) => Name::Chain,
             Self::Revoked(keys_id, page, _) => Name::Revoked(*keys_id, *page),
         }
@@ -111,6 +117,8 @@ impl Record {
             Self::Spending(spending) => sealer.seal(kind, number, &**spending),
             Self::Purses(purses) => sealer.seal(kind, number, &**purses),
             Self::Grants(_, grants) => sealer.seal(kind, number, &**grants),
+            Self::Lives(_, lives) => sealer.seal(kind, number, &**lives),
+            Self::Totals(totals) => sealer.seal(kind, number, &**totals),
             Self::Chain(chain) => sealer.seal(kind, number, &**chain),
             Self::Revoked(.., revoked) => sealer.seal(kind, number, &**revoked),
         }
@@ -142,6 +150,10 @@ impl Record {
             Name::Grants(record) => {
                 content(sealer, &name, sealed).map(|(grants, mac)| (Self::Grants(record, grants), mac))?
             }
+            Name::Lives(record) => {
+                content(sealer, &name, sealed).map(|(lives, mac)| (Self::Lives(record, lives), mac))?
+            }
+            Name::Totals => content(sealer, &name, sealed).map(|(totals, mac)| (Self::Totals(totals), mac))?,
             Name::Chain => content(sealer, &name, sealed).map(|(chain, mac)| (Self::Chain(chain), mac))?,
             Name::Revoked(keys_id, page) => {
                 content(sealer, &name, sealed).map(|(revoked, mac)| (Self::Revoked(keys_id, page, revoked), mac))?
@@ -167,6 +179,8 @@ impl Records {
             chain: Arc::default(),
             purses: None,
             grants: BTreeMap::new(),
+            lives: BTreeMap::new(),
+            totals: None,
             revoked: BTreeMap::new(),
             bound: None,
             daily_orders_sat: Arc::default(),
@@ -191,6 +205,8 @@ impl Records {
             Name::Spending => Record::Spending(Arc::clone(&self.spending)),
             Name::Purses => Record::Purses(self.purses.clone()?),
             Name::Grants(record) => Record::Grants(*record, Arc::clone(self.grants.get(record)?)),
+            Name::Lives(record) => Record::Lives(*record, Arc::clone(self.lives.get(record)?)),
+            Name::Totals => Record::Totals(self.totals.clone()?),
             Name::Chain => Record::Chain(Arc::clone(&self.chain)),
             Name::Revoked(keys_id, page) => {
                 Record::Revoked(*keys_id, *page, self.revoked.get(&(*keys_id, *page)).cloned().unwrap_or_default())
@@ -218,6 +234,10 @@ impl Records {
             Record::Grants(record, grants) => {
                 self.grants.insert(record, grants).map(|before| Record::Grants(record, before))
             }
+            Record::Lives(record, lives) => {
+                self.lives.insert(record, lives).map(|before| Record::Lives(record, before))
+            }
+            Record::Totals(totals) => self.totals.replace(totals).map(Record::Totals),
             Record::Chain(chain) => {
                 self.index.sums.rebook(self.channels.values().map(|channel| &**channel), chain.height);
                 Some(Record::Chain(mem::replace(&mut self.chain, chain)))
@@ -246,6 +266,8 @@ impl Records {
             Before::None(Name::Waiting(number)) => drop(self.waiting.remove(&number)),
             Before::None(Name::Purses) => self.purses = None,
             Before::None(Name::Grants(record)) => drop(self.grants.remove(&record)),
+            Before::None(Name::Lives(record)) => drop(self.lives.remove(&record)),
+            Before::None(Name::Totals) => self.totals = None,
             // These always exist.
             Before::None(Name::Node | Name::Spending | Name::Chain | Name::Revoked(..)) => {}
         }
@@ -485,6 +507,28 @@ impl Books for Draft<'_> {
             None => drop(orders.0.remove(&purpose)),
         }
         self.set(Record::Orders(purpose.bucket(), Arc::new(orders)));
+    }
+
+    fn lives(&self, record: u16) -> Option<&Lives> {
+        match self.changed.get(&Name::Lives(record)) {
+            Some(Record::Lives(_, lives)) => Some(lives),
+            _ => self.records.lives.get(&record).map(|lives| &**lives),
+        }
+    }
+
+    fn set_lives(&mut self, record: u16, lives: Lives) {
+        self.set(Record::Lives(record, Arc::new(lives)));
+    }
+
+    fn totals(&self) -> Option<&Totals> {
+        match self.changed.get(&Name::Totals) {
+            Some(Record::Totals(totals)) => Some(totals),
+            _ => self.records.totals.as_deref(),
+        }
+    }
+
+    fn set_totals(&mut self, totals: Totals) {
+        self.set(Record::Totals(Arc::new(totals)));
     }
 
     fn waiting(&self, page: u16) -> Option<&Page> {

@@ -104,6 +104,10 @@ pub enum Name {
     Purses,
     /// One record of grants.
     Grants(u8),
+    /// One record of the lives of orders.
+    Lives(u16),
+    /// Today's use of the operators' caps and the policy's tiers.
+    Totals,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -135,6 +139,8 @@ impl Name {
             Self::Chain => b"chain".to_vec(),
             Self::Purses => b"purses".to_vec(),
             Self::Grants(record) => [b"grants/".as_slice(), &[*record]].concat(),
+            Self::Lives(record) => [b"lives/".as_slice(), &record.to_be_bytes()].concat(),
+            Self::Totals => b"totals".to_vec(),
             Self::Revoked(keys_id, page) => [b"revoked/".as_slice(), keys_id, &page.to_be_bytes()].concat(),
         }
     }
@@ -153,6 +159,8 @@ impl Name {
             b"chain" => Some(Self::Chain),
             b"purses" => Some(Self::Purses),
             [prefix @ .., record] if prefix == b"grants/" => Some(Self::Grants(*record)),
+            [prefix @ .., high, low] if prefix == b"lives/" => Some(Self::Lives(u16::from_be_bytes([*high, *low]))),
+            b"totals" => Some(Self::Totals),
             _ => channel().or_else(orders).or_else(revoked).or_else(waiting),
         }
         .ok_or_else(|| StoreError::Damaged(format!("{}: is not the name of a record", hex::encode(key))))
@@ -169,6 +177,8 @@ impl fmt::Display for Name {
             Self::Spending => f.write_str("spending"),
             Self::Purses => f.write_str("purses"),
             Self::Grants(record) => write!(f, "grants/{record}"),
+            Self::Lives(record) => write!(f, "lives/{record}"),
+            Self::Totals => f.write_str("totals"),
             Self::Chain => f.write_str("chain"),
             Self::Revoked(keys_id, page) => write!(f, "revoked/{}/{page}", hex::encode(keys_id)),
         }

@@ -15,7 +15,7 @@ use crate::{
         chain::Payees,
         channel::{Bytes, Funding, FundingOutpoint},
         ledger::Side,
-        spending::{Books, fees, outputs},
+        spending::{Books, fees, life, outputs},
         wallet::{Coin, Spend, Urgency, check_spend},
     },
 };
@@ -138,16 +138,27 @@ impl<'a> WalletSpend<'a> {
         let kept = kept.map(|(output, _)| output.clone()).collect();
         let fee = check_spend(limits, &Spend { inputs, outputs: self.total, kept, weight })?;
         let urgency = commitment.as_ref().map_or(Urgency::CanWait, |own| own.urgency);
-        fees::charge(draft, limits, &self.transaction, fee, urgency)?;
-
         let leaves = |index: &usize| !self.is_home[*index] && claimed(*index).is_none();
-        let leaving: Vec<usize> = (0..self.is_home.len()).filter(leaves).collect();
+        // The outputs come first, because their orders pay for the fee.
+        self.pay_outputs(draft, (0..self.is_home.len()).filter(leaves).collect())?;
+        Ok(fees::charge(draft, limits, &self.transaction, fee, urgency)?)
+    }
+
+    fn pay_outputs(&self, draft: &mut Draft<'_>, leaving: Vec<usize>) -> Result<(), Error> {
+        let limits = &self.signer.rules;
+        let txid = self.transaction.compute_txid();
+        if draft.check_sound().is_ok() {
+            // A withdrawal to a cold wallet needs no order, but carries one out.
+            for (output, _) in self.transaction.output.iter().zip(&self.is_home).filter(|(_, is_home)| **is_home) {
+                let msat = output.value.to_sat().saturating_mul(1000);
+                life::onchain::pay(draft, &self.transaction, txid, &output.script_pubkey, msat);
+            }
+        }
         if leaving.is_empty() {
             return Ok(());
         }
         outputs::check_payees(draft, leaving.len())?;
         let mut payments: BTreeMap<&Script, u64> = BTreeMap::new();
-        let txid = self.transaction.compute_txid();
         for index in leaving {
             if let Some(keys_id) = funded_channel(draft, &self.transaction, txid, index)? {
                 outputs::fund_channel(draft, limits, &self.transaction, index, &keys_id)?;
@@ -158,7 +169,7 @@ impl<'a> WalletSpend<'a> {
             }
         }
         for (script, msat) in payments {
-            outputs::pay(draft, self.signer.network, &self.transaction, script, msat)?;
+            outputs::pay(draft, self.signer.network, &self.transaction, txid, script, msat)?;
         }
         Ok(())
     }

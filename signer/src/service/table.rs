@@ -107,6 +107,7 @@ calls! {
     // Payments, and the chain.
     Lead     Logged  approve(ApproveRequest) -> ApproveResponse { stoppable: true };
     Lead     Quiet   release(ReleaseRequest) -> ReleaseResponse;
+    Lead     Quiet   get_order_outcomes(GetOrderOutcomesRequest) -> GetOrderOutcomesResponse;
     Lead     Quiet   connect_blocks(ConnectBlocksRequest) -> ConnectBlocksResponse { large: true };
 
     // The wallet.

@@ -58,7 +58,8 @@ impl Thief {
     }
 
     fn payment_is_over(&self, payment: u8) {
-        let request = v1::ReleaseRequest { term: 1, payment_hash: hash_of(payment), more_hashes: vec![] };
+        let request =
+            v1::ReleaseRequest { term: 1, payment_hash: hash_of(payment), no_parts_left: true, ..Default::default() };
         self.ask(async |mut signer| signer.release(request).await).unwrap();
     }
 }
@@ -161,8 +162,6 @@ fn he_spends_a_payout_and_has_it_repeated_with_another_fee_or_days_later() {
     repeat(&it, "first", 0);
     repeat(&it, "first", 100);
     it.withdraw(3000).unwrap();
-    repeat(&it, "first", 200);
-    it.withdraw(2000).unwrap();
     for days in [0, 3, 89] {
         it.world.move_clock(24 * days);
         it.world.restart();

@@ -1,10 +1,10 @@
 //! An order outlives its expiry while its payment runs. The thief tries to keep it beyond that, or to use it again.
 
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, signer::v1};
 
 use super::{
-    bound::BTC,
-    script::stopped_by,
+    bound::{BTC, replica},
+    script::{hash_of, stopped_by},
     totals::{assert_left, capped, pay, set_revoked},
     world::{PayeesInvoice, World},
 };
@@ -58,22 +58,49 @@ fn he_pays_an_expired_order_whose_payment_has_failed() {
 #[test]
 fn he_keeps_an_order_for_ever_by_asking_again() {
     let (mut world, of) = approved();
-    for _ in 0..2 {
-        world.move_clock(15 * 24);
-        world.approve(1, SAT, None).unwrap();
-    }
-    world.move_clock(26);
+    world.move_clock(15 * 24);
+    world.approve(1, SAT, None).unwrap();
+    world.move_clock(15 * 24);
+    stopped_by("payment-covered", world.approve(1, SAT, None));
+    world.mine(vec![]);
     stopped_by("payment-covered", offer(&mut world, of));
 }
 
-/// The leader has died before it reported the payment's end, and the thief finds the preimage in the database.
+fn release_like_0_5(world: &World) {
+    let request = v1::ReleaseRequest { term: 1, payment_hash: hash_of(1), ..Default::default() };
+    world.signer().release(&replica(), request).unwrap();
+}
+
+/// The thief finds the preimage in the database.
 #[test]
-fn he_collects_the_unused_fee_limit_of_an_earlier_day() {
-    let (mut world, of) = approved();
-    world.agree(of, |terms| terms.outgoing(1, SAT - 5_000)).unwrap();
-    world.agree(of, |terms| terms.claimed(1)).unwrap();
-    world.move_clock(26);
-    stopped_by("payment-covered", offer(&mut world, of));
+fn he_collects_the_unused_fee_limit_of_a_paid_order() {
+    for is_old_leader in [false, true] {
+        let (mut world, of) = approved();
+        world.agree(of, |terms| terms.outgoing(1, SAT - 5_000)).unwrap();
+        world.agree(of, |terms| terms.claimed(1)).unwrap();
+        if is_old_leader {
+            release_like_0_5(&world);
+            world.move_clock(26);
+        } else {
+            world.release(1).unwrap();
+        }
+        stopped_by("payment-covered", offer(&mut world, of));
+    }
+}
+
+#[test]
+fn a_part_follows_after_an_old_leader_has_released_its_payment() {
+    for (part_sat, hours) in [(SAT / 2, 72), (1_000, 12)] {
+        let (mut world, of) = approved();
+        let silent = world.channel(BTC, 0);
+        world.agree(of, |terms| terms.outgoing(1, SAT - part_sat)).unwrap();
+        world.agree(of, |terms| terms.claimed(1)).unwrap();
+        release_like_0_5(&world);
+        world.move_clock(hours);
+        world.mine(vec![]);
+        world.agree(silent, |terms| terms.outgoing(1, part_sat)).unwrap();
+        stopped_by("payment-covered", offer(&mut world, of));
+    }
 }
 
 #[test]
@@ -87,10 +114,12 @@ fn he_pays_late_and_then_shows_the_order_of_a_retry() {
 }
 
 #[test]
-fn he_keeps_an_order_in_use_until_a_revocation_misses_it() {
+fn a_revocation_spares_a_grant_only_until_it_returns() {
     let (mut world, of) = approved();
-    world.move_clock(10 * 24);
     set_revoked(&world, true);
+    offer(&mut world, of).unwrap();
+    world.agree(of, |terms| terms.fails(1)).unwrap();
+    world.release(1).unwrap();
     stopped_by("payment-covered", offer(&mut world, of));
 }
 
@@ -99,6 +128,7 @@ fn he_frees_a_later_days_cap_with_an_order_in_use() {
     let (mut world, _) = approved();
     world.move_clock(72);
     world.order_payment(2, SAT).unwrap();
+    world.approve(2, SAT, None).unwrap();
     world.release(1).unwrap();
     assert_left(&mut world, BTC - SAT);
 }

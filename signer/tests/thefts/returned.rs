@@ -1,5 +1,4 @@
-//! The leader returns the order of a refused withdrawal, which frees its cap. The thief returns orders that he has used,
-//! and shows them again.
+//! A withdrawal uses its order only with a signature. The thief returns orders that he has used, and shows them again.
 
 use bitcoin::{Amount, TxOut};
 use holdfast_orders::terms;
@@ -20,13 +19,13 @@ const FEE_SAT: u64 = 50_000;
 const KEYS: [&str; 2] = ["key", ""];
 
 /// The operator may order 1 BTC a day, and only orders pay for fees.
-fn capped() -> World {
+pub fn capped() -> World {
     let (mut world, _) = totals::capped();
     world.while_stopped(|world| world.rules.onchain_daily_fee_sat = 0);
     world
 }
 
-fn admit(world: &World, key: &str, sat: u64, onchain_fee_sat: u64) -> v1::SignedOrder {
+pub fn admit(world: &World, key: &str, sat: u64, onchain_fee_sat: u64) -> v1::SignedOrder {
     let order = world.signed_terms(terms::once(key, v1::Order { onchain_fee_sat, ..payout(sat) }));
     world.show_order(order.clone()).unwrap();
     order
@@ -51,12 +50,11 @@ fn withdraw(world: &World, coin: u8, sat: u64, fee_sat: u64) -> Result<(), Error
 #[test]
 fn refused_withdrawals_leave_the_whole_cap() {
     let mut world = capped();
+    // A leader of version 0.5 returns no order.
     for key in ["a", "b", "a", "", ""] {
-        let order = admit(&world, key, BTC / 2, FEE_SAT);
+        admit(&world, key, BTC / 2, FEE_SAT);
         stopped_by("onchain-fee", withdraw(&world, 1, BTC / 2, FEE_SAT + 1));
-        give_back(&world, &order);
     }
-    stopped_by("onchain-outputs", withdraw(&world, 1, 1_000, 0));
     stopped_by("onchain-fee", withdraw(&world, 1, 0, 1_000));
     assert_left(&mut world, BTC);
 }
@@ -78,16 +76,25 @@ fn a_returned_order_pays_once_and_counts_again_even_after_another_withdrawal_to_
 }
 
 #[test]
-fn unused_fee_limits_count_against_the_cap_once() {
+fn a_fee_limit_pays_only_for_the_transaction_of_its_order() {
     let mut world = capped();
     for coin in 1..=10 {
         admit(&world, "", 1_000, FEE_SAT);
         withdraw(&world, coin, 1_000, 200).unwrap();
     }
-    // The cap has counted all that the thief can still burn.
-    withdraw(&world, 11, 0, FEE_SAT - 200).unwrap();
-    stopped_by("onchain-fee", withdraw(&world, 12, 0, 1));
-    assert_left(&mut world, BTC - 10 * 1_000 - 9 * 200 - FEE_SAT);
+    stopped_by("onchain-fee", withdraw(&world, 11, 0, 1));
+    assert_left(&mut world, BTC - 10 * 1_200);
+}
+
+#[test]
+fn he_burns_the_unused_fees_of_many_bumps() {
+    let mut world = capped();
+    for sat_per_vb in [5.0, 9.0, 7.0] {
+        world.show_order(world.signed_terms(terms::fee(sat_per_vb))).unwrap();
+    }
+    withdraw(&world, 1, 0, 4_500).unwrap();
+    stopped_by("onchain-fee", withdraw(&world, 2, 0, 1));
+    assert_left(&mut world, BTC - 4_500);
 }
 
 #[test]
@@ -95,10 +102,10 @@ fn he_burns_the_fee_and_returns_the_order() {
     for key in KEYS {
         let mut world = capped();
         let order = admit(&world, key, SAT, FEE_SAT);
-        withdraw(&world, 1, 0, FEE_SAT - 1).unwrap();
+        withdraw(&world, 1, SAT, FEE_SAT - 1).unwrap();
         replay(&world, &order);
         stopped_by("onchain-fee", withdraw(&world, 2, 0, 2));
-        assert_left(&mut world, BTC - SAT - FEE_SAT);
+        assert_left(&mut world, BTC - SAT - FEE_SAT + 1);
     }
 }
 
@@ -110,8 +117,8 @@ fn he_returns_a_paid_order_in_place_of_another_for_its_address() {
         withdraw(&world, 1, SAT - 1, 0).unwrap();
         admit(&world, "other", SAT, 0);
         give_back(&world, &paid);
-        assert_left(&mut world, BTC - 2 * SAT);
         withdraw(&world, 2, SAT, 0).unwrap();
+        assert_left(&mut world, BTC - 2 * SAT + 1);
     }
 }
 
@@ -134,9 +141,10 @@ fn he_collects_returned_orders_beyond_the_cap_or_their_expiry() {
         order
     });
     world.show_order(first).unwrap();
-    stopped_by("order", world.show_order(second.clone()));
+    world.show_order(second.clone()).unwrap();
     withdraw(&world, 1, BTC, 0).unwrap();
-    world.move_clock(24);
+    stopped_by("order", withdraw(&world, 2, 1_000, 0));
+    world.move_clock(26);
     stopped_by("order", world.show_order(second));
     stopped_by("onchain-outputs", withdraw(&world, 2, 1_000, 0));
 }
@@ -148,6 +156,7 @@ fn he_frees_todays_cap_with_an_order_of_yesterday() {
         let old = admit(&world, key, SAT, FEE_SAT);
         world.move_clock(24);
         admit(&world, "", 2 * SAT, 0);
+        withdraw(&world, 1, 2 * SAT, 0).unwrap();
         give_back(&world, &old);
         assert_left(&mut world, BTC - 2 * SAT);
     }
@@ -193,7 +202,7 @@ fn a_returned_order_frees_its_tier_and_one_that_people_have_approved_keeps_its_v
             it.show(&refused).unwrap();
             give_back(&it.world, &refused);
         }
-        for _ in 0..2 {
+        for _ in 0..3 {
             let order = small();
             it.show(&order).unwrap();
             it.withdraw(15_000).unwrap();

@@ -10,8 +10,9 @@ use holdfast_proto::{
 
 use super::{
     bound::{BTC, replica, set_bound},
+    channel::Htlc,
     quorum::{Treasury, operator, payout},
-    script::{hash_of, stopped_by},
+    script::{IN, OUT, hash_of, stopped_by},
     world::{FEE_LIMIT_SAT, PayeesInvoice, World},
 };
 
@@ -43,11 +44,12 @@ pub fn set_revoked(world: &World, revoked: bool) {
     world.signer().set_revoked(&operator("security"), request).unwrap();
 }
 
-/// Uses up the rest of the day.
 #[track_caller]
 pub fn assert_left(world: &mut World, sat: u64) {
     stopped_by("order", world.order_payment(100, sat + 1));
     world.order_payment(100, sat).unwrap();
+    // This uses up the rest of the day.
+    world.approve(100, sat, None).unwrap();
 }
 
 #[test]
@@ -64,10 +66,35 @@ fn failed_payments_leave_the_whole_cap() {
 #[test]
 fn a_repeated_order_counts_once_even_if_no_failure_is_reported() {
     let (mut world, _) = capped();
-    (0..11).for_each(|_| world.order_payment(1, BTC / 10).unwrap());
-    world.order_payment(1, BTC / 5).unwrap();
-    (0..11).for_each(|_| world.show_order(world.signed_terms(payout(BTC / 10))).unwrap());
-    assert_left(&mut world, BTC * 7 / 10);
+    for sat in [BTC / 10; 11].into_iter().chain([BTC / 5]) {
+        world.order_payment(1, sat).unwrap();
+        world.approve(1, sat, None).unwrap();
+    }
+    assert_left(&mut world, BTC * 8 / 10);
+}
+
+#[test]
+fn failed_opens_rebalances_and_withdrawals_leave_the_whole_cap() {
+    let (mut world, _) = capped();
+    for payment in 1..=3 {
+        world.show_order(world.signed_terms(terms::open(BTC, BTC / 2 * 1000, Some(300.0)))).unwrap();
+        world.show_order(world.signed_terms(terms::once(&payment.to_string(), payout(BTC / 2)))).unwrap();
+        world.invoice(payment).unwrap();
+        world.order_payment(payment, BTC / 2).unwrap();
+    }
+    assert_left(&mut world, BTC);
+}
+
+#[test]
+fn he_collects_the_orders_of_failed_opens_and_then_pushes_them_all() {
+    let (mut world, _) = capped();
+    (0..3).for_each(|_| world.show_order(world.signed_terms(terms::open(BTC, BTC / 2 * 1000, None))).unwrap());
+    let mut push = || {
+        let of = world.register(world.next_channel(true, true, BTC, 0)).unwrap();
+        world.agree(of, |terms| terms.gives(BTC / 2))
+    };
+    (0..2).for_each(|_| push().unwrap());
+    stopped_by("balance", push());
 }
 
 #[test]
@@ -120,6 +147,7 @@ fn he_collects_the_orders_of_failed_payments_and_then_pays_them_all() {
 fn he_calls_a_payment_failed_that_is_in_flight_or_paid_or_of_yesterday() {
     let (mut world, of) = capped();
     world.order_payment(1, BTC).unwrap();
+    world.approve(1, BTC, None).unwrap();
     world.move_clock(23);
     for payment in [2, 3] {
         world.order_payment(payment, BTC / 4).unwrap();
@@ -127,7 +155,7 @@ fn he_calls_a_payment_failed_that_is_in_flight_or_paid_or_of_yesterday() {
     pay(&mut world, of, 2, BTC / 4).unwrap();
     world.agree(of, |terms| terms.outgoing(3, 1_000)).unwrap();
     (1..=3).for_each(|payment| world.release(payment).unwrap());
-    assert_left(&mut world, BTC / 2);
+    assert_left(&mut world, BTC * 3 / 4 - 1_000);
 }
 
 #[test]
@@ -137,8 +165,10 @@ fn a_forward_with_the_hash_of_a_failed_payment_passes_and_takes_nothing_of_the_c
     world.order_payment(1, BTC).unwrap();
     fail(&mut world, of, 1, BTC);
     world.agree(payer, |terms| terms.incoming(1, 1_000)).unwrap();
+    let incoming = Htlc { payment: 1, outgoing: false, sat: 1_000, expiry: IN };
+    assert!(world.may_forward([payer, of], incoming, OUT..=OUT).unwrap());
     world.agree(of, |terms| terms.outgoing(1, 1_000)).unwrap();
-    stopped_by("payment-covered", world.agree(of, |terms| terms.outgoing(1, BTC / 2)));
+    stopped_by("payment-covered", world.agree(of, |terms| terms.outgoing(1, BTC / 10)));
     assert_left(&mut world, BTC);
 }
 
@@ -182,6 +212,7 @@ fn an_order_beyond_the_cap_asks_no_approver_and_keeps_no_approval() {
     let withdrawal = it.order("gateway", terms::once("key", payout(60_000)));
     stopped_by(PENDING, it.show(&withdrawal));
     order(&it, 2, 20_000).unwrap();
+    it.world.approve(2, 20_000, None).unwrap();
     stopped_by(PENDING, it.show(&withdrawal));
     it.approve(&["alice", "bob"]);
     stopped_by("order", it.show(&withdrawal));

@@ -129,10 +129,10 @@ fn a_late_or_larger_repetition_leaves_the_order_of_another_key_alone() {
     it.world.move_clock(72);
     show(&it, "other", 4_000).unwrap();
     show(&it, "other", 5_000).unwrap();
-    stopped_by("order", show(&it, "late", 5_000));
+    show(&it, "late", 5_000).unwrap();
     show(&it, "new", 5_000).unwrap();
-    stopped_by("order", show(&it, "new", 6_000));
-    (0..2).for_each(|_| it.withdraw(5_000).unwrap());
+    show(&it, "new", 6_000).unwrap();
+    [5_000, 6_000, 5_000].into_iter().for_each(|sat| it.withdraw(sat).unwrap());
     stopped_by("onchain-outputs", it.withdraw(1_000));
 }
 
@@ -240,4 +240,27 @@ fn dropping_the_policy_approves_no_order_that_has_waited() {
     it.pause(false).unwrap();
     stopped_by("quorum", it.show(&waiting));
     it.show(&approved).unwrap();
+}
+
+/// The tier admits orders of up to 20,000 sat, and 50,000 sat a day.
+#[test]
+fn a_default_fee_limit_needs_no_further_approver_and_stays_within_its_tier() {
+    let mut it = Treasury::new(0);
+    assert!(it.configure(|rules| rules.onchain_daily_fee_sat = 0));
+    let show = |it: &Treasury, key, sat| {
+        let order = v1::Order { onchain_fee_sat: sat, ..payout(sat) };
+        it.show(&it.order("gateway", terms::once(key, order))).unwrap();
+    };
+    let send = |it: &Treasury, sat, fee_sat| {
+        it.spend(vec![TxOut { value: Amount::from_sat(sat), script_pubkey: super::wallet::stranger(9) }], fee_sat)
+    };
+    show(&it, "late", 1_000);
+    for (key, sat, fee_sat) in [("a", 15_000, 5_000), ("b", 20_000, 0), ("c", 5_000, 4_000)] {
+        show(&it, key, sat);
+        stopped_by("onchain-fee", send(&it, sat, fee_sat + 1));
+        send(&it, sat, fee_sat).unwrap();
+    }
+    it.world.move_clock(24);
+    stopped_by("onchain-fee", send(&it, 1_000, 1));
+    send(&it, 1_000, 0).unwrap();
 }

@@ -31,7 +31,7 @@ fn history() -> (World, [usize; 3]) {
     (world, [payer, payee, breached])
 }
 
-fn earlier_guard() -> Arc<dyn GuardStore> {
+pub fn earlier_guard() -> Arc<dyn GuardStore> {
     let lines = include_str!("upgrade/format-3.txt").lines().map(|line| line.split_once(' ').unwrap());
     let mut lines = lines.map(|(key, content)| (hex::decode(key).unwrap(), hex::decode(content).unwrap()));
     let (number, page) = lines.next().unwrap();

@@ -151,6 +151,11 @@ pub fn check_payment(books: &dyn Books) -> Result<(), Refusal> {
     check_channels(books, 0, 70)
 }
 
+/// Strangers can cause forwards and invoices, so ordered payments go on after those have stopped.
+pub fn check_ordered_payment(books: &dyn Books) -> Result<(), Refusal> {
+    check_channels(books, 0, 90)
+}
+
 fn check_channels(books: &dyn Books, more: u64, percent: u64) -> Result<(), Refusal> {
     let Some(bound) = books.bound() else { return Ok(()) };
     check(books.channel_bytes() + more, most_channel_bytes(bound, percent), "channels and their HTLCs")

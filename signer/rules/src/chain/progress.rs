@@ -90,6 +90,19 @@ impl Progress<'_> {
             })
     }
 
+    /// Whether an earlier block at this height is no longer in the chain.
+    pub(crate) fn replaces(&self, height: u32) -> bool {
+        height >= self.first
+    }
+
+    /// Returns the new transaction that spends a coin, and its height.
+    pub(crate) fn spender(&self, coin: &OutPoint) -> Option<(u32, Txid, &Transaction)> {
+        self.blocks.iter().zip(self.first..).find_map(|(block, height)| {
+            let txid = block.spends.get(coin)?;
+            Some((height, *txid, block.transactions.get(txid)?))
+        })
+    }
+
     fn tip(&self) -> u32 {
         self.first + self.blocks.len() as u32 - 1
     }

@@ -339,6 +339,10 @@ impl Ledger {
         self.of(hash).iter().any(|htlc| !htlc.listed.outgoing && htlc.preimage.is_none())
     }
 
+    pub fn preimage(&self, hash: &Digest) -> Option<Digest> {
+        self.of(hash).iter().find_map(|htlc| htlc.preimage)
+    }
+
     /// Whether no HTLC is pending.
     pub fn is_settled(&self) -> bool {
         !self.htlcs.iter().any(Htlc::is_pending)

@@ -17,6 +17,7 @@ use crate::{
         budget::{noted_msat, valid_order},
         life,
         settle::{ANY, offered_msat},
+        totals::Totals,
     },
 };
 
@@ -26,6 +27,7 @@ pub fn ensure(books: &mut dyn Books) -> Result<(), Refusal> {
         return Ok(());
     }
     books.set_purses(Purses::default());
+    books.set_totals(Totals::today(books));
     carry_over_spending(books);
     closing::inherit(books);
     let hashes = in_channels(books);

@@ -103,6 +103,9 @@ impl World for Records<'_> {
 
     fn book(&mut self, keys_id: &ChannelId, hash: &Hash, direction: Direction, book: Book) {
         let hash = &Bytes(*hash);
+        if direction == Direction::Outgoing && self.channel(keys_id).ledger.offered_msat(hash) > 0 {
+            life::has_left(self.books, hash);
+        }
         if self.channel(keys_id).ledger.has_unbooked(hash, direction) {
             let channel = self.booked.entry(*keys_id).or_insert_with(|| self.books.channel(keys_id).clone());
             channel.ledger.book(hash, direction, book);

@@ -16,7 +16,11 @@ use super::{
     Refusal, Rule,
     notes::{Note, Stored},
     orders::Purpose,
-    spending::{Books, approval::DAY_MS, budget::noted_msat, totals::Total},
+    spending::{
+        Books,
+        approval::DAY_MS,
+        totals::{Charge, Total},
+    },
 };
 
 /// The page of the orders that loosen a limit. It has its own room, so that waiting payments cannot crowd them out.
@@ -127,7 +131,7 @@ impl Waiting {
         let full = by(&policy.quorum, None);
         let has_tiers = self.page() != CHANGES || (self.class == Class::Pass && full.is_some());
         let tiers = policy.tiers.iter().enumerate().filter(|(index, tier)| {
-            let total_msat = noted_msat(books, &Total::Tier(*index).today(books)).saturating_add(self.msat);
+            let total_msat = Total::Tier(*index).used_msat(books).saturating_add(self.msat);
             has_tiers && self.msat.div_ceil(1000) <= tier.max_sat && total_msat.div_ceil(1000) <= tier.daily_sat
         });
         tiers.filter_map(|(index, tier)| by(&tier.quorum, Some(index))).chain(full).min()
@@ -155,7 +159,7 @@ pub fn begin(books: &mut dyn Books, policy: &Policy, id: Purpose, order: &Waitin
     let twins = on_page(books, order.page()).filter(|(_, it)| is_twin(it));
     let due = twins.chain([(&id, &order)]).find_map(|(id, it)| Some((*id, it.due(books, policy)?, it.clone())));
     if let Some((id, release, approved)) = due {
-        take(books, &id, &approved, release);
+        end(books, &id, &approved, Wait::Taken);
         return Ok(Outcome::Approved(Box::new(approved), release));
     }
     // Its caller has come back too early. Approvers must not be asked twice.
@@ -188,16 +192,19 @@ pub fn resume(books: &mut dyn Books, policy: &Policy, id: Purpose, page: u16) ->
         return Rule::Quorum.refuse(format!("the order {why}. Another attempt needs a new idempotency key"));
     };
     let Some(release) = order.due(books, policy) else { return Ok(Some(Outcome::Waits)) };
-    take(books, &id, &order, release);
+    end(books, &id, &order, Wait::Taken);
     Ok(Some(Outcome::Approved(Box::new(order), release)))
 }
 
-/// Ends an order's wait, and charges its tier.
+/// Ends the wait of a change, and charges its tier.
 pub fn take(books: &mut dyn Books, id: &Purpose, order: &Waiting, release: Release) {
     end(books, id, order, Wait::Taken);
-    if let Some(tier) = release.tier {
-        Total::Tier(tier).add(books, order.msat);
-    }
+    charge(books, order, release.tier);
+}
+
+/// Charges the tier for a pass or a message. Orders for money count with their grants.
+pub fn charge(books: &mut dyn Books, order: &Waiting, tier: Option<usize>) {
+    Charge::new(books, Vec::from_iter(tier.map(Total::Tier)), order.msat);
 }
 
 pub fn reject(books: &mut dyn Books, id: &Purpose, order: &Waiting) {

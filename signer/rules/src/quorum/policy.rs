@@ -122,6 +122,11 @@ impl Policy {
         self.tiers.get(tier).map(|tier| tier.daily_sat)
     }
 
+    /// Returns the most that one order of a tier may cost.
+    pub fn max_msat(&self, tier: usize) -> u64 {
+        self.tiers.get(tier).map_or(0, |tier| tier.max_sat.saturating_mul(1000))
+    }
+
     /// The least time that an order for this amount waits after its last approval.
     pub fn shortest_delay_s(&self, msat: u64) -> u64 {
         let tiers = self.tiers.iter().filter(|tier| msat.div_ceil(1000) <= tier.max_sat.min(tier.daily_sat));

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use super::{life::Lives, totals::Totals};
 use crate::{
     Refusal,
     allowance::Spending,
@@ -44,6 +45,11 @@ pub trait Books {
     fn order(&self, purpose: &Purpose) -> Option<&Order>;
     /// Adds, changes or removes an order. Also removes those that have expired.
     fn set_order(&mut self, purpose: Purpose, order: Option<Order>);
+    fn lives(&self, record: u16) -> Option<&Lives>;
+    fn set_lives(&mut self, record: u16, lives: Lives);
+    /// Returns `None` for a guard that an earlier version has used last.
+    fn totals(&self) -> Option<&Totals>;
+    fn set_totals(&mut self, totals: Totals);
     /// One page of the orders that wait for approval.
     fn waiting(&self, page: u16) -> Option<&Page>;
     fn set_waiting(&mut self, number: u16, page: Page);

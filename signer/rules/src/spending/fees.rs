@@ -5,7 +5,8 @@ use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction};
 
 use super::{
     books::Books,
-    budget::{REPLACEABLE_MS, check_allowance, draw, note, noted_msat, take_allowance},
+    budget::{REPLACEABLE_MS, check_allowance, note, noted_msat, take_allowance},
+    life::onchain,
 };
 use crate::{
     Refusal, Rule, RulesConfig,
@@ -83,7 +84,7 @@ fn charge_to(
     // The fee is noted in equal parts for the first `payers` inputs.
     let (payers, unordered_msat) = match payer {
         // A replacement keeps the first input, which is the anchor if there is one.
-        Payer::Wallet => (1, more_msat - draw(books, Purpose::ordered_fees(), more_msat)),
+        Payer::Wallet => (1, more_msat - onchain::pay_fee(books, transaction, more_msat)),
         // The peer may claim any of the inputs first. Then the replacement has only the others.
         Payer::Claim => (coins.len(), more_msat),
     };

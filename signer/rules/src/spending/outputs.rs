@@ -1,12 +1,12 @@
 //! `onchain-outputs`: money on the chain stays with the node, goes into its channels, or goes where an operator
 //! ordered. The daily allowance pays for the rest. `funding-max`: limits how much goes into channels in a day.
 
-use bitcoin::{Address, Network, OutPoint, Script, Transaction, TxOut};
+use bitcoin::{Address, Network, OutPoint, Script, Transaction, TxOut, Txid};
 
 use super::{
     books::Books,
-    budget::{REPLACEABLE_MS, check_allowance, draw, note, noted_msat, take_allowance, use_pass},
-    repeats,
+    budget::{REPLACEABLE_MS, check_allowance, note, noted_msat, take_allowance, use_pass},
+    life::{former, onchain},
 };
 use crate::{
     Refusal, Rule, RulesConfig,
@@ -73,8 +73,7 @@ pub fn fund_channel(
         books.set_spending(today);
     }
     note(books, funded, pass.msat, REPLACEABLE_MS);
-    let ordered_msat = draw(books, Purpose::open(sat), pass.msat);
-    repeats::count_payment(books, &Purpose::open(sat), ordered_msat);
+    let ordered_msat = onchain::fund(books, transaction, sat);
     bound::fund(books, keys_id, pass.msat - ordered_msat)
 }
 
@@ -83,6 +82,7 @@ pub fn pay(
     books: &mut dyn Books,
     network: Network,
     transaction: &Transaction,
+    txid: Txid,
     script: &Script,
     msat: u64,
 ) -> Result<(), Refusal> {
@@ -91,18 +91,24 @@ pub fn pay(
     let coins: Vec<Tally> = transaction.input.iter().map(|input| Tally::paid(&input.previous_output, script)).collect();
     let paid_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
     let more_msat = msat.saturating_sub(paid_msat);
+    // An order remembers its own coin, and so needs no room for a note.
+    let more_msat = more_msat - onchain::pay(books, transaction, txid, script, more_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
     quota::check_note(books, first, Need::Asked)?;
 
     let payout = Purpose::payout(script);
-    let ordered_msat = draw(books, payout, more_msat);
-    draw(books, payout.with_amount(more_msat), more_msat);
-    repeats::count_payment(books, &payout, more_msat);
-    check_allowance(books, more_msat - ordered_msat).or_else(|shortfall| {
-        let why = format!("the payment to {} {shortfall}", payee(script, network));
-        Pass { purpose: payout, msat: more_msat }.refuse(Rule::OnchainOutputs, why)
+    let unordered_msat = more_msat - former::draw_pooled(books, &payout, more_msat);
+    check_allowance(books, unordered_msat).or_else(|shortfall| {
+        let payee = payee(script, network);
+        if onchain::lacks_room(books, script) {
+            return Rule::Order.refuse(format!(
+                "the payment to {payee} exceeds what its operator or its tier may still order today: see `holdfast signer \
+                 limits show`"
+            ));
+        }
+        Pass { purpose: payout, msat: more_msat }.refuse(Rule::OnchainOutputs, format!("the payment to {payee} {shortfall}"))
     })?;
-    take_allowance(books, more_msat - ordered_msat)?;
+    take_allowance(books, unordered_msat)?;
     let total_msat = noted_msat(books, first).saturating_add(more_msat);
     note(books, *first, total_msat, REPLACEABLE_MS);
     Ok(())

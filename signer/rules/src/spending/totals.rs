@@ -1,41 +1,25 @@
-//! The daily totals that orders count against: an operator's `daily_orders_sat`, and a tier of the policy.
-//!
-//! An order counts for as long as a replica could use it. Otherwise, anybody who can make a withdrawal fail could use up
-//! the day. So a note beside each order has what it has added to today's totals:
-//!
-//! 1. What is taken out of an order for good is [refunded](refund).
-//! 2. The order of a failed payment is [suspended](suspend), because a retry needs no new votes. It counts no more, and
-//!    [`resume`] comes before any use of it: the order then counts again, or is void.
-//! 3. The order of a refused withdrawal is [undone](undo), and counts anew if a replica shows it again.
+//! The daily totals that the grants of orders count against: an operator's `daily_orders_sat`, and a tier of the policy.
 
-use super::{
-    approval::DAY_MS,
-    books::Books,
-    budget::{draw, note, noted_msat, remove, valid_order},
-    forward::check_own_payment,
-    settle::offered_msat,
-};
-use crate::{
-    allowance::day,
-    channel::Digest,
-    notes::{Flag, Tally},
-    orders::{Kind, Order, Purpose},
-    quorum::policy::MOST_TIERS,
-};
+use std::collections::BTreeMap;
 
-#[derive(Clone, Debug)]
+use serde::{Deserialize, Serialize};
+
+use super::{books::Books, life::former};
+use crate::quorum::policy::MOST_TIERS;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Total {
     Operator(String),
     Tier(usize),
 }
 
 impl Total {
-    /// Also the tiers that a policy has had earlier: an order that one of them has admitted may still be suspended.
     pub fn all(books: &dyn Books) -> Vec<Self> {
         let operators = books.daily_orders_sat().keys().cloned().map(Self::Operator);
         operators.chain((0..MOST_TIERS).map(Self::Tier)).collect()
     }
 
+    /// Returns `None` for an operator without a cap, and for a tier that the policy lacks.
     pub fn limit_sat(&self, books: &dyn Books) -> Option<u64> {
         match self {
             Self::Operator(name) => books.daily_orders_sat().get(name).copied(),
@@ -43,139 +27,90 @@ impl Total {
         }
     }
 
-    pub fn left_msat(&self, books: &dyn Books) -> u64 {
-        self.limit_sat(books).unwrap_or(0).saturating_mul(1000).saturating_sub(noted_msat(books, &self.today(books)))
+    pub fn used_msat(&self, books: &dyn Books) -> u64 {
+        Totals::today(books).used_msat.get(self).copied().unwrap_or(0)
     }
+}
 
-    pub fn add(&self, books: &mut dyn Books, msat: u64) {
-        let today = self.today(books);
-        increase(books, today, msat, 2 * DAY_MS);
-    }
+/// Returns how much still fits into all of these totals today.
+pub(crate) fn left_msat(books: &dyn Books, totals: &[Total]) -> u64 {
+    let left_msat = |total: &Total| match (total.limit_sat(books), total) {
+        (Some(sat), _) => sat.saturating_mul(1000).saturating_sub(total.used_msat(books)),
+        (None, Total::Operator(_)) => u64::MAX,
+        (None, Total::Tier(_)) => 0,
+    };
+    totals.iter().map(left_msat).min().unwrap_or(u64::MAX)
+}
 
-    /// Notes that so much of today's total is for this order.
-    pub fn assign(&self, books: &mut dyn Books, order: &Purpose, msat: u64) {
-        let part = self.part(books, order);
-        increase(books, part, msat, DAY_MS);
-    }
+/// The record of one day's totals. It has no expiry, so only the guard's next day renews it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals {
+    day: u64,
+    used_msat: BTreeMap<Total, u64>,
+}
 
-    pub fn assigned_msat(&self, books: &dyn Books, order: &Purpose) -> u64 {
-        noted_msat(books, &self.part(books, order))
-    }
-
-    pub fn today(&self, books: &dyn Books) -> Tally {
-        match self {
-            Self::Operator(name) => Tally::ordered_by(name, day(books.now_ms())),
-            Self::Tier(index) => Tally::tier(*index as u64, books.today().day),
+impl Totals {
+    pub(crate) fn today(books: &dyn Books) -> Self {
+        let day = books.today().day;
+        match books.totals() {
+            Some(totals) if totals.day == day => totals.clone(),
+            Some(_) => Self { day, ..Self::default() },
+            None => {
+                let counted =
+                    Total::all(books).into_iter().map(|it| (it.clone(), former::counted_msat(books, &it, day)));
+                Self { day, used_msat: counted.filter(|(_, msat)| *msat > 0).collect() }
+            }
         }
     }
-
-    fn part(&self, books: &dyn Books, order: &Purpose) -> Tally {
-        Tally::at(order.beside(&format!("part of {}", self.today(books).key())))
-    }
-
-    /// What a suspended order has to add to this total again, on whichever day.
-    fn owed(&self, order: &Purpose) -> Tally {
-        Tally::at(order.beside(&match self {
-            Self::Operator(name) => format!("owed to operator {name}"),
-            Self::Tier(index) => format!("owed to tier {index}"),
-        }))
-    }
 }
 
-/// Call it after `msat` were taken out of an order for good.
-pub fn refund(books: &mut dyn Books, order: &Purpose, msat: u64) {
-    for (total, msat) in unassign(books, order, msat) {
-        let today = total.today(books);
-        draw(books, today, msat);
-    }
+/// An amount that was added to some totals on one day.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Charge {
+    day: u64,
+    totals: Vec<Total>,
+    msat: u64,
 }
 
-/// Frees all that one admission has counted. `msat` of that were also assigned to `shared`, which other orders can join.
-pub fn undo(books: &mut dyn Books, admission: &Purpose, shared: &Purpose, msat: u64) {
-    for (total, counted_msat) in unassign(books, admission, u64::MAX) {
-        let today = total.today(books);
-        draw(books, today, counted_msat);
-        let part = total.part(books, shared);
-        draw(books, part, msat);
+impl Charge {
+    /// Adds an amount to those of the totals that have a limit.
+    pub fn new(books: &mut dyn Books, mut totals: Vec<Total>, msat: u64) -> Self {
+        totals.retain(|total| total.limit_sat(books).is_some());
+        change(books, &totals, |used_msat| used_msat.saturating_add(msat));
+        Self { day: books.today().day, totals, msat }
     }
-}
 
-/// Call it after `msat` have moved from one order to another.
-pub fn transfer(books: &mut dyn Books, from: &Purpose, to: &Purpose, msat: u64) {
-    for (total, msat) in unassign(books, from, msat) {
-        total.assign(books, to, msat);
+    /// Includes an earlier charge of the same day and totals. Any other one can no longer be refunded.
+    pub(crate) fn after(self, earlier: Option<&Self>) -> Self {
+        let earlier = earlier.filter(|earlier| earlier.day == self.day && earlier.totals == self.totals);
+        Self { msat: self.msat.saturating_add(earlier.map_or(0, |earlier| earlier.msat)), ..self }
     }
-}
 
-/// Takes the order of a payment out of today's totals, unless anything of it has left or can still leave.
-pub fn suspend(books: &mut dyn Books, hash: &Digest) {
-    let purpose = Purpose::payment(hash);
-    let Some(order) = valid_order(books, &purpose).filter(|order| order.kind == Kind::Ordered) else { return };
-    if offered_msat(books, hash) > 0 {
-        return;
+    pub(crate) fn msat(&self) -> u64 {
+        self.msat
     }
-    let for_ms = order.until_ms - books.now_ms();
-    for (total, msat) in unassign(books, &purpose, u64::MAX) {
-        let today = total.today(books);
-        draw(books, today, msat);
-        increase(books, total.owed(&purpose), msat, for_ms);
-        suspended(&purpose).raise(books, for_ms);
-    }
-}
 
-/// Counts a suspended order again, or voids it if a total has no room. It refuses nothing, because that would hold the
-/// channel of a stranger's forward with this hash. Such a forward voids the order too, or it could fill the totals.
-pub fn resume(books: &mut dyn Books, hash: &Digest) {
-    let purpose = Purpose::payment(hash);
-    if suspended(&purpose).get(books).is_none() {
-        return;
+    pub(crate) fn is_of_today(&self, books: &dyn Books) -> bool {
+        self.day == books.today().day
     }
-    suspended(&purpose).remove(books);
-    let order = valid_order(books, &purpose).filter(|order| order.kind == Kind::Ordered);
-    let mut owed = vec![];
-    for total in Total::all(books) {
-        let msat = noted_msat(books, &total.owed(&purpose)).min(order.map_or(0, |order| order.left_msat));
-        remove(books, total.owed(&purpose));
-        owed.push((total, msat));
-    }
-    if check_own_payment(books, hash).is_ok() && owed.iter().all(|(total, msat)| *msat <= total.left_msat(books)) {
-        for (total, msat) in owed {
-            total.add(books, msat);
-            total.assign(books, &purpose, msat);
-        }
-    } else if let Some(order) = order {
-        books.set_order(purpose, Some(Order { left_msat: 0, ..order }));
-    }
-}
 
-/// Saves most payments the search through all totals.
-fn suspended(order: &Purpose) -> Flag {
-    Flag::at(order.beside("is suspended"))
-}
-
-/// Takes up to `msat` of an order's parts in the operators' totals, and as much of those in the tiers'. Several orders
-/// for an offer add up, so each total on its own could get back what another has paid for.
-fn unassign(books: &mut dyn Books, order: &Purpose, msat: u64) -> Vec<(Total, u64)> {
-    let (mut of_operators, mut of_tiers) = (msat, msat);
-    let mut taken = vec![];
-    for total in Total::all(books) {
-        let left_msat = match total {
-            Total::Operator(_) => &mut of_operators,
-            Total::Tier(_) => &mut of_tiers,
-        };
-        let part = total.part(books, order);
-        let msat = noted_msat(books, &part).min(*left_msat);
-        if msat > 0 {
-            *left_msat -= draw(books, part, msat);
-            taken.push((total, msat));
+    /// Frees up to this much, but only on the day that it was charged.
+    pub(crate) fn refund(&mut self, books: &mut dyn Books, msat: u64) {
+        let msat = msat.min(self.msat);
+        self.msat -= msat;
+        if self.is_of_today(books) {
+            change(books, &self.totals, |used_msat| used_msat.saturating_sub(msat));
         }
     }
-    taken
 }
 
-fn increase(books: &mut dyn Books, purpose: Tally, msat: u64, for_ms: u64) {
-    if msat > 0 {
-        let sum_msat = noted_msat(books, &purpose).saturating_add(msat);
-        note(books, purpose, sum_msat, for_ms);
+fn change(books: &mut dyn Books, totals: &[Total], next_msat: impl Fn(u64) -> u64) {
+    let mut next = Totals::today(books);
+    for total in totals {
+        let used_msat = next.used_msat.entry(total.clone()).or_default();
+        *used_msat = next_msat(*used_msat);
+    }
+    if next != Totals::today(books) {
+        books.set_totals(next);
     }
 }

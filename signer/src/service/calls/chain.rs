@@ -19,7 +19,7 @@ use crate::{
         closing::places,
         ledger::{Listed, Place, Side},
         purses::{Draws, upgrade},
-        spending::{Books, lapsed::Covers},
+        spending::{Books, lapsed::Covers, life::onchain},
     },
     service::{
         channels::recorded_parameters,
@@ -75,6 +75,7 @@ impl SignerCore {
         draft.set_chain(chain);
         covers.after_blocks(draft);
         draws.after_blocks(draft);
+        onchain::follow_chain(draft, &progress);
         revoked::forget_closed(draft);
         places::follow_chain(draft);
         Ok(())

@@ -64,7 +64,14 @@ impl<'a> Call<'a> {
                 check_share(draft.channel(&of.keys_id), &|pass| has_pass(&*draft, pass), &funding, peers_sat)?;
                 // A close may have begun before the bound was set, and cannot change its address.
                 if let Some(TxOut { value, script_pubkey }) = &deposit {
-                    outputs::pay(draft, signer.network, &transaction, script_pubkey, value.to_sat() * 1000)?;
+                    outputs::pay(
+                        draft,
+                        signer.network,
+                        &transaction,
+                        transaction.compute_txid(),
+                        script_pubkey,
+                        value.to_sat() * 1000,
+                    )?;
                 }
                 fees::charge(draft, &signer.rules, &transaction, own_fee.clone(), Urgency::Deadline)
             })

@@ -58,6 +58,7 @@ impl<'a> Call<'a> {
                 node_id: signer.identity.public_key().serialize().to_vec(),
                 network: signer.network.to_string(),
                 custody: signer.custody.backend().into(),
+                tells_outcomes: true,
                 identity_in_token: signer.custody.identity_in_token(),
                 newest_term,
                 wallet_descriptor: signer.keys.wallet().descriptor(),

@@ -1,5 +1,7 @@
 //! Orders, passes and the daily allowance.
 
+use std::collections::BTreeMap;
+
 use bitcoin::{
     Script,
     hashes::{Hash, sha256},
@@ -7,11 +9,12 @@ use bitcoin::{
 use holdfast_proto::{
     error::Error,
     lightning::parse,
-    orders::identity,
+    orders::{has_key, identity},
     signer::v1::{self, approve_request::What, change::What as Change, give_up::Payee, order::What as Ordered},
-    signers::RELEASED_AT_ONCE,
+    signers::{ASKED_AT_ONCE, RELEASED_AT_ONCE},
 };
 use lightning::offers::{invoice::Bolt12Invoice, offer::Offer, refund::Refund};
+use prost::Message;
 
 use crate::{
     guard::{Approval, Detail, Draft},
@@ -22,14 +25,13 @@ use crate::{
         node::NodeState,
         orders::{Kind, Purpose},
         pass::Pass,
-        purses,
         revocation::attribute,
         spending::{
             Books,
-            approval::{DAY_MS, Leaving, OfferInvoice, SignedOrder, verify},
+            approval::{DAY_MS, Leaving, verify},
             budget::{allowance_msat, give_pass, valid_order},
+            life::{self, Ending, Item, OfferInvoice, SignedOrder, outcome},
             outputs::payee,
-            totals,
         },
     },
     service::{
@@ -37,6 +39,9 @@ use crate::{
         signer::SignerCore,
     },
 };
+
+/// So many hashes fit into an answer.
+const MOST_GRANTED: usize = 100_000;
 
 impl<'a> Call<'a> {
     /// Records an order. Then makes sure that the spending is covered: by orders, or else by the daily allowance.
@@ -47,7 +52,7 @@ impl<'a> Call<'a> {
             match &what {
                 // An empty probe says that the order's request has failed for good.
                 Some(What::Probe(secret)) if secret.is_empty() => return self.drop_order(&signed, order),
-                Some(What::GiveUp(v1::GiveUp { payee: None })) => return self.undo_order(&signed, order),
+                Some(What::GiveUp(v1::GiveUp { payee: None })) => return self.return_order(&signed, order),
                 _ => self.record_order(&signed, order)?,
             }
         }
@@ -59,14 +64,13 @@ impl<'a> Call<'a> {
         if let Some(Leaving::Payment { hash, msat, .. }) = &leaving
             && order.as_ref().is_none_or(|order| *msat <= order.msat)
         {
-            let payment = Purpose::payment(hash);
-            let is_paid = move |draft: &Draft<'_>| draft.order(&payment).is_some_and(|paid| paid.kind == Kind::Income);
+            let hash = *hash;
+            let is_paid = move |draft: &Draft<'_>| life::is_paid(draft, &hash);
             self.is_done = Some((Rule::PaymentCovered, Box::new(is_paid)));
         }
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             if let Some(leaving) = &leaving {
-                let own = order.as_ref().and_then(|order| order.payment);
-                let is_own = own.is_some_and(|hash| valid_order(draft, &Purpose::rebalance(&hash)).is_some());
+                let is_own = matches!(leaving, Leaving::Payment { hash, .. } if life::is_rebalance(draft, hash));
                 leaving.approve(draft).or_else(|Refusal { rule, why }| match &order {
                     Some(order) if !matches!(rule, Rule::LossBound | Rule::NoRoom) && !is_own => {
                         rule.refuse(format!("the order ({}) does not match or is used up: {why}", of_order(order)))
@@ -87,15 +91,59 @@ impl<'a> Call<'a> {
         for hash in &request.more_hashes {
             hashes.push(Bytes(parse::array("more_hashes", hash)?));
         }
+        if request.preimages.len() > hashes.len() {
+            return Err(Error::misuse("preimages", "are more than the payments"));
+        }
+        let mut preimages = BTreeMap::new();
+        for preimage in &request.preimages {
+            let preimage: [u8; 32] = parse::array("preimages", preimage)?;
+            preimages.insert(Bytes(sha256::Hash::hash(&preimage).to_byte_array()), Bytes(preimage));
+        }
+        let no_parts_left = request.no_parts_left;
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             for hash in &hashes {
-                purses::release(draft, hash);
-                totals::suspend(draft, hash);
+                let preimage = preimages.get(hash).copied();
+                let ending = if no_parts_left { Ending::Final { preimage } } else { Ending::PartsMayFollow };
+                life::end_payment(draft, hash, ending);
             }
             Ok(())
         };
         let released_more = !request.more_hashes.is_empty();
         Decision::Several(Box::new(decide)).then(move || Ok(v1::ReleaseResponse { released_more }))
+    }
+
+    pub fn get_order_outcomes(
+        &mut self,
+        request: v1::GetOrderOutcomesRequest,
+    ) -> Result<Parsed<'a, v1::GetOrderOutcomesResponse>, Error> {
+        let signer = self.signer;
+        let v1::GetOrderOutcomesRequest { payment_hashes, orders, list_granted, .. } = request;
+        if payment_hashes.len() + orders.len() > ASKED_AT_ONCE {
+            return Err(Error::misuse("payment_hashes", format!("must be at most {ASKED_AT_ONCE} with the orders")));
+        }
+        let hashes = payment_hashes.iter().map(|hash| parse::array("payment_hashes", hash).map(Bytes));
+        let hashes: Vec<Digest> = hashes.collect::<Result<_, _>>()?;
+        let last_item = |order: Vec<u8>| {
+            let terms =
+                v1::Order::decode(order.as_slice()).map_err(|error| Error::misuse("orders", error.to_string()))?;
+            let (_, items) = signer.items(&v1::SignedOrder { order, ..Default::default() }, &terms)?;
+            Ok(items.into_iter().rfind(|item| item.payee != life::Payee::Miners))
+        };
+        let items: Vec<Option<Item>> = orders.into_iter().map(last_item).collect::<Result<_, Error>>()?;
+        // A decision waits until the records that it has read are durable.
+        Decision::None.then(move || {
+            signer.guard.decide(|draft| {
+                draft.check_sound()?;
+                let of_order =
+                    |item: &Option<Item>| item.as_ref().map(|it| outcome::of_item(draft, it)).unwrap_or_default();
+                let granted = outcome::granted(draft).take(if list_granted { MOST_GRANTED } else { 0 });
+                Ok(v1::GetOrderOutcomesResponse {
+                    of_hashes: hashes.iter().map(|hash| outcome::of_hash(draft, hash)).collect(),
+                    of_orders: items.iter().map(of_order).collect(),
+                    granted_hashes: granted.map(|hash| hash.0.to_vec()).collect(),
+                })
+            })
+        })
     }
 
     /// Records a [`Pass`].
@@ -130,14 +178,7 @@ impl<'a> Call<'a> {
 
 pub(super) fn record_pass(draft: &mut Draft<'_>, purpose: Purpose, msat: u64, by: &str) {
     give_pass(draft, &Pass { purpose, msat }, DAY_MS);
-    if draft.order(&purpose).is_some_and(|given| given.kind == Kind::Pass) {
-        attribute(draft, purpose, by, msat);
-    }
-}
-
-/// Only an order with an idempotency key is known by less than all its bytes.
-pub(super) fn has_key(signed: &v1::SignedOrder) -> bool {
-    identity(signed) != signed.order
+    attribute(draft, purpose, by);
 }
 
 impl SignerCore {
@@ -145,58 +186,59 @@ impl SignerCore {
     fn signed_order(&self, signed: &v1::SignedOrder) -> Result<SignedOrder, Error> {
         let node_id = self.identity.public_key().serialize();
         let (by, order) = verify(self.credentials.as_ref(), self.approvers.as_deref(), &node_id, signed)?;
-        let fee_limit_msat = match &order.what {
-            Some(Ordered::Offer(payment)) => Some(payment.max_fee_msat.unwrap_or(payment.amount_msat)),
-            _ => None,
-        };
-        let is_payout = matches!(order.what, Some(Ordered::Payout(_)));
-        let (purpose, name, payment, msat) = match order.what {
-            Some(Ordered::Payment(payment)) => {
+        let (name, mut items) = self.items(signed, &order)?;
+        let msat = items.first().map_or(0, |item| item.msat);
+        // An open need not have a push.
+        items.retain(|item| item.msat > 0 || item.payee == life::Payee::Miners);
+        let itself = Purpose::order(&identity(signed));
+        Ok(SignedOrder { by, itself, name, msat, items, expires_ms: order.expires.saturating_mul(1000) })
+    }
+
+    /// Returns the journal's name for an order, and all that it pays, its payee first.
+    fn items(&self, signed: &v1::SignedOrder, order: &v1::Order) -> Result<(String, Vec<Item>), Error> {
+        let has_key = has_key(order);
+        let request = if has_key { &order.id } else { &signed.order };
+        let item = |payee, msat| Item { payee, request: request.clone(), has_key, msat, fee_msat: 0 };
+        let (name, first) = match parse::required("order.what", &order.what)? {
+            Ordered::Payment(payment) => {
                 let hash = Bytes(parse::array("order.payment.payment_hash", &payment.payment_hash)?);
-                let (name, msat) = (payment_name(&hash), payment.amount_msat);
+                let name = payment_name(&hash);
                 match order.internal {
-                    true => (Purpose::internal(&hash, msat), format!("internal {name}"), None, msat),
-                    false => (Purpose::payment(&hash), name, Some(hash), msat),
+                    true => (format!("internal {name}"), item(life::Payee::Internal(hash), payment.amount_msat)),
+                    false => (name, item(life::Payee::Hash(hash), payment.amount_msat)),
                 }
             }
-            Some(Ordered::Payout(payout)) => {
+            Ordered::Payout(payout) => {
                 let script = Script::from_bytes(&payout.script_pubkey);
+                let address = life::Payee::Address(Purpose::payout(script));
                 (
-                    Purpose::payout(script),
                     format!("payout {}", payee(script, self.network)),
-                    None,
-                    payout.amount_sat.saturating_mul(1000),
+                    item(address, payout.amount_sat.saturating_mul(1000)),
                 )
             }
             // A commitment rounds our balance down, so each push costs whole satoshi.
-            Some(Ordered::Push(push)) => {
-                (Purpose::push(), "push".into(), None, push.amount_msat.div_ceil(1000).saturating_mul(1000))
+            Ordered::Push(push) => {
+                ("push".into(), item(life::Payee::Push, push.amount_msat.div_ceil(1000).saturating_mul(1000)))
             }
-            Some(Ordered::Offer(payment)) => {
-                (offer_or_refund("order.offer.offer", &payment.offer)?, "offer".into(), None, payment.amount_msat)
+            Ordered::Offer(payment) => {
+                let offer = life::Payee::Offer(offer_or_refund("order.offer.offer", &payment.offer)?);
+                let fee_msat = payment.max_fee_msat.unwrap_or(payment.amount_msat);
+                ("offer".into(), Item { fee_msat, ..item(offer, payment.amount_msat) })
             }
-            None => return Err(Error::misuse("order.what", "is missing")),
         };
-        let (itself, expires_ms) = (Purpose::order(&identity(signed)), order.expires.saturating_mul(1000));
-        let has_key = has_key(signed);
-        let has_payee = is_payout || fee_limit_msat.is_some() || (purpose == Purpose::push() && msat > 0);
-        let [funding_sat, fee_sat] =
-            self.rules.max_daily_loss_sat.map_or([0; 2], |_| [order.funding_sat, order.onchain_fee_sat]);
-        Ok(SignedOrder {
-            funding_sat,
-            onchain_fee_msat: fee_sat.saturating_mul(1000),
-            by,
-            itself,
-            purpose,
-            name,
-            payment,
-            is_payout,
-            key: (has_key && has_payee).then(|| purpose.keyed(&order.id)),
-            funding_key: (has_key && funding_sat > 0).then(|| Purpose::open(funding_sat).keyed(&order.id)),
-            msat,
-            fee_limit_msat,
-            expires_ms,
-        })
+        let mut items = vec![first];
+        // Only a node with a bound needs orders for channels and fees.
+        if self.rules.max_daily_loss_sat.is_some() {
+            let fee_msat = order.onchain_fee_sat.saturating_mul(1000);
+            if order.funding_sat > 0 {
+                items.push(Item { fee_msat, ..item(life::Payee::Channel, order.funding_sat.saturating_mul(1000)) });
+            } else if matches!(items[0].payee, life::Payee::Address(_)) {
+                items[0].fee_msat = fee_msat;
+            } else if fee_msat > 0 {
+                items.push(Item { fee_msat, ..item(life::Payee::Miners, 0) });
+            }
+        }
+        Ok((name, items))
     }
 }
 
@@ -242,19 +284,19 @@ fn leaving(what: What, invoice: &[u8]) -> Result<Leaving, Error> {
 }
 
 fn give_up_payment(field: &str, hash: &[u8]) -> Result<Leaving, Error> {
-    let hash = Bytes(parse::array(field, hash)?);
-    Ok(Leaving::Nothing { purpose: Purpose::payment(&hash), hash: Some(hash) })
+    Ok(Leaving::NoPayment(Bytes(parse::array(field, hash)?)))
 }
 
 fn give_up_offer(field: &str, offer: &[u8]) -> Result<Leaving, Error> {
-    Ok(Leaving::Nothing { purpose: offer_or_refund(field, offer)?, hash: None })
+    Ok(Leaving::NoOffer(offer_or_refund(field, offer)?))
 }
 
 fn of_leaving(leaving: &Leaving) -> Option<Approval> {
     let (purpose, amount_msat) = match *leaving {
         Leaving::Payment { hash, msat, .. } | Leaving::Internal { hash, msat } => (payment_name(&hash), msat),
         Leaving::Later { what, msat, .. } => (what.to_owned(), msat),
-        Leaving::Nothing { hash, .. } => (hash.as_ref().map_or_else(|| "offer".into(), payment_name), 0),
+        Leaving::NoPayment(hash) => (payment_name(&hash), 0),
+        Leaving::NoOffer(_) => ("offer".into(), 0),
         Leaving::Probe(_) => return None,
     };
     Some(Approval { purpose, amount_msat, ordered_by: None })

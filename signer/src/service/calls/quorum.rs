@@ -6,14 +6,14 @@ use holdfast_proto::{
     error::Error,
     identity::Identity,
     lightning::parse,
-    orders::identity,
+    orders::{has_key, identity},
     quorum::{Ballot, VOTED_AT_ONCE, digest},
     signer::v1::{self, change::What as Change, order::What},
 };
 use lightning_invoice::Bolt11Invoice;
 use prost::Message;
 
-use super::orders::{has_key, record_pass};
+use super::orders::record_pass;
 use crate::{
     guard::{Approval, Detail, Draft, Entry, Subject},
     rules::{
@@ -23,10 +23,10 @@ use crate::{
         quorum::{self, CHANGES, Class, Outcome, Waiting, policy::Policy},
         spending::{
             Books,
-            approval::{Admitted, DAY_MS, SignedOrder, check_expiry},
+            approval::{DAY_MS, check_expiry},
             budget::{note, valid_order},
             fees::needs_no_order,
-            totals,
+            life::{Admitted, SignedOrder},
         },
     },
     service::{
@@ -167,20 +167,19 @@ impl<'a> Call<'a> {
         let rules = &self.signer.rules;
         self.gate = Some(Box::new(move |draft| {
             order.check_author(draft)?;
-            order.check_repeat(draft)?;
-            if let Some(hash) = &order.payment {
-                totals::resume(draft, hash);
+            if !order.is_admitted(draft) {
+                // Approvers need not be asked for a fee that the node may pay without any order.
+                let is_small_fee = shown.only_fee_msat.is_some_and(|msat| needs_no_order(draft, rules, msat));
+                let adds_nothing = is_small_fee || order.adds_nothing(draft);
+                match shown.admit(draft, adds_nothing, order.check_cap(draft))? {
+                    Admission::Answer(answer) => return Ok(Some(answer)),
+                    Admission::Needless => {}
+                    Admission::Until { expires_ms, admitted } => {
+                        SignedOrder { expires_ms, ..order.clone() }.admit(draft, admitted)?;
+                    }
+                }
             }
-            // Approvers need not be asked for a fee that the node may pay without any order.
-            let is_small_fee = shown.only_fee_msat.is_some_and(|msat| needs_no_order(draft, rules, msat));
-            let adds_nothing = is_small_fee || order.adds_nothing(draft);
-            let cap = order.check_cap(draft).map(drop);
-            let (expires_ms, admitted) = match shown.admit(draft, adds_nothing, cap)? {
-                Admission::Answer(answer) => return Ok(Some(answer)),
-                Admission::Needless => return Ok(None),
-                Admission::Until { expires_ms, admitted } => (expires_ms, admitted),
-            };
-            SignedOrder { expires_ms, ..order.clone() }.record(draft, admitted)?;
+            order.prefer(draft)?;
             Ok(None)
         }));
         Ok(())
@@ -189,13 +188,19 @@ impl<'a> Call<'a> {
     /// The same for the order of a message, which counts as 1 sat.
     pub(super) fn approve_message(&mut self, signed: &v1::SignedOrder, by: &Identity) -> Result<(), Error> {
         let shown = Shown::new(signed, "message".into(), 1000, by)?;
-        self.gate = Some(Box::new(move |draft| match shown.admit(draft, false, Ok(()))? {
-            Admission::Answer(answer) => Ok(Some(answer)),
-            Admission::Until { .. } if draft.node().policy.is_some() => {
-                note(draft, shown.id, 0, 2 * DAY_MS);
-                Ok(None)
+        self.gate = Some(Box::new(move |draft| {
+            if valid_order(draft, &shown.id).is_some_and(|known| known.kind == Kind::Ordered) {
+                return Ok(None);
             }
-            _ => Ok(None),
+            match shown.admit(draft, false, Ok(()))? {
+                Admission::Answer(answer) => return Ok(Some(answer)),
+                Admission::Until { admitted, .. } if draft.node().policy.is_some() => {
+                    quorum::charge(draft, &shown.order, admitted.tier);
+                    note(draft, shown.id, 0, 2 * DAY_MS);
+                }
+                _ => {}
+            }
+            Ok(None)
         }));
         Ok(())
     }
@@ -211,7 +216,7 @@ impl<'a> Call<'a> {
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             let mut has_waited = false;
             quorum::edit(draft, shown.order.page(), |page| has_waited = page.remove(&shown.id).is_some());
-            if order.take_back(draft) > 0 || has_waited {
+            if order.give_up(draft) || has_waited {
                 draft.enter(entry(by.clone(), "order-dropped", &shown.order));
             }
             Ok(())
@@ -219,8 +224,8 @@ impl<'a> Call<'a> {
         Decision::Several(Box::new(decide)).then(|| Ok(v1::ApproveResponse::default()))
     }
 
-    /// Undoes the admission of an order whose withdrawal was refused. Unlike a dropped order, it can be shown again.
-    pub(super) fn undo_order(
+    /// Sets an order aside whose withdrawal was refused. Unlike a dropped order, it can be shown again.
+    pub(super) fn return_order(
         &self,
         signed: &v1::SignedOrder,
         order: SignedOrder,
@@ -228,7 +233,7 @@ impl<'a> Call<'a> {
         let shown = Shown::new(signed, order.name.clone(), order.cost_msat(), &order.by)?;
         let by = self.caller.to_string();
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
-            if order.undo(draft) {
+            if order.set_aside(draft) {
                 draft.enter(entry(by.clone(), "order-returned", &shown.order));
             }
             Ok(())
@@ -265,7 +270,7 @@ impl Shown {
         if !terms.change.is_empty() || (terms.what.is_some() && !terms.message_hash.is_empty()) {
             return Err(Error::misuse("order", "must be either for money or for a message"));
         }
-        let is_unique = has_key(signed) || matches!(terms.what, Some(What::Offer(_)));
+        let is_unique = has_key(&terms) || matches!(terms.what, Some(What::Offer(_)));
         let class = if is_unique { Class::Unique } else { Class::Spend };
         let (expires_ms, invoice) = (terms.expires.saturating_mul(1000), terms.invoice.clone());
         let is_only_fee = terms.what == Some(What::Push(v1::Push::default())) && terms.funding_sat == 0;
@@ -297,14 +302,11 @@ impl Shown {
     fn admit(&self, draft: &mut Draft<'_>, adds_nothing: bool, cap: Result<(), Refusal>) -> Result<Admission, Refusal> {
         let Some(policy) = draft.node().policy.clone() else {
             // The leader still shows the orders that waited when the policy was dropped.
-            if quorum::wait_of(&self.id).get(draft).is_some() && valid_order(draft, &self.id).is_none() {
+            if quorum::wait_of(&self.id).get(draft).is_some() {
                 return Rule::Quorum.refuse("the order was never approved: repeat it with a new idempotency key");
             }
             return Ok(Admission::Until { expires_ms: self.expires_ms, admitted: Admitted::default() });
         };
-        if valid_order(draft, &self.id).is_some_and(|known| known.kind == Kind::Ordered) {
-            return Ok(Admission::Needless);
-        }
         let is_due = |(id, it): (&Purpose, &Waiting)| *id == self.id && it.due(draft, &policy).is_some();
         if let Err(refusal) = &cap
             && quorum::on_page(draft, self.order.page()).any(is_due)
@@ -335,9 +337,7 @@ impl Shown {
         };
         draft.enter(approval(&policy, &approved));
         let expires_ms = self.expires_ms.max(draft.clock_ms() + TO_BEGIN_MS);
-        // A new order without a key can take the approval of an equal one that has waited.
-        let has_waited = !is_new || approved.digest != self.order.digest;
-        let admitted = Admitted { waits_until_ms: approved.until_ms, tier: release.tier, has_waited };
+        let admitted = Admitted { waits_until_ms: approved.until_ms, tier: release.tier };
         Ok(Admission::Until { expires_ms, admitted })
     }
 }

@@ -109,9 +109,8 @@ impl<'a> Call<'a> {
         let approver = (request.revoked && identity.role == Role::Operator).then(|| identity.to_string());
         let take_back = move |draft: &mut Draft<'_>| -> Result<(), Refusal> {
             if let Some(approver) = &approver {
-                let in_flight: Vec<_> = draft.channels().flat_map(|(_, channel)| channel.ledger.hashes()).collect();
                 let orders = draft.open_orders();
-                revocation::take_back(draft, approver, &orders, &in_flight);
+                revocation::take_back(draft, approver, &orders);
             }
             Ok(())
         };

@@ -236,7 +236,23 @@ fn of_operators(side: &Side, operator: &Operator) -> Vec<Valid> {
         valid(
             side,
             "release",
-            &v1::ReleaseRequest { term: 1, payment_hash: vec![3; 32], more_hashes: vec![vec![4; 32]] },
+            &v1::ReleaseRequest {
+                term: 1,
+                payment_hash: vec![3; 32],
+                more_hashes: vec![vec![4; 32]],
+                no_parts_left: true,
+                preimages: vec![vec![5; 32]],
+            },
+        ),
+        valid(
+            side,
+            "get_order_outcomes",
+            &v1::GetOrderOutcomesRequest {
+                term: 1,
+                payment_hashes: vec![vec![3; 32]],
+                orders: vec![],
+                list_granted: true,
+            },
         ),
         valid(side, "allow", &v1::AllowRequest { id: vec![3; 32], amount_sat: 1 }),
         valid(side, "show_preimages", &v1::ShowPreimagesRequest { term: 1, preimages: vec![vec![3; 32]] }),

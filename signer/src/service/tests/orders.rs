@@ -120,6 +120,9 @@ fn p4_a_revoked_operators_recorded_orders_and_passes_pay_only_for_htlcs_in_fligh
         (payments.map(|it| side.approve(None, Some(What::Payment(it))).is_ok()), pushes)
     };
     assert_eq!(passed(), ([true; 4], [true; 2]));
+    let more_hashes = vec![paying(1, 1).payment_hash, paying(2, 1).payment_hash];
+    let release = v1::ReleaseRequest { term: side.term, payment_hash: vec![3; 32], more_hashes, ..Default::default() };
+    side.core.release(&side.caller, release).unwrap();
     // Accepting the certificate again revives nothing.
     for revoked in [true, true, false] {
         let request = v1::SetRevokedRequest { identity: identity.to_string(), revoked };
@@ -131,7 +134,7 @@ fn p4_a_revoked_operators_recorded_orders_and_passes_pay_only_for_htlcs_in_fligh
 
 /// Another operator orders a little for the same payee each day. The revocation may reach a signer whose clock is ahead.
 #[test]
-fn p4_a_revocation_takes_back_an_order_that_others_have_prolonged() {
+fn p4_no_order_outlasts_a_revocation_because_others_have_ordered_more() {
     const HOUR_MS: u64 = DAY_MS / 24;
     for (days, ahead_ms) in [(3, 0), (0, 23 * HOUR_MS)] {
         let mut side = Side::new(1);
@@ -151,13 +154,15 @@ fn p4_a_revocation_takes_back_an_order_that_others_have_prolonged() {
         }
         let (later_ms, may_push) = (days * DAY_MS + 2 * HOUR_MS, |sat| side.approve(None, Some(What::Push(push(sat)))));
         set_clock(later_ms);
-        may_push(70 + days).unwrap();
+        // Only the newest order has not expired.
+        let honest_sat = days.min(1);
+        may_push(if days == 0 { 70 } else { honest_sat }).unwrap();
         set_clock(later_ms + ahead_ms);
         let request = v1::SetRevokedRequest { identity: identity.to_string(), revoked: true };
         side.core.set_revoked(&honest.identity().clone(), request).unwrap();
         set_clock(later_ms);
-        may_push(days).unwrap();
-        assert_eq!(refused(may_push(days + 1)), "balance", "after {days} days");
+        may_push(honest_sat).unwrap();
+        assert_eq!(refused(may_push(honest_sat + 1)), "balance", "after {days} days");
     }
 }
 
@@ -208,11 +213,11 @@ fn p4_a_stolen_approver_orders_no_more_than_its_daily_limit() {
     let order = |hash, sat| operator.order(&node_id, 600, Ordered::Payment(payment(vec![hash; 32], sat)));
     let first = order(1, 6);
     for _ in 0..2 {
-        side.approve(Some(&first), None).unwrap();
+        side.approve(Some(&first), Some(What::Payment(payment(vec![1; 32], 6)))).unwrap();
     }
     assert_eq!(refused(side.approve(Some(&order(2, 5)), None)), "order");
     assert_eq!(refused(side.approve(None, Some(What::Payment(payment(vec![2; 32], 5))))), "payment-covered");
-    side.approve(Some(&order(3, 4)), None).unwrap();
+    side.approve(Some(&order(3, 4)), Some(What::Payment(payment(vec![3; 32], 4)))).unwrap();
     assert_eq!(refused(side.approve(Some(&operator.order(&node_id, 600, Ordered::Push(push(1)))), None)), "order");
 }
 
@@ -250,7 +255,12 @@ fn the_allowance_pays_for_what_is_not_ordered() {
     assert_eq!(refused(pay(2, 40_000)), "payment-covered");
 
     pay(3, 10_000).unwrap();
-    let release = v1::ReleaseRequest { term: 1, payment_hash: vec![1; 32], more_hashes: vec![vec![3; 32]; 63] };
+    let release = v1::ReleaseRequest {
+        term: 1,
+        payment_hash: vec![1; 32],
+        more_hashes: vec![vec![3; 32]; 63],
+        ..Default::default()
+    };
     for more_hashes in [vec![vec![3; 31]], vec![vec![3; 32]; 64]] {
         side.core.release(&side.caller, v1::ReleaseRequest { more_hashes, ..release.clone() }).unwrap_err();
         assert_eq!(side.spent_sat(), 80_000);
@@ -338,23 +348,9 @@ fn what_was_reserved_yesterday_does_not_refill_todays_allowance() {
     side.approve(None, Some(What::Payment(payment(vec![1; 32], 50)))).unwrap();
     // A reservation lasts for a day, so one that ends before midnight is from yesterday.
     side.earlier(Purpose::payment(&Bytes([2; 32])), Kind::Allowed, 50, (DAY_MS - now_ms() % DAY_MS) / 2);
-    let release = v1::ReleaseRequest { term: 1, payment_hash: vec![2; 32], more_hashes: vec![] };
+    let release = v1::ReleaseRequest { term: 1, payment_hash: vec![2; 32], no_parts_left: true, ..Default::default() };
     side.core.release(&side.caller, release).unwrap();
     assert_eq!(side.spent_sat(), 50);
-}
-
-#[test]
-fn p4_the_unused_fees_of_many_orders_do_not_add_up() {
-    let mut side = Side::new(1);
-    side.core.rules.max_daily_loss_sat = Some(25_000_000);
-    let (operator, node_id) = (Operator::of(&mut side), side.core.status().node_id);
-    for onchain_fee_sat in [500, 900, 700] {
-        let terms = v1::Order { what: Some(Ordered::Push(push(0))), onchain_fee_sat, ..Default::default() };
-        let order = orders::sign_terms(&operator.credentials, &node_id, Duration::from_secs(600), terms).unwrap();
-        side.approve(Some(&order), None).unwrap();
-    }
-    let left_msat = |purpose| side.core.guard.look(|draft| draft.order(&purpose).map(|order| order.left_msat));
-    assert_eq!([Purpose::ordered_fees(), Purpose::push()].map(left_msat), [Some(900_000), None]);
 }
 
 #[test]

@@ -223,7 +223,8 @@ impl World {
 
     /// Says that a payment is over.
     pub fn release(&self, payment: u8) -> Result<(), Error> {
-        let request = v1::ReleaseRequest { term: 1, payment_hash: hash_of(payment), more_hashes: vec![] };
+        let request =
+            v1::ReleaseRequest { term: 1, payment_hash: hash_of(payment), no_parts_left: true, ..Default::default() };
         ask!(self, release, request).map(drop)
     }
 

@@ -16,7 +16,7 @@ use crate::{
     purses::{self, Grants, Limit, Payer, Purse, Purses},
     quorum::{Page, Waiting},
     receipts,
-    spending::{Books, approval::DAY_MS, settle::settle},
+    spending::{Books, approval::DAY_MS, life::Lives, settle::settle, totals::Totals},
 };
 
 #[derive(Clone)]
@@ -28,6 +28,8 @@ pub struct Node {
     notes: BTreeMap<u16, Arc<Orders>>,
     purses: Option<Purses>,
     grants: BTreeMap<u8, Arc<Grants>>,
+    lives: BTreeMap<u16, Arc<Lives>>,
+    totals: Option<Totals>,
     unknown: Arc<ChannelState>,
 }
 
@@ -50,6 +52,8 @@ impl Node {
             notes: BTreeMap::new(),
             purses: None,
             grants: BTreeMap::new(),
+            lives: BTreeMap::new(),
+            totals: None,
             unknown: Arc::default(),
         };
         (0..node.channels.len()).for_each(|of| node.set_complete(of, true));
@@ -200,6 +204,18 @@ impl Books for Node {
     }
     fn set_grants(&mut self, record: u8, grants: Grants) {
         self.grants.insert(record, Arc::new(grants));
+    }
+    fn lives(&self, record: u16) -> Option<&Lives> {
+        self.lives.get(&record).map(|lives| &**lives)
+    }
+    fn set_lives(&mut self, record: u16, lives: Lives) {
+        self.lives.insert(record, Arc::new(lives));
+    }
+    fn totals(&self) -> Option<&Totals> {
+        self.totals.as_ref()
+    }
+    fn set_totals(&mut self, totals: Totals) {
+        self.totals = Some(totals);
     }
     fn revoked(&self, _: &[u8; 32], _: u64) -> BTreeMap<u64, Arc<Revoked>> {
         BTreeMap::new()
