@@ -206,7 +206,9 @@ impl Call {
         let further = request.more_payouts.len();
         let limit_sat = match request.max_fee_sat {
             Some(sat) => Some(amount("max_fee_sat", sat)?),
-            None => (from == RateFrom::Replica).then(|| terms::estimated_fee_limit_sat(total_sat, further)),
+            None if from == RateFrom::Replica => Some(terms::estimated_fee_limit_sat(total_sat, further)),
+            None if request.fee_rate_sat_per_vb.is_some() => None,
+            None => Some(terms::default_fee_limit_sat(first_sat, total_sat, further)),
         };
         let mut order = terms::withdrawal(what, further, from.ordered(request.fee_rate_sat_per_vb), limit_sat);
         for limit_msat in self.token.payment_limit_msat.into_iter().chain(self.token.daily_limit_msat) {

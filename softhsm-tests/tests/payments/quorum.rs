@@ -309,7 +309,8 @@ async fn a_treasury_opens_pays_two_thousand_payees_and_retires_under_a_policy() 
 
     // A deposit arrives while "everything" waits.
     abandon(&scene, &["wallet", "send-all", &payee(0).to_string(), "--yes"])?;
-    let all_sat = scene.ok(&["order", "list"])["orders"][0]["total_sat"].as_u64().context("no order waits")?;
+    let all_sat =
+        scene.ok(&["order", "list"])["orders"][0]["items"][0]["amount_sat"].as_u64().context("no order waits")?;
     scene.fund_all(1, Amount::from_sat(3_000_000)).await?;
     approve(&scene, all_sat).await?;
     let outputs = scene.unconfirmed_transaction("everything").await?.output;
@@ -456,12 +457,15 @@ fn run_as(scene: &Scene, name: &str, arguments: &[&str]) -> Result<Value> {
     answer(command.arg("--json").spawn()?)
 }
 
-/// The order for this amount and a fee limit of at most 5 %.
+/// The order for this amount and a routing fee limit of at most 5 %.
 async fn waiting(scene: &Scene, sat: u64) -> Result<Value> {
     let is_listed = async || {
         let list = scene.ok(&["order", "list"]);
-        let fits =
-            |order: &&Value| order["total_sat"].as_u64().is_some_and(|total| (sat..=sat + sat / 20).contains(&total));
+        let fits = |order: &&Value| {
+            let fees = order["items"].as_array().into_iter().flatten().filter(|item| item["kind"] == "fee");
+            let fees_sat: u64 = fees.filter_map(|item| item["amount_sat"].as_u64()).sum();
+            order["total_sat"].as_u64().is_some_and(|total| (sat..=sat + sat / 20).contains(&(total - fees_sat)))
+        };
         let found = list["orders"].as_array().into_iter().flatten().find(fits).cloned();
         Ok(found.map_or_else(|| Probe::Waiting(list.to_string()), Probe::Ready))
     };

@@ -396,7 +396,11 @@ async fn send(
     };
     let (rate, max_fee_sat) = (how.fee_rate.map(|rate| rate.0), how.max_fee.map(|fee| fee.msat.unsigned_abs() / 1000));
     let first = orders::payout(&address, most_sat.unsigned_abs());
-    let first = first.map(|payout| terms::withdrawal(payout, more_payouts.len(), rate, max_fee_sat));
+    let total_sat = more_payouts.iter().map(|payout| payout.amount_sat).fold(most_sat, i64::saturating_add);
+    let default_sat =
+        terms::default_fee_limit_sat(most_sat.unsigned_abs(), total_sat.unsigned_abs(), more_payouts.len());
+    let limit_sat = max_fee_sat.or(rate.is_none().then_some(default_sat));
+    let first = first.map(|payout| terms::withdrawal(payout, more_payouts.len(), rate, limit_sat));
     let order = orders::sign_terms(cluster, first.map(|it| terms::once(&key.to_string(), it)), LIFETIME).await?;
     let request = v1::SendCoinsRequest {
         address,
