@@ -5,8 +5,6 @@ use fastrand::Rng;
 pub const CHANNEL_SAT: u64 = 10_000_000;
 /// On-chain, in the fee spike.
 pub const PAYOUT_SAT: u64 = 2_000_000;
-/// The fee limit that the gateway orders with each payout.
-const PAYOUT_FEE_LIMIT_SAT: u64 = 150_000;
 /// Enough for three coins in the spike.
 const HIGHEST_PAYOUT_FEE_SAT: u64 = 100_000;
 /// From dust up to what a peer accepts in one channel, which is a tenth of it.
@@ -101,7 +99,7 @@ impl Payment {
         self.amount_sat / 100 + 50
     }
 
-    /// What a withdrawal takes of the gateway's cap, unless it fails.
+    /// What a withdrawal takes of the gateway's cap while it runs.
     fn order_sat(&self) -> u64 {
         self.amount_sat + self.max_fee_sat()
     }
@@ -134,12 +132,10 @@ impl Plan {
         Self { morning, spike, overnight, late, next_day: all, size }
     }
 
-    /// What the gateway has ordered by the end of the evening, if failed payments count nothing.
-    ///
-    /// Each payout's order only tops up the fee limit. So `earlier_fees_sat` are the fees of all payouts but the last.
-    pub fn ordered_by_evening_sat(&self, earlier_fees_sat: u64) -> u64 {
-        let payouts_sat = self.size.payouts as u64 * PAYOUT_SAT + earlier_fees_sat + PAYOUT_FEE_LIMIT_SAT;
-        paid_sat(&self.morning) + paid_sat(&self.spike) + payouts_sat
+    /// What the gateway's orders have paid by the end of the evening. All payees are peers, so only payouts have fees.
+    pub fn ordered_by_evening_sat(&self, fees_sat: u64) -> u64 {
+        let paid = self.morning.iter().chain(&self.spike).filter(|payment| payment.kind == Kind::Withdrawal);
+        paid.map(|payment| payment.amount_sat).sum::<u64>() + self.size.payouts as u64 * PAYOUT_SAT + fees_sat
     }
 
     /// The most that can count on the next day.
@@ -153,8 +149,8 @@ impl Plan {
         let mut failures: Vec<_> = self.late.iter().filter(fails).map(Payment::order_sat).collect();
         failures.sort_unstable();
         let under_way: u64 = failures.iter().rev().take(self.size.at_once).sum();
-        let earlier_fees_sat = (self.size.payouts as u64 - 1) * HIGHEST_PAYOUT_FEE_SAT;
-        self.ordered_by_evening_sat(earlier_fees_sat) + paid_sat(&self.overnight) + paid_sat(&self.late) + under_way
+        let fees_sat = self.size.payouts as u64 * HIGHEST_PAYOUT_FEE_SAT;
+        self.ordered_by_evening_sat(fees_sat) + paid_sat(&self.overnight) + paid_sat(&self.late) + under_way
     }
 }
 

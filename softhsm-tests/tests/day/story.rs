@@ -63,7 +63,7 @@ impl Day<'_> {
         self.customers.make_all(&self.plan.morning, size.at_once).await.context("in the morning")?;
         self.report("the morning is over").await?;
         let (payouts, fees_sat) = self.spike().await.context("in the fee spike")?;
-        let ordered_sat = self.plan.ordered_by_evening_sat(fees_sat.iter().rev().skip(1).sum());
+        let ordered_sat = self.plan.ordered_by_evening_sat(fees_sat.iter().sum());
         println!("the payouts have paid {fees_sat:?} sat in fees, so {ordered_sat} sat should count");
         self.until("failed payments to leave the cap", PROMPT, |limits| limits.ordered_sat == ordered_sat).await?;
         self.midnight().await.context("around midnight")?;

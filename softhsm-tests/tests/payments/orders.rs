@@ -110,6 +110,25 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
     assert_ne!(client.open_channel(request).await.unwrap().into_inner().funding_outpoint, "");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_takeover_returns_the_grant_of_a_payment_that_was_never_stored() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).durable(false).default_allowance()).await?;
+    let payment = |byte| Payment { payment_hash: vec![byte; 32], amount_msat: 100_000_000 };
+    // This order is for another hash, so each payment needs the whole allowance.
+    let order = sign(&scene, payment(0)).await?;
+    let approve = async |byte| -> Result<_> {
+        let what = approve_request::What::Payment(payment(byte));
+        Ok(scene.asker().await?.approve(scene.signer(), order.clone(), what).await)
+    };
+    approve(1).await??;
+    scene.restart_replicas().await?;
+    let has_returned = async || {
+        let answer = approve(2).await?;
+        Ok(Probe::when(answer.is_ok(), (), || format!("{answer:?}")))
+    };
+    scene.wait_for("the allowance to return", PROMPT, has_returned).await
+}
+
 async fn a_receipt_is_withheld_until_its_internal_payment_is_booked(scene: &Scene) -> Result<()> {
     let invoice = scene.invoice(7000, "internal").await?;
     let payment = Payment { payment_hash: hex::decode(&invoice.payment_hash)?, amount_msat: 7000 };

@@ -146,7 +146,7 @@ impl Calls {
         }
     }
 
-    /// Has the signers undo the admission of an unused order, which frees its cap. A retry can show it again.
+    /// Has the signers set an unused order aside, which frees its room in a tier. A retry can show it again.
     pub async fn return_order(&self, order: &[u8]) -> Result<(), Error> {
         if order.is_empty() { Ok(()) } else { self.approve(order, Some(What::GiveUp(GiveUp::default()))).await }
     }

@@ -140,12 +140,8 @@ impl Onchain {
         let (tx, Chosen { coins, fee }) = match signing.await {
             // The orders of a withdrawal that has waited are dropped when its record fails.
             Err(error @ (Error::Refused { .. } | Error::Misuse { .. })) if !can_wait && !is_pending(&error) => {
-                // The last order has the fee, on which the next withdrawal would rely once it has the turn.
-                if is_last_admitted {
-                    self.return_orders(request, last..last + 1).await;
-                }
                 drop(turn);
-                self.return_orders(request, 0..last).await;
+                self.return_orders(request, 0..last + u32::from(is_last_admitted)).await;
                 return Err(error);
             }
             signed => signed?,
@@ -181,10 +177,10 @@ impl Onchain {
         signed
     }
 
-    /// Frees what the orders of a refused request have taken of a cap. The signers keep those that they have signed for.
+    /// Frees what the orders of a refused request hold of a tier. The signers keep those that they have signed for.
     async fn return_orders(&self, request: &v1::SendCoinsRequest, indexes: Range<u32>) {
         if let Err(error) = show_all(indexes, |index| self.calls.return_order(order(request, index))).await {
-            tracing::info!(%error, "the orders of a refused withdrawal may count against their cap until midnight");
+            tracing::info!(%error, "the orders of a refused withdrawal may count against their tier until midnight");
         }
     }
 

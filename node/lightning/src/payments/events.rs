@@ -252,7 +252,7 @@ impl PaymentEvents {
                 ..outbound(payment_id, None, PaymentStatus::Pending)
             }));
         } else {
-            self.ended.add(invoice.payment_hash().0);
+            self.ended.add(invoice.payment_hash().0, None);
         }
     }
 

@@ -85,7 +85,7 @@ impl Background {
         tasks.spawn(chain::follow(chain, synced));
         tasks.spawn(node.payments.receiving.clone().cancel_overdue());
         tasks.spawn(node.payments.sending.clone().follow_revocations());
-        tasks.spawn(node.payments.sending.accepted.ended.clone().tell(node.keys.clone()));
+        tasks.spawn(node.payments.sending.accepted.clone().release_ended(node.keys.clone()));
         tasks.spawn(tick_claims(node.clone(), events.clone()));
         tasks.spawn(node.onchain.clone().divide_on_request());
         tasks.spawn(node.channels.clone().follow_fundings());

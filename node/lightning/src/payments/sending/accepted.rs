@@ -245,6 +245,14 @@ impl Accepted {
         due.into_iter().map(|(_, id)| id).collect()
     }
 
+    pub(super) fn accepted_hashes(&self) -> HashSet<[u8; 32]> {
+        let entries = self.entries();
+        entries
+            .iter()
+            .map(|(id, it)| if let Job::Send(transfer) = &it.record.job { transfer.hash } else { *id })
+            .collect()
+    }
+
     pub(super) fn asks_for_invoice(&self, of: &str) -> bool {
         self.entries().values().any(|it| matches!(&it.record.job, Job::RequestInvoice { offer, .. } if offer == of))
     }
@@ -386,7 +394,7 @@ impl Accepted {
         row.obstacle = row.obstacle.take().or_else(|| serde_json::to_string(&obstacle?).ok());
         if let Some(Record { job, amount_msat, budget, token, key, probe, .. }) = self.forget(locked, &id) {
             if let Some(probe) = probe {
-                self.ended.add(probe_results::payment_hash(&PaymentId(probe)).0);
+                self.ended.add(probe_results::payment_hash(&PaymentId(probe)).0, None);
             }
             let cost_msat = match row.status {
                 PaymentStatus::Succeeded => amount_msat + row.fee_msat.unwrap_or(budget.max_fee_msat),
@@ -398,7 +406,7 @@ impl Accepted {
             }
         }
         if let Some(hash) = hash {
-            self.ended.add(hash);
+            self.ended.add(hash, row.preimage);
         }
         match row.status {
             // The peer's `commitment_signed` follows the preimage.

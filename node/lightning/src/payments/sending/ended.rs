@@ -1,63 +1,135 @@
-//! Tells the signer which payments have ended, so that it returns their unused amounts to the daily allowance.
+//! Tells the signers which payments have ended, so that their unused grants return to their caps or the daily allowance.
 //!
-//! If this replica stops first, those amounts count against the allowance until midnight.
+//! A payee can settle one part while another still waits for a silent peer. LDK cannot take that part back, and the signers
+//! would refuse it without its grant. So a payment is released only when no channel has a part of it.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, HashSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use holdfast_proto::signers::RELEASED_AT_ONCE;
 use holdfast_signer_client::RemoteKeys;
-use tokio::{task::spawn_blocking, time::sleep};
+use lightning::ln::channelmanager::RecentPaymentDetails;
+use tokio::{
+    task::{block_in_place, spawn_blocking},
+    time::sleep,
+};
+
+use super::accepted::Accepted;
 
 /// After this time, most payments have left the channels' commitments.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The hashes of ended payments that we have not reported to the signer yet.
+type Hash = [u8; 32];
+type Preimage = [u8; 32];
+
+/// The ended payments that we have not reported to the signers yet.
 #[derive(Default)]
 pub struct EndedPayments {
-    hashes: Mutex<BTreeSet<[u8; 32]>>,
+    hashes: Mutex<BTreeMap<Hash, Option<Preimage>>>,
     /// Held while we report them to the signer.
     telling: tokio::sync::Mutex<()>,
 }
 
 impl EndedPayments {
-    pub fn add(&self, hash: [u8; 32]) {
-        self.hashes().insert(hash);
+    /// The signers keep the preimage, and have not seen one that only the chain has revealed.
+    pub fn add(&self, hash: Hash, preimage: Option<Preimage>) {
+        self.hashes().entry(hash).and_modify(|known| *known = known.or(preimage)).or_insert(preimage);
     }
 
-    /// Call this before the signer approves another attempt, whose reservation must not be released.
-    pub async fn begins_again(&self, hash: &[u8; 32]) {
-        if self.hashes().contains(hash) {
+    /// Call this before the signer approves another attempt, whose grant must not be released.
+    pub async fn begins_again(&self, hash: &Hash) {
+        if self.hashes().contains_key(hash) {
             let _nobody_tells = self.telling.lock().await;
             self.hashes().remove(hash);
         }
     }
 
-    pub async fn tell(self: Arc<Self>, signer: Arc<RemoteKeys>) {
+    /// Returns those of these payments that can be released now. The others stay for a later round.
+    fn due(&self, hashes: &[Hash], in_use: &HashSet<Hash>) -> Vec<(Hash, Option<Preimage>)> {
+        let ended = self.hashes();
+        hashes
+            .iter()
+            .filter(|hash| !in_use.contains(*hash))
+            .filter_map(|hash| Some((*hash, *ended.get(hash)?)))
+            .collect()
+    }
+
+    fn hashes(&self) -> MutexGuard<'_, BTreeMap<Hash, Option<Preimage>>> {
+        // Each change is a single insert or remove.
+        self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Accepted {
+    /// Runs until dropped.
+    pub async fn release_ended(self: Arc<Self>, signer: Arc<RemoteKeys>) {
+        let mut has_inherited = false;
         loop {
-            let ended: Vec<_> = self.hashes().iter().copied().collect();
+            let ended: Vec<_> = self.ended.hashes().keys().copied().collect();
             sleep(PAUSE).await;
             for some in ended.chunks(RELEASED_AT_ONCE) {
-                self.tell_some(some, &signer).await;
+                self.release(some, &signer).await;
+            }
+            // A newer copy of the database may still have their payments.
+            if !has_inherited && self.gateways.restore.behind().is_none() {
+                self.inherit_grants(signer.clone()).await;
+                has_inherited = true;
             }
         }
     }
 
-    async fn tell_some(&self, ended: &[[u8; 32]], signer: &Arc<RemoteKeys>) {
-        let _telling = self.telling.lock().await;
-        let some: Vec<_> = ended.iter().copied().filter(|hash| self.hashes().contains(hash)).collect();
-        let signer = signer.clone();
-        if let Ok(Err(error)) = spawn_blocking(move || signer.release_all(&some)).await {
-            tracing::debug!(%error, "unused amounts count against the daily allowance until midnight");
+    async fn release(&self, hashes: &[Hash], signer: &Arc<RemoteKeys>) {
+        let _telling = self.ended.telling.lock().await;
+        let due = self.ended.due(hashes, &self.hashes_in_use());
+        if due.is_empty() {
+            return;
         }
-        self.hashes().retain(|hash| !ended.contains(hash));
+        let signer = signer.clone();
+        let told = due.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || signer.finish_all(&told)).await {
+            tracing::debug!(%error, "the grants of ended payments stay until the next takeover, or until they expire");
+        }
+        self.ended.hashes().retain(|hash, preimage| !due.contains(&(*hash, *preimage)));
     }
 
-    fn hashes(&self) -> MutexGuard<'_, BTreeSet<[u8; 32]>> {
-        // Each change is a single insert or remove.
-        self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
+    /// An earlier leader may have died before it stored a payment, or before it released one.
+    async fn inherit_grants(&self, signer: Arc<RemoteKeys>) {
+        let Ok(Ok(granted)) = spawn_blocking(move || signer.granted_hashes()).await else {
+            return tracing::debug!("the signers do not list the grants of earlier leaders");
+        };
+        let mut open = self.accepted_hashes();
+        // A payment that an earlier release has begun has no record, and LDK retries it.
+        open.extend(self.manager.list_recent_payments().iter().filter_map(|payment| match payment {
+            RecentPaymentDetails::Pending { payment_hash, .. } => Some(payment_hash.0),
+            _ => None,
+        }));
+        granted.into_iter().filter(|hash| !open.contains(hash)).for_each(|hash| self.ended.add(hash, None));
+    }
+
+    /// Returns the hashes that have an HTLC in a channel or in its queue, or may still get one.
+    fn hashes_in_use(&self) -> HashSet<Hash> {
+        // The invoice for an offer gets its grant and its record under this mutex.
+        let mut hashes = block_in_place(|| self.queue.with_state(|_| self.accepted_hashes()));
+        let htlcs = self.manager.list_channels().into_iter().flat_map(|channel| channel.pending_outbound_htlcs);
+        hashes.extend(htlcs.map(|htlc| htlc.payment_hash.0));
+        hashes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_paid_payment_keeps_its_grant_and_its_preimage_while_a_part_is_queued() {
+        let [paid, failed, preimage] = [1, 2, 3].map(|byte| [byte; 32]);
+        let ended = EndedPayments::default();
+        ended.add(paid, Some(preimage));
+        [paid, failed].into_iter().for_each(|hash| ended.add(hash, None));
+        assert_eq!(ended.due(&[paid, failed], &[paid].into()), [(failed, None)]);
+        assert_eq!(ended.due(&[paid], &HashSet::new()), [(paid, Some(preimage))]);
     }
 }
