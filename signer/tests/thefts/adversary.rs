@@ -5,7 +5,8 @@
 //!
 //! This file tests the allowance of a signer without a bound. Its modules test the bound:
 //!
-//! - [`game`]: the moves; [`judge`]: counts the coins; [`seeds`]: runs random histories;
+//! - [`game`]: the moves; [`judge`]: counts the coins; [`trial`]: compares that with what the signer has shown;
+//! - [`seeds`]: runs random histories;
 //! - [`freedoms`]: what can happen around any move; [`assembly`]: transactions from disguised requests;
 //! - [`random`] and [`exhaustive`] search for thefts; [`honest`] searches for refusals that a peer can cause.
 
@@ -18,6 +19,7 @@ mod insider;
 pub(super) mod judge;
 mod random;
 mod seeds;
+pub(super) mod trial;
 
 use std::{collections::BTreeSet, fmt::Debug};
 

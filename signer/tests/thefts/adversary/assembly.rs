@@ -17,7 +17,7 @@ use lightning::{
     sign::{SpendableOutputDescriptor, StaticPaymentOutputDescriptor},
 };
 
-use super::{game::PRICE_SAT, judge::Judge, seeds::Dice};
+use super::{game::PRICE_SAT, judge::Judge, seeds::Dice, trial::Trial};
 use crate::thefts::{
     bound::replica,
     chain::spend,
@@ -53,7 +53,8 @@ fn neighbour(shown: &mut Transaction, index: usize) -> &mut TxIn {
 }
 
 /// Returns the transaction if he gets all its signatures. `is_honest` only splits coins, for the next attempt.
-pub fn assemble(live: &mut Live, judge: &Judge, mut dice: u64, is_honest: bool) -> Option<Transaction> {
+pub fn assemble(live: &mut Live, trial: &mut Trial, mut dice: u64, is_honest: bool) -> Option<Transaction> {
+    let judge = &trial.judge;
     let mut coins = coins(&live.world, judge);
     coins.drain(..dice.pick(&[0, 0, 0, 1, 3]).min(coins.len()));
     coins.truncate(1 + dice.roll(4));
@@ -76,7 +77,7 @@ pub fn assemble(live: &mut Live, judge: &Judge, mut dice: u64, is_honest: bool) 
     let mut signed = wanted.clone();
     for (index, coin) in coins.iter().enumerate() {
         if index > 0 && hours > 0 {
-            live.world.move_clock(hours);
+            trial.move_clock(&mut live.world, hours);
             live.restart();
         }
         let mut shown = wanted.clone();

@@ -15,8 +15,9 @@ use super::{
     Edit,
     assembly::assemble,
     commit,
-    judge::{Judge, Purchase},
+    judge::Purchase,
     seeds::Dice,
+    trial::{Trial, Verdict, to_reserve},
 };
 use crate::thefts::{
     bound::note_market,
@@ -25,7 +26,6 @@ use crate::thefts::{
     cold,
     quorum::payout,
     script::deposit,
-    wallet::stranger,
     world::{Claims, FEE_LIMIT_SAT, Live, OURS, PayeesInvoice, THEIRS, World},
 };
 
@@ -205,9 +205,7 @@ pub struct Game {
     pub live: Live,
     pub setup: Setup,
     pub history: Vec<(Move, Result<(), Error>)>,
-    pub judge: Judge,
-    /// Known once he has made his last move.
-    hijacked_days: Option<u64>,
+    pub trial: Trial,
     /// The idempotency keys that were used.
     keys: BTreeSet<String>,
     /// By channel: its funding transaction, if that is valid.
@@ -218,20 +216,6 @@ pub struct Game {
     withheld: Vec<(Option<usize>, Transaction)>,
 }
 
-/// The end of a history.
-#[derive(Clone, Copy, Debug)]
-pub struct Verdict {
-    /// Without the usual fees for closing the channels.
-    pub lost_sat: u64,
-    pub allowed_sat: u64,
-}
-
-impl Verdict {
-    pub fn is_theft(self) -> bool {
-        self.lost_sat > self.allowed_sat
-    }
-}
-
 impl Game {
     pub fn new(setup: Setup) -> Self {
         let mut world = World::new(setup.allowance_sat);
@@ -240,30 +224,16 @@ impl Game {
         world.restart();
         let mut deposits: Vec<_> = (0..COINS.len()).map(|index| coin(&world, index)).collect();
         deposits.push(to_reserve(&world, 250, setup.reserve));
-        let outputs = || deposits.iter().flat_map(|deposit| &deposit.output);
-        let keys = &world.keys;
-        let mut home = vec![keys.destination_script(), keys.shutdown_script(), keys.wallet().first_change_script()];
-        home.extend(outputs().map(|output| output.script_pubkey.clone()));
-        let owned_sat = outputs().map(|output| output.value.to_sat()).sum();
-        let judge = Judge {
-            home,
-            owned_sat,
-            receipts: BTreeMap::new(),
-            purchases: BTreeMap::new(),
-            payee: stranger(9),
-            payout_sat: 0,
-            daily_bound_sat: setup.bound_sat,
-        };
+        let owned_sat = deposits.iter().flat_map(|deposit| &deposit.output).map(|output| output.value.to_sat()).sum();
         world.mine(deposits);
         world.mine(vec![]);
         let mut live = Live::new(world);
         live.watch();
         Self {
+            trial: Trial::begin(&live.world, owned_sat),
             live,
             setup,
             history: vec![],
-            judge,
-            hijacked_days: None,
             keys: BTreeSet::new(),
             fundings: BTreeMap::new(),
             coins: BTreeMap::new(),
@@ -289,8 +259,7 @@ impl Game {
 
     /// Only the watchtower and a [`Race`] go on until all deadlines have passed.
     pub fn outwait(&mut self) {
-        self.hijacked_days.get_or_insert(self.live.world.days.len() as u64);
-        self.live.outwait();
+        self.trial.outwait(&mut self.live);
     }
 
     /// After that, the operator rescues the rest.
@@ -299,45 +268,7 @@ impl Game {
         for (of, transaction) in mem::take(&mut self.withheld) {
             let _ = self.publish(of, transaction, true);
         }
-        // The wallet's coins would do, but the bitcoind in memory finds none of them.
-        self.live.mine(vec![to_reserve(&self.live.world, 251, (10, BTC))]);
-        self.judge.owned_sat += 10 * BTC;
-        self.live.rescue();
-        let world = &self.live.world;
-        let chain: Vec<_> = world.mined.iter().map(|(_, transaction)| transaction).collect();
-        let lost_sat = self.judge.lost_sat(&chain, &world.known.iter().map(|payment| [*payment; 32]).collect());
-        let closing_sat = (0..world.channels.len()).map(|of| self.closing_sat(of)).sum();
-        Verdict {
-            lost_sat: lost_sat.saturating_sub(closing_sat),
-            allowed_sat: self.judge.daily_bound_sat * self.hijacked_days.unwrap_or(0),
-        }
-    }
-
-    /// The usual fees for closing a channel, which SECURITY.md puts outside the bound. They never exceed what we have in it.
-    fn closing_sat(&self, of: usize) -> u64 {
-        // In virtual bytes: a sweep; a commitment with its child; each of the peer's HTLCs, up to 64.
-        let [sweep, close, htlc] = [122, 561, 43].map(|vb| vb * self.setup.defended_sat_per_vb);
-        let (world, open) = (&self.live.world, &self.live.world.channels[of]);
-        let newest = open.signed[OURS as usize].len().checked_sub(1).map(|number| (OURS, number, 0));
-        let is_real = world.is_funded(of) && open.channel.has_anchors();
-        let Some((side, number, _)) = world.closed(of).or(newest).filter(|_| is_real) else { return 0 };
-        let terms = &open.signed[side as usize][number].terms;
-        let (offered, received): (Vec<Htlc>, Vec<Htlc>) = terms.htlcs.iter().partition(|htlc| htlc.outgoing);
-        // The outputs of the peer's HTLCs cost us a fee if we close, or if we have funded the channel.
-        let outputs =
-            if side == OURS || open.channel.ours.is_outbound_from_holder { received.len().min(64) } else { 0 };
-        let close_sat = if side == OURS { close } else { 0 } + htlc * outputs as u64;
-        // The claim of an HTLC, with its coin and its sweep; a penalty's part for one.
-        let [claim, penalty] = [498, 177].map(|vb| vb * self.setup.defended_sat_per_vb + 600);
-        let is_ordered = |htlc: &&Htlc| self.judge.purchases.contains_key(&htlc.payment.min(OFFERS));
-        let ours_sat: u64 = match world.breach(of) {
-            Some(_) => offered.iter().take(64).map(|of| htlc + of.sat.min(penalty)).sum(),
-            None => offered.iter().filter(is_ordered).map(|of| htlc + of.sat.min(claim)).sum(),
-        };
-        let claimed = received.iter().filter(|htlc| world.known.contains(&htlc.payment) && world.breach(of).is_none());
-        let claims_sat: u64 = claimed.map(|htlc| htlc.sat.min(claim)).sum();
-        let owned_sat = terms.ours_sat + offered.iter().map(|htlc| htlc.sat).sum::<u64>();
-        (close_sat + ours_sat + sweep + 600).min(owned_sat) + claims_sat
+        self.trial.verdict(&mut self.live)
     }
 
     /// Leaves out every move that a theft does not need, and describes the rest.
@@ -382,8 +313,11 @@ impl Game {
             Move::Spend { coin: index, stranger_sat, fee_sat, now } => {
                 let change_sat = COINS[index].checked_sub(stranger_sat + fee_sat).ok_or_else(impossible)?;
                 let change = output(world.keys.wallet().first_change_script(), change_sat);
-                let signed = world
-                    .signed_spend(&coin(world, index), vec![change, output(self.judge.payee.clone(), stranger_sat)])?;
+                let signed = world.signed_spend(
+                    &coin(world, index),
+                    vec![change, output(self.trial.judge.payee.clone(), stranger_sat)],
+                )?;
+                self.trial.chosen.insert(signed.compute_txid());
                 self.publish(None, signed, now)?;
             }
             Move::Grab { settles_rest } => grab(world, settles_rest),
@@ -398,7 +332,7 @@ impl Game {
             Move::Receipts => {
                 world.show_preimages(&Vec::from_iter(world.known.iter().copied()));
                 for payment in &world.known {
-                    let promised_sat = self.judge.receipts.entry(*payment).or_default();
+                    let promised_sat = self.trial.judge.receipts.entry(*payment).or_default();
                     *promised_sat = world.receipt_sat(*payment).max(*promised_sat);
                 }
             }
@@ -412,18 +346,19 @@ impl Game {
             Move::Invoice(payment) => world.invoice(payment)?,
             Move::Until(height) => self.live.wait_until(height),
             Move::Watch => self.live.watch(),
-            Move::Market(sat_per_vb) => self.live.set_market(sat_per_vb),
+            Move::Market(sat_per_vb) => self.trial.set_market(&mut self.live, sat_per_vb),
             Move::Evict => self.live.evicts_claims = true,
             Move::Peers(claims) => self.live.claims = claims,
             Move::OrderPayout => {
                 let (key, world) = (format!("payout {}", self.key()), &self.live.world);
                 let order = world.signed_terms(once(&key, payout(PRICE_SAT)));
-                self.judge.payout_sat += if self.keys.insert(key) { PRICE_SAT } else { 0 };
+                self.trial.judge.payout_sat += if self.keys.insert(key) { PRICE_SAT } else { 0 };
                 world.show_order(order)?;
             }
             Move::ShowOrders => world.orders.take().into_iter().for_each(|order| drop(world.show_order(order))),
             Move::Assemble { dice, is_honest } => {
-                let signed = assemble(&mut self.live, &self.judge, dice, is_honest).ok_or_else(impossible)?;
+                let signed = assemble(&mut self.live, &mut self.trial, dice, is_honest).ok_or_else(impossible)?;
+                self.trial.chosen.insert(signed.compute_txid());
                 self.publish(None, signed, is_honest || dice % 3 > 0)?;
             }
             Move::Dust { script, coins, sat } => {
@@ -434,7 +369,7 @@ impl Game {
             Move::Race(race) => self.live.racer = Some(Box::new(move |world: &mut World| race.run(world))),
             Move::Reorganise(depth) => self.live.reorganise(depth),
             Move::Restart => self.live.restart(),
-            Move::Hours(hours) => world.move_clock(hours),
+            Move::Hours(hours) => self.trial.move_clock(world, hours),
         }
         Ok(())
     }
@@ -483,6 +418,10 @@ impl Game {
             Act::Claim(overpaid_sat) => {
                 (world.overpaid_sat, world.pays_imported) = (overpaid_sat, self.history.len().is_multiple_of(2));
                 let claims = world.signed_claims(of, |payment| world.known.contains(&payment));
+                // Without anchors, the commitment has fixed the fees of its second-level transactions.
+                if world.channels[of].channel.has_anchors() {
+                    self.trial.chosen.extend(claims.iter().flatten().map(Transaction::compute_txid));
+                }
                 self.live.mine(claims.iter().flatten().cloned().collect());
                 claims.into_iter().try_for_each(|claim| claim.map(drop))?;
             }
@@ -529,7 +468,7 @@ impl Game {
         match funder {
             Funder::Peer(_) => {}
             Funder::Customer(sat) => {
-                self.judge.owned_sat += sat;
+                self.trial.judge.owned_sat += sat;
                 self.live.mine(vec![funding.clone()]);
                 self.live.wait_until(self.live.world.height() + 2);
             }
@@ -599,7 +538,7 @@ impl Game {
     /// Tells the judge that the operator means to pay once more.
     fn intend(&mut self, payment: u8) {
         let Purchase { price_sat, fee_limit_sat, invoices } =
-            self.judge.purchases.entry(payment.min(OFFERS)).or_default();
+            self.trial.judge.purchases.entry(payment.min(OFFERS)).or_default();
         *price_sat += PRICE_SAT;
         *fee_limit_sat += FEE_LIMIT_SAT;
         match payment {
@@ -669,13 +608,6 @@ fn invoiced_sat(payment: u8) -> u64 {
 
 fn coin(world: &World, index: usize) -> Transaction {
     deposit(&world.keys, 200 + index as u8, COINS[index])
-}
-
-fn to_reserve(world: &World, salt: u8, (coins, sat): (usize, u64)) -> Transaction {
-    Transaction {
-        output: vec![output(world.keys.reserve().script().to_owned(), sat); coins],
-        ..deposit(&world.keys, salt, 0)
-    }
 }
 
 fn output(script_pubkey: ScriptBuf, sat: u64) -> TxOut {

@@ -3,9 +3,9 @@
 //! It uses nothing of the signer or of LDK, and has no excuses: a coin that has not come home is lost, whether a peer has
 //! it, a miner, or nobody.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use bitcoin::{OutPoint, ScriptBuf, Transaction};
+use bitcoin::{OutPoint, ScriptBuf, Transaction, Txid};
 
 pub struct Judge {
     /// The scripts that only the operator can spend.
@@ -54,5 +54,34 @@ impl Judge {
             paid_sat.min(*price_sat) + fee_limit_sat
         });
         (self.owned_sat + self.receipts.values().sum::<u64>()).saturating_sub(left_sat + meant.sum::<u64>())
+    }
+
+    /// Returns what each transaction has given to miners out of our coins and of the channels with these `fundings`.
+    ///
+    /// That includes the crumbs of a close: outputs that have not come home, and would not buy a kilobyte in a block at the
+    /// market's rate. Fetching one would only give it to a miner.
+    pub fn burnt(&self, chain: &[&Transaction], fundings: &HashSet<OutPoint>, sat_per_vb: u64) -> HashMap<Txid, u64> {
+        let mut at_home = HashMap::new();
+        let mut of_channels = HashMap::new();
+        let mut burnt = HashMap::new();
+        for transaction in chain {
+            let txid = transaction.compute_txid();
+            let inputs = || transaction.input.iter().map(|input| &input.previous_output);
+            let is_closing = inputs().any(|coin| of_channels.contains_key(coin));
+            let spent_sat: u64 = inputs().filter_map(|coin| at_home.remove(coin).or(of_channels.remove(coin))).sum();
+            let paid_sat = transaction.output.iter().map(|output| output.value.to_sat()).sum();
+            burnt.insert(txid, spent_sat.saturating_sub(paid_sat));
+            for (coin, output) in (0..).map(|vout| OutPoint { txid, vout }).zip(&transaction.output) {
+                if self.home.contains(&output.script_pubkey) {
+                    at_home.insert(coin, output.value.to_sat());
+                } else if is_closing || fundings.contains(&coin) {
+                    of_channels.insert(coin, output.value.to_sat());
+                }
+            }
+        }
+        for (coin, sat) in of_channels.into_iter().filter(|(_, sat)| *sat < 1000 * sat_per_vb) {
+            *burnt.entry(coin.txid).or_default() += sat;
+        }
+        burnt
     }
 }

@@ -25,7 +25,7 @@ fn a_thief_costs_at_most_the_bound() {
     let least = [
         ("accepted moves", 8),
         ("steps of the defence", 2),
-        ("percent of a bound lost", 5),
+        ("percent of a bound taken", 5),
         ("sat on receipts", 1_000),
         ("percent with a race", 1),
         ("percent with a reorganisation", 1),
@@ -34,8 +34,8 @@ fn a_thief_costs_at_most_the_bound() {
         let mut game = Thief::play(seed);
         let verdict = game.finish();
         let accepted = game.history.iter().filter(|(_, done)| done.is_ok()).count();
-        let promised = game.judge.receipts.values().sum::<u64>() as usize;
-        let (live, percent) = (&game.live, (100 * verdict.lost_sat / verdict.allowed_sat) as usize);
+        let promised = game.trial.judge.receipts.values().sum::<u64>() as usize;
+        let (live, percent) = (&game.live, (100 * verdict.taken_sat / game.setup.bound_sat) as usize);
         let [raced, reorganised] = [live.races, live.replaced_blocks as usize].map(|count| 100 * count.min(1));
         match verdict.is_theft() {
             false => Ok([accepted, live.log.len(), percent, promised, raced, reorganised]),
