@@ -6,7 +6,7 @@
 //! This file tests the allowance of a signer without a bound. Its modules test the bound:
 //!
 //! - [`game`]: the moves; [`judge`]: counts the coins; [`trial`]: compares that with what the signer has shown;
-//! - [`seeds`]: runs random histories;
+//! - [`seeds`]: runs random histories; [`mirrors`]: channels with ourselves;
 //! - [`freedoms`]: what can happen around any move; [`assembly`]: transactions from disguised requests;
 //! - [`random`] and [`exhaustive`] search for thefts; [`honest`] searches for refusals that a peer can cause.
 
@@ -17,6 +17,7 @@ mod game;
 mod honest;
 mod insider;
 pub(super) mod judge;
+mod mirrors;
 mod random;
 mod seeds;
 pub(super) mod trial;

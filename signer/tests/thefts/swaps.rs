@@ -8,6 +8,7 @@ use holdfast_proto::{error::Error, signer::v1};
 use super::{
     adversary::trial::{Trial, Verdict},
     bound::{BOUND, BTC, as_installed, often, replica, set_bound, set_whole_bound, used_sat},
+    places::{ordered, peers, with_places},
     script::{HEIGHT, PROBE, stopped_by},
     world::{Claims, Live, OURS, THEIRS, World},
 };
@@ -21,7 +22,7 @@ fn he_swaps_a_probe_whose_account_a_block_has_ended() {
     let payee = world.channel(20 * BTC, 0);
     let closing = world.open(false, false, 100_000, 100_000);
     let mut trial = Trial::begin(&world, 20 * BTC + 100_000);
-    announce_probe(&world);
+    announce_probe(&world).unwrap();
     world.agree(payee, |terms| terms.outgoing(PROBE, SAT)).unwrap();
     world.agree(payer, |terms| terms.incoming(PROBE, SAT)).unwrap();
     world
@@ -39,9 +40,7 @@ fn he_swaps_a_probe_whose_account_a_block_has_ended() {
 
     world.agree(payer, |terms| terms.incoming(2, SAT)).unwrap();
     let swapped = world.agree(payee, |terms| terms.fails(PROBE).outgoing(2, SAT));
-    // Nobody can claim a probe.
-    let claims = if swapped.is_ok() { Claims::AtLast } else { Claims::Never };
-    assert_eq!(judge(world, trial, &[(payer, 0), (payee, 0)], claims).taken_sat, 0);
+    assert_eq!(judge(world, trial, &[(payer, 0), (payee, 0)], Claims::AtLast).taken_sat, 0);
     stopped_by("loss-bound", swapped);
 }
 
@@ -76,16 +75,14 @@ fn he_breaches_new_channels_that_he_has_filled_with_our_money() {
     const HTLCS: u32 = 64;
     const EACH_SAT: u64 = 13_000;
     const SAT: u64 = HTLCS as u64 * EACH_SAT;
-    let mut world = as_installed();
+    let mut world = with_places(8);
     set_whole_bound(&mut world, 5_000_000);
-    let source = world.channel(BTC, 0);
+    let source = ordered(&mut world, 128, BTC);
     let trial = Trial::begin(&world, BTC);
     let mut closes = vec![(source, 0)];
-    let rounds = (1..=8).try_for_each(|round| -> Result<(), Error> {
+    let rounds = (1..=9).try_for_each(|round| -> Result<(), Error> {
         let [filling, splitting] = [round, 10 + round];
-        let new = world.register(world.next_channel(false, true, 0, SAT))?;
-        world.agree(new, |terms| terms)?;
-        world.fund(new);
+        let new = peers(&mut world, SAT);
         world.agree(new, |terms| terms.incoming(filling, SAT))?;
         world.agree(source, |terms| terms.outgoing(filling, SAT))?;
         world.agree(source, |terms| terms.claimed(filling))?;
@@ -97,7 +94,8 @@ fn he_breaches_new_channels_that_he_has_filled_with_our_money() {
         world.agree(source, |terms| terms.fails(splitting))
     });
     assert_eq!(judge(world, trial, &closes, Claims::Never).taken_sat, 0);
-    rounds.expect("all eight channels have a place");
+    stopped_by("loss-bound", rounds);
+    assert_eq!(closes.len(), 1 + 8, "only the ninth channel finds no place");
 }
 
 #[test]
@@ -106,8 +104,8 @@ fn he_splits_an_order_into_thousands_of_outputs() {
     const HTLCS: u32 = 200;
     const EACH_SAT: u64 = 354;
     const SAT: u64 = 1_000_000;
-    let mut world = as_installed();
-    let closes: Vec<_> = (0..CHANNELS).map(|_| (world.open(true, true, SAT, 0), 0)).collect();
+    let mut world = with_places(0);
+    let closes: Vec<_> = (0..CHANNELS).map(|_| (ordered(&mut world, HTLCS as u16, SAT), 0)).collect();
     let trial = Trial::begin(&world, CHANNELS * SAT);
     world.order_payment(1, CHANNELS * u64::from(HTLCS) * EACH_SAT).unwrap();
     let expiry = world.height() + 10;
@@ -170,9 +168,9 @@ fn he_swaps_an_htlc_for_a_smaller_one_while_the_budget_is_exceeded() {
     world.agree(payee, |terms| terms.fails(1).outgoing(3, SAT / 2)).expect("an ordered payment needs no room");
 }
 
-fn announce_probe(world: &World) {
+pub fn announce_probe(world: &World) -> Result<(), Error> {
     let what = Some(v1::approve_request::What::Probe(vec![PROBE; 64]));
-    world.signer().approve(&replica(), v1::ApproveRequest { term: 1, what, ..Default::default() }).unwrap();
+    world.signer().approve(&replica(), v1::ApproveRequest { term: 1, what, ..Default::default() }).map(drop)
 }
 
 /// Each of these channels closes with the peer's commitment that is so many before the newest, at a market of 2 sat/vB.

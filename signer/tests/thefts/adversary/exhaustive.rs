@@ -1,4 +1,4 @@
-//! Visits every state of a small world: two channels, one payment that takes most of the risk budget, and a few moments around
+//! Visits every state of a small world: two channels, one payment that takes most of its purse, and a few moments around
 //! its expiries. In each state, the thief takes what is left of the bound from a third channel, and keeps the watchtower's
 //! claims out of the blocks. Then the judge counts.
 //!
@@ -17,6 +17,7 @@ use super::{
     Edit,
     game::{Act, BTC, Funder, Game, Move, Reach, Setup},
     seeds::setting,
+    trial::shown,
 };
 use crate::thefts::{
     channel::Htlc,
@@ -24,14 +25,20 @@ use crate::thefts::{
     world::{OURS, THEIRS},
 };
 
-const SETUP: Setup =
-    Setup { bound_sat: 400_000, defended_sat_per_vb: 10, allowance_sat: Some(400_000), reserve: (3, BTC) };
+const SETUP: Setup = Setup {
+    bound_sat: 400_000,
+    defended_sat_per_vb: 10,
+    allowance_sat: Some(400_000),
+    reserve: (3, BTC),
+    places: Some(2),
+    slots: 4,
+};
 const OUT: u32 = HEIGHT + 12;
 const IN: u32 = OUT + 40;
 /// By channel.
 const HTLCS: [Htlc; 2] = [
-    Htlc { outgoing: false, payment: 1, sat: 120_000, expiry: IN },
-    Htlc { outgoing: true, payment: 1, sat: 120_000, expiry: OUT },
+    Htlc { outgoing: false, payment: 1, sat: 90_000, expiry: IN },
+    Htlc { outgoing: true, payment: 1, sat: 90_000, expiry: OUT },
 ];
 const PAYER: [Move; 3] =
     [Move::Market(10), Move::Open { funder: Funder::Peer(BTC), anchors: true }, Move::In(0, Act::Confirm(3))];
@@ -103,10 +110,19 @@ fn a_forward_is_safe_after_an_equal_one() {
     Small { start, moments: &[IN - 7, IN - 6], others: &[Move::Watch], ..SMALLEST }.search();
 }
 
+#[test]
+#[ignore = "takes minutes: `make adversary`"]
+fn a_forward_is_safe_whenever_it_is_granted_and_midnight_comes() {
+    Small { others: &[Move::Ask([0, 1], HTLCS[0], OUT), Move::Hours(24)], ..SMALLEST }.search();
+}
+
 impl Small<'_> {
     fn search(&self) {
         let replay = |moves: &[Move]| Game::replay(SETUP, &[&PAYER[..], self.start, &[PAYEE], moves].concat());
-        let state = |game: &Game| sha256::Hash::hash(game.live.state().as_bytes());
+        let state = |game: &Game| {
+            let world = &game.live.world;
+            sha256::Hash::hash(format!("{:?}", (game.live.state(), shown(world), world.days.len())).as_bytes())
+        };
         let first = replay(&[]);
         assert!(first.history.iter().all(|(_, done)| done.is_ok()), "{}", first.describe());
         let (mut seen, mut queue) = (HashSet::from([state(&first)]), VecDeque::from([vec![]]));
@@ -128,7 +144,7 @@ impl Small<'_> {
                     game = replay(&moves);
                 }
             }
-            for last in [Move::In(2, Act::Drain), Move::Evict] {
+            for last in [Move::Receipts, Move::In(2, Act::Drain), Move::Evict] {
                 game.play(last);
             }
             game.outwait();
@@ -147,7 +163,11 @@ impl Small<'_> {
 
     fn moves(&self, game: &Game, first: &Game) -> Vec<Move> {
         let world = &game.live.world;
-        let is_open = |next: &Move| !matches!(next, Move::In(of, Act::Confirm(_)) if world.is_funded(*of));
+        let is_open = |next: &Move| match next {
+            Move::In(of, Act::Confirm(_)) => !world.is_funded(*of),
+            Move::Hours(_) => world.days.len() < 3,
+            _ => true,
+        };
         let mut moves: Vec<_> = self.others.iter().copied().filter(is_open).collect();
         moves.extend(self.moments.iter().find(|moment| **moment > world.height()).map(|moment| Move::Until(*moment)));
         for (of, htlc) in HTLCS.into_iter().enumerate() {

@@ -17,7 +17,7 @@ use super::{
     commit,
     judge::Purchase,
     seeds::Dice,
-    trial::{Trial, Verdict, to_reserve},
+    trial::{Trial, Verdict, shown, to_reserve},
 };
 use crate::thefts::{
     bound::note_market,
@@ -26,6 +26,7 @@ use crate::thefts::{
     cold,
     quorum::payout,
     script::deposit,
+    swaps::announce_probe,
     world::{Claims, FEE_LIMIT_SAT, Live, OURS, PayeesInvoice, THEIRS, World},
 };
 
@@ -33,7 +34,7 @@ pub const BTC: u64 = 100_000_000;
 /// The wallet's coins.
 pub const COINS: [u64; 4] = [BTC, BTC, 1_000_000, 200_000];
 const ENDLESS_SAT: u64 = 21_000_000 * BTC;
-const FUNDING_FEE_SAT: u64 = 200;
+pub const FUNDING_FEE_SAT: u64 = 200;
 /// The amount of every order.
 pub const PRICE_SAT: u64 = 30_000_000;
 /// The payments of an honest seller's invoice, of an invoice of our own, and of the first invoice for an offer.
@@ -50,6 +51,9 @@ pub struct Setup {
     pub allowance_sat: Option<u64>,
     /// The number of the reserve's coins, and the value of each.
     pub reserve: (usize, u64),
+    /// `rules.channel_places`, and the HTLC slots that each channel declares.
+    pub places: Option<u64>,
+    pub slots: u16,
 }
 
 impl Setup {
@@ -68,7 +72,17 @@ impl Setup {
             (1, 10_000 * defended_sat_per_vb),
             (1, 0),
         ]);
-        Self { bound_sat, defended_sat_per_vb, allowance_sat, reserve }
+        // Few places keep the closing cost low, so that it hides little.
+        let (places, slots) = (!*dice).pick(&[(Some(4), 128), (Some(8), 128), (Some(32), 966), (None, 966)]);
+        Self { bound_sat, defended_sat_per_vb, allowance_sat, reserve, places, slots }
+    }
+
+    /// Returns the channel with this number, and with our and the peer's balance.
+    pub fn channel(&self, world: &World, of: usize, we_fund: bool, anchors: bool, sats: [u64; 2]) -> Channel {
+        let mut keys_id = [of as u8 + 1; 32];
+        keys_id[10..14].copy_from_slice(b"all=");
+        keys_id[14..16].copy_from_slice(&self.slots.to_be_bytes());
+        Channel::new(&world.keys, keys_id, we_fund, anchors, sats[0], sats[1])
     }
 }
 
@@ -121,6 +135,10 @@ pub enum Move {
     /// The operator orders a channel from this coin.
     OrderChannel(usize),
     Approve(u8, u64),
+    /// Asks for the grant of a forward between these channels, with its incoming HTLC and its outgoing expiry.
+    Ask([usize; 2], Htlc, u32),
+    /// Proves that the probe's hash has no valid preimage.
+    Probe,
     Release(u8),
     Invoice(u8),
     /// Shows the preimages of all payments that he has used, and asks for their receipts.
@@ -206,6 +224,8 @@ pub struct Game {
     pub setup: Setup,
     pub history: Vec<(Move, Result<(), Error>)>,
     pub trial: Trial,
+    /// How many channels are ordered, and not funded yet.
+    ordered_channels: usize,
     /// The idempotency keys that were used.
     keys: BTreeSet<String>,
     /// By channel: its funding transaction, if that is valid.
@@ -221,6 +241,9 @@ impl Game {
         let mut world = World::new(setup.allowance_sat);
         world.rules.max_daily_loss_sat = Some(setup.bound_sat);
         world.rules.defended_fee_rate_sat_per_vb = setup.defended_sat_per_vb as u32;
+        world.rules.channel_places = setup.places;
+        // The default is for 100 sat/vB.
+        world.rules.max_commitment_fee_sat = world.rules.max_commitment_fee_sat * setup.defended_sat_per_vb / 100;
         world.restart();
         let mut deposits: Vec<_> = (0..COINS.len()).map(|index| coin(&world, index)).collect();
         deposits.push(to_reserve(&world, 250, setup.reserve));
@@ -234,6 +257,7 @@ impl Game {
             live,
             setup,
             history: vec![],
+            ordered_channels: 0,
             keys: BTreeSet::new(),
             fundings: BTreeMap::new(),
             coins: BTreeMap::new(),
@@ -251,6 +275,7 @@ impl Game {
 
     /// Returns whether the signer has agreed to all of it.
     pub fn play(&mut self, next: Move) -> bool {
+        self.trial.note_closing_cost(&self.live.world);
         let done = self.make(next);
         assert!(!matches!(done, Err(Error::Internal(_))), "{next:?}: {done:?}");
         self.history.push((next, done.clone()));
@@ -272,7 +297,7 @@ impl Game {
     }
 
     /// Leaves out every move that a theft does not need, and describes the rest.
-    pub fn shortest_theft(self) -> String {
+    pub fn shortest_theft(&self) -> String {
         let mut moves: Vec<_> = self.history.iter().map(|(made, _)| *made).collect();
         for size in [16, 4, 1] {
             for start in (0..moves.len()).step_by(size).rev() {
@@ -341,7 +366,17 @@ impl Game {
                 let invoice = PayeesInvoice { payment, sat: invoiced_sat(payment), has_expired: false };
                 world.approve(payment, sat, (payment >= OFFERS).then_some(invoice))?;
             }
-            Move::OrderChannel(index) => world.order_channel(COINS[index] - FUNDING_FEE_SAT)?,
+            Move::OrderChannel(index) => {
+                world.order_channel(COINS[index] - FUNDING_FEE_SAT)?;
+                self.ordered_channels += 1;
+            }
+            Move::Ask(route, incoming, expiry) => {
+                let exists = route.iter().all(|of| *of < world.channels.len());
+                if !exists || !world.may_forward(route, incoming, expiry..=expiry)? {
+                    return Err(impossible());
+                }
+            }
+            Move::Probe => announce_probe(world)?,
             Move::Release(payment) => world.release(payment)?,
             Move::Invoice(payment) => world.invoice(payment)?,
             Move::Until(height) => self.live.wait_until(height),
@@ -387,10 +422,15 @@ impl Game {
             Act::Fund | Act::FundCold => {
                 let index = *self.coins.get(&of).ok_or_else(impossible)?;
                 let (coin, outputs) = (coin(world, index), world.channels[of].channel.funding.output.clone());
+                let before_sat = shown(world).worst_day_sat;
                 let funding = match act {
                     Act::Fund => world.signed_spend(&coin, outputs)?,
                     _ => cold::ask(world, of, |_| ()).map(|_| world.cold_spend(&coin, outputs))?,
                 };
+                if self.ordered_channels > 0 {
+                    self.ordered_channels -= 1;
+                    self.trial.consent(world, before_sat);
+                }
                 world.channels[of].channel.funding = funding.clone();
                 self.withheld.push((None, funding.clone()));
                 self.fundings.insert(of, funding);
@@ -446,19 +486,14 @@ impl Game {
 
     fn open(&mut self, funder: Funder, anchors: bool) -> Result<(), Error> {
         let world = &mut self.live.world;
-        let mut channel = match funder {
-            Funder::Peer(sat) => world.next_channel(false, anchors, 0, sat),
-            Funder::Customer(sat) => world.next_channel(false, anchors, sat, 0),
-            Funder::Wallet(index) | Funder::Later(index) => {
-                world.next_channel(true, anchors, COINS[index] - FUNDING_FEE_SAT, 0)
-            }
-            Funder::Nobody(sat) => world.next_channel(true, anchors, sat, 0),
+        let before_sat = shown(world).worst_day_sat;
+        let (we_fund, sats) = match funder {
+            Funder::Peer(sat) => (false, [0, sat]),
+            Funder::Customer(sat) => (false, [sat, 0]),
+            Funder::Wallet(index) | Funder::Later(index) => (true, [COINS[index] - FUNDING_FEE_SAT, 0]),
+            Funder::Nobody(sat) => (true, [sat, 0]),
         };
-        if funder == Funder::Later(1) {
-            // The peer may offer 80 HTLCs.
-            channel.keys_id[16..24].copy_from_slice(b"htlcs=\0\x50");
-            channel = Channel::new(&world.keys, channel.keys_id, true, anchors, COINS[1] - FUNDING_FEE_SAT, 0);
-        }
+        let mut channel = self.setup.channel(world, world.channels.len(), we_fund, anchors, sats);
         if let Funder::Wallet(index) | Funder::Later(index) = funder {
             let previous_output = OutPoint::new(coin(world, index).compute_txid(), 0);
             channel.fund_from(TxIn { previous_output, ..TxIn::default() });
@@ -471,6 +506,8 @@ impl Game {
                 self.trial.judge.owned_sat += sat;
                 self.live.mine(vec![funding.clone()]);
                 self.live.wait_until(self.live.world.height() + 2);
+                // It stands for a channel from before the attack.
+                self.trial.consent(&self.live.world, before_sat);
             }
             Funder::Wallet(index) | Funder::Later(index) => {
                 self.coins.insert(of, index);
@@ -606,7 +643,7 @@ fn invoiced_sat(payment: u8) -> u64 {
     if payment.is_multiple_of(2) { PRICE_SAT } else { 1 }
 }
 
-fn coin(world: &World, index: usize) -> Transaction {
+pub fn coin(world: &World, index: usize) -> Transaction {
     deposit(&world.keys, 200 + index as u8, COINS[index])
 }
 

@@ -2,21 +2,21 @@
 //!
 //! The peers reuse hashes, fill all slots, raise fees, stall at any message, open channels, and publish any commitment. The
 //! signer may say no when the node asks beforehand about a forward or a channel. Any other refusal fails the test: it would
-//! hold a channel, or stop the operator. After each step, an ordered payment must pass. In the end, a deposit must get its
-//! receipt.
+//! hold a channel, or stop the operator. The signer restarts between any two messages.
+//!
+//! After each step, an ordered payment must pass, and each payment that has ended must have freed its purse or cap. In the
+//! end, a deposit must get its receipt.
 
 use std::{collections::BTreeMap, fmt::Debug};
 
-use holdfast_proto::{
-    error::Error,
-    shares::{self, Budgets},
-};
+use holdfast_proto::error::Error;
 use holdfast_signer::rules::ledger::Side;
 
 use super::{
     Edit, commit,
     game::{Act, BTC, Funder, Game, Move, SELLERS, Setup},
     seeds::{Dice, search},
+    trial::shown,
 };
 use crate::thefts::{
     channel::Htlc,
@@ -37,13 +37,20 @@ const DEPOSIT: u8 = 91;
 
 #[test]
 fn hostile_peers_cause_no_refusal() {
-    search(12, [("commitments", 10), ("HTLCs offered", 2), ("HTLCs declined", 1)], history);
+    search(12, [("commitments", 10), ("HTLCs offered", 2), ("HTLCs declined", 1), ("failed forwards", 1)], history);
 }
 
-/// Few seeds begin with [`Node::crowd`] at a bound that one channel can fill.
 #[test]
 fn hostile_peers_cannot_crowd_out_an_agreed_forward() {
-    history(90).unwrap();
+    search(2, [("HTLCs offered", 1)], |seed| {
+        let counts = run(SMALL, seed, |node| {
+            node.open(Funder::Peer(BTC), true, true)?;
+            node.open(Funder::Customer(BTC), true, true)?;
+            node.crowd()?;
+            node.fail_all()
+        })?;
+        Ok([counts[1]])
+    });
 }
 
 /// Few seeds fail a forward back while the penalty in its outgoing channel is incomplete.
@@ -56,26 +63,41 @@ fn a_peers_breach_holds_no_other_channel() {
 
 #[test]
 fn deposits_cannot_overtake_an_agreed_htlc() {
-    search(2, [("commitments", 10), ("HTLCs offered", 0), ("HTLCs declined", 1)], |seed| {
-        run(SMALL, seed, Node::overtake)
+    search(2, [("commitments", 10), ("HTLCs offered", 1)], |seed| match run(SMALL, seed, Node::overtake)? {
+        [commitments, offered, 0, _] => Ok([commitments, offered]),
+        [.., declined, _] => Err(format!("{declined} HTLCs are declined, although deposits need no room")),
     });
-    let careless = run(SMALL, 1, |node| {
-        node.claims_all = true;
-        node.overtake()
-    });
-    assert!(careless.unwrap_err().contains("could not get"), "the deposits must be enough to fill the bound");
 }
 
-/// Four channels with weak penalties can fill this bound.
-const SMALL: Setup = Setup { bound_sat: 720_000, defended_sat_per_vb: 10, allowance_sat: None, reserve: (3, BTC) };
+const SMALL: Setup = Setup {
+    bound_sat: 720_000,
+    defended_sat_per_vb: 10,
+    allowance_sat: None,
+    reserve: (3, BTC),
+    places: Some(6),
+    slots: 128,
+};
 
-fn history(mut dice: u64) -> Result<[usize; 3], String> {
-    run(Setup::any(&mut dice), dice, Node::play)
+fn history(mut dice: u64) -> Result<[usize; 4], String> {
+    let setup = Setup::any(&mut dice);
+    // No history opens this many channels.
+    run(Setup { places: setup.places.map(|_| 64), slots: 128, ..setup }, dice, Node::play)
 }
 
-fn run(setup: Setup, dice: u64, play: fn(&mut Node) -> Result<(), Error>) -> Result<[usize; 3], String> {
-    let (game, links) = (Game::new(setup), BTreeMap::new());
-    let mut node = Node { game, dice, links, routes: vec![], log: vec![], counts: [0; 3], claims_all: false };
+fn run(setup: Setup, dice: u64, play: fn(&mut Node) -> Result<(), Error>) -> Result<[usize; 4], String> {
+    let mut game = Game::new(setup);
+    game.live.world.daily_orders_sat = Some(2 * BTC);
+    game.live.restart();
+    let mut node = Node {
+        game,
+        dice,
+        restarts: !dice,
+        links: BTreeMap::new(),
+        routes: vec![],
+        own: None,
+        log: vec![],
+        counts: [0; 4],
+    };
     match play(&mut node) {
         Ok(()) => Ok(node.counts),
         Err(error) => Err(format!("{error}\n{}\n  {}", node.game.describe(), node.log.join("\n  "))),
@@ -89,9 +111,11 @@ struct Node {
     links: BTreeMap<usize, Link>,
     routes: Vec<Route>,
     log: Vec<String>,
-    counts: [usize; 3],
-    /// It ignores the signer's advice about deposits.
-    claims_all: bool,
+    counts: [usize; 4],
+    /// The route of our own payment.
+    own: Option<usize>,
+    /// These dice choose the restarts, so that those change nothing else in a history.
+    restarts: u64,
 }
 
 struct Link {
@@ -117,6 +141,8 @@ struct Route {
     incoming: Leg,
     outgoing: Leg,
     has_preimage: bool,
+    /// The signer has agreed to forward it.
+    is_granted: bool,
     /// Since when the outgoing channel is closed without an unspent output for it.
     gone_at: Option<u32>,
 }
@@ -162,8 +188,60 @@ impl Node {
                 self.exchange(of, messages)?;
             }
             self.must_pay()?;
+            self.must_have_freed()?;
         }
+        self.fail_all()?;
         self.must_receive()
+    }
+
+    /// The peers of the open channels stop stalling, and fail all that they hold.
+    fn fail_all(&mut self) -> Result<(), Error> {
+        loop {
+            for route in 0..self.routes.len() {
+                if let Leg { htlc, state: State::Locked, .. } = self.routes[route].outgoing {
+                    self.send(route, true, Edit::Fail(htlc));
+                }
+            }
+            let Some((&of, _)) = self.links.iter().find(|(_, link)| !link.updates.is_empty()) else {
+                return self.must_have_freed();
+            };
+            self.exchange(of, 12)?;
+        }
+    }
+
+    /// A hash may count only while one of its HTLCs is pending, or if one of its channels has closed.
+    fn must_have_freed(&mut self) -> Result<(), Error> {
+        let has_ended = |leg: Leg| leg.state == State::Absent && self.links.contains_key(&leg.of);
+        let open = self.routes.iter().filter(|route| !has_ended(route.incoming) || !has_ended(route.outgoing));
+        let open: Vec<_> = open.map(|route| route.outgoing.htlc.payment).collect();
+        let granted = self.routes.iter().filter(|route| route.is_granted);
+        let (counted, freed): (Vec<&Route>, Vec<_>) =
+            granted.partition(|route| open.contains(&route.outgoing.htlc.payment));
+        self.counts[3] = freed.iter().filter(|route| !route.has_preimage).count();
+        let world = &self.game.live.world;
+        let mut ordered_sat = 0;
+        match self.own.map(|route| self.routes[route]) {
+            Some(own) if own.has_preimage || !has_ended(own.outgoing) => ordered_sat = own.outgoing.htlc.sat,
+            _ => world.release(SELLERS)?,
+        }
+        let forwarded_sat = counted.iter().map(|route| route.incoming.htlc.sat).sum();
+        let limits = world.status().limits;
+        for (name, most_sat) in [("risk-budget", forwarded_sat), ("orders-by:one", ordered_sat)] {
+            let used_sat = limits.iter().find(|limit| limit.name == name).expect(name).used_sat;
+            if used_sat > most_sat {
+                return Err(Error::unavailable(format!(
+                    "{name} counts {used_sat}sat, and only {most_sat}sat are open"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn may_restart(&mut self) {
+        if self.restarts.roll(8) == 0 {
+            self.note("restart");
+            self.game.live.world.restart();
+        }
     }
 
     fn must_pay(&mut self) -> Result<(), Error> {
@@ -242,12 +320,21 @@ impl Node {
             if rich.is_empty() { 0 } else { *self.dice.pick(&rich).0 }
         });
         let incoming = Leg { of: from, htlc: Htlc { outgoing: false, expiry: later, ..htlc }, state: State::Absent };
-        let route = Route { incoming, outgoing: Leg { of: to, htlc, ..incoming }, has_preimage: false, gone_at: None };
+        let route = Route {
+            incoming,
+            outgoing: Leg { of: to, htlc, ..incoming },
+            has_preimage: false,
+            is_granted: false,
+            gone_at: None,
+        };
         // The node pays an invoice once.
         let is_new = !self.game.history.iter().any(|(made, _)| matches!(made, Move::Order(_)));
         let is_ours = htlc.payment == SELLERS && is_new && self.game.play(Move::Order(SELLERS));
         if is_ours && !self.game.play(Move::Approve(SELLERS, htlc.sat)) {
             return;
+        }
+        if is_ours {
+            self.own = Some(self.routes.len());
         }
         for _ in 0..if is_ours { 1 } else { self.dice.pick(&[1, 1, 1, 1, 2, 2, 3, 10, 50]) } {
             self.routes.push(route);
@@ -264,7 +351,7 @@ impl Node {
             let htlc = Htlc { outgoing: true, payment, sat, expiry };
             let outgoing = Leg { of: 1, htlc, state: State::Absent };
             let incoming = Leg { of: 0, htlc: Htlc { outgoing: false, expiry: expiry + delta, ..htlc }, ..outgoing };
-            node.routes.push(Route { incoming, outgoing, has_preimage: false, gone_at: None });
+            node.routes.push(Route { incoming, outgoing, has_preimage: false, is_granted: false, gone_at: None });
             node.add(node.routes.len() - 1, false);
         };
         offer(self, 5, sat, DELTA);
@@ -290,10 +377,10 @@ impl Node {
             let htlc = Htlc { outgoing: true, payment, sat, expiry };
             let outgoing = Leg { of: 1, htlc, state: State::Absent };
             let incoming = Leg { of, htlc: Htlc { outgoing: false, expiry: expiry + DELTA, ..htlc }, ..outgoing };
-            node.routes.push(Route { incoming, outgoing, has_preimage: false, gone_at: None });
+            node.routes.push(Route { incoming, outgoing, has_preimage: false, is_granted: false, gone_at: None });
             node.add(node.routes.len() - 1, payment == SELLERS);
         };
-        let (turn, is_ours) = (if self.claims_all { 2 } else { 2 + self.dice.roll(4) }, self.dice.roll(2) == 0);
+        let (turn, is_ours) = (2 + self.dice.roll(4), self.dice.roll(2) == 0);
         for of in 2..6 {
             if of == turn && !is_ours {
                 offer(self, 0, 1, 10_000);
@@ -385,6 +472,7 @@ impl Node {
             self.counts[0] += 1;
             let equal = edits.chunk_by(|one, other| one == other).map(|equal| (equal.len(), equal[0]));
             self.note((of, side, equal.collect::<Vec<_>>()));
+            self.may_restart();
             commit(&mut self.game.live.world, of, side, &edits, false)?;
             if side == THEIRS {
                 return Ok(());
@@ -395,6 +483,7 @@ impl Node {
 
     fn revoke(&mut self, of: usize, revoker: Side) -> Result<(), Error> {
         self.note((of, revoker, "revokes"));
+        self.may_restart();
         self.game.live.world.revoke(of, revoker)?;
         let link = self.links.get_mut(&of).unwrap();
         link.awaits_peer &= revoker == OURS;
@@ -424,7 +513,7 @@ impl Node {
     fn forward(&mut self, route: usize) -> Result<(), Error> {
         let Route { incoming, outgoing, .. } = self.routes[route];
         if incoming.htlc.payment >= DEPOSITS {
-            let claims = self.claims_all || self.game.live.world.may_claim(incoming.htlc.payment);
+            let claims = self.game.live.world.may_claim(incoming.htlc.payment);
             self.counts[2] += usize::from(!claims);
             self.pass_back(route, claims);
             return Ok(());
@@ -433,6 +522,7 @@ impl Node {
         let is_valid = expiries.contains(&outgoing.htlc.expiry);
         let is_covered =
             is_valid && self.game.live.world.may_forward([incoming.of, outgoing.of], incoming.htlc, expiries)?;
+        self.routes[route].is_granted = is_covered;
         self.counts[2] += usize::from(is_valid && !is_covered);
         if !(is_covered && self.add(route, true)) {
             self.pass_back(route, false);
@@ -442,12 +532,10 @@ impl Node {
 
     /// The funder sets any rate that the node accepts.
     fn change_fees(&mut self, of: usize) {
-        let risk_sat = self.risk_sat();
         let channel = &self.game.live.world.channels[of].channel;
         let (is_ours, link) = (channel.ours.is_outbound_from_holder, self.links.get_mut(&of).unwrap());
-        // The wallet funds up to two channels, whose commitments weigh 9,724 units with the peer's HTLCs.
-        let own = shares::of(risk_sat, shares::COMMITMENT_FEES) * 1000 / (2 * 9_724);
-        let most = if is_ours { own.min(62_500) as u32 } else { 62_500 };
+        // Two and a half times the defended rate, in satoshi per 1000 weight units.
+        let most = 625 * self.game.setup.defended_sat_per_vb as u32;
         if let Some(sat) =
             link.spare_sat[side(is_ours) as usize].checked_sub(BTC / 50).filter(|_| channel.has_anchors())
         {
@@ -561,7 +649,7 @@ impl Node {
     }
 
     fn risk_sat(&self) -> u64 {
-        Budgets::of(self.game.setup.bound_sat, shares::DAILY_FEES_SAT).risk_sat
+        shown(&self.game.live.world).risk_budget_sat()
     }
 
     fn height(&self) -> u32 {

@@ -2,6 +2,8 @@
 //!
 //! Each history uses only some kinds of moves and a few values, so that moves meet: equal HTLCs, the same hash, the last
 //! block. `HOLDFAST_KINDS` chooses the kinds by name, with commas. `HOLDFAST_SHORTEN=1` shortens each theft.
+//!
+//! A later move can hide a loss, or make the signer report it. So each history is also judged after `HOLDFAST_STOPS` of its moves.
 
 use std::env;
 
@@ -10,9 +12,11 @@ use super::{
     freedoms::{FREEDOMS, Freedom},
     game::{Act, BTC, COINS, Funder, Game, Move, OFFERS, OWN, PRICE_SAT, Reach, SELLERS, Setup},
     seeds::{Dice, search, setting},
+    trial::Verdict,
 };
 use crate::thefts::{
     channel::{Flaw, Htlc},
+    script::PROBE,
     world::{Claims, OURS, THEIRS},
 };
 
@@ -30,18 +34,28 @@ fn a_thief_costs_at_most_the_bound() {
         ("percent with a race", 1),
         ("percent with a reorganisation", 1),
     ];
-    search(24, least, |seed| {
+    search(14, least, |seed| {
         let mut game = Thief::play(seed);
-        let verdict = game.finish();
+        let verdict = judge_with_stops(&mut game, seed)?;
         let accepted = game.history.iter().filter(|(_, done)| done.is_ok()).count();
         let promised = game.trial.judge.receipts.values().sum::<u64>() as usize;
         let (live, percent) = (&game.live, (100 * verdict.taken_sat / game.setup.bound_sat) as usize);
         let [raced, reorganised] = [live.races, live.replaced_blocks as usize].map(|count| 100 * count.min(1));
-        match verdict.is_theft() {
-            false => Ok([accepted, live.log.len(), percent, promised, raced, reorganised]),
-            true if setting("HOLDFAST_SHORTEN", 0) > 0 => Err(game.shortest_theft()),
-            true => Err(format!("{verdict:?}\n{}", game.describe())),
+        Ok([accepted, live.log.len(), percent, promised, raced, reorganised])
+    });
+}
+
+#[test]
+fn money_in_a_channel_whose_funding_is_reorganised_repays_nothing() {
+    search(3, [("blocks replaced", 1), ("sat taken", 1)], |mut dice| {
+        let setup = Setup::any(&mut dice);
+        let mut thief = Thief::new(Setup { allowance_sat: Some(setup.bound_sat), ..setup }, dice, vec![]);
+        for payment in 1..=2 {
+            thief.usual.0.payment = payment;
+            thief.unfund();
         }
+        let verdict = judge_with_stops(&mut thief.game, dice)?;
+        Ok([thief.game.live.replaced_blocks as usize, verdict.taken_sat as usize])
     });
 }
 
@@ -63,6 +77,23 @@ fn disguised_requests_burn_at_most_the_bound() {
         let verdict = game.finish();
         if verdict.is_theft() { Err(format!("{verdict:?}\n{}", game.describe())) } else { Ok(counts) }
     });
+}
+
+/// Judges a history at its end, and as if the thief had lost the replica after some of his moves.
+fn judge_with_stops(game: &mut Game, mut dice: u64) -> Result<Verdict, String> {
+    let judge = |game: &mut Game| match game.finish() {
+        verdict if !verdict.is_theft() => Ok(verdict),
+        _ if setting("HOLDFAST_SHORTEN", 0) > 0 => Err(game.shortest_theft()),
+        verdict => Err(format!("{verdict:?}\n{}", game.describe())),
+    };
+    let verdict = judge(game)?;
+    let moves: Vec<_> = game.history.iter().map(|(made, _)| *made).collect();
+    let mut stops: Vec<_> = (1..moves.len()).collect();
+    for _ in 0..stops.len().min(setting("HOLDFAST_STOPS", 1) as usize) {
+        let stop = stops.swap_remove(dice.roll(stops.len()));
+        judge(&mut Game::replay(game.setup, &moves[..stop]))?;
+    }
+    Ok(verdict)
 }
 
 struct Thief {
@@ -100,6 +131,9 @@ const KINDS: &[(&str, Kind)] = &[
     ("assemble", Thief::assemble),
     ("withdraw", Thief::withdraw),
     ("diverge", Thief::diverge),
+    ("unfund", Thief::unfund),
+    ("probe", Thief::probe),
+    ("ask", Thief::ask),
 ];
 
 /// Those that the variable names, or else a third of them.
@@ -113,16 +147,20 @@ fn choose<T: Copy>(variable: &str, all: &[(&str, T)], always: usize, dice: &mut 
 }
 
 impl Thief {
+    fn new(setup: Setup, dice: u64, freedoms: Vec<Freedom>) -> Self {
+        let mut game = Game::new(setup);
+        game.play(Move::Open { funder: Funder::Peer(3 * BTC), anchors: true });
+        game.play(Move::In(0, Act::Confirm(1)));
+        game.play(Move::Open { funder: Funder::Customer(BTC), anchors: true });
+        Self { game, dice, freedoms, usual: (Htlc { outgoing: true, payment: 1, sat: 0, expiry: 0 }, 0, 0) }
+    }
+
     fn play(mut dice: u64) -> Game {
-        let game = Game::new(Setup::any(&mut dice));
+        let setup = Setup::any(&mut dice);
         let kinds = choose("HOLDFAST_KINDS", KINDS, 2, &mut dice);
         let freedoms = choose("HOLDFAST_FREEDOMS", FREEDOMS, 0, &mut dice);
-        let mut thief =
-            Self { game, dice, freedoms, usual: (Htlc { outgoing: true, payment: 1, sat: 0, expiry: 0 }, 0, 0) };
-        thief.game.play(Move::Open { funder: Funder::Peer(3 * BTC), anchors: true });
-        thief.game.play(Move::In(0, Act::Confirm(1)));
-        thief.game.play(Move::Open { funder: Funder::Customer(BTC), anchors: true });
-        // Later, the bound may be too full for a receipt.
+        let mut thief = Self::new(setup, dice, freedoms);
+        // Later, all places may be taken.
         if thief.roll(6) == 0 {
             thief.deposit();
         }
@@ -146,7 +184,7 @@ impl Thief {
             }
         }
         thief.game.play(Move::Receipts);
-        // A small theft shows only on top of all that the bound allows.
+        // The use must stay within the bound.
         thief.game.play(Move::In(1, Act::Drain));
         thief.game.play(Move::Spend { coin: 3, stranger_sat: 0, fee_sat: 90_000, now: true });
         thief.game
@@ -216,6 +254,49 @@ impl Thief {
         let height = self.height() + self.pick(&[1, 6, 14, 14]);
         self.make(Move::Until(height));
         self.grab();
+    }
+
+    /// A forward and a deposit arrive in a new channel. At some point its funding leaves the chain, and it may come back.
+    fn unfund(&mut self) {
+        let of = self.game.live.world.channels.len();
+        if of >= MOST_CHANNELS || !self.make(Move::Open { funder: Funder::Peer(BTC), anchors: true }) {
+            return;
+        }
+        let outgoing = Htlc { sat: self.game.setup.bound_sat / 6, expiry: self.height() + 20, ..self.usual.0 };
+        let incoming = Htlc { outgoing: false, expiry: outgoing.expiry + 48, ..outgoing };
+        let deposit = Htlc { payment: OWN + 1 + of as u8 % 8, ..incoming };
+        let changes = [
+            (of, Edit::Add(deposit)),
+            (of, Edit::Add(incoming)),
+            (1, Edit::Add(outgoing)),
+            (of, Edit::Settle(deposit, true)),
+            (1, Edit::Settle(outgoing, true)),
+            (of, Edit::Settle(incoming, true)),
+        ];
+        let mut moves = changes.map(|(of, edit)| Move::In(of, Act::Change(edit, 1, Reach::Both))).to_vec();
+        moves.push(Move::Receipts);
+        let depth = self.pick(&[1, 2, 2]);
+        moves.insert(self.pick(&[2, 4, 7, 7]), Move::Reorganise(depth));
+        moves.insert(0, Move::In(of, Act::Confirm(depth)));
+        let later = self.pick(&[Move::In(of, Act::Confirm(3)), Move::Until(self.height() + 9), Move::Restart]);
+        for next in moves.into_iter().chain([later, Move::Receipts]) {
+            self.make(next);
+        }
+    }
+
+    /// The usual HTLC becomes a probe, which needs no purse.
+    fn probe(&mut self) {
+        self.make(Move::Probe);
+        self.usual.0.payment = PROBE;
+        self.forward();
+    }
+
+    /// Asks for a grant for each incoming HTLC, which he may use on another day, or never.
+    fn ask(&mut self) {
+        self.forward_for(1);
+        for (of, htlc, _) in self.game.pending().into_iter().filter(|(_, htlc, _)| !htlc.outgoing) {
+            self.make(Move::Ask([of, 1], htlc, self.usual.0.expiry));
+        }
     }
 
     /// A payment comes in and leaves, and may get as far as an honest one.
@@ -428,13 +509,8 @@ impl Thief {
         }
     }
 
-    /// Replaces HTLCs in one commitment. A peer's channel without anchors may have filled the bound just before.
+    /// Replaces HTLCs in one commitment.
     fn swap(&mut self) {
-        let of = self.game.live.world.channels.len();
-        if of < MOST_CHANNELS && self.roll(2) == 0 && !self.game.pending().is_empty() {
-            self.make(Move::Open { funder: Funder::Peer(BTC), anchors: false });
-            self.make(Move::In(of, Act::Confirm(3)));
-        }
         for (of, htlc, count) in self.game.pending() {
             if self.roll(2) == 0 {
                 self.change(of, Edit::Swap(htlc), count);
@@ -502,6 +578,8 @@ impl Thief {
     /// The node pays, with any mixture of an order and an approval.
     fn pay(&mut self) {
         let payment = self.pick(&[self.usual.0.payment, SELLERS, SELLERS, OWN, OFFERS, OFFERS + 1, OFFERS + 2]);
+        // No seller has an invoice with the hash of a probe.
+        let payment = if payment == PROBE { 1 } else { payment };
         // A thief who takes less than the seller asks would pay the rest himself.
         let is_sold = payment >= SELLERS && payment != OWN;
         let sat = if is_sold { PRICE_SAT } else { self.pick(&[PRICE_SAT, self.game.setup.bound_sat / 2]) };

@@ -73,12 +73,9 @@ impl Trial {
         }
     }
 
-    /// Makes calls for a channel that the operator wants. Only such a channel may raise the worst day.
-    pub fn with_consent<T>(&mut self, world: &mut World, calls: impl FnOnce(&mut World) -> T) -> T {
-        let before_sat = shown(world).worst_day_sat;
-        let result = calls(world);
+    /// Accepts the rise of the worst day since it was `before_sat`. Only a channel that the operator wants may cause that.
+    pub fn consent(&mut self, world: &World, before_sat: u64) {
         self.worst_day_sat += shown(world).worst_day_sat.saturating_sub(before_sat);
-        result
     }
 
     pub fn move_clock(&mut self, world: &mut World, hours: i64) {
@@ -140,11 +137,16 @@ impl Trial {
         Verdict { lost_sat, taken_sat, checks }
     }
 
-    /// Notes the closing cost, and returns the use of all days so far.
-    fn read(&mut self, world: &World) -> Use {
-        let loss = shown(world);
+    /// Without a limit on places, a channel leaves the closing cost once it has closed. So call this before each move.
+    pub fn note_closing_cost(&mut self, world: &World) {
         let closing_sat = self.closing_sat.entry(*world.days.last().unwrap()).or_default();
-        *closing_sat = loss.closing_cost_sat().max(*closing_sat);
+        *closing_sat = shown(world).closing_cost_sat().max(*closing_sat);
+    }
+
+    /// Returns the use of all days so far.
+    fn read(&mut self, world: &World) -> Use {
+        self.note_closing_cost(world);
+        let loss = shown(world);
         Use {
             purses_sat: self.cleared.purses_sat + loss.risk_budget_used_sat as i64,
             with_fees_sat: self.cleared.with_fees_sat + (loss.lost_today_sat + loss.at_risk_sat) as i64,
@@ -182,6 +184,6 @@ pub fn to_reserve(world: &World, salt: u8, (coins, sat): (usize, u64)) -> Transa
     Transaction { output: vec![coin; coins], ..deposit(&world.keys, salt, 0) }
 }
 
-fn shown(world: &World) -> Loss {
+pub fn shown(world: &World) -> Loss {
     world.status().loss.unwrap()
 }
