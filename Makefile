@@ -135,11 +135,14 @@ mutants: system-build
 	$(SCRIPTS)/mutants.sh
 
 # Prints each history in which the thief wins, or an honest node is refused. Optimised, because it repeats each history often.
+# The thefts under a bound then run again, against a signer without its cover rules.
+SEARCH = env HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_RUNS=$(or $(RUNS),1000000000) HOLDFAST_MINUTES=$(or $(MINUTES),20) \
+	HOLDFAST_THREADS=$(or $(THREADS),$$(nproc)) HOLDFAST_STOPS=$(or $(STOPS),4) \
+	$(CARGO) test $(foreach crate,signer signer-rules,--config profile.dev.package.holdfast-$(crate).opt-level=2) \
+	--workspace --test signer -- --nocapture --test-threads 1
 adversary: system-build bitcoind
-	HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_RUNS=$(or $(RUNS),1000000000) HOLDFAST_MINUTES=$(or $(MINUTES),20) \
-		HOLDFAST_THREADS=$(or $(THREADS),$$(nproc)) \
-		$(CARGO) test $(foreach crate,signer signer-rules,--config profile.dev.package.holdfast-$(crate).opt-level=2) \
-		--workspace --test signer -- --include-ignored --nocapture --test-threads 1 thefts::adversary::
+	$(SEARCH) --include-ignored thefts::adversary::
+	$(SCRIPTS)/without-cover.sh $(SEARCH) thefts::swaps:: adversary::exhaustive:: adversary::mirrors:: adversary::random::a_thief
 
 fuzz: system-fuzz
 	$(SCRIPTS)/fuzz.sh '$(or $(MINUTES),10)' '$(ONLY)'

@@ -130,7 +130,7 @@ impl Repository {
             cp --recursive --parents Makefile .gitignore deploy/release deploy/local/scripts/test-extended.sh "$HOME"
             cd
             mkdir --parents signer/client/ldk-tests
-            for installer in system bitcoind; do ln --symbolic /bin/true deploy/local/scripts/$installer.sh; done
+            for script in system bitcoind without-cover; do ln --symbolic /bin/true deploy/local/scripts/$script.sh; done
             git init --quiet --initial-branch main
             git config user.name test
             git config user.email test@example.com

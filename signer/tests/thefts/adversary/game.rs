@@ -62,8 +62,6 @@ impl Setup {
             dice.pick(&[(400_000, 10), (400_000, 10), (2_000_000, 100), (25_000_000, 100)]);
         // With an endless allowance, no rule about money refuses anything but the kernel.
         let allowance_sat = dice.pick(&[Some(0), None, Some(bound_sat), Some(ENDLESS_SAT)]);
-        let allowance_sat =
-            if std::env::var_os("HOLDFAST_KERNEL_ALONE").is_some() { Some(ENDLESS_SAT) } else { allowance_sat };
         let reserve = dice.pick(&[
             (3, 10_000_000),
             (3, 10_000_000),
