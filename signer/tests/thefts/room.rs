@@ -3,10 +3,8 @@
 use holdfast_proto::signer::v1;
 
 use super::{
-    bound::{
-        BOUND, BTC, as_installed, bounded, may_forward, note_market, often, replica, set_bound, sign_funding, used_sat,
-    },
-    channel::{Channel, Terms},
+    bound::{BOUND, BTC, as_installed, bounded, may_forward, note_market, often, replica, set_bound, used_sat},
+    channel::Terms,
     script::{IN, hash_of, stopped_by},
     world::{OURS, THEIRS, World},
 };
@@ -214,17 +212,6 @@ fn the_metrics_show_the_bound_its_use_and_declined_forwards() {
     for line in ["loss_bound_sat 25000000", "loss_bound_used_sat 1000000", "forwards_declined_total 1"] {
         assert!(text.contains(&format!("holdfast_signer_{line}\n")), "{text}");
     }
-}
-
-/// Five channels whose peers hold a revoked commitment that is not worth a penalty, and offer us all their money.
-pub fn risky_deposits(world: &mut World) -> [(usize, u8); 5] {
-    [11, 12, 13, 14, 15].map(|payment| {
-        let of = world.channel(0, 1_500_000);
-        world.update(of, THEIRS, often(50, |terms| terms.incoming(9, 18_000).feerate(62_500))).unwrap();
-        world.update(of, THEIRS, often(50, |terms| terms.fails(9).feerate(253))).unwrap();
-        world.agree(of, |terms| terms.incoming(payment, 1_500_000)).unwrap();
-        (of, payment)
-    })
 }
 
 /// An honest node forwards an HTLC, if the signer agrees. Otherwise, it fails it.

@@ -14,14 +14,11 @@ use holdfast_proto::{
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
 use super::{
-    bound::{BOUND, BTC, as_installed, may_forward, often, replica, set_bound, sign_funding, used_sat},
+    bound::{BOUND, BTC, as_installed, may_forward, often, replica, set_bound, used_sat},
     quorum::Treasury,
     script::{hash_of, stopped_by},
     world::{OURS, THEIRS, World},
 };
-
-/// What the fees leave of the bound.
-const RISK_SAT: u64 = 12_750_000;
 
 fn pay(world: &mut World, payment: u8, sat: u64) -> Result<(), Error> {
     world.order_payment(payment, sat)?;

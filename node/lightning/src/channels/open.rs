@@ -154,7 +154,7 @@ impl Channels {
         let Some(free) = places::free(&loss, &self.manager, limits) else { return Ok(()) };
         let peers_htlcs = |config: &UserConfig| config.channel_handshake_config.our_max_accepted_htlcs;
         let our_htlcs = limits.new_slots(peers_htlcs(&self.manager.get_current_config()));
-        let unordered = channels.iter().zip(wanted).filter(|(_, wanted)| wanted.order.is_none());
+        let unordered = channels.iter().zip(wanted).filter(|(_, wanted)| wanted.order.is_empty());
         let needed: u64 = unordered.map(|(new, _)| closing::places(our_htlcs + peers_htlcs(&new.config))).sum();
         if needed > free {
             let why = format!("it needs {needed} of rules.channel_places, and {free} are free: sign an order for it");

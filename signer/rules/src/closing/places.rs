@@ -98,7 +98,8 @@ pub fn follow_chain(books: &mut dyn Books) {
             None if !has_limit(books) && is_usable(books, channel) => closing.admission = Some(Admission::Exempt),
             None => {}
             Some(admission) => {
-                if is_closed(books, channel) || is_cancelled(channel) || admission == Admission::Placed && is_overdue {
+                let was_never_funded = is_cancelled(channel) || admission == Admission::Placed && is_overdue;
+                if is_closed(books, channel) || was_never_funded {
                     closing.last_day.get_or_insert(today);
                 }
             }

@@ -51,13 +51,6 @@ impl World {
         result
     }
 
-    /// The same if it is so many hours ahead.
-    pub fn at_early_signer(&mut self, hours: u64, calls: impl FnOnce(&mut Self)) {
-        self.clock.fetch_add(hours * HOUR_MS, Ordering::SeqCst);
-        calls(self);
-        self.clock.fetch_sub(hours * HOUR_MS, Ordering::SeqCst);
-    }
-
     fn renew_allowance(&mut self) {
         self.earlier_days_sat += self.allowed_today_sat();
         self.paused_at_sat = self.paused_at_sat.map(|_| 0);
