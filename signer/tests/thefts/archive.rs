@@ -191,7 +191,10 @@ fn he_floods_the_archive() {
     assert_eq!((batches(&world, section), used_percent(&world) >= 100), (100, true));
     breach_is_punished(&mut world, of);
     archive(&world);
-    assert!(used_percent(&world) < 10, "its room returns");
+    world.with_guard(|guard| {
+        let used = guard.look(|draft| (holdfast_signer::rules::archive::bytes(draft), draft.channel_bytes()));
+        assert_eq!(used, (0, 4_000), "only the channel's own record is left");
+    });
 }
 
 /// Adds notes to the record that has this one.

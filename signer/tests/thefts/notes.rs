@@ -83,7 +83,7 @@ fn he_dates_invoices_far_ahead() {
     stopped_by("invoice", sign(25));
 }
 
-/// What comes in covers a forward then, and must not also repay the allowance.
+/// What comes in repays the allowance, and must not also cover a forward.
 #[test]
 fn he_returns_a_rebalance_once_the_guard_has_forgotten_its_invoice() {
     const SAT: u64 = BOUND / 20;
@@ -95,8 +95,7 @@ fn he_returns_a_rebalance_once_the_guard_has_forgotten_its_invoice() {
     world.move_clock(2);
     world.approve(1, SAT, None).unwrap();
     world.agree(to, |terms| terms.incoming(1, SAT)).unwrap();
-    world.agree(from, |terms| terms.outgoing(1, 2 * SAT)).unwrap();
-    [from, to].into_iter().for_each(|of| world.agree(of, |terms| terms.claimed(1)).unwrap());
+    stopped_by("payment-covered", world.agree(from, |terms| terms.outgoing(1, 2 * SAT)));
     assert_eq!(world.status().spent_today_sat, SAT);
 }
 

@@ -115,6 +115,7 @@ fn a_payment_is_told_to_wait_only_if_the_end_of_others_makes_room() {
     assert!(world.status().refusals.is_empty(), "it pages nobody");
     pay(&mut world, 5, 100_000).unwrap();
     world.agree(of, |terms| terms.fails(1)).unwrap();
+    world.release(1).unwrap();
     world.approve(3, 100_000, None).unwrap();
     world.agree(of, |terms| terms.claimed(2)).unwrap();
     stopped_by("loss-bound", world.approve(4, 300_000, None));
@@ -193,6 +194,7 @@ fn the_status_and_the_metrics_have_the_use_of_an_operators_cap() {
     world.daily_orders_sat = Some(5_000);
     world.restart();
     world.order_payment(1, 4_000).unwrap();
+    world.approve(1, 4_000, None).unwrap();
     assert_eq!(limit(&world, "orders-by:one"), (4_000, 5_000));
     let text = world.signer().metrics_text(std::time::SystemTime::now());
     for line in [r#"limit_sat{limit="orders-by:one"} 5000"#, r#"limit_used_sat{limit="orders-by:one"} 4000"#] {

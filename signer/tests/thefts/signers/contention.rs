@@ -22,7 +22,7 @@ fn he_raises_the_stake_with_an_invented_channel_during_a_day_without_blocks() {
     let mut world = bounded();
     let real = world.channel(BTC, BTC);
     let before_sat = used_sat(&world);
-    let invented = world.register(world.next_channel(false, false, 0, 20_000_000 * BTC)).unwrap();
+    let invented = world.register(world.next_channel(false, true, 0, 20_000_000 * BTC)).unwrap();
     world.agree(invented, |terms| terms).unwrap();
     world.approve(1, 1_000, None).unwrap();
     world.agree(real, |terms| terms.outgoing(1, 1_000)).unwrap();
