@@ -8,6 +8,7 @@ use std::sync::Arc;
 use holdfast_signer::guard::{Commit, EmbeddedStore, GuardStore, Name};
 
 use super::{
+    places::closing_cost_sat,
     script::{HEIGHT, IN, stopped_by},
     world::{OURS, Spender, THEIRS, World},
 };
@@ -57,6 +58,16 @@ fn payments_closes_and_alarms_continue_after_an_upgrade() {
     world.restart();
     world.close(payee, 300_000, 1_000).unwrap();
     assert_eq!((world.deadline("payment"), world.stolen_sat()), (None, 0));
+}
+
+#[test]
+fn open_channels_need_no_place_after_an_upgrade_and_count_in_the_closing_cost() {
+    let (mut world, [payer, ..]) = history();
+    world.rules.max_daily_loss_sat = Some(25_000_000);
+    world.rules.channel_places = Some(0);
+    world.while_stopped(|world| world.store = earlier_guard());
+    world.agree(payer, |terms| terms.incoming(3, SAT)).unwrap();
+    assert!(closing_cost_sat(&world) >= 4 * 1_000_000, "deposits can fill each of the four channels");
 }
 
 /// The channels of the peer that pays, and of the one that is paid.
