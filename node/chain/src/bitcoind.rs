@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 use crate::{
-    fleet::{self, Audit, Fleet, SCAN, Sent},
+    fleet::{self, Audit, Fleet, Sent},
     position::Position,
     view::{Info, Status, View},
 };
@@ -41,6 +41,8 @@ pub struct Unspent {
 
 /// How long [`Bitcoind::ask_all`] waits for a first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(3);
+/// A scan reads the whole set of unspent outputs, which takes minutes on the main network.
+const SCAN: Duration = Duration::from_secs(30 * 60);
 
 impl Bitcoind {
     /// Starts to check each bitcoind. All connections run on `runtime`. It follows the chain after [`Self::resume`].

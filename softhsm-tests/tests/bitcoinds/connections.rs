@@ -7,8 +7,7 @@ use std::{
 };
 
 use holdfast_chain::{BitcoindAuth, Endpoint, Position, explain};
-use holdfast_local::Probe;
-use holdfast_softhsm_tests::{PROMPT, tls::self_signed};
+use holdfast_softhsm_tests::tls::self_signed;
 use ldk_node::lightning::chain::BestBlock;
 use lightning_block_sync::{BlockSource, gossip::UtxoSource};
 
@@ -16,35 +15,6 @@ use crate::bitcoinds::{
     network::{Network, direct, endpoint, prune, start_client},
     proxy::{Answer, Proxy},
 };
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_audit_finds_a_proxy_that_gives_up_on_a_search() {
-    let network = Network::start(0).await;
-    let (real, ca) = (network.bitcoind(), network.folder().join("ca.pem"));
-    let proxy = Proxy::start(real, Some(self_signed(&ca).unwrap())).await;
-    // In regtest, a search is too quick for any timeout.
-    let (searched, mut searches) = tokio::sync::mpsc::unbounded_channel();
-    proxy.answer(move |method, params| {
-        (method == "scantxoutset" && params[0] == "start").then(|| {
-            searched.send(params.clone()).unwrap();
-            Answer::Status(504)
-        })
-    });
-    let https = Endpoint { ca_file: Some(ca), ..endpoint(real, format!("https://{}", proxy.address)) };
-    let client = network.client(&[https, direct(real)]).await;
-
-    let is_found = async || {
-        let failures: Vec<_> = client.audit().await.into_iter().map(|audit| audit.long_call_failure).collect();
-        let is_found = matches!(&failures[..], [Some(why), None] if why.contains("HTTP 504"));
-        Ok(Probe::when(is_found, (), || format!("{failures:?}")))
-    };
-    network.wait_for("the audit to find the proxy's timeout", PROMPT, is_found).await.unwrap();
-
-    let params = searches.try_recv().unwrap();
-    let answer = real.rpc("scantxoutset", params.as_array().unwrap()).await.unwrap();
-    assert!(answer["txouts"].as_u64().unwrap() > 0, "the rehearsal must make bitcoind read the set: {answer}");
-    assert!(searches.is_empty(), "each audit has started a search");
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bitcoind_that_refuses_us_says_why_and_needs_no_restart_afterwards() {

@@ -25,8 +25,6 @@ pub struct Audit {
     pub has_no_estimator: bool,
     /// Why a request with the size of a full block fails, although small ones succeed.
     pub large_request_failure: Option<String>,
-    /// Why the last rehearsal of a search of the UTXO set was cut off.
-    pub long_call_failure: Option<String>,
 }
 
 impl Fleet {
@@ -36,23 +34,15 @@ impl Fleet {
         let deadline = time::Instant::now() + PATIENCE;
         let audits = self.members(&sources).into_iter().map(|member| async move {
             let audit = timeout_at(deadline, audit(member.clone())).await.ok()?;
-            // A proxy without TLS is invisible, but the replica itself only searches pruned bitcoinds.
-            if member.is_tls || self.is_pruned(&member) {
-                member.search.request();
-            }
             // A slow link must not hide the other findings.
             let large_request_failure = timeout_at(deadline, send_large_request(&member.rpc)).await.ok().flatten();
             Some(Audit { large_request_failure, ..audit })
         });
         join_all(audits).await.into_iter().flatten().collect()
     }
-
-    fn is_pruned(&self, member: &Member) -> bool {
-        self.view().reports.get(&member.id).and_then(|report| report.info()).is_some_and(|info| info.oldest > 0)
-    }
 }
 
-async fn audit(Member { name, rpc, search, .. }: Member) -> Audit {
+async fn audit(Member { name, rpc, .. }: Member) -> Audit {
     // bitcoind checks its whitelist first. No call takes so many arguments, so it then does nothing.
     let too_many = vec![Value::Null; 16];
     let mut forbidden = Vec::new();
@@ -72,7 +62,6 @@ async fn audit(Member { name, rpc, search, .. }: Member) -> Audit {
         is_before_30,
         has_no_estimator: matches!(estimate, Err(Failure::Refused { code: INTERNAL, .. })),
         large_request_failure: None,
-        long_call_failure: search.failure(),
     }
 }
 

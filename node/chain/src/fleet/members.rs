@@ -78,24 +78,12 @@ impl Table {
             let name = address.map_or_else(|| self.name.clone(), |at| format!("{} at {}", self.name, at.ip()));
             let rpc = Rpc::new(&self.endpoint, *address, self.tls.clone(), self.runtime.clone());
             let (outbox, jobs) = mpsc::channel(BACKLOG);
-            let member = Member {
-                id: (index, *address),
-                name: name.clone(),
-                rpc,
-                outbox,
-                is_tls: self.endpoint.url.is_tls(),
-                search: Arc::default(),
-            };
+            let member = Member { id: (index, *address), name: name.clone(), rpc, outbox };
             members().insert(member.id, member.clone());
             fleet.view().reports.insert(member.id, Report::new(name));
             let fleet = fleet.clone();
             let run = async move {
-                tokio::join!(
-                    fleet.watch(&member),
-                    fleet.check_claims(&member),
-                    fleet.deliver(&member, jobs),
-                    member.search.run(&member.rpc)
-                );
+                tokio::join!(fleet.watch(&member), fleet.check_claims(&member), fleet.deliver(&member, jobs));
             };
             self.running.entry(*address).or_default().spawn_on(run, &self.runtime);
         }

@@ -5,12 +5,10 @@
 //! - [`fetch`] gets headers and blocks from any of them, and verifies them.
 //! - [`send`] gives transactions to all of them.
 //! - [`audit`] checks their rights and versions.
-//! - [`search`] rehearses the longest call.
 
 mod audit;
 mod fetch;
 mod members;
-mod search;
 mod send;
 mod watch;
 
@@ -31,7 +29,6 @@ use tokio::{
 
 pub use audit::Audit;
 pub use members::start;
-pub use search::SCAN;
 pub use send::Sent;
 pub use watch::MOST_UNCHECKED_LAG;
 
@@ -58,9 +55,6 @@ pub struct Member {
     pub name: String,
     pub rpc: Rpc,
     outbox: mpsc::Sender<send::Job>,
-    /// bitcoind itself has no TLS, so this means that a proxy is in front of it.
-    is_tls: bool,
-    search: Arc<search::SearchRehearsal>,
 }
 
 impl Fleet {
