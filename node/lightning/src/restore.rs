@@ -29,11 +29,17 @@ use tokio::{
     time::timeout,
 };
 
-use crate::commit::{kv::BufferedKv, queue::CommitLock};
+use crate::{
+    clock::since_epoch,
+    commit::{kv::BufferedKv, queue::CommitLock},
+};
 
 /// The rule that refuses requests while the node is held.
 const DATABASE_BEHIND: &str = "database-behind";
 const COUNT: (&str, &str) = ("signer", "progress");
+const ACCEPTED_AT: (&str, &str) = ("signer", "loss-accepted-ms");
+/// For so long after a loss, the signers may know a payment that the database lacks.
+const REMEMBERED: Duration = Duration::from_secs(90 * 24 * 3600);
 /// The namespace of each channel's [`Doubt`].
 const CHANNELS: &str = "restored-channels";
 
@@ -155,8 +161,16 @@ impl Restore {
             let has_moved_on = matches!(state.channels.get(&channel), Some(Doubt::Stale | Doubt::GivenUp));
             self.set_doubt(&mut state, channel, Some(if has_moved_on { Doubt::GivenUp } else { Doubt::Unchecked }));
         }
+        let now_ms = u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX);
+        self.kv.put(ACCEPTED_AT.0, ACCEPTED_AT.1, now_ms.to_be_bytes().to_vec());
         state.has_changed = true;
         true
+    }
+
+    /// When an operator has last accepted a loss, since the Unix epoch, unless the signers have forgotten that time.
+    pub fn loss_accepted_ms(&self) -> Option<u64> {
+        let at_ms = u64::from_be_bytes(self.kv.get(ACCEPTED_AT.0, ACCEPTED_AT.1)?.try_into().ok()?);
+        (since_epoch().saturating_sub(Duration::from_millis(at_ms)) < REMEMBERED).then_some(at_ms)
     }
 
     /// Notes that the signers have a newer state of the channel. That holds the node, unless the loss is accepted already.

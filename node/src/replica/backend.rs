@@ -194,6 +194,12 @@ impl Backend for Replica {
             Some(direction) => self.reader.payment_in(id, direction).await?,
             None => self.reader.payment(id).await?,
         };
+        if direction != Some(Direction::Inbound)
+            && let Some(node) = self.node()
+            && let Some(paid) = node.payments.sending.lost_payment(id, row.as_ref()).await?
+        {
+            return Ok(paid);
+        }
         let row = row.ok_or_else(|| Error::NotFound(format!("no payment has the id {}", request.payment_id)))?;
         let parts = self.reader.parts(row.payment_id, row.direction).await?;
         let mut parts: Vec<_> = parts.into_iter().map(records::part_message).collect();

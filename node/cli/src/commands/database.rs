@@ -33,7 +33,7 @@ impl Command {
             confirm::confirm(
                 "Continue with this database?\n\
                  This cannot be undone. Peers are asked to close the channels that have moved on since its backup. A payment \
-                 or withdrawal that was made since then is made again if a client repeats it, even with its idempotency key.",
+                 or withdrawal that was made since then is made again if a client repeats it, unless the signers remember its order.",
             )?;
         }
         let call = async |mut c: Client| c.accept_database_loss(v1::AcceptDatabaseLossRequest {}).await;

@@ -7,6 +7,7 @@ use holdfast_proto::{
         fence_request::{Failures, Subject},
         submit_request::Call,
     },
+    signer::v1::OrderState,
 };
 
 use super::LightningNode;
@@ -55,6 +56,7 @@ impl LightningNode {
                 answer = self.payments.sending.send_to_route(call, submission).await?;
             }
             Call::SendCoins(call) => {
+                self.must_not_repeat_lost(&call).await?;
                 let (submission, onchain) = (Submission::parse(&request, &call.idempotency_key)?, self.onchain.clone());
                 let token = submission.token().map(str::to_owned);
                 let send = move |may_begin| async move { onchain.send_or_repeat(call, token, may_begin).await };
@@ -62,6 +64,21 @@ impl LightningNode {
             }
         }
         Ok(answer)
+    }
+
+    /// The signers would refuse a withdrawal that lost commits have sent, and the client would read that as "not sent".
+    async fn must_not_repeat_lost(&self, call: &v1::SendCoinsRequest) -> Result<(), Error> {
+        if self.restore().loss_accepted_ms().is_none()
+            || self.calls.reader().payment_key(&call.idempotency_key).await?.is_some()
+        {
+            return Ok(());
+        }
+        match self.payments.sending.outcome_of_order(&call.order).await?.state() {
+            OrderState::CarriedOut | OrderState::Uncertain => Err(Error::Internal(
+                "the database has lost this withdrawal, and it may be sent: look for it in the signers' journal".into(),
+            )),
+            OrderState::Unknown | OrderState::Unpaid | OrderState::InUse => Ok(()),
+        }
     }
 
     pub async fn fence(&self, request: v1::FenceRequest) -> Result<v1::FenceResponse, Error> {
@@ -93,7 +110,11 @@ impl LightningNode {
                 {
                     self.calls.committed().await?;
                 }
-                self.payments.sending.outbound_row(id).await?
+                let row = self.payments.sending.outbound_row(id).await?;
+                if let Some(paid) = self.payments.sending.lost_payment(id, row.as_ref()).await? {
+                    return Ok(v1::FenceResponse { payment: Some(paid) });
+                }
+                row
             }
             Subject::IdempotencyKey(key) => self.calls.reader().attempt(&key).await?,
             Subject::Payments(_) | Subject::Withdrawals(_) | Subject::Failures(_) => None,

@@ -72,7 +72,7 @@ pub struct Record {
     /// What the pathfinder knows about it, in hex.
     #[serde(default)]
     pub progress: String,
-    /// Whether commits that the database has lost may have paid it. It can then still succeed, but it never fails.
+    /// Whether commits that the database has lost may have paid it. Only the signers or an operator can then fail it.
     #[serde(default)]
     pub may_be_paid: bool,
 }
@@ -195,7 +195,7 @@ impl Accepted {
                     (hex::decode(&entry.record.progress).unwrap_or_default(), PaymentHash(transfer.hash));
                 self.router.pathfinder().resume(PaymentId(id), &progress, hash, paths, unix_now());
             }
-            if in_ldk.contains(&id) && entry.record.parts.is_empty() {
+            if in_ldk.contains(&id) && entry.record.parts.is_empty() && !entry.record.may_be_paid {
                 entry.handed_over();
             }
             self.entries().insert(id, entry);
@@ -371,7 +371,7 @@ impl Accepted {
             && (entry.record.may_be_paid || self.gateways.restore.behind().is_some())
         {
             tracing::warn!(payment_id = hex::encode(id), "a payment stays pending: the database has lost its outcome");
-            return self.put(locked, id, Entry { due: None, ..entry });
+            return self.put(locked, id, Entry { due: Some(Instant::now()), ..entry });
         }
         tracing::info!(payment_id = hex::encode(id), reason = reason.word(), "a payment failed");
         self.metrics.failed();
@@ -434,6 +434,9 @@ impl Accepted {
         for (id, mut entry) in entries {
             let hash = if let Job::Send(transfer) = &entry.record.job { transfer.hash } else { id };
             entry.record.may_be_paid |= !open.contains(&hash);
+            if entry.record.may_be_paid {
+                entry.due = Some(Instant::now());
+            }
             entry.record.since = Duration::ZERO;
             self.put(locked, id, entry);
         }

@@ -1,6 +1,9 @@
 //! Accepts a payment once, takes its first step, and waits for its outcome.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, storable};
 use holdfast_proto::{
@@ -147,10 +150,9 @@ impl Sending {
     ) -> Result<Option<Watch>, Error> {
         let (id, queue) = (outgoing.row.payment_id, self.calls.queue());
         // In this order: a payment that succeeds loses its record, but has had a pending row before.
-        let status = match self.accepted.get(&id).is_some() {
-            true => Some(PaymentStatus::Pending),
-            false => self.outbound_row(id).await?.map(|row| row.status),
-        };
+        let is_accepted = self.accepted.get(&id).is_some();
+        let row = if is_accepted { None } else { self.outbound_row(id).await? };
+        let status = if is_accepted { Some(PaymentStatus::Pending) } else { row.as_ref().map(|row| row.status) };
         if status == Some(PaymentStatus::Failed) {
             self.must_own_failure(outgoing).await?;
         } else if status.is_some() {
@@ -158,6 +160,17 @@ impl Sending {
             return if outgoing.key.is_some() { Err(ordered_before(id)) } else { Ok(None) };
         }
         self.imported.must_not_contain(id, Direction::Outbound).await?;
+        let doubtful = match &start {
+            Start::Job { job, order } if self.may_lack_attempt(row.as_ref()) => {
+                Some(outgoing.record(job.clone(), Stage::Unapproved { order: hex::encode(order) }))
+            }
+            _ => None,
+        };
+        if let Some(record) = doubtful
+            && self.repeats_lost(id, &record).await?
+        {
+            return self.enter_lost(outgoing, record, place).await.map(|()| None);
+        }
         let record = match self.accept(outgoing, start, place).await {
             Ok(Some(record)) => record,
             Ok(None) => return self.calls.committed().await.map(|()| None),
@@ -189,6 +202,18 @@ impl Sending {
         let (over, committed) = stepped.await;
         committed.await?;
         over
+    }
+
+    /// Stores a payment that [lost commits](super::lost) may have paid. No check applies: a refusal would say "not paid".
+    async fn enter_lost(&self, outgoing: &Outgoing, record: Record, place: &Arc<Place>) -> Result<(), Error> {
+        // A leader of version 0.5 sends nothing that is so old.
+        let record = Record { may_be_paid: true, since: Duration::ZERO, ..record };
+        let entry = Entry { due: Some(Instant::now()), ..Entry::new(record) };
+        let enter = |locked: &CommitLock<'_>| {
+            self.calls.must_run().map(|()| self.enter(locked, outgoing, outgoing.row.clone(), entry))
+        };
+        place.block(|| self.calls.queue().with_state(enter)).await?;
+        self.calls.committed().await
     }
 
     /// All attempts share one row and its events, so a scope would book an outsider's outcomes, and the reverse.

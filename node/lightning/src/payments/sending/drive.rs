@@ -89,6 +89,10 @@ impl Sending {
         if entry.is_inherited {
             return self.adopt(id, &entry.record).await;
         }
+        if entry.record.may_be_paid {
+            self.advance_lost(id, &entry.record).await;
+            return Ok(());
+        }
         if matches!(entry.record.job, Job::Routed(_)) {
             self.advance_routed(id).await;
             return Ok(());

@@ -92,7 +92,11 @@ impl Sending {
         let (id, place) = (outgoing.row.payment_id, self.backlog.payments.enter()?);
         let _turn = self.beginning.take(&hex::encode(id)).await;
         let joins = self.accepted.get(&id).is_some();
-        let mut status = if joins { None } else { self.outbound_row(id).await?.map(|row| row.status) };
+        let row = if joins { None } else { self.outbound_row(id).await? };
+        if !joins && self.lost_payment(id, row.as_ref()).await?.is_some() {
+            return Err(ordered_before(id));
+        }
+        let mut status = row.map(|row| row.status);
         if status == Some(PaymentStatus::Pending) {
             // It may just have ended.
             self.calls.committed().await?;
@@ -137,7 +141,8 @@ impl Sending {
             let payee = it.part.path.hops.last().map(|hop| hop.pubkey);
             (it.total_msat, payee, it.transfer.payment_secret())
         };
-        let fits = open.len() <= MOST_SHARES
+        let fits = !record.may_be_paid
+            && open.len() <= MOST_SHARES
             && (open.len() == 1 || amount_msat <= share.total_msat)
             && record.shares().iter().all(|it| Scope::of_key(&it.key) == Scope::of_key(&share.key))
             && open.iter().all(|it| target(it) == target(&share));

@@ -7,6 +7,7 @@ use holdfast_lightning::calls::{
     idempotency::fingerprint,
     waiting::{WaitingWithdrawal, Withdrawal},
 };
+use holdfast_lightning::payments::sending::job::Job;
 use holdfast_model::{
     KeyRow,
     PaymentStatus::{self, Failed, Pending, Succeeded},
@@ -106,7 +107,7 @@ fn p6_a_payment_that_waits_in_an_old_database_is_never_sent() {
     assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0));
     let node = world.ours.node.clone();
     world.call(async move { node.accept_database_loss().await }).unwrap();
-    assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0), "it may have been paid");
+    assert_eq!((world.drive(), world.htlcs()), (Some(Failed), 0), "the signers know that nothing has left");
     let withdrawal = Withdrawal::get(&payments.sending.accepted.kv, "on chain").unwrap().unwrap();
     assert!(!withdrawal.is_open() && matches!(withdrawal.error(), Error::Internal(_)), "it may have been sent");
 }
@@ -137,7 +138,7 @@ fn p6_a_leader_notices_a_lost_payment_before_any_peer_connects() {
 }
 
 #[test]
-fn p6_a_payment_that_was_paid_after_the_backup_never_fails() {
+fn p6_a_payment_that_was_paid_after_the_backup_succeeds() {
     let mut world = World::with_payee();
     world.order_payment();
     world.crash();
@@ -151,10 +152,67 @@ fn p6_a_payment_that_was_paid_after_the_backup_never_fails() {
     world.restore(backup);
     let node = world.ours.node.clone();
     assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
+    world.crash();
+    assert!(matches!(world.decide(None), Err(Error::Misuse { .. })));
+    assert_eq!((world.drive(), world.htlcs()), (Some(Succeeded), 0));
+}
+
+#[test]
+fn p6_a_payment_that_the_backup_lacks_is_neither_unknown_nor_paid_again() {
+    for is_paid in [true, false] {
+        let mut world = World::with_payee();
+        world.order_payment();
+        let backup = world.store.back_up();
+        assert_eq!(world.keysend(world.request("once")).1, Some(Pending));
+        world.fetch_our_messages();
+        if is_paid {
+            world.quiesce();
+        }
+        world.restore(backup);
+        let node = world.ours.node.clone();
+        assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
+        world.crash();
+
+        let mut look_up = |hash: PaymentHash| {
+            let node = world.ours.node.clone();
+            let inquiry = v1::FenceRequest { subject: Some(Subject::PaymentId(hash.to_string())) };
+            world.witness(async move { node.fence(inquiry).await }).map(|answer| answer.payment)
+        };
+        assert_eq!(look_up(PaymentHash([9; 32])), Ok(None));
+        match look_up(hash()) {
+            Ok(Some(paid)) if is_paid => assert_eq!(paid.preimage, PREIMAGE.to_string()),
+            answer => assert!(!is_paid && matches!(answer, Err(Error::Unavailable { .. })), "{answer:?}"),
+        }
+        assert!(matches!(world.keysend(world.request("once")), (Ok(_), Some(Pending))));
+        assert_eq!((world.drive(), world.htlcs()), (Some(if is_paid { Succeeded } else { Pending }), 0));
+        if !is_paid {
+            assert!(world.decide(None).is_err(), "the peer can still claim its HTLC");
+            assert!(world.decide(Some([8; 32])).is_err());
+            assert_eq!((world.decide(Some(PREIMAGE.0)), world.status()), (Ok(()), Some(Succeeded)));
+        }
+    }
+}
+
+#[test]
+fn p6_a_lost_payment_that_the_signers_do_not_know_waits_for_an_operator() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    world.crash();
+    assert_eq!(world.keysend(world.request("waits")).1, Some(Pending));
+    assert!(world.decide(None).is_err(), "nothing is lost yet");
+    // To the signers, an order that they have forgotten is like one for another hash.
+    let node = world.ours.node.clone();
+    let mut entry = node.payments.sending.accepted.get(&hash().0).unwrap();
+    let Job::Send(transfer) = &mut entry.record.job else { panic!("a keysend has a hash") };
+    transfer.hash = [9; 32];
+    world.ours.queue.with_state(|locked| node.payments.sending.accepted.put(locked, hash().0, entry));
+    node.restore().note_stale(ChannelId([0; 32]));
+    world.witness(async move { node.accept_database_loss().await }).unwrap();
     for leader in ["the same", "the next"] {
         assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0), "{leader} leader");
         world.crash();
     }
+    assert_eq!((world.decide(None), world.status()), (Ok(()), Some(Failed)));
 }
 
 #[test]
@@ -450,6 +508,11 @@ impl World {
         self.store = backup;
         self.standby = Default::default();
         self.crash();
+    }
+
+    fn decide(&mut self, preimage: Option<[u8; 32]>) -> Result<(), Error> {
+        let payments = self.ours.node.payments.clone();
+        self.call(async move { payments.sending.decide_lost(hash().0, preimage).await })
     }
 
     fn keep_withdrawal(&self, key: &str) {
