@@ -158,12 +158,12 @@ impl<W: World> Kernel<W> {
             return arrived_msat;
         };
         let repaid_msat = arrived_msat.min(drawn_msat(&parts).saturating_sub(grant.repaid_msat));
-        // Otherwise, a thief could pay under the hash of each deposit, and the deposit would refill the allowance.
-        let due_msat = match grant.purse {
+        let refilled_msat = match grant.purse {
+            // Without an order, a thief could pay under the hash of each deposit, and the deposit would refill the
+            // allowance. The order also limits the amount, so strangers' forwards cannot stop a rebalance.
             Purse::Allowance => self.0.use_rebalance(hash, repaid_msat),
-            _ => repaid_msat,
+            _ => self.admit_repayment(repaid_msat),
         };
-        let refilled_msat = self.admit_repayment(due_msat);
         self.repay(hash, grant, repaid_msat, refilled_msat);
         arrived_msat - repaid_msat
     }
@@ -188,11 +188,14 @@ impl<W: World> Kernel<W> {
     ///
     /// A final timeout or penalty gives a draw back. Only the chain vouches for that, so it counts like a repayment.
     pub fn follow_chain(&mut self, hash: &Hash, drawn_before_msat: u64) {
-        if self.0.grant(hash).is_some_and(|grant| grant.purse.limit().is_some()) {
-            let back_msat = drawn_before_msat.saturating_sub(self.drawn_msat(hash));
-            let refilled_msat = self.admit_repayment(back_msat);
-            self.shrink(hash, back_msat - refilled_msat);
-        }
+        let Some(grant) = self.0.grant(hash) else { return };
+        let Some(limit) = grant.purse.limit() else { return };
+        let back_msat = drawn_before_msat.saturating_sub(self.drawn_msat(hash));
+        let unproven_msat = back_msat - self.admit_repayment(back_msat);
+        // What was repaid stays with the parts that are still drawn.
+        let next = Grant { msat: grant.msat.saturating_sub(unproven_msat), ..grant };
+        self.change_purses(|purses| purses.spend(limit, grant.counted_msat() - next.counted_msat()));
+        self.store(hash, next);
     }
 
     /// Takes an amount that has left out of its grant.

@@ -12,7 +12,7 @@
 //! 2. The HTLCs of a hash [fit its grant](Kernel::missing_msat), whichever transactions the peers publish.
 //! 3. The open grants and today's spending fit their purse. Midnight clears only the spending.
 //! 4. A grant shrinks only by what no HTLC has, or by what becomes spending.
-//! 5. An arrival counts once: towards a receipt, or as a repayment. Repayments have a daily limit of their own.
+//! 5. An arrival counts once: towards a receipt, or as a repayment. Repayments have a daily limit, or need an order.
 //!
 //! No step earns room by raising the worth of a channel, and nothing here knows which HTLC covers which.
 //!

@@ -100,7 +100,9 @@ fn an_arrival_repays_a_forward_within_the_daily_limit() {
 #[test]
 fn only_an_ordered_rebalance_refills_the_allowance() {
     for (has_ordered_rebalances, spent) in [(true, 0), (false, 4)] {
-        let node = Node { has_ordered_rebalances, ..node() }.forwarding(Purse::Allowance).completed();
+        let node = Node { has_ordered_rebalances, limits: [None, Some(6), None, Some(0)], ..node() }
+            .forwarding(Purse::Allowance)
+            .completed();
         assert_eq!((node.uses(Limit::Allowance), node.receipts_msat), ((0, spent), COIN));
     }
 }
@@ -150,6 +152,14 @@ fn a_timeout_on_the_chain_counts_like_a_repayment() {
     node.confirm(PAYEE, Stage::Closed, with(50, NONE));
     node.kernel().lower(&HASHES[0], 0);
     assert_eq!(node.uses(Limit::Forwards), (0, 3));
+}
+
+#[test]
+fn a_timeout_leaves_the_repayment_of_another_part() {
+    let mut node = Node { limits: [Some(10), None, None, Some(0)], ..node() }.forwarding(Purse::Forwards);
+    assert!(node.agree(PAYER, 2, Htlcs { incoming: 3, settled: 2, ..NONE }));
+    node.confirm(PAYEE, Stage::Closed, with(48, Htlcs { paid: 2, ..NONE }));
+    assert_eq!((node.grants[0].unwrap().repaid_msat(), node.uses(Limit::Forwards)), (msat(2), (2, 2)));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::cold::ColdWallet;
 pub struct RulesConfig {
     /// `loss-bound`: the most that what a hijacked replica gets signed in a day may cost.
     pub max_daily_loss_sat: Option<u64>,
-    /// `loss-bound`: how much incoming payments may repay of forwards and rebalances in a day.
+    /// `loss-bound`: how much incoming payments may repay of forwards in a day.
     pub daily_repayments_sat: Option<u64>,
     /// `loss-bound`: how many channels may be open that nobody has ordered. Each takes one place for each 128 HTLC slots.
     pub channel_places: Option<u64>,

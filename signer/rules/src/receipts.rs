@@ -20,7 +20,7 @@ use super::{
         Books,
         approval::DAY_MS,
         budget::{noted_msat, remove, valid_order},
-        forward::lose_cover,
+        forward::{is_forward, lose_cover},
         life,
         settle::ANY,
     },
@@ -72,7 +72,7 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
 /// Whether all parts of a payment to us have arrived. The node asks for one receipt, so that must have the whole amount.
 pub(crate) fn is_complete(books: &dyn Books, hash: &Digest) -> bool {
     let ledgers = books.ledgers_with(hash, &ANY);
-    if ledgers.iter().all(|ledger| ledger.has_ended() || ledger.claimable_until(hash).is_none()) {
+    if ledgers.iter().all(|ledger| !ledger.may_be_claiming(hash, books.chain().height)) {
         return true;
     }
     // Anybody can leave an HTLC pending, and that must not keep back an invoice that has got its amount.
@@ -83,15 +83,22 @@ pub(crate) fn is_complete(books: &dyn Books, hash: &Digest) -> bool {
         && (1..=msat).contains(&noted_msat(books, &Tally::unpaid(hash)))
 }
 
-/// Returns the incoming payments that the node should fail, because the guard has no room for their receipts.
+/// Returns the hashes under which the node should claim no payment of its own, because it would get no receipt.
 pub fn declined(books: &dyn Books) -> Vec<Digest> {
-    if books.bound().is_none() {
-        return vec![];
-    }
     let ledgers: Vec<&Ledger> = books.busy_channels().iter().map(|keys_id| &books.channel(keys_id).ledger).collect();
+    // What arrives under the hash of a forward repays that.
+    let incoming = ledgers.iter().flat_map(|ledger| ledger.pending_incoming()).map(|htlc| htlc.hash);
+    let forwards = incoming.filter(|hash| is_forward(books, hash));
+    if books.bound().is_none() {
+        return forwards.collect();
+    }
     let full = ledgers.iter().filter(|ledger| !ledger.is_enforceable() && ledger.settled_incoming() >= MOST_AWAITED);
     let without_note = without_room(books, ledgers.iter().flat_map(|ledger| ledger.pending_incoming()));
-    full.flat_map(|ledger| ledger.pending_incoming()).chain(without_note).map(|htlc| htlc.hash).collect()
+    full.flat_map(|ledger| ledger.pending_incoming())
+        .chain(without_note)
+        .map(|htlc| htlc.hash)
+        .chain(forwards)
+        .collect()
 }
 
 /// Whether an invoice of ours has this hash, and an HTLC for it can still be in flight.

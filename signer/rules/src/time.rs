@@ -45,9 +45,6 @@ pub fn record(books: &mut dyn Books) {
     if recorded_ms(books) != Some(books.now_ms()) {
         let now = Time(books.now_ms());
         last_change().set(books, now, CURRENT);
-        // A day on which nothing is spent must not be left for a clock that is set back.
-        let today = books.today();
-        books.set_spending(today);
     }
 }
 

@@ -423,6 +423,11 @@ impl<'a> Draft<'a> {
     pub(super) fn finish(mut self) -> (Vec<Record>, Vec<Entry>) {
         if !self.changed.is_empty() && self.impairment.is_none() {
             time::record(&mut self);
+            // Neither a clock that is set back nor a block with an earlier time may bring the old day back.
+            let today = self.today();
+            if today != *self.records.spending {
+                self.set_spending(today);
+            }
         }
         (self.changed.into_values().collect(), self.entries)
     }

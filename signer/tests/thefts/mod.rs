@@ -14,6 +14,7 @@
 //!
 //! - [`schemes`]: known ones; [`adversary`]: random ones; [`upgrade`]: with the records of an earlier version;
 //! - [`repeats`]: late HTLCs for a payment that the signer knows already;
+//! - [`same_hash`]: strangers who disturb a payment with HTLCs that have its hash;
 //! - [`breaches`]: forwards whose next peer publishes a revoked commitment;
 //! - [`bound`]: what the signers could not get back alone; [`cover`]: money that comes in, and is lost;
 //! - [`room`]: honest work near the bound; [`waits`]: when a channel waits all the same;
@@ -71,6 +72,7 @@ mod rescues;
 mod returned;
 mod rivals;
 mod room;
+mod same_hash;
 mod schemes;
 mod script;
 mod shortfalls;

@@ -81,7 +81,7 @@ fn p9_a_receipt_needs_no_room_beside_a_forward() {
     world.move_clock(24);
     world.ignore_alarms(1);
 
-    assert_eq!(world.receipt_sat(1), 0, "its account is still open");
+    assert_eq!(world.receipt_sat(1), SAT);
     world.agree(payer, |terms| terms.incoming(2, SAT)).unwrap();
     world.channels[payee].signed[OURS as usize].pop();
     world.update(payee, OURS, |terms| terms.fails(1).outgoing(2, SAT)).unwrap();

@@ -34,6 +34,12 @@ impl Ledger {
         self.of(hash).iter().filter(waits).map(|htlc| htlc.listed.amount_msat).fold(0, u64::saturating_add)
     }
 
+    /// Whether we have claimed an HTLC of up to `msat` on the chain, although its forward may still be waiting.
+    pub fn has_claimed_early(&self, hash: &Digest, msat: u64, tip: u32) -> bool {
+        let is_early = |htlc: &Htlc| htlc.is_settled() && htlc.listed.may_be_forwarded(tip);
+        self.ended && self.of(hash).iter().any(|htlc| is_early(htlc) && htlc.listed.amount_msat <= msat)
+    }
+
     /// Leaves out the outgoing HTLCs that a close has left, and that are not worth a claim. The close's cost includes them.
     pub(super) fn without_abandoned(&self, claim_msat: u64) -> Cow<'_, Self> {
         let mut ledger = Cow::Borrowed(self);

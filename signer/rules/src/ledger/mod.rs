@@ -353,6 +353,13 @@ impl Ledger {
         self.of(hash).iter().any(|htlc| !htlc.listed.outgoing && htlc.is_pending() && htlc.is_settled())
     }
 
+    /// Whether the node may have claimed an HTLC of this hash that is still pending. It claims none that is only half added.
+    pub fn may_be_claiming(&self, hash: &Digest, tip: u32) -> bool {
+        let is_claimable = |htlc: &Htlc| self.places().all(|place| htlc.state(place) != State::Absent);
+        let mut pending = self.of(hash).iter().filter(|htlc| !htlc.listed.outgoing && htlc.is_pending());
+        !self.ended && pending.any(|htlc| is_claimable(htlc) && (htlc.is_settled() || htlc.listed.expiry > tip))
+    }
+
     /// The sum of a payment's incoming HTLCs that every transaction has settled.
     pub fn settled_msat(&self, hash: &Digest) -> u64 {
         self.sums(hash, false, |state, _| state == State::Settled).min().unwrap_or(0)

@@ -19,7 +19,11 @@ use crate::{
     Refusal, Rule,
     channel::Digest,
     receipts,
-    spending::{Books, approval::DAY_MS, settle::ANY},
+    spending::{
+        Books,
+        approval::DAY_MS,
+        settle::{ANY, offered_msat},
+    },
 };
 
 /// LDK queues an HTLC while its peer is silent. After this time, it has dropped any such HTLC as expired.
@@ -110,10 +114,13 @@ pub(crate) fn book(books: &mut dyn Books, hashes: impl IntoIterator<Item = Diges
         for hash in hashes {
             let held = held(kernel.0.books, &hash);
             let is_forward = held.is_some_and(|held| held.grant.purse() == Purse::Forwards);
+            if is_forward && held.is_some_and(|held| has_queued_part(kernel.0.books, &hash, held.grant)) {
+                continue;
+            }
             if held.is_some() || receipts::is_complete(kernel.0.books, &hash) {
                 let msat = kernel.book_arrivals(&hash.0);
                 // What a forward brings beyond its repayment is our fee, for which nobody needs a receipt.
-                if !is_forward {
+                if !is_forward || receipts::is_invoiced(kernel.0.books, &hash) {
                     receipts::record(kernel.0.books, &hash, msat);
                 }
             }
@@ -127,6 +134,15 @@ pub(crate) fn book(books: &mut dyn Books, hashes: impl IntoIterator<Item = Diges
             }
         }
     });
+}
+
+/// After a close, LDK claims all parts with the preimage of one, and still forwards those that wait for the next peer.
+fn has_queued_part(books: &dyn Books, hash: &Digest, grant: Grant) -> bool {
+    let undrawn_msat = grant.msat().saturating_sub(offered_msat(books, hash));
+    books
+        .ledgers_with(hash, &ANY)
+        .iter()
+        .any(|ledger| ledger.has_claimed_early(hash, undrawn_msat, books.chain().height))
 }
 
 /// Returns the sum of a hash's incoming HTLCs that the node may still forward.

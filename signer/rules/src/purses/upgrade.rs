@@ -2,7 +2,7 @@
 
 use holdfast_signer_kernel::{Limit, Payer, Purse, Purses};
 
-use super::{book, grant, in_channels, probes::is_probe, raise, with_kernel};
+use super::{book, grant, hold, in_channels, probes::is_probe, raise, with_kernel};
 use crate::{
     Refusal,
     allowance::day,
@@ -57,7 +57,12 @@ pub(crate) fn inherit(books: &mut dyn Books, hash: &Digest) -> Result<(), Refusa
         // If its cap has no room, the next line grants all of it.
         let _ = raise(books, hash, purse, drawn_msat.min(ordered_msat), Payer::Purse);
     }
-    raise(books, hash, purse, drawn_msat, Payer::Upgrade)
+    raise(books, hash, purse, drawn_msat, Payer::Upgrade)?;
+    if purse == Purse::Order || is_reserved {
+        // LDK may retry the payment, so no forward may take its hash meanwhile.
+        hold(books, hash, DAY_MS);
+    }
+    Ok(())
 }
 
 /// Reservations of the allowance become grants when their HTLCs show, so they must not count as spent too.

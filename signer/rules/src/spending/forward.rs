@@ -66,6 +66,11 @@ impl Forward {
         if books.bound().is_some() && channels.iter().any(|channel| channel.ledger.has_paid(hash)) {
             return Rule::LossBound.refuse("a forward with the same hash was paid already");
         }
+        if !is_forward(books, hash)
+            && channels.iter().any(|of| of.ledger.is_settling(hash) || of.ledger.settled_msat(hash) > 0)
+        {
+            return Rule::PaymentCovered.refuse("a payment to us has the same hash");
+        }
         let earliest = channels.iter().filter_map(|channel| channel.ledger.claimable_until(hash)).min();
         if earliest <= Some(payments.height() + EXPIRY_DELTA) && channels.iter().any(has_outgoing) {
             return Rule::PaymentCovered.refuse("an overdue forward has the same hash");
@@ -93,7 +98,8 @@ impl Forward {
 pub(super) fn check_own_payment(books: &dyn Books, hash: &Digest) -> Result<(), Refusal> {
     let payments = OtherChannels { books, keys_id: &ANY };
     let is_coming_in = payments.elsewhere(hash).iter().any(|ledger| ledger.claimable_until(hash).is_some());
-    if is_coming_in && !payments.is_income(hash) {
+    let is_granted = purses::grant(books, hash).is_some() && !is_forward(books, hash);
+    if is_coming_in && !is_granted && !payments.is_income(hash) {
         let why = format!("payment {hash:?} has the hash of an HTLC that we are forwarding: pay when that has ended");
         return Rule::PaymentCovered.refuse(why);
     }
