@@ -270,6 +270,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
+        self.0.must_not_repeat_lost(&request).await?;
         self.recorded(Suspect::request(&request), self.0.onchain.send(request)).await
     }
 

@@ -90,6 +90,11 @@ impl Onchain {
         Ok((Payees { first: script, amount_sat, more }, key))
     }
 
+    /// Whether the node knows the coins of an earlier attempt of this request.
+    pub(crate) fn has_attempt(&self, request: &v1::SendCoinsRequest) -> Result<bool, Error> {
+        Ok(self.parse_send(request)?.1.is_some_and(|key| self.unsent.get(&key).is_some()))
+    }
+
     /// Returns once the transaction is durable.
     pub(super) async fn send_now(
         &self,

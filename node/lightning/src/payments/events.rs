@@ -186,6 +186,7 @@ impl PaymentEvents {
             Event::PaymentForwarded {
                 prev_channel_id,
                 prev_node_id,
+                next_node_id,
                 next_channel_id,
                 total_fee_earned_msat,
                 outbound_amount_forwarded_msat: amount_msat,
@@ -201,8 +202,8 @@ impl PaymentEvents {
                 if let Some(fee_msat) = fee_msat {
                     tracing::info!(amount_msat, fee_msat, "forwarded a payment");
                     self.metrics.forwarded(fee_msat);
-                    if let Some(peer) = prev_node_id {
-                        self.forwards.screening.failures.settled(&peer);
+                    if let Some(pair) = prev_node_id.zip(next_node_id) {
+                        self.forwards.screening.failures.settled(&pair);
                     }
                 }
                 self.queue.effect(Effect::Forward {

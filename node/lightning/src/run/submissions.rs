@@ -67,17 +67,19 @@ impl LightningNode {
     }
 
     /// The signers would refuse a withdrawal that lost commits have sent, and the client would read that as "not sent".
-    async fn must_not_repeat_lost(&self, call: &v1::SendCoinsRequest) -> Result<(), Error> {
+    pub async fn must_not_repeat_lost(&self, call: &v1::SendCoinsRequest) -> Result<(), Error> {
         if self.restore().loss_accepted_ms().is_none()
             || self.calls.reader().payment_key(&call.idempotency_key).await?.is_some()
         {
             return Ok(());
         }
         match self.payments.sending.outcome_of_order(&call.order).await?.state() {
-            OrderState::CarriedOut | OrderState::Uncertain => Err(Error::Internal(
+            // Only the same coins make the repeat a replacement.
+            OrderState::InUse if self.onchain.has_attempt(call)? => Ok(()),
+            OrderState::InUse | OrderState::CarriedOut | OrderState::Uncertain => Err(Error::Internal(
                 "the database has lost this withdrawal, and it may be sent: look for it in the signers' journal".into(),
             )),
-            OrderState::Unknown | OrderState::Unpaid | OrderState::InUse => Ok(()),
+            OrderState::Unknown | OrderState::Unpaid => Ok(()),
         }
     }
 
@@ -111,6 +113,15 @@ impl LightningNode {
                     self.calls.committed().await?;
                 }
                 let row = self.payments.sending.outbound_row(id).await?;
+                // An error would hold up the whole stream of a gateway that asks about the old failure.
+                if let Some(failed) = &row
+                    && self.payments.sending.may_be_retried(failed).await?
+                {
+                    let status = v1::PaymentStatus::Pending.into();
+                    return Ok(v1::FenceResponse {
+                        payment: row.map(|row| v1::Payment { status, ..payment_message(row) }),
+                    });
+                }
                 if let Some(paid) = self.payments.sending.lost_payment(id, row.as_ref()).await? {
                     return Ok(v1::FenceResponse { payment: Some(paid) });
                 }

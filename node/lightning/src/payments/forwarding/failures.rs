@@ -27,32 +27,35 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(180);
 /// A settled forward makes up for this many, because honest payers often try several routes.
 const REFILL_WHEN_SETTLED: u32 = 20;
 
-/// The time at which each peer's allowance is full again. A new leader begins with full ones.
+/// The sending peer and the next one. If the sender alone counted, any next peer could use up its forwards to all others.
+pub type Pair = (PublicKey, PublicKey);
+
+/// The time at which each pair's allowance is full again. A new leader begins with full ones.
 #[derive(Default)]
-pub struct FailureLimit(Mutex<BTreeMap<PublicKey, Instant>>);
+pub struct FailureLimit(Mutex<BTreeMap<Pair, Instant>>);
 
 impl FailureLimit {
     /// Whether the peer may send another forward into a crowded channel.
-    pub(super) fn allows(&self, peer: &PublicKey) -> bool {
-        self.lock().get(peer).is_none_or(|full_at| *full_at <= Instant::now() + REFILL_INTERVAL * (ALLOWANCE - 1))
+    pub(super) fn allows(&self, pair: &Pair) -> bool {
+        self.lock().get(pair).is_none_or(|full_at| *full_at <= Instant::now() + REFILL_INTERVAL * (ALLOWANCE - 1))
     }
 
     /// Counts a forward into a crowded channel. Those that were allowed together can overdraw the allowance.
-    pub(super) fn charge(&self, peer: PublicKey) {
+    pub(super) fn charge(&self, pair: Pair) {
         let now = Instant::now();
-        let mut peers = self.lock();
-        peers.retain(|_, full_at| *full_at > now);
-        *peers.entry(peer).or_insert(now) += REFILL_INTERVAL;
+        let mut pairs = self.lock();
+        pairs.retain(|_, full_at| *full_at > now);
+        *pairs.entry(pair).or_insert(now) += REFILL_INTERVAL;
     }
 
     /// Refills the allowance of a peer whose forward has settled.
-    pub fn settled(&self, peer: &PublicKey) {
-        if let Some(full_at) = self.lock().get_mut(peer) {
+    pub fn settled(&self, pair: &Pair) {
+        if let Some(full_at) = self.lock().get_mut(pair) {
             *full_at = full_at.checked_sub(REFILL_INTERVAL * REFILL_WHEN_SETTLED).unwrap_or_else(Instant::now);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PublicKey, Instant>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Pair, Instant>> {
         // Each change is a single step.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -94,7 +97,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn time_and_settled_forwards_refill_only_their_peers_allowance_and_never_beyond_full() {
         let limit = FailureLimit::default();
-        let [peer, other] = [Keypair::random().public, Keypair::random().public];
+        let sender = Keypair::random().public;
+        let [peer, other] = [(); 2].map(|()| (sender, Keypair::random().public));
         let use_up = |peer| (0..10_000).take_while(|_| limit.allows(&peer)).inspect(|_| limit.charge(peer)).count();
         assert_eq!([peer, other].map(use_up), [500, 500]);
         limit.settled(&peer);

@@ -106,9 +106,11 @@ impl Screening {
             for ((parked, forward), cover) in parked.into_iter().zip(&forwards).zip(&covers) {
                 match cover {
                     Cover::Covered => {
-if parked.enters_crowded_channel { self.failures.charge(parked.peer); }
-parked.release(manager);
-}
+                        if let Some(next) = parked.crowded_peer {
+                            self.failures.charge((parked.peer, next));
+                        }
+                        parked.release(manager);
+                    }
                     Cover::Uncovered(why) => {
                         let Forward { payment_hash, amount_msat, .. } = forward;
                         tracing::info!(%payment_hash, amount_msat, why, "failed a forward that the signer would refuse");
@@ -155,8 +157,8 @@ parked.release(manager);
             if is_blocked(kv, &htlc.peer) || peer.map_or_else(may_be_blocked, |peer| is_blocked(kv, &peer)) {
                 return Some("blocked");
             }
-            htlc.enters_crowded_channel = peer.is_some_and(|peer| counts.is_crowded(&peer));
-            if htlc.enters_crowded_channel && !self.failures.allows(&htlc.peer) {
+            htlc.crowded_peer = peer.filter(|peer| counts.is_crowded(peer));
+            if htlc.crowded_peer.is_some_and(|next| !self.failures.allows(&(htlc.peer, next))) {
                 return Some("failures");
             }
             let onward = peer.zip(next).map(|(peer, (_, msat))| Next { peer, msat });
@@ -221,8 +223,8 @@ struct Parked {
     intercept_id: InterceptId,
     prev_outbound_scid_alias: u64,
     htlc_id: u64,
-    /// Whether its release counts against the sender's [`FailureLimit`].
-    enters_crowded_channel: bool,
+    /// The next peer, if its release counts against the [`FailureLimit`].
+    crowded_peer: Option<PublicKey>,
 }
 
 impl Parked {
@@ -261,7 +263,7 @@ fn parked(manager: &impl AChannelManager, channels: &[ChannelDetails]) -> Vec<(P
                 intercept_id,
                 prev_outbound_scid_alias,
                 htlc_id,
-                enters_crowded_channel: false,
+                crowded_peer: None,
             },
             forward,
         ))

@@ -57,6 +57,15 @@ impl Sending {
         }
     }
 
+    /// Whether lost commits may have retried this failed payment, and nobody knows the outcome yet.
+    pub async fn may_be_retried(&self, row: &PaymentRow) -> Result<bool, Error> {
+        if !self.may_lack_attempt(Some(row)) {
+            return Ok(false);
+        }
+        let outcome = self.outcome_of_hash(row.payment_id).await?;
+        Ok(may_have_paid(&outcome) && proof(&outcome).is_none())
+    }
+
     /// Whether lost commits may have paid what this new record asks for.
     pub(super) async fn repeats_lost(&self, id: [u8; 32], record: &Record) -> Result<bool, Error> {
         Ok(may_have_paid(&self.outcome_of(id, record).await?))
@@ -76,7 +85,13 @@ impl Sending {
         });
         let advance = |locked: &CommitLock<'_>| {
             let Some(entry) = self.accepted.get(&id).filter(|entry| entry.record.may_be_paid) else { return };
-            if let Some(preimage) = proof(&outcome) {
+            // The lost payment may have been for a smaller invoice with the same hash.
+            let is_short = matches!(entry.record.stage, Stage::Unapproved { .. })
+                && outcome.state() == OrderState::CarriedOut
+                && outcome.paid_msat < entry.record.amount_msat;
+            if let Some(preimage) = proof(&outcome)
+                && !is_short
+            {
                 let paid_msat = (outcome.state() == OrderState::CarriedOut).then_some(outcome.paid_msat);
                 self.end_as_paid(locked, id, &entry.record, preimage, paid_msat);
             } else if outcome.state() == OrderState::Unpaid {
