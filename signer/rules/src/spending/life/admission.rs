@@ -175,7 +175,7 @@ impl SignedOrder {
                 });
             } else if matches!(item.payee, Payee::Address(_))
                 && item.has_key
-                && super::ordered_msat(books, &life.payee) > 0
+                && listed(books, &life.payee).any(|other| !other.is_in_use())
             {
                 return Rule::Order.refuse(
                     "the order of its idempotency key has paid or was dropped, and it would use another order for its \

@@ -16,6 +16,8 @@ use crate::{
 
 /// A rest of up to this fraction of a payment is more likely its fee limit than a further part.
 const SMALLEST_PART: u64 = 16;
+/// Small payments have large fee limits, and their grants must not pile up. The allowance can pay for so small a part.
+const SMALLEST_PART_MSAT: u64 = 10_000_000;
 
 fn life(books: &dyn Books, hash: &Digest) -> Life {
     Life::of(books, Purpose::payment(hash))
@@ -98,7 +100,8 @@ pub fn end_payment(books: &mut dyn Books, hash: &Digest, ending: Ending) {
     match ending {
         // LDK cannot take that part back, so a refusal would hold its channel.
         Ending::PartsMayFollow
-            if sent_msat > 0 && life.granted_msat.saturating_sub(drawn_msat) > sent_msat / SMALLEST_PART =>
+            if sent_msat > 0
+                && life.granted_msat.saturating_sub(drawn_msat) > SMALLEST_PART_MSAT.max(sent_msat / SMALLEST_PART) =>
         {
             return;
         }

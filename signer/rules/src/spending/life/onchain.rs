@@ -82,13 +82,6 @@ pub(crate) fn lacks_room(books: &dyn Books, script: &Script) -> bool {
     listed(books, &Purpose::payout(script)).any(|life| life.room_msat(books) < life.rest_msat(books))
 }
 
-/// Returns how many new channels of this capacity are ordered and not funded.
-pub fn ordered_channels(books: &dyn Books, sat: u64) -> u64 {
-    let payee = Purpose::open(sat);
-    let pooled = former::pooled_msat(books, &payee).checked_div(sat.saturating_mul(1000)).unwrap_or(0);
-    pooled + listed(books, &payee).filter(|life| life.rest_msat(books) > 0).count() as u64
-}
-
 /// Lets an order pay for a new channel of this capacity, and returns how much in millisatoshi.
 pub(crate) fn fund(books: &mut dyn Books, transaction: &Transaction, sat: u64) -> u64 {
     let payee = Purpose::open(sat);
