@@ -6,7 +6,7 @@ use super::{
     bound::{BTC, replica},
     script::{hash_of, stopped_by},
     totals::{assert_left, capped, pay, set_revoked},
-    world::{PayeesInvoice, World},
+    world::{FEE_LIMIT_SAT, PayeesInvoice, World},
 };
 
 const SAT: u64 = BTC / 10;
@@ -36,7 +36,7 @@ fn payments_go_on_after_their_peer_was_silent_for_days() {
         for (payment, hours) in [(1, 26), (2, 14 * 24)] {
             world.move_clock(hours);
             world.restart();
-            stopped_by("payment-covered", pay(&mut world, of, payment, SAT + 1_000));
+            stopped_by("payment-covered", pay(&mut world, of, payment, SAT + FEE_LIMIT_SAT + 1));
             pay(&mut world, of, payment, SAT).unwrap();
             stopped_by("payment-covered", pay(&mut world, of, 3, SAT));
         }
