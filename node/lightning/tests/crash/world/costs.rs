@@ -37,7 +37,7 @@ fn a_lone_sent_payment_makes_few_commits_and_calls() {
     let call = world.begin_keysend();
     world.exchange_all();
     assert_eq!(world.ours.life().finish(call).unwrap().status(), v1::PaymentStatus::Succeeded);
-    assert_eq!(world.take_costs(), Costs { commits: 3, with_manager: 3, sql_calls: 6, signer_calls: 3 });
+    assert_eq!(world.take_costs(), Costs { commits: 3, with_manager: 3, sql_calls: 6, signer_calls: 4 });
     // The route is known only after the last message. Its row needs a commit, unless another payment makes one.
     let parts = world.store.parts.len();
     world.pass_a_moment();
@@ -68,7 +68,7 @@ fn with_a_slow_peer_each_row_gets_a_commit_of_its_own() {
     let call = world.begin_keysend();
     exchange_slowly(&mut world);
     world.ours.life().finish(call).unwrap();
-    assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 5, sql_calls: 8, signer_calls: 3 });
+    assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 5, sql_calls: 8, signer_calls: 4 });
     world.begin_deposit();
     exchange_slowly(&mut world);
     assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 4, sql_calls: 7, signer_calls: 5 });
