@@ -37,6 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "holdfast.node.v1.FindRouteRequest",
         "holdfast.node.v1.Payment",
         "holdfast.node.v1.SettleInvoiceRequest",
+        "holdfast.node.v1.DecideLostPaymentRequest",
         "holdfast.node.v1.RevealPreimageResponse",
         "holdfast.node.v1.CreateRefundResponse",
         "holdfast.node.v1.ClaimRefundRequest",

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use holdfast_api::{LeaderCalls, NodeOps, caller};
 use holdfast_lightning::{
     LightningNode,
+    calls::parse,
     quarantine::{Suspect, trail::blamed},
 };
 use holdfast_model::LazyList;
@@ -267,6 +268,20 @@ impl LeaderCalls for ApiCalls {
         _: v1::AcceptDatabaseLossRequest,
     ) -> Result<v1::AcceptDatabaseLossResponse, Error> {
         self.0.accept_database_loss().await
+    }
+
+    async fn decide_lost_payment(
+        &self,
+        request: v1::DecideLostPaymentRequest,
+    ) -> Result<v1::DecideLostPaymentResponse, Error> {
+        let id = parse::hash("payment_id", &request.payment_id)?;
+        let preimage = match (request.failed, request.preimage.as_str()) {
+            (true, "") => None,
+            (true, _) => return Err(Error::misuse("failed", "excludes preimage: give only one of them")),
+            (false, text) => Some(parse::hash("preimage", text)?),
+        };
+        self.recorded(Suspect::request(&request), self.0.payments.sending.decide_lost(id, preimage)).await?;
+        Ok(v1::DecideLostPaymentResponse {})
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {

@@ -9,6 +9,7 @@ use crate::{
     confirm,
     failure::Failure,
     output::Output,
+    values::Hex32,
 };
 
 #[derive(Debug, clap::Subcommand)]
@@ -19,11 +20,35 @@ pub enum Command {
         #[arg(short, long)]
         yes: bool,
     },
+    /// End a pending payment whose outcome the database has lost, and the signers cannot tell
+    Decide {
+        /// The payment's id
+        payment_id: Hex32,
+        /// It was paid, and the payee has given you this preimage
+        #[arg(long, value_name = "HEX", required_unless_present = "failed")]
+        preimage: Option<Hex32>,
+        /// It was not paid. Your programs may then refund it, or pay it again
+        #[arg(long, conflicts_with = "preimage")]
+        failed: bool,
+    },
 }
 
 impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
-        let Self::AcceptLoss { yes } = self;
+        match self {
+            Self::AcceptLoss { yes } => Self::accept_loss(cluster, yes).await,
+            Self::Decide { payment_id, preimage, failed } => {
+                let preimage = preimage.map(|preimage| preimage.0).unwrap_or_default();
+                let request = v1::DecideLostPaymentRequest { payment_id: payment_id.0, preimage, failed };
+                let call = async |mut c: Client| c.decide_lost_payment(request.clone()).await;
+                cluster.on_leader(Call::Patient(None), call).await?;
+                let status = if failed { "failed" } else { "succeeded" };
+                Ok(Output::ok(json!({ "status": status }), format!("the payment has {status}")))
+            }
+        }
+    }
+
+    async fn accept_loss(cluster: &Cluster, yes: bool) -> Result<Output, Failure> {
         if !yes {
             if !confirm::has_reader(cluster) {
                 let message =
