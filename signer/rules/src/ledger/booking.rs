@@ -66,6 +66,10 @@ impl Ledger {
         }
         self.htlcs.extract_if(payment, |htlc| htlc.goes(direction) && !htlc.is_pending()).for_each(drop);
         self.book = book;
+        // If the two sides have ended an HTLC differently, all may now leave us more. Only a step may lower the book.
+        if self.given_away_msat() > 0 {
+            self.book = book;
+        }
     }
 
     /// The most that has left for a payment through this channel, or can still leave.

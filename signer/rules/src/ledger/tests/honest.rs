@@ -301,6 +301,10 @@ impl World {
             let claims = self.dice.roll(4) > 0;
             return self.end(of, id, claims);
         }
+        if crate::purses::grant(&self.node, &listed.hash).is_some_and(|it| it.purse() == crate::purses::Purse::Order) {
+            // The signer grants no forward with the hash of a payment of ours.
+            return self.end(of, id, false);
+        }
         let to = self.dice.roll(self.channels.len() as u64) as usize;
         let amount_msat = listed.amount_msat - listed.amount_msat / 100;
         let channel = &self.channels[to];
