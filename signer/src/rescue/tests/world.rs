@@ -136,7 +136,9 @@ impl World {
 
     /// The transaction itself, and its descendants.
     fn descendants<'a>(&'a self, transaction: &'a Transaction) -> Vec<&'a Transaction> {
-        self.mempool.iter().filter(|other| self.ancestors(other).contains(&transaction)).collect()
+        let txid = transaction.compute_txid();
+        let is_child = |other: &&Transaction| other.input.iter().any(|input| input.previous_output.txid == txid);
+        distinct(self.mempool.iter().filter(is_child).flat_map(|child| self.descendants(child)).chain([transaction]))
     }
 
     /// The transactions that a package replaces.
