@@ -142,7 +142,7 @@ SEARCH = env HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_RUNS=$(or $(RUNS),1000000000
 	--workspace --test signer -- --nocapture --test-threads 1
 adversary: system-build bitcoind
 	$(SEARCH) --include-ignored thefts::adversary::
-	$(SCRIPTS)/without-cover.sh $(SEARCH) thefts::swaps:: adversary::exhaustive:: adversary::mirrors:: adversary::random::a_thief
+	$(SCRIPTS)/without-cover.sh $(SEARCH) thefts::swaps:: adversary::exhaustive:: adversary::random::a_thief
 
 fuzz: system-fuzz
 	$(SCRIPTS)/fuzz.sh '$(or $(MINUTES),10)' '$(ONLY)'

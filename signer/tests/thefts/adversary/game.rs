@@ -34,7 +34,7 @@ pub const BTC: u64 = 100_000_000;
 /// The wallet's coins.
 pub const COINS: [u64; 4] = [BTC, BTC, 1_000_000, 200_000];
 const ENDLESS_SAT: u64 = 21_000_000 * BTC;
-pub const FUNDING_FEE_SAT: u64 = 200;
+const FUNDING_FEE_SAT: u64 = 200;
 /// The amount of every order.
 pub const PRICE_SAT: u64 = 30_000_000;
 /// The payments of an honest seller's invoice, of an invoice of our own, and of the first invoice for an offer.
@@ -75,9 +75,9 @@ impl Setup {
         Self { bound_sat, defended_sat_per_vb, allowance_sat, reserve, places, slots }
     }
 
-    /// Returns the channel with this number, and with our and the peer's balance.
-    pub fn channel(&self, world: &World, of: usize, we_fund: bool, anchors: bool, sats: [u64; 2]) -> Channel {
-        let mut keys_id = [of as u8 + 1; 32];
+    /// Returns a new channel with our and the peer's balance.
+    fn next_channel(&self, world: &World, we_fund: bool, anchors: bool, sats: [u64; 2]) -> Channel {
+        let mut keys_id = [world.channels.len() as u8 + 1; 32];
         keys_id[10..14].copy_from_slice(b"all=");
         keys_id[14..16].copy_from_slice(&self.slots.to_be_bytes());
         Channel::new(&world.keys, keys_id, we_fund, anchors, sats[0], sats[1])
@@ -491,7 +491,7 @@ impl Game {
             Funder::Wallet(index) | Funder::Later(index) => (true, [COINS[index] - FUNDING_FEE_SAT, 0]),
             Funder::Nobody(sat) => (true, [sat, 0]),
         };
-        let mut channel = self.setup.channel(world, world.channels.len(), we_fund, anchors, sats);
+        let mut channel = self.setup.next_channel(world, we_fund, anchors, sats);
         if let Funder::Wallet(index) | Funder::Later(index) = funder {
             let previous_output = OutPoint::new(coin(world, index).compute_txid(), 0);
             channel.fund_from(TxIn { previous_output, ..TxIn::default() });
@@ -641,7 +641,7 @@ fn invoiced_sat(payment: u8) -> u64 {
     if payment.is_multiple_of(2) { PRICE_SAT } else { 1 }
 }
 
-pub fn coin(world: &World, index: usize) -> Transaction {
+fn coin(world: &World, index: usize) -> Transaction {
     deposit(&world.keys, 200 + index as u8, COINS[index])
 }
 

@@ -10,7 +10,7 @@ use std::env;
 use super::{
     Edit,
     freedoms::{FREEDOMS, Freedom},
-    game::{Act, BTC, COINS, Funder, Game, Move, OFFERS, OWN, PRICE_SAT, Reach, SELLERS, Setup},
+    game::{Act, BTC, COINS, Funder, Game, Move, OFFERS, OWN, PRICE_SAT, Race, Reach, SELLERS, Setup},
     seeds::{Dice, search, setting},
     trial::Verdict,
 };
@@ -36,6 +36,10 @@ fn a_thief_costs_at_most_the_bound() {
     ];
     search(14, least, |seed| {
         let mut game = Thief::play(seed);
+        // Few plans come to a race by themselves.
+        if seed.is_multiple_of(3) {
+            game.play(Move::Race(Race::Change(1, Edit::Give(0), Reach::Both)));
+        }
         let verdict = judge_with_stops(&mut game, seed)?;
         let accepted = game.history.iter().filter(|(_, done)| done.is_ok()).count();
         let promised = game.trial.judge.receipts.values().sum::<u64>() as usize;

@@ -15,9 +15,10 @@ use holdfast_proto::signer::v1::Loss;
 use super::judge::Judge;
 use crate::thefts::{
     bound::BTC,
+    places::{ordered, set_places, with_places},
     script::deposit,
     wallet::stranger,
-    world::{Live, World},
+    world::{Live, THEIRS, World},
 };
 
 pub struct Trial {
@@ -186,4 +187,36 @@ pub fn to_reserve(world: &World, salt: u8, (coins, sat): (usize, u64)) -> Transa
 
 pub fn shown(world: &World) -> Loss {
     world.status().loss.unwrap()
+}
+
+/// A pass stands for a hole in the rules here, because no purse counts what it pays.
+#[test]
+fn the_judge_sees_a_small_leak_beside_a_large_closing_cost() {
+    let mut world = World::new(Some(0));
+    world.rules.max_daily_loss_sat = Some(BTC);
+    set_places(&mut world, 32);
+    let of = ordered(&mut world, 128, BTC);
+    let trial = Trial::begin(&world, BTC);
+    let refused = world.update(of, THEIRS, |terms| terms.gives(1_000));
+    world.pass("balance", refused);
+    world.update(of, THEIRS, |terms| terms.gives(1_000)).unwrap();
+    world.publish(of, THEIRS, 1).unwrap();
+    assert_eq!(exceeded(world, trial), [None, None, Some(1_000), Some(1_000), None]);
+}
+
+#[test]
+fn the_judge_sees_fees_that_the_signer_has_not_counted() {
+    let mut world = with_places(1);
+    let coin = deposit(&world.keys, 1, BTC);
+    let trial = Trial::begin(&world, BTC);
+    let burning = world.cold_spend(&coin, deposit(&world.keys, 1, BTC / 2).output);
+    world.mine(vec![coin, burning]);
+    assert_eq!(exceeded(world, trial), [Some(BTC / 2), Some(BTC / 2), None, None, None]);
+}
+
+/// Returns the amount of each check that fails.
+fn exceeded(world: World, mut trial: Trial) -> [Option<u64>; 5] {
+    let mut live = Live::new(world);
+    trial.outwait(&mut live);
+    trial.verdict(&mut live).checks.map(|(_, sat, most_sat)| (sat > most_sat).then_some(sat))
 }

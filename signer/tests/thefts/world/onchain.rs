@@ -208,10 +208,8 @@ impl World {
         let payment = payment_of(htlc);
         let is_owner = (by == Spender::Node) == (side == OURS);
         let preimage = (htlc.offered != is_owner).then_some(PaymentPreimage([payment; 32]));
-        let peer = &self.channels[of].channel.theirs.holder_pubkeys;
-        let is_mirrored = self.channels.iter().any(|open| open.channel.ours.holder_pubkeys == *peer);
-        if preimage.is_some() && payment == PROBE || by != Spender::Node && is_mirrored {
-            return Err(Error::misuse("claim", "needs a probe's preimage, or a key of ours"));
+        if preimage.is_some() && payment == PROBE {
+            return Err(Error::misuse("claim", "needs a probe's preimage"));
         }
         let transaction = match is_owner {
             true => self.second_level(of, (side, number), htlc, preimage)?,
