@@ -33,6 +33,11 @@ const EXCEPTIONS: &[(&str, May, &str)] = &[
     ("hops.chan_id", May::BeEmpty, "the node records a payment's routes a moment after its success"),
     ("bytes_recv bytes_sent ping_time", May::BeEmpty, "the fronts hold the connections, and do not report these"),
     ("flap_count last_flap_ns", May::BeEmpty, "the node keeps no history of connections"),
+    ("graph_cache_status", May::BeEmpty, "it describes a cache of LND's database"),
+    ("commitments", May::BeEmpty, "LDK does not report the commitments that could close a channel"),
+    ("resolutions", May::BeEmpty, "the node books the claims of a closed channel in its ledger instead"),
+    ("failure.height", May::BeEmpty, "the node stores only a failure's code and source"),
+    ("peers.errors", May::BeEmpty, "the node only logs a peer's errors"),
     ("features", May::Differ, "each implementation has its own"),
     ("lifetime uptime", May::Differ, "they are 0 in a channel's first second"),
     (
