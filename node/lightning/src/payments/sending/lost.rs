@@ -85,12 +85,8 @@ impl Sending {
         });
         let advance = |locked: &CommitLock<'_>| {
             let Some(entry) = self.accepted.get(&id).filter(|entry| entry.record.may_be_paid) else { return };
-            // The lost payment may have been for a smaller invoice with the same hash.
-            let is_short = matches!(entry.record.stage, Stage::Unapproved { .. })
-                && outcome.state() == OrderState::CarriedOut
-                && outcome.paid_msat < entry.record.amount_msat;
             if let Some(preimage) = proof(&outcome)
-                && !is_short
+                && !is_short(&entry.record, &outcome)
             {
                 let paid_msat = (outcome.state() == OrderState::CarriedOut).then_some(outcome.paid_msat);
                 self.end_as_paid(locked, id, &entry.record, preimage, paid_msat);
@@ -115,8 +111,11 @@ impl Sending {
             if hash_of(id, &record).is_some_and(|hash| hash != PaymentHash::from(preimage).0) {
                 return Err(Error::misuse("preimage", "does not match the payment's hash"));
             }
-        } else if matches!(self.final_outcome(id, &record).await?.state(), OrderState::InUse | OrderState::CarriedOut) {
-            return Err(Error::misuse("payment_id", "is paid or still in flight: wait until the node ends it"));
+        } else {
+            let outcome = self.final_outcome(id, &record).await?;
+            if matches!(outcome.state(), OrderState::InUse | OrderState::CarriedOut) && !is_short(&record, &outcome) {
+                return Err(Error::misuse("payment_id", "is paid or still in flight: wait until the node ends it"));
+            }
         }
         let decide = |locked: &CommitLock<'_>| {
             self.calls.must_run()?;
@@ -232,6 +231,13 @@ fn hash_of(id: [u8; 32], record: &Record) -> Option<[u8; 32]> {
         Job::Routed(_) => Some(id),
         Job::RequestInvoice { .. } | Job::AwaitInvoice => None,
     }
+}
+
+/// Whether the lost payment was for a smaller invoice with the same hash.
+fn is_short(record: &Record, outcome: &OrderOutcome) -> bool {
+    matches!(record.stage, Stage::Unapproved { .. })
+        && outcome.state() == OrderState::CarriedOut
+        && outcome.paid_msat < record.amount_msat
 }
 
 fn may_have_paid(outcome: &OrderOutcome) -> bool {
