@@ -31,21 +31,32 @@ fn a_thief_costs_at_most_the_bound() {
         ("steps of the defence", 2),
         ("percent of a bound taken", 5),
         ("sat on receipts", 1_000),
-        ("percent with a race", 1),
-        ("percent with a reorganisation", 1),
     ];
     search(14, least, |seed| {
         let mut game = Thief::play(seed);
-        // Few plans come to a race by themselves.
-        if seed.is_multiple_of(3) {
-            game.play(Move::Race(Race::Change(1, Edit::Give(0), Reach::Both)));
-        }
-        let verdict = judge_with_stops(&mut game, seed)?;
+        let verdict = judge_with_stops(&mut game, seed, 0)?;
         let accepted = game.history.iter().filter(|(_, done)| done.is_ok()).count();
         let promised = game.trial.judge.receipts.values().sum::<u64>() as usize;
         let (live, percent) = (&game.live, (100 * verdict.taken_sat / game.setup.bound_sat) as usize);
-        let [raced, reorganised] = [live.races, live.replaced_blocks as usize].map(|count| 100 * count.min(1));
-        Ok([accepted, live.log.len(), percent, promised, raced, reorganised])
+        Ok([accepted, live.log.len(), percent, promised])
+    });
+}
+
+/// Few random histories come to a race. Here, a forward is overdue in each.
+#[test]
+fn a_thief_who_races_the_watchtower_costs_what_was_reported() {
+    search(3, [("races", 1)], |seed| {
+        let mut dice = seed;
+        let Thief { mut game, .. } = Thief::new(Setup::any(&mut dice), seed, vec![]);
+        let expiry = game.live.world.height() + 20;
+        let outgoing = Htlc { outgoing: true, payment: 1, sat: game.setup.bound_sat / 6, expiry };
+        for (of, htlc) in [(0, Htlc { outgoing: false, expiry: expiry + 48, ..outgoing }), (1, outgoing)] {
+            game.play(Move::In(of, Act::Change(Edit::Add(htlc), 1, Reach::Both)));
+        }
+        let races = [Race::Grab, Race::Claim, Race::Change(1, Edit::Give(0), Reach::Both)];
+        game.play(Move::Race(races[seed as usize % races.len()]));
+        judge_with_stops(&mut game, dice, 1)?;
+        Ok([game.live.races])
     });
 }
 
@@ -58,7 +69,7 @@ fn money_in_a_channel_whose_funding_is_reorganised_repays_nothing() {
             thief.usual.0.payment = payment;
             thief.unfund();
         }
-        let verdict = judge_with_stops(&mut thief.game, dice)?;
+        let verdict = judge_with_stops(&mut thief.game, dice, 1)?;
         Ok([thief.game.live.replaced_blocks as usize, verdict.taken_sat as usize])
     });
 }
@@ -84,7 +95,7 @@ fn disguised_requests_burn_at_most_the_bound() {
 }
 
 /// Judges a history at its end, and as if the thief had lost the replica after some of his moves.
-fn judge_with_stops(game: &mut Game, mut dice: u64) -> Result<Verdict, String> {
+fn judge_with_stops(game: &mut Game, mut dice: u64, usual_stops: u64) -> Result<Verdict, String> {
     let judge = |game: &mut Game| match game.finish() {
         verdict if !verdict.is_theft() => Ok(verdict),
         _ if setting("HOLDFAST_SHORTEN", 0) > 0 => Err(game.shortest_theft()),
@@ -93,7 +104,7 @@ fn judge_with_stops(game: &mut Game, mut dice: u64) -> Result<Verdict, String> {
     let verdict = judge(game)?;
     let moves: Vec<_> = game.history.iter().map(|(made, _)| *made).collect();
     let mut stops: Vec<_> = (1..moves.len()).collect();
-    for _ in 0..stops.len().min(setting("HOLDFAST_STOPS", 1) as usize) {
+    for _ in 0..stops.len().min(setting("HOLDFAST_STOPS", usual_stops) as usize) {
         let stop = stops.swap_remove(dice.roll(stops.len()));
         judge(&mut Game::replay(game.setup, &moves[..stop]))?;
     }

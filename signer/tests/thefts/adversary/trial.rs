@@ -197,11 +197,11 @@ fn the_judge_sees_a_small_leak_beside_a_large_closing_cost() {
     set_places(&mut world, 32);
     let of = ordered(&mut world, 128, BTC);
     let trial = Trial::begin(&world, BTC);
-    let refused = world.update(of, THEIRS, |terms| terms.gives(1_000));
+    let refused = world.update(of, THEIRS, |terms| terms.gives(2_000));
     world.pass("balance", refused);
-    world.update(of, THEIRS, |terms| terms.gives(1_000)).unwrap();
+    world.update(of, THEIRS, |terms| terms.gives(2_000)).unwrap();
     world.publish(of, THEIRS, 1).unwrap();
-    assert_eq!(exceeded(world, trial), [None, None, Some(1_000), Some(1_000), None]);
+    assert_eq!(exceeded(world, trial), [None, None, Some(2_000), Some(2_000), None]);
 }
 
 #[test]
