@@ -202,7 +202,8 @@ impl Replica {
     pub fn run(self: &Arc<Self>) -> BoxFuture<'static, Result<HandedOver, ReplicaError>> {
         let this = self.clone();
         progress::set_loading(true);
-        Box::pin(progress::watched("a takeover or handover", async move { this.stand_by_and_lead().await }))
+        let work = progress::patiently(async move { this.stand_by_and_lead().await });
+        Box::pin(progress::watched("a takeover or handover", work))
     }
 
     async fn stand_by_and_lead(self: &Arc<Self>) -> Result<HandedOver, ReplicaError> {

@@ -2,11 +2,12 @@
 //!
 //! Each loop or job that payments depend on is a [`Duty`], and gives a sign of progress at least once a second. A
 //! watchdog thread calls [`check`] four times a second. For example, two threads deadlock inside LDK, and the commit loop
-//! waits behind them. Five seconds later, `check` reports a [`Hang`].
+//! waits behind them. Five seconds later, `check` reports a [`Hang`]. It does the same if the loop awaits something that
+//! never comes.
 //!
 //! A new process mends neither an outage nor a slow machine, so these are no hangs (P7):
 //!
-//! - A task awaits something. Only a blocked thread counts, so each `await` needs a deadline of its own.
+//! - A task waits [`patiently`] for work, or for another part.
 //! - A thread waits for another part ([`waiting`], [`excuse`]) or for a disk. Any other may be waiting for its locks.
 //! - The whole process stands still. The watchdog counts its own checks, not the time.
 //! - A thread computes, or waits for a processor. That looks like an endless loop, so it may last only a minute.
@@ -18,7 +19,7 @@ mod threads;
 
 use std::{
     future::poll_fn,
-    pin::{Pin, pin},
+    pin::pin,
     sync::{
         LazyLock, Mutex, MutexGuard, PoisonError,
         mpsc::{Receiver, RecvTimeoutError},
@@ -54,19 +55,6 @@ impl Duty {
     pub fn beat(&self) {
         duties().beat(self.0);
     }
-
-    /// `work` is boxed, because this future would otherwise have room for two copies of it.
-    async fn run<F: Future>(self, mut work: Pin<Box<F>>) -> F::Output {
-        let mut timer = pin!(sleep(BEAT_INTERVAL));
-        let beating = poll_fn(|context| {
-            beat();
-            while timer.as_mut().poll(context).is_ready() {
-                timer.set(sleep(BEAT_INTERVAL));
-            }
-            work.as_mut().poll(context)
-        });
-        CURRENT.scope(self, beating).await
-    }
 }
 
 impl Drop for Duty {
@@ -75,9 +63,27 @@ impl Drop for Duty {
     }
 }
 
-/// Runs `work` as a duty that makes progress whenever it is polled. A loop that may never yield must call [`beat`].
+/// Runs `work` as a duty that must call [`beat`] at least once a second, except while it waits [`patiently`].
 pub fn watched<F: Future>(name: &'static str, work: F) -> impl Future<Output = F::Output> {
-    Duty::begin(name).run(Box::pin(work))
+    CURRENT.scope(Duty::begin(name), Box::pin(work))
+}
+
+/// Beats for the caller's duty while `wait` is pending, unless its thread blocks. The watchdog never ends such a wait, so a
+/// call to another part needs a deadline of its own.
+pub fn patiently<F: Future>(wait: F) -> impl Future<Output = F::Output> {
+    // Boxed, because the result would otherwise have room for two copies of it.
+    let mut wait = Box::pin(wait);
+    async move {
+        let mut timer = pin!(sleep(BEAT_INTERVAL));
+        let beating = poll_fn(|context| {
+            beat();
+            while timer.as_mut().poll(context).is_ready() {
+                timer.set(sleep(BEAT_INTERVAL));
+            }
+            wait.as_mut().poll(context)
+        });
+        beating.await
+    }
 }
 
 /// Runs a blocking loop as a duty. The loop must call [`beat`] or [`recv`].
@@ -104,7 +110,7 @@ pub fn recv<T>(messages: &Receiver<T>) -> Option<T> {
 /// Runs a call to another part, for which some thread blocks. Until it ends, only such calls must make progress.
 pub fn waiting<F: Future>(name: &'static str, call: F) -> impl Future<Output = F::Output> {
     let id = duties().add(name, Kind::Call);
-    Duty(id).run(Box::pin(call))
+    CURRENT.scope(Duty(id), patiently(call))
 }
 
 /// Treats the pause between two attempts like a call to another part.
@@ -158,4 +164,36 @@ pub fn is_late() -> bool {
 fn duties() -> MutexGuard<'static, Duties> {
     // No change can panic halfway.
     DUTIES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::sync::oneshot;
+
+    use super::{threads::Activity, *};
+
+    async fn hang_within(checks: u32) -> Option<&'static str> {
+        for _ in 0..checks {
+            sleep(CHECK_INTERVAL).await;
+            duties().check(Some(Activity::Asleep), Instant::now());
+            if let Some(hang) = hang() {
+                return Some(hang.name);
+            }
+        }
+        None
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn p7_p10_a_task_that_awaits_for_ever_hangs_unless_it_waits_for_another_part() {
+        let (answer, answered) = oneshot::channel::<()>();
+        tokio::spawn(watched("the loop", async {
+            patiently(answered).await.unwrap();
+            pending::<()>().await;
+        }));
+        assert_eq!(hang_within(4 * 600).await, None);
+        answer.send(()).unwrap();
+        assert_eq!(hang_within(4 * 6).await, Some("the loop"));
+    }
 }

@@ -257,7 +257,7 @@ impl<M: Machine + 'static> Committer<M> {
         thread::spawn(move || progress::watched_blocking("the commit loop", || this.acknowledge_all(&released)));
         let mut began = Instant::now();
         loop {
-            let _ = tokio::time::timeout(MAX_PAUSE, self.queue.woken()).await;
+            let _ = progress::patiently(tokio::time::timeout(MAX_PAUSE, self.queue.woken())).await;
             self.queue.linger(began.into()).await;
             began = Instant::now();
             progress::beat();
@@ -265,7 +265,8 @@ impl<M: Machine + 'static> Committer<M> {
             let snapshots = std::mem::take(&mut taken.snapshots);
             let next = began + pace(taken.changes, began.elapsed());
             if !taken.batch.is_empty()
-                && let Err(error) = store.commit(&taken.batch).instrument(trace::write(&taken.updates.span)).await
+                && let Err(error) =
+                    progress::patiently(store.commit(&taken.batch)).instrument(trace::write(&taken.updates.span)).await
             {
                 on_fatal(&error);
                 return error;
@@ -273,7 +274,7 @@ impl<M: Machine + 'static> Committer<M> {
             // Fails only after a panic, which ends the process.
             let _ = durable.send(self.release(taken));
             for snapshot in snapshots {
-                store.compact(snapshot).await;
+                progress::patiently(store.compact(snapshot)).await;
             }
             // Even a timer that is due waits for the next millisecond.
             if Instant::now() < next {

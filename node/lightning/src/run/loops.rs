@@ -171,8 +171,7 @@ async fn resume_withdrawals(node: Arc<LightningNode>) {
 /// Sends messages that a commit has released.
 async fn send_messages(node: Arc<LightningNode>, ready: Arc<Notify>) {
     loop {
-        ready.notified().await;
-        holdfast_ops::progress::beat();
+        holdfast_ops::progress::patiently(ready.notified()).await;
         block_in_place(|| node.calls.queue().followed().in_scope(|| node.hub().flush()));
     }
 }

@@ -6,7 +6,7 @@ use holdfast_ops::progress;
 use tokio::{runtime::Handle, sync::oneshot, task::block_in_place};
 
 /// Runs `work` until it ends. Dropping this stops it at its next `await`, and waits for that. The watchdog
-/// watches it, so each pass of its loop must call [`progress::beat`].
+/// watches it, so its loop must call [`progress::beat`] each second, or wait [`progress::patiently`].
 pub async fn on_own_thread(name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
     let (runtime, (mut running, ended)) = (Handle::current(), oneshot::channel());
     let until_dropped = async move {
