@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    os::unix::net::UnixDatagram,
     process::{Command, Stdio},
 };
 
@@ -68,6 +69,16 @@ fn operators_read_the_journal_and_renew_the_certificate_while_the_signer_runs() 
     assert_ne!(certificate(), before);
     ok(machine.at_signer(&["signer", "limits", "show"]));
     assert_eq!(ok(machine.call("show", &["log"])).matches("signer is up").count(), 1);
+}
+
+#[test]
+fn p10_a_signer_that_reports_a_hang_is_started_again() {
+    let site = Site::new();
+    let (machine, node_id) = site.node("one");
+    UnixDatagram::unbound().unwrap().send_to(b"WATCHDOG=trigger\n", site.path("one/scratch/notify")).unwrap();
+    until("the second start", || (machine.console().matches("signer is up").count() == 2).then_some(()));
+    assert!(machine.console().contains("the signer hangs"));
+    assert_eq!(machine.running_node(), node_id);
 }
 
 #[test]
