@@ -301,17 +301,18 @@ impl Replica {
             tracing::warn!(why, "cannot record the phases of the takeover");
         }
 
-        let answer = tokio::select! {
+        let (answer, patience) = tokio::select! {
             lost = leadership.lost() => end(&lost),
             ended = tasks.join_next() => end(&format!("a background task of the node has ended: {ended:?}")),
-            Some(answer) = handovers.recv() => Some(answer),
+            Some(answer) = handovers.recv() => (Some(answer), DRAIN),
             why = self.until_a_standby_is_fitter() => {
                 tracing::warn!("{why}");
-                None
+                // Without a front, no HTLC can end.
+                (None, if why == step_down::Lack::Front { Duration::ZERO } else { DRAIN })
             }
         };
         tracing::info!(term, "handing over");
-        node.drain(DRAIN).await;
+        node.drain(patience).await;
         *self.role.write().unwrap_or_else(PoisonError::into_inner) = Role::StandingBy;
         tasks.shutdown().await;
         // Cannot fail: until now, the thread could end only together with the process.

@@ -16,6 +16,9 @@ use super::{AbortOnDrop, Replica, end};
 const PACE: Duration = Duration::from_secs(1);
 /// For how many rounds a standby must be fitter. Replicas notice the end of a common outage at different moments.
 const FITTER_ROUNDS: u32 = 8;
+/// Fewer rounds suffice if a standby has reached a signer ever since the leader lost them, because then no common outage is
+/// ending. The leader needs up to five seconds to notice the loss, and P10 must leave time for the takeover.
+const CUT_OFF_ROUNDS: u32 = 5;
 /// One chain is ahead of another if it is this much higher. One block may just be on its way.
 const AHEAD: u32 = 2;
 
@@ -49,18 +52,14 @@ impl Replica {
     }
 
     async fn lasting_lack(&self) -> Lack {
-        let (reader, mut rounds) = (PgReader::of_primary(self.config.postgres.clone()), 0u32);
+        let reader = PgReader::of_primary(self.config.postgres.clone());
+        let mut rounds = Rounds::default();
         loop {
             sleep(PACE).await;
-            let Ok(Some(theirs)) = reader.candidates().await else {
-                // A standby leaves the queue for a moment every few seconds.
-                rounds = rounds.saturating_sub(1);
-                continue;
-            };
+            let theirs = reader.candidates().await.ok().flatten();
             let height = self.chain_trouble().map_or_else(|| Ok(self.bitcoind.known_height().unwrap_or(0)), Err);
-            let lack = lack(Own { height, signer_trouble: self.signer_trouble(), has_front: self.has_front() }, theirs);
-            rounds = if lack.is_some() { rounds + 1 } else { 0 };
-            if let Some(lack) = lack.filter(|_| rounds >= FITTER_ROUNDS) {
+            let own = Own { height, signer_trouble: self.signer_trouble(), has_front: self.has_front() };
+            if let Some(lack) = rounds.count(own, theirs) {
                 return lack;
             }
         }
@@ -81,6 +80,32 @@ impl Replica {
         // Fronts wait for a leader that is still starting.
         let Some(node) = self.node() else { return true };
         self.front_calls.are_recent() || node.hub().fronts().iter().any(|front| front.state != FrontState::Cut)
+    }
+}
+
+/// For how many rounds in a row a standby has been fitter, and the leader has had no signer.
+#[derive(Default)]
+struct Rounds {
+    fitter: u32,
+    without_signer: u32,
+}
+
+impl Rounds {
+    /// Counts one round, and returns the leader's lack once it has lasted long enough.
+    fn count(&mut self, own: Own, theirs: Option<Reach>) -> Option<Lack> {
+        self.without_signer = if own.signer_trouble.is_some() { self.without_signer + 1 } else { 0 };
+        let Some(theirs) = theirs else {
+            // A standby leaves the queue for a moment every few seconds.
+            self.fitter = self.fitter.saturating_sub(1);
+            return None;
+        };
+        let lack = lack(own, theirs);
+        self.fitter = if lack.is_some() { self.fitter + 1 } else { 0 };
+        let needed = match lack {
+            Some(Lack::Signer(_)) if self.fitter == self.without_signer => CUT_OFF_ROUNDS,
+            _ => FITTER_ROUNDS,
+        };
+        if self.fitter >= needed { lack } else { None }
     }
 }
 
@@ -114,6 +139,20 @@ impl fmt::Display for Lack {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn p7_p10_a_leader_without_signers_waits_longer_after_an_outage_that_the_standby_has_shared() {
+        let own = || Own { height: Ok(100), signer_trouble: Some(String::new()), has_front: true };
+        let standby = |and_signer| Some(Reach { chain: Some(100), and_signer, and_front: None });
+        let steps_down_after = |earlier: &[Option<Reach>]| {
+            let mut rounds = Rounds::default();
+            assert!(earlier.iter().all(|theirs| rounds.count(own(), *theirs).is_none()));
+            (1..100).find(|_| rounds.count(own(), standby(Some(100))).is_some())
+        };
+        assert_eq!(steps_down_after(&[]), Some(5));
+        assert_eq!(steps_down_after(&[standby(None); 600]), Some(8));
+        assert_eq!(steps_down_after(&[None]), Some(8), "Postgres was unavailable too");
+    }
 
     #[test]
     fn a_leader_steps_down_only_for_a_standby_that_has_what_it_lacks_and_keeps_up() {
