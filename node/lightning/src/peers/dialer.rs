@@ -23,6 +23,10 @@ use crate::{
 
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
+/// Dials also fail through our own faults, such as a frozen front or an outage of the signers, and payments must resume soon
+/// after the repair (P10). So the pauses stay short for this many dials, which take about five minutes.
+const EARLY_DIALS: u32 = 80;
+const LONGEST_EARLY_RETRY: Duration = Duration::from_secs(5);
 /// A shorter connection does not count: a peer that hangs up at once is dialed less and less often.
 const STEADY: Duration = Duration::from_secs(10);
 /// How often the dialer looks for broken connections.
@@ -368,7 +372,8 @@ fn turns(channels: impl Iterator<Item = (PublicKey, u64)>) -> Vec<(PublicKey, Du
 /// The pause doubles with each dial, up to the longest one, and is then shortened by up to half. `chance` (0 to 1) says
 /// by how much, so that peers that disconnected together are not always dialed together.
 fn pause_after(dials: u32, chance: f64) -> Duration {
-    let longest = FIRST_RETRY.saturating_mul(1 << dials.min(16)).min(LONGEST_RETRY);
+    let limit = if dials < EARLY_DIALS { LONGEST_EARLY_RETRY } else { LONGEST_RETRY };
+    let longest = FIRST_RETRY.saturating_mul(1 << dials.min(16)).min(limit);
     longest.mul_f64(1.0 - chance / 2.0)
 }
 
@@ -429,12 +434,13 @@ mod tests {
     fn pauses_grow_up_to_a_limit() {
         assert_eq!(pause_after(0, 0.0), FIRST_RETRY);
         assert_eq!(pause_after(1, 0.0), FIRST_RETRY * 2);
-        assert_eq!(pause_after(40, 0.0), LONGEST_RETRY);
+        assert_eq!(pause_after(EARLY_DIALS - 1, 0.0), LONGEST_EARLY_RETRY);
+        assert_eq!(pause_after(EARLY_DIALS, 0.0), LONGEST_RETRY);
     }
 
     #[test]
     fn chance_shortens_a_pause_by_up_to_a_half() {
-        assert_eq!(pause_after(40, 1.0), LONGEST_RETRY / 2);
+        assert_eq!(pause_after(EARLY_DIALS, 1.0), LONGEST_RETRY / 2);
         assert_eq!(pause_after(0, 0.5), FIRST_RETRY.mul_f64(0.75));
         let drawn: Vec<f64> = (0..50).map(|_| chance()).collect();
         assert!(drawn.iter().all(|chance| (0.0..=1.0).contains(chance)));
