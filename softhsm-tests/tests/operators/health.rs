@@ -46,12 +46,18 @@ async fn p10_missing_fronts_are_reported_and_keep_the_leader_in_its_load_balance
     front.start().await?;
     assert!(!web::get(&health, "/readyz").await?.body.contains("front-none"));
     finds(&scene, "standby-fronts", &["risk"]).await?;
-    drill_fails_with(&scene, "no front reaches it").await?;
+    drill_passes(&scene).await?;
+    let report = scene.ok(&["drill"]).to_string();
+    assert!(report.contains("no front reaches"), "{report}");
+    assert!(!standby.leads().await?);
 
     add_to_configuration(standby.configuration(), "[doctor.acknowledged]\nstandby-fronts = 'a load balancer'\n")?;
     standby.kill()?;
     standby.start().await?;
-    drill_fails_with(&scene, "").await
+    drill_passes(&scene).await?;
+    let report = scene.ok(&["drill", "--keep-leader"]).to_string();
+    assert!(!report.contains("no front reaches"), "{report}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,9 +144,9 @@ async fn finds(scene: &Scene, check: &str, severities: &[&str]) -> Result<()> {
     scene.wait_for(&format!("{check} to be {severities:?}"), PATIENCE, is_found).await
 }
 
-async fn drill_fails_with(scene: &Scene, details: &str) -> Result<()> {
-    let is_so = async || failed_steps(scene).map(|failed| Probe::when(failed == details, (), || failed.clone()));
-    scene.wait_for(&format!("the drill's failures to be {details:?}"), PATIENCE, is_so).await
+async fn drill_passes(scene: &Scene) -> Result<()> {
+    let is_so = async || failed_steps(scene).map(|failed| Probe::when(failed.is_empty(), (), || failed.clone()));
+    scene.wait_for("the drill to pass", PATIENCE, is_so).await
 }
 
 fn failed_steps(scene: &Scene) -> Result<String> {

@@ -8,8 +8,6 @@ use holdfast_proto::node::v1::{
     FindingSeverity::{Outage, Risk},
 };
 
-pub(super) const NO_CALLS: &str = "no front reaches it";
-
 /// `serving` has the leader's fronts, and when their certificates expire.
 pub(super) fn judge(serving: &[(String, Option<SystemTime>)], now: SystemTime) -> Vec<Finding> {
     let count = match serving {

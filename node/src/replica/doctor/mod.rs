@@ -169,16 +169,12 @@ impl Replica {
             if self.config.fronts.listen.is_some() {
                 findings.extend(fronts::judge(&node.hub().serving_fronts(), now));
             }
-        } else if self.misses_front_calls() {
-            findings.push(fronts::UNREACHED.found(&us, fronts::NO_CALLS));
+        } else if self.config.fronts.listen.is_some() && !self.front_calls.are_recent() {
+            findings.push(fronts::UNREACHED.found(&us, "no front reaches it"));
         }
         doctor::acknowledge(&mut findings, &self.config.doctor.acknowledged);
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         findings
-    }
-
-    fn misses_front_calls(&self) -> bool {
-        self.config.fronts.listen.is_some() && !self.front_calls.are_recent()
     }
 
     /// `None` on a standby.
@@ -235,12 +231,7 @@ impl Replica {
             return Err(Problem::Outage("no server of Postgres lets it write".into()));
         }
         let copy = self.health.lock().unwrap_or_else(PoisonError::into_inner).copy.clone();
-        copy.ok_or_else(|| Problem::Outage("it has not read the node yet".into()))?.map_err(Problem::Fault)?;
-        // Behind a load balancer, fronts call only the leader. Only the operator can tell that from a fault.
-        if self.misses_front_calls() && !self.config.doctor.acknowledged.contains_key(fronts::UNREACHED.name) {
-            return Err(Problem::Outage(fronts::NO_CALLS.into()));
-        }
-        Ok(())
+        copy.ok_or_else(|| Problem::Outage("it has not read the node yet".into()))?.map_err(Problem::Fault)
     }
 
     /// `None` on a standby.

@@ -4,7 +4,11 @@ use std::time::{Duration, Instant};
 
 use holdfast_proto::node::v1;
 
-use super::{Report, rehearsals::diagnose, until};
+use super::{
+    Report,
+    rehearsals::{diagnose, lacks_fronts},
+    until,
+};
 use crate::cluster::{Call, Client, Cluster};
 
 /// For a takeover, for peers to reconnect, and for the service manager to start the old leader again.
@@ -84,6 +88,7 @@ async fn standbys(cluster: &Cluster) -> Result<usize, String> {
         if seen.answer.is_ok_and(|answer| !answer.leader.leading)
             && let Ok(answer) = diagnose(cluster, &seen.endpoint).await
             && answer.rehearsals.iter().any(|it| it.name == "standby" && it.problem.is_empty())
+            && !lacks_fronts(&answer)
         {
             names.insert(answer.replica);
         }

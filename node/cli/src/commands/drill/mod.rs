@@ -49,7 +49,7 @@ impl Drill {
         for endpoint in signers.endpoints() {
             rehearsals::of_signer(&signers, endpoint, &node_id, &mut report).await;
         }
-        rehearsals::of_replicas(&cluster, &mut report).await?;
+        let unreached = rehearsals::of_replicas(&cluster, &mut report).await?;
         if let Some(file) = &self.channel_backup {
             let began = Instant::now();
             let result = match super::doctor::check_backup(&cluster, file).await {
@@ -60,7 +60,10 @@ impl Drill {
         } else {
             report.skip("channel-backup", "pass --channel-backup FILE");
         }
-        if self.keep_leader {
+        if !unreached.is_empty() {
+            let remedy = "check the fronts' endpoints or, behind a load balancer, accept the risk standby-fronts";
+            report.skip("handover", &format!("no front reaches {}: {remedy}", unreached.join(", ")));
+        } else if self.keep_leader {
             report.skip("handover", "--keep-leader was given");
         } else if report.count(Outcome::Failed) > 0 {
             report.skip("handover", "mend the failed steps first: the next leader might not start");

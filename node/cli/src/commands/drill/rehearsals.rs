@@ -66,7 +66,9 @@ pub async fn of_signer(signers: &Signers, endpoint: &str, node_id: &str, report:
     }
 }
 
-pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<(), Failure> {
+/// Returns the names of the standbys that no front reaches.
+pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<Vec<String>, Failure> {
+    let mut unreached = Vec::new();
     let (mut seen, mut outages) = (Vec::new(), std::collections::BTreeSet::new());
     for replica in cluster.look(false).await? {
         let began = Instant::now();
@@ -84,6 +86,9 @@ pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<(), F
                         report.add("doctor", &outage.subject, began, Err(outage.finding.clone()));
                     }
                 }
+                if lacks_fronts(&answer) {
+                    unreached.push(answer.replica.clone());
+                }
                 seen.push(answer.replica);
             }
             Err(why) => report.add("replica", &format!("replica {}", replica.endpoint), began, Err(why)),
@@ -92,7 +97,13 @@ pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<(), F
     if report.steps.iter().all(|step| step.name != "standby") {
         report.skip("standby", "there is none among the endpoints");
     }
-    Ok(())
+    Ok(unreached)
+}
+
+/// Whether a handover to this standby might leave the node without peers. That fails no step, because a load balancer sends
+/// fronts only to the leader. Only the operator can tell this from a fault, and does so by accepting the risk.
+pub fn lacks_fronts(answer: &DiagnoseResponse) -> bool {
+    answer.findings.iter().any(|found| found.check == "standby-fronts" && found.severity() == FindingSeverity::Risk)
 }
 
 pub async fn diagnose(cluster: &Cluster, endpoint: &str) -> Result<DiagnoseResponse, String> {
