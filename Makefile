@@ -28,7 +28,7 @@
 #   make mutants    puts mistakes into the kernel of the loss bound, which its tests must notice
 #   make liveness  a hostile peer beside an honest customer, then extreme values for Postgres; MINUTES=60 and a sixth more, SEED=n, THREADS=n
 #   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
-#   make crashes  random crashes of the leader for SEEDS=1000
+#   make crashes  random crashes of the leader, and lost commits, for SEEDS=1000
 #   make upgrade-test FROM=commit  upgrade that release under load, and roll it back; PROGRAMS=folder if it is built already
 #   make histories  random payments, closes and takeovers, judged by bitcoind and the peers; MINUTES=60, SEED=n
 #   make recoveries  each combination of a lost database, guard, token and channel list, judged by bitcoind; ONLY=3,5
@@ -148,7 +148,7 @@ fuzz: system-fuzz
 	$(SCRIPTS)/fuzz.sh '$(or $(MINUTES),10)' '$(ONLY)'
 
 crashes: system-build
-	HOLDFAST_CRASH_SEEDS=$(or $(SEEDS),1000) $(CARGO) test --workspace --test crash p2_no_crash_closes
+	HOLDFAST_CRASH_SEEDS=$(or $(SEEDS),1000) $(CARGO) test --workspace --test crash -- p2_no_crash_closes losses::
 
 .PHONY: liveness quarantine-test
 liveness: system-demo
@@ -196,7 +196,7 @@ bench-coins: system-build
 
 chaos: system-test bitcoind patroni build
 	HOLDFAST_CHAOS_SEED=$(or $(SEED),2) HOLDFAST_CHAOS_MINUTES=$(or $(MINUTES),60) HOLDFAST_CHAOS_ONLY="$(ONLY)" \
-		$(DEPLOYMENTS) --nocapture chaos::
+		$(DEPLOYMENTS) --nocapture --test-threads 1 chaos::
 
 .PHONY: day-test
 day-test: system-test bitcoind build

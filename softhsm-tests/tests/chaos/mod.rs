@@ -1,11 +1,14 @@
 //! Random faults in all parts of a whole deployment, under payments and with the default limits. A judge then checks the
 //! books, and that payments went on. Without the minutes that `make chaos` sets, it plays a few fixed faults.
 
+mod client;
+mod exchange;
 mod faults;
 mod finals;
 mod health;
 mod history;
 mod judge;
+mod losses;
 mod page;
 mod plants;
 mod run;

@@ -11,6 +11,8 @@ pub struct Figures {
     pub settled: u64,
     pub failed: u64,
     pub lost_before_commit: u64,
+    /// How often an operator has accepted that commits were lost.
+    pub losses_accepted: u64,
     pub channels: u64,
     pub cooperative: u64,
     pub cooperative_seen_on_chain: u64,
@@ -48,6 +50,7 @@ impl Figures {
         self.settled += other.settled;
         self.failed += other.failed;
         self.lost_before_commit += other.lost_before_commit;
+        self.losses_accepted += other.losses_accepted;
         self.channels += other.channels;
         self.cooperative += other.cooperative;
         self.cooperative_seen_on_chain += other.cooperative_seen_on_chain;

@@ -8,6 +8,8 @@
 mod bitcoind;
 mod chain;
 mod check;
+#[path = "../../../../softhsm-tests/tests/chaos/client.rs"]
+mod client;
 mod commits;
 mod figures;
 mod fronts;
@@ -116,7 +118,7 @@ fn seeds(default: u64) -> Vec<u64> {
 }
 
 /// Runs all seeds, on all processors. Returns the sum of their figures, and the failures.
-fn run_all(seeds: Vec<u64>) -> (Figures, Vec<String>) {
+fn run_all(seeds: Vec<u64>, run: fn(u64) -> Result<Figures, Vec<Violation>>) -> (Figures, Vec<String>) {
     let results = Mutex::new((Figures::default(), Vec::new()));
     let queue = Mutex::new(seeds.into_iter());
     let workers = std::thread::available_parallelism().map_or(1, |n| n.get());
@@ -125,8 +127,7 @@ fn run_all(seeds: Vec<u64>) -> (Figures, Vec<String>) {
             scope.spawn(|| {
                 loop {
                     let Some(seed) = queue.lock().unwrap().next() else { break };
-                    let (large_monitors, clocks_jump) = (seed % 7 >= 5, seed.is_multiple_of(2));
-                    let result = run(Plan { large_monitors, clocks_jump, ..plan(seed, Order::Right) });
+                    let result = run(seed);
                     let mut results = results.lock().unwrap();
                     match result {
                         Ok(figures) => results.0.add(&figures),
@@ -151,7 +152,9 @@ fn must_fail(order: Order, first_seed: u64, is_expected: fn(&Violation) -> bool)
 #[test]
 fn p2_no_crash_closes_a_channel_or_loses_a_payment() {
     let start = Instant::now();
-    let (figures, failures) = run_all(seeds(12));
+    let (figures, failures) = run_all(seeds(12), |seed| {
+        run(Plan { large_monitors: seed % 7 >= 5, clocks_jump: seed.is_multiple_of(2), ..plan(seed, Order::Right) })
+    });
     println!("{figures:#?} in {:?}", start.elapsed());
     assert!(failures.is_empty(), "{} runs failed:\n{}", failures.len(), failures.join("\n"));
     assert!(figures.signer_calls > 0, "no run used the signer");

@@ -1,6 +1,10 @@
 //! Our node, as the product starts it. The harness calls the passes of its loops, and carries its messages.
 
-use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
 
 use bitcoin::{Network, Transaction, TxIn, absolute::LockTime, secp256k1::PublicKey, transaction::Version};
 use holdfast_chain::FeeEstimates;
@@ -17,6 +21,7 @@ use holdfast_lightning::{
     metrics::NodeMetrics,
     run::{chain::Chain, events::Events},
 };
+use holdfast_proto::signer::v1::Progress;
 use lightning::{
     events::Event,
     ln::{
@@ -43,6 +48,8 @@ pub struct Surroundings {
     pub fees: Arc<FeeEstimates>,
     pub zero_conf_peers: BTreeSet<PublicKey>,
     pub monitor_writes: Schedule,
+    /// The last report that the signers have acknowledged.
+    pub progress: Arc<Mutex<Progress>>,
 }
 
 pub struct Ours {
@@ -88,7 +95,7 @@ fn counted(metrics: &NodeMetrics) -> u64 {
 
 impl Ours {
     pub fn start(around: &Surroundings, keys: Keys, store: &Memory, standby: Standby, order: Order) -> Self {
-        let Surroundings { bitcoind, fees, zero_conf_peers, monitor_writes } = around;
+        let Surroundings { bitcoind, fees, zero_conf_peers, monitor_writes, progress } = around;
         let Standby { mut warm, copy, headers, blocks } = standby;
         let life = Life::begin(bitcoind.runtime.handle());
         bitcoind.show();
@@ -106,7 +113,7 @@ impl Ours {
             warm,
             loaded,
             caches: Box::new(NoCaches),
-            progress: Default::default(),
+            progress: *progress.lock().unwrap(),
             deposit_confirmations: 1,
             monitor_writes: *monitor_writes,
         };

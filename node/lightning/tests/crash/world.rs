@@ -15,6 +15,7 @@ mod fee_rates;
 mod fees;
 mod imitations;
 mod links;
+mod losses;
 mod operators;
 mod poisoned;
 mod refusals;
@@ -94,6 +95,8 @@ pub struct World {
     /// Everything that each peer has wanted to send.
     pub said: [Vec<MessageSendEvent>; 2],
     pub payments: Vec<Payment>,
+    /// The hash and the amount of each claim by a peer.
+    peers_received_msat: Vec<([u8; 32], u64)>,
     /// A peer fails the next payment that it gets, as if it were busy.
     stumbles: bool,
     /// While it is set, the peers neither claim nor fail the payments that they get.
@@ -124,6 +127,8 @@ pub struct World {
 /// The link between a peer and our node.
 struct Link {
     connected: bool,
+    /// While it is set, the peer does not connect.
+    is_away: bool,
     to_ours: VecDeque<Message>,
     to_end: VecDeque<Message>,
 }
@@ -232,6 +237,7 @@ impl World {
             )
         });
         let around = Surroundings {
+            progress: Arc::default(),
             bitcoind: Bitcoinds::start(&chain),
             fees: Arc::new(FeeEstimates::new(Network::Regtest)),
             zero_conf_peers: BTreeSet::new(),
@@ -242,7 +248,7 @@ impl World {
         };
         let store = Memory::default();
         let ours = Ours::start(&around, signer.keys(0), &store, Standby::default(), plan.order);
-        let link = || Link { connected: false, to_ours: VecDeque::new(), to_end: VecDeque::new() };
+        let link = || Link { connected: false, is_away: false, to_ours: VecDeque::new(), to_end: VecDeque::new() };
         let mut world = Self {
             plan,
             said: Default::default(),
@@ -262,6 +268,7 @@ impl World {
             tips: [tip; 3],
             links: [link(), link()],
             payments: vec![],
+            peers_received_msat: vec![],
             stumbles: false,
             peers_hold: false,
             garbles: false,

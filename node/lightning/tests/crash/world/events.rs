@@ -92,6 +92,9 @@ impl World {
                 if expected != amount_msat {
                     self.wrong(format!("claimed {amount_msat} of {expected} msat"));
                 }
+                if place != OURS {
+                    self.peers_received_msat.push((payment_hash.0, amount_msat));
+                }
                 self.tell(place, payment_hash, Outcome::Claimed);
             }
             Event::PaymentSent { payment_hash, fee_paid_msat, .. } => {

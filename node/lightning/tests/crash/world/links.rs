@@ -13,7 +13,7 @@ use crate::{
 
 impl World {
     pub(super) fn connect(&mut self, link: usize) {
-        if self.links[link].connected {
+        if self.links[link].connected || self.links[link].is_away {
             return;
         }
         self.finish_updates();

@@ -504,7 +504,7 @@ impl World {
         world
     }
 
-    fn restore(&mut self, backup: Memory) {
+    pub(super) fn restore(&mut self, backup: Memory) {
         self.store = backup;
         self.standby = Default::default();
         self.crash();
@@ -552,11 +552,14 @@ impl World {
     }
 
     /// Like [`Self::call`], while the signers acknowledge the database's progress.
-    fn witness<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> T {
+    pub(super) fn witness<T: Send + 'static>(&mut self, work: impl Future<Output = T> + Send + 'static) -> T {
         let node = self.ours.node.clone();
+        let recorded = self.around.progress.clone();
         let reporting: tokio::task::JoinHandle<()> = self.around.bitcoind.runtime.spawn(async move {
             loop {
-                node.restore().reported(node.next_progress().await);
+                let progress = node.next_progress().await;
+                *recorded.lock().unwrap() = progress;
+                node.restore().reported(progress);
             }
         });
         let result = self.call(work);
