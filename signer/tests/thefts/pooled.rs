@@ -9,7 +9,7 @@ use holdfast_signer::rules::{
 };
 
 use super::{
-    bound::BTC,
+    bound::{BTC, may_forward},
     outcomes::{of_hash, of_key, withdraw},
     quorum::operator,
     returned::admit,
@@ -67,6 +67,23 @@ fn an_earlier_order_pays_once_and_counts_only_if_it_had_failed() {
     assert_left(&mut world, BTC - SAT);
     set_revoked(&world, true);
     stopped_by("payment-covered", pay(&mut world, of, 4, 1_000));
+}
+
+/// Its first HTLC has waited for a peer during the upgrade. Meanwhile, the allowance was used up, and a stranger has sent its hash.
+#[test]
+fn p9_an_approved_payment_gets_its_grant_after_the_upgrade_and_only_once() {
+    for kind in [Kind::Ordered, Kind::Allowed] {
+        let (mut world, of) = capped();
+        let payer = world.channel(0, BTC);
+        note(&mut world, kind, 24, &[(key("payment", &[&hash_of(1)]), MSAT)]);
+        world.agree(payer, |terms| terms.incoming(1, 1_000).incoming(2, 1_000)).unwrap();
+        assert_eq!([1, 2].map(|payment| may_forward(&world, [payer, of], payment, 1_000)), [false, true]);
+        world.agree(of, |terms| terms.outgoing(1, SAT)).unwrap();
+        world.agree(of, |terms| terms.fails(1)).unwrap();
+        world.agree(payer, |terms| terms.fails(1)).unwrap();
+        pay(&mut world, of, 1, SAT).expect("LDK retries without asking");
+        stopped_by("payment-covered", pay(&mut world, of, 1, 1_000));
+    }
 }
 
 #[test]

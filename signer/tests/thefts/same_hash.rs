@@ -32,6 +32,19 @@ fn p9_a_forward_does_not_take_the_hash_of_a_keysend_that_we_have_claimed() {
 }
 
 #[test]
+fn p9_a_forward_does_not_take_the_hash_of_a_keysend_that_we_claim_on_the_chain() {
+    let (mut world, [stranger, next, payer]) = three_peers();
+    world.agree(payer, |terms| terms.incoming(1, SAT)).unwrap();
+    world.publish(payer, THEIRS, 1).unwrap();
+    world.agree(stranger, |terms| terms.incoming(1, 1_000)).unwrap();
+    assert!(!may_forward(&world, [stranger, next], 1, 1_000));
+    world.agree(stranger, |terms| terms.fails(1)).unwrap();
+    world.spend_htlc(payer, &world.unspent_htlcs(payer)[0], Spender::Node).unwrap();
+    world.ignore_alarms(6);
+    assert_eq!(world.receipt_sat(1), SAT);
+}
+
+#[test]
 fn p9_a_half_added_htlc_keeps_no_receipt_back() {
     let (mut world, [stranger, _, payer]) = three_peers();
     world.invoice_for(1, None).unwrap();

@@ -9,12 +9,12 @@ use crate::{
     channel::Digest,
     closing,
     notes::Tally,
-    orders::{Kind, Purpose},
+    orders::{Kind, Order, Purpose},
     receipts,
     spending::{
         Books,
         approval::DAY_MS,
-        budget::{noted_msat, valid_order},
+        budget::{noted_msat, remove, valid_order},
         life,
         settle::{ANY, offered_msat},
         totals::Totals,
@@ -38,16 +38,16 @@ pub fn ensure(books: &mut dyn Books) -> Result<(), Refusal> {
 
 /// Grants the HTLCs of a hash that an earlier version has signed for, even beyond their purse.
 pub(crate) fn inherit(books: &mut dyn Books, hash: &Digest) -> Result<(), Refusal> {
+    grant_reserved(books, hash)?;
     let drawn_msat = offered_msat(books, hash);
     // This note has the ordered part of HTLCs that have outlasted their order.
     let covered_msat = noted_msat(books, &Tally::covered(hash));
     let ordered_msat = life::room_msat(books, hash);
-    let is_reserved = valid_order(books, &Purpose::payment(hash)).is_some_and(|note| note.kind == Kind::Allowed);
     let has_come_in = books.ledgers_with(hash, &ANY).iter().any(|ledger| ledger.cover_msat(hash, 0) > 0);
     let purse = match grant(books, hash) {
         Some(grant) => grant.purse(),
         None if is_probe(books, hash) || covered_msat == u64::MAX => Purse::Probe,
-        None if is_reserved || receipts::is_invoiced(books, hash) => Purse::Allowance,
+        None if receipts::is_invoiced(books, hash) => Purse::Allowance,
         // Version 0.4 has also noted a forward as covered, once its money had come in.
         None if has_come_in && ordered_msat < drawn_msat => Purse::Forwards,
         None if ordered_msat.max(covered_msat) > 0 => Purse::Order,
@@ -58,11 +58,33 @@ pub(crate) fn inherit(books: &mut dyn Books, hash: &Digest) -> Result<(), Refusa
         let _ = raise(books, hash, purse, drawn_msat.min(ordered_msat), Payer::Purse);
     }
     raise(books, hash, purse, drawn_msat, Payer::Upgrade)?;
-    if purse == Purse::Order || is_reserved {
+    if purse == Purse::Order {
         // LDK may retry the payment, so no forward may take its hash meanwhile.
         hold(books, hash, DAY_MS);
     }
     Ok(())
+}
+
+/// Grants what an earlier version has reserved of the allowance for this hash, even if other payments have used that up.
+///
+/// The keys of notes are hashed, so this has to wait until an HTLC shows the hash.
+pub(crate) fn grant_reserved(books: &mut dyn Books, hash: &Digest) -> Result<(), Refusal> {
+    let purpose = Purpose::payment(hash);
+    let Some(Order { kind: Kind::Allowed, left_msat, .. }) = valid_order(books, &purpose) else { return Ok(()) };
+    remove(books, purpose);
+    if grant(books, hash).is_none_or(|grant| grant.purse() == Purse::Allowance) {
+        raise(books, hash, Purse::Allowance, left_msat, Payer::Upgrade)?;
+        hold(books, hash, DAY_MS);
+    }
+    Ok(())
+}
+
+/// Whether an earlier version has noted an order for this hash. Its payment may be approved, although it has no grant yet.
+pub(crate) fn is_ordered(books: &dyn Books, hash: &Digest) -> bool {
+    matches!(
+        valid_order(books, &Purpose::payment(hash)),
+        Some(Order { kind: Kind::Ordered, left_msat: 1..u64::MAX, .. })
+    )
 }
 
 /// Reservations of the allowance become grants when their HTLCs show, so they must not count as spent too.

@@ -19,7 +19,7 @@ use crate::{
         Account, Ledger, Listed,
         cost::{EXPIRY_DELTA, Payments},
     },
-    purses::{self, Payer, Purse},
+    purses::{self, Payer, Purse, upgrade},
     receipts,
 };
 
@@ -66,10 +66,13 @@ impl Forward {
         if books.bound().is_some() && channels.iter().any(|channel| channel.ledger.has_paid(hash)) {
             return Rule::LossBound.refuse("a forward with the same hash was paid already");
         }
-        if !is_forward(books, hash)
-            && channels.iter().any(|of| of.ledger.is_settling(hash) || of.ledger.settled_msat(hash) > 0)
-        {
-            return Rule::PaymentCovered.refuse("a payment to us has the same hash");
+        if !is_forward(books, hash) {
+            if channels.iter().any(|channel| may_have_claimed(channel, hash)) {
+                return Rule::PaymentCovered.refuse("a payment to us has the same hash");
+            }
+            if upgrade::is_ordered(books, hash) {
+                return Rule::PaymentCovered.refuse("a payment of ours has the same hash");
+            }
         }
         let earliest = channels.iter().filter_map(|channel| channel.ledger.claimable_until(hash)).min();
         if earliest <= Some(payments.height() + EXPIRY_DELTA) && channels.iter().any(has_outgoing) {
@@ -94,7 +97,16 @@ impl Forward {
     }
 }
 
-/// The reverse: no payment of ours begins while we may be forwarding one with its hash.
+/// Whether the node may have claimed an incoming HTLC with this hash. After a force-close, no commitment would show that.
+fn may_have_claimed(channel: &ChannelState, hash: &Digest) -> bool {
+    let ledger = &channel.ledger;
+    let is_closing = channel.holder.signed.is_some() || channel.sightings.spent.is_some();
+    ledger.is_settling(hash)
+        || ledger.settled_msat(hash) > 0
+        || is_closing && ledger.pending_incoming().any(|htlc| htlc.hash == *hash)
+}
+
+/// No payment of ours begins while we may be forwarding one with its hash.
 pub(super) fn check_own_payment(books: &dyn Books, hash: &Digest) -> Result<(), Refusal> {
     let payments = OtherChannels { books, keys_id: &ANY };
     let is_coming_in = payments.elsewhere(hash).iter().any(|ledger| ledger.claimable_until(hash).is_some());

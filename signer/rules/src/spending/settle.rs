@@ -46,6 +46,7 @@ pub fn settle(
         return Ok(());
     }
     let changed = next.ledger.changed_since(&before.ledger);
+    changed.iter().try_for_each(|hash| upgrade::grant_reserved(books, hash))?;
     let costs = store(books, keys_id, next, &changed);
     // The remaining blocks or steps may cover a cost, so the allowance must not pay yet.
     if more_to_come && !costs.as_ref().is_ok_and(Costs::is_empty) {

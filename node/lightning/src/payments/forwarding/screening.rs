@@ -14,6 +14,7 @@ use bitcoin::{
     hashes::{Hash, HashEngine, sha256},
     secp256k1::PublicKey,
 };
+use holdfast_encoding::Slots;
 use holdfast_signer_client::{Cover, Forward};
 use lightning::{
     blinded_path::message::AsyncPaymentsContext,
@@ -30,7 +31,7 @@ use tokio::{sync::Notify, task::block_in_place, time::sleep};
 use super::{
     failures::{FailureLimit, HtlcCounts},
     onward::Onward,
-    share::{InFlight, Next},
+    share::{HtlcId, InFlight, Next},
     slots::KnownSlots,
     switch,
 };
@@ -139,12 +140,17 @@ impl Screening {
             let ids = [channel.short_channel_id, channel.outbound_scid_alias].into_iter().flatten();
             peers.extend(ids.map(|id| (id, channel.counterparty.node_id)));
         }
-        let ids = parked.iter().map(|(htlc, _)| (htlc.channel, htlc.htlc_id)).collect();
+        let ids: HashSet<_> = parked.iter().map(|(htlc, _)| (htlc.channel, htlc.htlc_id)).collect();
         let mut headroom = in_flight.headroom(&channels, &ids, &our_hashes(manager), self.percent);
         let mut counts = HtlcCounts::of(channels.iter().map(|(channel, _)| channel));
+        let mut deposits = HashMap::new();
         let mut refusal = |htlc: &mut Parked, forward: &Forward| {
             if !switch::is_on(kv) {
                 return Some("disabled");
+            }
+            let hash = forward.payment_hash;
+            if *deposits.entry(hash).or_insert_with(|| self.may_be_deposit(hash, &channels, &ids, height)) {
+                return Some("signer");
             }
             let id = (htlc.channel, htlc.htlc_id);
             let next = self.onward.next_hop(id, height);
@@ -178,6 +184,25 @@ impl Screening {
             queue.with_state(|_| htlc.fail_temporarily(manager));
             false
         });
+    }
+
+    /// Whether a payment to us may have this hash. A forward's grant would take its receipt.
+    ///
+    /// The signers cannot tell a keysend from a forward until a commitment settles it, which its sender can delay.
+    fn may_be_deposit(
+        &self,
+        hash: PaymentHash,
+        channels: &[(ChannelDetails, Slots)],
+        parked: &HashSet<HtlcId>,
+        height: u32,
+    ) -> bool {
+        let mut outgoing = channels.iter().flat_map(|(channel, _)| &channel.pending_outbound_htlcs);
+        let has_grant = outgoing.any(|htlc| htlc.payment_hash == hash);
+        let mut incoming = channels.iter().flat_map(|(channel, _)| {
+            let parts = channel.pending_inbound_htlcs.iter().filter(move |htlc| htlc.payment_hash == hash);
+            parts.map(move |htlc| (channel.channel_id, htlc.htlc_id))
+        });
+        !has_grant && incoming.any(|id| !parked.contains(&id) && self.onward.next_hop(id, height).is_none())
     }
 
     /// Signs an invoice for a hash that others may know, unless an HTLC with that hash has come in. The signer may

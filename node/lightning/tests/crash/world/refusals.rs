@@ -7,7 +7,10 @@ use futures::FutureExt;
 use holdfast_lightning::channels::fee_bumper::refused;
 use holdfast_proto::node::v1::GetInfoResponse;
 use holdfast_signer::rules::RulesConfig;
-use lightning::chain::channelmonitor::Balance;
+use lightning::{
+    chain::channelmonitor::Balance,
+    ln::channelmanager::{PaymentId, RecipientOnionFields},
+};
 
 use super::{CloseOrder, ENDS, OURS, World, log, signer};
 use crate::{commits::Order, figures::Plan, plan, signer::Heard};
@@ -76,6 +79,29 @@ fn a_forward_with_the_hash_of_our_invoice_fails_alone() {
         }
         assert!(world.forwards(AMOUNT_MSAT));
         world.must_end_well(heard);
+    });
+}
+
+#[test]
+fn p9_a_forward_gets_no_grant_for_the_hash_of_a_deposit_without_an_invoice() {
+    with_world(2, RulesConfig::default(), |world, _| {
+        // The harness shows the signer an invoice for every even hash.
+        let hash = loop {
+            world.pay_to(ENDS[0], OURS, AMOUNT_MSAT, 1, true);
+            let hash = world.payments.last().unwrap().hash;
+            if !hash.0[0].is_multiple_of(2) {
+                break hash;
+            }
+            world.quiesce();
+        };
+        let route = world.route(ENDS[1], ENDS[0], AMOUNT_MSAT, 1).unwrap();
+        let onion = RecipientOnionFields::spontaneous_empty();
+        world.peers[1].manager.send_payment_with_route(route, hash, onion, PaymentId(hash.0)).unwrap();
+        world.settle_peer(1);
+        world.commit_without_deciding();
+        assert_eq!(world.inbound_htlcs(), 2);
+        world.quiesce();
+        assert!(world.payments.last().unwrap().claimed, "the forward has taken the deposit's hash");
     });
 }
 

@@ -54,15 +54,7 @@ fn p2_a_second_claim_of_a_hash_survives_a_crash_at_any_step() {
 fn p7_a_waiting_payment_with_a_paid_hash_can_be_refused_after_a_crash() {
     let mut world = paid_once(1);
     world.pay_again();
-    for _ in 0..10 {
-        world.exchange();
-        world
-            .ours
-            .queue
-            .with_state(|locked| revocations::acknowledge(locked, &world.ours.queue, &*world.ours.monitors));
-        world.ours.manager.process_pending_htlc_forwards();
-        world.commit_all();
-    }
+    world.commit_without_deciding();
     assert_eq!(world.inbound_htlcs(), 1);
     world.payments[0].claim = false;
     world.crash();
@@ -109,6 +101,18 @@ impl World {
         self.settle_peer(1);
     }
 
+    /// Commits the HTLCs that peers have offered, and neither claims nor forwards them.
+    pub(super) fn commit_without_deciding(&mut self) {
+        for _ in 0..10 {
+            self.exchange();
+            self.ours
+                .queue
+                .with_state(|locked| revocations::acknowledge(locked, &self.ours.queue, &*self.ours.monitors));
+            self.ours.manager.process_pending_htlc_forwards();
+            self.commit_all();
+        }
+    }
+
     fn force_close(&mut self, id: ChannelId) {
         self.order(id, CloseOrder::Forced);
         let peer = self.id(self.channels[&id.0].end);
@@ -120,7 +124,7 @@ impl World {
         self.channels_of(OURS).iter().map(|channel| channel.outbound_capacity_msat).sum()
     }
 
-    fn inbound_htlcs(&self) -> usize {
+    pub(super) fn inbound_htlcs(&self) -> usize {
         self.channels_of(OURS).iter().map(|channel| channel.pending_inbound_htlcs.len()).sum()
     }
 }
