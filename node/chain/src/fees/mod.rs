@@ -39,11 +39,19 @@ pub struct FeeEstimates {
     inherited: RwLock<Option<Fading>>,
     /// See [`Self::limit_anchors`].
     most_for_anchors: AtomicU32,
+    /// See [`Self::hold_anchors`].
+    ceiling_for_anchors: AtomicU32,
 }
 
 impl FeeEstimates {
     pub fn new(network: Network) -> Self {
-        Self { network, market: RwLock::default(), inherited: RwLock::default(), most_for_anchors: u32::MAX.into() }
+        Self {
+            network,
+            market: RwLock::default(),
+            inherited: RwLock::default(),
+            most_for_anchors: u32::MAX.into(),
+            ceiling_for_anchors: u32::MAX.into(),
+        }
     }
 
     /// False on the main network until bitcoind has answered once. A leader waits for that, because a wrong guess closes
@@ -95,6 +103,11 @@ impl FeeEstimates {
         self.most_for_anchors.store(most, Ordering::Relaxed);
     }
 
+    /// Keeps our commitments with anchors at or below this rate, whatever the floor demands.
+    pub fn hold_anchors(&self, ceiling: u32) {
+        self.ceiling_for_anchors.store(ceiling, Ordering::Relaxed);
+    }
+
     /// Takes the leader's [`Self::least_for_anchors`], for the time when this replica leads.
     pub fn inherit(&self, least: u32) {
         *self.inherited.write().unwrap_or_else(PoisonError::into_inner) =
@@ -122,7 +135,8 @@ impl FeeEstimator for FeeEstimates {
     fn get_est_sat_per_1000_weight(&self, target: ConfirmationTarget) -> u32 {
         let (least, most) = match target {
             ConfirmationTarget::AnchorChannelFee => {
-                (self.least_for_anchors(), self.most_for_anchors.load(Ordering::Relaxed))
+                let ceiling = self.ceiling_for_anchors.load(Ordering::Relaxed);
+                (self.least_for_anchors().min(ceiling), self.most_for_anchors.load(Ordering::Relaxed).min(ceiling))
             }
             // Our commitments keep a spike's rate for hours. Above this estimate, their fees would count as dust, and LDK
             // would add no HTLC to them.
@@ -306,6 +320,8 @@ mod tests {
             [AnchorChannelFee, NonAnchorChannelFee].map(|target| fees.get_est_sat_per_1000_weight(target) / 250)
         };
         assert_eq!([u32::MAX, sat_per_vb(160), sat_per_vb(100)].map(rates), [[400, 600], [160, 600], [125, 600]]);
+        fees.hold_anchors(sat_per_vb(110));
+        assert_eq!([u32::MAX, sat_per_vb(100)].map(rates), [[110, 600]; 2]);
     }
 
     #[test]

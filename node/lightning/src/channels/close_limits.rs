@@ -2,22 +2,31 @@
 //!
 //! For example, the default limit pays for 128 HTLCs at 250 sat/vB. At 500 sat/vB it pays for 60, and the node offers 30.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use holdfast_proto::closing::{ANCHORS_SAT, DUST_SAT, MOST_HTLCS, SLOTS_PER_PLACE, weight};
 use holdfast_signer_client::v1::Loss;
 use lightning::{chain::chaininterface::FEERATE_FLOOR_SATS_PER_KW, ln::channel_state::ChannelDetails};
+
+/// This many HTLCs may be on their way into a channel while its rate rises.
+const CROSSING_HTLCS: u64 = 4;
 
 pub struct CloseLimits {
     /// The most that the weight of a commitment may cost, for each of its channel's places.
     fee_msat: AtomicU64,
     /// This stays set for the whole term, so that a channel never gets more slots than it has declared a moment before.
     has_places: AtomicBool,
+    /// The rate that mempools demand of the channels that we have funded.
+    wanted_rate: AtomicU32,
 }
 
 impl CloseLimits {
     pub fn new(loss: &Loss) -> Self {
-        Self { fee_msat: fee_msat(loss).into(), has_places: loss.channel_places.is_some().into() }
+        Self {
+            fee_msat: fee_msat(loss).into(),
+            has_places: loss.channel_places.is_some().into(),
+            wanted_rate: AtomicU32::new(0),
+        }
     }
 
     pub fn follow(&self, loss: &Loss) {
@@ -36,9 +45,31 @@ impl CloseLimits {
         sat_per_kw.try_into().unwrap_or(u32::MAX).max(FEERATE_FLOOR_SATS_PER_KW)
     }
 
-    /// Returns how many HTLCs of ours the limit pays for at the channel's present rate.
+    /// From now on, we offer only as many HTLCs in our channels as the limit would pay for at this rate.
+    pub fn expect_rate(&self, sat_per_kw: u32) {
+        self.wanted_rate.store(sat_per_kw, Relaxed);
+    }
+
+    /// Returns the highest rate that our channels may get now. LDK gives all of them the same, so a rise waits for the busiest.
+    pub fn ceiling(&self, channels: &[ChannelDetails]) -> u32 {
+        let ours = channels.iter().filter(|channel| channel.is_outbound);
+        let htlcs = ours.clone().map(|of| of.pending_inbound_htlcs.len() + of.pending_outbound_htlcs.len()).max();
+        let present = ours.filter_map(|channel| channel.feerate_sat_per_1000_weight).max();
+        self.ceiling_at(present.unwrap_or(0), htlcs.unwrap_or(0))
+    }
+
+    fn ceiling_at(&self, present: u32, htlcs: usize) -> u32 {
+        let wanted = self.wanted_rate.load(Relaxed).max(self.highest_rate());
+        let weight = weight::COMMITMENT + weight::HTLC_OUTPUT * (htlcs as u64 + CROSSING_HTLCS);
+        let paid = u32::try_from(self.fee_msat.load(Relaxed) / weight).unwrap_or(u32::MAX).max(self.highest_rate());
+        // A part of the rise would be worse than none: an LDK peer closes a channel whose new rate is below its floor.
+        if wanted <= paid { wanted } else { present.min(paid) }
+    }
+
+    /// Returns how many HTLCs of ours the limit pays for at the channel's rate, also after a rise that is due.
     pub fn slots(&self, channel: &ChannelDetails) -> u16 {
-        self.slots_at(channel.feerate_sat_per_1000_weight.unwrap_or(0), channel.pending_inbound_htlcs.len())
+        let wanted = if channel.is_outbound { self.wanted_rate.load(Relaxed) } else { 0 };
+        self.slots_at(channel.feerate_sat_per_1000_weight.unwrap_or(0).max(wanted), channel.pending_inbound_htlcs.len())
     }
 
     pub fn is_full(&self, channel: &ChannelDetails) -> bool {
@@ -79,6 +110,20 @@ mod tests {
         assert_eq!(limits.highest_rate() / 250, 250);
         assert_eq!([250, 251, 500, 1000, 6000].map(|rate| limits.slots_at(rate * 250, 0)), [u16::MAX, 63, 30, 13, 0]);
         assert_eq!([20, 64].map(|incoming| limits.slots_at(500 * 250, incoming)), [20, 0]);
+    }
+
+    #[test]
+    fn p9_a_rise_of_our_rate_waits_until_the_busiest_channel_can_pay_for_it() {
+        let limits = CloseLimits::new(&Loss { max_commitment_fee_sat: Some(1_450_000), ..Loss::default() });
+        let ceilings = |wanted: u32| {
+            limits.expect_rate(wanted * 250);
+            [0, 50, 70, 128].map(|htlcs| limits.ceiling_at(200 * 250, htlcs) / 250)
+        };
+        assert_eq!(ceilings(2), [250; 4]);
+        assert_eq!(ceilings(300), [300, 300, 300, 200]);
+        assert_eq!(ceilings(500), [500, 500, 200, 200]);
+        limits.follow(&Loss::default());
+        assert_eq!(limits.ceiling_at(253, 966), u32::MAX);
     }
 
     #[test]

@@ -32,7 +32,7 @@ mod user_id;
 use std::{collections::BTreeSet, sync::Arc};
 
 use bitcoin::Network;
-use holdfast_chain::FeeEstimates;
+use holdfast_chain::{FeeEstimates, MAX_FEE_RATE};
 use holdfast_model::{ChannelRow, ChannelState};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_signer_client::RemoteKeys;
@@ -114,13 +114,19 @@ impl Channels {
     /// Keeps the fee rate of our commitments, our HTLCs, and the forwards that we announce inside the signers' bound. If no
     /// signer answers, the last limits stay.
     pub(crate) fn follow_bound(&self, of_forwards: &close_limits::CloseLimits) {
-        let Ok(loss) = self.keys.try_loss() else { return };
-        self.router.close_limits.follow(&loss);
-        of_forwards.follow(&loss);
-        self.calls
-            .queue()
-            .with_state(|locked| self.cap_forwards(locked, loss.max_forward_sat.map(|sat| sat.saturating_mul(1000))));
-        self.fees.limit_anchors(self.router.close_limits.highest_rate());
+        if let Ok(loss) = self.keys.try_loss() {
+            self.router.close_limits.follow(&loss);
+            of_forwards.follow(&loss);
+            self.calls.queue().with_state(|locked| {
+                self.cap_forwards(locked, loss.max_forward_sat.map(|sat| sat.saturating_mul(1000)))
+            });
+        }
+        let limits = &self.router.close_limits;
+        let wanted = self.fees.least_for_anchors().min(MAX_FEE_RATE);
+        limits.expect_rate(wanted);
+        of_forwards.expect_rate(wanted);
+        self.fees.limit_anchors(limits.highest_rate());
+        self.fees.hold_anchors(limits.ceiling(&self.manager.list_channels()));
     }
 
     /// The channels whose next step the signers refuse.
