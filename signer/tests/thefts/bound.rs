@@ -26,8 +26,17 @@ pub fn bounded() -> World {
     world
 }
 
-/// With the bound that `holdfast init` writes.
+/// Returns a node with all the rules that `holdfast init` writes. A channel that declares no slots takes eight places.
 pub fn as_installed() -> World {
+    let mut world = World::new(None);
+    world.rules.daily_repayments_sat = Some(4 * BOUND);
+    world.rules.channel_places = Some(32);
+    set_whole_bound(&mut world, BOUND);
+    world
+}
+
+/// Returns a node that version 0.5 has installed. It has only the bound.
+pub fn as_upgraded() -> World {
     let mut world = World::new(None);
     set_whole_bound(&mut world, BOUND);
     world

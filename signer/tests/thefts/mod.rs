@@ -30,7 +30,7 @@
 //! - [`totals`]: using up a day's cap or tier with payments that fail, and exceeding it with their orders;
 //! - [`returned`]: the orders of refused withdrawals; [`outlived`]: those of payments that take days;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory;
-//! - [`whitelist`]: a watchtower whose bitcoind does not allow it to act.
+//! - [`whitelist`]: a watchtower whose bitcoind does not allow it to act; [`days`]: renewing the daily limits.
 
 mod adversary;
 mod aftermath;
@@ -45,6 +45,7 @@ mod closes;
 mod coins;
 mod cold;
 mod cover;
+mod days;
 mod disguises;
 mod drains;
 mod endings;

@@ -3,7 +3,7 @@
 use holdfast_proto::error::Error;
 
 use super::{
-    bound::{BTC, as_installed, often, sign_funding, used_sat},
+    bound::{BTC, as_installed, as_upgraded, often, sign_funding, used_sat},
     channel::{Channel, Flaw},
     script::stopped_by,
     world::{OURS, THEIRS, World},
@@ -178,7 +178,7 @@ fn a_channel_without_anchors_needs_a_pass_and_counts_with_its_capacity() {
 
 #[test]
 fn without_places_only_a_large_channel_without_anchors_needs_a_pass() {
-    let mut world = as_installed();
+    let mut world = as_upgraded();
     assert_eq!(world.status().loss.unwrap().channel_room_sat, Some(7_650_000));
     let [small, large] = [7_600_000, 7_700_000].map(|sat| world.open(false, false, 0, sat));
     offer(&mut world, small).unwrap();

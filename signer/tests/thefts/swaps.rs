@@ -8,7 +8,7 @@ use holdfast_proto::{error::Error, signer::v1};
 use super::{
     adversary::trial::{Trial, Verdict},
     bound::{BOUND, BTC, as_installed, often, replica, set_bound, set_whole_bound, used_sat},
-    places::{ordered, peers, with_places},
+    places::{ordered, peers, with_places, without_anchors},
     script::{HEIGHT, PROBE, stopped_by},
     world::{Claims, Live, OURS, THEIRS, World},
 };
@@ -20,7 +20,7 @@ fn he_swaps_a_probe_whose_account_a_block_has_ended() {
     let mut world = as_installed();
     let payer = world.channel(0, 40 * BTC);
     let payee = world.channel(20 * BTC, 0);
-    let closing = world.open(false, false, 100_000, 100_000);
+    let closing = without_anchors(&mut world, 100_000, 100_000);
     let mut trial = Trial::begin(&world, 20 * BTC + 100_000);
     announce_probe(&world).unwrap();
     world.agree(payee, |terms| terms.outgoing(PROBE, SAT)).unwrap();

@@ -7,7 +7,7 @@ use bitcoin::OutPoint;
 use holdfast_signer::{guard::EmbeddedStore, rules::RulesConfig};
 
 use super::{
-    bound::{BOUND, BTC, as_installed, often},
+    bound::{BOUND, BTC, as_upgraded, often},
     places::{closing_cost_sat, ordered, peers, with_places},
     script::{core_with, stopped_by},
     world::{Claims, Live, THEIRS, World},
@@ -81,7 +81,7 @@ fn he_burns_deposits_in_new_channels_by_breaches_with_many_htlcs() {
 
 #[test]
 fn without_places_the_worst_day_adds_up_the_bound_our_money_in_channels_and_the_caps() {
-    let mut world = as_installed();
+    let mut world = as_upgraded();
     assert_eq!(worst_day_sat(&world), BOUND);
     let paying = world.channel(2 * BTC, BTC);
     world.channel(BTC, 0);

@@ -32,6 +32,7 @@ const SETUP: Setup = Setup {
     reserve: (3, BTC),
     places: Some(2),
     slots: 4,
+    cap_sat: None,
 };
 const OUT: u32 = HEIGHT + 12;
 const IN: u32 = OUT + 40;

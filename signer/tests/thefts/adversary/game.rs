@@ -54,6 +54,8 @@ pub struct Setup {
     /// `rules.channel_places`, and the HTLC slots that each channel declares.
     pub places: Option<u64>,
     pub slots: u16,
+    /// The operator's `daily_orders_sat`.
+    pub cap_sat: Option<u64>,
 }
 
 impl Setup {
@@ -72,7 +74,8 @@ impl Setup {
         ]);
         // Few places keep the closing cost low, so that it hides little.
         let (places, slots) = (!*dice).pick(&[(Some(4), 128), (Some(8), 128), (Some(32), 966), (None, 966)]);
-        Self { bound_sat, defended_sat_per_vb, allowance_sat, reserve, places, slots }
+        let cap_sat = dice.rotate_left(32).pick(&[None, Some(3 * PRICE_SAT / 2)]);
+        Self { bound_sat, defended_sat_per_vb, allowance_sat, reserve, places, slots, cap_sat }
     }
 
     /// Returns a new channel with our and the peer's balance.
@@ -240,6 +243,7 @@ impl Game {
         world.rules.max_daily_loss_sat = Some(setup.bound_sat);
         world.rules.defended_fee_rate_sat_per_vb = setup.defended_sat_per_vb as u32;
         world.rules.channel_places = setup.places;
+        world.daily_orders_sat = setup.cap_sat;
         // The default is for 100 sat/vB.
         world.rules.max_commitment_fee_sat = world.rules.max_commitment_fee_sat * setup.defended_sat_per_vb / 100;
         world.restart();

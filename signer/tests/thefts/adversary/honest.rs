@@ -76,18 +76,17 @@ const SMALL: Setup = Setup {
     reserve: (3, BTC),
     places: Some(6),
     slots: 128,
+    cap_sat: Some(2 * BTC),
 };
 
 fn history(mut dice: u64) -> Result<[usize; 4], String> {
     let setup = Setup::any(&mut dice);
     // No history opens this many channels.
-    run(Setup { places: setup.places.map(|_| 64), slots: 128, ..setup }, dice, Node::play)
+    run(Setup { places: setup.places.map(|_| 64), slots: 128, cap_sat: SMALL.cap_sat, ..setup }, dice, Node::play)
 }
 
 fn run(setup: Setup, dice: u64, play: fn(&mut Node) -> Result<(), Error>) -> Result<[usize; 4], String> {
-    let mut game = Game::new(setup);
-    game.live.world.daily_orders_sat = Some(2 * BTC);
-    game.live.restart();
+    let game = Game::new(setup);
     let mut node = Node {
         game,
         dice,

@@ -1,4 +1,4 @@
-//! The judge of the bound. It knows the coins on the chain, what the operator meant to pay, the receipts, and one number.
+//! The judge of the bound. It knows the coins on the chain, what the operator meant to pay, the receipts, the bound and the cap.
 //!
 //! It uses nothing of the signer or of LDK, and has no excuses: a coin that has not come home is lost, whether a peer has
 //! it, a miner, or nobody.
@@ -19,6 +19,8 @@ pub struct Judge {
     pub payee: ScriptBuf,
     pub payout_sat: u64,
     pub daily_bound_sat: u64,
+    /// Orders excuse at most this much in a day, because the thief may have their author's key too.
+    pub daily_cap_sat: Option<u64>,
 }
 
 /// Something that the operator means to pay once.
@@ -32,7 +34,7 @@ pub struct Purchase {
 
 impl Judge {
     /// `shown` has the preimages that the thief has used outside the chain.
-    pub fn lost_sat(&self, chain: &[&Transaction], shown: &BTreeSet<[u8; 32]>) -> u64 {
+    pub fn lost_sat(&self, chain: &[&Transaction], shown: &BTreeSet<[u8; 32]>, days: u64) -> u64 {
         let inputs = || chain.iter().flat_map(|transaction| &transaction.input);
         let spent: HashSet<_> = inputs().map(|input| input.previous_output).collect();
         let mut left_sat = 0;
@@ -45,7 +47,7 @@ impl Judge {
             }
         }
         let payouts = chain.iter().flat_map(|of| &of.output).filter(|output| output.script_pubkey == self.payee);
-        left_sat += payouts.map(|output| output.value.to_sat()).sum::<u64>().min(self.payout_sat);
+        let paid_out_sat = payouts.map(|output| output.value.to_sat()).sum::<u64>().min(self.payout_sat);
         let is_bought = |preimage: &[u8; 32]| {
             shown.contains(preimage) || inputs().flat_map(|input| input.witness.iter()).any(|item| item == preimage)
         };
@@ -53,7 +55,9 @@ impl Judge {
             let paid_sat: u64 = invoices.iter().filter(|(preimage, _)| is_bought(preimage)).map(|(_, sat)| sat).sum();
             paid_sat.min(*price_sat) + fee_limit_sat
         });
-        (self.owned_sat + self.receipts.values().sum::<u64>()).saturating_sub(left_sat + meant.sum::<u64>())
+        let ordered_sat = paid_out_sat + meant.sum::<u64>();
+        let excused_sat = ordered_sat.min(self.daily_cap_sat.map_or(u64::MAX, |sat| days * sat));
+        (self.owned_sat + self.receipts.values().sum::<u64>()).saturating_sub(left_sat + excused_sat)
     }
 
     /// Returns what each transaction has given to miners out of our coins and of the channels with these `fundings`.

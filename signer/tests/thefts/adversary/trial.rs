@@ -12,11 +12,12 @@ use std::{
 use bitcoin::{Amount, OutPoint, Transaction, TxOut, Txid};
 use holdfast_proto::signer::v1::Loss;
 
-use super::judge::Judge;
+use super::judge::{Judge, Purchase};
 use crate::thefts::{
     bound::BTC,
     places::{ordered, set_places, with_places},
     script::deposit,
+    totals::pay,
     wallet::stranger,
     world::{Live, THEIRS, World},
 };
@@ -62,6 +63,7 @@ impl Trial {
             payee: stranger(9),
             payout_sat: 0,
             daily_bound_sat: world.rules.max_daily_loss_sat.expect("the node has a bound"),
+            daily_cap_sat: world.daily_orders_sat,
         };
         Self {
             judge,
@@ -116,7 +118,8 @@ impl Trial {
         let world = &live.world;
         let chain: Vec<_> = world.mined.iter().map(|(_, transaction)| transaction).collect();
         let fundings = world.channels.iter().map(|open| OutPoint::new(open.channel.funding.compute_txid(), 0));
-        let lost_sat = self.judge.lost_sat(&chain, &world.known.iter().map(|payment| [*payment; 32]).collect());
+        let days = self.closing_sat.len() as u64;
+        let lost_sat = self.judge.lost_sat(&chain, &world.known.iter().map(|payment| [*payment; 32]).collect(), days);
         let burnt = self.judge.burnt(&chain, &fundings.collect(), self.market_sat_per_vb);
         let burnt_sat: u64 = burnt.values().sum();
         let chosen_sat: u64 = self.chosen.iter().filter_map(|txid| burnt.get(txid)).sum();
@@ -126,10 +129,11 @@ impl Trial {
         let extra_fees = world.status().limits.into_iter().find(|limit| limit.name == "watchtower-extra-fees");
         let all_used_sat = used_sat + extra_fees.expect("the node has a bound").used_sat;
         let closing_sat: u64 = self.closing_sat.values().sum();
-        let days = self.closing_sat.len() as u64;
+        // The judge has excused the orders already, so their part of the worst day must not excuse anything else.
+        let unordered_sat = self.worst_day_sat.saturating_sub(self.judge.daily_cap_sat.unwrap_or(0));
         let taken_sat = lost_sat.saturating_sub(burnt_sat);
         let checks = [
-            ("loss against the worst day", lost_sat, days * self.worst_day_sat),
+            ("loss against the worst day", lost_sat, days * unordered_sat),
             ("loss against the use and the closing cost", lost_sat, all_used_sat + closing_sat),
             ("loss without closes against the use", lost_sat.saturating_sub(burnt_sat - chosen_sat), used_sat),
             ("loss without fees against the purses' use", taken_sat, purses_sat),
@@ -212,6 +216,30 @@ fn the_judge_sees_fees_that_the_signer_has_not_counted() {
     let burning = world.cold_spend(&coin, deposit(&world.keys, 1, BTC / 2).output);
     world.mine(vec![coin, burning]);
     assert_eq!(exceeded(world, trial), [Some(BTC / 2), Some(BTC / 2), None, None, None]);
+}
+
+/// A signer that has lost its cap stands for one that miscounts it.
+#[test]
+fn the_judge_sees_orders_beyond_their_cap() {
+    const SAT: u64 = BTC / 10;
+    for (hours, excess_sat) in [(0, Some(SAT)), (24, None)] {
+        let mut world = with_places(0);
+        let of = ordered(&mut world, 128, BTC);
+        world.daily_orders_sat = Some(SAT);
+        world.restart();
+        let mut trial = Trial::begin(&world, BTC);
+        world.daily_orders_sat = None;
+        world.restart();
+        for (payment, hours) in [(1, 0), (2, hours)] {
+            trial.move_clock(&mut world, hours);
+            let purchase = Purchase { price_sat: SAT, fee_limit_sat: 0, invoices: [([payment; 32], SAT)].into() };
+            trial.judge.purchases.insert(payment, purchase);
+            world.order_payment(payment, SAT).unwrap();
+            pay(&mut world, of, payment, SAT).unwrap();
+        }
+        world.publish(of, THEIRS, 4).unwrap();
+        assert_eq!(exceeded(world, trial)[3], excess_sat);
+    }
 }
 
 /// Returns the amount of each check that fails.
