@@ -15,6 +15,9 @@ use super::{
 const OUR_COIN: Amount = Amount::from_sat(CHANNEL_SAT + 3 * PAYOUT_SAT);
 const PEERS_COIN: Amount = Amount::from_sat(CHANNEL_SAT + CHANNEL_SAT / 10);
 
+/// Of the 32 places that `init` writes, the node keeps a quarter for named peers.
+const STRANGERS_PLACES: usize = 24;
+
 /// Each peer gets the same number of channels in each direction, so that every customer can pay and be paid.
 pub async fn open(exchange: &Exchange<'_>, peers: &[Counterparty], size: Size) -> Result<()> {
     let (rounds, ours) = (size.channels / peers.len(), size.our_channels / peers.len());
@@ -24,6 +27,10 @@ pub async fn open(exchange: &Exchange<'_>, peers: &[Counterparty], size: Size) -
         size.our_channels,
         size.channels,
         peers.len()
+    );
+    ensure!(
+        size.channels - size.our_channels <= STRANGERS_PLACES,
+        "a new node accepts only {STRANGERS_PLACES} channels of strangers: fund more of them yourself"
     );
     fill_wallets(exchange, peers, size.our_channels, rounds - ours).await?;
     let node_id = text(&exchange.cli(&["info"]).await?["node_id"]).parse()?;

@@ -12,14 +12,23 @@ use crate::{
 const MOST: usize = 483;
 /// Not dust, so that each HTLC needs a signature.
 const AMOUNT_MSAT: u64 = 1_000_000;
+/// The node keeps a quarter of its slots for payments of this size.
+const LARGE_MSAT: u64 = 10_000_000;
+/// Eclair accepts less than half of it in flight.
+const CAPACITY_SAT: i64 = 4_500_000;
 
 pub async fn p4_a_channel_carries_483_htlcs(kind: Kind) -> Result<()> {
-    // With a loss bound, the peer would have to own about 0.2 BTC to get so many.
+    // With the places that `init` writes, the node would offer only 64.
     let scene = Scene::start(unprotected(&[])).await?;
     let peer = kind.create(&scene, "peer").await?;
     peer.daemon().configure(peer.most_htlcs())?;
     let stage = &Stage::with(kind, scene, peer).await?;
-    let options = v1::OpenChannelRequest { max_htlcs: Some(MOST as i32), announce: true, ..Default::default() };
+    let options = v1::OpenChannelRequest {
+        capacity_sat: CAPACITY_SAT,
+        max_htlcs: Some(MOST as i32),
+        announce: true,
+        ..Default::default()
+    };
     stage.step("we open", stage.open_as(Side::Ours, options)).await?;
     // Core Lightning counts each HTLC in flight twice when it searches a route.
     stage.step("we pay", stage.send(800_000_000)).await?;
@@ -32,8 +41,9 @@ pub async fn p4_a_channel_carries_483_htlcs(kind: Kind) -> Result<()> {
 async fn outgoing(stage: &Stage) -> Result<()> {
     let before = stage.share_msat().await?;
     let mut requests = Vec::new();
-    for _ in 0..MOST {
-        let request = stage.ordered(&stage.peer.invoice(AMOUNT_MSAT)?).await?;
+    let amounts_msat = (0..MOST).map(|number| if number < MOST / 4 { LARGE_MSAT } else { AMOUNT_MSAT });
+    for amount_msat in amounts_msat.clone() {
+        let request = stage.ordered(&stage.peer.invoice(amount_msat)?).await?;
         requests.push(v1::PayInvoiceRequest { wait: Some(Default::default()), ..request });
     }
     let (process, api) = (&stage.peer.daemon().process, stage.api().await?);
@@ -54,7 +64,7 @@ async fn outgoing(stage: &Stage) -> Result<()> {
         let payment = stage.ended(&hash(&request.invoice)?).await?;
         ensure!(payment.status() == v1::PaymentStatus::Succeeded, "{payment:?}");
     }
-    ensure!(stage.share_msat().await? == before - signed(AMOUNT_MSAT * MOST as u64), "we have not spent the sum");
+    ensure!(stage.share_msat().await? == before - signed(amounts_msat.sum::<u64>()), "we have not spent the sum");
     Ok(())
 }
 

@@ -130,7 +130,8 @@ impl Stage {
         let before = self.channels().await?;
         let announce = options.announce;
         if opener == Side::Ours {
-            let (node_id, capacity_sat) = (self.peer_id.clone(), signed(CAPACITY_SAT));
+            let node_id = self.peer_id.clone();
+            let capacity_sat = options.capacity_sat.max(signed(CAPACITY_SAT));
             self.api().await?.open_channel(v1::OpenChannelRequest { node_id, capacity_sat, ..options }).await?;
         } else {
             self.peer.open(&self.our_id, CAPACITY_SAT, announce)?;

@@ -29,7 +29,7 @@ async fn lnd_and_the_gateway_report_force_closes_alike() -> Result<()> {
     let differences =
         [compare::differences(&we_close, &lnd_closes), compare::differences(&we_follow, &lnd_follows)].concat();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    Ok(())
+    stage.check_journal(&[])
 }
 
 /// What the closer and its peer report. The peer claims the payment on chain.

@@ -60,5 +60,6 @@ async fn lnd_gets_channels_from_a_psbt_and_from_a_batch() -> Result<()> {
     stage.until("the batch", async || stage.bitcoind().mempool().await, |txids| txids.len() == 1).await?;
     stage.mine(6).await?;
     stage.until("the batch's channels", &usable, |count| *count == 3).await?;
-    stage.ledger_is_equal().await.map(drop)
+    stage.ledger_is_equal().await?;
+    stage.check_journal(&[])
 }

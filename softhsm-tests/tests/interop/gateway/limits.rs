@@ -58,5 +58,6 @@ async fn lnd_and_the_gateway_enforce_htlc_limits_but_not_disabling() -> Result<(
             assert_eq!(sent["failure"]["code"], code, "{sent}");
         }
     }
-    stage.ledger_is_equal().await.map(drop)
+    stage.ledger_is_equal().await?;
+    stage.check_journal(&[])
 }

@@ -39,7 +39,7 @@ async fn lnd_and_the_gateway_answer_alike() -> Result<()> {
     stage.step("lncli", lncli::daily_commands(&stage, &gateway)).await?;
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     println!("  {} answers are alike", ourselves.len());
-    Ok(())
+    stage.check_journal(&[])
 }
 
 fn setting(stage: &Stage, start: &str) -> Result<String> {

@@ -102,7 +102,7 @@ async fn lnd_hands_a_busy_client_over_and_no_payment_is_missing_or_doubled() -> 
     let [added, settled] = [deposits.result().await?, deposits.result().await?];
     assert_eq!((&added["r_hash"], &settled["r_hash"]), (&deposit["r_hash"], &deposit["r_hash"]));
     assert!(number(&settled["settle_index"]) > ROUNDS as i64);
-    Ok(())
+    stage.check_journal(&[])
 }
 
 async fn a_deleted_payment_needs_the_operator(stage: &Stage, gateway: &Gateway, lnd: &Rest) -> Result<()> {

@@ -45,7 +45,8 @@ async fn lnd_and_the_gateway_share_a_payment() -> Result<()> {
     assert!(our_part["status"] == "SUCCEEDED" && our_part["preimage"] == its_part["preimage"], "{our_part} {its_part}");
     assert_eq!(stage.ended(&hash.to_string()).await?.amount_msat, Some(2_000_000));
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    stage.ledger_is_equal().await.map(drop)
+    stage.ledger_is_equal().await?;
+    stage.check_journal(&[])
 }
 
 /// The answers of a node that probes one of its peers.

@@ -80,7 +80,10 @@ async fn lnd_and_the_gateway_agree_in_bad_states() -> Result<()> {
     ensure!(both.lnd.call("GET /v1/getinfo", Value::Null).await?.1["synced_to_chain"] != true);
     stage.until("the outage", async || both.ours.get("/v1/getinfo").await, |it| it["synced_to_chain"] == false).await?;
     ensure!(!both.differ.get(), "the views differ, as printed above");
-    stage.bitcoind().start().await
+    stage.bitcoind().start().await?;
+    let refusal = stage.journal()?.into_iter().find(|entry| entry["rule"].is_string());
+    ensure!(refusal.is_none(), "the signer refused an honest request: {refusal:?}");
+    Ok(())
 }
 
 /// Tracks an unknown payment over gRPC. The status must be in the first frame.
