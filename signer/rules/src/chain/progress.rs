@@ -64,7 +64,7 @@ impl Progress<'_> {
     }
 
     /// Whether the channel's record may change. This has to be fast, because a block affects few channels.
-    fn concerns(&self, channel: &ChannelState) -> bool {
+    pub(super) fn concerns(&self, channel: &ChannelState) -> bool {
         let Sightings { funded, spent, outputs, .. } = &channel.sightings;
         let closed = spent.map(|(height, _)| height);
         let changed = |output: &Output| match output.fate {

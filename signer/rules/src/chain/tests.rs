@@ -1,3 +1,6 @@
+mod closes;
+mod view;
+
 use std::collections::BTreeMap;
 
 use bitcoin::{
@@ -155,20 +158,22 @@ impl World {
 }
 
 const CAPACITY: u64 = 5_000_000;
+/// The [`script`] of this value pays the node.
+const HOME: u64 = 777_000;
 
 struct Simple;
 
 impl Payees for Simple {
-    fn pays_home(&self, _: &TxOut) -> bool {
-        false
+    fn pays_home(&self, output: &TxOut) -> bool {
+        output.script_pubkey == script(HOME).to_p2wsh()
     }
 
     fn to_remote(&self, _: &Funding) -> Option<ScriptBuf> {
-        None
+        Some(script(HOME))
     }
 
-    fn second_level(&self, _: &[u8; 32], _: &Funding, _: u64) -> Option<(ScriptBuf, bool)> {
-        None
+    fn second_level(&self, _: &[u8; 32], funding: &Funding, _: u64) -> Option<(ScriptBuf, bool)> {
+        Some((script(HOME), funding.decoded().channel_type() == v1::ChannelType::AnchorsZeroFeeHtlc))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests the rules against a model that remembers every answer ever given.
 
 mod promises;
+mod record;
 
 use crate as rules;
 

@@ -3,14 +3,21 @@
 //! - [`honest`]: a node and its peers follow BOLT 2, and nothing that they do may cost anything;
 //! - [`search`]: a thief tries everything in small worlds; [`thief`]: and at random in larger ones;
 //! - [`oracle`]: whether the thief has stolen something. It knows nothing of the rules;
-//! - [`cases`]: single thefts, each beside an honest case.
+//! - [`cases`]: single thefts, each beside an honest case;
+//! - [`amounts`], [`updates`], [`queries`], [`grants`], [`steps`]: tables of edge cases, most in the notation of [`sketch`].
 
+mod amounts;
 mod cases;
+mod grants;
 mod honest;
 mod node;
 mod oracle;
+mod queries;
 mod search;
+mod sketch;
+mod steps;
 mod thief;
+mod updates;
 
 use bitcoin::secp256k1::SecretKey;
 use lightning::{

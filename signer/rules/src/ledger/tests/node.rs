@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use holdfast_proto::error::Error;
+use holdfast_proto::{
+    error::Error,
+    identity::{Identity, Role},
+};
 
 use super::*;
 use crate::{
@@ -16,7 +19,13 @@ use crate::{
     purses::{self, Grants, Limit, Payer, Purse, Purses},
     quorum::{Page, Waiting},
     receipts,
-    spending::{Books, approval::DAY_MS, life::Lives, settle::settle, totals::Totals},
+    spending::{
+        Books,
+        approval::DAY_MS,
+        life::{Admitted, Item, Lives, Payee, SignedOrder},
+        settle::settle,
+        totals::Totals,
+    },
 };
 
 #[derive(Clone)]
@@ -24,7 +33,7 @@ pub struct Node {
     pub channels: Vec<Arc<ChannelState>>,
     pub day: u64,
     state: Arc<NodeState>,
-    chain: ChainView,
+    pub chain: ChainView,
     notes: BTreeMap<u16, Arc<Orders>>,
     purses: Option<Purses>,
     grants: BTreeMap<u8, Arc<Grants>>,
@@ -61,6 +70,13 @@ impl Node {
         node.allowing(0)
     }
 
+    /// Nothing in these ledgers is granted or booked yet.
+    pub fn without_grants(ledgers: &[Ledger]) -> Self {
+        let mut node = Self::new(&vec![0; ledgers.len()]);
+        ledgers.iter().enumerate().for_each(|(of, ledger)| node.ledger_mut(of).clone_from(ledger));
+        node
+    }
+
     pub fn allowing(mut self, msat: u64) -> Self {
         Arc::make_mut(&mut self.state).limits.daily_allowance_sat = Some(msat / 1000);
         self
@@ -70,6 +86,21 @@ impl Node {
     pub fn grant(&mut self, hash: Digest, msat: u64) {
         purses::raise(self, &hash, Purse::Order, msat, Payer::Pass).unwrap();
         purses::hold(self, &hash, DAY_MS);
+    }
+
+    /// Admits an operator's order.
+    pub fn admit(&mut self, payee: Payee, msat: u64) {
+        let request = msat.to_be_bytes().to_vec();
+        let order = SignedOrder {
+            by: Identity::new("test", Role::Operator, "alice").unwrap(),
+            itself: Purpose::order(&request),
+            name: String::new(),
+            msat,
+            items: vec![Item { payee, request, has_key: false, msat, fee_msat: 0 }],
+            expires_ms: self.now_ms() + DAY_MS,
+        };
+        order.admit(self, Admitted::default()).unwrap();
+        order.prefer(self).unwrap();
     }
 
     pub fn invoice(&mut self, hash: Digest) {
