@@ -25,7 +25,7 @@
 #   make advisories  look up the dependencies in the RustSec database
 #   make ldk-test  LDK's own tests, with our signer
 #   make adversary  thefts against the signer: exhaustive and random searches of up to MINUTES=20 each; SEED=n, RUNS=n, THREADS=n
-#   make mutants    puts mistakes into the kernel of the loss bound, which its tests must notice
+#   make mutants    puts mistakes into the signer's kernel and the code that it trusts, which tests must notice; ONLY=regex
 #   make liveness  a hostile peer beside an honest customer, then extreme values for Postgres; MINUTES=60 and a sixth more, SEED=n, THREADS=n
 #   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
 #   make crashes  random crashes of the leader, and lost commits, for SEEDS=1000
@@ -132,7 +132,7 @@ ldk-test: system-build
 
 .PHONY: mutants
 mutants: system-build
-	$(SCRIPTS)/mutants.sh
+	$(SCRIPTS)/mutants.sh $(if $(ONLY),--re '$(ONLY)')
 
 # Prints each history in which the thief wins, or an honest node is refused. Optimised, because it repeats each history often.
 # The thefts under a bound then run again, against a signer without its cover rules.

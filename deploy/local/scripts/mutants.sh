@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Puts one mistake after the other into the signer's kernel, and fails unless its tests notice each.
+# Puts one mistake after the other into the signer's kernel and the code that it trusts, and fails unless their tests
+# notice each. .cargo/mutants.toml lists the files.
 #
 # Uses the installed cargo-mutants, or builds it once into the user's cache directory. Arguments go to cargo-mutants.
 set -euo pipefail
 
 readonly VERSION=26.0.0
+readonly TIMED_OUT=3
 
 if command -v cargo-mutants >/dev/null; then
   mutants=cargo-mutants
@@ -16,5 +18,10 @@ else
     cargo install cargo-mutants --version "=$VERSION" --locked --debug --quiet --root "$root" >&2
   fi
 fi
-# The search for thefts takes ten times as long as the other tests together, and they must suffice.
-exec "$mutants" mutants --package holdfast-signer-kernel --gitignore true --output target "$@" -- -- --skip search::
+status=0
+"$mutants" mutants --package holdfast-signer-kernel --package holdfast-signer-rules --output target "$@" || status=$?
+# Some mistakes cause an endless loop. The tests have noticed those, but their exit code hides that of a missed one.
+if [ "$status" = "$TIMED_OUT" ] && [ ! -s target/mutants.out/missed.txt ]; then
+  exit 0
+fi
+exit "$status"
