@@ -50,18 +50,25 @@ CREATE CONSTRAINT TRIGGER number_late_imports AFTER UPDATE ON holdfast.imports I
     FOR EACH ROW WHEN (OLD.finished_at IS NULL AND NEW.finished_at IS NOT NULL)
     EXECUTE FUNCTION holdfast.number_late_imports();
 
+-- A client resumes after the last index that it has seen, also if another copy of the database has given that.
 CREATE OR REPLACE FUNCTION holdfast.skip_events_of_copy() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    last_term bigint := (SELECT max(term) FROM holdfast.leadership_history);
+    indexes regclass[] := ARRAY['holdfast.settle_sequence'::regclass,
+        pg_get_serial_sequence('holdfast.payments', 'sequence')::regclass];
 BEGIN
     UPDATE holdfast.events_pruned SET incarnation = holdfast.current_incarnation()
         WHERE incarnation IS DISTINCT FROM holdfast.current_incarnation();
     IF FOUND THEN
         PERFORM holdfast.skip_numbers(pg_get_serial_sequence('holdfast.events', 'sequence')::regclass);
-        -- Announcements and imports change no channel, so the node cannot notice that a copy lacks the last ones. Their
-        -- numbers must not go to other payments: skip one for each awaited payment, and a margin for an import.
-        PERFORM setval('holdfast.settle_sequence', nextval('holdfast.settle_sequence') + unsure)
-        FROM (SELECT (SELECT count(*) FROM holdfast.awaited_receipts)
-            + 100000 * (SELECT count(*) FROM holdfast.import_followed)) AS numbers (unsure)
-        WHERE unsure > 0;
+        -- New invoices, announcements and imports change no channel, so the node cannot notice that a copy lacks the
+        -- last ones. A margin covers them, and keeps the indexes small after an ordinary restart.
+        PERFORM setval(counter, nextval(counter) + 100000 + (SELECT count(*) FROM holdfast.awaited_receipts))
+        FROM unnest(indexes) AS counter WHERE last_term IS NOT NULL;
+    END IF;
+    -- The signers have seen a term that this copy lacks. The copy of that term may have skipped ahead.
+    IF NEW.term - 1 > last_term THEN
+        PERFORM holdfast.apply_effect('{"effect": "commits-lost"}');
     END IF;
     RETURN NEW;
 END

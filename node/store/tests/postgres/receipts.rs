@@ -96,3 +96,33 @@ async fn no_batch_overtakes_an_announcement_and_a_lost_one_keeps_its_number() {
     reader.keep_receipts(2, &[], &[[2; 32]]).await.unwrap();
     assert_eq!(Client { index: 1, cursor: 0 }.news(&reader).await, [2]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_no_copy_of_the_database_gives_an_index_below_those_of_another() {
+    let server = Server::quick().await;
+    let (mut leader, mut store) = open(&server.config()).await;
+    let reader = PgReader::of_primary(server.config());
+    let deposit = async |store: &PgStore, hash: u8| {
+        receive(store, PaymentStatus::Succeeded, &[hash]).await;
+        let row = reader.payment([hash; 32]).await.unwrap().unwrap();
+        [row.sequence, row.settle_sequence.unwrap()]
+    };
+    // First a standby lacks the last commit. Then a newer copy replaces one that has led meanwhile, and skipped ahead.
+    for (hash, term) in [(1, 2), (2, 4)] {
+        if term == 4 {
+            store.commit(&batch([Effect::CommitsLost])).await.unwrap();
+        }
+        let seen = deposit(&store, hash).await;
+        leader.release().await;
+        let copy = format!(
+            "DELETE FROM holdfast.payments; ALTER TABLE holdfast.payments ALTER sequence RESTART;
+            ALTER SEQUENCE holdfast.settle_sequence RESTART; UPDATE holdfast.leadership SET term = {term} - 1;
+            UPDATE holdfast.events_pruned SET incarnation = 'another server'"
+        );
+        server.admin().await.batch_execute(&copy).await.unwrap();
+        leader = lead(&server.config(), "next").await;
+        store = PgStore::open(&server.config(), term, NODE).await.unwrap();
+        let next = deposit(&store, hash + 10).await;
+        assert!(next[0] > seen[0] && next[1] > seen[1], "{next:?} after {seen:?}");
+    }
+}
