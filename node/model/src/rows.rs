@@ -70,6 +70,8 @@ pub struct PaymentRow {
     pub sequence: u64,
     /// The order in which inbound payments have succeeded.
     pub settle_sequence: Option<u64>,
+    /// Whether the payment has succeeded, and gets its `settle_sequence` only with its receipt.
+    pub awaits_receipt: bool,
     pub sealed_preimage: Option<[u8; 32]>,
     /// By decimal type, in hex.
     pub custom_records: HashMap<String, String>,

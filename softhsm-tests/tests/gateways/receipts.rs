@@ -160,6 +160,9 @@ async fn p9_a_late_receipt_delays_no_other_deposit_and_no_client_misses_it() -> 
     assert_eq!(shop.next_paid().await?, other.payment_hash);
     let index = only_one_after(0, &other.payment_hash).await?;
     assert_eq!(shown_as_paid(&rest, &late).await?, [false; 7]);
+    let trusting = scene.start_gateway("trusting", "").await?;
+    let without_receipts = Rest::with_role(&trusting, "read", &[])?;
+    assert_eq!(without_receipts.get(&format!("/v1/invoice/{late}")).await?["state"], "OPEN");
     let is_counted = async || Ok(Probe::when(gateway.metric("receipts_overdue").await? == 1.0, (), String::new));
     scene.wait_for("the gateway to count the late receipt", PROMPT, is_counted).await?;
 
@@ -180,6 +183,7 @@ async fn p9_a_late_receipt_delays_no_other_deposit_and_no_client_misses_it() -> 
     let streamed = invoices.result().await?;
     assert_eq!(streamed["payment_request"], made["invoice"]);
     assert_eq!(number(&streamed["settle_index"]), only_one_after(index, &late).await?);
+    assert_eq!(without_receipts.get(&format!("/v1/invoice/{late}")).await?["settle_index"], streamed["settle_index"]);
     Ok(())
 }
 

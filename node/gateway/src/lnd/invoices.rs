@@ -321,7 +321,9 @@ async fn all_with_channels(call: &Call, payments: Vec<v1::Payment>) -> Result<Ve
 }
 
 pub fn invoice(payment: &v1::Payment, short_ids: &ShortIds) -> lnrpc::Invoice {
-    let (state, parsed) = (state(payment), payment.invoice.parse().ok().as_ref().map(pay_req));
+    // A settled invoice needs its index, which waits for a receipt if any gateway demands those.
+    let state = if payment.awaits_receipt { InvoiceState::Open } else { state(payment) };
+    let parsed = payment.invoice.parse().ok().as_ref().map(pay_req);
     let (is_keysend, amount_msat) = (parsed.is_none(), payment.amount_msat.unwrap_or(0));
     let without_text =
         || lnrpc::PayReq { num_msat: amount_msat, timestamp: seconds(payment.create_time), ..Default::default() };

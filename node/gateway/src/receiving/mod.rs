@@ -168,6 +168,7 @@ impl Receiving {
             if verdict == Verdict::True {
                 if self.needs_receipts() && payment.settle_sequence == 0 && Claim::of_payment(payment).is_some() {
                     payment.settle_sequence = settle_sequence(node, payment).await?;
+                    payment.awaits_receipt &= payment.settle_sequence == 0;
                 }
                 continue;
             }

@@ -56,6 +56,7 @@ impl Invoices {
             updated_ms: 0,
             sequence: 0,
             settle_sequence: None,
+            awaits_receipt: false,
             sealed_preimage,
             custom_records: HashMap::new(),
             heights: None,

@@ -135,7 +135,9 @@ const PAYMENT: &str =
     "SELECT payment_id, payment_hash, direction, kind, status, amount_msat, fee_msat, preimage, failure,
     invoice, offer, label, metadata, cancel_height, payer_note, (extract(epoch FROM created_at) * 1000)::bigint,
     (extract(epoch FROM updated_at) * 1000)::bigint, sequence, settle_sequence, sealed_preimage, custom_records,
-    heights, CASE status WHEN 'failed' THEN obstacle END";
+    heights, CASE status WHEN 'failed' THEN obstacle END,
+    direction = 'inbound' AND status = 'succeeded' AND settle_sequence IS NULL
+        AND EXISTS (SELECT FROM holdfast.awaited_receipts AS awaited (id) WHERE awaited.id = payment_id)";
 
 /// If the node pays its own invoice, the key that created the invoice has the same payment id.
 const ATTEMPT: &str = "SELECT attempt.* FROM holdfast.payment_keys k
@@ -183,6 +185,7 @@ fn payment(row: &Row) -> Result<PaymentRow, Failure> {
         updated_ms: from_bigint(row.try_get(16)?),
         sequence: from_bigint(row.try_get(17)?),
         settle_sequence: unsigned(row, 18)?,
+        awaits_receipt: row.try_get(23)?,
         sealed_preimage: row.try_get::<_, Option<&[u8]>>(19)?.map(array).transpose()?,
         custom_records: row.try_get::<_, Option<Json<_>>>(20)?.map(|Json(records)| records).unwrap_or_default(),
         heights: row.try_get::<_, Option<Json<_>>>(21)?.map(|Json(heights)| heights),
