@@ -74,7 +74,7 @@ redacted! {
     node::ProbeRequest { node_id, amount_msat, max_fee_msat, retry_for; invoice }
     node::FindRouteRequest { node_id, amount_msat, max_fee_msat, max_hops, max_cltv_delta, max_parts; invoice }
     node::SettleInvoiceRequest { payment_hash; preimage }
-    node::DecideLostPaymentRequest { payment_id, failed; preimage }
+    node::DecideLostPaymentRequest { payment_id, failed, rest; preimage }
     node::CreateRefundResponse { payment; refund }
     node::RevealPreimageResponse { ; preimage }
     node::ClaimRefundRequest { label, wait, idempotency_key; refund }

@@ -11,6 +11,10 @@
 //! A channel whose state is older than the signers' holds the node too. That covers the last second before the loss.
 //! A new leader compares every channel before it answers a call.
 //!
+//! After the operator has accepted the loss, the signers tell what the lost commits have paid. They know neither the keys
+//! of payments, nor what had no order. So the loss stays *undecided*, and the node denies nothing that it does not know,
+//! until the operator says that the rest has failed.
+//!
 //! The signers can be the ones that have lost a channel. That holds only this channel: see [`Restore::forgotten`].
 //!
 //! Uses `commit`.
@@ -22,6 +26,7 @@ use std::{
     time::Duration,
 };
 
+use holdfast_model::Reader;
 use holdfast_proto::{error::Error, signer::v1::Progress};
 use lightning::ln::types::ChannelId;
 use tokio::{
@@ -36,8 +41,12 @@ use crate::{
 
 /// The rule that refuses requests while the node is held.
 const DATABASE_BEHIND: &str = "database-behind";
+/// The answer about a request that the node does not know, while a loss is undecided.
+pub const MAY_BE_LOST: &str = "the database has lost commits that may have carried this out: repeat the original \
+    request, or wait for an operator to run `holdfast database decide`";
 const COUNT: (&str, &str) = ("signer", "progress");
 const ACCEPTED_AT: (&str, &str) = ("signer", "loss-accepted-ms");
+const UNDECIDED: (&str, &str) = ("signer", "loss-undecided");
 /// For so long after a loss, the signers may know a payment that the database lacks.
 const REMEMBERED: Duration = Duration::from_secs(90 * 24 * 3600);
 /// The namespace of each channel's [`Doubt`].
@@ -163,14 +172,43 @@ impl Restore {
         }
         let now_ms = u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX);
         self.kv.put(ACCEPTED_AT.0, ACCEPTED_AT.1, now_ms.to_be_bytes().to_vec());
+        self.note_undecided();
         state.has_changed = true;
         true
+    }
+
+    /// Stores that commits are lost, for standbys and later leaders.
+    pub fn note_undecided(&self) {
+        self.kv.put(UNDECIDED.0, UNDECIDED.1, vec![1]);
+    }
+
+    /// Whether lost commits may have carried out a request that neither the database nor the signers know.
+    pub fn is_undecided(&self) -> bool {
+        self.behind().is_some() || self.kv.get(UNDECIDED.0, UNDECIDED.1).is_some()
+    }
+
+    /// Call it before you answer that a request is unknown.
+    pub fn must_be_decided(&self) -> Result<(), Error> {
+        if self.is_undecided() { Err(Error::unavailable(MAY_BE_LOST)) } else { Ok(()) }
+    }
+
+    /// Notes an operator's word that no such request was carried out.
+    pub fn decide(&self) {
+        self.kv.delete(UNDECIDED.0, UNDECIDED.1);
+        self.failed();
+    }
+
+    /// Whether a standby must leave "failed" and "not found" to the leader, which can ask the signers.
+    pub async fn has_recent_loss(reader: &dyn Reader) -> Result<bool, Error> {
+        let records = reader.records(ACCEPTED_AT.0).await?;
+        let is_recent = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).is_ok_and(is_remembered);
+        Ok(records.iter().any(|(name, bytes)| name == UNDECIDED.1 || name == ACCEPTED_AT.1 && is_recent(bytes)))
     }
 
     /// When an operator has last accepted a loss, since the Unix epoch, unless the signers have forgotten that time.
     pub fn loss_accepted_ms(&self) -> Option<u64> {
         let at_ms = u64::from_be_bytes(self.kv.get(ACCEPTED_AT.0, ACCEPTED_AT.1)?.try_into().ok()?);
-        (since_epoch().saturating_sub(Duration::from_millis(at_ms)) < REMEMBERED).then_some(at_ms)
+        (is_remembered(at_ms) || self.is_undecided()).then_some(at_ms)
     }
 
     /// Notes that the signers have a newer state of the channel. That holds the node, unless the loss is accepted already.
@@ -353,6 +391,10 @@ impl Doubt {
             Self::GivenUp => "given-up",
         }
     }
+}
+
+fn is_remembered(accepted_ms: u64) -> bool {
+    since_epoch().saturating_sub(Duration::from_millis(accepted_ms)) < REMEMBERED
 }
 
 fn indexes(progress: &Progress) -> [u32; 2] {

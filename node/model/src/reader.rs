@@ -8,7 +8,10 @@ use holdfast_proto::{error::Error, node::v1::OwnedKind, scope::Scope};
 use crate::{
     batch::Direction,
     ledger::LedgerBalances,
-    rows::{ChannelRow, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, OfferRow, Opening, PartRow, PaymentRow},
+    rows::{
+        ChannelRow, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, OfferRow, Opening, PartRow, PaymentFilter,
+        PaymentRow,
+    },
 };
 
 /// Reads committed rows.
@@ -35,8 +38,13 @@ pub trait Reader: Send + Sync {
     /// Whether an earlier node has made an invoice with this hash, or has sent a payment that has not failed.
     async fn is_imported(&self, hash: [u8; 32], direction: Direction) -> Result<bool, ReadError>;
 
-    /// The sequence of the newest payment, or 0.
-    async fn newest_payment(&self) -> Result<u64, ReadError>;
+    /// Up to `limit` payments that follow the one with sequence `before`, in the filter's order.
+    async fn payments(
+        &self,
+        limit: u32,
+        before: Option<u64>,
+        filter: &PaymentFilter,
+    ) -> Result<Vec<PaymentRow>, ReadError>;
 
     /// The request that used this idempotency key. Fails for a key that the store cannot hold, so ask before you use one.
     async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError>;

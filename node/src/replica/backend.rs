@@ -17,8 +17,10 @@ use holdfast_lightning::{
         expiry::Expired,
         offers,
         records::{self, current_payment_message, invoice_message, payment_message},
+        sending::lost::Lost,
     },
     peers::storage,
+    restore::{MAY_BE_LOST, Restore},
 };
 use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus};
 use holdfast_proto::{
@@ -177,6 +179,10 @@ impl Backend for Replica {
                 return Err(Error::misuse("idempotency_key", "excludes payment_id: give only one of them"));
             }
             let row = self.reader.attempt(&request.idempotency_key).await?;
+            if row.is_none() {
+                self.may_deny().await?;
+                self.node().map_or(Ok(()), |node| node.restore().must_be_decided())?;
+            }
             return row
                 .map(payment_message)
                 .ok_or_else(|| Error::NotFound("no payment has this idempotency key".into()));
@@ -188,17 +194,27 @@ impl Backend for Replica {
         }
         if let Some(node) = self.node() {
             node.payments.receiving.row_is_current(&id).await;
+            if direction != Some(Direction::Outbound) {
+                node.payments.receiving.find_lost_deposit(id).await?;
+            }
         }
         let expired = self.expired(direction).await?;
         let row = match direction {
             Some(direction) => self.reader.payment_in(id, direction).await?,
             None => self.reader.payment(id).await?,
         };
-        if direction != Some(Direction::Inbound)
-            && let Some(node) = self.node()
-            && let Some(paid) = node.payments.sending.lost_payment(id, row.as_ref()).await?
-        {
-            return Ok(paid);
+        let is_inbound = row.as_ref().map(|row| row.direction).or(direction) == Some(Direction::Inbound);
+        if row.as_ref().is_none_or(|row| !is_inbound && row.status == PaymentStatus::Failed) {
+            self.may_deny().await?;
+            if !is_inbound && let Some(node) = self.node() {
+                match node.payments.sending.lost_payment(id, row.as_ref()).await? {
+                    Lost::Paid(paid) => return Ok(*paid),
+                    Lost::Nothing => {}
+                    // An error would fail each list and stream that has the old failure.
+                    _ if row.is_some() => return Ok(Lost::pending(id, row)),
+                    Lost::MayBePaid | Lost::Undecided => return Err(Error::unavailable(MAY_BE_LOST)),
+                }
+            }
         }
         let row = row.ok_or_else(|| Error::NotFound(format!("no payment has the id {}", request.payment_id)))?;
         let parts = self.reader.parts(row.payment_id, row.direction).await?;
@@ -272,9 +288,19 @@ impl Backend for Replica {
         let payment_hash = hash("payment_hash", &request.payment_hash)?;
         if let Some(node) = self.node() {
             node.payments.receiving.row_is_current(&payment_hash).await;
+            node.payments.receiving.find_lost_deposit(payment_hash).await?;
         }
         let expired = Expired::read(&*self.reader).await?;
         let row = self.reader.payment_in(payment_hash, Direction::Inbound).await?;
+        match &row {
+            None => self.may_deny().await?,
+            // Only a payment that was restored from its receipt has neither.
+            Some(row) if row.status == PaymentStatus::Succeeded && row.invoice.is_none() && row.preimage.is_none() => {
+                let why = "this hash is paid, but the database has lost its invoice: see `holdfast payment show`";
+                return Err(Error::Internal(why.into()));
+            }
+            Some(_) => {}
+        }
         let row = row.filter(|row| row.kind == PaymentKind::Bolt11);
         let unknown = || Error::NotFound(format!("no invoice has the payment hash {}", request.payment_hash));
         invoice_message(row.ok_or_else(unknown)?, &expired)
@@ -332,6 +358,17 @@ impl Backend for Replica {
 }
 
 impl Replica {
+    /// After a loss of commits, only a leader that is no longer held may answer "failed" or "not found".
+    async fn may_deny(&self) -> Result<(), Error> {
+        match self.node() {
+            Some(node) => node.restore().admit().map_err(|why| Error::unavailable(why.to_string())),
+            None if Restore::has_recent_loss(&*self.reader).await? => {
+                Err(Error::unavailable("the database has lost commits, so only the leader can tell: ask it"))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Saves the query for outbound payments, which do not expire.
     async fn expired(&self, direction: Option<Direction>) -> Result<Expired, Error> {
         Ok(if direction == Some(Direction::Outbound) {

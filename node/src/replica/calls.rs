@@ -274,6 +274,12 @@ impl LeaderCalls for ApiCalls {
         &self,
         request: v1::DecideLostPaymentRequest,
     ) -> Result<v1::DecideLostPaymentResponse, Error> {
+        if request.rest {
+            if !request.failed || !request.payment_id.is_empty() || !request.preimage.is_empty() {
+                return Err(Error::misuse("rest", "needs `failed`, and excludes payment_id and preimage"));
+            }
+            return self.0.decide_rest().await.map(|()| v1::DecideLostPaymentResponse {});
+        }
         let id = parse::hash("payment_id", &request.payment_id)?;
         let preimage = match (request.failed, request.preimage.as_str()) {
             (true, "") => None,
@@ -285,7 +291,9 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
-        self.0.must_not_repeat_lost(&request).await?;
+        if let Some(sent) = self.0.lost_withdrawal(&request).await? {
+            return Ok(sent);
+        }
         self.recorded(Suspect::request(&request), self.0.onchain.send(request)).await
     }
 

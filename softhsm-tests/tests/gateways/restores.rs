@@ -1,15 +1,17 @@
 //! What the clients of a gateway see after the database was restored from an old backup.
 
-use std::fs;
+use std::{fs, time::Duration};
 
 use anyhow::Result;
+use bitcoin::Amount;
 use holdfast_local::{Deployment, Probe};
-use holdfast_proto::node::v1;
+use holdfast_proto::node::{duration, v1};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
-    rest::{Rest, number},
+    rest::{Rest, number, until_state},
 };
 use serde_json::{Value, json};
+use tonic::Code;
 
 use super::tracking::track;
 
@@ -53,6 +55,110 @@ async fn p6_a_restore_repeats_no_number_and_takes_no_revocation_back() -> Result
     assert!(after[0] > before[0] && after[1] > before[1], "{after:?} after {before:?}");
     let new = events(&scene).await?.split_off(kept.len());
     assert!(new.first() > lost.last(), "{new:?} after {lost:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_rest() -> Result<()> {
+    use v1::PaymentStatus::{Failed, Pending, Succeeded};
+
+    let scene = Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false)).await?;
+    let alice = scene.alice();
+    scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
+    scene.open_channel_from(alice, 2_000_000).await?;
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "10000sat"]);
+    let kept = scene.invoice(100_000_000, "in the backup").await?;
+    scene.stop_replicas()?;
+    let old = scene.postgres().back_up().await?;
+    scene.start_replicas().await?;
+    scene.channels_usable(1).await?;
+
+    let look_up = async |payment_id: &str, key: &str| {
+        let request =
+            v1::GetPaymentRequest { payment_id: payment_id.into(), idempotency_key: key.into(), ..Default::default() };
+        let answer = scene.leader().await?.1.get_payment(request).await;
+        anyhow::Ok(answer.map(|it| it.into_inner().status()).map_err(|status| status.code()))
+    };
+    let without_order = async |key: &str, wait: Duration| {
+        let request = v1::SendKeysendRequest {
+            node_id: alice.node_id().to_string(),
+            amount_msat: 1_000_000,
+            idempotency_key: key.into(),
+            wait: Some(duration(wait)),
+            ..Default::default()
+        };
+        anyhow::Ok(scene.leader().await?.1.send_keysend(request).await?.into_inner())
+    };
+    let forgotten = scene.invoice(2_000_000, "after the backup").await?;
+    for deposit in [&kept, &forgotten] {
+        scene.settle(alice, &deposit.invoice).await?;
+    }
+    scene.in_flight(0).await?;
+    let unordered = without_order("unordered", PROMPT).await?;
+    let invoice = alice.invoice(3_000_000, "ordered").await?;
+    let pay = ["pay", &invoice, "--idempotency-key", "ordered"];
+    let paid = scene.ok(&pay);
+    let address = alice.new_address().await?.to_string();
+    let send = ["wallet", "send", &address, "200000sat", "--idempotency-key", "on chain"];
+    let sent = scene.ok(&send);
+    scene.in_flight(0).await?;
+    let index = scene.payments().await?.iter().map(|it| it.settle_sequence).max().unwrap();
+
+    scene.stop_replicas()?;
+    scene.postgres().restore(&old).await?;
+    scene.start_replicas().await?;
+    assert_eq!(look_up(&forgotten.payment_hash, "").await?, Err(Code::Unavailable));
+    assert!(scene.fails(&["database", "decide", "--rest", "--failed"]).contains("database-behind"));
+    scene.ok(&["database", "accept-loss", "--yes"]);
+    scene.take_over().await?;
+
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let rest = Rest::with_role(&gateway, "read", &[])?;
+    let mut deposits = rest.open(&format!("GET /v1/invoices/subscribe?settle_index={index}"), Value::Null).await?;
+    assert_eq!(deposits.result().await?["amt_paid_sat"], "100000");
+    assert_eq!(look_up(&forgotten.payment_hash, "").await?, Ok(Succeeded));
+    assert_eq!(until_state(&mut deposits, "SETTLED").await?["amt_paid_sat"], "2000");
+
+    assert_eq!(rest.open(&track(&invoice), Value::Null).await?.result().await?["status"], "SUCCEEDED");
+    for replica in 0..2 {
+        let request = v1::GetPaymentRequest { idempotency_key: "ordered".into(), ..Default::default() };
+        assert_eq!(scene.operator().replica(replica).get_payment(request).await.unwrap_err().code(), Code::Unavailable);
+    }
+    assert_eq!(scene.ok(&pay)["preimage"], paid["preimage"]);
+    assert_eq!(look_up("", "ordered").await?, Ok(Succeeded));
+
+    // The signers keep no outcome once they have released a payment without an order.
+    let is_forgotten = async || {
+        let answer = look_up(&unordered.payment_id, "").await?;
+        assert_ne!(answer, Err(Code::NotFound));
+        Ok(Probe::when(answer.is_err(), (), String::new))
+    };
+    scene.wait_for("the signers to release the keysend", PROMPT, is_forgotten).await?;
+    for key in ["unordered", "new"] {
+        assert_eq!(without_order(key, Duration::from_millis(1)).await?.status(), Pending);
+    }
+    let id = unordered.payment_id.as_str();
+    assert!(scene.fails(&["database", "decide", id, "--preimage", id]).contains("does not match"));
+    scene.ok(&["database", "decide", id, "--preimage", &unordered.preimage]);
+
+    assert!(scene.fails(&send).contains("it may be sent"));
+    let mut client = scene.leader().await?.1;
+    let cancel = v1::CancelWithdrawalRequest { idempotency_key: "on chain".into() };
+    assert_eq!(client.cancel_withdrawal(cancel).await.unwrap_err().code(), Code::Internal);
+    let bare = v1::SendCoinsRequest {
+        address: address.clone(),
+        amount_sat: Some(1000),
+        idempotency_key: "no order".into(),
+        ..Default::default()
+    };
+    assert_eq!(client.send_coins(bare).await.unwrap_err().code(), Code::Internal);
+    scene.mine(1).await?;
+    assert_eq!(scene.ok(&send)["txid"], sent["txid"]);
+
+    scene.ok(&["database", "decide", "--rest", "--failed"]);
+    for (key, answer) in [("unordered", Ok(Succeeded)), ("new", Ok(Failed)), ("never sent", Err(Code::NotFound))] {
+        assert_eq!(look_up("", key).await?, answer, "{key}");
+    }
     Ok(())
 }
 

@@ -62,7 +62,7 @@ async fn p6_a_database_from_an_old_backup_pays_nothing_twice_and_finds_every_coi
     let old = scene.postgres().restore(&newest).await.unwrap();
     scene.start_replicas().await.unwrap();
     scene.channels_usable(2).await.unwrap();
-    assert_eq!((scene.ok(&send), scene.info().await.unwrap().database_behind), (sent, String::new()));
+    assert_eq!((scene.ok(&send), scene.info().await.unwrap().database_behind), (sent.clone(), String::new()));
     assert_eq!(scene.ok(&["database", "accept-loss", "--yes"])["was_behind"], false);
     assert!(scene.bitcoind().mempool().await.unwrap().is_empty(), "nothing may be broadcast");
 
@@ -72,6 +72,7 @@ async fn p6_a_database_from_an_old_backup_pays_nothing_twice_and_finds_every_coi
     scene.start_replicas().await.unwrap();
     assert_eq!(scene.ok(&["database", "accept-loss", "--yes"])["was_behind"], true);
     assert_eq!(scene.ok(&["address"])["index"], last.index + 1);
+    assert_eq!(scene.ok(&send)["txid"], sent["txid"]);
     let funding = outpoint(&with_alice.funding_outpoint).unwrap();
     let commitment = scene.unconfirmed_spender("alice's commitment", funding).await.unwrap();
     scene.take_over().await.unwrap();

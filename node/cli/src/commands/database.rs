@@ -23,7 +23,11 @@ pub enum Command {
     /// End a pending payment whose outcome the database has lost, and the signers cannot tell
     Decide {
         /// The payment's id
-        payment_id: Hex32,
+        #[arg(required_unless_present = "rest")]
+        payment_id: Option<Hex32>,
+        /// Instead of one payment: every request that neither the database nor the signers know
+        #[arg(long, conflicts_with_all = ["payment_id", "preimage"])]
+        rest: bool,
         /// It was paid, and the payee has given you this preimage
         #[arg(long, value_name = "HEX", required_unless_present = "failed")]
         preimage: Option<Hex32>,
@@ -37,13 +41,15 @@ impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
             Self::AcceptLoss { yes } => Self::accept_loss(cluster, yes).await,
-            Self::Decide { payment_id, preimage, failed } => {
+            Self::Decide { payment_id, rest, preimage, failed } => {
+                let payment_id = payment_id.map(|id| id.0).unwrap_or_default();
                 let preimage = preimage.map(|preimage| preimage.0).unwrap_or_default();
-                let request = v1::DecideLostPaymentRequest { payment_id: payment_id.0, preimage, failed };
+                let request = v1::DecideLostPaymentRequest { payment_id, preimage, failed, rest };
                 let call = async |mut c: Client| c.decide_lost_payment(request.clone()).await;
                 cluster.on_leader(Call::Patient(None), call).await?;
                 let status = if failed { "failed" } else { "succeeded" };
-                Ok(Output::ok(json!({ "status": status }), format!("the payment has {status}")))
+                let subject = if rest { "every unknown request" } else { "the payment" };
+                Ok(Output::ok(json!({ "status": status }), format!("{subject} has {status}")))
             }
         }
     }
@@ -57,14 +63,17 @@ impl Command {
             }
             confirm::confirm(
                 "Continue with this database?\n\
-                 This cannot be undone. Peers are asked to close the channels that have moved on since its backup. A payment \
-                 or withdrawal that was made since then is made again if a client repeats it, unless the signers remember its order.",
+                 This cannot be undone. Peers are asked to close the channels that have moved on since its backup. Payments \
+                 without an order then wait for `holdfast database decide`.",
             )?;
         }
         let call = async |mut c: Client| c.accept_database_loss(v1::AcceptDatabaseLossRequest {}).await;
         let was_behind = cluster.on_leader(Call::Patient(None), call).await?.was_behind;
         let text = match was_behind {
-            true => "the node takes requests again; `holdfast channel list` shows which channels close",
+            true => {
+                "the node takes requests again; `holdfast channel list` shows which channels close\n\
+                 once your programs have repeated their open requests, run `holdfast database decide --rest --failed`"
+            }
             false => "the database is not behind the signers; nothing has changed",
         };
         Ok(Output::ok(json!({ "was_behind": was_behind }), text.to_owned()))

@@ -69,8 +69,8 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
     loop {
         let own = outcome(&call, hash.clone()).await?;
         let earlier = of_earlier_node(&call, &hash, own.as_ref()).await?;
-        // An import has no event.
-        let wait = if earlier.is_some() { POLL } else { Duration::MAX };
+        // An import has no event. Nor has the end of the doubt whether lost commits have retried a failure.
+        let wait = if earlier.is_some() { POLL } else { Duration::from_secs(60) };
         let now = earlier.or(own.map(|own| payment(&own, None)));
         let now = now.ok_or_else(|| Status::not_found("payment isn't initiated"))?;
         let is_final = now.head().status() != PaymentStatus::Pending;

@@ -95,6 +95,21 @@ impl Onchain {
         Ok(self.parse_send(request)?.1.is_some_and(|key| self.unsent.get(&key).is_some()))
     }
 
+    /// Answers a request whose key is lost, if the wallet has this transaction and it pays all that the request asks for.
+    pub(crate) fn sent_as(
+        &self,
+        request: &v1::SendCoinsRequest,
+        txid: Txid,
+    ) -> Result<Option<v1::SendCoinsResponse>, Error> {
+        let (payees, _) = self.parse_send(request)?;
+        let Some((tx, fee)) = self.wallet.sent(txid) else { return Ok(None) };
+        let pays_all = match payees.pays() {
+            Pays::Several(outputs) => outputs.iter().all(|output| tx.output.contains(output)),
+            _ => payees.paid_sat(&tx) > 0,
+        };
+        Ok((pays_all && self.wallet.knows(txid)).then(|| answer(&tx, fee, &payees)))
+    }
+
     /// Returns once the transaction is durable.
     pub(super) async fn send_now(
         &self,

@@ -20,6 +20,7 @@ use crate::{
     calls::waiting::{State, WaitingWithdrawal, Withdrawal},
     clock::unix_now,
     commit::queue::CommitLock,
+    restore::MAY_BE_LOST,
 };
 
 /// Every replica holds the records in memory.
@@ -48,6 +49,9 @@ impl Onchain {
             Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has just changed: repeat the call")),
             // Only the key of a failed withdrawal has its request as its result.
             None if self.calls.reader().payment_key(key).await?.is_none_or(|it| it.request == it.payment_id) => {
+                if self.channels.restore.is_undecided() {
+                    return Err(Error::Internal(MAY_BE_LOST.into()));
+                }
                 Err(Error::NotFound("no withdrawal waits under this key: see `holdfast wallet withdrawals`".into()))
             }
             _ => Err(Error::refused("already-sent", "it is too late: repeat the request to see its transaction")),

@@ -35,6 +35,9 @@ impl LightningNode {
     }
 
     pub async fn accept_database_loss(&self) -> Result<v1::AcceptDatabaseLossResponse, Error> {
+        if self.restore().behind().is_some() {
+            self.payments.receiving.find_lost_deposits().await?;
+        }
         let was_behind = block_in_place(|| self.calls.queue().with_state(|locked| self.accept_loss(locked)))?;
         self.calls.committed().await?;
         if was_behind {
@@ -44,6 +47,19 @@ impl LightningNode {
             self.hub().peers().iter().for_each(|peer| self.hub().disconnect(&peer.node_id));
         }
         Ok(v1::AcceptDatabaseLossResponse { was_behind })
+    }
+
+    /// Carries out an operator's decision that every request has failed of which the signers know nothing.
+    pub async fn decide_rest(&self) -> Result<(), Error> {
+        self.calls.must_run()?;
+        self.restore().admit()?;
+        if self.restore().is_undecided() {
+            // A payment that was being claimed at the loss may have got its receipt since.
+            self.payments.receiving.find_lost_deposits().await?;
+            self.restore().decide();
+        }
+        self.payments.sending.fail_unknown().await?;
+        self.calls.committed().await
     }
 
     fn accept_loss(&self, locked: &CommitLock<'_>) -> Result<bool, Error> {

@@ -1,5 +1,6 @@
 //! The gateways' calls `Submit` and `Fence`, which concern both payments and withdrawals.
 
+use bitcoin::{Txid, hashes::Hash};
 use holdfast_proto::{
     error::Error,
     node::v1::{
@@ -14,7 +15,8 @@ use super::LightningNode;
 use crate::{
     calls::parse,
     gateways::{Spending, Submission, is_denial},
-    payments::records::payment_message,
+    payments::{records::payment_message, sending::lost::Lost},
+    restore::MAY_BE_LOST,
 };
 
 impl LightningNode {
@@ -56,7 +58,9 @@ impl LightningNode {
                 answer = self.payments.sending.send_to_route(call, submission).await?;
             }
             Call::SendCoins(call) => {
-                self.must_not_repeat_lost(&call).await?;
+                if let Some(sent) = self.lost_withdrawal(&call).await? {
+                    return Ok(v1::SubmitResponse { withdrawal: Some(sent), ..answer });
+                }
                 let (submission, onchain) = (Submission::parse(&request, &call.idempotency_key)?, self.onchain.clone());
                 let token = submission.token().map(str::to_owned);
                 let send = move |may_begin| async move { onchain.send_or_repeat(call, token, may_begin).await };
@@ -66,21 +70,30 @@ impl LightningNode {
         Ok(answer)
     }
 
-    /// The signers would refuse a withdrawal that lost commits have sent, and the client would read that as "not sent".
-    pub async fn must_not_repeat_lost(&self, call: &v1::SendCoinsRequest) -> Result<(), Error> {
+    /// Returns the transaction if lost commits have sent this withdrawal, and fails if they may have. The signers would
+    /// refuse it, and the client would read that as "not sent".
+    pub async fn lost_withdrawal(&self, call: &v1::SendCoinsRequest) -> Result<Option<v1::SendCoinsResponse>, Error> {
         if self.restore().loss_accepted_ms().is_none()
             || self.calls.reader().payment_key(&call.idempotency_key).await?.is_some()
         {
-            return Ok(());
+            return Ok(None);
         }
-        match self.payments.sending.outcome_of_order(&call.order).await?.state() {
-            // Only the same coins make the repeat a replacement.
-            OrderState::InUse if self.onchain.has_attempt(call)? => Ok(()),
-            OrderState::InUse | OrderState::CarriedOut | OrderState::Uncertain => Err(Error::Internal(
-                "the database has lost this withdrawal, and it may be sent: look for it in the signers' journal".into(),
-            )),
-            OrderState::Unknown | OrderState::Unpaid => Ok(()),
+        if call.order.is_empty() && !call.idempotency_key.is_empty() && self.restore().is_undecided() {
+            return Err(Error::Internal(MAY_BE_LOST.into()));
         }
+        let outcome = self.payments.sending.outcome_of_order(&call.order).await?;
+        let sent = match (outcome.state(), Txid::from_slice(&outcome.txid)) {
+            (OrderState::Unknown | OrderState::Unpaid, _) => return Ok(None),
+            (OrderState::InUse | OrderState::CarriedOut, Ok(txid)) => self.onchain.sent_as(call, txid)?,
+            _ => None,
+        };
+        // Only the same coins make the repeat a replacement.
+        if sent.is_some() || outcome.state() == OrderState::InUse && self.onchain.has_attempt(call)? {
+            // A first call under this key may still wait for its commit.
+            return self.calls.committed().await.map(|()| sent);
+        }
+        let remedy = "ask again after the next block, or look for it in the signers' journal";
+        Err(Error::Internal(format!("the database has lost this withdrawal, and it may be sent: {remedy}")))
     }
 
     pub async fn fence(&self, request: v1::FenceRequest) -> Result<v1::FenceResponse, Error> {
@@ -113,21 +126,21 @@ impl LightningNode {
                     self.calls.committed().await?;
                 }
                 let row = self.payments.sending.outbound_row(id).await?;
-                // An error would hold up the whole stream of a gateway that asks about the old failure.
-                if let Some(failed) = &row
-                    && self.payments.sending.may_be_retried(failed).await?
-                {
-                    let status = v1::PaymentStatus::Pending.into();
-                    return Ok(v1::FenceResponse {
-                        payment: row.map(|row| v1::Payment { status, ..payment_message(row) }),
-                    });
+                match (self.payments.sending.lost_payment(id, row.as_ref()).await?, row) {
+                    (Lost::Paid(paid), _) => return Ok(v1::FenceResponse { payment: Some(*paid) }),
+                    // A gateway's retry has an order, and its stream would drop the old failure for good.
+                    (Lost::Nothing, row) | (Lost::Undecided, row @ Some(_)) => row,
+                    // An error would hold up the gateway's whole stream.
+                    (_, row) => return Ok(v1::FenceResponse { payment: Some(Lost::pending(id, row)) }),
                 }
-                if let Some(paid) = self.payments.sending.lost_payment(id, row.as_ref()).await? {
-                    return Ok(v1::FenceResponse { payment: Some(paid) });
+            }
+            Subject::IdempotencyKey(key) => {
+                let row = self.calls.reader().attempt(&key).await?;
+                if row.is_none() {
+                    self.restore().must_be_decided()?;
                 }
                 row
             }
-            Subject::IdempotencyKey(key) => self.calls.reader().attempt(&key).await?,
             Subject::Payments(_) | Subject::Withdrawals(_) | Subject::Failures(_) => None,
         };
         if confirms_failures {

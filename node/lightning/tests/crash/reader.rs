@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use holdfast_model::{
     Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, NotCached,
-    OfferRow, Opening, PartRow, PaymentChange, PaymentRow, ReadError, Reader,
+    OfferRow, Opening, PartRow, PaymentChange, PaymentFilter, PaymentRow, PaymentStatus, ReadError, Reader,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
@@ -80,8 +80,17 @@ impl Reader for Invoices {
         unserved()
     }
 
-    async fn newest_payment(&self) -> Result<u64, ReadError> {
-        unserved()
+    /// Serves only the open or the held invoices, in one page.
+    async fn payments(
+        &self,
+        _: u32,
+        before: Option<u64>,
+        filter: &PaymentFilter,
+    ) -> Result<Vec<PaymentRow>, ReadError> {
+        let status = filter.status.unwrap_or(PaymentStatus::Pending);
+        let is_listed =
+            |row: &&PaymentRow| before.is_none() && row.direction == Direction::Inbound && row.status == status;
+        Ok(self.rows.lock().unwrap().values().filter(is_listed).cloned().collect())
     }
 
     async fn channel(&self, _: &[u8]) -> Result<Option<ChannelRow>, ReadError> {
@@ -101,7 +110,7 @@ impl Reader for Invoices {
     }
 
     async fn records(&self, _: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError> {
-        unserved()
+        Ok(Vec::new())
     }
 
     async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {

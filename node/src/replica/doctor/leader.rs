@@ -14,6 +14,7 @@ pub(super) struct Facts {
     pub has_standby: Option<bool>,
     pub commit_waits: Duration,
     pub database_behind: Option<String>,
+    pub is_loss_undecided: bool,
     pub difference_msat: i64,
     pub balance: Option<v1::GetBalanceResponse>,
     pub lost_channels: Option<usize>,
@@ -28,6 +29,11 @@ pub(super) struct Facts {
 
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut all: Vec<_> = facts.database_behind.iter().map(|why| BEHIND.found("postgres", why)).collect();
+    if facts.is_loss_undecided && facts.database_behind.is_none() {
+        all.push(
+            UNDECIDED.found("postgres", "lost commits may have carried out requests that the signers do not know"),
+        );
+    }
     if facts.commit_waits > STUCK {
         all.push(COMMIT.found("postgres", format!("a commit has waited for {} s", facts.commit_waits.as_secs())));
     }
@@ -122,6 +128,12 @@ const BEHIND: Check = Check {
     risk: "the node moves no money until you decide",
     remedy: "put back a newer copy, or accept the loss: docs/how-to/recover.md",
 };
+const UNDECIDED: Check = Check {
+    name: "database-undecided",
+    severity: Risk,
+    risk: "payments without an order wait, and lookups of unknown payments fail",
+    remedy: "compare your books, and run `holdfast database decide --rest --failed`: docs/how-to/recover.md",
+};
 const LOST: Check = Check {
     name: "channels-lost",
     severity: Risk,
@@ -202,7 +214,7 @@ mod tests {
         fn entry(name: &str) -> v1::QuarantineEntry {
             v1::QuarantineEntry { name: name.into(), ..Default::default() }
         }
-        let rows: [(Break, &str); 18] = [
+        let rows: [(Break, &str); 19] = [
             (|it| it.gossip_age = Some(2 * SILENT), "graph-stale"),
             (|it| it.quarantine.entries.push(entry("strangers")), "quarantine"),
             (|it| it.quarantine.entries.push(entry("all")), "leader-crashes"),
@@ -217,6 +229,7 @@ mod tests {
             (|it| it.has_standby = None, ""),
             (|it| it.has_standby = Some(false), "replica-single"),
             (|it| it.database_behind = Some("lost commits".into()), "database-behind"),
+            (|it| it.is_loss_undecided = true, "database-undecided"),
             (|it| it.difference_msat = 1, "ledger"),
             (|it| it.balance = None, "reserve-unchecked"),
             (|it| it.balance.as_mut().unwrap().reserve_missing_sat = 1, "reserve"),
@@ -228,6 +241,7 @@ mod tests {
                 has_standby: Some(true),
                 commit_waits: STUCK,
                 database_behind: None,
+                is_loss_undecided: false,
                 difference_msat: 0,
                 balance,
                 lost_channels: Some(0),

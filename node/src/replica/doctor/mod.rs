@@ -263,6 +263,7 @@ impl Replica {
             Role::StandingBy => return None,
         };
         let (database_behind, difference_msat) = (node.restore().behind(), node.ledger.latest_check().difference_msat);
+        let is_loss_undecided = node.restore().is_undecided();
         let waiting_withdrawals = node.onchain.waiting_count();
         let quarantine = node.quarantine.describe();
         let has_gossip = self.config.network != bitcoin::Network::Regtest;
@@ -285,6 +286,7 @@ impl Replica {
             has_standby,
             commit_waits,
             database_behind,
+            is_loss_undecided,
             difference_msat,
             balance,
             lost_channels,

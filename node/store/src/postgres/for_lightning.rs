@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use async_trait::async_trait;
 use holdfast_model::{
     ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, OfferRow, Opening,
-    PartRow, PaymentRow, ReadError, Reader,
+    PartRow, PaymentFilter, PaymentRow, ReadError, Reader,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
@@ -21,8 +21,13 @@ impl Reader for PgReader {
         PgReader::is_imported(self, hash, direction).await
     }
 
-    async fn newest_payment(&self) -> Result<u64, ReadError> {
-        Ok(self.payments(1, None, &Default::default()).await?.first().map_or(0, |row| row.sequence))
+    async fn payments(
+        &self,
+        limit: u32,
+        before: Option<u64>,
+        filter: &PaymentFilter,
+    ) -> Result<Vec<PaymentRow>, ReadError> {
+        PgReader::payments(self, limit, before, filter).await
     }
 
     async fn channels(&self) -> Result<Vec<ChannelRow>, ReadError> {

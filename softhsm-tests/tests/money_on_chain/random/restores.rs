@@ -45,6 +45,7 @@ impl History<'_> {
 
         self.tell("accepting the loss");
         scene.ok(&["database", "accept-loss", "--yes"]);
+        scene.ok(&["database", "decide", "--rest", "--failed"]);
         self.judge.forget_since(at_backup);
         let mut without_channel = Vec::new();
         for channel in channels {

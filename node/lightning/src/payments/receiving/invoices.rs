@@ -205,12 +205,16 @@ impl Receiving {
         let hash = parse::hash("payment_hash", &request.payment_hash)?;
         let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
         let row = row.filter(|row| row.status == PaymentStatus::Pending && !self.holds.contains(&hash));
-        let derived = |row: &PaymentRow| {
-            let invoice: Bolt11Invoice = row.invoice.as_ref()?.parse().ok()?;
-            self.manager.get_payment_preimage(PaymentHash(hash), *invoice.payment_secret()).ok()
-        };
-        let preimage = row.and_then(|row| self.chosen_preimage(&row).or_else(|| derived(&row)));
+        let preimage = row.and_then(|row| self.preimage_of(&row));
         Ok(v1::RevealPreimageResponse { preimage: preimage.map(|it| hex::encode(it.0)).unwrap_or_default() })
+    }
+
+    /// Returns the preimage of the row's invoice, unless only its creator has it.
+    pub(super) fn preimage_of(&self, row: &PaymentRow) -> Option<PaymentPreimage> {
+        self.chosen_preimage(row).or_else(|| {
+            let invoice: Bolt11Invoice = row.invoice.as_ref()?.parse().ok()?;
+            self.manager.get_payment_preimage(PaymentHash(row.payment_id), *invoice.payment_secret()).ok()
+        })
     }
 
     async fn must_be_unused(&self, payment_hash: [u8; 32]) -> Result<(), Error> {

@@ -7,6 +7,7 @@ pub mod fresh_claims;
 pub(super) mod hints;
 pub mod holds;
 mod invoices;
+mod lost;
 mod receive;
 mod settle;
 
@@ -30,6 +31,7 @@ use crate::{
     commit::kv::BufferedKv,
     ldk::{ChannelManager, Router},
     quarantine::Quarantine,
+    restore::Restore,
 };
 
 /// The operators' calls for invoices, and the decisions about payments that arrive.
@@ -42,6 +44,7 @@ pub struct Receiving {
     pub(crate) router: Arc<Router>,
     pub(crate) outcomes: Arc<Outcomes>,
     pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) restore: Arc<Restore>,
     pub(crate) forwards: Arc<Forwards>,
     pub(crate) closed: Arc<ClosedChannels>,
     pub(crate) imported: ImportedHashes,
@@ -52,6 +55,8 @@ pub struct Receiving {
     pub(crate) holds: Arc<Holds>,
     /// The invoices that were asked for with a given hash, and that are not durable yet.
     pub(crate) beginning: Turns,
+    /// Held during a question about lost deposits, so that lookups cannot block all threads while the signers are away.
+    pub(crate) asking: Arc<tokio::sync::Mutex<()>>,
     pub(crate) backlog: InvoiceBacklog,
 }
 

@@ -137,6 +137,10 @@ impl Receiving {
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             look.tick().await;
+            // Lost commits may have settled what looks overdue.
+            if self.restore.behind().is_some() {
+                continue;
+            }
             // Held payments have deadlines, so this must not wait for the database for long.
             if self.expiry.is_ahead(unix_now())
                 && let Ok(Err(error)) = timeout(CORRECTED_WITHIN, self.correct_expiry()).await
@@ -162,7 +166,8 @@ impl Receiving {
     async fn correct_expiry(&self) -> Result<(), Error> {
         // An invoice that was made just before the clock went back may still be entering the queue.
         block_in_place(|| self.calls.queue().with_state(|_| self.calls.committed())).await?;
-        let newest = self.calls.reader().newest_payment().await?;
+        let newest =
+            self.calls.reader().payments(1, None, &Default::default()).await?.first().map_or(0, |row| row.sequence);
         tracing::warn!("a clock was ahead: the invoices that have expired by it stay expired");
         block_in_place(|| self.calls.queue().with_state(|locked| self.expiry.go_back(locked, unix_now(), newest)));
         Ok(())

@@ -253,6 +253,11 @@ impl Accepted {
             .collect()
     }
 
+    /// Returns the payments that lost commits may have paid.
+    pub(super) fn lost(&self) -> Vec<([u8; 32], Record)> {
+        self.entries().iter().filter(|(_, it)| it.record.may_be_paid).map(|(id, it)| (*id, it.record.clone())).collect()
+    }
+
     pub(super) fn asks_for_invoice(&self, of: &str) -> bool {
         self.entries().values().any(|it| matches!(&it.record.job, Job::RequestInvoice { offer, .. } if offer == of))
     }

@@ -22,6 +22,7 @@ use super::{
     accepted::{Entry, Record, Stage, reservation, stored_refusal},
     budget::Budget,
     job::Job,
+    lost::Lost,
 };
 use crate::{
     calls::{
@@ -33,6 +34,7 @@ use crate::{
     gateways::{Subject, Submission, is_denial},
     payments::records::payment_message,
     quarantine::{Suspect, trail::blame},
+    restore::MAY_BE_LOST,
 };
 
 /// A payment that a caller asks for.
@@ -164,6 +166,8 @@ impl Sending {
             Start::Job { job, order } if self.may_lack_attempt(row.as_ref()) => {
                 Some(outgoing.record(job.clone(), Stage::Unapproved { order: hex::encode(order) }))
             }
+            // A repetition would be a second refund, and the signers cannot recognise it.
+            Start::Refund(_) if self.restore.is_undecided() => return Err(Error::Internal(MAY_BE_LOST.into())),
             _ => None,
         };
         if let Some(record) = doubtful
@@ -171,10 +175,22 @@ impl Sending {
         {
             return self.enter_lost(outgoing, record, place).await.map(|()| None);
         }
+        let is_internal = matches!(start, Start::Internal { .. });
         let record = match self.accept(outgoing, start, place).await {
             Ok(Some(record)) => record,
-            Ok(None) => return self.calls.committed().await.map(|()| None),
+            Ok(None) => {
+                self.calls.committed().await?;
+                // No channel would show that a database lacks it.
+                if is_internal {
+                    self.restore.witnessed().await;
+                }
+                return Ok(None);
+            }
             Err(error) => {
+                // Its invoice may be lost too, or have expired since it was paid.
+                if is_internal && !matches!(self.lost_payment(id, row.as_ref()).await?, Lost::Nothing) {
+                    return Err(Error::Internal(format!("{error}, but {MAY_BE_LOST}")));
+                }
                 if outgoing.submission.is_some() && is_denial(&error) {
                     place.block(|| queue.with_state(|_| self.turn_away(outgoing, &error))).await;
                     self.calls.committed().await?;

@@ -28,47 +28,58 @@ use super::{
     accepted::{Entry, Record, Stage},
     job::Job,
 };
-use crate::commit::queue::CommitLock;
+use crate::{commit::queue::CommitLock, payments::records::payment_message};
 
 /// How often to ask about a payment that the signers have not decided.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
+/// What lost commits have done with a hash that the database lacks, or shows as failed.
+pub enum Lost {
+    Paid(Box<v1::Payment>),
+    /// The signers know an attempt, but not its outcome.
+    MayBePaid,
+    /// The signers know nothing, as of any payment without an order, and no operator has decided yet.
+    Undecided,
+    /// The database is right.
+    Nothing,
+}
+
+impl Lost {
+    /// Returns the answer that keeps a client from both crediting and refunding.
+    pub fn pending(hash: [u8; 32], row: Option<PaymentRow>) -> v1::Payment {
+        let as_pending = |row| PaymentRow { status: PaymentStatus::Pending, failure: None, obstacle: None, ..row };
+        row.map(as_pending).map_or_else(|| without_row(hash, v1::PaymentStatus::Pending), payment_message)
+    }
+}
+
 impl Sending {
-    /// Answers a lookup if lost commits have paid this hash, and fails if they may have. `row` is what the database has.
-    pub async fn lost_payment(&self, hash: [u8; 32], row: Option<&PaymentRow>) -> Result<Option<v1::Payment>, Error> {
+    /// `row` is what the database has for this hash.
+    pub async fn lost_payment(&self, hash: [u8; 32], row: Option<&PaymentRow>) -> Result<Lost, Error> {
         if !self.may_lack_attempt(row) {
-            return Ok(None);
+            return Ok(Lost::Nothing);
         }
         let outcome = self.outcome_of_hash(hash).await?;
-        match proof(&outcome) {
-            Some(preimage) => Ok(Some(v1::Payment {
-                payment_id: hex::encode(hash),
-                payment_hash: hex::encode(hash),
-                direction: v1::PaymentDirection::Outbound.into(),
-                status: v1::PaymentStatus::Succeeded.into(),
+        Ok(match proof(&outcome) {
+            Some(preimage) => Lost::Paid(Box::new(v1::Payment {
                 amount_msat: (outcome.state() == OrderState::CarriedOut).then(|| signed(outcome.paid_msat)),
                 preimage: preimage.to_string(),
-                ..Default::default()
+                ..without_row(hash, v1::PaymentStatus::Succeeded)
             })),
-            None if may_have_paid(&outcome) => Err(Error::unavailable(
-                "the database has lost this payment, and it may be paid: ask again, or repeat it to make it pending",
-            )),
-            None => Ok(None),
-        }
-    }
-
-    /// Whether lost commits may have retried this failed payment, and nobody knows the outcome yet.
-    pub async fn may_be_retried(&self, row: &PaymentRow) -> Result<bool, Error> {
-        if !self.may_lack_attempt(Some(row)) {
-            return Ok(false);
-        }
-        let outcome = self.outcome_of_hash(row.payment_id).await?;
-        Ok(may_have_paid(&outcome) && proof(&outcome).is_none())
+            None if may_have_paid(&outcome) => Lost::MayBePaid,
+            None if self.is_undecided(&outcome) => Lost::Undecided,
+            None => Lost::Nothing,
+        })
     }
 
     /// Whether lost commits may have paid what this new record asks for.
     pub(super) async fn repeats_lost(&self, id: [u8; 32], record: &Record) -> Result<bool, Error> {
-        Ok(may_have_paid(&self.outcome_of(id, record).await?))
+        let outcome = self.outcome_of(id, record).await?;
+        let has_no_order = matches!(&record.stage, Stage::Unapproved { order } if order.is_empty());
+        Ok(may_have_paid(&outcome) || has_no_order && self.is_undecided(&outcome))
+    }
+
+    fn is_undecided(&self, outcome: &OrderOutcome) -> bool {
+        outcome.state() == OrderState::Unknown && self.restore.is_undecided()
     }
 
     /// Whether the database may have lost an attempt that is newer than this row.
@@ -128,6 +139,16 @@ impl Sending {
         };
         block_in_place(|| self.calls.queue().with_state(decide))?;
         self.calls.committed().await
+    }
+
+    /// Fails the lost payments of which the signers know nothing.
+    pub(crate) async fn fail_unknown(&self) -> Result<(), Error> {
+        for (id, record) in self.accepted.lost() {
+            if self.final_outcome(id, &record).await?.state() == OrderState::Unknown {
+                self.decide_lost(id, None).await?;
+            }
+        }
+        Ok(())
     }
 
     /// `paid_msat` includes the fees.
@@ -221,6 +242,16 @@ impl Sending {
             // A client would read a refusal as "not paid".
             Err(error) => Err(Error::unavailable(format!("the signers' record of this payment: {error}"))),
         }
+    }
+}
+
+fn without_row(hash: [u8; 32], status: v1::PaymentStatus) -> v1::Payment {
+    v1::Payment {
+        payment_id: hex::encode(hash),
+        payment_hash: hex::encode(hash),
+        direction: v1::PaymentDirection::Outbound.into(),
+        status: status.into(),
+        ..Default::default()
     }
 }
 

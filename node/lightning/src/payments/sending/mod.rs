@@ -11,7 +11,7 @@ pub mod ended;
 mod exact_routes;
 mod internal;
 pub mod job;
-mod lost;
+pub mod lost;
 pub mod parts;
 mod pay;
 pub mod probe_results;

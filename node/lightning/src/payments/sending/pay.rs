@@ -2,15 +2,20 @@
 
 use std::sync::Arc;
 
-use bitcoin::{Network, secp256k1::PublicKey};
+use bitcoin::{
+    Network,
+    hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256},
+    secp256k1::PublicKey,
+};
 use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{error::Error, node::v1};
 use lightning::{
     ln::channelmanager::RecipientOnionFields,
     routing::router::{Payee, PaymentParameters, RouteParameters},
-    sign::EntropySource,
+    sign::{EntropySource, NodeSigner},
     types::payment::{PaymentHash, PaymentPreimage, PaymentSecret},
 };
+use zeroize::Zeroizing;
 
 use super::{
     Sending,
@@ -145,7 +150,8 @@ impl Sending {
         }
         let amount_msat = limits::payable_msat("amount_msat", request.amount_msat)?;
         let preimage = PaymentPreimage(match request.preimage.as_str() {
-            "" => self.keys.get_secure_random_bytes(),
+            "" if request.idempotency_key.is_empty() => self.keys.get_secure_random_bytes(),
+            "" => self.keysend_preimage(&request.idempotency_key, payee, amount_msat),
             hex => parse::hash("preimage", hex)?,
         });
         let payment_hash = PaymentHash::from(preimage);
@@ -162,6 +168,16 @@ impl Sending {
         let transfer = Transfer::new(payment_hash.0, &onion, &route(params, amount_msat, budget));
         let job = Job::Send(transfer.with_preimage(preimage).within(request.route, false));
         self.send(outgoing.submitted(submission), Start::Job { job, order: request.order }).await
+    }
+
+    /// If the database loses the key, a repetition still has the hash that the signers and the payee know.
+    fn keysend_preimage(&self, key: &str, payee: PublicKey, amount_msat: u64) -> [u8; 32] {
+        let mut engine = HmacEngine::<sha256::Hash>::new(&Zeroizing::new(self.keys.get_receive_auth_key().0)[..]);
+        engine.input(b"holdfast keysend preimage");
+        engine.input(&payee.serialize());
+        engine.input(&amount_msat.to_be_bytes());
+        engine.input(key.as_bytes());
+        Hmac::from_engine(engine).to_byte_array()
     }
 }
 

@@ -23,6 +23,7 @@ use super::{
     begin::{Outgoing, ordered_before},
     budget::Budget,
     job::{Job, Transfer, damaged},
+    lost::Lost,
     parts::{Part, further_id},
     routed::{Share, parameters},
     routing::with_records,
@@ -93,7 +94,7 @@ impl Sending {
         let _turn = self.beginning.take(&hex::encode(id)).await;
         let joins = self.accepted.get(&id).is_some();
         let row = if joins { None } else { self.outbound_row(id).await? };
-        if !joins && self.lost_payment(id, row.as_ref()).await?.is_some() {
+        if !joins && matches!(self.lost_payment(id, row.as_ref()).await?, Lost::Paid(_) | Lost::MayBePaid) {
             return Err(ordered_before(id));
         }
         let mut status = row.map(|row| row.status);

@@ -66,6 +66,8 @@ pub fn assemble(
     };
     let imported = ImportedHashes { calls: calls.clone(), kv: kv.clone() };
     let receiving = Arc::new(Receiving {
+        asking: Arc::default(),
+        restore: restore.clone(),
         calls: calls.clone(),
         network: *network,
         keys: keys.clone(),

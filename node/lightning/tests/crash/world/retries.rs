@@ -173,19 +173,20 @@ fn p6_a_payment_that_the_backup_lacks_is_neither_unknown_nor_paid_again() {
         assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
         world.crash();
 
-        let mut look_up = |hash: PaymentHash| {
-            let node = world.ours.node.clone();
-            let inquiry = v1::FenceRequest { subject: Some(Subject::PaymentId(hash.to_string())) };
-            world.witness(async move { node.fence(inquiry).await }).map(|answer| answer.payment)
-        };
-        assert_eq!(look_up(PaymentHash([9; 32])), Ok(None));
-        match look_up(hash()) {
-            Ok(Some(paid)) if is_paid => assert_eq!(paid.preimage, PREIMAGE.to_string()),
-            answer => assert!(!is_paid && matches!(answer, Err(Error::Unavailable { .. })), "{answer:?}"),
+        let by_key = world.look_up(Subject::IdempotencyKey("once".into()));
+        assert!(matches!(by_key, Err(Error::Unavailable { .. })), "{by_key:?}");
+        let by_hash = world.look_up(Subject::PaymentId(hash().to_string())).unwrap().unwrap();
+        match is_paid {
+            true => assert_eq!(by_hash.preimage, PREIMAGE.to_string()),
+            false => assert_eq!(by_hash.status(), v1::PaymentStatus::Pending),
         }
         assert!(matches!(world.keysend(world.request("once")), (Ok(_), Some(Pending))));
         assert_eq!((world.drive(), world.htlcs()), (Some(if is_paid { Succeeded } else { Pending }), 0));
         if !is_paid {
+            let node = world.ours.node.clone();
+            world.witness(async move { node.decide_rest().await }).unwrap();
+            assert_eq!(world.look_up(Subject::PaymentId(hex::encode([9; 32]))), Ok(None));
+            assert_eq!(world.status(), Some(Pending));
             assert!(world.decide(None).is_err(), "the peer can still claim its HTLC");
             assert!(world.decide(Some([8; 32])).is_err());
             assert_eq!((world.decide(Some(PREIMAGE.0)), world.status()), (Ok(()), Some(Succeeded)));
@@ -508,6 +509,11 @@ impl World {
         self.store = backup;
         self.standby = Default::default();
         self.crash();
+    }
+
+    fn look_up(&mut self, subject: Subject) -> Result<Option<v1::Payment>, Error> {
+        let node = self.ours.node.clone();
+        self.witness(async move { node.fence(v1::FenceRequest { subject: Some(subject) }).await }).map(|it| it.payment)
     }
 
     fn decide(&mut self, preimage: Option<[u8; 32]>) -> Result<(), Error> {

@@ -1,0 +1,95 @@
+//! Learns from the signers' receipts which payments have arrived in commits that the database has [lost](crate::restore).
+//!
+//! Such a payment succeeds again, under a new index, so that a client that was away does not miss it.
+
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentFilter, PaymentKind, PaymentRow, PaymentStatus};
+use holdfast_proto::{error::Error, lightning::parse, receipts::SIGNED_AT_ONCE, signer::v1::OrderState};
+use holdfast_signer_client::RemoteKeys;
+use tokio::task::{block_in_place, spawn_blocking};
+
+use super::Receiving;
+use crate::{commit::queue::CommitLock, payments::expiry::Expired};
+
+const PAGE: u32 = 1000;
+
+impl Receiving {
+    /// Settles each open or held invoice that has a receipt. No invoice expires while the node is held.
+    pub async fn find_lost_deposits(&self) -> Result<(), Error> {
+        let reader = self.calls.reader();
+        let open = PaymentFilter { payable: Some(Expired::read(reader).await?.invoices()), ..Default::default() };
+        let held = PaymentFilter { status: Some(PaymentStatus::Held), ..Default::default() };
+        for filter in [open, held] {
+            let mut rows = reader.payments(PAGE, None, &filter).await?;
+            while let Some(last) = rows.last().map(|row| row.sequence) {
+                for some in rows.chunks(SIGNED_AT_ONCE) {
+                    self.settle_received(some.iter().map(|row| row.payment_id).collect()).await?;
+                }
+                rows = reader.payments(PAGE, Some(last), &filter).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Call it before you look a hash up. The signers cannot list receipts, so only this finds a lost invoice's payment.
+    pub async fn find_lost_deposit(&self, hash: [u8; 32]) -> Result<(), Error> {
+        let Some(accepted_ms) = self.restore.loss_accepted_ms() else { return Ok(()) };
+        let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
+        if row.is_none_or(|row| row.status != PaymentStatus::Succeeded && row.created_ms < accepted_ms) {
+            self.settle_received(vec![hash]).await?;
+        }
+        Ok(())
+    }
+
+    async fn settle_received(&self, hashes: Vec<[u8; 32]>) -> Result<(), Error> {
+        let keys = self.keys.clone();
+        let asking = self.asking.clone().lock_owned().await;
+        let ask = move || {
+            let _asking = asking;
+            received(&keys, &hashes)
+        };
+        let answer = spawn_blocking(ask).await;
+        let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))?;
+        let paid = answer.map_err(|error| Error::unavailable(format!("the signers' receipts: {error}")))?;
+        for &(hash, amount_msat) in &paid {
+            let turn = self.arrivals.turn().await;
+            let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
+            let settle = |locked: &CommitLock<'_>| {
+                if !self.has_just_ended(locked, &hash, &turn) {
+                    self.settle_lost(locked, hash, row.as_ref(), amount_msat);
+                }
+            };
+            block_in_place(|| self.calls.queue().with_state(settle));
+        }
+        if paid.is_empty() { Ok(()) } else { self.calls.committed().await }
+    }
+
+    fn settle_lost(&self, locked: &CommitLock<'_>, hash: [u8; 32], row: Option<&PaymentRow>, amount_msat: u64) {
+        tracing::info!(payment_hash = hex::encode(hash), amount_msat, "a payment has arrived in the lost commits");
+        let preimage = self.holds.claimed(hash).or_else(|| self.preimage_of(row?));
+        // Without its invoice, a payment looks like one that never had any.
+        let kind = row.map_or(PaymentKind::Keysend, |row| row.kind);
+        self.calls.queue().effect(Effect::Payment(PaymentChange {
+            amount_msat: Some(amount_msat),
+            preimage: preimage.map(|preimage| preimage.0),
+            ..PaymentChange::of_hash(hash, Direction::Inbound, kind, PaymentStatus::Succeeded)
+        }));
+        self.arrivals.end(locked, hash);
+    }
+}
+
+/// Returns the hashes that others have paid, with their amounts. Blocks.
+fn received(keys: &RemoteKeys, hashes: &[[u8; 32]]) -> Result<Vec<([u8; 32], u64)>, Error> {
+    let mut paid = Vec::new();
+    for receipt in keys.receipts(hashes)?.receipts {
+        let hash = parse::array("payment_hash", &receipt.payment_hash)?;
+        // An internal payment gets its receipt before its payer is charged. Only its repetition books both sides.
+        let is_own = match keys.outcomes_of_hashes(&[hash]) {
+            Err(Error::Refused { rule, .. }) if rule == "order" => false,
+            outcomes => outcomes?.iter().any(|outcome| outcome.state() == OrderState::CarriedOut),
+        };
+        if !is_own {
+            paid.push((hash, receipt.amount_msat));
+        }
+    }
+    Ok(paid)
+}
