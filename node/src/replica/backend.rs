@@ -199,10 +199,13 @@ impl Backend for Replica {
             }
         }
         let expired = self.expired(direction).await?;
-        let row = match direction {
+        let mut row = match direction {
             Some(direction) => self.reader.payment_in(id, direction).await?,
             None => self.reader.payment(id).await?,
         };
+        if row.is_none() && direction == Some(Direction::Outbound) {
+            row = self.reader.sent_with_hash(id).await?;
+        }
         let is_inbound = row.as_ref().map(|row| row.direction).or(direction) == Some(Direction::Inbound);
         if row.as_ref().is_none_or(|row| !is_inbound && row.status == PaymentStatus::Failed) {
             self.may_deny().await?;

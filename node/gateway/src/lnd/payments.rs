@@ -59,7 +59,8 @@ pub async fn whole<'a>(call: &Call, entry: &'a Entry) -> Result<&'a v1::Payment,
 
 /// Waits for an event about one payment.
 pub async fn changed(events: &mut Subscription<'_>, id: &str, direction: PaymentDirection) -> Result<(), Status> {
-    while !events.next().await?.iter().filter_map(|entry| about(entry, direction)).any(|it| it.payment_id == id) {}
+    let is_it = |it: &v1::Payment| it.payment_id == id || it.payment_hash == id;
+    while !events.next().await?.iter().filter_map(|entry| about(entry, direction)).any(is_it) {}
     Ok(())
 }
 

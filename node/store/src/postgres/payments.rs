@@ -49,6 +49,15 @@ impl PgReader {
         Ok(self.lookup(&sql, &[&&payment_id[..], &direction_name(direction)], payment).await?.pop())
     }
 
+    /// Finds the payment of an offer or a refund, whose id is not its hash. A failed one comes last.
+    pub async fn sent_with_hash(&self, hash: [u8; 32]) -> Result<Option<PaymentRow>, ReadError> {
+        let sql = format!(
+            "{PAYMENT} FROM holdfast.payments WHERE payment_hash = $1 AND direction = 'outbound'
+            ORDER BY status = 'failed', sequence DESC LIMIT 1"
+        );
+        Ok(self.lookup(&sql, &[&&hash[..]], payment).await?.pop())
+    }
+
     /// The preimages of those payments to us that the node has claimed.
     pub async fn claimed_preimages(&self, payment_hashes: &[[u8; 32]]) -> Result<Vec<Vec<u8>>, ReadError> {
         const SQL: &str = "SELECT preimage FROM holdfast.payments

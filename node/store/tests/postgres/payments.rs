@@ -161,6 +161,7 @@ async fn an_offer_is_paid_before_its_hash_is_known_and_a_held_payment_waits() {
     store.commit(&batch(vec![Effect::Payment(invoiced)])).await.unwrap();
     let row = reader.payment([1; 32]).await.unwrap().unwrap();
     assert_eq!((row.payment_hash, row.offer.as_deref()), (Some([2; 32]), Some("lno1theirs")));
+    assert_eq!(reader.sent_with_hash([2; 32]).await.unwrap().unwrap().payment_id, [1; 32]);
 
     // The row of a payment for our own offer gets the offer's text.
     let received = PaymentChange {
