@@ -26,6 +26,7 @@
 #   make ldk-test  LDK's own tests, with our signer
 #   make adversary  thefts against the signer: exhaustive and random searches of up to MINUTES=20 each; SEED=n, RUNS=n, THREADS=n
 #   make mutants    puts mistakes into the signer's kernel and the code that it trusts, which tests must notice; ONLY=regex
+#   make month-test  30 generated days at 15 payments a second must not fill the signers' records; needs 3 GB of memory
 #   make liveness  a hostile peer beside an honest customer, then extreme values for Postgres; MINUTES=60 and a sixth more, SEED=n, THREADS=n
 #   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
 #   make crashes  random crashes of the leader, and lost commits, for SEEDS=1000
@@ -197,6 +198,10 @@ bench-coins: system-build
 chaos: system-test bitcoind patroni build
 	HOLDFAST_CHAOS_SEED=$(or $(SEED),2) HOLDFAST_CHAOS_MINUTES=$(or $(MINUTES),60) HOLDFAST_CHAOS_ONLY="$(ONLY)" \
 		$(DEPLOYMENTS) --nocapture --test-threads 1 chaos::
+
+.PHONY: month-test
+month-test: system-build
+	$(CARGO) test --release --package holdfast-signer --lib -- --ignored --nocapture guard::tests::month::
 
 .PHONY: day-test
 day-test: system-test bitcoind build

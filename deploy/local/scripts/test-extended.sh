@@ -39,6 +39,7 @@ check liveness liveness MINUTES SEED
 check quarantine quarantine-test PEERS
 check chaos chaos MINUTES SEED
 check day day-test OURS
+check month month-test
 check adversary adversary MINUTES SEED RUNS
 check mutants mutants
 check histories histories MINUTES SEED

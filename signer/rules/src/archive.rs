@@ -2,8 +2,11 @@
 //!
 //! A batch is first stored, and only then [removed here](moved). So look in the records first, and then in the archive.
 //! Each batch names the one before it, and a note names the newest, so that a missing one shows.
+//! The batches that expire are named by a [`catalog`] instead.
 
-use std::collections::BTreeSet;
+pub mod catalog;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -25,19 +28,24 @@ pub(crate) const MOST: usize = 1024;
 pub enum Section {
     /// The HTLCs of a channel's revoked commitments, for a penalty.
     Revoked([u8; 32]),
-    /// The amounts of invoices that have expired unpaid, for a receipt. By their record of notes.
+    /// The amounts of unpaid invoices, for a receipt. By their record of notes.
     Unpaid(u16),
+    /// The notes and lives of a group of records that the rules need until the same day.
+    Expiring { group: u16, last_day: u32 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Batch {
     Revoked(Vec<Listed>),
     Unpaid(Vec<(Purpose, Order)>),
+    Expiring(catalog::Entries),
 }
 
 /// Identifies a batch. The first one of a section follows zero, and so does the first after a loss of some.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Link(pub u64);
+
+pub type Sections = BTreeMap<Section, Vec<Link>>;
 
 impl Section {
     /// The name as a store's key.
@@ -45,13 +53,23 @@ impl Section {
         match self {
             Self::Revoked(keys_id) => [b"r".as_slice(), keys_id].concat(),
             Self::Unpaid(bucket) => [b"u".as_slice(), &bucket.to_be_bytes()].concat(),
+            Self::Expiring { group, last_day } => {
+                [b"e".as_slice(), &last_day.to_be_bytes(), &group.to_be_bytes()].concat()
+            }
         }
     }
 
-    /// Every section that can have batches which still matter.
-    pub fn all(books: &dyn Books) -> Vec<Self> {
+    /// Every section that still matters, with the batches that the records name.
+    pub fn all(books: &dyn Books) -> Sections {
         let channels = books.channel_ids().into_iter().filter(|keys_id| revoked::is_needed(books.channel(keys_id)));
-        channels.map(Self::Revoked).chain((0..Purpose::BUCKETS).map(Self::Unpaid)).collect()
+        let linked = channels.map(Self::Revoked).chain((0..Purpose::BUCKETS).map(Self::Unpaid));
+        let mut all: Sections = linked.filter_map(|section| Some((section, vec![section.newest(books)?]))).collect();
+        for bucket in 0..Purpose::BUCKETS {
+            for place in books.catalog(bucket).into_iter().flat_map(|catalog| catalog.places()) {
+                all.entry(place.section(bucket)).or_default().push(place.link);
+            }
+        }
+        all
     }
 
     /// `None` if nothing was moved into it.
@@ -64,10 +82,6 @@ impl Section {
         // In the same record as the amounts, so that no loss of records takes one without the other.
         Note::at(if let Self::Unpaid(bucket) = self { key.in_bucket(*bucket) } else { key })
     }
-
-    fn size(&self) -> Note<Size> {
-        Note::at(self.link().key().beside("size"))
-    }
 }
 
 /// The next batch for a section, if it has enough, and the archive has room.
@@ -75,12 +89,15 @@ pub fn due(books: &dyn Books, section: Section) -> Option<Batch> {
     let batch = match section {
         Section::Revoked(keys_id) => Batch::Revoked(enough(revoked::oldest(books, &keys_id), LEAST)?),
         Section::Unpaid(bucket) => {
-            // With a small quota, the record would be full before it had enough.
-            let least = quota::most_unpaid(books).map_or(LEAST, |most| (most / 4).clamp(1, LEAST as u64) as usize);
-            Batch::Unpaid(enough(receipts::long_unpaid(books, bucket), least)?)
+            Batch::Unpaid(enough(receipts::unpaid(books, bucket), quota::least_moved(books, LEAST))?)
         }
+        Section::Expiring { .. } => return None,
     };
-    (books.check_sound().is_ok() && quota::has_archive_room(books)).then_some(batch)
+    can_grow(books).then_some(batch)
+}
+
+fn can_grow(books: &dyn Books) -> bool {
+    books.check_sound().is_ok() && quota::has_archive_room(books)
 }
 
 fn enough<T>(entries: Vec<T>, least: usize) -> Option<Vec<T>> {
@@ -113,10 +130,7 @@ pub fn moved(books: &mut dyn Books, section: Section, archived: &Archived) {
         _ => return,
     }
     section.link().set(books, archived.link, CURRENT);
-    for size in [section.size(), total()] {
-        let Size(bytes) = size.get(books).unwrap_or_default();
-        size.set(books, Size(bytes + archived.bytes), CURRENT);
-    }
+    count_growth(books, archived.bytes);
 }
 
 /// The sections of channels that have ended.
@@ -128,34 +142,37 @@ pub fn obsolete(books: &dyn Books) -> Vec<Section> {
         .collect()
 }
 
-/// Frees the room of a section that the archive has deleted.
+/// Forgets a section that the archive has deleted.
 pub fn deleted(books: &mut dyn Books, section: Section) {
-    let Size(freed) = section.size().get(books).unwrap_or_default();
-    let left = Size(bytes(books).saturating_sub(freed));
-    total().set(books, left, CURRENT);
-    section.size().remove(books);
     section.link().remove(books);
 }
 
 /// The notes that outlast a loss of records, if these sections are whole.
 pub fn notes(whole: &[Section]) -> BTreeSet<Purpose> {
-    whole.iter().flat_map(|section| [section.link().key(), section.size().key()]).chain([total().key()]).collect()
+    whole.iter().map(|section| section.link().key()).collect()
 }
 
-/// The size of all sections.
-pub fn bytes(books: &dyn Books) -> u64 {
-    total().get(books).unwrap_or_default().0
+/// Returns how many bytes the archive has got today.
+pub fn growth(books: &dyn Books) -> u64 {
+    let [day, bytes] = growth_notes().map(|note| note.get(books).unwrap_or_default().0);
+    if day == books.today().day { bytes } else { 0 }
 }
 
-fn total() -> Note<Size> {
-    Note::at(Purpose::of(b"archive", &[]))
+pub fn count_growth(books: &mut dyn Books, bytes: u64) {
+    let values = [books.today().day, growth(books).saturating_add(bytes)];
+    for (note, value) in growth_notes().into_iter().zip(values) {
+        note.set(books, Count(value), CURRENT);
+    }
 }
 
-/// In bytes.
+fn growth_notes() -> [Note<Count>; 2] {
+    ["day", "bytes"].map(|what| Note::at(Purpose::of(b"archive", &[]).beside(what)))
+}
+
 #[derive(Clone, Copy, Default)]
-struct Size(u64);
+struct Count(u64);
 
-impl Stored for Size {
+impl Stored for Count {
     fn encode(self) -> u64 {
         self.0
     }

@@ -119,7 +119,7 @@ impl Purpose {
         Self(Bytes(id))
     }
 
-    pub(crate) fn id(&self) -> [u8; 32] {
+    pub fn id(&self) -> [u8; 32] {
         self.0.0
     }
 
@@ -202,6 +202,11 @@ impl Order {
     pub fn is_unpaid(&self) -> bool {
         self.is_lasting() && self.kind == Kind::Income
     }
+
+    /// Whether it may move into a [catalog](crate::archive::catalog). Only decisions read such notes, and only by their key.
+    pub fn is_archivable(&self) -> bool {
+        self.until_ms < LASTING_MS && matches!(self.kind, Kind::Income | Kind::Past)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -214,6 +219,8 @@ pub enum Kind {
     Income,
     /// An operator has let a refused request pass.
     Pass,
+    /// It says that an order was admitted, or that a payment without an invoice's amount has arrived.
+    Past,
 }
 
 impl Orders {

@@ -4,7 +4,8 @@
 //! chain, unless it repays what has left under its hash. It must also reach the largest invoice that has its hash.
 //!
 //! A payment without an invoice gets a receipt for any amount. So the guard never forgets the amount of an unpaid invoice:
-//! a replica could wait for that, and then pay one satoshi. Those of expired invoices move to the [`archive`].
+//! a replica could wait for that, and then pay one satoshi. Those amounts move to the [`archive`], even before the invoice
+//! expires: for as long as an HTLC can be in flight, its note of income has the amount too.
 
 use std::collections::BTreeMap;
 
@@ -51,8 +52,7 @@ pub fn arrival(books: &dyn Books, hash: &Digest) -> Arrival {
         return Arrival::Awaited;
     }
     let msat = noted_msat(books, &Tally::received(hash));
-    // Earlier releases have noted an invoice's amount only as income.
-    let asked_msat = noted_msat(books, &Tally::unpaid(hash)).max(noted_msat(books, &Purpose::income(hash)));
+    let asked_msat = asked_msat(books, hash);
     if msat < asked_msat.max(1) {
         return if books.channels_with(hash).is_empty() { Arrival::Unknown } else { Arrival::Awaited };
     }
@@ -78,9 +78,11 @@ pub(crate) fn is_complete(books: &dyn Books, hash: &Digest) -> bool {
     // Anybody can leave an HTLC pending, and that must not keep back an invoice that has got its amount.
     let confirmed = ledgers.iter().filter(|ledger| ledger.is_enforceable());
     let msat = confirmed.map(|ledger| ledger.settled_msat(hash)).fold(0, u64::saturating_add);
-    msat > 0
-        && !ledgers.iter().any(|ledger| ledger.is_settling(hash))
-        && (1..=msat).contains(&noted_msat(books, &Tally::unpaid(hash)))
+    msat > 0 && !ledgers.iter().any(|ledger| ledger.is_settling(hash)) && (1..=msat).contains(&asked_msat(books, hash))
+}
+
+fn asked_msat(books: &dyn Books, hash: &Digest) -> u64 {
+    noted_msat(books, &Tally::unpaid(hash)).max(noted_msat(books, &Purpose::income(hash)))
 }
 
 /// Returns the hashes under which the node should claim no payment of its own, because it would get no receipt.
@@ -116,11 +118,10 @@ pub fn section(hash: &Digest) -> Section {
     Section::Unpaid(Tally::unpaid(hash).key().bucket())
 }
 
-/// The notes of the invoices in this record that nobody has paid, and for which no HTLC can be in flight any more.
-pub(crate) fn long_unpaid(books: &dyn Books, bucket: u16) -> Vec<(Purpose, Order)> {
+/// The notes of the invoices in this record that nobody has paid.
+pub(crate) fn unpaid(books: &dyn Books, bucket: u16) -> Vec<(Purpose, Order)> {
     let notes = books.orders(bucket).into_iter().flat_map(|orders| &orders.0);
-    let expired = notes.filter(|(_, note)| note.is_unpaid() && note.until_ms - LASTING_MS + DAY_MS < books.now_ms());
-    expired.take(archive::MOST).map(|(key, note)| (*key, *note)).collect()
+    notes.filter(|(_, note)| note.is_unpaid()).take(archive::MOST).map(|(key, note)| (*key, *note)).collect()
 }
 
 /// Those of these incoming HTLCs for whose receipts the guard has no room.
@@ -190,7 +191,7 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     let is_paid = total_msat >= noted_msat(books, &Tally::unpaid(hash));
     let income = valid_order(books, &Purpose::income(hash));
     let income = income.filter(|income| is_paid && (1..=total_msat).contains(&income.left_msat));
-    let kind = income.or(paid_invoice(books, hash)).map_or(Kind::Ordered, |_| Kind::Income);
+    let kind = income.or(paid_invoice(books, hash)).map_or(Kind::Past, |_| Kind::Income);
     let known_ms = Tally::received(hash).until_ms(books).max(income.map_or(0, |income| income.until_ms));
     let until_ms = known_ms.max(books.now_ms() + kept_ms);
     books.set_order(Tally::received(hash).key(), Some(Order { left_msat: total_msat, until_ms, kind }));
@@ -208,18 +209,28 @@ pub fn expect(books: &mut dyn Books, hash: &Digest, msat: u64, until_ms: u64) ->
         return Rule::Invoice.refuse("its hash was paid before, with less: use a new one");
     }
     let income = Purpose::income(hash);
-    quota::check_payment(books)?;
-    quota::check_note(books, &income, Need::CanWait)?;
+    quota::check_ordered_payment(books)?;
+    check_room(books, hash, msat)?;
+    // A lasting note of income would pass for an unpaid amount.
+    let until_ms = until_ms.min(LASTING_MS - 1);
     let unpaid = Tally::unpaid(hash);
     if msat > noted_msat(books, &unpaid) {
-        quota::check_note(books, &unpaid, Need::Unpaid)?;
         // The note lasts for ever. Its time beyond that is the invoice's expiry.
-        let until_ms = LASTING_MS + until_ms.min(LASTING_MS);
+        let until_ms = LASTING_MS + until_ms;
         books.set_order(unpaid.key(), Some(Order { left_msat: msat, until_ms, kind: Kind::Income }));
     }
     let left_msat = noted_msat(books, &income).max(msat);
     lose_cover(books, hash)?;
     let until_ms = books.order(&income).map_or(0, |known| known.until_ms).max(until_ms);
     books.set_order(income, Some(Order { left_msat, until_ms, kind: Kind::Income }));
+    Ok(())
+}
+
+/// Fails if the record for an invoice's notes is full.
+pub fn check_room(books: &dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
+    quota::check_note(books, &Purpose::income(hash), Need::CanWait)?;
+    if msat > 0 {
+        quota::check_note(books, &Tally::unpaid(hash), Need::Unpaid)?;
+    }
     Ok(())
 }

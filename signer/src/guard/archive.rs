@@ -1,33 +1,39 @@
 //! Moves records to the store's archive, and reads them there. [The rules](crate::rules::archive) choose them.
 
-use std::{collections::HashMap, ops::ControlFlow, sync::atomic::Ordering};
+mod expiring;
+mod unpaid;
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    ops::ControlFlow,
+    sync::atomic::Ordering,
+};
 
 use holdfast_proto::error::Error;
 
+pub(super) use self::unpaid::Filter;
 use super::{
     Guard,
-    records::{Draft, Record, Records},
+    draft::Draft,
+    records::{Record, Records},
     seal::{Kind, Sealer, mac_of},
     store::{Archive, GuardStore, StoreError},
 };
 use crate::rules::{
-    archive::{self, Archived, Batch, Link, Section},
+    archive::{self, Archived, Batch, Link, Section, Sections, catalog},
     channel::Digest,
     ledger::Listed,
     node::NodeState,
-    notes::Tally,
     orders::Purpose,
     receipts,
     spending::Books,
 };
 
-/// How many records of notes one round searches. All of them would hold the guard too long.
-const BUCKETS_AT_ONCE: u16 = 64;
 /// How many batches a move of the guard writes at once.
 const COPIED_AT_ONCE: usize = 64;
 
 impl Guard {
-    /// Moves one batch for each section that is due, and deletes the sections of ended channels. Returns whether more is due.
+    /// Moves one batch for each section that is due, and deletes those that have ended. Returns whether more is due.
     pub fn archive(&self) -> Result<bool, Error> {
         let Some(store) = self.store.archive().filter(|_| self.impairment().is_none()) else { return Ok(false) };
         if !self.look(|draft| archive::obsolete(draft)).is_empty() {
@@ -40,15 +46,31 @@ impl Guard {
                 })?;
             }
         }
-        let first = self.next_bucket.fetch_add(BUCKETS_AT_ONCE, Ordering::Relaxed) % Purpose::BUCKETS;
+        // Searching all records would hold the guard too long.
+        let group = self.next_group.fetch_add(1, Ordering::Relaxed) % (Purpose::BUCKETS / catalog::GROUP);
+        self.delete_expired(store, group)?;
+        self.move_expiring(store, catalog::buckets(group))?;
         let is_due = |draft: &Draft<'_>, section: &Section| archive::due(draft, *section).is_some();
         let due: Vec<_> = self.look(|draft| {
             let channels = draft.channel_ids().into_iter().map(Section::Revoked);
-            let sections = channels.chain((first..first + BUCKETS_AT_ONCE).map(Section::Unpaid));
+            let sections = channels.chain(catalog::buckets(group).map(Section::Unpaid));
             sections.filter(|section| is_due(draft, section)).collect()
         });
         due.iter().try_for_each(|section| self.move_batch(store, *section))?;
         Ok(self.look(|draft| due.iter().any(|section| is_due(draft, section))))
+    }
+
+    /// If the record for an invoice is full, archives its notes now, so that the invoice need not wait for their turn.
+    pub fn make_room_for_invoice(&self, hash: &Digest, msat: u64) -> Result<(), Error> {
+        if self.look(|draft| receipts::check_room(draft, hash, msat)).is_err()
+            && self.impairment().is_none()
+            && let Some(store) = self.store.archive()
+        {
+            let bucket = Purpose::income(hash).bucket();
+            self.move_expiring(store, bucket..bucket + 1)?;
+            self.move_batch(store, Section::Unpaid(bucket))?;
+        }
+        Ok(())
     }
 
     fn move_batch(&self, store: &dyn Archive, section: Section) -> Result<(), Error> {
@@ -81,31 +103,19 @@ impl Guard {
             Some(mirror) => Some(&mirror.files as &dyn Archive),
             None => return Ok(()),
         };
-        read(archive, &self.sealer, section, newest.unwrap_or_default(), |batch| match batch {
+        read(archive, &self.sealer, section, newest.as_slice(), |batch| match batch {
             Batch::Revoked(htlcs) => each(&htlcs),
-            Batch::Unpaid(_) => ControlFlow::Continue(()),
+            Batch::Unpaid(_) | Batch::Expiring(_) => ControlFlow::Continue(()),
         })
-    }
-
-    /// The largest invoice with this hash that the archive has. `newest` must be from the decision that read the records.
-    pub fn archived_invoice_msat(&self, hash: &Digest, newest: Link) -> Result<u64, StoreError> {
-        let (wanted, mut msat) = (Tally::unpaid(hash).key(), 0);
-        read(self.store.archive(), &self.sealer, receipts::section(hash), newest, |batch| {
-            if let Batch::Unpaid(notes) = batch {
-                msat = notes.iter().filter(|(key, _)| *key == wanted).map(|(_, it)| it.left_msat).fold(msat, u64::max);
-            }
-            ControlFlow::Continue(())
-        })?;
-        Ok(msat)
     }
 }
 
-/// Calls `each` with every authentic batch. If it never breaks, fails unless `newest` and all before it were among them.
+/// Calls `each` with every authentic batch. If it never breaks, fails unless `named` and all before those were among them.
 fn read(
     archive: Option<&dyn Archive>,
     sealer: &Sealer,
     section: Section,
-    newest: Link,
+    named: &[Link],
     mut each: impl FnMut(Batch) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     let (key, mut follows, mut flow) = (section.key(), HashMap::new(), ControlFlow::Continue(()));
@@ -119,9 +129,10 @@ fn read(
             flow
         })?;
     }
-    let mut link = newest;
-    while flow.is_continue() && link != Link::default() {
-        link = follows.remove(&link).ok_or_else(|| missing(&key))?;
+    for mut link in named.iter().copied().collect::<BTreeSet<_>>() {
+        while flow.is_continue() && link != Link::default() {
+            link = follows.remove(&link).ok_or_else(|| missing(&key))?;
+        }
     }
     Ok(())
 }
@@ -137,36 +148,55 @@ pub(super) fn link_of(sealed: &[u8]) -> Link {
     Link(mac_of(sealed).and_then(|mac| mac.first_chunk()).map_or(0, |first| u64::from_be_bytes(*first)))
 }
 
-/// The sections that these records refer to, each with its newest batch.
-pub(super) fn sections(node: &NodeState, all: &[Record]) -> Vec<(Section, Link)> {
+/// The sections that these records refer to.
+pub(super) fn sections(node: &NodeState, all: &[Record]) -> Sections {
     let mut records = Records::new(node.clone());
     all.iter().for_each(|record| drop(records.set(record.clone())));
     let draft = Draft::new(&records, None, 0);
-    Section::all(&draft).into_iter().filter_map(|section| Some((section, section.newest(&draft)?))).collect()
+    Section::all(&draft)
 }
 
-pub(super) fn verify(store: &dyn GuardStore, sealer: &Sealer, sections: &[(Section, Link)]) -> Result<(), StoreError> {
-    sections.iter().try_for_each(|(section, newest)| {
-        read(store.archive(), sealer, *section, *newest, |_| ControlFlow::Continue(()))
-    })
+pub(super) fn verify(store: &dyn GuardStore, sealer: &Sealer, sections: &Sections) -> Result<(), StoreError> {
+    sections
+        .iter()
+        .try_for_each(|(section, named)| read(store.archive(), sealer, *section, named, |_| ControlFlow::Continue(())))
 }
 
 /// Those of the sections that have all their batches.
-pub(super) fn whole(
+pub(super) fn whole(store: &dyn GuardStore, sealer: &Sealer, sections: &Sections) -> Result<Vec<Section>, StoreError> {
+    let mut whole = vec![];
+    for (section, named) in sections {
+        match read(store.archive(), sealer, *section, named, |_| ControlFlow::Continue(())) {
+            Ok(()) => whole.push(*section),
+            Err(StoreError::Damaged(_)) => {}
+            Err(outage) => return Err(outage),
+        }
+    }
+    Ok(whole)
+}
+
+/// Returns the authentic batches in those of the sections that expire.
+pub(super) fn expiring_batches(
     store: &dyn GuardStore,
     sealer: &Sealer,
-    sections: &[(Section, Link)],
-) -> Result<Vec<Section>, StoreError> {
-    let if_whole = |section: &(Section, Link)| match verify(store, sealer, &[*section]) {
-        Err(StoreError::Damaged(_)) => None,
-        verified => Some(verified.map(|()| section.0)),
-    };
-    sections.iter().filter_map(if_whole).collect()
+    sections: &Sections,
+) -> Result<BTreeSet<Link>, StoreError> {
+    let mut links = BTreeSet::new();
+    let Some(archive) = store.archive() else { return Ok(links) };
+    for key in sections.keys().filter(|section| matches!(section, Section::Expiring { .. })).map(Section::key) {
+        archive.read(&key, &mut |sealed| {
+            if sealer.open::<Batch>(Kind::Batch(&key), sealed).is_ok() {
+                links.insert(link_of(sealed));
+            }
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(links)
 }
 
 /// Replaces these sections of `to`.
-pub(super) fn copy(from: &dyn GuardStore, to: &dyn GuardStore, sections: &[(Section, Link)]) -> Result<(), StoreError> {
-    for key in sections.iter().map(|(section, _)| section.key()) {
+pub(super) fn copy(from: &dyn GuardStore, to: &dyn GuardStore, sections: &Sections) -> Result<(), StoreError> {
+    for key in sections.keys().map(Section::key) {
         let Some((from, to)) = from.archive().zip(to.archive()) else {
             return Err(StoreError::Unavailable("the guard has an archive, and the store cannot keep one".into()));
         };

@@ -3,7 +3,10 @@
 //! After a loss, nobody knows what was signed for the channels that were open. So the signer signs no further state for
 //! them, and they can only be closed. Their HTLCs cover no payment, and earlier orders count as carried out.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use zeroize::Zeroizing;
 
@@ -54,6 +57,7 @@ pub fn accept_loss(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>, seen: &[u8
             (Name::Revoked(keys_id, page), Err(_)) => others.push(Record::Revoked(keys_id, page, Arc::default())),
             (Name::Purses, Err(_)) => others.push(Record::Purses(Arc::default())),
             (Name::Lives(record), Err(_)) => others.push(Record::Lives(record, Arc::default())),
+            (Name::Catalog(record), Err(_)) => others.push(Record::Catalog(record, Arc::default())),
             (Name::Totals, Err(_)) => others.push(Record::Totals(Arc::default())),
             (Name::Chain, Err(_)) => others.push(Record::Chain(Arc::default())),
         }
@@ -61,15 +65,18 @@ pub fn accept_loss(store: &dyn GuardStore, key: &Zeroizing<[u8; 32]>, seen: &[u8
     let node = node.ok_or_else(|| StoreError::Damaged("node: is missing".into()))?;
     // The check for missing batches begins anew only in the sections that have lost some.
     let mut kept = rules::archive::notes(&[]);
+    let mut existing = BTreeSet::new();
     if let Record::Node(node) = &node {
         let known = channels.iter().map(|(keys_id, channel)| Record::Channel(*keys_id, Arc::new(channel.clone())));
         let sections = archive::sections(node, &known.chain(others.iter().cloned()).collect::<Vec<_>>());
         kept = rules::archive::notes(&archive::whole(store, &sealer, &sections)?);
+        existing = archive::expiring_batches(store, &sealer, &sections)?;
     }
     for record in &mut others {
         match record {
             Record::Orders(_, orders) => Arc::make_mut(orders).use_up(&kept),
             Record::Lives(_, lives) => Arc::make_mut(lives).lose(),
+            Record::Catalog(_, catalog) => Arc::make_mut(catalog).lose(|place| existing.contains(&place.link)),
             _ => {}
         }
     }

@@ -15,9 +15,10 @@ use holdfast_ops::progress::{self, BEAT_INTERVAL};
 use holdfast_proto::error::Error;
 
 use super::{
+    draft::Draft,
     journal::Entry,
     priority::Priorities,
-    records::{Before, Draft, Record, Records},
+    records::{Before, Record, Records},
     seal::Mark,
     store::Name,
 };
@@ -339,7 +340,7 @@ impl Memory {
         state.records.channel(keys_id).filter(|_| !is_pending).cloned()
     }
 
-    pub(super) fn look<T>(&self, read: impl FnOnce(&Draft<'_>) -> T) -> T {
+    pub(super) fn look<T>(&self, read: impl FnOnce(&mut Draft<'_>) -> T) -> T {
         let (mut state, has_turn) = self.lock_in_turn(READERS_WAIT);
         let _queue;
         if !has_turn {
@@ -347,7 +348,7 @@ impl Memory {
             _queue = self.late_readers.lock().unwrap_or_else(PoisonError::into_inner);
             state = self.lock();
         }
-        read(&Draft::new(&state.records, None, (state.clock)()))
+        read(&mut Draft::new(&state.records, None, (state.clock)()))
     }
 
     pub(super) fn set_clock(&self, clock: Box<dyn Fn() -> u64 + Send>) {

@@ -7,7 +7,8 @@
 //!
 //! - [`store`]: the trait of all stores; [`embedded`]: the store in the signer's own process; [`postgres`]: the one that
 //!   several signers share;
-//! - [`records`]: the records in memory; [`memory`]: decisions that wait for their commit; [`writer`]: commits them;
+//! - [`records`]: the records in memory; [`draft`]: one decision's changes to them;
+//! - [`memory`]: decisions that wait for their commit; [`writer`]: commits them;
 //! - [`priority`]: lets the defence decide first; [`archive`]: the records that leave the memory;
 //! - [`seal`]: how records are authenticated; [`fingerprint`], [`journal`]: what each commit adds;
 //! - [`loss`]: continuing after records were lost; [`former`]: the format of earlier versions;
@@ -16,6 +17,7 @@
 
 mod archive;
 mod config;
+mod draft;
 mod embedded;
 mod fingerprint;
 #[cfg(feature = "former-guard")]
@@ -40,6 +42,7 @@ mod writer;
 mod tests;
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex, OnceLock, atomic::AtomicU16},
     thread::{self, JoinHandle},
     time::Duration,
@@ -50,26 +53,29 @@ use zeroize::Zeroizing;
 
 #[cfg(feature = "former-guard")]
 pub use self::former::upgrade;
+use self::{
+    archive::Filter,
+    draft::Fetched,
+    memory::Memory,
+    mirror::Mirror,
+    seal::{Kind, Mac, Sealer},
+    writer::Writer,
+};
 pub use self::{
     config::{Copies, GuardConfig, PostgresGuard},
+    draft::Draft,
     embedded::EmbeddedStore,
     inspect::{Inspection, claimed_node, inspect, verified_node},
     journal::{Approval, Detail, Entry, Journal, JournalEntry, JournalSummary, Subject},
     loss::accept_loss,
     metrics::GuardMetrics,
     postgres::{PostgresStore, schema},
-    records::Draft,
     relocate::{Located, Relocation},
     store::{Archive, Changes, Commit, GuardStore, Name, Page, StoreError},
     writer::found,
 };
-use self::{
-    memory::Memory,
-    mirror::Mirror,
-    seal::{Kind, Mac, Sealer},
-    writer::Writer,
-};
 use crate::rules::{
+    archive::Section,
     bound::Bound,
     channel::{ChannelState, Point},
     guard_behind,
@@ -102,7 +108,11 @@ pub struct Guard {
     /// Short searches wait for each other, so that they fill neither the memory nor the database's connections.
     short_search: Mutex<()>,
     /// Where the next search for notes to archive begins.
-    next_bucket: AtomicU16,
+    next_group: AtomicU16,
+    /// The archived entries that recent decisions have needed.
+    fetched: Mutex<Arc<Fetched>>,
+    /// Which unpaid invoices the archive may have.
+    unpaid: Mutex<BTreeMap<Section, Filter>>,
     mirror: OnceLock<Mirror>,
 }
 
@@ -140,7 +150,9 @@ impl Guard {
             writer: Some(writer),
             searching: Mutex::default(),
             short_search: Mutex::default(),
-            next_bucket: AtomicU16::default(),
+            next_group: AtomicU16::default(),
+            fetched: Mutex::default(),
+            unpaid: Mutex::default(),
             mirror: OnceLock::new(),
         })
     }
@@ -148,7 +160,7 @@ impl Guard {
     /// Calls `rules` with the newest records, and commits its changes and its entries for the journal. When this
     /// returns `Ok`, the request may be answered. `rules` may run more than once.
     pub fn decide<T>(&self, rules: impl Fn(&mut Draft<'_>) -> Result<T, Error>) -> Result<T, Error> {
-        self.memory.decide(PATIENCE, rules)
+        self.decide_within(PATIENCE, rules)
     }
 
     /// Holds back this signer's other decisions during `work`, so that a flood of requests cannot stall the watchtower.
@@ -177,7 +189,7 @@ impl Guard {
         }
         let decided = self.with_priority(|| {
             let _lock = self.store.lock_out_others(LEASE)?;
-            self.memory.decide(LEASE, &rules)
+            self.decide_within(LEASE, &rules)
         });
         if matches!(decided, Err(Error::Unavailable { .. })) {
             self.memory.priorities().give_up_lock(thread);
@@ -196,7 +208,7 @@ impl Guard {
     }
 
     /// Limits what these operators may order in a day.
-    pub fn set_daily_orders(&self, daily_orders_sat: std::collections::BTreeMap<String, u64>) {
+    pub fn set_daily_orders(&self, daily_orders_sat: BTreeMap<String, u64>) {
         self.memory.set_daily_orders(daily_orders_sat);
     }
 
@@ -261,9 +273,14 @@ impl Guard {
         self.decide(|draft| Ok(Arc::new(draft.channel(keys_id).clone())))
     }
 
-    /// Calls `read` with the records, as far as this signer knows. Works without the store.
+    /// Calls `read` with the records, as far as this signer knows. Works without the store, and so may miss the archived
+    /// notes and lives of payments: ask for those with [`Self::decide`].
     pub fn look<T>(&self, read: impl FnOnce(&Draft<'_>) -> T) -> T {
-        self.memory.look(read)
+        let fetched = self.cached();
+        self.memory.look(|draft| {
+            draft.provide(fetched);
+            read(draft)
+        })
     }
 
     /// The record of the node, as far as this signer knows. Never waits for the store.

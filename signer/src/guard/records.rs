@@ -1,60 +1,55 @@
-//! The records in memory, and the changes that a decision makes to them.
+//! The records in memory.
 
 use std::{
-    cell::Cell,
     collections::{BTreeMap, BTreeSet, HashMap},
     mem,
-    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{Arc, LazyLock},
-    time::{Duration, Instant},
 };
 
-use holdfast_proto::error::Error;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    index::{Index, is_open},
-    journal::Entry,
+    index::Index,
     seal::{Kind, Mac, Opened, Sealer},
     store::{Name, StoreError},
 };
 use crate::rules::{
-    Refusal,
     allowance::Spending,
+    archive::catalog::Catalog,
     bound::{Bound, quota::revoked_bytes, revoked::Revoked},
     chain::ChainView,
-    channel::{ChannelState, Digest, FundingOutpoint},
-    guard_behind,
-    ledger::{Ledger, held_msat},
+    channel::ChannelState,
     node::NodeState,
-    orders::{Order, Orders, Purpose},
+    orders::Orders,
     purses::{Grants, Purses},
-    quorum::{Page, Waiting},
-    spending::{Books, life::Lives, totals::Totals},
-    time,
+    quorum::Page,
+    spending::{life::Lives, totals::Totals},
 };
+
+pub(super) static UNKNOWN: LazyLock<ChannelState> = LazyLock::new(ChannelState::default);
 
 /// All records of a guard.
 #[derive(Clone)]
 pub(super) struct Records {
     pub(super) node: Arc<NodeState>,
-    channels: HashMap<[u8; 32], Arc<ChannelState>>,
-    index: Index,
-    orders: BTreeMap<u16, Arc<Orders>>,
-    waiting: BTreeMap<u16, Arc<Page>>,
-    spending: Arc<Spending>,
-    chain: Arc<ChainView>,
-    purses: Option<Arc<Purses>>,
-    grants: BTreeMap<u8, Arc<Grants>>,
-    lives: BTreeMap<u16, Arc<Lives>>,
-    totals: Option<Arc<Totals>>,
+    pub(super) channels: HashMap<[u8; 32], Arc<ChannelState>>,
+    pub(super) index: Index,
+    pub(super) orders: BTreeMap<u16, Arc<Orders>>,
+    pub(super) waiting: BTreeMap<u16, Arc<Page>>,
+    pub(super) spending: Arc<Spending>,
+    pub(super) chain: Arc<ChainView>,
+    pub(super) purses: Option<Arc<Purses>>,
+    pub(super) grants: BTreeMap<u8, Arc<Grants>>,
+    pub(super) lives: BTreeMap<u16, Arc<Lives>>,
+    pub(super) catalogs: BTreeMap<u16, Arc<Catalog>>,
+    pub(super) totals: Option<Arc<Totals>>,
     /// Without the empty ones.
-    revoked: BTreeMap<([u8; 32], u64), Arc<Revoked>>,
+    pub(super) revoked: BTreeMap<([u8; 32], u64), Arc<Revoked>>,
     /// These are the signer's own, and not stored.
     pub(super) bound: Option<Bound>,
     pub(super) daily_orders_sat: Arc<BTreeMap<String, u64>>,
     /// For each page, when we have loaded the times that other signers gave its orders.
-    heard_ms: BTreeMap<u16, BTreeMap<Stamp, u64>>,
+    pub(super) heard_ms: BTreeMap<u16, BTreeMap<Stamp, u64>>,
 }
 
 /// The digest of a waiting order, and when it came or got a vote.
@@ -76,6 +71,7 @@ pub(super) enum Record {
     Purses(Arc<Purses>),
     Grants(u8, Arc<Grants>),
     Lives(u16, Arc<Lives>),
+    Catalog(u16, Arc<Catalog>),
     Totals(Arc<Totals>),
     Revoked([u8; 32], u64, Arc<Revoked>),
 }
@@ -91,6 +87,7 @@ impl Record {
             Self::Purses(_) => Name::Purses,
             Self::Grants(record, _) => Name::Grants(*record),
             Self::Lives(record, _) => Name::Lives(*record),
+            Self::Catalog(record, _) => Name::Catalog(*record),
             Self::Totals(_) => Name::Totals,
             Self::Chain(_) => Name::Chain,
             Self::Revoked(keys_id, page, _) => Name::Revoked(*keys_id, *page),
@@ -118,6 +115,7 @@ impl Record {
             Self::Purses(purses) => sealer.seal(kind, number, &**purses),
             Self::Grants(_, grants) => sealer.seal(kind, number, &**grants),
             Self::Lives(_, lives) => sealer.seal(kind, number, &**lives),
+            Self::Catalog(_, catalog) => sealer.seal(kind, number, &**catalog),
             Self::Totals(totals) => sealer.seal(kind, number, &**totals),
             Self::Chain(chain) => sealer.seal(kind, number, &**chain),
             Self::Revoked(.., revoked) => sealer.seal(kind, number, &**revoked),
@@ -153,6 +151,9 @@ impl Record {
             Name::Lives(record) => {
                 content(sealer, &name, sealed).map(|(lives, mac)| (Self::Lives(record, lives), mac))?
             }
+            Name::Catalog(record) => {
+                content(sealer, &name, sealed).map(|(catalog, mac)| (Self::Catalog(record, catalog), mac))?
+            }
             Name::Totals => content(sealer, &name, sealed).map(|(totals, mac)| (Self::Totals(totals), mac))?,
             Name::Chain => content(sealer, &name, sealed).map(|(chain, mac)| (Self::Chain(chain), mac))?,
             Name::Revoked(keys_id, page) => {
@@ -180,6 +181,7 @@ impl Records {
             purses: None,
             grants: BTreeMap::new(),
             lives: BTreeMap::new(),
+            catalogs: BTreeMap::new(),
             totals: None,
             revoked: BTreeMap::new(),
             bound: None,
@@ -206,6 +208,7 @@ impl Records {
             Name::Purses => Record::Purses(self.purses.clone()?),
             Name::Grants(record) => Record::Grants(*record, Arc::clone(self.grants.get(record)?)),
             Name::Lives(record) => Record::Lives(*record, Arc::clone(self.lives.get(record)?)),
+            Name::Catalog(record) => Record::Catalog(*record, Arc::clone(self.catalogs.get(record)?)),
             Name::Totals => Record::Totals(self.totals.clone()?),
             Name::Chain => Record::Chain(Arc::clone(&self.chain)),
             Name::Revoked(keys_id, page) => {
@@ -237,6 +240,9 @@ impl Records {
             Record::Lives(record, lives) => {
                 self.lives.insert(record, lives).map(|before| Record::Lives(record, before))
             }
+            Record::Catalog(record, catalog) => {
+                self.catalogs.insert(record, catalog).map(|before| Record::Catalog(record, before))
+            }
             Record::Totals(totals) => self.totals.replace(totals).map(Record::Totals),
             Record::Chain(chain) => {
                 self.index.sums.rebook(self.channels.values().map(|channel| &**channel), chain.height);
@@ -267,6 +273,7 @@ impl Records {
             Before::None(Name::Purses) => self.purses = None,
             Before::None(Name::Grants(record)) => drop(self.grants.remove(&record)),
             Before::None(Name::Lives(record)) => drop(self.lives.remove(&record)),
+            Before::None(Name::Catalog(record)) => drop(self.catalogs.remove(&record)),
             Before::None(Name::Totals) => self.totals = None,
             // These always exist.
             Before::None(Name::Node | Name::Spending | Name::Chain | Name::Revoked(..)) => {}
@@ -304,331 +311,4 @@ impl Records {
 pub(super) enum Before {
     Record(Record),
     None(Name),
-}
-
-/// The guard's records while a request is decided. Changes take effect only if the decision succeeds.
-pub struct Draft<'a> {
-    records: &'a Records,
-    changed: BTreeMap<Name, Record>,
-    /// During an [attempt](Self::attempt), this has what `changed` had before for each record that the attempt has set.
-    replaced: Option<BTreeMap<Name, Option<Record>>>,
-    /// What the changes add to the index of `records`, and the sums with them.
-    added: Index,
-    entries: Vec<Entry>,
-    impairment: Option<&'a str>,
-    now_ms: u64,
-    clock_ms: u64,
-    /// How often a channel was looked up. Any long decision does that all the time.
-    pub(crate) look_ups: Cell<u64>,
-    deadline: Option<Instant>,
-}
-
-/// Unwinds a decision that has passed its deadline, so that no rule has to check the time.
-struct TooLong;
-
-static UNKNOWN: LazyLock<ChannelState> = LazyLock::new(ChannelState::default);
-
-impl<'a> Draft<'a> {
-    pub(super) fn new(records: &'a Records, impairment: Option<&'a str>, clock_ms: u64) -> Self {
-        let added = Index { sums: records.index.sums, ..Index::default() };
-        let draft = Self {
-            records,
-            added,
-            changed: BTreeMap::new(),
-            replaced: None,
-            entries: vec![],
-            impairment,
-            now_ms: 0,
-            clock_ms,
-            look_ups: Cell::new(0),
-            deadline: None,
-        };
-        Self { now_ms: time::shared_ms(&draft), ..draft }
-    }
-
-    /// Calls `rules`, and abandons them after `limit`. Invented channels can make one request take days.
-    pub(super) fn within<T>(
-        &mut self,
-        limit: Option<Duration>,
-        rules: impl FnOnce(&mut Self) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        self.deadline = limit.map(|limit| Instant::now() + limit);
-        catch_unwind(AssertUnwindSafe(|| rules(self))).unwrap_or_else(|cause| match cause.downcast::<TooLong>() {
-            Ok(_) => Err(Error::unavailable("the request takes too long to decide: look for a flood in the journal")),
-            Err(panic) => resume_unwind(panic),
-        })
-    }
-
-    /// Decides one of several steps, and undoes its changes if it fails. Attempts do not nest.
-    pub fn attempt<T, E>(&mut self, step: impl FnOnce(&mut Self) -> Result<T, E>) -> Result<T, E> {
-        self.replaced = Some(BTreeMap::new());
-        let result = step(self);
-        let replaced = self.replaced.take().unwrap_or_default();
-        if result.is_err() {
-            replaced.into_iter().for_each(|(name, before)| self.undo(name, before));
-        }
-        result
-    }
-
-    fn undo(&mut self, name: Name, before: Option<Record>) {
-        let undone = self.changed.remove(&name);
-        self.changed.extend(before.map(|record| (name, record)));
-        if let Some(Record::Channel(keys_id, undone)) = undone {
-            let mut added = mem::take(&mut self.added);
-            added.replace(keys_id, &undone, self.channel(&keys_id), self.chain().height);
-            self.added = added;
-        }
-    }
-
-    pub fn set_node(&mut self, node: NodeState) {
-        self.set(Record::Node(Arc::new(node)));
-    }
-
-    /// The records of all channels.
-    pub fn channels(&self) -> impl Iterator<Item = ([u8; 32], &ChannelState)> {
-        let new = self.changed.keys().filter_map(|name| match name {
-            Name::Channel(keys_id) if !self.records.channels.contains_key(keys_id) => Some(keys_id),
-            _ => None,
-        });
-        self.records.channels.keys().chain(new).map(|keys_id| (*keys_id, self.channel(keys_id)))
-    }
-
-    /// The orders and notes that had an amount left before this decision, other than invoices.
-    pub fn open_orders(&self) -> Vec<Purpose> {
-        let all = self.records.orders.values().flat_map(|orders| &orders.0);
-        let open = all.filter(|(_, order)| order.left_msat > 0 && order.kind != crate::rules::orders::Kind::Income);
-        open.map(|(purpose, _)| *purpose).collect()
-    }
-
-    pub fn set_chain(&mut self, chain: ChainView) {
-        let mut sums = self.added.sums;
-        sums.rebook(self.channels().map(|(_, channel)| channel), chain.height);
-        self.added.sums = sums;
-        self.set(Record::Chain(Arc::new(chain)));
-    }
-
-    fn set(&mut self, record: Record) {
-        let name = record.name();
-        let before = self.changed.insert(name, record);
-        if let Some(replaced) = &mut self.replaced {
-            replaced.entry(name).or_insert(before);
-        }
-    }
-
-    /// Adds an entry to the journal.
-    pub fn enter(&mut self, entry: Entry) {
-        self.entries.push(entry);
-    }
-
-    pub(super) fn finish(mut self) -> (Vec<Record>, Vec<Entry>) {
-        if !self.changed.is_empty() && self.impairment.is_none() {
-            time::record(&mut self);
-            // Neither a clock that is set back nor a block with an earlier time may bring the old day back.
-            let today = self.today();
-            if today != *self.records.spending {
-                self.set_spending(today);
-            }
-        }
-        (self.changed.into_values().collect(), self.entries)
-    }
-}
-
-impl Books for Draft<'_> {
-    fn now_ms(&self) -> u64 {
-        self.now_ms
-    }
-
-    fn clock_ms(&self) -> u64 {
-        self.clock_ms
-    }
-
-    fn check_sound(&self) -> Result<(), Refusal> {
-        guard_behind::check(self.impairment)
-    }
-
-    fn node(&self) -> &NodeState {
-        match self.changed.get(&Name::Node) {
-            Some(Record::Node(node)) => node,
-            _ => &self.records.node,
-        }
-    }
-
-    fn channel(&self, keys_id: &[u8; 32]) -> &ChannelState {
-        self.look_ups.set(self.look_ups.get() + 1);
-        if self.look_ups.get().is_multiple_of(256) && self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-            resume_unwind(Box::new(TooLong));
-        }
-        match self.changed.get(&Name::Channel(*keys_id)) {
-            Some(Record::Channel(_, channel)) => channel,
-            _ => self.records.channels.get(keys_id).map_or(&UNKNOWN, |channel| channel),
-        }
-    }
-
-    fn set_channel(&mut self, keys_id: [u8; 32], channel: ChannelState) {
-        let mut added = mem::take(&mut self.added);
-        added.replace(keys_id, self.channel(&keys_id), &channel, self.chain().height);
-        self.added = added;
-        self.set(Record::Channel(keys_id, Arc::new(channel)));
-    }
-
-    fn channels_with(&self, payment: &Digest) -> BTreeSet<[u8; 32]> {
-        let all = self.records.index.payments.get(*payment).chain(self.added.payments.get(*payment));
-        all.filter(|keys_id| self.channel(keys_id).ledger.has_payment(payment)).collect()
-    }
-
-    fn channels_on(&self, funding: FundingOutpoint) -> BTreeSet<[u8; 32]> {
-        self.records.index.fundings.get(funding).chain(self.added.fundings.get(funding)).collect()
-    }
-
-    fn busy_channels(&self) -> Vec<[u8; 32]> {
-        self.records.index.busy.union(&self.added.busy).copied().collect()
-    }
-
-    fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger> {
-        let others = self.channels_with(payment).into_iter().filter(|keys_id| keys_id != except);
-        others.map(|keys_id| &self.channel(&keys_id).ledger).collect()
-    }
-
-    fn channel_bytes(&self) -> u64 {
-        self.added.sums.bytes
-    }
-
-    fn orders(&self, bucket: u16) -> Option<&Orders> {
-        match self.changed.get(&Name::Orders(bucket)) {
-            Some(Record::Orders(_, orders)) => Some(orders),
-            _ => self.records.orders.get(&bucket).map(|orders| &**orders),
-        }
-    }
-
-    fn order(&self, purpose: &Purpose) -> Option<&Order> {
-        self.orders(purpose.bucket())?.0.get(purpose)
-    }
-
-    fn set_order(&mut self, purpose: Purpose, order: Option<Order>) {
-        let mut orders = self.orders(purpose.bucket()).cloned().unwrap_or_default();
-        orders.expire(self.now_ms);
-        match order {
-            Some(order) => drop(orders.0.insert(purpose, order)),
-            None => drop(orders.0.remove(&purpose)),
-        }
-        self.set(Record::Orders(purpose.bucket(), Arc::new(orders)));
-    }
-
-    fn lives(&self, record: u16) -> Option<&Lives> {
-        match self.changed.get(&Name::Lives(record)) {
-            Some(Record::Lives(_, lives)) => Some(lives),
-            _ => self.records.lives.get(&record).map(|lives| &**lives),
-        }
-    }
-
-    fn set_lives(&mut self, record: u16, lives: Lives) {
-        self.set(Record::Lives(record, Arc::new(lives)));
-    }
-
-    fn totals(&self) -> Option<&Totals> {
-        match self.changed.get(&Name::Totals) {
-            Some(Record::Totals(totals)) => Some(totals),
-            _ => self.records.totals.as_deref(),
-        }
-    }
-
-    fn set_totals(&mut self, totals: Totals) {
-        self.set(Record::Totals(Arc::new(totals)));
-    }
-
-    fn waiting(&self, page: u16) -> Option<&Page> {
-        match self.changed.get(&Name::Waiting(page)) {
-            Some(Record::Waiting(_, page)) => Some(page),
-            _ => self.records.waiting.get(&page).map(|page| &**page),
-        }
-    }
-
-    fn set_waiting(&mut self, number: u16, page: Page) {
-        self.set(Record::Waiting(number, Arc::new(page)));
-    }
-
-    fn own_ms(&self, order: &Waiting, at_ms: u64) -> u64 {
-        let heard_ms = self.records.heard_ms.get(&order.page()).and_then(|page| page.get(&(order.digest, at_ms)));
-        heard_ms.map_or(at_ms, |heard_ms| at_ms.max(*heard_ms))
-    }
-
-    fn today(&self) -> Spending {
-        // On test networks, blocks cost nothing and can pause for days.
-        let is_main = self.node().network.parse() == Ok(bitcoin::Network::Bitcoin);
-        let mined_ms = if is_main { self.chain().time().map(|secs| u64::from(secs) * 1000) } else { None };
-        match self.changed.get(&Name::Spending) {
-            Some(Record::Spending(spending)) => spending.on(self.now_ms, mined_ms),
-            _ => self.records.spending.on(self.now_ms, mined_ms),
-        }
-    }
-
-    fn set_spending(&mut self, spending: Spending) {
-        self.set(Record::Spending(Arc::new(spending)));
-    }
-
-    fn chain(&self) -> &ChainView {
-        match self.changed.get(&Name::Chain) {
-            Some(Record::Chain(chain)) => chain,
-            _ => &self.records.chain,
-        }
-    }
-
-    fn held_msat(&self) -> u64 {
-        let (tip, settling) = (self.chain().height, self.records.index.settling.union(&self.added.settling));
-        let channels = settling.map(|keys_id| self.channel(keys_id));
-        held_msat(self.added.sums.booked_msat, channels.map(|channel| (&channel.ledger, is_open(channel, tip))))
-    }
-
-    fn burnable_msat(&self) -> u64 {
-        u64::try_from(self.added.sums.burnable_msat).unwrap_or(u64::MAX)
-    }
-
-    fn channel_ids(&self) -> Vec<[u8; 32]> {
-        self.channels().map(|(keys_id, _)| keys_id).collect()
-    }
-
-    fn bound(&self) -> Option<Bound> {
-        self.records.bound
-    }
-
-    fn daily_orders_sat(&self) -> &BTreeMap<String, u64> {
-        &self.records.daily_orders_sat
-    }
-
-    fn purses(&self) -> Option<Purses> {
-        match self.changed.get(&Name::Purses) {
-            Some(Record::Purses(purses)) => Some(**purses),
-            _ => self.records.purses.as_deref().copied(),
-        }
-    }
-
-    fn set_purses(&mut self, purses: Purses) {
-        self.set(Record::Purses(Arc::new(purses)));
-    }
-
-    fn grants(&self, record: u8) -> Option<&Grants> {
-        match self.changed.get(&Name::Grants(record)) {
-            Some(Record::Grants(_, grants)) => Some(grants),
-            _ => self.records.grants.get(&record).map(|grants| &**grants),
-        }
-    }
-
-    fn set_grants(&mut self, record: u8, grants: Grants) {
-        self.set(Record::Grants(record, Arc::new(grants)));
-    }
-
-    fn revoked(&self, keys_id: &[u8; 32], first: u64) -> BTreeMap<u64, Arc<Revoked>> {
-        let known = self.records.revoked.range((*keys_id, first)..=(*keys_id, u64::MAX));
-        let mut pages: BTreeMap<_, _> = known.map(|((_, page), revoked)| (*page, Arc::clone(revoked))).collect();
-        for (_, record) in self.changed.range(Name::Revoked(*keys_id, first)..=Name::Revoked(*keys_id, u64::MAX)) {
-            if let Record::Revoked(_, page, revoked) = record {
-                pages.insert(*page, Arc::clone(revoked));
-            }
-        }
-        pages
-    }
-
-    fn set_revoked(&mut self, keys_id: [u8; 32], page: u64, revoked: Revoked) {
-        self.set(Record::Revoked(keys_id, page, Arc::new(revoked)));
-    }
 }

@@ -108,6 +108,8 @@ pub enum Name {
     Lives(u16),
     /// Today's use of the operators' caps and the policy's tiers.
     Totals,
+    /// The list of one record's notes and lives that are in the archive.
+    Catalog(u16),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -140,6 +142,7 @@ impl Name {
             Self::Purses => b"purses".to_vec(),
             Self::Grants(record) => [b"grants/".as_slice(), &[*record]].concat(),
             Self::Lives(record) => [b"lives/".as_slice(), &record.to_be_bytes()].concat(),
+            Self::Catalog(record) => [b"catalog/".as_slice(), &record.to_be_bytes()].concat(),
             Self::Totals => b"totals".to_vec(),
             Self::Revoked(keys_id, page) => [b"revoked/".as_slice(), keys_id, &page.to_be_bytes()].concat(),
         }
@@ -160,6 +163,7 @@ impl Name {
             b"purses" => Some(Self::Purses),
             [prefix @ .., record] if prefix == b"grants/" => Some(Self::Grants(*record)),
             [prefix @ .., high, low] if prefix == b"lives/" => Some(Self::Lives(u16::from_be_bytes([*high, *low]))),
+            [prefix @ .., high, low] if prefix == b"catalog/" => Some(Self::Catalog(u16::from_be_bytes([*high, *low]))),
             b"totals" => Some(Self::Totals),
             _ => channel().or_else(orders).or_else(revoked).or_else(waiting),
         }
@@ -178,6 +182,7 @@ impl fmt::Display for Name {
             Self::Purses => f.write_str("purses"),
             Self::Grants(record) => write!(f, "grants/{record}"),
             Self::Lives(record) => write!(f, "lives/{record}"),
+            Self::Catalog(record) => write!(f, "catalog/{record}"),
             Self::Totals => f.write_str("totals"),
             Self::Chain => f.write_str("chain"),
             Self::Revoked(keys_id, page) => write!(f, "revoked/{}/{page}", hex::encode(keys_id)),

@@ -1,7 +1,9 @@
 //! Tests when decisions become durable, and how the guard handles a failing store. `signer/tests/guard` tests several
 //! signers.
 
+mod archived;
 mod hostile;
+mod month;
 mod starvation;
 
 use std::{

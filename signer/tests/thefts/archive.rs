@@ -93,7 +93,9 @@ fn fail_htlcs(world: &mut World, of: usize, count: u8) -> Result<(), holdfast_pr
 fn age(world: &mut World, of: usize, thousands: std::ops::Range<u32>) {
     let keys_id = world.channels[of].channel.keys_id;
     let htlc = |expiry| Listed { hash: hash(0), outgoing: false, expiry, amount_msat: PART_SAT * 1000 };
+    let now_ms = world.now_ms();
     world.with_guard(|guard| {
+        guard.set_clock(move || now_ms);
         for thousand in thousands {
             let written = guard.decide(|draft| {
                 let htlcs = (0..1000).map(|at| htlc(thousand * 1000 + at));
@@ -192,9 +194,21 @@ fn he_floods_the_archive() {
     breach_is_punished(&mut world, of);
     archive(&world);
     world.with_guard(|guard| {
-        let used = guard.look(|draft| (holdfast_signer::rules::archive::bytes(draft), draft.channel_bytes()));
-        assert_eq!(used, (0, 4_000), "only the channel's own record is left");
+        assert_eq!(guard.look(|draft| draft.channel_bytes()), 4_000, "only the channel's own record is left");
     });
+}
+
+#[test]
+fn p9_a_long_history_leaves_the_archive_room_on_the_next_day() {
+    let mut world = bounded();
+    let of = world.channel(0, BTC);
+    let section = Section::Revoked(world.channels[of].channel.keys_id);
+    age(&mut world, of, 0..100);
+    set_quota(&mut world, 1);
+    fail_htlcs(&mut world, of, 40).unwrap();
+    world.move_clock(24);
+    archive(&world);
+    assert_eq!((batches(&world, section), used_percent(&world)), (101, 2));
 }
 
 /// Adds notes to the record that has this one.
@@ -313,16 +327,24 @@ fn p9_a_flood_of_keysends_raises_the_alert_before_any_is_refused_and_aiming_at_o
 }
 
 #[test]
-fn p9_expired_invoices_leave_a_record_with_a_small_quota() {
+fn p9_a_deposit_gets_its_receipt_if_its_notes_move_after_each_step() {
     let mut world = bounded();
-    // Each record has room for three unpaid invoices.
+    let of = world.channel(0, BTC);
+    // With this quota, a single note is worth a move.
     set_quota(&mut world, 13);
-    let unpaid = Order { left_msat: 1, until_ms: LASTING_MS, kind: Kind::Income };
-    add_neighbours(&mut world, Tally::unpaid(&hash(1)).key(), 3, unpaid);
-    assert!(world.invoice_for(1, Some(5_000)).is_err());
-    world.move_clock(20 * 24);
-    archive(&world);
-    world.invoice_for(1, Some(5_000)).unwrap();
+    world.invoice_for(1, Some(50_000)).unwrap();
+    for (sat, receipt_sat) in [(20_000, 0), (30_000, 50_000)] {
+        archive(&world);
+        pay(&mut world, of, 1, sat);
+        archive(&world);
+        let received = Tally::received(&hash(1)).key();
+        world.with_guard(|guard| {
+            assert!(guard.look(|draft| !draft.orders(received.bucket()).unwrap().0.contains_key(&received)));
+        });
+        assert_eq!(world.receipt_sat(1), receipt_sat);
+    }
+    let _folder = relocate(&mut world);
+    assert_eq!(world.receipt_sat(1), 50_000);
 }
 
 /// Each record has room for ten notes.

@@ -108,7 +108,7 @@ fn he_aims_his_probes_at_one_record() {
 }
 
 #[test]
-fn only_unpaid_invoices_keep_their_room_and_they_leave_half_of_it() {
+fn p9_an_unpaid_invoice_makes_way_for_a_new_one_and_keeps_its_amount() {
     let note = |payment: u8| Tally::unpaid(&Bytes(sha256::Hash::hash(&[payment; 32]).to_byte_array())).key();
     let neighbour = |of: u8| (1..of).find(|other| note(*other).bucket() == note(of).bucket());
     let (first, second) = (1..200).find_map(|payment| Some((payment, neighbour(payment)?))).unwrap();
@@ -117,13 +117,15 @@ fn only_unpaid_invoices_keep_their_room_and_they_leave_half_of_it() {
     // Each record has room for one unpaid invoice, and for three notes that can wait.
     set_quota(&mut world, 7);
     world.invoice_for(first, Some(5_000)).unwrap();
-    world.move_clock(365 * 24);
     assert_eq!(used_percent(&world), 100);
-    is_full(world.invoice_for(second, Some(5_000)));
-    world.invoice(second).unwrap();
-    world.agree(of, |terms| terms.incoming(first, 5_000)).unwrap();
-    world.agree(of, |terms| terms.claimed(first)).unwrap();
     world.invoice_for(second, Some(5_000)).unwrap();
+    world.move_clock(365 * 24);
+    // The first receipt reads the archive, and the second must not take that for the answer to its own question.
+    for (payment, sat, receipt_sat) in [(second, 5_000, 5_000), (first, 4_000, 0)] {
+        world.agree(of, |terms| terms.incoming(payment, sat)).unwrap();
+        world.agree(of, |terms| terms.claimed(payment)).unwrap();
+        assert_eq!(world.receipt_sat(payment), receipt_sat);
+    }
 }
 
 #[test]

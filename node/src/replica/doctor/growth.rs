@@ -205,7 +205,7 @@ const SIGNER_RECORDS: Resource = Resource {
     check: Check {
         name: "signer-records",
         severity: Risk,
-        risk: "at 100 %, the signers refuse new invoices, payments or channels",
+        risk: "at 100 %, the signers refuse small keysends or new channels, and later new invoices",
         remedy: "look for a flood in the journal, or give every signer more memory and raise rules.max_records_mb",
     },
 };

@@ -1,7 +1,8 @@
 //! `rules.max_records_mb`: records cost a replica nothing, and a signer that runs out of memory defends no channel.
 //!
 //! Notes get three fifths of the memory, and channels the rest. What can wait stops first. The watchtower, blocks,
-//! operators' orders and force-closes need no room. When the [`archive`] is full, its records stay in memory.
+//! operators' orders and force-closes need no room. The [`archive`] may grow by the quota each day, and further
+//! records stay in memory until midnight.
 
 use super::Bound;
 use crate::{
@@ -19,14 +20,12 @@ const CHANNEL_BYTES: u64 = 4000;
 const HTLC_BYTES: u64 = 1000;
 const PAGE_BYTES: u64 = 300;
 const REVOKED_BYTES: u64 = 100;
+const NOTE_BYTES: u64 = 150;
 
 const NEW_CHANNELS_PERCENT: u64 = 40;
 
 /// How many records of notes [`used_percent`] counts. It is the root of their number, so that each has its turn.
 const SAMPLE: u16 = 64;
-
-/// How many times the quota the archive may take on the disk.
-const ARCHIVE_TIMES: u64 = 4;
 
 /// Why a note is needed, and up to which percentage of the quota it is kept.
 #[derive(Clone, Copy)]
@@ -58,11 +57,12 @@ pub fn check_note(books: &dyn Books, of: &impl Amount, need: Need) -> Result<(),
 /// The same if so many other notes come into its record first.
 pub fn check_note_after(books: &dyn Books, of: &impl Amount, need: Need, others: u64) -> Result<(), Refusal> {
     let (Some(bound), purpose) = (books.bound(), of.key()) else { return Ok(()) };
-    if books.order(&purpose).is_some() {
+    let notes = books.orders(purpose.bucket());
+    if notes.is_some_and(|notes| notes.0.contains_key(&purpose)) {
         return Ok(());
     }
-    let most = most_notes(bound, need).saturating_sub(others);
-    if (books.orders(purpose.bucket()).map_or(0, |orders| orders.0.len()) as u64) < most {
+    let most = most_notes(bound, need).saturating_sub(others + count_catalog(books, purpose.bucket(), need));
+    if (notes.map_or(0, |notes| notes.0.len()) as u64) < most {
         return Ok(());
     }
     check(count_notes(books, purpose.bucket(), need) + 1, most, "invoices, payments or sweeps")
@@ -80,7 +80,11 @@ fn count_notes(books: &dyn Books, bucket: u16, need: Need) -> u64 {
         match need {
             Need::SweptValue | Need::ClaimedValue => note.is_lasting() && !is_unpaid,
             Need::Unpaid => is_unpaid,
-            Need::Tiny => !note.is_lasting() && note.kind == Kind::Ordered && (1..TINY_MSAT).contains(&note.left_msat),
+            Need::Tiny => {
+                !note.is_lasting()
+                    && matches!(note.kind, Kind::Ordered | Kind::Past)
+                    && (1..TINY_MSAT).contains(&note.left_msat)
+            }
             Need::Unasked | Need::Arrived | Need::CanWait | Need::Asked | Need::Deadline => {
                 !note.is_lasting() || is_unpaid
             }
@@ -90,27 +94,37 @@ fn count_notes(books: &dyn Books, bucket: u16, need: Need) -> u64 {
     notes.filter(|note| (books.now_ms() + 1..u64::MAX).contains(&note.until_ms) && counts(note)).count() as u64
 }
 
-/// A note takes about 150 bytes.
+/// Returns as how many notes the catalog of a record counts.
+fn count_catalog(books: &dyn Books, bucket: u16, need: Need) -> u64 {
+    let notes = books.catalog(bucket).map_or(0, |catalog| catalog.bytes()) / NOTE_BYTES;
+    match need {
+        Need::SweptValue | Need::ClaimedValue | Need::Unpaid => 0,
+        // A catalog does not tell which payments were tiny. With this weight, those still stop before the larger ones.
+        Need::Tiny => notes * 3 / 5,
+        Need::Unasked | Need::Arrived | Need::CanWait | Need::Asked | Need::Deadline => notes,
+    }
+}
+
 fn most_notes(bound: Bound, need: Need) -> u64 {
     bound.records_mb * 4 / 5 * need as u64 / 100
 }
 
-/// How many unpaid invoices a record may keep.
-pub(crate) fn most_unpaid(books: &dyn Books) -> Option<u64> {
-    books.bound().map(|bound| most_notes(bound, Need::Unpaid))
+/// Returns how many notes are worth a move to the archive. With a small quota, a record would be full before it had `usual`.
+pub(crate) fn least_moved(books: &dyn Books, usual: usize) -> usize {
+    books.bound().map_or(usual, |bound| (most_notes(bound, Need::Unpaid) / 4).clamp(1, usual as u64) as usize)
 }
 
 fn most_channel_bytes(bound: Bound, percent: u64) -> u64 {
     bound.records_mb * 400_000 * percent / 100
 }
 
-fn most_archive_bytes(bound: Bound) -> u64 {
-    bound.records_mb * 1_000_000 * ARCHIVE_TIMES
+fn most_daily_growth(bound: Bound) -> u64 {
+    bound.records_mb * 1_000_000
 }
 
 /// Without a bound, nothing limits the records.
 pub fn has_archive_room(books: &dyn Books) -> bool {
-    books.bound().is_none_or(|bound| archive::bytes(books) < most_archive_bytes(bound))
+    books.bound().is_none_or(|bound| archive::growth(books) < most_daily_growth(bound))
 }
 
 /// How full the fullest share is. Refusals begin at 100.
@@ -120,11 +134,18 @@ pub fn used_percent(books: &dyn Books) -> u64 {
     let longest = (0..Purpose::BUCKETS).max_by_key(|bucket| books.orders(*bucket).map_or(0, |orders| orders.0.len()));
     let first = (books.now_ms() % u64::from(SAMPLE)) as u16;
     let sample = || (first..Purpose::BUCKETS).step_by(usize::from(Purpose::BUCKETS / SAMPLE));
-    let fullest = |need| sample().chain(longest).map(|bucket| count_notes(books, bucket, need)).max().unwrap_or(0);
+    let fullest = |need| {
+        sample()
+            .chain(longest)
+            .map(|bucket| count_notes(books, bucket, need) + count_catalog(books, bucket, need))
+            .max()
+            .unwrap_or(0)
+    };
     // Anybody can fill one record with keysends, which stops hardly any others. So this is how full chance makes the fullest.
     let by_chance = |need| {
         let mean = sample().map(|bucket| count_notes(books, bucket, need)).sum::<u64>() / u64::from(SAMPLE);
-        mean + (14 * mean).isqrt()
+        let catalog = sample().map(|bucket| count_catalog(books, bucket, need)).sum::<u64>() / u64::from(SAMPLE);
+        catalog + mean + (14 * mean).isqrt()
     };
     let notes = [Need::SweptValue, Need::Unpaid, Need::CanWait]
         .map(|need| (fullest(need), most_notes(bound, need)))
@@ -132,7 +153,7 @@ pub fn used_percent(books: &dyn Books) -> u64 {
         .chain([Need::Tiny, Need::Unasked].map(|need| (by_chance(need), most_notes(bound, need))));
     let channels = (books.channel_bytes(), most_channel_bytes(bound, NEW_CHANNELS_PERCENT));
     notes
-        .chain([channels, (archive::bytes(books), most_archive_bytes(bound))])
+        .chain([channels, (archive::growth(books), most_daily_growth(bound))])
         .map(|(used, most)| used * 100 / most.max(1))
         .max()
         .unwrap_or(0)
@@ -151,7 +172,7 @@ pub fn check_payment(books: &dyn Books) -> Result<(), Refusal> {
     check_channels(books, 0, 70)
 }
 
-/// Strangers can cause forwards and invoices, so ordered payments go on after those have stopped.
+/// Strangers can cause forwards, so ordered payments and invoices go on after those have stopped.
 pub fn check_ordered_payment(books: &dyn Books) -> Result<(), Refusal> {
     check_channels(books, 0, 90)
 }

@@ -9,6 +9,7 @@ use super::{life::Lives, totals::Totals};
 use crate::{
     Refusal,
     allowance::Spending,
+    archive::catalog::{Catalog, Entry, Key, Place},
     bound::{Bound, revoked::Revoked},
     chain::ChainView,
     channel::{ChannelState, Digest, FundingOutpoint},
@@ -41,12 +42,17 @@ pub trait Books {
     fn ledgers_with(&self, payment: &Digest, except: &[u8; 32]) -> Vec<&Ledger>;
     /// About how much memory the channels take, with their revoked HTLCs.
     fn channel_bytes(&self) -> u64;
+    /// Returns the notes of a record that are in memory. [`Self::order`] also finds those in its catalog.
     fn orders(&self, bucket: u16) -> Option<&Orders>;
     fn order(&self, purpose: &Purpose) -> Option<&Order>;
     /// Adds, changes or removes an order. Also removes those that have expired.
     fn set_order(&mut self, purpose: Purpose, order: Option<Order>);
     fn lives(&self, record: u16) -> Option<&Lives>;
     fn set_lives(&mut self, record: u16, lives: Lives);
+    fn catalog(&self, record: u16) -> Option<&Catalog>;
+    fn set_catalog(&mut self, record: u16, catalog: Catalog);
+    /// Returns an entry of an archived batch. If the guard has yet to read that, it discards this decision and repeats it.
+    fn fetched(&self, place: Place, key: Key) -> Option<&Entry>;
     /// Returns `None` for a guard that an earlier version has used last.
     fn totals(&self) -> Option<&Totals>;
     fn set_totals(&mut self, totals: Totals);

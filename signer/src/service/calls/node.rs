@@ -165,11 +165,13 @@ impl<'a> Call<'a> {
             .into_parts();
         let hash = invoice.payment_hash().map(|hash| Bytes(hash.0.to_byte_array()));
         let hash = hash.ok_or_else(|| Error::misuse("invoice", "has no payment hash"))?;
+        let msat = invoice.amount_pico_btc().unwrap_or(0) / 10;
+        signer.guard.make_room_for_invoice(&hash, msat)?;
         let rules = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             check_invoice(&signer.rules, signer.network, &signer.identity.public_key(), &invoice)?;
             check_date(&signer.rules, &invoice, draft.clock_ms())?;
             let until_ms = expires_ms(&invoice).max(draft.now_ms()).saturating_add(HELD_MS);
-            Ok(receipts::expect(draft, &hash, invoice.amount_pico_btc().unwrap_or(0) / 10, until_ms)?)
+            Ok(receipts::expect(draft, &hash, msat, until_ms)?)
         };
         Decision::Several(Box::new(rules)).then(move || {
             let (recovery_id, signature) = signer.sign_as_node(&digest)?.serialize_compact();

@@ -11,6 +11,7 @@ use super::*;
 use crate::{
     Refusal,
     allowance::Spending,
+    archive::catalog::{self, Catalog},
     bound::{Bound, revoked::Revoked},
     chain::ChainView,
     channel::{ChannelState, FundingOutpoint},
@@ -189,6 +190,15 @@ impl Books for Node {
         let notes = &mut Arc::make_mut(self.notes.entry(purpose.bucket()).or_default()).0;
         notes.remove(&purpose);
         notes.extend(order.map(|order| (purpose, order)));
+    }
+    fn catalog(&self, _: u16) -> Option<&Catalog> {
+        None
+    }
+    fn set_catalog(&mut self, _: u16, _: Catalog) {
+        unreachable!("it has no archive")
+    }
+    fn fetched(&self, _: catalog::Place, _: catalog::Key) -> Option<&catalog::Entry> {
+        unreachable!("it has no archive")
     }
     fn waiting(&self, _: u16) -> Option<&Page> {
         None

@@ -6,13 +6,13 @@ use super::{Life, REMEMBERED_MS, Terms, edit_list, former, listed};
 use crate::{
     Refusal, Rule,
     channel::Digest,
-    orders::Purpose,
+    orders::{Kind, Order, Purpose},
     purses::{self, Purse},
     quorum, receipts,
     spending::{
         Books,
         approval::{DAY_MS, check_expiry},
-        budget::{note, valid_order},
+        budget::valid_order,
         totals::{self, Charge, Total},
     },
 };
@@ -116,8 +116,11 @@ impl SignedOrder {
         for item in &self.items {
             let is_payout = matches!(item.payee, Payee::Address(_));
             let until_ms = DAY_MS + self.expires_ms.max(if is_payout { admitted.waits_until_ms } else { 0 });
-            let for_ms = until_ms.saturating_sub(books.now_ms());
-            note(books, self.itself, 0, for_ms);
+            let known_ms = books.order(&self.itself).map_or(0, |known| known.until_ms);
+            books.set_order(
+                self.itself,
+                Some(Order { left_msat: 0, until_ms: until_ms.max(known_ms), kind: Kind::Past }),
+            );
             if !former::covers(books, item) {
                 self.renew(books, item, admitted.tier.map(Total::Tier), until_ms);
             }

@@ -6,9 +6,11 @@
 //!
 //! - `admission`: how a life begins; [`outcome`]: what has become of it;
 //! - `lightning`: its grants for hashes and offers; [`onchain`]: those for addresses, channels and fees;
+//! - [`archiving`]: how it leaves the memory;
 //! - `former`: the orders that version 0.5 or earlier has recorded.
 
 mod admission;
+pub mod archiving;
 pub(crate) mod former;
 mod lightning;
 pub mod onchain;
@@ -31,7 +33,11 @@ use super::{
     approval::DAY_MS,
     totals::{self, Charge, Total},
 };
-use crate::{channel::Digest, orders::Purpose};
+use crate::{
+    archive::catalog::{self, Key},
+    channel::Digest,
+    orders::Purpose,
+};
 
 /// For so long after its last order, an idempotency key pays only once.
 const REMEMBERED_MS: u64 = 90 * DAY_MS;
@@ -51,12 +57,7 @@ pub struct Lives {
 impl Lives {
     /// After a loss of records, nobody knows which orders were carried out.
     pub fn lose(&mut self) {
-        for life in self.by_id.values_mut().filter(|life| !life.is_closed) {
-            // The payee of a hash takes no second payment, so a new signature may try it again.
-            let is_closed = life.payee != life.id;
-            *life = Life { is_closed, is_uncertain: true, kept_ms: life.kept_ms, ..Life::new(life.id, life.payee) };
-        }
-        self.by_id.values_mut().for_each(|life| (life.terms, life.granted_msat) = (None, 0));
+        self.by_id.values_mut().for_each(Life::lose);
         self.by_payee.clear();
     }
 }
@@ -124,7 +125,21 @@ impl Life {
     }
 
     fn get<'a>(books: &'a dyn Books, id: &Purpose) -> Option<&'a Self> {
+        Self::in_record(books, id).or_else(|| archiving::get(books, id))
+    }
+
+    fn in_record<'a>(books: &'a dyn Books, id: &Purpose) -> Option<&'a Self> {
         books.lives(id.bucket())?.by_id.get(id)
+    }
+
+    fn lose(&mut self) {
+        if !self.is_closed {
+            // The payee of a hash takes no second payment, so a new signature may try it again.
+            let is_closed = self.payee != self.id;
+            *self = Self { is_closed, is_uncertain: true, kept_ms: self.kept_ms, ..Self::new(self.id, self.payee) };
+        }
+        self.terms = None;
+        self.granted_msat = 0;
     }
 
     /// Returns the only life that a payee such as a hash can have. It is empty if nobody has ordered anything.
@@ -132,6 +147,7 @@ impl Life {
         Self::get(books, &payee).cloned().unwrap_or_else(|| Self::new(payee, payee))
     }
 
+    /// Returns the lives that are not in the archive.
     fn all(books: &dyn Books) -> impl Iterator<Item = &Self> {
         (0..Purpose::BUCKETS).filter_map(|record| books.lives(record)).flat_map(|lives| lives.by_id.values())
     }
@@ -217,6 +233,7 @@ impl Life {
         if self == Self::get(books, &self.id).cloned().unwrap_or_else(|| Self::new(self.id, self.payee)) {
             return;
         }
+        catalog::remove(books, Key::Life(self.id));
         let now_ms = books.now_ms();
         let mut lives = books.lives(self.id.bucket()).cloned().unwrap_or_default();
         let mut ended = vec![];
@@ -234,6 +251,7 @@ impl Life {
     }
 
     fn forget(self, books: &mut dyn Books) {
+        catalog::remove(books, Key::Life(self.id));
         let mut lives = books.lives(self.id.bucket()).cloned().unwrap_or_default();
         lives.by_id.remove(&self.id);
         books.set_lives(self.id.bucket(), lives);
@@ -245,6 +263,7 @@ pub(crate) fn revoke(books: &mut dyn Books, operator: &str) {
     let is_theirs = |terms: &Terms| terms.by.as_ref().is_none_or(|by| by == operator);
     let theirs: Vec<Life> = Life::all(books).filter(|it| it.terms.as_deref().is_some_and(is_theirs)).cloned().collect();
     theirs.into_iter().for_each(|life| life.void(books));
+    archiving::revoke(books, operator);
 }
 
 /// Returns how much the unused orders and passes for a push, an offer or an address would give now.
@@ -270,7 +289,7 @@ pub fn push(books: &mut dyn Books, msat: u64) -> u64 {
 
 fn listed<'a>(books: &'a dyn Books, payee: &Purpose) -> impl DoubleEndedIterator<Item = &'a Life> + use<'a> {
     let ids = books.lives(payee.bucket()).and_then(|lives| lives.by_payee.get(payee));
-    let lives = ids.into_iter().flatten().filter_map(|id| Life::get(books, id));
+    let lives = ids.into_iter().flatten().filter_map(|id| Life::in_record(books, id));
     lives.filter(|life| life.is_in_use() || life.valid_terms(books).is_some())
 }
 
