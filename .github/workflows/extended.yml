@@ -39,6 +39,7 @@ jobs:
           - quarantine
           - chaos
           - day
+          - month
           - adversary
           - mutants
           - histories
