@@ -65,9 +65,13 @@ pub(super) fn judge(signers: &[Answer<Info>], us: &str) -> Vec<Finding> {
 }
 
 pub(super) fn judge_speed(signer: &OneSigner, us: &str) -> Option<Finding> {
-    let ms = signer.slowness()?.as_millis();
+    of_slowness(signer.endpoint(), signer.slowness(), us)
+}
+
+fn of_slowness(endpoint: &str, slowness: Option<std::time::Duration>, us: &str) -> Option<Finding> {
+    let ms = slowness?.as_millis();
     let finding = format!("it answers {ms} ms later than another signer, so {us} asks it last");
-    Some(SLOW.found(&format!("signer {}", signer.endpoint()), finding))
+    Some(SLOW.found(&format!("signer {endpoint}"), finding))
 }
 
 fn of_watchtower(tower: &Watchtower, subject: &str) -> Vec<Finding> {
@@ -176,6 +180,14 @@ mod tests {
     use holdfast_signer_client::v1::Setup;
 
     use super::{super::testing::*, *};
+
+    #[test]
+    fn a_slow_signer_is_a_risk_that_names_its_delay() {
+        assert!(of_slowness("one:9911", None, "replica a").is_none());
+        let found = of_slowness("one:9911", Some(std::time::Duration::from_millis(318)), "replica a").unwrap();
+        assert_eq!((&*found.check, &*found.subject, found.severity()), ("signer-slow", "signer one:9911", Risk));
+        assert!(found.finding.contains("318 ms later"), "{}", found.finding);
+    }
 
     fn well() -> Info {
         let setup =

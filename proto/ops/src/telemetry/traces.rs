@@ -97,10 +97,31 @@ impl Drop for Traces {
 
 #[cfg(test)]
 mod tests {
+    use std::{net::TcpListener, sync::mpsc, thread};
+
     use tracing_subscriber::{layer::SubscriberExt, util::SubscriberInitExt};
 
     use super::*;
     use crate::trace::TARGET;
+
+    #[test]
+    fn p10_a_frozen_collector_blocks_no_span_and_no_exit() {
+        let collector = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint: OtlpEndpoint = format!("http://{}", collector.local_addr().unwrap()).parse().unwrap();
+        let (done, ended) = mpsc::channel();
+        thread::spawn(move || {
+            let traces = Traces::start(&endpoint, 1.0, "test", "one").unwrap();
+            let _default = tracing_subscriber::registry().with(traces.layer()).set_default();
+            // These overflow the queue. If each batch waited for its timeout, they would outlast the test's patience.
+            for _ in 0..20_000 {
+                let _span = tracing::info_span!(target: TARGET, "call").entered();
+            }
+            let _unread = collector.accept().unwrap();
+            drop(traces);
+            done.send(()).unwrap();
+        });
+        ended.recv_timeout(Duration::from_secs(45)).unwrap();
+    }
 
     #[test]
     fn a_trace_is_continued_from_its_header() {

@@ -3,6 +3,7 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use holdfast_local::web;
 use holdfast_softhsm_tests::Scene;
 
 pub async fn shows_the_page(scene: &Scene) -> Result<()> {
@@ -25,6 +26,18 @@ pub async fn shows_the_page(scene: &Scene) -> Result<()> {
             ensure!(bytes > 10_000, "{}: {bytes} bytes is an empty page", picture.display());
         }
     }
+    let page = web::get(&leader.health(), "/").await?.body;
+    let style = web::get(&leader.health(), "/status.css").await?.body;
+    figures_stay_whole(browser, &pictures, &format!("{page}<style>{style}</style>")).await
+}
+
+/// Measures a copy, because the page itself allows no script.
+async fn figures_stay_whole(browser: &str, folder: &Path, page: &str) -> Result<()> {
+    let file = folder.join("phone.html");
+    let escaped = page.replace('&', "&amp;").replace('"', "&quot;");
+    fs::write(&file, include_str!("phone.html").replace("{page}", &escaped))?;
+    let (dom, _) = run(browser, folder, &["--dump-dom", &format!("file://{}", file.display())]).await?;
+    ensure!(dom.contains("<title>whole</title>"), "at a width of 390 pixels, the browser sees\n{dom}");
     Ok(())
 }
 
