@@ -68,6 +68,10 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     scene.open_channel_from(alice, 2_000_000).await?;
     scene.ok(&["signer", "limits", "set", "--daily-allowance", "10000sat"]);
     let kept = scene.invoice(100_000_000, "in the backup").await?;
+    let retried = alice.invoice(4_000_000, "fails until we have a balance").await?;
+    scene.fails(&["pay", &retried]);
+    let failure = scene.payments().await?.remove(0);
+    assert_eq!(failure.status(), Failed);
     scene.stop_replicas()?;
     let old = scene.postgres().back_up().await?;
     scene.start_replicas().await?;
@@ -98,6 +102,7 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     let invoice = alice.invoice(3_000_000, "ordered").await?;
     let pay = ["pay", &invoice, "--idempotency-key", "ordered"];
     let paid = scene.ok(&pay);
+    scene.ok(&["pay", &retried]);
     let address = alice.new_address().await?.to_string();
     let send = ["wallet", "send", &address, "200000sat", "--idempotency-key", "on chain"];
     let sent = scene.ok(&send);
@@ -159,6 +164,11 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     for (key, answer) in [("unordered", Ok(Succeeded)), ("new", Ok(Failed)), ("never sent", Err(Code::NotFound))] {
         assert_eq!(look_up("", key).await?, answer, "{key}");
     }
+
+    // Lists show the lost retry of a failure too, under the index by which clients page.
+    let listed = scene.payments().await?.into_iter().find(|it| it.payment_id == failure.payment_id).unwrap();
+    let page = rest.get("/v1/payments?include_incomplete=true&max_payments=1").await?;
+    assert_eq!((listed.status(), number(&page["last_index_offset"])), (Succeeded, failure.sequence));
     Ok(())
 }
 

@@ -16,6 +16,7 @@ mod fees;
 mod imitations;
 mod links;
 mod losses;
+mod lost_invoices;
 mod operators;
 mod poisoned;
 mod refusals;

@@ -93,14 +93,14 @@ impl World {
         while self.ours.commits.acknowledge_step() != Step::Nothing {}
     }
 
-    fn is_paid(&self) -> bool {
+    pub(super) fn is_paid(&self) -> bool {
         let payment = self.payments.last().unwrap();
         assert!(!payment.failed, "{payment:?}");
         payment.sent.is_some()
     }
 
     /// Exchanges messages and handles events until the payment ends, or only a commit can change anything.
-    fn rest(&mut self) {
+    pub(super) fn rest(&mut self) {
         loop {
             // LDK needs several passes from an acknowledgement to the event that follows from it.
             for _ in 0..3 {
