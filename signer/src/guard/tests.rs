@@ -4,6 +4,7 @@
 mod archived;
 mod hostile;
 mod month;
+mod reserved;
 mod starvation;
 
 use std::{

@@ -383,6 +383,23 @@ fn p9_keysends_in_flight_count_against_their_share() {
 }
 
 #[test]
+fn p9_the_parts_of_one_payment_take_the_room_of_one_receipt() {
+    let record = |payment| Tally::received(&hash(payment)).key().bucket();
+    let mut pairs = (1..200).flat_map(|one| (1..one).map(move |other| [one, other]));
+    let mut pair = pairs.find(|[one, other]| record(*one) == record(*other)).unwrap();
+    pair.sort_by_key(|payment| hash(*payment));
+    let [split, deposit] = pair;
+    let mut world = bounded();
+    let of = world.channel(0, BTC);
+    // Each record has room for the receipts of nine invoices.
+    set_quota(&mut world, 13);
+    pair.into_iter().for_each(|payment| world.invoice(payment).unwrap());
+    world.agree(of, |terms| (0..10).fold(terms, |terms, _| terms.incoming(split, 5_000))).unwrap();
+    world.agree(of, |terms| terms.incoming(deposit, 5_000)).unwrap();
+    assert_eq!(pair.map(|payment| world.may_claim(payment)), [true, true]);
+}
+
+#[test]
 #[ignore = "a benchmark: run `make bench ONLY=history`"]
 fn measure_a_long_history() {
     let status = || fs::read_to_string("/proc/self/status").unwrap();

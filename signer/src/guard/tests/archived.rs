@@ -14,6 +14,7 @@ use crate::{
             catalog::{self, Place},
         },
         channel::Digest,
+        notes::Tally,
         orders::{Kind, Order, Purpose},
         receipts::{self, Arrival},
         revocation,
@@ -134,6 +135,42 @@ fn archived_notes_with_the_same_tag_stay_apart() {
     set(keys[0], None);
     set(keys[2], None);
     assert_eq!(amounts(), [None, Some(2), None]);
+}
+
+/// A customer chooses the hashes of their withdrawals, and no quota refuses an order.
+#[test]
+fn p9_withdrawals_that_share_a_record_take_no_room_from_its_deposits() {
+    let scene = Scene::new();
+    // A record has room for the receipts of two invoices.
+    let guard = open(&scene.store, 4);
+    let deposit = (1 << 32..u64::MAX).map(hash).find(|hash| Tally::received(hash).key().bucket() == 0).unwrap();
+    decide(&guard, |books| receipts::expect(books, &deposit, MSAT, START_MS + DAY_MS)).unwrap();
+    assert_eq!(receive(&guard, deposit), Arrival::Ours { msat: MSAT });
+}
+
+#[test]
+fn p9_a_further_payment_to_an_archived_invoice_counts_when_keysends_have_no_room() {
+    let guard = open(&Arc::new(EmbeddedStore::in_memory().unwrap()), RECORDS_MB);
+    decide(&guard, |books| receipts::expect(books, &hash(1), MSAT, START_MS + DAY_MS)).unwrap();
+    assert_eq!(receive(&guard, hash(1)), Arrival::Ours { msat: MSAT });
+    archive(&guard);
+    let neighbour = Order { left_msat: MSAT, until_ms: START_MS + DAY_MS, kind: Kind::Income };
+    let filled = decide(&guard, |books| {
+        for index in 0..10 {
+            books.set_order(Tally::received(&hash(1)).key().beside(&index.to_string()), Some(neighbour));
+        }
+        Ok(())
+    });
+    filled.unwrap();
+    assert_eq!(receive(&guard, hash(1)), Arrival::Ours { msat: 2 * MSAT });
+}
+
+fn receive(guard: &Guard, hash: Digest) -> Arrival {
+    let arrival = decide(guard, |books| {
+        receipts::record(books, &hash, MSAT);
+        Ok(receipts::arrival(books, &hash))
+    });
+    arrival.unwrap()
 }
 
 /// The archive has the orders and lives of these two withdrawals.
