@@ -100,3 +100,24 @@ pub fn parse<R: DeserializeOwned>(method: Method, status: StatusCode, body: &[u8
 pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(300).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Null means that a block is valid, or that an output is spent.
+    #[test]
+    fn a_proxys_error_in_json_is_not_the_result_null() {
+        let verdict = |status, body: &str| {
+            parse::<Reply<Option<String>>>(Method::SubmitBlock, status, body.as_bytes())?.into_result()
+        };
+        let of_proxy = r#"{"message":"too large"}"#;
+        assert_eq!(verdict(StatusCode::OK, r#"{"result":null,"error":null,"id":0}"#), Ok(None));
+        assert!(matches!(verdict(StatusCode::OK, of_proxy), Err(Failure::Lie(_))));
+        let refused = verdict(StatusCode::PAYLOAD_TOO_LARGE, of_proxy);
+        assert!(matches!(&refused, Err(Failure::Away(why)) if why.contains("HTTP 413")), "{refused:?}");
+        let of_bitcoind = r#"{"result":null,"error":{"code":-22,"message":"no block"},"id":0}"#;
+        let refused = verdict(StatusCode::INTERNAL_SERVER_ERROR, of_bitcoind);
+        assert_eq!(refused, Err(Failure::Refused { code: -22, message: "no block".into() }));
+    }
+}

@@ -91,6 +91,15 @@ async fn a_front_whose_clock_is_ahead_asks_for_current_gossip() {
     assert_eq!(filter.first_timestamp, true_time - 14 * 24 * 3600);
 }
 
+#[tokio::test]
+async fn a_front_without_a_graph_asks_for_gossip_whatever_its_clock_says() {
+    let (rig, leader, front) = start().await;
+    let socket = TcpStream::connect(front.address).await.unwrap();
+    let mut peer = soon(Peer::dial(socket, &partner(&[&leader]), &rig.key.public)).await.unwrap();
+    let filter: msgs::GossipTimestampFilter = soon(peer.expect()).await.unwrap();
+    assert_eq!((filter.first_timestamp, filter.timestamp_range), (0, u32::MAX));
+}
+
 /// A proxy such as Tor takes megabytes at once, so only the peer's pong shows what has arrived.
 #[tokio::test]
 async fn gossip_waits_for_a_pong_and_the_leaders_messages_do_not() {

@@ -123,6 +123,7 @@ mod https;
 
 #[cfg(test)]
 mod tests {
+    use lightning::{routing::gossip::NodeId, types::features::ChannelFeatures};
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
         net::TcpListener,
@@ -175,6 +176,21 @@ mod tests {
             });
         });
         assert_eq!(ended.try_iter().filter(|(_, is_right)| *is_right).count(), 3);
+    }
+
+    /// A server's next file has only the changes, so it would not bring back what is lost.
+    #[test]
+    fn a_snapshot_loses_nothing_to_a_clock_that_is_ahead() {
+        for days_ahead in [5, 10] {
+            let (graph, logger) = graph();
+            let true_time = unix_now() - days_ahead * 86_400;
+            let [one, two] = [2, 3].map(|byte| NodeId::from_slice(&[byte; 33]).unwrap());
+            let seen = true_time - 10 * 86_400;
+            graph.add_channel_from_partial_announcement(7, None, seen, ChannelFeatures::empty(), one, two).unwrap();
+            let applied = apply(&snapshot(true_time), Network::Bitcoin, &intake(&graph), &logger);
+            assert!(graph.read_only().channel(7).is_some(), "{days_ahead} days");
+            assert_eq!(graph.get_last_rapid_gossip_sync_timestamp().is_some(), days_ahead == 5, "{applied:?}");
+        }
     }
 
     /// The CA file is replaced while the replica runs.

@@ -329,6 +329,15 @@ fn p7_as_the_funder_we_repeat_our_offer_to_a_peer_that_names_less() {
     assert!(pair.close() > 121 && pair.haggles.is_empty());
 }
 
+/// LND's operator may ask for any fee rate. LND then comes down by a tenth in each round, and LDK allows only one.
+#[test]
+fn p7_as_the_funder_we_repeat_our_offer_to_a_peer_that_names_too_much() {
+    let mut pair = Pair::new(Estimates { usual: 253, close: 253 }, true, NEVER);
+    (pair.no_ranges, pair.haggles) = (true, vec![81_000, 90_000, 100_000]);
+    pair.mine(6);
+    assert!(pair.close() < 20_000 && pair.haggles.is_empty());
+}
+
 #[test]
 fn p7_a_peer_that_does_not_agree_to_the_usual_fee_is_offered_more() {
     let mut pair = Pair::new(Estimates { usual: sat_per_vb(25), close: sat_per_vb(25) }, true, AT_ONCE);

@@ -34,18 +34,7 @@ impl Pair {
         self.mine(6);
         let [ours, peer] = &self.nodes;
         for number in 0..htlcs {
-            let hop = RouteHop {
-                pubkey: ours.id,
-                node_features: NodeFeatures::empty(),
-                short_channel_id: peer.channels()[0].short_channel_id.unwrap(),
-                channel_features: ChannelFeatures::empty(),
-                fee_msat: sat * 1000,
-                cltv_expiry_delta: 100,
-                maybe_announced_channel: true,
-            };
-            let route = Route { paths: vec![Path { hops: vec![hop], blinded_tail: None }], route_params: None };
-            let (id, onion) = ([number; 32], RecipientOnionFields::spontaneous_empty());
-            peer.manager.send_payment_with_route(route, PaymentHash(id), onion, PaymentId(id)).unwrap();
+            offer(peer, ours, number, sat);
         }
         self.their_fees.0.lock().unwrap().usual = feerate;
         peer.manager.timer_tick_occurred();
@@ -89,6 +78,41 @@ impl Pair {
         then.into_iter().for_each(|message| deliver(&*ours.handler, peer.id, message));
         self.settle();
     }
+}
+
+fn offer(from: &Node, to: &Node, number: u8, sat: u64) {
+    let hop = RouteHop {
+        pubkey: to.id,
+        node_features: NodeFeatures::empty(),
+        short_channel_id: from.channels()[0].short_channel_id.unwrap(),
+        channel_features: ChannelFeatures::empty(),
+        fee_msat: sat * 1000,
+        cltv_expiry_delta: 100,
+        maybe_announced_channel: true,
+    };
+    let route = Route { paths: vec![Path { hops: vec![hop], blinded_tail: None }], route_params: None };
+    let (id, onion) = ([number; 32], RecipientOnionFields::spontaneous_empty());
+    from.manager.send_payment_with_route(route, PaymentHash(id), onion, PaymentId(id)).unwrap();
+}
+
+/// Older versions of LND answer a replayed onion with `temporary_channel_failure`, so any payer can provoke this.
+#[test]
+fn p9_a_malformed_htlc_without_the_bad_onion_flag_closes_no_channel() {
+    let mut pair = Pair::calm(true);
+    pair.mine(6);
+    offer(&pair.nodes[0], &pair.nodes[1], 0, 5000);
+    pair.settle();
+    let [ours, peer] = &pair.nodes;
+    peer.manager.process_pending_htlc_forwards();
+    let events = peer.handler.get_and_clear_pending_msg_events();
+    let [MessageSendEvent::UpdateHTLCs { channel_id, updates, .. }] = &events[..] else { panic!("{events:?}") };
+    // The type, the channel, the HTLC's id, the onion's hash, and the code.
+    let malformed = [&[0, 135][..], &channel_id.0, &[0; 8], &[0; 32], &[0x10, 7]].concat();
+    deliver(&*ours.handler, peer.id, Message::Sent(Incoming::decode(&malformed).unwrap()));
+    ours.handler.handle_commitment_signed(peer.id, &updates.commitment_signed[0]);
+    pair.settle();
+    assert!(pair.closed.is_empty(), "{:?}", pair.closed);
+    assert!(pair.nodes[0].channels()[0].pending_outbound_htlcs.is_empty());
 }
 
 #[test]

@@ -159,6 +159,16 @@ fn the_last_large_coin_is_split_for_the_claims_that_lack_one() {
     assert_eq!(planned(&[request(0, 5, 24), timeout(1, 5, 30)], &coins[..1]), None, "an anchor's child");
 }
 
+#[test]
+fn small_claims_do_not_hold_the_whole_coin_of_a_modest_wallet() {
+    let mut requests: Vec<_> = (0..12).map(|number| timeout(number, 5, 24 + u32::from(number))).collect();
+    requests.iter_mut().for_each(|request| request.claim.worth_sat = 50_000);
+    let coins = [coin(0, 10_000_000)];
+    let split = split(&requests, &allot(&requests, &coins, HEIGHT), &coins, 0, HEIGHT).unwrap();
+    assert!(split.pieces == 12 && split.piece_sat >= 50_000, "{split:?}");
+    assert!(12 * split.piece_sat + split.fee_sat <= 5_000_000, "{split:?}");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Default::default() })]
 
