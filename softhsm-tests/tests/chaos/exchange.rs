@@ -78,10 +78,7 @@ impl<'a> Exchange<'a> {
     /// Asks about every withdrawal once. The client repeats none that it has booked.
     pub async fn inquire(&mut self) {
         let unsure = self.client.unsure();
-        let questions = self.requests.iter().map(|(hash, request)| match request.inquiry {
-            Inquiry::Repeat if !unsure.contains(hash) => self.ask(*hash, Inquiry::ByHash),
-            inquiry => self.ask(*hash, inquiry),
-        });
+        let questions = self.requests.keys().map(|hash| self.inquire_about(*hash, unsure.contains(hash)));
         let answers = join_all(questions).await;
         for (hash, answer) in self.requests.keys().zip(answers) {
             self.client.hear(*hash, answer);
@@ -110,6 +107,18 @@ impl<'a> Exchange<'a> {
         })
         .await;
         self.findings.extend(equal.err().map(|error| format!("{when}: {error:#}")));
+    }
+
+    async fn inquire_about(&self, hash: Hash, is_unsure: bool) -> Answer {
+        match (self.requests[&hash].inquiry, is_unsure) {
+            (Inquiry::Repeat, false) => self.ask(hash, Inquiry::ByHash).await,
+            // A lost key tells the node nothing without its request.
+            (Inquiry::ByKey, true) => match self.ask(hash, Inquiry::ByKey).await {
+                Answer::Unsure(_) => self.ask(hash, Inquiry::Repeat).await,
+                sure => sure,
+            },
+            (inquiry, _) => self.ask(hash, inquiry).await,
+        }
     }
 
     async fn ask(&self, hash: Hash, inquiry: Inquiry) -> Answer {
