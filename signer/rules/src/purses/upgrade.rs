@@ -81,10 +81,8 @@ pub(crate) fn grant_reserved(books: &mut dyn Books, hash: &Digest) -> Result<(),
 
 /// Whether an earlier version has noted an order for this hash. Its payment may be approved, although it has no grant yet.
 pub(crate) fn is_ordered(books: &dyn Books, hash: &Digest) -> bool {
-    matches!(
-        valid_order(books, &Purpose::payment(hash)),
-        Some(Order { kind: Kind::Ordered, left_msat: 1..u64::MAX, .. })
-    )
+    let note = valid_order(books, &Purpose::payment(hash));
+    note.is_some_and(|note| note.kind == Kind::Ordered && note.left_msat > 0) && !is_probe(books, hash)
 }
 
 /// Reservations of the allowance become grants when their HTLCs show, so they must not count as spent too.
