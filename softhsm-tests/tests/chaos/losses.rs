@@ -3,11 +3,7 @@
 //! Our node reaches carol through two hubs, alice and bob. Bob is away before the loss, so the lost payments go through
 //! alice. A loss closes her channel, so each round has a deployment of its own.
 
-use std::{
-    env,
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::{env, path::Path, time::Instant};
 
 use anyhow::{Context, Result};
 use bitcoin::Amount;
