@@ -99,9 +99,11 @@ fn count_catalog(books: &dyn Books, bucket: u16, need: Need) -> u64 {
     let notes = books.catalog(bucket).map_or(0, |catalog| catalog.bytes()) / NOTE_BYTES;
     match need {
         Need::SweptValue | Need::ClaimedValue | Need::Unpaid => 0,
-        // A catalog does not tell which payments were tiny. With this weight, those still stop before the larger ones.
-        Need::Tiny => notes * 3 / 5,
-        Need::Unasked | Need::Arrived | Need::CanWait | Need::Asked | Need::Deadline => notes,
+        // A catalog does not tell keysends from invoices. With these weights, tiny ones stop when it takes half of the
+        // record, and the others at three fifths. That leaves invoices the room for one batch of each kind.
+        Need::Tiny => notes / 2,
+        Need::Unasked | Need::Arrived => notes * 5 / 6,
+        Need::CanWait | Need::Asked | Need::Deadline => notes,
     }
 }
 

@@ -76,7 +76,7 @@ fn run_month(records_mb: u32, steps_a_day: u64, per_step: u64) {
         let percent = guard.look(|draft| quota::used_percent(draft));
         let size = guard.look(|draft| size(draft));
         println!("day {day}: {size} notes and batches in memory, {percent} % of the quota");
-        assert!(percent < 100, "day {day}");
+        assert!(percent <= 60, "the alert fires on day {day}");
         sizes.push(size);
     }
     assert!(sizes[29] < sizes[20] * 11 / 10, "the records keep growing: {sizes:?}");
