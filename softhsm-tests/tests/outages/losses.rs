@@ -77,6 +77,7 @@ async fn recovers(lost: Lost) -> Result<()> {
     ensure!(advises("holdfast-signer rescue") == is_new, "{report:#}");
     if advises("holdfast database accept-loss") {
         scene.ok(&["database", "accept-loss", "--yes"]);
+        scene.ok(&["database", "decide", "--rest", "--failed"]);
     }
     if lost.guard && !is_new {
         let gone = scene.channel_with(scene.counterparty("gone")).await?;

@@ -99,6 +99,11 @@ impl Expiry {
         expires_s <= now_s || self.state().expired.covers(sequence, expires_s)
     }
 
+    /// Returns a time that the database has reached. It lags by seconds, and stands still while the node is held.
+    pub fn through_s(&self) -> u64 {
+        self.state().expired.through_s
+    }
+
     /// Whether the time must [go back](Self::go_back). Until then, no invoice may be made: it would look expired, and then open.
     pub fn is_ahead(&self, now_s: u64) -> bool {
         self.state().expired.through_s > now_s + MAX_SKEW_S

@@ -38,6 +38,7 @@ use crate::{
     commit::queue::CommitLock,
     gateways::{Subject, Submission, is_denial},
     payments::records::{part_message, payment_message},
+    restore::MAY_BE_LOST,
 };
 
 /// The routes say what they cost, and nothing is tried again.
@@ -94,8 +95,12 @@ impl Sending {
         let _turn = self.beginning.take(&hex::encode(id)).await;
         let joins = self.accepted.get(&id).is_some();
         let row = if joins { None } else { self.outbound_row(id).await? };
-        if !joins && matches!(self.lost_payment(id, row.as_ref()).await?, Lost::Paid(_) | Lost::MayBePaid) {
-            return Err(ordered_before(id));
+        if !joins {
+            match self.lost_payment(id, row.as_ref()).await? {
+                Lost::Paid(_) | Lost::MayBePaid => return Err(ordered_before(id)),
+                Lost::Undecided if self.restore.outlasts_signers() => return Err(Error::Internal(MAY_BE_LOST.into())),
+                Lost::Undecided | Lost::Nothing => {}
+            }
         }
         let mut status = row.map(|row| row.status);
         if status == Some(PaymentStatus::Pending) {

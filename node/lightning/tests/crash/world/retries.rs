@@ -195,6 +195,20 @@ fn p6_a_payment_that_the_backup_lacks_is_neither_unknown_nor_paid_again() {
 }
 
 #[test]
+fn p6_no_order_reaches_signers_that_may_have_forgotten_its_lost_payment() {
+    for hours in [23, 25] {
+        let mut world = World::with_payee();
+        let node = world.ours.node.clone();
+        node.restore().note_undecided(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() - hours * 3600);
+        node.restore().note_stale(ChannelId([0; 32]));
+        world.witness(async move { node.accept_database_loss().await }).unwrap();
+        // This order fails its payment as soon as the node tries to use it.
+        let request = v1::SendKeysendRequest { order: vec![0xff], ..world.request("repeated") };
+        assert_eq!(world.keysend(request).1, Some(if hours < 24 { Failed } else { Pending }), "after {hours} hours");
+    }
+}
+
+#[test]
 fn p6_a_lost_payment_that_the_signers_do_not_know_waits_for_an_operator() {
     let mut world = World::with_payee();
     world.order_payment();
