@@ -54,7 +54,14 @@ impl Receiving {
                 given
             }
         };
+        self.find_lost_deposit(payment_hash).await?;
         let row = self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
+        // The record of a hold invoice does not show what lost commits have settled.
+        if self.restore.loss_accepted_ms().is_some()
+            && row.as_ref().is_some_and(|row| row.status == PaymentStatus::Succeeded)
+        {
+            return self.inbound(payment_hash).await;
+        }
         let held_msat = row.and_then(|row| row.amount_msat).unwrap_or(0);
         let over = self.outcomes.watch(inbound_id(payment_hash));
         block_in_place(|| {
@@ -94,10 +101,14 @@ impl Receiving {
     pub async fn cancel(&self, request: v1::CancelInvoiceRequest) -> Result<v1::Payment, Error> {
         self.calls.must_run()?;
         let payment_hash = parse::hash("payment_hash", &request.payment_hash)?;
+        self.find_lost_deposit(payment_hash).await?;
         let turn = self.arrivals.turn().await;
         let row = self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
         let unknown = || Error::NotFound(format!("no invoice has the payment hash {}", request.payment_hash));
-        let row = row.filter(|row| row.kind == PaymentKind::Bolt11).ok_or_else(unknown)?;
+        // A lost invoice that was paid returns as a keysend.
+        let row = row
+            .filter(|row| row.kind == PaymentKind::Bolt11 || row.status == PaymentStatus::Succeeded)
+            .ok_or_else(unknown)?;
         block_in_place(|| {
             self.calls.queue().with_state(|locked| {
                 self.calls.must_run()?;
