@@ -16,6 +16,7 @@ use holdfast_lightning::{
         decode::decode,
         expiry::Expired,
         offers,
+        receiving::lost::LostClaim,
         records::{self, current_payment_message, invoice_message, payment_message},
         sending::lost::Lost,
     },
@@ -192,10 +193,11 @@ impl Backend for Replica {
         if let Some(node) = self.node().filter(|_| direction != Some(Direction::Inbound)) {
             node.payments.sending.has_begun(id).await?;
         }
+        let mut claim = LostClaim::Decided;
         if let Some(node) = self.node() {
             node.payments.receiving.row_is_current(&id).await;
             if direction != Some(Direction::Outbound) {
-                node.payments.receiving.find_lost_deposit(id).await?;
+                claim = node.payments.receiving.find_lost_deposit(id).await?;
             }
         }
         let expired = self.expired(direction).await?;
@@ -219,6 +221,10 @@ impl Backend for Replica {
                 }
             }
         }
+        if row.is_none() {
+            claim.must_be_decided()?;
+        }
+        let expired = if claim == LostClaim::Possible { Expired::default() } else { expired };
         let row = row.ok_or_else(|| Error::NotFound(format!("no payment has the id {}", request.payment_id)))?;
         let parts = self.reader.parts(row.payment_id, row.direction).await?;
         let mut parts: Vec<_> = parts.into_iter().map(records::part_message).collect();
@@ -289,14 +295,16 @@ impl Backend for Replica {
 
     async fn invoice(&self, request: v1::GetInvoiceRequest) -> Result<v1::Invoice, Error> {
         let payment_hash = hash("payment_hash", &request.payment_hash)?;
+        let mut claim = LostClaim::Decided;
         if let Some(node) = self.node() {
             node.payments.receiving.row_is_current(&payment_hash).await;
-            node.payments.receiving.find_lost_deposit(payment_hash).await?;
+            claim = node.payments.receiving.find_lost_deposit(payment_hash).await?;
         }
-        let expired = Expired::read(&*self.reader).await?;
+        let expired =
+            if claim == LostClaim::Possible { Expired::default() } else { Expired::read(&*self.reader).await? };
         let row = self.reader.payment_in(payment_hash, Direction::Inbound).await?;
         match &row {
-            None => self.may_deny().await?,
+            None => self.may_deny().await.and(claim.must_be_decided())?,
             // Only a payment that was restored from its receipt has neither.
             Some(row) if row.status == PaymentStatus::Succeeded && row.invoice.is_none() && row.preimage.is_none() => {
                 let why = "this hash is paid, but the database has lost its invoice: see `holdfast payment show`";

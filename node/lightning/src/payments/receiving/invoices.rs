@@ -218,7 +218,7 @@ impl Receiving {
     }
 
     async fn must_be_unused(&self, payment_hash: [u8; 32]) -> Result<(), Error> {
-        self.find_lost_deposit(payment_hash).await?;
+        self.find_lost_deposit(payment_hash).await?.must_be_decided()?;
         match self.calls.reader().payment_in(payment_hash, Direction::Inbound).await? {
             Some(_) => Err(exists(payment_hash)),
             None => self.imported.must_not_contain(payment_hash, Direction::Inbound).await,

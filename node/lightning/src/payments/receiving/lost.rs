@@ -12,6 +12,26 @@ use crate::{commit::queue::CommitLock, payments::expiry::Expired};
 
 const PAGE: u32 = 1000;
 
+/// Whether a lookup's row, or its absence, is the last word on what lost commits have claimed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LostClaim {
+    Decided,
+    /// The signers have an HTLC that no working channel has. Its payer may know the preimage, and a receipt may follow.
+    Possible,
+}
+
+impl LostClaim {
+    /// Call it before you answer that the hash is unpaid for good, or unknown.
+    pub fn must_be_decided(self) -> Result<(), Error> {
+        match self {
+            Self::Decided => Ok(()),
+            Self::Possible => Err(Error::unavailable(
+                "lost commits may have claimed this payment: ask again when its channel is resolved on chain",
+            )),
+        }
+    }
+}
+
 impl Receiving {
     /// Settles each open or held invoice that has a receipt. No invoice expires while the node is held.
     pub async fn find_lost_deposits(&self) -> Result<(), Error> {
@@ -31,16 +51,28 @@ impl Receiving {
     }
 
     /// Call it before you look a hash up. The signers cannot list receipts, so only this finds a lost invoice's payment.
-    pub async fn find_lost_deposit(&self, hash: [u8; 32]) -> Result<(), Error> {
-        let Some(accepted_ms) = self.restore.loss_accepted_ms() else { return Ok(()) };
+    pub async fn find_lost_deposit(&self, hash: [u8; 32]) -> Result<LostClaim, Error> {
+        let Some(accepted_ms) = self.restore.loss_accepted_ms() else { return Ok(LostClaim::Decided) };
         let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
-        if row.is_none_or(|row| row.status != PaymentStatus::Succeeded && row.created_ms < accepted_ms) {
-            self.settle_received(vec![hash]).await?;
+        if row.as_ref().is_some_and(|row| row.status == PaymentStatus::Succeeded || row.created_ms >= accepted_ms) {
+            return Ok(LostClaim::Decided);
         }
-        Ok(())
+        let is_possible = self.settle_received(vec![hash]).await?.is_any_awaited
+            && row.is_none_or(|row| row.status != PaymentStatus::Failed)
+            && !self.is_in_working_channel(hash);
+        Ok(if is_possible { LostClaim::Possible } else { LostClaim::Decided })
     }
 
-    async fn settle_received(&self, hashes: Vec<[u8; 32]>) -> Result<(), Error> {
+    fn is_in_working_channel(&self, hash: [u8; 32]) -> bool {
+        let mut channels = block_in_place(|| self.manager.list_channels());
+        channels.retain(|channel| !self.restore.has_moved_on(&channel.channel_id));
+        channels.iter().any(|it| {
+            it.pending_inbound_htlcs.iter().any(|htlc| htlc.payment_hash.0 == hash)
+                || it.pending_outbound_htlcs.iter().any(|htlc| htlc.payment_hash.0 == hash)
+        })
+    }
+
+    async fn settle_received(&self, hashes: Vec<[u8; 32]>) -> Result<Received, Error> {
         let keys = self.keys.clone();
         let asking = self.asking.clone().lock_owned().await;
         let ask = move || {
@@ -49,8 +81,8 @@ impl Receiving {
         };
         let answer = spawn_blocking(ask).await;
         let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))?;
-        let paid = answer.map_err(|error| Error::unavailable(format!("the signers' receipts: {error}")))?;
-        for &(hash, amount_msat) in &paid {
+        let answer = answer.map_err(|error| Error::unavailable(format!("the signers' receipts: {error}")))?;
+        for &(hash, amount_msat) in &answer.paid {
             let turn = self.arrivals.turn().await;
             let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
             let settle = |locked: &CommitLock<'_>| {
@@ -60,7 +92,10 @@ impl Receiving {
             };
             block_in_place(|| self.calls.queue().with_state(settle));
         }
-        if paid.is_empty() { Ok(()) } else { self.calls.committed().await }
+        if !answer.paid.is_empty() {
+            self.calls.committed().await?;
+        }
+        Ok(answer)
     }
 
     fn settle_lost(&self, locked: &CommitLock<'_>, hash: [u8; 32], row: Option<&PaymentRow>, amount_msat: u64) {
@@ -77,10 +112,17 @@ impl Receiving {
     }
 }
 
-/// Returns the hashes that others have paid, with their amounts. Blocks.
-fn received(keys: &RemoteKeys, hashes: &[[u8; 32]]) -> Result<Vec<([u8; 32], u64)>, Error> {
+struct Received {
+    /// The hashes that others have paid, with their amounts.
+    paid: Vec<([u8; 32], u64)>,
+    is_any_awaited: bool,
+}
+
+/// Blocks.
+fn received(keys: &RemoteKeys, hashes: &[[u8; 32]]) -> Result<Received, Error> {
     let mut paid = Vec::new();
-    for receipt in keys.receipts(hashes)?.receipts {
+    let answer = keys.receipts(hashes)?;
+    for receipt in answer.receipts {
         let hash = parse::array("payment_hash", &receipt.payment_hash)?;
         // An internal payment gets its receipt before its payer is charged. Only its repetition books both sides.
         let is_own = match keys.outcomes_of_hashes(&[hash]) {
@@ -91,5 +133,5 @@ fn received(keys: &RemoteKeys, hashes: &[[u8; 32]]) -> Result<Vec<([u8; 32], u64
             paid.push((hash, receipt.amount_msat));
         }
     }
-    Ok(paid)
+    Ok(Received { paid, is_any_awaited: !answer.awaited_hashes.is_empty() })
 }

@@ -7,7 +7,7 @@ pub mod fresh_claims;
 pub(super) mod hints;
 pub mod holds;
 mod invoices;
-mod lost;
+pub mod lost;
 mod receive;
 mod settle;
 

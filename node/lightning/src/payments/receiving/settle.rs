@@ -54,7 +54,10 @@ impl Receiving {
                 given
             }
         };
-        self.find_lost_deposit(payment_hash).await?;
+        let lost = self.find_lost_deposit(payment_hash).await?;
+        if !self.holds.is_held(&payment_hash) {
+            lost.must_be_decided()?;
+        }
         let row = self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
         // The record of a hold invoice does not show what lost commits have settled.
         if self.restore.loss_accepted_ms().is_some()
@@ -101,7 +104,7 @@ impl Receiving {
     pub async fn cancel(&self, request: v1::CancelInvoiceRequest) -> Result<v1::Payment, Error> {
         self.calls.must_run()?;
         let payment_hash = parse::hash("payment_hash", &request.payment_hash)?;
-        self.find_lost_deposit(payment_hash).await?;
+        self.find_lost_deposit(payment_hash).await?.must_be_decided()?;
         let turn = self.arrivals.turn().await;
         let row = self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
         let unknown = || Error::NotFound(format!("no invoice has the payment hash {}", request.payment_hash));
