@@ -137,6 +137,10 @@ impl Receiving {
         if self.has_just_ended(locked, &payment_hash.0, turn) {
             return refuse("its hash has just been paid or cancelled");
         }
+        // It may have been paid, cancelled, or reported as not found.
+        if row.is_none() && arrived.kind == PaymentKind::Bolt11 {
+            return refuse("the database has lost its invoice");
+        }
         if let Some(why) = row.and_then(|row| conflict(row, arrived.kind)) {
             return refuse(why);
         }

@@ -1,6 +1,7 @@
 //! Begins a payment between any two of the three nodes.
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::signer::v1::{Payment, order::What};
 use lightning::{
     ln::{
@@ -52,6 +53,8 @@ impl Run<'_> {
         };
         if payee == Party::Ours {
             self.ours.keys.invoice(hash);
+            let row = PaymentChange::of_hash(hash.0, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
+            self.store.invoices.apply(&row);
         }
         self.send_payment(payer, route, hash, RecipientOnionFields::secret_only(secret))
     }

@@ -60,7 +60,7 @@ pub struct Run<'a> {
     pub log: Log,
     pub tally: &'a mut Tally,
     signer: Signer,
-    store: Memory,
+    pub store: Memory,
     crashes: u64,
 }
 
