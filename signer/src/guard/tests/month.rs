@@ -38,7 +38,7 @@ const HOUR_MS: u64 = DAY_MS / 24;
 /// A record has room for five unpaid invoices.
 #[test]
 fn p9_a_month_fills_no_small_quota() {
-    run_month(20, 1, 150);
+    run_month(20, 1, 45);
 }
 
 #[test]
