@@ -265,14 +265,28 @@ impl Backend for Replica {
                 parts.entry(payment).or_default().push(records::part_message(part));
             }
         }
-        let message = |row: holdfast_model::PaymentRow| {
+        let mut message = |row: holdfast_model::PaymentRow| {
             let mut parts = parts.remove(&(row.payment_id, row.direction == Direction::Inbound)).unwrap_or_default();
             if let Some(node) = self.node().filter(|_| !parts.is_empty()) {
                 node.payments.sending.resolve_last_aliases(&mut parts);
             }
             v1::Payment { parts, ..current_payment_message(row, &expired) }
         };
-        Ok(rows.into_iter().map(message).collect())
+        let mut payments = Vec::new();
+        for row in rows {
+            let lost = match self.node() {
+                Some(node) if row.direction == Direction::Outbound => {
+                    node.payments.sending.lost_payment(row.payment_id, Some(&row)).await?
+                }
+                _ => Lost::Nothing,
+            };
+            payments.push(match lost {
+                Lost::Paid(paid) => *paid,
+                Lost::MayBePaid => Lost::pending(row.payment_id, Some(row)),
+                Lost::Undecided | Lost::Nothing => message(row),
+            });
+        }
+        Ok(payments)
     }
 
     async fn payment_count(&self, request: &v1::ListPaymentsRequest) -> Result<i64, Error> {

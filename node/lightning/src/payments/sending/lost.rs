@@ -63,6 +63,8 @@ impl Sending {
             Some(preimage) => Lost::Paid(Box::new(v1::Payment {
                 amount_msat: (outcome.state() == OrderState::CarriedOut).then(|| signed(outcome.paid_msat)),
                 preimage: preimage.to_string(),
+                // Clients page by this. The rest of the row describes the attempt that has failed.
+                sequence: row.map_or(0, |row| signed(row.sequence)),
                 ..without_row(hash, v1::PaymentStatus::Succeeded)
             })),
             None if may_have_paid(&outcome) => Lost::MayBePaid,
