@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use holdfast_client::v1;
+use holdfast_client::{Error, v1};
 use holdfast_proto::{Message, for_each_node_call};
 use hyper::body::Bytes;
 use tonic::Status;
@@ -75,11 +75,18 @@ impl Call {
 
     /// The same, without the checks of [`receiving`](crate::receiving). Pass nothing of the answer to a client.
     async fn unchecked(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
-        match &self.token.scope {
+        let answer = match &self.token.scope {
             // Boxed, because every handler's future would otherwise have room for it.
             Some(scope) => Scoped { call: self, scope }.ask(method, request).boxed().await,
             None => self.unscoped(method, request).await,
-        }
+        };
+        // After lost commits, the leader refuses a lookup that it cannot answer. A client may read a refusal as "not paid".
+        answer.map_err(|status| match (method, Error::from(status.clone())) {
+            ("GetPayment" | "GetInvoice", Error::Refused { rule, why }) if rule == "database-behind" => {
+                holdfast_proto::node::status(Error::unavailable(why))
+            }
+            _ => status,
+        })
     }
 
     /// A page of payments that also lists those without a receipt, as pending.

@@ -40,7 +40,7 @@ use crate::{
 };
 
 /// The rule that refuses requests while the node is held.
-const DATABASE_BEHIND: &str = "database-behind";
+pub const DATABASE_BEHIND: &str = "database-behind";
 /// The answer about a request that the node does not know, while a loss is undecided.
 pub const MAY_BE_LOST: &str = "the database has lost commits that may have carried this out: repeat the original \
     request, or wait for an operator to run `holdfast database decide`";

@@ -21,7 +21,7 @@ use holdfast_lightning::{
         sending::lost::Lost,
     },
     peers::storage,
-    restore::{MAY_BE_LOST, Restore},
+    restore::{DATABASE_BEHIND, MAY_BE_LOST, Restore},
 };
 use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus};
 use holdfast_proto::{
@@ -182,7 +182,9 @@ impl Backend for Replica {
             let row = self.reader.attempt(&request.idempotency_key).await?;
             if row.is_none() {
                 self.may_deny().await?;
-                self.node().map_or(Ok(()), |node| node.restore().must_be_decided())?;
+                if self.node().is_some_and(|node| node.restore().is_undecided()) {
+                    return Err(Error::refused(DATABASE_BEHIND, MAY_BE_LOST));
+                }
             }
             return row
                 .map(payment_message)
@@ -217,7 +219,7 @@ impl Backend for Replica {
                     Lost::Nothing => {}
                     // An error would fail each list and stream that has the old failure.
                     _ if row.is_some() => return Ok(Lost::pending(id, row)),
-                    Lost::MayBePaid | Lost::Undecided => return Err(Error::unavailable(MAY_BE_LOST)),
+                    Lost::MayBePaid | Lost::Undecided => return Err(Error::refused(DATABASE_BEHIND, MAY_BE_LOST)),
                 }
             }
         }
@@ -386,7 +388,7 @@ impl Replica {
     /// After a loss of commits, only a leader that is no longer held may answer "failed" or "not found".
     async fn may_deny(&self) -> Result<(), Error> {
         match self.node() {
-            Some(node) => node.restore().admit().map_err(|why| Error::unavailable(why.to_string())),
+            Some(node) => node.restore().admit(),
             None if Restore::has_recent_loss(&*self.reader).await? => {
                 Err(Error::unavailable("the database has lost commits, so only the leader can tell: ask it"))
             }

@@ -64,7 +64,7 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
 
     let scene = Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false)).await?;
     let alice = scene.alice();
-    scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
+    scene.fund_all(3, Amount::from_sat(5_000_000)).await?;
     scene.open_channel_from(alice, 2_000_000).await?;
     scene.ok(&["signer", "limits", "set", "--daily-allowance", "10000sat"]);
     let kept = scene.invoice(100_000_000, "in the backup").await?;
@@ -112,7 +112,7 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     scene.stop_replicas()?;
     scene.postgres().restore(&old).await?;
     scene.start_replicas().await?;
-    assert_eq!(look_up(&forgotten.payment_hash, "").await?, Err(Code::Unavailable));
+    assert_eq!(look_up(&forgotten.payment_hash, "").await?, Err(Code::FailedPrecondition));
     assert!(scene.fails(&["database", "decide", "--rest", "--failed"]).contains("database-behind"));
     scene.ok(&["database", "accept-loss", "--yes"]);
     scene.take_over().await?;
@@ -127,8 +127,10 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     assert_eq!(rest.open(&track(&invoice), Value::Null).await?.result().await?["status"], "SUCCEEDED");
     for replica in 0..2 {
         let request = v1::GetPaymentRequest { idempotency_key: "ordered".into(), ..Default::default() };
-        assert_eq!(scene.operator().replica(replica).get_payment(request).await.unwrap_err().code(), Code::Unavailable);
+        let status = scene.operator().replica(replica).get_payment(request).await.unwrap_err();
+        assert!(matches!(status.code(), Code::FailedPrecondition | Code::Unavailable), "{status}");
     }
+    assert_eq!(rest.call("GET /holdfast/v1/payment?idempotency_key=ordered", Value::Null).await?.0, 503);
     assert_eq!(scene.ok(&pay)["preimage"], paid["preimage"]);
     assert_eq!(look_up("", "ordered").await?, Ok(Succeeded));
 
