@@ -36,13 +36,13 @@ impl Blocking {
     }
 
     pub fn call(&self, patience: Duration, method: Method, params: Value) -> Answer {
-        self.exchange::<Reply<Value>>(patience, method, message::call(0, method, params))?.into_stated_result()
+        self.exchange::<Reply<Value>>(patience, method, message::call(0, method, params))?.into_result()
     }
 
     /// Calls one method many times in one request. The results are in the order of `params`.
     pub fn batch(&self, patience: Duration, method: Method, params: &[Value]) -> Result<Vec<Answer>, Failure> {
         let replies = self.exchange(patience, method, message::batch(method, params))?;
-        Ok(message::in_order::<Value>(method, params.len(), replies)?.map(Reply::into_stated_result).collect())
+        Ok(message::in_order::<Value>(method, params.len(), replies)?.map(Reply::into_result).collect())
     }
 
     fn exchange<R: DeserializeOwned>(&self, patience: Duration, method: Method, request: Value) -> Result<R, Failure> {

@@ -64,22 +64,16 @@ struct ReplyError {
 }
 
 impl<T: DeserializeOwned> Reply<T> {
-    /// Like [`Self::into_result`], but a missing result does not count as null.
-    pub fn into_stated_result(self) -> Result<T, Failure> {
-        match (&self.error, &self.result) {
-            (None, None) => Err(Failure::Lie("its answer has no result".into())),
-            _ => self.into_result(),
-        }
-    }
-
     pub fn into_result(self) -> Result<T, Failure> {
-        match (self.error, self.result.flatten()) {
+        let missing = || Failure::Lie("its answer has no result".into());
+        match (self.error, self.result) {
             (Some(ReplyError { code: WARMING_UP, message }), _) => {
                 Err(Failure::Away(format!("is starting: {}", printable(&message))))
             }
             (Some(ReplyError { code, message }), _) => Err(Failure::Refused { code, message: printable(&message) }),
-            (None, Some(result)) => Ok(result),
-            (None, None) => T::deserialize(Value::Null).map_err(|_| Failure::Lie("its answer has no result".into())),
+            (None, Some(Some(result))) => Ok(result),
+            (None, Some(None)) => T::deserialize(Value::Null).map_err(|_| missing()),
+            (None, None) => Err(missing()),
         }
     }
 }
@@ -88,12 +82,17 @@ fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(field: D) -> Result<O
     T::deserialize(field).map(Some)
 }
 
-/// bitcoind sends the error of a call with status 400, 404 or 500.
+/// bitcoind sends the error of a call with status 400, 404 or 500. Any other failure is a proxy's, and may be JSON too.
 pub fn parse<R: DeserializeOwned>(method: Method, status: StatusCode, body: &[u8]) -> Result<R, Failure> {
-    serde_json::from_slice(body).map_err(|error| match status.is_success() {
-        true => Failure::Lie(printable(&format!("its answer to {method} is malformed: {error}"))),
-        false => Failure::Away(format!("answered {method} with HTTP {status}")),
-    })
+    let has_error = || serde_json::from_slice::<Reply<Value>>(body).is_ok_and(|reply| reply.error.is_some());
+    let is_from_bitcoind = status.is_success() || (matches!(status.as_u16(), 400 | 404 | 500) && has_error());
+    match serde_json::from_slice(body) {
+        Ok(reply) if is_from_bitcoind => Ok(reply),
+        Err(error) if status.is_success() => {
+            Err(Failure::Lie(printable(&format!("its answer to {method} is malformed: {error}"))))
+        }
+        _ => Err(Failure::Away(format!("answered {method} with HTTP {status}"))),
+    }
 }
 
 /// Makes a bitcoind's text fit for one line of the log.
