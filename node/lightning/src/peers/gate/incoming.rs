@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
 use holdfast_proto::closing::MOST_HTLCS;
+use holdfast_routing::failure::BAD_ONION;
 use lightning::{
     chain::chaininterface::FEERATE_FLOOR_SATS_PER_KW,
     ln::{
@@ -210,6 +211,15 @@ where
         self.manager.handle_update_fulfill_htlc(their_node_id, msg);
     }
 
+    /// LDK closes the channel if the code lacks this flag, which older versions of LND leave out. No signature covers it.
+    fn handle_update_fail_malformed_htlc(&self, their_node_id: PublicKey, msg: &msgs::UpdateFailMalformedHTLC) {
+        if !self.is_dismissed(&their_node_id) {
+            let mut msg = msg.clone();
+            msg.failure_code |= BAD_ONION;
+            self.manager.handle_update_fail_malformed_htlc(their_node_id, &msg);
+        }
+    }
+
     fn handle_update_fee(&self, their_node_id: PublicKey, msg: &msgs::UpdateFee) {
         if self.is_dismissed(&their_node_id) {
             return;
@@ -288,7 +298,6 @@ where
         handle_tx_abort(&msgs::TxAbort),
         handle_revoke_and_ack(&msgs::RevokeAndACK),
         handle_update_fail_htlc(&msgs::UpdateFailHTLC),
-        handle_update_fail_malformed_htlc(&msgs::UpdateFailMalformedHTLC),
         handle_channel_update(&msgs::ChannelUpdate),
     }
 
