@@ -4,8 +4,9 @@
 //! peer then asks for exactly that. So our first offer names the usual fee, and only a peer that does not agree is offered
 //! more.
 //!
-//! Our first offer is also the lowest fee that LDK accepts, and it force-closes if a peer without ranges names less. LND
-//! does, and raises its fee by a tenth each time it hears ours. So we repeat our offer until the two meet.
+//! Our first offer is also the lowest fee that LDK accepts, and it force-closes if a peer without ranges names less, or twice
+//! names more than our highest. LND does both, and comes closer by a tenth each time it hears our fee. So we repeat our offer
+//! until its fee is in our range.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -70,8 +71,8 @@ struct Offer {
     whole: ClosingSigned,
     /// When the peer was offered less. `None` once it knows the whole offer.
     since: Option<Instant>,
-    /// The peer's last fee that was too low. It must rise, or the two would haggle for ever.
-    too_low_sat: Option<u64>,
+    /// How far the peer's last fee was outside our range. This must shrink, or the two would haggle for ever.
+    gap_sat: Option<u64>,
     is_due: bool,
 }
 
@@ -128,11 +129,11 @@ where
                     }
                 }
                 // This is another round or another connection, so the peer did not agree to less.
-                Entry::Occupied(mut offer) => (offer.get_mut().since, offer.get_mut().too_low_sat) = (None, None),
+                Entry::Occupied(mut offer) => (offer.get_mut().since, offer.get_mut().gap_sat) = (None, None),
                 Entry::Vacant(offers) => {
                     let Some(extra) = self.extra(node_id, &msg.channel_id) else { continue };
                     let (peer, whole, since) = (*node_id, msg.clone(), Some(Instant::now()));
-                    offers.insert(Offer { peer, whole, since, too_low_sat: None, is_due: false });
+                    offers.insert(Offer { peer, whole, since, gap_sat: None, is_due: false });
                     if let Some(range) = &mut msg.fee_range {
                         let usual = (range.max_fee_satoshis + USUAL_EXTRA_SAT).saturating_sub(extra);
                         range.max_fee_satoshis = usual.clamp(msg.fee_satoshis, range.max_fee_satoshis);
@@ -155,8 +156,10 @@ where
     fn insists(&self, peer: &PublicKey, theirs: &ClosingSigned) -> bool {
         let mut offers = self.offers.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(offer) = offers.get_mut(&theirs.channel_id).filter(|offer| offer.peer == *peer) else { return false };
-        let is_too_low = theirs.fee_range.is_none() && theirs.fee_satoshis < offer.whole.fee_satoshis;
-        let insists = is_too_low && offer.too_low_sat.replace(theirs.fee_satoshis) < Some(theirs.fee_satoshis);
+        let lowest = offer.whole.fee_satoshis;
+        let highest = offer.whole.fee_range.as_ref().map_or(lowest, |range| range.max_fee_satoshis);
+        let gap = lowest.saturating_sub(theirs.fee_satoshis).max(theirs.fee_satoshis.saturating_sub(highest));
+        let insists = theirs.fee_range.is_none() && gap > 0 && offer.gap_sat.replace(gap).is_none_or(|last| gap < last);
         if insists {
             (offer.since, offer.is_due) = (None, true);
         }
