@@ -28,6 +28,8 @@ const FRESH: Duration = Duration::from_secs(3600);
 const FIRST_RETRY: Duration = Duration::from_secs(10);
 /// How far a server's clock may be ahead of ours, in seconds.
 const AHEAD: u64 = 3600;
+/// The greatest age of a file, in seconds. LDK dates its policies a week back, and drops those that are two weeks old.
+const MAX_AGE: u64 = 6 * 86_400;
 
 /// Keeps the graph up to date, until dropped.
 pub async fn keep(source: Source, outbound: Arc<Outbound>, network: Network, intake: Arc<Intake>, logger: Logger) {
@@ -84,7 +86,8 @@ fn apply(bytes: &[u8], network: Network, intake: &Intake, logger: &Logger) -> Re
     let trial: Arc<Graph> = Arc::new(NetworkGraph::new(network, logger.clone()));
     RapidGossipSync::new(trial, logger.clone()).update_network_graph(bytes).map_err(explain)?;
     let real = RapidGossipSync::new(intake.graph.clone(), logger.clone());
-    intake.exclusively(|| real.update_network_graph(bytes)).map_err(explain)
+    // With a time, LDK would also prune the graph, and our clock may be ahead.
+    intake.exclusively(|| real.update_network_graph_no_std(bytes, None)).map_err(explain)
 }
 
 /// Catches errors that LDK would find too late or not at all. After a file from the future, we would never fetch
@@ -100,6 +103,11 @@ fn check_header(bytes: &[u8], network: Network, now: u64) -> Result<(), String> 
     let time = u64::from(u32::from_be_bytes(time.try_into().unwrap_or([0xff; 4])));
     if time > now + AHEAD {
         return Err(format!("the snapshot is from the future: its time is {time}, and now is {now}"));
+    }
+    if time + MAX_AGE < now {
+        return Err(format!(
+            "the snapshot is too old: its time is {time}, and now is {now}: check the clock and the server"
+        ));
     }
     Ok(())
 }
@@ -277,7 +285,7 @@ mod tests {
             (ok(&other_chain), "a chain other than"),
             (ok(&many_nodes), "nonsense number of nodes"),
             (ok(&snapshot(now + 2 * AHEAD)), "from the future"),
-            (ok(&snapshot(now - 15 * 86_400)), "two weeks old"),
+            (ok(&snapshot(now - 15 * 86_400)), "too old"),
             (b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n".to_vec(), "404"),
             (b"HTTP/1.1 302 Found\r\nlocation: http://elsewhere/\r\ncontent-length: 0\r\n\r\n".to_vec(), "302"),
             (b"SSH-2.0\r\n".to_vec(), "snapshot/0"),
