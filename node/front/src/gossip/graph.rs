@@ -83,7 +83,13 @@ impl Graph {
         let chain_hash = self.node.get()?.1;
         let is_whole =
             self.whole_graphs.lock().unwrap_or_else(PoisonError::into_inner).take(WHOLE_GRAPHS, Instant::now());
-        let first_timestamp = self.ago(if is_whole { TWO_WEEKS } else { HOUR });
+        // Without a policy, nothing shows whether our clock is ahead, and the filter lasts as long as the connection.
+        let has_policies = self.store().has_policies();
+        let first_timestamp = match is_whole {
+            true if has_policies => self.ago(TWO_WEEKS),
+            true => 0,
+            false => self.ago(HOUR),
+        };
         let filter = encode(&GossipTimestampFilter { chain_hash, first_timestamp, timestamp_range: u32::MAX });
         Some([filter].into_iter().chain(is_whole.then(|| download.begin(chain_hash))).collect())
     }

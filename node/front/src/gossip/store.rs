@@ -121,6 +121,10 @@ impl GossipStore {
         self.log.len()
     }
 
+    pub fn has_policies(&self) -> bool {
+        self.newest_policy.is_some()
+    }
+
     /// The time from which the age of gossip counts. It is never later than the newest policy, because a clock that is ahead
     /// would make us forget all channels, and ask peers only for gossip from the future.
     pub fn now(&self, clock: u32) -> u32 {
