@@ -55,10 +55,12 @@ pub fn split(
     let unserved = allotments.iter().filter(|allotment| allotment.bid.is_none()).count();
     let pieces = (1 + unserved + upcoming).min(MOST_PIECES);
     let weight = weights::FRAME + weights::COIN + weights::CHANGE * (pieces as u64 + 1);
-    // Each piece can pay for its claim and for the split at the highest rate.
-    let piece_sat = fee_of(MAX_FEE_RATE, taker.claim.weight + weights::COIN + weights::CHANGE + weight);
     let fee_sat = fee_of(taker.rate, weight);
-    let leaves_half = piece_sat * pieces as u64 + fee_sat <= largest.utxo.output.value.to_sat() / 2;
+    // A piece pays for its claim and for the split at the highest rate. Less will do if no claim may spend that much.
+    let ample_sat = fee_of(MAX_FEE_RATE, taker.claim.weight + weights::COIN + weights::CHANGE + weight);
+    let half_sat = largest.utxo.output.value.to_sat() / 2;
+    let piece_sat = ample_sat.min(half_sat.saturating_sub(fee_sat) / pieces as u64);
+    let suffices = requests.iter().all(|request| piece_sat >= ample_sat.min(request.claim.budget_sat()));
     let is_affordable = fee_sat <= taker.claim.budget_sat() / 2 && taker.rate <= MAX_FEE_RATE / 2;
-    (leaves_half && is_affordable).then_some(Split { coin, pieces, piece_sat, fee_sat })
+    (suffices && is_affordable).then_some(Split { coin, pieces, piece_sat, fee_sat })
 }
