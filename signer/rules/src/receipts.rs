@@ -177,7 +177,8 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     if msat == 0 {
         return;
     }
-    let need = books.order(&Purpose::income(hash)).map_or(Need::Arrived, |_| Need::Asked);
+    let invoice = books.order(&Purpose::income(hash)).copied().or_else(|| paid_invoice(books, hash));
+    let need = invoice.map_or(Need::Arrived, |_| Need::Asked);
     // A refusal would hold the channel, so a payment beyond the quota gets no receipt.
     if quota::check_note(books, &Tally::received(hash), need).is_err() {
         return;
