@@ -7,7 +7,7 @@
 //! a replica could wait for that, and then pay one satoshi. Those amounts move to the [`archive`], even before the invoice
 //! expires: for as long as an HTLC can be in flight, its note of income has the amount too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Refusal, Rule,
@@ -127,14 +127,17 @@ pub(crate) fn unpaid(books: &dyn Books, bucket: u16) -> Vec<(Purpose, Order)> {
 /// Those of these incoming HTLCs for whose receipts the guard has no room.
 fn without_room<'a>(books: &dyn Books, htlcs: impl Iterator<Item = &'a Listed>) -> Vec<&'a Listed> {
     // By record, because a payer can aim many at one.
-    let mut admitted = BTreeMap::<u16, u64>::new();
+    let mut admitted = BTreeMap::<u16, BTreeSet<Digest>>::new();
     let mut admit = |htlc: &Listed| {
         let received = Tally::received(&htlc.hash);
-        let others = admitted.entry(received.key().bucket()).or_default();
-        let fits = |need| quota::check_note_after(books, &received, need, *others).is_ok();
+        let hashes = admitted.entry(received.key().bucket()).or_default();
+        let others = hashes.len() as u64 - u64::from(hashes.contains(&htlc.hash));
+        let fits = |need| quota::check_note_after(books, &received, need, others).is_ok();
         let has_room = fits(Need::Unasked) && (htlc.amount_msat >= TINY_MSAT || fits(Need::Tiny))
             || is_invoiced(books, &htlc.hash) && fits(Need::Asked);
-        *others += u64::from(has_room);
+        if has_room {
+            hashes.insert(htlc.hash);
+        }
         has_room
     };
     htlcs.filter(|htlc| !admit(htlc)).collect()
