@@ -32,6 +32,10 @@ pub fn ensure(books: &mut dyn Books) -> Result<(), Refusal> {
     closing::inherit(books);
     let hashes = in_channels(books);
     hashes.iter().try_for_each(|hash| inherit(books, hash))?;
+    // The remaining reservations have no HTLC yet, and will get their grants even if the allowance has no room then.
+    let waiting = reservations(books).filter(|note| note.until_ms > books.now_ms());
+    let waiting_msat = waiting.map(|note| note.left_msat).fold(0, u64::saturating_add);
+    let _ = with_kernel(books, |kernel| kernel.spend(Limit::Allowance, waiting_msat, Payer::Upgrade));
     book(books, hashes);
     Ok(())
 }
@@ -85,11 +89,10 @@ pub(crate) fn is_ordered(books: &dyn Books, hash: &Digest) -> bool {
     note.is_some_and(|note| note.kind == Kind::Ordered && note.left_msat > 0) && !is_probe(books, hash)
 }
 
-/// Reservations of the allowance become grants when their HTLCs show, so they must not count as spent too.
+/// Leaves out the reservations of the allowance, which [`ensure`] counts.
 fn carry_over_spending(books: &mut dyn Books) {
     let today = books.today();
-    let notes = (0..Purpose::BUCKETS).filter_map(|bucket| books.orders(bucket)).flat_map(|notes| notes.0.values());
-    let reserved = notes.filter(|it| it.kind == Kind::Allowed && day(it.until_ms.saturating_sub(DAY_MS)) == today.day);
+    let reserved = reservations(books).filter(|it| day(it.until_ms.saturating_sub(DAY_MS)) == today.day);
     let allowed_msat = reserved.map(|note| note.left_msat).fold(today.former_allowance_msat, u64::saturating_sub);
     // With a bound, this note includes what the allowance has paid.
     let lost_msat =
@@ -98,4 +101,9 @@ fn carry_over_spending(books: &mut dyn Books) {
         // An upgrade is never refused.
         let _ = with_kernel(books, |kernel| kernel.spend(limit, msat, Payer::Upgrade));
     }
+}
+
+fn reservations(books: &dyn Books) -> impl Iterator<Item = &Order> {
+    let notes = (0..Purpose::BUCKETS).filter_map(|bucket| books.orders(bucket)).flat_map(|notes| notes.0.values());
+    notes.filter(|note| note.kind == Kind::Allowed)
 }
