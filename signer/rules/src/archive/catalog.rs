@@ -34,6 +34,8 @@ const MOST_ENTRIES: usize = 256;
 /// These estimates include the second copy that a guard in a folder keeps.
 const TAG_BYTES: usize = 9;
 const BATCH_BYTES: usize = 38;
+/// This bit is set in the tag of a life.
+const LIFE: u32 = 1;
 
 /// Lists the entries of one record of notes, and of the record of lives with the same number, that the archive has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +43,8 @@ pub struct Catalog {
     /// The batches from the oldest to the newest, each with the number of its tags.
     batches: Vec<(Place, usize)>,
     tags: Vec<u32>,
+    /// The memory that counts against the quota of notes.
+    bytes: u64,
 }
 
 impl Catalog {
@@ -52,10 +56,23 @@ impl Catalog {
     pub fn lose(&mut self, exists: impl Fn(&Place) -> bool) {
         self.retain(exists);
         self.batches.iter_mut().for_each(|(place, _)| place.precedes_loss = true);
+        self.count_bytes();
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        (self.tags.len() * TAG_BYTES + self.batches.len() * BATCH_BYTES) as u64
+        self.bytes
+    }
+
+    /// Leaves out the lives. No quota refuses an order, so a payee could aim them at one record until its deposits fail.
+    fn count_bytes(&mut self) {
+        self.bytes = 0;
+        let mut tags = self.tags.iter();
+        for (_, count) in &self.batches {
+            let notes = tags.by_ref().take(*count).filter(|tag| **tag & LIFE == 0).count();
+            if notes > 0 || *count == 0 {
+                self.bytes += (notes * TAG_BYTES + BATCH_BYTES) as u64;
+            }
+        }
     }
 
     fn retain(&mut self, keep: impl Fn(&Place) -> bool) {
@@ -72,6 +89,10 @@ impl Catalog {
     }
 
     fn store(mut self, books: &mut dyn Books, bucket: u16) {
+        // An empty batch only names its section for deletion, and one is enough for that.
+        let mut days = BTreeSet::new();
+        self.batches.retain(|(place, count)| days.insert(place.last_day) || *count > 0);
+        self.count_bytes();
         self.batches.shrink_to_fit();
         self.tags.shrink_to_fit();
         books.set_catalog(bucket, self);
@@ -114,7 +135,8 @@ impl Key {
     fn tag(&self) -> u32 {
         let (Self::Note(purpose) | Self::Life(purpose)) = self;
         let [.., a, b, c, d] = purpose.id();
-        u32::from_be_bytes([a, b, c, d]) ^ u32::from(matches!(self, Self::Life(_)))
+        let tag = u32::from_be_bytes([a, b, c, d]);
+        if matches!(self, Self::Life(_)) { tag | LIFE } else { tag & !LIFE }
     }
 }
 
