@@ -148,7 +148,8 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     assert!(scene.fails(&["database", "decide", id, "--preimage", id]).contains("does not match"));
     scene.ok(&["database", "decide", id, "--preimage", &unordered.preimage]);
 
-    assert!(scene.fails(&send).contains("it may be sent"));
+    let more = ["wallet", "send", &address, "300000sat", "--idempotency-key", "on chain"];
+    assert!(scene.fails(&more).contains("it may be sent"));
     let mut client = scene.leader().await?.1;
     let cancel = v1::CancelWithdrawalRequest { idempotency_key: "on chain".into() };
     assert_eq!(client.cancel_withdrawal(cancel).await.unwrap_err().code(), Code::Internal);
