@@ -173,18 +173,42 @@ impl Scoped<'_> {
                 self.owns(address(&new.address)).await?.then(|| encode(&new)).ok_or_else(unowned)
             }
             _ => {
-                if !OPEN.contains(&method) && !self.owns(subject(method, request.clone())?).await? {
-                    return Err(self.unknown());
+                if !OPEN.contains(&method) {
+                    self.must_own(subject(method, request.clone())?).await?;
                 }
                 self.call.unscoped(method, request).await
             }
         }
     }
 
+    async fn must_own(&self, (kind, id): Thing) -> Result<(), Status> {
+        if self.owns((kind, id.clone())).await? {
+            return Ok(());
+        }
+        // The database may have lost the invoice, and with it its owner.
+        if kind == OwnedKind::Invoice {
+            let direction = PaymentDirection::Inbound.into();
+            let found = self.payment(v1::GetPaymentRequest { payment_id: id, direction, ..Default::default() }).await;
+            if let Err(status) = found
+                && status.code() != Code::NotFound
+            {
+                return Err(status);
+            }
+        }
+        Err(self.unknown())
+    }
+
     async fn payment(&self, mut request: v1::GetPaymentRequest) -> Result<v1::Payment, Status> {
         let found: v1::Payment = decode(self.call.unscoped("GetPayment", encode(&request)).await?)?;
         if self.owns(payment(&found)).await? {
             return Ok(found);
+        }
+        // Only a payment that the node has learned from the signers lacks these.
+        let is_lost = found.create_time.is_none() || found.preimage.is_empty() && found.invoice.is_empty();
+        if is_lost && found.status() == v1::PaymentStatus::Succeeded {
+            let why =
+                "the database has lost whose payment this is: repeat it, or look it up with a token without a scope";
+            return Err(Status::unavailable(why));
         }
         if found.direction() != PaymentDirection::Outbound {
             return Err(self.unknown());

@@ -210,6 +210,7 @@ impl Backend for Replica {
         if row.is_none() && direction == Some(Direction::Outbound) {
             row = self.reader.sent_with_hash(id).await?;
         }
+        self.must_be_current(row.as_ref())?;
         let is_inbound = row.as_ref().map(|row| row.direction).or(direction) == Some(Direction::Inbound);
         if row.as_ref().is_none_or(|row| !is_inbound && row.status == PaymentStatus::Failed) {
             self.may_deny().await?;
@@ -319,6 +320,7 @@ impl Backend for Replica {
         let expired =
             if claim == LostClaim::Possible { Expired::default() } else { Expired::read(&*self.reader).await? };
         let row = self.reader.payment_in(payment_hash, Direction::Inbound).await?;
+        self.must_be_current(row.as_ref())?;
         match &row {
             None => self.may_deny().await.and(claim.must_be_decided())?,
             // Only a payment that was restored from its receipt has neither.
@@ -385,6 +387,16 @@ impl Backend for Replica {
 }
 
 impl Replica {
+    /// A held leader does not know yet which of its open invoices lost commits have settled.
+    fn must_be_current(&self, row: Option<&holdfast_model::PaymentRow>) -> Result<(), Error> {
+        let is_open =
+            row.is_some_and(|row| row.direction == Direction::Inbound && row.status != PaymentStatus::Succeeded);
+        match self.node() {
+            Some(node) if is_open => node.restore().admit(),
+            _ => Ok(()),
+        }
+    }
+
     /// After a loss of commits, only a leader that is no longer held may answer "failed" or "not found".
     async fn may_deny(&self) -> Result<(), Error> {
         match self.node() {

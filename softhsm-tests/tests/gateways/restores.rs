@@ -9,6 +9,7 @@ use holdfast_proto::node::{duration, v1};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     rest::{Rest, number, until_state},
+    secret,
 };
 use serde_json::{Value, json};
 use tonic::Code;
@@ -60,7 +61,7 @@ async fn p6_a_restore_repeats_no_number_and_takes_no_revocation_back() -> Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_rest() -> Result<()> {
-    use v1::PaymentStatus::{Failed, Pending, Succeeded};
+    use v1::PaymentStatus::{Failed, Held, Pending, Succeeded};
 
     let scene = Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false)).await?;
     let alice = scene.alice();
@@ -72,6 +73,16 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     scene.fails(&["pay", &retried]);
     let failure = scene.payments().await?.remove(0);
     assert_eq!(failure.status(), Failed);
+    let [preimage, returned] = <[_; 2]>::from(secret()).map(hex::encode);
+    let hold = v1::CreateInvoiceRequest {
+        amount_msat: Some(30_000_000),
+        payment_hash: returned.clone(),
+        hold: true,
+        ..Default::default()
+    };
+    alice.pay(&scene.leader().await?.1.create_invoice(hold).await?.into_inner().invoice).await?;
+    let is_held = async || Ok(Probe::when(scene.payments().await?[0].status() == Held, (), String::new));
+    scene.wait_for("the payment to be held", PROMPT, is_held).await?;
     scene.stop_replicas()?;
     let old = scene.postgres().back_up().await?;
     scene.start_replicas().await?;
@@ -93,6 +104,7 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
         };
         anyhow::Ok(scene.leader().await?.1.send_keysend(request).await?.into_inner())
     };
+    scene.ok(&["invoice", "cancel", &returned]);
     let forgotten = scene.invoice(2_000_000, "after the backup").await?;
     for deposit in [&kept, &forgotten] {
         scene.settle(alice, &deposit.invoice).await?;
@@ -112,9 +124,13 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     scene.stop_replicas()?;
     scene.postgres().restore(&old).await?;
     scene.start_replicas().await?;
-    assert_eq!(look_up(&forgotten.payment_hash, "").await?, Err(Code::FailedPrecondition));
+    for deposit in [&kept, &forgotten] {
+        assert_eq!(look_up(&deposit.payment_hash, "").await?, Err(Code::FailedPrecondition));
+    }
     assert!(scene.fails(&["database", "decide", "--rest", "--failed"]).contains("database-behind"));
     scene.ok(&["database", "accept-loss", "--yes"]);
+    let settle = v1::SettleInvoiceRequest { preimage, payment_hash: returned };
+    assert!(scene.leader().await?.1.settle_invoice(settle).await.is_err(), "alice has her money back");
     scene.take_over().await?;
 
     let gateway = scene.start_gateway("gateway", "").await?;
@@ -123,6 +139,10 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     assert_eq!(deposits.result().await?["amt_paid_sat"], "100000");
     assert_eq!(look_up(&forgotten.payment_hash, "").await?, Ok(Succeeded));
     assert_eq!(until_state(&mut deposits, "SETTLED").await?["amt_paid_sat"], "2000");
+    let scoped = Rest::with_role(&gateway, "read", &["--scope", "shop"])?;
+    for route in [format!("GET /v1/invoice/{}", forgotten.payment_hash), track(&invoice)] {
+        assert_eq!(scoped.call(&route, Value::Null).await?.0, 503, "{route}");
+    }
 
     assert_eq!(rest.open(&track(&invoice), Value::Null).await?.result().await?["status"], "SUCCEEDED");
     for replica in 0..2 {

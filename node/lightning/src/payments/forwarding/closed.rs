@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     commit::{kv::BufferedKv, queue::CommitLock},
     ldk::{ChainMonitor, ChannelManager},
+    restore::Restore,
 };
 
 const NAMESPACE: &str = "closed-inbound";
@@ -28,6 +29,7 @@ const NAMESPACE: &str = "closed-inbound";
 pub struct ClosedChannels {
     pub kv: Arc<BufferedKv>,
     pub monitors: Arc<ChainMonitor>,
+    pub restore: Arc<Restore>,
 }
 
 /// An incoming HTLC whose preimage we did not know at the close.
@@ -109,15 +111,17 @@ impl ClosedChannels {
     }
 
     /// Whether claiming a payment of this amount would bring it in whole. A close gives HTLCs that are too small
-    /// for an output to the miners.
+    /// for an output to the miners. A channel that has moved on in lost commits may have returned its HTLCs.
     pub fn can_claim(&self, _: &CommitLock<'_>, manager: &ChannelManager, hash: [u8; 32], amount_msat: u64) -> bool {
-        let open = manager.list_channels();
+        let mut open = manager.list_channels();
+        open.retain(|channel| !self.restore.has_moved_on(&channel.channel_id));
         let htlcs = open.iter().flat_map(|channel| &channel.pending_inbound_htlcs);
         let open_msat: u64 = htlcs.filter(|htlc| htlc.payment_hash.0 == hash).map(|htlc| htlc.amount_msat).sum();
         if open_msat >= amount_msat {
             return true;
         }
-        let is_closed = |id: &ChannelId| open.iter().all(|channel| channel.channel_id != *id);
+        let is_closed =
+            |id: &ChannelId| !self.restore.has_moved_on(id) && open.iter().all(|channel| channel.channel_id != *id);
         let outputs = self.monitors.list_monitors().into_iter().filter(is_closed).flat_map(|id| self.unsettled(id));
         // An output lacks the last three digits of its HTLC's amount.
         let closed_msat: u64 = outputs.filter(|htlc| htlc.hash == hash).map(|htlc| htlc.amount_sat * 1000 + 999).sum();

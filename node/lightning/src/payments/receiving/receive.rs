@@ -151,7 +151,9 @@ impl Receiving {
         if claim_deadline.is_some_and(|deadline| height >= deadline) {
             return refuse("its deadline has passed");
         }
-        if receiving_channel_ids.iter().any(|(channel, _)| self.closed.has_closed(locked, &self.manager, *channel))
+        let is_gone =
+            |channel| self.closed.has_closed(locked, &self.manager, channel) || self.restore.has_moved_on(&channel);
+        if receiving_channel_ids.iter().any(|(channel, _)| is_gone(*channel))
             && !self.closed.can_claim(locked, &self.manager, payment_hash.0, amount_msat)
         {
             return refuse("its channel has closed, and the chain does not hold the whole amount");

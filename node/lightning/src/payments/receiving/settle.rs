@@ -73,6 +73,7 @@ impl Receiving {
                 if self.holds.is_held(&payment_hash)
                     && !self.closed.can_claim(locked, &self.manager, payment_hash, held_msat)
                 {
+                    lost.must_be_decided()?;
                     let why = "cannot be settled: its channel has closed, and the chain does not hold the whole amount; cancel it";
                     return Err(Error::misuse("payment_hash", why));
                 }
@@ -169,7 +170,8 @@ impl Receiving {
                         self.give_back(locked, payment_hash, FailureReason::HoldExpired);
                     }
                     self.holds.forget();
-                    if !self.quarantine.has_parked_claim() {
+                    // Only a repetition shows that lost commits have paid an invoice internally.
+                    if !self.quarantine.has_parked_claim() && !self.restore.is_undecided() {
                         self.expiry.advance(locked, unix_now(), |hash| self.fresh_claims.contains(&PaymentHash(*hash)));
                     }
                 });

@@ -14,11 +14,13 @@ use holdfast_proto::{
         signed,
         v1::{self, FailureReason},
     },
-    signer::v1::{OrderOutcome, OrderState, SignedOrder},
+    orders::id_of_key,
+    signer::v1::{OfferPayment, Order, OrderOutcome, OrderState, SignedOrder, order::What},
 };
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
     ln::channelmanager::PaymentId,
+    offers::offer::Offer,
     types::payment::{PaymentHash, PaymentPreimage},
 };
 use tokio::task::{block_in_place, spawn_blocking};
@@ -26,7 +28,7 @@ use tokio::task::{block_in_place, spawn_blocking};
 use super::{
     Sending,
     accepted::{Entry, Record, Stage},
-    job::Job,
+    job::{Job, damaged},
 };
 use crate::{commit::queue::CommitLock, payments::records::payment_message};
 
@@ -212,7 +214,16 @@ impl Sending {
         match (hash_of(id, record), &record.stage) {
             (Some(hash), _) => self.outcome_of_hash(hash).await,
             (None, Stage::Unapproved { order }) => self.outcome_of_order(&hex::decode(order).unwrap_or_default()).await,
-            (None, _) => Ok(OrderOutcome::default()),
+            (None, _) => {
+                let (Job::RequestInvoice { offer, .. }, Some(key)) = (&record.job, &record.key) else {
+                    return Ok(OrderOutcome::default());
+                };
+                // The record has dropped its order, which the signers know by its key and its payee.
+                let offer = offer.parse::<Offer>().map_err(|_| damaged())?.as_ref().to_vec();
+                let what = Some(What::Offer(OfferPayment { offer, ..Default::default() }));
+                let order = Order { id: id_of_key(key), what, ..Default::default() }.encode_to_vec();
+                self.ask_signers(move |keys| keys.outcomes_of_orders(&[order])).await
+            }
         }
     }
 

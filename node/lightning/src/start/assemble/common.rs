@@ -33,7 +33,8 @@ impl Common {
         let Core { shared: Shared { keys, queue, kv, .. }, records, chain_monitor, manager, .. } = &core;
         let relation = |peer: &PublicKey| relation(manager, peer);
         let quarantine = Arc::new(Quarantine::load(kv.clone(), term, metrics.clone(), relation));
-        let closed = Arc::new(ClosedChannels { kv: kv.clone(), monitors: chain_monitor.clone() });
+        let closed =
+            Arc::new(ClosedChannels { kv: kv.clone(), monitors: chain_monitor.clone(), restore: core.restore.clone() });
         let listed = manager.list_channels();
         let unfunded = Arc::new(Unfunded::load(queue.clone(), records, &listed));
         block_in_place(|| queue.with_state(|locked| closed.saw_blocks(locked, listed)));
