@@ -74,6 +74,18 @@ BEGIN
 END
 $$;
 
+-- A client that follows the index of payments has passed the failure, and would miss its retry. Lists go by both columns.
+CREATE FUNCTION holdfast.number_retry() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.sequence := nextval(pg_get_serial_sequence('holdfast.payments', 'sequence'));
+    NEW.created_at := now();
+    RETURN NEW;
+END
+$$;
+CREATE TRIGGER number_retry BEFORE UPDATE OF status ON holdfast.payments
+    FOR EACH ROW WHEN (OLD.direction = 'outbound' AND OLD.status = 'failed' AND NEW.status <> 'failed')
+    EXECUTE FUNCTION holdfast.number_retry();
+
 ALTER TABLE holdfast.events
     DROP CONSTRAINT events_topic_check,
     ADD CONSTRAINT events_topic_check CHECK (

@@ -436,9 +436,10 @@ async fn a_succeeded_payment_is_final_and_a_failed_one_may_be_retried() {
     assert_eq!(reader.payment([1; 32]).await.unwrap().unwrap(), row);
 
     let newest = reader.payments(1, None, &PaymentFilter::default()).await.unwrap();
-    assert_eq!(newest[0].payment_id, [2; 32]);
+    assert_eq!(newest[0].payment_id, [1; 32], "a retry follows all that a client has seen");
     let older = reader.payments(10, Some(newest[0].sequence), &PaymentFilter::default()).await.unwrap();
-    assert_eq!(older.iter().map(|row| row.payment_id[0]).collect::<Vec<_>>(), [1]);
+    assert_eq!(older.iter().map(|row| row.payment_id[0]).collect::<Vec<_>>(), [2]);
+    assert!(newest[0].sequence > older[0].sequence);
     assert_eq!(reader.payment_in([2; 32], Outbound).await.unwrap(), None);
 }
 

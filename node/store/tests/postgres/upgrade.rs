@@ -112,7 +112,7 @@ async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_i
         DROP TABLE holdfast.receipt_demand, holdfast.awaited_receipts, holdfast.import_followed, holdfast.imported_late;
         DROP FUNCTION holdfast.payment_subject, holdfast.lock_out_batches, holdfast.announce_payments,
             holdfast.end_receipt_demand, holdfast.announce_after_rollback, holdfast.seen_at_earlier_node,
-            holdfast.number_late_imports CASCADE;
+            holdfast.number_late_imports, holdfast.number_retry CASCADE;
         ALTER TABLE holdfast.leadership_history DROP collects_receipts;
         CREATE OR REPLACE FUNCTION holdfast.payment_event() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
         DROP FUNCTION holdfast.expires_s CASCADE;
