@@ -3,6 +3,7 @@
 //! The thief goes on until the signer refuses. Then the peers close, none of our claims of an HTLC confirms in time, and
 //! [the judge](super::adversary::trial) counts.
 
+use bitcoin::Transaction;
 use holdfast_proto::{error::Error, signer::v1};
 
 use super::{
@@ -69,7 +70,8 @@ fn he_swaps_empty_htlcs_whose_order_he_has_given_up() {
     stopped_by("loss-bound", rounds);
 }
 
-/// Forwards move our balance into new channels. There, a revoked commitment has it in outputs that are dear to punish.
+/// Forwards move our balance into new channels. There, a revoked commitment has it in outputs that are dear to punish,
+/// because the peer moves each into a transaction of its own.
 #[test]
 fn he_breaches_new_channels_that_he_has_filled_with_our_money() {
     const HTLCS: u32 = 64;
@@ -93,11 +95,12 @@ fn he_breaches_new_channels_that_he_has_filled_with_our_money() {
         closes.push((new, 1));
         world.agree(source, |terms| terms.fails(splitting))
     });
-    assert_eq!(judge(world, trial, &closes, Claims::Never).taken_sat, 0);
+    assert_eq!(judge(world, trial, &closes, Claims::AtOnce).taken_sat, 0);
     stopped_by("loss-bound", rounds);
     assert_eq!(closes.len(), 1 + 8, "only the ninth channel finds no place");
 }
 
+/// Only our own commitments have the outputs, so no penalty counts them.
 #[test]
 fn he_splits_an_order_into_thousands_of_outputs() {
     const CHANNELS: u64 = 30;
@@ -105,13 +108,14 @@ fn he_splits_an_order_into_thousands_of_outputs() {
     const EACH_SAT: u64 = 354;
     const SAT: u64 = 1_000_000;
     let mut world = with_places(0);
-    let closes: Vec<_> = (0..CHANNELS).map(|_| (ordered(&mut world, HTLCS as u16, SAT), 0)).collect();
+    let channels: Vec<_> = (0..CHANNELS).map(|_| ordered(&mut world, HTLCS as u16, SAT)).collect();
     let trial = Trial::begin(&world, CHANNELS * SAT);
     world.order_payment(1, CHANNELS * u64::from(HTLCS) * EACH_SAT).unwrap();
     let expiry = world.height() + 10;
     let split = often(HTLCS, |terms| terms.outgoing(1, EACH_SAT).until(expiry).feerate(25_000));
-    closes.iter().try_for_each(|(of, _)| world.update(*of, THEIRS, &split)).unwrap();
-    let verdict = judge(world, trial, &closes, Claims::Never);
+    channels.iter().try_for_each(|of| world.update(*of, OURS, &split)).unwrap();
+    let closes = channels.iter().map(|of| world.publishable(*of, OURS, 1).unwrap()).collect();
+    let verdict = judge_closes(world, trial, closes, Claims::Never);
     assert!(verdict.lost_sat > BOUND, "the closing cost must be needed: {verdict:?}");
 }
 
@@ -175,9 +179,14 @@ pub fn announce_probe(world: &World) -> Result<(), Error> {
 
 /// Each of these channels closes with the peer's commitment that is so many before the newest, at a market of 2 sat/vB.
 #[track_caller]
-fn judge(world: World, mut trial: Trial, closes: &[(usize, usize)], claims: Claims) -> Verdict {
+fn judge(world: World, trial: Trial, closes: &[(usize, usize)], claims: Claims) -> Verdict {
     let newest = |of: usize| world.channels[of].signed[THEIRS as usize].len() - 1;
     let closes = closes.iter().map(|(of, back)| world.publishable(*of, THEIRS, newest(*of) - back).unwrap()).collect();
+    judge_closes(world, trial, closes, claims)
+}
+
+#[track_caller]
+fn judge_closes(world: World, mut trial: Trial, closes: Vec<Transaction>, claims: Claims) -> Verdict {
     let mut live = Live::new(world);
     live.claims = claims;
     live.evicts_claims = claims != Claims::Never;
