@@ -298,9 +298,11 @@ ifneq ($(filter light steady trace others,$(ONLY)),)
 		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip trace::,comparison::$(ONLY))
 endif
 
+# `--all-targets` leaves out a test with `test = false`, even one that is named beside it.
 clippy: system-build
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --test interop --locked -- --deny warnings
+	$(CARGO) clippy --workspace --all-targets --locked -- --deny warnings
+	$(CARGO) clippy --workspace --test interop --locked -- --deny warnings
 
 lint: system-lint clippy
 	$(SCRIPTS)/features.sh
