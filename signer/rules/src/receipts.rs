@@ -199,6 +199,7 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     let known_ms = Tally::received(hash).until_ms(books).max(income.map_or(0, |income| income.until_ms));
     let until_ms = known_ms.max(books.now_ms() + kept_ms);
     books.set_order(Tally::received(hash).key(), Some(Order { left_msat: total_msat, until_ms, kind }));
+    books.enter_receipt(hash);
     if income.is_some() {
         remove(books, Purpose::income(hash));
     }

@@ -13,7 +13,7 @@ use holdfast_proto::error::Error;
 
 use super::{
     index::{Index, is_open},
-    journal::Entry,
+    journal::{Detail, Entry},
     records::{Record, Records, UNKNOWN},
     store::Name,
 };
@@ -264,6 +264,10 @@ impl Books for Draft<'_> {
             None => drop(orders.0.remove(&purpose)),
         }
         self.set(Record::Orders(purpose.bucket(), Arc::new(orders)));
+    }
+
+    fn enter_receipt(&mut self, hash: &Digest) {
+        self.enter(Entry::of_signer("note-receipt", Detail::Received(hash.0)));
     }
 
     fn lives(&self, record: u16) -> Option<&Lives> {

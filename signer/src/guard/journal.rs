@@ -52,6 +52,12 @@ impl Entry {
             && (then.detail == now.detail || then.detail == Detail::None)
     }
 
+    /// Returns an entry that the signer adds beside that of a request.
+    pub(crate) fn of_signer(call: &str, detail: Detail) -> Self {
+        let subject = Subject { detail, ..Subject::default() };
+        Self { caller: "holdfast-signer".into(), call: call.into(), subject, refusal: None }
+    }
+
     /// For commands that change the guard themselves. They need no certificate, because they open the keys.
     pub(crate) fn of_command(call: &str) -> Self {
         Self { caller: "holdfast-signer guard".into(), call: call.into(), subject: Subject::default(), refusal: None }
@@ -77,6 +83,13 @@ pub enum Detail {
     /// A transaction's id, in internal byte order.
     Transaction([u8; 32]),
     Approval(Approval),
+    /// An order with an idempotency key pays this hash. `order` is the SHA-256 of its id.
+    Keyed {
+        hash: [u8; 32],
+        order: [u8; 32],
+    },
+    /// The hash of a payment to us.
+    Received([u8; 32]),
 }
 
 /// An approval to spend money.
@@ -155,21 +168,51 @@ impl Journal {
 
     /// The newest commit that is older than a time; 0 if there is none.
     pub fn commit_before(&self, at_ms: u64) -> Result<u64, StoreError> {
-        // The clocks of several signers differ a little, so pages are only roughly in order.
-        let at_ms = at_ms.saturating_sub(60_000);
-        let (mut older, mut newer) = (0, self.store.read(NO_RECORDS)?.newest.map_or(0, |(number, _)| number));
-        while older < newer {
-            let middle = older + (newer - older) / 2;
-            let next = self.store.journal(middle, 1)?.pop();
-            let next = next.map(|(_, page)| self.sealer.open::<PageContent>(Kind::Page, &page)).transpose()?;
-            match next {
-                Some(page) if page.content.at_ms < at_ms => older = page.number,
-                _ => newer = middle,
-            }
-        }
-        Ok(older)
+        commit_before(&*self.store, &self.sealer, at_ms)
     }
 }
+
+fn commit_before(store: &dyn GuardStore, sealer: &Sealer, at_ms: u64) -> Result<u64, StoreError> {
+    // The clocks of several signers differ a little, so pages are only roughly in order.
+    let at_ms = at_ms.saturating_sub(60_000);
+    let (mut older, mut newer) = (0, store.read(NO_RECORDS)?.newest.map_or(0, |(number, _)| number));
+    while older < newer {
+        let middle = older + (newer - older) / 2;
+        let next = store.journal(middle, 1)?.pop();
+        let next = next.map(|(_, page)| sealer.open::<PageContent>(Kind::Page, &page)).transpose()?;
+        match next {
+            Some(page) if page.content.at_ms < at_ms => older = page.number,
+            _ => newer = middle,
+        }
+    }
+    Ok(older)
+}
+
+/// Returns the details in some pages after commit `after`, or from a time if that is 0, and the last of their commits.
+/// Skips pages that are not authentic, so that they cannot block a recovery.
+pub(super) fn details(
+    store: &dyn GuardStore,
+    sealer: &Sealer,
+    since_ms: u64,
+    after: u64,
+) -> Result<(Vec<Detail>, Option<u64>), StoreError> {
+    let first = if after == 0 { commit_before(store, sealer, since_ms) } else { Ok(after.min(NO_RECORDS)) };
+    let first = if matches!(first, Err(StoreError::Damaged(_))) { 0 } else { first? };
+    let mut details = Vec::new();
+    let mut last = None;
+    for (number, sealed) in store.journal(first, PAGES)? {
+        let entries = sealer.open::<PageContent>(Kind::Page, &sealed).into_iter().flat_map(|page| page.content.entries);
+        details.extend(entries.map(|entry| entry.subject.detail));
+        last = Some(number);
+        if details.len() >= MOST_DETAILS {
+            break;
+        }
+    }
+    Ok((details, last))
+}
+
+/// So many fit into an answer.
+const MOST_DETAILS: usize = 10_000;
 
 /// The calls of the pages that end a journal in one store and continue it in another.
 pub(super) const LEAVES: &str = "guard-leaves";
@@ -256,7 +299,10 @@ impl fmt::Display for Subject {
             self.channel.map(|channel| format!("channel {}", hex::encode(channel))),
             self.number.map(|number| format!("commitment {number}")),
             self.txid().map(|txid| format!("transaction {txid}")),
-            self.approval().map(Approval::to_string),
+            match &self.detail {
+                Detail::Keyed { hash, .. } | Detail::Received(hash) => Some(format!("hash {}", hex::encode(hash))),
+                _ => self.approval().map(Approval::to_string),
+            },
         ];
         f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "))
     }

@@ -358,6 +358,16 @@ impl Guard {
         }
     }
 
+    /// Returns the details in a stretch of the journal, and the commit after which to continue, unless it is the end.
+    pub fn details(&self, since_ms: u64, after: u64) -> Result<(Vec<Detail>, Option<u64>), Error> {
+        self.catch_up()?;
+        let head = self.memory.head().0;
+        let _turn =
+            self.searching.try_lock().map_err(|_| Error::unavailable("the journal, which is being searched"))?;
+        let (details, last) = journal::details(&*self.store, &self.sealer, since_ms, after)?;
+        Ok((details, last.filter(|last| *last < head)))
+    }
+
     /// Calls `each` for every entry of the journal after commit `since`. Fails at the first page that is not authentic.
     pub fn journal(&self, since: u64, each: impl FnMut(JournalEntry)) -> Result<JournalSummary, StoreError> {
         journal::read(&*self.store, &self.sealer, since, each)

@@ -75,6 +75,15 @@ impl RemoteKeys {
         answer.granted_hashes.iter().map(|hash| parse::array("granted_hashes", hash).map_err(not_ours)).collect()
     }
 
+    /// Returns some of the payments since a Unix time. Begin with an `after` of 0, and continue with `listed_through`. Blocks.
+    pub fn payments_since(&self, since_s: u64, after: u64) -> Result<v1::GetOrderOutcomesResponse, Error> {
+        self.outcomes(v1::GetOrderOutcomesRequest {
+            list_since: Some(since_s),
+            list_after: after,
+            ..Default::default()
+        })
+    }
+
     fn outcomes(&self, request: v1::GetOrderOutcomesRequest) -> Result<v1::GetOrderOutcomesResponse, Error> {
         // A signer that lacks the call would count as unavailable.
         if !self.attempt("get_node_info", |signer| signer.get_node_info(v1::GetNodeInfoRequest {}))?.tells_outcomes {

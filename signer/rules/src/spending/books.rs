@@ -47,6 +47,8 @@ pub trait Books {
     fn order(&self, purpose: &Purpose) -> Option<&Order>;
     /// Adds, changes or removes an order. Also removes those that have expired.
     fn set_order(&mut self, purpose: Purpose, order: Option<Order>);
+    /// Names a hash in the journal, because its note does not reveal it. No rule reads this.
+    fn enter_receipt(&mut self, _hash: &Digest) {}
     fn lives(&self, record: u16) -> Option<&Lives>;
     fn set_lives(&mut self, record: u16, lives: Lives);
     fn catalog(&self, record: u16) -> Option<&Catalog>;

@@ -17,7 +17,7 @@ use lightning::offers::{invoice::Bolt12Invoice, offer::Offer, refund::Refund};
 use prost::Message;
 
 use crate::{
-    guard::{Approval, Detail, Draft},
+    guard::{Approval, Detail, Draft, Entry},
     rules::{
         Refusal, Rule,
         allowance::Limits,
@@ -77,6 +77,9 @@ impl<'a> Call<'a> {
                     }
                     _ => rule.refuse(why),
                 })?;
+                if let Some(detail) = order.as_ref().and_then(|order| keyed(order, leaving)) {
+                    draft.enter(Entry::of_signer("note-key", detail));
+                }
             }
             Ok(())
         };
@@ -117,7 +120,7 @@ impl<'a> Call<'a> {
         request: v1::GetOrderOutcomesRequest,
     ) -> Result<Parsed<'a, v1::GetOrderOutcomesResponse>, Error> {
         let signer = self.signer;
-        let v1::GetOrderOutcomesRequest { payment_hashes, orders, list_granted, .. } = request;
+        let v1::GetOrderOutcomesRequest { payment_hashes, orders, list_granted, list_since, list_after, .. } = request;
         if payment_hashes.len() + orders.len() > ASKED_AT_ONCE {
             return Err(Error::misuse("payment_hashes", format!("must be at most {ASKED_AT_ONCE} with the orders")));
         }
@@ -132,7 +135,7 @@ impl<'a> Call<'a> {
         let items: Vec<Option<Item>> = orders.into_iter().map(last_item).collect::<Result<_, Error>>()?;
         // A decision waits until the records that it has read are durable.
         Decision::None.then(move || {
-            signer.guard.decide(|draft| {
+            let mut answer = signer.guard.decide(|draft| {
                 draft.check_sound()?;
                 let of_order =
                     |item: &Option<Item>| item.as_ref().map(|it| outcome::of_item(draft, it)).unwrap_or_default();
@@ -141,8 +144,24 @@ impl<'a> Call<'a> {
                     of_hashes: hashes.iter().map(|hash| outcome::of_hash(draft, hash)).collect(),
                     of_orders: items.iter().map(of_order).collect(),
                     granted_hashes: granted.map(|hash| hash.0.to_vec()).collect(),
+                    ..Default::default()
                 })
-            })
+            })?;
+            let Some(since_s) = list_since else { return Ok(answer) };
+            let (details, next) = signer.guard.details(since_s.saturating_mul(1000), list_after)?;
+            answer.listed_through = next.unwrap_or(0);
+            for detail in details {
+                match detail {
+                    Detail::Keyed { hash, order } => {
+                        answer
+                            .ordered
+                            .push(v1::KeyedPayment { payment_hash: hash.to_vec(), order_digest: order.to_vec() });
+                    }
+                    Detail::Received(hash) => answer.received_hashes.push(hash.to_vec()),
+                    _ => {}
+                }
+            }
+            Ok(answer)
         })
     }
 
@@ -240,6 +259,13 @@ impl SignerCore {
         }
         Ok((name, items))
     }
+}
+
+/// A leader whose database has lost this payment finds its idempotency key by this.
+fn keyed(order: &SignedOrder, leaving: &Leaving) -> Option<Detail> {
+    let Leaving::Payment { hash, .. } = leaving else { return None };
+    let item = order.items.iter().find(|item| item.has_key && item.payee == life::Payee::Hash(*hash))?;
+    Some(Detail::Keyed { hash: hash.0, order: sha256::Hash::hash(&item.request).to_byte_array() })
 }
 
 fn of_order(order: &SignedOrder) -> Approval {

@@ -252,6 +252,8 @@ fn of_operators(side: &Side, operator: &Operator) -> Vec<Valid> {
                 payment_hashes: vec![vec![3; 32]],
                 orders: vec![],
                 list_granted: true,
+                list_since: Some(0),
+                list_after: 0,
             },
         ),
         valid(side, "allow", &v1::AllowRequest { id: vec![3; 32], amount_sat: 1 }),
