@@ -200,14 +200,16 @@ impl Scoped<'_> {
 
     async fn payment(&self, mut request: v1::GetPaymentRequest) -> Result<v1::Payment, Status> {
         let found: v1::Payment = decode(self.call.unscoped("GetPayment", encode(&request)).await?)?;
-        if self.owns(payment(&found)).await? {
+        // A key has got the scope's prefix, and the database may have lost its row.
+        let is_by_key = request.payment_id.is_empty() && found.direction() == PaymentDirection::Outbound;
+        if is_by_key || self.owns(payment(&found)).await? {
             return Ok(found);
         }
         // Only a payment that the node has learned from the signers lacks these.
         let is_lost = found.create_time.is_none() || found.preimage.is_empty() && found.invoice.is_empty();
         if is_lost && found.status() == v1::PaymentStatus::Succeeded {
             let why =
-                "the database has lost whose payment this is: repeat it, or look it up with a token without a scope";
+                "the database has lost whose payment this is: look it up by its key, or with a token without a scope";
             return Err(Status::unavailable(why));
         }
         if found.direction() != PaymentDirection::Outbound {

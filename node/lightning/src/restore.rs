@@ -11,8 +11,8 @@
 //! A channel whose state is older than the signers' holds the node too. That covers the last second before the loss.
 //! A new leader compares every channel before it answers a call.
 //!
-//! After the operator has accepted the loss, the signers tell what the lost commits have paid. They know neither the keys
-//! of payments, nor what had no order. So the loss stays *undecided*, and the node denies nothing that it does not know,
+//! After the operator has accepted the loss, the signers tell what the lost commits have paid. They cannot tell
+//! that of a payment without an order. So the loss stays *undecided*, and the node denies nothing that it does not know,
 //! until the operator says that the rest has failed.
 //!
 //! The signers can be the ones that have lost a channel. That holds only this channel: see [`Restore::forgotten`].

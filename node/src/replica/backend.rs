@@ -182,6 +182,11 @@ impl Backend for Replica {
             let row = self.reader.attempt(&request.idempotency_key).await?;
             if row.is_none() {
                 self.may_deny().await?;
+                if let Some(node) = self.node()
+                    && let Some(lost) = node.payments.sending.payment_of_lost_key(&request.idempotency_key).await?
+                {
+                    return Ok(lost);
+                }
                 if self.node().is_some_and(|node| node.restore().is_undecided()) {
                     return Err(Error::refused(DATABASE_BEHIND, MAY_BE_LOST));
                 }

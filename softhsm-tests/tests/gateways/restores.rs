@@ -114,7 +114,8 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     let invoice = alice.invoice(3_000_000, "ordered").await?;
     let pay = ["pay", &invoice, "--idempotency-key", "ordered"];
     let paid = scene.ok(&pay);
-    scene.ok(&["pay", &retried]);
+    let retry = ["pay", &retried, "--idempotency-key", "retry"];
+    let paid_by_retry = scene.ok(&retry);
     let address = alice.new_address().await?.to_string();
     let send = ["wallet", "send", &address, "200000sat", "--idempotency-key", "on chain"];
     let sent = scene.ok(&send);
@@ -136,9 +137,12 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     let gateway = scene.start_gateway("gateway", "").await?;
     let rest = Rest::with_role(&gateway, "read", &[])?;
     let mut deposits = rest.open(&format!("GET /v1/invoices/subscribe?settle_index={index}"), Value::Null).await?;
-    assert_eq!(deposits.result().await?["amt_paid_sat"], "100000");
-    assert_eq!(look_up(&forgotten.payment_hash, "").await?, Ok(Succeeded));
-    assert_eq!(until_state(&mut deposits, "SETTLED").await?["amt_paid_sat"], "2000");
+    let mut deposits_sat = [0; 2];
+    for sat in &mut deposits_sat {
+        *sat = number(&until_state(&mut deposits, "SETTLED").await?["amt_paid_sat"]);
+    }
+    deposits_sat.sort_unstable();
+    assert_eq!(deposits_sat, [2000, 100_000]);
     let scoped = Rest::with_role(&gateway, "read", &["--scope", "shop"])?;
     for route in [format!("GET /v1/invoice/{}", forgotten.payment_hash), track(&invoice)] {
         assert_eq!(scoped.call(&route, Value::Null).await?.0, 503, "{route}");
@@ -146,11 +150,16 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
 
     assert_eq!(rest.open(&track(&invoice), Value::Null).await?.result().await?["status"], "SUCCEEDED");
     for replica in 0..2 {
-        let request = v1::GetPaymentRequest { idempotency_key: "ordered".into(), ..Default::default() };
+        let request = v1::GetPaymentRequest { idempotency_key: "unordered".into(), ..Default::default() };
         let status = scene.operator().replica(replica).get_payment(request).await.unwrap_err();
         assert!(matches!(status.code(), Code::FailedPrecondition | Code::Unavailable), "{status}");
     }
-    assert_eq!(rest.call("GET /holdfast/v1/payment?idempotency_key=ordered", Value::Null).await?.0, 503);
+    assert_eq!(rest.call("GET /holdfast/v1/payment?idempotency_key=unordered", Value::Null).await?.0, 503);
+    assert_eq!(look_up("", "ordered").await?, Ok(Succeeded));
+    let fresh = alice.invoice(3_000_000, "ordered").await?;
+    for (invoice, key) in [(&fresh, "ordered"), (&invoice, "another")] {
+        assert!(scene.fails(&["pay", invoice, "--idempotency-key", key]).contains("nothing more is paid"), "{key}");
+    }
     assert_eq!(scene.ok(&pay)["preimage"], paid["preimage"]);
     assert_eq!(look_up("", "ordered").await?, Ok(Succeeded));
 
@@ -183,15 +192,20 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     scene.mine(1).await?;
     assert_eq!(scene.ok(&send)["txid"], sent["txid"]);
 
+    // Lists show the lost retry of a failure too, under the index by which clients page.
+    let listed = scene.payments().await?.into_iter().find(|it| it.payment_id == failure.payment_id).unwrap();
+    let page = rest.get("/v1/payments?include_incomplete=true&max_payments=1").await?;
+    assert_eq!((listed.status(), number(&page["last_index_offset"])), (Succeeded, failure.sequence));
+
     scene.ok(&["database", "decide", "--rest", "--failed"]);
     for (key, answer) in [("unordered", Ok(Succeeded)), ("new", Ok(Failed)), ("never sent", Err(Code::NotFound))] {
         assert_eq!(look_up("", key).await?, answer, "{key}");
     }
 
-    // Lists show the lost retry of a failure too, under the index by which clients page.
-    let listed = scene.payments().await?.into_iter().find(|it| it.payment_id == failure.payment_id).unwrap();
-    let page = rest.get("/v1/payments?include_incomplete=true&max_payments=1").await?;
-    assert_eq!((listed.status(), number(&page["last_index_offset"])), (Succeeded, failure.sequence));
+    // Nobody has repeated the retry.
+    let later = rest.get(&format!("/v1/payments?index_offset={}", failure.sequence)).await?;
+    assert!(later.to_string().contains(&failure.payment_hash), "{later}");
+    assert_eq!(scene.ok(&retry)["preimage"], paid_by_retry["preimage"]);
     Ok(())
 }
 

@@ -1,9 +1,9 @@
 //! The running node's part in noticing, and in accepting, that its database has [lost commits](crate::restore).
 
 use holdfast_model::Effect;
-use holdfast_proto::{error::Error, node::v1, signer::v1::Progress};
+use holdfast_proto::{error::Error, lightning::parse, node::v1, signer::v1::Progress};
 use lightning::ln::channelmanager::RecentPaymentDetails;
-use tokio::task::block_in_place;
+use tokio::task::{block_in_place, spawn_blocking};
 
 use super::LightningNode;
 use crate::{
@@ -36,6 +36,7 @@ impl LightningNode {
 
     pub async fn accept_database_loss(&self) -> Result<v1::AcceptDatabaseLossResponse, Error> {
         if self.restore().behind().is_some() {
+            self.read_journal().await?;
             self.payments.receiving.find_lost_deposits().await?;
         }
         let was_behind = block_in_place(|| self.calls.queue().with_state(|locked| self.accept_loss(locked)))?;
@@ -59,7 +60,33 @@ impl LightningNode {
             self.restore().decide();
         }
         self.payments.sending.fail_unknown().await?;
+        self.payments.sending.enter_unrepeated().await?;
         self.calls.committed().await
+    }
+
+    /// Learns from the signers which hashes the lost commits have dealt with. It is safe to repeat.
+    async fn read_journal(&self) -> Result<(), Error> {
+        let since_s = self.payments.receiving.expiry.through_s();
+        let mut after = 0;
+        loop {
+            let keys = self.keys().clone();
+            let page = spawn_blocking(move || keys.payments_since(since_s, after)).await;
+            let page = match page.map_err(|error| Error::Internal(format!("asking the signer: {error}")))? {
+                // The signers are of version 0.5.
+                Err(Error::Refused { rule, .. }) if rule == "order" => return Ok(()),
+                page => page?,
+            };
+            for payment in &page.ordered {
+                let hash = parse::array("payment_hash", &payment.payment_hash)?;
+                self.payments.sending.note_lost_key(hash, &payment.order_digest).await?;
+            }
+            self.payments.receiving.find_listed_deposits(&page.received_hashes).await?;
+            self.calls.committed().await?;
+            after = page.listed_through;
+            if after == 0 {
+                return Ok(());
+            }
+        }
     }
 
     fn accept_loss(&self, locked: &CommitLock<'_>) -> Result<bool, Error> {

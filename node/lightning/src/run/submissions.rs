@@ -137,6 +137,10 @@ impl LightningNode {
             Subject::IdempotencyKey(key) => {
                 let row = self.calls.reader().attempt(&key).await?;
                 if row.is_none() {
+                    if let Some(lost) = self.payments.sending.payment_of_lost_key(&key).await? {
+                        self.restore().failures_witnessed().await?;
+                        return Ok(v1::FenceResponse { payment: Some(lost) });
+                    }
                     self.restore().must_be_decided()?;
                 }
                 row

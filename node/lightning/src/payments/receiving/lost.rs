@@ -50,7 +50,23 @@ impl Receiving {
         Ok(())
     }
 
-    /// Call it before you look a hash up. The signers cannot list receipts, so only this finds a lost invoice's payment.
+    /// Settles those of these hashes that have a receipt, also if the database has no row for them.
+    pub(crate) async fn find_listed_deposits(&self, hashes: &[Vec<u8>]) -> Result<(), Error> {
+        let mut unsettled = Vec::new();
+        for hash in hashes {
+            let hash = parse::array("received_hashes", hash)?;
+            let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
+            if row.is_none_or(|row| row.status != PaymentStatus::Succeeded) {
+                unsettled.push(hash);
+            }
+        }
+        for some in unsettled.chunks(SIGNED_AT_ONCE) {
+            self.settle_received(some.to_vec()).await?;
+        }
+        Ok(())
+    }
+
+    /// Call it before you look a hash up. Its receipt may have come after the loss was accepted.
     pub async fn find_lost_deposit(&self, hash: [u8; 32]) -> Result<LostClaim, Error> {
         let Some(accepted_ms) = self.restore.loss_accepted_ms() else { return Ok(LostClaim::Decided) };
         let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;

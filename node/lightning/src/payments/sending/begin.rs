@@ -130,6 +130,18 @@ impl Sending {
         let (place, request) = (Arc::new(self.backlog.payments.enter()?), Request::of(&outgoing));
         let (this, id) = (self.clone(), outgoing.row.payment_id);
         let turn = self.beginning.take(&hex::encode(id)).await;
+        if let Some(lost) = request.key.as_deref().and_then(|key| self.hash_of_lost_key(key)) {
+            if lost != id {
+                let why =
+                    format!("this idempotency key has ordered payment {}: nothing more is paid", hex::encode(lost));
+                return Err(Error::AlreadyExists(why));
+            }
+            // It has got its row without this key.
+            self.calls.committed().await?;
+            if let Some(row) = self.outbound_row(id).await?.filter(|row| !self.may_lack_attempt(Some(row))) {
+                return Ok(payment_message(row));
+            }
+        }
         let begun = self.calls.once(outgoing.key.clone(), move |asked| async move {
             match asked {
                 Asked::Before(id) => Ok((id, None)),
@@ -173,6 +185,10 @@ impl Sending {
         if let Some(record) = doubtful
             && self.repeats_lost(id, &record).await?
         {
+            if self.has_lost_key(id) && outgoing.key.as_ref().is_some_and(|it| self.hash_of_lost_key(&it.key).is_none())
+            {
+                return Err(ordered_before(id));
+            }
             return self.enter_lost(outgoing, record, place).await.map(|()| None);
         }
         let is_internal = matches!(start, Start::Internal { .. });
@@ -303,6 +319,10 @@ impl Sending {
 
     fn enter(&self, locked: &CommitLock<'_>, outgoing: &Outgoing, row: PaymentChange, entry: Entry) {
         let (id, queue) = (row.payment_id, self.calls.queue());
+        // A call without a key only joins a lost payment.
+        if outgoing.key.is_some() || !entry.record.may_be_paid {
+            self.forget_lost_key(id);
+        }
         queue.stage(Effect::Payment(row));
         if let Some(key) = outgoing.key.clone() {
             queue.stage(key.stands_for(id));

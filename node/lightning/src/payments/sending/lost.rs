@@ -166,7 +166,11 @@ impl Sending {
     ) {
         tracing::info!(payment_id = hex::encode(id), "a payment has succeeded in the lost commits");
         let shares_msat: u64 = record.shares().iter().map(|share| share.part.path.final_value_msat()).sum();
-        let asked_msat = record.amount_msat.max(shares_msat);
+        let asked_msat = match record.amount_msat.max(shares_msat) {
+            // Nobody has repeated its request, so its fees cannot be told from its amount.
+            0 => u64::MAX,
+            msat => msat,
+        };
         // The store keeps the kind with which the payment began.
         let row = PaymentChange {
             payment_hash: Some(PaymentHash::from(preimage).0),
@@ -227,7 +231,7 @@ impl Sending {
         }
     }
 
-    async fn outcome_of_hash(&self, hash: [u8; 32]) -> Result<OrderOutcome, Error> {
+    pub(super) async fn outcome_of_hash(&self, hash: [u8; 32]) -> Result<OrderOutcome, Error> {
         self.ask_signers(move |keys| keys.outcomes_of_hashes(&[hash])).await
     }
 

@@ -12,6 +12,7 @@ mod exact_routes;
 mod internal;
 pub mod job;
 pub mod lost;
+mod lost_keys;
 pub mod parts;
 mod pay;
 pub mod probe_results;

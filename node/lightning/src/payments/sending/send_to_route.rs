@@ -114,6 +114,9 @@ impl Sending {
             return Err(ordered_before(id));
         }
         self.imported.must_not_contain(id, Direction::Outbound).await?;
+        if !joins {
+            self.forget_lost_key(id);
+        }
         if let Some(submission) = &outgoing.submission {
             self.accepted.gateways.make_room(submission).await?;
         }
