@@ -66,7 +66,8 @@ impl LightningNode {
 
     /// Learns from the signers which hashes the lost commits have dealt with. It is safe to repeat.
     async fn read_journal(&self) -> Result<(), Error> {
-        let since_s = self.payments.receiving.expiry.through_s();
+        let oldest_s = self.payments.sending.accepted.oldest_s().unwrap_or(u64::MAX);
+        let since_s = self.payments.receiving.expiry.through_s().min(oldest_s);
         let mut after = 0;
         loop {
             let keys = self.keys().clone();
@@ -101,6 +102,7 @@ impl LightningNode {
         self.restore().note_undecided(self.payments.receiving.expiry.through_s());
         self.calls.queue().effect(Effect::CommitsLost);
         self.payments.sending.accepted.expire_all(locked);
+        self.payments.sending.end_superseded(locked);
         self.onchain.give_up_withdrawals(locked, withdrawals);
         // Denials were lost too.
         self.gateways.deny(Subject::All(Spending::Payments));

@@ -253,6 +253,11 @@ impl Accepted {
             .collect()
     }
 
+    /// Returns when the oldest pending payment began, in Unix time. An accepted loss erases these times.
+    pub(crate) fn oldest_s(&self) -> Option<u64> {
+        self.entries().values().map(|it| it.record.since.as_secs()).filter(|since_s| *since_s > 0).min()
+    }
+
     /// Returns the payments that lost commits may have paid.
     pub(super) fn lost(&self) -> Vec<([u8; 32], Record)> {
         self.entries().iter().filter(|(_, it)| it.record.may_be_paid).map(|(id, it)| (*id, it.record.clone())).collect()

@@ -184,7 +184,7 @@ impl Sending {
         self.calls.queue().wake();
     }
 
-    fn end_as_failed(&self, locked: &CommitLock<'_>, id: [u8; 32], mut entry: Entry) {
+    pub(super) fn end_as_failed(&self, locked: &CommitLock<'_>, id: [u8; 32], mut entry: Entry) {
         self.manager.abandon_payment(PaymentId(id));
         entry.record.may_be_paid = false;
         self.accepted.put(locked, id, entry);
