@@ -2,12 +2,12 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
 
-use holdfast_ops::connect::{LOOKUP_TIMEOUT, any, lookup};
+use holdfast_ops::connect::{LOOKUP_TIMEOUT, any, lookup, race};
 use hyper_util::rt::TokioIo;
 use rustls::{AlertDescription, CertificateError, OtherError, pki_types::ServerName};
 use tokio::{io::AsyncBufReadExt, net::TcpStream, time};
@@ -197,15 +197,8 @@ impl Connector {
     async fn open(self) -> Result<TokioIo<Coalescing<TlsStream<TcpStream>>>, ConnectError> {
         let failed = |why| ConnectError { endpoint: self.endpoint.to_string(), why };
         let addresses = lookup(&self.endpoint).await.map_err(|error| failed(explain(&error)))?;
-        let opened = time::timeout(self.deadline, async {
-            let tcp = any(&addresses).await?;
-            let connector = TlsConnector::from(self.credentials.client_config(self.expect.clone()));
-            let mut stream = connector.connect(unused_name(), tcp).await?;
-            // In TLS 1.3, the server judges our certificate after our handshake has ended. So we wait for its HTTP/2
-            // settings or its alert: if we wrote first, a broken pipe could hide the alert.
-            stream.fill_buf().await?;
-            Ok::<_, io::Error>(stream)
-        });
+        let connector = TlsConnector::from(self.credentials.client_config(self.expect.clone()));
+        let opened = time::timeout(self.deadline, first_handshake(&addresses, &connector));
         let why = match opened.await {
             Ok(Ok(stream)) => return Ok(TokioIo::new(Coalescing::new(stream))),
             Ok(Err(error)) => explain(&error),
@@ -213,6 +206,30 @@ impl Connector {
         };
         Err(failed(why))
     }
+}
+
+/// The kernel of a frozen server still accepts connections, so an address wins only when its server answers.
+pub(super) async fn first_handshake(
+    addresses: &[SocketAddr],
+    connector: &TlsConnector,
+) -> io::Result<TlsStream<TcpStream>> {
+    let attempt = |address: SocketAddr| async move {
+        match handshake(address, connector).await {
+            Err(error) if matches!(explain(&error), ConnectFailure::Unreachable(_)) => Err(error),
+            // A bad certificate ends the race too, or the failure of a later address would hide it.
+            answered => Ok(answered),
+        }
+    };
+    race(addresses, attempt).await?
+}
+
+async fn handshake(address: SocketAddr, connector: &TlsConnector) -> io::Result<TlsStream<TcpStream>> {
+    let tcp = any(&[address]).await?;
+    let mut stream = connector.connect(unused_name(), tcp).await?;
+    // In TLS 1.3, the server judges our certificate after our handshake has ended. So we wait for its HTTP/2
+    // settings or its alert: if we wrote first, a broken pipe could hide the alert.
+    stream.fill_buf().await?;
+    Ok(stream)
 }
 
 /// rustls requires a name. It is never sent, because SNI is off, and our verifier ignores it.

@@ -234,6 +234,23 @@ async fn a_server_that_never_answers_is_given_up() {
     assert!(matches!(error.why, ConnectFailure::Unreachable(_)), "{error:?}");
 }
 
+#[tokio::test]
+async fn p10_a_frozen_server_does_not_hide_the_next_address_of_its_name() {
+    let ca = Ca::new("d");
+    let client = ca.leaf(&["spiffe://d/replica/a"]);
+    let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let live = Echo::start(ca.leaf(&["spiffe://d/signer/s"])).await;
+    let addresses = [frozen.local_addr().unwrap(), live.endpoint.parse().unwrap()];
+    let open = async |expect: Role| {
+        let connector = tokio_rustls::TlsConnector::from(client.client_config(expect));
+        let opened = tokio::time::timeout(PATIENCE, super::connect::first_handshake(&addresses, &connector)).await;
+        opened.expect("it waits for the frozen server")
+    };
+    assert_eq!(open(Role::Signer).await.unwrap().get_ref().0.peer_addr().unwrap(), addresses[1]);
+    let error = open(Role::Replica).await.map(drop).unwrap_err();
+    assert!(matches!(super::connect::explain(&error), ConnectFailure::TheirCertificate(_)), "{error}");
+}
+
 /// Simulates a dead machine: packets get lost, and no reset comes back.
 #[tokio::test]
 async fn a_dead_peer_is_noticed_within_seconds() {
