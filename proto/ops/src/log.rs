@@ -96,6 +96,7 @@ impl Queue {
     fn start(out: impl Write + Send + 'static) -> io::Result<Arc<Self>> {
         let queue = Arc::new(Self::default());
         let writer = queue.clone();
+        // The watchdog ignores the thread of this name.
         thread::Builder::new().name("log".into()).spawn(move || writer.keep_writing(out))?;
         Ok(queue)
     }

@@ -30,6 +30,10 @@ fn read() -> io::Result<Activity> {
 
 /// The state follows the thread's name, which is in parentheses.
 fn parse(stat: &str) -> Activity {
+    // No work waits for the log's thread, so a log file on a stalled disk excuses no hang.
+    if stat.contains(" (log) ") {
+        return Activity::Asleep;
+    }
     match stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next()) {
         Some('R') => Activity::Runnable,
         Some('D') => Activity::WaitsForDisk,
@@ -46,5 +50,10 @@ mod tests {
         assert_eq!(parse(&fs::read_to_string("/proc/thread-self/stat").unwrap()), Activity::Runnable);
         assert_eq!(parse("7 (a) R b) S 1 7"), Activity::Asleep);
         assert_eq!(parse("7 (guard-writer) D 1 7"), Activity::WaitsForDisk);
+    }
+
+    #[test]
+    fn p10_a_log_on_a_stalled_disk_excuses_no_hang() {
+        assert_eq!(parse("7 (log) D 1 7"), Activity::Asleep);
     }
 }
