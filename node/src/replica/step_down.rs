@@ -154,6 +154,27 @@ mod tests {
         assert_eq!(steps_down_after(&[None]), Some(8), "Postgres was unavailable too");
     }
 
+    /// Such a standby cannot raise the term, so nobody would lead.
+    #[test]
+    fn p10_a_leader_that_can_pay_leaves_the_lead_to_no_standby_without_a_signer() {
+        let cut_off = Reach { chain: Some(102), and_signer: None, and_front: None };
+        for height in [Ok(100), Err(String::new())] {
+            let own = || Own { height: height.clone(), signer_trouble: None, has_front: true };
+            assert_eq!(lack(own(), cut_off), None, "{height:?}");
+            assert!(matches!(lack(own(), Reach { and_signer: Some(102), ..cut_off }), Some(Lack::Chain(_))));
+        }
+    }
+
+    /// Any other lack begins a handover, which waits for LDK's locks, and so for a signer.
+    #[test]
+    fn p10_a_leader_that_loses_signers_and_chain_together_lacks_a_signer_first() {
+        let healthy = Reach { chain: Some(102), and_signer: Some(102), and_front: Some(102) };
+        for height in [Ok(100), Err(String::new())] {
+            let own = Own { height, signer_trouble: Some(String::new()), has_front: true };
+            assert_eq!(lack(own, healthy), Some(Lack::Signer(String::new())));
+        }
+    }
+
     #[test]
     fn a_leader_steps_down_only_for_a_standby_that_has_what_it_lacks_and_keeps_up() {
         let own = |has_signer: bool, has_front| Own {
