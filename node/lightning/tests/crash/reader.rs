@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     sync::Mutex,
+    time::UNIX_EPOCH,
 };
 
 use async_trait::async_trait;
@@ -35,6 +36,7 @@ impl Invoices {
     pub fn apply(&self, change: &PaymentChange) {
         let PaymentChange { payment_id, payment_hash, direction, kind, status, amount_msat, sealed_preimage, .. } =
             *change;
+        let updated_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
         let new = PaymentRow {
             payment_id,
             payment_hash,
@@ -53,7 +55,7 @@ impl Invoices {
             payer_note: None,
             cancel_height: None,
             created_ms: 0,
-            updated_ms: 0,
+            updated_ms,
             sequence: 0,
             settle_sequence: None,
             awaits_receipt: false,
@@ -61,7 +63,12 @@ impl Invoices {
             custom_records: HashMap::new(),
             heights: None,
         };
-        self.rows.lock().unwrap().entry((payment_id, direction == Direction::Outbound)).or_insert(new).status = status;
+        let mut rows = self.rows.lock().unwrap();
+        let row = rows.entry((payment_id, direction == Direction::Outbound)).or_insert(new);
+        if row.status != status {
+            row.status = status;
+            row.updated_ms = updated_ms;
+        }
     }
 }
 
