@@ -12,6 +12,8 @@ const EQUAL: &str = "failure.code failure_source_index \
     total_amt_msat amt_to_forward_msat is_keysend synced_to_chain commitment_type close_type close_initiator \
     incoming stage pending_htlcs.amount chan_status_flags accept_height mpp_total_amt_msat";
 
+const SWEEP_TERMS: &str = "budget deadline_height maturity_height witness_type";
+
 /// Which difference an exception allows.
 enum May {
     /// Ours may be empty or absent where LND's is set.
@@ -38,6 +40,11 @@ const EXCEPTIONS: &[(&str, May, &str)] = &[
     ("resolutions", May::BeEmpty, "the node books the claims of a closed channel in its ledger instead"),
     ("failure.height", May::BeEmpty, "the node stores only a failure's code and source"),
     ("peers.errors", May::BeEmpty, "the node only logs a peer's errors"),
+    ("commit_hash", May::BeEmpty, "it names a commit of LND's source"),
+    ("custom_channel_data", May::BeEmpty, "it is for LND's overlay channels, which the node does not have"),
+    ("first_hop_custom_records", May::BeEmpty, "LND adds an experimental signal to its HTLCs, and LDK sends none"),
+    (SWEEP_TERMS, May::BeEmptyIn("anchor"), "the node reports only a sweep's output and amount"),
+    (SWEEP_TERMS, May::BeEmptyIn("HTLC"), "the node reports only a sweep's output and amount"),
     ("features", May::Differ, "each implementation has its own"),
     ("lifetime uptime", May::Differ, "they are 0 in a channel's first second"),
     (
