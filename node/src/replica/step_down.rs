@@ -110,19 +110,22 @@ impl Rounds {
 }
 
 fn lack(own: Own, theirs: Reach) -> Option<Lack> {
-    let ours = match own.height {
-        Ok(height) => height,
-        Err(why) => return Some(Lack::Chain(why)),
-    };
+    let ours = own.height.as_ref().map_or(0, |height| *height);
+    // A standby that is behind would hand the lead back.
+    let keeps_up = |height: Option<u32>| height.is_some_and(|theirs| theirs + AHEAD > ours);
+    // This comes first, because the handover after any other lack would wait for a signer.
+    if let Some(why) = &own.signer_trouble
+        && keeps_up(theirs.and_signer)
+    {
+        return Some(Lack::Signer(why.clone()));
+    }
+    if let Err(why) = own.height {
+        return Some(Lack::Chain(why));
+    }
     if let Some(theirs) = theirs.chain.filter(|theirs| *theirs >= ours + AHEAD) {
         return Some(Lack::Chain(format!("has blocks up to {ours}, and a standby's up to {theirs}")));
     }
-    // A standby that is behind would hand the lead back.
-    let keeps_up = |height: Option<u32>| height.is_some_and(|theirs| theirs + AHEAD > ours);
-    match own.signer_trouble {
-        Some(why) => keeps_up(theirs.and_signer).then_some(Lack::Signer(why)),
-        None => (!own.has_front && keeps_up(theirs.and_front)).then_some(Lack::Front),
-    }
+    (own.signer_trouble.is_none() && !own.has_front && keeps_up(theirs.and_front)).then_some(Lack::Front)
 }
 
 impl fmt::Display for Lack {
