@@ -119,11 +119,13 @@ fn lack(own: Own, theirs: Reach) -> Option<Lack> {
     {
         return Some(Lack::Signer(why.clone()));
     }
+    // A leader with a signer can still pay, and a standby without one could not take over.
+    let chain = if own.signer_trouble.is_none() { theirs.and_signer? } else { theirs.chain? };
     if let Err(why) = own.height {
         return Some(Lack::Chain(why));
     }
-    if let Some(theirs) = theirs.chain.filter(|theirs| *theirs >= ours + AHEAD) {
-        return Some(Lack::Chain(format!("has blocks up to {ours}, and a standby's up to {theirs}")));
+    if chain >= ours + AHEAD {
+        return Some(Lack::Chain(format!("has blocks up to {ours}, and a standby's up to {chain}")));
     }
     (own.signer_trouble.is_none() && !own.has_front && keeps_up(theirs.and_front)).then_some(Lack::Front)
 }
@@ -191,7 +193,7 @@ mod tests {
         };
         assert_eq!(lack(own(false, true), standby(99, 2)), Some(Lack::Signer(String::new())));
         assert_eq!(lack(own(true, false), standby(99, 3)), Some(Lack::Front));
-        assert!(matches!(lack(own(true, true), standby(102, 1)), Some(Lack::Chain(_))));
+        assert!(matches!(lack(own(true, true), standby(102, 2)), Some(Lack::Chain(_))));
         for (own, theirs) in [
             (own(true, true), standby(101, 3)),
             (own(false, false), standby(100, 1)),
