@@ -209,6 +209,11 @@ impl Restore {
         self.failed();
     }
 
+    /// Tells a standby whether the leader has stored that a loss is undecided.
+    pub async fn is_undecided_in(reader: &dyn Reader) -> Result<bool, Error> {
+        Ok(reader.records(UNDECIDED.0).await?.iter().any(|(name, _)| name == UNDECIDED.1))
+    }
+
     /// Whether a standby must leave "failed" and "not found" to the leader, which can ask the signers.
     pub async fn has_recent_loss(reader: &dyn Reader) -> Result<bool, Error> {
         let records = reader.records(ACCEPTED_AT.0).await?;

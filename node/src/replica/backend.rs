@@ -280,12 +280,19 @@ impl Backend for Replica {
             }
             v1::Payment { parts, ..current_payment_message(row, &expired) }
         };
+        // A standby cannot ask the signers whether lost commits have retried a failure.
+        let is_failure = |row: &holdfast_model::PaymentRow| {
+            row.direction == Direction::Outbound && row.status == PaymentStatus::Failed
+        };
+        let doubts_failures =
+            self.node().is_none() && rows.iter().any(is_failure) && Restore::is_undecided_in(&*self.reader).await?;
         let mut payments = Vec::new();
         for row in rows {
             let lost = match self.node() {
                 Some(node) if row.direction == Direction::Outbound => {
                     node.payments.sending.lost_payment(row.payment_id, Some(&row)).await?
                 }
+                None if doubts_failures && is_failure(&row) => Lost::MayBePaid,
                 _ => Lost::Nothing,
             };
             payments.push(match lost {

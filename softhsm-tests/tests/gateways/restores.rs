@@ -153,6 +153,9 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
         let request = v1::GetPaymentRequest { idempotency_key: "unordered".into(), ..Default::default() };
         let status = scene.operator().replica(replica).get_payment(request).await.unwrap_err();
         assert!(matches!(status.code(), Code::FailedPrecondition | Code::Unavailable), "{status}");
+        let list =
+            scene.operator().replica(replica).list_payments(v1::ListPaymentsRequest::default()).await?.into_inner();
+        assert_ne!(list.payments.iter().find(|it| it.payment_id == failure.payment_id).unwrap().status(), Failed);
     }
     assert_eq!(rest.call("GET /holdfast/v1/payment?idempotency_key=unordered", Value::Null).await?.0, 503);
     assert_eq!(look_up("", "ordered").await?, Ok(Succeeded));
