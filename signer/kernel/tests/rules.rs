@@ -98,6 +98,14 @@ fn an_arrival_repays_a_forward_within_the_daily_limit() {
 }
 
 #[test]
+fn a_repayment_leaves_with_its_part_and_covers_no_further_one() {
+    let mut node = node().forwarding(Purse::Forwards);
+    assert!(node.raise(0, Purse::Forwards, 9));
+    let node = node.completed();
+    assert_eq!((node.grants[0].unwrap().repaid_msat(), node.uses(Limit::Forwards)), (0, (5, 0)));
+}
+
+#[test]
 fn only_an_ordered_rebalance_refills_the_allowance() {
     for (has_ordered_rebalances, spent) in [(true, 0), (false, 4)] {
         let node = Node { has_ordered_rebalances, limits: [None, Some(6), None, Some(0)], ..node() }

@@ -187,6 +187,17 @@ fn a_penalty_follows_an_htlc_to_its_second_level() {
 }
 
 #[test]
+fn a_second_level_output_is_due_again_if_its_penalty_is_undone() {
+    let (mut world, breach) = World::breached(&[], &[20_000]);
+    let moved = claim(&breach, 1, script(1).to_p2wsh(), &[20_000]);
+    world.mine(from_ref(&moved));
+    let fork = world.miner.clone();
+    world.mine(&[claim(&moved, 1, script(HOME), &[20_000])]);
+    world.reorganise(fork);
+    assert_eq!(world.channel.sightings.unpunished(), Some(103));
+}
+
+#[test]
 fn a_reorganisation_undoes_the_claims_in_its_blocks() {
     let moved = |spent| Fate::Moved { height: 103, to: (HASH, 0), spent };
     for (fate, undone) in

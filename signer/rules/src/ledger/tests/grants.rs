@@ -118,6 +118,14 @@ fn an_order_learns_what_has_left_under_its_hash() {
 }
 
 #[test]
+fn an_order_whose_htlc_has_failed_is_unpaid() {
+    let mut node = granted(&[sketch("out p.p.")], Purse::Order, 1);
+    purses::release(&mut node, &HASH);
+    node.change(0, |ledger| *ledger = opened(BOOK)).unwrap();
+    assert_eq!(life::outcome::of_hash(&node, &HASH).state(), OrderState::Unpaid);
+}
+
+#[test]
 fn the_order_for_an_offer_serves_another_invoice_after_a_failure() {
     let offer = Purpose::offer(b"coffee");
     let mut node = Node::new(&[]);

@@ -67,6 +67,7 @@ fn an_outgoing_htlc_is_new_if_some_commitment_has_more_of_them_than_any_before()
         ("out -.-.", "in -.-p, out -.-p", 1),
         ("out -.p.", "out -pp.", 0),
         ("out p.p.", "out psp.", 0),
+        ("out p.p.", "out p.p-, out -.-p", 0),
         ("out p.p.", "out p.pp, out -.-p, out -.-p", 2),
         ("out p.p.", "out p.ps, out -.-p", 1),
         ("out s.s.", "out s.s-, out -.-p", 1),
