@@ -211,16 +211,22 @@ impl Holds {
         Some(PaymentPreimage(preimage))
     }
 
-    /// Ends and returns the hold invoices whose payments must be failed back at this height.
-    pub fn take_due(&self, height: u32) -> Vec<[u8; 32]> {
+    /// Returns the hold invoices whose payments must be failed back at this height.
+    pub fn due(&self, height: u32) -> Vec<[u8; 32]> {
+        self.lock().iter().filter(|(_, hold)| is_due(hold, height)).map(|(hash, _)| *hash).collect()
+    }
+
+    /// Ends and returns the hold invoices that are due. The `spared` ones stay due.
+    pub fn take_due(&self, height: u32, spared: &[[u8; 32]]) -> Vec<[u8; 32]> {
         let mut holds = self.lock();
         if self.first_due.fetch_max(height.saturating_add(1), Ordering::Relaxed) > height {
             return Vec::new();
         }
-        let is_due =
-            |hold: &Hold| matches!(hold.state, State::Accepted { cancel_height, .. } if height >= cancel_height);
-        let due: Vec<_> =
-            holds.iter().filter(|(_, hold)| is_due(hold)).map(|(hash, hold)| (*hash, hold.clone())).collect();
+        if !spared.is_empty() {
+            self.first_due.fetch_min(height, Ordering::Relaxed);
+        }
+        let due = holds.iter().filter(|(hash, hold)| is_due(hold, height) && !spared.contains(hash));
+        let due: Vec<_> = due.map(|(hash, hold)| (*hash, hold.clone())).collect();
         for (hash, hold) in &due {
             self.put(&mut holds, *hash, Hold { state: State::Ended { settled: false }, ..hold.clone() });
         }
@@ -270,6 +276,10 @@ fn misuse(why: &str) -> Error {
     Error::misuse("payment_hash", why)
 }
 
+fn is_due(hold: &Hold, height: u32) -> bool {
+    matches!(hold.state, State::Accepted { cancel_height, .. } if height >= cancel_height)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -314,7 +324,7 @@ mod tests {
         let holds = reloaded(&kv);
         assert!(holds.settle(HASH, Some(PREIMAGE), 100) == Ok(Verdict::Nothing));
         assert!(holds.cancel(HASH).is_err());
-        assert!(holds.take_due(1000).is_empty(), "what is being claimed is not cancelled");
+        assert!(holds.take_due(1000, &[]).is_empty(), "what is being claimed is not cancelled");
         assert_eq!(holds.claimed(HASH), Some(PREIMAGE));
         assert_eq!(holds.arrived(HASH, &of_invoice(None), Some(200), 100), Arrival::Refuse, "paid a second time");
     }
@@ -324,12 +334,12 @@ mod tests {
         let (kv, holds) = holds();
         holds.arrived(HASH, &of_invoice(Some(PREIMAGE)), Some(200), 100);
         let cancel_height = 200 - MARGIN_BLOCKS;
-        assert!(holds.take_due(cancel_height - 1).is_empty());
+        assert!(holds.take_due(cancel_height - 1, &[]).is_empty());
         assert!(holds.settle(HASH, None, cancel_height).is_err(), "too late, even before the payment is cancelled");
         assert!(holds.settle(HASH, None, cancel_height - 1) == Ok(Verdict::Claim(Err(PaymentSecret([3; 32])))));
-        assert_eq!(reloaded(&kv).take_due(cancel_height), [HASH]);
+        assert_eq!(reloaded(&kv).take_due(cancel_height, &[]), [HASH]);
         let holds = reloaded(&kv);
-        assert!(holds.take_due(cancel_height).is_empty());
+        assert!(holds.take_due(cancel_height, &[]).is_empty());
         assert!(holds.settle(HASH, Some(PREIMAGE), 100).is_err());
         assert_eq!(holds.arrived(HASH, &of_invoice(None), Some(300), 200), Arrival::Refuse);
     }
@@ -337,10 +347,11 @@ mod tests {
     #[test]
     fn a_payment_that_arrives_during_a_reorganisation_is_cancelled_at_a_height_that_was_seen() {
         let (_, holds) = holds();
-        assert!(holds.take_due(200).is_empty());
+        assert!(holds.take_due(200, &[]).is_empty());
         holds.arrived(HASH, &of_invoice(None), Some(200 + MARGIN_BLOCKS), 199);
-        assert!(holds.take_due(199).is_empty());
-        assert_eq!(holds.take_due(200), [HASH]);
+        assert!(holds.take_due(199, &[]).is_empty());
+        assert!(holds.take_due(200, &holds.due(200)).is_empty() && holds.is_held(&HASH));
+        assert_eq!(holds.take_due(200, &[]), [HASH]);
     }
 
     #[test]
@@ -381,7 +392,7 @@ mod tests {
         holds.saw_block(1001 + remembered);
         holds.forget();
         assert_eq!(kv.names(NAMESPACE).len(), 1, "a payment is held");
-        holds.take_due(200);
+        holds.take_due(200, &[]);
         let later = reloaded(&kv);
         later.forget();
         assert_eq!(kv.names(NAMESPACE).len(), 1, "a new leader has seen no block yet");

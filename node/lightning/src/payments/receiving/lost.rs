@@ -5,12 +5,17 @@
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentFilter, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{error::Error, lightning::parse, receipts::SIGNED_AT_ONCE, signer::v1::OrderState};
 use holdfast_signer_client::RemoteKeys;
-use tokio::task::{block_in_place, spawn_blocking};
+use tokio::{
+    task::{block_in_place, spawn_blocking},
+    time::{Duration, Instant, timeout_at},
+};
 
 use super::Receiving;
 use crate::{commit::queue::CommitLock, payments::expiry::Expired};
 
 const PAGE: u32 = 1000;
+/// Other held payments have deadlines, so their timeout waits only this long for the signers.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Whether a lookup's row, or its absence, is the last word on what lost commits have claimed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +82,23 @@ impl Receiving {
             && row.is_none_or(|row| row.status != PaymentStatus::Failed)
             && !self.is_in_working_channel(hash);
         Ok(if is_possible { LostClaim::Possible } else { LostClaim::Decided })
+    }
+
+    /// Returns the overdue held payments that lost commits may have claimed. No working channel waits for their failure.
+    pub(super) async fn possibly_claimed_holds(&self, height: u32) -> Vec<[u8; 32]> {
+        let mut possible = Vec::new();
+        if self.restore.loss_accepted_ms().is_none() {
+            return possible;
+        }
+        let deadline = Instant::now() + PATIENCE;
+        for hash in self.holds.due(height) {
+            if !self.is_in_working_channel(hash)
+                && !matches!(timeout_at(deadline, self.find_lost_deposit(hash)).await, Ok(Ok(LostClaim::Decided)))
+            {
+                possible.push(hash);
+            }
+        }
+        possible
     }
 
     fn is_in_working_channel(&self, hash: [u8; 32]) -> bool {

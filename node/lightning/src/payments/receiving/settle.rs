@@ -163,9 +163,10 @@ impl Receiving {
                 tracing::debug!(%error, "cannot follow the corrected clock yet");
             }
             let height = self.manager.current_best_block().height;
+            let spared = self.possibly_claimed_holds(height).await;
             block_in_place(|| {
                 self.calls.queue().with_state(|locked| {
-                    for payment_hash in self.holds.take_due(height) {
+                    for payment_hash in self.holds.take_due(height, &spared) {
                         tracing::warn!(%height, payment_hash = hex::encode(payment_hash), "cancelled a held payment: it was not settled in time");
                         self.give_back(locked, payment_hash, FailureReason::HoldExpired);
                     }
