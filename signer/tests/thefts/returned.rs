@@ -211,3 +211,15 @@ fn a_returned_order_frees_its_tier_and_one_that_people_have_approved_keeps_its_v
         stopped_by(PENDING, it.show(&small()));
     }
 }
+
+#[test]
+fn the_allowance_pays_no_order_whose_cap_has_filled_since_its_admission() {
+    let mut world = World::new(Some(BTC));
+    world.while_stopped(|world| world.daily_orders_sat = Some(SAT));
+    admit(&world, "key", SAT, 0);
+    [1, 2].into_iter().for_each(|payment| world.order_payment(payment, SAT).unwrap());
+    world.approve(1, SAT, None).unwrap();
+    stopped_by("order", world.approve(2, SAT, None));
+    stopped_by("order", withdraw(&world, 1, SAT, 0));
+    assert_eq!(world.status().spent_today_sat, 0);
+}

@@ -98,15 +98,16 @@ pub fn pay(
 
     let payout = Purpose::payout(script);
     let unordered_msat = more_msat - former::draw_pooled(books, &payout, more_msat);
+    let payee = payee(script, network);
+    if unordered_msat > 0 && onchain::lacks_room(books, script) {
+        return Rule::Order.refuse(format!(
+            "the payment to {payee} exceeds what its operator or its tier may still order today: see `holdfast signer \
+             limits show`"
+        ));
+    }
     check_allowance(books, unordered_msat).or_else(|shortfall| {
-        let payee = payee(script, network);
-        if onchain::lacks_room(books, script) {
-            return Rule::Order.refuse(format!(
-                "the payment to {payee} exceeds what its operator or its tier may still order today: see `holdfast signer \
-                 limits show`"
-            ));
-        }
-        Pass { purpose: payout, msat: more_msat }.refuse(Rule::OnchainOutputs, format!("the payment to {payee} {shortfall}"))
+        Pass { purpose: payout, msat: more_msat }
+            .refuse(Rule::OnchainOutputs, format!("the payment to {payee} {shortfall}"))
     })?;
     take_allowance(books, unordered_msat)?;
     let total_msat = noted_msat(books, first).saturating_add(more_msat);

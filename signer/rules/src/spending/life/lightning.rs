@@ -30,6 +30,11 @@ pub fn room_msat(books: &dyn Books, hash: &Digest) -> u64 {
     life.room_msat(books).max(pooled_msat.min(totals::left_msat(books, &former::owed_totals(books, hash))))
 }
 
+/// Whether the order for a hash covers this amount, whatever its cap and tier have left.
+pub fn is_ordered(books: &dyn Books, hash: &Digest, msat: u64) -> bool {
+    life(books, hash).rest_msat(books) >= msat
+}
+
 pub fn take(books: &mut dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
     let mut life = life(books, hash);
     if msat <= life.room_msat(books) {

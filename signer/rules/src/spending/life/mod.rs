@@ -24,8 +24,8 @@ use self::onchain::Tie;
 pub use self::{
     admission::{Admitted, Item, Payee, SignedOrder},
     lightning::{
-        Ending, OfferInvoice, end_payment, give_back, give_up_offer, give_up_payment, grant_ended, has_left, is_paid,
-        is_rebalance, room_msat, spend, take, use_internal, use_rebalance,
+        Ending, OfferInvoice, end_payment, give_back, give_up_offer, give_up_payment, grant_ended, has_left,
+        is_ordered, is_paid, is_rebalance, room_msat, spend, take, use_internal, use_rebalance,
     },
 };
 use super::{
