@@ -223,3 +223,12 @@ fn the_allowance_pays_no_order_whose_cap_has_filled_since_its_admission() {
     stopped_by("order", withdraw(&world, 1, SAT, 0));
     assert_eq!(world.status().spent_today_sat, 0);
 }
+
+#[test]
+fn the_order_for_a_bump_pays_for_no_new_withdrawal() {
+    let world = capped();
+    world.show_order(world.signed_terms(terms::fee(9.0))).unwrap();
+    admit(&world, "key", SAT, 1_000);
+    stopped_by("onchain-fee", withdraw(&world, 1, SAT, 1_001));
+    withdraw(&world, 1, SAT, 1_000).unwrap();
+}

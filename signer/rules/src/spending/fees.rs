@@ -84,7 +84,7 @@ fn charge_to(
     // The fee is noted in equal parts for the first `payers` inputs.
     let (payers, unordered_msat) = match payer {
         // A replacement keeps the first input, which is the anchor if there is one.
-        Payer::Wallet => (1, more_msat - onchain::pay_fee(books, transaction, more_msat)),
+        Payer::Wallet => (1, more_msat - onchain::pay_fee(books, transaction, more_msat, charged_msat > 0)),
         // The peer may claim any of the inputs first. Then the replacement has only the others.
         Payer::Claim => (coins.len(), more_msat),
     };

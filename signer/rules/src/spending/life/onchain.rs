@@ -102,11 +102,13 @@ pub(crate) fn fund(books: &mut dyn Books, transaction: &Transaction, sat: u64) -
 /// Lets the fee limits of a transaction's orders pay for up to this much of its fee, and returns how much.
 ///
 /// Fees never return, because a replacement without the order's output can pay them too.
-pub(crate) fn pay_fee(books: &mut dyn Books, transaction: &Transaction, msat: u64) -> u64 {
+pub(crate) fn pay_fee(books: &mut dyn Books, transaction: &Transaction, msat: u64, is_replacement: bool) -> u64 {
     let lives = transaction.output.iter().flat_map(payees).flat_map(|payee| listed(books, &payee));
     let ids: Vec<Purpose> = lives.filter(|life| life.is_tied_to(transaction)).map(|life| life.id).collect();
     let mut rest_msat = msat;
-    for id in ids.into_iter().chain([Purpose::ordered_fees()]) {
+    // The unused order for a bump or a close must not pay for the withdrawals and channels that others order.
+    let for_miners = (is_replacement || ids.is_empty()).then(Purpose::ordered_fees);
+    for id in ids.into_iter().chain(for_miners) {
         let Some(mut life) = Life::get(books, &id).cloned() else { continue };
         let limit_msat = life.valid_terms(books).map_or(0, |terms| terms.fee_msat).saturating_sub(life.fees_msat);
         let part_msat = rest_msat.min(limit_msat).min(totals::left_msat(books, &life.totals()));
