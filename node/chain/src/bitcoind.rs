@@ -188,6 +188,16 @@ impl Bitcoind {
         Ok(Sent::Rejected(printable(why.unwrap_or("bitcoind gave no reason"))))
     }
 
+    /// Whether every mempool has too many relatives of this transaction to take it. bitcoind checks that before any
+    /// signature, so the transaction needs none.
+    pub async fn is_crowded_out(&self, tx: &Transaction) -> io::Result<bool> {
+        let has_room: fn(&Value) -> bool = |answer| {
+            !matches!(answer[0]["reject-reason"].as_str(), Some("too-large-cluster" | "too-long-mempool-chain"))
+        };
+        let answers = self.ask_synced(Method::TestMempoolAccept, &[json!([serialize_hex(tx)])], has_room).await?;
+        Ok(!answers.is_empty() && !answers.iter().any(has_room))
+    }
+
     /// Whether the transaction is in any mempool.
     pub async fn in_mempool(&self, txid: Txid) -> io::Result<bool> {
         let ask =

@@ -152,6 +152,11 @@ impl Onchain {
                 }
             }
             let chosen = self.choose_within_fee(request, &payees, earlier.as_ref(), can_wait)?;
+            // A signature holds its order's part of a cap until its coin is spent, and any earlier payee can cause this.
+            if matches!(self.bitcoind.is_crowded_out(&chosen.coins.psbt.unsigned_tx).await, Ok(true)) {
+                let why = "bitcoind would reject it: its coins have too many unconfirmed relatives; wait for a block";
+                return Err(Error::misuse("transaction", why));
+            }
             // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
             self.show_last_order(request, pending, payees.paid_sat(&chosen.coins.psbt.unsigned_tx), token).await?;
             is_last_admitted = true;
