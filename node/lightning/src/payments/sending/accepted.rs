@@ -417,6 +417,9 @@ impl Accepted {
         }
         if let Some(hash) = hash {
             self.ended.add(hash, row.preimage);
+            if row.preimage.is_none() {
+                self.ended.has_failed(hash);
+            }
         }
         match row.status {
             // The peer's `commitment_signed` follows the preimage.

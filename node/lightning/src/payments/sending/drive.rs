@@ -151,6 +151,7 @@ impl Sending {
             Job::AwaitInvoice | Job::Routed(_) => return Ok(()),
         };
         let order = hex::decode(order).map_err(|_| damaged())?;
+        self.accepted.release_failed(&self.keys).await;
         let _turn = self.backlog.turn_at_signer().await;
         self.calls.approve(&order, Some(what)).await
     }

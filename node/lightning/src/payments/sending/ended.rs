@@ -29,6 +29,8 @@ type Preimage = [u8; 32];
 #[derive(Default)]
 pub struct EndedPayments {
     hashes: Mutex<BTreeMap<Hash, Option<Preimage>>>,
+    /// The payments that have failed since the last approval.
+    failed: Mutex<Vec<Hash>>,
     /// Held while we report them to the signer.
     telling: tokio::sync::Mutex<()>,
 }
@@ -37,6 +39,11 @@ impl EndedPayments {
     /// The signers keep the preimage, and have not seen one that only the chain has revealed.
     pub fn add(&self, hash: Hash, preimage: Option<Preimage>) {
         self.hashes().entry(hash).and_modify(|known| *known = known.or(preimage)).or_insert(preimage);
+    }
+
+    /// Has the next approval [release](Accepted::release_failed) this payment first.
+    pub fn has_failed(&self, hash: Hash) {
+        self.failed.lock().unwrap_or_else(PoisonError::into_inner).push(hash);
     }
 
     /// Call this before the signer approves another attempt, whose grant must not be released.
@@ -78,6 +85,15 @@ impl Accepted {
                 self.inherit_grants(signer.clone()).await;
                 has_inherited = true;
             }
+        }
+    }
+
+    /// Frees the caps that failed payments still hold. A client that has heard of a failure may need that room at once.
+    pub(super) async fn release_failed(&self, signer: &Arc<RemoteKeys>) {
+        let mut failed = std::mem::take(&mut *self.ended.failed.lock().unwrap_or_else(PoisonError::into_inner));
+        failed.retain(|hash| self.ended.hashes().contains_key(hash));
+        for some in failed.chunks(RELEASED_AT_ONCE) {
+            self.release(some, signer).await;
         }
     }
 
