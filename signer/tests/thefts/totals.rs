@@ -136,7 +136,7 @@ fn he_collects_the_orders_of_failed_payments_and_then_pays_them_all() {
         pay(&mut world, of, first, BTC / 2).unwrap();
         // He need not ask before he pays.
         pay(&mut world, of, second, BTC / 2).unwrap();
-        stopped_by("payment-covered", world.approve(third, BTC / 2, None));
+        stopped_by("order", world.approve(third, BTC / 2, None));
         stopped_by("payment-covered", pay(&mut world, of, third, BTC / 2));
         stopped_by("order", world.order_payment(100, 1));
         world.move_clock(23);

@@ -123,6 +123,11 @@ fn reserve(books: &mut dyn Books, hash: &Digest, msat: u64, invoice: Option<&Off
         purses::hold(books, hash, purses::QUEUED_MS);
         return Ok(());
     }
+    if grant.is_none() && life::is_ordered(books, hash, msat) {
+        return Rule::Order.refuse(format!(
+            "payment {hash:?} exceeds what its operator or its tier may still order today: see `holdfast signer limits show`"
+        ));
+    }
     quota::check_payment(books)?;
     quota::check_grant(books, hash)?;
     check_allowance(books, more_msat).or_else(|shortfall| {
@@ -131,11 +136,6 @@ fn reserve(books: &mut dyn Books, hash: &Digest, msat: u64, invoice: Option<&Off
         let own = if life::is_rebalance(books, hash) { " to this node, for which no order counts," } else { "" };
         pass.refuse(Rule::PaymentCovered, format!("payment {hash:?}{own} {shortfall}"))
     })?;
-    if grant.is_none() && life::is_ordered(books, hash, msat) {
-        return Rule::Order.refuse(format!(
-            "payment {hash:?} exceeds what its operator or its tier may still order today: see `holdfast signer limits show`"
-        ));
-    }
     if let Err(full) = purses::check(books, Limit::Allowance, more_msat)
         && purses::today(books).spent_msat(full.limit).saturating_add(more_msat) <= full.limit_msat
     {
