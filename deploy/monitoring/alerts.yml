@@ -503,7 +503,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The database has lost commits, so the node moves no money
-          description: Put back a newer copy, or compare your books and run `holdfast database accept-loss`.
+          description: Put back a newer copy, or run `holdfast database accept-loss`.
       - alert: HoldfastSendFailed
         expr: holdfast_failed_sends > 0
         labels: {severity: ticket}

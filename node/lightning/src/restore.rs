@@ -146,7 +146,7 @@ impl Restore {
     /// Fails while the node is held.
     pub fn admit(&self) -> Result<(), Error> {
         let Some(why) = self.behind() else { return Ok(()) };
-        let remedy = "put back a newer copy, or compare your books and run `holdfast database accept-loss`";
+        let remedy = "put back a newer copy, or run `holdfast database accept-loss`";
         Err(Error::refused(
             DATABASE_BEHIND,
             format!("{why}, so this request may have been carried out before: {remedy}"),

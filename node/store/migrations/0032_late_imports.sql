@@ -85,6 +85,8 @@ $$;
 CREATE TRIGGER number_retry BEFORE UPDATE OF status ON holdfast.payments
     FOR EACH ROW WHEN (OLD.direction = 'outbound' AND OLD.status = 'failed' AND NEW.status <> 'failed')
     EXECUTE FUNCTION holdfast.number_retry();
+COMMENT ON COLUMN holdfast_public.payments.sequence IS 'Order of creation, with gaps. A retry gets a new number. Good for paging.';
+COMMENT ON COLUMN holdfast_public.payments.created_at IS 'When it was created, or last retried after a failure.';
 
 ALTER TABLE holdfast.events
     DROP CONSTRAINT events_topic_check,

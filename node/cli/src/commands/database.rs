@@ -14,7 +14,7 @@ use crate::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Continue with a database that has lost commits, after you have compared your books with it
+    /// Continue with a database that has lost commits, and then compare your books with it
     AcceptLoss {
         /// Do not ask for confirmation
         #[arg(short, long)]

@@ -236,7 +236,7 @@ impl Survey {
             (
                 self.behind.is_some(),
                 "holdfast database accept-loss",
-                "after you have compared your books with the node's. Until then it moves no money",
+                "if you have no newer copy. Until then the node moves no money",
             ),
             (
                 self.is_new || self.recoveries.iter().any(may_be_open),
