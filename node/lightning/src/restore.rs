@@ -49,8 +49,6 @@ const ACCEPTED_AT: (&str, &str) = ("signer", "loss-accepted-ms");
 const UNDECIDED: (&str, &str) = ("signer", "loss-undecided");
 /// For so long after a loss, the signers may know a payment that the database lacks.
 const REMEMBERED: Duration = Duration::from_secs(90 * 24 * 3600);
-/// The signers keep a paid hash for at least this long.
-const HASHES_REMEMBERED: Duration = Duration::from_secs(24 * 3600);
 /// The namespace of each channel's [`Doubt`].
 const CHANNELS: &str = "restored-channels";
 
@@ -178,19 +176,9 @@ impl Restore {
         true
     }
 
-    /// Stores that commits after this Unix time are lost, for standbys and later leaders. An earlier loss keeps its time.
-    pub fn note_undecided(&self, since_s: u64) {
-        if self.kv.get(UNDECIDED.0, UNDECIDED.1).is_none() {
-            self.kv.put(UNDECIDED.0, UNDECIDED.1, since_s.to_be_bytes().to_vec());
-        }
-    }
-
-    /// Whether an undecided loss began so long ago that the signers may have forgotten a hash that it has paid.
-    pub fn outlasts_signers(&self) -> bool {
-        self.kv.get(UNDECIDED.0, UNDECIDED.1).is_some_and(|bytes| {
-            let since = Duration::from_secs(bytes.try_into().map_or(0, u64::from_be_bytes));
-            since_epoch().saturating_sub(since) >= HASHES_REMEMBERED
-        })
+    /// Stores that commits are lost, for standbys and later leaders.
+    pub fn note_undecided(&self) {
+        self.kv.put(UNDECIDED.0, UNDECIDED.1, vec![1]);
     }
 
     /// Whether lost commits may have carried out a request that neither the database nor the signers know.

@@ -99,7 +99,7 @@ impl LightningNode {
         if !self.restore().accept(locked, self.manager.list_channels().iter().map(|channel| channel.channel_id)) {
             return Ok(false);
         }
-        self.restore().note_undecided(self.payments.receiving.expiry.through_s());
+        self.restore().note_undecided();
         self.calls.queue().effect(Effect::CommitsLost);
         self.payments.sending.accepted.expire_all(locked);
         self.payments.sending.end_superseded(locked);

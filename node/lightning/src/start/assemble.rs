@@ -122,7 +122,7 @@ impl LightningNode {
         if restore.behind().is_some() {
             // Before the rows of the blocks that the node has just caught up with.
             shared.queue.pending().effects.insert(0, Effect::CommitsLost);
-            restore.note_undecided(payments.receiving.expiry.through_s());
+            restore.note_undecided();
         }
         let events = Arc::new(Events {
             channels: channel_events,

@@ -130,8 +130,8 @@ const BEHIND: Check = Check {
 };
 const UNDECIDED: Check = Check {
     name: "database-undecided",
-    severity: Risk,
-    risk: "payments without an order wait, and all new ones once the backup is a day old",
+    severity: Outage,
+    risk: "payments without an order wait, and lookups of unknown payments fail",
     remedy: "compare your books, and run `holdfast database decide --rest --failed`: docs/how-to/recover.md",
 };
 const LOST: Check = Check {

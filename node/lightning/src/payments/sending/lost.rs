@@ -79,7 +79,7 @@ impl Sending {
     pub(super) async fn repeats_lost(&self, id: [u8; 32], record: &Record) -> Result<bool, Error> {
         let outcome = self.outcome_of(id, record).await?;
         let has_no_order = matches!(&record.stage, Stage::Unapproved { order } if order.is_empty());
-        Ok(may_have_paid(&outcome) || (has_no_order || self.restore.outlasts_signers()) && self.is_undecided(&outcome))
+        Ok(may_have_paid(&outcome) || (has_no_order || self.has_lost_key(id)) && self.is_undecided(&outcome))
     }
 
     fn is_undecided(&self, outcome: &OrderOutcome) -> bool {

@@ -25,7 +25,7 @@ const KEY_BY_HASH: &str = "lost-hashes";
 
 impl Sending {
     /// Call it for each attempt in order: only the last one of a hash can have paid.
-    pub(crate) async fn note_lost_key(&self, hash: [u8; 32], digest: &[u8]) -> Result<(), Error> {
+    pub async fn note_lost_key(&self, hash: [u8; 32], digest: &[u8]) -> Result<(), Error> {
         let is_news = match self.accepted.get(&hash) {
             // Only an attempt that follows the pending one proves that this has failed.
             Some(entry) => {

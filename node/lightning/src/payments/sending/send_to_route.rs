@@ -98,7 +98,7 @@ impl Sending {
         if !joins {
             match self.lost_payment(id, row.as_ref()).await? {
                 Lost::Paid(_) | Lost::MayBePaid => return Err(ordered_before(id)),
-                Lost::Undecided if self.restore.outlasts_signers() => return Err(Error::Internal(MAY_BE_LOST.into())),
+                Lost::Undecided if self.has_lost_key(id) => return Err(Error::Internal(MAY_BE_LOST.into())),
                 Lost::Undecided | Lost::Nothing => {}
             }
         }

@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use bitcoin::{Address, Network, Script};
+use bitcoin::{
+    Address, Network, Script,
+    hashes::{Hash, sha256},
+};
 use holdfast_lightning::calls::{
     idempotency::fingerprint,
     waiting::{WaitingWithdrawal, Withdrawal},
@@ -22,6 +25,7 @@ use holdfast_proto::{
             submit_request::Call,
         },
     },
+    orders::id_of_key,
     signer::v1::{Payment as Ordered, order::What},
 };
 use lightning::{
@@ -196,15 +200,19 @@ fn p6_a_payment_that_the_backup_lacks_is_neither_unknown_nor_paid_again() {
 
 #[test]
 fn p6_no_order_reaches_signers_that_may_have_forgotten_its_lost_payment() {
-    for hours in [23, 25] {
+    for is_in_journal in [false, true] {
         let mut world = World::with_payee();
         let node = world.ours.node.clone();
-        node.restore().note_undecided(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() - hours * 3600);
+        if is_in_journal {
+            let payments = node.payments.clone();
+            let digest = sha256::Hash::hash(&id_of_key("repeated")).to_byte_array();
+            world.call(async move { payments.sending.note_lost_key(hash().0, &digest).await }).unwrap();
+        }
         node.restore().note_stale(ChannelId([0; 32]));
         world.witness(async move { node.accept_database_loss().await }).unwrap();
         // This order fails its payment as soon as the node tries to use it.
         let request = v1::SendKeysendRequest { order: vec![0xff], ..world.request("repeated") };
-        assert_eq!(world.keysend(request).1, Some(if hours < 24 { Failed } else { Pending }), "after {hours} hours");
+        assert_eq!(world.keysend(request).1, Some(if is_in_journal { Pending } else { Failed }));
     }
 }
 
