@@ -21,7 +21,7 @@ const CONSOLIDATED_COINS: i32 = 500;
 /// For the fixed size, this is enough to send one coin at the highest rate that signers accept by default.
 const SPIKE_SAT_PER_VB: f64 = 300.0;
 /// If smaller withdrawals ordered a spike's fee, a hijacked replica could burn one for each bit of dust.
-const LEAST_SPIKE_WITHDRAWAL_SAT: u64 = 10_000;
+const LEAST_SPIKE_WITHDRAWAL_SAT: u64 = 100_000;
 
 /// Like [`crate::sign`], for the orders of this module.
 pub fn sign(operator: &Credentials, node_id: &[u8], lifetime: Duration, terms: Order) -> Result<Vec<u8>, Error> {

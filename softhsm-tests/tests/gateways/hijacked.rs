@@ -81,8 +81,7 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
         (&rest, 3000, ("sat_per_vbyte", 300), 2000),
         (&rest, 3000, ("target_conf", 0), 150),
         (&wealthy, 200_000, ("target_conf", 0), 150_000),
-        (&wealthy, 9_900, ("target_conf", 6), 495),
-        (&wealthy, 99_000, ("target_conf", 6), 99_000),
+        (&wealthy, 99_000, ("target_conf", 6), 4_950),
         (&wealthy, 200_000, ("target_conf", 6), 150_000),
         (&wealthy, 500_000, ("target_conf", 6), 100_000),
     ] {

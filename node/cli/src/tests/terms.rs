@@ -24,8 +24,6 @@ async fn opens_chosen_fees_and_messages_come_with_orders() {
         let send: v1::SendCoinsRequest = asks(&format!("wallet send {ADDRESS} 5000sat {flags}"), "send_coins").await;
         assert_eq!(terms(&send.order).onchain_fee_sat, fee_sat);
     }
-    let send: v1::SendCoinsRequest = asks(&format!("wallet send {ADDRESS} 90000sat"), "send_coins").await;
-    assert_eq!(terms(&send.order).onchain_fee_sat, 90_000, "dust withdrawals may have used up the day's fees");
     for (flags, fee_sat) in [("--fee-rate 2", 68_088), ("--fee-rate 2 --max-coins 10", 1448), ("--max-fee 700sat", 700)]
     {
         let merge: v1::ConsolidateCoinsRequest =
