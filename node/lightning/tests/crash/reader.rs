@@ -65,7 +65,8 @@ impl Invoices {
         };
         let mut rows = self.rows.lock().unwrap();
         let row = rows.entry((payment_id, direction == Direction::Outbound)).or_insert(new);
-        if row.status != status {
+        // As in Postgres, a success is final. LDK fails the HTLCs of an old channel state even if they were paid since.
+        if row.status != status && row.status != PaymentStatus::Succeeded {
             row.status = status;
             row.updated_ms = updated_ms;
         }
