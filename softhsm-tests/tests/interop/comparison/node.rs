@@ -40,7 +40,7 @@ pub struct Node<'a> {
 }
 
 enum Program<'a> {
-    Ours { client: Client, node_id: PublicKey, leader: &'a Process },
+    Ours { client: Box<Client>, node_id: PublicKey, leader: &'a Process },
     Lnd { active: Arc<dyn Peer>, cluster: Option<Box<Cluster>> },
     Ldk(&'a Counterparty),
 }
@@ -86,7 +86,8 @@ impl<'a> Node<'a> {
     /// Its payments have orders, and its daily allowance is 0.
     pub async fn ours(scene: &'a Scene) -> Result<Self> {
         let ((leader, client), node_id) = (scene.leader().await?, scene.node_id().await?);
-        let this = Self::new("Holdfast", scene, Program::Ours { client, node_id, leader: leader.process() });
+        let program = Program::Ours { client: Box::new(client), node_id, leader: leader.process() };
+        let this = Self::new("Holdfast", scene, program);
         for peer in &this.peers {
             scene.open_channel_to(peer, CAPACITY_SAT).await?;
         }
