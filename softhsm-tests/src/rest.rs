@@ -25,6 +25,13 @@ impl Rest {
         Ok(Self { client: Client::builder().no_proxy().build()?, base: format!("http://{address}"), header: None })
     }
 
+    /// Like [`Self::plain`], but each request has a connection of its own. Node.js and uvicorn close a connection that
+    /// has been idle for five seconds, and a request that is sent at that moment fails.
+    pub fn unpooled(address: &str) -> Result<Self> {
+        let client = Client::builder().no_proxy().pool_max_idle_per_host(0).build()?;
+        Ok(Self { client, base: format!("http://{address}"), header: None })
+    }
+
     /// Without a token.
     pub fn of(gateway: &Gateway) -> Result<Self> {
         Self::trusting(&gateway.certificate(), &gateway.address())

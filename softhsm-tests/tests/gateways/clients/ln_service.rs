@@ -50,7 +50,7 @@ impl LnService {
         fs::write(&file, login.to_string())?;
         let launch = Launch::new("node", [SCRIPT, library, &file.display().to_string(), &port.number().to_string()]);
         let process = Process::new(library, launch.env("NODE_PATH", format!("{packages}/node_modules")), scene.logs());
-        let rest = Rest::plain(&port.address().to_string())?;
+        let rest = Rest::unpooled(&port.address().to_string())?;
         process.start()?;
         let is_subscribed = async || {
             rest.ok("POST /createInvoice", json!({})).await?;

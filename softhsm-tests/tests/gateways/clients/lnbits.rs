@@ -59,7 +59,7 @@ impl Lnbits {
         let (server, home, number) = (format!("{python}/bin/uvicorn"), home.display().to_string(), port.number());
         let launch =
             Launch::new("env", ["--chdir", &home, &server, "lnbits.__main__:app", "--port", &number.to_string()]);
-        let (process, rest) = (Process::new(name, launch, scene.logs()), Rest::plain(&port.address().to_string())?);
+        let (process, rest) = (Process::new(name, launch, scene.logs()), Rest::unpooled(&port.address().to_string())?);
         process.start()?;
         let answers = async || rest.get("/api/v1/health").await.map(|_| Probe::Ready(()));
         process.ready(Duration::from_secs(120), answers).await?;

@@ -43,7 +43,8 @@ async fn nutshell_neither_loses_nor_freezes_a_coin() -> Result<()> {
     );
     fs::write(home.join(".env"), settings)?;
     let launch = Launch::new("env", ["--chdir", &home.display().to_string(), &format!("{python}/bin/mint")]);
-    let (process, rest) = (Process::new("nutshell", launch, scene.logs()), Rest::plain(&port.address().to_string())?);
+    let (process, rest) =
+        (Process::new("nutshell", launch, scene.logs()), Rest::unpooled(&port.address().to_string())?);
     process.start()?;
     process.ready(Duration::from_secs(120), async || rest.get("/v1/info").await.map(|_| Probe::Ready(()))).await?;
     let mint = Mint { scene: &scene, rest };

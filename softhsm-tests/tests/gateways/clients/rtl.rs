@@ -50,7 +50,7 @@ async fn ride_the_lightning_works_through_takeovers() -> Result<()> {
         let listens = async || Ok(tokio::net::TcpStream::connect(port.address()).await.map(|_| Probe::Ready(()))?);
         process.ready(3 * PROMPT, listens).await?;
     }
-    let rest = Rest::plain(&control.address().to_string())?;
+    let rest = Rest::unpooled(&control.address().to_string())?;
     let user = async |step: &str, argument: &str| rest.ok(&format!("POST /{step}"), json!(argument)).await;
     user("login", &password).await?;
 
