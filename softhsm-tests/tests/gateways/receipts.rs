@@ -171,9 +171,7 @@ async fn p9_a_late_receipt_delays_no_other_deposit_and_no_client_misses_it() -> 
     scene.replicas()[0].kill()?;
     scene.replicas()[0].start().await?;
     scene.bob().resume().await?;
-    let node_id = scene.node_id().await?;
-    let address = scene.replicas()[0].peer_address().parse().unwrap();
-    tokio::task::block_in_place(|| scene.bob().node().connect(node_id, address, false))?;
+    scene.bob().connect(scene.node_id().await?, &scene.replicas()[0].peer_address()).await?;
     payment(&scene, &late).await?;
 
     gateway.start().await?;

@@ -82,7 +82,6 @@ pub fn ok(scene: &Scene, line: &str) -> Value {
 }
 
 /// Neither side learns the other's address, so that nobody dials it when the fixture is opened.
-pub fn connect_alice(scene: &Scene, node_id: &str) {
-    let address = scene.replicas()[0].peer_address().parse().unwrap();
-    block_in_place(|| scene.alice().node().connect(node_id.parse().unwrap(), address, false)).unwrap();
+pub async fn connect_alice(scene: &Scene, node_id: &str) {
+    scene.alice().visit(node_id.parse().unwrap(), &scene.replicas()[0].peer_address()).await.unwrap();
 }

@@ -50,7 +50,7 @@ async fn continues(commit: &str) {
     let backup: Value = serde_json::from_slice(&fs::read(scene.folder().join("channel-backup.json")).unwrap()).unwrap();
     let node_id = backup["node_id"].as_str().unwrap();
     assert_eq!(scene.node_id().await.unwrap().to_string(), node_id);
-    fixture::connect_alice(&scene, node_id);
+    fixture::connect_alice(&scene, node_id).await;
     scene.channels_usable(1).await.unwrap();
 
     answers_are_the_same(&scene, commit);

@@ -70,7 +70,7 @@ impl Writer<'_> {
         scene.bitcoind().pay(&[(ours.clone(), coin), (ours, coin), (theirs.clone(), coin)]).await.unwrap();
         self.mine().await;
 
-        fixture::connect_alice(scene, text(&ok(scene, "info")["node_id"]));
+        fixture::connect_alice(scene, text(&ok(scene, "info")["node_id"])).await;
         self.until("peer list", |list| list["peers"][0]["connected"] == true).await;
         self.once(&format!("channel open {} 2000000sat", alice.node_id()));
         self.mine().await;

@@ -6,7 +6,8 @@ use std::{
     path::{Path, PathBuf},
     str::FromStr,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock},
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -184,9 +185,16 @@ impl Counterparty {
         self.call("syncing", sync).await
     }
 
+    /// Waits until the node is connected to a peer, and stores the peer's address for later connections.
     pub async fn connect(&self, node_id: PublicKey, address: &str) -> Result<()> {
         let address = socket_address(address)?;
-        self.call("connecting", move |node| node.connect(node_id, address, true)).await
+        self.call("connecting", move |node| redial(|| node.connect(node_id, address.clone(), true))).await
+    }
+
+    /// Waits until the node is connected to a peer, but does not store the peer's address.
+    pub async fn visit(&self, node_id: PublicKey, address: &str) -> Result<()> {
+        let address = socket_address(address)?;
+        self.call("connecting", move |node| redial(|| node.connect(node_id, address.clone(), false))).await
     }
 
     pub async fn open_channel(
@@ -199,7 +207,7 @@ impl Counterparty {
         let address = socket_address(address)?;
         self.call("opening a channel", move |node| {
             let open = if announce { Node::open_announced_channel } else { Node::open_channel };
-            open(node, node_id, address, capacity_sat, None, None)
+            redial(|| open(node, node_id, address.clone(), capacity_sat, None, None))
         })
         .await
     }
@@ -418,6 +426,18 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + '
     match runtime().spawn_blocking(work).await {
         Ok(answer) => answer,
         Err(error) => bail!("ldk-node panicked: {error}"),
+    }
+}
+
+/// Repeats a call that begins by dialling a peer, until it has a connection. If both sides dial at once, LDK closes one
+/// connection or both. The call also fails with an attempt that `ldk-node` had begun before the peer was listening.
+fn redial<T>(call: impl Fn() -> Result<T, NodeError>) -> Result<T, NodeError> {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        match call() {
+            Err(NodeError::ConnectionFailed) if Instant::now() < deadline => thread::sleep(Duration::from_millis(200)),
+            answer => return answer,
+        }
     }
 }
 
