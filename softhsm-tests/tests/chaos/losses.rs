@@ -114,7 +114,7 @@ impl Round<'_> {
         for inquiry in INQUIRIES {
             self.keysend(&hints, inquiry).await?;
         }
-        self.exchange.follow_index().await?;
+        wait_for("a list of deposits", PROMPT, async || self.exchange.follow_index().await.map(Probe::Ready)).await?;
         scene.settle(alice, &unread).await?;
         self.await_alice(0).await?;
         self.go_back_to(&old).await?;

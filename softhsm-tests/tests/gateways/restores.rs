@@ -119,6 +119,7 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     let address = alice.new_address().await?.to_string();
     let send = ["wallet", "send", &address, "200000sat", "--idempotency-key", "on chain"];
     let sent = scene.ok(&send);
+    scene.unconfirmed_transaction("the withdrawal").await?;
     scene.in_flight(0).await?;
     let index = scene.payments().await?.iter().map(|it| it.settle_sequence).max().unwrap();
 
