@@ -17,7 +17,7 @@ pub async fn claims_to_be_well(scene: &Scene) -> bool {
 
 async fn leads_well(health: String, mut client: Client) -> bool {
     let is_ok = |answer: anyhow::Result<web::Answer>| answer.is_ok_and(|answer| answer.status == 200);
-    if !is_ok(web::get(&health, "/leader").await) || !is_ok(web::get(&health, "/readyz").await) {
+    if !is_ok(web::check(&health, "/leader").await) || !is_ok(web::check(&health, "/readyz").await) {
         return false;
     }
     let explains = |finding: &Finding| finding.severity() == FindingSeverity::Outage || finding.check == "clock";

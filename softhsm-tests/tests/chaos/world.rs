@@ -162,7 +162,8 @@ impl<'a> World<'a> {
                 Ok(self.clusters[0].machines[aimed.victims[0]].log()?.contains("No space left on device"))
             }
             Fault::Part(Group::Guard, Victim::All, _) => {
-                let asked = self.scene.signers().iter().map(async |signer| web::get(&signer.health(), "/readyz").await);
+                let asked =
+                    self.scene.signers().iter().map(async |signer| web::check(&signer.health(), "/readyz").await);
                 Ok(join_all(asked).await.iter().all(|answer| answer.as_ref().is_ok_and(|it| it.status == 503)))
             }
             fault => bail!("no evidence is known for this fault: {fault}"),

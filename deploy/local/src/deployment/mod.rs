@@ -179,7 +179,7 @@ impl Deployment {
             let mut commits = Vec::new();
             for signer in self.signers() {
                 // One that does not answer is not busy.
-                let page = web::get(&signer.health(), "/metrics").await.map(|answer| answer.body).unwrap_or_default();
+                let page = web::check(&signer.health(), "/metrics").await.map(|answer| answer.body).unwrap_or_default();
                 commits.push(web::metric(&page, COMMITS).unwrap_or(0.0));
             }
             let before = before.get_or_insert_with(|| commits.clone());

@@ -18,10 +18,19 @@ pub struct Answer {
     pub body: String,
 }
 
-/// Gets `path` from `host:port`, without TLS. Gives up after two seconds.
+/// Gets `path` from `host:port`, without TLS. The deadline is long enough for a busy machine.
 pub async fn get(address: &str, path: &str) -> Result<Answer> {
+    get_within(address, path, Duration::from_secs(15)).await
+}
+
+/// Like [`get`], for a program that may be frozen or cut off. Gives up after two seconds, as a load balancer would.
+pub async fn check(address: &str, path: &str) -> Result<Answer> {
+    get_within(address, path, Duration::from_secs(2)).await
+}
+
+async fn get_within(address: &str, path: &str, deadline: Duration) -> Result<Answer> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    send(address, &request, Duration::from_secs(2)).await
+    send(address, &request, deadline).await
 }
 
 /// Sends a whole request, after which the server must close the connection.
@@ -41,7 +50,7 @@ pub(crate) async fn send(address: &str, request: &str, deadline: Duration) -> Re
 
 /// Whether `/readyz` of the program at `host:port` answers 200.
 pub async fn ready(address: &str) -> Result<Probe<()>> {
-    let Answer { status, body } = get(address, "/readyz").await?;
+    let Answer { status, body } = check(address, "/readyz").await?;
     Ok(Probe::when(status == 200, (), || format!("/readyz says {status} {body}")))
 }
 
