@@ -55,9 +55,9 @@ pub struct Description {
     /// Where relative paths in the programs' tables start.
     #[serde(skip)]
     pub directory: PathBuf,
-    /// Whether the limits on channels and repayments are on by default, which they are for nodes since version 0.6.
+    /// The loss bound with which the node was set up. Adopted nodes and those from before version 0.6 have none.
     #[serde(skip)]
-    pub has_new_limits: bool,
+    pub first_bound_sat: Option<u64>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -31,9 +31,10 @@ use crate::{failure::Failure, output::Output};
 const EXAMPLE: &str = include_str!("example.toml");
 /// The description that `init` writes itself, in its folder.
 const DESCRIPTION: &str = "machines.toml";
-/// Marks the folder of a node for which `init` refuses doubtful rights, and limits channels and repayments. Adopted nodes
-/// and those from before version 0.6 lack it, and only get a warning, so that their descriptions still install unchanged.
-const CHECKS_RIGHTS: &str = "authority/checks-rights";
+/// Records the loss bound of a new node, for which `init` refuses doubtful rights, and limits channels and repayments.
+/// Adopted nodes and those from before version 0.6 lack it, and only get a warning, so that their descriptions still
+/// install unchanged.
+const FIRST_BOUND: &str = "authority/first-bound";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -105,12 +106,12 @@ impl Init {
         let mut records = adopt::records(&self.adopt, &description)?;
         let doubts = description.doubtful_rights();
         let is_new = self.adopt.is_empty() && !out.join("authority/ca.pem").exists();
-        description.has_new_limits = is_new || out.join(CHECKS_RIGHTS).exists();
-        if description.has_new_limits {
+        description.first_bound_sat = if is_new { Some(description.bound_sat()) } else { first_bound_sat(&out)? };
+        if let Some(sat) = description.first_bound_sat {
             if let Some(doubt) = doubts.first() {
                 return Err(Failure::new(Exit::Config, doubt.clone()));
             }
-            records.push((CHECKS_RIGHTS.to_owned(), String::new()));
+            records.push((FIRST_BOUND.to_owned(), format!("{sat}\n")));
         }
         records.extend(text.map(|text| (DESCRIPTION.to_owned(), text)));
         records.extend(from_options.map(|text| (here::UNEDITED.to_owned(), text)));
@@ -156,6 +157,17 @@ fn load(file: &Path) -> Result<Description, Failure> {
     config::load_with(file, &[]).map_err(|error| {
         let exit = if matches!(error, ConfigError::Read { .. }) { Exit::NoInput } else { Exit::Config };
         Failure::new(exit, error.to_string()).hint("`holdfast init --example` prints a description")
+    })
+}
+
+fn first_bound_sat(out: &Path) -> Result<Option<u64>, Failure> {
+    let file = out.join(FIRST_BOUND);
+    if !file.exists() {
+        return Ok(None);
+    }
+    disk::read(&file)?.trim().parse().map(Some).map_err(|_| {
+        Failure::new(Exit::Data, format!("{} does not hold a number", file.display()))
+            .hint("write the node's loss bound into it, in satoshi")
     })
 }
 

@@ -12,7 +12,8 @@ use super::{
 
 const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
 const CHANNEL_PLACES: i64 = 32;
-/// A new node's `daily_repayments_sat` is this many times its bound.
+/// A new node's `daily_repayments_sat` is this many times its first bound. If it followed a later one, a signer would
+/// not start under an approval policy whose quorum has raised only the bound.
 const REPAID_BOUNDS: u64 = 4;
 const DATA_DIR: &str = "/var/lib/holdfast-signer";
 
@@ -58,9 +59,8 @@ impl Description {
         }
         merge(&mut settings, &own);
         if self.is_strict()
-            && self.has_new_limits
+            && let Some(bound_sat) = self.first_bound_sat
             && let Some(Value::Table(rules)) = settings.get_mut("rules")
-            && let Some(bound_sat) = rules.get("max_daily_loss_sat").and_then(whole_number)
         {
             let repayments_sat = i64::try_from(bound_sat.saturating_mul(REPAID_BOUNDS)).unwrap_or(i64::MAX);
             rules.entry("daily_repayments_sat").or_insert(repayments_sat.into());
@@ -70,6 +70,12 @@ impl Description {
             caps.retain(|_, cap| !is_unlimited(cap));
         }
         settings
+    }
+
+    /// Returns the lowest loss bound that the description gives a signer, or else the default.
+    pub fn bound_sat(&self) -> u64 {
+        let at = |host: &String| find(&self.own(host, "signer"), "rules.max_daily_loss_sat").and_then(whole_number);
+        self.signers.iter().filter_map(at).min().unwrap_or(MAX_DAILY_LOSS_SAT.unsigned_abs())
     }
 
     /// `database` has the table `[postgres]` of a cluster that init has prepared.

@@ -144,7 +144,7 @@ fn a_gateway_without_a_cap_or_an_unknown_name_stops_a_new_node_and_warns_an_olde
         assert!(init(&folder, &doubtful).unwrap_err().message.contains(says), "{more}");
 
         // As version 0.5 has left the folder.
-        fs::remove_file(folder.path().join("out").join(CHECKS_RIGHTS)).unwrap();
+        fs::remove_file(folder.path().join("out").join(FIRST_BOUND)).unwrap();
         for _ in 0..2 {
             assert!(init(&folder, &doubtful).unwrap().text.contains(says), "{more}");
         }
@@ -171,13 +171,25 @@ fn only_a_new_node_limits_channels_and_repayments() {
     let said = init(&folder, &description).unwrap().text;
     assert!(said.contains("11500000sat at a time, and 111500000sat in a day"), "{said}");
     assert!(said.contains("cost 300472007sat: the bound, 275472000sat to close 32 "), "{said}");
-    init(&folder, &format!("{description}rules = {{ max_daily_loss_sat = 5, channel_places = 1 }}")).unwrap();
-    assert_eq!(rules(), json!({ "max_daily_loss_sat": 5, "daily_repayments_sat": 20, "channel_places": 1 }));
 
     // As version 0.5 has left the folder.
-    fs::remove_file(folder.path().join("out").join(CHECKS_RIGHTS)).unwrap();
+    fs::remove_file(folder.path().join("out").join(FIRST_BOUND)).unwrap();
     assert!(init(&folder, &description).unwrap().text.contains("until you set rules.channel_places"));
     assert_eq!(rules(), json!({ "max_daily_loss_sat": 25_000_000 }));
+}
+
+#[test]
+fn a_higher_bound_loosens_no_other_rule() {
+    let folder = tempfile::tempdir().unwrap();
+    let rules = |lines: &str| {
+        init(&folder, &format!("version = 2\n{ONE_MACHINE}\n[signer.rules]\nchannel_places = 1\n{lines}")).unwrap();
+        settings(&folder, "localhost/signer.toml")["rules"].clone()
+    };
+    for sat in [5, 50] {
+        let expected = json!({ "max_daily_loss_sat": sat, "daily_repayments_sat": 20, "channel_places": 1 });
+        assert_eq!(rules(&format!("max_daily_loss_sat = {sat}")), expected);
+    }
+    assert_eq!(rules("daily_repayments_sat = 200")["daily_repayments_sat"], 200);
 }
 
 #[test]
