@@ -24,4 +24,9 @@ status=0
 if [ "$status" = "$TIMED_OUT" ] && [ ! -s target/mutants.out/missed.txt ]; then
   exit 0
 fi
+# cargo-mutants succeeds if its filters leave nothing to test.
+if [ "$status" = 0 ] && grep -qsxF '[]' target/mutants.out/mutants.json; then
+  echo "$0: no mutant matches: ONLY must name a file that .cargo/mutants.toml lists, or a function in one" >&2
+  exit 64
+fi
 exit "$status"
