@@ -149,7 +149,9 @@ impl Handshake<'_> {
             place = places.clone().acquire_owned() => place,
         };
         let node = self.node.clone();
-        spawn_blocking(move || (step(&*node), place).0).await.map_err(|error| error.to_string())
+        // Its end shows the watchdog that this thread holds no lock, so a flood of handshakes hides no deadlock.
+        let duty = holdfast_ops::progress::Duty::begin("a handshake");
+        spawn_blocking(move || (step(&*node), place, duty).0).await.map_err(|error| error.to_string())
     }
 
     async fn send(&self, response: Response) -> Result<(), String> {

@@ -12,9 +12,12 @@
 //! - The whole process stands still. The watchdog counts its own checks, not the time.
 //! - A thread computes, or waits for a processor. That looks like an endless loop, so it may last only a minute.
 //!
+//! Work that only goes on beside a deadlock delays its report to ten seconds. `holders` tells the two kinds of work apart.
+//!
 //! The duties are global, because any thread of a process can block any other.
 
 mod duties;
+mod holders;
 mod threads;
 
 use std::{
@@ -53,13 +56,18 @@ impl Duty {
 
     /// Gives a sign of progress.
     pub fn beat(&self) {
-        duties().beat(self.0);
+        duties().beat(self.0, None);
+    }
+
+    /// Gives a sign of progress for work that runs on the caller's thread.
+    fn beat_here(&self) {
+        duties().beat(self.0, threads::current());
     }
 }
 
 impl Drop for Duty {
     fn drop(&mut self) {
-        duties().remove(self.0);
+        duties().remove(self.0, threads::current());
     }
 }
 
@@ -93,7 +101,7 @@ pub fn watched_blocking<T>(name: &'static str, work: impl FnOnce() -> T) -> T {
 
 /// Gives a sign of progress for the duty that the caller runs in, if there is one.
 pub fn beat() {
-    let _ = CURRENT.try_with(Duty::beat);
+    let _ = CURRENT.try_with(Duty::beat_here);
 }
 
 /// Waits for a message, and beats meanwhile. Returns `None` when all senders are gone.
@@ -107,9 +115,9 @@ pub fn recv<T>(messages: &Receiver<T>) -> Option<T> {
     }
 }
 
-/// Runs a call to another part, for which some thread blocks. Until it ends, only such calls must make progress.
+/// Runs a call to another part, for which the caller's thread may block. That excuses the work that waits for its locks.
 pub fn waiting<F: Future>(name: &'static str, call: F) -> impl Future<Output = F::Output> {
-    let id = duties().add(name, Kind::Call);
+    let id = duties().add(name, Kind::Call { caller: threads::current() });
     CURRENT.scope(Duty(id), patiently(call))
 }
 
@@ -127,6 +135,8 @@ pub fn set_loading(is_loading: bool) {
 pub fn watch_runtime(name: &'static str, runtime: &Handle) {
     let metrics = runtime.metrics();
     let mut workers: Vec<_> = (0..metrics.num_workers()).map(|_| (Duty::begin(name), None)).collect();
+    // Of several workers, any may run the task below.
+    let beat = if workers.len() == 1 { Duty::beat_here } else { Duty::beat };
     runtime.spawn(async move {
         loop {
             for (index, (duty, seen)) in workers.iter_mut().enumerate() {
@@ -134,7 +144,7 @@ pub fn watch_runtime(name: &'static str, runtime: &Handle) {
                 let is_parked = switches % 2 == 1;
                 let now = (switches, metrics.worker_total_busy_duration(index));
                 if seen.replace(now) != Some(now) || is_parked {
-                    duty.beat();
+                    beat(duty);
                 }
             }
             sleep(BEAT_INTERVAL).await;
@@ -145,9 +155,9 @@ pub fn watch_runtime(name: &'static str, runtime: &Handle) {
 /// Judges all duties. One thread calls this, and sleeps for [`CHECK_INTERVAL`] between two calls.
 pub fn check() -> Option<Hang> {
     // Without the lock, because threads that wait for it would look asleep.
-    let activity = is_late().then(threads::activity);
+    let threads = is_late().then(threads::others).flatten();
     let mut duties = duties();
-    duties.check(activity, Instant::now());
+    duties.check(threads, Instant::now());
     duties.hang()
 }
 
@@ -172,12 +182,16 @@ mod tests {
 
     use tokio::sync::oneshot;
 
-    use super::{threads::Activity, *};
+    use super::{
+        threads::{Activity, Thread},
+        *,
+    };
 
     async fn hang_within(checks: u32) -> Option<&'static str> {
         for _ in 0..checks {
             sleep(CHECK_INTERVAL).await;
-            duties().check(Some(Activity::Asleep), Instant::now());
+            let asleep = Thread { activity: Activity::Asleep, sleeps: None };
+            duties().check(Some([(1, asleep)].into()), Instant::now());
             if let Some(hang) = hang() {
                 return Some(hang.name);
             }

@@ -1,6 +1,17 @@
 //! Asks the kernel what the other threads of this process are doing.
 
-use std::{fs, io};
+use std::{collections::BTreeMap, fs, path::Path};
+
+/// The kernel's number for a thread.
+pub(super) type ThreadId = u32;
+pub(super) type Threads = BTreeMap<ThreadId, Thread>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Thread {
+    pub activity: Activity,
+    /// How often the thread has gone to sleep. Some sandboxes do not count that.
+    pub sleeps: Option<u64>,
+}
 
 /// What a thread is doing. A later variant is a better reason to wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,49 +22,69 @@ pub(super) enum Activity {
     WaitsForDisk,
 }
 
-/// The best reason that any other thread gives to wait. If the kernel does not tell, one may be computing.
-pub(super) fn activity() -> Activity {
-    read().unwrap_or(Activity::Runnable)
+pub(super) fn current() -> Option<ThreadId> {
+    thread_local! {
+        static ID: Option<ThreadId> = fs::read_link("/proc/thread-self").ok().as_deref().and_then(id_of);
+    }
+    ID.with(|id| *id)
 }
 
-fn read() -> io::Result<Activity> {
-    let own = fs::read_link("/proc/thread-self")?;
-    let mut found = Activity::Asleep;
-    for thread in fs::read_dir("/proc/self/task")? {
-        let folder = thread?.path();
-        if folder.file_name() != own.file_name() {
-            found = found.max(parse(&fs::read_to_string(folder.join("stat"))?));
-        }
+/// Returns all threads but the caller's, or `None` if the kernel does not tell.
+pub(super) fn others() -> Option<Threads> {
+    let mut threads = Threads::new();
+    for entry in fs::read_dir("/proc/self/task").ok()? {
+        let folder = entry.ok()?.path();
+        match fs::read_to_string(folder.join("status")) {
+            Ok(status) => threads.insert(id_of(&folder)?, parse(&status)),
+            // The thread has just ended.
+            Err(_) if !folder.exists() => continue,
+            Err(_) => return None,
+        };
     }
-    Ok(found)
+    threads.remove(&current()?);
+    Some(threads)
 }
 
-/// The state follows the thread's name, which is in parentheses.
-fn parse(stat: &str) -> Activity {
-    // No work waits for the log's thread, so a log file on a stalled disk excuses no hang.
-    if stat.contains(" (log) ") {
-        return Activity::Asleep;
-    }
-    match stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next()) {
+fn id_of(folder: &Path) -> Option<ThreadId> {
+    folder.file_name()?.to_str()?.parse().ok()
+}
+
+fn parse(status: &str) -> Thread {
+    let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
+    let activity = match field("State:").chars().next() {
+        // No work waits for the log's thread, so a log file on a stalled disk excuses no hang.
+        _ if field("Name:") == "log" => Activity::Asleep,
         Some('R') => Activity::Runnable,
         Some('D') => Activity::WaitsForDisk,
         _ => Activity::Asleep,
-    }
+    };
+    Thread { activity, sleeps: field("voluntary_ctxt_switches:").parse().ok().filter(|sleeps| *sleeps > 0) }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{sync::mpsc, thread};
+
     use super::*;
 
     #[test]
-    fn the_state_is_read_after_any_name() {
-        assert_eq!(parse(&fs::read_to_string("/proc/thread-self/stat").unwrap()), Activity::Runnable);
-        assert_eq!(parse("7 (a) R b) S 1 7"), Activity::Asleep);
-        assert_eq!(parse("7 (guard-writer) D 1 7"), Activity::WaitsForDisk);
+    fn the_kernel_shows_that_a_thread_has_woken_between_two_looks() {
+        assert_eq!(parse(&fs::read_to_string("/proc/thread-self/status").unwrap()).activity, Activity::Runnable);
+        let (wake, woken) = mpsc::channel();
+        let (answer, answered) = mpsc::channel();
+        thread::spawn(move || woken.iter().try_for_each(|()| answer.send(current().unwrap())));
+        let mut last = None;
+        for _ in 0..2 {
+            wake.send(()).unwrap();
+            let id = answered.recv().unwrap();
+            let mut looks = (0..100_000).filter_map(|_| others()).map(|threads| threads[&id]);
+            last = looks.find(|seen| seen.activity == Activity::Asleep && seen.sleeps > last).unwrap().sleeps;
+        }
     }
 
     #[test]
     fn p10_a_log_on_a_stalled_disk_excuses_no_hang() {
-        assert_eq!(parse("7 (log) D 1 7"), Activity::Asleep);
+        let on_disk = |name: &str| parse(&format!("Name:\t{name}\nState:\tD (disk sleep)\n")).activity;
+        assert_eq!(["log", "guard-writer"].map(on_disk), [Activity::Asleep, Activity::WaitsForDisk]);
     }
 }
