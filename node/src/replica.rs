@@ -224,11 +224,12 @@ impl Replica {
         let api_address = own_address::api_address(&self.config).await.to_string();
         let info = ReplicaInfo { name: self.name.clone(), api_address, peer_address: self.peer_address() };
         let following = AbortOnDrop(tokio::spawn(self.clone().follow_store()).abort_handle());
+        let passes = step_down::Passes::default();
         // Only a replica that can follow the chain waits for the lock.
         let leadership = loop {
             self.until_chain_is_usable().await;
             tokio::select! {
-                won = leader::stand(&self.config.postgres, &info, || self.known_leader()) => break won?,
+                won = leader::stand(&self.config.postgres, &info, || self.accept_lock(&passes)) => break won?,
                 () = self.until_chain_is_unusable() => {}
             }
         };
@@ -265,10 +266,11 @@ impl Replica {
         let heartbeat = Arc::new(Heartbeat::new(term));
         let prepare = self.prepare(&heartbeat, destinations.clone(), &mut phases);
         let alive = self.keep_term(&heartbeat);
+        let (comparing, mut lacks) = self.watch_standbys();
         // The replica can lose the lead while its node is still starting.
         let prepared = tokio::select! {
             lost = leadership.lost() => end(&lost),
-            why = self.until_a_standby_is_fitter() => end(&why),
+            Some(why) = lacks.recv() => end(&why),
             prepared = prepare => prepared?,
         };
         let Assembled { node, committer, background } = prepared.assembled;
@@ -278,7 +280,7 @@ impl Replica {
         commit_on_a_thread(committer, store, stopped, self.crash_reporter(term));
         let mut tasks = tokio::select! {
             lost = leadership.lost() => end(&lost),
-            why = self.until_a_standby_is_fitter() => end(&why),
+            Some(why) = lacks.recv() => end(&why),
             tasks = background.start() => tasks,
         };
         self.lead_fronts(fronts, node.hub(), &mut tasks)?;
@@ -305,7 +307,7 @@ impl Replica {
             lost = leadership.lost() => end(&lost),
             ended = tasks.join_next() => end(&format!("a background task of the node has ended: {ended:?}")),
             Some(answer) = handovers.recv() => (Some(answer), DRAIN),
-            why = self.until_a_standby_is_fitter() => {
+            Some(why) = lacks.recv() => {
                 tracing::warn!("{why}");
                 // Without a front, no HTLC can end.
                 (None, if why == step_down::Lack::Front { Duration::ZERO } else { DRAIN })
@@ -319,6 +321,7 @@ impl Replica {
         let _ = stop.send(());
         // Stop the heartbeat before the next leader raises the term.
         drop(alive);
+        drop(comparing);
         leadership.release().await;
         tracing::info!(term, "handed over");
         if let Some(answer) = answer {

@@ -2,13 +2,19 @@
 
 use std::{
     fmt,
-    sync::{Arc, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use holdfast_hub::FrontState;
-use holdfast_store::postgres::{PgReader, Reach};
-use tokio::time::sleep;
+use holdfast_store::{
+    leader::KnownLeader,
+    postgres::{PgReader, Reach},
+};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
 
 use super::{AbortOnDrop, Replica, end};
 
@@ -21,6 +27,8 @@ const FITTER_ROUNDS: u32 = 8;
 const CUT_OFF_ROUNDS: u32 = 5;
 /// One chain is ahead of another if it is this much higher. One block may just be on its way.
 const AHEAD: u32 = 2;
+/// A standby passes the lock on at most once in this time, because a frozen one still shows what it has reached.
+const PASS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What the leader lacks, and why.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,31 +46,40 @@ struct Own {
 }
 
 impl Replica {
-    /// Ends the process if it lacks a signer: the node cannot drain then, and may block all threads of its runtime.
-    pub(super) async fn until_a_standby_is_fitter(self: &Arc<Self>) -> Lack {
+    /// Reports each lack that calls for a handover. Without a signer, it ends the process instead: the node cannot drain then,
+    /// and may block all threads of its runtime. So keep the task until the handover is complete.
+    pub(super) fn watch_standbys(self: &Arc<Self>) -> (AbortOnDrop, mpsc::Receiver<Lack>) {
         let this = self.clone();
-        let watching = self.aside.spawn(async move {
-            match this.lasting_lack().await {
-                lack @ Lack::Signer(_) => end(&lack),
-                lack => lack,
-            }
+        let (report, lacks) = mpsc::channel(1);
+        let watching = self.aside.spawn::<()>(async move {
+            let reader = PgReader::of_primary(this.config.postgres.clone());
+            let lack = until_cut_off(|| this.compare(&reader), report).await;
+            end(&lack)
         });
-        let _stop = AbortOnDrop(watching.abort_handle());
-        watching.await.unwrap_or_else(|error| end(&error))
+        (AbortOnDrop(watching.abort_handle()), lacks)
     }
 
-    async fn lasting_lack(&self) -> Lack {
-        let reader = PgReader::of_primary(self.config.postgres.clone());
-        let mut rounds = Rounds::default();
-        loop {
-            sleep(PACE).await;
-            let theirs = reader.candidates().await.ok().flatten();
-            let height = self.chain_trouble().map_or_else(|| Ok(self.bitcoind.known_height().unwrap_or(0)), Err);
-            let own = Own { height, signer_trouble: self.signer_trouble(), has_front: self.has_front() };
-            if let Some(lack) = rounds.count(own, theirs) {
-                return lack;
-            }
+    async fn compare(&self, reader: &PgReader) -> (Own, Option<Reach>) {
+        let theirs = reader.candidates().await.ok().flatten();
+        (self.own(self.has_front()), theirs)
+    }
+
+    /// Postgres gives the lock to the standby that is first in its queue, even if that one cannot pay. This fails if a fitter
+    /// one waits too, which then gets the lock.
+    pub(super) async fn accept_lock(&self, passes: &Passes) -> Result<KnownLeader, String> {
+        let own = self.own(self.config.fronts.listen.is_none() || self.front_calls.are_recent());
+        if (!own.has_front || own.signer_trouble.is_some())
+            && let Ok(Ok(Some(theirs))) = timeout(PACE, self.reader.candidates()).await
+            && let Some(lack) = passes.decide(own, theirs, Instant::now())
+        {
+            return Err(lack.to_string());
         }
+        self.known_leader().await.map_err(|why| format!("signer: {why}"))
+    }
+
+    fn own(&self, has_front: bool) -> Own {
+        let height = self.chain_trouble().map_or_else(|| Ok(self.bitcoind.known_height().unwrap_or(0)), Err);
+        Own { height, signer_trouble: self.signer_trouble(), has_front }
     }
 
     /// What this standby shows the leader, if it has a `chain` of that height.
@@ -80,6 +97,44 @@ impl Replica {
         // Fronts wait for a leader that is still starting.
         let Some(node) = self.node() else { return true };
         self.front_calls.are_recent() || node.hub().fronts().iter().any(|front| front.state != FrontState::Cut)
+    }
+}
+
+/// Returns when a standby has long had a signer, and the leader none. Until then, it reports each other lasting lack.
+async fn until_cut_off<F>(compare: impl Fn() -> F, report: mpsc::Sender<Lack>) -> Lack
+where
+    F: Future<Output = (Own, Option<Reach>)>,
+{
+    let mut rounds = Rounds::default();
+    loop {
+        sleep(PACE).await;
+        let (own, theirs) = compare().await;
+        match rounds.count(own, theirs) {
+            Some(lack @ Lack::Signer(_)) => return lack,
+            Some(lack) => {
+                // Fails only if the handover has begun already.
+                let _ = report.try_send(lack);
+                rounds = Rounds::default();
+            }
+            None => {}
+        }
+    }
+}
+
+/// When this standby has last passed the lock on.
+#[derive(Default)]
+pub(super) struct Passes(Mutex<Option<Instant>>);
+
+impl Passes {
+    /// Returns the reason to pass the lock on, if there is one.
+    fn decide(&self, own: Own, theirs: Reach, now: Instant) -> Option<Lack> {
+        let lack = lack(own, theirs)?;
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.is_some_and(|last| now < last + PASS_INTERVAL) {
+            return None;
+        }
+        *last = Some(now);
+        Some(lack)
     }
 }
 
@@ -157,6 +212,34 @@ mod tests {
         assert_eq!(steps_down_after(&[]), Some(5));
         assert_eq!(steps_down_after(&[standby(None); 600]), Some(8));
         assert_eq!(steps_down_after(&[None]), Some(8), "Postgres was unavailable too");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn p10_a_leader_that_loses_its_signers_during_a_handover_still_gives_up() {
+        let healthy = Reach { chain: Some(100), and_signer: Some(100), and_front: Some(100) };
+        let (report, mut lacks) = mpsc::channel(1);
+        let compare = || {
+            let signer_trouble = (!lacks.is_empty()).then(String::new);
+            std::future::ready((Own { height: Ok(100), signer_trouble, has_front: false }, Some(healthy)))
+        };
+        let ended = timeout(Duration::from_secs(8 + 6), until_cut_off(compare, report)).await;
+        assert_eq!(ended, Ok(Lack::Signer(String::new())));
+        assert_eq!(lacks.try_recv(), Ok(Lack::Front));
+    }
+
+    #[test]
+    fn p7_p10_a_standby_without_fronts_passes_the_lock_on_once_and_only_to_one_with_fronts() {
+        let passes = Passes::default();
+        let began = Instant::now();
+        let decide = |and_front, seconds| {
+            let own = Own { height: Ok(100), signer_trouble: None, has_front: false };
+            let theirs = Reach { chain: Some(100), and_signer: Some(100), and_front };
+            passes.decide(own, theirs, began + Duration::from_secs(seconds))
+        };
+        assert_eq!(decide(None, 0), None);
+        assert_eq!(decide(Some(100), 0), Some(Lack::Front));
+        assert_eq!(decide(Some(100), 2), None, "the other standby has not taken the lock");
+        assert_eq!(decide(Some(100), 60), Some(Lack::Front));
     }
 
     /// Such a standby cannot raise the term, so nobody would lead.

@@ -74,7 +74,7 @@ where
     let mut phases = BTreeMap::new();
     let ask = async || match tokio::time::timeout(SIGNER_TIMEOUT, known_leader()).await {
         Ok(Ok(leader)) => Ok(leader),
-        Ok(Err(why)) => Err(Failure::Away(format!("signer: {why}"))),
+        Ok(Err(why)) => Err(Failure::Away(why.to_string())),
         Err(_) => Err(Failure::Away(format!("signer: no answer in {SIGNER_TIMEOUT:?}"))),
     };
     let signer = async { Ok::<_, Failure>((ask().await?, start.elapsed())) };
