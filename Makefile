@@ -42,7 +42,7 @@
 #   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
 #   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
 #   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the chart upgrades FROM=commit
-#   make sealed-test  boot sealed images under QEMU: attestation, upgrade, tampering, restore; as root; PROGRAMS=folder if they are built already
+#   make sealed-test  boot sealed images under QEMU: attestation, upgrade, tampering, restore; as root; PROGRAMS=folder if they are built already; ONLY=dhcp or firmware runs a part
 #   make layout-test  install `holdfast init --example` with a container for each machine, and run a drill; as root
 #   make year-test FROM=commit  install that release from packages, upgrade, rotate everything, lose the machine, retire; as root
 
@@ -250,7 +250,7 @@ $(SEALED)/test-base: | system-sealed
 
 sealed-test: system-test system-sealed bitcoind build $(SEALED)/test-base
 	programs=$$($(if $(PROGRAMS),echo '$(PROGRAMS)',$(LEAN_PROGRAMS))) && PATH=$(abspath $(BUILT))/debug:$$PATH \
-		python3 -B deploy/sealed/check/story.py $(SEALED)/test-base "$$programs" "$$($(SCRIPTS)/bitcoind.sh)"
+		python3 -B deploy/sealed/check/story.py $(SEALED)/test-base "$$programs" "$$($(SCRIPTS)/bitcoind.sh)" $(ONLY)
 
 .PHONY: gateway-test
 gateway-test: system-test bitcoind build

@@ -23,7 +23,7 @@ def enrol(certificate: str) -> None:
 
 
 class Machine:
-    def __init__(self, name: str, guard_port: int) -> None:
+    def __init__(self, name: str, guard_port: int, pcr_bank: str) -> None:
         self.folder, self.guard_port = Path(name), guard_port
         self.signer_port, self.warden_port = free_port(), free_port()
         self.processes: list[subprocess.Popen[bytes]] = []
@@ -31,7 +31,7 @@ class Machine:
         self.cables: list[int] = []
         self.release, self.fingerprint, self.boots = "", "", 0
         (self.folder / "tpm").mkdir(parents=True)
-        run(TOOLS, "swtpm_setup", "--tpm2", "--tpmstate", self.folder / "tpm", "--pcr-banks", "sha256")
+        run(TOOLS, "swtpm_setup", "--tpm2", "--tpmstate", self.folder / "tpm", "--pcr-banks", pcr_bank)
         run(TOOLS, SEALED / "state-disk.sh", self.folder / "state.raw", "512M", "passwords")
 
     def take(self, other: "Machine", *parts: str) -> None:

@@ -25,7 +25,9 @@ class Router:
         fcntl.ioctl(self.cable, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TAP | IFF_NO_PI))
         run("ip", "link", "set", name, "netns", pid)
         settings = f"address add 192.0.2.1/24 dev {name}\nlink set {name} up\n"
-        run("nsenter", "--net", "--target", pid, "ip", "-batch", "-", stdin=settings)
+        # Runs a command in the router's network.
+        self.inside = ["nsenter", "--net", "--target", pid]
+        run(*self.inside, "ip", "-batch", "-", stdin=settings)
 
     def log(self) -> str:
         return Path("router.log").read_text()

@@ -1,6 +1,7 @@
-"""story.py BASE PROGRAMS BITCOIND: boots real images of the sealed signer, and takes them through their life.
+"""story.py BASE PROGRAMS BITCOIND [PART]: boots real images of the sealed signer, and takes them through their life.
 
 BASE is from base.sh. PROGRAMS has those for the image, and PATH the others. A run that fails keeps its folder.
+PART is `dhcp` or `firmware`. Each builds only one image.
 """
 
 import mmap
@@ -9,7 +10,7 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event
@@ -18,13 +19,15 @@ from typing import Any
 from machine import FIRMWARE_REFUSES, GUARD_ADDRESS, OWNER, Machine, enrol
 from router import Router
 from services import Bitcoind, Node, Postgres, command, holdfast, start_shop
-from system import SEALED, TOOLS, attempt, demand, run, spawn, stop_all, until, write
+from system import SEALED, TOOLS, T, attempt, demand, run, spawn, stop_all, until, write
 
 PEOPLE = ["ann", "ben", "cem"]
 RULE = b"daily_funding_sat = 11111111"
 WRONG_ROOT = "holdfast: no seed: the root is missing, or is not that of the signed image"
 TPM_REFUSES = "holdfast: no seed: the TPM keeps its secret"
 SECOND_KEY = "holdfast: no seed: Secure Boot's db must have the image's key, and nothing else"
+NO_SHA256 = "holdfast: no seed: the TPM has no SHA-256 bank"
+UNKNOWN_MEASUREMENT = "holdfast: no seed: the boot has measured something unknown"
 
 
 class Story:
@@ -32,16 +35,26 @@ class Story:
         self.base, self.programs = base, programs
         self.bitcoind, self.postgres = Bitcoind(bitcoind), Postgres()
         self.first, self.second = self.machine("first"), self.machine("second")
+        self.router = Router()
+        self.first.cables.append(self.router.cable)
         run("holdfast", "pki", "init", "--dir", "ca", "--domain", "sealed.example")
         self.node = Node("ours", [self.first.signer_port, self.second.signer_port], self.bitcoind, self.postgres)
         for who in [*PEOPLE, "admin"]:
             self.node.add_operator(who)
         self.shop, self.node_id = start_shop(self.bitcoind, self.postgres), ""
 
-    def machine(self, name: str) -> Machine:
-        return Machine(name, self.postgres.port)
+    def machine(self, name: str, pcr_bank: str = "sha256") -> Machine:
+        return Machine(name, self.postgres.port, pcr_bank)
 
-    def build_two_generations(self) -> None:
+    def build_the_image(self) -> None:
+        self.build("1")
+
+    def build_two_generations_and_turn_the_second_machine_on(self) -> None:
+        self.build("1", "2")
+        # It boots beside the first one, which saves time.
+        self.second.boot("image-1")
+
+    def build(self, *generations: str) -> None:
         Path("keys").mkdir()
         new = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-noenc", "-subj", "/CN=operators"]
         run(*new, "-keyout", "keys/image.key", "-out", "keys/image.pem")
@@ -74,30 +87,12 @@ class Story:
         )
         for file in ("ca.pem", "guard-ca.pem"):
             shutil.copy(file, "config")
-        for number in "12":
-            run(TOOLS, SEALED / "image.sh", self.base, self.programs, "config", "keys", number, f"image-{number}")
-
-    def two_boots_get_the_same_address(self) -> None:
-        machine, router = self.machine("wired"), Router()
-        machine.cables.append(router.cable)
-
-        def boot() -> str:
-            earlier = len(router.leases())
-            machine.boot("image-1")
-            machine.comes_up()
-            address = until("a lease", lambda: router.leases()[earlier:])[-1]
-            machine.cut_power()
-            return address
-
-        addresses = [boot(), boot()]
-        demand(addresses[0] == addresses[1], f"its address has changed: {addresses}")
+        script = (TOOLS, SEALED / "image.sh", self.base, self.programs)
+        in_parallel(lambda number: run(*script, "config", "keys", number, f"image-{number}"), generations)
 
     def first_boot_attestation_channel_and_payment(self) -> None:
-        for machine in (self.first, self.second):
-            machine.boot("image-1")
-        for machine in (self.first, self.second):
-            machine.comes_up()
-        self.refused("do not trust", "sealed", "attest", *self.first.target("image-2"))
+        self.first.boot("image-1")
+        self.first.comes_up()
         self.node_id = self.carry_out(self.first, "init")["lines"][0]
         self.certify(self.first)
         self.node.start("admin")
@@ -110,8 +105,13 @@ class Story:
         self.bitcoind.mine(6)
         self.pays_again()
 
-    def a_power_cut_needs_no_person(self) -> None:
+    def a_power_cut_keeps_the_address_and_needs_no_person(self) -> None:
+        earlier = until("the first boot's lease", self.router.leases)
         self.restart(self.first, "image-1")
+        later = until("the second boot's lease", lambda: self.router.leases()[len(earlier) :])
+        demand(len({*earlier, *later}) == 1, f"its address has changed from {earlier} to {later}")
+        target = ["--at", f"{earlier[0]}:9912", *self.first.target()[2:]]
+        run(*self.router.inside, *command("admin", "sealed", "attest", *target))
         self.pays_again()
 
     def one_approver_too_few_gets_no_share_and_loosens_nothing(self) -> None:
@@ -124,6 +124,7 @@ class Story:
 
     def the_quorum_makes_a_backup_and_adds_a_signer(self) -> None:
         self.carry_out(self.first, "backup")
+        self.second.comes_up()
         new = ["--new-machine", self.second.fingerprint]
         self.request(self.first, ["add-signer", "--new-at", self.second.target()[1], *new], ["ann", "ben"], *new)
         [keys] = holdfast("admin", "sealed", "run", *self.first.target(), "task")["files"]
@@ -133,6 +134,7 @@ class Story:
         demand("signer-sealed" in checks, f"the doctor does not know that they are sealed: {checks}")
 
     def no_payment_fails_in_an_upgrade_of_both_signers(self) -> None:
+        self.refused("do not trust", "sealed", "attest", *self.first.target("image-2"))
         done = Event()
 
         def keep_paying() -> int:
@@ -165,27 +167,22 @@ class Story:
         run(TOOLS, "sbattach", "--remove", "kernel.efi")
         run(TOOLS, "mcopy", "-o", "-i", esp, "kernel.efi", kernel)
 
-        run(TOOLS, "virt-fw-vars", "-i", "enrolled", "-o", "two-keys", "--add-db", OWNER, "guard-ca.pem")
-
         def boot(number: int, release: str, parts: list[str], message: str) -> None:
             machine = self.machine(f"refused-{number}")
             machine.take(self.first, *parts)
-            machine.boot(release, "two-keys" if message == SECOND_KEY else "enrolled")
+            machine.boot(release)
             machine.gets_no_seed(message)
 
         both = ["tpm", "state.raw"]
         cases = [
             ("image-1", both, TPM_REFUSES),
             ("image-2", ["state.raw"], TPM_REFUSES),
-            ("image-2", [], SECOND_KEY),
             ("root", both, WRONG_ROOT),
             ("rule", both, WRONG_ROOT),
             ("command-line", both, FIRMWARE_REFUSES),
             ("unsigned", both, FIRMWARE_REFUSES),
         ]
-        with ThreadPoolExecutor(os.cpu_count()) as pool:
-            for booted in [pool.submit(boot, number, *case) for number, case in enumerate(cases)]:
-                booted.result()
+        in_parallel(lambda number: boot(number, *cases[number]), range(len(cases)))
 
     def shares_restore_the_node_when_its_tpms_are_lost(self) -> None:
         new = self.machine("new")
@@ -199,6 +196,26 @@ class Story:
         self.carry_out(new, "restore", self.node_id)
         self.certify(new)
         self.pays_again()
+
+    def a_refused_first_boot_names_its_cause(self) -> None:
+        run(TOOLS, "virt-fw-vars", "-i", "enrolled", "-o", "two-keys", "--add-db", OWNER, "guard-ca.pem")
+        run("cp", "--recursive", "--sparse=always", "image-1", "credential")
+        write("loader/credentials/added.cred", "anything")
+        run(TOOLS, "mcopy", "-s", "-i", "credential/image.raw@@1M", "loader", "::")
+
+        def boot(machine: Machine, release: str, variables: str, message: str) -> None:
+            machine.boot(release, variables)
+            machine.gets_no_seed(message)
+
+        with_credential = self.machine("with-credential")
+        cases = [
+            (with_credential, "credential", "enrolled", UNKNOWN_MEASUREMENT),
+            (self.machine("with-sha1", "sha1"), "image-1", "enrolled", NO_SHA256),
+            (self.machine("with-two-keys"), "image-1", "two-keys", SECOND_KEY),
+        ]
+        in_parallel(lambda case: boot(*case), cases)
+        # This is from systemd's own reason.
+        with_credential.shows("PCR 12")
 
     def request(self, machine: Machine, task: list[str], approvers: list[str], *more: str) -> None:
         Path("task").unlink(missing_ok=True)
@@ -257,7 +274,35 @@ def change(name: str, old: bytes, new: bytes) -> None:
         image[at : at + len(new)] = new
 
 
-def main(base: str, programs: str, bitcoind: str) -> None:
+def in_parallel(work: Callable[[T], object], cases: Iterable[T]) -> None:
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        list(pool.map(work, cases))
+
+
+PARTS: dict[str, list[Callable[[Story], None]]] = {
+    "all": [
+        Story.build_two_generations_and_turn_the_second_machine_on,
+        Story.first_boot_attestation_channel_and_payment,
+        Story.a_power_cut_keeps_the_address_and_needs_no_person,
+        Story.one_approver_too_few_gets_no_share_and_loosens_nothing,
+        Story.the_quorum_makes_a_backup_and_adds_a_signer,
+        Story.no_payment_fails_in_an_upgrade_of_both_signers,
+        Story.no_other_image_and_no_other_tpm_gets_the_seed,
+        Story.shares_restore_the_node_when_its_tpms_are_lost,
+        Story.a_refused_first_boot_names_its_cause,
+    ],
+    "dhcp": [
+        Story.build_the_image,
+        Story.first_boot_attestation_channel_and_payment,
+        Story.a_power_cut_keeps_the_address_and_needs_no_person,
+    ],
+    "firmware": [Story.build_the_image, Story.a_refused_first_boot_names_its_cause],
+}
+
+
+def main(base: str, programs: str, bitcoind: str, part: str = "all") -> None:
+    if part not in PARTS:
+        sys.exit(f"no part is called {part!r}: choose from {', '.join(PARTS)}")
     folder = Path(tempfile.mkdtemp(prefix="holdfast-sealed-"))
     folder.chmod(0o755)
     paths = Path(base).resolve(), Path(programs).resolve()
@@ -265,20 +310,9 @@ def main(base: str, programs: str, bitcoind: str) -> None:
     print(f"the consoles and logs are in {folder}", flush=True)
     try:
         story = Story(*paths, bitcoind)
-        steps: list[Callable[[], None]] = [
-            story.build_two_generations,
-            story.two_boots_get_the_same_address,
-            story.first_boot_attestation_channel_and_payment,
-            story.a_power_cut_needs_no_person,
-            story.one_approver_too_few_gets_no_share_and_loosens_nothing,
-            story.the_quorum_makes_a_backup_and_adds_a_signer,
-            story.no_payment_fails_in_an_upgrade_of_both_signers,
-            story.no_other_image_and_no_other_tpm_gets_the_seed,
-            story.shares_restore_the_node_when_its_tpms_are_lost,
-        ]
-        for step in steps:
+        for step in PARTS[part]:
             began = time.monotonic()
-            step()
+            step(story)
             print(f"ok {time.monotonic() - began:5.0f} s  {step.__name__.replace('_', ' ')}", flush=True)
     finally:
         stop_all()
@@ -286,6 +320,6 @@ def main(base: str, programs: str, bitcoind: str) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 4:
+    if len(sys.argv) not in (4, 5):
         sys.exit(__doc__)
     main(*sys.argv[1:])
