@@ -36,6 +36,25 @@ fn the_preflight_names_each_obstacle() {
     finds("wired", |it| it.write("class/net/eth0/phy80211", ""));
 }
 
+/// `make sealed-test` boots the other causes, but its firmware does not log this one.
+#[test]
+fn a_refused_boot_names_missing_dma_protection() {
+    const REFUSE: &str = r#"
+        eval "$(sed -n "/^say()/,/^trap '/p" "$0" | sed '$d; s| /sys/| ./|')"
+        predict() { false; }
+        refuse_measurements"#;
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../sealed/root/usr/lib/holdfast/open-state");
+    let machine = Machine::suitable();
+    let says = |words: &str| {
+        let output = Command::new("bash").args(["-ec", REFUSE, script]).current_dir(machine.0.path()).output().unwrap();
+        assert_eq!(output.status.code(), Some(77), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(words), "{output:?}");
+    };
+    says("something unknown");
+    machine.measure(&[VARIABLE, (7, 0x8000_0007, b"DMA Protection Disabled"), SEPARATOR]);
+    says("DMA protection is off");
+}
+
 /// What the script finds after this change of a suitable machine.
 fn problems(change: fn(&Machine)) -> Vec<String> {
     let machine = Machine::suitable();
