@@ -48,8 +48,7 @@ pub fn split(
     let taker = &requests[allotments.iter().position(takes_it)?];
     // Neither an anchor's child nor a replacement is relayed everywhere with a new unconfirmed coin.
     let can_use_piece = !taker.is_child && taker.last.is_none() && taker.claim.deadline? >= height + LEAST_BLOCKS_LEFT;
-    // A single claim usually confirms as soon as a split would.
-    if requests.len() < 2 || largest.parent.is_some() || !can_use_piece || taker.is_outbid {
+    if largest.parent.is_some() || !can_use_piece || taker.is_outbid {
         return None;
     }
     let unserved = allotments.iter().filter(|allotment| allotment.bid.is_none()).count();

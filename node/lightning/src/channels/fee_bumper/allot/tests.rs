@@ -152,7 +152,7 @@ fn the_last_large_coin_is_split_for_the_claims_that_lack_one() {
     let coins: Vec<_> = (0..8).map(|vout| coin(vout, 100_000_000)).collect();
     assert_eq!([7, 8, 12].map(|claims| planned(&requests[..claims], &coins)), [None, Some(3), Some(7)]);
 
-    assert_eq!(planned(&requests[..1], &coins[..1]), None, "a single claim");
+    assert_eq!(planned(&requests[..1], &coins[..1]), Some(3), "a single claim");
     assert_eq!(planned(&requests, &[coin(0, 1_000_000)]), None, "a small coin");
     assert_eq!(planned(&requests, &[unconfirmed(0, 100_000_000, 1000)]), None, "the rest of a split");
     assert_eq!(planned(&[timeout(0, 5, 10), timeout(1, 5, 30)], &coins[..1]), None, "an urgent claim");
