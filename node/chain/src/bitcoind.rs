@@ -188,14 +188,10 @@ impl Bitcoind {
         Ok(Sent::Rejected(printable(why.unwrap_or("bitcoind gave no reason"))))
     }
 
-    /// Whether every mempool has too many relatives of this transaction to take it. bitcoind checks that before any
-    /// signature, so the transaction needs none.
-    pub async fn is_crowded_out(&self, tx: &Transaction) -> io::Result<bool> {
-        let has_room: fn(&Value) -> bool = |answer| {
-            !matches!(answer[0]["reject-reason"].as_str(), Some("too-large-cluster" | "too-long-mempool-chain"))
-        };
-        let answers = self.ask_synced(Method::TestMempoolAccept, &[json!([serialize_hex(tx)])], has_room).await?;
-        Ok(!answers.is_empty() && !answers.iter().any(has_room))
+    /// How many connected transactions a mempool takes. Bitcoin Core before 31 does not report it, and takes 25 by default.
+    pub async fn cluster_limit(&self) -> io::Result<usize> {
+        let answers = self.ask_synced(Method::GetMempoolInfo, &[], |_| true).await?;
+        Ok(answers.iter().find_map(|info| usize::try_from(info["limitclustercount"].as_u64()?).ok()).unwrap_or(25))
     }
 
     /// Whether the transaction is in any mempool.

@@ -1,13 +1,15 @@
 //! The claims of HTLCs get their fees from a wallet with few coins.
 
-use bitcoin::consensus::encode::serialize_hex;
+use bitcoin::{Transaction, Txid, consensus::encode::serialize_hex};
+use holdfast_local::Probe;
 use holdfast_softhsm_tests::{
-    Scene,
+    PROMPT, Scene,
     onchain::{outpoint, output_of},
 };
 use serde_json::json;
 
 use super::{CUSTOMER, builder, deposit, fund, metric};
+use crate::money_on_chain::double_spends::{senders_address, spend};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_a_claim_replaces_the_child_that_its_commitment_did_not_need() {
@@ -21,6 +23,8 @@ async fn p6_a_claim_replaces_the_child_that_its_commitment_did_not_need() {
     scene.force_close(&channel).await.unwrap();
     let child = scene.unconfirmed_spender("the anchor's child", coin).await.unwrap();
     let commitment = scene.bitcoind().unconfirmed(child.input[0].previous_output.txid).await.unwrap();
+    let refused = scene.fails(&["wallet", "send", CUSTOMER, "100000sat"]);
+    assert!(refused.contains("change-unconfirmed"), "{refused}");
     scene.bitcoind().rpc("generateblock", &[json!(CUSTOMER), json!([serialize_hex(&commitment)])]).await.unwrap();
     let claim = scene.unconfirmed_spender("the claim", output_of(&commitment, 50_000)).await.unwrap();
     assert!(claim.input.iter().any(|input| input.previous_output == coin));
@@ -51,7 +55,37 @@ async fn p9_more_claims_than_coins_are_all_funded_and_hold_up_no_withdrawal() {
     }
     metric(&scene, "holdfast_claims_underfunded", |claims| claims == 0.0).await.unwrap();
     let sent = scene.ok(&["wallet", "send", CUSTOMER, "50000000sat"]);
-    assert!(scene.bitcoind().mempool().await.unwrap().contains(&sent["txid"].as_str().unwrap().parse().unwrap()));
+    broadcast(&scene, sent["txid"].as_str().unwrap().parse().unwrap()).await;
+
+    scene.mine(1).await.unwrap();
+    a_payee_who_fills_the_cluster_stops_no_withdrawal(&scene).await;
+}
+
+async fn a_payee_who_fills_the_cluster_stops_no_withdrawal(scene: &Scene) {
+    let send = |address: &str, amount: &str, key: &str| -> Txid {
+        let sent = scene.ok(&["wallet", "send", address, amount, "--idempotency-key", key]);
+        sent["txid"].as_str().unwrap().parse().unwrap()
+    };
+    // This takes both large coins, so later withdrawals need its change.
+    let payee = senders_address();
+    let mut last = broadcast(scene, send(&payee.to_string(), "60000000sat", "first")).await;
+    for sat in (0..64).map(|hops| 60_000_000 - hops * 1000) {
+        last = spend((output_of(&last, sat), sat), &payee, 1000);
+        if scene.bitcoind().rpc("sendrawtransaction", &[json!(serialize_hex(&last))]).await.is_err() {
+            break;
+        }
+    }
+    let second = send(CUSTOMER, "10000000sat", "second");
+    let third = send(CUSTOMER, "11000000sat", "third");
+    assert_eq!(send(CUSTOMER, "10000000sat", "second"), second);
+    assert!(!scene.bitcoind().mempool().await.unwrap().contains(&third), "the cluster must be full");
+    scene.mine(1).await.unwrap();
+    assert_eq!(broadcast(scene, third).await.input[0].previous_output.txid, second);
+}
+
+async fn broadcast(scene: &Scene, txid: Txid) -> Transaction {
+    let has_arrived = async || scene.bitcoind().unconfirmed(txid).await.map(Probe::Ready);
+    scene.wait_for("the broadcast", PROMPT, has_arrived).await.unwrap()
 }
 
 async fn one_channel_and_one_coin() -> Scene {

@@ -5,7 +5,7 @@ mod breach;
 mod closes;
 mod cold;
 mod deposits;
-mod double_spends;
+pub mod double_spends;
 mod htlcs_in_flight;
 mod ledger_cost;
 pub mod many_coins;

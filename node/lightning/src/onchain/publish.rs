@@ -1,10 +1,10 @@
 //! Turns a PSBT into a broadcast transaction: reserve the coins, sign, check, commit, broadcast.
 
-use bitcoin::{Psbt, ScriptBuf, Transaction, Txid, hashes::Hash};
+use bitcoin::{FeeRate, Psbt, ScriptBuf, Transaction, Txid, hashes::Hash};
 use holdfast_chain::Sent;
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_wallet::Wallet;
-use lightning::chain::chaininterface::BroadcasterInterface;
+use lightning::chain::chaininterface::{BroadcasterInterface, FEERATE_FLOOR_SATS_PER_KW};
 use tokio::task::block_in_place;
 
 use super::Onchain;
@@ -33,15 +33,54 @@ impl Onchain {
     /// Asks the signer to sign the transaction, and checks that bitcoind would accept it.
     pub async fn sign(&self, coins: &ReservedCoins<'_>, parent: Option<&Transaction>) -> Result<Transaction, Error> {
         let tx = block_in_place(|| self.signing_wallet.sign(coins.psbt.clone()))?;
-        let unavailable = |error: std::io::Error| Error::unavailable(format!("bitcoind is unavailable: {error}"));
         if let Some(parent) = parent
             && !self.bitcoind.in_mempool(parent.compute_txid()).await.map_err(unavailable)?
         {
             // The parent's own fee is too low for the mempool, and bitcoind checks a package only when it is submitted.
             return Ok(tx);
         }
-        if self.bitcoind.would_accept(&tx).await.map_err(unavailable)? == Sent::Accepted {
-            return Ok(tx);
+        match self.verdict(&tx).await? {
+            Sent::Accepted => Ok(tx),
+            Sent::Rejected(why) => Err(rejected(&why)),
+        }
+    }
+
+    /// Like [`Self::sign`], but also returns a transaction that bitcoind will take only after a block.
+    ///
+    /// Mempools limit how many transactions may be connected. An earlier payee can use up that limit by spending their
+    /// output, and so keep our change from being spent. The leader broadcasts the withdrawal again at each block.
+    pub(super) async fn sign_withdrawal(&self, coins: &ReservedCoins<'_>) -> Result<Transaction, Error> {
+        let tx = block_in_place(|| self.signing_wallet.sign(coins.psbt.clone()))?;
+        if let Sent::Rejected(why) = self.verdict(&tx).await? {
+            if !self.follows_relayed_chain(&tx).await? {
+                return Err(rejected(&why));
+            }
+            tracing::info!(txid = %tx.compute_txid(), why, "a withdrawal enters the mempool once its ancestors confirm");
+        }
+        Ok(tx)
+    }
+
+    /// Whether the transaction extends chains that begin in the mempool, and no fee in them is too low for it.
+    async fn follows_relayed_chain(&self, tx: &Transaction) -> Result<bool, Error> {
+        let floor = match self.fees.floor() {
+            // LDK rounds 1 sat/vB up.
+            FEERATE_FLOOR_SATS_PER_KW => FeeRate::BROADCAST_MIN,
+            floor => FeeRate::from_sat_per_kwu(floor.into()),
+        };
+        let Some(roots) = block_in_place(|| self.wallet.chain_roots(tx, floor)) else { return Ok(false) };
+        for root in roots.into_iter().filter_map(|txid| self.wallet.transaction(txid)) {
+            // Unlike a look into the mempool, this also succeeds if a block has just taken it.
+            if self.bitcoind.send(&[root]).await.map_err(unavailable)? != [Sent::Accepted] {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether bitcoind would accept the transaction, once it has the parents.
+    async fn verdict(&self, tx: &Transaction) -> Result<Sent, Error> {
+        if self.bitcoind.would_accept(tx).await.map_err(unavailable)? == Sent::Accepted {
+            return Ok(Sent::Accepted);
         }
         // The wallet has a transaction's change before its commit, and so before bitcoind.
         let mut parents = block_in_place(|| self.wallet.unconfirmed());
@@ -53,10 +92,7 @@ impl Onchain {
         for parent in parents {
             self.bitcoind.send(&[parent]).await.map_err(unavailable)?;
         }
-        match self.bitcoind.would_accept(&tx).await.map_err(unavailable)? {
-            Sent::Accepted => Ok(tx),
-            Sent::Rejected(why) => Err(Error::misuse("transaction", format!("bitcoind would reject it: {why}"))),
-        }
+        self.bitcoind.would_accept(tx).await.map_err(unavailable)
     }
 
     /// Commits a signed transaction, which broadcasts it. Returns once the transaction is durable.
@@ -111,6 +147,14 @@ impl Onchain {
         self.channels.restore.witnessed().await;
         Ok(())
     }
+}
+
+fn unavailable(error: std::io::Error) -> Error {
+    Error::unavailable(format!("bitcoind is unavailable: {error}"))
+}
+
+fn rejected(why: &str) -> Error {
+    Error::misuse("transaction", format!("bitcoind would reject it: {why}"))
 }
 
 /// A PSBT with reserved coins. Dropping this releases them, unless the transaction was published.

@@ -152,10 +152,11 @@ impl Onchain {
                 }
             }
             let chosen = self.choose_within_fee(request, &payees, earlier.as_ref(), can_wait)?;
-            // A signature holds its order's part of a cap until its coin is spent, and any earlier payee can cause this.
-            if matches!(self.bitcoind.is_crowded_out(&chosen.coins.psbt.unsigned_tx).await, Ok(true)) {
-                let why = "bitcoind would reject it: its coins have too many unconfirmed relatives; wait for a block";
-                return Err(Error::misuse("transaction", why));
+            // The last transaction of our own chain must be in the mempool, or nobody could bump the chain.
+            let limit = self.bitcoind.cluster_limit().await;
+            if limit.is_ok_and(|limit| self.wallet.overfills_cluster(&chosen.coins.psbt.unsigned_tx, limit)) {
+                let why = "the wallet has too many unconfirmed transactions in a row: try again after the next block";
+                return Err(Error::refused(CHANGE_UNCONFIRMED, why));
             }
             // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
             self.show_last_order(request, pending, payees.paid_sat(&chosen.coins.psbt.unsigned_tx), token).await?;
@@ -191,11 +192,11 @@ impl Onchain {
         key: Option<&Key>,
         earlier: Option<Attempt>,
     ) -> Result<Transaction, Error> {
-        let Some(key) = key else { return self.sign(&chosen.coins, None).await };
+        let Some(key) = key else { return self.sign_withdrawal(&chosen.coins).await };
         let coins = chosen.coins.psbt.unsigned_tx.input.iter().map(|input| input.previous_output).collect();
         self.unsent.set(key, Some(Attempt { coins, at_s: unix_now() }));
         self.calls.committed().await?;
-        let signed = self.sign(&chosen.coins, None).await;
+        let signed = self.sign_withdrawal(&chosen.coins).await;
         if matches!(signed, Err(Error::Refused { .. })) {
             self.unsent.set(key, earlier);
         }
@@ -243,19 +244,17 @@ impl Onchain {
             height: self.channels.manager.current_best_block().height,
         };
         let build = || self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
-        let unconfirmed = || Error::refused(CHANGE_UNCONFIRMED, "it needs a coin that is not confirmed yet");
         let again = earlier.and_then(|earlier| self.wallet.build_spend_again(&spend, &earlier.coins));
         let built = match again.map_or_else(build, Ok) {
-            Err(refusal) if can_wait && self.wallet.awaits_enough(&refusal) => return Err(unconfirmed()),
+            Err(refusal) if self.wallet.awaits_enough(&refusal) => {
+                let why = "it needs a coin that a claim or another transaction holds: try again after the next block";
+                return Err(Error::refused(CHANGE_UNCONFIRMED, why));
+            }
             // The awaited coins may have become free since the refusal.
             Err(_) if can_wait => build(),
             built => built,
         };
         let coins = ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?);
-        // bitcoind would say so only after the signature has used up the order.
-        if can_wait && self.wallet.extends_long_chain(&coins.psbt.unsigned_tx) {
-            return Err(unconfirmed());
-        }
         Ok(Chosen { fee: coins.psbt.fee().map_err(internal)?, coins })
     }
 

@@ -24,8 +24,8 @@ pub struct Reserve {
 }
 
 impl Wallet {
-    /// Whether coins that may soon be free cover what a refused payment lacks: the change of a replacement, or those
-    /// that are promised to an unsent transaction, such as the reserve's division.
+    /// Whether coins that may soon be free cover what a refused payment lacks: the change of a replacement, those that
+    /// pay for claims, or those that are promised to an unsent transaction, such as the reserve's division.
     pub fn awaits_enough(&self, refusal: &WalletError) -> bool {
         let missing = match refusal {
             WalletError::Build(CreateTxError::CoinSelection(short)) => short.needed.checked_sub(short.available),
@@ -35,7 +35,9 @@ impl Wallet {
             _ => None,
         };
         let inner = self.lock();
-        let promised = inner.wallet.list_unspent().filter(|coin| inner.wallet.is_outpoint_locked(coin.outpoint));
+        let lent = inner.reservations.coins();
+        let is_taken = |coin: OutPoint| inner.wallet.is_outpoint_locked(coin) || lent.contains(&coin);
+        let promised = inner.wallet.list_unspent().filter(|coin| is_taken(coin.outpoint));
         let promised: Amount = promised.map(|coin| coin.txout.value).sum();
         missing.is_some_and(|missing| missing < promised + sum(&inner.purse(Reserve::default()).awaited))
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use bdk_wallet::{KeychainKind, error::CreateTxError};
 use bitcoin::{
-    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut,
+    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut, Txid, Weight,
     absolute::LockTime,
     key::rand::{SeedableRng, rngs::StdRng, seq::SliceRandom},
     transaction::Version,
@@ -17,7 +17,7 @@ use crate::{
         selection::{Draft, Plan, input_fee},
         signing::describe,
     },
-    transactions::unconfirmed::{Unconfirmed, parents},
+    transactions::unconfirmed::{Ancestors, Unconfirmed, parents},
     wallet::{Inner, Wallet, WalletError},
 };
 
@@ -56,6 +56,10 @@ const SMALLEST_OUTPUT: Amount = Amount::from_sat(1000);
 
 /// Before version 31, Bitcoin Core relays at most 25 connected transactions. One is left for a child that raises the fee.
 const RELAYED_CLUSTER: usize = 23;
+/// Bitcoin Core relays connected transactions of at most 101,000 vB together.
+const CLUSTER_WEIGHT: Weight = Weight::from_wu(404_000);
+/// The most that a signature and its key add to an input.
+const WITNESS: Weight = Weight::from_wu(110);
 
 /// A payment takes up to this many more coins to stay independent of unconfirmed transactions.
 const EXTRA_COINS: usize = 3;
@@ -160,9 +164,25 @@ impl Wallet {
         kept.map(|()| psbt)
     }
 
-    /// Whether a new transaction is connected with so many unconfirmed ones that mempools may reject it.
-    pub fn extends_long_chain(&self, tx: &Transaction) -> bool {
-        Unconfirmed::of(&self.lock().wallet).cluster_size(parents(tx)) > RELAYED_CLUSTER
+    /// Whether the wallet's own transactions leave no room for this unsigned one, in a mempool that takes `limit`
+    /// connected transactions.
+    pub fn overfills_cluster(&self, tx: &Transaction, limit: usize) -> bool {
+        let inner = self.lock();
+        let unconfirmed = Unconfirmed::of(&inner.wallet);
+        let relatives = unconfirmed.cluster_size(parents(tx));
+        let weight = unconfirmed.cluster_weight(parents(tx)) + tx.weight() + WITNESS * tx.input.len() as u64;
+        relatives >= limit || (relatives > 0 && weight > CLUSTER_WEIGHT)
+    }
+
+    /// The first transactions of the unconfirmed chains that this one extends. Returns `None` if it extends none, or if
+    /// it or an unconfirmed ancestor pays less than `floor`.
+    pub fn chain_roots(&self, tx: &Transaction, floor: FeeRate) -> Option<Vec<Txid>> {
+        let rate = self.fee(tx)? / tx.weight();
+        let inner = self.lock();
+        let unconfirmed = Unconfirmed::of(&inner.wallet);
+        let roots = unconfirmed.roots(tx);
+        let pays_enough = rate >= floor && unconfirmed.below(parents(tx), floor) == Ancestors::NONE;
+        (pays_enough && !roots.is_empty()).then_some(roots)
     }
 
     /// The fee of a transaction whose inputs the wallet knows.

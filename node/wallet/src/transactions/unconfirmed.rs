@@ -69,8 +69,23 @@ impl<'a> Unconfirmed<'a> {
 
     /// How many unconfirmed transactions are connected with these. Mempools limit that number.
     pub(crate) fn cluster_size(&self, txids: impl IntoIterator<Item = Txid>) -> usize {
+        self.cluster(txids).len()
+    }
+
+    /// The total weight of the unconfirmed transactions that are connected with these.
+    pub(crate) fn cluster_weight(&self, txids: impl IntoIterator<Item = Txid>) -> Weight {
+        self.cluster(txids).iter().map(|txid| self.transactions[txid].weight()).sum()
+    }
+
+    /// The unconfirmed ancestors of a transaction that spend only confirmed coins.
+    pub(crate) fn roots(&self, tx: &Transaction) -> Vec<Txid> {
+        let is_root = |txid: &Txid| parents(&self.transactions[txid]).all(|parent| self.get(parent).is_none());
+        self.with_ancestors(parents(tx)).into_iter().filter(is_root).collect()
+    }
+
+    fn cluster(&self, txids: impl IntoIterator<Item = Txid>) -> BTreeSet<Txid> {
         let children = |txid| self.wallet.tx_graph().tx_spends(txid).flat_map(|(_, spenders)| spenders).copied();
-        self.reach(txids, |txid, tx| parents(tx).chain(children(txid)).collect()).len()
+        self.reach(txids, |txid, tx| parents(tx).chain(children(txid)).collect())
     }
 
     /// Those of `parents` and of their ancestors that pay less than `rate`. A fee that others paid counts as zero.

@@ -92,17 +92,48 @@ fn a_division_that_is_being_signed_is_worth_waiting_for() {
 }
 
 #[test]
-fn a_chain_of_change_is_long_when_only_a_child_for_its_fee_still_fits() {
+fn the_coin_of_a_claim_is_worth_waiting_for() {
+    let (wallet, coins) = funded(&[LARGE]);
+    assert!(wallet.reserve_for(lightning::chain::ClaimId([1; 32]), &[OutPoint::null()].into(), &coins));
+    assert!(wallet.awaits_enough(&send(&wallet, 50_000, COIN).unwrap_err()));
+    assert!(!wallet.awaits_enough(&send(&wallet, LARGE, COIN).unwrap_err()));
+}
+
+#[test]
+fn a_chain_has_roots_only_if_all_its_transactions_pay_the_floor() {
+    let (wallet, _) = funded(&[LARGE]);
+    let [first, second, cheap, last] = [9, 9, 2, 9].map(|sat_per_vb| {
+        let spend = Spend { feerate: rate(sat_per_vb), ..spend(amount(1000), &[], 0) };
+        sent(&wallet, &wallet.build_spend(&spend).unwrap())
+    });
+    let roots = Some(vec![first.compute_txid()]);
+    assert_eq!(wallet.chain_roots(&last, rate(1)), roots);
+    assert_eq!([first, second, cheap, last].map(|tx| wallet.chain_roots(&tx, rate(5))), [None, roots, None, None]);
+}
+
+#[test]
+fn two_large_batches_overfill_a_cluster() {
+    let (wallet, _) = funded(&[LARGE]);
+    let payouts = vec![TxOut { script_pubkey: stranger(), value: Amount::from_sat(1000) }; 2000];
+    for overfills in [false, true] {
+        let psbt = wallet.build_spend(&spend(Pays::Several(payouts.clone()), &[], 0)).unwrap();
+        assert_eq!(wallet.overfills_cluster(&psbt.unsigned_tx, 25), overfills);
+        sent(&wallet, &psbt);
+    }
+}
+
+#[test]
+fn a_chain_of_change_overfills_a_cluster_until_it_confirms() {
     let (wallet, _) = funded(&[LARGE]);
     let next = || wallet.build_spend(&spend(amount(1000), &[], 0)).unwrap();
     let mut chain = Vec::new();
-    for length in 0..25 {
+    for length in 0..=25 {
         let psbt = next();
-        assert_eq!(wallet.extends_long_chain(&psbt.unsigned_tx), length == 24);
+        assert_eq!(wallet.overfills_cluster(&psbt.unsigned_tx, 25), length == 25);
         chain.push(sent(&wallet, &psbt));
     }
     mine(&wallet, chain);
-    assert!(!wallet.extends_long_chain(&next().unsigned_tx));
+    assert!(!wallet.overfills_cluster(&next().unsigned_tx, 25));
 }
 
 #[test]
