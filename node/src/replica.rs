@@ -214,6 +214,7 @@ impl Replica {
             self.aside.spawn(signers),
             self.aside.spawn(self.clone().watch_chain()),
             self.aside.spawn(self.clone().keep_examining()),
+            self.aside.spawn(self.clone().keep_rehearsing_scans()),
         ];
         let _stop = watching.map(|task| AbortOnDrop(task.abort_handle()));
         // Check this before migrating, because a migration cannot be undone, and not during a takeover, which must be

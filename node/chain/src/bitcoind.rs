@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 use crate::{
-    fleet::{self, Audit, Fleet, Sent},
+    fleet::{self, Audit, Fleet, SCAN, Sent},
     position::Position,
     view::{Info, Status, View},
 };
@@ -41,8 +41,6 @@ pub struct Unspent {
 
 /// How long [`Bitcoind::ask_all`] waits for a first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(3);
-/// A scan reads the whole set of unspent outputs, which takes minutes on the main network.
-const SCAN: Duration = Duration::from_secs(30 * 60);
 
 impl Bitcoind {
     /// Starts to check each bitcoind. All connections run on `runtime`. It follows the chain after [`Self::resume`].
@@ -74,6 +72,11 @@ impl Bitcoind {
 
     pub async fn audit(&self) -> Vec<Audit> {
         self.fleet.audit().await
+    }
+
+    /// Tests whether the proxies wait for a scan of the UTXO set, which takes minutes. Later audits have the result.
+    pub async fn rehearse_scans(&self) {
+        self.fleet.rehearse_scans().await;
     }
 
     /// Fails unless the node could follow the chain from its position, now or after a fresh check.

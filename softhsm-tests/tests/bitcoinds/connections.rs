@@ -7,7 +7,8 @@ use std::{
 };
 
 use holdfast_chain::{BitcoindAuth, Endpoint, Position, explain};
-use holdfast_softhsm_tests::tls::self_signed;
+use holdfast_local::Probe;
+use holdfast_softhsm_tests::{PROMPT, tls::self_signed};
 use ldk_node::lightning::chain::BestBlock;
 use lightning_block_sync::{BlockSource, gossip::UtxoSource};
 
@@ -15,6 +16,25 @@ use crate::bitcoinds::{
     network::{Network, direct, endpoint, prune, start_client},
     proxy::{Answer, Proxy},
 };
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_through_a_proxy_is_rehearsed_until_it_succeeds() {
+    let network = Network::start(0).await;
+    let real = network.bitcoind();
+    let ca = network.folder().join("ca.pem");
+    let proxy = Proxy::start(real, Some(self_signed(&ca).unwrap())).await;
+    let https = Endpoint { ca_file: Some(ca), ..endpoint(real, format!("https://{}", proxy.address)) };
+    let client = network.client(&[https]).await;
+    // The last round makes no scan, because that would keep a watchtower from its own.
+    for (gives_up, is_reported) in [(true, true), (false, false), (true, false)] {
+        // In regtest, a scan is too quick for any timeout.
+        proxy.answer(move |method, _| (gives_up && method == "scantxoutset").then_some(Answer::Status(504)));
+        client.rehearse_scans().await;
+        let audit = async || Ok(client.audit().await.pop().map_or(Probe::Waiting("no answer".into()), Probe::Ready));
+        let failure = network.wait_for("an audit", PROMPT, audit).await.unwrap().scan_failure;
+        assert_eq!(failure.as_ref().map(|why| why.contains("HTTP 504")), is_reported.then_some(true), "{failure:?}");
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bitcoind_that_refuses_us_says_why_and_needs_no_restart_afterwards() {

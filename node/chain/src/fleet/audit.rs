@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use holdfast_bitcoind::{Failure, Method, Rpc};
+use holdfast_bitcoind::{Failure, Method};
 use serde_json::Value;
 use tokio::time::{self, timeout_at};
 
@@ -12,8 +12,6 @@ use super::{Fleet, Member};
 const PATIENCE: Duration = Duration::from_secs(3);
 /// JSON-RPC's code for an internal error.
 const INTERNAL: i64 = -32603;
-/// The length of the largest block in hex.
-const LARGEST_BLOCK: usize = 8_000_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Audit {
@@ -25,6 +23,8 @@ pub struct Audit {
     pub has_no_estimator: bool,
     /// Why a request with the size of a full block fails, although small ones succeed.
     pub large_request_failure: Option<String>,
+    /// Why the last rehearsal of a scan of the UTXO set was cut off.
+    pub scan_failure: Option<String>,
 }
 
 impl Fleet {
@@ -35,8 +35,8 @@ impl Fleet {
         let audits = self.members(&sources).into_iter().map(|member| async move {
             let audit = timeout_at(deadline, audit(member.clone())).await.ok()?;
             // A slow link must not hide the other findings.
-            let large_request_failure = timeout_at(deadline, send_large_request(&member.rpc)).await.ok().flatten();
-            Some(Audit { large_request_failure, ..audit })
+            let large_request_failure = timeout_at(deadline, member.large_request_failure()).await.ok().flatten();
+            Some(Audit { large_request_failure, scan_failure: member.scan_failure(), ..audit })
         });
         join_all(audits).await.into_iter().flatten().collect()
     }
@@ -61,13 +61,6 @@ async fn audit(Member { name, rpc, .. }: Member) -> Audit {
         forbidden,
         is_before_30,
         has_no_estimator: matches!(estimate, Err(Failure::Refused { code: INTERNAL, .. })),
-        large_request_failure: None,
+        ..Audit::default()
     }
-}
-
-/// Returns why the request has not reached bitcoind. If it does, bitcoind refuses it because it is no block.
-async fn send_large_request(rpc: &Rpc) -> Option<String> {
-    let answer = rpc.call::<Value>(Method::SubmitBlock, &["x".repeat(LARGEST_BLOCK).into()]).await;
-    let Err(Failure::Away(why) | Failure::Lie(why)) = answer else { return None };
-    rpc.call::<Value>(Method::GetBlockchainInfo, &[]).await.is_ok().then_some(why)
 }

@@ -78,7 +78,9 @@ impl Table {
             let name = address.map_or_else(|| self.name.clone(), |at| format!("{} at {}", self.name, at.ip()));
             let rpc = Rpc::new(&self.endpoint, *address, self.tls.clone(), self.runtime.clone());
             let (outbox, jobs) = mpsc::channel(BACKLOG);
-            let member = Member { id: (index, *address), name: name.clone(), rpc, outbox };
+            let is_tls = self.endpoint.url.is_tls();
+            let member =
+                Member { id: (index, *address), name: name.clone(), rpc, outbox, is_tls, rehearsed: Arc::default() };
             members().insert(member.id, member.clone());
             fleet.view().reports.insert(member.id, Report::new(name));
             let fleet = fleet.clone();

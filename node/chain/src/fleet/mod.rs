@@ -4,11 +4,12 @@
 //! - [`watch`] checks each bitcoind twice a second, and has the others check its new blocks.
 //! - [`fetch`] gets headers and blocks from any of them, and verifies them.
 //! - [`send`] gives transactions to all of them.
-//! - [`audit`] checks their rights and versions.
+//! - [`audit`] checks their rights and versions, and [`proxy`] the limits of a proxy before them.
 
 mod audit;
 mod fetch;
 mod members;
+mod proxy;
 mod send;
 mod watch;
 
@@ -29,6 +30,7 @@ use tokio::{
 
 pub use audit::Audit;
 pub use members::start;
+pub use proxy::SCAN;
 pub use send::Sent;
 pub use watch::MOST_UNCHECKED_LAG;
 
@@ -55,6 +57,9 @@ pub struct Member {
     pub name: String,
     pub rpc: Rpc,
     outbox: mpsc::Sender<send::Job>,
+    /// bitcoind itself has no TLS, so this means that a proxy is in front of it.
+    is_tls: bool,
+    rehearsed: Arc<Mutex<proxy::Rehearsed>>,
 }
 
 impl Fleet {

@@ -43,6 +43,10 @@ pub(super) fn judge_audit(audit: &Audit) -> impl Iterator<Item = Finding> {
             .large_request_failure
             .as_ref()
             .map(|why| PROXY.found(&subject, format!("a full block does not reach it: {why}"))),
+        audit
+            .scan_failure
+            .as_ref()
+            .map(|why| TIMEOUT.found(&subject, format!("a search of its UTXO set fails: {why}"))),
         audit.has_no_estimator.then(|| FEES.found(&subject, "it does not estimate fees")),
         audit.is_before_30.then(|| OLD.found(&subject, "it is older than Bitcoin Core 30")),
     ];
@@ -60,6 +64,12 @@ const PROXY: Check = Check {
     severity: Risk,
     risk: "it cannot check the blocks of your other bitcoinds, so the node may follow the chain late",
     remedy: "let its proxy pass requests of 16 MB: docs/how-to/bitcoinds.md",
+};
+const TIMEOUT: Check = Check {
+    name: "bitcoind-timeout",
+    severity: Risk,
+    risk: "a rescue cannot find coins through it, and the node cannot verify public channels from pruned blocks",
+    remedy: "let its proxy wait 30 minutes for an answer: docs/how-to/bitcoinds.md",
 };
 const FEES: Check = Check {
     name: "bitcoind-fees",
@@ -114,6 +124,7 @@ mod tests {
         assert_eq!(found(Audit { is_before_30: true, ..Audit::default() }), "bitcoind-old");
         assert_eq!(found(Audit { has_no_estimator: true, ..Audit::default() }), "bitcoind-fees");
         assert_eq!(found(Audit { large_request_failure: Some("413".into()), ..Audit::default() }), "bitcoind-proxy");
+        assert_eq!(found(Audit { scan_failure: Some("504".into()), ..Audit::default() }), "bitcoind-timeout");
     }
 
     #[test]

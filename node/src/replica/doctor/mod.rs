@@ -53,6 +53,8 @@ const TLS_FILES: Check = Check {
 /// The first examination lets a takeover finish.
 const FIRST: Duration = Duration::from_secs(10);
 const EVERY: Duration = Duration::from_secs(60);
+/// The first scan waits too, because watchtowers that have started together with this replica need theirs first.
+const SCAN_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long the leader's own figures may take. The node does not answer while it waits for a signer.
 const PATIENCE: Duration = Duration::from_secs(3);
 
@@ -84,6 +86,14 @@ impl Replica {
         loop {
             self.examine().await;
             sleep(EVERY).await;
+        }
+    }
+
+    /// Runs on leaders and standbys until aborted.
+    pub(super) async fn keep_rehearsing_scans(self: Arc<Self>) {
+        loop {
+            sleep(SCAN_INTERVAL).await;
+            self.bitcoind.rehearse_scans().await;
         }
     }
 
