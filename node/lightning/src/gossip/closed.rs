@@ -9,17 +9,15 @@ use holdfast_proto::front::v1;
 use lightning_block_sync::{BlockData, BlockSource};
 use tokio::{task::block_in_place, time::sleep};
 
-use super::intake::Intake;
+use super::intake::{Intake, SPLICE_DELAY};
 
 const LOOK: Duration = Duration::from_secs(10);
 /// A new leader reconnects to its peers before it reads old blocks.
 const PEERS_FIRST: Duration = Duration::from_secs(3);
-/// We route through a closed channel for this many blocks, because a splice may continue it (BOLT 7).
-const DELAY: u32 = 72;
 /// How many blocks we read again after a reorganisation.
 const REREAD: u32 = 12;
 /// How many blocks a new leader reads again at least. Its graph was saved up to an hour ago.
-const CATCH_UP: u32 = 24 + DELAY;
+const CATCH_UP: u32 = 24 + SPLICE_DELAY;
 /// The same at most: two weeks. LDK forgets a channel that was closed earlier, because its policies are that old.
 const LONGEST_CATCH_UP: u32 = 2016;
 /// The length of a funding script.
@@ -48,7 +46,7 @@ pub async fn remove(bitcoind: Arc<Bitcoind>, intake: Arc<Intake>) {
                     for scripts in funding_scripts(&block).chunks(SCRIPTS) {
                         intake.close(v1::Spends { height: *next, scripts: scripts.to_vec() });
                     }
-                    intake.forget_closed(next.saturating_sub(DELAY));
+                    intake.forget_closed(*next);
                 });
                 last = Some((*next, hash));
                 *next += 1;
@@ -60,7 +58,7 @@ pub async fn remove(bitcoind: Arc<Bitcoind>, intake: Arc<Intake>) {
 
 /// Where a new leader begins. The stored graph was up to date when it got its `newest` channel.
 fn first_block(newest: Option<u32>, tip: u32) -> u32 {
-    let stored = newest.map_or(tip, |newest| newest.saturating_sub(DELAY));
+    let stored = newest.map_or(tip, |newest| newest.saturating_sub(SPLICE_DELAY));
     stored.clamp(tip.saturating_sub(LONGEST_CATCH_UP), tip.saturating_sub(CATCH_UP))
 }
 

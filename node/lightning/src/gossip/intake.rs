@@ -41,6 +41,8 @@ use crate::{clock::unix_now, ldk::Graph};
 
 /// How many messages are checked at a time. About a third of them wait for bitcoind.
 const AT_A_TIME: usize = 8;
+/// We route through a closed channel for this many blocks, because a splice may continue it (BOLT 7).
+pub(super) const SPLICE_DELAY: u32 = 72;
 /// How many accepted messages a front may fall behind.
 const BACKLOG: usize = 1 << 14;
 /// How long we retry gossip about our own channels. A peer sends its policy only once, and often before our own
@@ -136,8 +138,9 @@ impl Intake {
         let _ = self.changes.send(v1::GossipResponse { spends: Some(spends), ..Default::default() });
     }
 
-    /// Removes the channels that were closed at this height or before. Blocks.
-    pub fn forget_closed(&self, height: u32) {
+    /// Removes the channels that were closed too long before this tip. Blocks.
+    pub fn forget_closed(&self, tip: u32) {
+        let height = tip.saturating_sub(SPLICE_DELAY);
         let due: Vec<_> = lock(&self.closed).iter().filter(|(_, at)| **at <= height).map(|(id, _)| *id).collect();
         for id in due {
             self.exclusively(|| self.graph.channel_failed_permanent(id));
@@ -438,7 +441,7 @@ mod tests {
             intake.forget_closed(height);
             intake.graph.read_only().channel(7).is_some()
         };
-        assert_eq!([99, 100].map(is_kept), [true, false]);
+        assert_eq!([171, 172].map(is_kept), [true, false]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
