@@ -3,11 +3,12 @@
 use std::{
     collections::BTreeMap,
     sync::Arc,
-    time::{Instant, UNIX_EPOCH},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use bitcoin::constants::ChainHash;
 use holdfast_hub::{ChannelMessage, DialReason, Graph, Incoming};
+use holdfast_ops::token_bucket::{Bucket, Rate};
 use holdfast_rig::{LdkPeer, Rig, Seen, listen, soon, until};
 use holdfast_wire::{
     bolt8::Keypair,
@@ -143,6 +144,35 @@ async fn a_long_download_pings_at_most_eight_times_a_second_after_a_burst() {
         assert!(f64::from(earlier_pings) <= 120.0 + 8.0 * seconds, "{earlier_pings} pings in {seconds} s");
         peer.send(&msgs::Pong { byteslen: 0 }).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_graph_of_the_main_networks_size_stays_within_lnds_limit_on_pings() {
+    const CHANNELS: u64 = 50_000;
+    const OF_LND: Rate = Rate { at_once: 200, within: Duration::from_secs(20) };
+    let nodes = [Keypair::random(), Keypair::random()];
+    let graph: Vec<_> = (0..CHANNELS).flat_map(|id| Channel::new(id, nodes.clone()).gossip(now())).collect();
+    let rig = Rig::new(Keypair::random());
+    let leader = rig.leader(1);
+    graph.into_iter().for_each(|one| leader.node.publish(one));
+    let front = rig.front("one", &[&leader]).await;
+    let mut peer = rig.connect(&partner(&[&leader]), &front).await;
+    peer.ask_for_gossip().await.unwrap();
+
+    let mut allowed = Bucket::full(OF_LND, Instant::now());
+    let (mut pings, mut policies) = (0, 0);
+    while policies < 2 * CHANNELS {
+        match kind::of(&soon(peer.reader.read()).await.unwrap()) {
+            Some(kind::CHANNEL_UPDATE) => policies += 1,
+            Some(kind::PING) => {
+                pings += 1;
+                assert!(allowed.take(OF_LND, Instant::now()), "LND would hang up at ping {pings}");
+                peer.send(&msgs::Pong { byteslen: 0 }).await.unwrap();
+            }
+            _ => {}
+        }
+    }
+    assert!(pings > OF_LND.at_once, "{pings} pings do not test the limit");
 }
 
 #[tokio::test]
