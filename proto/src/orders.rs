@@ -17,6 +17,12 @@ use crate::{
     tls::Credentials,
 };
 
+/// The fee limit that clients order for a withdrawal at the node's own estimate: 500 vB at 300 sat/vB.
+///
+/// It does not depend on the estimate, because a replica could lie about that. Nor does it depend on the amount: small
+/// withdrawals cost as much as large ones, and would use up the daily limit on unordered fees for everybody.
+pub const USUAL_FEE_LIMIT_SAT: u64 = 150_000;
+
 /// The longest lifetime that signers accept.
 pub const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 

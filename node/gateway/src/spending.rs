@@ -179,13 +179,17 @@ impl Call {
             }
         };
         let mut total_sat = first_sat;
-        for more in &mut request.more_payouts {
-            let sat = amount("amount_sat", more.amount_sat)?;
-            total_sat = total_sat.saturating_add(sat);
-            self.sign_terms(with_id(terms::plain(payout(&more.address, sat)?)), &mut more.order).await?;
+        for more in &request.more_payouts {
+            total_sat = total_sat.saturating_add(amount("amount_sat", more.amount_sat)?);
         }
-        let first = self.first_order(&request, from, first_sat, total_sat)?;
-        self.sign_terms(with_id(first), &mut request.order).await?;
+        let orders = self.payout_orders(&request, from, first_sat, total_sat)?;
+        let mut fields = vec![&mut request.order];
+        for more in &mut request.more_payouts {
+            fields.push(&mut more.order);
+        }
+        for (order, field) in orders.into_iter().zip(fields) {
+            self.sign_terms(with_id(order), field).await?;
+        }
         if self.token.is_limited() && request.max_fee_sat.is_none() {
             request.max_fee_sat = Some(self.fee_limit_sat(&request, first_sat, total_sat).await?);
         }
@@ -193,28 +197,34 @@ impl Call {
         self.submit(Spend::SendCoins(request), most_sat.saturating_mul(1000)).await?.withdrawal.ok_or_else(no_outcome)
     }
 
-    /// The first payee's order includes the fee, so that a busy day does not use up the signers' daily limit on fees. A
-    /// hijacked replica can burn that much, so it stays within the token's limits.
-    fn first_order(
+    /// Returns an order for each payee. They include the fee, so that a busy day does not use up the signers' daily limit on
+    /// fees. A hijacked replica can burn that much, so it stays within the token's limits.
+    fn payout_orders(
         &self,
         request: &v1::SendCoinsRequest,
         from: RateFrom,
         first_sat: u64,
         total_sat: u64,
-    ) -> Result<terms::Order, Status> {
-        let what = payout(&request.address, first_sat)?;
-        let further = request.more_payouts.len();
-        let limit_sat = match request.max_fee_sat {
-            Some(sat) => Some(amount("max_fee_sat", sat)?),
-            None if from == RateFrom::Replica => Some(terms::estimated_fee_limit_sat(total_sat, further)),
-            None if request.fee_rate_sat_per_vb.is_some() => None,
-            None => Some(terms::default_fee_limit_sat(first_sat, total_sat, further)),
+    ) -> Result<Vec<terms::Order>, Status> {
+        let rate = from.ordered(request.fee_rate_sat_per_vb);
+        let (limit_sat, further_sat) = match request.max_fee_sat {
+            Some(sat) => (Some(amount("max_fee_sat", sat)?), None),
+            None if rate.is_some() => (None, None),
+            None => (Some(terms::USUAL_FEE_LIMIT_SAT), Some(terms::FURTHER_FEE_LIMIT_SAT)),
         };
-        let mut order = terms::withdrawal(what, further, from.ordered(request.fee_rate_sat_per_vb), limit_sat);
-        for limit_msat in self.token.payment_limit_msat.into_iter().chain(self.token.daily_limit_msat) {
-            order.onchain_fee_sat = order.onchain_fee_sat.min((limit_msat / 1000).saturating_sub(total_sat));
+        let first = payout(&request.address, first_sat)?;
+        let mut orders = vec![terms::withdrawal(first, request.more_payouts.len(), rate, limit_sat)];
+        for more in &request.more_payouts {
+            let what = payout(&more.address, amount("amount_sat", more.amount_sat)?)?;
+            orders.push(terms::withdrawal(what, 0, None, further_sat));
         }
-        Ok(order)
+        let limit_msat = self.token.payment_limit_msat.into_iter().chain(self.token.daily_limit_msat).min();
+        let mut room_sat = limit_msat.map_or(u64::MAX, |msat| (msat / 1000).saturating_sub(total_sat));
+        for order in &mut orders {
+            order.onchain_fee_sat = order.onchain_fee_sat.min(room_sat);
+            room_sat -= order.onchain_fee_sat;
+        }
+        Ok(orders)
     }
 
     /// Twice the quote, as far as the token's limit has room: the wallet may choose other coins.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bitcoin::hashes::{Hash, sha256};
-pub use holdfast_proto::signer::v1::Order;
 use holdfast_proto::{Message, node::v1::ConsolidateCoinsRequest, orders};
+pub use holdfast_proto::{orders::USUAL_FEE_LIMIT_SAT, signer::v1::Order};
 
 use crate::{Credentials, Error, What, push};
 
@@ -18,10 +18,8 @@ const FRAME_VB: f64 = 44.0;
 /// The API's default for `max_coins`.
 const CONSOLIDATED_COINS: i32 = 500;
 
-/// For the fixed size, this is enough to send one coin at the highest rate that signers accept by default.
-const SPIKE_SAT_PER_VB: f64 = 300.0;
-/// If smaller withdrawals ordered a spike's fee, a hijacked replica could burn one for each bit of dust.
-const LEAST_SPIKE_WITHDRAWAL_SAT: u64 = 100_000;
+/// What each further payee's order adds to [`USUAL_FEE_LIMIT_SAT`]: an output at 300 sat/vB.
+pub const FURTHER_FEE_LIMIT_SAT: u64 = 12_900;
 
 /// Like [`crate::sign`], for the orders of this module.
 pub fn sign(operator: &Credentials, node_id: &[u8], lifetime: Duration, terms: Order) -> Result<Vec<u8>, Error> {
@@ -68,22 +66,6 @@ pub fn consolidation(request: &ConsolidateCoinsRequest) -> Option<Order> {
 /// The order for a withdrawal's first payee, with the fee limit or else the fee rate that you have chosen.
 pub fn withdrawal(payout: What, further_payees: usize, sat_per_vb: Option<f64>, max_fee_sat: Option<u64>) -> Order {
     with_fee(payout, max_fee_sat.unwrap_or_else(|| fee_sat(sat_per_vb, further_payees)))
-}
-
-/// The fee limit for a [`withdrawal`] of `total_sat` that says nothing about its fee. It stays within the first payee's
-/// amount, so that it needs no further approver.
-pub fn default_fee_limit_sat(first_sat: u64, total_sat: u64, further_payees: usize) -> u64 {
-    estimated_fee_limit_sat(total_sat, further_payees).min(first_sat)
-}
-
-/// The fee limit for a [`withdrawal`] of `sat` at a rate that the node estimates. Without one, a few dozen withdrawals in a
-/// fee spike would use up the signers' daily limit on fees.
-///
-/// It does not depend on the estimate, because a replica could lie about that, and a repeated request must have the same
-/// order to find its approval.
-pub fn estimated_fee_limit_sat(sat: u64, further_payees: usize) -> u64 {
-    let most_sat = if sat < LEAST_SPIKE_WITHDRAWAL_SAT { sat / 20 } else { sat };
-    fee_sat(Some(SPIKE_SAT_PER_VB), further_payees).min(most_sat)
 }
 
 /// An order to sign a message with the node key.

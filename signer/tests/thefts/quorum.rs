@@ -226,7 +226,7 @@ fn he_splits_an_amount_or_hides_it_in_other_terms() {
     let mut it = Treasury::new(0);
     let offer = lightning::offers::offer::OfferBuilder::new(it.world.keys.wallet().first_key().0).build().unwrap();
     let offer = v1::OfferPayment { offer: offer.as_ref().to_vec(), amount_msat: 1, max_fee_msat: Some(BTC) };
-    let fee = v1::Order { onchain_fee_sat: 20_000, ..payout(1) };
+    let fee = v1::Order { onchain_fee_sat: terms::USUAL_FEE_LIMIT_SAT + 1, ..payout(1) };
     for terms in
         [payout(20_001), fee, terms::open(BTC, 0, None), terms::open(1, BTC, None), terms::plain(What::Offer(offer))]
     {

@@ -248,7 +248,7 @@ fn a_default_fee_limit_needs_no_further_approver_and_stays_within_its_tier() {
     let mut it = Treasury::new(0);
     assert!(it.configure(|rules| rules.onchain_daily_fee_sat = 0));
     let show = |it: &Treasury, key, sat| {
-        let order = v1::Order { onchain_fee_sat: sat, ..payout(sat) };
+        let order = v1::Order { onchain_fee_sat: terms::USUAL_FEE_LIMIT_SAT, ..payout(sat) };
         it.show(&it.order("gateway", terms::once(key, order))).unwrap();
     };
     let send = |it: &Treasury, sat, fee_sat| {

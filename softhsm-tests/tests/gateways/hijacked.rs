@@ -79,9 +79,9 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
     for (rest, amount, (field, value), fee_sat) in [
         (&rest, 3000, ("sat_per_vbyte", 2), 1000),
         (&rest, 3000, ("sat_per_vbyte", 300), 2000),
-        (&rest, 3000, ("target_conf", 0), 150),
+        (&rest, 3000, ("target_conf", 0), 2000),
         (&wealthy, 200_000, ("target_conf", 0), 150_000),
-        (&wealthy, 99_000, ("target_conf", 6), 4_950),
+        (&wealthy, 1_000, ("target_conf", 6), 150_000),
         (&wealthy, 200_000, ("target_conf", 6), 150_000),
         (&wealthy, 500_000, ("target_conf", 6), 100_000),
     ] {

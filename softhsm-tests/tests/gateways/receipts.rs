@@ -199,7 +199,7 @@ async fn it_names_no_payee_and_no_fee(scene: &Scene, rest: &Rest, liar: &Liar, p
     }
     liar.says("quote_fee", &v1::QuoteFeeResponse { fee_rate_sat_per_vb: 1e6, fee_sat: 0 });
     liar.says("submit", &v1::SubmitResponse { withdrawal: Some(Default::default()), ..Default::default() });
-    for (field, fee_sat) in [("target_conf", 3000 / 20), ("sat_per_vbyte", 3000)] {
+    for (field, fee_sat) in [("target_conf", 150_000), ("sat_per_vbyte", 3000)] {
         rest.ok("POST /v1/transactions", json!({ "addr": address, "amount": 3000, field: 6 })).await?;
         let asked = liar.0.lock().unwrap().asked.take_all();
         let (_, request) = asked.iter().find(|(call, _)| *call == "submit").context("no withdrawal")?;

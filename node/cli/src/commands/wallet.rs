@@ -386,9 +386,12 @@ async fn send(
     how: How,
 ) -> Result<Output, Failure> {
     let key = how.once.key()?;
+    let is_estimated = how.fee_rate.is_none() && how.max_fee.is_none();
     for payout in &mut more_payouts {
         let what = orders::payout(&payout.address, payout.amount_sat.unsigned_abs());
-        payout.order = orders::sign(cluster, what, &key, LIFETIME).await?;
+        let order =
+            what.map(|what| terms::withdrawal(what, 0, None, is_estimated.then_some(terms::FURTHER_FEE_LIMIT_SAT)));
+        payout.order = orders::sign_terms(cluster, order.map(|it| terms::once(&key.to_string(), it)), LIFETIME).await?;
     }
     let (amount_sat, most_sat) = match sum {
         Sum::Sat(sat) => (Some(sat), sat),
@@ -396,10 +399,7 @@ async fn send(
     };
     let (rate, max_fee_sat) = (how.fee_rate.map(|rate| rate.0), how.max_fee.map(|fee| fee.msat.unsigned_abs() / 1000));
     let first = orders::payout(&address, most_sat.unsigned_abs());
-    let total_sat = more_payouts.iter().map(|payout| payout.amount_sat).fold(most_sat, i64::saturating_add);
-    let default_sat =
-        terms::default_fee_limit_sat(most_sat.unsigned_abs(), total_sat.unsigned_abs(), more_payouts.len());
-    let limit_sat = max_fee_sat.or(rate.is_none().then_some(default_sat));
+    let limit_sat = if is_estimated { Some(terms::USUAL_FEE_LIMIT_SAT) } else { max_fee_sat };
     let first = first.map(|payout| terms::withdrawal(payout, more_payouts.len(), rate, limit_sat));
     let order = orders::sign_terms(cluster, first.map(|it| terms::once(&key.to_string(), it)), LIFETIME).await?;
     let request = v1::SendCoinsRequest {

@@ -20,7 +20,7 @@ async fn opens_chosen_fees_and_messages_come_with_orders() {
     let allowed =
         [open.order, close.order, bump.order].map(|it| terms(&it)).map(|it| (it.funding_sat, it.onchain_fee_sat));
     assert_eq!(allowed, [(900_000, 1000), (0, 1500), (0, 10_000)]);
-    for (flags, fee_sat) in [("", 250), ("--fee-rate 4", 2000), ("--fee-rate 4 --max-fee 700sat", 700)] {
+    for (flags, fee_sat) in [("", 150_000), ("--fee-rate 4", 2000), ("--fee-rate 4 --max-fee 700sat", 700)] {
         let send: v1::SendCoinsRequest = asks(&format!("wallet send {ADDRESS} 5000sat {flags}"), "send_coins").await;
         assert_eq!(terms(&send.order).onchain_fee_sat, fee_sat);
     }

@@ -246,16 +246,13 @@ impl SignerCore {
             }
         };
         let mut items = vec![first];
-        // Only a node with a bound needs orders for channels and fees.
-        if self.rules.max_daily_loss_sat.is_some() {
-            let fee_msat = order.onchain_fee_sat.saturating_mul(1000);
-            if order.funding_sat > 0 {
-                items.push(Item { fee_msat, ..item(life::Payee::Channel, order.funding_sat.saturating_mul(1000)) });
-            } else if matches!(items[0].payee, life::Payee::Address(_)) {
-                items[0].fee_msat = fee_msat;
-            } else if fee_msat > 0 {
-                items.push(Item { fee_msat, ..item(life::Payee::Miners, 0) });
-            }
+        let fee_msat = order.onchain_fee_sat.saturating_mul(1000);
+        if order.funding_sat > 0 {
+            items.push(Item { fee_msat, ..item(life::Payee::Channel, order.funding_sat.saturating_mul(1000)) });
+        } else if matches!(items[0].payee, life::Payee::Address(_)) {
+            items[0].fee_msat = fee_msat;
+        } else if fee_msat > 0 {
+            items.push(Item { fee_msat, ..item(life::Payee::Miners, 0) });
         }
         Ok((name, items))
     }

@@ -126,7 +126,11 @@ impl Request {
     fn of(orders: &[(v1::Order, v1::WaitingOrder)], policy: &v1::Policy, network: Network) -> Self {
         let states = || orders.iter().map(|(_, waiting)| waiting);
         let digests: Vec<_> = states().map(|it| digest(&it.order)).collect();
-        let items: Vec<_> = orders.iter().flat_map(|(order, it)| items(order, it.order.len(), network)).collect();
+        let items = orders.iter().flat_map(|(order, it)| items(order, it.order.len(), network));
+        // Each payee of a batch orders a share of its one fee.
+        let (fees, mut items): (Vec<_>, Vec<_>) = items.partition(|item| item.kind == "fee");
+        let amount_sat = fees.iter().filter_map(|fee| fee.amount_sat).reduce(u64::saturating_add);
+        items.extend(fees.into_iter().next().map(|fee| Item { amount_sat, ..fee }));
         let mut approved_by = distinct(states().flat_map(|it| it.approved_by.clone()));
         approved_by.retain(|name| states().all(|it| it.approved_by.contains(name)));
         let time = |s: u64| timestamp(s.min(1 << 36) * 1000).to_string();

@@ -1,6 +1,6 @@
 //! Lets a signed order begin a life, or renew one that has not paid.
 
-use holdfast_proto::identity::Identity;
+use holdfast_proto::{identity::Identity, orders::USUAL_FEE_LIMIT_SAT};
 
 use super::{Life, REMEMBERED_MS, Terms, edit_list, former, listed};
 use crate::{
@@ -222,9 +222,9 @@ impl SignedOrder {
 }
 
 impl Item {
-    /// Clients add a fee limit of up to its amount to each withdrawal. That asks no further approver, and shrinks to fit the tier.
+    /// Clients add a fee limit to each withdrawal. That asks no further approver, and shrinks to fit the tier.
     fn has_usual_fee(&self) -> bool {
-        matches!(self.payee, Payee::Address(_)) && self.fee_msat <= self.msat
+        matches!(self.payee, Payee::Address(_)) && self.fee_msat <= self.msat.max(USUAL_FEE_LIMIT_SAT * 1000)
     }
 
     fn cost_msat(&self) -> u64 {
