@@ -49,6 +49,9 @@ pub struct ChannelState {
     pub risk: Risk,
     #[serde(deserialize_with = "or_default")]
     pub closing: Closing,
+    /// The part of our push that an order has yet to pay for, when we fund the channel.
+    #[serde(deserialize_with = "or_default")]
+    pub unpaid_push_msat: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

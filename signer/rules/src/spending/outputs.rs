@@ -6,7 +6,7 @@ use bitcoin::{Address, Network, OutPoint, Script, Transaction, TxOut, Txid};
 use super::{
     books::Books,
     budget::{REPLACEABLE_MS, check_allowance, note, noted_msat, take_allowance, use_pass},
-    life::{former, onchain},
+    life::{self, former, onchain},
 };
 use crate::{
     Refusal, Rule, RulesConfig,
@@ -73,8 +73,21 @@ pub fn fund_channel(
         books.set_spending(today);
     }
     note(books, funded, pass.msat, REPLACEABLE_MS);
+    pay_push(books, transaction, keys_id)?;
     let ordered_msat = onchain::fund(books, transaction, sat);
     bound::fund(books, keys_id, pass.msat - ordered_msat)
+}
+
+/// Charges the push that has waited for this funding to its order, and any shortfall to the daily allowance.
+fn pay_push(books: &mut dyn Books, funding: &Transaction, keys_id: &[u8; 32]) -> Result<(), Refusal> {
+    let mut channel = books.channel(keys_id).clone();
+    let msat = std::mem::take(&mut channel.unpaid_push_msat);
+    books.set_channel(*keys_id, channel);
+    let unordered_msat = msat - life::push(books, Some(funding), msat);
+    check_allowance(books, unordered_msat).or_else(|shortfall| {
+        Pass { purpose: Purpose::push(), msat }.refuse(Rule::Balance, format!("the push {shortfall}"))
+    })?;
+    take_allowance(books, unordered_msat)
 }
 
 /// Charges a payment to an operator's order, and any shortfall to the daily allowance.

@@ -18,6 +18,7 @@ pub mod outcome;
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use bitcoin::Transaction;
 use serde::{Deserialize, Serialize};
 
 use self::onchain::Tie;
@@ -35,7 +36,7 @@ use super::{
 };
 use crate::{
     archive::catalog::{self, Key},
-    channel::Digest,
+    channel::{ChannelState, Digest},
     orders::Purpose,
 };
 
@@ -272,15 +273,36 @@ pub fn ordered_msat(books: &dyn Books, payee: &Purpose) -> u64 {
     unused.map(|life| life.room_msat(books)).fold(former::pooled_msat(books, payee), u64::saturating_add)
 }
 
-/// Lets orders pay for up to this much of a new channel's push, and returns how much.
-pub fn push(books: &mut dyn Books, msat: u64) -> u64 {
+/// Returns how much orders cover of the push in a channel's first commitment.
+///
+/// The open can still fail, and nothing of ours is in the channel yet. So if its funding is ordered too, it pays only then.
+pub fn begin_push(books: &mut dyn Books, channel: &mut ChannelState, msat: u64) -> u64 {
+    let parameters = channel.parameters();
+    if parameters.is_outbound_from_holder
+        && listed(books, &Purpose::open(parameters.channel_value_sat)).next().is_some()
+    {
+        channel.unpaid_push_msat = msat.min(ordered_msat(books, &Purpose::push()));
+        return channel.unpaid_push_msat;
+    }
+    push(books, None, msat)
+}
+
+/// Lets orders pay for up to this much of a push, and returns how much. It returns to them if `funding` is replaced.
+pub(super) fn push(books: &mut dyn Books, funding: Option<&Transaction>, msat: u64) -> u64 {
+    let gives = |books: &dyn Books, life: &Life| if life.is_in_use() { 0 } else { life.room_msat(books) };
     let mut rest_msat = msat;
-    for mut life in choose(books, &Purpose::push(), msat, |books, life| life.room_msat(books)) {
+    for mut life in choose(books, &Purpose::push(), msat, gives) {
         let part_msat = rest_msat.min(life.room_msat(books));
         if part_msat > 0 {
             life.grant(books, part_msat);
-            life.spend(part_msat);
-            life.void(books);
+            if let Some(funding) = funding
+                && let Some(first) = funding.input.first()
+            {
+                life.tie_to(books, first.previous_output, funding.compute_txid());
+            } else {
+                life.spend(part_msat);
+                life.void(books);
+            }
             rest_msat -= part_msat;
         }
     }

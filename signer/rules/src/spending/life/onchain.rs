@@ -46,7 +46,7 @@ impl Life {
         self.tie.as_ref().is_some_and(|tie| transaction.input.iter().any(|input| input.previous_output == tie.coin()))
     }
 
-    fn tie_to(mut self, books: &mut dyn Books, coin: OutPoint, txid: Txid) {
+    pub(super) fn tie_to(mut self, books: &mut dyn Books, coin: OutPoint, txid: Txid) {
         self.tie.get_or_insert_with(|| {
             Box::new(Tie { txid: Bytes(coin.txid.to_byte_array()), vout: coin.vout, spend: None })
         });
@@ -129,8 +129,11 @@ pub fn follow_chain(books: &mut dyn Books, progress: &Progress<'_>) {
         let Some(tie) = &mut life.tie else { continue };
         tie.spend.take_if(|spend| progress.replaces(spend.height));
         if let Some((height, txid, transaction)) = progress.spender(&tie.coin()) {
-            let msat =
-                paid.entry(txid).or_insert_with(|| paid_msat(transaction)).get(&life.payee).copied().unwrap_or(0);
+            let msat = if life.payee == Purpose::push() && life.proof == Some(Bytes(txid.to_byte_array())) {
+                life.granted_msat
+            } else {
+                paid.entry(txid).or_insert_with(|| paid_msat(transaction)).get(&life.payee).copied().unwrap_or(0)
+            };
             tie.spend = Some(Spend { height, txid: Bytes(txid.to_byte_array()), msat });
         }
         if let Some(spend) = tie.spend.filter(|spend| spend.height + FINAL <= books.chain().height + 1) {
