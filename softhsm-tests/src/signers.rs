@@ -122,7 +122,7 @@ impl Asker {
     /// Presents an operator's order, and asks the signer to approve a payment.
     pub async fn approve(&self, signer: &Signer, order: SignedOrder, what: What) -> Result<(), Error> {
         let request =
-            request(ApproveRequest { term: self.term, order: Some(order), what: Some(what), invoice: vec![] });
+            request(ApproveRequest { term: self.term, order: Some(order), what: Some(what), ..Default::default() });
         self.client(signer).await?.approve(request).await?;
         Ok(())
     }

@@ -53,7 +53,7 @@ impl Thief {
     }
 
     fn approve(&self, order: Option<&v1::SignedOrder>, what: Option<What>) -> Result<(), Error> {
-        let request = v1::ApproveRequest { term: 1, order: order.cloned(), what, invoice: vec![] };
+        let request = v1::ApproveRequest { term: 1, order: order.cloned(), what, ..Default::default() };
         self.ask(async |mut signer| signer.approve(request).await).map(drop)
     }
 

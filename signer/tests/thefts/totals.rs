@@ -254,3 +254,21 @@ fn an_order_beyond_the_cap_asks_no_approver_and_keeps_no_approval() {
     it.world.restart();
     stopped_by("quorum", it.show(&withdrawal));
 }
+
+#[test]
+fn the_spare_part_of_a_fee_limit_uses_no_cap_and_he_cannot_spend_it_beyond_the_cap() {
+    let (mut world, of) = capped();
+    for payment in 1..=5 {
+        world.order_payment(payment, BTC / 2).unwrap();
+        world.approve_part(payment, BTC / 2, BTC / 2 - 1_000, None).unwrap();
+    }
+    world.approve_part(1, BTC / 2, BTC / 2 - 2_000, None).unwrap();
+    world.order_offer(1_000).unwrap();
+    let invoice = PayeesInvoice { payment: 6, sat: 1_000, has_expired: false };
+    world.approve_part(6, 1_000 + FEE_LIMIT_SAT, FEE_LIMIT_SAT, Some(invoice)).unwrap();
+    world.approve_part(6, 1_000 + FEE_LIMIT_SAT, FEE_LIMIT_SAT - 1, None).unwrap();
+    assert_left(&mut world, BTC - 7_001);
+    pay(&mut world, of, 1, 2_000).unwrap();
+    stopped_by("payment-covered", world.approve(2, BTC / 2, None));
+    stopped_by("payment-covered", pay(&mut world, of, 2, 2_000));
+}

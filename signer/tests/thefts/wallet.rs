@@ -116,7 +116,7 @@ fn he_changes_the_recipient_or_the_amount_of_an_ordered_payment() {
     let node_id = thief.ask(async |mut signer| signer.get_node_info(v1::GetNodeInfoRequest {}).await).unwrap().node_id;
     let payout = v1::Payout { script_pubkey: stranger(1).into_bytes(), amount_sat: 100_000 };
     let order = orders::sign(&thief.operator, &node_id, Duration::from_secs(600), Ordered::Payout(payout)).unwrap();
-    let request = v1::ApproveRequest { term: 1, order: Some(order), what: None, invoice: vec![] };
+    let request = v1::ApproveRequest { term: 1, order: Some(order), what: None, ..Default::default() };
     thief.ask(async |mut signer| signer.approve(request).await).unwrap();
     stopped_by("onchain-outputs", thief.pay(1, stranger(2), 100_000));
     stopped_by("onchain-outputs", thief.pay(1, stranger(1), 110_000));

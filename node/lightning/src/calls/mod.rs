@@ -109,9 +109,19 @@ impl Calls {
     /// would leave that promise pending. `order` is the request's signed order, or empty. The signer is asked at once;
     /// the result says whether it agrees.
     pub fn approve(&self, order: &[u8], what: Option<What>) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.approve_part(order, what, 0)
+    }
+
+    /// Like [`Self::approve`], but a payment's order does not reserve `spare_msat` of it yet.
+    pub fn approve_part(
+        &self,
+        order: &[u8],
+        what: Option<What>,
+        spare_msat: u64,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let order = signed_order(order);
         let keys = self.keys.clone();
-        let asked = order.map(|order| spawn_blocking(move || keys.approve(order, what, vec![])));
+        let asked = order.map(|order| spawn_blocking(move || keys.approve_part(order, what, vec![], spare_msat)));
         async move { asked?.await.map_err(|error| Error::Internal(format!("asking the signer: {error}")))? }
     }
 

@@ -100,6 +100,11 @@ impl Gateways {
             tracing::error!(%error, "a reservation stays in a token's budget");
         }
     }
+
+    /// Changes the amount of an open reservation.
+    pub fn resize(&self, token: &str, reservation: &str, msat: u64) -> Result<(), Error> {
+        self.change_budget(token, |it| it.resize(reservation, msat))?
+    }
 }
 
 /// Whether the client will conclude from this error that its call pays nothing.

@@ -12,6 +12,9 @@ pub struct Budget {
     /// Days since 1970.
     day: u64,
     spent_msat: u64,
+    /// The daily limit that came with the last reservation.
+    #[serde(default)]
+    limit_msat: u64,
     /// These count in full until they are settled.
     reserved_msat: BTreeMap<String, u64>,
     /// Their idempotency keys.
@@ -33,13 +36,28 @@ impl Budget {
         if self.reserved_msat.contains_key(reservation) {
             return Ok(());
         }
+        self.must_fit(limit_msat, msat)?;
+        self.limit_msat = limit_msat;
+        self.reserved_msat.insert(reservation.to_owned(), msat);
+        self.keys.insert(reservation.to_owned(), key.to_owned());
+        Ok(())
+    }
+
+    /// Changes the amount of a reservation, unless a new day has dropped it.
+    pub fn resize(&mut self, reservation: &str, msat: u64) -> Result<(), Error> {
+        if let Some(held_msat) = self.reserved_msat.get(reservation) {
+            self.must_fit(self.limit_msat, msat.saturating_sub(*held_msat))?;
+            self.reserved_msat.insert(reservation.to_owned(), msat);
+        }
+        Ok(())
+    }
+
+    fn must_fit(&self, limit_msat: u64, msat: u64) -> Result<(), Error> {
         let left_msat = self.left_msat(limit_msat);
         if msat > left_msat {
             let why = format!("this may cost {msat}msat, and the token has {left_msat}msat left until midnight UTC");
             return Err(Error::refused("token-budget", why));
         }
-        self.reserved_msat.insert(reservation.to_owned(), msat);
-        self.keys.insert(reservation.to_owned(), key.to_owned());
         Ok(())
     }
 
@@ -63,6 +81,17 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reservation_frees_its_spare_part_and_grows_only_within_the_limit() {
+        let mut budget = Budget::default();
+        budget.reserve(0, 100, ("a", "key"), 90).unwrap();
+        budget.resize("a", 10).unwrap();
+        budget.reserve(0, 100, ("b", "key"), 60).unwrap();
+        assert!(budget.resize("a", 41).is_err());
+        budget.resize("a", 40).unwrap();
+        assert_eq!(budget.left_msat(100), 0);
+    }
 
     #[test]
     fn a_reservation_counts_once_and_only_what_was_spent_stays() {

@@ -65,6 +65,8 @@ pub struct Request {
     pub choice: Choice,
     /// The amount that the payee shall wait for.
     pub total_msat: u64,
+    /// LDK gets no route with a higher fee, because the signers have not set it aside.
+    pub granted_fee_msat: u64,
 }
 
 pub enum Choice {
@@ -152,7 +154,8 @@ impl PaymentRouter {
         })
     }
 
-    /// Runs a call of LDK that sends a payment. LDK gets a route if the step that this returns is to send.
+    /// Runs a call of LDK that sends a payment. LDK gets a route if the step that this returns is to send, and its
+    /// fee is granted.
     pub fn answer<R>(&self, request: Request, call: impl FnOnce() -> R) -> (R, Option<Step>) {
         REQUEST.set(Some(request));
         let result = call();
@@ -244,7 +247,7 @@ impl Router for PaymentRouter {
         hash: PaymentHash,
         _: PaymentId,
     ) -> Result<Route, &'static str> {
-        let Some(Request { id, choice, total_msat }) = REQUEST.take() else {
+        let Some(Request { id, choice, total_msat, granted_fee_msat }) = REQUEST.take() else {
             DECLINED.set(Some(params.clone()));
             return Err("the node makes its own attempts");
         };
@@ -258,6 +261,9 @@ impl Router for PaymentRouter {
         };
         ANSWER.set(Some(step.clone()));
         let Step::Send(mut paths) = step else { return Err("no route") };
+        if paths.iter().map(Path::fee_msat).sum::<u64>() > granted_fee_msat {
+            return Err("the route needs a larger grant");
+        }
         will_send(id, hash, &paths);
         let rest_msat = total_msat.saturating_sub(paths.iter().map(Path::final_value_msat).sum());
         paths.extend((rest_msat > 0).then(|| filler(*payer, rest_msat)));

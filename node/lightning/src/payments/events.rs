@@ -235,7 +235,10 @@ impl PaymentEvents {
         context: Option<&OffersContext>,
     ) {
         let max_fee_msat = self.offers.answered(&payment_id.0);
-        if let Err(error) = self.approve_invoice(invoice, max_fee_msat) {
+        // The spare part belongs to the record's fee limit.
+        let record = self.accepted.get(&payment_id.0).map(|entry| entry.record);
+        let spare_msat = record.filter(|it| Some(it.budget.max_fee_msat) == max_fee_msat).map_or(0, |it| it.spare_msat);
+        if let Err(error) = self.approve_invoice(invoice, max_fee_msat, spare_msat) {
             tracing::warn!(%payment_id, %error, "the signer refused to approve a BOLT 12 invoice");
             self.accepted.invoice_refused(locked, payment_id.0, &error);
             return self.manager.abandon_payment(payment_id);
@@ -258,13 +261,18 @@ impl PaymentEvents {
     }
 
     /// Asks the signer, because nobody knew the payment hash before. An order for the offer covers the invoice.
-    fn approve_invoice(&self, invoice: &Bolt12Invoice, max_fee_msat: Option<u64>) -> Result<(), Error> {
+    fn approve_invoice(
+        &self,
+        invoice: &Bolt12Invoice,
+        max_fee_msat: Option<u64>,
+        spare_msat: u64,
+    ) -> Result<(), Error> {
         let amount_msat = invoice.amount_msats();
         let payment = Payment {
             payment_hash: invoice.payment_hash().0.to_vec(),
             amount_msat: amount_msat + max_fee_msat.unwrap_or_else(|| default_max_fee_msat(amount_msat)),
         };
-        self.keys.approve(None, Some(What::Payment(payment)), invoice.encode())
+        self.keys.approve_part(None, Some(What::Payment(payment)), invoice.encode(), spare_msat)
     }
 
     /// A random name for something that has none in LDK. Each event is committed once, so the name need not be

@@ -63,6 +63,8 @@ pub enum Leaving {
     Payment {
         hash: Digest,
         msat: u64,
+        /// The part of `msat` that an order need not grant yet.
+        spare_msat: u64,
         invoice: Option<OfferInvoice>,
     },
     /// An amount that the daily allowance will pay later, except for any part that an order covers.
@@ -87,7 +89,9 @@ pub enum Leaving {
 impl Leaving {
     pub fn approve(&self, books: &mut dyn Books) -> Result<(), Refusal> {
         match self {
-            Self::Payment { hash, msat, invoice } => reserve(books, hash, *msat, invoice.as_ref()),
+            Self::Payment { hash, msat, spare_msat, invoice } => {
+                reserve(books, hash, *msat, *spare_msat, invoice.as_ref())
+            }
             Self::Later { what, rule, purpose, msat } => {
                 let pass = Pass { purpose: *purpose, msat: *msat };
                 check_allowance(books, msat.saturating_sub(life::ordered_msat(books, purpose)))
@@ -108,18 +112,25 @@ impl Leaving {
 }
 
 /// Grants a payment: from its order if that covers all of it, and otherwise from the daily allowance.
-fn reserve(books: &mut dyn Books, hash: &Digest, msat: u64, invoice: Option<&OfferInvoice>) -> Result<(), Refusal> {
+fn reserve(
+    books: &mut dyn Books,
+    hash: &Digest,
+    msat: u64,
+    spare_msat: u64,
+    invoice: Option<&OfferInvoice>,
+) -> Result<(), Refusal> {
     check_own_payment(books, hash)?;
     quota::check_ordered_payment(books)?;
     if purses::grant(books, hash).is_some() {
         // An overdue grant returns first, or asking again would keep its order for ever.
         purses::book(books, [*hash]);
     }
-    invoice.map_or(Ok(()), |invoice| invoice.take_order(books, hash, msat))?;
+    let needed_msat = if spare_msat < msat { msat - spare_msat } else { msat };
+    invoice.map_or(Ok(()), |invoice| invoice.take_order(books, hash, msat, needed_msat))?;
     let grant = purses::grant(books, hash);
     let more_msat = msat.saturating_sub(grant.map_or(0, |grant| grant.msat()));
     if grant.map_or(life::room_msat(books, hash) >= msat, |grant| grant.purse() == Purse::Order) {
-        purses::raise(books, hash, Purse::Order, msat, Payer::Purse)?;
+        purses::raise(books, hash, Purse::Order, needed_msat, Payer::Purse)?;
         purses::hold(books, hash, purses::QUEUED_MS);
         return Ok(());
     }

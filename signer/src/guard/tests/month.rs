@@ -106,7 +106,7 @@ fn trade(books: &mut dyn Books, number: u64) -> Result<(), Refusal> {
 
 pub(super) fn withdraw(books: &mut dyn Books, hash: Digest, succeeds: bool) -> Result<(), Refusal> {
     order(books, hash).admit(books, Admitted::default())?;
-    Leaving::Payment { hash, msat: MSAT, invoice: None }.approve(books)?;
+    Leaving::Payment { hash, msat: MSAT, spare_msat: 0, invoice: None }.approve(books)?;
     if succeeds {
         life::spend(books, &hash, MSAT);
     }

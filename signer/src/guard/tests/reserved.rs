@@ -25,7 +25,8 @@ fn p9_an_upgrade_does_not_give_a_reserved_allowance_out_again() {
         let reservation = Order { left_msat, until_ms: START_MS + DAY_MS, kind: Kind::Allowed };
         books.set_order(Purpose::payment(&hash(0)), Some(reservation));
         upgrade::ensure(books)?;
-        let payments = [1, 2].map(|number| Leaving::Payment { hash: hash(number), msat: MSAT, invoice: None });
+        let payments =
+            [1, 2].map(|number| Leaving::Payment { hash: hash(number), msat: MSAT, spare_msat: 0, invoice: None });
         Ok(payments.map(|payment| payment.approve(books).err().map(|refusal| refusal.rule)))
     });
     assert_eq!(refusals.unwrap(), [None, Some(Rule::PaymentCovered)]);

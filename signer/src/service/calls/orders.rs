@@ -46,7 +46,7 @@ const MOST_GRANTED: usize = 100_000;
 impl<'a> Call<'a> {
     /// Records an order. Then makes sure that the spending is covered: by orders, or else by the daily allowance.
     pub fn approve(&mut self, request: v1::ApproveRequest) -> Result<Parsed<'a, v1::ApproveResponse>, Error> {
-        let v1::ApproveRequest { order: signed, what, invoice, .. } = request;
+        let v1::ApproveRequest { order: signed, what, invoice, spare_msat, .. } = request;
         let order = signed.as_ref().map(|signed| self.signer.signed_order(signed)).transpose()?;
         if let Some((signed, order)) = signed.zip(order.clone()) {
             match &what {
@@ -58,7 +58,7 @@ impl<'a> Call<'a> {
         }
         let recorded_internal = matches!(what, Some(What::Internal(_)));
         let gave_up = matches!(what, Some(What::GiveUp(_)));
-        let leaving = what.map(|what| leaving(what, &invoice)).transpose()?;
+        let leaving = what.map(|what| leaving(what, &invoice, spare_msat)).transpose()?;
         let approval = order.as_ref().map(of_order).or_else(|| of_leaving(leaving.as_ref()?));
         self.subject.detail = approval.map_or(Detail::None, Detail::Approval);
         if let Some(Leaving::Payment { hash, msat, .. }) = &leaving
@@ -269,7 +269,7 @@ fn of_order(order: &SignedOrder) -> Approval {
     Approval { purpose: order.name.clone(), amount_msat: order.msat, ordered_by: Some(order.by.to_string()) }
 }
 
-fn leaving(what: What, invoice: &[u8]) -> Result<Leaving, Error> {
+fn leaving(what: What, invoice: &[u8], spare_msat: u64) -> Result<Leaving, Error> {
     Ok(match what {
         What::GiveUp(give_up) => match give_up.payee {
             Some(Payee::PaymentHash(hash)) => give_up_payment("give_up.payment_hash", &hash)?,
@@ -284,7 +284,7 @@ fn leaving(what: What, invoice: &[u8]) -> Result<Leaving, Error> {
         What::Payment(payment) => {
             let hash = parse::array("payment.payment_hash", &payment.payment_hash)?;
             let invoice = if invoice.is_empty() { None } else { Some(offer_invoice(invoice, hash)?) };
-            Leaving::Payment { hash: Bytes(hash), msat: payment.amount_msat, invoice }
+            Leaving::Payment { hash: Bytes(hash), msat: payment.amount_msat, spare_msat, invoice }
         }
         What::Push(push) => {
             let (rule, purpose) = (Rule::Balance, Purpose::push());

@@ -228,7 +228,7 @@ fn of_operators(side: &Side, operator: &Operator) -> Vec<Valid> {
     let offer = v1::OfferPayment { offer: offer.to_vec(), amount_msat: 1_000, max_fee_msat: Some(10) };
     let payment = payment(vec![3; 32], 1_000);
     let order = operator.order(&side.core.status().node_id, 600, Ordered::Payment(payment.clone()));
-    let approve = |order, what| v1::ApproveRequest { term: 1, order, what: Some(what), invoice: vec![] };
+    let approve = |order, what| v1::ApproveRequest { term: 1, order, what: Some(what), ..Default::default() };
     let identity = Identity::new("test", Role::Replica, "two").unwrap().to_string();
     vec![
         valid(side, "approve", &approve(Some(order), What::Payment(payment))),

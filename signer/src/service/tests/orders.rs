@@ -44,7 +44,7 @@ impl Operator {
 
 impl Side {
     fn approve(&self, order: Option<&v1::SignedOrder>, what: Option<What>) -> Result<(), Error> {
-        let request = v1::ApproveRequest { term: self.term, order: order.cloned(), what, invoice: vec![] };
+        let request = v1::ApproveRequest { term: self.term, order: order.cloned(), what, ..Default::default() };
         self.core.approve(&self.caller, request).map(drop)
     }
 

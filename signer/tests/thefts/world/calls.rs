@@ -211,10 +211,24 @@ impl World {
 
     /// Asks for approval of a payment, and shows the invoice if there is one.
     pub fn approve(&mut self, payment: u8, sat: u64, invoice: Option<PayeesInvoice>) -> Result<(), Error> {
+        self.approve_part(payment, sat, 0, invoice)
+    }
+
+    pub fn approve_part(
+        &mut self,
+        payment: u8,
+        sat: u64,
+        spare_sat: u64,
+        invoice: Option<PayeesInvoice>,
+    ) -> Result<(), Error> {
         let what = Some(What::Payment(v1::Payment { payment_hash: hash_of(payment), amount_msat: sat * 1000 }));
         let now_ms = self.now_ms();
         let encoded = invoice.map_or(vec![], |of| of.encode(*self.invoiced_at_ms.entry(payment).or_insert(now_ms)));
-        ask!(self, approve, v1::ApproveRequest { term: 1, order: None, what, invoice: encoded })?;
+        ask!(
+            self,
+            approve,
+            v1::ApproveRequest { term: 1, order: None, what, invoice: encoded, spare_msat: spare_sat * 1000 }
+        )?;
         if let Some(invoice) = invoice.filter(|invoice| !invoice.has_expired) {
             self.invoiced_sat.insert(payment, invoice.sat + FEE_LIMIT_SAT);
         }

@@ -55,6 +55,10 @@ pub struct Record {
     pub stage: Stage,
     pub amount_msat: u64,
     pub budget: Budget,
+    /// The part of the fee limit that neither its cap nor its token's budget has set aside, because no route has needed it.
+    /// Otherwise, a payee could fill both by holding tiny payments with large fee limits.
+    #[serde(default)]
+    pub spare_msat: u64,
     /// When the budget's timeout began, since the Unix epoch.
     pub since: Duration,
     pub key: Option<String>,
@@ -85,6 +89,7 @@ impl Record {
             stage,
             amount_msat,
             budget,
+            spare_msat: 0,
             since,
             key: None,
             token: None,
@@ -138,6 +143,8 @@ pub struct Entry {
     pub is_inherited: bool,
     /// The probes that wait for the signers' approval.
     pub probes: Vec<Path>,
+    /// The lower `spare_msat` that a dear route needs, while it waits for the signers' approval.
+    pub next_spare_msat: Option<u64>,
     /// The reason that it fails with when its time is up.
     pub failure: FailureReason,
     /// The commit that accepts it.
@@ -149,7 +156,16 @@ pub struct Entry {
 impl Entry {
     pub fn new(record: Record) -> Self {
         let failure = FailureReason::Timeout;
-        Self { record, due: None, is_inherited: false, probes: Vec::new(), failure, commit: 0, place: None }
+        Self {
+            record,
+            due: None,
+            is_inherited: false,
+            probes: Vec::new(),
+            next_spare_msat: None,
+            failure,
+            commit: 0,
+            place: None,
+        }
     }
 
     /// Notes that LDK has it. LDK would wait for an offer's invoice by a clock of its own.
@@ -226,6 +242,18 @@ impl Accepted {
         if is_scheduled {
             self.scheduled.notify_one();
         }
+    }
+
+    /// Makes the token's budget hold all of a payment but `spare_msat`.
+    pub(super) fn set_spare(&self, record: &mut Record, spare_msat: u64) -> Result<(), Error> {
+        if spare_msat != record.spare_msat
+            && let (Some(token), Some(key)) = (&record.token, &record.key)
+        {
+            let msat = record.amount_msat + record.budget.max_fee_msat - spare_msat;
+            self.gateways.resize(token, &reservation(key), msat)?;
+        }
+        record.spare_msat = spare_msat;
+        Ok(())
     }
 
     /// Waits until a payment needs a step, now or later. Most need none after the first.

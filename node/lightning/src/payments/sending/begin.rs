@@ -271,11 +271,13 @@ impl Sending {
         let (row, queue) = (outgoing.row.clone(), self.calls.queue());
         match start {
             Start::Job { job, order } => {
-                let record = outgoing.record(job, Stage::Unapproved { order: hex::encode(order) });
+                let mut record = outgoing.record(job, Stage::Unapproved { order: hex::encode(order) });
+                let spare_msat = record.budget.spare_msat(record.amount_msat);
                 let accept = |locked: &CommitLock<'_>| {
                     // Checked only now, because the key may belong to a payment from before an expiry.
                     self.check(&record.job)?;
                     self.admit(locked, outgoing)?;
+                    self.accepted.set_spare(&mut record, spare_msat).inspect_err(|_| self.charge(outgoing, 0))?;
                     self.enter(
                         locked,
                         outgoing,

@@ -35,6 +35,11 @@ impl Budget {
         })
     }
 
+    /// Returns by how much the fee limit exceeds the default, which is enough for most routes.
+    pub fn spare_msat(&self, amount_msat: u64) -> u64 {
+        self.max_fee_msat.saturating_sub(default_max_fee_msat(amount_msat))
+    }
+
     pub fn route(&self) -> RouteParametersConfig {
         RouteParametersConfig {
             max_total_routing_fee_msat: Some(self.max_fee_msat),

@@ -99,7 +99,10 @@ impl Sending {
         }
         let approval = match entry.record.probe.filter(|_| !entry.probes.is_empty()) {
             Some(probe) => self.calls.approve(&[], Some(What::Probe(secret(&PaymentId(probe)).to_vec()))).await,
-            None => self.approve(&entry.record).await,
+            None => match entry.next_spare_msat {
+                Some(spare_msat) => self.raise_grant(id, &entry.record, spare_msat).await,
+                None => self.approve(&entry.record).await,
+            },
         };
         block_in_place(|| {
             let peers = self.peers();
@@ -153,7 +156,21 @@ impl Sending {
         let order = hex::decode(order).map_err(|_| damaged())?;
         self.accepted.release_failed(&self.keys).await;
         let _turn = self.backlog.turn_at_signer().await;
-        self.calls.approve(&order, Some(what)).await
+        self.calls.approve_part(&order, Some(what), record.spare_msat).await
+    }
+
+    /// Asks the signers to set more of the fee limit aside.
+    async fn raise_grant(&self, id: [u8; 32], record: &Record, spare_msat: u64) -> Result<(), Error> {
+        let Job::Send(transfer) = &record.job else { return Err(damaged()) };
+        let amount_msat = record.amount_msat + record.budget.max_fee_msat;
+        let what = What::Payment(Payment { payment_hash: transfer.hash.to_vec(), amount_msat });
+        let _turn = self.backlog.turn_at_signer().await;
+        let approval = self.calls.approve_part(&[], Some(what), spare_msat).await;
+        // It may have ended meanwhile, and been released before this grant.
+        if self.accepted.get(&id).is_none() {
+            self.accepted.ended.add(transfer.hash, None);
+        }
+        approval
     }
 
     /// Asks the hub, so it must not run under the commit queue's mutex.
@@ -176,6 +193,8 @@ impl Sending {
         peers: Peers,
     ) -> Result<(), Error> {
         let Some(mut entry) = self.accepted.get(&id) else { return Ok(()) };
+        let spare_msat = entry.next_spare_msat.take().unwrap_or(entry.record.spare_msat);
+        let approval = approval.and_then(|()| self.accepted.set_spare(&mut entry.record, spare_msat));
         let token = entry.record.token.as_deref().filter(|_| entry.record.parts.is_empty());
         let next = match self.accepted.gateways.must_not_be_revoked(token).and(approval) {
             approval if !entry.probes.is_empty() => self.rehearse(PaymentId(id), &mut entry, approval.is_ok()),
@@ -217,9 +236,9 @@ impl Sending {
                 return Err(error);
             }
         }
-        let has_probes = !entry.probes.is_empty();
+        let needs_signers = !entry.probes.is_empty() || entry.next_spare_msat.is_some();
         self.accepted.put(locked, id, entry);
-        if has_probes {
+        if needs_signers {
             self.accepted.woken.notify_one();
         }
         Ok(())
@@ -289,6 +308,12 @@ impl Sending {
                 let has_no_route = self.router.pathfinder().obstacle(id).is_some();
                 entry.failure = if has_no_route { FailureReason::NoRoute } else { FailureReason::Timeout };
                 Next::Wait(pause)
+            }
+            Err(NotSent::Dear { fee_msat }) => {
+                // The next search may find another route.
+                let needed_msat = fee_msat.saturating_mul(2).saturating_add(entry.record.in_flight_msat().1);
+                entry.next_spare_msat = Some(entry.record.budget.max_fee_msat.saturating_sub(needed_msat));
+                Next::Wait(Duration::ZERO)
             }
             Ok(Some(Step::Stuck)) | Err(NotSent::NoRoute) => self.without_route(id, entry, peers, time),
             Err(expired @ NotSent::Expired(_)) => Next::Refuse(FailureReason::InvoiceExpired, expired.into()),

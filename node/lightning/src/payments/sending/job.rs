@@ -7,7 +7,7 @@ use holdfast_routing::{Step, Time};
 use lightning::{
     ln::channelmanager::{OptionalOfferPaymentParams, PaymentId, RecipientOnionFields, RetryableSendFailure},
     offers::offer::Offer,
-    routing::router::RouteParameters,
+    routing::router::{Path, RouteParameters},
     sign::EntropySource,
     types::payment::{PaymentHash, PaymentPreimage},
     util::ser::{Readable, Writeable},
@@ -79,6 +79,10 @@ impl Transfer {
 /// Why a round has not begun.
 pub enum NotSent {
     NoRoute,
+    /// The route has this fee, which exceeds what is set aside.
+    Dear {
+        fee_msat: u64,
+    },
     /// The invoice or the offer, by the name of its field.
     Expired(&'static str),
     Invalid(Error),
@@ -93,7 +97,7 @@ impl From<Error> for NotSent {
 impl From<NotSent> for Error {
     fn from(why: NotSent) -> Self {
         match why {
-            NotSent::NoRoute => Self::unavailable("a route to the payee"),
+            NotSent::NoRoute | NotSent::Dear { .. } => Self::unavailable("a route to the payee"),
             NotSent::Expired(field) => Self::misuse(field, "has expired"),
             NotSent::Invalid(error) => error,
         }
@@ -172,7 +176,12 @@ impl Sending {
             false => Some(id),
         };
         let Some(ldk_id) = ldk_id else { return Ok(None) };
-        let request = Request { id, choice: Choice::Search(time), total_msat: route.final_value_msat };
+        let granted_fee_msat = match record.spare_msat {
+            0 => u64::MAX,
+            spare_msat => record.budget.max_fee_msat.saturating_sub(spare_msat + fee_msat),
+        };
+        let request =
+            Request { id, choice: Choice::Search(time), total_msat: route.final_value_msat, granted_fee_msat };
         route.final_value_msat = route.final_value_msat.saturating_sub(sent_msat);
         route.max_total_routing_fee_msat = Some(record.budget.max_fee_msat.saturating_sub(fee_msat));
         self.send_parts(ldk_id, record, transfer, route, request)
@@ -193,10 +202,17 @@ impl Sending {
         request: Request,
     ) -> Result<Option<Step>, NotSent> {
         let onion = read(&transfer.onion)?;
+        let granted_fee_msat = request.granted_fee_msat;
         let (sent, step) = self.router.answer(request, || match transfer.preimage.map(PaymentPreimage) {
             None => self.manager.send_payment(PaymentHash(transfer.hash), onion, ldk_id, route, NO_RETRY),
             preimage => self.manager.send_spontaneous_payment(preimage, onion, ldk_id, route, NO_RETRY).map(drop),
         });
+        if let Some(Step::Send(paths)) = &step {
+            let fee_msat: u64 = paths.iter().map(Path::fee_msat).sum();
+            if fee_msat > granted_fee_msat {
+                return Err(NotSent::Dear { fee_msat });
+            }
+        }
         if let (Ok(()), Some(Step::Send(paths))) = (&sent, &step) {
             record.parts.extend(paths.iter().map(|path| Part { ldk_id: ldk_id.0, path: path.clone() }));
         }

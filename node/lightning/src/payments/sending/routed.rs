@@ -176,7 +176,8 @@ impl Sending {
             path.hops[last].cltv_expiry_delta += 1;
         }
         let (id, route) = (PaymentId(share.transfer.hash), parameters(&path));
-        let request = Request { id, choice: Choice::Given(vec![path]), total_msat: share.total_msat };
+        let request =
+            Request { id, choice: Choice::Given(vec![path]), total_msat: share.total_msat, granted_fee_msat: u64::MAX };
         self.send_parts(PaymentId(share.part.ldk_id), record, &share.transfer, route, request)?;
         self.calls.queue().wake();
         Ok(())

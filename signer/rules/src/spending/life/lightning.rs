@@ -176,11 +176,17 @@ pub struct OfferInvoice {
 }
 
 impl OfferInvoice {
-    /// Lends an order for the offer to the invoice's hash, if one covers a grant of `msat`.
+    /// Lends an order for the offer to the invoice's hash, if one covers `msat`, and grants `needed_msat` of that.
     ///
     /// Whoever has paid an invoice knows its preimage, and can take any HTLC with its hash. So an invoice gets no more than
     /// its own amount and the fee limit, and only once.
-    pub(crate) fn take_order(&self, books: &mut dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
+    pub(crate) fn take_order(
+        &self,
+        books: &mut dyn Books,
+        hash: &Digest,
+        msat: u64,
+        needed_msat: u64,
+    ) -> Result<(), Refusal> {
         let is_taken = purses::grant(books, hash).is_some() || is_paid(books, hash) || former::has_drawn(books, hash);
         if is_taken || msat <= room_msat(books, hash) {
             return Ok(());
@@ -211,7 +217,7 @@ impl OfferInvoice {
         // A signer whose clock is late accepts the invoice for up to a day longer.
         life.kept_ms = life.kept_ms.max(books.now_ms() + valid_ms + DAY_MS);
         life.store(books);
-        purses::raise(books, hash, Purse::Order, msat, purses::Payer::Purse)
+        purses::raise(books, hash, Purse::Order, needed_msat, purses::Payer::Purse)
     }
 }
 
