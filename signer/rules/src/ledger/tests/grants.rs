@@ -131,7 +131,7 @@ fn the_order_for_an_offer_serves_another_invoice_after_a_failure() {
     let mut node = Node::new(&[]);
     node.admit(Payee::Offer(offer), UNIT);
     for hash in [HASH, OTHER_HASH] {
-        life::OfferInvoice { offer, msat: UNIT, expires_ms: DAY_MS }.take_order(&mut node, &hash, UNIT).unwrap();
+        life::OfferInvoice { offer, msat: UNIT, expires_ms: DAY_MS }.take_order(&mut node, &hash, UNIT, UNIT).unwrap();
         assert_eq!(Vec::from_iter(purses::open_grants(&node).map(|(hash, _)| hash)), [hash]);
         purses::release(&mut node, &hash);
     }
