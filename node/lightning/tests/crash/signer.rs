@@ -45,6 +45,7 @@ pub struct Signer {
     pub seed: [u8; 32],
     /// They take effect at the next restart.
     pub rules: RulesConfig,
+    pub cap_sat: Option<u64>,
     guard: Arc<EmbeddedStore>,
     core: Mutex<Arc<SignerCore>>,
     heard: Arc<Heard>,
@@ -160,13 +161,19 @@ impl Signer {
     pub fn with_allowance(seed: [u8; 32], rules: RulesConfig) -> Self {
         let guard = Arc::new(EmbeddedStore::in_memory().unwrap());
         let clocks = Arc::<Clocks>::default();
-        let core = start(seed, guard.clone(), rules.clone(), clocks.clone());
-        Self { seed, rules, guard, core: Mutex::new(core), heard: Arc::default(), clocks }
+        let core = start(seed, guard.clone(), rules.clone(), None, clocks.clone());
+        Self { seed, rules, cap_sat: None, guard, core: Mutex::new(core), heard: Arc::default(), clocks }
     }
 
     pub fn shift_clocks(&self, signer_s: i64, operator_s: i64) {
         self.clocks.signer.store(signer_s, Ordering::Relaxed);
         self.clocks.operator.store(operator_s, Ordering::Relaxed);
+    }
+
+    pub fn used_cap_sat(&self) -> u64 {
+        let operator = Identity::new("test", Role::Operator, "one").unwrap();
+        let status = self.core.lock().unwrap().get_status(&operator, Default::default()).unwrap();
+        status.limits.iter().find(|limit| limit.name == "orders-by:one").unwrap().used_sat
     }
 
     pub fn heard(&self) -> Arc<Heard> {
@@ -178,7 +185,7 @@ impl Signer {
     pub fn keys(&self, life: u64) -> Keys {
         let mut core = self.core.lock().unwrap();
         if life % 2 == 1 {
-            *core = start(self.seed, self.guard.clone(), self.rules.clone(), self.clocks.clone());
+            *core = start(self.seed, self.guard.clone(), self.rules.clone(), self.cap_sat, self.clocks.clone());
         }
         let caller = Identity::new("test", Role::Replica, "ours").unwrap();
         let term = life + 1;
@@ -191,7 +198,13 @@ impl Signer {
     }
 }
 
-fn start(seed: [u8; 32], guard: Arc<EmbeddedStore>, rules: RulesConfig, clocks: Arc<Clocks>) -> Arc<SignerCore> {
+fn start(
+    seed: [u8; 32],
+    guard: Arc<EmbeddedStore>,
+    rules: RulesConfig,
+    cap_sat: Option<u64>,
+    clocks: Arc<Clocks>,
+) -> Arc<SignerCore> {
     let custody = Arc::new(SeedOnly::new("test", &seed.into()).unwrap());
     // Any thread may ask, and some have a shifted clock.
     let (began, at) = (Instant::now(), aside(SystemTime::now).duration_since(UNIX_EPOCH).unwrap());
@@ -201,7 +214,8 @@ fn start(seed: [u8; 32], guard: Arc<EmbeddedStore>, rules: RulesConfig, clocks: 
         SignerCore::new(custody, Network::Regtest, guard, rules).unwrap()
     };
     let core = aside(start).with_clock(move || clock() as u64);
-    Arc::new(core.with_credentials(CERTIFICATES[0].clone()))
+    let caps = BTreeMap::from_iter(cap_sat.map(|sat| ("one".to_owned(), sat)));
+    Arc::new(core.with_daily_orders(caps).with_credentials(CERTIFICATES[0].clone()))
 }
 
 /// Those of the signer and of an operator.

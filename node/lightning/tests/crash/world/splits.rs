@@ -20,7 +20,10 @@ use lightning::{
     offers::nonce::Nonce,
     routing::router::{PaymentParameters, RouteParameters},
     sign::NodeSigner,
-    types::{features::Bolt12InvoiceFeatures, payment::PaymentSecret},
+    types::{
+        features::Bolt12InvoiceFeatures,
+        payment::{PaymentHash, PaymentPreimage, PaymentSecret},
+    },
 };
 
 use super::{World, retries::hash};
@@ -156,7 +159,58 @@ fn p7_probes_do_not_use_up_the_attempt_after_an_outage() {
     assert_eq!((world.drive(), world.offered_msat()), (Some(Pending), amount_msat));
 }
 
+#[test]
+fn p9_a_held_payment_holds_no_more_of_the_cap_than_its_route_needs() {
+    for (fee_msat, used_sat) in [(1_000, 1_060), (100_000, 1_200)] {
+        let mut world = World::with_cap();
+        world.hold_with_large_fee_limit(fee_msat);
+        assert_eq!(world.signer.used_cap_sat(), used_sat);
+    }
+}
+
+#[test]
+fn p9_a_failed_payment_frees_the_cap_for_the_very_next_one() {
+    let mut world = World::with_cap();
+    let preimage = PaymentPreimage([77; 32]);
+    let failing = PaymentHash::from(preimage).0;
+    world.ours.keys.order(What::Payment(Ordered { payment_hash: failing.to_vec(), amount_msat: 600_000_000 }));
+    let request = v1::SendKeysendRequest {
+        node_id: PublicKey::from_slice(&[2; 33]).unwrap().to_string(),
+        amount_msat: 50_000_000,
+        preimage: preimage.to_string(),
+        retry_for: Some(duration(Duration::from_millis(1))),
+        ..world.request("")
+    };
+    let payments = world.ours.node.payments.clone();
+    world.call(async move { payments.sending.keysend(request, None).await }).unwrap();
+    world.drive();
+    assert_eq!(world.store.invoices.sent(failing).map(|row| row.status), Some(Failed));
+    world.hold_with_large_fee_limit(0);
+    assert_eq!(world.signer.used_cap_sat(), 1_060);
+}
+
 impl World {
+    fn with_cap() -> Self {
+        let mut world = Self::with_payee();
+        world.signer.cap_sat = Some(1_000_000);
+        for _ in 0..2 {
+            world.crash();
+            world.quiesce();
+        }
+        world
+    }
+
+    /// Pays 1,000 sat with a fee limit of 900,000 sat, over a route with this fee.
+    fn hold_with_large_fee_limit(&mut self, fee_msat: u64) {
+        self.ours.keys.order(What::Payment(Ordered { payment_hash: hash().0.to_vec(), amount_msat: 901_000_000 }));
+        let hints = vec![self.held_hint(signed(fee_msat))];
+        let payee = PublicKey::from_slice(&[2; 33]).unwrap();
+        self.pay_details(payee, 1_000_000, PaymentSecret([1; 32]), hints, 900_000_000);
+        self.drive();
+        self.quiesce();
+        assert_eq!(self.offered_msat(), 1_000_000 + fee_msat);
+    }
+
     /// The first peer holds the HTLCs that follow this hint.
     fn held_hint(&self, base_fee_msat: i64) -> v1::RouteHint {
         let peer = &self.peers[0];
