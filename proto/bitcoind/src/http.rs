@@ -1,6 +1,10 @@
 //! Posts requests over HTTP or HTTPS.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_input::trust::explain;
@@ -13,7 +17,7 @@ use hyper::{
 };
 use hyper_rustls::HttpsConnector;
 use hyper_util::{
-    client::legacy::{Client, ResponseFuture},
+    client::legacy::{Builder, Client, ResponseFuture},
     rt::{TokioExecutor, TokioIo},
 };
 use rustls::ClientConfig;
@@ -24,7 +28,9 @@ use zeroize::Zeroizing;
 use crate::{endpoint::BitcoindUrl, message::Failure, method::Method};
 
 pub struct Http {
-    client: Client<HttpsConnector<Dialer>, Full<Bytes>>,
+    client: Mutex<Client<HttpsConnector<Dialer>, Full<Bytes>>>,
+    builder: Builder,
+    connector: HttpsConnector<Dialer>,
     uri: Uri,
 }
 
@@ -38,9 +44,15 @@ impl Http {
     pub fn new(url: &BitcoindUrl, address: Option<SocketAddr>, tls: Arc<ClientConfig>, most_idle: usize) -> Self {
         let address = address.map_or_else(|| url.address().to_owned(), |address| address.to_string());
         let dialer = Dialer::new(service_fn(move |_: Uri| dial(address.clone())));
-        let mut client = Client::builder(TokioExecutor::new());
-        client.pool_idle_timeout(IDLE).pool_max_idle_per_host(most_idle);
-        Self { client: client.build(HttpsConnector::from((dialer, tls))), uri: url.uri().clone() }
+        let connector = HttpsConnector::from((dialer, tls));
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder.pool_idle_timeout(IDLE).pool_max_idle_per_host(most_idle);
+        Self { client: Mutex::new(builder.build(connector.clone())), builder, connector, uri: url.uri().clone() }
+    }
+
+    /// Gives later requests new connections. Those in flight continue.
+    pub fn forget_connections(&self) {
+        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = self.builder.build(self.connector.clone());
     }
 
     pub fn post(&self, login: HeaderValue, body: Bytes) -> ResponseFuture {
@@ -48,7 +60,7 @@ impl Http {
         (*request.method_mut(), *request.uri_mut()) = (hyper::Method::POST, self.uri.clone());
         request.headers_mut().insert(AUTHORIZATION, login);
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        self.client.request(request)
+        self.client.lock().unwrap_or_else(PoisonError::into_inner).request(request)
     }
 }
 

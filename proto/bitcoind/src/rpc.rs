@@ -98,7 +98,12 @@ impl Rpc {
     ) -> Result<R, Failure> {
         let (connection, request) = (self.0.clone(), Bytes::from(request.to_string()));
         let exchange = async move {
-            let (status, body) = within(patience, connection.post(method, request)).await?;
+            let answer = within(patience, connection.post(method, request)).await;
+            if matches!(answer, Err(Failure::Away(_))) {
+                // If a proxy sticks, the idle connections are silent too, and each would cost another call its patience.
+                connection.http.forget_connections();
+            }
+            let (status, body) = answer?;
             match body.len() <= SMALL {
                 true => parse(method, status, &body),
                 false => spawn_blocking(move || parse(method, status, &body)).await.map_err(|_| stopping())?,
@@ -183,4 +188,49 @@ async fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
 
 fn stopping() -> Failure {
     Failure::Away("the replica is stopping".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+
+    /// Waits for so many new connections, and answers one request on each. They stay silent afterwards.
+    async fn answer_once(listener: &TcpListener, count: usize) -> Vec<BufReader<TcpStream>> {
+        let mut connections = Vec::new();
+        for _ in 0..count {
+            let mut connection = BufReader::new(listener.accept().await.unwrap().0);
+            connection.read_until(b'}', &mut Vec::new()).await.unwrap();
+            connections.push(connection);
+        }
+        let body = r#"{"result":7,"error":null,"id":0}"#;
+        let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        for connection in &mut connections {
+            connection.write_all(answer.as_bytes()).await.unwrap();
+        }
+        connections
+    }
+
+    #[tokio::test]
+    async fn p10_after_one_silent_connection_no_call_waits_for_the_other_idle_ones() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = listener.local_addr().unwrap().to_string().parse().unwrap();
+        let endpoint = Endpoint { url, auth: BitcoindAuth::Cookie("unused".into()), ca_file: None };
+        let rpc = Rpc::new(&endpoint, None, holdfast_input::trust::tls(false, None).unwrap(), Handle::current());
+        *rpc.0.login.lock().unwrap() = Some(http::login(b"user:password").unwrap());
+        let call = async || assert_eq!(rpc.call::<u32>(Method::GetBlockchainInfo, &[]).await, Ok(7));
+        let (_silent, ..) = tokio::join!(answer_once(&listener, 3), call(), call(), call());
+
+        rpc.call_within::<u32>(Duration::from_millis(100), Method::GetBlockchainInfo, &[]).await.unwrap_err();
+        tokio::spawn(async move {
+            loop {
+                answer_once(&listener, 1).await;
+            }
+        });
+        call().await;
+    }
 }
