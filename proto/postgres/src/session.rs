@@ -4,7 +4,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::poll_fn;
@@ -65,6 +65,9 @@ const DIRECT: &str = "holdfast.direct";
 const POOLER: &str = "a connection pooler such as PgBouncer is in between, which would lose the session's timeouts and \
                       locks: connect to Postgres itself";
 
+/// How many connections of this process have stalled.
+static STALLS: AtomicU64 = AtomicU64::new(0);
+
 /// A connection and its tasks. Dropping it closes the connection.
 pub struct Session {
     pub client: Client,
@@ -73,6 +76,7 @@ pub struct Session {
     driver: AbortHandle,
     tasks: JoinSet<()>,
     warned: Arc<AtomicBool>,
+    earlier_stalls: u64,
 }
 
 impl Session {
@@ -101,6 +105,7 @@ impl Session {
                 Ok(Self::log_in(&login, address, &Traffic::default()).await?.0)
             };
             stall::stalled(traffic, pid, connect).await;
+            STALLS.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(%server, session = name, "closing a stalled connection to Postgres: check the proxies before it");
         });
         Ok(session)
@@ -162,7 +167,7 @@ impl Session {
                 }
             }
         });
-        Self { client, timeline: None, driver, tasks, warned }
+        Self { client, timeline: None, driver, tasks, warned, earlier_stalls: STALLS.load(Ordering::Relaxed) }
     }
 
     /// Closes the connection when `event` has happened.
@@ -172,6 +177,12 @@ impl Session {
             event.await;
             driver.abort();
         });
+    }
+
+    /// Whether the connection has ended, or another one has stalled since it began. A proxy usually sticks for all its
+    /// connections, and a payment that uses several would wait for one after the other.
+    pub fn is_doubtful(&self) -> bool {
+        self.client.is_closed() || self.earlier_stalls != STALLS.load(Ordering::Relaxed)
     }
 
     /// Whether the server has sent a warning, perhaps that a commit did not wait for its synchronous standby. A warning arrives

@@ -284,7 +284,7 @@ impl PgReader {
     async fn session(&self, fresh: bool) -> Result<Arc<Connection>, ReadError> {
         let mut current = self.session.lock().await;
         match &*current {
-            Some(open) if !fresh && !open.session.client.is_closed() => Ok(open.clone()),
+            Some(open) if !fresh && !open.session.is_doubtful() => Ok(open.clone()),
             _ => {
                 let (config, purpose) = (self.config.clone(), self.purpose);
                 let connecting = async {

@@ -10,7 +10,7 @@ use holdfast_store::postgres::{PgReader, PgStore};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::server::{NODE, Pair, Server, lead, until};
+use crate::server::{NODE, Pair, Proxy, Server, lead, until};
 
 const SOON: Duration = Duration::from_secs(20);
 /// Longer than a leader waits before it looks for another primary.
@@ -127,4 +127,19 @@ async fn a_wait_ends_at_its_deadline_unless_commits_wait_for_the_standby() {
 
     let _frozen = server.freeze();
     assert!(matches!(timeout(SOON, run("")).await.unwrap(), Err(Failure::Away(why)) if why == "no answer in 3 s"));
+}
+
+#[tokio::test]
+async fn p10_after_one_stalled_connection_an_idle_reader_does_not_wait_for_its_own() {
+    /// Noticing a stall takes five seconds.
+    const SOONER: Duration = Duration::from_millis(4900);
+    let server = Server::quick().await;
+    let proxy = Proxy::to(server.port).await;
+    let idle = PgReader::of_primary(proxy.config(&server));
+    idle.node().await.unwrap();
+    let purpose = Purpose { name: "test", settings: "", reads_standby: false };
+    let busy = Session::connect(&proxy.config(&server), purpose).await.unwrap();
+    proxy.stall_all();
+    timeout(2 * SOON, busy.client.batch_execute("SELECT")).await.unwrap().unwrap_err();
+    timeout(SOONER, idle.node()).await.unwrap().unwrap();
 }
