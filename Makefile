@@ -197,7 +197,7 @@ bench-coins: system-build
 
 chaos: system-test bitcoind patroni build
 	HOLDFAST_CHAOS_SEED=$(or $(SEED),2) HOLDFAST_CHAOS_MINUTES=$(or $(MINUTES),60) HOLDFAST_CHAOS_ONLY="$(ONLY)" \
-		$(DEPLOYMENTS) --nocapture --test-threads 1 chaos::
+		$(DEPLOYMENTS) --nocapture --test-threads 1 chaos::$(if $(ONLY),p2_)
 
 .PHONY: month-test
 month-test: system-build

@@ -29,8 +29,7 @@ const KEYSEND_MSAT: u64 = 10_000_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_a_clients_books_equal_the_peers_after_lost_commits() -> Result<()> {
     let mut random = fastrand::Rng::with_seed(setting("HOLDFAST_CHAOS_SEED", 2));
-    let plays_all = env::var("HOLDFAST_CHAOS_ONLY").unwrap_or_default().is_empty();
-    let more_rounds = if plays_all { setting("HOLDFAST_CHAOS_MINUTES", 0) / 6 } else { 0 };
+    let more_rounds = setting("HOLDFAST_CHAOS_MINUTES", 0) / 6;
     for plan in [Plan::FIRST].into_iter().chain((0..more_rounds).map(|_| Plan::draw(&mut random))) {
         println!("{plan:?}");
         let scene = start().await?;
