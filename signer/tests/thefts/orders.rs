@@ -181,17 +181,17 @@ fn he_opens_a_channel_and_has_it_repeated_with_another_fee_or_days_later() {
     };
     let give = |world: &mut World| {
         let of = world.register(world.next_channel(true, true, BTC, 0)).unwrap();
-        world.agree(of, |terms| terms.gives(SAT))?;
-        sign_funding(world, of)
+        world.agree(of, |terms| terms.gives(SAT))
     };
     let mut world = bounded();
-    let again = unfunded(&mut world, BTC);
+    let [ordered, again] = [BTC; 2].map(|sat| unfunded(&mut world, sat));
     // The peer is away for days, so the first order expires unused.
     repeat(&world, "first", 2.0);
     world.move_clock(72);
     repeat(&world, "first", 2.0);
     repeat(&world, "first", 3.0);
     give(&mut world).unwrap();
+    sign_funding(&world, ordered).unwrap();
     for days in [0, 3, 89] {
         world.move_clock(24 * days);
         repeat(&world, "first", 4.0);
@@ -200,6 +200,7 @@ fn he_opens_a_channel_and_has_it_repeated_with_another_fee_or_days_later() {
     }
     repeat(&world, "second", 2.0);
     give(&mut world).unwrap();
+    sign_funding(&world, again).unwrap();
 }
 
 /// A copy without an expiry is the same order to the approvers' votes, but looks as if it had no idempotency key.

@@ -88,24 +88,36 @@ fn failed_opens_rebalances_and_withdrawals_leave_the_whole_cap() {
 #[test]
 fn he_collects_the_orders_of_failed_opens_and_then_pushes_them_all() {
     let (mut world, _) = capped();
-    (0..3).for_each(|_| world.show_order(world.signed_terms(terms::open(BTC, BTC / 2 * 1000, None))).unwrap());
     let [first, second, third] = [(); 3].map(|()| pushing(&mut world));
     [first, second].into_iter().for_each(|of| sign_funding(&world, of).unwrap());
     stopped_by("balance", sign_funding(&world, third));
 }
 
-/// Returns an unfunded channel of 1 BTC that gives half to the peer.
+/// Returns an ordered, unfunded channel of 1 BTC that gives half to the peer.
 fn pushing(world: &mut World) -> usize {
+    world.show_order(world.signed_terms(terms::open(BTC, BTC / 2 * 1000, None))).unwrap();
     let of = world.register(world.next_channel(true, true, BTC, 0)).unwrap();
     world.agree(of, |terms| terms.gives(BTC / 2)).unwrap();
     of
 }
 
 #[test]
+fn he_has_another_wallet_fund_several_channels_with_the_push_of_one_order() {
+    let (mut world, _) = capped();
+    let first = pushing(&mut world);
+    world.fund(first);
+    world.restart();
+    // The order names the first capacity, and not the second.
+    for sat in [BTC, 2 * BTC] {
+        let of = world.register(world.next_channel(true, true, sat, 0)).unwrap();
+        stopped_by("balance", world.agree(of, |terms| terms.gives(BTC / 2)));
+    }
+}
+
+#[test]
 fn an_open_that_is_refused_or_never_funded_uses_no_push() {
     let (mut world, _) = capped();
     world.while_stopped(|world| world.rules.daily_funding_sat = 0);
-    world.show_order(world.signed_terms(terms::open(BTC, BTC / 2 * 1000, None))).unwrap();
     let [_abandoned, refused] = [(); 2].map(|()| pushing(&mut world));
     stopped_by("funding-max", sign_funding(&world, refused));
     assert_left(&mut world, BTC);
@@ -115,11 +127,9 @@ fn an_open_that_is_refused_or_never_funded_uses_no_push() {
 fn a_push_counts_once_from_its_funding_unless_that_is_replaced() {
     for is_replaced in [false, true] {
         let (mut world, _) = capped();
-        world.show_order(world.signed_terms(terms::open(BTC, BTC / 2 * 1000, None))).unwrap();
-        let [funded, other] = [(); 2].map(|()| pushing(&mut world));
+        let funded = pushing(&mut world);
         world.restart();
         (0..2).for_each(|_| sign_funding(&world, funded).unwrap());
-        stopped_by("balance", sign_funding(&world, other));
         let mut mined = world.channels[funded].channel.funding.clone();
         if is_replaced {
             mined.output[0].script_pubkey = super::wallet::stranger(9);

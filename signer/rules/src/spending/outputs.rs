@@ -83,7 +83,7 @@ fn pay_push(books: &mut dyn Books, funding: &Transaction, keys_id: &[u8; 32]) ->
     let mut channel = books.channel(keys_id).clone();
     let msat = std::mem::take(&mut channel.unpaid_push_msat);
     books.set_channel(*keys_id, channel);
-    let unordered_msat = msat - life::push(books, Some(funding), msat);
+    let unordered_msat = msat - life::fund_push(books, funding, msat);
     check_allowance(books, unordered_msat).or_else(|shortfall| {
         Pass { purpose: Purpose::push(), msat }.refuse(Rule::Balance, format!("the push {shortfall}"))
     })?;

@@ -176,7 +176,7 @@ fn p9_a_failed_payment_frees_the_cap_for_the_very_next_one() {
     world.ours.keys.order(What::Payment(Ordered { payment_hash: failing.to_vec(), amount_msat: 600_000_000 }));
     let request = v1::SendKeysendRequest {
         node_id: PublicKey::from_slice(&[2; 33]).unwrap().to_string(),
-        amount_msat: 50_000_000,
+        amount_msat: 500_000_000,
         preimage: preimage.to_string(),
         retry_for: Some(duration(Duration::from_millis(1))),
         ..world.request("")

@@ -86,6 +86,8 @@ struct Life {
     is_closed: bool,
     /// Whether its payee has got money of which the signer cannot tell whether it was for this order.
     is_uncertain: bool,
+    /// Whether a peer holds a commitment with its push. Any wallet could fund that, so it serves no other channel.
+    is_promised: bool,
     /// Until then, the rules need this record. Afterwards, it only tells the outcome.
     kept_ms: u64,
 }
@@ -121,6 +123,7 @@ impl Life {
             proof: None,
             is_closed: false,
             is_uncertain: false,
+            is_promised: false,
             kept_ms: 0,
         }
     }
@@ -269,40 +272,62 @@ pub(crate) fn revoke(books: &mut dyn Books, operator: &str) {
 
 /// Returns how much the unused orders and passes for a push, an offer or an address would give now.
 pub fn ordered_msat(books: &dyn Books, payee: &Purpose) -> u64 {
-    let unused = listed(books, payee).filter(|life| !life.is_in_use());
+    let unused = listed(books, payee).filter(|life| !life.is_in_use() && !life.is_promised);
     unused.map(|life| life.room_msat(books)).fold(former::pooled_msat(books, payee), u64::saturating_add)
 }
 
-/// Returns how much orders cover of the push in a channel's first commitment.
+/// Lets orders cover up to this much of the push in a channel's first commitment, and returns how much.
 ///
-/// The open can still fail, and nothing of ours is in the channel yet. So if its funding is ordered too, it pays only then.
+/// The open can still fail, and nothing of ours is in the channel yet. So if its funding is ordered too, no cap counts the
+/// push [until then](fund_push).
 pub fn begin_push(books: &mut dyn Books, channel: &mut ChannelState, msat: u64) -> u64 {
     let parameters = channel.parameters();
-    if parameters.is_outbound_from_holder
-        && listed(books, &Purpose::open(parameters.channel_value_sat)).next().is_some()
-    {
-        channel.unpaid_push_msat = msat.min(ordered_msat(books, &Purpose::push()));
-        return channel.unpaid_push_msat;
-    }
-    push(books, None, msat)
-}
-
-/// Lets orders pay for up to this much of a push, and returns how much. It returns to them if `funding` is replaced.
-pub(super) fn push(books: &mut dyn Books, funding: Option<&Transaction>, msat: u64) -> u64 {
-    let gives = |books: &dyn Books, life: &Life| if life.is_in_use() { 0 } else { life.room_msat(books) };
-    let mut rest_msat = msat;
-    for mut life in choose(books, &Purpose::push(), msat, gives) {
-        let part_msat = rest_msat.min(life.room_msat(books));
-        if part_msat > 0 {
-            life.grant(books, part_msat);
-            if let Some(funding) = funding
-                && let Some(first) = funding.input.first()
-            {
-                life.tie_to(books, first.previous_output, funding.compute_txid());
+    let awaits_funding = parameters.is_outbound_from_holder
+        && listed(books, &Purpose::open(parameters.channel_value_sat)).next().is_some();
+    push(
+        books,
+        msat,
+        |life| !life.is_promised,
+        |books, mut life, part_msat| {
+            if awaits_funding {
+                channel.unpaid_push_msat += part_msat;
+                Life { is_promised: true, ..life }.store(books);
             } else {
+                life.grant(books, part_msat);
                 life.spend(part_msat);
                 life.void(books);
             }
+        },
+    )
+}
+
+/// Grants up to this much of the promised pushes, and returns how much. It returns to them if the funding is replaced.
+pub(super) fn fund_push(books: &mut dyn Books, funding: &Transaction, msat: u64) -> u64 {
+    let Some(first) = funding.input.first() else { return 0 };
+    push(
+        books,
+        msat,
+        |life| life.is_promised && !life.is_in_use(),
+        |books, mut life, part_msat| {
+            life.grant(books, part_msat);
+            life.tie_to(books, first.previous_output, funding.compute_txid());
+        },
+    )
+}
+
+/// Divides a push among the orders that fit and the passes, and returns how much they cover.
+fn push(
+    books: &mut dyn Books,
+    msat: u64,
+    fits: fn(&Life) -> bool,
+    mut take: impl FnMut(&mut dyn Books, Life, u64),
+) -> u64 {
+    let gives = |books: &dyn Books, life: &Life| if fits(life) { life.room_msat(books) } else { 0 };
+    let mut rest_msat = msat;
+    for life in choose(books, &Purpose::push(), msat, gives) {
+        let part_msat = rest_msat.min(life.room_msat(books));
+        if part_msat > 0 {
+            take(books, life, part_msat);
             rest_msat -= part_msat;
         }
     }
