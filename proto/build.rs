@@ -26,6 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "holdfast.signer.v1.ShowPreimagesRequest",
         "holdfast.signer.v1.ReleaseRequest",
         "holdfast.signer.v1.OrderOutcome",
+        "holdfast.signer.v1.PaymentNote",
         "holdfast.node.v1.Invoice",
         "holdfast.node.v1.InvoiceDetails",
         "holdfast.node.v1.CreateInvoiceRequest",

@@ -46,6 +46,7 @@ redacted! {
     signer::ShowPreimagesRequest { term; preimages }
     signer::ReleaseRequest { term, payment_hash, more_hashes, no_parts_left; preimages }
     signer::OrderOutcome { state, paid_msat, payment_hash, txid, coin; preimage }
+    signer::PaymentNote { kind, payment_hash, payment_id, attempt, amount_msat, idempotency_key, request; preimage }
     front::Session { node_id, init; sending_key, receiving_key, chaining_key }
     front::Messages { ; messages }
     node::Invoice {

@@ -11,9 +11,8 @@
 //! A channel whose state is older than the signers' holds the node too. That covers the last second before the loss.
 //! A new leader compares every channel before it answers a call.
 //!
-//! After the operator has accepted the loss, the signers tell what the lost commits have paid. They cannot tell
-//! that of a payment without an order. So the loss stays *undecided*, and the node denies nothing that it does not know,
-//! until the operator says that the rest has failed.
+//! When the operator accepts the loss, the signers' journal restores the payments. It cannot tell of every request. So the
+//! loss stays *undecided*, and the node denies nothing that it does not know, until the operator says that the rest has failed.
 //!
 //! The signers can be the ones that have lost a channel. That holds only this channel: see [`Restore::forgotten`].
 //!
@@ -44,9 +43,17 @@ pub const DATABASE_BEHIND: &str = "database-behind";
 /// The answer about a request that the node does not know, while a loss is undecided.
 pub const MAY_BE_LOST: &str = "the database has lost commits that may have carried this out: repeat the original \
     request, or wait for an operator to run `holdfast database decide`";
+/// The label of an address or a deposit whose own label and scope are lost.
+pub const OWNER_LOST: &str = "owner-lost";
 const COUNT: (&str, &str) = ("signer", "progress");
 const ACCEPTED_AT: (&str, &str) = ("signer", "loss-accepted-ms");
 const UNDECIDED: (&str, &str) = ("signer", "loss-undecided");
+/// The sequence of the newest payment when the loss was accepted.
+const LAST_ROW: (&str, &str) = ("signer", "loss-last-row");
+/// Exists once the signers' journal gets an entry for each payment.
+const NOTED: (&str, &str) = ("signer", "payments-noted");
+/// Exists while a loss is undecided whose payments that journal may not all have.
+const GAP: (&str, &str) = ("signer", "loss-gap");
 /// For so long after a loss, the signers may know a payment that the database lacks.
 const REMEMBERED: Duration = Duration::from_secs(90 * 24 * 3600);
 /// The namespace of each channel's [`Doubt`].
@@ -186,6 +193,37 @@ impl Restore {
         self.behind().is_some() || self.kv.get(UNDECIDED.0, UNDECIDED.1).is_some()
     }
 
+    /// Stores that the signers' journal has each payment that follows this state of the database.
+    pub fn begin_notes(&self) {
+        if !self.has_notes() {
+            self.kv.stage(NOTED.0, NOTED.1, vec![1]);
+        }
+    }
+
+    pub fn has_notes(&self) -> bool {
+        self.kv.get(NOTED.0, NOTED.1).is_some()
+    }
+
+    /// Stores that the journal has not restored every payment.
+    pub fn note_gap(&self) {
+        self.kv.put(GAP.0, GAP.1, vec![1]);
+    }
+
+    /// Whether lost commits may have sent a payment that has no row, or have retried one whose row says "failed".
+    pub fn may_lack_payments(&self) -> bool {
+        self.behind().is_some() || self.kv.get(GAP.0, GAP.1).is_some()
+    }
+
+    pub fn note_last_row(&self, sequence: u64) {
+        self.kv.put(LAST_ROW.0, LAST_ROW.1, sequence.to_be_bytes().to_vec());
+    }
+
+    /// Whether the payment with this sequence existed when an operator last accepted a loss.
+    pub fn precedes_loss(&self, sequence: u64) -> bool {
+        let last = self.kv.get(LAST_ROW.0, LAST_ROW.1).and_then(|bytes| bytes.try_into().ok());
+        last.is_some_and(|last| sequence <= u64::from_be_bytes(last))
+    }
+
     /// Call it before you answer that a request is unknown.
     pub fn must_be_decided(&self) -> Result<(), Error> {
         if self.is_undecided() { Err(Error::unavailable(MAY_BE_LOST)) } else { Ok(()) }
@@ -193,6 +231,7 @@ impl Restore {
 
     /// Notes an operator's word that no such request was carried out.
     pub fn decide(&self) {
+        self.kv.delete(GAP.0, GAP.1);
         self.kv.delete(UNDECIDED.0, UNDECIDED.1);
         self.failed();
     }

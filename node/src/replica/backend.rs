@@ -17,8 +17,7 @@ use holdfast_lightning::{
         expiry::Expired,
         offers,
         receiving::lost::LostClaim,
-        records::{self, current_payment_message, invoice_message, payment_message},
-        sending::lost::Lost,
+        records::{self, current_payment_message, invoice_message, payment_message, undecided_message},
     },
     peers::storage,
     restore::{DATABASE_BEHIND, MAY_BE_LOST, Restore},
@@ -182,11 +181,6 @@ impl Backend for Replica {
             let row = self.reader.attempt(&request.idempotency_key).await?;
             if row.is_none() {
                 self.may_deny().await?;
-                if let Some(node) = self.node()
-                    && let Some(lost) = node.payments.sending.payment_of_lost_key(&request.idempotency_key).await?
-                {
-                    return Ok(lost);
-                }
                 if self.node().is_some_and(|node| node.restore().is_undecided()) {
                     return Err(Error::refused(DATABASE_BEHIND, MAY_BE_LOST));
                 }
@@ -220,19 +214,18 @@ impl Backend for Replica {
         if row.as_ref().is_none_or(|row| !is_inbound && row.status == PaymentStatus::Failed) {
             self.may_deny().await?;
             if !is_inbound && let Some(node) = self.node() {
-                match node.payments.sending.lost_payment(id, row.as_ref()).await? {
-                    Lost::Paid(paid) => return Ok(*paid),
-                    Lost::Nothing => {}
+                if row.is_none() && node.restore().is_undecided() {
+                    return Err(Error::refused(DATABASE_BEHIND, MAY_BE_LOST));
+                }
+                if node.restore().may_lack_payments() {
                     // An error would fail each list and stream that has the old failure.
-                    _ if row.is_some() => return Ok(Lost::pending(id, row)),
-                    Lost::MayBePaid | Lost::Undecided => return Err(Error::refused(DATABASE_BEHIND, MAY_BE_LOST)),
+                    return Ok(undecided_message(id, row));
                 }
             }
         }
         if row.is_none() {
             claim.must_be_decided()?;
         }
-        let expired = if claim == LostClaim::Possible { Expired::default() } else { expired };
         let row = row.ok_or_else(|| Error::NotFound(format!("no payment has the id {}", request.payment_id)))?;
         let parts = self.reader.parts(row.payment_id, row.direction).await?;
         let mut parts: Vec<_> = parts.into_iter().map(records::part_message).collect();
@@ -280,28 +273,19 @@ impl Backend for Replica {
             }
             v1::Payment { parts, ..current_payment_message(row, &expired) }
         };
-        // A standby cannot ask the signers whether lost commits have retried a failure.
+        // Lost commits may have retried a failure.
         let is_failure = |row: &holdfast_model::PaymentRow| {
             row.direction == Direction::Outbound && row.status == PaymentStatus::Failed
         };
-        let doubts_failures =
-            self.node().is_none() && rows.iter().any(is_failure) && Restore::is_undecided_in(&*self.reader).await?;
-        let mut payments = Vec::new();
-        for row in rows {
-            let lost = match self.node() {
-                Some(node) if row.direction == Direction::Outbound => {
-                    node.payments.sending.lost_payment(row.payment_id, Some(&row)).await?
-                }
-                None if doubts_failures && is_failure(&row) => Lost::MayBePaid,
-                _ => Lost::Nothing,
-            };
-            payments.push(match lost {
-                Lost::Paid(paid) => *paid,
-                Lost::MayBePaid => Lost::pending(row.payment_id, Some(row)),
-                Lost::Undecided | Lost::Nothing => message(row),
-            });
-        }
-        Ok(payments)
+        let doubts_failures = match self.node() {
+            Some(node) => node.restore().may_lack_payments(),
+            None => rows.iter().any(is_failure) && Restore::is_undecided_in(&*self.reader).await?,
+        };
+        let shown = |row: holdfast_model::PaymentRow| match doubts_failures && is_failure(&row) {
+            true => undecided_message(row.payment_id, Some(row)),
+            false => message(row),
+        };
+        Ok(rows.into_iter().map(shown).collect())
     }
 
     async fn payment_count(&self, request: &v1::ListPaymentsRequest) -> Result<i64, Error> {
@@ -329,8 +313,7 @@ impl Backend for Replica {
             node.payments.receiving.row_is_current(&payment_hash).await;
             claim = node.payments.receiving.find_lost_deposit(payment_hash).await?;
         }
-        let expired =
-            if claim == LostClaim::Possible { Expired::default() } else { Expired::read(&*self.reader).await? };
+        let expired = Expired::read(&*self.reader).await?;
         let row = self.reader.payment_in(payment_hash, Direction::Inbound).await?;
         self.must_be_current(row.as_ref())?;
         match &row {

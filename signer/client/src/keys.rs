@@ -247,20 +247,22 @@ impl RemoteKeys {
         what: Option<v1::approve_request::What>,
         invoice: Vec<u8>,
     ) -> Result<(), Error> {
-        self.approve_part(order, what, invoice, 0)
+        self.approve_part(order, what, invoice, 0, None)
     }
 
     /// Like [`Self::approve`], but a payment's order does not reserve `spare_msat` of it until you ask again with less.
+    /// The signers keep the note in their journal, and [`Self::payments_since`] returns it.
     pub fn approve_part(
         &self,
         order: Option<v1::SignedOrder>,
         what: Option<v1::approve_request::What>,
         invoice: Vec<u8>,
         spare_msat: u64,
+        note: Option<v1::PaymentNote>,
     ) -> Result<(), Error> {
         let is_internal = matches!(what, Some(v1::approve_request::What::Internal(_)));
         let older_form = what.as_ref().and_then(older_form_of_give_up);
-        let request = v1::ApproveRequest { term: self.0.session.term, order, what, invoice, spare_msat };
+        let request = v1::ApproveRequest { term: self.0.session.term, order, what, invoice, spare_msat, note };
         match self.attempt("approve", |signer| signer.approve(request.clone())) {
             // This replica was revoked. An error would fail a payment that the next leader can make.
             Err(Error::Refused { rule, why }) if rule == "identity" => {

@@ -9,7 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_proto::error::Error;
+use holdfast_proto::{
+    error::Error,
+    signer::v1::{NoteKind, PaymentNote},
+};
 
 use super::{
     index::{Index, is_open},
@@ -268,6 +271,11 @@ impl Books for Draft<'_> {
 
     fn enter_receipt(&mut self, hash: &Digest) {
         self.enter(Entry::of_signer("note-receipt", Detail::Received(hash.0)));
+    }
+
+    fn enter_paid(&mut self, hash: &Digest, preimage: &Digest) {
+        let note = PaymentNote { kind: NoteKind::Paid.into(), preimage: preimage.0.to_vec(), ..Default::default() };
+        self.enter(Entry::of_payment("note-paid", hash.0, note));
     }
 
     fn lives(&self, record: u16) -> Option<&Lives> {

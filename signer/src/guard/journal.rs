@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use holdfast_proto::{Message, signer::v1::PaymentNote};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -58,6 +59,11 @@ impl Entry {
         Self { caller: "holdfast-signer".into(), call: call.into(), subject, refusal: None }
     }
 
+    pub(crate) fn of_payment(call: &str, hash: [u8; 32], note: PaymentNote) -> Self {
+        let note = PaymentNote { payment_hash: vec![], ..note }.encode_to_vec();
+        Self::of_signer(call, Detail::Payment { hash, note })
+    }
+
     /// For commands that change the guard themselves. They need no certificate, because they open the keys.
     pub(crate) fn of_command(call: &str) -> Self {
         Self { caller: "holdfast-signer guard".into(), call: call.into(), subject: Subject::default(), refusal: None }
@@ -83,10 +89,10 @@ pub enum Detail {
     /// A transaction's id, in internal byte order.
     Transaction([u8; 32]),
     Approval(Approval),
-    /// An order with an idempotency key pays this hash. `order` is the SHA-256 of its id.
-    Keyed {
+    /// A payment of ours, with its encoded [`PaymentNote`].
+    Payment {
         hash: [u8; 32],
-        order: [u8; 32],
+        note: Vec<u8>,
     },
     /// The hash of a payment to us.
     Received([u8; 32]),
@@ -188,31 +194,42 @@ fn commit_before(store: &dyn GuardStore, sealer: &Sealer, at_ms: u64) -> Result<
     Ok(older)
 }
 
-/// Returns the details in some pages after commit `after`, or from a time if that is 0, and the last of their commits.
+/// The details in some pages of the journal.
+#[derive(Default)]
+pub struct Excerpt {
+    pub details: Vec<Detail>,
+    /// The commit after which to continue.
+    pub last: Option<u64>,
+    /// Whether pages before or between these were deleted, lost or damaged.
+    pub lacks_pages: bool,
+}
+
+/// Reads some pages after commit `after`, or from a time if that is 0.
 /// Skips pages that are not authentic, so that they cannot block a recovery.
 pub(super) fn details(
     store: &dyn GuardStore,
     sealer: &Sealer,
     since_ms: u64,
     after: u64,
-) -> Result<(Vec<Detail>, Option<u64>), StoreError> {
+) -> Result<Excerpt, StoreError> {
     let first = if after == 0 { commit_before(store, sealer, since_ms) } else { Ok(after.min(NO_RECORDS)) };
     let first = if matches!(first, Err(StoreError::Damaged(_))) { 0 } else { first? };
-    let mut details = Vec::new();
-    let mut last = None;
+    let mut excerpt = Excerpt::default();
     for (number, sealed) in store.journal(first, PAGES)? {
-        let entries = sealer.open::<PageContent>(Kind::Page, &sealed).into_iter().flat_map(|page| page.content.entries);
-        details.extend(entries.map(|entry| entry.subject.detail));
-        last = Some(number);
-        if details.len() >= MOST_DETAILS {
+        let page = sealer.open::<PageContent>(Kind::Page, &sealed);
+        excerpt.lacks_pages |= page.is_err() || number != excerpt.last.unwrap_or(first).saturating_add(1);
+        let entries = page.into_iter().flat_map(|page| page.content.entries);
+        excerpt.details.extend(entries.map(|entry| entry.subject.detail));
+        excerpt.last = Some(number);
+        if excerpt.details.len() >= MOST_DETAILS {
             break;
         }
     }
-    Ok((details, last))
+    Ok(excerpt)
 }
 
 /// So many fit into an answer.
-const MOST_DETAILS: usize = 10_000;
+const MOST_DETAILS: usize = 5000;
 
 /// The calls of the pages that end a journal in one store and continue it in another.
 pub(super) const LEAVES: &str = "guard-leaves";
@@ -300,7 +317,7 @@ impl fmt::Display for Subject {
             self.number.map(|number| format!("commitment {number}")),
             self.txid().map(|txid| format!("transaction {txid}")),
             match &self.detail {
-                Detail::Keyed { hash, .. } | Detail::Received(hash) => Some(format!("hash {}", hex::encode(hash))),
+                Detail::Payment { hash, .. } | Detail::Received(hash) => Some(format!("hash {}", hex::encode(hash))),
                 _ => self.approval().map(Approval::to_string),
             },
         ];

@@ -359,13 +359,13 @@ impl Guard {
     }
 
     /// Returns the details in a stretch of the journal, and the commit after which to continue, unless it is the end.
-    pub fn details(&self, since_ms: u64, after: u64) -> Result<(Vec<Detail>, Option<u64>), Error> {
+    pub fn details(&self, since_ms: u64, after: u64) -> Result<journal::Excerpt, Error> {
         self.catch_up()?;
         let head = self.memory.head().0;
         let _turn =
             self.searching.try_lock().map_err(|_| Error::unavailable("the journal, which is being searched"))?;
-        let (details, last) = journal::details(&*self.store, &self.sealer, since_ms, after)?;
-        Ok((details, last.filter(|last| *last < head)))
+        let excerpt = journal::details(&*self.store, &self.sealer, since_ms, after)?;
+        Ok(journal::Excerpt { last: excerpt.last.filter(|last| *last < head), ..excerpt })
     }
 
     /// Calls `each` for every entry of the journal after commit `since`. Fails at the first page that is not authentic.

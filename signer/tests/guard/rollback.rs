@@ -153,6 +153,7 @@ pub fn a_missing_page_is_reported(empty: &dyn Fn() -> Box<dyn Place>) {
     let place = copy.restore(empty());
     let guard = open(place.open());
     assert_eq!(damaged(guard.journal(0, |_| ())), "journal: a page between commits 3 and 5 is missing");
+    assert_eq!([0, 4].map(|after| guard.details(0, after).unwrap().lacks_pages), [true, false]);
     // The records are complete.
     assert_eq!(guard.impairment(), None);
     done(&guard, [Ask::step(0, release(0))]);

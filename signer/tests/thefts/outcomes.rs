@@ -63,6 +63,30 @@ fn a_payment_is_unpaid_then_in_use_and_then_carried_out() {
     assert!(granted(&world).granted_hashes.is_empty());
 }
 
+/// Returns the preimages in the journal.
+fn noted_preimages(world: &World) -> Vec<Vec<u8>> {
+    let page = ask(world, v1::GetOrderOutcomesRequest { list_since: Some(0), ..Default::default() });
+    assert!(!page.lacks_pages);
+    page.notes.into_iter().filter(|note| note.kind() == v1::NoteKind::Paid).map(|note| note.preimage).collect()
+}
+
+#[test]
+fn the_journal_keeps_the_preimage_of_each_payment_with_or_without_an_order() {
+    let mut world = World::new(Some(100_000));
+    let of = world.channel(10 * BTC, BTC);
+    world.order_payment(1, SAT).unwrap();
+    pay(&mut world, of, 1, SAT).unwrap();
+    for (payment, sat) in [(2, 5000), (3, 4990)] {
+        world.approve(payment, 5000, None).unwrap();
+        pay(&mut world, of, payment, sat).unwrap();
+    }
+    world.approve(4, 5000, None).unwrap();
+    world.agree(of, |terms| terms.outgoing(4, 5000)).unwrap();
+    world.agree(of, |terms| terms.fails(4)).unwrap();
+    world.release(4).unwrap();
+    assert_eq!(noted_preimages(&world), [[1u8; 32], [2; 32], [3; 32]]);
+}
+
 #[test]
 fn the_leader_shows_a_preimage_that_only_the_chain_has_revealed() {
     let (mut world, of) = capped();
@@ -82,6 +106,7 @@ fn the_leader_shows_a_preimage_that_only_the_chain_has_revealed() {
         world.signer().release(&replica(), release).unwrap();
         assert_eq!(of_hash(&world, 1).state(), state);
     }
+    assert_eq!(noted_preimages(&world), [[1u8; 32]]);
 }
 
 #[test]

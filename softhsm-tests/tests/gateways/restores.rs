@@ -12,6 +12,7 @@ use holdfast_softhsm_tests::{
     secret,
 };
 use serde_json::{Value, json};
+use tokio::task::block_in_place;
 use tonic::Code;
 
 use super::tracking::track;
@@ -145,41 +146,37 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     deposits_sat.sort_unstable();
     assert_eq!(deposits_sat, [2000, 100_000]);
     let scoped = Rest::with_role(&gateway, "read", &["--scope", "shop"])?;
-    for route in [format!("GET /v1/invoice/{}", forgotten.payment_hash), track(&invoice)] {
-        assert_eq!(scoped.call(&route, Value::Null).await?.0, 503, "{route}");
+    for (route, status) in [(format!("GET /v1/invoice/{}", forgotten.payment_hash), 503), (track(&invoice), 403)] {
+        assert_eq!(scoped.call(&route, Value::Null).await?.0, status, "{route}");
     }
+    let unowned = scene.payments().await?.into_iter().filter(|it| it.label == "owner-lost");
+    assert_eq!(Vec::from_iter(unowned.map(|it| it.payment_hash)), [forgotten.payment_hash.as_str()]);
 
     assert_eq!(rest.open(&track(&invoice), Value::Null).await?.result().await?["status"], "SUCCEEDED");
     for replica in 0..2 {
-        let request = v1::GetPaymentRequest { idempotency_key: "unordered".into(), ..Default::default() };
+        let request = v1::GetPaymentRequest { idempotency_key: "never sent".into(), ..Default::default() };
         let status = scene.operator().replica(replica).get_payment(request).await.unwrap_err();
         assert!(matches!(status.code(), Code::FailedPrecondition | Code::Unavailable), "{status}");
         let list =
             scene.operator().replica(replica).list_payments(v1::ListPaymentsRequest::default()).await?.into_inner();
         assert_ne!(list.payments.iter().find(|it| it.payment_id == failure.payment_id).unwrap().status(), Failed);
     }
-    assert_eq!(rest.call("GET /holdfast/v1/payment?idempotency_key=unordered", Value::Null).await?.0, 503);
+    assert_eq!(rest.call("GET /holdfast/v1/payment?idempotency_key=unknown", Value::Null).await?.0, 503);
     assert_eq!(look_up("", "ordered").await?, Ok(Succeeded));
     let fresh = alice.invoice(3_000_000, "ordered").await?;
-    for (invoice, key) in [(&fresh, "ordered"), (&invoice, "another")] {
-        assert!(scene.fails(&["pay", invoice, "--idempotency-key", key]).contains("nothing more is paid"), "{key}");
+    for (invoice, key, why) in [(&fresh, "ordered", "another request"), (&invoice, "another", "nothing more is paid")] {
+        assert!(scene.fails(&["pay", invoice, "--idempotency-key", key]).contains(why), "{key}");
     }
     assert_eq!(scene.ok(&pay)["preimage"], paid["preimage"]);
     assert_eq!(look_up("", "ordered").await?, Ok(Succeeded));
 
-    // The signers keep no outcome once they have released a payment without an order.
-    let is_forgotten = async || {
-        let answer = look_up(&unordered.payment_id, "").await?;
-        assert_ne!(answer, Err(Code::NotFound));
-        Ok(Probe::when(answer.is_err(), (), String::new))
-    };
-    scene.wait_for("the signers to release the keysend", PROMPT, is_forgotten).await?;
-    for key in ["unordered", "new"] {
-        assert_eq!(without_order(key, Duration::from_millis(1)).await?.status(), Pending);
-    }
-    let id = unordered.payment_id.as_str();
+    // Only the journal has the outcome of a payment without an order.
+    let repeated = without_order("unordered", Duration::from_millis(1)).await?;
+    assert_eq!((repeated.kind(), repeated.preimage), (v1::PaymentKind::Keysend, unordered.preimage));
+    let held = without_order("new", Duration::from_millis(1)).await?;
+    assert_eq!(held.status(), Pending);
+    let id = held.payment_id.as_str();
     assert!(scene.fails(&["database", "decide", id, "--preimage", id]).contains("does not match"));
-    scene.ok(&["database", "decide", id, "--preimage", &unordered.preimage]);
 
     let more = ["wallet", "send", &address, "300000sat", "--idempotency-key", "on chain"];
     assert!(scene.fails(&more).contains("it may be sent"));
@@ -196,20 +193,69 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     scene.mine(1).await?;
     assert_eq!(scene.ok(&send)["txid"], sent["txid"]);
 
-    // Lists show the lost retry of a failure too, under the index by which clients page.
-    let listed = scene.payments().await?.into_iter().find(|it| it.payment_id == failure.payment_id).unwrap();
-    let page = rest.get("/v1/payments?include_incomplete=true&max_payments=1").await?;
-    assert_eq!((listed.status(), number(&page["last_index_offset"])), (Succeeded, failure.sequence));
+    // Nobody has repeated the retry, and a client that has passed its failure still gets it.
+    let later = rest.get(&format!("/v1/payments?index_offset={}", failure.sequence)).await?;
+    assert!(later.to_string().contains(&failure.payment_hash), "{later}");
 
     scene.ok(&["database", "decide", "--rest", "--failed"]);
     for (key, answer) in [("unordered", Ok(Succeeded)), ("new", Ok(Failed)), ("never sent", Err(Code::NotFound))] {
         assert_eq!(look_up("", key).await?, answer, "{key}");
     }
-
-    // Nobody has repeated the retry.
-    let later = rest.get(&format!("/v1/payments?index_offset={}", failure.sequence)).await?;
-    assert!(later.to_string().contains(&failure.payment_hash), "{later}");
     assert_eq!(scene.ok(&retry)["preimage"], paid_by_retry["preimage"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_offers_and_internal_payments_are_restored_although_nobody_repeats_them() -> Result<()> {
+    use v1::{PaymentKind::Offer, PaymentStatus::Succeeded};
+
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
+    let alice = scene.alice();
+    scene.fund_all(3, Amount::from_sat(5_000_000)).await?;
+    scene.open_channel_to(alice, 2_000_000).await?;
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "10000sat"]);
+    let offer = block_in_place(|| alice.node().bolt12_payment().receive(1_000_000, "", None, None))?.to_string();
+    let pay_offer = async |wait: Duration| {
+        let request = v1::PayOfferRequest {
+            offer: offer.clone(),
+            idempotency_key: "awaits its invoice".into(),
+            wait: Some(duration(wait)),
+            retry_for: Some(duration(Duration::from_secs(600))),
+            ..Default::default()
+        };
+        anyhow::Ok(scene.leader().await?.1.pay_offer(request).await?.into_inner())
+    };
+    let own = scene.invoice(5000, "in the backup").await?;
+    alice.halt().await?;
+    assert_eq!(pay_offer(Duration::from_millis(1)).await?.status(), v1::PaymentStatus::Pending);
+    scene.stop_replicas()?;
+    let old = scene.postgres().back_up().await?;
+    alice.resume().await?;
+    scene.start_replicas().await?;
+
+    let awaited = pay_offer(PROMPT).await?;
+    assert_eq!(awaited.status(), Succeeded, "{awaited:?}");
+    let whole = scene.ok(&["pay", &offer, "--idempotency-key", "whole"]);
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let shop = Rest::with_role(&gateway, "spend", &["--scope", "shop"])?;
+    shop.ok("POST /v2/router/send", json!({ "payment_request": own.invoice, "allow_self_payment": true })).await?;
+    scene.in_flight(0).await?;
+
+    scene.stop_replicas()?;
+    scene.postgres().restore(&old).await?;
+    scene.start_replicas().await?;
+    // LDK now asks alice for another invoice.
+    scene.connected_peer(alice.node_id()).await?;
+    scene.ok(&["database", "accept-loss", "--yes"]);
+    scene.ok(&["database", "decide", "--rest", "--failed"]);
+    for (key, preimage) in [("awaits its invoice", json!(awaited.preimage)), ("whole", whole["preimage"].clone())] {
+        let request = v1::GetPaymentRequest { idempotency_key: key.into(), ..Default::default() };
+        let found = scene.leader().await?.1.get_payment(request).await?.into_inner();
+        assert_eq!((found.status(), found.kind(), json!(found.preimage)), (Succeeded, Offer, preimage), "{key}");
+    }
+    // The internal payment has two rows, and is still the shop's.
+    assert_eq!(Vec::from_iter(scene.payments().await?.iter().map(v1::Payment::status)), [Succeeded; 4]);
+    assert_eq!(shop.open(&track(&own.invoice), Value::Null).await?.result().await?["status"], "SUCCEEDED");
     Ok(())
 }
 

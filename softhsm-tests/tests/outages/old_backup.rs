@@ -100,7 +100,7 @@ fn first_input(transaction: &serde_json::Value) -> bitcoin::OutPoint {
 }
 
 async fn has_deposit(scene: &Scene, address: &str) -> Result<Probe<()>> {
-    let query = "SELECT amount_sat FROM holdfast_public.deposits WHERE address = $1";
+    let query = "SELECT amount_sat FROM holdfast_public.deposits WHERE address = $1 AND label = 'owner-lost'";
     let rows = scene.postgres().client().await?.query(query, &[&address]).await?;
     let amounts: Vec<i64> = rows.iter().map(|row| row.get(0)).collect();
     Ok(Probe::when(amounts == [DEPOSIT_SAT], (), || format!("{amounts:?}")))

@@ -23,7 +23,7 @@ use holdfast_proto::{
     Message,
     error::Error,
     quorum,
-    signer::v1::{GiveUp, SignedOrder, approve_request::What},
+    signer::v1::{GiveUp, PaymentNote, SignedOrder, approve_request::What},
 };
 use holdfast_signer_client::RemoteKeys;
 use tokio::{
@@ -109,19 +109,20 @@ impl Calls {
     /// would leave that promise pending. `order` is the request's signed order, or empty. The signer is asked at once;
     /// the result says whether it agrees.
     pub fn approve(&self, order: &[u8], what: Option<What>) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        self.approve_part(order, what, 0)
+        self.approve_part(order, what, 0, None)
     }
 
-    /// Like [`Self::approve`], but a payment's order does not reserve `spare_msat` of it yet.
+    /// Like [`Self::approve`], but a payment's order does not reserve `spare_msat` of it yet, and its note is kept.
     pub fn approve_part(
         &self,
         order: &[u8],
         what: Option<What>,
         spare_msat: u64,
+        note: Option<PaymentNote>,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let order = signed_order(order);
         let keys = self.keys.clone();
-        let asked = order.map(|order| spawn_blocking(move || keys.approve_part(order, what, vec![], spare_msat)));
+        let asked = order.map(|order| spawn_blocking(move || keys.approve_part(order, what, vec![], spare_msat, note)));
         async move { asked?.await.map_err(|error| Error::Internal(format!("asking the signer: {error}")))? }
     }
 

@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use holdfast_model::{Deposit, Effect};
 use holdfast_proto::error::Error;
-use holdfast_wallet::TellDeposit;
+use holdfast_wallet::{Form, TellDeposit, Wallet};
 use lightning::util::persist::KVStoreSync;
 
-use crate::commit::{kv::BufferedKv, queue::CommitQueue};
+use crate::{
+    commit::{kv::BufferedKv, queue::CommitQueue},
+    restore::OWNER_LOST,
+};
 
 const NAMESPACE: &str = "labels";
 /// The longest label, in bytes, that BIP 329 requires wallets to accept.
@@ -64,6 +67,21 @@ pub fn all(kv: &impl KVStoreSync) -> Vec<(Kind, String, String)> {
         keys.into_iter().filter_map(move |key| get(kv, kind, &key).map(|label| (kind, key, label)))
     };
     Kind::ALL.into_iter().flat_map(of_kind).collect()
+}
+
+/// Counts the addresses of lost commits as given out, and labels them, so that an operator can find their deposits.
+pub fn skip_lost_addresses(wallet: &Wallet, kv: &BufferedKv, next_indexes: [u32; 2]) {
+    let [first, _] = wallet.next_indexes();
+    wallet.skip_to(next_indexes);
+    let [end, _] = wallet.next_indexes();
+    for index in first..end {
+        for form in [Form::P2wpkh, Form::Taproot] {
+            let address = wallet.address_of(&wallet.given(index, form)).to_string();
+            if let Err(error) = set(kv, Kind::Address, &address, OWNER_LOST) {
+                tracing::warn!(address, %error, "cannot label a lost address");
+            }
+        }
+    }
 }
 
 /// Commits deposits, with the labels of their addresses.

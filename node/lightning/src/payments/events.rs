@@ -6,7 +6,7 @@ use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatu
 use holdfast_proto::{
     error::Error,
     node::default_max_fee_msat,
-    signer::v1::{Payment, approve_request::What},
+    signer::v1::{Payment, PaymentNote, approve_request::What},
 };
 use holdfast_routing::Report;
 use holdfast_signer_client::RemoteKeys;
@@ -28,6 +28,7 @@ use super::{
     sending::{
         accepted::Accepted,
         ended::EndedPayments,
+        notes,
         parts::owner,
         probe_results::{ProbeResults, is_probe},
     },
@@ -235,10 +236,15 @@ impl PaymentEvents {
         context: Option<&OffersContext>,
     ) {
         let max_fee_msat = self.offers.answered(&payment_id.0);
-        // The spare part belongs to the record's fee limit.
         let record = self.accepted.get(&payment_id.0).map(|entry| entry.record);
+        // LDK repeats its request after a restore. The new invoice would hide the one that lost commits have paid.
+        if self.accepted.gateways.restore.behind().is_some() || record.as_ref().is_some_and(|it| it.may_be_paid) {
+            return tracing::info!(%payment_id, "ignored a BOLT 12 invoice: the database has lost commits");
+        }
+        let note = notes::of_invoice(payment_id.0, record.as_ref(), invoice);
+        // The spare part belongs to the record's fee limit.
         let spare_msat = record.filter(|it| Some(it.budget.max_fee_msat) == max_fee_msat).map_or(0, |it| it.spare_msat);
-        if let Err(error) = self.approve_invoice(invoice, max_fee_msat, spare_msat) {
+        if let Err(error) = self.approve_invoice(invoice, max_fee_msat, spare_msat, note) {
             tracing::warn!(%payment_id, %error, "the signer refused to approve a BOLT 12 invoice");
             self.accepted.invoice_refused(locked, payment_id.0, &error);
             return self.manager.abandon_payment(payment_id);
@@ -266,13 +272,14 @@ impl PaymentEvents {
         invoice: &Bolt12Invoice,
         max_fee_msat: Option<u64>,
         spare_msat: u64,
+        note: PaymentNote,
     ) -> Result<(), Error> {
         let amount_msat = invoice.amount_msats();
         let payment = Payment {
             payment_hash: invoice.payment_hash().0.to_vec(),
             amount_msat: amount_msat + max_fee_msat.unwrap_or_else(|| default_max_fee_msat(amount_msat)),
         };
-        self.keys.approve_part(None, Some(What::Payment(payment)), invoice.encode(), spare_msat)
+        self.keys.approve_part(None, Some(What::Payment(payment)), invoice.encode(), spare_msat, Some(note))
     }
 
     /// A random name for something that has none in LDK. Each event is committed once, so the name need not be

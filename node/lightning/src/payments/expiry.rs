@@ -20,6 +20,7 @@ const NAMESPACE: &str = "invoice-expiry";
 const KEY: &str = "through";
 /// Earlier releases read the first record by name, and only if it has eight bytes.
 const REVERSALS: &str = "throughreversed";
+const SPARED: &str = "throughspared";
 /// How often the time is committed for the invoices of earlier leaders, which this one does not know.
 const AT_LEAST_EVERY_S: u64 = 10;
 /// If the stored time is further ahead than this, a clock was wrong. Keeping the time would expire every new invoice.
@@ -37,6 +38,8 @@ pub struct Expired {
     through_s: u64,
     /// Each time that it has gone back: the newest payment's sequence then, and the time before.
     reversals: Vec<[u64; 2]>,
+    /// The sequences of the invoices that lost commits may have claimed in time.
+    spared: BTreeSet<u64>,
 }
 
 impl Expired {
@@ -48,6 +51,9 @@ impl Expired {
 
     /// `sequence` is that of the invoice's row.
     pub fn covers(&self, sequence: u64, expires_s: u64) -> bool {
+        if self.spared.contains(&sequence) {
+            return false;
+        }
         expires_s <= self.through_s
             || self.reversals.iter().any(|[newest, through_s]| sequence <= *newest && expires_s <= *through_s)
     }
@@ -59,10 +65,14 @@ impl Expired {
 
     /// An unreadable record only delays expiries until the leader replaces it.
     fn parse(record: impl Fn(&str) -> Option<Vec<u8>>) -> Self {
-        let [through_s, reversals] = [KEY, REVERSALS].map(|key| {
+        let [through_s, reversals, spared] = [KEY, REVERSALS, SPARED].map(|key| {
             Vec::from_iter(record(key).unwrap_or_default().as_chunks().0.iter().copied().map(u64::from_be_bytes))
         });
-        Self { through_s: through_s.first().copied().unwrap_or(0), reversals: reversals.as_chunks().0.to_vec() }
+        Self {
+            through_s: through_s.first().copied().unwrap_or(0),
+            reversals: reversals.as_chunks().0.to_vec(),
+            spared: spared.into_iter().collect(),
+        }
     }
 
     fn store(&mut self, kv: &BufferedKv) {
@@ -116,6 +126,18 @@ impl Expiry {
         expired.reversals.push([newest, before_s]);
         expired.through_s = now_s.min(before_s);
         expired.store(&self.kv);
+    }
+
+    /// Keeps an invoice from being reported as expired, or ends that. One that has been reported stays expired.
+    pub fn set_spared(&self, sequence: u64, expires_s: u64, is_spared: bool) {
+        let expired = &mut self.state().expired;
+        let has_changed = match is_spared {
+            true => !expired.covers(sequence, expires_s) && expired.spared.insert(sequence),
+            false => expired.spared.remove(&sequence),
+        };
+        if has_changed {
+            self.kv.put(NAMESPACE, SPARED, expired.spared.iter().flat_map(|it| it.to_be_bytes()).collect());
+        }
     }
 
     pub fn claims(&self, _: &CommitLock<'_>, hash: [u8; 32], expires_s: u64) {

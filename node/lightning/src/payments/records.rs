@@ -33,6 +33,22 @@ use crate::{
     gossip::{routes::obstacle_message, scid},
 };
 
+/// Describes a sent payment that [lost commits](crate::restore) may have paid, although it has no row or a failed one.
+pub fn undecided_message(hash: [u8; 32], row: Option<PaymentRow>) -> v1::Payment {
+    match row {
+        Some(row) => {
+            payment_message(PaymentRow { status: PaymentStatus::Pending, failure: None, obstacle: None, ..row })
+        }
+        None => v1::Payment {
+            payment_id: hex::encode(hash),
+            payment_hash: hex::encode(hash),
+            direction: v1::PaymentDirection::Outbound.into(),
+            status: v1::PaymentStatus::Pending.into(),
+            ..Default::default()
+        },
+    }
+}
+
 /// An outbound HTLC that has ended.
 pub struct EndedPart<'a> {
     pub payment_id: [u8; 32],

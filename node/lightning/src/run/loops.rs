@@ -160,7 +160,11 @@ async fn follow_quarantine(node: Arc<LightningNode>, events: Arc<Events>) {
 
 /// Brings the payments of this leader and of earlier ones to their end.
 async fn finish_spending(node: Arc<LightningNode>) {
-    tokio::join!(node.payments.sending.drive(), node.gateways.release_lost_withdrawals());
+    tokio::join!(
+        node.payments.sending.drive(),
+        node.gateways.release_lost_withdrawals(),
+        node.payments.receiving.follow_lost_claims()
+    );
 }
 
 /// Sends the withdrawals that wait, once they are approved.

@@ -1,7 +1,7 @@
 //! The running node's part in noticing, and in accepting, that its database has [lost commits](crate::restore).
 
-use holdfast_model::Effect;
-use holdfast_proto::{error::Error, lightning::parse, node::v1, signer::v1::Progress};
+use holdfast_model::{Effect, PaymentFilter};
+use holdfast_proto::{error::Error, node::v1, signer::v1::Progress};
 use lightning::ln::channelmanager::RecentPaymentDetails;
 use tokio::task::{block_in_place, spawn_blocking};
 
@@ -10,8 +10,13 @@ use crate::{
     calls::waiting::Withdrawal,
     commit::queue::CommitLock,
     gateways::{Spending, Subject},
+    onchain::labels::skip_lost_addresses,
+    payments::sending::notes::Notes,
     restore::Restore,
 };
+
+/// The journal's times come from the signers' clocks, so the node reads it from this much earlier. That repeats nothing.
+const OVERLAP_S: u64 = 15 * 60;
 
 impl LightningNode {
     pub fn restore(&self) -> &Restore {
@@ -35,10 +40,17 @@ impl LightningNode {
     }
 
     pub async fn accept_database_loss(&self) -> Result<v1::AcceptDatabaseLossResponse, Error> {
-        if self.restore().behind().is_some() {
-            self.read_journal().await?;
-            self.payments.receiving.find_lost_deposits().await?;
+        let _turn = self.payments.sending.beginning.take("lost commits").await;
+        self.calls.must_run()?;
+        if self.restore().behind().is_none() {
+            return self.calls.committed().await.map(|()| v1::AcceptDatabaseLossResponse { was_behind: false });
         }
+        // The restored rows must not get indexes that clients have passed.
+        self.calls.queue().effect(Effect::CommitsLost);
+        self.read_journal().await?;
+        self.payments.receiving.find_lost_deposits().await?;
+        let newest = self.calls.reader().payments(1, None, &PaymentFilter::default()).await?;
+        self.restore().note_last_row(newest.first().map_or(0, |row| row.sequence));
         let was_behind = block_in_place(|| self.calls.queue().with_state(|locked| self.accept_loss(locked)))?;
         self.calls.committed().await?;
         if was_behind {
@@ -57,35 +69,29 @@ impl LightningNode {
         if self.restore().is_undecided() {
             // A payment that was being claimed at the loss may have got its receipt since.
             self.payments.receiving.find_lost_deposits().await?;
+            self.payments.sending.fail_unknown().await?;
             self.restore().decide();
         }
+        // New payments have been held back until just now.
         self.payments.sending.fail_unknown().await?;
-        self.payments.sending.enter_unrepeated().await?;
         self.calls.committed().await
     }
 
-    /// Learns from the signers which hashes the lost commits have dealt with. It is safe to repeat.
+    /// Writes the rows of the payments in the signers' journal, sent and received. It is safe to repeat.
     async fn read_journal(&self) -> Result<(), Error> {
         let oldest_s = self.payments.sending.accepted.oldest_s().unwrap_or(u64::MAX);
-        let since_s = self.payments.receiving.expiry.through_s().min(oldest_s);
+        let since_s = self.payments.receiving.expiry.through_s().min(oldest_s).saturating_sub(OVERLAP_S);
+        let mut notes = Notes::default();
         let mut after = 0;
         loop {
             let keys = self.keys().clone();
             let page = spawn_blocking(move || keys.payments_since(since_s, after)).await;
-            let page = match page.map_err(|error| Error::Internal(format!("asking the signer: {error}")))? {
-                // The signers are of version 0.5.
-                Err(Error::Refused { rule, .. }) if rule == "order" => return Ok(()),
-                page => page?,
-            };
-            for payment in &page.ordered {
-                let hash = parse::array("payment_hash", &payment.payment_hash)?;
-                self.payments.sending.note_lost_key(hash, &payment.order_digest).await?;
-            }
+            let page = page.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
+            notes.extend(page.notes, page.lacks_pages || !self.restore().has_notes());
             self.payments.receiving.find_listed_deposits(&page.received_hashes).await?;
-            self.calls.committed().await?;
             after = page.listed_through;
             if after == 0 {
-                return Ok(());
+                return self.payments.sending.restore_rows(notes).await;
             }
         }
     }
@@ -94,15 +100,13 @@ impl LightningNode {
         self.calls.must_run()?;
         let withdrawals = Withdrawal::open(&self.onchain.kv)?;
         if let Some(indexes) = self.restore().lost_indexes() {
-            self.onchain.wallet.skip_to(indexes);
+            skip_lost_addresses(&self.onchain.wallet, &self.onchain.kv, indexes);
         }
         if !self.restore().accept(locked, self.manager.list_channels().iter().map(|channel| channel.channel_id)) {
             return Ok(false);
         }
         self.restore().note_undecided();
-        self.calls.queue().effect(Effect::CommitsLost);
         self.payments.sending.accepted.expire_all(locked);
-        self.payments.sending.end_superseded(locked);
         self.onchain.give_up_withdrawals(locked, withdrawals);
         // Denials were lost too.
         self.gateways.deny(Subject::All(Spending::Payments));

@@ -1,6 +1,7 @@
 //! The gateways' calls `Submit` and `Fence`, which concern both payments and withdrawals.
 
 use bitcoin::{Txid, hashes::Hash};
+use holdfast_model::PaymentStatus;
 use holdfast_proto::{
     error::Error,
     node::v1::{
@@ -15,7 +16,7 @@ use super::LightningNode;
 use crate::{
     calls::parse,
     gateways::{Spending, Submission, is_denial},
-    payments::{records::payment_message, sending::lost::Lost},
+    payments::records::{payment_message, undecided_message},
     restore::MAY_BE_LOST,
 };
 
@@ -126,21 +127,19 @@ impl LightningNode {
                     self.calls.committed().await?;
                 }
                 let row = self.payments.sending.outbound_row(id).await?;
-                match (self.payments.sending.lost_payment(id, row.as_ref()).await?, row) {
-                    (Lost::Paid(paid), _) => return Ok(v1::FenceResponse { payment: Some(*paid) }),
-                    // A gateway's retry has an order, and its stream would drop the old failure for good.
-                    (Lost::Nothing, row) | (Lost::Undecided, row @ Some(_)) => row,
+                let may_be_paid = match &row {
+                    Some(row) => row.status == PaymentStatus::Failed && self.restore().may_lack_payments(),
+                    None => self.restore().is_undecided(),
+                };
+                if may_be_paid {
                     // An error would hold up the gateway's whole stream.
-                    (_, row) => return Ok(v1::FenceResponse { payment: Some(Lost::pending(id, row)) }),
+                    return Ok(v1::FenceResponse { payment: Some(undecided_message(id, row)) });
                 }
+                row
             }
             Subject::IdempotencyKey(key) => {
                 let row = self.calls.reader().attempt(&key).await?;
                 if row.is_none() {
-                    if let Some(lost) = self.payments.sending.payment_of_lost_key(&key).await? {
-                        self.restore().failures_witnessed().await?;
-                        return Ok(v1::FenceResponse { payment: Some(lost) });
-                    }
                     self.restore().must_be_decided()?;
                 }
                 row

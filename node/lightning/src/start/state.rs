@@ -47,6 +47,7 @@ use crate::{
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::{self, WarmJournal},
     logger::TracingLogger,
+    onchain::labels::skip_lost_addresses,
     payments::forwarding::forwards::Forwards,
     restore::Restore,
     run::signer_first::SignerFirst,
@@ -142,7 +143,7 @@ impl NodeState {
         let wallet = open_wallet(&shared, &records, tip, wallet_options)?;
         if let Some(indexes) = restore.lost_indexes() {
             // Before the wallet catches up with the chain, or it would miss the deposits to these addresses.
-            block_in_place(|| wallet.skip_to(indexes));
+            block_in_place(|| skip_lost_addresses(&wallet, &shared.kv, indexes));
         }
         destinations.set(wallet.clone());
         // A pruned bitcoind may lack the blocks before a checkpoint. The wallet is committed no later than one.

@@ -18,6 +18,8 @@ pub struct Invoices {
     /// By id, and by whether we pay.
     rows: Mutex<BTreeMap<([u8; 32], bool), PaymentRow>>,
     pub keys: Mutex<BTreeMap<String, KeyRow>>,
+    /// The rows of the keys whose attempt another has followed.
+    failed_attempts: Mutex<BTreeMap<String, PaymentRow>>,
     pub key_reads: Mutex<usize>,
     /// How many queries of any kind the node has made. Each is one statement in Postgres.
     pub reads: Mutex<u64>,
@@ -26,7 +28,8 @@ pub struct Invoices {
 impl Invoices {
     pub fn back_up(&self) -> Self {
         let rows = Mutex::new(self.rows.lock().unwrap().clone());
-        Self { rows, keys: Mutex::new(self.keys.lock().unwrap().clone()), ..Self::default() }
+        let failed_attempts = Mutex::new(self.failed_attempts.lock().unwrap().clone());
+        Self { rows, failed_attempts, keys: Mutex::new(self.keys.lock().unwrap().clone()), ..Self::default() }
     }
 
     pub fn sent(&self, payment_id: [u8; 32]) -> Option<PaymentRow> {
@@ -63,8 +66,18 @@ impl Invoices {
             custom_records: HashMap::new(),
             heights: None,
         };
+        if (direction, status) == (Direction::Outbound, PaymentStatus::Pending)
+            && let Some(failed) = self.sent(payment_id).filter(|row| row.status == PaymentStatus::Failed)
+        {
+            for (key, _) in self.keys.lock().unwrap().iter().filter(|(_, used)| used.payment_id == payment_id) {
+                self.failed_attempts.lock().unwrap().entry(key.clone()).or_insert_with(|| failed.clone());
+            }
+        }
         let mut rows = self.rows.lock().unwrap();
         let row = rows.entry((payment_id, direction == Direction::Outbound)).or_insert(new);
+        if direction == Direction::Outbound {
+            row.preimage = row.preimage.or(change.preimage);
+        }
         // As in Postgres, a success is final. LDK fails the HTLCs of an old channel state even if they were paid since.
         if row.status != status && row.status != PaymentStatus::Succeeded {
             row.status = status;
@@ -128,9 +141,9 @@ impl Reader for Invoices {
         Ok(row)
     }
 
-    /// Knows only the newest attempt.
     async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError> {
-        Ok(self.payment_key(key).await?.and_then(|key| self.sent(key.payment_id)))
+        let newest = self.payment_key(key).await?.and_then(|key| self.sent(key.payment_id));
+        Ok(self.failed_attempts.lock().unwrap().get(key).cloned().or(newest))
     }
 
     async fn owner(&self, _: OwnedKind, _: [u8; 32]) -> Result<Option<Scope>, ReadError> {

@@ -47,7 +47,7 @@ impl RemoteKeys {
         Ok(())
     }
 
-    /// Returns what has become of the orders for these hashes. Blocks. With signers of 0.5, the rule `order` refuses.
+    /// Returns what has become of the orders for these hashes. Blocks. Signers of 0.5 know none.
     pub fn outcomes_of_hashes(&self, payment_hashes: &[[u8; 32]]) -> Result<Vec<v1::OrderOutcome>, Error> {
         let mut outcomes = vec![];
         for some in payment_hashes.chunks(ASKED_AT_ONCE) {
@@ -87,10 +87,12 @@ impl RemoteKeys {
     fn outcomes(&self, request: v1::GetOrderOutcomesRequest) -> Result<v1::GetOrderOutcomesResponse, Error> {
         // A signer that lacks the call would count as unavailable.
         if !self.attempt("get_node_info", |signer| signer.get_node_info(v1::GetNodeInfoRequest {}))?.tells_outcomes {
-            return Err(Error::refused(
-                "order",
-                "a signer does not tell the outcomes of orders yet: upgrade the signers",
-            ));
+            return Ok(v1::GetOrderOutcomesResponse {
+                of_hashes: vec![v1::OrderOutcome::default(); request.payment_hashes.len()],
+                of_orders: vec![v1::OrderOutcome::default(); request.orders.len()],
+                lacks_pages: true,
+                ..Default::default()
+            });
         }
         // The revocation that ends a payment may still wait here.
         self.0.steps.tell_all();

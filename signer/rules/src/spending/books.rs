@@ -49,6 +49,8 @@ pub trait Books {
     fn set_order(&mut self, purpose: Purpose, order: Option<Order>);
     /// Names a hash in the journal, because its note does not reveal it. No rule reads this.
     fn enter_receipt(&mut self, _hash: &Digest) {}
+    /// Puts the proof of a payment of ours into the journal, which outlasts its life. No rule reads this.
+    fn enter_paid(&mut self, _hash: &Digest, _preimage: &Digest) {}
     fn lives(&self, record: u16) -> Option<&Lives>;
     fn set_lives(&mut self, record: u16, lives: Lives);
     fn catalog(&self, record: u16) -> Option<&Catalog>;

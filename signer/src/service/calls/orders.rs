@@ -42,11 +42,12 @@ use crate::{
 
 /// So many hashes fit into an answer.
 const MOST_GRANTED: usize = 100_000;
+const LONGEST_NOTE: usize = 512;
 
 impl<'a> Call<'a> {
     /// Records an order. Then makes sure that the spending is covered: by orders, or else by the daily allowance.
     pub fn approve(&mut self, request: v1::ApproveRequest) -> Result<Parsed<'a, v1::ApproveResponse>, Error> {
-        let v1::ApproveRequest { order: signed, what, invoice, spare_msat, .. } = request;
+        let v1::ApproveRequest { order: signed, what, invoice, spare_msat, note, .. } = request;
         let order = signed.as_ref().map(|signed| self.signer.signed_order(signed)).transpose()?;
         if let Some((signed, order)) = signed.zip(order.clone()) {
             match &what {
@@ -59,6 +60,7 @@ impl<'a> Call<'a> {
         let recorded_internal = matches!(what, Some(What::Internal(_)));
         let gave_up = matches!(what, Some(What::GiveUp(_)));
         let leaving = what.map(|what| leaving(what, &invoice, spare_msat)).transpose()?;
+        let note = note_entry(note, leaving.as_ref())?;
         let approval = order.as_ref().map(of_order).or_else(|| of_leaving(leaving.as_ref()?));
         self.subject.detail = approval.map_or(Detail::None, Detail::Approval);
         if let Some(Leaving::Payment { hash, msat, .. }) = &leaving
@@ -77,9 +79,9 @@ impl<'a> Call<'a> {
                     }
                     _ => rule.refuse(why),
                 })?;
-                if let Some(detail) = order.as_ref().and_then(|order| keyed(order, leaving)) {
-                    draft.enter(Entry::of_signer("note-key", detail));
-                }
+            }
+            if let Some(note) = &note {
+                draft.enter(note.clone());
             }
             Ok(())
         };
@@ -148,14 +150,14 @@ impl<'a> Call<'a> {
                 })
             })?;
             let Some(since_s) = list_since else { return Ok(answer) };
-            let (details, next) = signer.guard.details(since_s.saturating_mul(1000), list_after)?;
-            answer.listed_through = next.unwrap_or(0);
-            for detail in details {
+            let excerpt = signer.guard.details(since_s.saturating_mul(1000), list_after)?;
+            answer.listed_through = excerpt.last.unwrap_or(0);
+            answer.lacks_pages = excerpt.lacks_pages;
+            for detail in excerpt.details {
                 match detail {
-                    Detail::Keyed { hash, order } => {
-                        answer
-                            .ordered
-                            .push(v1::KeyedPayment { payment_hash: hash.to_vec(), order_digest: order.to_vec() });
+                    Detail::Payment { hash, note } => {
+                        let note = v1::PaymentNote::decode(note.as_slice()).unwrap_or_default();
+                        answer.notes.push(v1::PaymentNote { payment_hash: hash.to_vec(), ..note });
                     }
                     Detail::Received(hash) => answer.received_hashes.push(hash.to_vec()),
                     _ => {}
@@ -258,11 +260,17 @@ impl SignerCore {
     }
 }
 
-/// A leader whose database has lost this payment finds its idempotency key by this.
-fn keyed(order: &SignedOrder, leaving: &Leaving) -> Option<Detail> {
-    let Leaving::Payment { hash, .. } = leaving else { return None };
-    let item = order.items.iter().find(|item| item.has_key && item.payee == life::Payee::Hash(*hash))?;
-    Some(Detail::Keyed { hash: hash.0, order: sha256::Hash::hash(&item.request).to_byte_array() })
+/// Every approved payment gets an entry, so that a later leader notices if one had no note.
+fn note_entry(note: Option<v1::PaymentNote>, leaving: Option<&Leaving>) -> Result<Option<Entry>, Error> {
+    let hash = match (leaving, &note) {
+        (_, Some(note)) if note.encoded_len() > LONGEST_NOTE => {
+            return Err(Error::misuse("note", format!("must be at most {LONGEST_NOTE} bytes")));
+        }
+        (Some(Leaving::Payment { hash, .. }), _) => hash.0,
+        (_, Some(note)) => parse::array("note.payment_hash", &note.payment_hash)?,
+        (_, None) => return Ok(None),
+    };
+    Ok(Some(Entry::of_payment("note-payment", hash, note.unwrap_or_default())))
 }
 
 fn of_order(order: &SignedOrder) -> Approval {

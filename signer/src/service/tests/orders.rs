@@ -235,6 +235,7 @@ fn the_journal_names_the_operator_and_the_amount() {
     let address = bitcoin::Address::from_script(&script, Network::Regtest).unwrap();
     let expected = [
         format!("payout {address} of up to 7000sat, ordered by {}", operator.credentials.identity()),
+        format!("hash {}", "ab".repeat(32)),
         format!("payment {} of up to 50sat", "ab".repeat(32)),
     ];
     assert!(subjects.ends_with(&expected), "{subjects:?}");

@@ -227,7 +227,14 @@ impl World {
         ask!(
             self,
             approve,
-            v1::ApproveRequest { term: 1, order: None, what, invoice: encoded, spare_msat: spare_sat * 1000 }
+            v1::ApproveRequest {
+                term: 1,
+                order: None,
+                what,
+                invoice: encoded,
+                spare_msat: spare_sat * 1000,
+                note: None
+            }
         )?;
         if let Some(invoice) = invoice.filter(|invoice| !invoice.has_expired) {
             self.invoiced_sat.insert(payment, invoice.sat + FEE_LIMIT_SAT);

@@ -81,7 +81,9 @@ impl Offers {
         self.calls.show_order(&request.order).await?;
         // Only this call shows a refund that can still be claimed.
         let row = self.sending.outbound_row(parse::hash("payment_id", &payment.payment_id)?).await?;
-        payment.refund = row.and_then(|row| row.offer).ok_or_else(|| Error::Internal("a refund has no text".into()))?;
+        let lost =
+            || Error::Internal("this refund was claimed, and the database has lost its text: look up its key".into());
+        payment.refund = row.and_then(|row| row.offer).ok_or_else(lost)?;
         Ok(v1::CreateRefundResponse { refund: payment.refund.clone(), payment: Some(payment) })
     }
 

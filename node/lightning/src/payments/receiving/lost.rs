@@ -2,17 +2,25 @@
 //!
 //! Such a payment succeeds again, under a new index, so that a client that was away does not miss it.
 
+use hex::FromHex;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentFilter, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{error::Error, lightning::parse, receipts::SIGNED_AT_ONCE, signer::v1::OrderState};
 use holdfast_signer_client::RemoteKeys;
 use tokio::{
     task::{block_in_place, spawn_blocking},
-    time::{Duration, Instant, timeout_at},
+    time::{Duration, Instant, sleep, timeout_at},
 };
 
 use super::Receiving;
-use crate::{commit::queue::CommitLock, payments::expiry::Expired};
+use crate::{
+    commit::queue::CommitLock,
+    payments::expiry::{self, Expired},
+    restore::OWNER_LOST,
+};
 
+/// The namespace of the hashes whose claim is [possible](LostClaim::Possible).
+const CLAIMS: &str = "lost-claims";
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const PAGE: u32 = 1000;
 /// Other held payments have deadlines, so their timeout waits only this long for the signers.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -73,15 +81,29 @@ impl Receiving {
 
     /// Call it before you look a hash up. Its receipt may have come after the loss was accepted.
     pub async fn find_lost_deposit(&self, hash: [u8; 32]) -> Result<LostClaim, Error> {
-        let Some(accepted_ms) = self.restore.loss_accepted_ms() else { return Ok(LostClaim::Decided) };
-        let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
-        if row.as_ref().is_some_and(|row| row.status == PaymentStatus::Succeeded || row.created_ms >= accepted_ms) {
+        if self.restore.loss_accepted_ms().is_none() {
             return Ok(LostClaim::Decided);
         }
-        let is_possible = self.settle_received(vec![hash]).await?.is_any_awaited
-            && row.is_none_or(|row| row.status != PaymentStatus::Failed)
-            && !self.is_in_working_channel(hash);
-        Ok(if is_possible { LostClaim::Possible } else { LostClaim::Decided })
+        let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
+        if row.is_some_and(|row| row.status == PaymentStatus::Succeeded || !self.restore.precedes_loss(row.sequence)) {
+            return Ok(LostClaim::Decided);
+        }
+        self.settle_received(vec![hash]).await?;
+        Ok(if self.kv.get(CLAIMS, &hex::encode(hash)).is_some() { LostClaim::Possible } else { LostClaim::Decided })
+    }
+
+    /// Settles each possible claim when it gets its receipt, even if nobody looks it up. Runs until dropped.
+    pub(crate) async fn follow_lost_claims(&self) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let hashes: Vec<_> =
+                self.kv.names(CLAIMS).into_iter().filter_map(|it| <[u8; 32]>::from_hex(it).ok()).collect();
+            for some in hashes.chunks(SIGNED_AT_ONCE) {
+                if let Err(error) = self.settle_received(some.to_vec()).await {
+                    tracing::debug!(%error, "cannot ask the signers about lost claims");
+                }
+            }
+        }
     }
 
     /// Returns the overdue held payments that lost commits may have claimed. No working channel waits for their failure.
@@ -110,30 +132,61 @@ impl Receiving {
         })
     }
 
-    async fn settle_received(&self, hashes: Vec<[u8; 32]>) -> Result<Received, Error> {
+    async fn settle_received(&self, hashes: Vec<[u8; 32]>) -> Result<(), Error> {
+        let asked = hashes.clone();
         let keys = self.keys.clone();
         let asking = self.asking.clone().lock_owned().await;
         let ask = move || {
             let _asking = asking;
-            received(&keys, &hashes)
+            received(&keys, &asked)
         };
         let answer = spawn_blocking(ask).await;
         let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))?;
         let answer = answer.map_err(|error| Error::unavailable(format!("the signers' receipts: {error}")))?;
         for &(hash, amount_msat) in &answer.paid {
-            let turn = self.arrivals.turn().await;
-            let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
-            let settle = |locked: &CommitLock<'_>| {
-                if !self.has_just_ended(locked, &hash, &turn) {
-                    self.settle_lost(locked, hash, row.as_ref(), amount_msat);
-                }
-            };
-            block_in_place(|| self.calls.queue().with_state(settle));
+            self.restore_deposit(hash, amount_msat).await?;
         }
         if !answer.paid.is_empty() {
             self.calls.committed().await?;
         }
-        Ok(answer)
+        for hash in hashes {
+            self.note_claim(hash, answer.awaited.iter().any(|awaited| *awaited == hash)).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores whether a claim is possible, so that no replica reports its invoice as expired meanwhile.
+    async fn note_claim(&self, hash: [u8; 32], is_awaited: bool) -> Result<(), Error> {
+        let name = hex::encode(hash);
+        let was_possible = self.kv.get(CLAIMS, &name).is_some();
+        if !is_awaited && !was_possible {
+            return Ok(());
+        }
+        let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
+        let is_open = row.as_ref().is_none_or(|row| matches!(row.status, PaymentStatus::Pending | PaymentStatus::Held));
+        let is_possible = is_awaited && is_open && !self.is_in_working_channel(hash);
+        let store = |_: &CommitLock<'_>| {
+            if let Some(row) = &row {
+                self.expiry.set_spared(row.sequence, expiry::of_row(row).unwrap_or(u64::MAX), is_possible);
+            }
+            if is_possible { self.kv.put(CLAIMS, &name, vec![1]) } else { self.kv.delete(CLAIMS, &name) }
+        };
+        if is_possible != was_possible {
+            block_in_place(|| self.calls.queue().with_state(store));
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn restore_deposit(&self, hash: [u8; 32], amount_msat: u64) -> Result<(), Error> {
+        let turn = self.arrivals.turn().await;
+        let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
+        let settle = |locked: &CommitLock<'_>| {
+            if !self.has_just_ended(locked, &hash, &turn) {
+                self.settle_lost(locked, hash, row.as_ref(), amount_msat);
+            }
+        };
+        block_in_place(|| self.calls.queue().with_state(settle));
+        Ok(())
     }
 
     fn settle_lost(&self, locked: &CommitLock<'_>, hash: [u8; 32], row: Option<&PaymentRow>, amount_msat: u64) {
@@ -144,6 +197,7 @@ impl Receiving {
         self.calls.queue().effect(Effect::Payment(PaymentChange {
             amount_msat: Some(amount_msat),
             preimage: preimage.map(|preimage| preimage.0),
+            label: row.is_none().then(|| OWNER_LOST.to_owned()),
             ..PaymentChange::of_hash(hash, Direction::Inbound, kind, PaymentStatus::Succeeded)
         }));
         self.arrivals.end(locked, hash);
@@ -153,7 +207,7 @@ impl Receiving {
 struct Received {
     /// The hashes that others have paid, with their amounts.
     paid: Vec<([u8; 32], u64)>,
-    is_any_awaited: bool,
+    awaited: Vec<Vec<u8>>,
 }
 
 /// Blocks.
@@ -162,14 +216,11 @@ fn received(keys: &RemoteKeys, hashes: &[[u8; 32]]) -> Result<Received, Error> {
     let answer = keys.receipts(hashes)?;
     for receipt in answer.receipts {
         let hash = parse::array("payment_hash", &receipt.payment_hash)?;
-        // An internal payment gets its receipt before its payer is charged. Only its repetition books both sides.
-        let is_own = match keys.outcomes_of_hashes(&[hash]) {
-            Err(Error::Refused { rule, .. }) if rule == "order" => false,
-            outcomes => outcomes?.iter().any(|outcome| outcome.state() == OrderState::CarriedOut),
-        };
+        // An internal payment gets its receipt before its payer is charged. Its note or its repetition books both sides.
+        let is_own = keys.outcomes_of_hashes(&[hash])?.iter().any(|outcome| outcome.state() == OrderState::CarriedOut);
         if !is_own {
             paid.push((hash, receipt.amount_msat));
         }
     }
-    Ok(Received { paid, is_any_awaited: !answer.awaited_hashes.is_empty() })
+    Ok(Received { paid, awaited: answer.awaited_hashes })
 }

@@ -79,6 +79,15 @@ pub struct Record {
     /// Whether commits that the database has lost may have paid it. Only the signers or an operator can then fail it.
     #[serde(default)]
     pub may_be_paid: bool,
+    /// Tells it from other attempts with its id in the signers' journal. Records of version 0.5 have 0.
+    #[serde(default)]
+    pub attempt: u64,
+    /// The fingerprint of the request under its key, in hex.
+    #[serde(default)]
+    pub request: String,
+    /// The hash of the BOLT 12 invoice that it has got in lost commits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_hash: Option<[u8; 32]>,
 }
 
 impl Record {
@@ -99,7 +108,19 @@ impl Record {
             refusal: None,
             progress,
             may_be_paid: false,
+            attempt: u64::try_from(since.as_nanos()).unwrap_or(u64::MAX),
+            request: String::new(),
+            lost_hash: None,
         }
+    }
+
+    /// The payment of an offer or a refund has no hash before its invoice.
+    pub(super) fn hash(&self, id: [u8; 32]) -> Option<[u8; 32]> {
+        self.lost_hash.or(match &self.job {
+            Job::Send(transfer) => Some(transfer.hash),
+            Job::Routed(_) => Some(id),
+            Job::RequestInvoice { .. } | Job::AwaitInvoice => None,
+        })
     }
 
     /// The amount and the fee of its parts.
@@ -274,11 +295,7 @@ impl Accepted {
     }
 
     pub(super) fn accepted_hashes(&self) -> HashSet<[u8; 32]> {
-        let entries = self.entries();
-        entries
-            .iter()
-            .map(|(id, it)| if let Job::Send(transfer) = &it.record.job { transfer.hash } else { *id })
-            .collect()
+        self.entries().iter().filter_map(|(id, it)| it.record.hash(*id)).collect()
     }
 
     /// Returns when the oldest pending payment began, in Unix time. An accepted loss erases these times.

@@ -22,7 +22,6 @@ use super::{
     accepted::{Entry, Record, Stage, reservation, stored_refusal},
     budget::Budget,
     job::Job,
-    lost::Lost,
 };
 use crate::{
     calls::{
@@ -72,9 +71,15 @@ impl Outgoing {
         Self { key: self.key.map(both), ..self }
     }
 
-    fn record(&self, job: Job, stage: Stage) -> Record {
+    /// Returns the fingerprint of the request in hex, or nothing without a key.
+    pub(super) fn fingerprint(&self) -> String {
+        self.key.as_ref().map(|key| hex::encode(key.request)).unwrap_or_default()
+    }
+
+    pub(super) fn record(&self, job: Job, stage: Stage) -> Record {
         Record {
             key: self.key.as_ref().map(|key| key.key.clone()),
+            request: self.fingerprint(),
             token: self.submission.as_ref().and_then(Submission::token).map(str::to_owned),
             ..Record::new(job, stage, self.row.amount_msat.unwrap_or(0), self.budget)
         }
@@ -98,11 +103,16 @@ impl Request {
     /// which must stay as older releases stored it, tells the two apart.
     fn must_match(&self, row: &PaymentRow) -> Result<(), Error> {
         let Some(asked) = &self.invoice else { return Ok(()) };
-        if row.invoice.as_ref().is_some_and(|paid| paid.eq_ignore_ascii_case(asked)) {
+        // A restored row has no invoice, but its key still covers the hash and the amount.
+        if row.invoice.as_ref().map_or(self.key.is_some(), |paid| paid.eq_ignore_ascii_case(asked)) {
             return Ok(());
         }
         Err(match self.key {
             Some(_) => Error::misuse("idempotency_key", "was used for another invoice with the same payment hash"),
+            None if row.invoice.is_none() => Error::AlreadyExists(format!(
+                "payment {} has this hash, and pays this or another invoice: ask the payee before you pay again",
+                hex::encode(row.payment_id)
+            )),
             None => Error::AlreadyExists(format!(
                 "payment {} has this invoice's hash, but pays another invoice: ask the payee for a new one",
                 hex::encode(row.payment_id)
@@ -130,18 +140,6 @@ impl Sending {
         let (place, request) = (Arc::new(self.backlog.payments.enter()?), Request::of(&outgoing));
         let (this, id) = (self.clone(), outgoing.row.payment_id);
         let turn = self.beginning.take(&hex::encode(id)).await;
-        if let Some(lost) = request.key.as_deref().and_then(|key| self.hash_of_lost_key(key)) {
-            if lost != id {
-                let why =
-                    format!("this idempotency key has ordered payment {}: nothing more is paid", hex::encode(lost));
-                return Err(Error::AlreadyExists(why));
-            }
-            // It has got its row without this key.
-            self.calls.committed().await?;
-            if let Some(row) = self.outbound_row(id).await?.filter(|row| !self.may_lack_attempt(Some(row))) {
-                return Ok(payment_message(row));
-            }
-        }
         let begun = self.calls.once(outgoing.key.clone(), move |asked| async move {
             match asked {
                 Asked::Before(id) => Ok((id, None)),
@@ -156,7 +154,7 @@ impl Sending {
 
     /// Returns once the payment or its refusal is durable. No other call can accept the payment during `turn`.
     async fn begin(
-        &self,
+        self: &Arc<Self>,
         outgoing: &Outgoing,
         start: Start,
         place: &Arc<Place>,
@@ -175,7 +173,7 @@ impl Sending {
         }
         self.imported.must_not_contain(id, Direction::Outbound).await?;
         let doubtful = match &start {
-            Start::Job { job, order } if self.may_lack_attempt(row.as_ref()) => {
+            Start::Job { job, order } if self.restore.loss_accepted_ms().is_some() => {
                 Some(outgoing.record(job.clone(), Stage::Unapproved { order: hex::encode(order) }))
             }
             // A repetition would be a second refund, and the signers cannot recognise it.
@@ -185,10 +183,6 @@ impl Sending {
         if let Some(record) = doubtful
             && self.repeats_lost(id, &record).await?
         {
-            if self.has_lost_key(id) && outgoing.key.as_ref().is_some_and(|it| self.hash_of_lost_key(&it.key).is_none())
-            {
-                return Err(ordered_before(id));
-            }
             return self.enter_lost(outgoing, record, place).await.map(|()| None);
         }
         let is_internal = matches!(start, Start::Internal { .. });
@@ -198,13 +192,13 @@ impl Sending {
                 self.calls.committed().await?;
                 // No channel would show that a database lacks it.
                 if is_internal {
-                    self.restore.witnessed().await;
+                    tokio::join!(self.restore.witnessed(), self.note_internal(outgoing));
                 }
                 return Ok(None);
             }
             Err(error) => {
                 // Its invoice may be lost too, or have expired since it was paid.
-                if is_internal && !matches!(self.lost_payment(id, row.as_ref()).await?, Lost::Nothing) {
+                if is_internal && self.restore.is_undecided() {
                     return Err(Error::Internal(format!("{error}, but {MAY_BE_LOST}")));
                 }
                 if outgoing.submission.is_some() && is_denial(&error) {
@@ -215,7 +209,7 @@ impl Sending {
             }
         };
         drop(turn);
-        let approval = self.approve(&record).await;
+        let approval = self.approve(id, &record).await;
         let stepped = place.block(|| {
             let peers = self.peers();
             queue.with_state(|locked| {
@@ -321,10 +315,6 @@ impl Sending {
 
     fn enter(&self, locked: &CommitLock<'_>, outgoing: &Outgoing, row: PaymentChange, entry: Entry) {
         let (id, queue) = (row.payment_id, self.calls.queue());
-        // A call without a key only joins a lost payment.
-        if outgoing.key.is_some() || !entry.record.may_be_paid {
-            self.forget_lost_key(id);
-        }
         queue.stage(Effect::Payment(row));
         if let Some(key) = outgoing.key.clone() {
             queue.stage(key.stands_for(id));

@@ -26,6 +26,7 @@ use super::{
     Sending,
     accepted::{Entry, Record, Stage, stored_refusal},
     job::{Job, NotSent, damaged, payable},
+    notes,
     probe_results::{payment_hash, secret},
 };
 use crate::{
@@ -101,7 +102,7 @@ impl Sending {
             Some(probe) => self.calls.approve(&[], Some(What::Probe(secret(&PaymentId(probe)).to_vec()))).await,
             None => match entry.next_spare_msat {
                 Some(spare_msat) => self.raise_grant(id, &entry.record, spare_msat).await,
-                None => self.approve(&entry.record).await,
+                None => self.approve(id, &entry.record).await,
             },
         };
         block_in_place(|| {
@@ -139,7 +140,7 @@ impl Sending {
     }
 
     /// Asks the signers, unless they have agreed already. Waits while they are unavailable.
-    pub(super) async fn approve(&self, record: &Record) -> Result<(), Error> {
+    pub(super) async fn approve(&self, id: [u8; 32], record: &Record) -> Result<(), Error> {
         let Stage::Unapproved { order } = &record.stage else { return Ok(()) };
         let amount_msat = record.amount_msat + record.budget.max_fee_msat;
         let what = match &record.job {
@@ -156,7 +157,8 @@ impl Sending {
         let order = hex::decode(order).map_err(|_| damaged())?;
         self.accepted.release_failed(&self.keys).await;
         let _turn = self.backlog.turn_at_signer().await;
-        self.calls.approve_part(&order, Some(what), record.spare_msat).await
+        let note = if let Job::Send(transfer) = &record.job { Some(record.note(id, transfer)) } else { None };
+        self.calls.approve_part(&order, Some(what), record.spare_msat, note).await
     }
 
     /// Asks the signers to set more of the fee limit aside.
@@ -165,7 +167,7 @@ impl Sending {
         let amount_msat = record.amount_msat + record.budget.max_fee_msat;
         let what = What::Payment(Payment { payment_hash: transfer.hash.to_vec(), amount_msat });
         let _turn = self.backlog.turn_at_signer().await;
-        let approval = self.calls.approve_part(&[], Some(what), spare_msat).await;
+        let approval = self.calls.approve_part(&[], Some(what), spare_msat, Some(notes::unused())).await;
         // It may have ended meanwhile, and been released before this grant.
         if self.accepted.get(&id).is_none() {
             self.accepted.ended.add(transfer.hash, None);

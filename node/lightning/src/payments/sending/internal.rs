@@ -92,7 +92,7 @@ impl Sending {
 
     fn must_be_open_until(&self, locked: &CommitLock<'_>, row: &PaymentRow, until_s: u64) -> Result<(), Error> {
         // This may repeat a lost payment that came in time. Nobody has heard since that the invoice has expired.
-        let is_older = self.restore.loss_accepted_ms().is_some_and(|accepted_ms| row.created_ms < accepted_ms);
+        let is_older = self.restore.precedes_loss(row.sequence);
         let until_s = if is_older && self.restore.is_undecided() { self.receiving.expiry.through_s() } else { until_s };
         match expiry::of_row(row).is_some_and(|at| self.receiving.expiry.has_expired(locked, row.sequence, at, until_s))
         {

@@ -71,6 +71,10 @@ impl Transfer {
         Some(read::<RecipientOnionFields>(&self.onion).ok()?.payment_secret?.0)
     }
 
+    pub(super) fn is_keysend(&self) -> bool {
+        self.preimage.is_some()
+    }
+
     pub fn with_preimage(self, preimage: PaymentPreimage) -> Self {
         Self { preimage: Some(preimage.0), ..self }
     }

@@ -1,19 +1,17 @@
 //! Learns from the signers what has become of payments whose commits the database has [lost](crate::restore).
 //!
-//! Such a payment is either pending in the old copy, or unknown to it until a client repeats the request. In both cases its
-//! record says `may_be_paid`, and the node never sends it. The node never shows its order either, because signers that have
-//! forgotten the order would then call it unpaid. If the signers cannot tell the outcome, an operator decides.
+//! Such a payment is pending in the old copy, or its [note](super::notes) has restored it. If the journal lacks that, it
+//! gets its row when a client repeats the request. In each case its record says `may_be_paid`, and the node never sends it.
+//! The node never shows its order either, because signers that have forgotten the order would then call it unpaid. If the
+//! signers cannot tell the outcome, an operator decides.
 
 use std::time::{Duration, Instant};
 
-use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
+use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     Message,
     error::Error,
-    node::{
-        signed,
-        v1::{self, FailureReason},
-    },
+    node::v1::FailureReason,
     orders::id_of_key,
     signer::v1::{OfferPayment, Order, OrderOutcome, OrderState, SignedOrder, order::What},
 };
@@ -30,66 +28,25 @@ use super::{
     accepted::{Entry, Record, Stage},
     job::{Job, damaged},
 };
-use crate::{commit::queue::CommitLock, payments::records::payment_message};
+use crate::commit::queue::CommitLock;
 
 /// How often to ask about a payment that the signers have not decided.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What lost commits have done with a hash that the database lacks, or shows as failed.
-pub enum Lost {
-    Paid(Box<v1::Payment>),
-    /// The signers know an attempt, but not its outcome.
-    MayBePaid,
-    /// The signers know nothing, as of any payment without an order, and no operator has decided yet.
-    Undecided,
-    /// The database is right.
-    Nothing,
-}
-
-impl Lost {
-    /// Returns the answer that keeps a client from both crediting and refunding.
-    pub fn pending(hash: [u8; 32], row: Option<PaymentRow>) -> v1::Payment {
-        let as_pending = |row| PaymentRow { status: PaymentStatus::Pending, failure: None, obstacle: None, ..row };
-        row.map(as_pending).map_or_else(|| without_row(hash, v1::PaymentStatus::Pending), payment_message)
-    }
-}
-
 impl Sending {
-    /// `row` is what the database has for this hash.
-    pub async fn lost_payment(&self, hash: [u8; 32], row: Option<&PaymentRow>) -> Result<Lost, Error> {
-        if !self.may_lack_attempt(row) {
-            return Ok(Lost::Nothing);
-        }
-        let outcome = self.outcome_of_hash(hash).await?;
-        Ok(match proof(&outcome) {
-            Some(preimage) => Lost::Paid(Box::new(v1::Payment {
-                amount_msat: (outcome.state() == OrderState::CarriedOut).then(|| signed(outcome.paid_msat)),
-                preimage: preimage.to_string(),
-                // Clients page by this. The rest of the row describes the attempt that has failed.
-                sequence: row.map_or(0, |row| signed(row.sequence)),
-                ..without_row(hash, v1::PaymentStatus::Succeeded)
-            })),
-            None if may_have_paid(&outcome) => Lost::MayBePaid,
-            None if self.is_undecided(&outcome) => Lost::Undecided,
-            None => Lost::Nothing,
-        })
-    }
-
-    /// Whether lost commits may have paid what this new record asks for.
+    /// Whether lost commits may have paid what this new record asks for, although no note has restored a row.
     pub(super) async fn repeats_lost(&self, id: [u8; 32], record: &Record) -> Result<bool, Error> {
-        let outcome = self.outcome_of(id, record).await?;
+        if self.restore.loss_accepted_ms().is_none() {
+            return Ok(false);
+        }
         let has_no_order = matches!(&record.stage, Stage::Unapproved { order } if order.is_empty());
-        Ok(may_have_paid(&outcome) || (has_no_order || self.has_lost_key(id)) && self.is_undecided(&outcome))
-    }
-
-    fn is_undecided(&self, outcome: &OrderOutcome) -> bool {
-        outcome.state() == OrderState::Unknown && self.restore.is_undecided()
-    }
-
-    /// Whether the database may have lost an attempt that is newer than this row.
-    pub(super) fn may_lack_attempt(&self, row: Option<&PaymentRow>) -> bool {
-        let Some(accepted_ms) = self.restore.loss_accepted_ms() else { return false };
-        row.is_none_or(|row| row.status == PaymentStatus::Failed && row.updated_ms < accepted_ms)
+        Ok(match self.outcome_of(id, record).await?.state() {
+            OrderState::CarriedOut => true,
+            OrderState::Unpaid => false,
+            OrderState::Unknown | OrderState::InUse | OrderState::Uncertain => {
+                self.restore.may_lack_payments() || has_no_order && self.restore.is_undecided()
+            }
+        })
     }
 
     /// Ends a payment that `may_be_paid` if the signers know its outcome, and otherwise schedules the next question.
@@ -123,7 +80,7 @@ impl Sending {
         let record = undecided()?.record;
         let preimage = preimage.map(PaymentPreimage);
         if let Some(preimage) = preimage {
-            if hash_of(id, &record).is_some_and(|hash| hash != PaymentHash::from(preimage).0) {
+            if record.hash(id).is_some_and(|hash| hash != PaymentHash::from(preimage).0) {
                 return Err(Error::misuse("preimage", "does not match the payment's hash"));
             }
         } else {
@@ -156,7 +113,7 @@ impl Sending {
     }
 
     /// `paid_msat` includes the fees.
-    fn end_as_paid(
+    pub(super) fn end_as_paid(
         &self,
         locked: &CommitLock<'_>,
         id: [u8; 32],
@@ -166,11 +123,7 @@ impl Sending {
     ) {
         tracing::info!(payment_id = hex::encode(id), "a payment has succeeded in the lost commits");
         let shares_msat: u64 = record.shares().iter().map(|share| share.part.path.final_value_msat()).sum();
-        let asked_msat = match record.amount_msat.max(shares_msat) {
-            // Nobody has repeated its request, so its fees cannot be told from its amount.
-            0 => u64::MAX,
-            msat => msat,
-        };
+        let asked_msat = record.amount_msat.max(shares_msat);
         // The store keeps the kind with which the payment began.
         let row = PaymentChange {
             payment_hash: Some(PaymentHash::from(preimage).0),
@@ -184,7 +137,7 @@ impl Sending {
         self.calls.queue().wake();
     }
 
-    pub(super) fn end_as_failed(&self, locked: &CommitLock<'_>, id: [u8; 32], mut entry: Entry) {
+    fn end_as_failed(&self, locked: &CommitLock<'_>, id: [u8; 32], mut entry: Entry) {
         self.manager.abandon_payment(PaymentId(id));
         entry.record.may_be_paid = false;
         self.accepted.put(locked, id, entry);
@@ -192,8 +145,8 @@ impl Sending {
     }
 
     /// The signers call a payment in use until the node releases it, which it may once no channel can send a part.
-    async fn final_outcome(&self, id: [u8; 32], record: &Record) -> Result<OrderOutcome, Error> {
-        if let Some(hash) = hash_of(id, record) {
+    pub(super) async fn final_outcome(&self, id: [u8; 32], record: &Record) -> Result<OrderOutcome, Error> {
+        if let Some(hash) = record.hash(id) {
             let mut channels = self.manager.list_channels();
             channels.retain(|channel| !self.restore.has_moved_on(&channel.channel_id));
             if channels.iter().any(|it| it.pending_outbound_htlcs.iter().any(|htlc| htlc.payment_hash.0 == hash)) {
@@ -215,7 +168,7 @@ impl Sending {
     }
 
     async fn outcome_of(&self, id: [u8; 32], record: &Record) -> Result<OrderOutcome, Error> {
-        match (hash_of(id, record), &record.stage) {
+        match (record.hash(id), &record.stage) {
             (Some(hash), _) => self.outcome_of_hash(hash).await,
             (None, Stage::Unapproved { order }) => self.outcome_of_order(&hex::decode(order).unwrap_or_default()).await,
             (None, _) => {
@@ -253,31 +206,11 @@ impl Sending {
         let answer = spawn_blocking(move || ask(&keys)).await;
         match answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))? {
             Ok(mut outcomes) => Ok(outcomes.pop().unwrap_or_default()),
-            // The signers are of version 0.5, or would never have admitted this order.
-            Err(Error::Refused { rule, .. }) if rule == "order" => Ok(OrderOutcome::default()),
+            // The signers would never have admitted this order.
             Err(Error::Misuse { .. }) => Ok(OrderOutcome::default()),
             // A client would read a refusal as "not paid".
             Err(error) => Err(Error::unavailable(format!("the signers' record of this payment: {error}"))),
         }
-    }
-}
-
-fn without_row(hash: [u8; 32], status: v1::PaymentStatus) -> v1::Payment {
-    v1::Payment {
-        payment_id: hex::encode(hash),
-        payment_hash: hex::encode(hash),
-        direction: v1::PaymentDirection::Outbound.into(),
-        status: status.into(),
-        ..Default::default()
-    }
-}
-
-/// The payment of an offer or a refund has no hash before its invoice.
-fn hash_of(id: [u8; 32], record: &Record) -> Option<[u8; 32]> {
-    match &record.job {
-        Job::Send(transfer) => Some(transfer.hash),
-        Job::Routed(_) => Some(id),
-        Job::RequestInvoice { .. } | Job::AwaitInvoice => None,
     }
 }
 
@@ -286,10 +219,6 @@ fn is_short(record: &Record, outcome: &OrderOutcome) -> bool {
     matches!(record.stage, Stage::Unapproved { .. })
         && outcome.state() == OrderState::CarriedOut
         && outcome.paid_msat < record.amount_msat
-}
-
-fn may_have_paid(outcome: &OrderOutcome) -> bool {
-    !matches!(outcome.state(), OrderState::Unknown | OrderState::Unpaid)
 }
 
 /// The preimage of an uncertain outcome proves nothing, because a forward may have revealed it.

@@ -8,7 +8,7 @@ use holdfast_model::{Direction, Effect, PaymentChange, PaymentStatus};
 use holdfast_proto::{
     error::Error,
     node::{Word, v1::FailureReason},
-    signer::v1::{Payment, approve_request::What},
+    signer::v1::{Payment, PaymentNote, approve_request::What},
 };
 use holdfast_routing::MAX_CLTV_DELTA;
 use lightning::{
@@ -47,6 +47,9 @@ pub struct Share {
     pub final_height: u32,
     pub stage: Stage,
     pub key: String,
+    /// The fingerprint of the request under that key, in hex.
+    #[serde(default)]
+    pub request: String,
     pub token: Option<String>,
 }
 
@@ -88,17 +91,25 @@ impl Sending {
     /// The signers count all HTLCs with one hash together.
     async fn approve_share(&self, hash: [u8; 32], record: &Record) -> Option<Approval> {
         let mut amount_msat = 0;
+        let mut delivered_msat = 0;
         for share in record.shares() {
             if record.has_failed(share) {
                 continue;
             }
             amount_msat = share.cost_msat().saturating_add(amount_msat);
+            delivered_msat = share.part.path.final_value_msat().saturating_add(delivered_msat);
             let Stage::Unapproved { order } = &share.stage else { continue };
             let Ok(order) = hex::decode(order) else { return Some((share.part.ldk_id, Err(damaged()))) };
             self.accepted.ended.begins_again(&hash).await;
             let _turn = self.backlog.turn_at_signer().await;
             let what = What::Payment(Payment { payment_hash: hash.to_vec(), amount_msat });
-            return Some((share.part.ldk_id, self.calls.approve(&order, Some(what)).await));
+            let note = PaymentNote {
+                amount_msat: delivered_msat,
+                idempotency_key: share.key.clone(),
+                request: hex::decode(&share.request).unwrap_or_default(),
+                ..record.note(hash, &share.transfer)
+            };
+            return Some((share.part.ldk_id, self.calls.approve_part(&order, Some(what), 0, Some(note)).await));
         }
         None
     }

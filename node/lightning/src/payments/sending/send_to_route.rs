@@ -23,7 +23,6 @@ use super::{
     begin::{Outgoing, ordered_before},
     budget::Budget,
     job::{Job, Transfer, damaged},
-    lost::Lost,
     parts::{Part, further_id},
     routed::{Share, parameters},
     routing::with_records,
@@ -95,13 +94,6 @@ impl Sending {
         let _turn = self.beginning.take(&hex::encode(id)).await;
         let joins = self.accepted.get(&id).is_some();
         let row = if joins { None } else { self.outbound_row(id).await? };
-        if !joins {
-            match self.lost_payment(id, row.as_ref()).await? {
-                Lost::Paid(_) | Lost::MayBePaid => return Err(ordered_before(id)),
-                Lost::Undecided if self.has_lost_key(id) => return Err(Error::Internal(MAY_BE_LOST.into())),
-                Lost::Undecided | Lost::Nothing => {}
-            }
-        }
         let mut status = row.map(|row| row.status);
         if status == Some(PaymentStatus::Pending) {
             // It may just have ended.
@@ -114,8 +106,9 @@ impl Sending {
             return Err(ordered_before(id));
         }
         self.imported.must_not_contain(id, Direction::Outbound).await?;
-        if !joins {
-            self.forget_lost_key(id);
+        let record = Record::new(Job::Routed(Vec::new()), Stage::Begun, 0, NO_BUDGET);
+        if !joins && self.repeats_lost(id, &record).await? {
+            return Err(Error::Internal(MAY_BE_LOST.into()));
         }
         if let Some(submission) = &outgoing.submission {
             self.accepted.gateways.make_room(submission).await?;
@@ -125,7 +118,7 @@ impl Sending {
             let entry = match self.accepted.get(&id) {
                 Some(entry) => entry,
                 None if joins => return Err(Error::unavailable("the outcome of the payment's other parts")),
-                None => Entry::new(Record::new(Job::Routed(Vec::new()), Stage::Begun, 0, NO_BUDGET)),
+                None => Entry::new(record),
             };
             self.add_share(locked, outgoing, share, entry).inspect_err(|error| match (is_denial(error), joins) {
                 (true, true) => self.accepted.gateways.deny(Subject::Key(&key)),
@@ -158,7 +151,7 @@ impl Sending {
         let (Job::Routed(shares), true) = (&mut entry.record.job, fits) else { return Err(ordered_before(id)) };
         self.check_route(&share)?;
         self.admit(locked, outgoing)?;
-        shares.push(share);
+        shares.push(Share { request: outgoing.fingerprint(), ..share });
         queue.stage(Effect::Payment(PaymentChange { amount_msat: Some(amount_msat), ..outgoing.row.clone() }));
         if let Some(key) = outgoing.key.clone() {
             queue.stage(key.stands_for(id));
@@ -216,6 +209,7 @@ fn share(request: &v1::SendToRouteRequest, submission: &Submission) -> Result<Sh
         final_height,
         stage: Stage::Unapproved { order: hex::encode(&request.order) },
         key: submission.key.clone(),
+        request: String::new(),
         token: submission.token().map(str::to_owned),
     })
 }

@@ -1,5 +1,6 @@
 //! No call denies a payment to us that lost commits have claimed.
 
+use holdfast_lightning::payments::expiry::Expiry;
 use holdfast_model::PaymentStatus;
 use holdfast_proto::{error::Error, node::v1};
 use lightning::ln::channelmanager::{PaymentId, RecipientOnionFields};
@@ -36,7 +37,7 @@ fn p6_creating_a_lost_invoice_again_does_not_hide_its_payment() {
 }
 
 #[test]
-fn p6_an_invoice_whose_lost_claim_has_no_receipt_yet_cannot_be_cancelled() {
+fn p6_an_invoice_whose_lost_claim_has_no_receipt_yet_is_neither_cancelled_nor_expired() {
     let mut world = quiet_world();
     world.pay_to(ENDS[0], OURS, AMOUNT_MSAT, 1, true);
     let backup = world.store.back_up();
@@ -48,6 +49,14 @@ fn p6_an_invoice_whose_lost_claim_has_no_receipt_yet_cannot_be_cancelled() {
     accept_loss(&mut world, backup);
     let answer = cancel(&mut world, &paid);
     assert!(matches!(answer, Err(Error::Unavailable { .. })), "the payer has the preimage: {answer:?}");
+    let kv = &world.ours.node.payments.sending.accepted.kv;
+    let expiry = Expiry::load(kv.clone());
+    let later_s = u64::MAX / 2;
+    world.ours.queue.with_state(|locked| {
+        expiry.advance(locked, later_s, |_| false);
+        // The harness gives its rows the sequence 0.
+        assert_eq!([0, 1].map(|sequence| expiry.has_expired(locked, sequence, later_s, 0)), [false, true]);
+    });
 }
 
 /// A lookup has answered "not found", or lost commits have paid or cancelled it.

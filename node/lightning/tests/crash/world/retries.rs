@@ -2,10 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bitcoin::{
-    Address, Network, Script,
-    hashes::{Hash, sha256},
-};
+use bitcoin::{Address, Network, Script};
 use holdfast_lightning::calls::{
     idempotency::fingerprint,
     waiting::{WaitingWithdrawal, Withdrawal},
@@ -25,7 +22,6 @@ use holdfast_proto::{
             submit_request::Call,
         },
     },
-    orders::id_of_key,
     signer::v1::{Payment as Ordered, order::What},
 };
 use lightning::{
@@ -177,14 +173,15 @@ fn p6_a_payment_that_the_backup_lacks_is_neither_unknown_nor_paid_again() {
         assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
         world.crash();
 
-        let by_key = world.look_up(Subject::IdempotencyKey("once".into()));
-        assert!(matches!(by_key, Err(Error::Unavailable { .. })), "{by_key:?}");
+        let by_key = world.look_up(Subject::IdempotencyKey("once".into())).unwrap().unwrap();
         let by_hash = world.look_up(Subject::PaymentId(hash().to_string())).unwrap().unwrap();
+        assert_eq!(by_key, by_hash);
+        assert_eq!((by_key.kind(), by_key.amount_msat), (v1::PaymentKind::Keysend, Some(AMOUNT_MSAT)));
         match is_paid {
             true => assert_eq!(by_hash.preimage, PREIMAGE.to_string()),
             false => assert_eq!(by_hash.status(), v1::PaymentStatus::Pending),
         }
-        assert!(matches!(world.keysend(world.request("once")), (Ok(_), Some(Pending))));
+        assert_eq!(world.keysend(world.request("once")).0, Ok(by_key));
         assert_eq!((world.drive(), world.htlcs()), (Some(if is_paid { Succeeded } else { Pending }), 0));
         if !is_paid {
             let node = world.ours.node.clone();
@@ -200,19 +197,48 @@ fn p6_a_payment_that_the_backup_lacks_is_neither_unknown_nor_paid_again() {
 
 #[test]
 fn p6_no_order_reaches_signers_that_may_have_forgotten_its_lost_payment() {
-    for is_in_journal in [false, true] {
+    use holdfast_proto::signer::v1::approve_request::What as Leaving;
+
+    for has_gap in [false, true] {
         let mut world = World::with_payee();
         let node = world.ours.node.clone();
-        if is_in_journal {
-            let payments = node.payments.clone();
-            let digest = sha256::Hash::hash(&id_of_key("repeated")).to_byte_array();
-            world.call(async move { payments.sending.note_lost_key(hash().0, &digest).await }).unwrap();
+        if has_gap {
+            // A leader of version 0.5 leaves no note.
+            let payment = Ordered { payment_hash: vec![9; 32], amount_msat: 1000 };
+            world.ours.keys.order(What::Payment(payment.clone()));
+            node.keys().approve(None, Some(Leaving::Payment(payment)), vec![]).unwrap();
         }
         node.restore().note_stale(ChannelId([0; 32]));
         world.witness(async move { node.accept_database_loss().await }).unwrap();
         // This order fails its payment as soon as the node tries to use it.
         let request = v1::SendKeysendRequest { order: vec![0xff], ..world.request("repeated") };
-        assert_eq!(world.keysend(request).1, Some(if is_in_journal { Pending } else { Failed }));
+        assert_eq!(world.keysend(request).1, Some(if has_gap { Pending } else { Failed }));
+    }
+}
+
+#[test]
+fn p6_a_key_does_not_get_the_success_of_its_lost_retry() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    world.crash();
+    let unroutable = v1::SendKeysendRequest { amount_msat: 5_000_000_000, ..world.request("first") };
+    assert_eq!(world.keysend(unroutable).1, Some(Pending));
+    let backup = world.store.back_up();
+    world.quiesce();
+    assert_eq!(world.drive(), Some(Failed));
+    assert_eq!(world.keysend(world.request("second")).1, Some(Pending));
+    world.quiesce();
+    assert_eq!(world.status(), Some(Succeeded));
+
+    world.restore(backup);
+    // The second loss reads the same notes again.
+    for loss in 0..2 {
+        let node = world.ours.node.clone();
+        node.restore().note_stale(ChannelId([loss; 32]));
+        assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
+        for (key, status) in [("first", v1::PaymentStatus::Failed), ("second", v1::PaymentStatus::Succeeded)] {
+            assert_eq!(world.look_up(Subject::IdempotencyKey(key.into())).unwrap().unwrap().status(), status, "{key}");
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the life of a hash gives to its grant in the kernel, and how an invoice takes over the order for its offer.
 
-use super::{Life, Terms, choose, former, listed};
+use super::{Life, Terms, choose, former, listed, outcome::is_payment};
 use crate::{
     Refusal, Rule,
     channel::Digest,
@@ -70,6 +70,7 @@ pub fn spend(books: &mut dyn Books, hash: &Digest, msat: u64) {
 }
 
 pub fn grant_ended(books: &mut dyn Books, hash: &Digest) {
+    enter_if_paid(books, hash);
     let life = life(books, hash);
     if let Some(offer) = life.offer.and_then(|id| Life::get(books, &id)).cloned()
         && !life.is_closed
@@ -82,10 +83,22 @@ pub fn grant_ended(books: &mut dyn Books, hash: &Digest) {
 
 /// Records that HTLCs of this hash were paid. Even if another purse has paid them, its order must not be called unpaid.
 pub fn has_left(books: &mut dyn Books, hash: &Digest) {
+    if purses::grant(books, hash).is_some_and(|grant| is_payment(grant.purse())) {
+        enter_if_paid(books, hash);
+    }
     for id in [Purpose::payment(hash), Purpose::rebalance(hash)] {
         if let Some(life) = Life::get(books, &id).filter(|life| life.proof.is_none()).cloned() {
             Life { is_uncertain: life.spent_msat == 0, proof: preimage(books, hash), ..life }.store(books);
         }
+    }
+}
+
+/// A grant can end just before its HTLCs are booked, or long afterwards. Only until then do the ledgers have the preimage.
+fn enter_if_paid(books: &mut dyn Books, hash: &Digest) {
+    if offered_msat(books, hash) > 0
+        && let Some(preimage) = preimage(books, hash)
+    {
+        books.enter_paid(hash, &preimage);
     }
 }
 
@@ -111,6 +124,9 @@ pub fn end_payment(books: &mut dyn Books, hash: &Digest, ending: Ending) {
             return;
         }
         Ending::Final { preimage } if life.is_closed || preimage.is_some() && Life::get(books, &life.id).is_some() => {
+            if let (None, Some(preimage)) = (life.proof, preimage) {
+                books.enter_paid(hash, &preimage);
+            }
             life.terms = None;
             life.proof = life.proof.or(preimage);
             life.is_closed = true;

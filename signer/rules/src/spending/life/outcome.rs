@@ -73,7 +73,7 @@ pub fn granted(books: &dyn Books) -> impl Iterator<Item = Digest> {
     purses::open_grants(books).filter(|(_, grant)| is_payment(grant.purse())).map(|(hash, _)| hash)
 }
 
-fn is_payment(purse: Purse) -> bool {
+pub(super) fn is_payment(purse: Purse) -> bool {
     matches!(purse, Purse::Order | Purse::Allowance)
 }
 
