@@ -312,8 +312,7 @@ impl Sending {
                 Next::Wait(pause)
             }
             Err(NotSent::Dear { fee_msat }) => {
-                // The next search may find another route.
-                let needed_msat = fee_msat.saturating_mul(2).saturating_add(entry.record.in_flight_msat().1);
+                let needed_msat = fee_msat.saturating_add(entry.record.in_flight_msat().1);
                 entry.next_spare_msat = Some(entry.record.budget.max_fee_msat.saturating_sub(needed_msat));
                 Next::Wait(Duration::ZERO)
             }

@@ -161,7 +161,7 @@ fn p7_probes_do_not_use_up_the_attempt_after_an_outage() {
 
 #[test]
 fn p9_a_held_payment_holds_no_more_of_the_cap_than_its_route_needs() {
-    for (fee_msat, used_sat) in [(1_000, 1_060), (100_000, 1_200)] {
+    for (fee_msat, used_sat) in [(1_000, 1_060), (100_000, 1_100)] {
         let mut world = World::with_cap();
         world.hold_with_large_fee_limit(fee_msat);
         assert_eq!(world.signer.used_cap_sat(), used_sat);
