@@ -225,6 +225,15 @@ async fn p6_offers_and_internal_payments_are_restored_although_nobody_repeats_th
         };
         anyhow::Ok(scene.leader().await?.1.pay_offer(request).await?.into_inner())
     };
+    // Neither a key nor an order tells this failure from a lost retry.
+    let unroutable = v1::SendKeysendRequest {
+        node_id: "02".repeat(33),
+        amount_msat: 1000,
+        wait: Some(duration(PROMPT)),
+        retry_for: Some(duration(Duration::from_secs(1))),
+        ..Default::default()
+    };
+    let failure = scene.leader().await?.1.send_keysend(unroutable).await?.into_inner();
     let own = scene.invoice(5000, "in the backup").await?;
     alice.halt().await?;
     assert_eq!(pay_offer(Duration::from_millis(1)).await?.status(), v1::PaymentStatus::Pending);
@@ -253,8 +262,13 @@ async fn p6_offers_and_internal_payments_are_restored_although_nobody_repeats_th
         let found = scene.leader().await?.1.get_payment(request).await?.into_inner();
         assert_eq!((found.status(), found.kind(), json!(found.preimage)), (Succeeded, Offer, preimage), "{key}");
     }
+    let mut payments = scene.payments().await?;
+    assert_eq!(
+        payments.pop().map(|it| (it.status(), it.sequence)),
+        Some((v1::PaymentStatus::Failed, failure.sequence))
+    );
     // The internal payment has two rows, and is still the shop's.
-    assert_eq!(Vec::from_iter(scene.payments().await?.iter().map(v1::Payment::status)), [Succeeded; 4]);
+    assert_eq!(Vec::from_iter(payments.iter().map(v1::Payment::status)), [Succeeded; 4]);
     assert_eq!(shop.open(&track(&own.invoice), Value::Null).await?.result().await?["status"], "SUCCEEDED");
     Ok(())
 }

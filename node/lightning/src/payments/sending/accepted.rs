@@ -45,6 +45,7 @@ use crate::{
 const NAMESPACE: &str = "accepted-payments";
 /// Builds with schema 21 left payments here that waited for their caller to repeat them.
 const WITHOUT_REQUEST: &str = "put-off-payments";
+const KEYLESS_FAILURE: (&str, &str) = ("signer", "keyless-failure");
 /// How long a payee has for its invoice if an outage has used up the payment's time.
 const LEAST_WAIT: Duration = Duration::from_secs(1);
 
@@ -303,9 +304,14 @@ impl Accepted {
         self.entries().values().map(|it| it.record.since.as_secs()).filter(|since_s| *since_s > 0).min()
     }
 
-    /// Returns the payments that lost commits may have paid.
-    pub(super) fn lost(&self) -> Vec<([u8; 32], Record)> {
-        self.entries().iter().filter(|(_, it)| it.record.may_be_paid).map(|(id, it)| (*id, it.record.clone())).collect()
+    pub(super) fn records(&self) -> Vec<([u8; 32], Record)> {
+        self.entries().iter().map(|(id, it)| (*id, it.record.clone())).collect()
+    }
+
+    /// Returns the highest [`Record::attempt`] that has failed without an idempotency key.
+    pub(super) fn newest_keyless_failure(&self) -> u64 {
+        let stored = self.kv.get(KEYLESS_FAILURE.0, KEYLESS_FAILURE.1);
+        stored.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes)
     }
 
     pub(super) fn asks_for_invoice(&self, of: &str) -> bool {
@@ -434,6 +440,9 @@ impl Accepted {
         let mut obstacle = error.and_then(stored_refusal);
         if let Some(entry) = self.get(&id) {
             self.note_failed_job(id, &entry.record, reason);
+            if entry.record.key.is_none() && entry.record.attempt > self.newest_keyless_failure() {
+                self.kv.stage(KEYLESS_FAILURE.0, KEYLESS_FAILURE.1, entry.record.attempt.to_be_bytes().to_vec());
+            }
             obstacle = obstacle.or(entry.record.refusal);
         }
         // The store keeps the kind with which the payment began.

@@ -181,7 +181,7 @@ impl Sending {
             _ => None,
         };
         if let Some(record) = doubtful
-            && self.repeats_lost(id, &record).await?
+            && self.repeats_lost(id, &record, status.is_some()).await?
         {
             return self.enter_lost(outgoing, record, place).await.map(|()| None);
         }

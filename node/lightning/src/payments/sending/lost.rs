@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Sending {
     /// Whether lost commits may have paid what this new record asks for, although no note has restored a row.
-    pub(super) async fn repeats_lost(&self, id: [u8; 32], record: &Record) -> Result<bool, Error> {
+    pub(super) async fn repeats_lost(&self, id: [u8; 32], record: &Record, is_retry: bool) -> Result<bool, Error> {
         if self.restore.loss_accepted_ms().is_none() {
             return Ok(false);
         }
@@ -43,6 +43,8 @@ impl Sending {
         Ok(match self.outcome_of(id, record).await?.state() {
             OrderState::CarriedOut => true,
             OrderState::Unpaid => false,
+            // A retry may find the grant of its own failure, or one that an operator has decided.
+            OrderState::InUse | OrderState::Uncertain if !is_retry => true,
             OrderState::Unknown | OrderState::InUse | OrderState::Uncertain => {
                 self.restore.may_lack_payments() || has_no_order && self.restore.is_undecided()
             }
@@ -104,8 +106,8 @@ impl Sending {
 
     /// Fails the lost payments of which the signers know nothing.
     pub(crate) async fn fail_unknown(&self) -> Result<(), Error> {
-        for (id, record) in self.accepted.lost() {
-            if self.final_outcome(id, &record).await?.state() == OrderState::Unknown {
+        for (id, record) in self.accepted.records() {
+            if record.may_be_paid && self.final_outcome(id, &record).await?.state() == OrderState::Unknown {
                 self.decide_lost(id, None).await?;
             }
         }
@@ -215,7 +217,7 @@ impl Sending {
 }
 
 /// Whether the lost payment was for a smaller invoice with the same hash.
-fn is_short(record: &Record, outcome: &OrderOutcome) -> bool {
+pub(super) fn is_short(record: &Record, outcome: &OrderOutcome) -> bool {
     matches!(record.stage, Stage::Unapproved { .. })
         && outcome.state() == OrderState::CarriedOut
         && outcome.paid_msat < record.amount_msat

@@ -30,6 +30,7 @@ use super::{
     begin::Outgoing,
     budget::Budget,
     job::{Job, Transfer},
+    lost::is_short,
 };
 use crate::{calls::idempotency::Key, commit::queue::CommitLock};
 
@@ -75,9 +76,9 @@ pub(super) fn unused() -> PaymentNote {
 pub(crate) struct Notes {
     /// The oldest comes first.
     attempts: Vec<Attempt>,
-    /// The position of the last attempt with each hash. Only that one can have paid.
-    by_hash: HashMap<[u8; 32], usize>,
-    /// The same for each key. An earlier attempt under it was refused, or never committed.
+    /// By hash. Their attempts may be older than this stretch.
+    proofs: HashMap<[u8; 32], Proof>,
+    /// The position of the last attempt with each key. An earlier one was refused, or never committed.
     by_key: HashMap<String, usize>,
     has_gap: bool,
 }
@@ -96,20 +97,17 @@ impl Notes {
     fn add(&mut self, note: &PaymentNote) -> Option<()> {
         let hash: [u8; 32] = note.payment_hash[..].try_into().ok()?;
         let preimage = note.preimage[..].try_into().ok().map(PaymentPreimage);
-        let preimage = preimage.filter(|preimage| PaymentHash::from(*preimage).0 == hash);
+        let is_internal = note.kind() == NoteKind::Internal;
+        if let Some(preimage) = preimage.filter(|preimage| PaymentHash::from(*preimage).0 == hash) {
+            self.proofs.insert(hash, Proof { preimage, is_internal });
+        }
         let kind = match note.kind() {
             NoteKind::Bolt11 | NoteKind::Internal => PaymentKind::Bolt11,
             NoteKind::Keysend => PaymentKind::Keysend,
             NoteKind::Offer => PaymentKind::Offer,
             NoteKind::Refund => PaymentKind::Refund,
-            NoteKind::Unused => return Some(()),
+            NoteKind::Unused | NoteKind::Paid => return Some(()),
             NoteKind::Unspecified => return None,
-            NoteKind::Paid => {
-                if let Some(at) = self.by_hash.get(&hash) {
-                    self.attempts[*at].preimage = Some(preimage?);
-                }
-                return Some(());
-            }
         };
         let key = Key::parse(&note.idempotency_key, &[]).ok()?;
         let attempt = Attempt {
@@ -117,27 +115,24 @@ impl Notes {
             number: note.attempt,
             hash,
             kind,
-            is_internal: note.kind() == NoteKind::Internal,
             amount_msat: i64::try_from(note.amount_msat).ok()?.unsigned_abs(),
             // A record of version 0.5 has no fingerprint.
             key: key.and_then(|key| Some(Key { request: note.request[..].try_into().ok()?, ..key })),
-            preimage,
         };
         if let Some(key) = &attempt.key
             && let Some(earlier) = self.by_key.insert(key.key.clone(), self.attempts.len())
         {
             self.attempts[earlier].key = None;
         }
-        self.by_hash.insert(hash, self.attempts.len());
         self.attempts.push(attempt);
         Some(())
     }
 
     /// Returns the attempts of each payment, in the order in which the payments began.
-    fn into_payments(self) -> Vec<Vec<Attempt>> {
+    fn take_payments(&mut self) -> Vec<Vec<Attempt>> {
         let mut payments = Vec::<Vec<Attempt>>::new();
         let mut positions = HashMap::new();
-        for attempt in self.attempts {
+        for attempt in self.attempts.drain(..) {
             let at = *positions.entry(attempt.id).or_insert(payments.len());
             match payments.get_mut(at) {
                 Some(attempts) => attempts.push(attempt),
@@ -148,16 +143,19 @@ impl Notes {
     }
 }
 
+struct Proof {
+    preimage: PaymentPreimage,
+    is_internal: bool,
+}
+
 /// One approval. The parts of a payment along given routes have a key each, and share their `number`.
 struct Attempt {
     id: [u8; 32],
     number: u64,
     hash: [u8; 32],
     kind: PaymentKind,
-    is_internal: bool,
     amount_msat: u64,
     key: Option<Key>,
-    preimage: Option<PaymentPreimage>,
 }
 
 impl Attempt {
@@ -185,9 +183,8 @@ impl Sending {
     }
 
     /// Call it while the node is held. It is safe to repeat.
-    pub(crate) async fn restore_rows(&self, notes: Notes) -> Result<(), Error> {
-        let has_gap = notes.has_gap;
-        if has_gap {
+    pub(crate) async fn restore_rows(&self, mut notes: Notes) -> Result<(), Error> {
+        if notes.has_gap {
             tracing::warn!(
                 "the signers' journal may lack lost payments, so new ones wait for `holdfast database decide`"
             );
@@ -195,35 +192,51 @@ impl Sending {
         }
         // The rows must show what an interrupted call has restored.
         self.calls.committed().await?;
-        for attempts in notes.into_payments() {
+        for attempts in notes.take_payments() {
             self.calls.must_run()?;
-            self.restore_payment(attempts, has_gap).await?;
+            self.restore_payment(attempts, &notes).await?;
+        }
+        for (id, record) in self.accepted.records() {
+            if let Some(proof) = record.hash(id).and_then(|hash| notes.proofs.get(&hash)) {
+                self.restore_success(id, &record, proof).await?;
+            }
         }
         self.calls.committed().await
     }
 
-    async fn restore_payment(&self, attempts: Vec<Attempt>, has_gap: bool) -> Result<(), Error> {
-        let Some(&Attempt { id, hash, amount_msat, is_internal, .. }) = attempts.last() else { return Ok(()) };
-        let preimage = attempts.iter().filter(|it| it.hash == hash).find_map(|it| it.preimage);
+    async fn restore_payment(&self, attempts: Vec<Attempt>, notes: &Notes) -> Result<(), Error> {
+        let Some(&Attempt { id, hash, amount_msat, number, .. }) = attempts.last() else { return Ok(()) };
+        let proof = notes.proofs.get(&hash);
         let pending = self.accepted.get(&id).map(|entry| entry.record);
-        let may_be_behind = match (self.outbound_row(id).await?.map(|row| row.status), &pending) {
+        let status = self.outbound_row(id).await?.map(|row| row.status);
+        let may_be_behind = match (status, &pending) {
             (None, _) => true,
             // The retry of a BOLT 12 payment has another id.
             (Some(PaymentStatus::Failed), _) => id == hash,
             // If its own note is in a gap, the others may be older.
-            (Some(PaymentStatus::Pending), Some(record)) => !has_gap || attempts.iter().any(|it| it.is_of(record)),
+            (Some(PaymentStatus::Pending), Some(record)) => {
+                !notes.has_gap || attempts.iter().any(|it| it.is_of(record))
+            }
             _ => false,
         };
         if !may_be_behind {
             return Ok(());
         }
         let attempts = self.unfinished(attempts, pending.as_ref()).await?;
-        // Without a key, an unpaid attempt looks like the failure that the database has already.
-        let is_anonymous = pending.is_none() && preimage.is_none() && attempts.iter().all(|it| it.key.is_none());
-        if attempts.is_empty() || is_anonymous && self.outcome_of_hash(hash).await?.state() == OrderState::Unpaid {
+        if attempts.is_empty() {
             return Ok(());
         }
-        if is_internal {
+        // No key shows whether the database has this attempt's failure. A client must not hear of that twice.
+        if pending.is_none() && proof.is_none() && attempts.iter().all(|it| it.key.is_none()) {
+            match self.outcome_of_hash(hash).await?.state() {
+                OrderState::Unpaid => return Ok(()),
+                OrderState::Unknown if status.is_some() && number <= self.accepted.newest_keyless_failure() => {
+                    return Ok(());
+                }
+                _ => {}
+            }
+        }
+        if proof.is_some_and(|proof| proof.is_internal) {
             self.receiving.restore_deposit(hash, amount_msat).await?;
             // A key from the same commit would count as that of the invoice.
             self.calls.committed().await?;
@@ -235,13 +248,17 @@ impl Sending {
             }
         };
         block_in_place(|| self.calls.queue().with_state(enter));
+        Ok(())
+    }
 
-        let Some((preimage, entry)) = preimage.zip(self.accepted.get(&id)) else { return Ok(()) };
-        let paid_msat = match self.final_outcome(id, &entry.record).await? {
-            _ if is_internal => Some(amount_msat),
+    async fn restore_success(&self, id: [u8; 32], record: &Record, proof: &Proof) -> Result<(), Error> {
+        self.calls.must_run()?;
+        let paid_msat = match self.final_outcome(id, record).await? {
+            _ if proof.is_internal => Some(record.amount_msat),
+            outcome if is_short(record, &outcome) => return Ok(()),
             outcome => (outcome.state() == OrderState::CarriedOut).then_some(outcome.paid_msat),
         };
-        let end = |locked: &CommitLock<'_>| self.end_as_paid(locked, id, &entry.record, preimage, paid_msat);
+        let end = |locked: &CommitLock<'_>| self.end_as_paid(locked, id, record, proof.preimage, paid_msat);
         block_in_place(|| self.calls.queue().with_state(end));
         Ok(())
     }

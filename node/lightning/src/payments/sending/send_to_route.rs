@@ -107,7 +107,7 @@ impl Sending {
         }
         self.imported.must_not_contain(id, Direction::Outbound).await?;
         let record = Record::new(Job::Routed(Vec::new()), Stage::Begun, 0, NO_BUDGET);
-        if !joins && self.repeats_lost(id, &record).await? {
+        if !joins && self.repeats_lost(id, &record, status.is_some()).await? {
             return Err(Error::Internal(MAY_BE_LOST.into()));
         }
         if let Some(submission) = &outgoing.submission {
