@@ -197,12 +197,12 @@ impl World {
             world.crash();
             world.quiesce();
         }
+        world.ours.keys.order(What::Payment(Ordered { payment_hash: hash().0.to_vec(), amount_msat: 901_000_000 }));
         world
     }
 
     /// Pays 1,000 sat with a fee limit of 900,000 sat, over a route with this fee.
     fn hold_with_large_fee_limit(&mut self, fee_msat: u64) {
-        self.ours.keys.order(What::Payment(Ordered { payment_hash: hash().0.to_vec(), amount_msat: 901_000_000 }));
         let hints = vec![self.held_hint(signed(fee_msat))];
         let payee = PublicKey::from_slice(&[2; 33]).unwrap();
         self.pay_details(payee, 1_000_000, PaymentSecret([1; 32]), hints, 900_000_000);
