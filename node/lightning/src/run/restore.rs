@@ -58,6 +58,8 @@ impl LightningNode {
             self.restore().witnessed().await;
             // Channels resume, or are given up, only at the start of a connection.
             self.hub().peers().iter().for_each(|peer| self.hub().disconnect(&peer.node_id));
+            self.payments.sending.advance_all_lost().await;
+            self.calls.committed().await?;
         }
         Ok(v1::AcceptDatabaseLossResponse { was_behind })
     }

@@ -73,6 +73,15 @@ impl Sending {
         block_in_place(|| self.calls.queue().with_state(advance));
     }
 
+    /// Asks about each lost payment now. The journal gets a preimage only when its HTLC has left all commitments.
+    pub(crate) async fn advance_all_lost(&self) {
+        for (id, record) in self.accepted.records() {
+            if record.may_be_paid {
+                self.advance_lost(id, &record).await;
+            }
+        }
+    }
+
     /// Carries out an operator's decision: the payment was paid with this preimage, or else it has failed.
     pub async fn decide_lost(&self, id: [u8; 32], preimage: Option<[u8; 32]>) -> Result<(), Error> {
         let undecided = || {
