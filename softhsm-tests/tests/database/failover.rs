@@ -19,6 +19,7 @@ async fn p7_payments_continue_when_the_primary_is_killed() {
     let (cluster, scene) = Cluster::with_node(Layout::Node).await.unwrap();
     let mut stream = flowing(&cluster, &scene).await;
 
+    let throttled = stream.load.throttle().await;
     cluster.prepare().unwrap();
     for machine in &cluster.machines {
         let file = machine.root.join("etc/holdfast-postgres/etcd.yml");
@@ -34,6 +35,7 @@ async fn p7_payments_continue_when_the_primary_is_killed() {
     fs::remove_file(&password).unwrap();
     cluster.prepare().unwrap();
     succeed(cluster.machines[(first + 1) % 3].set_up(&[]).unwrap()).unwrap();
+    drop(throttled);
     resumes(&cluster, &scene, &mut stream).await;
     for replica in scene.replicas() {
         fs::copy(&password, replica.configuration().with_file_name("postgres.password")).unwrap();

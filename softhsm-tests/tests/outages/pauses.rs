@@ -49,7 +49,10 @@ async fn outage(cause: impl AsyncFn(&Scene, u64) -> Result<()>) {
     for round in 1..=3 {
         let mut stream = scene.stream().await.unwrap();
         tokio::time::sleep(Duration::from_millis(700)).await;
+        // The outage still hits the payments that are in flight.
+        let throttled = stream.load.throttle().await;
         scene.explain(cause(&scene, round).await).unwrap();
+        drop(throttled);
         let pause = stream.settles_after(&scene, Instant::now()).await.unwrap();
         let (_, summary) = stream.finish(&scene).await.unwrap();
         println!("outage {round}: the next payment settled {pause:?} after its end; {summary:?}");

@@ -24,6 +24,7 @@ async fn p5_p7_losing_either_signer_fails_no_payment() {
             signer.kill().unwrap();
             let gap = stream.settles_after(&scene, lost).await.unwrap();
             println!("{} was killed: the next payment settled {gap:?} later", signer.name());
+            let _throttled = stream.load.throttle().await;
             signer.start().await.unwrap();
         } else {
             signer.process().freeze().unwrap();
@@ -37,7 +38,10 @@ async fn p5_p7_losing_either_signer_fails_no_payment() {
     }
 
     for (lost, other) in [(0, 1), (1, 0)] {
+        let throttled = stream.load.throttle().await;
         scene.replace_signer(lost).await.unwrap();
+        drop(throttled);
+        stream.settles_after(&scene, Instant::now()).await.unwrap();
         // Now everything depends on the replacement.
         let other = &scene.signers()[other];
         other.kill().unwrap();

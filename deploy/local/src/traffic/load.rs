@@ -38,6 +38,8 @@ use crate::{
 const END: Duration = Duration::from_secs(120);
 /// Pause after a payment that failed or could not begin, for example because the channels are reconnecting.
 const BACKOFF: Duration = Duration::from_millis(50);
+/// Pause before each payment while the load is throttled.
+const THROTTLED_PAUSE: Duration = Duration::from_secs(3);
 
 /// A payer or a payee.
 #[derive(Clone)]
@@ -76,6 +78,7 @@ pub struct Sent {
 pub struct Load {
     stop: Arc<AtomicBool>,
     beginning: Arc<RwLock<()>>,
+    throttle: Arc<RwLock<()>>,
     lanes: JoinSet<Result<Vec<Sent>>>,
 }
 
@@ -100,15 +103,16 @@ impl Load {
         let node_id = deployment.node_id().await?;
         let stop = Arc::new(AtomicBool::new(false));
         let beginning = Arc::<RwLock<()>>::default();
+        let throttle = Arc::<RwLock<()>>::default();
         let mut set = JoinSet::new();
         for (number, lane) in lanes.into_iter().enumerate() {
             let (operator, beginning) = (deployment.operator().clone(), Arc::clone(&beginning));
-            let payer = Payer { lane, number, pace, node_id, operator, beginning };
+            let payer = Payer { lane, number, pace, node_id, operator, beginning, throttle: Arc::clone(&throttle) };
             let (stop, watcher, runtime) = (Arc::clone(&stop), watcher.clone(), Handle::current());
             // One thread for each lane, because the futures of async closures that borrow are not `Send`.
             set.spawn_blocking(move || runtime.block_on(payer.run(stop, watcher)));
         }
-        Ok(Self { stop, beginning, lanes: set })
+        Ok(Self { stop, beginning, throttle, lanes: set })
     }
 
     /// Counterparties begin no payment until the result is dropped. Those in flight and ours continue.
@@ -116,6 +120,12 @@ impl Load {
     /// ldk-node fails a payment by itself if its connection ends between finding a route and sending.
     pub async fn hold_counterparties(&self) -> OwnedRwLockWriteGuard<()> {
         Arc::clone(&self.beginning).write_owned().await
+    }
+
+    /// Each lane pays only every few seconds until the result is dropped. At full speed the lanes take all free processor
+    /// time, so use this for slow steps between two faults.
+    pub async fn throttle(&self) -> OwnedRwLockWriteGuard<()> {
+        Arc::clone(&self.throttle).write_owned().await
     }
 
     /// Begins no more payments, waits until those in flight have ended, and returns all of them.
@@ -175,6 +185,7 @@ struct Payer {
     node_id: PublicKey,
     operator: Operator,
     beginning: Arc<RwLock<()>>,
+    throttle: Arc<RwLock<()>>,
 }
 
 impl Payer {
@@ -182,6 +193,7 @@ impl Payer {
         let mut all = Vec::new();
         let mut round = 0;
         while !stop.load(Ordering::Relaxed) {
+            drop(timeout(THROTTLED_PAUSE, self.throttle.read()).await);
             // All amounts differ, so that a wrong total is unlikely to look right.
             let base_msat = if !self.pace.is_zero() && round % 2 == 1 { 600_000 } else { 100_000 };
             let amount_msat = base_msat + 1_000 * (self.number as u64) + round % 997;
