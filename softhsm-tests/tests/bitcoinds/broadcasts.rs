@@ -1,7 +1,7 @@
 //! Transactions reach the mempool whatever happens to the ones before them.
 
 use bitcoin::{OutPoint, Transaction, consensus::encode::serialize_hex};
-use holdfast_chain::{Outbox, Sent};
+use holdfast_chain::{FeeEstimates, Outbox, Sent};
 use holdfast_local::ports::Port;
 use serde_json::json;
 
@@ -78,6 +78,17 @@ async fn a_child_carries_its_parent_into_a_full_mempool() {
     let parent = spend(coins.next().unwrap(), 1, COIN.to_sat() - 50_000);
     let child = spend(OutPoint::new(parent.compute_txid(), 0), 1, COIN.to_sat() - 100_000);
     assert_eq!(client.send(&[parent, child]).await.unwrap(), accepted);
+
+    // A refused call is no verdict on the transaction, and does not hide what the mempool demands.
+    proxy.answer(|method, _| match method {
+        "sendrawtransaction" | "estimatesmartfee" => Some(Answer::Error(-32601, "Method not found")),
+        "getmempoolinfo" => Some(Answer::Result(json!({ "mempoolminfee": 0.0004 }))),
+        _ => None,
+    });
+    client.send(&package[..1]).await.unwrap_err();
+    let fees = FeeEstimates::new(bitcoin::Network::Regtest);
+    fees.refresh(&client).await.unwrap();
+    assert!(fees.usual() >= 10_000, "{}", fees.usual());
 
     real.mine(1).await.unwrap();
     let full = real.block(real.height().await.unwrap()).await.unwrap();

@@ -37,6 +37,24 @@ async fn a_scan_through_a_proxy_is_rehearsed_until_it_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_slow_audit_finds_each_call_that_a_proxy_refuses() {
+    let network = Network::start(0).await;
+    let proxy = Proxy::start(network.bitcoind(), None).await;
+    let client = network.client(&[endpoint(network.bitcoind(), proxy.address)]).await;
+    proxy.answer(|method, _| match method {
+        "submitpackage" => Some(Answer::Status(403)),
+        "sendrawtransaction" => Some(Answer::Error(-32601, "Method not found")),
+        // The client repeats this call with pauses, for longer than a caller waits for the audit.
+        "estimatesmartfee" => Some(Answer::Status(503)),
+        _ => None,
+    });
+    let audit = async || Ok(client.audit().await.pop().map_or(Probe::Waiting("no answer".into()), Probe::Ready));
+    let mut forbidden = network.wait_for("an audit", PROMPT, audit).await.unwrap().forbidden;
+    forbidden.sort_unstable();
+    assert_eq!(forbidden, ["estimatesmartfee", "sendrawtransaction", "submitpackage"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_bitcoind_that_refuses_us_says_why_and_needs_no_restart_afterwards() {
     let network = Network::start(0).await;
     let (real, file) = (network.bitcoind(), |name| network.folder().join(name));

@@ -137,6 +137,15 @@ async fn p7_a_check_that_a_proxy_refuses_is_no_approval() {
     network.all_well(&client).await;
     network.follows(&client).await;
 
+    // The judge's clock is late.
+    proxy.answer(|method, _| (method == "submitblock").then(|| Answer::Result(json!("time-too-new"))));
+    miner.mine(1).await.unwrap();
+    network.follows(&client).await;
+    network.says(&client, 0, "is behind").await;
+    judge.rpc("submitblock", &[serialize_hex(&miner.block(height + 2).await.unwrap()).into()]).await.unwrap();
+    network.all_well(&client).await;
+    limit_requests(100);
+
     // Claims keep two blocks spare, so the node must never stay that far behind.
     miner.mine(2).await.unwrap();
     network.follows(&client).await;

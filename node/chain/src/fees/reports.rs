@@ -29,8 +29,12 @@ pub struct FeeReports {
 impl FeeReports {
     pub(super) async fn ask(bitcoind: &Bitcoind) -> io::Result<Self> {
         let estimates = async |blocks: u16, mode: &str| {
-            let answers = bitcoind.ask_all(Method::EstimateSmartFee, &[json!(blocks), json!(mode)]).await?;
-            io::Result::Ok(rates(&answers, "feerate"))
+            let answers = bitcoind.ask_all(Method::EstimateSmartFee, &[json!(blocks), json!(mode)]).await;
+            match answers {
+                // A slow moment must not move the rates.
+                Err(late) if late.kind() == io::ErrorKind::TimedOut => Err(late),
+                answers => io::Result::Ok(answers.map(|answers| rates(&answers, "feerate"))),
+            }
         };
         let (height, mempools, next, soon, usual, slow) = tokio::try_join!(
             bitcoind.height(),
@@ -40,11 +44,17 @@ impl FeeReports {
             estimates(12, "ECONOMICAL"),
             estimates(100, "ECONOMICAL"),
         )?;
+        let answers = [next, soon, usual, slow];
+        let failure = answers.iter().find_map(|answer| answer.as_ref().err()).map(ToString::to_string);
+        let [next, soon, usual, slow] = answers.map(Result::unwrap_or_default);
         let mut reports = Self { floor: rates(&mempools, "mempoolminfee"), next, soon, usual, slow, height };
         // Bitcoin Core discards its estimates after 60 hours offline, and needs several blocks for new ones.
         if reports.estimates().any(|estimates| estimates.is_empty()) {
             let paid = paid_lately(bitcoind, height).await?;
             reports.estimates().filter(|estimates| estimates.is_empty()).for_each(|missing| missing.clone_from(&paid));
+        }
+        if let Some(why) = failure {
+            tracing::warn!(%why, "fee estimates fail, so rates follow the mempool and recent blocks: run `holdfast doctor`");
         }
         Ok(reports)
     }

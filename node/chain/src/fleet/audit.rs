@@ -5,18 +5,16 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use holdfast_bitcoind::{Failure, Method};
 use serde_json::Value;
-use tokio::time::{self, timeout_at};
+use tokio::{sync::OwnedMutexGuard, time::timeout};
 
-use super::{Fleet, Member};
+use super::{Fleet, Member, NO_SUCH_METHOD};
 
 const PATIENCE: Duration = Duration::from_secs(3);
-/// JSON-RPC's code for an internal error.
-const INTERNAL: i64 = -32603;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Audit {
     pub name: String,
-    /// The calls that the replica needs, and that its `rpcwhitelist` lacks.
+    /// The calls that the replica needs, and that it or its proxy refuses.
     pub forbidden: Vec<&'static str>,
     pub is_before_30: bool,
     /// It refuses to estimate fees, as with `blocksonly`.
@@ -28,39 +26,65 @@ pub struct Audit {
 }
 
 impl Fleet {
-    /// Leaves out the bitcoinds that do not answer in time.
+    /// A slow audit goes on in the background, and the last result stands in for it. Leaves out a bitcoind that has none.
     pub async fn audit(&self) -> Vec<Audit> {
         let sources = self.view().sources(None, Instant::now());
-        let deadline = time::Instant::now() + PATIENCE;
         let audits = self.members(&sources).into_iter().map(|member| async move {
-            let audit = timeout_at(deadline, audit(member.clone())).await.ok()?;
-            // A slow link must not hide the other findings.
-            let large_request_failure = timeout_at(deadline, member.large_request_failure()).await.ok().flatten();
-            Some(Audit { large_request_failure, scan_failure: member.scan_failure(), ..audit })
+            let fresh = async {
+                let turn = member.auditing.clone().lock_owned().await;
+                tokio::spawn(renew(member.clone(), turn)).await
+            };
+            let _ = timeout(PATIENCE, fresh).await;
+            member.last_audit()
         });
         join_all(audits).await.into_iter().flatten().collect()
     }
 }
 
-async fn audit(Member { name, rpc, .. }: Member) -> Audit {
-    // bitcoind checks its whitelist first. No call takes so many arguments, so it then does nothing.
-    let too_many = vec![Value::Null; 16];
+async fn renew(member: Member, _turn: OwnedMutexGuard<()>) {
+    let Some(audit) = audit(&member).await else { return };
+    let takes_blocks = !audit.forbidden.contains(&Method::SubmitBlock.name());
+    // A slow link must not delay the other findings.
+    member.rehearsed().audit = Some(audit);
+    let failure = if takes_blocks { member.large_request_failure().await } else { None };
+    member.rehearsed().large_request_failure = failure;
+}
+
+/// Returns `None` if the bitcoind goes down, which its status reports.
+async fn audit(member: &Member) -> Option<Audit> {
     let mut forbidden = Vec::new();
-    // Only signers make that one.
-    for &method in Method::ALL.iter().filter(|method| **method != Method::GetTxSpendingPrevout) {
-        if let Err(Failure::Forbidden(_)) = rpc.call::<Value>(method, &too_many).await {
+    for &method in Method::ALL.iter() {
+        // Only signers make that one.
+        if method != Method::GetTxSpendingPrevout && !allows(member, method).await? {
             forbidden.push(method.name());
         }
     }
     // The version itself would need a further right. This field came with version 30.
-    let mempool = rpc.call::<Value>(Method::GetMempoolInfo, &[]).await;
+    let mempool = member.rpc.call::<Value>(Method::GetMempoolInfo, &[]).await;
     let is_before_30 = mempool.is_ok_and(|info| info.get("maxdatacarriersize").is_none());
-    let estimate = rpc.call::<Value>(Method::EstimateSmartFee, &[6.into()]).await;
-    Audit {
-        name,
+    let estimate = member.rpc.call::<Value>(Method::EstimateSmartFee, &[6.into()]).await;
+    Some(Audit {
+        name: member.name.clone(),
         forbidden,
         is_before_30,
-        has_no_estimator: matches!(estimate, Err(Failure::Refused { code: INTERNAL, .. })),
+        has_no_estimator: matches!(estimate, Err(Failure::Refused { code, .. }) if code != NO_SUCH_METHOD),
         ..Audit::default()
+    })
+}
+
+async fn allows(member: &Member, method: Method) -> Option<bool> {
+    // bitcoind checks its whitelist first. No call takes so many arguments, so it then does nothing.
+    let too_many = vec![Value::Null; 16];
+    // A proxy may refuse with any status, but a single failure may be a restart.
+    for _ in 0..2 {
+        match member.rpc.call::<Value>(method, &too_many).await {
+            Err(Failure::Forbidden(_) | Failure::Refused { code: NO_SUCH_METHOD, .. }) => return Some(false),
+            Ok(_) | Err(Failure::Refused { .. }) => return Some(true),
+            Err(_) => {}
+        }
+        if !member.is_up().await {
+            return None;
+        }
     }
+    Some(false)
 }

@@ -79,8 +79,15 @@ impl Table {
             let rpc = Rpc::new(&self.endpoint, *address, self.tls.clone(), self.runtime.clone());
             let (outbox, jobs) = mpsc::channel(BACKLOG);
             let is_tls = self.endpoint.url.is_tls();
-            let member =
-                Member { id: (index, *address), name: name.clone(), rpc, outbox, is_tls, rehearsed: Arc::default() };
+            let member = Member {
+                id: (index, *address),
+                name: name.clone(),
+                rpc,
+                outbox,
+                is_tls,
+                rehearsed: Arc::default(),
+                auditing: Arc::default(),
+            };
             members().insert(member.id, member.clone());
             fleet.view().reports.insert(member.id, Report::new(name));
             let fleet = fleet.clone();

@@ -38,6 +38,8 @@ use crate::view::{Id, SLOW, View};
 
 /// How long a question waits for a bitcoind to become fit, and for the other answers after the first.
 const GRACE: Duration = Duration::from_secs(2);
+/// JSON-RPC's code for an unknown method. Proxies also refuse a call with it.
+const NO_SUCH_METHOD: i64 = -32601;
 
 pub struct Fleet {
     view: Mutex<View>,
@@ -60,6 +62,8 @@ pub struct Member {
     /// bitcoind itself has no TLS, so this means that a proxy is in front of it.
     is_tls: bool,
     rehearsed: Arc<Mutex<proxy::Rehearsed>>,
+    /// Held while an audit runs.
+    auditing: Arc<sync::Mutex<()>>,
 }
 
 impl Fleet {

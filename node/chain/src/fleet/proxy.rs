@@ -8,7 +8,7 @@ use std::{
 use holdfast_bitcoind::{Failure, Method};
 use serde_json::{Value, json};
 
-use super::{Fleet, Member};
+use super::{Audit, Fleet, Member};
 
 /// A scan reads the whole set of unspent outputs, which takes minutes on the main network.
 pub const SCAN: Duration = Duration::from_secs(30 * 60);
@@ -22,6 +22,8 @@ const LARGE_REQUEST_INTERVAL: Duration = Duration::from_secs(3600);
 /// The results of the rehearsals with one bitcoind.
 #[derive(Default)]
 pub(super) struct Rehearsed {
+    pub(super) audit: Option<Audit>,
+    pub(super) large_request_failure: Option<String>,
     large_request_passed: Option<Instant>,
     scan: Option<Result<(), String>>,
 }
@@ -48,15 +50,18 @@ impl Member {
             return None;
         }
         let answer = self.rpc.call::<Value>(Method::SubmitBlock, &["x".repeat(LARGEST_BLOCK).into()]).await;
-        if let Err(Failure::Away(why) | Failure::Lie(why)) = answer {
-            return self.is_up().await.then_some(why);
+        if let Err(why @ (Failure::Away(_) | Failure::Lie(_) | Failure::Forbidden(_))) = answer {
+            return self.is_up().await.then(|| why.to_string());
         }
         self.rehearsed().large_request_passed = Some(Instant::now());
         None
     }
 
-    pub(super) fn scan_failure(&self) -> Option<String> {
-        self.rehearsed().scan.clone()?.err()
+    pub(super) fn last_audit(&self) -> Option<Audit> {
+        let rehearsed = self.rehearsed();
+        let audit = rehearsed.audit.clone()?;
+        let scan_failure = rehearsed.scan.clone().and_then(Result::err);
+        Some(Audit { large_request_failure: rehearsed.large_request_failure.clone(), scan_failure, ..audit })
     }
 
     /// Returns `None` if the attempt says nothing about the proxy.
@@ -72,11 +77,11 @@ impl Member {
             .then(|| Err(format!("{failure}, after {} s", took.as_secs())))
     }
 
-    async fn is_up(&self) -> bool {
+    pub(super) async fn is_up(&self) -> bool {
         self.rpc.call::<Value>(Method::GetBlockchainInfo, &[]).await.is_ok()
     }
 
-    fn rehearsed(&self) -> MutexGuard<'_, Rehearsed> {
+    pub(super) fn rehearsed(&self) -> MutexGuard<'_, Rehearsed> {
         // Each change is a single assignment.
         self.rehearsed.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -7,7 +7,7 @@ use holdfast_bitcoind::{Failure, Method, NOT_FOUND, Rpc};
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::timeout};
 
-use super::{Fleet, Member};
+use super::{Fleet, Member, NO_SUCH_METHOD};
 use crate::view::SLOW;
 
 /// bitcoind's answer to a transaction.
@@ -103,6 +103,9 @@ async fn submit(rpc: &Rpc, package: &[Transaction]) -> Result<Vec<Sent>, Failure
                 Sent::Accepted
             }
             Err(Failure::Refused { code: CONFIRMED, .. }) => Sent::Accepted,
+            Err(Failure::Refused { code: NO_SUCH_METHOD, .. }) => {
+                return Err(Failure::Forbidden(Method::SendRawTransaction));
+            }
             Err(Failure::Refused { message, .. }) if message.contains("txn-already-in-mempool") => Sent::Accepted,
             Err(Failure::Refused { message, .. }) => Sent::Rejected(message),
             Err(failure) => return Err(failure),
@@ -131,7 +134,10 @@ async fn accepts_package(rpc: &Rpc, raw: &[String]) -> Result<bool, Failure> {
         // Version 26.0 has no such field, and refuses with an error.
         Ok(answer) if answer.get("package_msg").is_none_or(|message| message == "success") => return Ok(true),
         Ok(answer) => tracing::debug!(%answer, "bitcoind refused a package"),
-        Err(why @ (Failure::Refused { .. } | Failure::Forbidden(_))) => {
+        Err(why @ (Failure::Refused { code: NO_SUCH_METHOD, .. } | Failure::Forbidden(_))) => {
+            tracing::warn!(%why, "a bitcoind does not allow submitpackage, so a close may stall: run `holdfast doctor`")
+        }
+        Err(why @ Failure::Refused { .. }) => {
             tracing::debug!(%why, "bitcoind refused a package")
         }
         Err(failure) => return Err(failure),

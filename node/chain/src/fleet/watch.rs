@@ -2,7 +2,7 @@
 
 use std::{
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use bitcoin::{Block, BlockHash, consensus::encode::serialize_hex};
@@ -30,6 +30,8 @@ const CHECKED: usize = 12;
 const DECISIVE_LEAD: u32 = 6;
 /// How many blocks the node stays behind at most because checks fail. Nobody has objected then, and claims have deadlines.
 pub const MOST_UNCHECKED_LAG: u32 = 1;
+/// Half of what consensus lets a block be ahead, so that a forger cannot aim between two clocks that differ a little.
+const PLAUSIBLY_AHEAD: Duration = Duration::from_secs(3600);
 
 enum Verdict {
     Valid,
@@ -182,12 +184,20 @@ async fn verdict(judge: &Member, blocks: &[Arc<Block>]) -> Verdict {
     let submit = async {
         let mut verdict = Verdict::Valid;
         for block in &blocks[has..] {
-            let (hash, block) = (block.block_hash(), block.clone());
+            let (hash, time, block) = (block.block_hash(), block.header.time, block.clone());
             let params = [judge.rpc.compute(move || Ok(json!(serialize_hex(&*block)))).await?];
             // The words are those of BIP 22.
             verdict = match judge.rpc.call::<Option<String>>(Method::SubmitBlock, &params).await?.as_deref() {
                 None | Some("duplicate") => Verdict::Valid,
                 Some("inconclusive" | "duplicate-inconclusive" | "prev-blk-not-found") => Verdict::Unknown,
+                // Like a bitcoind that is behind, it can check no new block.
+                Some("time-too-new") if is_timely(time, SystemTime::now()) => {
+                    tracing::warn!(
+                        bitcoind = judge.name,
+                        "a bitcoind refuses new blocks because its clock is late: set it"
+                    );
+                    return Ok(Verdict::Unknown);
+                }
                 Some(why) => {
                     return Ok(Verdict::Invalid(format!(
                         "{} calls its block {hash} invalid: {}",
@@ -212,9 +222,24 @@ async fn verdict(judge: &Member, blocks: &[Arc<Block>]) -> Verdict {
     }
 }
 
+fn is_timely(block_time: u32, now: SystemTime) -> bool {
+    UNIX_EPOCH + Duration::from_secs(block_time.into()) <= now + PLAUSIBLY_AHEAD
+}
+
 fn unlinked(why: Unlinked) -> Failure {
     match why {
         Unlinked::Orphan => Failure::Refused { code: 0, message: why.to_string() },
         Unlinked::Forged(_) => Failure::Lie(why.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_from_the_future_is_not_blamed_on_the_judges_clock() {
+        let now = UNIX_EPOCH + Duration::from_secs(10_000);
+        assert_eq!([9_000, 10_600, 17_199].map(|time| is_timely(time, now)), [true, true, false]);
     }
 }

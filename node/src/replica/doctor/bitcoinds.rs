@@ -57,7 +57,7 @@ const RIGHTS: Check = Check {
     name: "bitcoind-rights",
     severity: Risk,
     risk: "a close, a claim or a recovery may fail when you need it",
-    remedy: "add these calls to its rpcwhitelist: docs/how-to/bitcoinds.md",
+    remedy: "add these calls to its rpcwhitelist, and let any proxy pass them: docs/how-to/bitcoinds.md",
 };
 const PROXY: Check = Check {
     name: "bitcoind-proxy",
@@ -74,7 +74,7 @@ const TIMEOUT: Check = Check {
 const FEES: Check = Check {
     name: "bitcoind-fees",
     severity: Risk,
-    risk: "the node's fee rates go stale, and a new leader on mainnet waits for an estimate",
+    risk: "without estimates, the node takes its fee rates from recent blocks, and may bid too little",
     remedy: "remove `blocksonly` from its configuration",
 };
 const OLD: Check = Check {
