@@ -73,10 +73,11 @@ impl Arrivals {
 
     /// Keeps a payment that has arrived at this block height.
     pub fn add(&self, _: &CommitLock<'_>, hash: [u8; 32], mut event: Event, height: u32) {
-        // LDK takes the deadline from the onion. For a blinded path, Core Lightning puts the present height there, so
-        // the deadline seems to have passed. The HTLC itself has time, and LDK keeps it until the next block.
+        // LDK takes the deadline from the onion. Core Lightning puts the present height there for a blinded path, and
+        // 22 blocks more for a keysend, so the deadline seems to have passed. LDK has checked that the HTLC itself has
+        // time, and keeps it until the next block. It claims nothing of a payment that has lost a part.
         if let Event::PaymentClaimable { purpose, claim_deadline: Some(deadline), .. } = &mut event
-            && matches!(purpose, PaymentPurpose::Bolt12OfferPayment { .. } | PaymentPurpose::Bolt12RefundPayment { .. })
+            && !matches!(purpose, PaymentPurpose::Bolt11InvoicePayment { .. })
         {
             *deadline = (*deadline).max(height + 1);
         }
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blinded_payment_can_be_claimed_until_the_next_block() {
+    fn a_keysend_or_blinded_payment_can_be_claimed_until_the_next_block() {
         let locked = &CommitLock::for_test();
         let keysend = PaymentPurpose::SpontaneousPayment(PaymentPreimage([2; 32]));
         let blinded = PaymentPurpose::Bolt12RefundPayment {
@@ -218,8 +219,13 @@ mod tests {
             payment_secret: PaymentSecret([3; 32]),
             payment_context: Bolt12RefundContext {},
         };
+        // Its invoice tells the payer how many blocks we need.
+        let bolt11 =
+            PaymentPurpose::Bolt11InvoicePayment { payment_preimage: None, payment_secret: PaymentSecret([3; 32]) };
         let arrivals = Arrivals::load(&HashMap::new(), Arc::default());
-        for (purpose, reported, deadline) in [(&blinded, 561, 601), (&blinded, 700, 700), (&keysend, 561, 561)] {
+        for (purpose, reported, deadline) in
+            [(&blinded, 561, 601), (&blinded, 700, 700), (&keysend, 583, 601), (&bolt11, 583, 583)]
+        {
             arrivals.add(locked, HASH, claimable(purpose.clone(), reported), 600);
             assert_eq!(arrivals.take(locked, HASH), Some(claimable(purpose.clone(), deadline)));
         }
