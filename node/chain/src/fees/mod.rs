@@ -25,6 +25,10 @@ pub const MAX_FEE_RATE: u32 = sat_per_vb(1000);
 /// The wallet and the signers estimate weights differently, so the wallet stays a little below their limit.
 const MAX_WALLET_RATE: u32 = sat_per_vb(990);
 
+/// Up to here, the rate of our commitments with anchors falls slowly even if our floor is low, because a peer's may be higher.
+/// With more, peers would refuse our new channels for hours after a spike.
+const UNSEEN_FLOOR: u32 = sat_per_vb(25);
+
 /// The highest fee for money that nobody else can take: 5 %, or up to half of a small amount.
 pub fn unhurried_budget_sat(worth_sat: u64) -> u64 {
     const ALWAYS_SAT: u64 = 10_000;
@@ -167,7 +171,7 @@ struct Market {
     /// The rate of our commitments with anchors, and its limit until the block after `height`.
     anchors: u32,
     anchors_limit: u32,
-    /// What the floor has demanded of that rate.
+    /// What our floor has demanded of that rate, or a peer's may have.
     anchors_least: Fading,
     height: u32,
 }
@@ -185,7 +189,8 @@ impl Market {
             false => before.anchors.saturating_mul(2).max(sat_per_vb(10)),
         });
         let (anchors, now) = (for_anchors(floor.now, slow.now).min(anchors_limit), Instant::now());
-        let anchors_least = Fading::new(with_margin(floor.now).min(anchors), now, before.map(|it| it.anchors_least));
+        let least = with_margin(floor.now).max(UNSEEN_FLOOR).min(anchors);
+        let anchors_least = Fading::new(least, now, before.map(|it| it.anchors_least));
         Self {
             anchors,
             anchors_limit,
@@ -253,7 +258,9 @@ impl Fading {
     }
 
     fn at(self, now: Instant) -> u32 {
-        let halvings = now.saturating_duration_since(self.since).div_duration_f64(Self::HALF_LIFE);
+        // In whole minutes, so that all who ask at about the same time get the same rate.
+        let minutes = now.saturating_duration_since(self.since).as_secs() / 60;
+        let halvings = Duration::from_secs(minutes * 60).div_duration_f64(Self::HALF_LIFE);
         (f64::from(self.peak) / halvings.exp2()).round() as u32
     }
 }
@@ -391,6 +398,12 @@ mod tests {
         let least = fees.market().anchors_least;
         let later = [1, 2].map(|halvings| least.at(least.since + Fading::HALF_LIFE * halvings) / 250);
         assert_eq!(later, [12, 6]);
+    }
+
+    #[test]
+    fn a_falling_estimate_takes_no_commitment_below_a_floor_that_only_the_peer_has() {
+        let after = |estimate| estimates(&[&[(1, estimate)], &[(1, 6)]])(AnchorChannelFee);
+        assert_eq!([6, 30, 150].map(after), [4, 20, 25].map(sat_per_vb));
     }
 
     #[test]
