@@ -35,9 +35,17 @@ pub struct Peers {
     pub(crate) hub: Arc<Hub>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) storage: Arc<PeerStorage>,
+    pub(crate) unanswered: Arc<gate::unanswered::Unanswered>,
 }
 
 impl Peers {
+    /// The channels whose peer keeps refusing our update.
+    pub fn refused_channels(&self) -> Vec<String> {
+        let mut channels = self.manager.list_channels();
+        channels.retain(|it| self.unanswered.is_refused(&(it.counterparty.node_id, it.channel_id)));
+        channels.iter().map(|channel| channel.channel_id.to_string()).collect()
+    }
+
     pub async fn connect(&self, request: v1::ConnectPeerRequest) -> Result<v1::Peer, Error> {
         self.calls.must_run()?;
         let node_id = parse::node_id(&request.node_id)?;

@@ -247,7 +247,7 @@ fn node(
 ) -> Arc<LightningNode> {
     let Common { core, quarantine, calls, .. } = common;
     let Core { shared: Shared { keys, kv, .. }, routing, chain_monitor, manager, sweeper, .. } = core;
-    let PeerGroup { hub, dialer, storage, intake, features, .. } = peers;
+    let PeerGroup { hub, dialer, storage, unanswered, intake, features, .. } = peers;
     let Groups { channels, onchain, payments, gateways, recoveries } = groups;
     Arc::new(LightningNode {
         blocklist: Blocklist::load(calls.clone(), kv.clone(), routing.router.clone(), manager.clone()),
@@ -264,6 +264,7 @@ fn node(
             hub: hub.clone(),
             dialer: dialer.clone(),
             storage: storage.clone(),
+            unanswered: unanswered.clone(),
         },
         quarantine: quarantine.clone(),
         recoveries,

@@ -21,6 +21,8 @@ pub(super) struct Facts {
     pub without_policy: Vec<String>,
     /// The channels whose next step the signers refuse.
     pub stopped: Vec<String>,
+    /// The channels whose next step the peer refuses.
+    pub refused: Vec<String>,
     pub slots: Vec<SlotUsage>,
     pub gossip_age: Option<Duration>,
     pub quarantine: v1::Quarantine,
@@ -63,6 +65,11 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     }
     if !facts.stopped.is_empty() {
         all.push(STOPPED.found("channels", format!("the signers refuse a step of {}", facts.stopped.join(", "))));
+    }
+    if !facts.refused.is_empty() {
+        all.push(
+            REFUSED.found("channels", format!("the peer keeps refusing an update of {}", facts.refused.join(", "))),
+        );
     }
     for SlotUsage { channel, direction, used, slots } in facts.slots.iter().filter(|usage| usage.ratio() >= NEARLY_FULL)
     {
@@ -146,6 +153,12 @@ const STOPPED: Check = Check {
     risk: "they carry no payments, and close when an HTLC expires",
     remedy: "`holdfast channel list` shows why: docs/how-to/limits.md#a-channel-is-stuck",
 };
+const REFUSED: Check = Check {
+    name: "channels-refused",
+    severity: Risk,
+    risk: "they carry no payments, and close when an HTLC expires",
+    remedy: "the leader's log has the peer's warning: docs/reference/fees.md#if-a-peer-refuses-our-rate",
+};
 const FULL: Check = Check {
     name: "channel-slots",
     severity: Risk,
@@ -214,7 +227,7 @@ mod tests {
         fn entry(name: &str) -> v1::QuarantineEntry {
             v1::QuarantineEntry { name: name.into(), ..Default::default() }
         }
-        let rows: [(Break, &str); 19] = [
+        let rows: [(Break, &str); 20] = [
             (|it| it.gossip_age = Some(2 * SILENT), "graph-stale"),
             (|it| it.quarantine.entries.push(entry("strangers")), "quarantine"),
             (|it| it.quarantine.entries.push(entry("all")), "leader-crashes"),
@@ -222,6 +235,7 @@ mod tests {
             (|it| it.slots = inbound(47), ""),
             (|it| it.slots = inbound(48), "channel-slots"),
             (|it| it.stopped = vec!["ab".into()], "channels-stopped"),
+            (|it| it.refused = vec!["ab".into()], "channels-refused"),
             (|it| it.waiting_withdrawals = 1, "withdrawals-waiting"),
             (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
             (|it| it.lost_channels = Some(1), "channels-lost"),
@@ -247,6 +261,7 @@ mod tests {
                 lost_channels: Some(0),
                 without_policy: vec![],
                 stopped: vec![],
+                refused: vec![],
                 slots: vec![],
                 gossip_age: Some(SILENT),
                 quarantine: Default::default(),

@@ -284,13 +284,14 @@ impl Replica {
                 Some(lost),
                 node.channels.without_policy(),
                 node.channels.stopped(),
+                node.peers.refused_channels(),
                 node.slot_usage(),
                 has_gossip.then(|| node.gossip_age()).flatten(),
             )
         };
         let (money, has_standby) =
             tokio::join!(timeout(PATIENCE, spawn_blocking(money)), timeout(PATIENCE, self.has_standby()));
-        let ((balance, lost_channels, without_policy, stopped, slots, gossip_age), has_standby) =
+        let ((balance, lost_channels, without_policy, stopped, refused, slots, gossip_age), has_standby) =
             (money.ok().and_then(Result::ok).unwrap_or_default(), has_standby.ok().flatten());
         Some(leader::Facts {
             has_standby,
@@ -302,6 +303,7 @@ impl Replica {
             lost_channels,
             without_policy,
             stopped,
+            refused,
             slots,
             gossip_age,
             quarantine,

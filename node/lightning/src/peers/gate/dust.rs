@@ -4,15 +4,19 @@
 //! Honest peers exceed the limit: an HTLC is in the commitment before we can fail it back, and the limit falls with our
 //! fee estimate. A force-close would then give the miners the very money that the limit protects. So a new fee rate is
 //! checked against a higher limit, which leaves out the dust that this rate has not caused.
+//!
+//! LDK also counts a commitment's fee as dust, as far as its rate exceeds our highest estimate. [`fee_rates`] limits that
+//! rate already, so the limit of a peer's channel has room for this fee.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Deref,
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_encoding::Slots;
+use holdfast_proto::closing::weight;
 use lightning::{
     chain::chaininterface::{ConfirmationTarget, FeeEstimator},
     ln::{channel_state::ChannelDetails, channelmanager::AChannelManager, msgs::UpdateFee, types::ChannelId},
@@ -31,6 +35,23 @@ pub const USUAL_LIMIT: MaxDustHTLCExposure = MaxDustHTLCExposure::FeeRateMultipl
 pub const HIGHEST_LIMIT_MSAT: u64 = 1_000_000_000;
 /// The highest dust limit that LDK accepts of a peer. A smaller HTLC may lack an output at any fee rate.
 const SMALL_MSAT: u64 = 546_000;
+/// Our highest estimate is never below this, in satoshi per 1000 weight units.
+pub const ALWAYS_EXPECTED: u32 = 2500;
+/// A commitment without anchors, with one HTLC and its claim (BOLT 3).
+const WEIGHT_WITHOUT_ANCHORS: u64 = 724 + 172 + 703;
+
+fn has_anchors(channel: &ChannelDetails) -> bool {
+    channel.channel_type.as_ref().is_some_and(|kind| kind.supports_anchors_zero_fee_htlc_tx())
+}
+
+/// The room for fees at this rate. It is enough however far our estimate falls.
+///
+/// Real dust can take the same room. With anchors, that is at most [`SMALL_MSAT`] in each slot. Without them, large HTLCs
+/// are dust too, so the room is small.
+fn fee_room_msat(channel: &ChannelDetails, feerate: u32) -> u64 {
+    let weight = if has_anchors(channel) { weight::commitment(fee_rates::FREE_HTLCS) } else { WEIGHT_WITHOUT_ANCHORS };
+    if channel.is_outbound { 0 } else { u64::from(feerate.saturating_sub(ALWAYS_EXPECTED)) * weight }
+}
 
 /// Adjusts LDK's limit on dust, for the gate.
 pub trait LimitDust: Send + Sync {
@@ -43,8 +64,11 @@ pub trait LimitDust: Send + Sync {
     /// Raises the limit for the check of this fee rate. Add no HTLC until [`Self::restore`].
     fn raise(&self, peer: &PublicKey, channel: &ChannelId, feerate: u32);
 
-    /// Gives all channels of the peer the usual limit. A crash can leave one with a raised limit.
+    /// Gives all channels of the peer the limit for their fee rate. A crash can leave one with a raised limit.
     fn restore(&self, peer: &PublicKey);
+
+    /// Call this after each `revoke_and_ack`. A fee rate that has crossed our own update takes effect only then.
+    fn revoked(&self, peer: PublicKey, channel: ChannelId);
 
     fn disconnected(&self, peer: &PublicKey);
 }
@@ -54,14 +78,17 @@ pub struct DustLimits<M, F> {
     manager: M,
     fees: F,
     proposed: Mutex<BTreeMap<Address, u32>>,
+    /// The channels whose fee rate may change at the next `revoke_and_ack`.
+    unsettled: Mutex<BTreeSet<Address>>,
 }
 
-impl<M: Deref, F> DustLimits<M, F>
+impl<M: Deref, F: Deref> DustLimits<M, F>
 where
     M::Target: AChannelManager,
+    F::Target: FeeEstimator,
 {
     pub fn new(manager: M, fees: F) -> Self {
-        Self { manager, fees, proposed: Mutex::default() }
+        Self { manager, fees, proposed: Mutex::default(), unsettled: Mutex::default() }
     }
 
     fn channels(&self, peer: &PublicKey) -> impl Iterator<Item = ChannelDetails> {
@@ -72,6 +99,25 @@ where
         let update = ChannelConfigUpdate { max_dust_htlc_exposure_msat: Some(limit), ..Default::default() };
         // Fails only if the channel has closed meanwhile.
         let _ = self.manager.get_cm().update_partial_channel_config(peer, &[channel], &update);
+    }
+
+    fn usual_msat(&self) -> u64 {
+        u64::from(self.fees.get_est_sat_per_1000_weight(ConfirmationTarget::MaximumFeeEstimate)) * PER_FEE_RATE
+    }
+
+    fn follow_rate(&self, channel: &ChannelDetails) {
+        let limit = match fee_room_msat(channel, channel.feerate_sat_per_1000_weight.unwrap_or(0)) {
+            0 => USUAL_LIMIT,
+            room => MaxDustHTLCExposure::FixedLimitMsat((self.usual_msat() + room).min(HIGHEST_LIMIT_MSAT)),
+        };
+        if channel.config.is_some_and(|config| config.max_dust_htlc_exposure != limit) {
+            self.set(&channel.counterparty.node_id, channel.channel_id, limit);
+        }
+    }
+
+    fn unsettled(&self) -> MutexGuard<'_, BTreeSet<Address>> {
+        // Each change is a single call.
+        self.unsettled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn proposed(&self) -> MutexGuard<'_, BTreeMap<Address, u32>> {
@@ -97,30 +143,40 @@ where
 
     fn raise(&self, peer: &PublicKey, channel: &ChannelId, feerate: u32) {
         let Some(details) = self.channels(peer).find(|details| details.channel_id == *channel) else { return };
-        let has_anchors = details.channel_type.is_some_and(|kind| kind.supports_anchors_zero_fee_htlc_tx());
         let slots = self.manager.get_cm().get_current_config().channel_handshake_config.our_max_accepted_htlcs;
         let limit = if details.feerate_sat_per_1000_weight.is_some_and(|current| feerate <= current) {
             HIGHEST_LIMIT_MSAT
-        } else if feerate > fee_rates::highest(&*self.fees, has_anchors, slots) {
+        } else if feerate > fee_rates::highest(&*self.fees, has_anchors(&details), slots) {
             // LDK then closes the channel, before we have signed this rate.
             0
         } else {
-            let expected = self.fees.get_est_sat_per_1000_weight(ConfirmationTarget::MaximumFeeEstimate);
             let outgoing = details.pending_outbound_htlcs.iter().map(|htlc| htlc.amount_msat);
             // LDK does not list the incoming HTLCs that arrive together with the fee rate.
             let incoming = u64::from(slots.max(Slots::default().incoming)) * SMALL_MSAT;
-            u64::from(expected) * PER_FEE_RATE + incoming + outgoing.filter(|msat| *msat < SMALL_MSAT).sum::<u64>()
+            let small = incoming + outgoing.filter(|msat| *msat < SMALL_MSAT).sum::<u64>();
+            self.usual_msat() + fee_room_msat(&details, feerate) + small
         };
         self.set(peer, *channel, MaxDustHTLCExposure::FixedLimitMsat(limit.min(HIGHEST_LIMIT_MSAT)));
     }
 
     fn restore(&self, peer: &PublicKey) {
-        self.channels(peer)
-            .filter(|details| details.config.is_some_and(|config| config.max_dust_htlc_exposure != USUAL_LIMIT))
-            .for_each(|details| self.set(peer, details.channel_id, USUAL_LIMIT));
+        for details in self.channels(peer) {
+            self.follow_rate(&details);
+            if !details.is_outbound {
+                self.unsettled().insert((*peer, details.channel_id));
+            }
+        }
+    }
+
+    fn revoked(&self, peer: PublicKey, channel: ChannelId) {
+        let was_unsettled = self.unsettled().remove(&(peer, channel));
+        if was_unsettled {
+            self.channels(&peer).filter(|it| it.channel_id == channel).for_each(|it| self.follow_rate(&it));
+        }
     }
 
     fn disconnected(&self, peer: &PublicKey) {
         self.proposed().retain(|(other, _), _| other != peer);
+        self.unsettled().retain(|(other, _)| other != peer);
     }
 }

@@ -12,7 +12,7 @@ pub const FREE: u32 = 62_500;
 pub const HTLCS_WITHOUT_ANCHORS: u16 = 22;
 
 /// With anchors, the fee of a commitment with this many HTLCs is free at that rate.
-const FREE_HTLCS: u16 = 86;
+pub(super) const FREE_HTLCS: u16 = 86;
 
 /// `slots` is how many HTLCs the peer of a channel with anchors may offer.
 pub fn highest(fees: &(impl FeeEstimator + ?Sized), has_anchors: bool, slots: u16) -> u32 {

@@ -190,6 +190,7 @@ where
         let is_live = self.is_live(their_node_id, msg.channel_id);
         if !is_live && self.manager.closing_state(&their_node_id, &msg.channel_id) != ClosingState::Unknown {
             self.live().insert((their_node_id, msg.channel_id));
+            self.dust.iter().for_each(|dust| dust.restore(&their_node_id));
         }
         if self.is_live(their_node_id, msg.channel_id) {
             self.hooks.channel_ready(their_node_id);
@@ -269,6 +270,14 @@ where
         self.hooks.committed_by(their_node_id);
     }
 
+    fn handle_revoke_and_ack(&self, their_node_id: PublicKey, msg: &msgs::RevokeAndACK) {
+        if !self.is_dismissed(&their_node_id) {
+            self.unanswered.answered(&(their_node_id, msg.channel_id));
+            self.manager.handle_revoke_and_ack(their_node_id, msg);
+            self.dust.iter().for_each(|dust| dust.revoked(their_node_id, msg.channel_id));
+        }
+    }
+
     fn handle_announcement_signatures(&self, their_node_id: PublicKey, msg: &msgs::AnnouncementSignatures) {
         // Kept before we look at the channel, because another thread may be making it ready.
         let channels = self.manager.channels_with(&their_node_id);
@@ -308,7 +317,6 @@ where
         handle_tx_init_rbf(&msgs::TxInitRbf),
         handle_tx_ack_rbf(&msgs::TxAckRbf),
         handle_tx_abort(&msgs::TxAbort),
-        handle_revoke_and_ack(&msgs::RevokeAndACK),
         handle_update_fail_htlc(&msgs::UpdateFailHTLC),
         handle_channel_update(&msgs::ChannelUpdate),
     }

@@ -24,6 +24,7 @@ pub(crate) mod parking;
 mod pending_channels;
 pub mod policies;
 mod splicing;
+pub(crate) mod unanswered;
 mod view;
 
 use std::{
@@ -56,6 +57,7 @@ use self::{
     hooks::{GateHooks, NoHooks},
     pending_channels::PendingChannels,
     policies::Policies,
+    unanswered::Unanswered,
     view::ChannelView,
 };
 use super::storage::PeerStorage;
@@ -88,6 +90,7 @@ pub struct MessageGate<CM: Deref> {
     signatures: Mutex<EarlySignatures>,
     fee_changes: Mutex<FeeChanges>,
     claims: Mutex<Claims>,
+    pub(crate) unanswered: Arc<Unanswered>,
     pending: Mutex<PendingChannels>,
     close_again: CloseAgain,
     finished_closes: FinishedCloses,
@@ -126,6 +129,7 @@ where
             signatures: Mutex::default(),
             fee_changes: Mutex::default(),
             claims: Mutex::default(),
+            unanswered: Arc::default(),
             pending: Mutex::default(),
             close_again: CloseAgain::default(),
             finished_closes: FinishedCloses::default(),
@@ -347,6 +351,9 @@ where
             self.queue.wake();
         }
         for event in &out {
+            if let MessageSendEvent::UpdateHTLCs { node_id, channel_id, .. } = event {
+                self.unanswered.sent((*node_id, *channel_id));
+            }
             if let MessageSendEvent::SendAnnouncementSignatures { node_id, msg } = event {
                 self.show_signatures((*node_id, msg.channel_id), msg.short_channel_id);
             }
@@ -366,6 +373,7 @@ where
         self.signatures().disconnected(&their_node_id);
         self.fee_changes().disconnected(&their_node_id);
         self.claims().disconnected(&their_node_id);
+        self.unanswered.disconnected(&their_node_id);
         self.dust.iter().for_each(|dust| dust.disconnected(&their_node_id));
         self.policies.iter().for_each(|policies| policies.disconnected(&their_node_id));
         self.close_again.disconnected(&their_node_id);

@@ -1,5 +1,6 @@
 //! Honest behaviour of other implementations that LDK alone would answer by losing a channel, or its announcement.
 
+use holdfast_lightning::peers::gate::dust::{ALWAYS_EXPECTED, HIGHEST_LIMIT_MSAT};
 use lightning::{
     ln::{
         channelmanager::{PaymentId, RecipientOnionFields},
@@ -10,6 +11,7 @@ use lightning::{
         features::{ChannelFeatures, NodeFeatures},
         payment::PaymentHash,
     },
+    util::config::MaxDustHTLCExposure::FixedLimitMsat,
 };
 
 use super::*;
@@ -42,7 +44,10 @@ impl Pair {
         let Some(channel) = self.nodes[0].channels().pop() else { return false };
         assert_eq!(channel.pending_inbound_htlcs.len(), usize::from(htlcs));
         assert_eq!(channel.feerate_sat_per_1000_weight, Some(feerate));
-        assert_eq!(channel.config.unwrap().max_dust_htlc_exposure, USUAL_LIMIT, "new HTLCs meet the usual limit");
+        match channel.config.unwrap().max_dust_htlc_exposure {
+            FixedLimitMsat(msat) if feerate > ALWAYS_EXPECTED => assert!(msat <= HIGHEST_LIMIT_MSAT),
+            limit => assert_eq!(limit, USUAL_LIMIT, "new HTLCs meet the usual limit"),
+        }
         true
     }
 
@@ -129,6 +134,46 @@ fn p7_a_new_fee_rate_closes_no_channel_that_is_full_of_dust() {
     }
 }
 
+fn can_pay(pair: &Pair) -> bool {
+    pair.nodes[0].channels()[0].next_outbound_htlc_limit_msat >= 20_000_000
+}
+
+#[test]
+fn p7_a_high_fee_rate_of_the_peer_stops_no_payments() {
+    for (anchors, htlcs, rate) in [(true, 0, 60), (true, 0, 200), (true, 10, 120), (true, 10, 250), (false, 0, 200)] {
+        let mut pair = Pair::calm(anchors);
+        assert!(pair.survives(htlcs, 5000, sat_per_vb(rate)), "{htlcs} HTLCs at {rate}: {:?}", pair.closed);
+        assert!(can_pay(&pair), "{htlcs} HTLCs at {rate}");
+        pair.reconnect();
+        pair.settle();
+        assert!(can_pay(&pair), "{htlcs} HTLCs at {rate}, after a reconnection");
+    }
+}
+
+#[test]
+fn p7_a_high_fee_rate_that_crosses_our_update_stops_no_payments() {
+    let mut pair = Pair::calm(true);
+    pair.mine(6);
+    offer(&pair.nodes[0], &pair.nodes[1], 0, 5000);
+    let [ours, peer] = &pair.nodes;
+    pair.their_fees.0.lock().unwrap().usual = sat_per_vb(200);
+    peer.manager.timer_tick_occurred();
+    for event in peer.handler.get_and_clear_pending_msg_events() {
+        messages(event).into_iter().flat_map(|(_, all)| all).for_each(|it| deliver(&*ours.handler, peer.id, it));
+    }
+    pair.settle();
+    assert_eq!(pair.nodes[0].channels()[0].feerate_sat_per_1000_weight, Some(sat_per_vb(200)));
+    assert!(can_pay(&pair));
+}
+
+#[test]
+fn p7_a_high_fee_rate_from_the_start_stops_no_payments() {
+    let theirs = Estimates { usual: sat_per_vb(200), close: 253 };
+    let mut pair = Pair::with(FeeEstimates::new(Network::Regtest), theirs, false, NEVER, true);
+    pair.mine(6);
+    assert!(can_pay(&pair));
+}
+
 #[test]
 fn p7_a_fee_rate_below_the_floor_ends_the_connection_and_not_the_channel() {
     for (anchors, feerate_per_kw) in [(true, 125), (true, 252), (false, 0)] {
@@ -163,7 +208,7 @@ fn p7_a_signature_that_follows_a_refused_fee_rate_closes_no_channel() {
 
 #[test]
 fn a_fee_rate_that_would_give_our_money_to_miners_still_closes_the_channel() {
-    for (anchors, htlcs, sat, feerate) in [(true, 0, 0, sat_per_vb(200)), (false, 20, 4000, 4000)] {
+    for (anchors, htlcs, sat, feerate) in [(true, 0, 0, sat_per_vb(251)), (false, 20, 4000, 4000)] {
         let mut pair = Pair::calm(anchors);
         assert!(!pair.survives(htlcs, sat, feerate));
         assert!(format!("{:?}", pair.closed).contains("over-expose"), "{:?}", pair.closed);
