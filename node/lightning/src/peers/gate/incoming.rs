@@ -22,9 +22,6 @@ use super::{
 const MAX_PEER_STORAGE: usize = 1024;
 /// The confirmations that a channel of ours needs at least, unless its peer takes it with none.
 const LEAST_DEPTH: u32 = lightning::chain::channelmonitor::ANTI_REORG_DELAY;
-/// LND's error after a fault of its own. It keeps the channel, and resumes it on the next connection. BOLT 1 gives errors no
-/// code, so only the text tells this one from a request to close.
-const LND_LINK_FAILED: &str = "internal error";
 
 /// Passes messages on unchanged.
 macro_rules! pass {
@@ -143,15 +140,6 @@ where
     }
 
     fn handle_error(&self, their_node_id: PublicKey, msg: &msgs::ErrorMessage) {
-        if msg.data == LND_LINK_FAILED
-            && self.manager.closing_state(&their_node_id, &msg.channel_id) != ClosingState::Unknown
-        {
-            tracing::warn!(
-                peer = %their_node_id, channel = %msg.channel_id,
-                "disconnecting a peer that reports an internal error; if the channel stays unusable, force-close it"
-            );
-            return self.disconnect((their_node_id, msg.channel_id), "reconnect to resume the channel");
-        }
         if !msg.channel_id.is_zero() && self.has_finished_close(&their_node_id, &msg.channel_id) {
             return;
         }

@@ -453,21 +453,6 @@ fn an_error_about_an_open_channel_reaches_ldk() {
 }
 
 #[test]
-fn lnd_keeps_its_channel_after_an_internal_error_but_not_after_losing_its_data() {
-    let setup = setup(ClosingState::Open);
-    let error = |data: &str| msgs::ErrorMessage { channel_id: CHANNEL, data: data.to_owned() };
-    setup.gate.handle_error(peer(), &error("internal error"));
-    assert!(setup.heard().is_empty());
-    let out = setup.gate.get_and_clear_pending_msg_events();
-    let [MessageSendEvent::HandleError { action, .. }] = out.as_slice() else { panic!("{out:?}") };
-    assert!(matches!(action, msgs::ErrorAction::DisconnectPeerWithWarning { .. }), "{action:?}");
-    for data in ["unable to resume channel, recovery required", "sync error", "funding failed due to internal error"] {
-        setup.gate.handle_error(peer(), &error(data));
-        assert_eq!(setup.heard(), ["handle_error"], "{data}");
-    }
-}
-
-#[test]
 fn two_nodes_that_do_not_know_a_channel_do_not_tell_each_other_for_ever() {
     let setup = setup(ClosingState::Unknown);
     setup.gate.handle_channel_reestablish(peer(), &reestablish(0));
