@@ -89,6 +89,9 @@ async fn a_child_carries_its_parent_into_a_full_mempool() {
     let fees = FeeEstimates::new(bitcoin::Network::Regtest);
     fees.refresh(&client).await.unwrap();
     assert!(fees.usual() >= 10_000, "{}", fees.usual());
+    let mainnet = FeeEstimates::new(bitcoin::Network::Bitcoin);
+    mainnet.refresh(&client).await.unwrap_err();
+    assert!(!mainnet.ready(), "a replica does not begin with a guess");
 
     real.mine(1).await.unwrap();
     let full = real.block(real.height().await.unwrap()).await.unwrap();

@@ -66,7 +66,7 @@ impl FeeEstimates {
 
     /// Asks all bitcoinds. After an error, the rates stay as they were.
     pub async fn refresh(&self, bitcoind: &Bitcoind) -> io::Result<()> {
-        self.update(&FeeReports::ask(bitcoind).await?);
+        self.update(&FeeReports::ask(bitcoind, self.ready()).await?);
         Ok(())
     }
 

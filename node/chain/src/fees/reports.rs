@@ -27,12 +27,13 @@ pub struct FeeReports {
 }
 
 impl FeeReports {
-    pub(super) async fn ask(bitcoind: &Bitcoind) -> io::Result<Self> {
+    /// With `may_guess`, recent blocks stand in for estimates that all bitcoinds refuse.
+    pub(super) async fn ask(bitcoind: &Bitcoind, may_guess: bool) -> io::Result<Self> {
         let estimates = async |blocks: u16, mode: &str| {
             let answers = bitcoind.ask_all(Method::EstimateSmartFee, &[json!(blocks), json!(mode)]).await;
             match answers {
                 // A slow moment must not move the rates.
-                Err(late) if late.kind() == io::ErrorKind::TimedOut => Err(late),
+                Err(error) if !may_guess || error.kind() == io::ErrorKind::TimedOut => Err(error),
                 answers => io::Result::Ok(answers.map(|answers| rates(&answers, "feerate"))),
             }
         };

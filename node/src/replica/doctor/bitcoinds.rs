@@ -74,7 +74,7 @@ const TIMEOUT: Check = Check {
 const FEES: Check = Check {
     name: "bitcoind-fees",
     severity: Risk,
-    risk: "without estimates, the node takes its fee rates from recent blocks, and may bid too little",
+    risk: "the node may bid too little in fees, and a new leader on mainnet waits for an estimate",
     remedy: "remove `blocksonly` from its configuration",
 };
 const OLD: Check = Check {
