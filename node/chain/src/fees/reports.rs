@@ -55,6 +55,8 @@ impl FeeReports {
             reports.estimates().filter(|estimates| estimates.is_empty()).for_each(|missing| missing.clone_from(&paid));
         }
         if let Some(why) = failure {
+            // It decides the least that we accept from peers, and a high guess would close their channels.
+            reports.slow.clone_from(&reports.floor);
             tracing::warn!(%why, "fee estimates fail, so rates follow the mempool and recent blocks: run `holdfast doctor`");
         }
         Ok(reports)
