@@ -14,10 +14,7 @@ pub const PROMISED: Duration = Duration::from_secs(15);
 
 pub fn judge(history: &History) -> Vec<String> {
     let mut verdicts = vec![("run", run(history)), ("progress", progress(history))];
-    verdicts.push(("stability", stability(history)));
-    if history.mode == Mode::Timed {
-        verdicts.extend([("pauses", pauses(history)), ("health", health(history))]);
-    }
+    verdicts.push(("stability", takeovers(history)));
     verdicts.push(("finality", none("changed final states", &history.states.reversed())));
     if let Some(records) = &history.records {
         verdicts.extend([
@@ -28,7 +25,18 @@ pub fn judge(history: &History) -> Vec<String> {
             ("panics", none("in the logs", &records.panics)),
         ]);
     }
-    verdicts.into_iter().filter_map(|(name, verdict)| Some(format!("{name}: {:#}", verdict.err()?))).collect()
+    let violations = verdicts.into_iter().filter_map(|(name, verdict)| Some(format!("{name}: {:#}", verdict.err()?)));
+    violations.chain(judge_episodes(history)).collect()
+}
+
+/// Returns the violations that are certain as soon as their episode is over.
+pub fn judge_episodes(history: &History) -> Vec<String> {
+    let mut violations = needless_ends(history);
+    if history.mode == Mode::Timed {
+        violations.extend(pauses(history));
+        violations.extend(health(history));
+    }
+    violations
 }
 
 /// A run without faults or payments proves nothing.
@@ -51,23 +59,23 @@ fn progress(history: &History) -> Result<()> {
 
 /// P10: if healthy parts are enough to pay, payments flow again in time. That counts from the latest fault, or from the
 /// end of an outage.
-fn pauses(history: &History) -> Result<()> {
+fn pauses(history: &History) -> Vec<String> {
     let mut late = Vec::new();
     for ((from, to), gaps) in history.gaps() {
-        for gap in gaps {
+        for gap in gaps.into_iter().filter(|gap| gap.end - gap.start > PROMISED) {
             let mut strikes = history.strikes.iter().filter(|strike| overlap(&strike.time, &gap));
             let began = strikes.clone().map(|strike| strike.time.start).fold(gap.start, Duration::max);
             let pause = history.unexcused(&(began..gap.end));
             if pause > PROMISED && !strikes.any(|strike| strike.fault.waits_for_others()) {
-                late.push(format!("{from} did not pay {to} for {pause:.1?}, until {:.0?}", gap.end));
+                late.push(format!("pauses: {from} did not pay {to} for {pause:.1?}, until {:.0?}", gap.end));
             }
         }
     }
-    none("enough parts were healthy", &late)
+    late
 }
 
 /// P10: while payments cannot flow, the node says so.
-fn health(history: &History) -> Result<()> {
+fn health(history: &History) -> Vec<String> {
     let gaps: Vec<_> = history.gaps().into_values().flatten().collect();
     let mut untrue = Vec::new();
     for outage in history.strikes.iter().filter(|strike| !strike.fault.is_survivable()) {
@@ -75,20 +83,29 @@ fn health(history: &History) -> Result<()> {
             let has_lasted = |time: &Range<Duration>| time.start + PROMISED <= claim.start && claim.end <= time.end;
             has_lasted(&outage.time) && gaps.iter().any(has_lasted)
         };
-        let first = history.claims.iter().find(is_untrue);
-        untrue.extend(first.map(|claim| format!("at {:.0?}, when {}", claim.start, outage.fault)));
+        if let Some(claim) = history.claims.iter().find(is_untrue) {
+            untrue.push(format!("health: the node claimed to be well at {:.0?}, when {}", claim.start, outage.fault));
+        }
     }
-    none("payments stood still, and the node claimed to be well", &untrue)
+    untrue
 }
 
-/// P7: without a fault that calls for it, no program ends, and no standby takes over.
-fn stability(history: &History) -> Result<()> {
+/// P7: without a fault that calls for it, no program ends.
+fn needless_ends(history: &History) -> Vec<String> {
+    let mut needless = Vec::new();
     for (at, ended) in &history.restarts {
         // The faults of an episode are repaired together.
         let repair = history.strikes.iter().rfind(|strike| strike.time.start <= *at).map(|strike| strike.time.end);
         let mut episode = history.strikes.iter().filter(|strike| Some(strike.time.end) == repair);
-        ensure!(episode.any(|strike| !strike.fault.is_mild()), "at {at:.0?}, {ended} without need");
+        if episode.all(|strike| strike.fault.is_mild()) {
+            needless.push(format!("stability: at {at:.0?}, {ended} without need"));
+        }
     }
+    needless
+}
+
+/// P7: without a fault that calls for it, no standby takes over.
+fn takeovers(history: &History) -> Result<()> {
     if let Some(Records { commits, .. }) = &history.records
         && history.strikes.iter().all(|strike| strike.fault.is_mild())
     {

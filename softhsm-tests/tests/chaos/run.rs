@@ -1,6 +1,7 @@
 //! Follows a schedule of faults while payments flow, and records what happens.
 
 use std::{
+    collections::HashSet,
     fs,
     time::{Duration, Instant},
 };
@@ -18,7 +19,7 @@ use crate::chaos::{
     finals::States,
     health::claims_to_be_well,
     history::{History, Mode, Records, Strike},
-    judge::{PROMISED, RESUMES},
+    judge::{PROMISED, RESUMES, judge_episodes},
     world::World,
 };
 
@@ -72,13 +73,21 @@ impl<'a> Run<'a> {
         Ok(Self { world, load, ends, before, fundings, history })
     }
 
-    /// Begins no episode after `time`, or after one that went wrong.
+    /// Begins no episode after `time`, or after one that went wrong. Prints the violations of each episode at its end.
     pub async fn follow(&mut self, schedule: impl Iterator<Item = Episode>, time: Duration) {
+        let mut printed = HashSet::new();
         for episode in schedule {
             if self.now() >= time {
                 return;
             }
-            if let Err(error) = self.play(&episode).await {
+            let played = self.play(&episode).await;
+            for violation in judge_episodes(&self.history) {
+                if printed.insert(violation.clone()) {
+                    println!("{:7.1?} VIOLATION of {violation}", self.now());
+                }
+            }
+            if let Err(error) = played {
+                println!("{:7.1?} the run stops: {error:#}", self.now());
                 return self.history.errors.push(format!("{error:#}"));
             }
         }
