@@ -21,11 +21,12 @@ use holdfast_ops::{
     exit::Exit,
     log,
     manual::ManualCommand,
+    progress,
     service::{self, Signals},
     telemetry::{self, LogFormat, TelemetryConfig},
 };
 use holdfast_proto::{identity::Role, tls::Credentials};
-use tokio::{net::TcpListener, runtime::Runtime};
+use tokio::net::TcpListener;
 use zeroizing_alloc::ZeroAlloc;
 
 /// Overwrites all freed memory, because the keys of connections pass through libraries that do not.
@@ -92,7 +93,7 @@ fn run(file: &Path, log_format: LogFormat) -> Result<(), Failure> {
     let name = Instance::name(&identity.name, config.instance.as_ref());
     let _telemetry = telemetry::start(log_format, &TelemetryConfig::default(), "holdfast-front", &name)
         .map_err(|e| (Exit::Software, e.to_string()))?;
-    let runtime = Runtime::new().map_err(|e| (Exit::Software, format!("cannot start the runtime: {e}")))?;
+    let runtime = progress::new_runtime().map_err(|e| (Exit::Software, format!("cannot start the runtime: {e}")))?;
     let result = runtime.block_on(serve(config, credentials, name));
     // Does not wait for the lookup of a host name.
     runtime.shutdown_background();

@@ -19,6 +19,7 @@
 mod duties;
 mod holders;
 mod threads;
+mod workers;
 
 use std::{
     future::poll_fn,
@@ -32,8 +33,11 @@ use std::{
 
 use tokio::{runtime::Handle, time::sleep};
 
-pub use self::duties::{CHECK_INTERVAL, Hang};
 use self::duties::{Duties, Kind};
+pub use self::{
+    duties::{CHECK_INTERVAL, Hang},
+    workers::new_runtime,
+};
 
 /// How often an idle loop gives a sign of progress.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -137,6 +141,7 @@ pub fn watch_runtime(name: &'static str, runtime: &Handle) {
     let mut workers: Vec<_> = (0..metrics.num_workers()).map(|_| (Duty::begin(name), None)).collect();
     // Of several workers, any may run the task below.
     let beat = if workers.len() == 1 { Duty::beat_here } else { Duty::beat };
+    let id = runtime.id();
     runtime.spawn(async move {
         loop {
             for (index, (duty, seen)) in workers.iter_mut().enumerate() {
@@ -144,7 +149,10 @@ pub fn watch_runtime(name: &'static str, runtime: &Handle) {
                 let is_parked = switches % 2 == 1;
                 let now = (switches, metrics.worker_total_busy_duration(index));
                 if seen.replace(now) != Some(now) || is_parked {
-                    beat(duty);
+                    match workers::thread(id, index) {
+                        Some(thread) => duties().beat_between_jobs(duty.0, thread),
+                        None => beat(duty),
+                    }
                 }
             }
             sleep(BEAT_INTERVAL).await;

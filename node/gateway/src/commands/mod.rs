@@ -9,9 +9,8 @@ use std::{path::PathBuf, sync::Arc};
 
 use holdfast_client::{Credentials, Replicas};
 use holdfast_input::config::{self, Config, ConfigError};
-use holdfast_ops::exit::Exit;
+use holdfast_ops::{exit::Exit, progress::new_runtime};
 use holdfast_proto::{identity::Role, quorum::FileKey};
-use tokio::runtime::Runtime;
 
 use crate::config::GatewayConfig;
 
@@ -51,7 +50,7 @@ fn replicas(config: &GatewayConfig) -> Result<Replicas, Failure> {
 }
 
 fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let runtime = Runtime::new().map_err(|error| (Exit::Software, format!("cannot start the runtime: {error}")))?;
+    let runtime = new_runtime().map_err(|error| (Exit::Software, format!("cannot start the runtime: {error}")))?;
     let result = runtime.block_on(work);
     // Does not wait for the lookup of a host name.
     runtime.shutdown_background();

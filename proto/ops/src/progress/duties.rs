@@ -70,6 +70,12 @@ impl Duties {
         }
     }
 
+    /// Notes that the worker on `thread` has returned from a task, and so has released its locks.
+    pub fn beat_between_jobs(&mut self, id: u64, thread: ThreadId) {
+        self.beat(id, Some(thread));
+        self.holders.finish_job(thread);
+    }
+
     /// Notes that a duty has ended on `thread`.
     pub fn remove(&mut self, id: u64, thread: Option<ThreadId>) {
         if let (Some(Entry { kind: Kind::Work, .. }), Some(thread)) = (self.entries.remove(&id), thread) {
@@ -256,6 +262,22 @@ mod tests {
             1
         });
         assert_eq!(jobs_of_one_thread, Some(("the loop", 10)));
+    }
+
+    #[test]
+    fn p7_p10_a_busy_worker_excuses_a_blocked_one_only_while_it_stays_in_one_task() {
+        let with_tasks_of = |checks: u32| {
+            let mut worker = None;
+            first_hang(|duties, check| {
+                let id = *worker.get_or_insert_with(|| duties.add("the worker", Kind::Work));
+                if check % checks == 1 {
+                    duties.beat_between_jobs(id, 1);
+                }
+                Runnable
+            })
+        };
+        assert_eq!(with_tasks_of(2), Some(("the loop", 10)));
+        assert_eq!(with_tasks_of(200), Some(("the loop", 60)));
     }
 
     #[test]
