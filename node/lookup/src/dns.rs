@@ -50,10 +50,11 @@ impl NoRecord {
 pub(super) async fn payee(resolver: Option<SocketAddr>, name: &Name) -> Result<Payee, NoRecord> {
     let name = rr::Name::try_from(format!("{}.user._bitcoin-payment.{}.", name.user, name.domain))
         .map_err(|()| NoRecord::Absent("no record can have this name".into()))?;
-    let resolver = resolver.or_else(|| first_resolver(&fs::read_to_string("/etc/resolv.conf").ok()?));
-    let resolver = resolver.ok_or_else(|| NoRecord::Unanswered("/etc/resolv.conf names no resolver".into()))?;
-    let records = timeout(PATIENCE, collect(resolver, &name)).await;
-    let records = records.map_err(|_| NoRecord::Unanswered(format!("{resolver} gave no answer in {PATIENCE:?}")))??;
+    let resolvers = match resolver {
+        Some(resolver) => vec![resolver],
+        None => system_resolvers(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default()),
+    };
+    let records = first_answer(&resolvers, &name).await?;
     let verified = verify_rr_stream(&records).map_err(|error| match error {
         ValidationError::UnsupportedAlgorithm => NoRecord::Absent("its DNSSEC algorithm is not supported".into()),
         _ => NoRecord::Invalid("its DNSSEC signatures are not valid".into()),
@@ -61,9 +62,23 @@ pub(super) async fn payee(resolver: Option<SocketAddr>, name: &Name) -> Result<P
     instructions(&verified, &name, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
 
-fn first_resolver(resolv_conf: &str) -> Option<SocketAddr> {
+/// Like the C library, this uses at most three resolvers.
+fn system_resolvers(resolv_conf: &str) -> Vec<SocketAddr> {
     let address = |line: &str| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse::<IpAddr>().ok();
-    resolv_conf.lines().find_map(address).map(|address| (address, 53).into())
+    resolv_conf.lines().filter_map(address).map(|address| SocketAddr::new(address, 53)).take(3).collect()
+}
+
+/// Asks the resolvers in turn. In a race, one without DNSSEC would win, and deny that a signed record exists.
+async fn first_answer(resolvers: &[SocketAddr], name: &rr::Name) -> Result<Vec<RR>, NoRecord> {
+    let mut failure = "/etc/resolv.conf names no resolver".to_owned();
+    for resolver in resolvers {
+        failure = match timeout(PATIENCE, collect(*resolver, name)).await {
+            Ok(Err(NoRecord::Unanswered(why))) => why,
+            Ok(answer) => return answer,
+            Err(_) => format!("{resolver} gave no answer in {PATIENCE:?}"),
+        };
+    }
+    Err(NoRecord::Unanswered(failure))
 }
 
 /// The TXT records of `name`, and all records that prove them. They are too large for UDP.
@@ -114,6 +129,7 @@ fn instructions(verified: &VerifiedRRStream<'_>, name: &rr::Name, now_s: u64) ->
 #[cfg(test)]
 mod tests {
     use dnssec_prover::rr::{CName, Txt};
+    use tokio::net::TcpListener;
 
     use super::*;
 
@@ -153,8 +169,28 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_resolver_is_the_first_that_has_an_address() {
-        let file = "#nameserver 192.0.2.1\nsearch example\nnameserver fe80::1%eth0\nnameserver\t192.0.2.2 # ours\n";
-        assert_eq!(first_resolver(file), "192.0.2.2:53".parse().ok());
+    fn the_systems_resolvers_are_those_that_have_an_address() {
+        let file = "#nameserver 192.0.2.1\nsearch example\nnameserver fe80::1%eth0\nnameserver\t192.0.2.2 # ours\n\
+                    nameserver 192.0.2.3\n";
+        assert_eq!(system_resolvers(file), [2, 3].map(|host: u8| SocketAddr::from(([192, 0, 2, host], 53))));
+    }
+
+    #[tokio::test]
+    async fn p10_a_silent_resolver_does_not_hide_the_next() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let resolvers = [&silent, &live, &silent].map(|listener| listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut stream, _) = live.accept().await.unwrap();
+            let length = stream.read_u16().await.unwrap();
+            let mut message = vec![0u8; usize::from(length)];
+            stream.read_exact(&mut message).await.unwrap();
+            // These flags turn the query into the answer NXDOMAIN.
+            message[2..4].copy_from_slice(&[0x81, 0xa3]);
+            stream.write_u16(length).await.unwrap();
+            stream.write_all(&message).await.unwrap();
+        });
+        let failure = first_answer(&resolvers, &name("a.example.")).await.err();
+        assert_eq!(failure, Some(NoRecord::Absent("there is no such name".into())));
     }
 }
