@@ -364,8 +364,9 @@ install_commands() {
   local unit
   put 644 root "$opt/common.sh" <"$here/common.sh"
   put 644 root "$opt/channels.sql" <"$here/channels.sql"
+  put 644 root "$opt/watch_disk.py" <"$here/watch_disk.py"
   put 755 root "$root/usr/local/sbin/holdfast-postgres" <"$here/holdfast-postgres"
-  for unit in holdfast-patroni.service holdfast-backup.service holdfast-backup.timer; do put_unit "$unit"; done
+  for unit in holdfast-{patroni,disk-watch,backup}.service holdfast-backup.timer; do put_unit "$unit"; done
 }
 
 configure_etcd() {
@@ -454,7 +455,7 @@ change_password() {
 
 start_services() {
   local units=(holdfast-etcd.service)
-  if $has_data; then units+=(holdfast-patroni.service holdfast-backup.timer); fi
+  if $has_data; then units+=(holdfast-{patroni,disk-watch}.service holdfast-backup.timer); fi
   systemctl daemon-reload
   if $has_data && systemctl is-active --quiet holdfast-patroni.service; then await patroni reload_patroni; fi
   # etcd reads its certificate for each connection, but the authorities only at its start. It must vote again before the
@@ -464,6 +465,7 @@ start_services() {
     rm "$etc/new-authority"
     await etcd ask_etcd "https://$host:$etcd_port" endpoint health
   fi
+  if $has_data; then systemctl try-restart holdfast-disk-watch.service; fi
   systemctl enable --now "${units[@]}"
 }
 

@@ -74,10 +74,11 @@ impl Machine {
     /// Starts the services that `setup.sh` has installed.
     pub fn start(&mut self) -> Result<()> {
         self.services.clear();
-        for service in ["etcd", "patroni"] {
-            let unit = self.root.join(format!("etc/systemd/system/holdfast-{service}.service"));
-            if unit.exists() {
-                let launch = self.host.launch(launch(&unit)?);
+        let units = self.root.join("etc/systemd/system");
+        let unit = |service: &str| units.join(format!("holdfast-{service}.service"));
+        for (service, companion) in [("etcd", None), ("patroni", Some(unit("disk-watch")))] {
+            if unit(service).exists() {
+                let launch = self.host.launch(launch(&unit(service), companion.as_deref())?);
                 let process = Process::new(&format!("{}-{service}", self.name), launch, &self.folder);
                 process.start()?;
                 self.services.push(process);
@@ -130,8 +131,8 @@ impl Machine {
         Ok(())
     }
 
-    pub fn postgres_pids(&self) -> Vec<u32> {
-        self.processes().iter().filter(|process| process.name == "postgres").map(|process| process.id).collect()
+    pub fn pids(&self) -> Vec<u32> {
+        self.processes().iter().map(|process| process.id).collect()
     }
 
     /// Sends a signal to every process of the machine.
@@ -162,7 +163,7 @@ impl Machine {
         !self.services.is_empty()
     }
 
-    /// All that Patroni and Postgres have logged.
+    /// All that Patroni, Postgres and the disk watch have logged.
     pub fn log(&self) -> Result<String> {
         Ok(fs::read_to_string(self.services.get(1).context("Patroni does not run")?.log())?)
     }
@@ -200,21 +201,33 @@ impl Drop for Machine {
 }
 
 /// A unit's command, as its user. Patroni detaches Postgres, so only a PID namespace makes both end with the test.
-fn launch(unit: &Path) -> Result<Launch> {
-    let text = fs::read_to_string(unit)?;
-    let value = |key| text.lines().find_map(|line| line.strip_prefix(key)).with_context(|| format!("no {key}"));
+/// The unit `companion` runs in the same namespace, so that it can send signals to them.
+fn launch(unit: &Path, companion: Option<&Path>) -> Result<Launch> {
+    let user = setting(unit, "User=")?;
+    let command = setting(unit, "ExecStart=")?;
+    let background = match companion {
+        Some(companion) => setting(companion, "ExecStart=")? + " & ",
+        None => String::new(),
+    };
+    let init = format!("{background}\"$@\"; exit");
     let mut arguments = vec!["--pid", "--ipc", "--mount-proc", "--kill-child"];
     if geteuid().is_root() {
-        let user = value("User=")?;
+        let user = user.as_str();
         arguments.extend(["setpriv", "--pdeathsig", "SIGKILL", "--reuid", user, "--regid", user]);
         arguments.extend(["--init-groups", "--reset-env"]);
     } else {
         arguments.push("--map-current-user");
     }
     // The shell is the namespace's first process, and reaps orphans as systemd would.
-    arguments.extend(["sh", "-c", "\"$@\"; exit", "init"]);
-    arguments.extend(value("ExecStart=")?.split(' '));
+    arguments.extend(["sh", "-c", init.as_str(), "init"]);
+    arguments.extend(command.split(' '));
     Ok(Launch::new("unshare", arguments))
+}
+
+fn setting(unit: &Path, key: &str) -> Result<String> {
+    let text = fs::read_to_string(unit)?;
+    let value = text.lines().find_map(|line| line.strip_prefix(key)).with_context(|| format!("no {key}"))?;
+    Ok(value.to_owned())
 }
 
 struct Running {

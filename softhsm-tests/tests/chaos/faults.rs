@@ -120,12 +120,10 @@ impl Group {
 impl Fault {
     /// Whether enough parts stay healthy, so that payments must resume without a repair.
     pub fn is_survivable(self) -> bool {
-        // Patroni does not replace a primary that only refuses to write. A part with a wrong clock takes invoices and
-        // orders for expired, and a caller cannot tell that from the truth.
+        // A part with a wrong clock takes invoices and orders for expired, and a caller cannot tell that from the truth.
         !matches!(
             self,
             Self::Part(_, Victim::All, _)
-                | Self::Part(Group::Database | Group::Guard, Victim::Busy, Harm::FillDisk | Harm::StallDisk)
                 | Self::Part(Group::Replicas | Group::Signers, Victim::Busy, Harm::ShiftClock(_))
         )
     }
@@ -135,7 +133,7 @@ impl Fault {
     pub fn waits_for_others(self) -> bool {
         match self {
             Self::Part(Group::Database | Group::Guard, victim, harm) => {
-                victim != Victim::Spare && !matches!(harm, Harm::Kill | Harm::Stop)
+                victim != Victim::Spare && !matches!(harm, Harm::Kill | Harm::Stop | Harm::FillDisk | Harm::StallDisk)
             }
             Self::Part(Group::Fronts, _, Harm::Freeze | Harm::Vanish | Harm::Mute(None) | Harm::Deafen) => true,
             _ => false,
@@ -189,10 +187,15 @@ impl Fault {
 }
 
 impl Episode {
-    /// The short run: stalls that must cause no takeover, a hang, two kills, and then a full disk and a lost guard.
+    /// The short run: stalls that must cause no takeover, a hang, two kills with a stalled disk, and then a full disk
+    /// and a lost guard.
     pub fn fixed() -> [Self; 4] {
         let fault = |group, victim, harm| (Fault::Part(group, victim, harm), Duration::from_secs(1));
-        let kills = [Group::Replicas, Group::Signers].map(|group| fault(group, Victim::Busy, Harm::Kill));
+        let kills = vec![
+            fault(Group::Guard, Victim::Busy, Harm::StallDisk),
+            fault(Group::Replicas, Victim::Busy, Harm::Kill),
+            fault(Group::Signers, Victim::Busy, Harm::Kill),
+        ];
         let outages =
             [fault(Group::Database, Victim::Busy, Harm::FillDisk), fault(Group::Guard, Victim::All, Harm::Vanish)];
         let mild = vec![
@@ -205,7 +208,7 @@ impl Episode {
             fault(Group::Fronts, Victim::Busy, Harm::StallResolver),
             fault(Group::Replicas, Victim::Busy, Harm::StallThread("commit")),
         ];
-        [(mild, false), (hang, false), (kills.into(), false), (outages.into(), true)].map(|(faults, must_hurt)| Self {
+        [(mild, false), (hang, false), (kills, false), (outages.into(), true)].map(|(faults, must_hurt)| Self {
             faults,
             is_held: true,
             must_hurt,

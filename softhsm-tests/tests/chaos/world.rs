@@ -143,7 +143,7 @@ impl<'a> World<'a> {
         let stall = match (group, harm) {
             (Group::Database | Group::Guard, Harm::StallDisk) => {
                 let machine = &self.clusters[usize::from(group == Group::Guard)].machines[index];
-                return Stall::disk(&machine.postgres_pids()).await.map(Some);
+                return Stall::disk(&machine.pids()).await.map(Some);
             }
             (_, Harm::StallDisk) => Stall::disk(process().pid().as_slice()).await,
             (_, Harm::StallThread(name)) => Stall::thread(process(), name).await,
