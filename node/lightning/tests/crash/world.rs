@@ -17,6 +17,7 @@ mod imitations;
 mod links;
 mod losses;
 mod lost_invoices;
+mod lost_payments;
 mod operators;
 mod poisoned;
 mod refusals;
