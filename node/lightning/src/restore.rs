@@ -52,6 +52,8 @@ const UNDECIDED: (&str, &str) = ("signer", "loss-undecided");
 const LAST_ROW: (&str, &str) = ("signer", "loss-last-row");
 /// Exists once the signers' journal gets an entry for each payment.
 const NOTED: (&str, &str) = ("signer", "payments-noted");
+/// The commit of the guard through which the database has all payments in that journal.
+const JOURNAL: (&str, &str) = ("signer", "journal-through");
 /// Exists while a loss is undecided whose payments that journal may not all have.
 const GAP: (&str, &str) = ("signer", "loss-gap");
 /// For so long after a loss, the signers may know a payment that the database lacks.
@@ -202,6 +204,21 @@ impl Restore {
 
     pub fn has_notes(&self) -> bool {
         self.kv.get(NOTED.0, NOTED.1).is_some()
+    }
+
+    /// Stores how far the signers' journal had come at this mark, unless the database may lack payments before it.
+    pub fn saw_mark(&self, mark: &[u8]) {
+        // A mark begins with a byte for its format, and the number of the guard's commit.
+        if let Some(commit) = mark.get(1..9)
+            && !self.is_undecided()
+        {
+            self.kv.stage(JOURNAL.0, JOURNAL.1, commit.to_vec());
+        }
+    }
+
+    /// Returns the commit of the guard that precedes the notes of all lost payments.
+    pub fn journal_through(&self) -> Option<u64> {
+        self.kv.get(JOURNAL.0, JOURNAL.1)?.try_into().ok().map(u64::from_be_bytes)
     }
 
     /// Stores that the journal has not restored every payment.

@@ -159,6 +159,7 @@ impl LightningNode {
 
     /// Stores the newest mark of the signers' guard with the next commit, for the next leader.
     pub fn keep_mark(&self, mark: Vec<u8>) {
+        self.restore().saw_mark(&mark);
         self.onchain.kv.put(MARK.0, MARK.1, mark);
     }
 

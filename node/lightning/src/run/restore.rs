@@ -1,7 +1,13 @@
 //! The running node's part in noticing, and in accepting, that its database has [lost commits](crate::restore).
 
+use std::cmp;
+
 use holdfast_model::{Effect, PaymentFilter};
-use holdfast_proto::{error::Error, node::v1, signer::v1::Progress};
+use holdfast_proto::{
+    error::Error,
+    node::v1,
+    signer::v1::{PaymentNote, Progress},
+};
 use lightning::ln::channelmanager::RecentPaymentDetails;
 use tokio::task::{block_in_place, spawn_blocking};
 
@@ -83,17 +89,30 @@ impl LightningNode {
     async fn read_journal(&self) -> Result<(), Error> {
         let oldest_s = self.payments.sending.accepted.oldest_s().unwrap_or(u64::MAX);
         let since_s = self.payments.receiving.expiry.through_s().min(oldest_s).saturating_sub(OVERLAP_S);
+        let mut tail = self.journal_tail(since_s, 0).await?;
+        // If our clock was further ahead of the signers', that time comes after some lost payments.
+        if let Some(commit) = self.restore().journal_through() {
+            tail = cmp::max_by_key(tail, self.journal_tail(0, commit).await?, JournalTail::reach);
+        }
+        self.payments.receiving.find_listed_deposits(&tail.received_hashes).await?;
         let mut notes = Notes::default();
-        let mut after = 0;
+        notes.extend(tail.notes, tail.lacks_pages || !self.restore().has_notes());
+        self.payments.sending.restore_rows(notes).await
+    }
+
+    /// Reads the journal after a commit of the guard, or from a time if `after` is 0.
+    async fn journal_tail(&self, since_s: u64, mut after: u64) -> Result<JournalTail, Error> {
+        let mut tail = JournalTail::default();
         loop {
             let keys = self.keys().clone();
             let page = spawn_blocking(move || keys.payments_since(since_s, after)).await;
             let page = page.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
-            notes.extend(page.notes, page.lacks_pages || !self.restore().has_notes());
-            self.payments.receiving.find_listed_deposits(&page.received_hashes).await?;
+            tail.notes.extend(page.notes);
+            tail.received_hashes.extend(page.received_hashes);
+            tail.lacks_pages |= page.lacks_pages;
             after = page.listed_through;
             if after == 0 {
-                return self.payments.sending.restore_rows(notes).await;
+                return Ok(tail);
             }
         }
     }
@@ -120,5 +139,20 @@ impl LightningNode {
             }
         }
         Ok(true)
+    }
+}
+
+/// The payments in the signers' journal, from some point to its end.
+#[derive(Default)]
+struct JournalTail {
+    notes: Vec<PaymentNote>,
+    received_hashes: Vec<Vec<u8>>,
+    lacks_pages: bool,
+}
+
+impl JournalTail {
+    /// Of two tails, the one with the greater reach contains the other.
+    fn reach(&self) -> (usize, bool) {
+        (self.notes.len() + self.received_hashes.len(), self.lacks_pages)
     }
 }

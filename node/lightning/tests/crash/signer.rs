@@ -170,6 +170,10 @@ impl Signer {
         self.clocks.operator.store(operator_s, Ordering::Relaxed);
     }
 
+    pub fn mark(&self) -> Vec<u8> {
+        self.core.lock().unwrap().mark().unwrap().unwrap()
+    }
+
     pub fn used_cap_sat(&self) -> u64 {
         let operator = Identity::new("test", Role::Operator, "one").unwrap();
         let status = self.core.lock().unwrap().get_status(&operator, Default::default()).unwrap();

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use holdfast_lightning::{calls::waiting::Withdrawal, payments::sending::job::Job};
+use holdfast_lightning::{
+    calls::waiting::Withdrawal,
+    payments::{expiry::Expiry, sending::job::Job},
+};
 use holdfast_model::PaymentStatus::{Failed, Pending, Succeeded};
 use holdfast_proto::{
     error::Error,
@@ -121,6 +124,27 @@ fn p6_a_payment_that_the_backup_lacks_is_neither_unknown_nor_paid_again() {
             assert_eq!((world.decide(Some(PREIMAGE.0)), world.status()), (Ok(()), Some(Succeeded)));
         }
     }
+}
+
+#[test]
+fn p6_a_lost_payment_returns_although_our_clock_was_ahead() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    let expiry = Expiry::load(world.ours.node.payments.sending.accepted.kv.clone());
+    world.ours.queue.with_state(|locked| expiry.advance(locked, u32::MAX.into(), |_| false));
+    world.ours.node.keep_mark(world.signer.mark());
+    world.commit_all();
+    let backup = world.store.back_up();
+    assert_eq!(world.keysend(world.request("once")).1, Some(Pending));
+    world.quiesce();
+
+    world.restore(backup);
+    // A leader that is held gets new marks too.
+    let node = world.ours.node.clone();
+    node.keep_mark(world.signer.mark());
+    assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
+    assert_eq!(world.status(), Some(Succeeded));
+    assert!(!world.ours.node.restore().may_lack_payments());
 }
 
 #[test]
