@@ -9,7 +9,7 @@ use crate::{
     commit::{events::LockedEventHandler, queue::CommitLock},
     ledger::Ledger,
     payments::{events::PaymentEvents, sending::parts::owner},
-    peers::{dialer::Dialer, handlers::OnionMessenger},
+    peers::{dialer::Dialer, gate::unanswered::Unanswered, handlers::OnionMessenger},
     quarantine::{Quarantine, Suspect, trail::blame},
 };
 
@@ -18,6 +18,7 @@ pub struct Events {
     pub payments: PaymentEvents,
     pub ledger: Arc<Ledger>,
     pub dialer: Arc<Dialer>,
+    pub(crate) unanswered: Arc<Unanswered>,
     pub onion_messenger: Arc<OnionMessenger>,
     pub quarantine: Arc<Quarantine>,
 }
@@ -54,7 +55,9 @@ impl Events {
             // It has a short id now, under which its payments are booked.
             Event::ChannelReady { .. } => self.ledger.note_channels(locked),
             Event::ChannelClosed { channel_id, .. } => {
-                self.payments.closed.closed(locked, channel_id, &self.payments.manager.list_channels())
+                let open = self.payments.manager.list_channels();
+                self.payments.closed.closed(locked, channel_id, &open);
+                self.unanswered.keep(&open.iter().map(|it| (it.counterparty.node_id, it.channel_id)).collect());
             }
             _ => {}
         }

@@ -131,6 +131,7 @@ impl LightningNode {
             payments: payment_events,
             ledger: ledger(&common, journal),
             dialer: peers.dialer.clone(),
+            unanswered: peers.unanswered.clone(),
             onion_messenger: peers.onion_messenger.clone(),
             quarantine: common.quarantine.clone(),
         });

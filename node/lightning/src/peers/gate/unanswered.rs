@@ -3,7 +3,7 @@
 //! A signed update cannot be taken back, so LDK repeats it on each connection until the peer acknowledges it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
@@ -41,6 +41,11 @@ impl Unanswered {
         }
     }
 
+    /// Forgets the updates of closed channels, which no peer will answer.
+    pub fn keep(&self, open: &BTreeSet<Address>) {
+        self.updates().retain(|address, _| open.contains(address));
+    }
+
     pub fn is_refused(&self, address: &Address) -> bool {
         self.updates().get(address).is_some_and(|update| update.refusals >= REFUSALS)
     }
@@ -71,5 +76,16 @@ mod tests {
         assert!(updates.is_refused(&address));
         updates.answered(&address);
         assert!(!updates.is_refused(&address));
+    }
+
+    #[test]
+    fn the_update_of_a_closed_channel_is_forgotten() {
+        let peer = SecretKey::from_slice(&[1; 32]).unwrap().public_key(&Secp256k1::new());
+        let [open, closed] = [1, 2].map(|byte| (peer, ChannelId([byte; 32])));
+        let updates = Unanswered::default();
+        updates.sent(open);
+        updates.sent(closed);
+        updates.keep(&BTreeSet::from([open]));
+        assert_eq!(Vec::from_iter(updates.updates().keys().copied()), [open]);
     }
 }
