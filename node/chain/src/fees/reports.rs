@@ -51,15 +51,21 @@ impl FeeReports {
         let mut reports = Self { floor: rates(&mempools, "mempoolminfee"), next, soon, usual, slow, height };
         // Bitcoin Core discards its estimates after 60 hours offline, and needs several blocks for new ones.
         if reports.estimates().any(|estimates| estimates.is_empty()) {
-            let paid = paid_lately(bitcoind, height).await?;
-            reports.estimates().filter(|estimates| estimates.is_empty()).for_each(|missing| missing.clone_from(&paid));
+            reports.guess(&paid_lately(bitcoind, height).await?, failure.is_some());
         }
         if let Some(why) = failure {
-            // It decides the least that we accept from peers, and a high guess would close their channels.
-            reports.slow.clone_from(&reports.floor);
             tracing::warn!(%why, "fee estimates fail, so rates follow the mempool and recent blocks: run `holdfast doctor`");
         }
         Ok(reports)
+    }
+
+    /// Fills the missing estimates with the rates that recent blocks have `paid`.
+    fn guess(&mut self, paid: &[u32], is_refused: bool) {
+        self.estimates().filter(|estimates| estimates.is_empty()).for_each(|missing| missing.extend_from_slice(paid));
+        if is_refused {
+            // It decides the least that we accept from peers, and a high guess would close their channels.
+            self.slow.clone_from(&self.floor);
+        }
     }
 
     fn estimates(&mut self) -> impl Iterator<Item = &mut Vec<u32>> {
@@ -95,7 +101,11 @@ fn rates(answers: &[Value], key: &str) -> Vec<u32> {
 
 #[cfg(test)]
 mod tests {
+    use bitcoin::Network;
+    use lightning::chain::chaininterface::{ConfirmationTarget::MinAllowedNonAnchorChannelRemoteFee, FeeEstimator};
+
     use super::*;
+    use crate::FeeEstimates;
 
     #[test]
     fn rates_convert_and_a_missing_one_is_left_out() {
@@ -109,5 +119,15 @@ mod tests {
         let block = |weight: u64| json!({ "total_weight": weight, "feerate_percentiles": [1, 2, 40, 80, 900] });
         assert_eq!(median_paid(&block(3_990_000)), Some(10_000));
         assert_eq!(median_paid(&block(200_000)), None);
+    }
+
+    #[test]
+    fn p7_refused_estimates_demand_no_guessed_rate_of_peers() {
+        let mut reports = FeeReports { floor: vec![1000], ..FeeReports::default() };
+        reports.guess(&[10_000], true);
+        let fees = FeeEstimates::new(Network::Bitcoin);
+        fees.update(&reports);
+        assert_eq!(fees.usual(), 10_000);
+        assert_eq!(fees.get_est_sat_per_1000_weight(MinAllowedNonAnchorChannelRemoteFee), 500);
     }
 }
