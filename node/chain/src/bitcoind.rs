@@ -1,7 +1,7 @@
 //! The replica's bitcoinds as one: each question goes to those that can answer it, and gets the best answer.
 
 use std::{
-    io,
+    io, slice,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 use crate::{
+    cluster,
     fleet::{self, Audit, Fleet, SCAN, Sent},
     position::Position,
     view::{Info, Status, View},
@@ -191,10 +192,37 @@ impl Bitcoind {
         Ok(Sent::Rejected(printable(why.unwrap_or("bitcoind gave no reason"))))
     }
 
+    /// Whether a rejected transaction can wait for a block, because a full cluster keeps it or an ancestor out of the
+    /// mempool. Sends its unconfirmed `ancestors`, in which parents must precede their children.
+    pub async fn waits_for_room(&self, ancestors: &[Transaction], tx: &Transaction) -> io::Result<bool> {
+        // A block can make room just after a rejection, so a transaction that has room gets a second try.
+        for ancestor in ancestors {
+            let alone = slice::from_ref(ancestor);
+            // Unlike a look into the mempool, this also succeeds if a block has just taken it.
+            if self.send(alone).await? == [Sent::Accepted] {
+                continue;
+            }
+            if self.lacks_room(ancestor).await? {
+                return Ok(true);
+            }
+            if self.send(alone).await? != [Sent::Accepted] {
+                return Ok(false);
+            }
+        }
+        Ok(self.lacks_room(tx).await? || self.would_accept(tx).await? == Sent::Accepted)
+    }
+
+    async fn lacks_room(&self, tx: &Transaction) -> io::Result<bool> {
+        Ok(self.fleet.each(self.fleet.synced().await?, move |rpc| cluster::is_full(rpc, tx)).await?.contains(&true))
+    }
+
     /// How many connected transactions a mempool takes. Bitcoin Core before 31 does not report it, and takes 25 by default.
     pub async fn cluster_limit(&self) -> io::Result<usize> {
         let answers = self.ask_synced(Method::GetMempoolInfo, &[], |_| true).await?;
-        Ok(answers.iter().find_map(|info| usize::try_from(info["limitclustercount"].as_u64()?).ok()).unwrap_or(25))
+        Ok(answers
+            .iter()
+            .find_map(|info| usize::try_from(info["limitclustercount"].as_u64()?).ok())
+            .unwrap_or(cluster::DEFAULT_COUNT))
     }
 
     /// Whether the transaction is in any mempool.

@@ -6,6 +6,7 @@
 mod bitcoind;
 mod blocks;
 mod broadcast;
+mod cluster;
 mod fees;
 mod fleet;
 mod headers;

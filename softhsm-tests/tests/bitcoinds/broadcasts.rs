@@ -32,6 +32,36 @@ async fn p7_no_answer_to_one_transaction_keeps_another_from_the_network() {
         (network.client(&[endpoint(real, proxy.address), direct(other)]).await, payments.next().unwrap());
     assert_eq!(client.send(std::slice::from_ref(&last)).await.unwrap(), [Sent::Accepted]);
     in_mempool(&network, other, last.compute_txid()).await;
+
+    a_rejected_transaction_waits_only_for_a_full_cluster(&network).await;
+}
+
+async fn a_rejected_transaction_waits_only_for_a_full_cluster(network: &Network) {
+    let coins = network.coins(2).await;
+    let client = network.client(&[direct(network.bitcoind())]).await;
+    let output = |tx: &Transaction, vout: u32| OutPoint::new(tx.compute_txid(), vout);
+    // A payee fills the first cluster with many transactions, and the second with one of 99,000 vB.
+    let hops = client.cluster_limit().await.unwrap() as u64 - 2;
+    for (coin, (hops, outputs, sat)) in coins.zip([(hops, 1, 1_000_000), (1, 2300, 500)]) {
+        let root = spend(coin, 1, COIN.to_sat() - 1000);
+        let paid = spend(output(&root, 0), 2, 2_000_000);
+        let dust = spend(output(&paid, 1), 2, 1);
+        let next = spend(output(&paid, 1), 100, 19_000);
+        let mut payees_coin = output(&paid, 0);
+        let mut chain = vec![root, paid];
+        assert!(!client.waits_for_room(&chain, &dust).await.unwrap(), "no block makes dust acceptable");
+        for hop in 0..hops {
+            let filler = spend(payees_coin, outputs, sat - hop * 1000);
+            payees_coin = output(&filler, 0);
+            assert_eq!(client.send(&[filler]).await.unwrap(), [Sent::Accepted]);
+        }
+        let child = spend(output(&next, 0), 1, 18_000);
+        for waiting in [next, child] {
+            assert_ne!(client.would_accept(&waiting).await.unwrap(), Sent::Accepted);
+            assert!(client.waits_for_room(&chain, &waiting).await.unwrap());
+            chain.push(waiting);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

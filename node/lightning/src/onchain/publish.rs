@@ -52,7 +52,7 @@ impl Onchain {
     pub(super) async fn sign_withdrawal(&self, coins: &ReservedCoins<'_>) -> Result<Transaction, Error> {
         let tx = block_in_place(|| self.signing_wallet.sign(coins.psbt.clone()))?;
         if let Sent::Rejected(why) = self.verdict(&tx).await? {
-            if !self.follows_relayed_chain(&tx).await? {
+            if !self.waits_for_room(&tx).await? {
                 return Err(rejected(&why));
             }
             tracing::info!(txid = %tx.compute_txid(), why, "a withdrawal enters the mempool once its ancestors confirm");
@@ -60,21 +60,15 @@ impl Onchain {
         Ok(tx)
     }
 
-    /// Whether the transaction extends chains that begin in the mempool, and no fee in them is too low for it.
-    async fn follows_relayed_chain(&self, tx: &Transaction) -> Result<bool, Error> {
+    /// Whether a full cluster keeps the transaction out of the mempool, and no fee in its chain is too low.
+    async fn waits_for_room(&self, tx: &Transaction) -> Result<bool, Error> {
         let floor = match self.fees.floor() {
             // LDK rounds 1 sat/vB up.
             FEERATE_FLOOR_SATS_PER_KW => FeeRate::BROADCAST_MIN,
             floor => FeeRate::from_sat_per_kwu(floor.into()),
         };
-        let Some(roots) = block_in_place(|| self.wallet.chain_roots(tx, floor)) else { return Ok(false) };
-        for root in roots.into_iter().filter_map(|txid| self.wallet.transaction(txid)) {
-            // Unlike a look into the mempool, this also succeeds if a block has just taken it.
-            if self.bitcoind.send(&[root]).await.map_err(unavailable)? != [Sent::Accepted] {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        let Some(ancestors) = block_in_place(|| self.wallet.ancestors_paying(tx, floor)) else { return Ok(false) };
+        self.bitcoind.waits_for_room(&ancestors, tx).await.map_err(unavailable)
     }
 
     /// Whether bitcoind would accept the transaction, once it has the parents.

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use bdk_wallet::{KeychainKind, error::CreateTxError};
 use bitcoin::{
-    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut, Txid, Weight,
+    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut, Weight,
     absolute::LockTime,
     key::rand::{SeedableRng, rngs::StdRng, seq::SliceRandom},
     transaction::Version,
@@ -174,15 +174,13 @@ impl Wallet {
         relatives >= limit || (relatives > 0 && weight > CLUSTER_WEIGHT)
     }
 
-    /// The first transactions of the unconfirmed chains that this one extends. Returns `None` if it extends none, or if
-    /// it or an unconfirmed ancestor pays less than `floor`.
-    pub fn chain_roots(&self, tx: &Transaction, floor: FeeRate) -> Option<Vec<Txid>> {
+    /// The unconfirmed ancestors of a transaction, parents first. Returns `None` if it or one of them pays less than `floor`.
+    pub fn ancestors_paying(&self, tx: &Transaction, floor: FeeRate) -> Option<Vec<Transaction>> {
         let rate = self.fee(tx)? / tx.weight();
         let inner = self.lock();
         let unconfirmed = Unconfirmed::of(&inner.wallet);
-        let roots = unconfirmed.roots(tx);
         let pays_enough = rate >= floor && unconfirmed.below(parents(tx), floor) == Ancestors::NONE;
-        (pays_enough && !roots.is_empty()).then_some(roots)
+        pays_enough.then(|| unconfirmed.ancestors(tx))
     }
 
     /// The fee of a transaction whose inputs the wallet knows.

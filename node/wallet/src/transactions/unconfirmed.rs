@@ -77,10 +77,11 @@ impl<'a> Unconfirmed<'a> {
         self.cluster(txids).iter().map(|txid| self.transactions[txid].weight()).sum()
     }
 
-    /// The unconfirmed ancestors of a transaction that spend only confirmed coins.
-    pub(crate) fn roots(&self, tx: &Transaction) -> Vec<Txid> {
-        let is_root = |txid: &Txid| parents(&self.transactions[txid]).all(|parent| self.get(parent).is_none());
-        self.with_ancestors(parents(tx)).into_iter().filter(is_root).collect()
+    /// The unconfirmed ancestors of a transaction, parents before their children.
+    pub(crate) fn ancestors(&self, tx: &Transaction) -> Vec<Transaction> {
+        let mut txids = Vec::from_iter(self.with_ancestors(parents(tx)));
+        txids.sort_by_cached_key(|txid| self.with_ancestors([*txid]).len());
+        txids.iter().map(|txid| Transaction::clone(&self.transactions[txid])).collect()
     }
 
     fn cluster(&self, txids: impl IntoIterator<Item = Txid>) -> BTreeSet<Txid> {

@@ -100,15 +100,15 @@ fn the_coin_of_a_claim_is_worth_waiting_for() {
 }
 
 #[test]
-fn a_chain_has_roots_only_if_all_its_transactions_pay_the_floor() {
+fn a_chain_is_listed_only_if_all_its_transactions_pay_the_floor() {
     let (wallet, _) = funded(&[LARGE]);
     let [first, second, cheap, last] = [9, 9, 2, 9].map(|sat_per_vb| {
         let spend = Spend { feerate: rate(sat_per_vb), ..spend(amount(1000), &[], 0) };
         sent(&wallet, &wallet.build_spend(&spend).unwrap())
     });
-    let roots = Some(vec![first.compute_txid()]);
-    assert_eq!(wallet.chain_roots(&last, rate(1)), roots);
-    assert_eq!([first, second, cheap, last].map(|tx| wallet.chain_roots(&tx, rate(5))), [None, roots, None, None]);
+    let listed = [&first, &second, &cheap, &last].map(|tx| wallet.ancestors_paying(tx, rate(5)));
+    assert_eq!(listed, [Some(vec![]), Some(vec![first.clone()]), None, None]);
+    assert_eq!(wallet.ancestors_paying(&last, rate(1)), Some(vec![first, second, cheap]));
 }
 
 #[test]
