@@ -54,6 +54,9 @@ fn of_any(facts: &ServerFacts, subject: &str, copies: Copies) -> Vec<Finding> {
     if let Some(slot) = &facts.abandoned_slot {
         all.push(SLOT.found(subject, format!("nobody reads the replication slot {slot}")));
     }
+    if let Some(pid) = facts.stuck_lock_holder {
+        all.push(LOCK.found(subject, format!("its process {pid} hangs, and holds the leader's lock")));
+    }
     if facts.free_connections < SPARE_CONNECTIONS {
         all.push(CONNECTIONS.found(subject, format!("free connections: {}", facts.free_connections.max(0))));
     }
@@ -105,6 +108,12 @@ const RIGHTS: Check = Check {
     severity: Risk,
     risk: "this replica stops as soon as it needs that as the leader",
     remedy: "let the login act as the role that owns the database: docs/how-to/postgres.md",
+};
+const LOCK: Check = Check {
+    name: "postgres-lock",
+    severity: Risk,
+    risk: "no replica can take over",
+    remedy: "switch over to a standby of Postgres, or restart this server: docs/how-to/postgres.md",
 };
 const OLD_PRIMARY: Check = Check {
     name: "postgres-old-primary",
@@ -190,6 +199,7 @@ mod tests {
             encoding: "UTF8".into(),
             snapshot_age: OLD_SNAPSHOT,
             forbidden: None,
+            stuck_lock_holder: None,
         }
     }
 
@@ -200,7 +210,8 @@ mod tests {
     #[test]
     fn each_fault_of_a_primary_has_its_finding_unless_a_provider_takes_care() {
         type Break = fn(&mut ServerFacts);
-        let rows: [(Break, &str, bool); 14] = [
+        let rows: [(Break, &str, bool); 15] = [
+            (|it| it.stuck_lock_holder = Some(7), "postgres-lock", true),
             (|it| it.forbidden = Some("leadership".into()), "postgres-rights", true),
             (|it| it.snapshot_age += 1, "postgres-snapshot", true),
             (|it| it.is_read_only = true, "postgres-read-only", true),

@@ -28,6 +28,10 @@ const BEAT: Duration = Duration::from_millis(400);
 /// How long to wait for the answer to a heartbeat.
 const PATIENCE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(200);
+/// One in this many heartbeats also [probes the path](probe_path).
+const BEATS_PER_PROBE: u64 = 8;
+/// This is more than a jumbo frame holds.
+const PROBE_BYTES: usize = 9000;
 
 pub(super) enum Request {
     RecordPhases { phases: BTreeMap<String, u64>, reply: oneshot::Sender<Result<(), String>> },
@@ -104,7 +108,7 @@ pub(super) async fn keep(
     let mut beat = interval(BEAT);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut held = Some(session);
-    loop {
+    for round in 1u64.. {
         let Some(session) = &held else {
             tokio::select! {
                 request = requests.recv() => match request {
@@ -143,7 +147,7 @@ pub(super) async fn keep(
                 }
                 None => return,
             },
-            _ = beat.tick() => match timeout(PATIENCE, newest_term(&session.client)).await {
+            _ = beat.tick() => match timeout(PATIENCE, heartbeat(&session.client, round)).await {
                 Ok(Ok(newest)) => if let Some(why) = judge(term, newest) {
                     return give_up(&lost, why);
                 },
@@ -179,6 +183,7 @@ async fn regain(config: &PgConfig, term: u64) -> Result<Regained, Failure> {
     if let Some(why) = judge(term, newest_term(client).await?) {
         return Ok(Regained::Lost(why));
     }
+    probe_path(client).await?;
     let got: bool = client.query_one("SELECT pg_try_advisory_lock($1)", &[&LOCK]).await?.try_get(0)?;
     if !got {
         return Ok(Regained::NotYet);
@@ -187,6 +192,23 @@ async fn regain(config: &PgConfig, term: u64) -> Result<Regained, Failure> {
     Ok(match sessions::register(client, term_column, purpose::LOCK.name).await? {
         true => Regained::Lock(Arc::new(session)),
         false => Regained::NotYet,
+    })
+}
+
+async fn heartbeat(client: &Client, round: u64) -> Result<u64, Failure> {
+    if round.is_multiple_of(BEATS_PER_PROBE) {
+        probe_path(client).await?;
+    }
+    newest_term(client).await
+}
+
+/// Sends packets of full size in both directions. A path with a wrong MTU carries heartbeats, but no commit. There, this
+/// silences the session, so the server ends it and frees the lock (P10).
+pub(super) async fn probe_path(client: &Client) -> Result<(), Failure> {
+    let echo = client.batch_execute(&format!("SELECT '{}'", " ".repeat(PROBE_BYTES))).await;
+    echo.map_err(|error| match Failure::from(error) {
+        Failure::Away(why) => Failure::Away(format!("{why}; if only large requests fail, check the network's MTU")),
+        wrong => wrong,
     })
 }
 

@@ -10,7 +10,7 @@ use holdfast_model::to_bigint;
 use holdfast_postgres::{Deadline, Failure, PgConfig, Session, answered, committed, look};
 use tokio_postgres::Client;
 
-use super::keeper::{Heart, LOCK};
+use super::keeper::{Heart, LOCK, probe_path};
 use super::known_leader::{KnownLeader, SILENCE};
 use super::sessions::{OWN_START, end_old_leader};
 use super::{ReplicaInfo, StandError, term};
@@ -48,6 +48,7 @@ where
 {
     let session = Arc::new(heart.connect(config, purpose::LOCK).await?);
     let client = &session.client;
+    answered(config, STEP, probe_path(client)).await?;
     loop {
         // A newer program may migrate the schema meanwhile; then this one can no longer lead.
         let round = async { Ok((wait_for_lock(client).await?, migrate::state(client).await?)) };
@@ -69,7 +70,8 @@ where
     }
     let _pulse = heart.pulse(session.clone());
     let limits = async { Ok(client.batch_execute("SET lock_timeout = 300; SET statement_timeout = 5000").await?) };
-    answered(config, STEP, limits).await?;
+    // If this replica shares the fault that has cost the leader its lock, it must not take over (P7).
+    answered(config, STEP, futures::future::try_join(limits, probe_path(client))).await?;
 
     let mut phases = BTreeMap::new();
     let ask = async || match tokio::time::timeout(SIGNER_TIMEOUT, known_leader()).await {

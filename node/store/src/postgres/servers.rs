@@ -29,6 +29,8 @@ pub struct ServerFacts {
     pub snapshot_age: i32,
     /// A table or function of the node's that this login may not use as a leader would.
     pub forbidden: Option<String>,
+    /// The server's process that still has the leader's lock, although its idle session should have timed out.
+    pub stuck_lock_holder: Option<i32>,
 }
 
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -66,7 +68,10 @@ const FACTS: &str = "SELECT clock_timestamp(),
             AND NOT (has_table_privilege(oid, 'SELECT') AND has_table_privilege(oid, 'INSERT')
                 AND has_table_privilege(oid, 'UPDATE') AND has_table_privilege(oid, 'DELETE'))
         UNION ALL SELECT proname::text FROM pg_proc
-            WHERE pronamespace = to_regnamespace('holdfast') AND NOT has_function_privilege(oid, 'EXECUTE')) lacking)";
+            WHERE pronamespace = to_regnamespace('holdfast') AND NOT has_function_privilege(oid, 'EXECUTE')) lacking),
+    (SELECT min(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
+        WHERE locktype = 'advisory' AND granted AND datname = current_database() AND application_name = 'holdfast-lock'
+            AND state = 'idle' AND state_change < now() - interval '5 seconds')";
 
 impl ServerFacts {
     /// Uses a connection of its own, which does not affect the search for the primary.
@@ -96,6 +101,7 @@ impl ServerFacts {
             encoding: row.try_get(10)?,
             snapshot_age: row.try_get(11)?,
             forbidden: row.try_get(12)?,
+            stuck_lock_holder: row.try_get(13)?,
         })
     }
 }

@@ -6,7 +6,7 @@ use holdfast_model::{Batch, Store};
 use holdfast_postgres::server::set;
 use holdfast_postgres::{Deadline, Failure, Purpose, Session, answered};
 use holdfast_store::leader::Leadership;
-use holdfast_store::postgres::{PgReader, PgStore};
+use holdfast_store::postgres::{PgReader, PgStore, ServerFacts};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -142,4 +142,38 @@ async fn p10_after_one_stalled_connection_an_idle_reader_does_not_wait_for_its_o
     proxy.stall_all();
     timeout(2 * SOON, busy.client.batch_execute("SELECT")).await.unwrap().unwrap_err();
     timeout(SOONER, idle.node()).await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p7_p10_a_path_that_drops_large_packets_moves_the_lead_only_to_a_better_path() {
+    let server = Server::quick().await;
+    let admin = server.admin().await;
+    let proxy = Proxy::to(server.port).await;
+    let config = proxy.config(&server);
+    let mut first = lead(&config, "first").await;
+    let second = tokio::spawn(async move { lead(&config, "second").await });
+    until(&admin, ONE_WAITS).await;
+
+    proxy.drop_large_requests();
+    until(&admin, "SELECT NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory')").await;
+    let third = timeout(SOON, lead(&server.config(), "third")).await.unwrap();
+    assert_eq!(third.term, 2, "a standby on the same path has taken over");
+    timeout(SOON, first.lost()).await.unwrap();
+    second.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p10_a_session_that_keeps_the_lock_beyond_its_timeout_is_found() {
+    let server = Server::quick().await;
+    let config = server.config();
+    let _leader = lead(&config, "first").await;
+    let found = async || ServerFacts::of(&config.servers[0], &config).await.unwrap().stuck_lock_holder;
+    assert_eq!(found().await, None);
+
+    // Without its timeout, a session looks to others as if its process were frozen.
+    let stuck = Session::connect(&config, Purpose { name: "lock", settings: "", reads_standby: false }).await.unwrap();
+    let pid: i32 = stuck.client.query_one("SELECT pg_backend_pid(), pg_advisory_lock(1)", &[]).await.unwrap().get(0);
+    let is_old = format!("SELECT state_change < now() - interval '5 s' FROM pg_stat_activity WHERE pid = {pid}");
+    until(&server.admin().await, &is_old).await;
+    assert_eq!(found().await, Some(pid));
 }

@@ -13,6 +13,7 @@ use crate::{PgConfig, PgServer};
 pub struct Proxy {
     port: u16,
     cut_next_answer: Arc<AtomicBool>,
+    is_narrow: Arc<AtomicBool>,
     cut: watch::Sender<Cut>,
 }
 
@@ -28,15 +29,17 @@ impl Proxy {
         let port = listener.local_addr().unwrap().port();
         let cut_next_answer = Arc::new(AtomicBool::new(false));
         let (cut, was_cut) = watch::channel(Cut::Close);
+        let is_narrow = Arc::new(AtomicBool::new(false));
+        let narrow = is_narrow.clone();
         let flag = cut_next_answer.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 if let Ok(server) = TcpStream::connect(("127.0.0.1", server)).await {
-                    tokio::spawn(relay(client, server, flag.clone(), was_cut.clone()));
+                    tokio::spawn(relay(client, server, flag.clone(), narrow.clone(), was_cut.clone()));
                 }
             }
         });
-        Self { port, cut_next_answer, cut }
+        Self { port, cut_next_answer, is_narrow, cut }
     }
 
     /// The configuration to reach `server` through this proxy.
@@ -53,6 +56,11 @@ impl Proxy {
         !self.cut_next_answer.load(Ordering::SeqCst)
     }
 
+    /// From now on, each connection stalls at its first large request, as on a path with a wrong MTU.
+    pub fn drop_large_requests(&self) {
+        self.is_narrow.store(true, Ordering::SeqCst);
+    }
+
     /// Closes all connections. New ones work.
     pub fn cut_all(&self) {
         self.cut.send_replace(Cut::Close);
@@ -64,12 +72,28 @@ impl Proxy {
     }
 }
 
-async fn relay(client: TcpStream, server: TcpStream, cut: Arc<AtomicBool>, mut cut_all: watch::Receiver<Cut>) {
+async fn relay(
+    client: TcpStream,
+    server: TcpStream,
+    cut: Arc<AtomicBool>,
+    is_narrow: Arc<AtomicBool>,
+    mut cut_all: watch::Receiver<Cut>,
+) {
     cut_all.mark_unchanged();
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
-    let asking = tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+    let asking = tokio::spawn(async move {
+        let mut buffer = vec![0; 65536];
+        while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
+            if length > 1500 && is_narrow.load(Ordering::SeqCst) {
+                std::future::pending::<()>().await;
+            }
+            if to_server.write_all(&buffer[..length]).await.is_err() {
+                break;
+            }
+        }
+    });
     let mut buffer = vec![0; 65536];
     loop {
         let length = tokio::select! {
