@@ -24,7 +24,10 @@ use super::{
     loaded::{ALPN, Loaded, Pem},
     verify,
 };
-use crate::{identity::Identity, quorum::ApprovalKey};
+use crate::{
+    identity::{Identity, Role},
+    quorum::ApprovalKey,
+};
 
 /// A certificate, its key and the trusted authority, checked against each other. Cheap to clone.
 ///
@@ -160,6 +163,11 @@ impl Credentials {
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(inner.own.clone());
         config.alpn_protocols = vec![ALPN.to_vec()];
+        if matches!(self.0.identity.role, Role::Replica | Role::Front) {
+            // A path with a wrong MTU carries a small handshake, but no payment, so it would look healthy after each
+            // reconnect (P10). These names, which servers ignore, make the first message larger than an Ethernet frame.
+            config.alpn_protocols.extend((b'a'..=b'f').map(|letter| vec![letter; 250]));
+        }
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
         Arc::new(config)

@@ -251,6 +251,17 @@ async fn p10_a_frozen_server_does_not_hide_the_next_address_of_its_name() {
     assert!(matches!(super::connect::explain(&error), ConnectFailure::TheirCertificate(_)), "{error}");
 }
 
+#[test]
+fn p10_replicas_and_fronts_connect_only_over_a_path_that_carries_full_packets() {
+    let ca = Ca::new("d");
+    for (identity, server) in [("spiffe://d/replica/a", Role::Signer), ("spiffe://d/front/a", Role::Replica)] {
+        let config = ca.leaf(&[identity]).client_config(server);
+        let mut client = rustls::ClientConnection::new(config, "holdfast".try_into().unwrap()).unwrap();
+        let hello_bytes = client.write_tls(&mut Vec::<u8>::new()).unwrap();
+        assert!(hello_bytes > 1500, "{identity}: {hello_bytes}");
+    }
+}
+
 /// Simulates a dead machine: packets get lost, and no reset comes back.
 #[tokio::test]
 async fn a_dead_peer_is_noticed_within_seconds() {
