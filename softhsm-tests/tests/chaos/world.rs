@@ -113,6 +113,8 @@ impl<'a> World<'a> {
         let (group, harm) = match aimed.fault {
             Fault::Part(group, _, harm) => (group, harm),
             Fault::FeeSpike(price) => {
+                // A bitcoind may have lost its mempool since the last spike. The strangers need those coins to fill it again.
+                self.market.ease(CALM).await?;
                 self.market.spike(price, FLOOR).await?;
                 self.market.mine(4).await?;
                 let estimate = self.scene.bitcoinds()[0].rpc("estimatesmartfee", &[2.into()]).await?;

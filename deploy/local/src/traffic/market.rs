@@ -22,6 +22,9 @@ const COIN: Amount = Amount::from_sat(60_000_000);
 const LARGE: usize = 99_000;
 /// Bitcoin Core needs some fifteen transactions at a rate before it estimates that rate.
 const WITNESSES: usize = 20;
+/// Why a mempool may refuse a stranger's transaction. It is full, or it has an evicted spend of the same coin again, because a
+/// killed bitcoind loads the mempool of its last orderly stop.
+const REFUSALS: [&str; 3] = ["mempool full", "min fee not met", "rejecting replacement"];
 
 /// Rates are in sat/vB.
 pub struct Market<'a> {
@@ -201,9 +204,7 @@ impl<'a> Market<'a> {
         let bitcoinds = self.bitcoinds();
         for answer in join_all(bitcoinds.iter().map(|bitcoind| bitcoind.rpc("sendrawtransaction", &parameters))).await {
             match answer {
-                Err(error)
-                    if !["mempool full", "min fee not met"].iter().any(|why| format!("{error:#}").contains(why)) =>
-                {
+                Err(error) if !REFUSALS.iter().any(|why| format!("{error:#}").contains(why)) => {
                     return Err(error);
                 }
                 _ => {}
