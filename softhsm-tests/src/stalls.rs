@@ -28,10 +28,24 @@ pub struct Stall {
 impl Stall {
     /// Stops the oldest thread whose name begins with `name`, wherever it is, and with the locks that it holds.
     pub async fn thread(process: &Process, name: &str) -> Result<Self> {
+        Self::nth_thread(process, name, 0).await
+    }
+
+    /// Stops all workers of a default Tokio runtime. Its threads for blocking work have the same name, but are younger.
+    pub async fn workers(process: &Process) -> Result<Self> {
+        let mut stalls = Vec::new();
+        for index in 0..thread::available_parallelism()?.get() {
+            stalls.push(Self::nth_thread(process, "tokio", index).await?);
+        }
+        Ok(Self { _cause: Box::new(stalls) })
+    }
+
+    async fn nth_thread(process: &Process, name: &str, index: usize) -> Result<Self> {
         const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/local/scripts/stalls/stop_thread.py");
-        let mut threads = fs::read_dir(format!("/proc/{}/task", pid(process)?))?.flatten();
-        let thread = threads.find(|it| fs::read_to_string(it.path().join("comm")).is_ok_and(|it| it.starts_with(name)));
-        let id = thread.with_context(|| format!("{} has no thread {name}", process.name()))?.file_name();
+        let threads = fs::read_dir(format!("/proc/{}/task", pid(process)?))?.flatten();
+        let mut named =
+            threads.filter(|it| fs::read_to_string(it.path().join("comm")).is_ok_and(|it| it.starts_with(name)));
+        let id = named.nth(index).with_context(|| format!("{} has no thread {name}", process.name()))?.file_name();
         Self::traced(Launch::new("python3", [SCRIPT, &*id.to_string_lossy()])).await
     }
 

@@ -38,6 +38,8 @@ pub enum Harm {
     StallLink(Group),
     /// The thread with this name stops.
     StallThread(&'static str),
+    /// All workers of its runtime stop. If only an idle one did, the others would do its work.
+    StallWorkers,
     /// Nobody reads its log.
     StallLog,
     /// No flush to its disk ends.
@@ -110,7 +112,7 @@ impl Group {
             Self::Signers => {
                 vec![StallThread("guard-writer"), StallLink(Self::Replicas), StallLog, StallDisk, SlowDown]
             }
-            Self::Fronts => vec![StallThread("tokio"), StallLink(Self::Replicas), StallLog, StallResolver, SlowDown],
+            Self::Fronts => vec![StallWorkers, StallLink(Self::Replicas), StallLog, StallResolver, SlowDown],
             Self::Bitcoinds => vec![SlowDown],
             Self::Database | Self::Guard => vec![StallDisk],
         }
@@ -293,6 +295,7 @@ impl fmt::Display for Fault {
             Harm::Deafen => write!(f, "{who} cannot receive"),
             Harm::StallLink(other) => write!(f, "{who} cannot send to the busy one of the {other}"),
             Harm::StallThread(name) => write!(f, "the thread {name} of {who} hangs"),
+            Harm::StallWorkers => write!(f, "each worker thread of {who} hangs"),
             Harm::StallLog => write!(f, "nobody reads the log of {who}"),
             Harm::StallDisk => write!(f, "the disk of {who} stalls"),
             Harm::StallResolver => write!(f, "the resolver of {who} is silent"),

@@ -149,6 +149,7 @@ impl<'a> World<'a> {
             }
             (_, Harm::StallDisk) => Stall::disk(process().pid().as_slice()).await,
             (_, Harm::StallThread(name)) => Stall::thread(process(), name).await,
+            (_, Harm::StallWorkers) => Stall::workers(process()).await,
             (_, Harm::StallLog) => self.surroundings.logs[process().name()].stall(),
             (_, Harm::SlowDown) => Stall::slow_down(process()),
             _ => return Ok(None),
