@@ -107,7 +107,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
 }
 
 const SILENT: Duration = Duration::from_secs(24 * 3600);
-const STUCK: Duration = Duration::from_secs(5);
+pub(super) const STUCK: Duration = Duration::from_secs(5);
 /// As in the alert HoldfastChannelSlotsFull.
 const NEARLY_FULL: f64 = 0.75;
 

@@ -10,6 +10,7 @@ mod growth;
 mod guard;
 mod leader;
 mod loss;
+mod pace;
 mod postgres;
 mod rehearsals;
 mod signers;
@@ -52,7 +53,6 @@ const TLS_FILES: Check = Check {
 
 /// The first examination lets a takeover finish.
 const FIRST: Duration = Duration::from_secs(10);
-const EVERY: Duration = Duration::from_secs(60);
 /// The first scan waits too, because watchtowers that have started together with this replica need theirs first.
 const SCAN_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long the leader's own figures may take. The node does not answer while it waits for a signer.
@@ -84,9 +84,23 @@ impl Replica {
     pub(super) async fn keep_examining(self: Arc<Self>) {
         sleep(FIRST).await;
         loop {
+            let before = self.symptoms();
             self.examine().await;
-            sleep(EVERY).await;
+            pace::until_due(before, || (self.symptoms(), self.shows_outage())).await;
         }
+    }
+
+    fn symptoms(&self) -> pace::Symptoms {
+        let commit_waits = match &*self.role.read().unwrap_or_else(PoisonError::into_inner) {
+            Role::Leading { commits, .. } => commits.waited().is_some_and(|waited| waited > leader::STUCK),
+            Role::StandingBy => false,
+        };
+        pace::Symptoms { commit_waits, is_unready: self.readiness().is_err() }
+    }
+
+    fn shows_outage(&self) -> bool {
+        let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        health.findings.iter().flatten().any(|finding| finding.severity() == FindingSeverity::Outage)
     }
 
     /// Runs on leaders and standbys until aborted.
