@@ -69,12 +69,13 @@ pub async fn of_signer(signers: &Signers, endpoint: &str, node_id: &str, report:
 /// Returns the names of the standbys that no front reaches.
 pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<Vec<String>, Failure> {
     let mut unreached = Vec::new();
-    let (mut seen, mut outages) = (Vec::new(), std::collections::BTreeSet::new());
+    let mut answers = Vec::<DiagnoseResponse>::new();
+    let mut outages = std::collections::BTreeSet::new();
     for replica in cluster.look(false).await? {
         let began = Instant::now();
         match diagnose(cluster, &replica.endpoint).await {
             // Two addresses may lead to one replica.
-            Ok(answer) if seen.contains(&answer.replica) => {}
+            Ok(answer) if answers.iter().any(|seen| seen.replica == answer.replica) => {}
             Ok(answer) => {
                 let subject = format!("replica {}", answer.replica);
                 let own = answer.rehearsals.iter().find(|it| it.subject == subject);
@@ -89,15 +90,23 @@ pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<Vec<S
                 if lacks_fronts(&answer) {
                     unreached.push(answer.replica.clone());
                 }
-                seen.push(answer.replica);
+                answers.push(answer);
             }
             Err(why) => report.add("replica", &format!("replica {}", replica.endpoint), began, Err(why)),
         }
     }
+    check_leader(&answers, report);
     if report.steps.iter().all(|step| step.name != "standby") {
         report.skip("standby", "there is none among the endpoints");
     }
     Ok(unreached)
+}
+
+/// Standbys pass their rehearsals even if none of them can get the lock.
+fn check_leader(answers: &[DiagnoseResponse], report: &mut Report) {
+    if !answers.iter().any(|answer| answer.leading) {
+        report.add("doctor", "replicas", Instant::now(), Err("none that answers leads: run `holdfast doctor`".into()));
+    }
 }
 
 /// Whether a handover to this standby might leave the node without peers. That fails no step, because a load balancer sends
@@ -113,8 +122,8 @@ pub async fn diagnose(cluster: &Cluster, endpoint: &str) -> Result<DiagnoseRespo
 
 /// Some parts can be down while payments flow. That is only a risk, but a drill must not pass without them.
 fn is_broken(found: &Finding) -> bool {
-    let is_down =
-        ["postgres-down", "guard-down", "screener-none", "webhook-unattended"].contains(&found.check.as_str());
+    let is_down = ["postgres-down", "postgres-lock", "guard-down", "screener-none", "webhook-unattended"]
+        .contains(&found.check.as_str());
     found.severity() == FindingSeverity::Outage || (is_down && found.severity() == FindingSeverity::Risk)
 }
 
@@ -152,7 +161,7 @@ fn verdict(name: &str, problem: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::Outcome, *};
 
     #[test]
     fn a_watchtower_passes_only_if_it_sees_the_chain_and_knows_that_it_can_pay() {
@@ -166,5 +175,16 @@ mod tests {
         ] {
             assert!(can_act(&broken).is_err(), "{broken:?}");
         }
+    }
+
+    #[test]
+    fn p10_a_drill_fails_without_a_leader_or_with_a_stuck_lock() {
+        for (roles, failed) in [([false, false], 1), ([false, true], 0)] {
+            let mut report = Report { steps: Vec::new(), prints: false };
+            check_leader(&roles.map(|leading| DiagnoseResponse { leading, ..Default::default() }), &mut report);
+            assert_eq!(report.count(Outcome::Failed), failed);
+        }
+        let severity = FindingSeverity::Risk.into();
+        assert!(is_broken(&Finding { check: "postgres-lock".into(), severity, ..Default::default() }));
     }
 }
