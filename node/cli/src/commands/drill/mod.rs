@@ -43,11 +43,23 @@ pub struct Drill {
 impl Drill {
     pub async fn run(self, connection: Connection, interactive: bool) -> Result<Output, Failure> {
         let cluster = Cluster::new(Settings::load(connection.clone())?, false);
-        let (signers, _) = self.signers.find(connection, false).await?;
         let mut report = Report { steps: Vec::new(), prints: interactive };
-        let node_id = cluster.on_any(async |mut c| c.get_info(GetInfoRequest {}).await).await?.node_id;
-        for endpoint in signers.endpoints() {
-            rehearsals::of_signer(&signers, endpoint, &node_id, &mut report).await;
+        let began = Instant::now();
+        let of_signers = async {
+            let (signers, _) = self.signers.find(connection, false).await?;
+            let node_id = cluster.on_any(async |mut c| c.get_info(GetInfoRequest {}).await).await?.node_id;
+            for endpoint in signers.endpoints() {
+                rehearsals::of_signer(&signers, endpoint, &node_id, &mut report).await;
+            }
+            Ok::<_, Failure>(())
+        };
+        let rehearsed = of_signers.await;
+        match rehearsed {
+            // While Postgres hangs, the replicas cannot say who leads, but they still name the cause.
+            Err(Failure { exit: Exit::Unavailable, message, .. }) => {
+                report.add("signer", "signers", began, Err(format!("cannot check them: {message}")));
+            }
+            other => other?,
         }
         let unreached = rehearsals::of_replicas(&cluster, &mut report).await?;
         if let Some(file) = &self.channel_backup {
