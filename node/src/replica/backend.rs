@@ -67,7 +67,12 @@ impl Backend for Replica {
             database_bytes: health.database_bytes,
             ledger: self.node().map(|node| node.ledger.latest_check()),
             certificates_expire: Some(self.credentials.expires()),
-            findings: health.findings.map(|found| self.with_current_findings(found)),
+            findings: health.findings.map(|mut found| {
+                if self.node().is_none() {
+                    found.extend(health.leaderless);
+                }
+                self.with_current_findings(found)
+            }),
             rehearsals: health.rehearsals,
             each_limit: health.each_limit,
             on_top_of_worst_day: health.on_top_of_worst_day,

@@ -13,7 +13,7 @@ use holdfast_signer_client::{OneSigner, v1};
 use holdfast_store::leader::KnownLeader;
 use tokio::time::{sleep, timeout};
 
-use super::{Replica, away, end};
+use super::{Replica, away, doctor::leaderless, end};
 
 /// Time between two rounds.
 const PACE: Duration = Duration::from_secs(1);
@@ -38,6 +38,7 @@ impl Replica {
             let was_paused_by = {
                 let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
                 health.signers = signers;
+                health.leaderless = leaderless::judge(&infos);
                 health.limits = SignerLimits::loosest(infos.iter().flatten());
                 health.each_limit = infos.iter().flatten().next().map(|info| info.limits.clone()).unwrap_or_default();
                 let on_top = infos.iter().flatten().map(|info| info.on_top_of_worst_day.clone());

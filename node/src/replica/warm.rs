@@ -35,6 +35,8 @@ pub(super) struct Health {
     pub(super) term: u64,
     /// The result of the doctor's last examination.
     pub(super) findings: Option<Vec<Finding>>,
+    /// Set while the signers hear no leader. `holdfast doctor` makes this check itself, so no examination has it.
+    pub(super) leaderless: Option<Finding>,
     pub(super) rehearsals: Vec<Rehearsal>,
     pub(super) gateways: GatewayCertificates,
     /// Whether a standby's last look at the stored node has found it sound. `None` before the first.

@@ -9,6 +9,7 @@ mod fronts;
 mod growth;
 mod guard;
 mod leader;
+pub(super) mod leaderless;
 mod loss;
 mod pace;
 mod postgres;
