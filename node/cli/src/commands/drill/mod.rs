@@ -142,7 +142,7 @@ impl Report {
             let what = if subject.is_empty() { detail.clone() } else { format!("{subject}: {detail}") };
             let line = format!("{:<7} {:>5.1} s  {name:<14}  {what}", outcome.word(), took.as_secs_f64());
             // The drill must hand the lead back even if nobody reads.
-            let _ = writeln!(io::stdout(), "{}", printable(&line));
+            let _ = writeln!(io::stdout(), "{}", one_line(&line));
         }
         self.steps.push(step);
     }
@@ -166,6 +166,11 @@ impl Report {
     }
 }
 
+/// A failure may have a line for each replica, but a step has only one.
+fn one_line(text: &str) -> String {
+    printable(&text.lines().map(str::trim).collect::<Vec<_>>().join("; "))
+}
+
 /// Asks until the answer is good. After `patience`, returns the last bad one.
 async fn until<T>(patience: Duration, ask: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
     let began = Instant::now();
@@ -174,5 +179,15 @@ async fn until<T>(patience: Duration, ask: impl AsyncFn() -> Result<T, String>) 
             Err(_) if began.elapsed() < patience => tokio::time::sleep(Duration::from_millis(100)).await,
             answer => return answer,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_of_several_lines_is_printed_in_one() {
+        assert_eq!(one_line("no replica answers\n  a: down\n  b: down"), "no replica answers; a: down; b: down");
     }
 }
