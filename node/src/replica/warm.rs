@@ -22,6 +22,8 @@ pub(super) struct Health {
     pub(super) postgres: Option<String>,
     /// When the check that still waits for Postgres began.
     asking_since: Option<Instant>,
+    /// Since when the leader's queries have been waiting for a locked table.
+    pub(super) table_locked_since: Option<Instant>,
     /// How long the last answer of Postgres took.
     pub(super) took: Option<Duration>,
     /// Each signer, by its address.
@@ -96,6 +98,7 @@ impl Replica {
                 Err(error) => (Err(error.clone()), None),
             };
             let commits_wait = checked.is_ok() && self.reader.misses_standbys().await.is_ok_and(|misses| misses);
+            let is_locked = checked.is_ok() && self.reader.leader_waits_for_table().await.is_ok_and(|waits| waits);
             let bytes = match round.is_multiple_of(SIZE_EVERY) && checked.is_ok() {
                 true => self.reader.database_bytes().await.ok(),
                 false => None,
@@ -104,6 +107,7 @@ impl Replica {
             {
                 let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
                 health.asking_since = None;
+                health.table_locked_since = is_locked.then(|| health.table_locked_since.unwrap_or_else(Instant::now));
                 health.took = postgres.1;
                 health.database_bytes = bytes.or(health.database_bytes);
                 health.postgres = match postgres.0 {

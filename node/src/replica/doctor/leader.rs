@@ -12,7 +12,6 @@ use holdfast_proto::node::v1::{
 /// `has_standby`, `balance` and `lost_channels` are absent if they did not arrive in time.
 pub(super) struct Facts {
     pub has_standby: Option<bool>,
-    pub commit_waits: Duration,
     pub database_behind: Option<String>,
     pub is_loss_undecided: bool,
     pub difference_msat: i64,
@@ -29,15 +28,25 @@ pub(super) struct Facts {
     pub waiting_withdrawals: usize,
 }
 
+/// Judges how long the current commit has waited, and how long the leader's queries have waited for a locked table.
+pub(super) fn judge_waits(commit: Option<Duration>, queries: Option<Duration>) -> Option<Finding> {
+    let finding = match (commit, queries) {
+        (_, Some(waited)) if waited > STUCK => format!(
+            "another session has locked a table for {} s, as VACUUM FULL does: find it in pg_locks, and end it",
+            waited.as_secs()
+        ),
+        (Some(waited), _) if waited > STUCK => format!("a commit has waited for {} s", waited.as_secs()),
+        _ => return None,
+    };
+    Some(COMMIT.found("postgres", finding))
+}
+
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut all: Vec<_> = facts.database_behind.iter().map(|why| BEHIND.found("postgres", why)).collect();
     if facts.is_loss_undecided && facts.database_behind.is_none() {
         all.push(
             UNDECIDED.found("postgres", "lost commits may have carried out requests that the signers do not know"),
         );
-    }
-    if facts.commit_waits > STUCK {
-        all.push(COMMIT.found("postgres", format!("a commit has waited for {} s", facts.commit_waits.as_secs())));
     }
     for v1::QuarantineEntry { name, crash, .. } in &facts.quarantine.entries {
         all.push(match name.parse() {
@@ -107,7 +116,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
 }
 
 const SILENT: Duration = Duration::from_secs(24 * 3600);
-pub(super) const STUCK: Duration = Duration::from_secs(5);
+const STUCK: Duration = Duration::from_secs(5);
 /// As in the alert HoldfastChannelSlotsFull.
 const NEARLY_FULL: f64 = 0.75;
 
@@ -227,7 +236,7 @@ mod tests {
         fn entry(name: &str) -> v1::QuarantineEntry {
             v1::QuarantineEntry { name: name.into(), ..Default::default() }
         }
-        let rows: [(Break, &str); 20] = [
+        let rows: [(Break, &str); 19] = [
             (|it| it.gossip_age = Some(2 * SILENT), "graph-stale"),
             (|it| it.quarantine.entries.push(entry("strangers")), "quarantine"),
             (|it| it.quarantine.entries.push(entry("all")), "leader-crashes"),
@@ -239,7 +248,6 @@ mod tests {
             (|it| it.waiting_withdrawals = 1, "withdrawals-waiting"),
             (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
             (|it| it.lost_channels = Some(1), "channels-lost"),
-            (|it| it.commit_waits = Duration::from_secs(6), "postgres-commit"),
             (|it| it.has_standby = None, ""),
             (|it| it.has_standby = Some(false), "replica-single"),
             (|it| it.database_behind = Some("lost commits".into()), "database-behind"),
@@ -253,7 +261,6 @@ mod tests {
             let balance = Some(Default::default());
             let mut facts = Facts {
                 has_standby: Some(true),
-                commit_waits: STUCK,
                 database_behind: None,
                 is_loss_undecided: false,
                 difference_msat: 0,
@@ -269,6 +276,15 @@ mod tests {
             };
             damage(&mut facts);
             assert_eq!(checks(&judge(&facts)), check);
+        }
+    }
+
+    #[test]
+    fn p10_a_long_wait_for_postgres_is_found_even_if_no_commit_has_begun() {
+        assert_eq!(judge_waits(Some(STUCK), Some(STUCK)), None);
+        let long = Some(Duration::from_secs(6));
+        for found in [judge_waits(long, None), judge_waits(None, long)] {
+            assert_eq!(checks(found.as_slice()), "postgres-commit");
         }
     }
 }

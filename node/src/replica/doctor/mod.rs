@@ -92,11 +92,16 @@ impl Replica {
     }
 
     fn symptoms(&self) -> pace::Symptoms {
-        let commit_waits = match &*self.role.read().unwrap_or_else(PoisonError::into_inner) {
-            Role::Leading { commits, .. } => commits.waited().is_some_and(|waited| waited > leader::STUCK),
-            Role::StandingBy => false,
+        pace::Symptoms { commit_waits: self.judge_waits().is_some(), is_unready: self.readiness().is_err() }
+    }
+
+    fn judge_waits(&self) -> Option<v1::Finding> {
+        let commit = match &*self.role.read().unwrap_or_else(PoisonError::into_inner) {
+            Role::Leading { commits, .. } => commits.waited(),
+            Role::StandingBy => return None,
         };
-        pace::Symptoms { commit_waits, is_unready: self.readiness().is_err() }
+        let locked_since = self.health.lock().unwrap_or_else(PoisonError::into_inner).table_locked_since;
+        leader::judge_waits(commit, locked_since.map(|since| since.elapsed()))
     }
 
     fn shows_outage(&self) -> bool {
@@ -189,6 +194,7 @@ impl Replica {
         let us = format!("replica {}", self.name);
         let now = SystemTime::now();
         findings.extend(doctor::certificate(&us, self.credentials.expires(), now));
+        findings.extend(self.judge_waits());
         if let Some(node) = self.node() {
             findings.extend(self.health.lock().unwrap_or_else(PoisonError::into_inner).gateways.judge(now));
             if self.config.fronts.listen.is_some() {
@@ -283,10 +289,7 @@ impl Replica {
 
     /// `None` on a standby.
     async fn examine_lead(&self) -> Option<leader::Facts> {
-        let (node, commit_waits) = match &*self.role.read().unwrap_or_else(PoisonError::into_inner) {
-            Role::Leading { node, commits, .. } => (node.clone(), commits.waited().unwrap_or_default()),
-            Role::StandingBy => return None,
-        };
+        let node = self.node()?;
         let (database_behind, difference_msat) = (node.restore().behind(), node.ledger.latest_check().difference_msat);
         let is_loss_undecided = node.restore().is_undecided();
         let waiting_withdrawals = node.onchain.waiting_count();
@@ -310,7 +313,6 @@ impl Replica {
             (money.ok().and_then(Result::ok).unwrap_or_default(), has_standby.ok().flatten());
         Some(leader::Facts {
             has_standby,
-            commit_waits,
             database_behind,
             is_loss_undecided,
             difference_msat,

@@ -177,3 +177,20 @@ async fn p10_a_session_that_keeps_the_lock_beyond_its_timeout_is_found() {
     until(&server.admin().await, &is_old).await;
     assert_eq!(found().await, Some(pid));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p10_a_query_of_the_leader_that_waits_for_a_locked_table_is_seen() {
+    let server = Server::quick().await;
+    let _leader = lead(&server.config(), "first").await;
+    let observer = PgReader::new(server.config());
+    let admin = server.admin().await;
+    admin.batch_execute("BEGIN; LOCK holdfast.monitors").await.unwrap();
+    assert!(!observer.leader_waits_for_table().await.unwrap());
+
+    let own = PgReader::of_primary(server.config());
+    let query = tokio::spawn(async move { own.large_histories(0).await });
+    until(&server.admin().await, "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)").await;
+    assert!(observer.leader_waits_for_table().await.unwrap());
+    admin.batch_execute("ROLLBACK").await.unwrap();
+    query.await.unwrap().unwrap();
+}
