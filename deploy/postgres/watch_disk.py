@@ -37,6 +37,8 @@ LATE_SECONDS = 1.5
 ROUNDS = 6
 # Postgres needs this much for the next segment of its log.
 MIN_FREE_BYTES = 16 << 20
+# Any other error, such as a missing permission, says nothing about the disk.
+DISK_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EROFS, errno.EUCLEAN)
 # Each successful probe touches this file beside Postgres' socket. Postgres rounds its time down to a whole second.
 MARK = "disk-works"
 POSITION_IF_WELL = f"""
@@ -48,6 +50,15 @@ def main() -> None:
     machine = Machine(sys.argv[1])
     disk = Disk(machine.data.parent, machine.sockets / MARK)
     threading.Thread(target=disk.keep_probing, daemon=True).start()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    try:
+        watch(machine, disk)
+    finally:
+        # If this service stays stopped, nobody else would resume Patroni.
+        machine.signal_patroni(signal.SIGCONT)
+
+
+def watch(machine: "Machine", disk: "Disk") -> None:
     # An earlier run may have left Patroni suspended.
     may_be_suspended = True
     while True:
@@ -59,7 +70,9 @@ def main() -> None:
         elif lease := lease_to_give_up(machine, disk):
             may_be_suspended = True
             machine.signal_patroni(signal.SIGSTOP)
-            machine.kill_postgres()
+            for process in machine.postgres_processes():
+                with suppress(psutil.NoSuchProcess):
+                    process.kill()
             # If etcd does not answer, the lease expires.
             machine.ask_etcd("lease/revoke", {"ID": lease})
             log(f"gave up the primary's role, and suspended Patroni: repair the disk of {disk.folder}")
@@ -67,6 +80,8 @@ def main() -> None:
 
 def lease_to_give_up(machine: "Machine", disk: "Disk") -> str | None:
     """Returns the leader's lease if this machine holds it, and its disk is the only one that keeps failing."""
+    if disk.error not in (None, *DISK_ERRORS):
+        return None
     worked_at = disk.worked_at
     first = machine.standby_positions()
     if first is None:
@@ -77,9 +92,13 @@ def lease_to_give_up(machine: "Machine", disk: "Disk") -> str | None:
         if positions is None or disk.worked_at != worked_at:
             return None
         # Standbys get only what the primary has flushed, so the disk is just slow. A full one still takes some writes.
-        if positions != first and not disk.refuses:
+        if positions != first and disk.error not in DISK_ERRORS:
             return None
     lease = machine.lease_if_replaceable()
+    # A Postgres that we cannot find would go on confirming commits beside the new primary.
+    if lease and not machine.postgres_processes():
+        log(f"cannot give up the primary's role, because no Postgres runs in {machine.data}: repair the disk")
+        return None
     return lease if disk.worked_at == worked_at and not disk.works() else None
 
 
@@ -88,7 +107,7 @@ class Disk:
         self.folder = folder
         self.mark = mark
         self.worked_at: float | None = None
-        self.refuses = False
+        self.error: int | None = None
 
     def works(self) -> bool:
         return self.worked_at is not None and time.monotonic() - self.worked_at < LATE_SECONDS
@@ -98,12 +117,12 @@ class Disk:
             try:
                 self.probe()
             except OSError as error:
-                if not self.refuses:
+                if error.errno != self.error:
                     log(f"cannot write to {self.folder}: {error}")
-                self.refuses = True
+                self.error = error.errno
             else:
                 self.worked_at = time.monotonic()
-                self.refuses = False
+                self.error = None
                 # The folder is missing until Patroni has started.
                 with suppress(OSError):
                     self.mark.touch()
@@ -193,11 +212,13 @@ class Machine:
                 if process.name() == "python" and process.cmdline()[1:] == ["-m", "patroni", self.folder]:
                     process.send_signal(number)
 
-    def kill_postgres(self) -> None:
+    def postgres_processes(self) -> list[psutil.Process]:
+        found = []
         for process in psutil.process_iter():
             with suppress(psutil.Error):
                 if process.name() == "postgres" and process.cwd() == str(self.data):
-                    process.kill()
+                    found.append(process)
+        return found
 
 
 def log(message: str) -> None:
