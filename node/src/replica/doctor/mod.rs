@@ -15,6 +15,7 @@ mod pace;
 mod postgres;
 mod rehearsals;
 mod signers;
+mod threads;
 
 use std::{
     sync::{Arc, PoisonError},
@@ -212,7 +213,7 @@ impl Replica {
     async fn examine_clients(&self) -> Option<Vec<v1::Finding>> {
         let node = self.node()?;
         let (screeners, webhooks) =
-            spawn_blocking(move || (node.screeners.list(), node.gateways.webhooks())).await.ok()?;
+            threads::run(move || (node.screeners.list(), node.gateways.webhooks())).await.ok()?;
         let screening = match self.config.channels.accept_unscreened {
             false => Screening::Required,
             true if self.operators.has_screeners() => Screening::Expected,
@@ -273,13 +274,13 @@ impl Replica {
             ready.map(|channel| channel.channel_id).collect::<Vec<_>>()
         };
         let rehearse = async {
-            let before = spawn_blocking(ready.clone()).await.map_err(|error| Problem::Outage(error.to_string()))?;
+            let before = threads::run(ready.clone()).await.map_err(|error| Problem::Outage(error.to_string()))?;
             let export = self.channel_backup().await.map_err(|error| match error {
                 Error::Unavailable { what, .. } => Problem::Outage(what),
                 error => Problem::Fault(error.to_string()),
             })?;
             // A channel may have closed meanwhile.
-            let mut open = spawn_blocking(ready).await.map_err(|error| Problem::Outage(error.to_string()))?;
+            let mut open = threads::run(ready).await.map_err(|error| Problem::Outage(error.to_string()))?;
             open.retain(|id| before.contains(id));
             rehearsals::check_export(&export, &open)
         };
@@ -308,7 +309,7 @@ impl Replica {
             )
         };
         let (money, has_standby) =
-            tokio::join!(timeout(PATIENCE, spawn_blocking(money)), timeout(PATIENCE, self.has_standby()));
+            tokio::join!(timeout(PATIENCE, threads::run(money)), timeout(PATIENCE, self.has_standby()));
         let ((balance, lost_channels, without_policy, stopped, refused, slots, gossip_age), has_standby) =
             (money.ok().and_then(Result::ok).unwrap_or_default(), has_standby.ok().flatten());
         Some(leader::Facts {
