@@ -162,7 +162,10 @@ impl<'a> World<'a> {
     pub async fn is_hurt(&self, aimed: &Aimed) -> Result<bool> {
         match aimed.fault {
             Fault::Part(Group::Database, _, Harm::FillDisk) => {
-                Ok(self.clusters[0].machines[aimed.victims[0]].log()?.contains("No space left on device"))
+                // The disk watch's first complaint comes before anything has happened to Postgres.
+                let log = self.clusters[0].machines[aimed.victims[0]].log()?;
+                let mut lines = log.lines().filter(|line| !line.contains("cannot write to /"));
+                Ok(lines.any(|line| line.contains("No space left on device") || line.contains("gave up the primary")))
             }
             Fault::Part(Group::Guard, Victim::All, _) => {
                 let asked =
