@@ -25,6 +25,9 @@ const FITTER_ROUNDS: u32 = 8;
 /// Fewer rounds suffice if a standby has reached a signer ever since the leader lost them, because then no common outage is
 /// ending. The leader needs up to five seconds to notice the loss, and P10 must leave time for the takeover.
 const CUT_OFF_ROUNDS: u32 = 5;
+/// Fronts that return call all replicas at once, so the leader only needs to outlast a standby that still shows dead ones.
+/// That takes up to three rounds.
+const FRONT_ROUNDS: u32 = 6;
 /// One chain is ahead of another if it is this much higher. One block may just be on its way.
 const AHEAD: u32 = 2;
 /// A standby passes the lock on at most once in this time, because a frozen one still shows what it has reached.
@@ -158,6 +161,7 @@ impl Rounds {
         self.fitter = if lack.is_some() { self.fitter + 1 } else { 0 };
         let needed = match lack {
             Some(Lack::Signer(_)) if self.fitter == self.without_signer => CUT_OFF_ROUNDS,
+            Some(Lack::Front) => FRONT_ROUNDS,
             _ => FITTER_ROUNDS,
         };
         if self.fitter >= needed { lack } else { None }
@@ -214,6 +218,20 @@ mod tests {
         assert_eq!(steps_down_after(&[None]), Some(8), "Postgres was unavailable too");
     }
 
+    #[test]
+    fn p7_p10_a_leader_without_fronts_steps_down_in_six_rounds_unless_the_standby_loses_them_too() {
+        let steps_down_after = |standby_shows_fronts_for: u32| {
+            let mut rounds = Rounds::default();
+            (1..100).find(|round| {
+                let own = Own { height: Ok(100), signer_trouble: None, has_front: false };
+                let and_front = (*round <= standby_shows_fronts_for).then_some(100);
+                rounds.count(own, Some(Reach { chain: Some(100), and_signer: Some(100), and_front })).is_some()
+            })
+        };
+        assert_eq!(steps_down_after(100), Some(6));
+        assert_eq!(steps_down_after(5), None);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn p10_a_leader_that_loses_its_signers_during_a_handover_still_gives_up() {
         let healthy = Reach { chain: Some(100), and_signer: Some(100), and_front: Some(100) };
@@ -222,7 +240,7 @@ mod tests {
             let signer_trouble = (!lacks.is_empty()).then(String::new);
             std::future::ready((Own { height: Ok(100), signer_trouble, has_front: false }, Some(healthy)))
         };
-        let ended = timeout(Duration::from_secs(8 + 6), until_cut_off(compare, report)).await;
+        let ended = timeout(Duration::from_secs(6 + 6), until_cut_off(compare, report)).await;
         assert_eq!(ended, Ok(Lack::Signer(String::new())));
         assert_eq!(lacks.try_recv(), Ok(Lack::Front));
     }
