@@ -5,8 +5,8 @@ cd "$(dirname "$0")/../../.."
 tools=$(deploy/local/scripts/python.sh linters)/bin
 mapfile -t folders < <(find deploy -name '*.py' -printf '%h\n' | sort --unique)
 
-"$tools/ruff" check --no-cache "${folders[@]}"
-"$tools/ruff" format --no-cache --check --line-length 120 "${folders[@]}"
+"$tools/ruff" check --no-cache "${folders[@]}" softhsm-tests/tests
+"$tools/ruff" format --no-cache --check --line-length 120 "${folders[@]}" softhsm-tests/tests
 # Each folder is a program of its own, and their modules share names.
 for folder in "${folders[@]}"; do
   "$tools/mypy" --strict --cache-dir "${CARGO_TARGET_DIR:-target}/mypy/$folder" "$folder"
