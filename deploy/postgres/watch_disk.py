@@ -16,6 +16,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -49,20 +50,25 @@ POSITION_IF_WELL = f"""
 def main() -> None:
     machine = Machine(sys.argv[1])
     disk = Disk(machine.data.parent, machine.sockets / MARK)
-    threading.Thread(target=disk.keep_probing, daemon=True).start()
+    prober = threading.Thread(target=disk.keep_probing, daemon=True)
+    prober.start()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     try:
-        watch(machine, disk)
+        watch(machine, disk, prober)
     finally:
         # If this service stays stopped, nobody else would resume Patroni.
         machine.signal_patroni(signal.SIGCONT)
 
 
-def watch(machine: "Machine", disk: "Disk") -> None:
+def watch(machine: "Machine", disk: "Disk", prober: threading.Thread) -> None:
     # An earlier run may have left Patroni suspended.
     may_be_suspended = True
     while True:
+        feed_watchdog()
         time.sleep(INTERVAL_SECONDS)
+        # Without probes, a good disk would look stalled.
+        if not prober.is_alive():
+            sys.exit("the disk probe has crashed: exiting, so that systemd restarts this service")
         if disk.works():
             if may_be_suspended:
                 machine.signal_patroni(signal.SIGCONT)
@@ -87,6 +93,7 @@ def lease_to_give_up(machine: "Machine", disk: "Disk") -> str | None:
     if first is None:
         return None
     for _ in range(ROUNDS):
+        feed_watchdog()
         time.sleep(INTERVAL_SECONDS)
         positions = machine.standby_positions()
         if positions is None or disk.worked_at != worked_at:
@@ -219,6 +226,15 @@ class Machine:
                 if process.name() == "postgres" and process.cwd() == str(self.data):
                     found.append(process)
         return found
+
+
+def feed_watchdog() -> None:
+    """Tells systemd that the main thread runs. The probe may hang meanwhile, because a restart repairs no disk."""
+    if address := os.environ.get("NOTIFY_SOCKET"):
+        if address.startswith("@"):
+            address = "\0" + address[1:]
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+            systemd.sendto(b"WATCHDOG=1", socket.MSG_DONTWAIT, address)
 
 
 def log(message: str) -> None:

@@ -3,12 +3,14 @@
 import errno
 import json
 import signal
+import socket
 import tempfile
 import time
 import unittest
 from base64 import b64encode
 from itertools import chain, count, repeat
 from pathlib import Path
+from subprocess import TimeoutExpired
 from unittest.mock import Mock, patch
 
 import watch_disk
@@ -47,6 +49,8 @@ class StalledPrimary(unittest.TestCase):
             "members/db-2": json.dumps({"role": "replica"}),
             "members/db-3": json.dumps({"role": "replica"}),
         }
+        self.notify_socket = str(folder / "notify")
+        self.enterContext(patch.dict("os.environ", NOTIFY_SOCKET=self.notify_socket))
         self.sleep = self.enterContext(patch("time.sleep"))
         self.enterContext(patch("subprocess.run", self.psql))
 
@@ -110,6 +114,23 @@ class StalledPrimary(unittest.TestCase):
     def test_it_leaves_the_lease_of_another_machine(self):
         self.keys["leader"] = "db-2"
         self.assertIsNone(self.decide())
+
+    def test_it_stays_if_a_loaded_standby_answers_late(self) -> None:
+        answers = [Mock(stdout=b"1")] * 2 * watch_disk.ROUNDS
+        with patch("subprocess.run", side_effect=[*answers, TimeoutExpired("psql", 2)]):
+            self.assertIsNone(self.decide())
+
+    def test_it_exits_without_resigning_if_the_probe_has_crashed(self) -> None:
+        self.machine.signal_patroni = Mock(side_effect=AssertionError("resigned"))
+        self.assertRaises(SystemExit, watch_disk.watch, self.machine, self.disk, Mock(is_alive=lambda: False))
+
+    def test_it_feeds_the_watchdog_before_each_wait(self) -> None:
+        systemd = self.enterContext(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        systemd.bind(self.notify_socket)
+        self.sleep.side_effect = lambda _: self.assertEqual(systemd.recv(64, socket.MSG_DONTWAIT), b"WATCHDOG=1")
+        self.machine.signal_patroni = Mock(side_effect=SystemExit)
+        self.assertRaises(SystemExit, watch_disk.watch, self.machine, self.disk, Mock())
+        self.assertEqual(self.sleep.call_count, 1 + watch_disk.ROUNDS)
 
     def test_stopping_the_service_resumes_patroni(self):
         def stop_after_the_decision(_):
