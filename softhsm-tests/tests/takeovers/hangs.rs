@@ -58,15 +58,6 @@ async fn p10_a_signer_that_hangs_tells_systemd_and_livez() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("notify");
     let systemd = UnixDatagram::bind(&socket).unwrap();
-    let hears = async |message: &str| {
-        let mut buffer = [0; 256];
-        loop {
-            let length = systemd.recv(&mut buffer).await.unwrap();
-            if buffer[..length].trim_ascii() == message.as_bytes() {
-                return;
-            }
-        }
-    };
     let livez = async |status| {
         let look = async || {
             let answer = web::get(&scene.signer().health(), "/livez").await?;
@@ -79,14 +70,51 @@ async fn p10_a_signer_that_hangs_tells_systemd_and_livez() {
     let launch = launch.env("NOTIFY_SOCKET", socket.display().to_string()).env("WATCHDOG_USEC", "30000000");
     let signer = Process::new("signer", launch, folder.path());
     signer.start().unwrap();
-    timeout(PROMPT, hears("WATCHDOG=1")).await.unwrap();
+    timeout(PROMPT, hears(&systemd, "WATCHDOG=1")).await.unwrap();
 
     let stall = Stall::thread(&signer, "guard-writer").await.unwrap();
-    timeout(NOTICED, hears("WATCHDOG=trigger")).await.unwrap();
+    timeout(NOTICED, hears(&systemd, "WATCHDOG=trigger")).await.unwrap();
     assert_eq!(livez(503).await, "a hang in the guard's writer\n");
     drop(stall);
     livez(200).await;
-    timeout(PROMPT, hears("WATCHDOG=1")).await.unwrap();
+    timeout(PROMPT, hears(&systemd, "WATCHDOG=1")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p10_a_gateway_that_hangs_tells_systemd_and_fails_livez() {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).durable(false)).await.unwrap();
+    let gateway = scene.start_gateway("gateway", "").await.unwrap();
+    gateway.stop().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let socket = folder.path().join("notify");
+    let systemd = UnixDatagram::bind(&socket).unwrap();
+    let launch = gateway.process().launch().clone();
+    let launch = launch.env("NOTIFY_SOCKET", socket.display().to_string()).env("WATCHDOG_USEC", "30000000");
+    let process = Process::new("gateway", launch, folder.path());
+    process.start().unwrap();
+    let health = gateway.health();
+    timeout(PROMPT, hears(&systemd, "WATCHDOG=1")).await.unwrap();
+    assert_eq!(web::get(&health, "/livez").await.unwrap().status, 200);
+
+    let stall = Stall::workers(&process).await.unwrap();
+    timeout(NOTICED, hears(&systemd, "WATCHDOG=trigger")).await.unwrap();
+    // The workers also answer the health checks, so a probe fails by its deadline.
+    let probe = web::check(&health, "/livez").await;
+    assert_ne!(probe.ok().map(|answer| answer.status), Some(200));
+    drop(stall);
+    timeout(PROMPT, hears(&systemd, "WATCHDOG=1")).await.unwrap();
+    assert_eq!(web::get(&health, "/livez").await.unwrap().status, 200);
+}
+
+/// Reads a program's notifications until `message` comes.
+async fn hears(systemd: &UnixDatagram, message: &str) {
+    let mut buffer = [0; 256];
+    loop {
+        let length = systemd.recv(&mut buffer).await.unwrap();
+        if buffer[..length].trim_ascii() == message.as_bytes() {
+            return;
+        }
+    }
 }
 
 /// Stops a thread of the leader, waits for the takeover, and starts the old leader again.
