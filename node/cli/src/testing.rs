@@ -100,7 +100,7 @@ impl Asked {
         self.0.lock().unwrap().len()
     }
 
-    /// Removes all calls. Only the gateway's tests need that.
+    /// Removes all calls.
     #[allow(dead_code)]
     pub fn take_all(&self) -> Vec<Call> {
         std::mem::take(&mut self.0.lock().unwrap())

@@ -2,6 +2,7 @@
 
 mod answers;
 mod doctor;
+mod drill;
 mod events;
 mod fundings;
 mod input;

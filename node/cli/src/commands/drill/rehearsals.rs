@@ -11,7 +11,7 @@ use holdfast_proto::{
 
 use super::{Report, until};
 use crate::{
-    cluster::{Client, Cluster},
+    cluster::{Call, Client, Cluster},
     failure::Failure,
 };
 
@@ -71,22 +71,25 @@ pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<Vec<S
     let mut unreached = Vec::new();
     let mut answers = Vec::<DiagnoseResponse>::new();
     let mut outages = std::collections::BTreeSet::new();
+    let mut judge = |answer: &DiagnoseResponse, began: Instant, report: &mut Report| {
+        let subject = format!("replica {}", answer.replica);
+        let own = answer.rehearsals.iter().find(|it| it.subject == subject);
+        let result = own.ok_or_else(|| "it needs version 0.5".to_owned());
+        let result = result.and_then(|own| verdict(&own.name, &own.problem));
+        report.add(own.map_or("replica", |own| &own.name), &subject, began, result);
+        for outage in answer.findings.iter().filter(|it| is_broken(it)) {
+            if outages.insert((outage.check.clone(), outage.subject.clone())) {
+                report.add("doctor", &outage.subject, began, Err(outage.finding.clone()));
+            }
+        }
+    };
     for replica in cluster.look(false).await? {
         let began = Instant::now();
         match diagnose(cluster, &replica.endpoint).await {
             // Two addresses may lead to one replica.
             Ok(answer) if answers.iter().any(|seen| seen.replica == answer.replica) => {}
             Ok(answer) => {
-                let subject = format!("replica {}", answer.replica);
-                let own = answer.rehearsals.iter().find(|it| it.subject == subject);
-                let result = own.ok_or_else(|| "it needs version 0.5".to_owned());
-                let result = result.and_then(|own| verdict(&own.name, &own.problem));
-                report.add(own.map_or("replica", |own| &own.name), &subject, began, result);
-                for outage in answer.findings.iter().filter(|it| is_broken(it)) {
-                    if outages.insert((outage.check.clone(), outage.subject.clone())) {
-                        report.add("doctor", &outage.subject, began, Err(outage.finding.clone()));
-                    }
-                }
+                judge(&answer, began, report);
                 if lacks_fronts(&answer) {
                     unreached.push(answer.replica.clone());
                 }
@@ -95,18 +98,26 @@ pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<Vec<S
             Err(why) => report.add("replica", &format!("replica {}", replica.endpoint), began, Err(why)),
         }
     }
-    check_leader(&answers, report);
+    // Standbys pass their rehearsals even if none of them can get the lock.
+    if !answers.iter().any(|answer| answer.leading) {
+        let began = Instant::now();
+        match wait_for_leader(cluster).await {
+            Some(answer) => judge(&answer, began, report),
+            None => {
+                report.add("doctor", "replicas", began, Err("none that answers leads: run `holdfast doctor`".into()))
+            }
+        }
+    }
     if report.steps.iter().all(|step| step.name != "standby") {
         report.skip("standby", "there is none among the endpoints");
     }
     Ok(unreached)
 }
 
-/// Standbys pass their rehearsals even if none of them can get the lock.
-fn check_leader(answers: &[DiagnoseResponse], report: &mut Report) {
-    if !answers.iter().any(|answer| answer.leading) {
-        report.add("doctor", "replicas", Instant::now(), Err("none that answers leads: run `holdfast doctor`".into()));
-    }
+/// One round can miss the leader, during a takeover or behind a load balancer. This looks for it until `--timeout`.
+async fn wait_for_leader(cluster: &Cluster) -> Option<DiagnoseResponse> {
+    let ask = cluster.on_leader(Call::Quick(None), async |mut c: Client| c.diagnose(DiagnoseRequest {}).await);
+    ask.await.ok().filter(|answer| answer.leading)
 }
 
 /// Whether a handover to this standby might leave the node without peers. That fails no step, because a load balancer sends
@@ -161,7 +172,7 @@ fn verdict(name: &str, problem: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Outcome, *};
+    use super::*;
 
     #[test]
     fn a_watchtower_passes_only_if_it_sees_the_chain_and_knows_that_it_can_pay() {
@@ -178,12 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn p10_a_drill_fails_without_a_leader_or_with_a_stuck_lock() {
-        for (roles, failed) in [([false, false], 1), ([false, true], 0)] {
-            let mut report = Report { steps: Vec::new(), prints: false };
-            check_leader(&roles.map(|leading| DiagnoseResponse { leading, ..Default::default() }), &mut report);
-            assert_eq!(report.count(Outcome::Failed), failed);
-        }
+    fn p10_a_drill_fails_with_a_stuck_lock() {
         let severity = FindingSeverity::Risk.into();
         assert!(is_broken(&Finding { check: "postgres-lock".into(), severity, ..Default::default() }));
     }
