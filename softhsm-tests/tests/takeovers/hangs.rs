@@ -106,6 +106,19 @@ async fn p10_a_gateway_that_hangs_tells_systemd_and_fails_livez() {
     assert_eq!(web::get(&health, "/livez").await.unwrap().status, 200);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn p10_a_front_that_hangs_ends_itself() {
+    let builder = Deployment::builder().replicas(1).fronts(1).counterparties(&[]);
+    let scene = Scene::start(builder.durable(false)).await.unwrap();
+    let front = &scene.fronts()[0];
+    let stall = Stall::workers(front.process()).await.unwrap();
+    block_in_place(|| front.process().wait_exit(NOTICED)).unwrap();
+    drop(stall);
+    let log = front.process().log_tail(20);
+    assert!(log.contains("a hang in "), "{log}");
+    front.start().await.unwrap();
+}
+
 /// Reads a program's notifications until `message` comes.
 async fn hears(systemd: &UnixDatagram, message: &str) {
     let mut buffer = [0; 256];
