@@ -110,7 +110,12 @@ impl Access {
 
     /// Whether the node has answered within the time that calls wait for it.
     pub fn has_node(&self) -> bool {
-        self.listed.borrow().is_some_and(|at| at.elapsed() < self.patience.max(FRESH))
+        self.silence().is_some_and(|silence| silence < self.patience.max(FRESH))
+    }
+
+    /// How long ago the node last answered, if it ever has.
+    pub fn silence(&self) -> Option<Duration> {
+        self.listed.borrow().map(|at| at.elapsed())
     }
 
     pub fn revoke(&self, ids: impl IntoIterator<Item = String>) {

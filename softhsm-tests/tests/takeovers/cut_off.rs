@@ -1,8 +1,8 @@
-//! The leader still reaches Postgres, so it keeps its lock, but it is cut off from another part.
+//! A leader or a gateway keeps running, but it is cut off from another part.
 
 use std::time::Instant;
 
-use holdfast_local::{Deployment, Probe};
+use holdfast_local::{Deployment, Probe, web};
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,4 +25,29 @@ async fn p7_a_leader_without_signers_or_fronts_leaves_the_lead_to_a_standby_that
     }
     stream.settles_after(&scene, Instant::now()).await.unwrap();
     stream.finish(&scene).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p7_p10_a_gateway_leaves_its_load_balancer_early_only_if_it_reaches_no_replica() {
+    let scene = Scene::start(Deployment::builder().replicas(2).counterparties(&[]).durable(false)).await.unwrap();
+    let gateway = scene.start_gateway("gateway", "").await.unwrap();
+    let answers = async |status, body: &str| {
+        let look = async || {
+            let answer = web::get(&gateway.health(), "/readyz").await?;
+            Ok(Probe::when(answer.status == status && answer.body == body, (), || answer.body.clone()))
+        };
+        scene.wait_for("/readyz to change", 2 * PROMPT, look).await.unwrap();
+    };
+    let (leader, standby) = (scene.leader().await.unwrap().0, scene.standby().await.unwrap());
+
+    // Without a signer, the standby cannot take over.
+    scene.signer().kill().unwrap();
+    leader.kill().unwrap();
+    answers(200, "ok, but no leader answers\n").await;
+    standby.kill().unwrap();
+    answers(503, "no replica answers\n").await;
+
+    scene.signer().start().await.unwrap();
+    leader.start().await.unwrap();
+    answers(200, "ok\n").await;
 }

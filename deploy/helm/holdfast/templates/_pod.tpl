@@ -63,12 +63,7 @@ readinessProbe:
   httpGet: {path: /readyz, port: health}
   periodSeconds: 3
   timeoutSeconds: 3
-  {{- if eq (last .) "gateway" }}
-  # Without a leader, all gateways fail this probe. They stay in the Service for the minute that a call waits for one.
-  failureThreshold: 20
-  {{- else }}
   failureThreshold: 2
-  {{- end }}
 {{- end }}
 
 {{/* No subPath: with it, a pod would never see a renewed certificate. */}}
