@@ -17,7 +17,11 @@ type Plant = fn(&mut History);
 pub fn all_are_found(history: &History) {
     let plants: [(&str, &str, Plant); 22] = [
         ("run", "no fault", |history| history.strikes.clear()),
-        ("run", "no payment", |history| records(history).books.payments.clear()),
+        ("run", "no payment", |history| {
+            // In any other mode, a history without faults fails for that reason first.
+            history.mode = Mode::Calm;
+            records(history).books.payments.clear();
+        }),
         ("progress", "alice did not pay bob", |history| {
             history.ended += RESUMES * 2;
             history.lanes.retain(|(from, to)| from == "alice" && to == "bob");
