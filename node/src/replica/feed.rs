@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use holdfast_api::{EventPage, EventSource, LOOK};
 use holdfast_lightning::calls::waiting::Withdrawal;
-use holdfast_model::{Batch, CommitError, Effect, PaymentStatus, Snapshot, Store};
+use holdfast_model::{Batch, CommitError, Direction, Effect, PaymentChange, PaymentStatus, Snapshot, Store};
 use holdfast_proto::{
     error::Error,
     node::{
@@ -25,6 +25,7 @@ pub struct Feed {
     pruner: PgReader,
     newest: Mutex<Option<(Instant, u64)>>,
     urgent: watch::Sender<()>,
+    deposits: watch::Sender<()>,
 }
 
 impl Feed {
@@ -35,11 +36,17 @@ impl Feed {
             pruner,
             newest: Mutex::default(),
             urgent: watch::Sender::default(),
+            deposits: watch::Sender::default(),
         }
     }
 
     pub fn woken_by<S: Store>(&self, store: S) -> impl Store + use<S> {
-        Waking { store, urgent: self.urgent.clone() }
+        Waking { store, urgent: self.urgent.clone(), deposits: self.deposits.clone() }
+    }
+
+    /// The result changes whenever this replica has committed the success of a Lightning payment to us.
+    pub fn deposits(&self) -> watch::Receiver<()> {
+        self.deposits.subscribe()
     }
 
     /// Removes events older than `keep`, until it is dropped. Only the leader of `term` runs this.
@@ -94,15 +101,21 @@ impl EventSource for Feed {
 struct Waking<S> {
     store: S,
     urgent: watch::Sender<()>,
+    deposits: watch::Sender<()>,
 }
 
 #[async_trait]
 impl<S: Store> Store for Waking<S> {
     async fn commit(&self, batch: &Batch) -> Result<(), CommitError> {
         self.store.commit(batch).await?;
-        let is_outcome = |effect: &Effect| matches!(effect, Effect::Payment(it) if it.status != PaymentStatus::Pending);
-        if batch.effects.iter().any(is_outcome) {
+        let has = |fits: fn(&PaymentChange) -> bool| {
+            batch.effects.iter().any(|effect| matches!(effect, Effect::Payment(change) if fits(change)))
+        };
+        if has(|change| change.status != PaymentStatus::Pending) {
             self.urgent.send_replace(());
+        }
+        if has(|change| change.direction == Direction::Inbound && change.status == PaymentStatus::Succeeded) {
+            self.deposits.send_replace(());
         }
         Ok(())
     }

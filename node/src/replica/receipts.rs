@@ -25,6 +25,14 @@ pub(super) struct Receipts {
     demanded_at: watch::Sender<Option<Instant>>,
 }
 
+struct Fetched {
+    rows: Vec<ReceiptRow>,
+    /// These payments may still get a receipt.
+    awaited: BTreeSet<Vec<u8>>,
+    /// These payments have just been announced, in the statement that stored their receipt.
+    announced: BTreeSet<[u8; 32]>,
+}
+
 impl Receipts {
     pub fn new(replica: &Replica, term: u64) -> Self {
         let demanded_at = replica.receipts_demanded_at.clone();
@@ -47,7 +55,7 @@ impl Receipts {
         }
         let hashes = request.payment_hashes.iter().map(|hash| parse::hash("payment_hashes", hash));
         let hashes = Vec::from_iter(hashes.collect::<Result<BTreeSet<_>, _>>()?);
-        let (rows, awaited) = self.fetch(node, hashes).await?;
+        let Fetched { rows, awaited, .. } = self.fetch(node, hashes).await?;
         let awaited_hashes = awaited.iter().map(hex::encode).collect();
         let receipts = rows.into_iter().map(|row| v1::Receipt {
             payment_hash: hex::encode(row.payment_hash),
@@ -57,14 +65,11 @@ impl Receipts {
         Ok(v1::GetReceiptsResponse { receipts: receipts.collect(), awaited_hashes })
     }
 
-    /// Returns the receipts of these payments, and the hashes of those that may still get one.
-    async fn fetch(
-        &self,
-        node: &LightningNode,
-        mut hashes: Vec<[u8; 32]>,
-    ) -> Result<(Vec<ReceiptRow>, BTreeSet<Vec<u8>>), Error> {
+    /// Reads the receipts of these payments, and asks the signers for those that are missing.
+    async fn fetch(&self, node: &LightningNode, mut hashes: Vec<[u8; 32]>) -> Result<Fetched, Error> {
         let mut rows = self.store.receipts(&hashes).await?;
         let mut awaited = BTreeSet::new();
+        let mut announced = BTreeSet::new();
         let stored: BTreeSet<_> = rows.iter().map(|row| row.payment_hash.clone()).collect();
         hashes.retain(|hash| !stored.contains(&hash[..]));
         node.payments.receiving.receipts_are_due(&hashes).await;
@@ -89,12 +94,14 @@ impl Receipts {
             if !new.is_empty() {
                 // The caller shows these payments as paid now, so they need their settle sequence.
                 let paid: Vec<[u8; 32]> = new.iter().filter_map(|row| row.payment_hash[..].try_into().ok()).collect();
-                self.keep(&new, if node.restore().admit().is_ok() { &paid } else { &[] }).await?;
+                let paid = if node.restore().admit().is_ok() { &paid[..] } else { &[] };
+                self.keep(&new, paid).await?;
+                announced.extend(paid.iter().copied());
             }
             rows.extend(new);
             awaited.extend(answer.awaited_hashes);
         }
-        Ok((rows, awaited))
+        Ok(Fetched { rows, awaited, announced })
     }
 
     async fn keep(&self, receipts: &[ReceiptRow], announced: &[[u8; 32]]) -> Result<(), Error> {

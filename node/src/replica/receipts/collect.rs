@@ -6,12 +6,11 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use holdfast_api::EventSource;
 use holdfast_lightning::LightningNode;
 use holdfast_proto::{error::Error, receipts::SIGNED_AT_ONCE};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{super::RETRY, Receipts};
+use super::{super::RETRY, Fetched, Receipts};
 
 /// The node stops waiting for receipts when no gateway has demanded them for this long.
 const DEMAND_LASTS: Duration = Duration::from_secs(24 * 3600);
@@ -36,7 +35,7 @@ impl Receipts {
         }
         let has_lapsed = |at: &Instant| at.elapsed() > DEMAND_LASTS;
         let mut demanded_at = self.demanded_at.subscribe();
-        let mut outcomes = self.feed.urgent().subscribe();
+        let mut deposits = self.feed.deposits();
         let mut schedule = Schedule::default();
         while demanded_at.wait_for(Option::is_some).await.is_ok() {
             // An old copy of the database would repeat numbers that clients have seen.
@@ -47,22 +46,25 @@ impl Receipts {
             }
             let due = schedule.take_due(self.store.awaited_receipts().await?, Instant::now());
             if !due.is_empty() {
-                self.announce_decided(node, due).await?;
+                schedule.forget(&self.announce_decided(node, due).await?);
             }
             *has_warned = false;
-            let _ = timeout_at(schedule.next_due(), outcomes.changed()).await;
+            let _ = timeout_at(schedule.next_due(), deposits.changed()).await;
         }
         Ok(())
     }
 
+    /// Returns the payments that are announced now.
+    ///
     /// A payment that will get no receipt is announced too. The gateways then raise an alarm, and other clients see it.
-    async fn announce_decided(&self, node: &LightningNode, mut hashes: Vec<[u8; 32]>) -> Result<(), Error> {
-        let (_, awaited) = self.fetch(node, hashes.clone()).await?;
+    async fn announce_decided(&self, node: &LightningNode, mut hashes: Vec<[u8; 32]>) -> Result<Vec<[u8; 32]>, Error> {
+        let Fetched { awaited, announced, .. } = self.fetch(node, hashes.clone()).await?;
         hashes.retain(|hash| !awaited.contains(&hash[..]));
-        if !hashes.is_empty() {
-            self.keep(&[], &hashes).await?;
+        let others: Vec<_> = hashes.iter().copied().filter(|hash| !announced.contains(hash)).collect();
+        if !others.is_empty() {
+            self.keep(&[], &others).await?;
         }
-        Ok(())
+        Ok(hashes)
     }
 }
 
@@ -88,6 +90,12 @@ impl Schedule {
             asked.next = now + ((now - asked.first) / 2).clamp(FIRST_RETRY, LONGEST_RETRY);
         }
         due
+    }
+
+    fn forget(&mut self, announced: &[[u8; 32]]) {
+        for hash in announced {
+            self.0.remove(hash);
+        }
     }
 
     fn next_due(&self) -> Instant {
