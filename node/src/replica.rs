@@ -278,7 +278,7 @@ impl Replica {
 
         let (stop, stopped) = oneshot::channel();
         let store = self.feed.woken_by(Measured::new(prepared.store, prepared.times.clone()));
-        commit_on_a_thread(committer, store, stopped, self.crash_reporter(term));
+        commit_on_a_thread(committer, store, self.config.commits.interval, stopped, self.crash_reporter(term));
         let mut tasks = tokio::select! {
             lost = leadership.lost() => end(&lost),
             Some(why) = lacks.recv() => end(&why),
@@ -358,6 +358,7 @@ const DRAIN: Duration = Duration::from_secs(3);
 fn commit_on_a_thread(
     committer: Arc<NodeCommitter>,
     store: impl Store + 'static,
+    interval: Duration,
     stopped: oneshot::Receiver<()>,
     reporter: CrashReporter,
 ) {
@@ -369,7 +370,7 @@ fn commit_on_a_thread(
         };
         runtime.block_on(async {
             tokio::select! {
-                error = progress::watched("the commit loop", committer.run(&store, on_fatal)) => end(&error),
+                error = progress::watched("the commit loop", committer.run(&store, interval, on_fatal)) => end(&error),
                 // Ends as well when the sender is dropped, which happens only with the process.
                 _ = stopped => {}
             }

@@ -46,6 +46,8 @@ pub struct NodeConfig {
     pub instance: Option<Instance>,
     pub tls: TlsConfig,
     pub postgres: PgConfig,
+    #[serde(default)]
+    pub commits: CommitsConfig,
     pub signer: SignerConfig,
     #[serde(deserialize_with = "bitcoind::endpoints")]
     pub bitcoind: Vec<Endpoint>,
@@ -106,6 +108,15 @@ impl Config for NodeConfig {
         paths.extend(self.gossip.rapid_sync.iter_mut().flat_map(|source| &mut source.ca_file));
         paths
     }
+}
+
+/// The leader's commits of the channels' state.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct CommitsConfig {
+    /// How long the channels of a busy node wait after a commit, so that more payments share the next one.
+    #[serde(rename = "interval_ms", deserialize_with = "commit_interval")]
+    pub interval: Duration,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -272,6 +283,14 @@ fn days<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error
     match u32::deserialize(deserializer)? {
         days @ 1..=36_500 => Ok(Duration::from_secs(u64::from(days) * 86_400)),
         days => Err(D::Error::custom(format!("keep_days must be from 1 to 36500, is {days}"))),
+    }
+}
+
+/// The leader waits only a quarter of a second for some steps of a payment, such as the one before its receipt.
+fn commit_interval<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    match u32::deserialize(deserializer)? {
+        ms @ 0..=200 => Ok(Duration::from_millis(ms.into())),
+        ms => Err(D::Error::custom(format!("interval_ms must be from 0 to 200, is {ms}"))),
     }
 }
 

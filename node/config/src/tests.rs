@@ -82,6 +82,7 @@ fn unknown_keys_are_errors_in_every_table() {
     for table in [
         "[tls]",
         "[postgres]",
+        "[commits]",
         "[signer]",
         "[bitcoind]",
         "[channels]",
@@ -120,6 +121,7 @@ fn an_error_says_what_is_wrong() {
         ("# instance = \"%H", "instance = \"a/b", "%H for the host name"),
         ("#deadline_seconds = 300", "deadline_seconds = 0", "0 seconds"),
         ("#deposit_confirmations = 6", "deposit_confirmations = 0", "from 1 to 144"),
+        ("#interval_ms = 0", "interval_ms = 201", "from 0 to 200, is 201"),
         ("#keep_days = 30", "keep_days = 0", "from 1 to 36500"),
         ("unlisted = \"admin\"", "unlisted = \"none\"", "lets nobody in"),
         ("unlisted = \"admin\"", "unlisted = \"root\"", "root"),

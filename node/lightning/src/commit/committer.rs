@@ -49,7 +49,7 @@ use lightning::{
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use tracing::{Instrument, Span};
 
-use super::{encode::encode, queue::CommitQueue, trace, upcoming::tell_outcomes};
+use super::{encode::encode, interval::Interval, queue::CommitQueue, trace, upcoming::tell_outcomes};
 
 #[cfg(doc)]
 use holdfast_signer_client::RemoteKeys;
@@ -247,29 +247,38 @@ impl<M: Machine> Committer<M> {
 
 impl<M: Machine + 'static> Committer<M> {
     /// Runs until the store rejects a batch for good. One commit carries everything that was pushed during the last
-    /// one.
+    /// one. On a busy node, the channels wait for `interval` between commits.
     ///
     /// `on_fatal` runs before anything else happens, so that it can end the process: a replica that has lost its term must
     /// not write, sign or send again.
-    pub async fn run(self: &Arc<Self>, store: &dyn Store, on_fatal: impl FnOnce(&CommitError)) -> CommitError {
+    pub async fn run(
+        self: &Arc<Self>,
+        store: &dyn Store,
+        interval: Duration,
+        on_fatal: impl FnOnce(&CommitError),
+    ) -> CommitError {
         let (durable, released) = mpsc::channel();
         let this = self.clone();
         thread::spawn(move || progress::watched_blocking("the commit loop", || this.acknowledge_all(&released)));
         let mut began = Instant::now();
+        let mut interval = Interval::new(interval, began);
+        let mut channels_wait_until = began;
         loop {
             let _ = progress::patiently(tokio::time::timeout(MAX_PAUSE, self.queue.woken())).await;
             self.queue.linger(began.into()).await;
+            self.queue.until_awaited(channels_wait_until.into()).await;
             began = Instant::now();
             progress::beat();
             let mut taken = self.take_and_encode();
             let snapshots = std::mem::take(&mut taken.snapshots);
             let next = began + pace(taken.changes, began.elapsed());
-            if !taken.batch.is_empty()
-                && let Err(error) =
-                    progress::patiently(store.commit(&taken.batch)).instrument(trace::write(&taken.updates.span)).await
-            {
-                on_fatal(&error);
-                return error;
+            if !taken.batch.is_empty() {
+                channels_wait_until = interval.after_commit(began);
+                let commit = progress::patiently(store.commit(&taken.batch));
+                if let Err(error) = commit.instrument(trace::write(&taken.updates.span)).await {
+                    on_fatal(&error);
+                    return error;
+                }
             }
             // Fails only after a panic, which ends the process.
             let _ = durable.send(self.release(taken));

@@ -13,6 +13,7 @@ pub(crate) mod encode;
 pub mod events;
 mod fold;
 pub mod held_messages;
+mod interval;
 pub mod kv;
 mod linger;
 mod messages;

@@ -89,6 +89,8 @@ pub(crate) struct Pending {
     pub updated_at: Option<Instant>,
     /// A commit is due as soon as LDK's events are handled.
     pub awaits_events: bool,
+    /// Whether a caller waits for the next commit.
+    is_awaited: bool,
     /// A commit is due at this time, unless one comes before.
     deadline: Option<time::Instant>,
     pub kv: Vec<KvWrite>,
@@ -242,6 +244,7 @@ impl CommitQueue {
     fn reached(&self, commits: &watch::Sender<u64>) -> impl Future<Output = bool> + Send + use<> {
         // Whatever earlier commits have not covered, the next one does.
         let ticket = self.next_commit();
+        self.pending().is_awaited = true;
         let mut commits = commits.subscribe();
         self.wake();
         async move { commits.wait_for(|done| *done >= ticket).await.is_ok() }
@@ -310,8 +313,16 @@ impl CommitQueue {
 
     /// Waits for more rows, unless something is urgent. The last commit began at `since`.
     pub(super) async fn linger(&self, since: time::Instant) {
-        let until = since + self.linger_time();
-        while time::Instant::now() < until && !self.pending().is_urgent() {
+        self.wait_until(since + self.linger_time(), Pending::is_urgent).await;
+    }
+
+    /// Waits until a caller waits for a commit, or until `latest`.
+    pub(super) async fn until_awaited(&self, latest: time::Instant) {
+        self.wait_until(latest, |pending| pending.is_awaited).await;
+    }
+
+    async fn wait_until(&self, until: time::Instant, is_due: fn(&Pending) -> bool) {
+        while time::Instant::now() < until && !is_due(&self.pending()) {
             let _ = time::timeout_at(until, self.wake.notified()).await;
         }
     }
@@ -405,6 +416,7 @@ impl Pending {
             acks: mem::take(&mut self.acks),
             asks: mem::take(&mut self.asks),
             awaits_events: mem::take(&mut self.awaits_events),
+            is_awaited: mem::take(&mut self.is_awaited),
             deadline: self.deadline.take(),
             // They wait for no commit.
             revocations: vec![],

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use futures::future::{join_all, try_join_all};
-use holdfast_local::{process::Process, used::Used};
+use holdfast_local::{Replica, process::Process, used::Used};
 use holdfast_softhsm_tests::rest::Rest;
 use tokio::time::sleep;
 
@@ -18,12 +18,20 @@ use super::{
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
+const PACED_MINUTES: u32 = 2;
 
-/// `HOLDFAST_RATE` is each node's payments a second. Every other one is sent.
+/// Reads how many batches the leader has committed, and how many statements Postgres has run for the node.
+const COUNTS: &str = "SELECT sequence::float8, xact_commit::float8 FROM holdfast.last_batch, pg_stat_database
+    WHERE datname = current_database()";
+
+/// `HOLDFAST_RATE` is each node's payments a second. Every other one is sent. At the end, the leader restarts with
+/// `HOLDFAST_INTERVAL` as its `commits.interval_ms`, and the payments go on.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: run `make bench ONLY=steady`"]
 async fn beside_lnd() -> Result<()> {
     let (minutes, rate) = (setting("HOLDFAST_MINUTES", 60)?, setting("HOLDFAST_RATE", 15)?);
+    let interval_ms = setting("HOLDFAST_INTERVAL", 100)?;
+    ensure!(interval_ms <= 200, "HOLDFAST_INTERVAL must be at most 200, is {interval_ms}");
     let (stage, gateway) = start().await?;
     let other = lnd(&stage, "lnd", "").await?;
     let (hub, nodes) = (rest(&*stage.peer)?, [Rest::with_role(&gateway, "spend", &[])?, rest(&*other)?]);
@@ -36,19 +44,32 @@ async fn beside_lnd() -> Result<()> {
         programs.into_iter().chain([postgres.process()]).map(Used::cpu_seconds_with_children).collect()
     };
     let client = postgres.client().await?;
+    let counts = async || -> Result<[f64; 2]> {
+        let row = client.query_one(COUNTS, &[]).await?;
+        Ok([row.get(0), row.get(1)])
+    };
     println!("minute | processor ms for a payment: ours [leader, signer, gateway], Postgres', LND's, ours / LND's");
+    println!("       | commits and SQL calls for a payment");
     println!("       | median and slowest ms: ours, LND's | memory MB: ours, LND's | stored MB: Postgres, guard, LND");
-    for minute in 1..=minutes {
+    for minute in 1..=minutes + PACED_MINUTES {
+        if minute == minutes + 1 {
+            println!("with an interval of {interval_ms} ms");
+            set_interval(leader, interval_ms).await?;
+            stage.until("a payment", async || pay(&nodes[0], &hub, AMOUNT_MSAT).await, |_| true).await?;
+        }
+        let counted = counts().await?;
         let before = seconds()?;
         let delays = try_join_all([0, 1].map(|at| one_minute(&hub, &nodes[at], rate, at as u32))).await?;
         let each = seconds()?.into_iter().zip(before).map(|(now, before)| (now - before) * 1e3 / f64::from(60 * rate));
         let each: Vec<_> = each.collect();
         let (ours, theirs) = (each[..3].iter().sum::<f64>(), each[3]);
+        let counts = counts().await?;
+        let counts = [0, 1].map(|at| (counts[at] - counted[at]) / f64::from(60 * rate));
         let memory = programs.map(megabytes).into_iter().collect::<Result<Vec<_>>>()?;
         let database: i64 = client.query_one("SELECT pg_database_size(current_database())", &[]).await?.get(0);
         let stored = [database.unsigned_abs(), size(stage.signer().data())?, size(&other.daemon().home.join("data"))?];
         println!(
-            "{minute:6} | {ours:.1} {:.1?}, {:.1}, {theirs:.1}, {:.2} | {delays:?} | {:?}, {} | {:?}",
+            "{minute:6} | {ours:.1} {:.1?}, {:.1}, {theirs:.1}, {:.2} | {counts:.1?} | {delays:?} | {:?}, {} | {:?}",
             &each[..3],
             each[4],
             ours / theirs,
@@ -58,6 +79,13 @@ async fn beside_lnd() -> Result<()> {
         );
     }
     Ok(())
+}
+
+async fn set_interval(leader: &Replica, interval_ms: u32) -> Result<()> {
+    leader.stop()?;
+    let settings = fs::read_to_string(leader.configuration())?;
+    fs::write(leader.configuration(), format!("{settings}\n[commits]\ninterval_ms = {interval_ms}\n"))?;
+    leader.start().await
 }
 
 /// Begins each payment at its time, however slow the others are. Returns the median and the longest, in milliseconds.

@@ -138,7 +138,7 @@ impl Change<'_> {
         match key {
             ["alias" | "color"] | ["signer", "deadline_seconds"] | ["events", "keep_days"] => true,
             ["api", "listen" | "advertise"] | ["fronts", "listen" | "timeout_ms"] => true,
-            ["routing", "probes_per_hour" | "max_probe_sat"] => true,
+            ["routing", "probes_per_hour" | "max_probe_sat"] | ["commits", "interval_ms"] => true,
             ["bitcoind", .., "cookie_file" | "user" | "password_file"] => true,
             // Each of several bitcoinds checks the others.
             ["bitcoind", _, "url"] => self.after.is_some() && self.keeps_https(),

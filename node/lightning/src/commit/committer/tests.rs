@@ -95,7 +95,7 @@ async fn run(accepts: u32, parts: Parts, changes: impl AsyncFnOnce(&CommitQueue)
     let committer = Arc::new(Committer::new(queue.clone(), parts));
     let store = Term { story: story.clone(), accepts: AtomicU32::new(accepts) };
     let fatal = story.clone();
-    let run = committer.run(&store, move |_| fatal.lock().unwrap().push("fatal"));
+    let run = committer.run(&store, Duration::ZERO, move |_| fatal.lock().unwrap().push("fatal"));
     let (error, ()) = tokio::join!(run, changes(&queue));
     assert_eq!((error, queue.released_messages()), (FENCED, accepts.into()));
     story.lock().unwrap().clone()
@@ -161,6 +161,32 @@ fn facts_are_stored_until_the_signer_knows_them() {
     assert!(store(&[]).is_empty());
     *committer.machine().facts.lock().unwrap() = value;
     assert!(committer.take_and_encode().is_empty(), "facts alone need no commit");
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_a_busy_node_a_channel_waits_for_the_interval_and_a_caller_does_not() {
+    const INTERVAL: Duration = Duration::from_secs(3600);
+    let queue = Arc::new(CommitQueue::default());
+    let committer = Arc::new(Committer::new(queue.clone(), Parts::default()));
+    let store = Term { story: Story::default(), accepts: AtomicU32::new(u32::MAX) };
+    let changes = async {
+        let began = tokio::time::Instant::now();
+        for _ in 0..100 {
+            change(&queue);
+            assert!(queue.committed().await);
+        }
+        assert!(began.elapsed() < INTERVAL / 2);
+        // The loop counts in real time, so it may let a few pass.
+        for _ in 0..10 {
+            change(&queue);
+            queue.durable(queue.next_commit()).await;
+        }
+        assert!(began.elapsed() > INTERVAL / 2);
+    };
+    tokio::select! {
+        error = committer.run(&store, INTERVAL, |_| ()) => panic!("{error}"),
+        () = changes => {}
+    }
 }
 
 #[test]
