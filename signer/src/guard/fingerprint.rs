@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bitcoin::hashes::{Hash, HashEngine, sha256};
-
-use super::{seal::Mac, store::Name};
+use super::{
+    seal::{Mac, sha256},
+    store::Name,
+};
 
 const BUCKETS: usize = 256;
 
@@ -32,25 +33,19 @@ impl Fingerprint {
     }
 
     fn set(&mut self, name: Name, mac: Option<Mac>) -> Option<Mac> {
-        let at = usize::from(sha256::Hash::hash(&name.key()).to_byte_array()[0]);
+        let at = usize::from(sha256(&name.key())[0]);
         let bucket = &mut self.buckets[at];
         let before = match mac {
             Some(mac) => bucket.insert(name, mac),
             None => bucket.remove(&name),
         };
-        let mut engine = sha256::Hash::engine();
-        bucket.values().for_each(|mac| engine.input(mac));
-        self.hashes[at] = match bucket.is_empty() {
-            true => [0; 32],
-            false => sha256::Hash::from_engine(engine).to_byte_array(),
-        };
+        let macs: Vec<Mac> = bucket.values().copied().collect();
+        self.hashes[at] = if macs.is_empty() { [0; 32] } else { sha256(macs.as_flattened()) };
         before
     }
 
     pub(super) fn hash(&self) -> [u8; 32] {
-        let mut engine = sha256::Hash::engine();
-        self.hashes.iter().for_each(|hash| engine.input(hash));
-        sha256::Hash::from_engine(engine).to_byte_array()
+        sha256(self.hashes.as_flattened())
     }
 }
 

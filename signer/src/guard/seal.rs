@@ -6,7 +6,7 @@
 //! The MAC's key derives from the seed. The MAC covers the format, the name and length-prefixed fields, so nobody can
 //! change a record, move it to another channel, or take it from another node.
 
-use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
+use aws_lc_rs::{digest, hmac};
 use serde::{Serialize, de::DeserializeOwned};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
@@ -92,10 +92,10 @@ impl Sealer {
     }
 
     fn mac(&self, format: u8, kind: Kind, number: u64, content: &[u8]) -> Mac {
-        let mut engine = HmacEngine::<sha256::Hash>::new(self.0.as_slice());
+        let mut engine = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, self.0.as_slice()));
         let mut add = |field: &[u8]| {
-            engine.input(&(field.len() as u64).to_be_bytes());
-            engine.input(field);
+            engine.update(&(field.len() as u64).to_be_bytes());
+            engine.update(field);
         };
         match kind {
             Kind::Record(name) => {
@@ -126,8 +126,15 @@ impl Sealer {
         }
         add(&number.to_be_bytes());
         add(content);
-        Hmac::from_engine(engine).to_byte_array()
+        let mac = engine.sign();
+        std::array::from_fn(|at| mac.as_ref()[at])
     }
+}
+
+/// Hashes with AWS-LC, because each commit hashes whole records, and the `bitcoin` crate is fast only on newer x86 processors.
+pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
+    let hash = digest::digest(&digest::SHA256, bytes);
+    std::array::from_fn(|at| hash.as_ref()[at])
 }
 
 /// The content of a record, without proof that it is authentic.

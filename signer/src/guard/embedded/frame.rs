@@ -7,9 +7,10 @@
 
 use std::iter;
 
-use bitcoin::hashes::{Hash, sha256};
-
-use crate::guard::store::{Commit, Name, StoreError};
+use crate::guard::{
+    seal::sha256,
+    store::{Commit, Name, StoreError},
+};
 
 const CHECKSUM: usize = 8;
 const HEADER: usize = 4 + CHECKSUM;
@@ -90,6 +91,6 @@ fn field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 fn checksum(content: &[u8]) -> [u8; CHECKSUM] {
-    let hash = sha256::Hash::hash(content).to_byte_array();
+    let hash = sha256(content);
     std::array::from_fn(|i| hash[i])
 }
