@@ -163,6 +163,23 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// Returns this decision's version of a record, which begins as `stored`. A move to the archive changes one record
+    /// hundreds of times, and only the first change has to copy it.
+    fn edit(&mut self, stored: Record) -> &mut Record {
+        let name = stored.name();
+        if let Some(replaced) = &mut self.replaced {
+            replaced.entry(name).or_insert_with(|| self.changed.get(&name).cloned());
+        }
+        self.changed.entry(name).or_insert(stored)
+    }
+
+    fn orders_mut(&mut self, bucket: u16) -> &mut Orders {
+        match self.edit(Record::Orders(bucket, self.records.orders.get(&bucket).cloned().unwrap_or_default())) {
+            Record::Orders(_, orders) => Arc::make_mut(orders),
+            _ => unreachable!("a record's name includes its kind"),
+        }
+    }
+
     /// Adds an entry to the journal.
     pub fn enter(&mut self, entry: Entry) {
         self.entries.push(entry);
@@ -257,16 +274,16 @@ impl Books for Draft<'_> {
     }
 
     fn set_order(&mut self, purpose: Purpose, order: Option<Order>) {
-        let mut orders = self.orders(purpose.bucket()).cloned().unwrap_or_default();
-        if !orders.0.contains_key(&purpose) {
+        if !self.orders(purpose.bucket()).is_some_and(|orders| orders.0.contains_key(&purpose)) {
             catalog::remove(self, Key::Note(purpose));
         }
-        orders.expire(self.now_ms);
+        let now_ms = self.now_ms;
+        let orders = self.orders_mut(purpose.bucket());
+        orders.expire(now_ms);
         match order {
             Some(order) => drop(orders.0.insert(purpose, order)),
             None => drop(orders.0.remove(&purpose)),
         }
-        self.set(Record::Orders(purpose.bucket(), Arc::new(orders)));
     }
 
     fn enter_receipt(&mut self, hash: &Digest) {
@@ -285,8 +302,11 @@ impl Books for Draft<'_> {
         }
     }
 
-    fn set_lives(&mut self, record: u16, lives: Lives) {
-        self.set(Record::Lives(record, Arc::new(lives)));
+    fn lives_mut(&mut self, record: u16) -> &mut Lives {
+        match self.edit(Record::Lives(record, self.records.lives.get(&record).cloned().unwrap_or_default())) {
+            Record::Lives(_, lives) => Arc::make_mut(lives),
+            _ => unreachable!("a record's name includes its kind"),
+        }
     }
 
     fn catalog(&self, record: u16) -> Option<&Catalog> {

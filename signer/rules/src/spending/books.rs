@@ -52,7 +52,7 @@ pub trait Books {
     /// Puts the proof of a payment of ours into the journal, which outlasts its life. No rule reads this.
     fn enter_paid(&mut self, _hash: &Digest, _preimage: &Digest) {}
     fn lives(&self, record: u16) -> Option<&Lives>;
-    fn set_lives(&mut self, record: u16, lives: Lives);
+    fn lives_mut(&mut self, record: u16) -> &mut Lives;
     fn catalog(&self, record: u16) -> Option<&Catalog>;
     fn set_catalog(&mut self, record: u16, catalog: Catalog);
     /// Returns an entry of an archived batch. If the guard has yet to read that, it discards this decision and repeats it.

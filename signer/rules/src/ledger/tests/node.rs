@@ -249,8 +249,8 @@ impl Books for Node {
     fn lives(&self, record: u16) -> Option<&Lives> {
         self.lives.get(&record).map(|lives| &**lives)
     }
-    fn set_lives(&mut self, record: u16, lives: Lives) {
-        self.lives.insert(record, Arc::new(lives));
+    fn lives_mut(&mut self, record: u16) -> &mut Lives {
+        Arc::make_mut(self.lives.entry(record).or_default())
     }
     fn totals(&self) -> Option<&Totals> {
         self.totals.as_ref()

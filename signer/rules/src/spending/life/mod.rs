@@ -239,7 +239,7 @@ impl Life {
         }
         catalog::remove(books, Key::Life(self.id));
         let now_ms = books.now_ms();
-        let mut lives = books.lives(self.id.bucket()).cloned().unwrap_or_default();
+        let lives = books.lives_mut(self.id.bucket());
         let mut ended = vec![];
         if lives.by_id.len() >= ROOM_FOR_OUTCOMES {
             // A coin may be invented, and then its life would never end.
@@ -248,17 +248,13 @@ impl Life {
             lives.by_id.retain(|_, life| !is_over(life));
         }
         ended.extend(self.terms.is_none().then_some(self.payee));
-        let record = self.id.bucket();
         lives.by_id.insert(self.id, self);
-        books.set_lives(record, lives);
         ended.into_iter().for_each(|payee| edit_list(books, payee, |_| ()));
     }
 
     fn forget(self, books: &mut dyn Books) {
         catalog::remove(books, Key::Life(self.id));
-        let mut lives = books.lives(self.id.bucket()).cloned().unwrap_or_default();
-        lives.by_id.remove(&self.id);
-        books.set_lives(self.id.bucket(), lives);
+        books.lives_mut(self.id.bucket()).by_id.remove(&self.id);
     }
 }
 
@@ -348,10 +344,9 @@ fn edit_list(books: &mut dyn Books, payee: Purpose, change: impl FnOnce(&mut Vec
     change(&mut ids);
     let ids = (!ids.is_empty()).then_some(ids);
     if ids.as_ref() != books.lives(payee.bucket()).and_then(|lives| lives.by_payee.get(&payee)) {
-        let mut lives = books.lives(payee.bucket()).cloned().unwrap_or_default();
+        let lives = books.lives_mut(payee.bucket());
         lives.by_payee.remove(&payee);
         lives.by_payee.extend(ids.map(|ids| (payee, ids)));
-        books.set_lives(payee.bucket(), lives);
     }
 }
 
