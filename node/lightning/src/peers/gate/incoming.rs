@@ -192,6 +192,10 @@ where
         if self.is_dismissed(&their_node_id) {
             return;
         }
+        // LDK would only disconnect too, without checking the id. So the hook's copy could replace that of a real HTLC.
+        if self.quiescent().contains(&(their_node_id, msg.channel_id)) {
+            return self.disconnect((their_node_id, msg.channel_id), "update_add_htlc came after stfu");
+        }
         let mut spoiled = None;
         if self.is_live(their_node_id, msg.channel_id) {
             self.hooks.htlc_arrived(msg);
@@ -285,6 +289,16 @@ where
         }
     }
 
+    fn handle_stfu(&self, their_node_id: PublicKey, msg: &msgs::Stfu) {
+        if self.is_dismissed(&their_node_id) {
+            return;
+        }
+        if self.is_live(their_node_id, msg.channel_id) {
+            self.quiescent().insert((their_node_id, msg.channel_id));
+        }
+        self.manager.handle_stfu(their_node_id, msg);
+    }
+
     fn handle_splice_init(&self, their_node_id: PublicKey, msg: &msgs::SpliceInit) {
         self.fresh().push(splicing::refuse(their_node_id, msg));
     }
@@ -293,7 +307,6 @@ where
         handle_open_channel_v2(&msgs::OpenChannelV2),
         handle_accept_channel_v2(&msgs::AcceptChannelV2),
         handle_funding_signed(&msgs::FundingSigned),
-        handle_stfu(&msgs::Stfu),
         handle_splice_ack(&msgs::SpliceAck),
         handle_splice_locked(&msgs::SpliceLocked),
         handle_tx_add_input(&msgs::TxAddInput),

@@ -101,6 +101,8 @@ pub struct MessageGate<CM: Deref> {
     checked: Mutex<BTreeSet<PublicKey>>,
     /// The peers that we are disconnecting because of a message that LDK has not seen.
     dismissed: Mutex<BTreeSet<PublicKey>>,
+    /// The live channels whose peer has sent `stfu`. Without splices, only a new connection ends that.
+    quiescent: Mutex<BTreeSet<Address>>,
 }
 
 impl<CM: Deref> MessageGate<CM>
@@ -136,6 +138,7 @@ where
             live: Mutex::default(),
             checked: Mutex::default(),
             dismissed: Mutex::default(),
+            quiescent: Mutex::default(),
         }
     }
 
@@ -292,6 +295,11 @@ where
         self.dismissed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn quiescent(&self) -> MutexGuard<'_, BTreeSet<Address>> {
+        // Each change is a single call.
+        self.quiescent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn fresh(&self) -> MutexGuard<'_, Vec<MessageSendEvent>> {
         // Each change is a single call.
         self.fresh.lock().unwrap_or_else(PoisonError::into_inner)
@@ -379,6 +387,7 @@ where
         self.close_again.disconnected(&their_node_id);
         self.checked().remove(&their_node_id);
         self.dismissed().remove(&their_node_id);
+        self.quiescent().retain(|(peer, _)| *peer != their_node_id);
         self.live().retain(|(peer, _)| *peer != their_node_id);
         self.manager.peer_disconnected(their_node_id);
         if !self.manager.channels_with(&their_node_id).is_empty() {

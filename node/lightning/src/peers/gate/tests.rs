@@ -627,6 +627,27 @@ fn only_htlcs_of_the_senders_own_channels_reach_the_hook() {
     );
 }
 
+/// LDK drops such an HTLC whatever its id, and keeps the channel open. The hook would keep it in place of a real one, and
+/// the limits on forwards would then see a wrong next hop, or none.
+#[test]
+fn p9_an_htlc_after_stfu_does_not_reach_the_hook() {
+    let setup = setup(ClosingState::Open);
+    let reaches_hook = |channel| {
+        setup.gate.handle_update_add_htlc(peer(), &htlc(channel));
+        setup.repeated.2.swap(0, Ordering::SeqCst) == 1
+    };
+    setup.gate.handle_channel_reestablish(peer(), &reestablish(5));
+    setup.gate.handle_stfu(peer(), &msgs::Stfu { channel_id: CHANNEL, initiator: true });
+    assert!(reaches_hook(OTHER));
+    assert!(setup.heard().contains(&"handle_stfu"));
+    assert!(!reaches_hook(CHANNEL));
+    assert!(setup.heard().is_empty(), "LDK may have ignored the stfu, and would then accept the HTLC");
+
+    setup.gate.peer_disconnected(peer());
+    setup.gate.handle_channel_reestablish(peer(), &reestablish(5));
+    assert!(reaches_hook(CHANNEL));
+}
+
 /// A second `channel_reestablish` would make LDK close the channel.
 #[tokio::test(start_paused = true)]
 async fn ldk_sees_a_pending_channel_resumed_once_on_each_connection() {
