@@ -46,6 +46,16 @@ struct Unused {
     has_invoice_expired: bool,
 }
 
+impl Unused {
+    /// A standby reads all records whose names end alike when one of them changes. So each hour has its own last character.
+    fn name(&self, id: [u8; 32]) -> String {
+        const HOURS: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
+        let mut name = hex::encode(fingerprint(&[id.as_slice(), self.token.as_bytes(), self.order.as_bytes()]));
+        name.push(char::from(HOURS[(self.until_s / 3600 % HOURS.len() as u64) as usize]));
+        name
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Payee {
@@ -85,7 +95,7 @@ impl Accepted {
     }
 
     fn keep_unused(&self, id: [u8; 32], unused: &Unused) {
-        let name = hex::encode(fingerprint(&[id.as_slice(), unused.token.as_bytes(), unused.order.as_bytes()]));
+        let name = unused.name(id);
         // Cannot fail: it has only texts and numbers.
         self.kv.stage(NAMESPACE, &name, serde_json::to_vec(unused).expect("the record is valid JSON"));
         if self.must_drop(unused) {
@@ -152,5 +162,28 @@ impl Sending {
             return Err(Error::unavailable("the outcome of another payment to this payee"));
         }
         self.calls.approve(&[], Some(What::GiveUp(GiveUp { payee: Some(payee) }))).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::{KvKey, Shelf};
+
+    use super::*;
+
+    /// A standby reads each changed shelf whole, and so does a takeover.
+    #[test]
+    fn new_failures_make_a_standby_read_few_of_the_old_ones() {
+        let shelf = |until_s: u64| {
+            let id = fingerprint(&[until_s.to_be_bytes().as_slice()]);
+            let payee = Payee::Hash(id);
+            let unused =
+                Unused { token: "shop".into(), payee, order: String::new(), until_s, has_invoice_expired: false };
+            Shelf::last(&KvKey { primary: NAMESPACE.into(), secondary: String::new(), key: unused.name(id) })
+        };
+        let kept: Vec<u8> = (0..KEPT_S).step_by(60).map(shelf).collect();
+        let changed: Vec<u8> = (KEPT_S - 10..KEPT_S).map(shelf).collect();
+        let read = kept.iter().filter(|it| changed.contains(it)).count();
+        assert!(read <= kept.len() / 40, "it reads {read} of {}", kept.len());
     }
 }
