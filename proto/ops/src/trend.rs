@@ -15,6 +15,7 @@ pub struct Trend {
     /// The hour of this process's last sample, counted from `start`.
     hour: Option<i64>,
     samples: VecDeque<Sample>,
+    outlasts_restart: bool,
 }
 
 impl Trend {
@@ -29,6 +30,11 @@ impl Trend {
         }
         let samples: Option<_> = saved.split_terminator(';').take(SAMPLES).map(sample).collect();
         Self { samples: samples.unwrap_or_default(), ..Self::default() }
+    }
+
+    /// Counts the change since the last saved sample too. Call this for a quantity that a restart does not affect.
+    pub fn count_changes_across_restart(&mut self) {
+        self.outlasts_restart = true;
     }
 
     /// Returns the samples as one line, which changes once an hour.
@@ -46,7 +52,9 @@ impl Trend {
         let is_first = self.hour.replace(second / HOUR).is_none();
         if is_first && let Some(last) = self.samples.pop_back() {
             for saved in &mut self.samples {
-                saved.used = saved.used.saturating_sub(last.used).saturating_add(used);
+                if !self.outlasts_restart {
+                    saved.used = saved.used.saturating_sub(last.used).saturating_add(used);
+                }
                 saved.second = saved.second.saturating_sub(last.second).saturating_add(second);
             }
         }

@@ -44,7 +44,10 @@ impl Growth {
         let saved = fs::read_to_string(data_dir.join(TRENDS)).unwrap_or_default();
         let mut lines = saved.lines();
         let mut next = || Resource { trend: Trend::resume(lines.next().unwrap_or_default()), last: None };
-        Self { disk: next(), memory: next(), records: next() }
+        let mut growth = Self { disk: next(), memory: next(), records: next() };
+        // The records shrink only at midnight. If a restart hid that, they would seem to grow for a day.
+        growth.records.trend.count_changes_across_restart();
+        growth
     }
 
     fn save(&self) -> String {
@@ -102,5 +105,26 @@ impl Resource {
             self.trend.note(used, now);
             v1::Usage { used, limit, growth_per_day: self.trend.per_day() }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The records grow all day, and shrink at midnight, when a day of the catalogs expires.
+    #[test]
+    fn a_restart_before_midnight_does_not_turn_the_daily_cycle_of_the_records_into_growth() {
+        let folder = tempfile::tempdir().unwrap();
+        let start = Instant::now();
+        for hours in [0..48_u64, 47..60] {
+            let mut growth = Growth::load(folder.path());
+            for hour in hours {
+                growth.records.note(Some((50 + hour % 24 / 6, 100)), start + Duration::from_secs(hour * 3600));
+            }
+            let per_day = growth.records.trend.per_day().unwrap();
+            assert!(per_day <= 1, "the records seem to grow by {per_day} % a day");
+            fs::write(folder.path().join(TRENDS), growth.save()).unwrap();
+        }
     }
 }
