@@ -263,25 +263,28 @@ interop: bitcoind build
 	$(if $(filter-out lnd cln eclair,$(ONLY)),$(error ONLY must be lnd, cln or eclair))
 	$(CARGO) test --workspace --test interop -- --ignored --nocapture --test-threads 1 --skip comparison:: $(ONLY)
 
+# Each program takes minutes to link, so this builds only those that are measured.
+BUILD_FOR_BENCH = $(CARGO) build --release --workspace --bin holdfast $(patsubst %,--bin holdfast-%,node signer front gateway)
+
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
 # signatures, custody, aged, gateway, history, routing, light, steady, trace or others. The last eight run only if you name them.
 # `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES, RATE and INTERVAL.
 # `aged` takes SIZES in percent, STEPS, LOAD in seconds, and its RATE.
 bench: $(if $(filter routing,$(ONLY)),system-build,system-bench bitcoind moto)
 ifeq ($(filter signatures custody gateway history routing light steady trace others,$(ONLY)),)
-	$(CARGO) build --release --workspace --bins
+	$(BUILD_FOR_BENCH) --bin holdfast-bench
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON))) \
 		$(if $(SIZES),--sizes $(SIZES)) $(if $(STEPS),--steps $(STEPS)) $(if $(LOAD),--load $(LOAD)) $(if $(RATE),--load-rate $(RATE))
 endif
 ifeq ($(or $(ONLY),signatures),signatures)
-	@$(CARGO) bench --quiet --package holdfast-signer --bench signatures
+	@$(CARGO) bench --quiet --workspace --bench signatures
 endif
 ifeq ($(or $(ONLY),custody),custody)
 	@echo 'Custody backends: start, signatures and ECDH'
-	@$(CARGO) bench --quiet --package holdfast-signer --bench custody
+	@$(CARGO) bench --quiet --workspace --bench custody
 endif
 ifeq ($(ONLY),gateway)
-	$(CARGO) build --release --workspace --bins
+	$(BUILD_FOR_BENCH)
 	@$(CARGO) test --quiet --release --workspace --test deployments -- --ignored --nocapture gateways::figures::
 endif
 ifeq ($(ONLY),history)
@@ -292,7 +295,7 @@ ifeq ($(ONLY),routing)
 		HOLDFAST_PAYERS='$(PAYERS)' $(CARGO) test --quiet --workspace --test routing -- --ignored --nocapture
 endif
 ifneq ($(filter light steady trace others,$(ONLY)),)
-	$(CARGO) build --release --workspace --bins
+	$(BUILD_FOR_BENCH)
 	@$(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) HOLDFAST_RATE=$(RATE) HOLDFAST_INTERVAL=$(INTERVAL) \
 		$(CARGO) test --quiet --release --workspace --test interop -- --ignored --nocapture --test-threads 1 \
 		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip trace::,comparison::$(ONLY))
