@@ -2,6 +2,7 @@
 //! signers.
 
 mod archived;
+mod attempts;
 mod hostile;
 mod month;
 mod reserved;
