@@ -54,6 +54,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (30, "payable_invoices", include_str!("../../migrations/0030_payable_invoices.sql")),
     (31, "awaited_receipts", include_str!("../../migrations/0031_awaited_receipts.sql")),
     (32, "late_imports", include_str!("../../migrations/0032_late_imports.sql")),
+    (33, "indexes_for_lists", include_str!("../../migrations/0033_indexes_for_lists.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.

@@ -20,6 +20,7 @@ mod opening;
 mod outside;
 mod payable;
 mod payments;
+mod plans;
 mod receipts;
 mod refusals;
 mod server;
