@@ -103,6 +103,8 @@ impl Replica {
                 true => self.reader.database_bytes().await.ok(),
                 false => None,
             };
+            // A round without Postgres does not count, so that a measurement which is due follows the outage at once.
+            round += u64::from(checked.is_ok());
             away::tell(&outage, "Postgres", checked.err().map(away::postgres).as_deref());
             {
                 let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
@@ -119,7 +121,6 @@ impl Replica {
                     Err(error) => Some(away::postgres(error)),
                 };
             }
-            round += 1;
             tokio::time::sleep(WARM).await;
         }
     }
