@@ -263,8 +263,10 @@ interop: bitcoind build
 	$(if $(filter-out lnd cln eclair,$(ONLY)),$(error ONLY must be lnd, cln or eclair))
 	$(CARGO) test --workspace --test interop -- --ignored --nocapture --test-threads 1 --skip comparison:: $(ONLY)
 
-# Each program takes minutes to link, so this builds only those that are measured.
-BUILD_FOR_BENCH = $(CARGO) build --release --workspace --bin holdfast $(patsubst %,--bin holdfast-%,node signer front gateway)
+# The parts that start a node share one release build. With another list of programs, Cargo would compile the dependencies again.
+BUILD_FOR_BENCH = $(CARGO) build --release --workspace --bin holdfast $(patsubst %,--bin holdfast-%,node signer front gateway bench)
+# The tests that make a load are debug builds, and find the release build here.
+bench: export HOLDFAST_PROGRAMS = $(abspath $(BUILT)/release)
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
 # signatures, custody, aged, gateway, history, routing, light, steady, trace or others. The last eight run only if you name them.
@@ -272,7 +274,7 @@ BUILD_FOR_BENCH = $(CARGO) build --release --workspace --bin holdfast $(patsubst
 # `aged` takes SIZES in percent, STEPS, LOAD in seconds, and its RATE.
 bench: $(if $(filter routing,$(ONLY)),system-build,system-bench bitcoind moto)
 ifeq ($(filter signatures custody gateway history routing light steady trace others,$(ONLY)),)
-	$(BUILD_FOR_BENCH) --bin holdfast-bench
+	$(BUILD_FOR_BENCH)
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON))) \
 		$(if $(SIZES),--sizes $(SIZES)) $(if $(STEPS),--steps $(STEPS)) $(if $(LOAD),--load $(LOAD)) $(if $(RATE),--load-rate $(RATE))
 endif
@@ -285,7 +287,7 @@ ifeq ($(or $(ONLY),custody),custody)
 endif
 ifeq ($(ONLY),gateway)
 	$(BUILD_FOR_BENCH)
-	@$(CARGO) test --quiet --release --workspace --test deployments -- --ignored --nocapture gateways::figures::
+	@$(CARGO) test --quiet --workspace --test deployments -- --ignored --nocapture gateways::figures::
 endif
 ifeq ($(ONLY),history)
 	@$(CARGO) test --quiet --release --workspace --test signer -- --ignored --nocapture measure_a_long_history
@@ -297,7 +299,7 @@ endif
 ifneq ($(filter light steady trace others,$(ONLY)),)
 	$(BUILD_FOR_BENCH)
 	@$(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) HOLDFAST_RATE=$(RATE) HOLDFAST_INTERVAL=$(INTERVAL) \
-		$(CARGO) test --quiet --release --workspace --test interop -- --ignored --nocapture --test-threads 1 \
+		$(CARGO) test --quiet --workspace --test interop -- --ignored --nocapture --test-threads 1 \
 		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip trace::,comparison::$(ONLY))
 endif
 

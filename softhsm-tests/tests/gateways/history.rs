@@ -4,7 +4,7 @@
 //! `HOLDFAST_SEED` chooses the calls and faults, but not their timing. `HOLDFAST_ROUNDS` makes the run longer, and
 //! `HOLDFAST_PROGRAMS` names a folder with the programs of another release.
 
-use std::{env, path::Path, time::Duration};
+use std::{env, time::Duration};
 
 use anyhow::{Result, ensure};
 use bitcoin::Amount;
@@ -45,9 +45,8 @@ enum GatewayFault {
 async fn p2_a_client_that_refunds_what_is_failed_or_unknown_loses_nothing() -> Result<()> {
     let number = |name, default| env::var(name).map_or(default, |text| text.parse::<u64>().expect(name));
     let (seed, rounds) = (number("HOLDFAST_SEED", 1), number("HOLDFAST_ROUNDS", 3));
-    let programs = env::var("HOLDFAST_PROGRAMS").map(|folder| Programs::in_folder(Path::new(&folder)));
     let builder = Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false);
-    let scene = Scene::install(builder, programs.or_else(|_| Programs::find())?).await?;
+    let scene = Scene::install(builder, Programs::find()?).await?;
     scene.create_keys().await?;
     scene.start_holdfast().await?;
     scene.fund_all(4, Amount::from_sat(5_000_000)).await?;

@@ -1,8 +1,9 @@
 //! The results, as text and as JSON.
 
-use std::{collections::BTreeSet, env, fs, thread};
+use std::{collections::BTreeSet, fs, thread};
 
 use anyhow::{Context, Result};
+use holdfast_local::programs::Programs;
 use serde::Serialize;
 
 use crate::{
@@ -59,8 +60,8 @@ impl Report {
 
 impl Machine {
     pub fn here(note: String) -> Result<Self> {
-        let exe = env::current_exe()?;
-        let folder = exe.parent().and_then(|folder| folder.file_name()).context("the program's folder")?;
+        let node = Programs::find()?.node;
+        let folder = node.parent().and_then(|folder| folder.file_name()).context("the program's folder")?;
         let checks = if cfg!(debug_assertions) { "with debug assertions" } else { "without debug assertions" };
         let load = load_average()?;
         Ok(Self {
