@@ -227,7 +227,8 @@ pub async fn subscribe_single(
     answers: Answers,
 ) -> Result<(), Status> {
     let hash = convert::hash("r_hash", &request.r_hash)?;
-    let (mut events, mut told) = (call.gateway.feed.subscribe().await?, None);
+    let mut events = call.gateway.feed.follow_payment(&hash, Inbound).await?;
+    let mut told = None;
     loop {
         let found = find(&call, hash.clone(), Inbound).await?;
         let earlier = if found.is_none() { imported::by_hash(&call, &hash).await? } else { None };
@@ -250,7 +251,7 @@ pub async fn subscribe_single(
             }
             _ => Duration::MAX,
         };
-        timeout(wait, super::payments::changed(&mut events, &hash, Inbound)).await.unwrap_or(Ok(()))?;
+        timeout(wait, events.changed()).await.unwrap_or(Ok(()))?;
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
     },
 };
 use crate::{
-    feed::{Entry, Subscription},
+    feed::Entry,
     gateway::{Call, POLL},
     leader::ask,
     methods::Answers,
@@ -57,16 +57,10 @@ pub async fn whole<'a>(call: &Call, entry: &'a Entry) -> Result<&'a v1::Payment,
     entry.payment.get_or_try_init(read).await
 }
 
-/// Waits for an event about one payment.
-pub async fn changed(events: &mut Subscription<'_>, id: &str, direction: PaymentDirection) -> Result<(), Status> {
-    let is_it = |it: &v1::Payment| it.payment_id == id || it.payment_hash == id;
-    while !events.next().await?.iter().filter_map(|entry| about(entry, direction)).any(is_it) {}
-    Ok(())
-}
-
 pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers: Answers) -> Result<(), Status> {
     let hash = convert::hash("payment_hash", &request.payment_hash)?;
-    let (mut events, mut wants_pending) = (call.gateway.feed.subscribe().await?, !request.no_inflight_updates);
+    let mut events = call.gateway.feed.follow_payment(&hash, Outbound).await?;
+    let mut wants_pending = !request.no_inflight_updates;
     loop {
         let own = outcome(&call, hash.clone()).await?;
         let earlier = of_earlier_node(&call, &hash, own.as_ref()).await?;
@@ -81,7 +75,7 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
         if is_final {
             return Ok(());
         }
-        timeout(wait, changed(&mut events, &hash, Outbound)).await.unwrap_or(Ok(()))?;
+        timeout(wait, events.changed()).await.unwrap_or(Ok(()))?;
     }
 }
 

@@ -3,6 +3,8 @@
 //! Each subscriber has a cursor and reads at its own pace. The newest events are in memory. One that falls further behind
 //! reads from a replica until it has caught up, so it misses nothing and holds up nobody.
 
+mod waiters;
+
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use holdfast_client::{Cause, Failure, Node, Replicas, Watch, v1};
@@ -11,6 +13,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tonic::Status;
+
+use self::waiters::{PaymentEvents, Waiters};
 
 const KEPT: usize = 4096;
 /// The most events that a subscriber holds at a time.
@@ -23,6 +27,7 @@ pub struct Feed {
     patience: Duration,
     recent: watch::Sender<Option<Recent>>,
     catching_up: Semaphore,
+    waiters: Waiters,
 }
 
 /// All events after `after`, through `newest`.
@@ -48,7 +53,13 @@ impl Entry {
 
 impl Feed {
     pub fn new(replicas: Replicas, patience: Duration) -> Self {
-        Self { replicas, patience, recent: watch::Sender::default(), catching_up: Semaphore::new(CATCHING_UP) }
+        Self {
+            replicas,
+            patience,
+            recent: watch::Sender::default(),
+            catching_up: Semaphore::new(CATCHING_UP),
+            waiters: Waiters::default(),
+        }
     }
 
     /// Runs until dropped.
@@ -57,7 +68,10 @@ impl Feed {
             let mut watch = Watch::new(self.replicas.clone(), v1::WatchEventsRequest::default());
             let error = loop {
                 match watch.next().await {
-                    Ok(message) => self.recent.send_modify(|recent| add(recent, generation, message)),
+                    Ok(message) => {
+                        message.event.iter().for_each(|event| self.waiters.wake(event));
+                        self.recent.send_modify(|recent| add(recent, generation, message));
+                    }
                     Err(error) => break error,
                 }
                 if let Some(leader) = node.last_leader() {
@@ -66,6 +80,7 @@ impl Feed {
             };
             tracing::error!(%error, "cannot follow the node's events; ending all subscriptions");
             self.recent.send_replace(None);
+            self.waiters.fail_all();
             sleep(Duration::from_secs(5)).await;
         }
     }
@@ -82,6 +97,14 @@ impl Feed {
         let start = known.and_then(|known| known.as_ref().map(|known| (known.generation, known.newest)));
         let (generation, cursor) = start.ok_or_else(no_events)?;
         Ok(Subscription { feed: self, recent, generation, cursor })
+    }
+
+    /// Follows the events of the payment with this id or hash from now on.
+    pub async fn follow_payment(&self, id: &str, direction: v1::PaymentDirection) -> Result<PaymentEvents<'_>, Status> {
+        // In this order, so that the call fails if the feed ends at any moment after it was known to run.
+        let events = self.waiters.add(id, direction);
+        self.subscribe().await?;
+        Ok(events)
     }
 
     /// Begins where the request says. A replica checks a cursor that is not among the newest, so that only clients who are
