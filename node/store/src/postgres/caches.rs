@@ -78,7 +78,7 @@ impl PgCaches {
     }
 
     async fn try_store(&mut self, name: &str, value: Vec<u8>) -> Result<(), Failure> {
-        let cut = tokio::task::spawn_blocking(move || chunks::cut(&value, &Tree::default())).await;
+        let cut = tokio::task::spawn_blocking(move || chunks::cut(&value, Tree::default())).await;
         let tree = cut.map_err(|error| Failure::Wrong(error.to_string()))?;
         let term = to_bigint("term", self.term).map_err(Failure::Wrong)?;
         let session = match &self.session {

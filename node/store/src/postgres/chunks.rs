@@ -31,13 +31,17 @@ pub(crate) struct Tree {
     pub depth: i16,
     pub root: Vec<u8>,
     /// The pieces of the value, then those of the list of their hashes, and so on.
-    levels: Vec<Vec<Piece>>,
+    levels: Vec<Level>,
+    /// The pieces that [`cut`] did not take over from the earlier tree.
+    added: Vec<(ChunkHash, Arc<[u8]>)>,
+    /// The pieces of the earlier tree that it left behind. `None` if that tree had no pieces.
+    removed: Option<Vec<ChunkHash>>,
 }
 
-#[derive(Clone, Debug)]
-struct Piece {
-    hash: ChunkHash,
-    bytes: Arc<[u8]>,
+#[derive(Debug, Default)]
+struct Level {
+    hashes: Vec<ChunkHash>,
+    pieces: Vec<Arc<[u8]>>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,50 +57,60 @@ pub(crate) enum ChunkError {
 }
 
 /// Splits a value. `before` is the tree of a similar value: comparing with its pieces is a hundred times faster than hashing.
-pub(crate) fn cut(value: &[u8], before: &Tree) -> Tree {
-    let mut levels: Vec<Vec<Piece>> = Vec::new();
-    let mut root = None;
+pub(crate) fn cut(value: &[u8], before: Tree) -> Tree {
+    let had_pieces = !before.levels.is_empty();
+    let mut known = before.levels.into_iter();
+    let mut levels: Vec<Level> = Vec::new();
+    let mut changes = Changes::default();
     loop {
-        let level = root.as_deref().unwrap_or(value);
-        if level.len() <= ROOT_MAX {
-            return Tree { depth: levels.len() as i16, root: level.to_vec(), levels };
+        let bytes = levels.last().map_or(value, |level| level.hashes.as_flattened());
+        if bytes.len() <= ROOT_MAX {
+            let root = bytes.to_vec();
+            changes.removed.extend(known.flat_map(|level| level.hashes));
+            let removed = had_pieces.then_some(changes.removed);
+            return Tree { depth: levels.len() as i16, root, levels, added: changes.added, removed };
         }
-        let known = before.levels.get(levels.len()).map_or(&[][..], Vec::as_slice);
-        let pieces = cut_level(level, known);
-        root = Some(pieces.iter().flat_map(|piece| piece.hash).collect::<Vec<u8>>());
-        levels.push(pieces);
+        let level = cut_level(bytes, known.next().unwrap_or_default(), &mut changes);
+        levels.push(level);
     }
 }
 
-fn cut_level(level: &[u8], known: &[Piece]) -> Vec<Piece> {
-    let chunker = FastCDC::new(level, CHUNK_MIN, CHUNK_AVERAGE, CHUNK_MAX);
+#[derive(Default)]
+struct Changes {
+    added: Vec<(ChunkHash, Arc<[u8]>)>,
+    removed: Vec<ChunkHash>,
+}
+
+fn cut_level(bytes: &[u8], known: Level, changes: &mut Changes) -> Level {
+    let chunker = FastCDC::new(bytes, CHUNK_MIN, CHUNK_AVERAGE, CHUNK_MAX);
+    let count = known.hashes.len();
+    let mut unused: Vec<_> = known.pieces.into_iter().map(Some).collect();
     let mut places: Option<HashMap<&ChunkHash, usize, RandomState>> = None;
-    let mut pieces = Vec::with_capacity(known.len() + 8);
+    let mut level = Level { hashes: Vec::with_capacity(count + 8), pieces: Vec::with_capacity(count + 8) };
     let (mut at, mut next) = (0, 0);
-    while let Some(rest) = level.get(at..).filter(|rest| !rest.is_empty()) {
+    while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
         // Content defines the end of every piece but the last, so the same content ends in the same place.
-        let same = known.get(next).filter(|piece| next + 1 < known.len() && rest.starts_with(&piece.bytes));
-        let piece = match same {
-            Some(piece) => {
-                next += 1;
-                piece.clone()
-            }
+        let same = if next + 1 < count { unused[next].take_if(|piece| rest.starts_with(piece)) } else { None };
+        let (name, piece) = match same {
+            Some(piece) => (known.hashes[next], piece),
             None => {
                 let (_, end) = chunker.cut(at, rest.len());
-                let bytes = &level[at..end];
-                let hash = hash(bytes);
+                let piece: Arc<[u8]> = bytes[at..end].into();
+                let name = hash(&piece);
                 // If the value has grown or shrunk here, the next known piece tells by how much.
-                let places = places.get_or_insert_with(|| {
-                    known.iter().enumerate().map(|(place, piece)| (&piece.hash, place)).collect()
-                });
-                next = places.get(&hash).map_or(next, |place| *place) + 1;
-                Piece { hash, bytes: bytes.into() }
+                let places = places.get_or_insert_with(|| known.hashes.iter().zip(0..).collect());
+                next = places.get(&name).map_or(next, |place| *place);
+                changes.added.push((name, piece.clone()));
+                (name, piece)
             }
         };
-        at += piece.bytes.len();
-        pieces.push(piece);
+        next += 1;
+        at += piece.len();
+        level.hashes.push(name);
+        level.pieces.push(piece);
     }
-    pieces
+    changes.removed.extend(known.hashes.iter().zip(unused).filter_map(|(name, piece)| piece.map(|_| *name)));
+    level
 }
 
 /// Joins a value and checks every piece against its hash.
@@ -134,14 +148,16 @@ pub(crate) struct Difference {
 }
 
 impl Tree {
+    /// If the tree was cut from one with pieces, `stored` must be exactly the hashes of those. Only what has changed since is
+    /// then looked up.
     pub fn difference(&self, stored: &Hashes) -> Difference {
-        let pieces = || self.levels.iter().flatten();
-        let gained = pieces().filter(|piece| !stored.contains(&piece.hash));
-        let gained: HashMap<_, _> = gained.map(|piece| (piece.hash, piece.bytes.clone())).collect();
-        let mut kept: HashSet<&ChunkHash, _> = HashSet::with_capacity_and_hasher(stored.len(), RandomState::default());
-        kept.extend(pieces().map(|piece| &piece.hash));
-        let lost = stored.iter().filter(|hash| !kept.contains(hash)).copied().collect();
-        Difference { gained, lost }
+        let gained = self.added.iter().filter(|(hash, _)| !stored.contains(hash)).cloned().collect();
+        let mut lost: Hashes = self.removed.as_ref().map_or_else(|| stored.clone(), |it| it.iter().copied().collect());
+        // A piece may have moved, or occur twice.
+        for hash in self.levels.iter().flat_map(|level| &level.hashes) {
+            lost.remove(hash);
+        }
+        Difference { gained, lost: lost.into_iter().collect() }
     }
 }
 
@@ -167,11 +183,12 @@ mod tests {
     }
 
     fn chunks(tree: &Tree) -> HashMap<ChunkHash, Vec<u8>> {
-        tree.difference(&Hashes::default()).gained.into_iter().map(|(hash, bytes)| (hash, bytes.to_vec())).collect()
+        let pieces = tree.levels.iter().flat_map(|level| level.hashes.iter().zip(&level.pieces));
+        pieces.map(|(hash, bytes)| (*hash, bytes.to_vec())).collect()
     }
 
-    fn written(before: &Tree, after: &Tree) -> usize {
-        let Difference { gained, lost } = after.difference(&chunks(before).into_keys().collect());
+    fn written(stored: &Hashes, after: &Tree) -> usize {
+        let Difference { gained, lost } = after.difference(stored);
         gained.values().map(|bytes| 32 + bytes.len()).sum::<usize>() + 32 * lost.len() + after.root.len()
     }
 
@@ -187,29 +204,53 @@ mod tests {
             let mut value = synthetic(1 + length as u64 / 3200);
             value.truncate(length);
             value.iter_mut().zip(seed.to_be_bytes()).for_each(|(byte, with)| *byte ^= with);
-            let mut tree = cut(&value, &Tree::default());
+            let mut tree = cut(&value, Tree::default());
             prop_assert!(tree.root.len() <= ROOT_MAX);
             prop_assert_eq!(&join(tree.depth, &tree.root, &chunks(&tree)).unwrap(), &value);
             let mut stored: Hashes = chunks(&tree).into_keys().collect();
             for (count, (place, gone, come)) in (1..).zip(edits) {
                 let place = place.index(value.len() + 1);
                 value.splice(place..(place + gone).min(value.len()), vec![come as u8; come]);
-                tree = cut(&value, &tree);
+                tree = cut(&value, tree);
                 let Difference { gained, lost } = tree.difference(&stored);
                 prop_assert!(gained.keys().all(|hash| stored.insert(*hash)));
                 prop_assert!(lost.iter().all(|hash| stored.remove(hash)));
                 prop_assert_eq!(&chunks(&tree).into_keys().collect::<Hashes>(), &stored);
                 prop_assert_eq!(&join(tree.depth, &tree.root, &chunks(&tree)).unwrap(), &value);
-                let alone = cut(&value, &Tree::default());
+                let alone = cut(&value, Tree::default());
                 let common = chunks(&alone).keys().filter(|hash| stored.contains(*hash)).count();
                 // Each edit may leave a few pieces that end elsewhere than those of a fresh cut.
                 prop_assert!(common + 8 * count >= stored.len(), "{common} of {}", stored.len());
             }
         }
 
+        /// Blocks repeat, move and vanish, so that pieces occur twice and the tree changes its depth. A commit that fails
+        /// leaves the database as it was, and the next one has no earlier tree.
+        #[test]
+        fn the_differences_leave_the_database_with_exactly_the_chunks_of_the_last_value(
+            commits in prop::collection::vec((prop::collection::vec(0usize..20, 0..40), prop::bool::weighted(0.2)), 1..8),
+        ) {
+            let blocks = synthetic(20);
+            let mut database = HashMap::<ChunkHash, Arc<[u8]>>::new();
+            let mut earlier = Tree::default();
+            for (numbers, fails) in commits {
+                let value: Vec<u8> = numbers.iter().flat_map(|number| &blocks[number * 3200..][..3200]).copied().collect();
+                let tree = cut(&value, std::mem::take(&mut earlier));
+                if fails {
+                    continue;
+                }
+                let Difference { gained, lost } = tree.difference(&database.keys().copied().collect());
+                database.extend(gained);
+                prop_assert!(lost.iter().all(|hash| database.remove(hash).is_some()));
+                prop_assert_eq!(join(tree.depth, &tree.root, &database).unwrap(), value);
+                prop_assert_eq!(database.len(), chunks(&tree).len());
+                earlier = tree;
+            }
+        }
+
         #[test]
         fn a_missing_or_altered_chunk_is_noticed(pick in any::<prop::sample::Index>(), at in any::<prop::sample::Index>()) {
-            let tree = cut(&synthetic(30), &Tree::default());
+            let tree = cut(&synthetic(30), Tree::default());
             let mut chunks = chunks(&tree);
             let name = **pick.get(&chunks.keys().collect::<Vec<_>>());
             let mut bytes = chunks.remove(&name).unwrap();
@@ -223,7 +264,7 @@ mod tests {
 
     #[test]
     fn the_empty_value_and_hostile_roots() {
-        let empty = cut(&[], &Tree::default());
+        let empty = cut(&[], Tree::default());
         assert_eq!((empty.depth, empty.root.len(), chunks(&empty).len()), (0, 0, 0));
         assert_eq!(join(1, &[0; 33], &chunks(&empty)), Err(ChunkError::Ragged(33)));
         assert_eq!(join(-1, &[], &chunks(&empty)), Err(ChunkError::Depth(-1)));
@@ -235,8 +276,9 @@ mod tests {
         for channels in [100, 1000] {
             let mut value = synthetic(channels);
             let begin = std::time::Instant::now();
-            let before = cut(&value, &Tree::default());
+            let before = cut(&value, Tree::default());
             let first = begin.elapsed();
+            let stored = chunks(&before).into_keys().collect();
             // Two channels of a forward change in several places, and one grows by an HTLC.
             for channel in [channels as usize / 3, channels as usize / 2] {
                 for at in [100, 900, 3000] {
@@ -245,9 +287,9 @@ mod tests {
             }
             value.splice(3200 * 7 + 500..3200 * 7 + 500, [9u8; 120]);
             let begin = std::time::Instant::now();
-            let after = cut(&value, &before);
+            let after = cut(&value, before);
             let again = begin.elapsed();
-            let cost = written(&before, &after);
+            let cost = written(&stored, &after);
             println!(
                 "{channels} channels: {cost} of {} bytes written; cut in {first:?}, again in {again:?}",
                 value.len()

@@ -1,5 +1,6 @@
 //! Commits each batch in one statement that checks the leader's term, and retries until it is durable.
 
+use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{OnceLock, mpsc::Sender};
 
@@ -53,7 +54,7 @@ struct Writer {
     sequence: i64,
     /// The chunks that the database holds.
     stored: Hashes,
-    /// The manager of the last batch that had one.
+    /// The manager of the last batch that had one. It is empty if that batch has failed.
     manager: Tree,
     /// Set during a commit. If its future is dropped, nobody knows whether the batch arrived.
     in_doubt: bool,
@@ -299,7 +300,7 @@ impl Store for PgStore {
             return Err(CommitError::Broken("the previous commit was cancelled halfway".into()));
         }
         writer.in_doubt = true;
-        let tree = batch.manager.as_deref().map(|manager| chunks::cut(manager, &writer.manager));
+        let tree = batch.manager.as_deref().map(|manager| chunks::cut(manager, mem::take(&mut writer.manager)));
         let difference = tree.as_ref().map(|tree| tree.difference(&writer.stored)).unwrap_or_default();
         let manager = tree.as_ref().map(|tree| ManagerRows::of(tree, &difference));
         let sequence = writer.sequence + 1;
