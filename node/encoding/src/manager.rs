@@ -17,10 +17,21 @@ pub struct EncodedManager {
 
 impl EncodedManager {
     pub fn parse(bytes: &[u8]) -> Option<Self> {
+        Self::parse_until(bytes, |_| false)
+    }
+
+    /// Stops after the channel for which `is_last` returns true, because reading a thousand channels takes time.
+    pub fn parse_until(bytes: &[u8], mut is_last: impl FnMut(&EncodedChannel) -> bool) -> Option<Self> {
         let mut rest = Scanner(bytes);
         // The chain, and its newest block.
         rest.skip(&[Version(1), Bytes(32 + 4 + 32)])?;
-        let channels = rest.list(|rest| EncodedChannel::parse(rest, bytes))?;
+        let mut channels = Vec::new();
+        for _ in 0..rest.read::<u64>()? {
+            channels.push(EncodedChannel::parse(&mut rest, bytes)?);
+            if channels.last().is_some_and(&mut is_last) {
+                break;
+            }
+        }
         Some(Self { channels })
     }
 }
@@ -236,6 +247,17 @@ mod tests {
             channel(&manager).reopen(&mut manager);
             assert_eq!(manager, STORED);
         }
+    }
+
+    #[test]
+    fn nothing_is_read_after_the_last_wanted_channel() {
+        // It claims a second channel, which cannot be read.
+        let mut manager = STORED.to_vec();
+        manager[2 + 32 + 4 + 32..][..8].copy_from_slice(&2u64.to_be_bytes());
+        assert!(EncodedManager::parse(&manager).is_none());
+        let wanted = channel(STORED).id;
+        let read = EncodedManager::parse_until(&manager, |channel| channel.id == wanted).unwrap();
+        assert_eq!(read.channels.iter().map(|channel| channel.id).collect::<Vec<_>>(), [wanted]);
     }
 
     #[test]

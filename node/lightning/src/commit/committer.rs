@@ -21,13 +21,9 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    iter,
+    iter, mem,
     ops::Deref,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-        mpsc,
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -49,7 +45,7 @@ use lightning::{
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use tracing::{Instrument, Span};
 
-use super::{encode::encode, interval::Interval, queue::CommitQueue, trace, upcoming::tell_outcomes};
+use super::{encode::encode_over, interval::Interval, queue::CommitQueue, trace, upcoming::tell_outcomes};
 
 #[cfg(doc)]
 use holdfast_signer_client::RemoteKeys;
@@ -62,7 +58,8 @@ pub struct Committer<M> {
     recorded: Mutex<HashSet<Txid>>,
     /// The facts in the newest batch. Unknown before the first.
     facts: Mutex<Option<Vec<u8>>>,
-    manager_bytes: AtomicUsize,
+    /// The last encoding of the manager. The next one overwrites it, because freeing memory means wiping it.
+    buffer: Mutex<Vec<u8>>,
     encoding_seconds: Counter<f64>,
 }
 
@@ -70,8 +67,8 @@ pub struct Committer<M> {
 pub trait Machine: Send + Sync {
     /// Whether the manager has changed since the last call.
     fn take_needs_persistence(&self) -> bool;
-    /// `about` is the length of the last encoding.
-    fn encode_manager(&self, about: usize) -> Vec<u8>;
+    /// Replaces the content of `buffer` with the manager's encoding.
+    fn encode_manager(&self, buffer: Vec<u8>) -> Vec<u8>;
     /// The facts that LDK has verified and the signer may not know; see [`Steps::facts`].
     fn facts(&self, asks: &[Ask]) -> Vec<u8>;
     /// Fetches the signer's answers that LDK will need; see [`Steps::fetch`]. Blocks while the signer is unavailable.
@@ -128,7 +125,7 @@ impl<M: Machine> Committer<M> {
             machine,
             recorded: Mutex::default(),
             facts: Mutex::default(),
-            manager_bytes: AtomicUsize::default(),
+            buffer: Mutex::default(),
             encoding_seconds: Counter::default(),
         }
     }
@@ -153,11 +150,8 @@ impl<M: Machine> Committer<M> {
         let changed = self.machine.take_needs_persistence();
         let (number, mut taken) = self.queue.pending().take();
         let began = Instant::now();
-        let manager = (changed || taken.needs_manager()).then(|| {
-            let bytes = self.machine.encode_manager(self.manager_bytes.load(Ordering::Relaxed));
-            self.manager_bytes.store(bytes.len(), Ordering::Relaxed);
-            bytes
-        });
+        let manager =
+            (changed || taken.needs_manager()).then(|| self.machine.encode_manager(mem::take(&mut self.buffer())));
         self.encoding_seconds.inc_by(began.elapsed().as_secs_f64());
 
         let changes = taken.changes();
@@ -213,7 +207,15 @@ impl<M: Machine> Committer<M> {
         if self.queue.release_messages(taken.messages_through) {
             self.machine.process_messages();
         }
+        if let Some(manager) = taken.batch.manager {
+            *self.buffer() = manager;
+        }
         taken.updates
+    }
+
+    fn buffer(&self) -> MutexGuard<'_, Vec<u8>> {
+        // Each change is a single assignment.
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Fetches the signer's answers that LDK will need when it hears of these updates. Blocks while the signer is
@@ -270,7 +272,7 @@ impl<M: Machine + 'static> Committer<M> {
             began = Instant::now();
             progress::beat();
             let mut taken = self.take_and_encode();
-            let snapshots = std::mem::take(&mut taken.snapshots);
+            let snapshots = mem::take(&mut taken.snapshots);
             let next = began + pace(taken.changes, began.elapsed());
             if !taken.batch.is_empty() {
                 channels_wait_until = interval.after_commit(began);
@@ -352,8 +354,8 @@ where
         self.manager.get_cm().get_and_clear_needs_persistence()
     }
 
-    fn encode_manager(&self, about: usize) -> Vec<u8> {
-        encode(self.manager.get_cm(), about)
+    fn encode_manager(&self, buffer: Vec<u8>) -> Vec<u8> {
+        encode_over(self.manager.get_cm(), buffer)
     }
 
     fn facts(&self, asks: &[Ask]) -> Vec<u8> {

@@ -4,7 +4,12 @@ use lightning::util::ser::Writeable;
 
 /// `about` is the length that the encoding had last time.
 pub fn encode(object: &impl Writeable, about: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(about + about / 8);
+    encode_over(object, Vec::with_capacity(about + about / 8))
+}
+
+/// Replaces the content of `bytes`, and keeps its memory.
+pub fn encode_over(object: &impl Writeable, mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.clear();
     object.write(&mut bytes).expect("a vector takes everything");
     bytes
 }

@@ -3,7 +3,7 @@
 //! The steps of an update are private to LDK, so this reads them from its encoding. They also list the HTLCs that are
 //! too small for an output, which LDK does not report to its signer.
 
-use std::cell::LazyCell;
+use std::{cell::LazyCell, collections::HashSet};
 
 use holdfast_encoding::{
     EncodedManager,
@@ -42,7 +42,11 @@ pub fn asks<S: EcdsaChannelSigner>(
 ///
 /// Removes the commitments of channels that have closed since. LDK will not send them, and their outcomes are gone.
 pub fn tell_outcomes(signer: &Steps, asks: &mut Vec<Ask>, manager: &[u8]) {
-    let manager = LazyCell::new(|| EncodedManager::parse(manager));
+    let signed = asks.iter().filter_map(|ask| if let Ask::Signatures(new) = ask { new.channel_id() } else { None });
+    let mut wanted: HashSet<_> = signed.collect();
+    let manager = LazyCell::new(|| {
+        EncodedManager::parse_until(manager, |channel| wanted.remove(&channel.id) && wanted.is_empty())
+    });
     asks.retain(|ask| {
         let Ask::Signatures(new) = ask else { return true };
         let Some(manager) = manager.as_ref() else { return true };

@@ -26,7 +26,7 @@ impl Machine for Parts {
         false
     }
 
-    fn encode_manager(&self, _: usize) -> Vec<u8> {
+    fn encode_manager(&self, _: Vec<u8>) -> Vec<u8> {
         self.note("encoded");
         vec![1]
     }
