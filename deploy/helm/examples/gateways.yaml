@@ -1,7 +1,7 @@
 # Add this to either of the other examples, for gateways with one webhook.
 gateways:
   enabled: true
-  image: registry.example/holdfast-gateway:0.6.0
+  image: registry.example/holdfast-gateway:0.7.0
   operatorSecret: gateway-tls
   filesSecret: gateway-files
   config: |
