@@ -21,13 +21,17 @@ done
 unset CARGO_ENCODED_RUSTFLAGS
 export RUSTFLAGS="${rust_flags[*]}" CFLAGS="${c_flags[*]}"
 
+build() { "${CARGO:-cargo}" build --release --locked --bins "$@" >&2; }
+
 if [ "$1" = --lean ]; then
   shift
-  "${CARGO:-cargo}" build --release --locked --no-default-features "${@/#/--package=}" --bins >&2
-  set --
+  build --no-default-features "${@/#/--package=}"
+else
+  # The signer gets a call of its own. In a common one, its dependencies would get the features that the others ask for.
+  others=()
+  for package; do
+    if [ "$package" = holdfast-signer ]; then build --package="$package"; else others+=(--package="$package"); fi
+  done
+  [ ${#others[@]} -eq 0 ] || build "${others[@]}"
 fi
-# One call for each package. In a common call, Cargo would give the signer's dependencies the features that the others ask for.
-for package; do
-  "${CARGO:-cargo}" build --release --locked --package "$package" --bins >&2
-done
 echo "$CARGO_TARGET_DIR/release"
