@@ -25,3 +25,5 @@ mod trace;
 pub mod unrevoked;
 mod upcoming;
 mod update_counts;
+#[cfg(test)]
+mod update_tests;
