@@ -8,6 +8,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
 use holdfast_postgres::server::cluster::{Cluster, HAS_SYNCHRONOUS_STANDBY, UNPRIVILEGED, hand_over, program};
 use rustix::process::Signal;
 
@@ -49,7 +51,7 @@ pub(crate) enum Contents {
 pub(crate) struct Site<'a> {
     pub folder: &'a Path,
     pub logs: &'a Path,
-    /// Turns fsync on.
+    /// Turns fsync on, and gives logins their usual cost.
     pub durable: bool,
     /// The round-trip time to the programs that use it.
     pub distance: Option<Duration>,
@@ -81,9 +83,13 @@ impl Postgres {
         let postgres = Self::new(name, site, (database, user), files::random_hex(), password_file)?;
         postgres.cluster.create().context("creating a Postgres cluster (can the user postgres enter the folder?)")?;
         let owner = if purpose == Contents::Node { user } else { ADMINISTRATOR };
-        // The passwords need no quoting: they are hex digits.
+        // The passwords need no quoting: they are hex digits, or Base64 in a verifier.
+        let stored = |password: &str| if site.durable { password.to_owned() } else { cheap_verifier(password) };
         let sql = format!(
-            "CREATE ROLE {user} LOGIN PASSWORD '{password}'\nCREATE DATABASE {database} OWNER {owner} {DOCUMENTED}"
+            "ALTER ROLE {ADMINISTRATOR} PASSWORD '{}'\nCREATE ROLE {user} LOGIN PASSWORD '{}'\n\
+             CREATE DATABASE {database} OWNER {owner} {DOCUMENTED}",
+            stored(&postgres.cluster.password),
+            stored(&password)
         );
         postgres.cluster.secure(&sql).context("creating the database")?;
         postgres.start().await?;
@@ -213,7 +219,10 @@ impl Postgres {
         files::replace(&self.cluster.data, &folder.join("cluster"))?;
         files::replace(&self.password_file, &folder.join("password"))?;
         self.cluster.password = fs::read_to_string(folder.join("administrator-password"))?;
-        self.start().await
+        self.start().await?;
+        // The saved cluster may have a cheap verifier, which would flatter a benchmark.
+        let password = fs::read_to_string(&self.password_file)?;
+        self.administer(&format!("ALTER ROLE {} PASSWORD '{password}'", self.user)).await
     }
 
     /// Replaces all its data with a copy of `primary`'s, and follows it from there. Returns when the commits there wait
@@ -289,6 +298,21 @@ impl Postgres {
     async fn administrator(&self) -> Result<tokio_postgres::Client> {
         Ok(self.cluster.admin(self.database).await?)
     }
+}
+
+/// Returns a SCRAM verifier (RFC 5802) with one iteration. Postgres' own 4,096 make each login of a debug build slow, and a
+/// random password needs no stretching.
+fn cheap_verifier(password: &str) -> String {
+    let hmac = |key: &[u8], message: &[u8]| {
+        let mut engine = HmacEngine::<sha256::Hash>::new(key);
+        engine.input(message);
+        Hmac::<sha256::Hash>::from_engine(engine).to_byte_array()
+    };
+    let salt = files::random_hex();
+    let salted = hmac(password.as_bytes(), &[salt.as_bytes(), &1u32.to_be_bytes()[..]].concat());
+    let stored_key = BASE64_STANDARD.encode(sha256::Hash::hash(&hmac(&salted, b"Client Key")).to_byte_array());
+    let server_key = BASE64_STANDARD.encode(hmac(&salted, b"Server Key"));
+    format!("SCRAM-SHA-256$1:{}${stored_key}:{server_key}", BASE64_STANDARD.encode(salt))
 }
 
 fn launch(name: &str, cluster: &Cluster, durable: bool) -> Result<Launch> {
