@@ -62,6 +62,8 @@ impl Denied {
         let port = arguments.split_once("_port=htons(").and_then(|(_, port)| port.split(')').next()?.parse().ok());
         match (call, result.split(' ').next()?) {
             (call, _) if OPTIONAL_CALLS.contains(&call) => None,
+            // The signer's own attempt to confine itself, on a kernel without Landlock.
+            ("landlock_create_ruleset", _) => None,
             ("connect", "EACCES") if port.is_some() => port.map(Self::Port),
             ("socket", "ENOSYS") if arguments.starts_with("AF_NETLINK") => Some(Self::Netlink),
             ("clone" | "fork" | "vfork" | "execve" | "execveat", "ENOSYS") => Some(Self::Program),
