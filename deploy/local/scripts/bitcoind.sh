@@ -58,20 +58,8 @@ cmake_language(DEFER CALL set_source_files_properties "${CMAKE_SOURCE_DIR}/src/n
   TARGET_DIRECTORY bitcoin_node PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 cmake_language(DEFER CALL target_compile_options univalue PRIVATE -O1)
 cmake_language(DEFER CALL target_compile_options bitcoin_crypto PRIVATE -O1)
-cmake_language(DEFER CALL target_link_options bitcoind PRIVATE "${CMAKE_BINARY_DIR}/../templates.o")
+cmake_language(DEFER CALL target_link_options bitcoind PRIVATE -Wl,--allow-multiple-definition "${CMAKE_BINARY_DIR}/../hot.o")
 CMAKE
-# The tests' calls spend their time in those two libraries, and in building each call's help text. The linker takes the first
-# copy of a template, so one small optimised file serves all others. If a compiler refuses that file, bitcoind is only slower.
-templates() { c++ -std=c++20 -O1 -w -fPIE -I "$source/src" -I "$source/src/univalue/include" -x c++ -c -o "$work/templates.o" -; }
-templates <<'CPP' || templates </dev/null
-#include <rpc/util.h>
-#define LIST(T) template std::vector<T>::vector(const std::vector<T>&); \
-  template std::vector<T>::vector(std::initializer_list<T>, const std::allocator<T>&); template std::vector<T>::~vector();
-template class std::basic_string<char>;
-template std::string::basic_string(const char*, const std::allocator<char>&);
-template class std::vector<unsigned char>;
-LIST(RPCArg) LIST(RPCResult) LIST(UniValue) LIST(std::string)
-CPP
 if [ ! -e "$source/src/ipc/exception.h" ]; then
   # The older package lacks this header. Without IPC, nothing throws its exception.
   mkdir -p "$work/out/src/ipc"
@@ -84,10 +72,30 @@ cmake -S "$source" -B "$work/out" -G Ninja -DCMAKE_BUILD_TYPE=None \
   -DENABLE_WALLET=OFF -DWITH_EMBEDDED_ASMAP=OFF -DENABLE_IPC=OFF -DENABLE_EXTERNAL_SIGNER=OFF -DWITH_ZMQ=OFF \
   -DBUILD_BITCOIN_BIN=OFF -DBUILD_TESTS=OFF -DBUILD_BENCH=OFF -DBUILD_TX=OFF -DBUILD_UTIL=OFF >"$work/configure.log" 2>&1 ||
   { tail -n 20 "$work/configure.log" >&2; echo "bitcoind: cmake failed, see $work/configure.log" >&2; exit 70; }
+# The tests' calls spend their time in univalue and bitcoin_crypto, in estimating fees, in clearing a filter after
+# each block, and in building each call's help text. The linker takes the first copy of a function, so one small
+# optimised file serves all others. The sources in it must define no global variable.
+# If a compiler refuses that file, bitcoind is only slower.
+hot() { c++ -std=c++20 -O2 -w -fPIE -I{"$work/out/src","$source/src"{,/univalue/include}} -x c++ -c -o "$work/hot.o" -; }
+hot <<'CPP' || hot </dev/null
+#if __has_include(<policy/fees/block_policy_estimator.cpp>)
+#include <policy/fees/block_policy_estimator.cpp>
+#endif
+#include <common/bloom.cpp>
+#include <rpc/util.h>
+#define LIST(T) template std::vector<T>::vector(const std::vector<T>&); \
+  template std::vector<T>::vector(std::initializer_list<T>, const std::allocator<T>&); template std::vector<T>::~vector();
+template class std::basic_string<char>;
+template std::string::basic_string(const char*, const std::allocator<char>&);
+template class std::vector<unsigned char>;
+LIST(RPCArg) LIST(RPCResult) LIST(UniValue) LIST(std::string)
+CPP
 NINJA_STATUS='bitcoind: %f of %t, %es '
 export NINJA_STATUS
-if [ -t 2 ]; then ninja -C "$work/out" bitcoind bitcoin-cli >&2
-else ninja -C "$work/out" bitcoind bitcoin-cli | awk 'NR % 10 == 0 { print; fflush() }' >&2; fi ||
+# A compiler takes up to 1,400 MB, and Cargo may be using two thirds of the memory.
+jobs=$("$(dirname "$0")/jobs.sh" 4200)
+if [ -t 2 ]; then ninja -j "$jobs" -C "$work/out" bitcoind bitcoin-cli >&2
+else ninja -j "$jobs" -C "$work/out" bitcoind bitcoin-cli | awk 'NR % 10 == 0 { print; fflush() }' >&2; fi ||
   { echo "bitcoind: the build failed; run 'ninja -C $work/out' to see why" >&2; exit 70; }
 install -s -m 755 "$work/out/bin/bitcoin-cli" "$cache/bitcoin-cli"
 install -s -m 755 "$work/out/bin/bitcoind" "$cache/bitcoind.new"
