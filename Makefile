@@ -2,12 +2,14 @@
 #   make demo    payments that survive kill -9 of the leader and of a signer; KEEP=1 leaves everything running
 #   make build   all programs, into target/debug
 #   make check   format, clippy, and the unit tests of the crates that differ from SINCE=HEAD
+#   make test-core  custody on SoftHSM, mTLS, fencing and a failover; needs only the demo's packages, and no root
 #   make test    all tests that CI runs, or those with ONLY=text in their name
 #   make lint    format, clippy, shellcheck, actionlint, ruff, mypy, dependencies, alert rules
 #   make ci      lint, and then test: what each change must pass
 #
 # Set up and package:
 #   make system  install the Debian packages that all targets need
+#   make tools   install moto, Patroni and the clients that some tests need, into your cache directory
 #   make packages  Debian packages, archives and checksums of this commit, into target/release-files
 #   make release  the same, with images and SBOMs; names each check that has not passed on this commit
 #   make sealed-image CONFIG=folder KEYS=folder GENERATION=1 OUT=folder  a sealed signer's signed image; uses sudo
@@ -50,9 +52,26 @@ CARGO ?= cargo
 SCRIPTS := deploy/local/scripts
 DEPLOYMENTS := $(CARGO) test --workspace --test deployments --
 BUILT := $(or $(CARGO_TARGET_DIR),target)
+# With these selected too, dependencies get the features that they have in the whole workspace, and are not built again.
+SAME_FEATURES := $(patsubst %,--package=holdfast-%,cli gateway node softhsm-tests)
 
-# Before Linux 6.7, the signer cannot confine its connections, and refuses to start unless it is told to go on.
-ifneq ($(shell printf '6.7\n%s\n' "$$(uname -r)" | sort --version-sort | head -n 1),6.7)
+# A first build is faster without incremental compilation. If you edit the code, export CARGO_INCREMENTAL=1.
+export CARGO_INCREMENTAL ?= 0
+# Huge pages spare the compiler most of its page faults.
+export MALLOC_CONF ?= thp:always,metadata_thp:always
+# A compiler takes up to 1,400 MB. Cargo gets two thirds of the memory, and bitcoind.sh the rest.
+export CARGO_BUILD_JOBS := $(or $(CARGO_BUILD_JOBS),$(shell $(SCRIPTS)/jobs.sh 2100))
+# Debian installs some servers there, and leaves those folders off the PATH of users other than root.
+export PATH := $(PATH):/usr/sbin:/sbin
+
+# Until SoftHSM is installed, the path in .cargo/config.toml applies.
+SOFTHSM := $(shell $(SCRIPTS)/softhsm.sh)
+ifneq ($(SOFTHSM),)
+export HOLDFAST_SOFTHSM := $(SOFTHSM)
+endif
+
+# Without Landlock, the signer cannot confine itself, and refuses to start unless it is told to go on.
+ifeq ($(shell $(SCRIPTS)/has.sh landlock; echo $$?),1)
 export HOLDFAST_SIGNER__CONFINEMENT__REQUIRE := false
 endif
 
@@ -84,7 +103,11 @@ p11-kit: system-test
 patroni: system-test
 	@$(SCRIPTS)/patroni.sh >/dev/null
 
-# Cargo uses all cores, whatever `--jobs` says.
+.PHONY: tools build-tests test-core
+tools:
+	@nice $(SCRIPTS)/tools.sh
+
+# Cargo runs CARGO_BUILD_JOBS compilers, whatever make's `--jobs` says.
 build: system-build
 	MAKEFLAGS= $(CARGO) build --workspace --bins
 
@@ -95,11 +118,24 @@ demo: system-demo
 
 LONG_TESTS = $(shell grep '^\w' $(SCRIPTS)/long-tests.txt)
 
+# One call for the programs and their tests leaves no core idle between the two.
+build-tests: system-build
+	MAKEFLAGS= $(CARGO) build --workspace --bins --tests
+
 # The set-up runs beside the build.
 test: system-test
-	@$(MAKE) --jobs=2 --no-print-directory build moto p11-kit patroni bitcoind
+	@$(MAKE) --jobs=3 --no-print-directory build-tests bitcoind tools
+	$(if $(ONLY),,$(SCRIPTS)/doc-tests.sh $(SAME_FEATURES))
 	$(SCRIPTS)/test.sh --workspace --tests -- $(or $(ONLY),$(LONG_TESTS:%=--skip %))
-	$(if $(ONLY),,$(CARGO) test --quiet --workspace --doc)
+
+CORE_TESTS := $(patsubst %,custody::pkcs11%::,_keys _processes _sealed) custody::pkcs11:: \
+	keys_stay::two_tokens:: takeovers::frozen:: p7_a_node_fails_over_on_pkcs11
+
+test-core: system-demo
+	@$(MAKE) --jobs=2 --no-print-directory bitcoind build
+	$(CARGO) test $(SAME_FEATURES) --package=holdfast-proto --lib -- tls::
+	$(CARGO) test --workspace --test signer --test deployments -- $(CORE_TESTS)
+	@$(SCRIPTS)/has.sh landlock || echo "The tests' signers were NOT CONFINED, because this kernel lacks the Landlock of Linux 6.7."
 
 .PHONY: test-long
 test-long:
@@ -116,7 +152,7 @@ runner:
 
 .PHONY: check clippy test-extended extended-results advisories ldk-test
 check: clippy system-test
-	$(SCRIPTS)/check.sh '$(or $(SINCE),HEAD)'
+	$(SCRIPTS)/check.sh '$(or $(SINCE),HEAD)' $(SAME_FEATURES)
 
 test-extended:
 	@MAKE='$(MAKE)' $(SCRIPTS)/test-extended.sh '$(ONLY)'

@@ -128,7 +128,9 @@ fn absent_is_not_empty_and_present_is_not_replaced() {
 #[test]
 fn failures_have_an_exit_code_and_one_line() {
     let site = Site::new();
-    fails(site.output(&["run"]), 66, "/etc/holdfast/signer.toml");
+    // Without Landlock, `make` sets this variable, and any such variable makes the default file optional.
+    let unconfigured = site.command(&["run"]).env_remove("HOLDFAST_SIGNER__CONFINEMENT__REQUIRE").output().unwrap();
+    fails(unconfigured, 66, "/etc/holdfast/signer.toml");
     fails(site.output(&["run", "--config", "none.toml"]), 66, "none.toml");
     let good = fs::read_to_string(site.path("file.toml")).unwrap();
     let with = |config: &str| {

@@ -1,12 +1,9 @@
 #!/usr/bin/env bash
-# check.sh COMMIT
+# check.sh COMMIT [ARGUMENT...]
 #
-# Runs the unit tests of the crates whose files differ from COMMIT.
+# Runs the unit tests of the crates whose files differ from COMMIT. Cargo also gets the other arguments.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
-
-# With these selected too, dependencies get the features that they have in the whole workspace, and are not built again.
-readonly OTHERS=(--package=holdfast-{cli,gateway,node,softhsm-tests})
 
 files=$(git diff --name-only "$1" -- && git ls-files --others --exclude-standard)
 crates=$(while read -r path; do
@@ -22,4 +19,4 @@ for crate in $crates; do
   [ ! -f "$crate/src/lib.rs" ] || libraries=(--lib)
   [ ! -f "$crate/src/main.rs" ] || chosen+=("--bin=${package%-cli}")
 done
-NEXTEST_NO_TESTS=warn exec deploy/local/scripts/test.sh "${OTHERS[@]}" "${chosen[@]}" "${libraries[@]}" --
+NEXTEST_NO_TESTS=warn exec deploy/local/scripts/test.sh "${@:2}" "${chosen[@]}" "${libraries[@]}" --

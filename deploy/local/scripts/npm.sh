@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# npm.sh NAME: prints a folder with the packages of NAME/package-lock.json. The script installs them once, and keeps them in the
-# user's cache directory. All other output goes to standard error.
+# npm.sh NAME [--find]: prints a folder with the packages of NAME/package-lock.json. The script installs them once, and keeps
+# them in the user's cache directory. With --find, it fails instead. All other output goes to standard error.
 set -euo pipefail
 
 packages=$(cd "$(dirname "$0")/$1" && pwd)
 key=$(sha256sum <"$packages/package-lock.json" | cut -c1-12)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast/$1-$key
+[ "${2:-}" != --find ] || [ -e "$cache/complete" ] || exit 1
 
 mkdir -p "$cache"
 exec 9>"$cache.lock"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# python.sh NAME: prints the folder of a Python environment with the packages in NAME.txt. The script creates it once, and keeps
-# it in the user's cache directory. All other output goes to standard error.
+# python.sh NAME [--find]: prints the folder of a Python environment with the packages in NAME.txt. The script creates it once, and
+# keeps it in the user's cache directory. With --find, it fails instead. All other output goes to standard error.
 set -euo pipefail
 
 readonly NAME=$1 PACKAGES=$(cd "$(dirname "$0")" && pwd)/$1.txt
@@ -9,6 +9,7 @@ readonly NAME=$1 PACKAGES=$(cd "$(dirname "$0")" && pwd)/$1.txt
 key=$( { python3 --version; cat "$PACKAGES"; } | sha256sum | cut -c1-12)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast/$NAME-$key
 if [ -e "$cache/complete" ]; then echo "$cache"; exit 0; fi
+[ "${2:-}" != --find ] || exit 1
 
 python3 -c 'import ensurepip' 2>/dev/null || { echo "$NAME needs Python's venv: run 'make system' first" >&2; exit 69; }
 
@@ -23,6 +24,11 @@ rm -rf "$cache"
 python3 -m venv "$cache" >&2
 options=(--quiet --disable-pip-version-check --no-input)
 if grep -qx '# pip: --no-deps' "$PACKAGES"; then options+=(--no-deps); fi
+if grep -qx '# pip: --no-compile' "$PACKAGES"; then
+  options+=(--no-compile)
+  # Python then compiles only what is imported. It must keep the result, even where PYTHONDONTWRITEBYTECODE is set.
+  for site in "$cache"/lib/*/site-packages; do echo 'import sys; sys.dont_write_bytecode = False' >"$site/bytecode.pth"; done
+fi
 "$cache/bin/pip" install "${options[@]}" --requirement "$PACKAGES" >&2
 touch "$cache/complete"
 echo "$cache"

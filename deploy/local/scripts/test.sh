@@ -6,38 +6,45 @@
 set -euo pipefail
 
 readonly PACKAGE=cargo-nextest-0.9.132-hb17b654_0:a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1b7ade0e45a1
-readonly NEED_ROOT=(chaos::p2_ confinement::memory:: keys_stay::memory:: operators::init:: takeovers::cut_off::
-  takeovers::hangs:: the_doctor_finds_wrong_clocks day::p9_ a_sealed_signer_keeps_its_address)
+readonly TEST_MEGABYTES=1000
+scripts=$(dirname "$0")
 
 skipped=() notes=
-skip() { # skip <reason> <test>...
-  notes+="NOT RUN, because $1: ${*:2}"$'\n'
-  for test in "${@:2}"; do skipped+=(--skip "$test"); done
+skip_what_cannot_run() {
+  local line name lacking=
+  while IFS= read -r line; do
+    if [[ $line == [a-z]* ]]; then
+      lacking=
+      for name in ${line%%:*}; do "$scripts/has.sh" "$name" || lacking+=" $name"; done
+      [ -z "$lacking" ] || notes+="NOT RUN, because this machine lacks$lacking (${line#*: }):"$'\n'
+    elif [[ $line == ' '* && -n $lacking ]]; then
+      notes+=$line$'\n'
+      for name in $line; do skipped+=(--skip "$name"); done
+    fi
+  done <"$scripts/needs.txt"
 }
 # In CI, a test that cannot run fails.
-if [ -z "${CI:-}" ]; then
-  [ "$(id -u)" -eq 0 ] || skip 'you are not root' "${NEED_ROOT[@]}"
-  [[ $(python3 --version) == 'Python 3.1'[012].* ]] || skip 'LNbits needs Python 3.10, 3.11 or 3.12' lnbits_
-fi
+[ -n "${CI:-}" ] || skip_what_cannot_run
 set -- "$@" "${skipped[@]}"
 log=$(mktemp)
 trap 'rm -f "$log"; printf %s "$notes"' EXIT
 
 if [ "${NEXTEST:-}" = no ]; then
   nextest=
-elif folder=$("$(dirname "$0")/conda.sh" "$PACKAGE"); then
+elif folder=$("$scripts/conda.sh" "$PACKAGE"); then
   nextest=$folder/bin/cargo-nextest
 else
   nextest=$(command -v cargo-nextest || true)
 fi
 if [ -z "$nextest" ]; then
+  export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$("$scripts/jobs.sh" "$TEST_MEGABYTES")}
   "${CARGO:-cargo}" test --no-fail-fast "$@" | tee "$log"
   grep --quiet '^test result: ok. [1-9]' "$log" || { echo 'no test has run: check the filter' >&2; exit 1; }
   exit
 fi
 
 # Most tests wait much of the time.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$((2 * $(nproc)))}
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$("$scripts/jobs.sh" "$TEST_MEGABYTES" 2)}
 status=0
 "$nextest" nextest run --color never "$@" 2>&1 | tee "$log" || status=$?
 printf '\nThe slowest tests, in seconds:\n'

@@ -127,7 +127,8 @@ impl Repository {
         let setup = repository.run(
             r#"set -e
             cd "$SOURCES"
-            cp --recursive --parents Makefile .gitignore deploy/release deploy/local/scripts/test-extended.sh "$HOME"
+            cp --recursive --parents Makefile .gitignore deploy/release "$HOME"
+            for script in has jobs softhsm test-extended; do cp --parents deploy/local/scripts/$script.sh "$HOME"; done
             cd
             mkdir --parents signer/client/ldk-tests
             for script in system bitcoind without-cover; do ln --symbolic /bin/true deploy/local/scripts/$script.sh; done

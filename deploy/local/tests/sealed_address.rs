@@ -12,7 +12,7 @@ const TWO_BOOTS: &str = r#"
     ip link add card type veth peer name cable netns router
     ip -n router address add 192.0.2.1/24 dev cable
     ip -n router link set cable up
-    ip netns exec router /usr/sbin/dnsmasq --conf-file=/dev/null --port=0 --no-ping --dhcp-leasefile=/run/leases \
+    ip netns exec router dnsmasq --conf-file=/dev/null --port=0 --no-ping --dhcp-leasefile=/run/leases \
         --dhcp-range=192.0.2.10,192.0.2.99 --dhcp-sequential-ip
     for boot in 1 2; do
         mount -t tmpfs run /run

@@ -36,7 +36,7 @@ use holdfast_signer::{
 
 use self::{moto::Moto, table::Times};
 
-const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
+const MODULE: &str = env!("HOLDFAST_SOFTHSM");
 const PIN: &str = "648219";
 const STARTS: usize = 5;
 const CALLERS: [usize; 2] = [1, 16];

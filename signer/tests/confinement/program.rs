@@ -44,11 +44,13 @@ fn every_thread_is_confined_and_the_keys_are_locked() {
     };
     let threads: Vec<_> = fs::read_dir(format!("/proc/{}/task", running.0.id())).unwrap().map(Result::unwrap).collect();
     assert!(threads.len() > 3, "only {} threads", threads.len());
+    // A container has filters of its own.
+    let inherited: u32 = field(&fs::read_to_string("/proc/self/status").unwrap(), "Seccomp_filters:").parse().unwrap();
     for thread in threads {
         let status = fs::read_to_string(thread.path().join("status")).unwrap();
         // One filter is from `confine`, the other from `seal`.
         let values = ["Seccomp:", "Seccomp_filters:", "NoNewPrivs:"].map(|name| field(&status, name));
-        assert_eq!(values, ["2", "2", "1"], "{status}");
+        assert_eq!(values, [2, inherited + 2, 1].map(|value| value.to_string()), "{status}");
     }
     let locked: u64 = field(&running.proc("status"), "VmLck:").parse().unwrap();
     assert!(locked >= 32, "only {locked} kB are locked");

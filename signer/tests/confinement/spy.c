@@ -26,7 +26,7 @@ __attribute__((constructor)) static void look(void) {
 }
 
 unsigned long C_GetFunctionList(void **list) {
-  void *library = dlopen("/usr/lib/softhsm/libsofthsm2.so", RTLD_NOW);
+  void *library = dlopen(SOFTHSM, RTLD_NOW);
   unsigned long (*real)(void **) = library ? (unsigned long (*)(void **))dlsym(library, "C_GetFunctionList") : 0;
   return real ? real(list) : 5;
 }

@@ -280,7 +280,7 @@ static rv derive(ulong session, struct mechanism *mechanism, ulong key, void *te
 #include "device.c"
 
 rv C_GetFunctionList(struct list **out) {
-  void *library = dlopen("/usr/lib/softhsm/libsofthsm2.so", RTLD_NOW);
+  void *library = dlopen(SOFTHSM, RTLD_NOW);
   if (!library) return GENERAL_ERROR;
   rv result = ((rv(*)(struct list **))dlsym(library, "C_GetFunctionList"))(&real);
   if (result != OK) return result;

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use crate::support::Site;
+use crate::support::{MODULE, Site};
 
 #[test]
 fn a_command_that_fails_leaves_no_folder_of_its_own() {
@@ -14,9 +14,11 @@ fn a_command_that_fails_leaves_no_folder_of_its_own() {
 
     // The same for folders above it, and for the target of a move.
     let _ = site.init("file");
-    let custody = "backend = \"pkcs11\"\n[custody.pkcs11]\nmodule = \"/usr/lib/softhsm/libsofthsm2.so\"\n\
-                   token = \"pkcs11:token=nowhere\"\npin_file = \"pin\"\n";
-    site.configure("deep", "new/er/est", "regtest", custody);
+    let custody = format!(
+        "backend = \"pkcs11\"\n[custody.pkcs11]\nmodule = \"{MODULE}\"\n\
+         token = \"pkcs11:token=nowhere\"\npin_file = \"pin\"\n"
+    );
+    site.configure("deep", "new/er/est", "regtest", &custody);
     site.fails(&["rewrap", "--from", "file.toml", "--to", "deep.toml"], 69, "no token has the address");
     assert!(!site.path("new").exists());
 

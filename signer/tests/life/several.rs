@@ -13,7 +13,7 @@ use holdfast_proto::{error::Error, signer::v1};
 use lightning::util::message_signing;
 use tokio::runtime::{self, Runtime};
 
-use crate::support::{Site, stderr, stdout};
+use crate::support::{MODULE, Site, stderr, stdout};
 
 /// A Postgres server with a database for each node's guard.
 pub struct Database {
@@ -213,7 +213,7 @@ fn a_cloned_token_can_join_and_another_one_cannot() {
 fn prepare_two_with_tokens(site: &Site, database: &Database) -> PublicKey {
     let guard = database.guard(site, "node");
     let custody = format!(
-        "backend = \"pkcs11\"\n[custody.pkcs11]\nmodule = \"/usr/lib/softhsm/libsofthsm2.so\"\n\
+        "backend = \"pkcs11\"\n[custody.pkcs11]\nmodule = \"{MODULE}\"\n\
          token = \"pkcs11:token=one\"\npin_file = \"pin\"\n{guard}"
     );
     ["first", "second"].iter().for_each(|name| site.configure(name, name, "regtest", &custody));

@@ -13,7 +13,7 @@ use std::{
 
 pub use self::site::{Running, Site};
 
-pub const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
+pub const MODULE: &str = env!("HOLDFAST_SOFTHSM");
 /// Long enough to search for in memory.
 pub const PIN: &str = "648219 and the rest of a PIN";
 
@@ -42,7 +42,8 @@ pub fn init_token(conf: &Path, label: &str) {
 /// Builds a shared library from a C file below `tests`.
 pub fn compile(source: &str, library: &Path) {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(source);
-    succeeds(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(library).arg(source));
+    let softhsm = format!("-DSOFTHSM={MODULE:?}");
+    succeeds(Command::new("cc").args(["-shared", "-fPIC", &softhsm, "-o"]).arg(library).arg(source));
 }
 
 /// Removes the AWS settings of this machine and its user, and disables instance metadata.

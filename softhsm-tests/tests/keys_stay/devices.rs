@@ -57,7 +57,15 @@ async fn receive_over(device: &str, identity: &str) -> (u64, u64) {
 fn plug_in(scene: &Scene, device: &str, controls: &Path) {
     let (module, root) = (controls.join("softhsm-device.so"), scene.folder().join("root"));
     let wrapper = format!("{PROJECT}/signer/tests/custody/wrapper.c");
-    assert!(Command::new("cc").args(["-shared", "-fPIC", &wrapper, "-o"]).arg(&module).status().unwrap().success());
+    let softhsm = format!("-DSOFTHSM={:?}", holdfast_local::softhsm::MODULE);
+    assert!(
+        Command::new("cc")
+            .args(["-shared", "-fPIC", &softhsm, &wrapper, "-o"])
+            .arg(&module)
+            .status()
+            .unwrap()
+            .success()
+    );
     let profile = fs::read_to_string(format!("{PROJECT}/signer/tests/custody/devices/{device}.txt")).unwrap();
     for file in profile.split_whitespace().filter_map(|word| word.strip_prefix('/')).map(|file| root.join(file)) {
         fs::create_dir_all(file.parent().unwrap()).unwrap();

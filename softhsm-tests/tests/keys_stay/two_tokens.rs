@@ -13,6 +13,7 @@ use holdfast_local::{
     ports::Port,
     process::{Launch, Process},
     programs::Programs,
+    softhsm::MODULE,
     wait::wait_for,
     web,
 };
@@ -122,7 +123,7 @@ impl Signer {
         let configuration = format!(
             "network = \"regtest\"\ndata_dir = \"data\"\nlisten = \"{}\"\nhealth_listen = \"{}\"\n\
              [tls]\ncertificate = {:?}\nkey = {:?}\nca = {:?}\n[custody]\nbackend = \"pkcs11\"\n\
-             [custody.pkcs11]\nmodule = \"/usr/lib/softhsm/libsofthsm2.so\"\ntoken = \"pkcs11:token={name}\"\n\
+             [custody.pkcs11]\nmodule = \"{MODULE}\"\ntoken = \"pkcs11:token={name}\"\n\
              pin_file = \"pin\"\n",
             endpoint.address(),
             health.address(),

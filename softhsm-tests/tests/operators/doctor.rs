@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use holdfast_local::{Deployment, Probe, host::shift_clock, web};
+use holdfast_local::{Deployment, Probe, host::shift_clock, kernel::has_landlock, web};
 use holdfast_proto::pki::LEAF_LIFETIME;
 use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
 use serde_json::Value;
@@ -27,7 +27,8 @@ async fn the_doctor_finds_what_is_broken() {
     let scene = Scene::start(builder).await.unwrap();
     let file = scene.folder().join("channels.json").display().to_string();
     let finds = async |exit: i32, checks: &[&str]| {
-        let wanted: BTreeSet<_> = ALWAYS.iter().chain(checks).map(ToString::to_string).collect();
+        let unconfined = (!has_landlock()).then_some(&"signer-confinement");
+        let wanted: BTreeSet<_> = ALWAYS.iter().chain(checks).chain(unconfined).map(ToString::to_string).collect();
         let is_found = async || {
             let output = scene.cli(&["doctor", "--channel-backup", &file]);
             let report: Value = serde_json::from_slice(&output.stdout)?;

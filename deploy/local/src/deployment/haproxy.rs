@@ -53,7 +53,7 @@ impl Haproxy {
         let configuration = replaced(configuration, "    user haproxy\n    group haproxy\n", "")?;
         let file = deployment.folder().join("haproxy.cfg");
         fs::write(&file, configuration)?;
-        let launch = Launch::new("/usr/sbin/haproxy", ["-db", "-f", &file.display().to_string()]);
+        let launch = Launch::new("haproxy", ["-db", "-f", &file.display().to_string()]);
         let process = Process::new("haproxy", launch, deployment.logs());
         process.start()?;
         let listens = async || {

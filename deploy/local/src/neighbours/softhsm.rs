@@ -5,9 +5,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
 use crate::{files, process::Launch};
+
+/// The path of SoftHSM's PKCS#11 library.
+pub const MODULE: &str = env!("HOLDFAST_SOFTHSM");
 
 #[derive(Clone, Debug)]
 pub struct SoftHsm {
@@ -94,13 +97,9 @@ impl SoftHsm {
 }
 
 fn module() -> Result<PathBuf> {
-    const PLACES: [&str; 3] = [
-        "/usr/lib/softhsm/libsofthsm2.so",
-        "/usr/lib/x86_64-linux-gnu/softhsm/libsofthsm2.so",
-        "/usr/lib/aarch64-linux-gnu/softhsm/libsofthsm2.so",
-    ];
-    match PLACES.iter().find(|place| Path::new(place).exists()) {
-        Some(place) => Ok(PathBuf::from(place)),
-        None => bail!("no libsofthsm2.so found: run 'make system' to install it"),
-    }
+    ensure!(
+        Path::new(MODULE).exists(),
+        "{MODULE} is missing: run 'make system', or build with its path in HOLDFAST_SOFTHSM"
+    );
+    Ok(MODULE.into())
 }

@@ -17,6 +17,7 @@ use crate::{
     distance::Distance,
     files::{quoted, random_hex, write_secret},
     host::Host,
+    kernel::has_landlock,
     moto::Moto,
     ports::Port,
     postgres::Postgres,
@@ -101,6 +102,9 @@ impl Signer {
         let mut program =
             Launch::new(&programs.signer, [""; 0]).env("SOFTHSM2_CONF", token.configuration().display().to_string());
         program.environment.extend(moto.into_iter().flat_map(Moto::environment));
+        if !has_landlock() {
+            program = program.env("HOLDFAST_SIGNER__CONFINEMENT__REQUIRE", "false");
+        }
         let process = Process::new(name, host.launch_with_clock(with(&program, &["run"], &configuration), &home), logs);
         let distance = distance.map(|round_trip| Distance::to(endpoint.number(), round_trip)).transpose()?;
         let authority = authority.to_owned();

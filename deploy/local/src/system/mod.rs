@@ -3,6 +3,7 @@
 pub mod distance;
 pub mod files;
 pub mod host;
+pub mod kernel;
 pub mod ports;
 pub mod process;
 pub mod programs;

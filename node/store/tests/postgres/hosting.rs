@@ -103,8 +103,8 @@ impl PgBouncer {
             server.port
         );
         server.write_for_postgres("pgbouncer.ini", &settings);
-        let mut command = server.command("/usr/sbin/pgbouncer");
-        let process = command.arg("pgbouncer.ini").stderr(Stdio::null()).spawn().unwrap();
+        let mut command = server.command("/usr/bin/env");
+        let process = command.args(["pgbouncer", "pgbouncer.ini"]).stderr(Stdio::null()).spawn().unwrap();
         (Self(process), PgConfig { servers: vec![PgServer { host: "127.0.0.1".into(), port }], ..server.config() })
     }
 }

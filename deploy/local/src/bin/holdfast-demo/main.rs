@@ -9,7 +9,7 @@ mod token;
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use holdfast_local::{Custody, Deployment, programs::Programs};
+use holdfast_local::{Custody, Deployment, kernel::has_landlock, programs::Programs};
 
 use crate::narrator::say;
 
@@ -46,6 +46,11 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         return token::check(module, pin_file);
     }
     say("setting up from an empty folder");
+    if !has_landlock() {
+        say(
+            "this kernel lacks the Landlock of Linux 6.7, so the signers are NOT CONFINED; by default, they would not start",
+        );
+    }
     let mut builder = Deployment::builder()
         .replicas(2)
         .signers(2)
