@@ -23,5 +23,5 @@ pub use config::{PgCertificate, PgConfig, PgServer, PgTable, PgTls};
 pub use copies::{Copies, Durability};
 pub use primary::look;
 pub use session::{Failure, Patience, Purpose, Session};
-pub use timeline::NewestTimeline;
+pub use timeline::{NewestTimeline, Refusal, SeenCommit};
 pub use wait::{Deadline, answered, committed};

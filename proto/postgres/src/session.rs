@@ -12,7 +12,7 @@ use holdfast_ops::connect;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_postgres::config::SslMode;
-use tokio_postgres::error::{DbError, Severity};
+use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -73,6 +73,8 @@ pub struct Session {
     pub client: Client,
     /// Absent if the server does not accept writes.
     pub timeline: Option<i64>,
+    /// The `system_identifier`, which a primary shares with its standbys. Absent if the login may not read it.
+    pub cluster: Option<i64>,
     driver: AbortHandle,
     tasks: JoinSet<()>,
     warned: Arc<AtomicBool>,
@@ -127,11 +129,15 @@ impl Session {
                     Self::start(client, connection)
                 }
             };
-            let row = session.client.query_typed_one(&purpose.first_statement(), &[]).await?;
+            let first = purpose.first_statement();
+            let (row, cluster) =
+                tokio::join!(biased; session.client.query_typed_one(&first, &[]), cluster_of(&session.client));
+            let row = row?;
             if !row.try_get::<_, bool>(1)? {
                 return Err(Failure::Away(POOLER.into()));
             }
             session.timeline = row.try_get(0)?;
+            session.cluster = cluster?;
             // Warnings about the connection are not about a commit.
             session.warned.store(false, Ordering::Release);
             match session.timeline {
@@ -167,7 +173,15 @@ impl Session {
                 }
             }
         });
-        Self { client, timeline: None, driver, tasks, warned, earlier_stalls: STALLS.load(Ordering::Relaxed) }
+        Self {
+            client,
+            timeline: None,
+            cluster: None,
+            driver,
+            tasks,
+            warned,
+            earlier_stalls: STALLS.load(Ordering::Relaxed),
+        }
     }
 
     /// Closes the connection when `event` has happened.
@@ -189,6 +203,17 @@ impl Session {
     /// before the end of its statement.
     pub fn warned(&self) -> bool {
         self.warned.load(Ordering::Acquire)
+    }
+}
+
+/// This is a statement of its own, because a function that the login may not call fails a whole statement.
+async fn cluster_of(client: &Client) -> Result<Option<i64>, Failure> {
+    // A broken connection, a lack of resources or a timeout says nothing about the next attempt.
+    let is_lasting = |code: &SqlState| !matches!(code.code().get(..2), Some("08" | "53" | "57"));
+    match client.query_typed_one("SELECT system_identifier FROM pg_control_system()", &[]).await {
+        Ok(row) => Ok(row.try_get(0)?),
+        Err(error) if error.code().is_some_and(is_lasting) => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use holdfast_postgres::{NewestTimeline, PgConfig, PgServer, Purpose, Session};
+use holdfast_postgres::{NewestTimeline, PgConfig, PgServer, Purpose, Refusal, Session};
 use holdfast_proto::signer::v1::GuardServer;
 use tokio::{sync::watch, time};
 
@@ -53,7 +53,11 @@ async fn probe(server: &PgServer, config: &PgConfig) -> GuardServer {
     let alone = PgConfig { servers: vec![server.clone()], timeline: NewestTimeline::default(), ..config.clone() };
     let mut seen = GuardServer { address: server.to_string(), ..Default::default() };
     match time::timeout(PATIENCE, Session::connect(&alone, PROBE)).await {
-        Ok(Ok(session)) => seen.timeline = session.timeline,
+        Ok(Ok(session)) => match config.timeline.refusal(&session) {
+            // Its timeline cannot be compared with those of the others.
+            Some(refusal @ Refusal::OtherCluster) => seen.problem = format!("it {refusal}"),
+            _ => seen.timeline = session.timeline,
+        },
         Ok(Err(failure)) => seen.problem = failure.to_string(),
         Err(_) => seen.problem = format!("no answer within {} s", PATIENCE.as_secs()),
     }

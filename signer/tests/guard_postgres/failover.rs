@@ -147,3 +147,29 @@ fn a_server_that_may_lose_commits_is_refused() {
     let StoreError::Unavailable(error) = end_of(appending) else { panic!("damaged") };
     assert!(error.contains("no synchronous standby"), "{error}");
 }
+
+#[test]
+fn p7_signers_follow_the_guard_to_another_cluster_only_if_that_has_their_newest_commit() {
+    let mut old = postgres().server;
+    let new = wait(Server::unrelated_to(&old));
+    wait(prepare(&new));
+    let [writer, reader] = [(); 2].map(|()| {
+        let mut config = old.config();
+        wait(holdfast_postgres::look(&config)).unwrap();
+        config.servers.extend(new.config().servers);
+        open(&guard(config, Copies::One))
+    });
+    assert!(append(&writer, 1));
+    old.copy_rows_to(&new);
+    assert!(append(&writer, 2));
+    reader.read(0).unwrap();
+    old.crash();
+    for store in [&writer, &reader] {
+        let refusal = store.journal(0, 1).unwrap_err().to_string();
+        assert!(refusal.contains("lacks our newest commits"), "{refusal}");
+    }
+
+    assert!(append(&open(&guard(new.config(), Copies::One)), 2));
+    assert_eq!(writer.append(&commit(3, b'a')), Ok(true));
+    assert_eq!(journal(&reader).len(), 3);
+}

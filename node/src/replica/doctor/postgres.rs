@@ -1,13 +1,11 @@
 //! Judges the servers of the node's database.
 
-use std::collections::BTreeSet;
-
 use holdfast_doctor::{self as doctor, Check};
 use holdfast_proto::node::v1::{
     Finding,
     FindingSeverity::{Note, Outage, Risk},
 };
-use holdfast_store::postgres::{Copies, ServerFacts};
+use holdfast_store::postgres::{Copies, Refusal, ServerFacts};
 
 use super::Answer;
 
@@ -18,27 +16,31 @@ const SPARE_CONNECTIONS: i64 = 10;
 const OLD_SNAPSHOT: i32 = 10_000;
 
 pub(super) fn judge(servers: &[Answer<ServerFacts>], copies: Copies, us: &str) -> Vec<Finding> {
-    let timelines: BTreeSet<_> = servers.iter().filter_map(|server| server.result.as_ref().ok()?.timeline).collect();
+    let primaries =
+        || servers.iter().filter_map(|server| server.result.as_ref().ok()).filter(|it| it.timeline.is_some());
+    let in_use = primaries().filter(|facts| facts.refusal.is_none()).filter_map(|facts| facts.timeline).max();
     let mut all = Vec::new();
     for Answer { subject, asked, result } in servers {
         let facts = match result {
             Ok(facts) => facts,
             Err(why) => {
                 // Beside a primary, it is a standby. If commits wait for it, another finding says so.
-                let severity = if timelines.is_empty() { Outage } else { Risk };
+                let severity = if primaries().next().is_none() { Outage } else { Risk };
                 all.push(Check { severity, ..DOWN }.found(subject, why));
                 continue;
             }
         };
         all.extend(doctor::clock(subject, facts.now, *asked, us));
         all.extend(of_any(facts, subject, copies));
-        match facts.timeline {
-            Some(timeline) if timelines.last() == Some(&timeline) => all.extend(of_primary(facts, subject, copies)),
-            Some(_) => all.push(OLD_PRIMARY.found(subject, "it accepts writes, but another server was promoted since")),
-            None => {}
+        match facts.refusal {
+            _ if facts.timeline.is_none() => {}
+            Some(refusal) if in_use.is_none() => all.push(REFUSED.found(subject, format!("for {us}, it {refusal}"))),
+            Some(refusal @ Refusal::OtherCluster) => all.push(OTHER_CLUSTER.found(subject, format!("it {refusal}"))),
+            None if facts.timeline == in_use => all.extend(of_primary(facts, subject, copies)),
+            _ => all.push(OLD_PRIMARY.found(subject, "it accepts writes, but another server was promoted since")),
         }
     }
-    if timelines.is_empty() && servers.iter().any(|server| server.result.is_ok()) {
+    if primaries().next().is_none() && servers.iter().any(|server| server.result.is_ok()) {
         all.push(NO_PRIMARY.found("postgres", "only standbys answer"));
     }
     all
@@ -80,6 +82,7 @@ fn of_primary(facts: &ServerFacts, subject: &str, copies: Copies) -> Vec<Finding
         (facts.archive_fails, &ARCHIVE, "its last attempt to archive its write-ahead log failed"),
         (is_ours && !facts.has_checksums, &CHECKSUMS, "it has no data checksums"),
         (facts.snapshot_age > OLD_SNAPSHOT, &SNAPSHOT, "a session has held its snapshot for thousands of payments"),
+        (facts.cluster.is_none(), &IDENTIFIER, "the replica's login cannot read its system_identifier"),
         (facts.encoding != "UTF8", &ENCODING, encoding.as_str()),
     ];
     rows.into_iter().filter(|(is_so, ..)| *is_so).map(|(_, check, finding)| check.found(subject, finding)).collect()
@@ -120,6 +123,24 @@ const OLD_PRIMARY: Check = Check {
     severity: Risk,
     risk: "a replica that reaches only this server finds an old database, and cannot lead",
     remedy: "stop it, and make it a standby of the new primary",
+};
+const REFUSED: Check = Check {
+    name: "postgres-refused",
+    severity: Outage,
+    risk: "this replica cannot commit or take over, because the server may lack commits",
+    remedy: "start the newest primary. If you have upgraded or restored this server on purpose, restart the replicas",
+};
+const OTHER_CLUSTER: Check = Check {
+    name: "postgres-other-cluster",
+    severity: Risk,
+    risk: "a replica that starts may choose this server, and find an old database",
+    remedy: "stop it, or remove it from postgres.host",
+};
+const IDENTIFIER: Check = Check {
+    name: "postgres-identifier",
+    severity: Note,
+    risk: "after pg_upgrade, running replicas may take the server for an old primary",
+    remedy: "grant EXECUTE on pg_control_system() to the node's role, or restart the replicas after each pg_upgrade",
 };
 const STANDBY: Check = Check {
     name: "postgres-standby",
@@ -186,6 +207,8 @@ mod tests {
     fn primary() -> ServerFacts {
         ServerFacts {
             timeline: Some(2),
+            cluster: Some(7),
+            refusal: None,
             now: at_ms(NOW_MS),
             survives_power_failure: true,
             has_checksums: true,
@@ -210,7 +233,10 @@ mod tests {
     #[test]
     fn each_fault_of_a_primary_has_its_finding_unless_a_provider_takes_care() {
         type Break = fn(&mut ServerFacts);
-        let rows: [(Break, &str, bool); 15] = [
+        let rows: [(Break, &str, bool); 18] = [
+            (|it| it.cluster = None, "postgres-identifier", true),
+            (|it| it.refusal = Some(Refusal::OtherCluster), "postgres-refused", true),
+            (|it| it.refusal = Some(Refusal::OldPrimary { timeline: 2, newest: 3 }), "postgres-refused", true),
             (|it| it.stuck_lock_holder = Some(7), "postgres-lock", true),
             (|it| it.forbidden = Some("leadership".into()), "postgres-rights", true),
             (|it| it.snapshot_age += 1, "postgres-snapshot", true),
@@ -239,7 +265,9 @@ mod tests {
     fn exactly_one_server_must_be_the_primary() {
         let standby = || Ok(ServerFacts { timeline: None, connected_standbys: 0, ..primary() });
         let old = Ok(ServerFacts { timeline: Some(1), connected_standbys: 0, ..primary() });
+        let unrelated = Ok(ServerFacts { timeline: Some(9), refusal: Some(Refusal::OtherCluster), ..primary() });
         for (servers, checks) in [
+            (vec![unrelated, Ok(primary())], "postgres-other-cluster"),
             (vec![Ok(primary()), standby(), Ok(primary())], ""),
             (vec![old, Ok(primary())], "postgres-old-primary"),
             (vec![Err("refused".into()), standby()], "postgres-down postgres-primary"),

@@ -14,9 +14,8 @@ use super::keeper::{Heart, LOCK, probe_path};
 use super::known_leader::{KnownLeader, SILENCE};
 use super::sessions::{OWN_START, end_old_leader};
 use super::{ReplicaInfo, StandError, term};
-use crate::postgres::from_bigint;
 use crate::postgres::migrate::{self, SchemaState};
-use crate::postgres::purpose;
+use crate::postgres::{NEWEST_BATCH, from_bigint, purpose, sequences};
 
 pub(super) struct Won {
     pub term: u64,
@@ -82,6 +81,8 @@ where
     let signer = async { Ok::<_, Failure>((ask().await?, start.elapsed())) };
     let database = async {
         answered(config, STEP, end_old_leader(client)).await?;
+        // Raising the term writes an event.
+        answered(config, STEP, async { Ok(sequences::catch_up(client).await?) }).await?;
         Ok(start.elapsed())
     };
     let ((mut leader, signer_took), old_leader_took) = futures::try_join!(signer, database)?;
@@ -134,7 +135,7 @@ async fn wait_for_lock(client: &Client) -> Result<bool, Failure> {
 }
 
 async fn newest_batch(client: &Client) -> Result<(u64, u64), Failure> {
-    let row = client.query_one("SELECT term, sequence FROM holdfast.last_batch", &[]).await?;
+    let row = client.query_one(NEWEST_BATCH, &[]).await?;
     Ok((from_bigint(row.try_get(0)?), from_bigint(row.try_get(1)?)))
 }
 

@@ -17,7 +17,7 @@ use super::migrate::{self, SchemaState};
 use super::purpose;
 use super::rows::Rows;
 use super::snapshots::{self, Replacement};
-use super::{StoreError, from_bigint, load};
+use super::{NEWEST_BATCH, StoreError, from_bigint, load, saw_batch, sequences};
 use crate::leader::sessions;
 
 /// The node that the database belongs to.
@@ -181,12 +181,13 @@ impl PgStore {
             };
         }
         // Not 0 if the store was opened before in this term.
-        let row = client.query_one("SELECT term, sequence FROM holdfast.last_batch", &[]).await?;
+        let row = client.query_one(NEWEST_BATCH, &[]).await?;
         let (batch_term, sequence): (i64, i64) = (row.try_get(0)?, row.try_get(1)?);
         if batch_term != term {
             return Ok(Err(StoreError::Damaged(format!("the last batch has term {batch_term}, expected {term}"))));
         }
-        let statement = client.prepare(COMMIT).await?;
+        saw_batch(config, term, sequence);
+        let (statement, ()) = futures::try_join!(client.prepare(COMMIT), sequences::catch_up(client))?;
         let writer =
             Writer { session: Some((session, statement)), sequence, stored, manager: Tree::default(), in_doubt: false };
         Ok(Ok(Self {
@@ -208,7 +209,7 @@ impl PgStore {
         if let Err(newest) = prepare_session(&session.client, self.term).await? {
             return Ok(Err(newest));
         }
-        let statement = session.client.prepare(COMMIT).await?;
+        let (statement, ()) = futures::try_join!(session.client.prepare(COMMIT), sequences::catch_up(&session.client))?;
         if session.warned() {
             return Err(Failure::Away("the server sent a warning on a new session".into()));
         }
@@ -343,6 +344,7 @@ impl Store for PgStore {
         }
         self.stats.manager_bytes.fetch_add(batch.manager.as_ref().map_or(0, |m| m.len() as u64), Ordering::Relaxed);
         writer.sequence = sequence;
+        saw_batch(&self.config, self.term, sequence);
         self.newest_batch.store(from_bigint(sequence), Ordering::Relaxed);
         if let Some(tree) = tree {
             difference.lost.iter().for_each(|hash| {

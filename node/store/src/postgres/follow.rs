@@ -3,7 +3,7 @@
 use holdfast_model::{Loaded, Versions};
 use holdfast_postgres::{Deadline, Failure, PgConfig, Session, answered};
 
-use super::{chunks, load, purpose, versions::SERVER};
+use super::{chunks, load, purpose, saw_batch, versions::SERVER};
 
 const LARGE: usize = 1 << 20;
 
@@ -48,10 +48,12 @@ impl PgFollower {
             None => Session::connect(&self.config, purpose::FOLLOW).await?,
         };
         let newest = format!(
-            "SELECT concat_ws(' ', {SERVER}, (SELECT xmin FROM holdfast.last_batch),
-                (SELECT max(stored_at) FROM holdfast.caches))"
+            "SELECT concat_ws(' ', {SERVER}, xmin, (SELECT max(stored_at) FROM holdfast.caches)), term, sequence
+            FROM holdfast.last_batch"
         );
-        let newest = Some(session.client.query_one(&newest, &[]).await?.try_get(0)?);
+        let row = session.client.query_one(&newest, &[]).await?;
+        saw_batch(&self.config, row.try_get(1)?, row.try_get(2)?);
+        let newest = Some(row.try_get(0)?);
         let mut changes = None;
         if newest != self.seen {
             session.client.batch_execute(load::SNAPSHOT).await?;

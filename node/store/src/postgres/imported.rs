@@ -43,7 +43,7 @@ impl PgReader {
             &column(page, |it| &it.seal[..]),
         ];
         let sql = "SELECT holdfast.import_page($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
-        let outcome: Vec<String> = self.rows(sql, &params, |row| Ok(row.try_get(0)?)).await?;
+        let outcome: Vec<String> = self.write(sql, &params, |row| Ok(row.try_get(0)?)).await?;
         Ok(match outcome.first().map(String::as_str) {
             Some("stored") => PageOutcome::Stored,
             Some("other-node") => PageOutcome::OtherNode,

@@ -29,12 +29,13 @@ mod read;
 mod receipts;
 mod rows;
 mod scopes;
+pub(crate) mod sequences;
 mod servers;
 mod snapshots;
 mod text;
 mod versions;
 
-pub use holdfast_postgres::{Copies, NewestTimeline, PgCertificate, PgConfig, PgServer, PgTls};
+pub use holdfast_postgres::{Copies, NewestTimeline, PgCertificate, PgConfig, PgServer, PgTls, Refusal};
 
 pub use caches::PgCaches;
 pub use commit::{NodeIdentity, PgStore, StoreStats};
@@ -71,6 +72,14 @@ pub enum StoreError {
     Unavailable(String),
     #[error("unexpected data in the database: {0}")]
     Broken(String),
+}
+
+/// Returns the term and the number of the newest batch.
+pub(crate) const NEWEST_BATCH: &str = "SELECT term, sequence FROM holdfast.last_batch";
+
+/// Keeps this process from moving to another cluster that lacks this batch.
+fn saw_batch(config: &PgConfig, term: i64, sequence: i64) {
+    config.timeline.saw_commit(holdfast_postgres::SeenCommit { position: (term, sequence), newest: NEWEST_BATCH });
 }
 
 /// For columns with a CHECK against negative values.

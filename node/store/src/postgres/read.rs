@@ -8,7 +8,7 @@ use std::time::Duration;
 use holdfast_model::{ChannelRow, ChannelState, Opening, PeerRow, ReadError};
 use holdfast_postgres::{Deadline, Durability, Failure, PgConfig, Purpose, Session, answered};
 use tokio::runtime::Handle;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{Json, ToSql, Type};
@@ -16,6 +16,7 @@ use tokio_postgres::types::{Json, ToSql, Type};
 use super::from_bigint;
 use super::lookups::Lookups;
 use super::purpose;
+use super::sequences;
 use super::text::given;
 
 /// Uses one connection, which it opens when first needed, and again if it breaks.
@@ -32,6 +33,13 @@ pub struct PgReader {
 struct Connection {
     session: Session,
     lookups: Lookups,
+    sequences_checked: OnceCell<()>,
+}
+
+impl Connection {
+    async fn check_sequences(&self) -> Result<(), tokio_postgres::Error> {
+        self.sequences_checked.get_or_try_init(|| sequences::catch_up(&self.session.client)).await.copied()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -270,6 +278,33 @@ impl PgReader {
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
+    /// Like [`Self::rows`], for a statement that takes numbers from [`sequences`].
+    pub(super) async fn write<T>(
+        &self,
+        sql: &str,
+        params: &[&(dyn ToSql + Sync)],
+        decode: impl Fn(&Row) -> Result<T, Failure>,
+    ) -> Result<Vec<T>, ReadError> {
+        let write = |on: Arc<Connection>| async move {
+            on.check_sequences().await?;
+            on.session.client.query(sql, params).await
+        };
+        self.ask(write).await?.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
+    }
+
+    /// Like [`Self::write`], for a frequent statement, which stays prepared.
+    pub(super) async fn write_prepared(
+        &self,
+        sql: &str,
+        params: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, ReadError> {
+        self.ask(|on| async move {
+            on.check_sequences().await?;
+            on.lookups.query(&on.session.client, sql, params).await
+        })
+        .await
+    }
+
     /// Tries once more with a new connection if the query fails.
     async fn ask<A>(&self, query: impl Fn(Arc<Connection>) -> A) -> Result<Vec<Row>, ReadError>
     where
@@ -307,7 +342,9 @@ impl PgReader {
                     .await
                     .unwrap_or_else(|_| Err(Failure::Away(format!("no answer in {CONNECT_TIMEOUT:?}"))))
                     .map_err(read_error)?;
-                Ok(current.insert(Arc::new(Connection { session: connected, lookups: Lookups::default() })).clone())
+                let connection =
+                    Connection { session: connected, lookups: Lookups::default(), sequences_checked: OnceCell::new() };
+                Ok(current.insert(Arc::new(connection)).clone())
             }
         }
     }

@@ -47,7 +47,7 @@ impl PgReader {
         let (hashes, amounts, signatures): (Vec<_>, Vec<_>, Vec<_>) =
             rows.iter().map(|row| (&row.payment_hash[..], row.amount_msat, &row.signature[..])).collect();
         let announced: Vec<&[u8]> = announced.iter().map(<[u8; 32]>::as_slice).collect();
-        Ok(!self.lookup(KEEP, &[&term, &hashes, &amounts, &signatures, &announced], |_| Ok(())).await?.is_empty())
+        Ok(!self.write_prepared(KEEP, &[&term, &hashes, &amounts, &signatures, &announced]).await?.is_empty())
     }
 
     /// Makes new inbound payments wait until they are announced. Returns how many have waited for longer than usual.
@@ -59,7 +59,7 @@ impl PgReader {
     /// Announces all awaited payments, and lets no further one wait.
     pub async fn end_receipt_demand(&self, term: u64) -> Result<(), ReadError> {
         let term = to_bigint("term", term).map_err(ReadError::Broken)?;
-        self.rows("SELECT holdfast.end_receipt_demand($1)", &[&term], |_| Ok(())).await.map(drop)
+        self.write("SELECT holdfast.end_receipt_demand($1)", &[&term], |_| Ok(())).await.map(drop)
     }
 
     pub async fn are_receipts_demanded(&self) -> Result<bool, ReadError> {

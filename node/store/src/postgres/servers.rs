@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use holdfast_postgres::{Failure, NewestTimeline, PgConfig, PgServer, Purpose, Session};
+use holdfast_postgres::{Failure, NewestTimeline, PgConfig, PgServer, Purpose, Refusal, Session};
 use tokio::time::timeout;
 
 /// What one server says about itself.
@@ -10,6 +10,10 @@ use tokio::time::timeout;
 pub struct ServerFacts {
     /// Absent on a standby.
     pub timeline: Option<i64>,
+    /// The `system_identifier`. Absent if the login may not read it.
+    pub cluster: Option<i64>,
+    /// Why this process does not use the server, if it does not.
+    pub refusal: Option<Refusal>,
     pub now: SystemTime,
     /// `fsync` and `full_page_writes` are on.
     pub survives_power_failure: bool,
@@ -39,6 +43,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const DOCTOR: Purpose =
     Purpose { name: "doctor", settings: "-c statement_timeout=3000 -c jit=off", reads_standby: true };
 
+/// Aurora fails when asked for the position of its log.
 const FACTS: &str = "SELECT clock_timestamp(),
     current_setting('fsync') = 'on' AND current_setting('full_page_writes') = 'on',
     current_setting('data_checksums') = 'on',
@@ -47,7 +52,8 @@ const FACTS: &str = "SELECT clock_timestamp(),
     current_setting('archive_mode') <> 'off' AND (COALESCE(current_setting('archive_library', true), '') <> ''
         OR current_setting('archive_command') !~ '^ *(:|(/usr)?(/bin/)?true)? *$'),
     (SELECT COALESCE(last_failed_time > COALESCE(last_archived_time, '-infinity'), false)
-        OR CASE WHEN pg_is_in_recovery() THEN false WHEN pg_current_wal_lsn() - '0/0' <= backlog THEN false
+        OR CASE WHEN pg_is_in_recovery() OR to_regproc('aurora_version') IS NOT NULL THEN false
+            WHEN pg_current_wal_lsn() - '0/0' <= backlog THEN false
             ELSE COALESCE(last_archived_wal, '') < pg_walfile_name(pg_current_wal_lsn() - backlog)
                 AND GREATEST(last_archived_time, pg_postmaster_start_time()) < now() - interval '4 minutes' END
         FROM pg_stat_archiver, LATERAL (SELECT 3 * pg_size_bytes(current_setting('wal_segment_size'))) AS b (backlog)),
@@ -76,18 +82,20 @@ const FACTS: &str = "SELECT clock_timestamp(),
 impl ServerFacts {
     /// Uses a connection of its own, which does not affect the search for the primary.
     pub async fn of(server: &PgServer, config: &PgConfig) -> Result<Self, String> {
-        let config = PgConfig { servers: vec![server.clone()], timeline: NewestTimeline::default(), ..config.clone() };
-        match timeout(PATIENCE, Self::ask(&config)).await {
+        let alone = PgConfig { servers: vec![server.clone()], timeline: NewestTimeline::default(), ..config.clone() };
+        match timeout(PATIENCE, Self::ask(&alone, &config.timeline)).await {
             Ok(facts) => facts.map_err(|failure| failure.to_string().replacen(&format!("{server}: "), "", 1)),
             Err(_) => Err(format!("no answer within {} s", PATIENCE.as_secs())),
         }
     }
 
-    async fn ask(config: &PgConfig) -> Result<Self, Failure> {
+    async fn ask(config: &PgConfig, seen: &NewestTimeline) -> Result<Self, Failure> {
         let session = Session::connect(config, DOCTOR).await?;
         let row = session.client.query_typed_one(FACTS, &[]).await?;
         Ok(Self {
             timeline: session.timeline,
+            cluster: session.cluster,
+            refusal: seen.refusal(&session),
             now: row.try_get(0)?,
             survives_power_failure: row.try_get(1)?,
             has_checksums: row.try_get(2)?,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_model::{Batch, Store};
 use holdfast_postgres::server::{reserve_address, set};
 use holdfast_postgres::{Purpose, Session};
-use holdfast_store::postgres::{Copies, PgConfig, PgReader, PgServer};
+use holdfast_store::postgres::{Copies, PgConfig, PgReader, PgServer, ServerFacts};
 use tokio::time::{sleep, timeout};
 
 use crate::server::{Pair, Server, open, until};
@@ -70,6 +70,8 @@ async fn a_server_that_hides_its_log_serves_the_node() {
     let (_leadership, store) = open(&server.config()).await;
     store.commit(&Batch::default()).await.unwrap();
     assert_eq!(PgReader::new(server.config()).leadership(0).await.unwrap().term, 1);
+    let config = server.config();
+    assert!(!ServerFacts::of(&config.servers[0], &config).await.unwrap().archive_fails);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,6 +16,7 @@ mod ledger;
 mod logins;
 mod measure;
 mod model;
+mod moves;
 mod opening;
 mod outside;
 mod payable;

@@ -32,7 +32,7 @@ impl Cluster {
         self.create_with(&std::env::temp_dir())
     }
 
-    fn create_with(&self, cache: &Path) -> io::Result<()> {
+    pub(super) fn create_with(&self, cache: &Path) -> io::Result<()> {
         let options = ["--no-sync", "--auth=trust", "--encoding=UTF8", "--locale=C", "--username", self.superuser];
         let (server, user, mut key) = (program("postgres")?, geteuid().as_raw(), DefaultHasher::new());
         (&server, server.metadata()?.ctime(), options, user).hash(&mut key);

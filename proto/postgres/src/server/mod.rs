@@ -52,6 +52,28 @@ impl Server {
         Self::made_by(primary.folder().parent().unwrap(), &options, |new| new.create_standby(primary.port)).await
     }
 
+    /// An empty server with the same options and another `system_identifier`. All others share one run of `initdb`.
+    pub async fn unrelated_to(other: &Self) -> Self {
+        let options: Vec<_> = other.options.iter().map(String::as_str).collect();
+        let no_cache = other.folder().join("no-cache");
+        Self::made_by(other.folder().parent().unwrap(), &options, |new| new.create_with(&no_cache)).await
+    }
+
+    /// Replaces the tables of `other` with ours. Like logical replication, it copies the rows, and leaves each sequence
+    /// at its start.
+    pub fn copy_rows_to(&self, other: &Self) {
+        let run = |server: &Self, program: &str, arguments: &[&str]| {
+            let url = format!("postgres://holdfast@127.0.0.1:{}/postgres", server.port);
+            let ended = server.command(program).args(arguments).arg(url).output().unwrap();
+            assert!(ended.status.success(), "{program}: {}", String::from_utf8_lossy(&ended.stderr));
+            String::from_utf8(ended.stdout).unwrap()
+        };
+        let dump = run(self, "pg_dump", &["--clean", "--if-exists"]);
+        let lines: Vec<_> = dump.lines().filter(|line| !line.starts_with("SELECT pg_catalog.setval")).collect();
+        other.write_for_postgres("copy.sql", &lines.join("\n"));
+        run(other, "psql", &["-qX1", "--set=ON_ERROR_STOP=1", "--file=copy.sql"]);
+    }
+
     async fn made_by(home: &Path, options: &[&str], create: impl FnOnce(&Cluster) -> std::io::Result<()>) -> Self {
         let folder = tempfile::Builder::new().prefix("holdfast-postgres-").tempdir_in(home).unwrap();
         hand_over(folder.path()).unwrap();

@@ -13,7 +13,7 @@ use std::{
 };
 
 use holdfast_ops::progress;
-use holdfast_postgres::{Deadline, Failure, Purpose, Session, answered, committed};
+use holdfast_postgres::{Deadline, Failure, Purpose, SeenCommit, Session, answered, committed};
 use tokio::{
     runtime::{Builder, Runtime},
     time,
@@ -81,6 +81,8 @@ const READ: &str = "SELECT number, NULL::bytea, page,
     UNION ALL
     SELECT number, name, body, NULL FROM guard.record
     WHERE number > $1 AND $1 < (SELECT max(number) FROM guard.journal)";
+
+const NEWEST: &str = "SELECT number, 0::bigint FROM guard.journal ORDER BY number DESC LIMIT 1";
 
 const JOURNAL: &str = "SELECT number, page FROM (
         SELECT number, page, sum(length(page)) OVER (ORDER BY number) - length(page) AS bytes_before
@@ -159,6 +161,13 @@ impl PostgresStore {
         rows.first().map_or(Ok(true), |row| column(row, 0))
     }
 
+    /// Keeps this signer from moving to another cluster that lacks this commit. The guard itself notices a copy in which
+    /// another commit has that number.
+    fn saw_commit(&self, number: u64) {
+        let position = (i64::try_from(number).unwrap_or(i64::MAX), 0);
+        self.connections.guard.servers.timeline.saw_commit(SeenCommit { position, newest: NEWEST });
+    }
+
     /// Runs one statement, and returns its rows when it is committed.
     fn query(&self, sql: &'static str, parameters: Vec<Parameter>) -> Result<Vec<Row>, StoreError> {
         let connections = Arc::clone(&self.connections);
@@ -195,6 +204,7 @@ impl GuardStore for PostgresStore {
             }
             // Never negative: the table has a check.
             let number = column::<i64>(row, 0)?.unsigned_abs();
+            self.saw_commit(number);
             if number == since {
                 changes.since = Some(body.clone());
             }
@@ -224,7 +234,11 @@ impl GuardStore for PostgresStore {
             let rows = self.query(APPEND, parameters)?;
             let row = rows.first().ok_or_else(|| unavailable("guard.append has returned nothing"))?;
             match column::<Option<bool>>(row, 0)? {
-                Some(is_added) => return Ok(is_added),
+                Some(true) => {
+                    self.saw_commit(commit.number);
+                    return Ok(true);
+                }
+                Some(false) => return Ok(false),
                 None => thread::sleep(LOCKED_OUT),
             }
         }
