@@ -144,7 +144,7 @@ fn find_files(config: &NodeConfig) -> Result<(), Failure> {
     for (key, path) in files {
         if let Err(error) = File::open(path) {
             let why = format!("{key}: {}: {error}: create this file, or remove the key", path.display());
-            return Err(Failure { exit: Exit::NoInput, why });
+            return Err(Failure { exit: Exit::NoInput.unless_awaiting(path), why });
         }
     }
     Ok(())
@@ -265,7 +265,7 @@ impl From<ConfigError> for Failure {
 
 impl From<TlsError> for Failure {
     fn from(error: TlsError) -> Self {
-        Self { exit: Exit::Config, why: error.to_string() }
+        Self { exit: error.service_exit(), why: error.to_string() }
     }
 }
 
@@ -273,9 +273,11 @@ impl From<ReplicaError> for Failure {
     fn from(error: ReplicaError) -> Self {
         use ReplicaError as E;
         let exit = match error {
-            E::Tls(_) | E::WrongChain(_) | E::Bitcoind(_) | E::SignerNetwork { .. } => Exit::Config,
+            E::Tls(ref error) => error.service_exit(),
+            E::WrongChain(_) | E::Bitcoind(_) | E::SignerNetwork { .. } => Exit::Config,
             E::Store(StoreError::OtherNode { .. } | StoreError::SchemaTooNew { .. }) => Exit::Config,
             E::Store(StoreError::Encoding { .. }) => Exit::Config,
+            // Restarts would let a replica with an old copy take over as soon as the leader pauses.
             E::Stand(StandError::SchemaTooNew { .. } | StandError::OldDatabase { .. }) => Exit::Config,
             E::Store(StoreError::Damaged(_)) => Exit::Data,
             E::Start(ref error) if error.is_damage() => Exit::Data,

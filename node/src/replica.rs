@@ -47,7 +47,10 @@ use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartE
 use holdfast_model::{CommitError, Store};
 use holdfast_net::Instance;
 use holdfast_ops::{progress, telemetry};
-use holdfast_proto::{error::Error, tls::Credentials};
+use holdfast_proto::{
+    error::Error,
+    tls::{Credentials, TlsError},
+};
 use holdfast_signer_client::Grpc;
 use holdfast_store::{
     leader::{self, Leadership, ReplicaInfo, StandError},
@@ -118,7 +121,7 @@ type HandoverRequest = oneshot::Sender<u64>;
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     #[error("tls: {0}")]
-    Tls(String),
+    Tls(TlsError),
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
     #[error("bitcoind: {0}")]
@@ -148,8 +151,8 @@ pub struct HandedOver {
 impl Replica {
     /// Must be called on a multi-threaded runtime. Connects only to the bitcoinds yet.
     pub fn new(config: NodeConfig) -> Result<Arc<Self>, ReplicaError> {
-        let credentials = Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca)
-            .map_err(|e| ReplicaError::Tls(e.to_string()))?;
+        let credentials =
+            Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca).map_err(ReplicaError::Tls)?;
         let chain_runtime = Aside::start("holdfast-chain").map_err(ReplicaError::Thread)?;
         let bitcoind = Bitcoind::start(config.network, &config.bitcoind, chain_runtime.handle())
             .map_err(ReplicaError::Bitcoind)?;

@@ -131,11 +131,6 @@ impl SignerConfig {
         let listeners = [Some(self.listen), self.health_listen];
         allowed.bind_ports.extend(listeners.iter().flatten().map(|address| address.port()));
         if let Some(bitcoind) = &self.bitcoind {
-            // The kernel cannot allow a folder that appears later. The file itself may be missing while bitcoind is down.
-            let folder = enclosing(&bitcoind.login_file);
-            if !folder.exists() {
-                return Err(ConfineError::Absent(folder));
-            }
             bitcoind.allow(&mut allowed);
         }
         if let Some(collector) = &self.telemetry.otlp_endpoint {
@@ -300,8 +295,8 @@ mod tests {
         assert_eq!(Vec::from_iter(by_address.connect_ports), [8332]);
         assert!(by_address.read.contains(folder.path()) && !by_address.looks_up_names);
         assert!(allowed("https://core.example", "login").unwrap().looks_up_names);
-        let absent = ConfineError::Absent(folder.path().join("core"));
-        assert_eq!(allowed("127.0.0.1:8332", "core/.cookie").unwrap_err(), absent);
+        let before_bitcoind = allowed("127.0.0.1:8332", "core/.cookie").unwrap();
+        assert!(before_bitcoind.read.contains(&folder.path().join("core")));
     }
 
     #[test]

@@ -89,7 +89,10 @@ impl Bitcoind {
     pub async fn is_on_our_network(&self) -> bool {
         let verdict = |view: &View| {
             let is_ours = view.reports.values().any(|report| view.on_our_network(report).is_some());
-            (is_ours || view.reports.values().all(|report| report.info().is_some())).then_some(is_ours)
+            // There are no reports for a moment while a name's addresses are replaced.
+            let all_have_answered =
+                !view.reports.is_empty() && view.reports.values().all(|report| report.info().is_some());
+            (is_ours || all_have_answered).then_some(is_ours)
         };
         self.fleet.until(verdict).await
     }

@@ -82,7 +82,7 @@ fn run(file: &Path, log_format: LogFormat) -> Result<(), Failure> {
     service::harden().map_err(|e| (Exit::Software, format!("cannot harden the process: {e}")))?;
     service::allow_many_connections();
     let credentials = Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca)
-        .map_err(|e| (Exit::Config, e.to_string()))?;
+        .map_err(|e| (e.service_exit(), e.to_string()))?;
     let identity = credentials.identity();
     if identity.role != Role::Front {
         return Err((

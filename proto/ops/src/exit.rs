@@ -1,6 +1,6 @@
 //! Exit codes of all programs, from `sysexits.h` where it has one.
 
-use std::process::ExitCode;
+use std::{path::Path, process::ExitCode};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -27,6 +27,17 @@ pub enum Exit {
     NoPermission = 77,
     /// A configuration file, certificate or key is wrong.
     Config = 78,
+}
+
+impl Exit {
+    /// Returns [`Self::Unavailable`], after which systemd starts a service again, if `file` is missing but may still
+    /// appear. Devices and other daemons create the files in these folders, in any order at each boot.
+    pub fn unless_awaiting(self, file: &Path) -> Self {
+        if ["/dev", "/sys", "/run", "/var/run"].iter().any(|top| file.starts_with(top)) && !file.exists() {
+            return Self::Unavailable;
+        }
+        self
+    }
 }
 
 impl From<Exit> for ExitCode {

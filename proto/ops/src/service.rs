@@ -70,14 +70,22 @@ fn report(state: NotifyState<'_>) {
 }
 
 /// The signals that ask a program to stop.
+///
+/// SIGHUP is ignored. Hooks send it after they have rotated logs or certificates, often on all machines at once, and
+/// neither needs a restart.
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
+    _hangup: Signal,
 }
 
 impl Signals {
     pub fn new() -> io::Result<Self> {
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+        Ok(Self {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+            _hangup: signal(SignalKind::hangup())?,
+        })
     }
 
     /// Waits for a signal, and returns its name.
@@ -86,5 +94,24 @@ impl Signals {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::{Signal, getpid, kill_process};
+
+    use super::{SignalKind, Signals, signal};
+
+    #[tokio::test]
+    async fn sighup_neither_kills_a_service_nor_asks_it_to_stop() {
+        let mut signals = Signals::new().unwrap();
+        let mut later = signal(SignalKind::user_defined1()).unwrap();
+        for signal in [Signal::HUP, Signal::USR1] {
+            kill_process(getpid(), signal).unwrap();
+        }
+        later.recv().await.unwrap();
+        kill_process(getpid(), Signal::TERM).unwrap();
+        assert_eq!(signals.next().await, "SIGTERM");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    io::ErrorKind,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
@@ -10,6 +11,7 @@ use holdfast_input::{
     file::{is_exposed, pem_from},
     secret::hidden,
 };
+use holdfast_ops::exit::Exit;
 use zeroize::Zeroizing;
 
 use crate::identity::{IdentityError, Role};
@@ -35,6 +37,31 @@ pub enum TlsError {
     KeyMismatch { key: PathBuf, certificate: PathBuf },
     #[error("{} cannot be used: {why}", file.display())]
     Unusable { file: PathBuf, why: String },
+}
+
+impl TlsError {
+    /// The exit code of a service that cannot start because of this. It is final only if waiting cannot help.
+    pub fn service_exit(&self) -> Exit {
+        match self {
+            // The clock may not be set yet, or a renewal may have replaced only one of the two files so far.
+            Self::Expired { .. } | Self::NotYetValid { .. } | Self::KeyMismatch { .. } => Exit::Unavailable,
+            Self::Read { file, source } => match source.kind() {
+                ErrorKind::NotFound
+                | ErrorKind::PermissionDenied
+                | ErrorKind::InvalidData
+                | ErrorKind::InvalidInput
+                | ErrorKind::InvalidFilename
+                | ErrorKind::IsADirectory
+                | ErrorKind::NotADirectory => Exit::Config.unless_awaiting(file),
+                _ => Exit::Unavailable,
+            },
+            Self::Exposed { .. }
+            | Self::Pem { .. }
+            | Self::Identity { .. }
+            | Self::OtherAuthority { .. }
+            | Self::Unusable { .. } => Exit::Config,
+        }
+    }
 }
 
 /// Why a certificate has no identity, or the wrong one.

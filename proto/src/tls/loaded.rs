@@ -82,7 +82,11 @@ impl Loaded {
                 rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
                     TlsError::OtherAuthority { file: certificate.to_owned(), ca: ca.to_owned() }
                 }
-                e => unusable(e),
+                // The dates of an intermediate authority may be the cause.
+                e => chain
+                    .iter()
+                    .find_map(|one| verify::valid_now(one, certificate).err())
+                    .unwrap_or_else(|| unusable(e)),
             })?;
             if identity.role != Role::Operator {
                 verify::verify_server(leaf, &chain[1..], &roots, &provider, UnixTime::now()).map_err(unusable)?;

@@ -306,6 +306,21 @@ fn our_own_bad_files_are_named() {
 }
 
 #[test]
+fn a_service_gives_up_only_on_files_that_time_cannot_mend() {
+    let ca = Ca::new("d");
+    let issue = |ca: &Ca, dates| ca.issue(&["spiffe://d/replica/a"], dates);
+    let exit = |issued: Issued| Files::of(&issued, &ca.pem).load().unwrap_err().service_exit() as u8;
+    assert_eq!(exit(issue(&ca, Dates::Future)), 69);
+    assert_eq!(exit(issue(&ca, Dates::Past)), 69);
+    assert_eq!(exit(Issued { key: issue(&ca, Dates::Now).key, ..issue(&ca, Dates::Now) }), 69);
+    assert_eq!(exit(issue(&Ca::new("d"), Dates::Now)), 78);
+    for (file, exit) in [("/run/holdfast-test/leaf.pem", 69), ("/misspelt/leaf.pem", 78)] {
+        let file = Path::new(file);
+        assert_eq!(Credentials::load(file, file, file).unwrap_err().service_exit() as u8, exit);
+    }
+}
+
+#[test]
 fn a_key_that_others_may_read_is_refused() {
     let ca = Ca::new("d");
     let files = Files::of(&ca.issue(&["spiffe://d/replica/a"], Dates::Now), &ca.pem);

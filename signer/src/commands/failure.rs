@@ -110,13 +110,7 @@ impl From<StartError> for Failure {
 impl From<ConfineError> for Failure {
     fn from(error: ConfineError) -> Self {
         let exit = match &error {
-            // These files come and go with a device or a daemon, so the next start may find them.
-            ConfineError::Absent(path)
-                if ["/dev", "/sys", "/run", "/var/run"].iter().any(|top| path.starts_with(top)) =>
-            {
-                Exit::Unavailable
-            }
-            ConfineError::Absent(_) => Exit::Config,
+            ConfineError::Absent(path) => Exit::Config.unless_awaiting(path),
             ConfineError::Landlock(_) | ConfineError::Seccomp(_) => Exit::Unavailable,
         };
         Self::new(exit, error)

@@ -10,16 +10,21 @@ use holdfast_ops::{
 use holdfast_proto::{identity::Role, tls::Credentials};
 use holdfast_signer::{
     config::SignerConfig,
-    custody::{self, Custody, CustodyError},
+    custody::{self, Custody},
     guard::{self, GuardConfig, place},
     harden::{Confined, confine, stop},
     health,
     keys::NodeKeys,
     memory::on_clean_stack,
     rules::channel::Bytes,
-    service::{self, SignerCore, Watch},
+    service::{self, SelfRestart, SignerCore, Watch},
 };
-use tokio::{net::TcpListener, runtime, sync::watch, time};
+use tokio::{
+    net::TcpListener,
+    runtime,
+    sync::{mpsc, watch},
+    time,
+};
 use tracing::{info, warn};
 
 use super::{
@@ -33,7 +38,8 @@ const GRACE: Duration = Duration::from_secs(10);
 
 pub fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
     let config = SignerConfig::load(config)?;
-    let credentials = Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca)?;
+    let credentials = Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca)
+        .map_err(|error| Failure::new(error.service_exit(), error))?;
     if credentials.identity().role != Role::Signer {
         let why = format!(
             "tls.certificate belongs to {}, but a signer needs a certificate with role signer",
@@ -41,6 +47,7 @@ pub fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
         );
         return Err(Failure::new(Exit::Config, why));
     }
+    let restart = SelfRestart::new(&config);
     // Confine the process before it starts a thread, loads a foreign library, or reads any secret but the certificate's
     // key.
     let confined = confine(config.allowed_to_run()?)?;
@@ -56,7 +63,7 @@ pub fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|e| Failure::new(Exit::Software, format!("no runtime: {e}")))?
-        .block_on(serve(&config, Arc::new(core), &*custody, credentials, confined))
+        .block_on(serve(&config, Arc::new(core), restart, credentials, confined))
 }
 
 pub(super) fn open(config: &SignerConfig, node_id: &PublicKey) -> Result<SignerCore, Failure> {
@@ -89,7 +96,7 @@ fn open_with(config: &SignerConfig, node_id: &PublicKey, custody: Arc<dyn Custod
 async fn serve(
     config: &SignerConfig,
     core: Arc<SignerCore>,
-    custody: &dyn Custody,
+    restart: SelfRestart,
     credentials: Credentials,
     confined: Confined,
 ) -> Result<(), Failure> {
@@ -119,11 +126,13 @@ async fn serve(
     let mut serving = std::pin::pin!(service::serve(Arc::clone(&core), listener, credentials, until_stopped()));
     let outcome = tokio::select! {
         served = &mut serving => return ended(served),
-        signal = signals.recv() => {
+        signal = until_told_to_stop(&mut signals) => {
             info!(signal, "shutting down: finishing the calls in progress");
             Ok(())
         }
-        error = until_stuck(custody) => Err(error),
+        fault = restart.until_due(Arc::clone(&core)) => {
+            Err(Failure::new(Exit::Unavailable, format!("{fault}: start the signer again")))
+        }
     };
     report_stopping();
     // Fails if both servers have ended already.
@@ -143,11 +152,14 @@ async fn serve(
     }
 }
 
-async fn until_stuck(custody: &dyn Custody) -> CustodyError {
-    while !custody.needs_new_process() {
-        time::sleep(Duration::from_secs(1)).await;
+/// Ignores SIGHUP, like the other services. A hook for logs must not end a signer that could not start again.
+async fn until_told_to_stop(signals: &mut mpsc::UnboundedReceiver<&'static str>) -> Option<&'static str> {
+    loop {
+        match signals.recv().await {
+            Some("SIGHUP") => {}
+            signal => return signal,
+        }
     }
-    CustodyError::Unavailable("the token's library is stuck in a call: start the signer again".into())
 }
 
 fn ended(served: Result<(), impl std::fmt::Display>) -> Result<(), Failure> {

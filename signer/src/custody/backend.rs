@@ -19,8 +19,12 @@ pub trait Custody: Send + Sync {
     fn unseal(&self) -> Result<Seed, CustodyError>;
     /// Proves with a signature and an ECDH that the backend works now.
     fn self_test(&self) -> Result<(), CustodyError>;
-    /// Whether the backend has hung for so long that only a new process can use it again.
+    /// Whether the backend hangs, so that only a new process can use it again.
     fn needs_new_process(&self) -> bool {
+        false
+    }
+    /// Whether the token has refused the PIN of the last login. A new process would try it again.
+    fn has_refused_pin(&self) -> bool {
         false
     }
 }

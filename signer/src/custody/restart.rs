@@ -57,13 +57,22 @@ impl Restart {
     }
 
     pub fn rehearse(&self, opened: &dyn Custody) -> Result<(), CustodyError> {
+        self.rehearse_tls()?;
+        self.rehearse_custody(opened)
+    }
+
+    pub fn rehearse_tls(&self) -> Result<(), CustodyError> {
+        let [certificate, key, ca] = &self.tls;
+        Credentials::load(certificate, key, ca).map_err(|error| CustodyError::Wrong(error.to_string()))?;
+        Ok(())
+    }
+
+    pub fn rehearse_custody(&self, opened: &dyn Custody) -> Result<(), CustodyError> {
         for Worked { path, what, digest: before } in &self.files {
             if digest(path, what)? != *before {
                 return Err(CustodyError::Wrong(format!("{what} {} has changed since the start", path.display())));
             }
         }
-        let [certificate, key, ca] = &self.tls;
-        Credentials::load(certificate, key, ca).map_err(|error| CustodyError::Wrong(error.to_string()))?;
         on_clean_stack(|| match &self.config {
             CustodyConfig::File(config) => file::open(config, self.network, &opened.identity().public_key()).map(drop),
             CustodyConfig::Pkcs11(_) => opened.unseal().map(drop),

@@ -7,6 +7,7 @@
 //! - [`onchain`]: tells the rules who owns a transaction's inputs and outputs;
 //! - [`server`]: the network; [`door`]: rejects unauthorised callers; [`threads`]: answers the others;
 //! - [`self_test`]: keeps proving that custody and guard work; [`rehearsal`]: paces the dry runs;
+//! - [`self_restart`]: ends the process if only a new one can mend a fault;
 //! - [`alarms`]: warns operators of losses that no rule can prevent; [`growth`]: measures what fills up;
 //! - [`watch`]: with a bitcoind of its own, the signer [`follow`]s the chain and is its own watchtower.
 
@@ -24,6 +25,7 @@ mod metrics;
 mod onchain;
 mod readiness;
 mod rehearsal;
+mod self_restart;
 mod self_test;
 mod sequence;
 mod server;
@@ -39,6 +41,7 @@ mod tests;
 pub(crate) use self::channels::recorded_parameters;
 pub use self::{
     archiving::keep_archiving,
+    self_restart::SelfRestart,
     server::serve,
     signer::{SignerCore, StartError},
     watch::Watch,

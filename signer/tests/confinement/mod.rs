@@ -4,4 +4,5 @@ mod bounds;
 mod commands;
 mod memory;
 mod program;
+mod restarts;
 mod unit;

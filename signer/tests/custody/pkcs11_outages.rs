@@ -225,8 +225,10 @@ fn a_wrong_pin_is_tried_once() {
             assert!(again.contains("not tried again until"), "{again}");
         }
         assert_eq!(logins(), before + 1);
+        assert!(custody.has_refused_pin());
         write_private(&token.config.pin_file, PIN);
         custody.self_test().unwrap();
+        assert!(!custody.has_refused_pin());
 
         drop(custody);
         write_private(&token.config.pin_file, "000000");
@@ -327,4 +329,27 @@ fn log_out_of_a_lost_token(token: &Token) {
 
 fn recovers(custody: &dyn Custody) {
     wait_for("the token to be used again", || custody.self_test().is_ok() && custody.unseal().is_ok());
+}
+
+/// The stuck call keeps the library from restarting.
+#[test]
+fn p10_beside_a_stuck_call_a_failing_library_needs_a_new_process_once_the_token_is_there() {
+    in_its_own_process(|hsm| {
+        let mut token = hsm.wrapped_token("one");
+        token.config.timeout = Duration::from_millis(700);
+        let custody = token.subject().init().unwrap();
+        hsm.tell("stuck", "");
+        assert_unavailable(custody.identity().sign(&[1; 32]), "a stuck signature");
+        hsm.untell("stuck");
+        recovers(&*custody);
+
+        hsm.tell("removed", "");
+        for _ in 0..3 {
+            assert_unavailable(custody.self_test(), "a removed token");
+            assert!(!custody.needs_new_process(), "a new process could not start");
+        }
+        hsm.tell("fail", "b3");
+        hsm.untell("removed");
+        wait_for("the wish for a new process", || custody.self_test().is_err() && custody.needs_new_process());
+    });
 }

@@ -59,7 +59,7 @@ async fn a_misconfigured_replica_exits_with_one_clear_line() {
     bad.ends_as(&issue(Role::Operator, "imposter", day), CONFIG, &["operator/imposter", "role replica"]);
     let short = issue(Role::Replica, "late", Duration::from_secs(1));
     until(SystemTime::now() + Duration::from_secs(2)).await;
-    bad.ends_as(&short, CONFIG, &["replica-late.pem", "expired", "issue a new one"]);
+    bad.ends_as(&short, UNAVAILABLE, &["replica-late.pem", "expired", "issue a new one"]);
     let elsewhere = dir.join("elsewhere");
     pki::init(&elsewhere, "elsewhere.example").unwrap();
     let mut stranger = pki::issue(&elsewhere, Role::Replica, "stranger", &dir.join("out"), day).unwrap();

@@ -10,7 +10,7 @@ use std::{path::PathBuf, sync::Arc};
 use holdfast_client::{Credentials, Replicas};
 use holdfast_input::config::{self, Config, ConfigError};
 use holdfast_ops::{exit::Exit, progress::new_runtime};
-use holdfast_proto::{identity::Role, quorum::FileKey};
+use holdfast_proto::{identity::Role, quorum::FileKey, tls::TlsError};
 
 use crate::config::GatewayConfig;
 
@@ -34,8 +34,13 @@ impl ConfigFile {
 }
 
 fn replicas(config: &GatewayConfig) -> Result<Replicas, Failure> {
+    replicas_or_exit(config, |_| Exit::Config)
+}
+
+/// `exit` chooses the exit code if the gateway's credentials are unusable.
+fn replicas_or_exit(config: &GatewayConfig, exit: fn(&TlsError) -> Exit) -> Result<Replicas, Failure> {
     let credentials = Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca)
-        .map_err(|error| (Exit::Config, format!("[tls]: {error}")))?;
+        .map_err(|error| (exit(&error), format!("[tls]: {error}")))?;
     let identity = credentials.identity();
     if identity.role != Role::Operator {
         return Err((

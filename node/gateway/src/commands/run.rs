@@ -4,16 +4,19 @@ use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use futures::future::{OptionFuture, join_all};
 use holdfast_client::Pins;
+use holdfast_input::config::Config;
 use holdfast_net::HeldPort;
 use holdfast_ops::{
     exit::Exit,
     service::{self, Signals},
     telemetry::{self, LogFormat, TelemetryConfig},
 };
+use holdfast_proto::tls::TlsError;
 use tokio::{net::TcpListener, time::sleep};
 
-use super::{ConfigFile, Failure, block_on, replicas, wrong_config};
+use super::{ConfigFile, Failure, block_on, replicas_or_exit, wrong_config};
 use crate::{
+    config::GatewayConfig,
     confirmed::{collect_receipts, demand_receipts},
     gateway::Gateway,
     health::serve_health,
@@ -36,15 +39,21 @@ pub struct Run {
 
 impl Run {
     pub fn run(self) -> Result<(), Failure> {
-        let config = self.file.load()?;
+        let mut config = self.file.load()?;
+        let if_unusable = config.paths_mut().into_iter().fold(Exit::Config, |exit, file| exit.unless_awaiting(file));
+        self.serve(config).map_err(|(exit, why)| (if exit == Exit::Config { if_unusable } else { exit }, why))
+    }
+
+    fn serve(self, config: GatewayConfig) -> Result<(), Failure> {
         service::harden().map_err(|error| (Exit::Software, format!("cannot harden the process: {error}")))?;
         service::allow_many_connections();
-        let (replicas, patience) = (replicas(&config)?, Duration::from_secs(config.replicas.patience_s.get().into()));
+        let replicas = replicas_or_exit(&config, TlsError::service_exit)?;
+        let patience = Duration::from_secs(config.replicas.patience_s.get().into());
         let name = replicas.credentials.identity().name.clone();
         let _telemetry = telemetry::start(self.log_format, &TelemetryConfig::default(), "holdfast-gateway", &name)
             .map_err(|error| (Exit::Software, error.to_string()))?;
         let key = TokenKey::load(&config.api.token_key).map_err(wrong_config)?;
-        let certificate = Arc::new(Certificate::load(&config.api).map_err(wrong_config)?);
+        let certificate = Arc::new(Certificate::load(&config.api)?);
         let webhooks = config.webhooks.iter().map(|(name, webhook)| Webhook::new(name, webhook));
         let webhooks: Vec<_> = webhooks.collect::<Result<_, _>>().map_err(wrong_config)?;
         let pins = config.pins.as_deref().map(Pins::load).transpose().map_err(wrong_config)?;

@@ -10,6 +10,7 @@ use std::{
 };
 
 use holdfast_input::file;
+use holdfast_ops::exit::Exit;
 use holdfast_proto::tls::{self, read_private};
 use rustls::{
     ServerConfig,
@@ -34,7 +35,8 @@ struct Loaded {
 type Stamps = [Option<(u64, i64, i64)>; 2];
 
 impl Certificate {
-    pub fn load(config: &ApiConfig) -> Result<Self, String> {
+    /// The error has the exit code of a gateway that cannot start.
+    pub fn load(config: &ApiConfig) -> Result<Self, (Exit, String)> {
         let files = [config.certificate.clone(), config.key.clone()];
         Ok(Self { current: Mutex::new((stamps(&files), read(&files)?)), files })
     }
@@ -56,7 +58,7 @@ impl Certificate {
         if std::mem::replace(&mut current.0, now) != now {
             match read(&self.files) {
                 Ok(config) => current.1 = config,
-                Err(error) => tracing::warn!(error, "the new certificate cannot be used: keeping the old one"),
+                Err((_, error)) => tracing::warn!(error, "the new certificate cannot be used: keeping the old one"),
             }
         }
         current.1.clone()
@@ -72,16 +74,21 @@ pub fn chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     chain.ok_or_else(|| wrong("must contain certificates in PEM".into()))
 }
 
-fn read([certificate, key]: &[PathBuf; 2]) -> Result<Loaded, String> {
-    let chain = chain(certificate)?;
+fn read([certificate, key]: &[PathBuf; 2]) -> Result<Loaded, (Exit, String)> {
+    let chain = chain(certificate).map_err(|why| (Exit::Config, why))?;
     let expires = chain.first().and_then(tls::expires);
-    let pem = read_private(key).map_err(|error| format!("api.key: {error}"))?;
+    let pem = read_private(key).map_err(|error| (error.service_exit(), format!("api.key: {error}")))?;
     let key = PrivateKeyDer::from_pem_slice(&pem)
-        .map_err(|_| format!("api.key: {} must contain a key in PEM", key.display()))?;
+        .map_err(|_| (Exit::Config, format!("api.key: {} must contain a key in PEM", key.display())))?;
     let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-        .map_err(|error| format!("api.certificate and api.key do not work together: {error}"))?;
+        .map_err(|error| {
+            // A renewal may have replaced only one of the two files so far.
+            let exit =
+                if matches!(error, rustls::Error::InconsistentKeys(_)) { Exit::Unavailable } else { Exit::Config };
+            (exit, format!("api.certificate and api.key do not work together: {error}"))
+        })?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Loaded { config: Arc::new(config), expires })
 }

@@ -160,7 +160,7 @@ const BLIND: Check = Check {
     name: "watchtower-down",
     severity: Risk,
     risk: "if the replicas fail or are hijacked, this signer defends no channel",
-    remedy: "repair its bitcoind, or reset its chain after a deep reorganisation: docs/how-to/watchtower.md",
+    remedy: "repair its bitcoind or its access to the login file, or reset its chain after a deep reorganisation: docs/how-to/watchtower.md",
 };
 const RESERVE: Check = Check {
     name: "watchtower-reserve",

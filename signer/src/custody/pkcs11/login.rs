@@ -2,7 +2,10 @@
 
 use std::{
     path::PathBuf,
-    sync::{Mutex, PoisonError},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use cryptoki::{
@@ -53,11 +56,18 @@ pub struct Pin {
     file: PathBuf,
     /// The PINs that the token has refused since it last accepted one. No session tries them again.
     refused: Mutex<Vec<SecretText>>,
+    /// This needs no lock, which a login that hangs would hold.
+    is_refused: AtomicBool,
 }
 
 impl Pin {
     pub fn new(file: PathBuf) -> Self {
-        Self { file, refused: Mutex::default() }
+        Self { file, refused: Mutex::default(), is_refused: AtomicBool::new(false) }
+    }
+
+    /// Whether the token has refused the last PIN that was tried.
+    pub fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
     }
 
     /// The PIN in the file, unless the token has refused it.
@@ -91,6 +101,7 @@ impl Pin {
             // The library gets a copy, which is overwritten after the call, as is what the library leaves on the stack.
             match on_clean_stack(|| session.login(UserType::User, Some(&AuthPin::from(pin.as_str())))) {
                 Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => {
+                    self.is_refused.store(false, Ordering::Relaxed);
                     if is_marked {
                         tracing::warn!(
                             "the PIN of token {label} includes the byte order mark of {file}, so each start costs one \
@@ -103,6 +114,7 @@ impl Pin {
                 }
                 Err(Error::Pkcs11(code, _)) if is_refusal(&code) => {
                     refused.push(pin);
+                    self.is_refused.store(true, Ordering::Relaxed);
                     why = format!(" ({}); it is not tried again", name(&code));
                 }
                 Err(e) => return Err(e.into()),

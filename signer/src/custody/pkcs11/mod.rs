@@ -29,7 +29,7 @@ mod worker;
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, mpsc},
+    sync::{Arc, Mutex, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -141,6 +141,7 @@ impl Pkcs11Backend {
             ids,
             node_id: *node_id,
             connected: Arc::default(),
+            blocked_restart: Mutex::default(),
         };
         let workers = Workers::start(access, config.timeout)?;
         let uri = config.token.clone();
@@ -191,7 +192,11 @@ impl Custody for Pkcs11Backend {
     }
 
     fn needs_new_process(&self) -> bool {
-        self.in_token && self.workers.are_stuck_for_good()
+        self.in_token && self.workers.need_new_process()
+    }
+
+    fn has_refused_pin(&self) -> bool {
+        self.workers.has_refused_pin()
     }
 }
 

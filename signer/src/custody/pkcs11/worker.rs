@@ -6,7 +6,8 @@
 //! operator.
 //!
 //! Nothing can cancel a call. If every worker is stuck in one, as on connections that a firewall has forgotten, a new
-//! worker with a new session replaces one of them.
+//! worker with a new session replaces one of them. A stuck call also keeps the library from restarting. If it needs
+//! that, and the token still shows its keys, the signer asks for a new process at once.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
@@ -38,6 +39,8 @@ pub struct Access {
     pub node_id: PublicKey,
     /// Each connection has a clone, so that a worker can tell whether there are others.
     pub connected: Arc<()>,
+    /// When the last restart of the library began, if it failed although a new session had just found the keys.
+    pub blocked_restart: Mutex<Option<Instant>>,
 }
 
 impl Access {
@@ -86,9 +89,9 @@ impl Thread {
     }
 }
 
-/// How many timeouts pass before the signer gives up on a library that hangs: by default 20 minutes, which is longer
-/// than Linux takes to end a dead connection. It waits so long because a running signer still defends the channels,
-/// whereas a new one cannot start without the token.
+/// How many timeouts pass before the signer gives up on a library that hangs and shows no token: by default 20 minutes,
+/// which is longer than Linux takes to end a dead connection. It waits so long because a running signer still defends
+/// the channels, whereas a new one cannot start without the token.
 const TIMEOUTS_UNTIL_RESTART: u32 = 240;
 /// How long a shutdown waits for calls in progress.
 const FAREWELL: Duration = Duration::from_secs(2);
@@ -117,11 +120,19 @@ impl Workers {
         self
     }
 
-    /// Whether a call has hung for a long time, in which no other has succeeded.
-    pub fn are_stuck_for_good(&self) -> bool {
+    /// Whether calls keep failing, and a stuck one leaves this process no way to mend that.
+    pub fn need_new_process(&self) -> bool {
+        let Some(failing_since) = *lock(&self.failing_since) else { return false };
+        let is_stuck_for = |time| lock(&self.threads).iter().any(|thread| thread.is_busy_for(time));
+        let blocked_restart = *lock(&self.access.blocked_restart);
+        let would_help =
+            blocked_restart.is_some_and(|at| at > failing_since && is_stuck_for(at.elapsed() + self.timeout));
         let long = self.timeout * TIMEOUTS_UNTIL_RESTART;
-        let is_failing = lock(&self.failing_since).is_some_and(|since| since.elapsed() >= long);
-        is_failing && lock(&self.threads).iter().any(|thread| thread.is_busy_for(long))
+        would_help || (failing_since.elapsed() >= long && is_stuck_for(long))
+    }
+
+    pub fn has_refused_pin(&self) -> bool {
+        self.access.pin.is_refused()
     }
 
     /// Adds threads, each with its own session. A thread without one ends: a token may allow fewer sessions than it
@@ -343,7 +354,11 @@ impl Worker {
     ) -> Result<T, CallError> {
         let module = self.access.module.clone();
         if rung == Rung::RestartedLibrary {
-            module.restart(self.generation, deadline)?;
+            let began = Instant::now();
+            let restarted = module.restart(self.generation, deadline);
+            // The rung before this one has left a connection only if the token is there.
+            *lock(&self.access.blocked_restart) = (restarted.is_err() && self.connection.is_some()).then_some(began);
+            restarted?;
         }
         let mut entered = module.enter(deadline)?;
         self.generation = entered.generation;
