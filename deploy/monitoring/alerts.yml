@@ -260,7 +260,7 @@ groups:
         annotations:
           summary: Webhook {{ $labels.webhook }} does not accept an event that is {{ $value | humanizeDuration }} old
           description: >-
-            All later events wait behind it. The gateways' logs have the receiver's answer. Mend the receiver before the node deletes
+            All later events wait behind it. The gateways' logs have the receiver's answer. Fix the receiver before the node deletes
             the events, after keep_days in [events].
       - alert: HoldfastReceiptOverdue
         expr: holdfast_gateway_receipts_overdue{job="holdfast-gateway"} > 0

@@ -38,6 +38,6 @@ for program in holdfast holdfast-{node,signer,front,gateway}; do
     | .dependencies |= map(select(.ref | IN($kept[])) | .dependsOn |= (. // [] | map(select(IN($kept[])))))
   ' >"$out/$program-$version.cdx.json"
   listed=$(jq '.components | length + 1' "$out/$program-$version.cdx.json") wanted=$(sort -u built | wc -l)
-  [ "$listed" -eq "$wanted" ] || die 70 "the bill of $program lists $listed packages, and Cargo builds $wanted: mend $0"
+  [ "$listed" -eq "$wanted" ] || die 70 "the bill of $program lists $listed packages, and Cargo builds $wanted: fix $0"
   echo "$out/$program-$version.cdx.json"
 done

@@ -31,7 +31,7 @@ pub enum Command {
     Info,
     /// Show on-chain and Lightning balances
     Balance,
-    /// Examine all parts, and say what is wrong and how to mend it
+    /// Examine all parts, and say what is wrong and how to fix it
     ///
     /// Exits with 69 if a part does not work, with 78 if there is a risk, and otherwise with 0.
     Doctor(doctor::Doctor),

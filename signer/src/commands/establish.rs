@@ -95,7 +95,7 @@ pub fn how_to_start_over(config: &SignerConfig) -> String {
     let label = if matches!(config.custody, CustodyConfig::Pkcs11(_)) { ", and configure another label" } else { "" };
     match describe::backend(&config.custody, &config.data_dir).sealed {
         Some(sealed) => format!("to start over, remove {}{label}", sealed.display()),
-        None => "mend that, and run this command again".into(),
+        None => "fix that, and run this command again".into(),
     }
 }
 

@@ -76,7 +76,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
             println!("keys: they do not open ({why}), so the shares restore the seed");
             (NodeKeys::new(seed.clone(), config.network)?.guard_records_key(), Some(seed))
         }
-        (Err(why), None) => return Err(why.and("mend that, or name the shares of the seed's backup")),
+        (Err(why), None) => return Err(why.and("fix that, or name the shares of the seed's backup")),
     };
     if let (Some(_), CustodyConfig::File(file)) = (to_seal, &config.custody) {
         private_file::read_line(&file.passphrase_file, "passphrase file")

@@ -39,7 +39,7 @@ pub fn reseal(
         fs::remove_file(&draft).map_err(|error| Failure::cannot_write(&draft, error))?;
     }
     seal(&staged)?;
-    prove(&staged, node_id, seed).map_err(|error| Failure::from(error).and("mend that and repeat this command"))?;
+    prove(&staged, node_id, seed).map_err(|error| Failure::from(error).and("fix that and repeat this command"))?;
     swap(&draft, &path).map(Some).map_err(|error| Failure::cannot_write(&path, error))
 }
 

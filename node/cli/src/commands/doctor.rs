@@ -232,7 +232,7 @@ const NO_LEADER: Check = Check {
     name: "leader",
     severity: Outage,
     risk: "payments wait",
-    remedy: "mend the other outages; a replica then takes the lead by itself",
+    remedy: "fix the other outages; a replica then takes the lead by itself",
 };
 const BACKUP: Check = Check {
     name: "channel-backup",

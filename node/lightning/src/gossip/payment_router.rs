@@ -262,7 +262,7 @@ impl Router for PaymentRouter {
         ANSWER.set(Some(step.clone()));
         let Step::Send(mut paths) = step else { return Err("no route") };
         if paths.iter().map(Path::fee_msat).sum::<u64>() > granted_fee_msat {
-            return Err("the route needs a larger grant");
+            return Err("the route needs a larger reservation");
         }
         will_send(id, hash, &paths);
         let rest_msat = total_msat.saturating_sub(paths.iter().map(Path::final_value_msat).sum());

@@ -76,7 +76,7 @@ const FAILING: Check = Check {
     name: "webhook-failing",
     severity: Outage,
     risk: "your program hears of no payments, and events are lost when the node deletes them",
-    remedy: "mend the receiver, or the gateways' way to it: docs/how-to/gateway.md",
+    remedy: "fix the receiver, or the gateways' way to it: docs/how-to/gateway.md",
 };
 const UNATTENDED: Check = Check {
     name: "webhook-unattended",

@@ -220,7 +220,7 @@ const UNCHECKED: Check = Check {
     name: "reserve-unchecked",
     severity: Note,
     risk: "the reserve may be too small",
-    remedy: "mend the outages, and ask again",
+    remedy: "fix the outages, and ask again",
 };
 
 #[cfg(test)]

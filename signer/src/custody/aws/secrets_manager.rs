@@ -315,7 +315,7 @@ fn not_read_back(error: CustodyError, found: Found) -> CustodyError {
         Found::Refused => "start over with another secret, because no node uses this seed",
     };
     let and =
-        &format!("; the secret was written and could not be read back: mend that or raise timeout_ms, then {next}");
+        &format!("; the secret was written and could not be read back: fix that or raise timeout_ms, then {next}");
     match error {
         CustodyError::Unavailable(why) => CustodyError::Unavailable(why + and),
         CustodyError::Wrong(why) => CustodyError::Wrong(why + and),

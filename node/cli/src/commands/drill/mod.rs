@@ -78,7 +78,7 @@ impl Drill {
         } else if self.keep_leader {
             report.skip("handover", "--keep-leader was given");
         } else if report.count(Outcome::Failed) > 0 {
-            report.skip("handover", "mend the failed steps first: the next leader might not start");
+            report.skip("handover", "fix the failed steps first: the next leader might not start");
         } else {
             handover::there_and_back(&cluster, &mut report).await;
         }

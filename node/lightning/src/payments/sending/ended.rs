@@ -106,7 +106,7 @@ impl Accepted {
         let signer = signer.clone();
         let told = due.clone();
         if let Ok(Err(error)) = spawn_blocking(move || signer.finish_all(&told)).await {
-            tracing::debug!(%error, "the grants of ended payments stay until the next takeover, or until they expire");
+            tracing::debug!(%error, "the reservations of ended payments stay until the next takeover, or until they expire");
         }
         self.ended.hashes().retain(|hash, preimage| !due.contains(&(*hash, *preimage)));
     }
@@ -114,7 +114,7 @@ impl Accepted {
     /// An earlier leader may have died before it stored a payment, or before it released one.
     async fn inherit_grants(&self, signer: Arc<RemoteKeys>) {
         let Ok(Ok(granted)) = spawn_blocking(move || signer.granted_hashes()).await else {
-            return tracing::debug!("the signers do not list the grants of earlier leaders");
+            return tracing::debug!("the signers do not list the reservations of earlier leaders");
         };
         let mut open = self.accepted_hashes();
         // A payment that an earlier release has begun has no record, and LDK retries it.
