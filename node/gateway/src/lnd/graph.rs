@@ -182,6 +182,9 @@ pub async fn channel(call: Call, request: lnrpc::ChanInfoRequest) -> Result<lnrp
 
 fn own_edge(ours: v1::Channel, public: Option<v1::GraphChannel>, node_id: &str) -> lnrpc::ChannelEdge {
     let mut public = public.unwrap_or_else(|| private(&ours, node_id.to_owned()));
+    // The peer sends its policy to us directly, also for a channel that gossip lacks.
+    let remote = if public.node_1 == node_id { &mut public.policy_2 } else { &mut public.policy_1 };
+    *remote = remote.or(ours.remote_policy);
     let announced = if public.node_1 == node_id { &mut public.policy_1 } else { &mut public.policy_2 };
     // Fee managers send back what they read here, so it must not lag. A short absence of the peer disables nothing.
     let own = super::policy::own(&ours);
@@ -235,5 +238,23 @@ fn edge(channel: v1::GraphChannel) -> lnrpc::ChannelEdge {
         capacity: channel.capacity_sat.unwrap_or(0),
         node1_policy,
         node2_policy,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn our_channel_has_the_peers_policy_from_gossip_or_else_from_the_peer() {
+        let policy = |fee_ppm| Some(v1::GraphPolicy { fee_ppm, ..Default::default() });
+        let ours = v1::Channel { counterparty: "b".into(), fee_ppm: 1, remote_policy: policy(2), ..Default::default() };
+        let public = |policy_2| Some(v1::GraphChannel { policy_2, ..private(&ours, "a".into()) });
+        for (us, gossip, rates) in
+            [("a", None, [1, 2]), ("c", None, [2, 1]), ("a", public(None), [1, 2]), ("a", public(policy(3)), [1, 3])]
+        {
+            let edge = own_edge(ours.clone(), gossip, us);
+            assert_eq!([edge.node1_policy, edge.node2_policy].map(|it| it.unwrap().fee_rate_milli_msat), rates);
+        }
     }
 }

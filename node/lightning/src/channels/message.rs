@@ -61,6 +61,7 @@ pub fn of(channel: &ChannelDetails, restriction: Restriction, closes_again: bool
             max_htlc_msat: signed(channel.inbound_htlc_maximum_msat.unwrap_or(0)),
             close_delay_blocks: 0,
         }),
+        remote_policy: remote_policy(channel),
         htlcs: pending_htlcs,
         min_forward_msat,
         max_forward_msat,
@@ -70,6 +71,20 @@ pub fn of(channel: &ChannelDetails, restriction: Restriction, closes_again: bool
         fee_rate_sat_per_kw: count(channel.feerate_sat_per_1000_weight.unwrap_or(0)),
         ..Default::default()
     }
+}
+
+/// LDK keeps only the fees and the CLTV delta of the peer's `channel_update`, so the limits are those of the opening.
+fn remote_policy(channel: &ChannelDetails) -> Option<v1::GraphPolicy> {
+    let sent = channel.counterparty.forwarding_info.as_ref()?;
+    Some(v1::GraphPolicy {
+        enabled: channel.is_usable,
+        base_fee_msat: count(sent.fee_base_msat),
+        fee_ppm: count(sent.fee_proportional_millionths),
+        cltv_delta: sent.cltv_expiry_delta.into(),
+        min_htlc_msat: signed(channel.inbound_htlc_minimum_msat.unwrap_or(0)),
+        max_htlc_msat: signed(channel.inbound_htlc_maximum_msat.unwrap_or(0)),
+        update_time: None,
+    })
 }
 
 /// The smallest and the largest HTLC in its policy. LDK offers at most 90 % of the capacity.
