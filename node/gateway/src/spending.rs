@@ -303,6 +303,7 @@ fn order_for(bill: Bill, amount_msat: Option<i64>, max_fee_msat: Option<i64>) ->
 }
 
 fn payout(address: &str, sat: u64) -> Result<What, Status> {
+    address.parse::<Payee>().and_then(|payee| payee.onchain()).map_err(|why| misuse("address", why))?;
     orders::payout(address, sat).ok_or_else(|| misuse("address", "is not a Bitcoin address"))
 }
 

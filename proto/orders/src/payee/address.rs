@@ -3,10 +3,25 @@
 use bitcoin::{Address, address::NetworkUnchecked};
 
 const BECH32_PREFIXES: [&str; 3] = ["bc1", "tb1", "bcrt1"];
+pub(super) const SILENT_PAYMENT: &str = "a silent payment address (BIP 352)";
+pub(super) const CANNOT_PAY: &str =
+    "which Holdfast cannot pay: ask the payee for an ordinary Bitcoin address or an invoice";
 
 pub(super) fn looks_like_one(text: &str) -> bool {
     after_bech32_prefix(text).is_some()
         || (text.starts_with(['1', '3', 'm', 'n', '2']) && (25..=36).contains(&text.len()))
+}
+
+/// Explains an address of a kind that the wallet cannot pay. `lower` is the text in lower case.
+pub(super) fn unsupported(lower: &str) -> Option<String> {
+    let kind = match lower.split_once('1').map(|(prefix, _)| prefix) {
+        Some("sp" | "tsp" | "sprt") => SILENT_PAYMENT,
+        Some("ex" | "lq" | "tex" | "tlq") => "a Liquid address",
+        Some("ark" | "tark") => "an Ark address",
+        _ if lower.starts_with("pm8t") => "a payment code (BIP 47)",
+        _ => return None,
+    };
+    Some(format!("is {kind}, {CANNOT_PAY}"))
 }
 
 pub(super) fn parse(text: &str) -> Result<Address<NetworkUnchecked>, String> {

@@ -132,6 +132,9 @@ impl Payee {
             self.lookup.get_or_insert(lookup);
             return Ok(());
         }
+        if let Some(why) = address::unsupported(&lower) {
+            return Err(why);
+        }
         let (place, text) = match lower.as_bytes() {
             [] => return Err("is empty".into()),
             [b'l', b'n', b'o', ..] => (&mut self.offer, text.to_owned()),

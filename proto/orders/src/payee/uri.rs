@@ -3,7 +3,10 @@
 use holdfast_input::value::btc_as_msat;
 use percent_encoding::percent_decode_str;
 
-use super::Payee;
+use super::{
+    Payee,
+    address::{CANNOT_PAY, SILENT_PAYMENT},
+};
 
 /// Parses what follows the scheme.
 pub(super) fn parse(uri: &str) -> Result<Payee, String> {
@@ -14,6 +17,7 @@ pub(super) fn parse(uri: &str) -> Result<Payee, String> {
     if !address.is_empty() {
         payee.add(address).map_err(|why| wrong(format!("whose address {why}")))?;
     }
+    let mut has_silent_payment = false;
     for parameter in query.split('&') {
         let (key, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         // A copy from the source of a web page has &amp; for each &.
@@ -35,12 +39,14 @@ pub(super) fn parse(uri: &str) -> Result<Payee, String> {
                 let key: String = key.chars().take(40).flat_map(char::escape_default).collect();
                 return Err(wrong(format!("that requires `{key}`, which Holdfast does not support")));
             }
+            "sp" | "tsp" | "sprt" => has_silent_payment = true,
             _ => {}
         }
     }
     // Some wallets write 0 if the payer chooses.
     payee.amount_msat = payee.amount_msat.filter(|amount| *amount > 0);
     match payee == (Payee { amount_msat: payee.amount_msat, ..Payee::default() }) {
+        true if has_silent_payment => Err(wrong(format!("with only {SILENT_PAYMENT}, {CANNOT_PAY}"))),
         true => Err(wrong("without an address, an invoice or an offer".into())),
         false => Ok(payee),
     }

@@ -11,6 +11,7 @@ use bitcoin::{Address, address::NetworkUnchecked};
 use csv::{ReaderBuilder, StringRecord};
 use holdfast_input::{file, value::pasted};
 use holdfast_ops::exit::Exit;
+use holdfast_orders::payee::Payee;
 use holdfast_proto::node::v1;
 
 use crate::{failure::Failure, values::Amount};
@@ -102,7 +103,10 @@ impl Columns {
             return Err(format!("must have {} columns, has {}", self.count, row.len()));
         }
         let (payee, amount) = (&row[self.address], pasted(&row[self.amount]));
-        let address = address(payee).ok_or_else(|| format!("{payee:?} is not a Bitcoin address"))?;
+        let address = address(payee).ok_or_else(|| match payee.parse::<Payee>().and_then(|it| it.onchain()) {
+            Ok(_) => format!("{payee:?} is not a plain Bitcoin address"),
+            Err(why) => format!("{payee:?} {why}"),
+        })?;
         let amount_sat = self.sat(amount).map_err(|why| format!("the amount {amount:?} {why}"))?;
         Ok(v1::Payout { address, amount_sat, order: vec![] })
     }
@@ -170,6 +174,7 @@ mod tests {
             ("address,amount_sat\n@,1.23E+07", "rounded"),
             ("address,amount_sat\n@,-500", "line 2: the amount"),
             ("address,amount_sat\n@,500\nTotal,500", "line 3: \"Total\" is not"),
+            ("address,amount_sat\nsp1qqxyz,500", "is a silent payment address"),
             ("@,500sat\n@,600sat", "line 2: repeats the address of line 1"),
         ] {
             let said = parse(&text.replace('@', ADDRESS)).unwrap_err();
