@@ -74,7 +74,26 @@ impl Loss {
     }
 }
 
+impl crate::signer::v1::Limit {
+    /// How much more fits into this limit now.
+    pub fn left_sat(&self) -> u64 {
+        self.limit_sat.saturating_sub(self.used_sat)
+    }
+
+    /// Whether this row exists only for programs that were written for version 0.5. People need not see it.
+    pub fn is_obsolete(&self) -> bool {
+        matches!(self.name.as_str(), "exposed-deposits" | "unordered-payments")
+    }
+}
+
 impl GetStatusResponse {
+    /// How much the node can still pay today without an order. That must fit into the allowance and into the bound.
+    pub fn left_without_order_sat(&self) -> u64 {
+        let budget = self.loss.and_then(|loss| loss.risk_budget());
+        let in_bound_sat = budget.map_or(u64::MAX, |(sat, used_sat)| sat.saturating_sub(used_sat));
+        self.daily_allowance_sat.saturating_sub(self.spent_today_sat).min(in_bound_sat)
+    }
+
     /// Says in words what a hijacked replica can cost on top of `worst_day_sat`, if anything.
     pub fn on_top_of_worst_day(&self) -> Option<String> {
         if self.loss?.closing_cost_sat.is_none() {

@@ -9,6 +9,8 @@ use holdfast_proto::{
 };
 use tonic::Status;
 
+use crate::shown::sentence;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub exit: Exit,
@@ -80,8 +82,8 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.queued {
-            Some(next) => write!(f, "queued: {next}")?,
-            None => write!(f, "error: {}", self.message)?,
+            Some(next) => write!(f, "queued: {}", sentence(next))?,
+            None => write!(f, "error: {}", sentence(&self.message))?,
         }
         match &self.hint {
             Some(hint) => write!(f, "\n  {hint}"),

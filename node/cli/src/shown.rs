@@ -10,7 +10,7 @@ use std::sync::{
 
 use comfy_table::{CellAlignment, Table, presets};
 pub use holdfast_input::value::printable;
-use holdfast_proto::node;
+use holdfast_proto::{amounts, node};
 use prost_reflect::{
     DescriptorPool, DynamicMessage, FieldDescriptor, Kind, ReflectMessage, Value as Field, prost::Name,
 };
@@ -165,6 +165,7 @@ fn cell(name: &str, value: &Value) -> String {
             let time = OffsetDateTime::parse(text, &Rfc3339).ok().and_then(|time| time.format(SECOND).ok());
             time.unwrap_or_else(|| text.clone())
         }
+        Value::String(text) if name == "advice" || name == "refusal" => sentence(text),
         Value::String(text) => text.clone(),
         Value::Array(items) => items.iter().map(|item| cell(name, item)).collect::<Vec<_>>().join(", "),
         other => other.to_string(),
@@ -185,6 +186,11 @@ static GROUPS_DIGITS: AtomicBool = AtomicBool::new(false);
 /// For people only: programs that read the text rely on plain digits.
 pub fn group_digits(groups: bool) {
     GROUPS_DIGITS.store(groups, Ordering::Relaxed);
+}
+
+/// Writes the amounts in an error or a finding as [`sat`] does.
+pub fn sentence(text: &str) -> String {
+    if GROUPS_DIGITS.load(Ordering::Relaxed) { amounts::grouped(text) } else { text.to_owned() }
 }
 
 fn digits(amount: i64) -> String {

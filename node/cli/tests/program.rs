@@ -129,6 +129,17 @@ async fn a_person_at_a_terminal_is_asked_before_the_wallet_is_emptied() {
     assert_eq!(asked.take::<v1::GetBalanceRequest>().0, "get_balance");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_groups_digits_for_people_and_not_for_scripts() {
+    let trust = Trust::new();
+    let trouble = Some(holdfast_proto::error::Error::refused("loss-bound", "it needs 2500000sat"));
+    let (endpoint, _stop) = trust.start(Fake { trouble, ..Fake::leading() }).await;
+    let config = trust.settings(&[&endpoint]);
+    let line = ["--config", &config, "balance"];
+    assert!(at_a_terminal(&line, "").1.contains("it needs 2_500_000sat"));
+    assert!(stderr(&holdfast(&line, &[])).contains("it needs 2500000sat"));
+}
+
 /// Runs `holdfast` on a terminal of its own, and types `answer`.
 fn at_a_terminal(args: &[&str], answer: &str) -> (Option<i32>, String) {
     let line = format!("{} {}", env!("CARGO_BIN_EXE_holdfast"), args.join(" "));

@@ -15,9 +15,11 @@ pub fn authorise(caller: &Identity, call: &str, open_to: &[Role]) -> Result<(), 
 /// Refuses a caller who is not one of `operators`, if there is such a list.
 pub fn authorise_operator(caller: &Identity, call: &str, operators: Option<&[String]>) -> Result<(), Refusal> {
     match operators {
-        Some(names) if !names.contains(&caller.name) => {
-            Rule::Identity.refuse(format!("{call} is not open to {}: see `operators` in signer.toml", caller.name))
-        }
+        Some(names) if !names.contains(&caller.name) => Rule::Identity.refuse(format!(
+            "{call} is not open to {}: see their role and cap in machines.toml (or `operators` in a handwritten \
+                 signer.toml)",
+            caller.name
+        )),
         _ => Ok(()),
     }
 }

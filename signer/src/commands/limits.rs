@@ -45,13 +45,14 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     let get = operator.signers.on_any(GetStatusRequest {}, async |mut c, request| c.get_status(request).await);
     let status = operator.runtime.block_on(get)?;
     let which = if status.default_allowance { " (the default)" } else { "" };
+    println!("left today       {}sat without an order", status.left_without_order_sat());
     println!("daily allowance  {}sat{which}", status.daily_allowance_sat);
     println!("spent today      {}sat; the next day begins at midnight UTC", status.spent_today_sat);
     let Some(loss) = status.loss else { return Ok(()) };
     match loss.bound_sat {
         Some(bound_sat) => {
             println!("loss bound       {bound_sat}sat, at fees up to {} sat/vB", loss.defended_fee_rate_sat_per_vb);
-            println!("lost today       {}sat", loss.lost_today_sat);
+            println!("paid today       {}sat, in fees and without an order", loss.lost_today_sat);
             println!("at risk          {}sat", loss.at_risk_sat);
             println!("in use           {}sat", loss.lost_today_sat.saturating_add(loss.at_risk_sat));
         }

@@ -172,7 +172,7 @@ impl Command {
 fn refusals(channels: &[v1::Channel]) -> String {
     let held = channels.iter().filter(|channel| !channel.refusal.is_empty());
     let note = |channel: &v1::Channel| format!("channel {} is stopped: {}", channel.channel_id, channel.refusal);
-    held.map(|channel| format!("\n{}\n", shown::printable(&note(channel)))).collect()
+    held.map(|channel| format!("\n{}\n", shown::printable(&shown::sentence(&note(channel))))).collect()
 }
 
 fn channel(channel: &v1::Channel) -> Output {

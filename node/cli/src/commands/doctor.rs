@@ -199,7 +199,7 @@ impl Report {
             lines.push(format!("  seen by: replica {}", replicas.join(", ")));
         }
         lines.extend([format!("  risk:    {risk}"), format!("  remedy:  {remedy}")]);
-        lines.iter().map(|line| printable(line) + "\n").collect::<String>() + "\n"
+        lines.iter().map(|line| printable(&shown::sentence(line)) + "\n").collect::<String>() + "\n"
     }
 }
 

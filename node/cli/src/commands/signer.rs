@@ -1,5 +1,7 @@
 //! `holdfast signer`: calls the signers themselves, with the operator's own certificate.
 
+mod limits_text;
+
 use holdfast_net::HostPort;
 use holdfast_ops::exit::Exit;
 use holdfast_proto::{
@@ -60,7 +62,7 @@ pub enum Command {
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub enum LimitsCommand {
-    /// Show each limit: how much of it is used, when it renews, and where it is set
+    /// Show what you can still spend today, the worst day, and each limit with its use
     Show,
     /// Set the daily allowance, for all signers at once
     Set {
@@ -147,23 +149,7 @@ async fn limits(signers: &Signers, command: LimitsCommand) -> Result<Output, Fai
         "on_top_of_that": status.on_top_of_worst_day(),
         "limits": limits,
     });
-    let of_loss = [
-        "loss_bound_sat",
-        "lost_today_sat",
-        "at_risk_sat",
-        "in_use_sat",
-        "defended_fee_rate_sat_per_vb",
-        "channel_places",
-        "free_places",
-        "closing_cost_sat",
-        "capped_orders_sat",
-        "worst_day_sat",
-        "on_top_of_that",
-    ];
-    let text =
-        fields(&json, &[&["daily_allowance_sat", "default_allowance", "spent_today_sat"][..], &of_loss].concat());
-    let each = table(&limits, &["name", "used_sat", "limit_sat", "renews", "set_by"], "");
-    Ok(Output::ok(json, format!("{text}\n{each}")))
+    Ok(Output::ok(json, limits_text::of(&status)))
 }
 
 /// Exits with 69 if a signer does not answer or is not ready.
@@ -209,7 +195,7 @@ pub fn failure(error: Error) -> Failure {
         Error::Misuse { field, why } => Failure::new(Exit::Data, format!("{field}: {why}")),
         Error::Refused { rule, why } => Failure::refused(&rule, &why),
         Error::Unavailable { what, .. } => Failure::new(Exit::Unavailable, what)
-            .hint("a signer must be reachable from this machine: see `listen` in signer.toml"),
+            .hint("a signer must be reachable from this machine: see its `listen` in machines.toml (or in a handwritten signer.toml)"),
         error => Failure::new(Exit::Software, error.to_string()),
     }
 }

@@ -133,8 +133,8 @@ impl PinnedRules {
     pub fn admit(&self, own: &Self) -> Result<(), String> {
         own.beyond(self).map_or(Ok(()), |name| {
             Err(format!(
-                "rules.{name} in signer.toml allows more than the approval policy: loosen the policy before the signers, \
-                 and tighten the signers before the policy"
+                "the signer's rules.{name} allows more than the approval policy: loosen the policy before the signers, \
+                 and tighten the signers before the policy. It is set in machines.toml (or in a handwritten signer.toml)"
             ))
         })
     }

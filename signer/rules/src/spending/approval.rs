@@ -35,7 +35,10 @@ pub fn verify(
     };
     let (by, order) = orders::verify(trusted, signed).or_else(|why| Rule::Order.refuse(why))?;
     if approvers.is_some_and(|names| !names.contains(&by.name)) {
-        return Rule::Order.refuse(format!("{} may not sign orders: see `approvers` in signer.toml", by.name));
+        return Rule::Order.refuse(format!(
+            "{} may not sign orders: see their role in machines.toml (or `approvers` in a handwritten signer.toml)",
+            by.name
+        ));
     }
     if order.node_id != node_id {
         return Rule::Order.refuse(format!("it is for node {}", hex::encode(&order.node_id)));

@@ -134,7 +134,11 @@ impl Init {
             notes.push(format!("to change a setting, edit {}, and run init again", own.display()));
         }
         if let Some(host) = description.signers.first() {
-            notes.extend(worst_day::notes(&description.signer_settings(host, None, None)));
+            notes.extend(
+                worst_day::notes(&description.signer_settings(host, None, None))
+                    .iter()
+                    .map(|note| crate::shown::sentence(note)),
+            );
         }
         let uncapped = Vec::from_iter(description.uncapped());
         if !uncapped.is_empty() {

@@ -103,9 +103,10 @@ impl SignedOrder {
         let left_msat = totals::left_msat(books, &[self.cap()]);
         if msat > left_msat {
             let (name, sat, left_sat) = (&self.by.name, msat.div_ceil(1000), left_msat / 1000);
-            return Rule::Order.refuse(format!(
-                "it is for {sat}sat, and {name} may order {left_sat}sat more today: see `daily_orders_sat` in signer.toml"
-            ));
+            return Rule::Order.refuse(holdfast_proto::amounts::grouped(&format!(
+                "it is for {sat}sat, and {name} may order {left_sat}sat more today: wait until midnight UTC, or raise \
+                 `daily_orders_sat` in machines.toml (or in a handwritten signer.toml)"
+            )));
         }
         Ok(())
     }
