@@ -6,17 +6,11 @@
 use std::{ffi::OsString, ops::Range, time::SystemTime};
 
 use clap::{CommandFactory, Parser};
-use holdfast_ops::exit::Exit;
 use holdfast_proto::{call_digest, node::v1};
 use serde_json::{Map, Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use crate::{
-    args::Args,
-    cluster::{Call, Client, Cluster},
-    failure::Failure,
-    settings::Settings,
-};
+use crate::args::Args;
 
 /// The commands that have moved.
 const MOVED: [(&str, [&str; 2]); 14] = [
@@ -89,8 +83,6 @@ pub struct Line {
     words: Vec<OsString>,
     /// The command as it was typed, if that release had it.
     former: Option<String>,
-    /// A channel that is named by its user channel id: the position of the word, and the id.
-    user_channel_id: Option<(usize, String)>,
     /// The keys with which `close` repeated its arguments.
     echo: Value,
 }
@@ -99,7 +91,7 @@ impl Line {
     /// The first of `words` is the program's name.
     pub fn translate(words: impl IntoIterator<Item = impl Into<OsString>>) -> Self {
         let words = words.into_iter().map(Into::into).collect();
-        let mut line = Self { words, former: None, user_channel_id: None, echo: Value::Null };
+        let mut line = Self { words, former: None, echo: Value::Null };
         let Some(&at) = line.operands().first() else { return line };
         let typed = line.word(at).to_owned();
         let next = line.operands().get(1).map(|&next| (next, line.word(next).to_owned()));
@@ -128,7 +120,7 @@ impl Line {
 
     /// Whether an amount follows `invoice`, and not one of its commands.
     fn creates_invoice(&self, at: usize) -> bool {
-        let mut tried = Self { words: self.words.clone(), former: None, user_channel_id: None, echo: Value::Null };
+        let mut tried = Self { words: self.words.clone(), former: None, echo: Value::Null };
         tried.replace(at..at + 1, &["invoice", "create"]);
         let is_amount = |word: &str| word == "any" || word.starts_with(|c: char| c.is_ascii_digit());
         tried.operands().get(2).is_some_and(|&next| is_amount(tried.word(next)))
@@ -157,18 +149,11 @@ impl Line {
                     self.words.push("--since=1970-01-01".into());
                 }
             }
-            "close" | "policy" => {
+            "close" => {
                 let Some(&at) = self.operands().get(2) else { return };
-                let id = self.word(at).to_owned();
-                if typed == "close" {
-                    let force = self.words.iter().any(|word| word == "--force");
-                    self.echo = json!({ "channel": id, "force": force, "to": self.option("--to").map(|(_, to)| to) });
-                }
-                if is_hex(&id, 32) {
-                    // A placeholder, so that the line parses before the node is asked.
-                    self.words[at] = "0".repeat(64).into();
-                    self.user_channel_id = Some((at, id));
-                }
+                let force = self.words.iter().any(|word| word == "--force");
+                let to = self.option("--to").map(|(_, to)| to);
+                self.echo = json!({ "channel": self.word(at), "force": force, "to": to });
             }
             _ => {}
         }
@@ -176,17 +161,6 @@ impl Line {
 
     pub fn parse(&self) -> Result<Args, clap::Error> {
         Args::try_parse_from(&self.words)
-    }
-
-    /// Looks up the channel that a user channel id names. `args` is the result of [`Self::parse`].
-    pub async fn complete(&self, args: Args) -> Result<Args, Failure> {
-        let Some((at, user_channel_id)) = self.user_channel_id.clone() else { return Ok(args) };
-        let cluster = Cluster::new(Settings::load(args.connection)?, false);
-        let request = v1::GetChannelRequest { user_channel_id, ..Default::default() };
-        let call = async |mut c: Client| c.get_channel(request.clone()).await;
-        let mut words = self.words.clone();
-        words[at] = cluster.on_leader(Call::Quick(None), call).await?.channel_id.into();
-        Args::try_parse_from(words).map_err(|error| Failure::new(Exit::Software, error.to_string()))
     }
 
     /// Adds the former keys to the command's answer, if that release had the command.
@@ -451,16 +425,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_user_channel_id_names_its_channel() {
-        let channel = v1::Channel { channel_id: "cd".repeat(32), ..Default::default() };
-        let (trust, fake) = (Trust::new(), Fake::leading().answers("get_channel", &channel));
+        let channel =
+            v1::Channel { channel_id: "cd".repeat(32), user_channel_id: "ef".repeat(16), ..Default::default() };
+        let list = v1::ListChannelsResponse { channels: vec![channel.clone()], ..Default::default() };
+        let (trust, fake) = (Trust::new(), Fake::leading().answers("list_channels", &list));
         let asked = fake.asked.clone();
         let (endpoint, _stop) = trust.start(fake).await;
         let (config, id) = (trust.settings(&[&endpoint]), "ef".repeat(16));
         let line = Line::translate(["holdfast", "--config", &config, "close", "--fee-rate", "2", &id]);
-        let mut output = crate::run(line.complete(line.parse().unwrap()).await.unwrap()).await.unwrap();
+        let mut output = crate::run(line.parse().unwrap()).await.unwrap();
         assert_eq!(asked.take::<v1::CloseChannelRequest>().1.channel_id, channel.channel_id);
         assert_eq!(asked.take::<v1::GetInfoRequest>().0, "get_info", "for the order of the fee");
-        assert_eq!(asked.take::<v1::GetChannelRequest>().1.user_channel_id, id);
         line.answer(&mut output.json);
         assert_eq!((&output.json["channel"], &output.json["force"]), (&json!(id), &json!(false)));
     }

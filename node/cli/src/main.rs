@@ -12,6 +12,7 @@ mod failure;
 mod former;
 mod idempotency;
 mod lookup;
+mod names;
 mod orders;
 mod output;
 mod settings;
@@ -62,7 +63,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return report(&Failure::new(Exit::Software, format!("cannot start the runtime: {error}")), json),
     };
-    match runtime.block_on(async { run(line.complete(args).await?).await }) {
+    match runtime.block_on(run(args)) {
         Ok(mut output) => {
             line.answer(&mut output.json);
             print(&output, json)

@@ -6,6 +6,7 @@ mod drill;
 mod events;
 mod fundings;
 mod input;
+mod other_names;
 mod pins;
 mod recover;
 mod repeats;

@@ -87,7 +87,8 @@ impl FromStr for NodeId {
     type Err = String;
 
     fn from_str(s: &str) -> Result<Self, String> {
-        let s = pasted(s);
+        // LND prints a node as NODE_ID@HOST:PORT.
+        let s = pasted(s.split_once('@').map_or(s, |(node_id, _)| node_id));
         match s.len() == 66 && is_hex(s) && (s.starts_with("02") || s.starts_with("03")) {
             true => Ok(Self(s.to_ascii_lowercase())),
             false => Err("must be a node id: 66 hex digits that begin with 02 or 03".into()),

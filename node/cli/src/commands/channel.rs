@@ -5,14 +5,15 @@ use holdfast_proto::node::v1;
 use serde_json::json;
 
 use crate::{
-    cluster::{Call, Client, Cluster, pages},
+    cluster::{Call, Client, Cluster},
     confirm,
     failure::Failure,
     idempotency::Once,
+    names::{self, ChannelName},
     orders::{self, LIFETIME, terms},
     output::Output,
     shown::{self, fields, table},
-    values::{Amount, FeeRate, Hex32, Peer},
+    values::{Amount, FeeRate, Peer},
 };
 
 #[derive(Debug, clap::Subcommand)]
@@ -25,8 +26,8 @@ pub enum Command {
     },
     /// Show a channel, even if it has closed
     Show {
-        /// The channel's id, from `channel list`
-        channel_id: Hex32,
+        /// The channel's id, short channel id or funding outpoint
+        channel_id: ChannelName,
     },
     /// Open a channel, funded from the on-chain balance
     Open(Open),
@@ -34,8 +35,8 @@ pub enum Command {
     Close(Close),
     /// Set the fees for forwarding over a channel
     SetPolicy {
-        /// The channel's id, from `channel list`
-        channel_id: Hex32,
+        /// The channel's id, short channel id or funding outpoint
+        channel_id: ChannelName,
         /// Fixed fee per payment
         #[arg(long, value_name = "AMOUNT")]
         base_fee: Option<Amount>,
@@ -78,8 +79,8 @@ pub struct Open {
 
 #[derive(Debug, clap::Args)]
 pub struct Close {
-    /// The channel's id, from `channel list`
-    channel_id: Hex32,
+    /// The channel's id, short channel id or funding outpoint
+    channel_id: ChannelName,
     /// Close without the peer: broadcast the commitment transaction. Your money is locked until its delay has passed
     #[arg(long, conflicts_with_all = ["to", "fee_rate"])]
     force: bool,
@@ -122,13 +123,7 @@ impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
             Self::List { closed } => {
-                let channels = pages(async |page_token: String| {
-                    let request = v1::ListChannelsRequest { page_token, closed, ..Default::default() };
-                    let call = async |mut c: Client| c.list_channels(request.clone()).await;
-                    let list = cluster.on_leader(Call::Quick(None), call).await?;
-                    Ok((list.channels, list.next_page_token))
-                });
-                let channels = channels.await?;
+                let channels = names::channels(cluster, closed).await?;
                 let (notes, channels) = (refusals(&channels), shown::all(&channels));
                 let columns = [
                     "channel_id",
@@ -146,14 +141,16 @@ impl Command {
                 let text = table(&channels, if closed { &of_closed[..] } else { &columns }, "no channels") + &notes;
                 Ok(Output::ok(json!({ "channels": channels }), text))
             }
-            Self::Show { channel_id: Hex32(channel_id) } => {
+            Self::Show { channel_id: name } => {
+                let channel_id = name.id(cluster).await?;
                 let request = v1::GetChannelRequest { channel_id, ..Default::default() };
                 let call = async |mut c: Client| c.get_channel(request.clone()).await;
                 Ok(channel(&cluster.on_leader(Call::Quick(None), call).await?))
             }
             Self::Open(open) => open.run(cluster).await,
             Self::Close(close) => close.run(cluster).await,
-            Self::SetPolicy { channel_id: Hex32(channel_id), base_fee, fee_ppm, cltv_delta } => {
+            Self::SetPolicy { channel_id: name, base_fee, fee_ppm, cltv_delta } => {
+                let channel_id = name.id(cluster).await?;
                 let base_fee_msat = base_fee
                     .map(|fee| i32::try_from(fee.msat))
                     .transpose()
@@ -217,7 +214,7 @@ impl Open {
 
 impl Close {
     async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
-        let Hex32(channel_id) = self.channel_id;
+        let channel_id = self.channel_id.id(cluster).await?;
         if self.force && !self.yes {
             if !confirm::has_reader(cluster) {
                 let message =

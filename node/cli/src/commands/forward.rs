@@ -6,9 +6,10 @@ use crate::{
     cluster::{Call, Client, Cluster},
     commands::{Page, page},
     failure::Failure,
+    names::ChannelName,
     output::Output,
     shown::{self, fields},
-    values::{Hex32, When},
+    values::When,
 };
 
 #[derive(Debug, clap::Subcommand)]
@@ -26,7 +27,7 @@ pub enum Command {
         until: Option<When>,
         /// Only forwards that came in or went out through this channel
         #[arg(long, value_name = "CHANNEL_ID")]
-        channel: Option<Hex32>,
+        channel: Option<ChannelName>,
     },
     /// Show whether the node forwards payments
     Status,
@@ -52,7 +53,10 @@ impl Command {
             page_token,
             since: since.map(|when| when.0),
             until: until.map(|when| when.0),
-            channel_id: channel.map(|channel| channel.0).unwrap_or_default(),
+            channel_id: match channel {
+                Some(name) => name.id(cluster).await?,
+                None => String::new(),
+            },
             include_totals: true,
             ..Default::default()
         };

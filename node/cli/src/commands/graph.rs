@@ -8,9 +8,10 @@ use crate::{
     cluster::{Call, Client, Cluster},
     commands::more,
     failure::Failure,
+    names::NodeName,
     output::Output,
     shown::{self, fields, table},
-    values::{Amount, NodeId},
+    values::Amount,
 };
 
 #[derive(Debug, clap::Subcommand)]
@@ -19,7 +20,7 @@ pub enum Command {
     Show {
         /// Only this node and its channels
         #[arg(long, value_name = "NODE_ID")]
-        node: Option<NodeId>,
+        node: Option<NodeName>,
         /// Number of nodes and channels per page
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(i32).range(1..=1000))]
         limit: i32,
@@ -33,7 +34,7 @@ pub enum Command {
     /// Find the route that a payment would take now, without sending anything
     Route {
         /// Node id of the payee, 66 hex digits
-        node_id: NodeId,
+        node_id: NodeName,
         /// Amount that the payee receives, such as 2500sat
         amount: Amount,
         /// Limit for the total routing fee [default: no limit]
@@ -55,7 +56,10 @@ impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
             Self::Show { node, limit, page_token, all } => {
-                let node_id = node.map(|node| node.0).unwrap_or_default();
+                let node_id = match node {
+                    Some(name) => name.id(cluster).await?,
+                    None => String::new(),
+                };
                 let mut request =
                     v1::DescribeGraphRequest { node_id, page_size: limit, page_token, ..Default::default() };
                 let mut graph = v1::DescribeGraphResponse::default();
@@ -77,7 +81,7 @@ impl Command {
             }
             Self::Route { node_id, amount, max_fee, max_hops, max_cltv_delta, max_parts } => {
                 let request = v1::FindRouteRequest {
-                    node_id: node_id.0,
+                    node_id: node_id.id(cluster).await?,
                     amount_msat: amount.msat,
                     max_fee_msat: max_fee.map(|fee| fee.msat),
                     max_hops: Some(max_hops),

@@ -10,6 +10,7 @@ use crate::{
     commands::{Page, page, payment},
     failure::Failure,
     idempotency::Once,
+    names::PaymentName,
     output::Output,
     shown::{self, fields},
     values::{AmountOrAny, Hex32, When, duration},
@@ -36,7 +37,7 @@ pub enum Command {
     /// Show an invoice and its state
     Show {
         /// The invoice's payment hash, 64 hex digits
-        payment_hash: Hex32,
+        payment_hash: PaymentName,
     },
     /// Claim the payment of a hold invoice
     Settle {
@@ -50,7 +51,7 @@ pub enum Command {
     /// Cancel an unpaid invoice, or return the payment of a hold invoice
     Cancel {
         /// The invoice's payment hash
-        payment_hash: Hex32,
+        payment_hash: PaymentName,
     },
 }
 
@@ -103,7 +104,8 @@ impl Command {
                 let (json, text) = page("invoices", shown::all(&list.invoices), &columns, &list.next_page_token);
                 Ok(Output::ok(json, text))
             }
-            Self::Show { payment_hash: Hex32(payment_hash) } => {
+            Self::Show { payment_hash: name } => {
+                let payment_hash = name.whole(cluster).await?;
                 let request = v1::GetInvoiceRequest { payment_hash };
                 let invoice = cluster.on_any(async |mut c| c.get_invoice(request.clone()).await).await?;
                 let invoice = shown::json(&invoice);
@@ -130,7 +132,8 @@ impl Command {
                 let call = async |mut c: Client| c.settle_invoice(request.clone()).await;
                 Ok(payment::outcome(&cluster.on_leader(Call::Patient(None), call).await?))
             }
-            Self::Cancel { payment_hash: Hex32(payment_hash) } => {
+            Self::Cancel { payment_hash: name } => {
+                let payment_hash = name.whole(cluster).await?;
                 let request = v1::CancelInvoiceRequest { payment_hash };
                 let call = async |mut c: Client| c.cancel_invoice(request.clone()).await;
                 let payment = cluster.on_leader(Call::Patient(None), call).await?;

@@ -21,10 +21,11 @@ use crate::{
     failure::Failure,
     idempotency::{Once, Wait},
     lookup::{self, Found, wrong_payee},
+    names::PaymentName,
     orders::{self, Bill, LIFETIME},
     output::Output,
     shown::{self, fields, msat, pairs, table},
-    values::{Amount, Hex32, NodeId, When, duration, word},
+    values::{Amount, NodeId, When, duration, word},
 };
 
 #[derive(Debug, clap::Subcommand)]
@@ -53,9 +54,9 @@ pub enum Command {
     List(List),
     /// Show a payment with its parts
     Show {
-        /// The payment's id, from `payment list`
+        /// The payment's id or hash, from `payment list`
         #[arg(required_unless_present = "idempotency_key")]
-        payment_id: Option<Hex32>,
+        payment_id: Option<PaymentName>,
         /// Show the attempt that was ordered under this key instead. Its failure is final
         #[arg(long, value_name = "KEY", conflicts_with = "payment_id", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         idempotency_key: Option<String>,
@@ -190,7 +191,7 @@ impl Command {
                     idempotency_key: key.to_string(),
                     order: orders::sign(cluster, order, &key, LIFETIME).await?,
                     preimage: hex::encode(preimage),
-                    route: route.limits(),
+                    route: route.limits(cluster).await?,
                     custom_records: route.records(),
                     ..Default::default()
                 };
@@ -206,9 +207,11 @@ impl Command {
             }
             Self::Probe(probe) => probe.run(cluster).await,
             Self::List(list) => list.run(cluster).await,
-            Self::Show { payment_id, idempotency_key } => {
+            Self::Show { payment_id: Some(name), .. } => {
+                Ok(Output { exit: Exit::Ok, ..outcome(&name.payment(cluster).await?) })
+            }
+            Self::Show { payment_id: None, idempotency_key } => {
                 let request = v1::GetPaymentRequest {
-                    payment_id: payment_id.map(|Hex32(id)| id).unwrap_or_default(),
                     idempotency_key: idempotency_key.unwrap_or_default(),
                     ..Default::default()
                 };
@@ -316,7 +319,7 @@ impl Send {
                 order,
                 allow_internal: self.allow_internal,
                 allow_internal_with_receipt: false,
-                route: route.limits(),
+                route: route.limits(cluster).await?,
                 custom_records: route.records(),
                 details: None,
             };

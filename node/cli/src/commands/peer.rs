@@ -6,9 +6,10 @@ use serde_json::json;
 use crate::{
     cluster::{Call, Client, Cluster, pages},
     failure::Failure,
+    names::NodeName,
     output::Output,
     shown::{self, fields, table},
-    values::{NodeId, PeerAddress},
+    values::PeerAddress,
 };
 
 #[derive(Debug, clap::Subcommand)]
@@ -23,7 +24,7 @@ pub enum Command {
     /// Disconnect a peer, and do not reconnect
     Disconnect {
         /// Node id, 66 hex digits
-        node_id: NodeId,
+        node_id: NodeName,
     },
     /// Stop payments, forwards and new channels with a node. It need not be a peer
     Block(Change),
@@ -40,7 +41,7 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 pub struct Change {
     /// Node id, 66 hex digits
-    node_id: NodeId,
+    node_id: NodeName,
     /// Why, for your records
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     reason: String,
@@ -72,18 +73,21 @@ impl Command {
                 let text = fields(&peer, &SHOWN);
                 Ok(Output::ok(peer, text))
             }
-            Self::Disconnect { node_id: NodeId(node_id) } => {
+            Self::Disconnect { node_id: name } => {
+                let node_id = name.id(cluster).await?;
                 let request = v1::DisconnectPeerRequest { node_id: node_id.clone() };
                 let call = async |mut c: Client| c.disconnect_peer(request.clone()).await;
                 cluster.on_leader(Call::Patient(None), call).await?;
                 Ok(Output::ok(json!({ "node_id": node_id }), format!("disconnected {node_id}")))
             }
-            Self::Block(Change { node_id: NodeId(node_id), reason }) => {
+            Self::Block(Change { node_id: name, reason }) => {
+                let node_id = name.id(cluster).await?;
                 let request = v1::BlockNodeRequest { node_id, reason };
                 let call = async |mut c: Client| c.block_node(request.clone()).await;
                 Ok(changed(&cluster.on_leader(Call::Patient(None), call).await?))
             }
-            Self::Unblock(Change { node_id: NodeId(node_id), reason }) => {
+            Self::Unblock(Change { node_id: name, reason }) => {
+                let node_id = name.id(cluster).await?;
                 let request = v1::UnblockNodeRequest { node_id, reason };
                 let call = async |mut c: Client| c.unblock_node(request.clone()).await;
                 Ok(changed(&cluster.on_leader(Call::Patient(None), call).await?))

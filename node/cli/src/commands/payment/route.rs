@@ -4,16 +4,20 @@ use std::collections::HashMap;
 
 use holdfast_proto::node::v1;
 
-use crate::values::{Hex32, NodeId};
+use crate::{
+    cluster::Cluster,
+    failure::Failure,
+    names::{ChannelName, NodeName},
+};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Route {
     /// Leave only through this channel; may be repeated. With an invoice of this node, it rebalances
     #[arg(long = "first-channel", value_name = "CHANNEL_ID")]
-    first_channels: Vec<Hex32>,
+    first_channels: Vec<ChannelName>,
     /// To rebalance with an invoice of this node: return through this peer
     #[arg(long, value_name = "NODE_ID")]
-    last_node: Option<NodeId>,
+    last_node: Option<NodeName>,
     /// A custom record for the payee, with a type from 65536 on; may be repeated
     #[arg(long = "record", value_name = "TYPE=HEX", value_parser = record)]
     records: Vec<(String, String)>,
@@ -21,15 +25,22 @@ pub struct Route {
 
 impl Route {
     pub fn is_given(&self) -> bool {
-        self.limits().is_some() || !self.records.is_empty()
+        self.has_limits() || !self.records.is_empty()
     }
 
-    pub fn limits(&self) -> Option<v1::RouteLimits> {
-        (!self.first_channels.is_empty() || self.last_node.is_some()).then(|| v1::RouteLimits {
-            first_channel_ids: self.first_channels.iter().map(|id| id.0.clone()).collect(),
-            last_node_id: self.last_node.clone().map(|id| id.0).unwrap_or_default(),
-            ..Default::default()
-        })
+    pub async fn limits(&self, cluster: &Cluster) -> Result<Option<v1::RouteLimits>, Failure> {
+        let mut limits = v1::RouteLimits::default();
+        for channel in &self.first_channels {
+            limits.first_channel_ids.push(channel.id(cluster).await?);
+        }
+        if let Some(node) = &self.last_node {
+            limits.last_node_id = node.id(cluster).await?;
+        }
+        Ok(self.has_limits().then_some(limits))
+    }
+
+    fn has_limits(&self) -> bool {
+        !self.first_channels.is_empty() || self.last_node.is_some()
     }
 
     pub fn records(&self) -> HashMap<String, String> {
