@@ -5,12 +5,12 @@
 
 use std::{ffi::OsString, ops::Range, time::SystemTime};
 
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 use holdfast_proto::{call_digest, node::v1};
 use serde_json::{Map, Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use crate::args::Args;
+use crate::{args::Args, help};
 
 /// The commands that have moved.
 const MOVED: [(&str, [&str; 2]); 14] = [
@@ -160,7 +160,7 @@ impl Line {
     }
 
     pub fn parse(&self) -> Result<Args, clap::Error> {
-        Args::try_parse_from(&self.words)
+        help::parse(&self.words)
     }
 
     /// Adds the former keys to the command's answer, if that release had the command.
@@ -310,6 +310,7 @@ fn is_hex(word: &str, digits: usize) -> bool {
 mod tests {
     use std::time::Duration;
 
+    use clap::Parser;
     use holdfast_proto::node::{duration, timestamp};
 
     use super::*;

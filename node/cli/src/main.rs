@@ -10,6 +10,7 @@ mod commands;
 mod confirm;
 mod failure;
 mod former;
+mod help;
 mod idempotency;
 mod lookup;
 mod names;
