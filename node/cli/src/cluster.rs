@@ -1,7 +1,7 @@
 //! Makes calls on the replicas, and explains to people what went wrong.
 
 use std::{
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     pin::pin,
     sync::Arc,
     time::{Duration, Instant},
@@ -151,15 +151,17 @@ impl Cluster {
                 Err(given_up) => Ok(Err(given_up)),
             }
         };
-        node.on_leader(Patience::Limited, work).await.unwrap_or_else(|failed| {
-            let failure = explain(&failed.cause);
-            // The next leader continues a request that waits for approval.
-            let still_waits = has_waited && matches!(failure.exit, Exit::Unavailable | Exit::TryAgain);
-            let Some(key) = kind.key().filter(|_| failed.may_be_done || still_waits) else { return Err(failure) };
-            let is_answer = matches!(failure.exit, Exit::Software | Exit::NoPermission);
-            let exit = if is_answer { failure.exit } else { Exit::TryAgain };
-            Err(Failure { exit, ..failure }.hint(may_have_been_done(key)))
-        })
+        let failed = match node.on_leader(Patience::Limited, work).await {
+            Ok(outcome) => return outcome,
+            Err(failed) => failed,
+        };
+        let failure = self.explain_with_outages(&failed.cause).await;
+        // The next leader continues a request that waits for approval.
+        let still_waits = has_waited && matches!(failure.exit, Exit::Unavailable | Exit::TryAgain);
+        let Some(key) = kind.key().filter(|_| failed.may_be_done || still_waits) else { return Err(failure) };
+        let is_answer = matches!(failure.exit, Exit::Software | Exit::NoPermission);
+        let exit = if is_answer { failure.exit } else { Exit::TryAgain };
+        Err(Failure { exit, ..failure }.hint(may_have_been_done(key)))
     }
 
     /// Makes `call` on the leader if it finds one at once, and otherwise on any replica that answers.
@@ -218,32 +220,67 @@ impl Cluster {
 
     /// Waits for an answer, tells the user after a while, and gives up on quick calls.
     async fn wait_for<A>(&self, kind: Call<'_>, endpoint: &str, answer: impl Future<Output = A>) -> Result<A, Failure> {
-        let mut answer = pin!(answer);
         let patience = self.settings.patience;
         let gives_up = async {
             if let Call::Patient(_) = kind {
                 std::future::pending::<()>().await;
             }
-            sleep(patience).await;
+            // The question ends with the timeout, so that it does not delay the command.
+            let for_diagnosis = DIAGNOSIS.min(patience / 4 * 3);
+            sleep(patience - for_diagnosis).await;
+            tokio::join!(self.outages(endpoint, for_diagnosis), sleep(for_diagnosis)).0
         };
-        let mut gives_up = pin!(gives_up);
-        let mut tell = pin!(sleep(TELL_AFTER));
-        let mut told = !self.interactive;
-        loop {
+        let answer = async {
+            let mut answer = pin!(answer);
             tokio::select! {
-                answer = &mut answer => return Ok(answer),
-                () = &mut gives_up => return Err(given_up(kind, endpoint, patience)),
-                () = &mut tell, if !told => {
-                    told = true;
-                    let mut text = format!("still waiting for replica {endpoint}");
-                    if let Some(key) = kind.key() {
-                        text += &format!("; if you stop now, {}", repeat(key));
-                    }
-                    // If this cannot be written, there is nowhere left to report it.
-                    let _ = writeln!(io::stderr(), "{text}");
-                }
+                answer = &mut answer => answer,
+                () = self.tell_of_delay(kind, endpoint), if self.interactive => answer.await,
             }
+        };
+        tokio::select! {
+            answer = answer => Ok(answer),
+            outages = gives_up => Err(given_up(kind, endpoint, patience, outages)),
         }
+    }
+
+    async fn tell_of_delay(&self, kind: Call<'_>, endpoint: &str) {
+        sleep(TELL_AFTER).await;
+        let mut text = format!("still waiting for replica {endpoint}");
+        if let Some(key) = kind.key() {
+            text += &format!("; if you stop now, {}", repeat(key));
+        }
+        // If these cannot be written, there is nowhere left to report it.
+        let _ = writeln!(io::stderr(), "{text}");
+        // A script with many slow payments must not start an examination for each.
+        if io::stderr().is_terminal()
+            && let Some(outages) = self.outages(endpoint, DIAGNOSIS).await
+        {
+            let _ = writeln!(io::stderr(), "{outages}");
+        }
+    }
+
+    /// Asks a replica which parts do not work. Returns `None` if it knows of none, or does not say so in time.
+    async fn outages(&self, endpoint: &str, patience: Duration) -> Option<String> {
+        let ask = async {
+            let channel = self.settings.replicas().reach(endpoint).await.ok()?;
+            Client::new(channel).diagnose(v1::DiagnoseRequest {}).await.ok()
+        };
+        let findings = timeout(patience, Box::pin(ask)).await.ok()??.into_inner().findings;
+        let outages = findings.iter().filter(|found| found.severity() == v1::FindingSeverity::Outage);
+        let lines: Vec<_> = outages.map(|found| printable(&format!("{}: {}", found.subject, found.finding))).collect();
+        (!lines.is_empty()).then(|| format!("the node has an outage: {}", lines.join("; ")))
+    }
+
+    /// Like [`explain`], but if no replica leads, a standby says which part keeps it from taking over.
+    async fn explain_with_outages(&self, cause: &Cause) -> Failure {
+        let mut failure = explain(cause);
+        if let Cause::NoLeader(seen) = cause
+            && let Some(standby) = seen.iter().find(|seen| seen.answer.is_ok())
+            && let Some(outages) = self.outages(&standby.endpoint, DIAGNOSIS.min(self.settings.patience)).await
+        {
+            failure.message += &format!("\n  {outages}");
+        }
+        failure
     }
 }
 
@@ -262,6 +299,8 @@ pub async fn pages<T>(page: impl AsyncFn(String) -> Result<(Vec<T>, String), Fai
 
 /// How long to wait for an answer before telling the user.
 const TELL_AFTER: Duration = Duration::from_secs(2);
+/// How long a replica may take to examine its parts.
+const DIAGNOSIS: Duration = Duration::from_secs(8);
 
 /// The notice that an order waits. For programs, it is one line of JSON.
 fn waiting(why: &str, key: Option<&Key>, interactive: bool) -> String {
@@ -281,11 +320,14 @@ fn may_have_been_done(key: &Key) -> String {
     format!("it may have been done: {}", repeat(key))
 }
 
-fn given_up(kind: Call<'_>, endpoint: &str, patience: Duration) -> Failure {
-    let failure = Failure::new(Exit::TryAgain, format!("replica {endpoint} has not answered within {patience:?}"));
-    failure.hint(match kind.key() {
+fn given_up(kind: Call<'_>, endpoint: &str, patience: Duration, outages: Option<String>) -> Failure {
+    let message = match outages {
+        Some(outages) => format!("no answer within {patience:?}, and {outages}"),
+        None => format!("replica {endpoint} has not answered within {patience:?}"),
+    };
+    Failure::new(Exit::TryAgain, message).hint(match kind.key() {
         Some(key) => may_have_been_done(key),
-        None => "/readyz of the replica says which part is unavailable; --timeout sets how long to wait".into(),
+        None => "`holdfast doctor` says what to fix; --timeout sets how long to wait".into(),
     })
 }
 
@@ -326,7 +368,7 @@ pub fn no_leader(seen: &[Seen]) -> Failure {
         message += &format!("\n  {endpoint}: {said}");
     }
     Failure::new(Exit::Unavailable, message).hint(if stands_by {
-        "a takeover needs Postgres and a signer: /readyz of each replica says which part is unavailable"
+        "a takeover needs Postgres and a signer: `holdfast doctor` says what to fix"
     } else {
         "check that the replicas are running, and that these are their API addresses"
     })

@@ -27,7 +27,7 @@ pub struct Fake {
     pub leads: bool,
     pub leader: String,
     pub leader_api: String,
-    /// Never answers, except to say who leads.
+    /// Never answers, except to say who leads and what is wrong.
     pub hangs: bool,
     /// The error that every call returns.
     pub error: Option<Error>,
@@ -67,7 +67,7 @@ impl Fake {
             let status =
                 v1::GetLeaderResponse { term: 7, leader, api_address, leading: self.leads, ..Default::default() };
             answer = status.encode_to_vec();
-        } else {
+        } else if !(self.hangs && call == "diagnose") {
             self.asked.0.lock().unwrap().push((call, request.to_vec()));
             if self.hangs {
                 std::future::pending::<()>().await;

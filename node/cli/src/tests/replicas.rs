@@ -86,3 +86,26 @@ async fn a_stream_moves_to_the_leader_once_and_keeps_its_cursor() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_command_that_fails_in_an_outage_names_the_part_that_is_down() {
+    let finding = |subject: &str, severity: v1::FindingSeverity| v1::Finding {
+        subject: subject.into(),
+        severity: severity.into(),
+        finding: "refused".into(),
+        ..Default::default()
+    };
+    let findings =
+        vec![finding("signer one:9911", v1::FindingSeverity::Outage), finding("fronts", v1::FindingSeverity::Risk)];
+    let diagnosis = v1::DiagnoseResponse { findings, ..Default::default() };
+    let check = async |fake: Fake, exit: Exit| {
+        let trust = Trust::new();
+        let (endpoint, _stop) = trust.start(fake.answers("diagnose", &diagnosis)).await;
+        let config = trust.settings(&[&endpoint]);
+        let failure =
+            holdfast(&["--config", &config, "--timeout", "3s", "invoice", "create", "5sat"]).await.unwrap_err();
+        assert!(failure.exit == exit && failure.message.ends_with("outage: signer one:9911: refused"), "{failure}");
+    };
+    let stuck = Fake { hangs: true, ..Fake::leading() };
+    tokio::join!(check(stuck, Exit::TryAgain), check(Fake::standing_by("", ""), Exit::Unavailable));
+}
