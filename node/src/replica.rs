@@ -17,6 +17,7 @@ mod follow;
 mod fronts;
 mod heartbeat;
 mod imported;
+mod members;
 mod own_address;
 mod preimages;
 mod prepare;

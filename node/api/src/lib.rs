@@ -36,6 +36,7 @@ pub use ops::{LeaderCalls, NodeOps, caller};
 pub use paging::Rows;
 pub use service::serve;
 pub use snapshot::{BitcoindPart, Books, Htlcs, Part, SignerLimits, Watched};
+pub use status_page::{Custody, Member, MemberState};
 
 /// A replica, leading or not.
 #[async_trait]

@@ -1,6 +1,7 @@
 //! The state of a replica at one moment. `/metrics` and the status page both show it.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
@@ -17,7 +18,7 @@ use tokio::{
     time::{timeout, timeout_at},
 };
 
-use crate::{Backend, Rows};
+use crate::{Backend, Custody, Member, Rows};
 
 /// Figures that did not arrive in time are absent, never zero.
 #[derive(Clone, Debug)]
@@ -62,6 +63,13 @@ pub struct Watched {
     pub parts: Vec<Part>,
     /// Each signer, by its address.
     pub signers: Vec<Part>,
+    /// Where each signer keeps its keys, by its address. A signer that has never answered is absent.
+    pub custody: BTreeMap<String, Custody>,
+    pub other_replicas: Vec<Member>,
+    /// Only the leader knows the fronts.
+    pub fronts: Vec<Member>,
+    /// The servers of the node's database, and then those of the guard's.
+    pub databases: Vec<Member>,
     /// The operator who has paused signing.
     pub paused_by: Option<String>,
     /// Absent while no signer reports them.

@@ -3,12 +3,13 @@
 //! It is plain HTML, without scripts or anything from other hosts; the browser reloads it every few seconds. It has no
 //! controls, and leaves out what could be used against the node: preimages, invoices, peers' addresses.
 
+mod overview;
 #[cfg(test)]
 mod tests;
 mod text;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     fmt::{self, Display},
     time::{Duration, SystemTime},
 };
@@ -19,10 +20,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use holdfast_proto::{
+    amounts,
     node::{Word, signed, v1},
     signer,
 };
 
+pub use self::overview::{Custody, Member, MemberState};
 use self::text::{grouped, lasted, moment, sats, short, utc};
 use crate::snapshot::{self, Snapshot};
 
@@ -63,7 +66,8 @@ struct Page {
     stale: bool,
     leading: bool,
     cards: Vec<Card>,
-    parts: Vec<Part>,
+    groups: [overview::Group; 5],
+    keys: BTreeSet<String>,
     findings: Option<Vec<v1::Finding>>,
     balance: Vec<Card>,
     limits: Vec<Card>,
@@ -97,13 +101,6 @@ struct Rehearsal {
     subject: String,
     succeeded: String,
     problem: String,
-}
-
-struct Part {
-    name: String,
-    away: bool,
-    took: String,
-    detail: String,
 }
 
 struct Channel {
@@ -169,8 +166,9 @@ impl Page {
             stale: s.at.elapsed().is_ok_and(|age| age > OLD),
             leading: s.leading,
             cards: cards(s, &info),
-            parts: parts(s),
-            findings: s.watched.findings.clone(),
+            groups: overview::groups(s, &info.replica),
+            keys: overview::keys(s),
+            findings: s.watched.findings.as_ref().map(|all| all.iter().map(finding).collect()),
             balance: s
                 .balance
                 .iter()
@@ -180,7 +178,7 @@ impl Page {
                 .collect(),
             limits: limits(s),
             on_top_of_worst_day: s.watched.on_top_of_worst_day.clone(),
-            each_limit: s.watched.each_limit.iter().map(Limit::of).collect(),
+            each_limit: s.watched.each_limit.iter().filter(|limit| !limit.is_obsolete()).map(Limit::of).collect(),
             rehearsals: s.watched.rehearsals.iter().map(Rehearsal::of).collect(),
             channels: s
                 .channels
@@ -195,6 +193,10 @@ impl Page {
             version: info.version,
         }
     }
+}
+
+fn finding(found: &v1::Finding) -> v1::Finding {
+    v1::Finding { finding: amounts::grouped(&found.finding), ..found.clone() }
 }
 
 fn cards(s: &Snapshot, info: &v1::GetInfoResponse) -> Vec<Card> {
@@ -235,28 +237,15 @@ fn cards(s: &Snapshot, info: &v1::GetInfoResponse) -> Vec<Card> {
             cards.push(card("invoices paid twice", &ledger.paid_twice_count));
         }
     }
+    if let Some(bytes) = s.watched.database_bytes {
+        cards.push(card("database", &format!("{} MB", bytes >> 20)));
+    }
     if let Some(expire) = s.watched.certificates_expire {
         let days = expire.duration_since(SystemTime::now()).unwrap_or_default().as_secs() / 86_400;
         let value = format!("{days} days");
         cards.push(Card { name: "certificate expires in", value, bad: days < EXPIRES_SOON });
     }
     cards
-}
-
-/// Shows several signers and several bitcoinds one by one.
-fn parts(s: &Snapshot) -> Vec<Part> {
-    let signers =
-        || s.watched.signers.iter().map(|one| Part { name: format!("signer {}", one.name), ..Part::of(one, s) });
-    let bitcoinds = || s.watched.bitcoinds.iter().map(|one| Part::of_bitcoind(one, s));
-    let rows = |part: &snapshot::Part| match part.name.as_str() {
-        "signer" if s.watched.signers.len() > 1 => signers().collect(),
-        // They may all be well, and still lack fee estimates or a block.
-        "bitcoind" if s.watched.bitcoinds.len() > 1 => {
-            part.away.iter().map(|_| Part::of(part, s)).chain(bitcoinds()).collect()
-        }
-        _ => vec![Part::of(part, s)],
-    };
-    s.watched.parts.iter().flat_map(rows).collect()
 }
 
 fn is_signing(s: &Snapshot) -> bool {
@@ -299,7 +288,7 @@ fn limits(s: &Snapshot) -> Vec<Card> {
         Some(bound_sat) => vec![
             card("loss bound", bound_sat, false),
             card("bound in use", limits.used_sat(), limits.is_nearly_used()),
-            card("of that, lost today", limits.loss.lost_today_sat, false),
+            card("of that, paid today", limits.loss.lost_today_sat, false),
         ],
         None => vec![card("worst day: no bound is set", limits.worst_day_sat(s.balance.as_ref()), true)],
     };
@@ -336,32 +325,6 @@ impl Rehearsal {
         let v1::Rehearsal { name, subject, success_time, problem } = rehearsal.clone();
         let succeeded = success_time.map_or_else(|| "not since its start".into(), |time| moment(Some(&time)));
         Self { name, subject, succeeded, problem }
-    }
-}
-
-impl Part {
-    fn of(part: &snapshot::Part, s: &Snapshot) -> Self {
-        let detail = match (&part.away, part.name.as_str()) {
-            (Some(why), _) => Some(why.clone()),
-            (None, "bitcoind") => s.watched.bitcoind_height.map(|height| format!("block {height}")),
-            (None, "postgres") => s.watched.database_bytes.map(|size| format!("{} MB", size >> 20)),
-            _ => None,
-        };
-        Self {
-            name: part.name.clone(),
-            away: part.away.is_some(),
-            took: part.took.map(lasted).unwrap_or_default(),
-            detail: detail.unwrap_or_default(),
-        }
-    }
-
-    fn of_bitcoind(one: &snapshot::BitcoindPart, s: &Snapshot) -> Self {
-        let blocks = one.height.map(|height| match one.pruned_below {
-            Some(oldest) => format!("block {height}, pruned below {oldest}"),
-            None => format!("block {height}"),
-        });
-        let detail = one.part.away.clone().or(blocks).unwrap_or_default();
-        Self { name: format!("bitcoind {}", one.part.name), detail, ..Self::of(&one.part, s) }
     }
 }
 

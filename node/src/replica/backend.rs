@@ -32,7 +32,7 @@ use holdfast_proto::{
     scope::Scope,
 };
 
-use super::{Replica, Role};
+use super::{Replica, Role, members};
 use super::{calls::ApiCalls, chain::each_bitcoind, receipts::Receipts};
 
 #[async_trait]
@@ -57,8 +57,15 @@ impl Backend for Replica {
     fn watched(&self) -> Watched {
         let health = self.health.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let chain = self.bitcoind.status();
+        let [postgres, signer, bitcoind] = health.parts(self.bitcoind_part(&chain));
+        let mut databases = members::postgres(&self.config.postgres.servers, &postgres, health.postgres_servers);
+        databases.extend(health.guard_servers);
         Watched {
-            parts: health.parts(self.bitcoind_part(&chain)).into(),
+            parts: vec![postgres, signer, bitcoind],
+            other_replicas: health.other_replicas.members(),
+            fronts: health.fronts.members(),
+            databases,
+            custody: health.custody,
             signers: health.signers,
             paused_by: health.paused_by,
             limits: health.limits,

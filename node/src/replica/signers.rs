@@ -6,14 +6,14 @@ use std::{
 };
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use holdfast_api::{Part, SignerLimits};
+use holdfast_api::{Custody, Part, SignerLimits};
 use holdfast_ops::outage::Outage;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{OneSigner, v1};
 use holdfast_store::leader::KnownLeader;
 use tokio::time::{sleep, timeout};
 
-use super::{Replica, away, doctor::leaderless, end};
+use super::{Replica, away, doctor::leaderless, end, members};
 
 /// Time between two rounds.
 const PACE: Duration = Duration::from_secs(1);
@@ -37,6 +37,12 @@ impl Replica {
             }
             let was_paused_by = {
                 let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+                for (signer, info) in signers.iter().zip(&infos) {
+                    let Some(info) = info else { continue };
+                    let custody = Custody { backend: info.custody.clone(), has_node_key: info.identity_in_token };
+                    health.custody.insert(signer.name.clone(), custody);
+                }
+                health.guard_servers = members::guard(&infos);
                 health.signers = signers;
                 health.leaderless = leaderless::judge(&infos);
                 health.limits = SignerLimits::loosest(infos.iter().flatten());

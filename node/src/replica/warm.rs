@@ -1,11 +1,12 @@
 //! Keeps the connection to Postgres open for a takeover, and notes which parts are unavailable.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
 
-use holdfast_api::Part;
+use holdfast_api::{Custody, Member, Part};
 use holdfast_model::ReadError;
 use holdfast_ops::outage::Outage;
 use holdfast_proto::{
@@ -14,7 +15,11 @@ use holdfast_proto::{
 };
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::{Replica, away, doctor::GatewayCertificates};
+use super::{
+    Replica, away,
+    doctor::GatewayCertificates,
+    members::{self, Roster},
+};
 
 /// Which parts are unavailable, each with the reason.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +33,12 @@ pub(super) struct Health {
     pub(super) took: Option<Duration>,
     /// Each signer, by its address.
     pub(super) signers: Vec<Part>,
+    /// What each signer has last said about its keys, by its address.
+    pub(super) custody: BTreeMap<String, Custody>,
+    pub(super) other_replicas: Roster,
+    pub(super) fronts: Roster,
+    pub(super) postgres_servers: Vec<Member>,
+    pub(super) guard_servers: Vec<Member>,
     /// The operator who has paused signing.
     pub(super) paused_by: Option<String>,
     pub(super) limits: Option<holdfast_api::SignerLimits>,
@@ -103,6 +114,14 @@ impl Replica {
                 true => self.reader.database_bytes().await.ok(),
                 false => None,
             };
+            let others = match &postgres.0 {
+                Ok(view) => {
+                    let leader = view.leader.as_ref().map(|leader| leader.replica.as_str());
+                    self.reader.other_replicas(&self.name).await.ok().map(|rows| members::replicas(rows, leader))
+                }
+                Err(_) => None,
+            };
+            let fronts = self.node().map(|node| node.hub().fronts().into_iter().map(members::front).collect());
             // A round without Postgres does not count, so that a measurement which is due follows the outage at once.
             round += u64::from(checked.is_ok());
             away::tell(&outage, "Postgres", checked.err().map(away::postgres).as_deref());
@@ -110,6 +129,8 @@ impl Replica {
                 let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
                 health.asking_since = None;
                 health.table_locked_since = is_locked.then(|| health.table_locked_since.unwrap_or_else(Instant::now));
+                health.other_replicas.note(others, Instant::now());
+                health.fronts.note(fronts, Instant::now());
                 health.took = postgres.1;
                 health.database_bytes = bytes.or(health.database_bytes);
                 health.postgres = match postgres.0 {

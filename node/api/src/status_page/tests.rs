@@ -38,33 +38,53 @@ fn untrusted_text_is_escaped() {
 }
 
 #[test]
-fn a_pause_and_each_of_several_signers_are_shown() {
-    let mut snapshot = leading();
-    let html = shown(&snapshot);
-    assert!(html.contains("<td>signer</td>") && !html.contains("paused"), "{html}");
-    let signer = |name: &str, away: Option<&str>| snapshot::Part {
+fn each_part_is_shown_with_its_state_and_each_signer_with_its_custody() {
+    let mut s = leading();
+    let part = |name: &str, away: Option<&str>| snapshot::Part {
         name: name.into(),
         away: away.map(str::to_owned),
         took: None,
     };
-    snapshot.watched.signers = vec![signer("a.example:9911", None), signer("b.example:9911", Some("refused"))];
-    snapshot.watched.paused_by = Some("alice".into());
-    let html = shown(&snapshot);
-    assert!(!html.contains("<td>signer</td>"), "{html}");
-    for part in ["a.example:9911</td><td class=\"good\">", "b.example:9911</td><td class=\"bad\">", "paused by alice"] {
-        assert!(html.contains(part), "{part}: {html}");
+    s.watched.signers = vec![part("one", None), part("two", Some("refused"))];
+    s.watched.custody.insert("one".into(), Custody { backend: "pkcs11".into(), has_node_key: true });
+    s.watched.custody.insert("two".into(), Custody { backend: "aws-kms".into(), has_node_key: false });
+    s.watched.other_replicas = vec![Member::new("b", MemberState::Standby, "")];
+    s.watched.fronts = vec![Member::new("edge", MemberState::CutOff, "")];
+    s.watched.databases = vec![Member::new("db", MemberState::Primary, "")];
+    s.watched.bitcoinds =
+        vec![snapshot::BitcoindPart { part: part("core", None), height: Some(9), pruned_below: None }];
+    let html = shown(&s).replace("</b><span>", " ").replace("<small>", "");
+    let (first_screen, _) = html.split_once("<h2>Doctor").unwrap();
+    for text in [
+        ">leader ",
+        "standby b",
+        "up one pkcs11",
+        "down two aws-kms, refused",
+        "cut off edge",
+        "primary db",
+        "up core block 9",
+        "node key stays in a PKCS#11 token",
+        "unlocked by AWS KMS",
+    ] {
+        assert!(first_screen.contains(text), "{text}: {first_screen}");
+    }
+
+    s.watched.paused_by = Some("alice".into());
+    s.watched.parts[2].away = Some("no fee estimates".into());
+    for text in ["paused</b><span>one", "paused by alice", "no fee estimates"] {
+        assert!(shown(&s).contains(text) && !html.contains(text), "{text}");
     }
 }
 
 #[test]
-fn the_page_begins_with_findings_money_and_limits() {
+fn the_page_begins_with_health_findings_money_and_limits() {
     let (mut snapshot, mut limits) = (leading(), snapshot::SignerLimits::default());
     assert!(shown(&snapshot).contains("no signer reports them"));
     limits.loss.worst_day_sat = 1_000_000_000;
     snapshot.watched.limits = Some(limits);
     let html = shown(&snapshot);
     let places =
-        ["<h2>Doctor", "<h2>Balance", "<h2>Limits", "<dt>term", "<h2>Health"].map(|part| html.find(part).unwrap());
+        ["<h2>Health", "<h2>Doctor", "<h2>Balance", "<h2>Limits", "<dt>term"].map(|part| html.find(part).unwrap());
     assert!(places.is_sorted(), "{html}");
     assert!(html.contains(&format!("no bound is set</dt><dd class=\"bad\">{} ", grouped(1_000_500))), "{html}");
 

@@ -44,7 +44,7 @@ use self::{
     clients::Screening,
     rehearsals::{Attempt, Problem},
 };
-use super::{Replica, Role};
+use super::{Replica, Role, members};
 
 const TLS_FILES: Check = Check {
     name: "certificate-files",
@@ -179,6 +179,10 @@ impl Replica {
         let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
         health.findings = Some(findings.clone());
         health.rehearsals.clone_from(&rehearsals);
+        health.postgres_servers = servers
+            .iter()
+            .map(|it| members::server(it.subject.clone(), it.result.as_ref().map(|facts| facts.timeline)))
+            .collect();
         drop(health);
         v1::DiagnoseResponse {
             rehearsals,

@@ -27,6 +27,7 @@ mod payments;
 pub(crate) mod purpose;
 mod read;
 mod receipts;
+mod replicas;
 mod rows;
 mod scopes;
 pub(crate) mod sequences;
@@ -45,6 +46,7 @@ pub use imported::PageOutcome;
 pub use migrate::migrate;
 pub use read::{ChannelHistory, LeaderRow, LeadershipView, PgReader, Reach, TakeoverRow};
 pub use receipts::ReceiptRow;
+pub use replicas::ReplicaRow;
 pub use servers::ServerFacts;
 
 /// Why the leader's store cannot be opened or loaded. An unavailable server is not an error: the store waits for it.

@@ -351,7 +351,7 @@ impl PgReader {
 }
 
 /// The first key of the locks by which standbys show their heights. Each further field of [`Reach`] has the next one.
-const HEIGHTS: i32 = 0x686f_6c64;
+pub(super) const HEIGHTS: i32 = 0x686f_6c64;
 
 /// What a replica reaches. Each field is the height of its chain, if it also reaches all that the fields before name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
