@@ -3,7 +3,7 @@
 //! Up to half of the bound is kept for on-chain fees. The rest is the *risk budget*, which forwards and the daily allowance
 //! share.
 
-use crate::signer::v1::{GetStatusResponse, Loss};
+use crate::signer::v1::{GetStatusResponse, Limit, Loss};
 
 /// Signers before 0.6 stop each kind of work when the risk budget's use reaches one of these five percentages. Later
 /// ones use only [`EXPOSED`], for the largest channel without anchors of a node that has no `rules.channel_places`.
@@ -74,7 +74,7 @@ impl Loss {
     }
 }
 
-impl crate::signer::v1::Limit {
+impl Limit {
     /// How much more fits into this limit now.
     pub fn left_sat(&self) -> u64 {
         self.limit_sat.saturating_sub(self.used_sat)

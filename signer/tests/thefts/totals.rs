@@ -53,6 +53,13 @@ pub fn assert_left(world: &mut World, sat: u64) {
 }
 
 #[test]
+fn a_refusal_by_the_cap_has_grouped_digits_and_names_the_file_to_edit() {
+    let (mut world, _) = capped();
+    let Err(Error::Refused { why, .. }) = world.order_payment(1, BTC + 1) else { panic!("it was not refused") };
+    assert!(why.contains("100_000_000sat more today") && why.contains("`daily_orders_sat` in machines.toml"), "{why}");
+}
+
+#[test]
 fn failed_payments_leave_the_whole_cap() {
     let (mut world, of) = capped();
     for payment in [1; 11].into_iter().chain(2..=12) {

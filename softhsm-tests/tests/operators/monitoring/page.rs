@@ -1,8 +1,8 @@
 //! The status page's HTML.
 
 use anyhow::{Result, ensure};
-use holdfast_local::web;
-use holdfast_softhsm_tests::Scene;
+use holdfast_local::{Probe, web};
+use holdfast_softhsm_tests::{PROMPT, Scene};
 
 use super::get;
 
@@ -32,6 +32,16 @@ pub async fn leader_and_standby_show_the_same_cluster(scene: &Scene) -> Result<(
     for channel in &channels {
         ensure!(leads.contains(&channel.short_channel_id) && !stands_by.contains(&channel.short_channel_id));
     }
+    let rows = [
+        format!("standby</b><span>{} ", standby.name()),
+        "up</b><span>front-1 ".to_owned(),
+        "up</b><span>postgres ".to_owned(),
+    ];
+    let has_all = async || {
+        let page = get(&leader.health(), "/").await?;
+        Ok(Probe::when(rows.iter().all(|row| page.contains(row.as_str())), (), || page.clone()))
+    };
+    scene.wait_for("the leader's page to show the other parts", PROMPT, has_all).await?;
     // The health listener serves nothing else.
     ensure!(web::get(&leader.health(), "/status.css").await?.status == 200);
     ensure!(web::get(&leader.health(), "/admin").await?.status == 404);
