@@ -56,7 +56,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
             println!("at risk          {}sat", loss.at_risk_sat);
             println!("in use           {}sat", loss.lost_today_sat.saturating_add(loss.at_risk_sat));
         }
-        None => println!("loss bound       none; a hijacked replica can cost up to {}sat a day", loss.worst_day_sat),
+        None => println!("loss bound       none; a hijacked replica can cost about {}sat a day", loss.worst_day_sat),
     }
     if let Some(closing_cost_sat) = loss.closing_cost_sat {
         println!("closing cost     {closing_cost_sat}sat");

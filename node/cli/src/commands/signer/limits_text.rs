@@ -16,7 +16,7 @@ pub fn of(status: &GetStatusResponse) -> String {
     }
     sections.push(section("Until midnight UTC, the limits let you spend:", &left_today(status)));
     if let Some(loss) = status.loss {
-        sections.push(section("A day with a compromised replica can cost:", &worst_day(status, loss)));
+        sections.push(section("The estimated cost of a day with a compromised replica:", &worst_day(status, loss)));
     }
     let row = |Limit { name, limit_sat, used_sat, renews, set_by }: &Limit| json!({ "name": name, "used_sat": used_sat, "limit_sat": limit_sat, "renews": renews, "set_by": set_by });
     let rows: Vec<_> = status.limits.iter().filter(|limit| !limit.is_obsolete()).map(row).collect();
