@@ -1,10 +1,12 @@
 //! Calls over mutual TLS to one or several signers.
 //!
 //! - [`signers`]: sends a call, and asks the next signer if the first is unavailable or silent;
-//! - [`choice`]: decides which signer comes first; [`call`]: what each call needs.
+//! - [`choice`]: decides which signer comes first; [`call`]: what each call needs;
+//! - [`connection`]: follows a signer's name when it moves.
 
 mod call;
 mod choice;
+mod connection;
 mod signers;
 
 use std::{

@@ -16,16 +16,16 @@ use holdfast_ops::{outage::Outage, trace};
 use holdfast_proto::{
     Message,
     error::Error,
-    identity::Role,
     signer::v1,
     signers::LARGEST_REQUEST,
-    tls::{self, ConnectError, Credentials},
+    tls::{ConnectError, Credentials},
 };
-use tonic::{Status, client::Grpc, transport::Channel};
+use tonic::{Status, client::Grpc};
 
 use super::{
     call::{Call, Shared},
     choice::Choice,
+    connection::Connection,
 };
 
 pub(super) struct Signers {
@@ -37,7 +37,7 @@ pub(super) struct Signers {
 
 struct Signer {
     endpoint: String,
-    channel: Channel,
+    connection: Arc<Connection>,
     outage: Outage,
     /// It belongs to the same node and guard as the others.
     is_ours: AtomicBool,
@@ -57,7 +57,7 @@ impl Signers {
     pub(super) fn new(endpoints: &[String], credentials: &Credentials) -> Self {
         let signer = |endpoint: &String| Signer {
             endpoint: endpoint.clone(),
-            channel: tls::connect_lazy(endpoint, credentials, Role::Signer),
+            connection: Connection::new(endpoint, credentials),
             outage: Outage::default(),
             is_ours: AtomicBool::new(false),
         };
@@ -188,7 +188,11 @@ impl Signers {
         self.choice().looks_at(signer, asked);
         let answer = self.all[signer].send(&CALL, Arc::new(v1::GetNodeInfoRequest {}), None);
         if self.count() == 1 {
-            return answer.await;
+            let info: v1::GetNodeInfoResponse = answer.await?;
+            if !info.not_ready_reason.is_empty() {
+                self.all[signer].connection.renew();
+            }
+            return Ok(info);
         }
         let answer = match tokio::time::timeout(LOOK, answer).await {
             Ok(answer) => answer.and_then(|info| self.must_be_ours(info)),
@@ -231,7 +235,8 @@ impl Signers {
 
     fn failed(&self, signer: usize, why: &dyn Display) {
         let is_new = self.choice().failed(signer);
-        let Signer { endpoint, outage, .. } = &self.all[signer];
+        let Signer { endpoint, outage, connection, .. } = &self.all[signer];
+        connection.renew();
         if is_new && outage.failed() {
             tracing::warn!(signer = endpoint, %why, "a signer is unavailable");
         }
@@ -256,17 +261,21 @@ impl Signer {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(LARGEST_ANSWER);
+        let mut client = Grpc::new(self.connection.channel()).max_decoding_message_size(LARGEST_ANSWER);
         let patience = ATTEMPT + Duration::from_secs((request.encoded_len() / BYTES_A_SECOND) as u64);
         let answer = async {
             client.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
             client.unary(trace::request(request, traceparent), call.path.clone(), Shared::default()).await
         };
-        match tokio::time::timeout(patience, answer).await {
+        let answer = match tokio::time::timeout(patience, answer).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(explain(status)),
             Err(_) => Err(Error::unavailable(format!("no answer within {patience:?}"))),
+        };
+        if answer.as_ref().is_err_and(may_be_decided_elsewhere) {
+            self.connection.renew();
         }
+        answer
     }
 
     /// Adds the signer's address to the reason of an outage.

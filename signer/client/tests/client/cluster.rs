@@ -115,7 +115,15 @@ impl Cluster {
     /// A client that uses these signers.
     pub fn client(&self, signers: &[usize]) -> Arc<Grpc> {
         let endpoints: Vec<_> = signers.iter().map(|signer| self.signers[*signer].address.to_string()).collect();
-        Arc::new(Grpc::new(&endpoints, &credentials(self.dir.path(), Role::Replica)).unwrap())
+        self.client_of(&endpoints)
+    }
+
+    pub fn address(&self, signer: usize) -> SocketAddr {
+        self.signers[signer].address
+    }
+
+    pub fn client_of(&self, endpoints: &[String]) -> Arc<Grpc> {
+        Arc::new(Grpc::new(endpoints, &credentials(self.dir.path(), Role::Replica)).unwrap())
     }
 
     /// Keys of the leader, over these signers.

@@ -7,6 +7,7 @@ mod cluster;
 mod node;
 mod outage;
 mod pause;
+mod replaced;
 mod several;
 mod signer;
 mod sizes;
