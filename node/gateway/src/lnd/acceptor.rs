@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use bitcoin::{Network, constants::ChainHash};
+use bitcoin::{
+    Network,
+    constants::ChainHash,
+    hashes::{Hash, sha256},
+};
 use futures::StreamExt;
 use holdfast_client::v1;
 use holdfast_proto::node::Word;
@@ -37,7 +41,7 @@ impl Drop for Screener {
 }
 
 pub async fn serve(call: Call, mut replies: Replies, answers: Answers) -> Result<(), Status> {
-    let screener = Screener { call: call.quickly(), name: new_key()? };
+    let screener = Screener { call: call.quickly(), name: screener_name(&call.token.id)? };
     let (mut seen, mut verdicts) = (BTreeSet::new(), Vec::new());
     loop {
         let request = v1::ScreenChannelsRequest {
@@ -73,6 +77,12 @@ pub async fn serve(call: Call, mut replies: Replies, answers: Answers) -> Result
             answers.send(&question(new, network)).await;
         }
     }
+}
+
+/// Names a stream `PROGRAM--CONNECTION`. The token identifies the program, so the leader recognises it at any gateway.
+fn screener_name(token_id: &str) -> Result<String, Status> {
+    let program = sha256::Hash::hash(token_id.as_bytes()).to_byte_array();
+    Ok(format!("{}--{}", hex::encode(&program[..8]), new_key()?))
 }
 
 fn question(request: v1::ChannelRequest, network: Option<Network>) -> lnrpc::ChannelAcceptRequest {
@@ -143,5 +153,12 @@ mod tests {
         assert!(!verdict(lnrpc::ChannelAcceptResponse { min_accept_depth: 12, ..plain.clone() }).accept);
         let refusal = verdict(lnrpc::ChannelAcceptResponse { error: "€".repeat(200), ..plain });
         assert_eq!((refusal.accept, refusal.reason.len()), (false, 498));
+    }
+
+    #[test]
+    fn the_streams_of_one_token_belong_to_one_program() {
+        let names = ["kyc-1", "kyc-1", "kyc-2"].map(|token| screener_name(token).unwrap());
+        let [first, again, other] = names.each_ref().map(|name| name.split_once("--").unwrap());
+        assert!(first.0 == again.0 && first.1 != again.1 && first.0 != other.0, "{names:?}");
     }
 }

@@ -1,4 +1,8 @@
 //! The operator's programs that decide on peers' channels, and the requests that wait for them.
+//!
+//! A gateway names each stream `PROGRAM--CONNECTION`. If the gateway dies, nobody tells us, and the program connects again
+//! under a new name. So a dead connection loses its vote to another connection of the same program, but never to another
+//! program.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,6 +28,8 @@ const NAMES: &str = "channel-screeners";
 /// For a verdict, and for a screener's next call. LDK keeps a request for at least a minute.
 const PATIENCE: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_secs(1);
+/// A live connection calls again after each [`POLL`].
+const DEAD_AFTER: Duration = Duration::from_secs(3);
 const LONGEST_NAME: usize = 64;
 const REFUSED: &str = "channel rejected";
 
@@ -56,6 +62,7 @@ struct Waiting {
     asked: Requested,
     since: Instant,
     undecided: BTreeSet<String>,
+    accepted: BTreeSet<String>,
     refusal: Option<String>,
 }
 
@@ -78,7 +85,13 @@ impl Screeners {
         if undecided.is_empty() {
             return false;
         }
-        let waiting = Waiting { asked: asked.clone(), since: Instant::now(), undecided, refusal: None };
+        let waiting = Waiting {
+            asked: asked.clone(),
+            since: Instant::now(),
+            undecided,
+            accepted: BTreeSet::new(),
+            refusal: None,
+        };
         state.waiting.insert(format!("{random:064x}"), waiting);
         self.changed.send_replace(());
         true
@@ -106,11 +119,16 @@ impl Screeners {
             tracing::warn!(screener = name, "a program that screens channels has gone silent");
             self.kv.delete(NAMES, &name);
         }
+        let is_alive = |name: &String| last_calls.get(name).is_some_and(|at| at.elapsed() < DEAD_AFTER);
+        for Waiting { undecided, accepted, .. } in waiting.values_mut() {
+            undecided.retain(|name| is_alive(name) || !accepted.iter().any(|other| is_same_program(name, other)));
+        }
         let overdue = waiting.values().filter(|it| it.since.elapsed() >= PATIENCE);
         late.extend(overdue.flat_map(|it| it.undecided.clone()));
         late.retain(|name| last_calls.contains_key(name));
         let is_over = |_: &String, it: &mut Waiting| {
-            let is_deserted = it.undecided.iter().any(|name| !last_calls.contains_key(name));
+            let is_deserted =
+                it.undecided.iter().any(|name| !last_calls.keys().any(|other| is_same_program(name, other)));
             it.refusal.is_some() || it.undecided.is_empty() || is_deserted || it.since.elapsed() >= PATIENCE
         };
         let verdict = |(_, it): (_, Waiting)| match it.refusal {
@@ -143,7 +161,9 @@ impl Screeners {
             if let Some(waiting) = state.waiting.get_mut(&verdict.request_id)
                 && waiting.undecided.remove(screener)
             {
-                if !verdict.accept {
+                if verdict.accept {
+                    waiting.accepted.insert(screener.clone());
+                } else {
                     waiting.refusal = Some(verdict.reason.clone());
                 }
                 state.late.remove(screener);
@@ -154,6 +174,11 @@ impl Screeners {
         } else if state.last_calls.insert(screener.clone(), Instant::now()).is_none() {
             tracing::info!(screener, "a program screens channels");
             self.kv.put(NAMES, screener, Vec::new());
+            for Waiting { undecided, .. } in state.waiting.values_mut() {
+                if undecided.iter().any(|other| is_same_program(screener, other)) {
+                    undecided.insert(screener.clone());
+                }
+            }
         }
         if *leave || !verdicts.is_empty() {
             self.changed.send_replace(());
@@ -174,6 +199,10 @@ impl Screeners {
         // Each change is complete in itself.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn is_same_program(one: &str, other: &str) -> bool {
+    one.split("--").next() == other.split("--").next()
 }
 
 fn message(id: &str, Requested { request, params, .. }: &Requested) -> v1::ChannelRequest {
@@ -276,5 +305,42 @@ mod tests {
         screeners.submit(&requested(), 1);
         say(&screeners, "a", Some((true, "")), false).await;
         assert_eq!(screeners.list(), [("a".into(), false)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dead_connection_loses_its_vote_only_to_the_same_program() {
+        for (second, connects_first, accepts, opens) in [
+            ("a--2", true, true, true),
+            ("a--2", false, true, true),
+            ("a--2", true, false, false),
+            ("b--2", true, true, false),
+            ("b--2", false, true, false),
+        ] {
+            let screeners = Screeners::load(Arc::new(BufferedKv::new(Arc::default(), [])));
+            let began = Instant::now();
+            say(&screeners, "a--1", None, false).await;
+            if connects_first {
+                say(&screeners, second, None, false).await;
+            }
+            screeners.submit(&requested(), 1);
+            say(&screeners, second, None, false).await;
+            say(&screeners, second, Some((accepts, "")), false).await;
+            assert_eq!(screeners.decided().await[0].1.is_ok(), opens, "{second}, {connects_first}, {accepts}");
+            assert!(!opens || began.elapsed() <= DEAD_AFTER + POLL);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_live_connection_of_a_program_has_a_vote() {
+        let screeners = Screeners::load(Arc::new(BufferedKv::new(Arc::default(), [])));
+        say(&screeners, "a--1", None, false).await;
+        say(&screeners, "a--2", None, false).await;
+        screeners.submit(&requested(), 1);
+        say(&screeners, "a--2", Some((true, "")), false).await;
+        tokio::time::advance(DEAD_AFTER).await;
+        say(&screeners, "a--1", None, false).await;
+        assert!(screeners.take_decided().is_empty());
+        say(&screeners, "a--1", Some((false, "no")), false).await;
+        assert_eq!(screeners.decided().await[0].1, Err("no".into()));
     }
 }
