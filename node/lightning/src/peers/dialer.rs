@@ -16,11 +16,15 @@ use lightning::ln::channel_state::ChannelDetails;
 use tokio::sync::Notify;
 
 use crate::{
+    commit::kv::BufferedKv,
     gossip::graph,
     ldk::Graph,
     quarantine::{Quarantine, Suspect},
 };
 
+/// The address at which we last reached each peer. Every leader dials it first, so that an address that hangs, such as an
+/// onion address while Tor is stuck, delays only one connection.
+const WORKING_ADDRESSES: &str = "peer-addresses";
 const FIRST_RETRY: Duration = Duration::from_millis(200);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 /// Dials also fail through our own faults, such as a frozen front or an outage of the signers, and payments must resume soon
@@ -44,6 +48,7 @@ pub struct Dialer {
     hub: Arc<Hub>,
     graph: Arc<Graph>,
     quarantine: Arc<Quarantine>,
+    kv: Arc<BufferedKv>,
     wanted: Mutex<HashMap<PublicKey, WantedPeer>>,
     dialed_once: DialedOnce,
     look: Notify,
@@ -97,11 +102,12 @@ pub struct KnownPeer {
 }
 
 impl Dialer {
-    pub fn new(hub: Arc<Hub>, graph: Arc<Graph>, quarantine: Arc<Quarantine>) -> Self {
+    pub fn new(hub: Arc<Hub>, graph: Arc<Graph>, quarantine: Arc<Quarantine>, kv: Arc<BufferedKv>) -> Self {
         Self {
             hub,
             graph,
             quarantine,
+            kv,
             wanted: Mutex::default(),
             dialed_once: DialedOnce::default(),
             look: Notify::new(),
@@ -117,7 +123,7 @@ impl Dialer {
     pub fn add_all(&self, known: &[PeerRow], channels: &[ChannelDetails], updates: impl Fn(&ChannelDetails) -> u64) {
         for peer in known {
             match PublicKey::from_slice(&peer.node_id) {
-                Ok(node_id) => self.add(node_id, &peer.address),
+                Ok(node_id) => self.lock().entry(node_id).or_insert_with(WantedPeer::new).add(&peer.address),
                 Err(error) => tracing::warn!(%error, "the database has a peer with an invalid node id"),
             }
         }
@@ -134,9 +140,11 @@ impl Dialer {
     pub fn add(&self, node_id: PublicKey, address: &str) {
         let mut wanted = self.lock();
         let peer = wanted.entry(node_id).or_insert_with(WantedPeer::new);
-        peer.persistent = true;
-        peer.addresses.retain(|known| known != address);
-        peer.addresses.insert(0, address.to_owned());
+        // An operator's new address replaces the one that has worked so far.
+        if peer.addresses.first().is_none_or(|first| first != address) {
+            self.forget_working_address(&node_id);
+        }
+        peer.add(address);
         drop(wanted);
         self.look.notify_one();
     }
@@ -162,6 +170,7 @@ impl Dialer {
         let mut wanted = self.lock();
         if !has_channel {
             wanted.remove(node_id);
+            self.forget_working_address(node_id);
         } else if let Some(peer) = wanted.get_mut(node_id) {
             // The peer stays disconnected for a moment.
             peer.next = Instant::now() + LONGEST_RETRY;
@@ -171,8 +180,9 @@ impl Dialer {
     /// Forgets a peer whose last channel has closed, unless an operator added the peer.
     pub fn has_no_channel(&self, node_id: &PublicKey) {
         let mut wanted = self.lock();
-        if wanted.get(node_id).is_some_and(|peer| !peer.persistent) {
+        if wanted.get(node_id).is_none_or(|peer| !peer.persistent) {
             wanted.remove(node_id);
+            self.forget_working_address(node_id);
         }
     }
 
@@ -220,8 +230,36 @@ impl Dialer {
         connected.map_err(|why| Error::refused(PEER_UNREACHABLE, format!("peer {node_id} at {address}: {why}")))?;
         if !was_connected && let Some(peer) = self.lock().get_mut(&node_id) {
             peer.last = Some(address.to_owned());
+            self.save_working_address(&node_id, address);
         }
         Ok(())
+    }
+
+    fn working_address(&self, node_id: &PublicKey) -> Option<String> {
+        String::from_utf8(self.kv.get(WORKING_ADDRESSES, &node_id.to_string())?).ok()
+    }
+
+    fn save_working_address(&self, node_id: &PublicKey, address: &str) {
+        // A dial that hangs also counts as a success if the peer has connected to us meanwhile.
+        let has_worked =
+            || self.hub.peers().iter().any(|it| it.node_id == *node_id && !it.inbound && it.address == address);
+        if self.working_address(node_id).as_deref() != Some(address) && has_worked() {
+            self.kv.stage(WORKING_ADDRESSES, &node_id.to_string(), address.into());
+        }
+    }
+
+    fn forget_working_address(&self, node_id: &PublicKey) {
+        self.kv.stage_delete(WORKING_ADDRESSES, &node_id.to_string());
+    }
+
+    /// The order in which to try a peer's addresses. Whether a dial goes through Tor is the front's decision.
+    fn dial_order(&self, node_id: &PublicKey) -> Vec<String> {
+        let mut addresses = self.addresses(node_id);
+        if let Some(working) = self.working_address(node_id) {
+            addresses.retain(|other| *other != working);
+            addresses.insert(0, working);
+        }
+        addresses
     }
 
     /// Tries each address once, in the background. Anyone can cause this with a message, and can announce the
@@ -292,7 +330,7 @@ impl Dialer {
             }
         }
         due.sort_unstable();
-        due.into_iter().map(|(turn, node_id)| (turn, node_id, self.addresses(&node_id))).collect()
+        due.into_iter().map(|(turn, node_id)| (turn, node_id, self.dial_order(&node_id))).collect()
     }
 
     fn dialed(&self, node_id: &PublicKey, result: Result<(), Error>) {
@@ -332,6 +370,13 @@ impl WantedPeer {
             dialing: false,
             turn: Duration::ZERO,
         }
+    }
+
+    /// Notes an address from an operator.
+    fn add(&mut self, address: &str) {
+        self.persistent = true;
+        self.addresses.retain(|known| known != address);
+        self.addresses.insert(0, address.to_owned());
     }
 
     /// Whether the peer was not dialed yet, or the last dial succeeded.
@@ -385,8 +430,12 @@ fn chance() -> f64 {
 #[cfg(test)]
 mod tests {
     use bitcoin::secp256k1::{Secp256k1, SecretKey};
+    use holdfast_hub::Relation;
+    use holdfast_rig::{Rig, listen, soon, until};
+    use holdfast_wire::{bolt8::Keypair, testing::Peer};
 
     use super::*;
+    use crate::{logger::TracingLogger, metrics::NodeMetrics};
 
     fn node(number: u16) -> PublicKey {
         let mut bytes = [1; 32];
@@ -445,5 +494,38 @@ mod tests {
         let drawn: Vec<f64> = (0..50).map(|_| chance()).collect();
         assert!(drawn.iter().all(|chance| (0.0..=1.0).contains(chance)));
         assert!(drawn.iter().any(|other| *other != drawn[0]));
+    }
+
+    #[tokio::test]
+    async fn p10_the_next_leader_first_dials_the_address_that_has_worked() {
+        let rig = Rig::new(Keypair::random());
+        let key = Keypair::random();
+        let kv = Arc::new(BufferedKv::new(Arc::default(), []));
+        let (broken, added) = listen();
+        let (working, other) = listen();
+        for term in [1, 2] {
+            let leader = rig.leader(term);
+            let _front = rig.built_in_front(&leader).await;
+            let graph = Arc::new(Graph::new(bitcoin::Network::Regtest, Arc::new(TracingLogger)));
+            let quarantine = Quarantine::load(kv.clone(), term, NodeMetrics::default(), |_| Relation::Channel);
+            let dialer = Arc::new(Dialer::new(leader.hub.clone(), graph, Arc::new(quarantine), kv.clone()));
+            dialer.add_all(&[PeerRow { node_id: key.public.serialize(), address: added.to_string() }], &[], |_| 0);
+            dialer.recovers(key.public, &[other.to_string()]);
+            let dialing = tokio::spawn(dialer.clone().run());
+            if term == 1 {
+                drop(soon(broken.accept()).await.unwrap());
+            }
+            let socket = tokio::select! {
+                _ = broken.accept() => panic!("leader {term} waits for the broken address"),
+                accepted = soon(working.accept()) => accepted.unwrap().0,
+            };
+            let _peer = soon(Peer::answer(socket, &key)).await.unwrap();
+            until(|| dialer.known()[0].address == Some(other.to_string())).await;
+            dialing.abort();
+            if term == 2 {
+                dialer.add(key.public, "127.0.0.1:1");
+                assert_eq!(dialer.dial_order(&key.public)[0], "127.0.0.1:1");
+            }
+        }
     }
 }

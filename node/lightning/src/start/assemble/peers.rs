@@ -112,7 +112,7 @@ impl PeerGroup {
         });
 
         let open = finish_closes(core, &hub, &signed_for_broadcast, &lost);
-        let dialer = Arc::new(Dialer::new(hub.clone(), routing.graph.clone(), quarantine.clone()));
+        let dialer = Arc::new(Dialer::new(hub.clone(), routing.graph.clone(), quarantine.clone(), kv.clone()));
         dialer.add_all(&settings.added, &open, |channel| {
             chain_monitor.get_monitor(channel.channel_id).map_or(0, |monitor| monitor.get_latest_update_id())
         });
