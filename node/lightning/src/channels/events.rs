@@ -132,7 +132,6 @@ impl ChannelEvents {
                 last_local_balance_msat,
                 ..
             } => {
-                tracing::info!(channel = %channel_id, %reason, "a channel closed");
                 self.metrics.channel_closed();
                 self.unfunded.closed(&channel_id);
                 self.prices.forget(locked, user_channel_id);
@@ -141,12 +140,6 @@ impl ChannelEvents {
                 if channel_funding_txo.is_some() {
                     self.fee_bumper.claims.wake();
                 }
-                self.queue.effect(Effect::ChannelClosed {
-                    channel_id: channel_id.0,
-                    user_channel_id,
-                    counterparty: counterparty_node_id.map(|id| id.serialize()),
-                    reason: reason.to_string(),
-                });
                 if let Some(peer) = counterparty_node_id
                     && self.manager.list_channels_with_counterparty(&peer).is_empty()
                 {
@@ -165,6 +158,14 @@ impl ChannelEvents {
                     };
                     self.history.closed(funding.into_bitcoin_outpoint(), closure);
                 }
+                let reason = self.history.explain(channel_funding_txo.map(|it| it.into_bitcoin_outpoint()), &reason);
+                tracing::info!(channel = %channel_id, %reason, "a channel closed");
+                self.queue.effect(Effect::ChannelClosed {
+                    channel_id: channel_id.0,
+                    user_channel_id,
+                    counterparty: counterparty_node_id.map(|id| id.serialize()),
+                    reason,
+                });
                 self.backups.refresh(locked);
             }
 

@@ -9,18 +9,25 @@ use holdfast_proto::{
     node::{count, signed, v1},
     scid,
 };
-use lightning::{chain::channelmonitor::Balance, events::ClosureReason, ln::channel_state::ChannelDetails};
+use lightning::{
+    chain::channelmonitor::{Balance, BalanceSource},
+    events::ClosureReason,
+    ln::{channel_state::ChannelDetails, types::ChannelId},
+};
 use serde::{Deserialize, Serialize};
 
 use super::message::htlc_on_chain;
-use crate::commit::kv::BufferedKv;
+use crate::{commit::kv::BufferedKv, ldk::ChainMonitor};
 
 /// By funding output.
 const NAMESPACE: &str = "channel-history";
 const ANCHOR_SAT: u64 = 330;
+/// BOLT 3 puts this into the highest byte of a commitment's lock time.
+const COMMITMENT_MARK: u32 = 0x20;
 
 pub struct History {
     kv: Arc<BufferedKv>,
+    monitors: Arc<ChainMonitor>,
     /// Held while a record changes.
     changing: Mutex<()>,
 }
@@ -44,6 +51,8 @@ struct Record {
     announced: bool,
     /// A `v1::CloseKind`.
     kind: i32,
+    /// The `v1::CloseKind` of the transaction that has confirmed. Both sides may have published one.
+    confirmed_kind: Option<i32>,
     /// Whether no block had its funding transaction at the close.
     was_unfunded: bool,
     /// With the outbound HTLCs.
@@ -61,7 +70,7 @@ impl Record {
     /// LDK reports a force-close also for a channel without a funding output. That holds only if the commitment confirms.
     fn close_kind(&self) -> v1::CloseKind {
         use v1::CloseKind::{ForcedByPeer, ForcedByUs, Unfunded};
-        match v1::CloseKind::try_from(self.kind).unwrap_or_default() {
+        match v1::CloseKind::try_from(self.confirmed_kind.unwrap_or(self.kind)).unwrap_or_default() {
             ForcedByUs | ForcedByPeer if self.was_unfunded && self.closing_height.is_none() => Unfunded,
             kind => kind,
         }
@@ -69,8 +78,8 @@ impl Record {
 }
 
 impl History {
-    pub fn new(kv: Arc<BufferedKv>) -> Self {
-        Self { kv, changing: Mutex::default() }
+    pub fn new(kv: Arc<BufferedKv>, monitors: Arc<ChainMonitor>) -> Self {
+        Self { kv, monitors, changing: Mutex::default() }
     }
 
     /// Call it whenever a channel may have appeared, or got its short id.
@@ -107,6 +116,28 @@ impl History {
         });
     }
 
+    /// Says who has closed a channel, and why. Call it after [`Self::closed`].
+    ///
+    /// LDK's own text says that the peer has force-closed whenever the peer sends an error, although it is LDK that
+    /// publishes a commitment then.
+    pub fn explain(&self, funding: Option<OutPoint>, reason: &ClosureReason) -> String {
+        use ClosureReason::{CommitmentTxConfirmed, CounterpartyForceClosed, HolderForceClosed};
+        use v1::CloseKind::{Cooperative, ForcedByPeer, ForcedByUs, Unfunded};
+        const BY_US: &str = "this node force-closed the channel";
+        let record = funding.and_then(|funding| self.get(&funding.to_string()));
+        match (reason, record.map_or(Unfunded, |record| record.close_kind())) {
+            (CommitmentTxConfirmed, ForcedByPeer) => "the peer force-closed the channel".into(),
+            (CommitmentTxConfirmed, ForcedByUs) => format!("{BY_US}, through its watchtower or an earlier leader"),
+            (_, Cooperative | Unfunded) => reason.to_string(),
+            (CounterpartyForceClosed { peer_msg }, _) => format!("{BY_US} because the peer sent an error: {peer_msg}"),
+            (HolderForceClosed { message, .. }, _) => format!("{BY_US}: {message}"),
+            _ if kind(reason) == ForcedByUs => {
+                format!("{BY_US} {}", reason.to_string().trim_start_matches("Channel closed "))
+            }
+            _ => reason.to_string(),
+        }
+    }
+
     /// Notes a transaction that the node broadcasts, or that the block at `height` has, if it closes a channel.
     pub fn saw_spend(&self, tx: &Transaction, height: Option<u32>) {
         let [input] = &tx.input[..] else { return };
@@ -115,15 +146,41 @@ impl History {
             else {
                 return;
             };
-            (record.closing_txid, record.closing_height) = (tx.compute_txid().to_string(), height);
+            let txid = tx.compute_txid().to_string();
+            let is_known = record.closing_txid == txid;
+            let was_sent_by_us = is_known && record.closing_height.is_none();
+            if height.is_some() && (was_sent_by_us || !is_known) {
+                let kind = if tx.lock_time.to_consensus_u32() >> 24 != COMMITMENT_MARK {
+                    v1::CloseKind::Cooperative
+                } else if was_sent_by_us || self.has_our_commitment_confirmed(input.previous_output) {
+                    v1::CloseKind::ForcedByUs
+                } else {
+                    v1::CloseKind::ForcedByPeer
+                };
+                record.confirmed_kind = Some(kind.into());
+            }
+            (record.closing_txid, record.closing_height) = (txid, height);
             let paid = tx.output.iter().map(|output| output.value.to_sat()).filter(|sat| *sat != ANCHOR_SAT);
             record.closing_fee_sat = record.capacity_sat.saturating_sub(paid.sum());
         });
     }
 
+    /// Recognises our commitment also if the watchtower has sent it. The monitor knows it until our balance has matured.
+    fn has_our_commitment_confirmed(&self, funding: OutPoint) -> bool {
+        let Ok(index) = u16::try_from(funding.vout) else { return false };
+        let is_ours = |balance: &Balance| {
+            matches!(balance, Balance::ClaimableAwaitingConfirmations { source: BalanceSource::HolderForceClosed, .. })
+        };
+        let channel = ChannelId::v1_from_funding_txid(funding.txid.as_ref(), index);
+        self.monitors.get_monitor(channel).is_ok_and(|monitor| monitor.get_claimable_balances().iter().any(is_ours))
+    }
+
     /// Adds what is known to the message of a closed channel.
-    pub fn complete(&self, channel: v1::Channel) -> v1::Channel {
+    pub fn complete(&self, mut channel: v1::Channel) -> v1::Channel {
         let Some(record) = self.get(&channel.funding_outpoint) else { return channel };
+        if record.kind == i32::from(v1::CloseKind::ForcedByUs) && record.close_kind() == v1::CloseKind::ForcedByPeer {
+            channel.close_reason.insert_str(0, "the peer's commitment confirmed, although ");
+        }
         let [outbound_msat, inbound_msat] = record.htlcs_msat;
         let channel_type = match record.has_anchors {
             Some(true) => v1::ChannelType::Anchors,
@@ -174,7 +231,7 @@ fn kind(reason: &ClosureReason) -> v1::CloseKind {
         LegacyCooperativeClosure | CounterpartyInitiatedCooperativeClosure | LocallyInitiatedCooperativeClosure => {
             v1::CloseKind::Cooperative
         }
-        CounterpartyForceClosed { .. } | CommitmentTxConfirmed => v1::CloseKind::ForcedByPeer,
+        CommitmentTxConfirmed => v1::CloseKind::ForcedByPeer,
         FundingTimedOut
         | DisconnectedPeer
         | CounterpartyCoopClosedUnfundedChannel

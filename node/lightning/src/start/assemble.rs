@@ -169,7 +169,7 @@ fn outbox(core: &Core) -> Outbox {
 }
 
 fn history(core: &Core) -> Arc<History> {
-    let history = Arc::new(History::new(core.shared.kv.clone()));
+    let history = Arc::new(History::new(core.shared.kv.clone(), core.chain_monitor.clone()));
     history.saw_open(&core.manager.list_channels());
     core.memory.spends.each_confirmed(|tx, height| history.saw_spend(tx, height));
     history
