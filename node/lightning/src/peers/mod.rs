@@ -36,6 +36,7 @@ pub struct Peers {
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) storage: Arc<PeerStorage>,
     pub(crate) unanswered: Arc<gate::unanswered::Unanswered>,
+    pub(crate) peer_errors: Arc<gate::peer_errors::PeerErrors>,
 }
 
 impl Peers {
@@ -43,6 +44,14 @@ impl Peers {
     pub fn refused_channels(&self) -> Vec<String> {
         let mut channels = self.manager.list_channels();
         channels.retain(|it| self.unanswered.is_refused(&(it.counterparty.node_id, it.channel_id)));
+        channels.iter().map(|channel| channel.channel_id.to_string()).collect()
+    }
+
+    /// The channels whose peer keeps reporting an internal error.
+    pub fn failing_channels(&self) -> Vec<String> {
+        let now = tokio::time::Instant::now();
+        let mut channels = self.manager.list_channels();
+        channels.retain(|it| self.peer_errors.is_repeating(&(it.counterparty.node_id, it.channel_id), now));
         channels.iter().map(|channel| channel.channel_id.to_string()).collect()
     }
 

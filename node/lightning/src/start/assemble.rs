@@ -266,6 +266,7 @@ fn node(
             dialer: dialer.clone(),
             storage: storage.clone(),
             unanswered: unanswered.clone(),
+            peer_errors: peers.peer_errors.clone(),
         },
         quarantine: quarantine.clone(),
         recoveries,

@@ -26,6 +26,7 @@ pub struct Memory {
     pub invoices: Arc<Invoices>,
     pub payments: BTreeMap<([u8; 32], bool), PaymentStatus>,
     pub forwards: Vec<Forward>,
+    pub close_reasons: BTreeMap<[u8; 32], String>,
     pub parts: BTreeMap<[u8; 32], PaymentPart>,
     /// The ledger's account of the wallet.
     pub wallet_msat: i64,
@@ -134,6 +135,9 @@ impl Memory {
                     self.invoices.keys.lock().unwrap().insert(key.clone(), row);
                 }
                 Effect::KeyReleased { key } => _ = self.invoices.keys.lock().unwrap().remove(key),
+                Effect::ChannelClosed { channel_id, reason, .. } => {
+                    self.close_reasons.entry(*channel_id).or_insert_with(|| reason.clone());
+                }
                 Effect::Ledger(entry) => self.wallet_msat += entry.change_msat(&Account::Wallet),
                 Effect::Broadcast { txid, .. } => _ = self.broadcasts.insert(*txid),
                 _ => {}

@@ -19,6 +19,7 @@ mod losses;
 mod lost_invoices;
 mod lost_payments;
 mod operators;
+mod peer_errors;
 mod poisoned;
 mod refusals;
 mod reorganised;

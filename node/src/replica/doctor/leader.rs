@@ -22,6 +22,8 @@ pub(super) struct Facts {
     pub stopped: Vec<String>,
     /// The channels whose next step the peer refuses.
     pub refused: Vec<String>,
+    /// The channels whose peer keeps reporting an internal error.
+    pub failing: Vec<String>,
     pub slots: Vec<SlotUsage>,
     pub gossip_age: Option<Duration>,
     pub quarantine: v1::Quarantine,
@@ -79,6 +81,10 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
         all.push(
             REFUSED.found("channels", format!("the peer keeps refusing an update of {}", facts.refused.join(", "))),
         );
+    }
+    if !facts.failing.is_empty() {
+        let channels = facts.failing.join(", ");
+        all.push(FAILING.found("channels", format!("the peer keeps reporting an internal error in {channels}")));
     }
     for SlotUsage { channel, direction, used, slots } in facts.slots.iter().filter(|usage| usage.ratio() >= NEARLY_FULL)
     {
@@ -168,6 +174,12 @@ const REFUSED: Check = Check {
     risk: "they carry no payments, and close when an HTLC expires",
     remedy: "the leader's log has the peer's warning: docs/reference/fees.md#if-a-peer-refuses-our-rate",
 };
+const FAILING: Check = Check {
+    name: "channels-failing",
+    severity: Risk,
+    risk: "each error interrupts the payments with that peer, and a channel closes when an HTLC expires",
+    remedy: "ask the peer's operator to look for `failing link` in LND's log. If the errors go on, force-close",
+};
 const FULL: Check = Check {
     name: "channel-slots",
     severity: Risk,
@@ -236,7 +248,7 @@ mod tests {
         fn entry(name: &str) -> v1::QuarantineEntry {
             v1::QuarantineEntry { name: name.into(), ..Default::default() }
         }
-        let rows: [(Break, &str); 19] = [
+        let rows: [(Break, &str); _] = [
             (|it| it.gossip_age = Some(2 * SILENT), "graph-stale"),
             (|it| it.quarantine.entries.push(entry("strangers")), "quarantine"),
             (|it| it.quarantine.entries.push(entry("all")), "leader-crashes"),
@@ -245,6 +257,7 @@ mod tests {
             (|it| it.slots = inbound(48), "channel-slots"),
             (|it| it.stopped = vec!["ab".into()], "channels-stopped"),
             (|it| it.refused = vec!["ab".into()], "channels-refused"),
+            (|it| it.failing = vec!["ab".into()], "channels-failing"),
             (|it| it.waiting_withdrawals = 1, "withdrawals-waiting"),
             (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
             (|it| it.lost_channels = Some(1), "channels-lost"),
@@ -269,6 +282,7 @@ mod tests {
                 without_policy: vec![],
                 stopped: vec![],
                 refused: vec![],
+                failing: vec![],
                 slots: vec![],
                 gossip_age: Some(SILENT),
                 quarantine: Default::default(),

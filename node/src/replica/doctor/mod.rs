@@ -308,13 +308,14 @@ impl Replica {
                 node.channels.without_policy(),
                 node.channels.stopped(),
                 node.peers.refused_channels(),
+                node.peers.failing_channels(),
                 node.slot_usage(),
                 has_gossip.then(|| node.gossip_age()).flatten(),
             )
         };
         let (money, has_standby) =
             tokio::join!(timeout(PATIENCE, threads::run(money)), timeout(PATIENCE, self.has_standby()));
-        let ((balance, lost_channels, without_policy, stopped, refused, slots, gossip_age), has_standby) =
+        let ((balance, lost_channels, without_policy, stopped, refused, failing, slots, gossip_age), has_standby) =
             (money.ok().and_then(Result::ok).unwrap_or_default(), has_standby.ok().flatten());
         Some(leader::Facts {
             has_standby,
@@ -326,6 +327,7 @@ impl Replica {
             without_policy,
             stopped,
             refused,
+            failing,
             slots,
             gossip_age,
             quarantine,

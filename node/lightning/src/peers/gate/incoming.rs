@@ -140,6 +140,9 @@ where
     }
 
     fn handle_error(&self, their_node_id: PublicKey, msg: &msgs::ErrorMessage) {
+        if self.disconnect_if_recoverable(their_node_id, msg) {
+            return;
+        }
         if !msg.channel_id.is_zero() && self.has_finished_close(&their_node_id, &msg.channel_id) {
             return;
         }

@@ -6,7 +6,8 @@
 //! never announce it ([`early_signatures`]). Incoming HTLCs are marked, so that they wait for the signer's consent
 //! ([`parking`]). A burst of [`policies`] is signed in the background. The signer learns of a peer's [`claims`].
 //! The gate resumes [`pending_channels`] itself if their peer does not, and fails HTLCs whose [`final_hop`] would panic LDK.
-//! It disconnects a peer that proposes a fee rate below LDK's floor, over which LDK would close the channel.
+//! It disconnects a peer that proposes a fee rate below LDK's floor, over which LDK would close the channel. It does the
+//! same for [`peer_errors`] that a new connection fixes.
 
 mod claims;
 mod close_again;
@@ -21,6 +22,7 @@ mod finished_closes;
 pub mod hooks;
 mod incoming;
 pub(crate) mod parking;
+pub(crate) mod peer_errors;
 mod pending_channels;
 pub mod policies;
 mod splicing;
@@ -55,6 +57,7 @@ use self::{
     fee_changes::FeeChanges,
     finished_closes::FinishedCloses,
     hooks::{GateHooks, NoHooks},
+    peer_errors::PeerErrors,
     pending_channels::PendingChannels,
     policies::Policies,
     unanswered::Unanswered,
@@ -91,6 +94,7 @@ pub struct MessageGate<CM: Deref> {
     fee_changes: Mutex<FeeChanges>,
     claims: Mutex<Claims>,
     pub(crate) unanswered: Arc<Unanswered>,
+    pub(crate) peer_errors: Arc<PeerErrors>,
     pending: Mutex<PendingChannels>,
     close_again: CloseAgain,
     finished_closes: FinishedCloses,
@@ -132,6 +136,7 @@ where
             fee_changes: Mutex::default(),
             claims: Mutex::default(),
             unanswered: Arc::default(),
+            peer_errors: Arc::default(),
             pending: Mutex::default(),
             close_again: CloseAgain::default(),
             finished_closes: FinishedCloses::default(),

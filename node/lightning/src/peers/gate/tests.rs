@@ -45,6 +45,10 @@ impl ChannelView for Manager {
         *self.state.lock().unwrap()
     }
 
+    fn is_funded(&self, peer: &PublicKey, channel: &ChannelId) -> bool {
+        self.channels_with(peer).contains(channel)
+    }
+
     fn short_id(&self, _: &PublicKey, _: &ChannelId) -> Option<u64> {
         None
     }

@@ -19,6 +19,8 @@ pub trait ChannelView {
     /// Those that have a funding transaction, and are neither ready nor closing.
     fn pending_with(&self, peer: &PublicKey) -> Vec<ChannelId>;
     fn closing_state(&self, peer: &PublicKey, channel: &ChannelId) -> ClosingState;
+    /// Whether the channel exists and has a funding output, confirmed or not.
+    fn is_funded(&self, peer: &PublicKey, channel: &ChannelId) -> bool;
     /// `None` until the channel is both confirmed and ready.
     fn short_id(&self, peer: &PublicKey, channel: &ChannelId) -> Option<u64>;
     /// Whether no HTLC is pending in the channel.
@@ -63,6 +65,10 @@ impl<CM: AChannelManager> ChannelView for CM {
 
     fn closing_state(&self, peer: &PublicKey, channel: &ChannelId) -> ClosingState {
         details(self, peer, channel).as_ref().map_or(ClosingState::Unknown, closing_state)
+    }
+
+    fn is_funded(&self, peer: &PublicKey, channel: &ChannelId) -> bool {
+        details(self, peer, channel).is_some_and(|details| details.funding_txo.is_some())
     }
 
     fn short_id(&self, peer: &PublicKey, channel: &ChannelId) -> Option<u64> {

@@ -22,7 +22,10 @@ use crate::{
     payments::offer_gate::OfferGate,
     peers::{
         dialer::Dialer,
-        gate::{MessageGate, close_fees::CloseFees, dust::DustLimits, policies::Policies, unanswered::Unanswered},
+        gate::{
+            MessageGate, close_fees::CloseFees, dust::DustLimits, peer_errors::PeerErrors, policies::Policies,
+            unanswered::Unanswered,
+        },
         handlers::{Handlers, OnionMessenger},
         onion_limiter::OnionLimiter,
         storage::PeerStorage,
@@ -49,6 +52,7 @@ pub struct PeerGroup {
     pub storage: Arc<PeerStorage>,
     pub policies: Arc<Policies>,
     pub unanswered: Arc<Unanswered>,
+    pub peer_errors: Arc<PeerErrors>,
     pub onion_messenger: Arc<OnionMessenger>,
     pub intake: Arc<Intake>,
     pub take_gossip: BoxFuture<'static, ()>,
@@ -88,6 +92,7 @@ impl PeerGroup {
         let (intake, take_gossip) =
             Intake::new(routing.graph.clone(), Box::new(move |id| Box::pin(outputs.clone().find(id))));
         let unanswered = gate.unanswered.clone();
+        let peer_errors = gate.peer_errors.clone();
         let handlers = Handlers {
             manager: manager.clone(),
             gate: gate.with_storage(storage.clone()),
@@ -116,7 +121,7 @@ impl PeerGroup {
         dialer.add_all(&settings.added, &open, |channel| {
             chain_monitor.get_monitor(channel.channel_id).map_or(0, |monitor| monitor.get_latest_update_id())
         });
-        Self { hub, dialer, storage, policies, unanswered, onion_messenger, intake, take_gossip, features }
+        Self { hub, dialer, storage, policies, unanswered, peer_errors, onion_messenger, intake, take_gossip, features }
     }
 }
 
