@@ -13,6 +13,7 @@ mod new_channels;
 mod onchain;
 mod payments;
 mod peer;
+mod restarts;
 mod routing;
 mod stage;
 
