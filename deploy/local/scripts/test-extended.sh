@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
-readonly LAST_RELEASE=${FROM:-67d0f5f}
+readonly LAST_RELEASE=${FROM:-fd601b3}
 readonly RUSTSEC=https://github.com/RustSec/advisory-db
 
 names=()

@@ -43,6 +43,12 @@ async fn p8_a_node_of_67d0f5f_continues() {
     continues("67d0f5f").await;
 }
 
+/// Schema 33, and a guard with budgets and the notes of payments.
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_a_node_of_fd601b3_continues() {
+    continues("fd601b3").await;
+}
+
 async fn continues(commit: &str) {
     let scene = fixture::install(Programs::find().unwrap()).await;
     unpack(&scene, commit).await;
