@@ -34,7 +34,7 @@
 #   make crashes  random crashes of the leader, and lost commits, for SEEDS=1000
 #   make upgrade-test FROM=commit  upgrade that release under load, and roll it back; PROGRAMS=folder if it is built already
 #   make histories  random payments, closes and takeovers, judged by bitcoind and the peers; MINUTES=60, SEED=n
-#   make recoveries  each combination of a lost database, guard, token and channel list, judged by bitcoind; ONLY=3,5
+#   make recoveries  each combination of a lost database, guard, token and channel list, and old images of a whole machine, judged by bitcoind; ONLY=3,5
 #   make older-core-test  the on-chain tests with the replacement rules of Bitcoin Core before 31; builds that bitcoind once
 #   make cold-test  channels from and to an Electrum wallet, also one that is funded after its cancellation
 #   make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses
@@ -222,7 +222,7 @@ cold-test: system-test bitcoind build
 
 .PHONY: recoveries
 recoveries: system-test bitcoind build
-	HOLDFAST_LOSSES=$(ONLY) $(DEPLOYMENTS) --ignored --nocapture outages::losses::
+	HOLDFAST_LOSSES=$(ONLY) $(DEPLOYMENTS) --ignored --nocapture outages::losses:: $(if $(ONLY),,outages::old_image::)
 
 .PHONY: older-core-test bench-coins
 older-core-test: system-test build

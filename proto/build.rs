@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     // These messages contain secrets. src/redact.rs implements `Debug` for them.
     const SECRET: &[&str] = &[
         "holdfast.signer.v1.GetReplicaSecretsResponse",
+        "holdfast.signer.v1.PeerProof",
         "holdfast.signer.v1.EcdhRequest",
         "holdfast.signer.v1.EcdhResponse",
         "holdfast.signer.v1.SignInvoiceRequest",

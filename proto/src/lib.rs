@@ -37,6 +37,7 @@
 // Before the modules, because they use its macros.
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
+pub mod absence;
 pub mod amounts;
 pub mod closing;
 pub mod encoded;

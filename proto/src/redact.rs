@@ -24,6 +24,7 @@ macro_rules! redacted {
 
 redacted! {
     signer::GetReplicaSecretsResponse { ; inbound_payment_key, peer_storage_key, receive_auth_key }
+    signer::PeerProof { channel_keys_id, number; secret }
     signer::EcdhRequest { term, point; tweak }
     signer::EcdhResponse { ; shared_secret }
     signer::SignInvoiceRequest { term; invoice }

@@ -16,7 +16,11 @@
 //!
 //! The signers can be the ones that have lost a channel. That holds only this channel: see [`Restore::forgotten`].
 //!
+//! If the guard went back in time together with the database, only the peers can tell: see [`image`].
+//!
 //! Uses `commit`.
+
+mod image;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +30,10 @@ use std::{
 };
 
 use holdfast_model::Reader;
-use holdfast_proto::{error::Error, signer::v1::Progress};
+use holdfast_proto::{
+    error::Error,
+    signer::v1::{OldCopies, Progress},
+};
 use lightning::ln::types::ChannelId;
 use tokio::{
     sync::{Notify, watch},
@@ -74,6 +81,8 @@ pub struct Restore {
     wanted: Notify,
     /// The newest count that the signers have recorded in this term.
     reported: watch::Sender<u64>,
+    /// After a long absence: the channels whose peers have not said yet how far they have come.
+    unheard: watch::Sender<BTreeSet<ChannelId>>,
 }
 
 struct State {
@@ -86,6 +95,8 @@ struct State {
     covers_failures: u64,
     /// The signers' record, while it is ahead of the database.
     ahead: Option<Progress>,
+    /// The signers' record, while it has a restore of the whole node that this database has not accepted.
+    old_image: Option<OldCopies>,
     channels: BTreeMap<ChannelId, Doubt>,
     /// The channels that the signers lack. Each leader finds them anew, so they are not stored.
     forgotten: BTreeMap<ChannelId, Forgotten>,
@@ -139,10 +150,17 @@ impl Restore {
             covers_failures: count.saturating_add(1),
             ahead: (signers.count > count).then_some(signers),
             channels: kv.names(CHANNELS).into_iter().filter_map(doubt).collect(),
+            old_image: None,
             forgotten: BTreeMap::new(),
             waiting: BTreeSet::new(),
         };
-        Self { kv, state: Mutex::new(state), wanted: Notify::new(), reported: watch::Sender::new(0) }
+        Self {
+            kv,
+            state: Mutex::new(state),
+            wanted: Notify::new(),
+            reported: watch::Sender::new(0),
+            unheard: watch::Sender::default(),
+        }
     }
 
     /// Why the node is held, if it is.
@@ -150,10 +168,15 @@ impl Restore {
         self.state().behind()
     }
 
-    /// Fails while the node is held.
+    /// Fails while the node is held, or listens to its peers.
     pub fn admit(&self) -> Result<(), Error> {
-        let Some(why) = self.behind() else { return Ok(()) };
-        let remedy = "put back a newer copy, or run `holdfast database accept-loss`";
+        // In this order, because the last peer's proof holds the node before the listening ends.
+        let heard = self.must_have_heard();
+        let Some(why) = self.behind() else { return heard };
+        let remedy = match self.is_guard_held() {
+            true => image::REMEDY,
+            false => "put back a newer copy, or run `holdfast database accept-loss`",
+        };
         Err(Error::refused(
             DATABASE_BEHIND,
             format!("{why}, so this request may have been carried out before: {remedy}"),
@@ -170,6 +193,9 @@ impl Restore {
         let mut state = self.state();
         if state.behind().is_none() {
             return false;
+        }
+        if let Some(signers) = state.old_image.take() {
+            self.accept_image(signers);
         }
         if let Some(signers) = state.ahead.take() {
             // The lost copy may have a count that it never reported. From now on, that copy is behind this one.
@@ -249,6 +275,7 @@ impl Restore {
     /// Notes an operator's word that no such request was carried out.
     pub fn decide(&self) {
         self.kv.delete(GAP.0, GAP.1);
+        self.kv.delete(image::ORDERS_LOST.0, image::ORDERS_LOST.1);
         self.kv.delete(UNDECIDED.0, UNDECIDED.1);
         self.failed();
     }
@@ -308,7 +335,8 @@ impl Restore {
 
     pub fn doubt(&self, channel: &ChannelId) -> Option<Doubt> {
         let state = self.state();
-        state.channels.get(channel).copied().or(state.ahead.map(|_| Doubt::Unchecked))
+        let is_old = state.ahead.is_some() || state.old_image.is_some();
+        state.channels.get(channel).copied().or(is_old.then_some(Doubt::Unchecked))
     }
 
     pub fn set_forgotten(&self, channel: ChannelId, fate: Forgotten) {
@@ -435,6 +463,7 @@ impl State {
         let stale = || self.channels.iter().find(|(_, doubt)| **doubt == Doubt::Stale).map(|(channel, _)| channel);
         let proof = match self.ahead {
             Some(signers) => format!("it ends at count {}, and the signers have seen {}", self.count, signers.count),
+            None if self.old_image.is_some() => "it is an old copy, and so is the signers' guard".to_owned(),
             None => format!("the signers have a newer state of channel {}", stale()?),
         };
         Some(format!("the database has lost commits ({proof})"))

@@ -25,7 +25,7 @@ pub(super) struct ApiCalls(pub Arc<LightningNode>, pub Receipts);
 impl ApiCalls {
     /// Runs a call whose result the caller books. An old copy of the database would do it a second time, so it refuses.
     async fn recorded<T>(&self, request: Suspect, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        self.0.restore().admit()?;
+        self.0.restore().admit_soon().await?;
         self.0.quarantine.must_admit(&request)?;
         blamed(request, call).await.inspect(|_| self.0.restore().changed())
     }

@@ -27,11 +27,13 @@ pub(super) struct Heartbeat {
     pub(super) store: OnceLock<Arc<PgStore>>,
     /// The newest mark, or nothing if there is none yet.
     mark: Mutex<Vec<u8>>,
+    /// Set when the node is loaded.
+    pub(super) node: OnceLock<Arc<LightningNode>>,
 }
 
 impl Heartbeat {
     pub(super) fn new(term: u64) -> Self {
-        Self { term, store: OnceLock::new(), mark: Mutex::default() }
+        Self { term, store: OnceLock::new(), mark: Mutex::default(), node: OnceLock::new() }
     }
 
     /// Of two marks, the newer one is greater.
@@ -48,7 +50,8 @@ impl Heartbeat {
 
     fn request(&self, progress: Option<v1::Progress>) -> v1::KeepTermRequest {
         let batch = self.store.get().map_or(0, |store| store.newest_batch());
-        v1::KeepTermRequest { term: self.term, batch, mark: self.mark(), progress }
+        let awaits_peers = self.node.get().is_none_or(|node| node.restore().is_listening());
+        v1::KeepTermRequest { term: self.term, batch, mark: self.mark(), progress, awaits_peers, proof: None }
     }
 
     /// Returns the progress that the signer has recorded. Ends the process if another replica leads.

@@ -107,6 +107,7 @@ impl Replica {
             peers,
         };
         let assembled = LightningNode::assemble(parts, phases).await?;
+        heartbeat.node.get_or_init(|| assembled.node.clone());
         if let Some(metrics) = self.metrics.get() {
             metrics.register(|registry| assembled.committer.register(registry));
         }

@@ -65,6 +65,9 @@ impl Replica {
                 if let Some(all_do) = infos.iter().flatten().map(|info| info.signs_taproot).min() {
                     node.onchain.set_signs_taproot(all_do);
                 }
+                for copies in infos.iter().flatten().filter_map(|info| info.old_copies) {
+                    node.restore().saw_old_copies(copies);
+                }
                 node.set_paused(paused_by);
                 if infos.iter().any(Option::is_some) {
                     node.set_waiting_orders(

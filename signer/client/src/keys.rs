@@ -1,6 +1,7 @@
 //! LDK's traits for the node's keys: identity, randomness, destinations, and the channels' signers.
 
 mod orders;
+mod proofs;
 pub(crate) mod refused;
 
 use std::{

@@ -12,7 +12,7 @@ use std::{
 };
 
 use holdfast_ops::{progress, trace::TARGET};
-use holdfast_proto::{error::Error, signer::v1, signers::LIMIT_RULES, tls::Credentials};
+use holdfast_proto::{absence::LISTENING, error::Error, signer::v1, signers::LIMIT_RULES, tls::Credentials};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tracing::Span;
 
@@ -145,7 +145,7 @@ impl Session {
             // LDK must not wait for the end of a pause under its locks, because it has to claim money meanwhile. It
             // repeats the call in `signer_unblocked`.
             error if is_paused(&error) || is_behind(&error) => self.defer(call, error),
-            Error::Refused { rule, why } if rule == PENALTY_DEFERRED => self.defer(call, why),
+            Error::Refused { rule, why } if rule == PENALTY_DEFERRED || rule == LISTENING => self.defer(call, why),
             // An operator may still give it a pass. LDK asks again until then.
             error if call == "sign_counterparty_commitment" || exceeds_limit(&error) => {
                 if !was_reported() {
@@ -183,7 +183,8 @@ impl Session {
         call: &'static str,
         attempt: impl Fn(&dyn Transport) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.repeat_while(call, is_undecided, attempt)
+        let is_early = |error: &Error| matches!(error, Error::Refused { rule, .. } if rule == LISTENING);
+        self.repeat_while(call, |error| is_undecided(error) || is_early(error), attempt)
     }
 
     fn repeat_while<T>(
@@ -226,7 +227,7 @@ impl Session {
         });
         self.metrics.answered(call, started.elapsed());
         if let Err(Error::Refused { rule, .. }) = &result
-            && ![holdfast_proto::quorum::PENDING, PENALTY_DEFERRED].contains(&rule.as_str())
+            && ![holdfast_proto::quorum::PENDING, PENALTY_DEFERRED, LISTENING].contains(&rule.as_str())
         {
             self.metrics.refused(call, rule);
         }

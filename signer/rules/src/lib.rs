@@ -1,7 +1,7 @@
 //! Every check that a request must pass, each in one place: plain functions over plain data, no IO, no clock.
 //!
 //! - [`identity`]: the caller's role; [`term`]: the leader's term; [`node`]: pause and revoked certificates;
-//! - [`guard_behind`]: whether the guard's records can be trusted;
+//! - [`guard_behind`], [`old_copy`]: whether the guard's records can be trusted;
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
 //! - [`ledger`]: the money in each channel; [`purses`]: how much of it may leave; [`spending`]: who pays for a request;
 //! - [`bound`]: the other parts of the loss bound; [`orders`], [`notes`]: what the rules remember;
@@ -30,6 +30,7 @@ pub mod ledger;
 pub mod limits;
 pub mod node;
 pub mod notes;
+pub mod old_copy;
 pub mod orders;
 pub mod overview;
 #[cfg(test)]
@@ -92,10 +93,14 @@ rules! {
         /// Everything that does not recover your own funds, while an operator has paused signing.
         Paused = "paused",
         /// The same, while the guard lacks records. Afterwards, new states of channels whose newest record was lost.
+        /// After a restore of the whole node, also new payments, withdrawals and forwards.
         GuardBehind = "guard-behind",
         /// A cooperative close of such a channel, until an operator has confirmed the peer's share. The same for a close
         /// or a new state of a channel that was last used with `guard.redb`.
         LostChannel = "lost-channel",
+        /// A force-close or a withdrawal, for up to a minute after a long absence, until the peers have said whether your
+        /// state is old. The node asks again, so this is no fault, and raises no alert.
+        Listening = "listening",
     }
 
     "Channel parameters" {

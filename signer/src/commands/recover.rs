@@ -178,7 +178,7 @@ impl<'a> Remains<'a> {
         let guard = remains.open(&store)?;
         guard.show_mark(&remains.mark)?;
         let is_new = guard.node().term.newest == 0 && guard.accepted_losses() == 0;
-        let loss = guard.impairment().or_else(|| is_new.then(|| "no replica has used it".to_owned()));
+        let loss = guard.unaccepted_loss().or_else(|| is_new.then(|| "no replica has used it".to_owned()));
         let channels = guard.look(|draft| draft.channels().filter(|(_, channel)| !channel.lost).count());
         Ok(Self { store: Some(store), loss, channels, ..remains })
     }

@@ -101,7 +101,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     let outlook = if acts { rounds(&rescue, args, &config, &mut chain)? } else { outlook };
     // The search takes minutes and has no deadline, so it comes last.
     let is_swept = sweep_strays(args, &config, &keys, &bitcoind, &rescue.home, args.yes || acts)?;
-    let knows_all = guard.channel_count() > 0 && guard.accepted_losses() == 0 && guard.impairment().is_none();
+    let knows_all = guard.channel_count() > 0 && guard.accepted_losses() == 0 && guard.unaccepted_loss().is_none();
     if !outlook.is_finished() {
         let next = outlook.tasks.iter().map(|task| task.from).min().unwrap_or(0).max(outlook.height + 2);
         println!("Run this command again after block {}, or with --wait.", next - 1);

@@ -59,6 +59,7 @@ pub fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
     let core =
         on_clean_stack(|| open_with(&config, &node_id, Arc::clone(&custody)))?.with_credentials(credentials.clone());
     let core = core.with_setup(&config, &confined)?;
+    core.listen_first(holdfast_proto::absence::LONGEST_WAIT);
     runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

@@ -12,6 +12,7 @@
 //! - [`priority`]: lets the defence decide first; [`archive`]: the records that leave the memory;
 //! - [`seal`]: how records are authenticated; [`fingerprint`], [`journal`]: what each commit adds;
 //! - [`loss`]: continuing after records were lost; [`former`]: the format of earlier versions;
+//! - [`listening`]: waiting for the peers, in case the guard is an old copy;
 //! - [`config`], [`place`]: where the store is; [`relocate`]: moves the guard to another one;
 //! - [`metrics`]: commit metrics; [`inspect()`]: verifies a store without changing it.
 
@@ -25,6 +26,7 @@ mod former;
 mod index;
 mod inspect;
 mod journal;
+mod listening;
 mod loss;
 mod memory;
 mod metrics;
@@ -67,6 +69,7 @@ pub use self::{
     embedded::EmbeddedStore,
     inspect::{Inspection, claimed_node, inspect, verified_node},
     journal::{Approval, Detail, Entry, Journal, JournalEntry, JournalSummary, Subject},
+    listening::Listening,
     loss::accept_loss,
     metrics::GuardMetrics,
     postgres::{PostgresStore, schema},
@@ -80,6 +83,7 @@ use crate::rules::{
     channel::{ChannelState, Point},
     guard_behind,
     node::NodeState,
+    old_copy,
     spending::Books,
 };
 
@@ -114,6 +118,7 @@ pub struct Guard {
     /// Which unpaid invoices the archive may have.
     unpaid: Mutex<BTreeMap<Section, Filter>>,
     mirror: OnceLock<Mirror>,
+    listening: Listening,
 }
 
 /// How long a call waits for the store before it reports it as unavailable. The commit itself continues.
@@ -154,6 +159,7 @@ impl Guard {
             fetched: Mutex::default(),
             unpaid: Mutex::default(),
             mirror: OnceLock::new(),
+            listening: Listening::default(),
         })
     }
 
@@ -324,6 +330,10 @@ impl Guard {
         self.store.is_shared()
     }
 
+    pub fn listening(&self) -> &Listening {
+        &self.listening
+    }
+
     pub fn metrics(&self) -> &GuardMetrics {
         &self.metrics
     }
@@ -335,6 +345,12 @@ impl Guard {
     /// Why the records cannot be trusted, if they cannot: the store has lost commits, or an old record was put back.
     pub fn impairment(&self) -> Option<String> {
         self.memory.damage()
+    }
+
+    /// Like [`Self::impairment`], and also tells of an [old copy](old_copy), which stays writable.
+    pub fn unaccepted_loss(&self) -> Option<String> {
+        let is_old = || self.look(|draft| old_copy::recorded(draft).held);
+        self.impairment().or_else(|| is_old().then(|| "it is an old copy".to_owned()))
     }
 
     /// How often an operator has accepted that the guard lost records.

@@ -54,6 +54,8 @@ impl Publisher<'_> {
         let Some(recorded) = channel.funding.holder.get(&number) else {
             return Err(Error::Internal(format!("commitment {number} is not recorded")));
         };
+        let guard = self.rescue.guard;
+        guard.look_first(|draft| guard.listening().check_close(draft, &channel.id))?;
         let step = Some(Step::SignHolder { funding, number, content: recorded.content });
         let request = Request { channel, call: "sign-holder-commitment", number: Some(number), step };
         let permitted = self.permit(newest.unsigned(), &[request]);

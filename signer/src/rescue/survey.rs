@@ -72,6 +72,8 @@ impl Rescue<'_> {
         survey.find_open(chain)?;
         survey.read_blocks(chain, &mut outlook)?;
         outlook.height = survey.tip.height;
+        // The guard may not have these blocks yet.
+        self.guard.look_first(|draft| self.guard.listening().saw_tip(draft, self.network, outlook.height));
         if self.scope == Scope::Deadlines {
             outlook.reserve = chain.reserve.unspent(self.bitcoind, outlook.height)?;
         }

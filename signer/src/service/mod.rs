@@ -9,6 +9,7 @@
 //! - [`self_test`]: keeps proving that custody and guard work; [`rehearsal`]: paces the dry runs;
 //! - [`self_restart`]: ends the process if only a new one can mend a fault;
 //! - [`alarms`]: warns operators of losses that no rule can prevent; [`growth`]: measures what fills up;
+//! - [`restored`]: learns from the peers whether the guard is an old copy;
 //! - [`watch`]: with a bitcoind of its own, the signer [`follow`]s the chain and is its own watchtower.
 
 mod alarms;
@@ -25,6 +26,7 @@ mod metrics;
 mod onchain;
 mod readiness;
 mod rehearsal;
+mod restored;
 mod self_restart;
 mod self_test;
 mod sequence;

@@ -169,6 +169,7 @@ impl<'a> WalletSpend<'a> {
             }
         }
         for (script, msat) in payments {
+            self.signer.guard.listening().check(draft)?;
             outputs::pay(draft, self.signer.network, &self.transaction, txid, script, msat)?;
         }
         Ok(())

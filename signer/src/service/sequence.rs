@@ -151,7 +151,9 @@ impl SignerCore {
         let result = on_clean_stack(|| call.run(method, term, parse));
         let is_wait = |error: &Error| {
             is_pending(error)
-                || [Rule::PenaltyDeferred, Rule::NoRoom].into_iter().any(|rule| is_refused_by(error, rule))
+                || [Rule::PenaltyDeferred, Rule::NoRoom, Rule::Listening]
+                    .into_iter()
+                    .any(|rule| is_refused_by(error, rule))
         };
         let mut error = result.as_ref().err().filter(|error| !is_wait(error));
         if let Some(error) = error.take_if(|error| call.came_second(method, error)) {

@@ -156,6 +156,8 @@ struct Watchtower {
     told: HashSet<String>,
     /// The calls that bitcoind did not allow after the last round.
     forbidden: Vec<Method>,
+    /// Whether the last round may have left a close undone, because the signer was waiting for the peers.
+    was_listening: bool,
 }
 
 impl Watchtower {
@@ -171,6 +173,7 @@ impl Watchtower {
             search_fails,
             told,
             forbidden,
+            was_listening: false,
         }
     }
 
@@ -188,6 +191,10 @@ impl Watchtower {
     fn watch(&mut self, core: &SignerCore) -> Result<bool, Error> {
         // After an outage, bitcoind may have lost its mempool.
         let mut last = self.last.take();
+        let is_listening = core.guard.listening().start_height().is_some();
+        if mem::replace(&mut self.was_listening, is_listening) && !is_listening {
+            last = None;
+        }
         let tip = self.bitcoind.tip()?;
         if let Some(search) = self.search.take_if(|search| search.is_finished()) {
             match search.join().unwrap_or_else(|_| Err(Error::Internal("it panicked".into()))) {

@@ -30,6 +30,7 @@
 //! - [`totals`]: using up a day's cap or tier with payments that fail, and exceeding it with their orders;
 //! - [`returned`]: the orders of refused withdrawals; [`outlived`]: those of payments that take days;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory;
+//! - [`old_copy`]: a guard that was restored together with the database;
 //! - [`whitelist`]: a watchtower whose bitcoind does not allow it to act; [`days`]: renewing the daily limits.
 
 mod adversary;
@@ -56,6 +57,7 @@ mod forwards;
 mod kernel;
 mod leftovers;
 mod notes;
+mod old_copy;
 mod orders;
 mod outcomes;
 mod outlived;

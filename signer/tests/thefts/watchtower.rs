@@ -170,7 +170,7 @@ fn he_baits_the_watchtower_into_outbidding_a_pin_on_a_revoked_htlc() {
 }
 
 /// The reserve has one coin. Returns the channel with the forward's cover.
-fn with_paid_forward() -> (World, usize) {
+pub fn with_paid_forward() -> (World, usize) {
     let mut world = bounded();
     let reserve = world.keys.reserve().script().to_owned();
     send(&mut world, reserve, &[BTC]);
@@ -208,14 +208,14 @@ fn input(previous_output: OutPoint) -> TxIn {
     TxIn { previous_output, ..TxIn::default() }
 }
 
-fn watched(world: World) -> Live {
+pub fn watched(world: World) -> Live {
     let mut live = Live::new(world);
     live.claims = Claims::Never;
     live.set_market(20);
     live
 }
 
-fn assert_cover_is_claimed(mut live: Live) {
+pub fn assert_cover_is_claimed(mut live: Live) {
     live.wait_until(IN);
     let mut inputs = live.world.mined.iter().flat_map(|(_, of)| &of.input);
     let is_claimed = inputs.any(|input| input.witness.iter().any(|element| element == [1_u8; 32]));

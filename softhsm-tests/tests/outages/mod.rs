@@ -4,6 +4,7 @@
 mod losses;
 mod lost_database;
 mod old_backup;
+mod old_image;
 mod pauses;
 mod peer_storage;
 mod rescue;

@@ -5,6 +5,7 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use bitcoin::{Address, Amount, OutPoint, Transaction, secp256k1::PublicKey};
@@ -161,6 +162,8 @@ async fn a_signer_claims_a_forward_before_it_expires() {
     market.mine((expiry - 30).saturating_sub(scene.bitcoind().height().await.unwrap())).await.unwrap();
     market.spike(48, 40).await.unwrap();
     scene.signer().start().await.unwrap();
+    // After so many blocks, it first gives a leader a minute to hear from the peers.
+    scene.signer().process().logged("the leader has not acted", Duration::from_secs(60) + PROMPT).await.unwrap();
 
     let close = scene.unconfirmed_spender("the close of alice's channel", to_alice).await.unwrap();
     market.mine(1).await.unwrap();

@@ -53,8 +53,8 @@ impl Channels {
         if known.state() == v1::ChannelState::Closing && !wanted.force {
             return self.closed_before(known, wanted.address.as_ref(), is_cold).await;
         }
-        if self.restore.doubt(&channel.channel_id).is_some() {
-            self.restore.admit()?;
+        if self.restore.is_listening() || self.restore.doubt(&channel.channel_id).is_some() {
+            self.restore.admit_soon().await?;
         }
         if !wanted.force {
             // LND ignores a `shutdown` for such a channel, and LDK would wait for its answer for ever.

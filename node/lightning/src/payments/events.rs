@@ -238,7 +238,7 @@ impl PaymentEvents {
         let max_fee_msat = self.offers.answered(&payment_id.0);
         let record = self.accepted.get(&payment_id.0).map(|entry| entry.record);
         // LDK repeats its request after a restore. The new invoice would hide the one that lost commits have paid.
-        if self.accepted.gateways.restore.behind().is_some() || record.as_ref().is_some_and(|it| it.may_be_paid) {
+        if self.accepted.gateways.restore.may_be_behind() || record.as_ref().is_some_and(|it| it.may_be_paid) {
             return tracing::info!(%payment_id, "ignored a BOLT 12 invoice: the database has lost commits");
         }
         let note = notes::of_invoice(payment_id.0, record.as_ref(), invoice);

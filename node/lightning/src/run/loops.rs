@@ -27,6 +27,7 @@ use super::{
     chain::{self, Chain, Synced},
     conflicts,
     events::Events,
+    listen::listen,
     own_thread::on_own_thread,
 };
 use crate::{
@@ -91,6 +92,7 @@ impl Background {
         tasks.spawn(node.channels.clone().follow_fundings());
         tasks.spawn(conflicts::watch(node.clone()));
         tasks.spawn(repeat_deferred(node.clone()));
+        tasks.spawn(listen(node.clone()));
         tasks.spawn(node.recoveries.clone().keep(recovery_outbox));
 
         let mut spawn =

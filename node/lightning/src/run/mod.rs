@@ -7,6 +7,7 @@ pub mod catch_up;
 pub mod chain;
 mod conflicts;
 pub mod events;
+pub(crate) mod listen;
 pub mod loops;
 mod own_thread;
 mod passes;

@@ -11,7 +11,7 @@ use holdfast_proto::{
 use lightning::ln::channelmanager::RecentPaymentDetails;
 use tokio::task::{block_in_place, spawn_blocking};
 
-use super::LightningNode;
+use super::{LightningNode, listen::peer_of_unspent};
 use crate::{
     calls::waiting::Withdrawal,
     commit::queue::CommitLock,
@@ -50,6 +50,12 @@ impl LightningNode {
         self.calls.must_run()?;
         if self.restore().behind().is_none() {
             return self.calls.committed().await.map(|()| v1::AcceptDatabaseLossResponse { was_behind: false });
+        }
+        self.restore().must_have_usable_guard()?;
+        if self.restore().is_old_image() {
+            // Nothing but its peer's word could show that one of these has not moved on.
+            let open = self.channels.lost.iter().filter(|id| peer_of_unspent(&self.monitors, **id).is_some());
+            block_in_place(|| open.for_each(|id| self.restore().note_stale(*id)));
         }
         // The restored rows must not get indexes that clients have passed.
         self.calls.queue().effect(Effect::CommitsLost);

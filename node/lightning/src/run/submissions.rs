@@ -84,6 +84,10 @@ impl LightningNode {
         }
         let outcome = self.payments.sending.outcome_of_order(&call.order).await?;
         let sent = match (outcome.state(), Txid::from_slice(&outcome.txid)) {
+            (OrderState::Unknown | OrderState::Unpaid, _) if self.restore().may_lack_orders() => {
+                let remedy = "look for it on the chain, and run `holdfast database decide --rest --failed`";
+                return Err(Error::Internal(format!("the lost guard may have signed this withdrawal: {remedy}")));
+            }
             (OrderState::Unknown | OrderState::Unpaid, _) => return Ok(None),
             (OrderState::InUse | OrderState::CarriedOut, Ok(txid)) => self.onchain.sent_as(call, txid)?,
             _ => None,

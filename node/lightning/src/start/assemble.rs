@@ -20,6 +20,7 @@ use self::{
 use super::{
     error::StartError,
     phases::Phases,
+    proofs::Proofs,
     shared::Shared,
     state::{Core, NodeState, Sources},
     user_config::user_config,
@@ -104,7 +105,8 @@ impl LightningNode {
             leave_backup: parts.leave_backup,
             added: parts.peers,
         };
-        let peers = PeerGroup::assemble(&common, resume, settings);
+        let proofs = Proofs::new(&common.core, &resume, &channel_keys);
+        let peers = PeerGroup::assemble(&common, resume, proofs, settings);
 
         let outbox = outbox(&common.core);
         let history = history(&common.core);

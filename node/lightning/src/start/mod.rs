@@ -8,6 +8,7 @@ mod error;
 pub mod load;
 pub mod monitors;
 pub mod phases;
+mod proofs;
 mod reconfirm;
 mod reopen;
 mod restored;

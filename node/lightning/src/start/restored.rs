@@ -9,7 +9,7 @@ use lightning::ln::{
 };
 use tokio::time::Instant;
 
-use super::resume::Resume;
+use super::{proofs::Proofs, resume::Resume};
 use crate::{
     peers::gate::hooks::GateHooks,
     restore::{Restore, Resumption},
@@ -17,6 +17,7 @@ use crate::{
 
 pub struct Restored {
     pub resume: Resume,
+    pub proofs: Proofs,
     pub restore: Arc<Restore>,
 }
 
@@ -24,6 +25,7 @@ pub struct Restored {
 #[deny(clippy::missing_trait_methods)]
 impl GateHooks for Restored {
     fn may_resume(&self, message: &ChannelReestablish) -> bool {
+        self.proofs.saw_ours(message);
         let (agrees, is_behind) = (self.resume.may_resume(message), self.resume.is_behind(message));
         if !agrees && !is_behind {
             self.resume.note_forgotten(&self.restore, message.channel_id);
@@ -35,10 +37,14 @@ impl GateHooks for Restored {
         }
     }
 
+    fn proves_old_state(&self, peer: &PublicKey, message: &ChannelReestablish) -> bool {
+        self.proofs.check(peer, message)
+    }
+
     /// An operator may recover channels before accepting the loss.
-    fn is_suspended(&self, channel: &ChannelId) -> bool {
-        self.resume.is_suspended(channel)
-            || self.restore.ignores(channel) && !self.resume.asked().is_recovering(channel)
+    fn is_suspended(&self, peer: &PublicKey, channel: &ChannelId) -> bool {
+        let is_ignored = self.restore.ignores(channel) || self.proofs.may_be_in_newer_image(peer, channel);
+        self.resume.is_suspended(peer, channel) || is_ignored && !self.resume.asked().is_recovering(channel)
     }
 
     fn complete(&self, message: &mut MessageSendEvent) {

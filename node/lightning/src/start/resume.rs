@@ -111,7 +111,24 @@ impl Resume {
 
     /// The channels that can only be closed, because an operator has accepted that the signer lost their records.
     pub fn lost(&self) -> BTreeSet<ChannelId> {
+        // The operator may still put the newest guard back.
+        if self.keys.info().old_copies.is_some_and(|copies| copies.held) {
+            return BTreeSet::new();
+        }
         self.states.iter().filter(|(_, state)| state.lost).map(|(channel, _)| *channel).collect()
+    }
+
+    /// The newest commitment of ours that the signer has revoked.
+    pub fn revoked(&self, channel: &ChannelId) -> Option<u64> {
+        self.states.get(channel)?.holder_revoked
+    }
+
+    /// The channels for which the signer would sign further states. Only those can have moved on under a newer guard.
+    pub fn active(&self) -> impl Iterator<Item = ChannelId> {
+        let is_active = |state: &v1::GetChannelStateResponse| {
+            state.known && !state.lost && !state.close_signed && state.holder_signed.is_none()
+        };
+        self.states.iter().filter(move |(_, state)| is_active(state)).map(|(channel, _)| *channel)
     }
 
     /// Finds the `stored` channels of which the signer has a newer state, without waiting for their peers. Otherwise, the
@@ -186,7 +203,7 @@ impl GateHooks for Resume {
         self.asked.told(peer, channel);
     }
 
-    fn is_suspended(&self, channel: &ChannelId) -> bool {
+    fn is_suspended(&self, _: &PublicKey, channel: &ChannelId) -> bool {
         self.suspended().contains(channel)
     }
 

@@ -1,11 +1,12 @@
 //! Loads the state of the node: the wallet, the channel manager and its monitors, all at the chain's tip.
 
-use std::{panic::resume_unwind, sync::Arc};
+use std::{panic::resume_unwind, sync::Arc, time::Duration};
 
 use bitcoin::Network;
 use holdfast_chain::{Bitcoind, BlockCache, CachedBlocks, FeeEstimates, HeaderCache};
 use holdfast_encoding::EncodedManager;
 use holdfast_model::{Caches, Loaded};
+use holdfast_proto::absence;
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys, v1::Progress};
 use holdfast_wallet::{Destinations, Wallet};
 use lightning::{
@@ -33,7 +34,7 @@ use crate::{
         backup::ChannelKeys,
         spends::{SpendsListener, outpoints},
     },
-    clock::unix_now,
+    clock::{since_epoch, unix_now},
     commit::{
         broadcaster::BufferedBroadcaster,
         checkpoints,
@@ -50,7 +51,7 @@ use crate::{
     onchain::labels::skip_lost_addresses,
     payments::forwarding::forwards::Forwards,
     restore::Restore,
-    run::signer_first::SignerFirst,
+    run::{listen::peer_of_unspent, signer_first::SignerFirst},
 };
 
 /// Where the state of the node comes from.
@@ -114,6 +115,7 @@ impl NodeState {
         if let Some(why) = restore.behind() {
             tracing::error!(why, "database behind signer: the node moves no money until an operator decides");
         }
+        restore.saw_old_copies(keys.info().old_copies.unwrap_or_default());
         let broadcaster = Arc::new(BufferedBroadcaster::new(queue.clone()));
         let persister = Arc::new(BufferedPersister::new(queue.clone(), sources.monitor_writes));
         let logger = Arc::new(TracingLogger);
@@ -206,6 +208,11 @@ impl NodeState {
         forwards.inherit(&channels);
         forwards.screening.onward.inherit(&*manager, &channels, keys);
         load::start_watching(&chain_monitor, &persister, monitors)?;
+        let tip_age = since_epoch().saturating_sub(Duration::from_secs(tip.header.time.into()));
+        if keys.info().start_height.is_some_and(|start| absence::is_long(network, start, tip.height, tip_age)) {
+            tracing::info!("the signers were away for long: listening to the peers before acting");
+            restore.listen_for(resume.active().filter(|id| peer_of_unspent(&chain_monitor, *id).is_some()).collect());
+        }
         queue.rebroadcast_closes();
         let core = Core { shared, records, wallet, memory, routing, chain_monitor, manager, sweeper, restore };
         Ok(Self { core, journal: warm.journal, resume, channel_keys, source, headers, tip })

@@ -38,6 +38,7 @@ impl Forward {
     /// Sets the money for a covered forward aside. A refusal changes nothing.
     pub fn grant(&self, books: &mut dyn Books) -> Result<(), Refusal> {
         books.check_sound()?;
+        crate::old_copy::check(books)?;
         self.check(books)?;
         quota::check_payment(books)?;
         let hash = &self.incoming.hash;

@@ -36,6 +36,7 @@ pub fn check_claim(network: Network, claim: &Transaction, is_home: impl Fn(&TxOu
 /// Checks whether the wallet may pay this many third parties now.
 pub fn check_payees(books: &dyn Books, payees: usize) -> Result<(), Refusal> {
     books.check_sound()?;
+    crate::old_copy::check(books)?;
     books.node().check_pause()?;
     match payees > MOST_PAYEES {
         true => Rule::OnchainOutputs

@@ -82,7 +82,7 @@ fn impairment(
     let guard = Guard::open(Arc::clone(store), key, node_id, network)?;
     // If the store is unavailable, the next step reports it.
     let _ = guard.show_mark(mark);
-    Ok(guard.impairment())
+    Ok(guard.unaccepted_loss())
 }
 
 fn explanation(place: &str, found: &str, node_id: &PublicKey) -> String {
@@ -99,7 +99,7 @@ fn explanation(place: &str, found: &str, node_id: &PublicKey) -> String {
 
 const NEXT_STEPS: &str = "\
 Next steps:
-  1. Start the signers, then the replicas.
+  1. Start the signers, then the replicas. If the database is an old copy too, run: holdfast database accept-loss
   2. The node closes each of these channels as soon as its peer is connected. To follow that: holdfast channel list
      If a peer does not answer, or HTLCs are pending, ask the peer's operator to force-close.
   3. Open new channels.

@@ -2,6 +2,7 @@
 
 mod accept_loss;
 mod drop_policy;
+mod mark_restored;
 mod relocate;
 mod reset_chain;
 mod schema;
@@ -24,6 +25,8 @@ pub enum Command {
     Schema(schema::Args),
     /// Move the guard to another store
     Move(relocate::Args),
+    /// Tell the node that its guard and its database were restored from a backup
+    MarkRestored(mark_restored::Args),
     /// Continue after the guard has lost records: all channels can then only be closed
     AcceptLoss(accept_loss::Args),
     /// Replace the blocks that the signers know with those of a bitcoind
@@ -36,6 +39,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Schema(args) => schema::run(args),
         Command::Move(args) => relocate::run(args),
+        Command::MarkRestored(args) => mark_restored::run(args),
         Command::AcceptLoss(args) => accept_loss::run(args),
         Command::DropPolicy(args) => drop_policy::run(args),
         Command::ResetChain(args) => reset_chain::run(args),

@@ -78,6 +78,7 @@ impl SignerCore {
         onchain::follow_chain(draft, &progress);
         revoked::forget_closed(draft);
         places::follow_chain(draft);
+        self.guard.listening().saw_blocks(draft);
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ use lightning::{
 use prost::Message;
 
 use crate::{
-    guard::Detail,
+    guard::{Detail, Draft},
     keys::{ChannelKeys, CommitmentSignatures, Secret, secp, verify_holder_commitment},
     rules::{
         Rule, RulesConfig,
@@ -145,7 +145,12 @@ impl<'a> Call<'a> {
             number: fields.number.get(),
             content: record(&commitment)?.content,
         };
-        self.step(of.keys_id, step)
+        let sign = self.step(of.keys_id, step);
+        let decide = move |draft: &mut Draft<'_>| {
+            signer.guard.listening().check_close(draft, &of.keys_id)?;
+            sign.apply(draft, false)
+        };
+        Decision::Several(Box::new(decide))
             .then(move || signer.signature(channel.keys.sign_holder_commitment(&parameters, &commitment)?))
     }
 

@@ -59,6 +59,8 @@ impl<'a> Call<'a> {
                 network: signer.network.to_string(),
                 custody: signer.custody.backend().into(),
                 tells_outcomes: true,
+                old_copies: Some(signer.old_copies()),
+                start_height: signer.guard.listening().start_height(),
                 identity_in_token: signer.custody.identity_in_token(),
                 newest_term,
                 wallet_descriptor: signer.keys.wallet().descriptor(),
@@ -126,6 +128,7 @@ impl<'a> Call<'a> {
         Decision::None.then(move || {
             signer.leader().alive(caller, request.term, request.batch);
             signer.guard.show_mark(&request.mark)?;
+            signer.hear_peers(caller, &request)?;
             // A guard that has lost commits records nothing.
             if let Some(reported) = request.progress.filter(|_| signer.guard.impairment().is_none()) {
                 signer.guard.decide(|draft| {
@@ -136,7 +139,7 @@ impl<'a> Call<'a> {
             }
             signer.end_delays();
             let progress = Some(signer.guard.look(|draft| progress::recorded(draft)));
-            Ok(v1::KeepTermResponse { mark: signer.guard.mark()?, progress })
+            Ok(v1::KeepTermResponse { mark: signer.guard.mark()?, progress, old_copies: Some(signer.old_copies()) })
         })
     }
 

@@ -23,6 +23,7 @@ use crate::{
         allowance::Limits,
         channel::{Bytes, Digest},
         node::NodeState,
+        old_copy,
         orders::{Kind, Purpose},
         pass::Pass,
         revocation::attribute,
@@ -71,6 +72,7 @@ impl<'a> Call<'a> {
             self.is_done = Some((Rule::PaymentCovered, Box::new(is_paid)));
         }
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
+            old_copy::check(draft)?;
             if let Some(leaving) = &leaving {
                 let is_own = matches!(leaving, Leaving::Payment { hash, .. } if life::is_rebalance(draft, hash));
                 leaving.approve(draft).or_else(|Refusal { rule, why }| match &order {

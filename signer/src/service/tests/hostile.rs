@@ -190,7 +190,7 @@ fn of_the_node(side: &Side) -> Vec<Valid> {
         valid(side, "get_status", &v1::GetStatusRequest {}),
         valid(side, "get_replica_secrets", &v1::GetReplicaSecretsRequest { term: 1 }),
         valid(side, "announce_term", &v1::AnnounceTermRequest { term: 2 }),
-        valid(side, "keep_term", &v1::KeepTermRequest { term: 1, batch: 1, mark, progress: None }),
+        valid(side, "keep_term", &v1::KeepTermRequest { term: 1, batch: 1, mark, ..Default::default() }),
         valid(side, "ecdh", &ecdh),
         valid(side, "sign_invoice", &v1::SignInvoiceRequest { term: 1, invoice }),
         valid(side, "sign_receipts", &v1::SignReceiptsRequest { term: 1, payment_hashes: vec![vec![1; 32]] }),

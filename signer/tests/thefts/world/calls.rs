@@ -288,7 +288,8 @@ impl World {
         ask!(self, get_node_info, v1::GetNodeInfoRequest {}).unwrap();
         ask!(self, get_replica_secrets, v1::GetReplicaSecretsRequest { term }).unwrap();
         let progress = Some(v1::Progress { count: u64::MAX, next_receive_index: u32::MAX, next_change_index: 0 });
-        ask!(self, keep_term, v1::KeepTermRequest { term, batch: 1, mark: bytes(), progress }).unwrap();
+        ask!(self, keep_term, v1::KeepTermRequest { term, batch: 1, mark: bytes(), progress, ..Default::default() })
+            .unwrap();
         ask!(self, ecdh, v1::EcdhRequest { term, point, tweak: None }).unwrap();
         let request =
             v1::GetChannelStateRequest { channel_keys_id: keys_id(), with_parameters: true, more_keys_ids: vec![] };

@@ -153,7 +153,7 @@ impl Receiving {
         loop {
             look.tick().await;
             // Lost commits may have settled what looks overdue.
-            if self.restore.behind().is_some() {
+            if self.restore.may_be_behind() {
                 continue;
             }
             // Held payments have deadlines, so this must not wait for the database for long.

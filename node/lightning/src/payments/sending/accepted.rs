@@ -429,7 +429,7 @@ impl Accepted {
         error: Option<&Error>,
     ) {
         if let Some(entry) = self.get(&id)
-            && (entry.record.may_be_paid || self.gateways.restore.behind().is_some())
+            && (entry.record.may_be_paid || self.gateways.restore.may_be_behind())
         {
             tracing::warn!(payment_id = hex::encode(id), "a payment stays pending: the database has lost its outcome");
             return self.put(locked, id, Entry { due: Some(Instant::now()), ..entry });

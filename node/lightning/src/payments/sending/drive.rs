@@ -370,7 +370,7 @@ impl Sending {
 
     /// During a handover, payments are left to the next leader. If the database has lost commits, they may be paid.
     pub(super) fn may_act(&self) -> bool {
-        self.calls.must_run().is_ok() && self.restore.behind().is_none()
+        self.calls.must_run().is_ok() && !self.restore.may_be_behind()
     }
 }
 

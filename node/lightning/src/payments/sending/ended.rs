@@ -81,7 +81,7 @@ impl Accepted {
                 self.release(some, &signer).await;
             }
             // A newer copy of the database may still have their payments.
-            if !has_inherited && self.gateways.restore.behind().is_none() {
+            if !has_inherited && !self.gateways.restore.may_be_behind() {
                 self.inherit_grants(signer.clone()).await;
                 has_inherited = true;
             }

@@ -18,11 +18,16 @@ pub trait GateHooks: Send + Sync {
         true
     }
 
+    /// Whether a peer's `channel_reestablish` proves that our state of the channel is old. Blocks.
+    fn proves_old_state(&self, _peer: &PublicKey, _message: &msgs::ChannelReestablish) -> bool {
+        false
+    }
+
     /// Called when a peer has resumed a channel that LDK does not know, before the peer is told so.
     fn unknown(&self, _peer: &PublicKey, _channel: &ChannelId) {}
 
-    /// Whether [`Self::may_resume`] has refused the channel.
-    fn is_suspended(&self, _channel: &ChannelId) -> bool {
+    /// Whether [`Self::may_resume`] has refused the channel, or only a newer copy of our state can have it.
+    fn is_suspended(&self, _peer: &PublicKey, _channel: &ChannelId) -> bool {
         false
     }
 

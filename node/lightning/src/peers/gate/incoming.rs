@@ -56,7 +56,13 @@ where
             self.take_from_manager();
             self.checked().insert(their_node_id);
         }
-        if self.hooks.is_suspended(&channel) {
+        // Before the proof, whose check may end the time in which unknown channels are suspended.
+        let is_suspended = self.hooks.is_suspended(&their_node_id, &channel);
+        if self.hooks.proves_old_state(&their_node_id, msg) && !is_suspended {
+            // The peer may have our `channel_reestablish`, and LDK would close the channel over its next update.
+            return self.disconnect((their_node_id, channel), "this channel is suspended");
+        }
+        if is_suspended {
             tracing::warn!(%channel, "the peer resumes a suspended channel; ignoring it");
             return;
         }

@@ -205,7 +205,7 @@ where
         let mut pending = self.pending();
         let due = pending.take_due(now, |(peer, channel)| {
             let is_closing = self.records().has_begun(channel) || self.hooks.close_signed(channel);
-            !is_closing && !self.hooks.is_suspended(channel) && self.manager.pending_with(peer).contains(channel)
+            !is_closing && !self.hooks.is_suspended(peer, channel) && self.manager.pending_with(peer).contains(channel)
         });
         due.iter().for_each(|(peer, msg)| self.manager.handle_channel_reestablish(*peer, msg));
         !due.is_empty()

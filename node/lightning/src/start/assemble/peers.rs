@@ -31,6 +31,7 @@ use crate::{
         storage::PeerStorage,
     },
     start::{
+        proofs::Proofs,
         restored::Restored,
         resume::{Resume, close_lost, finish_force_closes, warn_of_broadcasts},
         shared::Shared,
@@ -61,7 +62,7 @@ pub struct PeerGroup {
 
 impl PeerGroup {
     /// Also closes the channels that cannot continue, so that no peer is dialled for them.
-    pub fn assemble(common: &Common, resume: Resume, settings: PeerSettings) -> Self {
+    pub fn assemble(common: &Common, resume: Resume, proofs: Proofs, settings: PeerSettings) -> Self {
         let Common { core, quarantine, .. } = common;
         let Core { shared, routing, chain_monitor, manager, restore, .. } = core;
         let Shared { network, keys, fees, bitcoind, queue, kv, .. } = shared;
@@ -71,7 +72,7 @@ impl PeerGroup {
         let mut storage_key = keys.get_peer_storage_key();
         let storage = Arc::new(PeerStorage::new(&storage_key, keys.node_id(), queue.clone(), settings.leave_backup));
         storage_key.inner.zeroize();
-        let hooks = Restored { resume, restore: restore.clone() };
+        let hooks = Restored { resume, proofs, restore: restore.clone() };
         let gate = MessageGate::with_hooks(manager.clone(), queue.clone(), Box::new(hooks));
         let gate = gate.with_close_fees(CloseFees::new(manager.clone(), fees.clone()));
         let gate = gate.with_dust_limits(DustLimits::new(manager.clone(), fees.clone()));

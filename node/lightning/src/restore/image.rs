@@ -1,0 +1,121 @@
+//! Holds a node whose database and guard were restored from the same image.
+//!
+//! The two agree with each other, so only a peer can prove that they are old, and the signers remember that. They then know
+//! nothing of the lost payments either. So the operator accepts the guard's loss first, and all channels close.
+//!
+//! After a [long absence](holdfast_proto::absence), the node *listens* before it acts: it takes no request, and fails no
+//! payment, until each peer has had the chance to show such a proof.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use holdfast_proto::{error::Error, signer::v1::OldCopies};
+use lightning::ln::types::ChannelId;
+use tokio::time::timeout;
+
+use super::{DATABASE_BEHIND, Doubt, Restore};
+
+pub(super) const REMEDY: &str = "put back the newest copy of both, or run `holdfast-signer guard accept-loss` and then \
+    `holdfast database accept-loss`";
+/// Exists while a loss is undecided whose orders the signers have lost too.
+pub(super) const ORDERS_LOST: (&str, &str) = ("signer", "loss-of-orders");
+/// The signers' count of old copies when an operator last accepted one.
+const ACCEPTED: (&str, &str) = ("signer", "old-copies");
+/// How long a request waits for the end of the listening. Peers that are online answer sooner.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+impl Restore {
+    /// Holds the node if the signers know of an old copy that this database has not accepted.
+    pub fn saw_old_copies(&self, signers: OldCopies) {
+        let mut state = self.state();
+        let accepted = self.kv.get(ACCEPTED.0, ACCEPTED.1).and_then(|bytes| bytes.try_into().ok());
+        if state.old_image.is_none() && signers.count > accepted.map_or(0, u64::from_be_bytes) {
+            tracing::error!("database and guard are old copies: the node moves no money until an operator decides");
+            state.old_image = Some(signers);
+            self.note_undecided();
+        }
+    }
+
+    pub fn is_old_image(&self) -> bool {
+        self.state().old_image.is_some()
+    }
+
+    pub(super) fn is_guard_held(&self) -> bool {
+        self.state().old_image.is_some_and(|signers| signers.held)
+    }
+
+    /// Fails until an operator has accepted the loss of a guard that is an old copy. A new term begins then.
+    pub fn must_have_usable_guard(&self) -> Result<(), Error> {
+        match self.is_guard_held() {
+            true => Err(Error::refused(DATABASE_BEHIND, format!("the guard is as old as the database: {REMEDY}"))),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn accept_image(&self, signers: OldCopies) {
+        self.kv.put(ACCEPTED.0, ACCEPTED.1, signers.count.to_be_bytes().to_vec());
+        self.kv.put(ORDERS_LOST.0, ORDERS_LOST.1, vec![1]);
+        self.note_gap();
+    }
+
+    /// Whether lost commits may have carried out an order that the signers do not know.
+    pub fn may_lack_orders(&self) -> bool {
+        self.kv.get(ORDERS_LOST.0, ORDERS_LOST.1).is_some()
+    }
+
+    /// Notes a peer's proof that the channel has moved on. If the guard has lost that channel and the operator has accepted
+    /// that, the rest of the node goes on (P9).
+    pub fn note_proof(&self, channel: ChannelId, is_lost: bool) {
+        // The peer may repeat its message before the connection ends.
+        self.state().waiting.insert(channel);
+        if self.behind().is_none() && (is_lost || self.is_given_up(&channel)) {
+            self.set_doubt(&mut self.state(), channel, Some(Doubt::GivenUp));
+        } else {
+            self.note_stale(channel);
+        }
+    }
+
+    /// Listens until the peers of these channels were heard.
+    pub fn listen_for(&self, channels: BTreeSet<ChannelId>) {
+        self.unheard.send_replace(channels);
+    }
+
+    /// Call it after the peer's `channel_reestablish` was checked for a proof.
+    pub fn heard(&self, channel: &ChannelId) {
+        self.unheard.send_if_modified(|unheard| unheard.remove(channel));
+    }
+
+    /// Gives up waiting, and returns the channels whose peers have not answered.
+    pub fn stop_listening(&self) -> BTreeSet<ChannelId> {
+        self.unheard.send_replace(BTreeSet::new())
+    }
+
+    pub fn is_listening(&self) -> bool {
+        !self.unheard.borrow().is_empty()
+    }
+
+    /// Whether the node is held, or does not know yet whether it must be.
+    pub fn may_be_behind(&self) -> bool {
+        self.is_listening() || self.behind().is_some()
+    }
+
+    /// Like [`Self::admit`], but waits a moment for the end of the listening.
+    pub async fn admit_soon(&self) -> Result<(), Error> {
+        if self.is_listening() && self.behind().is_none() {
+            let mut unheard = self.unheard.subscribe();
+            let _ = timeout(PATIENCE, unheard.wait_for(BTreeSet::is_empty)).await;
+        }
+        self.admit()
+    }
+
+    pub(super) fn must_have_heard(&self) -> Result<(), Error> {
+        let why = "the node was away for long, and waits up to a minute to hear from its peers: repeat the call";
+        if self.is_listening() { Err(Error::unavailable(why)) } else { Ok(()) }
+    }
+
+    /// The channels whose peers the node must hear or ask to close, even if LDK has closed them.
+    pub fn awaited_channels(&self) -> Vec<ChannelId> {
+        let mut channels: Vec<_> = self.unheard.borrow().iter().copied().collect();
+        channels.extend(self.state().channels.keys().copied());
+        channels
+    }
+}

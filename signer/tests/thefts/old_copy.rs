@@ -1,0 +1,142 @@
+//! Guard and database come back from one image. A peer knows secrets that this guard has never released.
+
+use std::time::Duration;
+
+use holdfast_proto::{error::Error, signer::v1};
+
+use super::{
+    bound::{BTC, bounded, may_forward, replica},
+    channel::nth,
+    script::{IN, stopped_by},
+    watchtower::{assert_cover_is_claimed, watched, with_paid_forward},
+    world::{OURS, World},
+};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const HELD: v1::OldCopies = v1::OldCopies { count: 1, held: true };
+
+#[test]
+fn p6_a_proof_stops_spending_and_keeps_the_images_commitments_unsigned() {
+    let mut world = bounded();
+    let [proven, idle, payer, payee] = [(); 4].map(|()| world.channel(BTC, BTC));
+    world.restart();
+    world.agree(payer, |terms| terms.incoming(1, 1_000)).unwrap();
+    world.agree(payer, |terms| terms.incoming(2, 1_000)).unwrap();
+    world.agree(payee, |terms| terms).unwrap();
+    // The leader repeats this step from its database, so it does not show that the channel is up to date.
+    world.commit(idle, OURS, |terms| terms).unwrap();
+    assert!(may_forward(&world, [payer, payee], 1, 1_000));
+
+    assert_eq!(show_secret(&world, proven, 0), Ok(HELD));
+    world.restart();
+    assert_eq!(show_secret(&world, idle, 7), Ok(HELD));
+    stopped_by("guard-behind", world.publishable(proven, OURS, 0));
+    stopped_by("guard-behind", world.publishable(idle, OURS, 1));
+    stopped_by("guard-behind", world.approve(3, 1_000, None));
+    stopped_by("guard-behind", world.spend_coin(1_000, 0));
+    assert!(!may_forward(&world, [payer, payee], 2, 1_000));
+
+    world.agree(payee, |terms| terms.outgoing(1, 1_000)).expect("a forward that has begun goes on");
+    world.publishable(payee, OURS, 2).unwrap();
+}
+
+#[test]
+fn p9_only_a_secret_that_the_guard_has_not_released_holds_the_node_and_only_once() {
+    let mut world = bounded();
+    let [of, other] = [(); 2].map(|()| world.channel(BTC, BTC));
+    world.agree(of, |terms| terms).unwrap();
+    assert_eq!(show_secret(&world, of, 0), Ok(v1::OldCopies::default()));
+    let relabelled = v1::PeerProof { number: 1, ..secret(&world, of, 0) };
+    assert!(matches!(show(&world, relabelled), Err(Error::Misuse { .. })));
+    assert_eq!(show_secret(&world, of, 1), Ok(HELD));
+
+    world.accept_loss();
+    let accepted = Ok(v1::OldCopies { held: false, ..HELD });
+    assert_eq!(show_secret(&world, of, 2), accepted);
+    assert_eq!(show_secret(&world, other, 2), accepted);
+    let secret = world.keys.channel(&[9; 32]).per_commitment_secret(nth(2)).to_vec();
+    assert_eq!(show(&world, v1::PeerProof { channel_keys_id: vec![9; 32], number: 2, secret }), accepted);
+    world.approve(3, 1_000, None).unwrap();
+}
+
+#[test]
+fn a_peer_routes_a_payment_through_us_and_then_shows_its_proof() {
+    let (mut world, _) = with_paid_forward();
+    let old = world.channel(BTC, 0);
+    assert_eq!(show_secret(&world, old, 0), Ok(HELD));
+    assert_cover_is_claimed(watched(world));
+}
+
+#[test]
+fn p6_the_watchtower_closes_no_channel_of_an_image_that_is_or_may_be_old() {
+    for is_marked in [true, false] {
+        let (mut world, payer) = with_paid_forward();
+        world.restart();
+        match is_marked {
+            true => world.signer().mark_restored().unwrap(),
+            false => world.signer().listen_first(HOUR),
+        }
+        world.ignore_alarms(IN - 20 - world.height());
+        let mut live = watched(world);
+        live.wait_until(IN - 15);
+        assert!(live.world.closed(payer).is_none(), "{:?}", live.log);
+        if !is_marked {
+            heartbeat(&live.world, false);
+            assert_cover_is_claimed(live);
+        }
+    }
+}
+
+#[test]
+fn p6_after_six_missed_blocks_each_signer_waits_until_the_leader_has_heard_its_peers() {
+    let mut world = bounded();
+    let [closing, open] = [(); 2].map(|()| world.channel(BTC, BTC));
+    world.signer().listen_first(HOUR);
+    world.ignore_alarms(5);
+    world.publishable(closing, OURS, 0).unwrap();
+    world.ignore_alarms(1);
+    for _signer in 0..2 {
+        stopped_by("listening", world.publishable(open, OURS, 0));
+        stopped_by("listening", world.spend_coin(1_000, 0));
+        world.publishable(closing, OURS, 0).unwrap();
+        world.restart();
+        world.signer().listen_first(HOUR);
+    }
+    heartbeat(&world, false);
+    heartbeat(&world, true);
+    world.spend_coin(1_000, 0).unwrap();
+    world.restart();
+    world.signer().listen_first(HOUR);
+    world.publishable(open, OURS, 0).unwrap();
+}
+
+#[test]
+fn a_replica_tries_to_extend_the_wait() {
+    let mut world = bounded();
+    let of = world.channel(BTC, BTC);
+    world.signer().listen_first(Duration::ZERO);
+    heartbeat(&world, true);
+    stopped_by("listening", world.publishable(of, OURS, 0));
+    heartbeat(&world, true);
+    world.ignore_alarms(6);
+    world.publishable(of, OURS, 0).unwrap();
+}
+
+fn heartbeat(world: &World, awaits_peers: bool) {
+    world.signer().keep_term(&replica(), v1::KeepTermRequest { term: 1, awaits_peers, ..Default::default() }).unwrap();
+}
+
+fn show_secret(world: &World, of: usize, number: u64) -> Result<v1::OldCopies, Error> {
+    show(world, secret(world, of, number))
+}
+
+fn secret(world: &World, of: usize, number: u64) -> v1::PeerProof {
+    let channel = &world.channels[of].channel;
+    let secret = channel.our_keys.per_commitment_secret(nth(number)).to_vec();
+    v1::PeerProof { channel_keys_id: channel.keys_id.to_vec(), number, secret }
+}
+
+fn show(world: &World, proof: v1::PeerProof) -> Result<v1::OldCopies, Error> {
+    let request = v1::KeepTermRequest { term: 1, proof: Some(proof), ..Default::default() };
+    Ok(world.signer().keep_term(&replica(), request)?.old_copies.unwrap())
+}

@@ -1,0 +1,209 @@
+//! Database and guard come back from one image, which was made while a payment was in flight in each channel. Both channels
+//! have moved on since, so their peers would punish the image's commitments.
+
+use std::{fs, path::PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use bitcoin::{Amount, OutPoint};
+use holdfast_local::{Deployment, Probe, postgres::Backup};
+use holdfast_proto::node::v1;
+use holdfast_softhsm_tests::{
+    PROMPT, Scene,
+    cluster::copy,
+    onchain::{mempool, outpoint},
+};
+use tokio::task::block_in_place;
+
+const PAID_SAT: u64 = 20_000;
+/// We pay for two commitments with their anchors, and for the sweeps.
+const FEES_SAT: i64 = 12_000;
+
+#[derive(Clone, Copy, Debug)]
+enum Age {
+    Blocks(u32),
+    /// The image's HTLCs have expired, so LDK closes both channels before any peer connects.
+    Expired,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_one_peers_proof_saves_all_channels_of_an_image_whose_payments_have_expired() {
+    restore(Age::Expired, &["bob"]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_recent_image_is_held_and_does_not_crash() {
+    let story = Story::begin(Age::Blocks(1), &[]).await.unwrap();
+    story.is_held().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make recoveries"]
+async fn images_of_each_age_with_both_peers_with_one_and_with_none() {
+    for age in [Age::Blocks(1), Age::Blocks(12), Age::Expired] {
+        for absent in [&[][..], &["bob"]] {
+            println!("{age:?}, without {absent:?}");
+            restore(age, absent).await.unwrap();
+        }
+    }
+    restore(Age::Expired, &["alice", "bob"]).await.unwrap();
+}
+
+async fn restore(age: Age, absent: &[&str]) -> Result<()> {
+    let story = Story::begin(age, absent).await?;
+    let scene = &story.scene;
+    story.is_held().await?;
+    let held = Image::take(scene, "held").await?;
+    for name in absent {
+        scene.counterparty(name).resume().await?;
+    }
+
+    story.newest.put_back(scene).await?;
+    switch_on(scene).await?;
+    scene.channels_usable(2).await?;
+    ensure!(scene.ok(&story.withdrawal())["txid"] == story.txid, "the newest image knows the withdrawal");
+
+    held.put_back(scene).await?;
+    story.accept_loss().await
+}
+
+struct Story {
+    scene: Scene,
+    fundings: Vec<OutPoint>,
+    /// The payee and the transaction of a withdrawal that only the newest image has.
+    payee: String,
+    txid: serde_json::Value,
+    owned_sat: i64,
+    newest: Image,
+}
+
+impl Story {
+    /// Ends with a node that runs from the old image.
+    async fn begin(age: Age, absent: &[&str]) -> Result<Self> {
+        let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]).protected();
+        let scene = Scene::start(builder.durable(false)).await?;
+        // The books of an old image are right only once its channels have closed.
+        scene.skip_last_ledger_check();
+        scene.fund_all(3, Amount::from_sat(2_000_000)).await?;
+        let mut payments = vec![];
+        for peer in scene.counterparties() {
+            scene.open_channel_to(peer, 1_000_000).await?;
+        }
+        for peer in scene.counterparties() {
+            payments.push(scene.hold_ours(peer, PAID_SAT).await?);
+        }
+        let channels = scene.channels().await?;
+        let fundings = channels.iter().map(|channel| outpoint(&channel.funding_outpoint)).collect::<Result<_>>()?;
+        let expiries = channels.iter().flat_map(|channel| &channel.htlcs).map(|htlc| htlc.expiry_height);
+        let expiry = expiries.max().context("no HTLC")?.unsigned_abs();
+        let old = Image::take(&scene, "old").await?;
+
+        switch_on(&scene).await?;
+        scene.channels_usable(2).await?;
+        for (peer, payment) in scene.counterparties().iter().zip(payments) {
+            peer.claim(payment.preimage, PAID_SAT * 1000).await?;
+            scene.pay(&peer.invoice(PAID_SAT * 1000, "after the image").await?).await?;
+        }
+        scene.balances().await?;
+        let payee = scene.bob().new_address().await?.to_string();
+        let txid = scene.ok(&withdrawal(&payee))["txid"].clone();
+        scene.unconfirmed_transaction("the withdrawal").await?;
+        scene.mine(1).await?;
+        let balance = scene.balance().await?;
+        let newest = Image::take(&scene, "newest").await?;
+
+        for name in absent {
+            scene.counterparty(name).halt().await?;
+        }
+        let blocks = match age {
+            Age::Blocks(blocks) => blocks,
+            Age::Expired => expiry + 12 - scene.bitcoind().height().await?,
+        };
+        scene.bitcoind().mine(blocks).await?;
+        old.put_back(&scene).await?;
+        if absent.len() == scene.counterparties().len() {
+            block_in_place(|| scene.signer().run(&["guard", "mark-restored", "--yes"]))?;
+        }
+        switch_on(&scene).await?;
+        let owned_sat = balance.onchain_confirmed_sat + balance.lightning_sat;
+        Ok(Self { scene, fundings, payee, txid, owned_sat, newest })
+    }
+
+    async fn is_held(&self) -> Result<()> {
+        let scene = &self.scene;
+        let noticed = async || {
+            let why = scene.info().await?.database_behind;
+            Ok(Probe::when(why.contains("old copy"), (), || why.clone()))
+        };
+        scene.wait_for("the hold", PROMPT, noticed).await?;
+        ensure!(String::from_utf8(scene.cli(&["doctor"]).stdout)?.contains("old copy"));
+        let is_refused = |command: &[&str]| scene.fails(command).contains("holdfast-signer guard accept-loss");
+        ensure!(is_refused(&self.withdrawal()) && is_refused(&["database", "accept-loss", "--yes"]));
+        for channel in scene.channels().await? {
+            ensure!(is_refused(&["channel", "close", &channel.channel_id, "--force", "--yes"]));
+        }
+        scene.mine(1).await?;
+        ensure!(mempool(scene.bitcoind()).await?.is_empty(), "the node has published something");
+        for funding in &self.fundings {
+            ensure!(scene.bitcoind().is_unspent(*funding).await?, "{funding} is spent");
+        }
+        Ok(())
+    }
+
+    async fn accept_loss(&self) -> Result<()> {
+        let scene = &self.scene;
+        block_in_place(|| scene.signer().run(&["guard", "accept-loss", "--yes"]))?;
+        switch_on(scene).await?;
+        ensure!(scene.fails(&self.withdrawal()).contains("database-behind"));
+        scene.ok(&["database", "accept-loss", "--yes"]);
+        ensure!(scene.fails(&self.withdrawal()).contains("may have signed"));
+        for funding in &self.fundings {
+            scene.unconfirmed_spender("a peer's commitment", *funding).await?;
+        }
+        scene.mine_until_swept(3, |balance| balance.onchain_confirmed_sat + FEES_SAT >= self.owned_sat).await?;
+        let payments = scene.payments().await?;
+        ensure!(payments.iter().all(|it| it.status() != v1::PaymentStatus::Failed), "all were paid: {payments:?}");
+        scene.ok(&["database", "decide", "--rest", "--failed"]);
+        scene.ok(&["wallet", "send", &self.payee, "50000sat", "--idempotency-key", "another"]);
+        scene.ledger_is_equal().await.map(drop)
+    }
+
+    fn withdrawal(&self) -> [&str; 6] {
+        withdrawal(&self.payee)
+    }
+}
+
+fn withdrawal(payee: &str) -> [&str; 6] {
+    ["wallet", "send", payee, "200000sat", "--idempotency-key", "payout"]
+}
+
+/// A copy of the machine's disk. Taking it, or putting it back, leaves the machine switched off.
+struct Image {
+    database: Backup,
+    signer: PathBuf,
+}
+
+impl Image {
+    async fn take(scene: &Scene, name: &str) -> Result<Self> {
+        switch_off(scene)?;
+        let signer = scene.folder().join(format!("image-{name}"));
+        copy(scene.signer().data(), &signer)?;
+        Ok(Self { database: scene.postgres().back_up().await?, signer })
+    }
+
+    async fn put_back(&self, scene: &Scene) -> Result<()> {
+        switch_off(scene)?;
+        fs::remove_dir_all(scene.signer().data())?;
+        copy(&self.signer, scene.signer().data())?;
+        scene.postgres().restore(&self.database).await.map(drop)
+    }
+}
+
+fn switch_off(scene: &Scene) -> Result<()> {
+    let processes = [scene.replicas()[0].process(), scene.signer().process()];
+    processes.into_iter().filter(|process| process.is_running()).try_for_each(|process| process.kill())
+}
+
+async fn switch_on(scene: &Scene) -> Result<()> {
+    scene.explain(scene.signer().start().await)?;
+    scene.start_replicas().await
+}
