@@ -254,7 +254,7 @@ impl Restore {
 
     /// Whether lost commits may have sent a payment that has no row, or have retried one whose row says "failed".
     pub fn may_lack_payments(&self) -> bool {
-        self.behind().is_some() || self.kv.get(GAP.0, GAP.1).is_some()
+        self.may_be_behind() || self.kv.get(GAP.0, GAP.1).is_some()
     }
 
     pub fn note_last_row(&self, sequence: u64) {

@@ -1,6 +1,6 @@
 //! LDK's signer for one channel: a handle to the remote signer.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, atomic::Ordering};
 
 use bitcoin::{
     Transaction, Txid,
@@ -299,6 +299,10 @@ impl EcdsaChannelSigner for RemoteChannelSigner {
         _secp: &Secp256k1<All>,
     ) -> Result<Signature, ()> {
         let call = "sign_holder_commitment";
+        if self.bound().session.awaits_peers.load(Ordering::Relaxed) {
+            self.bound().session.defer(call, "the peers may yet prove that this commitment is revoked");
+            return Err(());
+        }
         let number = understood(call, CommitmentNumber::from_ldk(commitment_tx.commitment_number()))?;
         self.bound().steps.hurry(&self.keys_id, number.get());
         let request = v1::SignHolderCommitmentRequest {

@@ -92,13 +92,14 @@ pub(crate) struct Session {
     /// LDK got an `Err` for a call that may succeed later.
     pub(crate) deferred: AtomicBool,
     pub(crate) blocks_pending: AtomicBool,
+    pub(crate) awaits_peers: AtomicBool,
 }
 
 impl Session {
     pub(crate) fn new(transport: Arc<dyn Transport>, options: Options, term: u64) -> Self {
         let (metrics, signed) = (Metrics::default(), Signed::default());
-        let (deferred, blocks_pending) = Default::default();
-        Self { transport, options, term, metrics, signed, deferred, blocks_pending }
+        let (deferred, blocks_pending, awaits_peers) = Default::default();
+        Self { transport, options, term, metrics, signed, deferred, blocks_pending, awaits_peers }
     }
 
     pub(crate) fn transport(&self) -> &dyn Transport {

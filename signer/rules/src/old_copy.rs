@@ -70,7 +70,9 @@ pub fn hold(books: &mut dyn Books, start: &ChannelsAtStart) {
         return;
     }
     held().set(books, Raised(true), CURRENT);
-    count().keep(books, Count(known.count + 1), LASTING_MS);
+    // A guard that was founded anew has forgotten the serials that the database has accepted.
+    let next = (known.serial + 1).max(books.clock_ms());
+    serial().keep(books, Count(next), LASTING_MS);
     for (keys_id, position) in &start.0 {
         let channel = books.channel(keys_id);
         // A commitment that is public already cannot be taken back, and its HTLCs need signatures.
@@ -91,7 +93,7 @@ pub fn check(books: &dyn Books) -> Result<(), Refusal> {
 }
 
 pub fn recorded(books: &dyn Books) -> OldCopies {
-    OldCopies { count: count().get(books).unwrap_or_default().0, held: held().is_raised(books) }
+    OldCopies { serial: serial().get(books).unwrap_or_default().0, held: held().is_raised(books) }
 }
 
 /// The height at which a long absence began, until the peers were heard. A signer that starts meanwhile finds a guard that
@@ -110,7 +112,7 @@ fn held() -> Flag {
     Note::at(Purpose::of(b"old-copy", b"held"))
 }
 
-/// This count outlasts the guard's loss, because the database's loss needs a decision of its own.
-fn count() -> Note<Count> {
-    Note::at(Purpose::of(b"old-copy", b"count"))
+/// This number outlasts the guard's loss, because the database's loss needs a decision of its own.
+fn serial() -> Note<Count> {
+    Note::at(Purpose::of(b"old-copy", b"serial"))
 }

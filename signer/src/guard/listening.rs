@@ -38,9 +38,7 @@ impl Wait {
 
 impl Listening {
     pub fn begin(&self, books: &dyn Books, longest: Duration) {
-        // An accepted loss has set the note to zero.
-        let noted = absent_since().get(books).and_then(|Count(height)| u32::try_from(height).ok());
-        let start_height = noted.filter(|height| *height > 0).unwrap_or(books.chain().height);
+        let start_height = noted_height(books).unwrap_or(books.chain().height);
         let wait =
             Wait { start_height, start_ms: books.clock_ms(), is_suspected: false, longest, first_withheld: None };
         // A new guard has seen no block, and so has missed none.
@@ -66,6 +64,11 @@ impl Listening {
     /// Returns the guard's height at the start, unless the wait is over.
     pub fn start_height(&self) -> Option<u32> {
         self.wait().as_ref().map(|wait| wait.start_height)
+    }
+
+    /// The same for a leader, which must listen even if it comes after this signer's wait.
+    pub fn unheard_since(&self, books: &dyn Books) -> Option<u32> {
+        noted_height(books).or_else(|| self.start_height())
     }
 
     /// Notes whether there is still a reason to wait. Once there is none, the wait never begins again.
@@ -94,8 +97,7 @@ impl Listening {
             }
             // The blocks from here on were mined while this signer was running.
             Some(it) if mined_ms(books) >= it.start_ms => *wait = None,
-            Some(_) => {}
-            None => absent_since().remove(books),
+            _ => {}
         }
     }
 
@@ -105,6 +107,11 @@ impl Listening {
         wait.take_if(|wait| wait.first_withheld.is_some_and(|since| since.elapsed() >= wait.longest));
         wait
     }
+}
+
+fn noted_height(books: &dyn Books) -> Option<u32> {
+    // An accepted loss has set the note to zero.
+    absent_since().get(books).and_then(|Count(height)| u32::try_from(height).ok()).filter(|height| *height > 0)
 }
 
 fn mined_ms(books: &dyn Books) -> u64 {

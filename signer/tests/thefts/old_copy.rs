@@ -13,7 +13,6 @@ use super::{
 };
 
 const HOUR: Duration = Duration::from_secs(3600);
-const HELD: v1::OldCopies = v1::OldCopies { count: 1, held: true };
 
 #[test]
 fn p6_a_proof_stops_spending_and_keeps_the_images_commitments_unsigned() {
@@ -27,9 +26,9 @@ fn p6_a_proof_stops_spending_and_keeps_the_images_commitments_unsigned() {
     world.commit(idle, OURS, |terms| terms).unwrap();
     assert!(may_forward(&world, [payer, payee], 1, 1_000));
 
-    assert_eq!(show_secret(&world, proven, 0), Ok(HELD));
+    let held = show_secret(&world, proven, 0).unwrap();
     world.restart();
-    assert_eq!(show_secret(&world, idle, 7), Ok(HELD));
+    assert_eq!(show_secret(&world, proven, 7), Ok(held));
     stopped_by("guard-behind", world.publishable(proven, OURS, 0));
     stopped_by("guard-behind", world.publishable(idle, OURS, 1));
     stopped_by("guard-behind", world.approve(3, 1_000, None));
@@ -48,10 +47,11 @@ fn p9_only_a_secret_that_the_guard_has_not_released_holds_the_node_and_only_once
     assert_eq!(show_secret(&world, of, 0), Ok(v1::OldCopies::default()));
     let relabelled = v1::PeerProof { number: 1, ..secret(&world, of, 0) };
     assert!(matches!(show(&world, relabelled), Err(Error::Misuse { .. })));
-    assert_eq!(show_secret(&world, of, 1), Ok(HELD));
+    let first = show_secret(&world, of, 1).unwrap();
+    assert!(first.held && first.serial > 0);
 
     world.accept_loss();
-    let accepted = Ok(v1::OldCopies { held: false, ..HELD });
+    let accepted = Ok(v1::OldCopies { held: false, ..first });
     assert_eq!(show_secret(&world, of, 2), accepted);
     assert_eq!(show_secret(&world, other, 2), accepted);
     let secret = world.keys.channel(&[9; 32]).per_commitment_secret(nth(2)).to_vec();
@@ -63,7 +63,7 @@ fn p9_only_a_secret_that_the_guard_has_not_released_holds_the_node_and_only_once
 fn a_peer_routes_a_payment_through_us_and_then_shows_its_proof() {
     let (mut world, _) = with_paid_forward();
     let old = world.channel(BTC, 0);
-    assert_eq!(show_secret(&world, old, 0), Ok(HELD));
+    assert!(show_secret(&world, old, 0).unwrap().held);
     assert_cover_is_claimed(watched(world));
 }
 
@@ -120,6 +120,18 @@ fn a_replica_tries_to_extend_the_wait() {
     heartbeat(&world, true);
     world.ignore_alarms(6);
     world.publishable(of, OURS, 0).unwrap();
+}
+
+#[test]
+fn p6_a_leader_that_comes_after_the_signers_wait_still_learns_of_the_absence() {
+    let mut world = bounded();
+    let of = world.channel(BTC, BTC);
+    world.signer().listen_first(Duration::ZERO);
+    world.ignore_alarms(6);
+    stopped_by("listening", world.publishable(of, OURS, 0));
+    world.ignore_alarms(1);
+    let info = world.signer().get_node_info(&replica(), v1::GetNodeInfoRequest {}).unwrap();
+    assert!(info.start_height.is_some(), "no leader has heard the peers yet");
 }
 
 fn heartbeat(world: &World, awaits_peers: bool) {

@@ -37,6 +37,24 @@ async fn p6_a_recent_image_is_held_and_does_not_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p7_after_a_mere_outage_the_node_acts_as_soon_as_its_peer_has_answered() -> Result<()> {
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice"]).protected();
+    let scene = Scene::start(builder.durable(false)).await?;
+    scene.fund_all(3, Amount::from_sat(2_000_000)).await?;
+    scene.open_channel_to(scene.alice(), 1_000_000).await?;
+    scene.hold_ours(scene.alice(), PAID_SAT).await?;
+    let channel = scene.channel_with(scene.alice()).await?;
+    switch_off(&scene)?;
+    let blocks = channel.htlcs[0].expiry_height.unsigned_abs() + 6 - scene.bitcoind().height().await?;
+    scene.bitcoind().mine(blocks).await?;
+    switch_on(&scene).await?;
+    scene.unconfirmed_spender("our commitment", outpoint(&channel.funding_outpoint)?).await?;
+    ensure!(scene.journal()?.iter().any(|entry| entry["call"] == "sign-holder-commitment"), "alice has closed");
+    scene.ok(&withdrawal(&scene.alice().new_address().await?.to_string()));
+    scene.check_journal(&[])
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "make recoveries"]
 async fn images_of_each_age_with_both_peers_with_one_and_with_none() {
     for age in [Age::Blocks(1), Age::Blocks(12), Age::Expired] {
@@ -72,6 +90,8 @@ struct Story {
     /// The payee and the transaction of a withdrawal that only the newest image has.
     payee: String,
     txid: serde_json::Value,
+    /// The index of an address that a customer has got since the old image.
+    address: Option<u64>,
     owned_sat: i64,
     newest: Image,
 }
@@ -108,6 +128,7 @@ impl Story {
         let txid = scene.ok(&withdrawal(&payee))["txid"].clone();
         scene.unconfirmed_transaction("the withdrawal").await?;
         scene.mine(1).await?;
+        let address = scene.ok(&["address"])["index"].as_u64();
         let balance = scene.balance().await?;
         let newest = Image::take(&scene, "newest").await?;
 
@@ -125,7 +146,7 @@ impl Story {
         }
         switch_on(&scene).await?;
         let owned_sat = balance.onchain_confirmed_sat + balance.lightning_sat;
-        Ok(Self { scene, fundings, payee, txid, owned_sat, newest })
+        Ok(Self { scene, fundings, payee, txid, address, owned_sat, newest })
     }
 
     async fn is_held(&self) -> Result<()> {
@@ -156,6 +177,7 @@ impl Story {
         ensure!(scene.fails(&self.withdrawal()).contains("database-behind"));
         scene.ok(&["database", "accept-loss", "--yes"]);
         ensure!(scene.fails(&self.withdrawal()).contains("may have signed"));
+        ensure!(scene.ok(&["address"])["index"].as_u64() > self.address, "two customers have the same address");
         for funding in &self.fundings {
             scene.unconfirmed_spender("a peer's commitment", *funding).await?;
         }

@@ -18,7 +18,7 @@ pub(super) const REMEDY: &str = "put back the newest copy of both, or run `holdf
     `holdfast database accept-loss`";
 /// Exists while a loss is undecided whose orders the signers have lost too.
 pub(super) const ORDERS_LOST: (&str, &str) = ("signer", "loss-of-orders");
-/// The signers' count of old copies when an operator last accepted one.
+/// The serial of the last old copy that an operator has accepted.
 const ACCEPTED: (&str, &str) = ("signer", "old-copies");
 /// How long a request waits for the end of the listening. Peers that are online answer sooner.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ impl Restore {
     pub fn saw_old_copies(&self, signers: OldCopies) {
         let mut state = self.state();
         let accepted = self.kv.get(ACCEPTED.0, ACCEPTED.1).and_then(|bytes| bytes.try_into().ok());
-        if state.old_image.is_none() && signers.count > accepted.map_or(0, u64::from_be_bytes) {
+        if state.old_image.is_none() && signers.serial > accepted.map_or(0, u64::from_be_bytes) {
             tracing::error!("database and guard are old copies: the node moves no money until an operator decides");
             state.old_image = Some(signers);
             self.note_undecided();
@@ -52,7 +52,7 @@ impl Restore {
     }
 
     pub(super) fn accept_image(&self, signers: OldCopies) {
-        self.kv.put(ACCEPTED.0, ACCEPTED.1, signers.count.to_be_bytes().to_vec());
+        self.kv.put(ACCEPTED.0, ACCEPTED.1, signers.serial.to_be_bytes().to_vec());
         self.kv.put(ORDERS_LOST.0, ORDERS_LOST.1, vec![1]);
         self.note_gap();
     }
@@ -117,5 +117,40 @@ impl Restore {
         let mut channels: Vec<_> = self.unheard.borrow().iter().copied().collect();
         channels.extend(self.state().channels.keys().copied());
         channels
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::commit::{kv::BufferedKv, queue::CommitLock};
+
+    const CHANNEL: ChannelId = ChannelId([1; 32]);
+
+    fn restore() -> Restore {
+        Restore::load(Arc::new(BufferedKv::new(Arc::default(), [])), Default::default())
+    }
+
+    #[test]
+    fn p6_no_request_begins_and_no_failure_is_final_until_the_peers_were_heard() {
+        let restore = restore();
+        restore.listen_for([CHANNEL].into());
+        assert!(matches!(restore.admit(), Err(Error::Unavailable { .. })) && restore.may_lack_payments());
+        restore.heard(&CHANNEL);
+        assert!(restore.admit().is_ok() && !restore.may_lack_payments());
+    }
+
+    #[test]
+    fn p9_after_an_accepted_loss_a_proof_gives_up_only_its_channel() {
+        let restore = restore();
+        let copies = OldCopies { serial: 7, held: false };
+        restore.saw_old_copies(copies);
+        assert!(restore.accept(&CommitLock::for_test(), []));
+        restore.saw_old_copies(copies);
+        restore.note_proof(CHANNEL, true);
+        assert!(restore.admit().is_ok() && restore.is_given_up(&CHANNEL));
+        assert!(restore.ignores(&CHANNEL), "LDK would panic over a repeat of the proof");
     }
 }

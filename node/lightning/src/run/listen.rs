@@ -24,6 +24,7 @@ pub(super) async fn listen(node: Arc<LightningNode>) {
             let channels = restore.stop_listening().len();
             tracing::warn!(channels, "some peers have not answered since the node's long absence: no longer waiting");
         }
+        node.keys.set_awaits_peers(restore.is_listening());
         // The dialer forgets a peer when LDK closes its last channel, as it does for an HTLC that has expired meanwhile.
         for id in restore.awaited_channels() {
             if let Some(peer) = block_in_place(|| peer_of_unspent(&node.monitors, id)) {

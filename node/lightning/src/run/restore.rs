@@ -23,6 +23,8 @@ use crate::{
 
 /// The journal's times come from the signers' clocks, so the node reads it from this much earlier. That repeats nothing.
 const OVERLAP_S: u64 = 15 * 60;
+/// Nobody knows how many addresses customers have got since an old image, so the wallet leaves out this many.
+const LOST_ADDRESSES: u32 = 1000;
 
 impl LightningNode {
     pub fn restore(&self) -> &Restore {
@@ -128,6 +130,10 @@ impl LightningNode {
         let withdrawals = Withdrawal::open(&self.onchain.kv)?;
         if let Some(indexes) = self.restore().lost_indexes() {
             skip_lost_addresses(&self.onchain.wallet, &self.onchain.kv, indexes);
+        }
+        if self.restore().is_old_image() {
+            let [receive, change] = self.onchain.wallet.next_indexes();
+            skip_lost_addresses(&self.onchain.wallet, &self.onchain.kv, [receive + LOST_ADDRESSES, change]);
         }
         if !self.restore().accept(locked, self.manager.list_channels().iter().map(|channel| channel.channel_id)) {
             return Ok(false);

@@ -115,6 +115,8 @@ impl NodeState {
         if let Some(why) = restore.behind() {
             tracing::error!(why, "database behind signer: the node moves no money until an operator decides");
         }
+        // The blocks that the monitors are about to see may let an old HTLC expire.
+        keys.set_awaits_peers(keys.info().start_height.is_some());
         restore.saw_old_copies(keys.info().old_copies.unwrap_or_default());
         let broadcaster = Arc::new(BufferedBroadcaster::new(queue.clone()));
         let persister = Arc::new(BufferedPersister::new(queue.clone(), sources.monitor_writes));
@@ -213,6 +215,7 @@ impl NodeState {
             tracing::info!("the signers were away for long: listening to the peers before acting");
             restore.listen_for(resume.active().filter(|id| peer_of_unspent(&chain_monitor, *id).is_some()).collect());
         }
+        keys.set_awaits_peers(restore.is_listening());
         queue.rebroadcast_closes();
         let core = Core { shared, records, wallet, memory, routing, chain_monitor, manager, sweeper, restore };
         Ok(Self { core, journal: warm.journal, resume, channel_keys, source, headers, tip })

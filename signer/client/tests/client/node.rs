@@ -69,7 +69,7 @@ impl<K: EntropySource + NodeSigner + SignerProvider> Keys for K {}
 
 pub struct Node<K: Keys> {
     pub manager: Manager<K>,
-    monitors: Arc<Monitors<K>>,
+    pub monitors: Arc<Monitors<K>>,
     pub mempool: Arc<Mempool>,
     pub seen: Seen,
     keys: Arc<K>,

@@ -57,6 +57,20 @@ fn a_pause_never_stops_a_force_close() {
 }
 
 #[test]
+fn p6_a_force_close_waits_until_the_peers_were_heard() {
+    let keys = keys(&InProcess::new());
+    let pair = open(&keys);
+    let channel = pair.a.manager.list_channels()[0].channel_id;
+    pair.a.mempool.take();
+    keys.set_awaits_peers(true);
+    pair.a.manager.force_close_broadcasting_latest_txn(&channel, &pair.b.id(), "expired".into()).unwrap();
+    assert!(pair.a.mempool.take().is_empty() && keys.take_deferred());
+    keys.set_awaits_peers(false);
+    pair.a.monitors.signer_unblocked(None);
+    assert_eq!(pair.a.mempool.take().len(), 1);
+}
+
+#[test]
 fn a_refused_payment_leaves_when_the_operator_allows_it() {
     let signer = InProcess::new();
     let keys = keys(&signer);

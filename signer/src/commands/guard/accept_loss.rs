@@ -48,7 +48,8 @@ pub fn run(args: &Args) -> Result<(), Failure> {
         None => "is missing or empty".to_owned(),
         Some(store) => match impairment(store, &keys.guard_key, point, &network, &mark) {
             Ok(None) => {
-                "seems complete. Continue only if the signers or replicas say that it has lost records".to_owned()
+                "seems complete. Continue only if the signers or replicas say that it has lost records. If the database \
+                 comes from the same backup, run `holdfast-signer guard mark-restored` first".to_owned()
             }
             Ok(Some(why)) => format!("is not complete: {why}"),
             Err(error) => format!("is damaged: {error}"),

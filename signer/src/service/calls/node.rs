@@ -60,7 +60,7 @@ impl<'a> Call<'a> {
                 custody: signer.custody.backend().into(),
                 tells_outcomes: true,
                 old_copies: Some(signer.old_copies()),
-                start_height: signer.guard.listening().start_height(),
+                start_height: signer.guard.look(|draft| signer.guard.listening().unheard_since(draft)),
                 identity_in_token: signer.custody.identity_in_token(),
                 newest_term,
                 wallet_descriptor: signer.keys.wallet().descriptor(),

@@ -394,7 +394,9 @@ impl Accepted {
             record.failure.get_or_insert_with(|| failure.word());
         }
         match record.verdict() {
-            Some(reason) if record.parts.is_empty() && ldk_id.0 == id => self.fail(locked, id, hash, reason),
+            Some(reason) if record.parts.is_empty() && ldk_id.0 == id && !self.gateways.restore.is_listening() => {
+                self.fail(locked, id, hash, reason)
+            }
             _ => self.wake(locked, id, entry),
         }
     }
