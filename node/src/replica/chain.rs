@@ -92,7 +92,13 @@ impl Replica {
             let (began, mut is_done) = (Instant::now(), false);
             while !is_done && began.elapsed() < PACE {
                 let mut chain = self.chain.lock().await;
-                let Some(RecentChain { headers, blocks }) = &mut *chain else { return };
+                let Some(RecentChain { headers, blocks }) = &mut *chain else {
+                    if stands_by {
+                        // One more round tells the others that this replica no longer stands by.
+                        break;
+                    }
+                    return;
+                };
                 if height.is_none() {
                     break;
                 }
