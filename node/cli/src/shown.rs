@@ -121,7 +121,8 @@ pub fn table(messages: &[Value], names: &[&str], none: &str) -> String {
     for message in messages {
         let cells = names.iter().enumerate().map(|(column, name)| {
             let text = printable(&cell(name, &message[name]));
-            if column > 0 { short(text) } else { text }
+            // `wallet bump` and block explorers need a whole txid.
+            if column > 0 && *name != "txid" { short(text) } else { text }
         });
         table.add_row(cells);
     }
@@ -217,6 +218,12 @@ mod tests {
     use holdfast_proto::node::{duration, timestamp};
 
     use super::{node::v1, *};
+
+    #[test]
+    fn a_table_never_shortens_a_txid() {
+        let txid = "ab".repeat(32);
+        assert!(table(&[serde_json::json!({ "state": "sent", "txid": txid })], &["state", "txid"], "").contains(&txid));
+    }
 
     #[test]
     fn json_has_the_apis_names_and_null_for_absent_fields() {

@@ -31,6 +31,8 @@ fn left_today(status: &GetStatusResponse) -> String {
     for limit in &status.limits {
         if let Some(operator) = limit.name.strip_prefix("orders-by:") {
             rows.push((format!("with orders by {}", printable(operator)), sat(limit.left_sat())));
+        } else if let Some(tier) = limit.name.strip_prefix("tier:") {
+            rows.push((format!("in tier {} of the approval policy", printable(tier)), sat(limit.left_sat())));
         }
     }
     let uncapped = match status.every_operator_may_order {
