@@ -40,8 +40,8 @@ async fn p7_losing_either_bitcoind_delays_no_block_and_no_broadcast_for_long() {
         }
         shows(&scene, leader, "/metrics", &format!("holdfast_bitcoind_up{{bitcoind=\"{}\"}} 0", lost.url())).await;
         shows(&scene, leader, "/metrics", "holdfast_part_up{part=\"bitcoind\"} 1").await;
-        shows(&scene, leader, "/", &format!("bitcoind {}</td><td class=\"bad\">", lost.url())).await;
-        shows(&scene, leader, "/", &format!("bitcoind {}</td><td class=\"good\">", other.url())).await;
+        shows(&scene, leader, "/", &format!("down</b><span>{} ", lost.url())).await;
+        shows(&scene, leader, "/", &format!("up</b><span>{} ", other.url())).await;
         if freezes { lost.process().thaw() } else { lost.start().await }.unwrap();
         shows(&scene, leader, "/metrics", &format!("holdfast_bitcoind_up{{bitcoind=\"{}\"}} 1", lost.url())).await;
     }
