@@ -263,6 +263,7 @@ impl<'a> Folders<'a> {
     }
 
     fn operator(&mut self, host: &str, program: &str, name: &str, mut settings: Table) -> Result<(), Failure> {
+        settings.extend(self.description.protections(program));
         settings.extend(self.certificate(host, program, (Role::Operator, name))?);
         self.configuration(host, program, &settings, &[]);
         Ok(())
@@ -294,11 +295,6 @@ impl<'a> Folders<'a> {
     }
 
     fn configuration(&mut self, host: &str, program: &str, settings: &Table, packages: &[&'static str]) {
-        let mut settings = settings.clone();
-        if self.description.is_strict() && matches!(program, "gateway" | "cli") {
-            // The keys do not exist yet, so `install.sh` fills this file.
-            settings.entry("pins").or_insert(Value::from(format!("{program}/pins")));
-        }
         let text = format!("# Written by `holdfast init`. Change its description rather than this file.\n\n{settings}");
         self.add(host, &format!("{program}.toml"), &text);
         // `install.sh` asks `holdfast` whether a later change weakens a protection.

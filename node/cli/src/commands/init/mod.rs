@@ -10,6 +10,7 @@ mod keys;
 mod operators;
 mod protections;
 mod settings;
+mod standard;
 #[cfg(test)]
 mod tests;
 mod worst_day;

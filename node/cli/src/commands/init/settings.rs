@@ -6,15 +6,10 @@ use serde_json::json;
 use toml::{Table, Value, toml};
 
 use super::{
-    description::{Description, GATEWAY, MONITOR, Machines},
-    keys::{is_unlimited, whole_number},
+    description::{Description, Machines},
+    keys::is_unlimited,
 };
 
-const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
-const CHANNEL_PLACES: i64 = 32;
-/// A new node's `daily_repayments_sat` is this many times its first bound. If it followed a later one, a signer would
-/// not start under an approval policy whose quorum has raised only the bound.
-const REPAID_BOUNDS: u64 = 4;
 const DATA_DIR: &str = "/var/lib/holdfast-signer";
 
 impl Description {
@@ -31,20 +26,7 @@ impl Description {
         if self.is_watched_from_afar(host) {
             merge(&mut settings, &toml! { health_names = [host] });
         }
-        if self.is_strict() {
-            let operators: Vec<_> =
-                self.people().filter(|name| self.role(name) == "admin" && !self.is_capped(name)).collect();
-            let approvers: Vec<_> =
-                self.names().into_iter().filter(|name| matches!(self.role(name), "admin" | "spend")).collect();
-            merge(
-                &mut settings,
-                &toml! {
-                    operators = operators
-                    approvers = approvers
-                    rules.max_daily_loss_sat = MAX_DAILY_LOSS_SAT
-                },
-            );
-        }
+        merge(&mut settings, &self.protections("signer"));
         if let Some(passphrase) = passphrase {
             let data_dir = own.get("data_dir").and_then(Value::as_str).unwrap_or(DATA_DIR);
             let (path, passphrase) = (format!("{data_dir}/seed.sealed"), passphrase.display().to_string());
@@ -58,24 +40,10 @@ impl Description {
             merge(&mut settings, guard);
         }
         merge(&mut settings, &own);
-        if self.is_strict()
-            && let Some(bound_sat) = self.first_bound_sat
-            && let Some(Value::Table(rules)) = settings.get_mut("rules")
-        {
-            let repayments_sat = i64::try_from(bound_sat.saturating_mul(REPAID_BOUNDS)).unwrap_or(i64::MAX);
-            rules.entry("daily_repayments_sat").or_insert(repayments_sat.into());
-            rules.entry("channel_places").or_insert(CHANNEL_PLACES.into());
-        }
         if let Some(Value::Table(caps)) = settings.get_mut("daily_orders_sat") {
             caps.retain(|_, cap| !is_unlimited(cap));
         }
         settings
-    }
-
-    /// Returns the lowest loss bound that the description gives a signer, or else the default.
-    pub fn bound_sat(&self) -> u64 {
-        let at = |host: &String| find(&self.own(host, "signer"), "rules.max_daily_loss_sat").and_then(whole_number);
-        self.signers.iter().filter_map(at).min().unwrap_or(MAX_DAILY_LOSS_SAT.unsigned_abs())
     }
 
     /// `database` has the table `[postgres]` of a cluster that init has prepared.
@@ -91,11 +59,7 @@ impl Description {
         if self.is_watched_from_afar(host) {
             merge(&mut settings, &toml! { health.names = [host] });
         }
-        if self.is_strict() {
-            let roles: Table =
-                self.names().into_iter().map(|name| (name.to_owned(), Value::from(self.role(name)))).collect();
-            merge(&mut settings, &toml! { operators = { unlisted = "none", roles = roles } });
-        }
+        merge(&mut settings, &self.protections("node"));
         if !self.replicas.is_group() && !self.is_local() {
             let advertise = format!("{host}:{}", self.address(host, "node", "api.listen", 9736).port());
             merge(&mut settings, &toml! { api.advertise = advertise });
@@ -144,6 +108,7 @@ impl Description {
             api.listen = api
             health.listen = health
         };
+        merge(&mut settings, &self.protections("gateway"));
         merge(&mut settings, &self.own(host, "gateway"));
         settings
     }
@@ -218,25 +183,6 @@ impl Description {
         let roles = find(&self.node, "operators.roles").and_then(Value::as_table);
         names.extend(self.people().chain(roles.into_iter().flat_map(Table::keys).map(String::as_str)));
         names
-    }
-
-    fn role(&self, name: &str) -> &str {
-        match find(&self.node, "operators.roles").and_then(|roles| roles.get(name)?.as_str()) {
-            Some(role) => role,
-            None if self.is_capped(name) => "spend",
-            None if name == GATEWAY && self.cap(name).is_some_and(is_unlimited) => "spend",
-            None if name == GATEWAY => "invoice",
-            None if name == MONITOR => "read",
-            None => "admin",
-        }
-    }
-
-    fn is_capped(&self, name: &str) -> bool {
-        self.cap(name).is_some_and(|cap| !is_unlimited(cap))
-    }
-
-    fn cap(&self, name: &str) -> Option<&Value> {
-        self.signer.get("daily_orders_sat")?.get(name)
     }
 
     fn api_endpoints(&self) -> Vec<String> {

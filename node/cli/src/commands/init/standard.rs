@@ -1,0 +1,84 @@
+//! The protections of the standard node. Every way to get a new node takes them from here.
+//!
+//! The programs' own defaults stay as older nodes need them, so a new protection belongs into this file.
+
+use toml::{Table, Value, toml};
+
+use super::{
+    description::{Description, GATEWAY, MONITOR},
+    keys::{is_unlimited, whole_number},
+    settings::{find, merge},
+};
+
+const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
+const CHANNEL_PLACES: i64 = 32;
+/// A new node's `daily_repayments_sat` is this many times its first bound. If it followed a later one, a signer would
+/// not start under an approval policy whose quorum has raised only the bound.
+const REPAID_BOUNDS: u64 = 4;
+
+impl Description {
+    /// Returns the keys that protect a program, wherever it runs. The description's own keys go over them.
+    pub fn protections(&self, program: &str) -> Table {
+        match program {
+            _ if !self.is_strict() => Table::new(),
+            "signer" => self.signer_protections(),
+            "node" => {
+                let roles: Table =
+                    self.names().into_iter().map(|name| (name.to_owned(), Value::from(self.role(name)))).collect();
+                toml! { operators = { unlisted = "none", roles = roles } }
+            }
+            "gateway" | "cli" => {
+                // The keys do not exist yet, so `install.sh` fills this file.
+                let pins = format!("{program}/pins");
+                toml! { pins = pins }
+            }
+            _ => Table::new(),
+        }
+    }
+
+    /// Returns the lowest loss bound that the description gives a signer, or else the default.
+    pub fn bound_sat(&self) -> u64 {
+        let at = |host: &String| find(&self.own(host, "signer"), "rules.max_daily_loss_sat").and_then(whole_number);
+        self.signers.iter().filter_map(at).min().unwrap_or(MAX_DAILY_LOSS_SAT.unsigned_abs())
+    }
+
+    fn signer_protections(&self) -> Table {
+        let operators: Vec<_> =
+            self.people().filter(|name| self.role(name) == "admin" && !self.is_capped(name)).collect();
+        let approvers: Vec<_> =
+            self.names().into_iter().filter(|name| matches!(self.role(name), "admin" | "spend")).collect();
+        let mut keys = toml! {
+            operators = operators
+            approvers = approvers
+            rules.max_daily_loss_sat = MAX_DAILY_LOSS_SAT
+        };
+        if let Some(bound_sat) = self.first_bound_sat {
+            let repayments_sat = i64::try_from(bound_sat.saturating_mul(REPAID_BOUNDS)).unwrap_or(i64::MAX);
+            let limits = toml! {
+                rules.daily_repayments_sat = repayments_sat
+                rules.channel_places = CHANNEL_PLACES
+            };
+            merge(&mut keys, &limits);
+        }
+        keys
+    }
+
+    fn role(&self, name: &str) -> &str {
+        match find(&self.node, "operators.roles").and_then(|roles| roles.get(name)?.as_str()) {
+            Some(role) => role,
+            None if self.is_capped(name) => "spend",
+            None if name == GATEWAY && self.cap(name).is_some_and(is_unlimited) => "spend",
+            None if name == GATEWAY => "invoice",
+            None if name == MONITOR => "read",
+            None => "admin",
+        }
+    }
+
+    fn is_capped(&self, name: &str) -> bool {
+        self.cap(name).is_some_and(|cap| !is_unlimited(cap))
+    }
+
+    fn cap(&self, name: &str) -> Option<&Value> {
+        self.signer.get("daily_orders_sat")?.get(name)
+    }
+}
