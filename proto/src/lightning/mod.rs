@@ -6,6 +6,7 @@
 
 mod channel;
 mod commitment;
+mod creators;
 mod onchain;
 pub mod parse;
 
@@ -19,4 +20,5 @@ pub use channel::{
 pub use commitment::{
     CommitmentFields, CommitmentNumber, MAX_FEERATE_SAT_PER_KW, MAX_HTLCS, htlc_to_ldk, htlc_to_wire,
 };
+pub use creators::{attach_creators, attached_creators};
 pub use onchain::{SpendableOutput, closing_to_ldk, spendable_to_wire, tx_out_to_wire};

@@ -51,4 +51,6 @@ pub use slots::{with_peers_htlcs, with_slots};
 pub use steps::{Ask, Cover, Forward, NewCommitment, Steps};
 pub use transport::{Answer, Transport};
 
-pub use holdfast_proto::{error::Error, for_each_signer_call as for_each_call, signer::v1, tls::Credentials};
+pub use holdfast_proto::{
+    error::Error, for_each_signer_call as for_each_call, lightning::attach_creators, signer::v1, tls::Credentials,
+};

@@ -59,6 +59,7 @@ impl<'a> Call<'a> {
                 network: signer.network.to_string(),
                 custody: signer.custody.backend().into(),
                 tells_outcomes: true,
+                reads_creators: true,
                 old_copies: Some(signer.old_copies()),
                 start_height: signer.guard.look(|draft| signer.guard.listening().unheard_since(draft)),
                 identity_in_token: signer.custody.identity_in_token(),
