@@ -47,6 +47,7 @@ pub async fn balance(cluster: &Cluster) -> Result<Output, Failure> {
         "claim_fee_rate_sat_per_vb",
         "underfunded_claim_count",
         "failed_send_txids",
+        "dropped_send_txids",
     ];
     let text = fields(&balance, &names);
     Ok(Output::ok(balance, text))

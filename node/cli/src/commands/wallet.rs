@@ -114,6 +114,9 @@ pub enum Command {
         /// Fee rate to reach
         #[arg(long, value_name = "SAT/VB")]
         fee_rate: FeeRate,
+        /// Replace it and all withdrawals that are connected with it by one transaction, which pays all their payees
+        #[arg(long)]
+        chain: bool,
         #[command(flatten)]
         once: Once,
     },
@@ -265,15 +268,15 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             }
             send(cluster, address, Sum::All { most_sat: most }, vec![], how).await
         }
-        Command::Bump { txid: Hex32(txid), fee_rate: FeeRate(fee_rate_sat_per_vb), once } => {
+        Command::Bump { txid: Hex32(txid), fee_rate: FeeRate(fee_rate_sat_per_vb), chain, once } => {
             let key = once.key()?;
             let fee = terms::once(&key.to_string(), terms::fee(fee_rate_sat_per_vb));
             let order = orders::sign_terms(cluster, Some(fee), LIFETIME).await?;
-            let request =
-                v1::BumpTransactionRequest { order, txid, fee_rate_sat_per_vb, idempotency_key: key.to_string() };
+            let idempotency_key = key.to_string();
+            let request = v1::BumpTransactionRequest { order, txid, fee_rate_sat_per_vb, chain, idempotency_key };
             let call = async |mut c: Client| c.bump_transaction(request.clone()).await;
             let bumped = shown::json(&cluster.on_leader(Call::Patient(Some(&key)), call).await?);
-            let text = fields(&bumped, &["txid", "fee_sat", "replacement"]);
+            let text = fields(&bumped, &["txid", "fee_sat", "replacement", "replaced_txids"]);
             Ok(Output::ok(bumped, text))
         }
         Command::Consolidate { fee_rate, max_coins, max_fee, once } => {

@@ -94,7 +94,7 @@ impl Onchain {
         self.publish(coins, &tx, publishing, key).await?;
         tracing::info!(%txid, by = %new, fee_sat = fee.to_sat(), "raised the fee of a transaction");
         let replacement = replaces == Some(stuck);
-        Ok(v1::BumpTransactionResponse { txid: new.to_string(), fee_sat: signed(fee.to_sat()), replacement })
+        Ok(v1::BumpTransactionResponse { txid: new.to_string(), fee_sat: signed(fee.to_sat()), replacement, replaced_txids: vec![] })
     }
 
     /// Answers a repeated request.
@@ -105,6 +105,6 @@ impl Onchain {
             ))
         })?;
         let replacement = self.kv.get(REPLACED, &old.to_string()).is_some();
-        Ok(v1::BumpTransactionResponse { txid: new.to_string(), fee_sat: signed(fee.to_sat()), replacement })
+        Ok(v1::BumpTransactionResponse { txid: new.to_string(), fee_sat: signed(fee.to_sat()), replacement, replaced_txids: vec![] })
     }
 }
