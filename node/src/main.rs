@@ -21,7 +21,7 @@ use std::{
 use clap::{CommandFactory, Parser, Subcommand};
 use holdfast_api::{Backend, Metrics};
 use holdfast_chain::BitcoindAuth;
-use holdfast_config::{COMMENTED_DEFAULT, ConfigError, NodeConfig};
+use holdfast_config::{COMMENTED_DEFAULT, ConfigError, NodeConfig, sources};
 use holdfast_net::Instance;
 use holdfast_ops::{
     exit::Exit,
@@ -100,7 +100,10 @@ fn main() -> ExitCode {
 }
 
 fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
-    let config = NodeConfig::load(config)?;
+    let config = NodeConfig::load(config).map_err(Failure::from).map_err(|Failure { exit, why }| Failure {
+        exit: sources::<NodeConfig>(config).iter().fold(exit, |exit, file| exit.unless_awaiting(file)),
+        why,
+    })?;
     find_files(&config)?;
     service::harden().map_err(|e| Failure { exit: Exit::Software, why: format!("cannot harden the process: {e}") })?;
     service::allow_many_connections();

@@ -41,6 +41,20 @@ fn a_bad_configuration_exits_with_78_and_names_the_mistake() {
     assert!(stderr(&no_certificate).contains("replica-a.pem"), "{}", stderr(&no_certificate));
 }
 
+#[test]
+fn a_file_that_another_service_may_still_write_exits_with_69() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("node.toml");
+    for (url_file, exit) in [("/run/holdfast-test/postgres.url", 69), ("/misspelt/postgres.url", 78)] {
+        let key = format!("\nurl_file = {url_file:?}");
+        std::fs::write(&file, configuration(&[("\n# url_file = \"postgres.url\"", &key)])).unwrap();
+        let output = node(&["run", "--config", file.to_str().unwrap()]);
+        assert!(stderr(&output).contains(url_file), "{}", stderr(&output));
+        assert_eq!(output.status.code(), Some(exit));
+    }
+    assert_eq!(node(&["run", "--config", "/run/holdfast-test/node.toml"]).status.code(), Some(69));
+}
+
 /// The default with these changes, for a Postgres that needs neither a password nor TLS.
 fn configuration(changes: &[(&str, &str)]) -> String {
     let mut text = COMMENTED_DEFAULT.replace("/etc/holdfast/", "");

@@ -9,8 +9,8 @@ use std::{
 use bitcoin::Network;
 use holdfast_api::Operators;
 use holdfast_chain::{BitcoindAuth, Endpoint};
-pub use holdfast_input::config::ConfigError;
 use holdfast_input::config::{self, Config, Document, TlsConfig};
+pub use holdfast_input::config::{ConfigError, sources};
 use holdfast_model::{Acceptance, RoutingPolicy};
 use holdfast_net::{HostPort, Instance, TorConfig};
 use holdfast_ops::telemetry::TelemetryConfig;

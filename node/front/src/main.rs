@@ -78,7 +78,7 @@ fn main() -> ExitCode {
 }
 
 fn run(file: &Path, log_format: LogFormat) -> Result<(), Failure> {
-    let config = load(file)?;
+    let config = load(file).map_err(|(exit, why)| (exit.unless_awaiting(file), why))?;
     service::harden().map_err(|e| (Exit::Software, format!("cannot harden the process: {e}")))?;
     service::allow_many_connections();
     let credentials = Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca)

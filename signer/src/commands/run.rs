@@ -3,6 +3,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_input::config::sources;
 use holdfast_ops::{
     service::{report_ready, report_stopping, start_watchdog},
     telemetry::{self, LogFormat},
@@ -37,7 +38,10 @@ use super::{
 const GRACE: Duration = Duration::from_secs(10);
 
 pub fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
-    let config = SignerConfig::load(config)?;
+    let config = SignerConfig::load(config).map_err(Failure::from).map_err(|failure| {
+        let files = sources::<SignerConfig>(config);
+        Failure::new(files.iter().fold(failure.exit(), |exit, file| exit.unless_awaiting(file)), failure)
+    })?;
     let credentials = Credentials::load(&config.tls.certificate, &config.tls.key, &config.tls.ca)
         .map_err(|error| Failure::new(error.service_exit(), error))?;
     if credentials.identity().role != Role::Signer {

@@ -39,7 +39,7 @@ pub struct Run {
 
 impl Run {
     pub fn run(self) -> Result<(), Failure> {
-        let mut config = self.file.load()?;
+        let mut config = self.file.load().map_err(|(exit, why)| (exit.unless_awaiting(&self.file.config), why))?;
         let if_unusable = config.paths_mut().into_iter().fold(Exit::Config, |exit, file| exit.unless_awaiting(file));
         self.serve(config).map_err(|(exit, why)| (if exit == Exit::Config { if_unusable } else { exit }, why))
     }

@@ -3,7 +3,7 @@
 //! A number or boolean may be in quotes, as templates write them. An error names the key, and its line or variable. It
 //! never quotes the line, and hides secrets in the values that it shows.
 
-use std::{borrow::Cow, cmp::Reverse, ops::Range};
+use std::{borrow::Cow, cmp::Reverse, ops::Range, path::PathBuf};
 
 use serde::de::DeserializeOwned;
 use toml::{
@@ -39,6 +39,17 @@ impl<'a> Document<'a> {
     /// Whether the file or a variable sets this key of this table.
     pub fn has(&self, table: &str, key: &str) -> bool {
         self.root.get(table).is_some_and(|table| table.get_ref().get(key).is_some())
+    }
+
+    /// The value of each table's `url_file`.
+    pub(super) fn url_files(&mut self) -> Vec<PathBuf> {
+        let mut files = Vec::new();
+        self.visit(&mut |key, value| {
+            if key.ends_with(".url_file") {
+                files.extend(value.get_ref().as_str().map(PathBuf::from));
+            }
+        });
+        files
     }
 
     pub fn read<T: DeserializeOwned>(&mut self) -> Result<T, String> {

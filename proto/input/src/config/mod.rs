@@ -104,6 +104,17 @@ pub fn load_with<T: Config>(path: &Path, variables: &[Variable]) -> Result<T, Co
         .map_err(|why| ConfigError::Parse { path: path.to_owned(), why })
 }
 
+/// The files that [`load`] reads, even if it fails: `path`, and those that hold a database's URL.
+pub fn sources<T: Config>(path: &Path) -> Vec<PathBuf> {
+    let text = file::text(path, file::CONFIGURATION).unwrap_or_default();
+    let variables = variables::<T>();
+    let mut files = vec![path.to_owned()];
+    if let Ok(mut document) = Document::new(&text, &variables) {
+        files.extend(document.url_files());
+    }
+    files
+}
+
 /// The variables of this process that are meant for the program. A table comes before its keys.
 pub fn variables<T: Config>() -> Vec<Variable> {
     let all = env::vars_os().filter_map(|(name, value)| T::variable(&name.to_string_lossy(), &value.to_string_lossy()));
