@@ -14,6 +14,8 @@ pub(super) struct Facts {
     pub has_standby: Option<bool>,
     pub database_behind: Option<String>,
     pub is_loss_undecided: bool,
+    /// Whether the node waits for its peers after a long absence.
+    pub is_listening: bool,
     pub difference_msat: i64,
     pub balance: Option<v1::GetBalanceResponse>,
     pub lost_channels: Option<usize>,
@@ -45,6 +47,9 @@ pub(super) fn judge_waits(commit: Option<Duration>, queries: Option<Duration>) -
 
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut all: Vec<_> = facts.database_behind.iter().map(|why| BEHIND.found("postgres", why)).collect();
+    if facts.is_listening && facts.database_behind.is_none() {
+        all.push(LISTENING.found("leader", "the node was away for long, and some peers have not answered yet"));
+    }
     if facts.is_loss_undecided && facts.database_behind.is_none() {
         all.push(
             UNDECIDED.found("postgres", "lost commits may have carried out requests that the signers do not know"),
@@ -149,6 +154,12 @@ const BEHIND: Check = Check {
     severity: Outage,
     risk: "the node moves no money until you decide",
     remedy: "put back a newer copy, or accept the loss: docs/how-to/recover.md",
+};
+const LISTENING: Check = Check {
+    name: "listening",
+    severity: Outage,
+    risk: "payments and withdrawals wait, because a peer may still prove that this node is an old copy",
+    remedy: "wait up to a minute: docs/reference/recovery.md",
 };
 const UNDECIDED: Check = Check {
     name: "database-undecided",
@@ -265,6 +276,7 @@ mod tests {
             (|it| it.has_standby = Some(false), "replica-single"),
             (|it| it.database_behind = Some("lost commits".into()), "database-behind"),
             (|it| it.is_loss_undecided = true, "database-undecided"),
+            (|it| it.is_listening = true, "listening"),
             (|it| it.difference_msat = 1, "ledger"),
             (|it| it.balance = None, "reserve-unchecked"),
             (|it| it.balance.as_mut().unwrap().reserve_missing_sat = 1, "reserve"),
@@ -276,6 +288,7 @@ mod tests {
                 has_standby: Some(true),
                 database_behind: None,
                 is_loss_undecided: false,
+                is_listening: false,
                 difference_msat: 0,
                 balance,
                 lost_channels: Some(0),

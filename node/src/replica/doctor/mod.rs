@@ -297,6 +297,7 @@ impl Replica {
         let node = self.node()?;
         let (database_behind, difference_msat) = (node.restore().behind(), node.ledger.latest_check().difference_msat);
         let is_loss_undecided = node.restore().is_undecided();
+        let is_listening = node.restore().is_listening();
         let waiting_withdrawals = node.onchain.waiting_count();
         let quarantine = node.quarantine.describe();
         let has_gossip = self.config.network != bitcoin::Network::Regtest;
@@ -321,6 +322,7 @@ impl Replica {
             has_standby,
             database_behind,
             is_loss_undecided,
+            is_listening,
             difference_msat,
             balance,
             lost_channels,
