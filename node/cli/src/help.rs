@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{
     Command, CommandFactory, FromArgMatches,
-    error::{ContextKind, ContextValue},
+    error::{ContextKind, ContextValue, ErrorKind},
 };
 
 use crate::args::Args;
@@ -35,9 +35,8 @@ const LNCLI: &[(&str, &str)] = &[
     ("openchannel", "channel open"),
     ("batchopenchannel", "funding open"),
     ("closechannel closeallchannels", "channel close"),
-    ("listchannels pendingchannels", "channel list"),
+    ("listchannels", "channel list"),
     ("closedchannels", "channel list --closed"),
-    ("getchaninfo", "channel show"),
     ("updatechanpolicy", "channel set-policy"),
     ("addinvoice", "invoice create"),
     ("addholdinvoice", "invoice create --hold"),
@@ -50,7 +49,7 @@ const LNCLI: &[(&str, &str)] = &[
     ("listpayments", "payments"),
     ("trackpayment", "payment show"),
     ("estimateroutefee", "payment quote"),
-    ("fwdinghistory feereport", "forward list"),
+    ("fwdinghistory", "forward list"),
     ("describegraph getnodeinfo getnetworkinfo", "graph show"),
     ("queryroutes", "graph route"),
     ("signmessage", "sign-message"),
@@ -58,9 +57,41 @@ const LNCLI: &[(&str, &str)] = &[
     ("restorechanbackup", "channel-backup recover"),
 ];
 
+/// Commands and options for which no single one of ours does the same. Clap would suggest one that only looks alike.
+const ADVICE: &[(&str, &str)] = &[
+    ("create", "`holdfast init` sets up a node, and `holdfast-signer init` makes its seed"),
+    ("unlock", "a signer unlocks its seed when it starts: check it with `holdfast signer status`"),
+    ("changepassword", "use `holdfast-signer change-secret`"),
+    ("stop", "`systemctl stop holdfast-node` stops one replica, and `holdfast signer pause` stops the node's payments"),
+    ("send", "use `holdfast pay` over Lightning, or `holdfast wallet send` on chain"),
+    ("bakemacaroon", "use `holdfast-gateway token new`"),
+    ("verifymessage", "run lncli's command against a gateway"),
+    ("feereport", "`holdfast channel show` has a channel's rates, and `holdfast forward list` what they have earned"),
+    ("getchaninfo", "use `holdfast channel show` for your own channel, or `holdfast graph show` for any public one"),
+    (
+        "pendingchannels",
+        "`holdfast channel list` has those that are opening, and `holdfast balance` what closes still hold",
+    ),
+    (
+        "abandonchannel",
+        "the node forgets no channel: use `holdfast channel close`, or `holdfast funding cancel` if it is unfunded",
+    ),
+    (
+        "--chan_point --chan_id --node_key --pub_key --local_amt --addr --pay_req --rhash --memo",
+        "give the value without this option, in the place that `--help` shows",
+    ),
+    (
+        "--private",
+        "leave it out: channels are private unless you add `--announce`, and invoices get route hints by themselves",
+    ),
+    ("--network", "leave it out: the node knows its network, and `--config` chooses another node"),
+    ("--sat_per_vbyte", "use `--fee-rate`"),
+    ("--fee_limit", "use `--max-fee`"),
+];
+
 /// Parses a command line, whose first word is the program's name.
 pub fn parse(words: &[OsString]) -> Result<Args, clap::Error> {
-    let matches = grouped(Args::command()).try_get_matches_from(words).map_err(with_hint)?;
+    let matches = grouped(Args::command()).try_get_matches_from(words).map_err(|error| with_hint(error, words))?;
     Args::from_arg_matches(&matches)
 }
 
@@ -78,23 +109,35 @@ fn grouped(program: Command) -> Command {
     program.help_template(format!("{template}\n{header}Options:{header:#}\n{{options}}"))
 }
 
-fn with_hint(mut error: clap::Error) -> clap::Error {
-    let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else { return error };
-    let ours = match LNCLI.iter().find(|(theirs, _)| theirs.split(' ').any(|name| name == typed)) {
-        Some((_, ours)) => format!("holdfast {ours}"),
-        None if typed == "bakemacaroon" => "holdfast-gateway token new".to_owned(),
-        None => return error,
+fn with_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error {
+    let typed = match error.kind() {
+        ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
+        ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg),
+        _ => None,
     };
-    let hint = format!("for lncli's `{typed}`, use `{ours}`");
+    let Some(ContextValue::String(typed)) = typed else { return error };
+    // In `holdfast channel create`, `create` does not mean lncli's command.
+    let program = Args::command();
+    let is_nested = !typed.starts_with('-')
+        && words
+            .iter()
+            .skip(1)
+            .take_while(|word| *word != typed.as_str())
+            .any(|word| program.find_subcommand(word).is_some());
+    let matches = |(theirs, _): &&(&str, &str)| theirs.split(' ').any(|name| name == typed);
+    let hint = match (LNCLI.iter().find(matches), ADVICE.iter().find(matches)) {
+        (Some((_, ours)), _) => format!("for lncli's `{typed}`, use `holdfast {ours}`"),
+        (None, Some((_, advice))) if !is_nested => (*advice).to_owned(),
+        _ => return error,
+    };
     error.remove(ContextKind::SuggestedSubcommand);
+    error.remove(ContextKind::SuggestedArg);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
     error
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::error::ErrorKind;
-
     use super::*;
 
     fn answer(line: &str) -> clap::Error {
@@ -121,5 +164,20 @@ mod tests {
             }
         }
         assert!(answer("wallet bumpfee").to_string().contains("`holdfast wallet bump`"));
+    }
+
+    #[test]
+    fn advice_replaces_a_name_that_only_looks_alike_and_names_commands_that_exist() {
+        for (theirs, advice) in ADVICE {
+            for name in theirs.split(' ') {
+                let command = if name.starts_with('-') { "channel open " } else { "" };
+                let text = answer(&format!("{command}{name} 5")).to_string();
+                assert!(text.contains(advice) && text.matches("tip:").count() == 1, "{text}");
+            }
+            for ours in advice.split('`').filter_map(|quoted| quoted.strip_prefix("holdfast ")) {
+                assert_eq!(answer(&format!("{ours} --help")).kind(), ErrorKind::DisplayHelp, "{ours}");
+            }
+        }
+        assert!(!answer("channel create").to_string().contains("holdfast init"));
     }
 }
