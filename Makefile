@@ -22,13 +22,13 @@
 #
 # Longer tests:
 #   make test-long  the slow variants that `make test` leaves out
-#   make test-extended  all checks for a release, except those that have passed on this commit; ONLY=names chooses some
+#   make test-extended  all checks for a release, except those that have passed on this commit; ONLY=names chooses some; BUDGET=full searches for hours
 #   make extended-results  the table of those checks for this commit; runs none
 #   make advisories  look up the dependencies in the RustSec database
 #   make ldk-test  LDK's own tests, with our signer
 #   make adversary  thefts against the signer: exhaustive and random searches of up to MINUTES=20 each; SEED=n, RUNS=n, THREADS=n
-#   make mutants    puts mistakes into the signer's kernel and the code that it trusts, which tests must notice; ONLY=regex
-#   make month-test  30 generated days at 15 payments a second must not fill the signers' records; needs 3 GB of memory
+#   make mutants    puts mistakes into the signer's kernel and the code that it trusts, which tests must notice; ONLY=regex; SAMPLE=n takes every nth, from SEED=0 on
+#   make month-test  30 generated days at 15 payments a second must not fill the signers' records; needs 3 GB of memory; SAMPLE=n makes every nth
 #   make liveness  a hostile peer beside an honest customer, then extreme values for Postgres; MINUTES=60 and a sixth more, SEED=n, THREADS=n
 #   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
 #   make crashes  random crashes of the leader, and lost commits, for SEEDS=1000
@@ -169,7 +169,8 @@ ldk-test: system-build
 
 .PHONY: mutants
 mutants: system-build
-	$(SCRIPTS)/mutants.sh $(if $(ONLY),--re '$(ONLY)')
+	$(SCRIPTS)/mutants.sh $(if $(ONLY),--re '$(ONLY)') \
+		$(if $(SAMPLE),--sharding round-robin --shard $$(($(or $(SEED),0) % $(SAMPLE)))/$(SAMPLE))
 
 # Prints each history in which the thief wins, or an honest node is refused. Optimised, because it repeats each history often.
 # The thefts under a bound then run again, against a signer without its cover rules.
@@ -237,7 +238,7 @@ chaos: system-test bitcoind patroni build
 
 .PHONY: month-test
 month-test: system-build
-	$(CARGO) test --release --package holdfast-signer --lib -- --ignored --nocapture guard::tests::month::
+	HOLDFAST_SAMPLE=$(or $(SAMPLE),1) $(CARGO) test --release --package holdfast-signer --lib -- --ignored --nocapture guard::tests::month::
 
 .PHONY: day-test
 day-test: system-test bitcoind build

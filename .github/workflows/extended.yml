@@ -53,5 +53,7 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: make runner
-      # Some checks have many searches, and GitHub ends a job after six hours. Each night tries other seeds.
-      - run: make test-extended ONLY=${{ matrix.check }} MINUTES=10 SEED=${{ github.run_number }}000000
+      # Each night tries other seeds. `adversary` has many searches, and GitHub ends a job after six hours.
+      - run: >-
+          make test-extended ONLY=${{ matrix.check }} BUDGET=full SEED=${{ github.run_number }}000000
+          ${{ matrix.check == 'adversary' && 'MINUTES=10' || '' }}

@@ -4,16 +4,23 @@
 # Runs the checks that a release should pass, or the named ones, and prints a table. Exits with 0 only if all of them have
 # passed. `interop` names all three peers. With --results, it runs nothing, and only prints the table.
 #
+# Searches are short, and the largest checks run a sample. With BUDGET=full, each check has the defaults of its target.
+#
 # Each attempt adds a line to target/extended/COMMIT/NAME.results, so the next call repeats no check that has passed.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
 readonly LAST_RELEASE=${FROM:-fd601b3}
+readonly BUDGET=${BUDGET:-short}
+[[ $BUDGET =~ ^(short|full)$ ]] || { echo "BUDGET is '$BUDGET': choose short or full" >&2; exit 64; }
+# Each commit tries other seeds, and a second call for the same commit repeats them.
+head=$(git rev-parse HEAD 2>/dev/null || echo 1)
+seed=$((16#${head:0:6}))
 readonly RUSTSEC=https://github.com/RustSec/advisory-db
 
 names=()
 declare -A arguments variables
-check() { # check <name> <arguments of make> <variable that changes what it tests>...
+check() { # check <name> <arguments of make> <variable that changes what it tests[=its value in the short budget]>...
   names+=("$1")
   arguments[$1]=$2 variables[$1]=${*:3}
 }
@@ -27,25 +34,25 @@ check interop-eclair 'interop ONLY=eclair'
 check upgrades "upgrade-test FROM=$LAST_RELEASE" FROM PROGRAMS
 check database database-test
 check recoveries recoveries
-check clients gateway-test KILLS ROUNDS
+check clients gateway-test KILLS=5 ROUNDS=10
 check packages package-test
 check layout layout-test
 check year "year-test FROM=$LAST_RELEASE" FROM PROGRAMS
 check chart "helm-test FROM=$LAST_RELEASE" FROM PROGRAMS
 check stack aws-test
 check sealed 'sealed-test PROGRAMS='
-check crashes crashes SEEDS
-check liveness liveness MINUTES SEED
-check quarantine quarantine-test PEERS
-check chaos chaos MINUTES SEED
+check crashes crashes SEEDS=100
+check liveness liveness MINUTES=2 SEED=$seed
+check quarantine quarantine-test PEERS=30
+check chaos chaos MINUTES=3 SEED=$seed
 check day day-test OURS
-check month month-test
-check adversary adversary MINUTES SEED RUNS
-check mutants mutants
-check histories histories MINUTES SEED
+check month month-test SAMPLE=10
+check adversary adversary MINUTES=1 SEED=$seed RUNS
+check mutants mutants SAMPLE=40 SEED=$seed
+check histories histories MINUTES=3 SEED=$seed
 check cold cold-test
 check older-core older-core-test
-check fuzz fuzz MINUTES
+check fuzz fuzz MINUTES=1
 
 main() {
   local only_results=false
@@ -103,8 +110,8 @@ run() {
   if [ -n "$note" ]; then
     result='cannot run' note="needs ${note//$'\n'/; }"
   else
-    echo "== make ${arguments[$name]}"
-    read -ra words <<<"${arguments[$name]}"
+    read -ra words <<<"${arguments[$name]} $(short_settings_of "$name")"
+    echo "== make ${words[*]}"
     log=$folder/$name-$(($(failures "$name") + 1)).log
     # The ONLY that chose the checks must not reach a target that has its own.
     if ! "${MAKE:-make}" --no-print-directory ONLY= "${words[@]}" 2>&1 | tee "$log"; then
@@ -154,10 +161,23 @@ lacks_release() { git cat-file -e "$LAST_RELEASE" 2>/dev/null || echo "the commi
 lacks_root() { unshare --mount --net true 2>/dev/null || echo 'root, with the right to create namespaces'; }
 lacks_x86() { [ "$(uname -m)" = x86_64 ] || echo 'an x86-64 machine'; }
 
-# Prints those of a check's variables that the caller has set, such as MINUTES=1.
+# Prints what the short budget gives those of a check's variables that the caller has not set.
+short_settings_of() {
+  local entry variable short=()
+  for entry in ${variables[$1]}; do
+    variable=${entry%=*}
+    if [[ $BUDGET == short && $entry == *=* && -z ${!variable:-} ]]; then short+=("$entry"); fi
+  done
+  echo "${short[*]}"
+}
+
+# Prints a check's budget, if it has more than one, and the variables that the caller has set, such as MINUTES=1.
 settings_of() {
-  local variable given=()
-  for variable in ${variables[$1]}; do
+  local entry variable short given=()
+  short=$(short_settings_of "$1")
+  [[ ${variables[$1]} != *=* ]] || given+=("BUDGET=$BUDGET${short:+ $short}")
+  for entry in ${variables[$1]}; do
+    variable=${entry%=*}
     [ -z "${!variable:-}" ] || given+=("$variable=${!variable}")
   done
   echo "${given[*]}"

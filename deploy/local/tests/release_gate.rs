@@ -74,9 +74,26 @@ fn a_result_counts_only_for_the_files_of_its_commit() {
 fn a_short_search_says_so_and_does_not_replace_the_full_one() {
     let repository = Repository::new();
     let short = repository.run(&format!("adversary='echo CUT SHORT' {THREE} MINUTES=1"));
-    assert!(short.row("adversary").ends_with("with MINUTES=1; searches cut short: 1"));
+    assert!(short.row("adversary").ends_with(" MINUTES=1; searches cut short: 1"));
     assert!(repository.run(&format!("{THREE} MINUTES=1")).checks().is_empty());
     assert_eq!(repository.run(THREE).checks(), ["adversary"]);
+}
+
+#[test]
+fn budgets_are_short_unless_one_variable_asks_for_those_of_the_targets() {
+    let repository = Repository::new();
+    let run = |make: &str| repository.run(&format!("adversary='echo got $HOLDFAST_MINUTES $HOLDFAST_SEED' {make}"));
+    let short = run(THREE);
+    let seed = short.row("got").strip_prefix("1 ").unwrap();
+    assert!(short.row("adversary").ends_with(&format!("with BUDGET=short MINUTES=1 SEED={seed}")));
+
+    let full = run(&format!("{THREE} BUDGET=full"));
+    assert_eq!(full.checks(), ["crashes", "adversary"]);
+    assert!(full.row("adversary").ends_with("with BUDGET=full"));
+    assert_eq!([full.row("got"), run("make adversary").row("got")], ["20 1"; 2]);
+
+    let wrong = run(&format!("{THREE} BUDGET=long"));
+    assert!(!wrong.success && wrong.text.contains("choose short or full"));
 }
 
 #[test]

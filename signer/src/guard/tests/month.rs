@@ -44,8 +44,10 @@ fn p9_a_month_fills_no_small_quota() {
 #[test]
 #[ignore = "it makes 39 million payments and invoices: run `make month-test`"]
 fn p9_a_month_at_15_a_second_fills_no_record() {
+    // A sample makes only every nth payment. It shows that the records stop growing, but not that the full rate fits.
+    let sample: u64 = std::env::var("HOLDFAST_SAMPLE").map_or(1, |text| text.parse().expect("SAMPLE must be a number"));
     // A signer archives every two minutes, so doing it every hour only makes the records fuller.
-    run_month(RulesConfig::default().max_records_mb, 24, 15 * 3600);
+    run_month(RulesConfig::default().max_records_mb, 24, 15 * 3600 / sample / 3 * 3);
 }
 
 fn run_month(records_mb: u32, steps_a_day: u64, per_step: u64) {
