@@ -307,7 +307,7 @@ bench: export HOLDFAST_PROGRAMS = $(abspath $(BUILT)/release)
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
 # signatures, custody, aged, gateway, history, routing, light, steady, trace or others. The last eight run only if you name them.
-# `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES, RATE and INTERVAL.
+# `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES, RATE, INTERVAL and LND_STORE=postgres.
 # `aged` takes SIZES in percent, STEPS, LOAD in seconds, and its RATE.
 bench: $(if $(filter routing,$(ONLY)),system-build,system-bench bitcoind moto)
 ifeq ($(filter signatures custody gateway history routing light steady trace others,$(ONLY)),)
@@ -335,7 +335,7 @@ ifeq ($(ONLY),routing)
 endif
 ifneq ($(filter light steady trace others,$(ONLY)),)
 	$(BUILD_FOR_BENCH)
-	@$(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) HOLDFAST_RATE=$(RATE) HOLDFAST_INTERVAL=$(INTERVAL) \
+	@$(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) HOLDFAST_RATE=$(RATE) HOLDFAST_INTERVAL=$(INTERVAL) HOLDFAST_LND_STORE=$(LND_STORE) \
 		$(CARGO) test --quiet --workspace --test interop -- --ignored --nocapture --test-threads 1 \
 		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip trace::,comparison::$(ONLY))
 endif

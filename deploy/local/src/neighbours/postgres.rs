@@ -96,6 +96,12 @@ impl Postgres {
         Ok(postgres)
     }
 
+    /// Creates a durable server for another program, in a new folder.
+    pub async fn create_apart(folder: &Path) -> Result<Self> {
+        fs::create_dir(folder)?;
+        Self::create(Contents::Node, Site { folder, logs: folder, durable: true, distance: None }).await
+    }
+
     /// Creates a standby. From now on, each commit here waits until it is on both servers.
     pub(crate) async fn create_standby(&self, site: Site<'_>) -> Result<Self> {
         let name = format!("{}-standby", self.process.name());

@@ -55,7 +55,8 @@ async fn holdfast_and_lnd_after_a_kill() {
 #[ignore = "a benchmark: run `make bench ONLY=others`"]
 async fn eclair_after_a_kill() {
     let scene = start(Duration::ZERO, 0).await.unwrap();
-    let (eclair, password) = (Kind::Eclair.create(&scene, "eclair").await.unwrap(), database(&scene).await.unwrap());
+    let (eclair, password) =
+        (Kind::Eclair.create(&scene, "eclair").await.unwrap(), database(scene.postgres()).await.unwrap());
     let (postgres, process) = (scene.postgres(), &eclair.daemon().process);
     let settings = format!(
         "eclair.db.driver = postgres\neclair.db.postgres {{ database = other, host = \"127.0.0.1\", port = {}, \

@@ -11,6 +11,7 @@ use bitcoin::{Address, Amount, secp256k1::PublicKey};
 use holdfast_local::{
     Client, Counterparty, Deployment, Probe,
     ports::Port,
+    postgres::Postgres,
     process::{Launch, Process},
     wait::wait_for,
 };
@@ -59,14 +60,14 @@ pub async fn start(round_trip: Duration, peers: usize) -> Result<Scene> {
 }
 
 /// Creates the database `other`, and returns its owner's password.
-pub async fn database(scene: &Scene) -> Result<String> {
-    scene.postgres().administer(&format!("CREATE DATABASE other OWNER {}", scene.postgres().user())).await?;
-    Ok(fs::read_to_string(scene.postgres().password_file())?.trim().to_owned())
+pub async fn database(postgres: &Postgres) -> Result<String> {
+    postgres.administer(&format!("CREATE DATABASE other OWNER {}", postgres.user())).await?;
+    Ok(fs::read_to_string(postgres.password_file())?.trim().to_owned())
 }
 
 /// With the default commit interval, which batches a heavy load.
-async fn lnd_on_postgres(scene: &Scene) -> Result<String> {
-    let (postgres, password) = (scene.postgres(), database(scene).await?);
+pub async fn lnd_on_postgres(postgres: &Postgres) -> Result<String> {
+    let password = database(postgres).await?;
     Ok(format!(
         "[Application Options]\ndebuglevel=info\n\
          [db]\ndb.backend=postgres\ndb.use-native-sql=true\ndb.no-rev-log-amt-data=true\n\
@@ -116,7 +117,7 @@ impl<'a> Node<'a> {
         let etcd = Process::new("etcd", Launch::new("etcd", arguments), scene.logs());
         etcd.start()?;
         let [active, standby] = [Kind::Lnd.create(scene, "lnd-a").await?, Kind::Lnd.create(scene, "lnd-b").await?];
-        let settings = lnd_on_postgres(scene).await?;
+        let settings = lnd_on_postgres(scene.postgres()).await?;
         for instance in [&active, &standby] {
             instance.daemon().configure(&format!(
                 "{settings}[etcd]\ndb.etcd.host={}\ndb.etcd.disabletls=true\n\
@@ -134,7 +135,7 @@ impl<'a> Node<'a> {
 
     pub async fn lnd(scene: &'a Scene) -> Result<Self> {
         let active = Kind::Lnd.create(scene, "lnd").await?;
-        active.daemon().configure(&lnd_on_postgres(scene).await?)?;
+        active.daemon().configure(&lnd_on_postgres(scene.postgres()).await?)?;
         peer::start(&*active).await.context("LND needs the build tag kvdb_postgres")?;
         Self::with_lnd(scene, active, None).await
     }

@@ -6,15 +6,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
-use holdfast_local::{Replica, process::Process, used::Used};
+use holdfast_local::{Replica, postgres::Postgres, process::Process, used::Used};
 use holdfast_softhsm_tests::rest::Rest;
 use tokio::time::sleep;
 
 use super::{
     light::{fill, lnd, pay, rest, start},
-    node::AMOUNT_MSAT,
+    node::{AMOUNT_MSAT, lnd_on_postgres},
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -25,7 +25,8 @@ const COUNTS: &str = "SELECT sequence::float8, xact_commit::float8 FROM holdfast
     WHERE datname = current_database()";
 
 /// `HOLDFAST_RATE` is each node's payments a second. Every other one is sent. At the end, the leader restarts with
-/// `HOLDFAST_INTERVAL` as its `commits.interval_ms`, and the payments go on.
+/// `HOLDFAST_INTERVAL` as its `commits.interval_ms`, and the payments go on. `HOLDFAST_LND_STORE=postgres` gives LND a
+/// Postgres server of its own.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: run `make bench ONLY=steady`"]
 async fn beside_lnd() -> Result<()> {
@@ -33,7 +34,16 @@ async fn beside_lnd() -> Result<()> {
     let interval_ms = setting("HOLDFAST_INTERVAL", 100)?;
     ensure!(interval_ms <= 200, "HOLDFAST_INTERVAL must be at most 200, is {interval_ms}");
     let (stage, gateway) = start().await?;
-    let other = lnd(&stage, "lnd", "").await?;
+    let lnds_postgres = match env::var("HOLDFAST_LND_STORE").unwrap_or_default().as_str() {
+        "" | "disk" => None,
+        "postgres" => Some(Postgres::create_apart(&stage.folder().join("lnd-database")).await?),
+        store => bail!("LND_STORE must be disk or postgres, is {store}"),
+    };
+    let settings = match &lnds_postgres {
+        Some(postgres) => lnd_on_postgres(postgres).await?,
+        None => String::new(),
+    };
+    let other = lnd(&stage, "lnd", &settings).await?;
     let (hub, nodes) = (rest(&*stage.peer)?, [Rest::with_role(&gateway, "spend", &[])?, rest(&*other)?]);
     for node in &nodes {
         fill(&stage, node).await?;
@@ -41,7 +51,8 @@ async fn beside_lnd() -> Result<()> {
     let (leader, postgres) = (stage.leader().await?.0, stage.postgres());
     let programs = [leader.process(), stage.signer().process(), gateway.process(), &other.daemon().process];
     let seconds = || -> Result<Vec<f64>> {
-        programs.into_iter().chain([postgres.process()]).map(Used::cpu_seconds_with_children).collect()
+        let servers = [postgres].into_iter().chain(&lnds_postgres).map(Postgres::process);
+        programs.into_iter().chain(servers).map(Used::cpu_seconds_with_children).collect()
     };
     let client = postgres.client().await?;
     let counts = async || -> Result<[f64; 2]> {
@@ -49,8 +60,11 @@ async fn beside_lnd() -> Result<()> {
         Ok([row.get(0), row.get(1)])
     };
     println!("minute | processor ms for a payment: ours [leader, signer, gateway], Postgres', LND's, ours / LND's");
+    println!("       | that of LND's Postgres, and ours / LND's with each one's Postgres");
     println!("       | commits and SQL calls for a payment");
-    println!("       | median and slowest ms: ours, LND's | memory MB: ours, LND's | stored MB: Postgres, guard, LND");
+    println!(
+        "       | median and slowest ms: ours, LND's | memory MB: ours, LND's | stored MB: Postgres, guard, LND's folder"
+    );
     for minute in 1..=minutes + PACED_MINUTES {
         if minute == minutes + 1 {
             println!("with an interval of {interval_ms} ms");
@@ -63,13 +77,16 @@ async fn beside_lnd() -> Result<()> {
         let each = seconds()?.into_iter().zip(before).map(|(now, before)| (now - before) * 1e3 / f64::from(60 * rate));
         let each: Vec<_> = each.collect();
         let (ours, theirs) = (each[..3].iter().sum::<f64>(), each[3]);
+        let their_server = each.get(5).copied().unwrap_or_default();
+        let with_servers = (ours + each[4]) / (theirs + their_server);
         let counts = counts().await?;
         let counts = [0, 1].map(|at| (counts[at] - counted[at]) / f64::from(60 * rate));
         let memory = programs.map(megabytes).into_iter().collect::<Result<Vec<_>>>()?;
         let database: i64 = client.query_one("SELECT pg_database_size(current_database())", &[]).await?.get(0);
         let stored = [database.unsigned_abs(), size(stage.signer().data())?, size(&other.daemon().home.join("data"))?];
         println!(
-            "{minute:6} | {ours:.1} {:.1?}, {:.1}, {theirs:.1}, {:.2} | {counts:.1?} | {delays:?} | {:?}, {} | {:?}",
+            "{minute:6} | {ours:.1} {:.1?}, {:.1}, {theirs:.1}, {:.2} | {their_server:.1}, {with_servers:.2} \
+             | {counts:.1?} | {delays:?} | {:?}, {} | {:?}",
             &each[..3],
             each[4],
             ours / theirs,
