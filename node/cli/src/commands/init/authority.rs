@@ -203,7 +203,9 @@ impl<'a> Authority<'a> {
         let files = GATEWAY_FILES.map(|name| self.folder.join("gateway").join(name));
         let [key, certificate, _] = &files;
         if !certificate.exists() {
-            let (pem, pair) = self_signed(self.description.gateways.names())
+            let names = self.description.gateways.names();
+            let hosts: Vec<_> = names.iter().map(|name| self.description.host("gateway", name)).collect();
+            let (pem, pair) = self_signed(&hosts)
                 .map_err(|error| Failure::new(Exit::Software, format!("the gateways' certificate: {error}")))?;
             put(key, &Zeroizing::new(pair.serialize_pem()), 0o600)?;
             put(certificate, &pem, 0o600)?;

@@ -12,7 +12,10 @@ use holdfast_proto::identity::{Identity, Role};
 use serde::Deserialize;
 use toml::{Table, Value};
 
-use super::keys::{self, one_or_many};
+use super::{
+    keys::{self, one_or_many},
+    platform::{Chart, Stack},
+};
 
 /// The operator that all gateways share, so that one cap holds for them together.
 pub const GATEWAY: &str = "gateway";
@@ -41,6 +44,8 @@ pub struct Description {
     pub machine_files: Vec<String>,
     pub database: Option<Cluster>,
     pub guard: Option<Cluster>,
+    pub aws: Option<Stack>,
+    pub kubernetes: Option<Chart>,
     #[serde(default)]
     pub signer: Table,
     #[serde(default)]
@@ -131,7 +136,7 @@ impl Description {
 
     /// Whether the replica's own machine gets a Postgres.
     pub fn has_local_database(&self) -> bool {
-        self.database.is_none() && !self.node.contains_key("postgres")
+        self.database.is_none() && !self.node.contains_key("postgres") && !self.is_hosted("node")
     }
 
     fn check_names(&self) -> Result<(), String> {
@@ -191,6 +196,8 @@ impl Config for Description {
     fn check(&self, _: &Document<'_>) -> Result<(), String> {
         rpc_port(&self.network)?;
         self.check_names()?;
+        self.check_platform()?;
+        let lacks_bitcoind = |program: &str| !self.is_hosted(program) && !self.has_key(program, "bitcoind");
         let is_single = matches!(&self.replicas, Machines::Each(replicas) if replicas.len() == 1);
         let [has_postgres, has_guard] = [self.node.contains_key("postgres"), self.signer.contains_key("guard")];
         let is_shared = self.signer.get("guard").and_then(|guard| guard.get("backend")?.as_str()) == Some("postgres");
@@ -212,7 +219,7 @@ impl Config for Description {
                 "[gateway] does nothing without gateways: name some",
             ),
             (
-                self.is_strict() && !self.is_local() && !self.has_key("signer", "bitcoind"),
+                self.is_strict() && !self.is_local() && lacks_bitcoind("signer"),
                 "the watchtower needs a bitcoind that no replica controls: add [signer.bitcoind]",
             ),
             (
@@ -223,7 +230,7 @@ impl Config for Description {
                 tables.iter().any(|(_, keys)| has_secret(keys)),
                 "a key holds a password, passphrase or PIN: put it into a file, and add `_file` to the key",
             ),
-            (!self.has_key("node", "bitcoind"), "the replicas need a bitcoind: add [[node.bitcoind]]"),
+            (lacks_bitcoind("node"), "the replicas need a bitcoind: add [[node.bitcoind]]"),
             (
                 self.has_local_database() && !is_single,
                 "several replicas share a database: add [database] or [node.postgres]",
@@ -234,7 +241,7 @@ impl Config for Description {
             ),
             (self.guard.is_some() && has_guard, "there is only one guard: remove [guard] or [signer.guard]"),
             (
-                self.signers.len() > 1 && self.guard.is_none() && !is_shared,
+                self.installed_on("signer").len() > 1 && self.guard.is_none() && !is_shared,
                 "several signers must share a guard: add [guard], or [signer.guard] with backend = \"postgres\"",
             ),
             (

@@ -76,28 +76,32 @@ impl<'a> Folders<'a> {
             .map(|(purpose, cluster)| cluster.as_ref().map(|cluster| this.cluster(purpose, cluster, postgres_scripts)));
         let (database, guard) = (database.transpose()?, guard.transpose()?);
 
-        for (index, host) in description.signers.iter().enumerate() {
+        for (index, host) in description.installed_on("signer").iter().enumerate() {
             this.signer(host, guard.as_ref())?;
             this.mark(host, "creates-keys", index == 0);
             this.mark(host, "creates-pins", description.is_strict());
         }
-        for host in description.replicas.names() {
+        for host in description.installed_on("node") {
             let settings =
                 this.server(host, "node", (Role::Replica, host), description.node_settings(host, database.as_ref()))?;
             this.configuration(host, "node", &settings, &["holdfast-node"]);
             this.mark(host, "creates-database", description.has_local_database());
         }
-        for host in description.fronts.names() {
+        for host in description.installed_on("front") {
             let settings = this.server(host, "front", (Role::Front, host), description.front_settings(host))?;
             this.configuration(host, "front", &settings, &["holdfast-front"]);
         }
-        for host in description.gateways.names() {
+        for host in description.installed_on("gateway") {
             let settings =
                 this.server(host, "gateway", (Role::Operator, GATEWAY), description.gateway_settings(host))?;
             this.configuration(host, "gateway", &settings, &["holdfast-gateway"]);
             for file in authority.gateway_files()? {
                 this.copy(host, "gateway", &file)?;
             }
+        }
+        if let Some(platform) = description.platform() {
+            let files = platform.files(description, authority)?;
+            this.files.extend(files.into_iter().map(|(path, content)| (PathBuf::from(path), content)));
         }
         if let Some(host) = &description.monitor {
             this.operator(host, "monitor", MONITOR, description.operator_settings())?;

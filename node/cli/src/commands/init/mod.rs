@@ -8,6 +8,7 @@ mod folders;
 mod here;
 mod keys;
 mod operators;
+mod platform;
 mod protections;
 mod settings;
 mod standard;
@@ -131,6 +132,9 @@ impl Init {
         })?;
 
         let mut notes = Vec::from_iter(authority.advice()?);
+        if let Some(platform) = description.platform() {
+            notes.insert(0, platform.advice(&description, &self.out.join(platform.name()).display().to_string()));
+        }
         if self.description.is_none() {
             notes.push(format!("to change a setting, edit {}, and run init again", own.display()));
         }
@@ -150,7 +154,7 @@ impl Init {
             notes.push(
                 "`version = 2` in the description turns on roles, approvers, the bound and the watchtower".into(),
             );
-        } else if description.alertmanagers.is_empty() {
+        } else if description.alertmanagers.is_empty() && description.kubernetes.is_none() {
             let monitor = if description.monitor.is_none() { "`monitor` and " } else { "" };
             notes.push(format!("alerts reach nobody until the description has {monitor}`alertmanagers`"));
         }

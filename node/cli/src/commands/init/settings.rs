@@ -133,7 +133,9 @@ impl Description {
         ] {
             let target = |host: &String| match self.address(host, program, key, port) {
                 address if !address.ip().is_unspecified() && !address.ip().is_loopback() => address.to_string(),
-                address if self.is_watched_from_afar(host) => format!("{host}:{}", address.port()),
+                address if self.is_watched_from_afar(host) => {
+                    format!("{}:{}", self.host(program, host), address.port())
+                }
                 address => format!("127.0.0.1:{}", address.port()),
             };
             let mut job = json!({ "job_name": name, "sample_limit": 10_000 });
@@ -144,7 +146,12 @@ impl Description {
                 }
                 Machines::Group(group) => {
                     let port = self.address(group, program, key, port).port();
-                    job["dns_sd_configs"] = json!([{ "names": [group], "type": "A", "port": port }]);
+                    match &self.aws {
+                        Some(stack) if self.is_hosted(program) => {
+                            job["ec2_sd_configs"] = stack.discovery(program, port)
+                        }
+                        _ => job["dns_sd_configs"] = json!([{ "names": [group], "type": "A", "port": port }]),
+                    }
                 }
             }
             jobs.push(job);
@@ -189,14 +196,15 @@ impl Description {
         self.endpoints(self.replicas.names(), "node", "api.listen", 9736)
     }
 
-    fn signer_endpoints(&self) -> Vec<String> {
+    pub fn signer_endpoints(&self) -> Vec<String> {
         self.endpoints(&self.signers, "signer", "listen", 9911)
     }
 
     fn endpoints(&self, hosts: &[String], program: &str, key: &str, port: u16) -> Vec<String> {
         let endpoint = |host: &String| {
             let port = self.address(host, program, key, port).port();
-            format!("{}:{port}", if host == "localhost" { "127.0.0.1" } else { host })
+            let host = self.host(program, host);
+            format!("{}:{port}", if host == "localhost" { "127.0.0.1" } else { host.as_str() })
         };
         hosts.iter().map(endpoint).collect()
     }

@@ -12,7 +12,7 @@ use crate::args::{Args, Command};
 const ONE_MACHINE: &str = "network = 'regtest'\nsigners = ['localhost']\nreplicas = ['localhost']\n\
     [node.bitcoind]\nurl = '127.0.0.1:1'\nuser = 'us'\npassword_file = 'bitcoind.password'";
 
-fn init(folder: &TempDir, description: &str) -> Result<Output, Failure> {
+pub fn init(folder: &TempDir, description: &str) -> Result<Output, Failure> {
     fs::write(folder.path().join("machines.toml"), description).unwrap();
     run(folder, "@/machines.toml")
 }
@@ -29,11 +29,11 @@ fn run(folder: &TempDir, arguments: &str) -> Result<Output, Failure> {
     init.run()
 }
 
-fn read(folder: &TempDir, file: &str) -> String {
+pub fn read(folder: &TempDir, file: &str) -> String {
     fs::read_to_string(folder.path().join("out").join(file)).unwrap()
 }
 
-fn settings(folder: &TempDir, file: &str) -> serde_json::Value {
+pub fn settings(folder: &TempDir, file: &str) -> serde_json::Value {
     toml::from_str(&read(folder, file)).unwrap()
 }
 
